@@ -162,6 +162,11 @@ impl Consistency {
         Some(self.counts[count as usize]).filter(|nodes| *nodes != UNSAID)
     }
 
+    /// Whether the client has set R.
+    pub(crate) fn sets_r(self) -> bool {
+        self.said(Count::R).is_some()
+    }
+
     /// The effective quorum for this configuration, in a ring with `copies` replicas per key.
     pub fn quorum(self, config: &QuorumConfig, copies: usize) -> Quorum {
         let copies = u8::try_from(copies).unwrap_or(UNSAID).clamp(1, config.copies);

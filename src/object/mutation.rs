@@ -375,6 +375,8 @@ mutations! {
     NewestVersionOnly = "newest-version-only",
     /// Without a majority, DEL of a mergeable collection writes a tombstone (D5).
     DeferredDeleteIsTombstone = "deferred-delete-is-tombstone",
+    /// Under `when-cut-off serve`, a read needs R replicas although fewer are reachable.
+    CutOffReadNeedsR = "cut-off-read-needs-r",
     /// A replica's write wakes no blocked client, and nothing retries (B1).
     WakeIsLost = "wake-is-lost",
     /// A blocking pop times out while its attempt is in flight (B2).
@@ -389,6 +391,12 @@ mutations! {
     PromisesToOtherGuards = "promises-to-other-guards",
     /// A Paxos round proceeds while fewer than a majority of the acceptors have the key's plain value.
     PlainValueNotSpread = "plain-value-not-spread",
+    /// A command whose Paxos write is in doubt is deferred too (D2).
+    DeferAfterDoubt = "defer-after-doubt",
+    /// A deferred removal is stored without the deferred addition that it removes (D7).
+    RemovalBeforeAddition = "removal-before-addition",
+    /// A missing receipt counts as proof that a write had no effect, although the key was replaced since (G3).
+    ReceiptsWithoutSince = "receipts-without-since",
     /// A node stores a hint below the hint watermark that it has reported (F2).
     OldHintTaken = "old-hint-taken",
     /// A late version below the GC horizon is stored (F4).

@@ -239,17 +239,18 @@ impl Core {
     /// The quorum sizes of a request now.
     #[inline]
     pub(crate) fn quorum(&self, consistency: Consistency, policy: &Policy) -> Quorum {
-        let (cluster, config) = (&self.cluster, &self.node.config);
+        let cluster = &self.cluster;
         if *policy == Policy::DEFAULT {
             return consistency.quorum(&cluster.quorums, cluster.view.copies);
         }
-        let serves_cut_off = policy.serves_cut_off.unwrap_or(config.when_cut_off == WhenCutOff::Serve);
-        consistency.quorum_under(
-            policy,
-            &cluster.configured,
-            cluster.view.copies,
-            serves_cut_off.then_some(cluster.reachable),
-        )
+        let reachable = self.serves_cut_off(policy).then_some(cluster.reachable);
+        consistency.quorum_under(policy, &cluster.configured, cluster.view.copies, reachable)
+    }
+
+    /// Whether `when-cut-off` is `serve` for a key with this policy.
+    #[inline]
+    pub(crate) fn serves_cut_off(&self, policy: &Policy) -> bool {
+        policy.serves_cut_off.unwrap_or(self.node.config.when_cut_off == WhenCutOff::Serve)
     }
 
     /// The parts of the core that a data command on this key may use.

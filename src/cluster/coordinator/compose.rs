@@ -158,7 +158,8 @@ pub(crate) fn compose(
     }
     // A deferred removal must not reach a replica before the addition that it removes (rule D7).
     let is_missing = |dot: &Dot| !versions.context.covers(*dot) && dot.clock > turn.store.floor(write.key.partition);
-    if write.wanted.value.and_then(Changes::of).is_some_and(|changes| changes.required.iter().any(is_missing)) {
+    let changes = write.wanted.value.and_then(Changes::of).filter(|_| !mutated(Mutation::RemovalBeforeAddition));
+    if changes.is_some_and(|changes| changes.required.iter().any(is_missing)) {
         return Err(Obstacle::NotNow);
     }
     let mut stays = staying(&versions.siblings, write);

@@ -18,7 +18,7 @@
 //!
 //! A fallback never replaces a silent replica. The coordinator asks it because its hints may be newer, but its "not
 //! found" proves nothing. If fewer than R replicas reply by the deadline, the client gets what is known, marked as
-//! possibly stale. PR is never relaxed.
+//! possibly stale. PR is never relaxed. A cart without any reachable replica is the exception: it starts empty.
 //!
 //! Invariant: the client gets one reply, which includes every version reported by a node that counts.
 
@@ -239,6 +239,7 @@ impl Get {
         self.ring = begun.mark;
         self.tally.start((begun.owners.into(), begun.are_all, begun.mark), self.quorum.r, self.quorum.pr);
         self.tally.trusts_partial |= turn.trusts_partial(self.partition, &self.key);
+        self.tally.trusts_absent |= self.tally.trusts_partial && turn.starts_empty(self.partition, &self.key);
         self.tally.ask(turn.common.node, self.is_owner);
     }
 

@@ -3,7 +3,7 @@
 //!
 //! Invariant: an avoided replica is still sent its writes; requests only do not wait for it.
 
-use annulus_object::keyspace::Policy;
+use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::{Clock, Dot, ObjectView};
 
 use crate::anti_entropy::exchange::{DirtyPairs, Taking};
@@ -122,6 +122,12 @@ impl<'a> EventContext<'a> {
     pub(crate) fn trusts_partial(&self, partition: u16, key: &[u8]) -> bool {
         self.policy(key).serves_cut_off.unwrap_or(self.common.limits.serves_cut_off)
             && !self.routes.owners(partition).iter().all(|owner| self.routes.is_up(*owner))
+    }
+
+    /// Whether a key that no reachable node has reads as absent: no replica is reachable, and the key's writes merge.
+    pub(crate) fn starts_empty(&self, partition: u16, key: &[u8]) -> bool {
+        let is_reachable = |replica: &NodeId| *replica == self.common.node || self.routes.is_up(*replica);
+        self.policy(key).conflicts == Conflicts::Merge && !self.routes.owners(partition).iter().any(is_reachable)
     }
 
     /// Whether a node is worth waiting for.

@@ -336,6 +336,8 @@ pub struct ReadTally {
     need: (u8, u8),
     /// A partial replica that has the key counts before all replicas have replied.
     pub(crate) trusts_partial: bool,
+    /// A fallback that lacks the key counts too.
+    pub(crate) trusts_absent: bool,
     witnesses: SmallVec<[Witness; 8]>,
 }
 
@@ -347,6 +349,7 @@ impl ReadTally {
         let fewer = u8::from(mutated(Mutation::ReadAnswersEarly));
         self.owners = owners;
         self.trusts_partial = mutated(Mutation::PartialReplicaCounts);
+        self.trusts_absent = mutated(Mutation::FallbackNotFoundCounts);
         self.are_all = (are_all || mutated(Mutation::AbsentWithoutWitness)).then_some(mark);
         self.need = (r.saturating_sub(fewer).max(1), pr.saturating_sub(fewer));
         self.witnesses.clear();
@@ -428,7 +431,7 @@ impl ReadTally {
         let are_all = self.are_all.is_some() && have_all_told;
         let is_counted = |witness: &&Witness| witness.counts || (are_all && witness.is_owner);
         let owners = answered().filter(is_counted).count();
-        let knows = |other: &&Witness| other.knowing != Knowing::Absent || mutated(Mutation::FallbackNotFoundCounts);
+        let knows = |other: &&Witness| other.knowing != Knowing::Absent || self.trusts_absent;
         let may_count = |other: &&Witness| have_all_told || !other.is_owner || self.trusts_partial;
         let others = answered().filter(|other| !is_counted(other) && may_count(other) && knows(other)).count();
         assert!(owners <= self.owners, "no more replicas count than exist");

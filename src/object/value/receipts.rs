@@ -5,6 +5,7 @@
 //! Invariant: every write that has read a clock of at least `since` has its receipt here, or a later one of its node.
 
 use super::{Collection, Section};
+use crate::mutation::{Mutation, mutated};
 use crate::{Clock, DecodeError, Reader};
 
 /// The most nodes whose receipts a collection keeps.
@@ -60,7 +61,7 @@ impl Receipts {
     pub fn outcome(&self, receipt: &Receipt) -> Outcome {
         match self.receipts.contains(receipt) {
             true => Outcome::Applied,
-            false if self.since <= receipt.base => Outcome::NotApplied,
+            false if self.since <= receipt.base || mutated(Mutation::ReceiptsWithoutSince) => Outcome::NotApplied,
             false => Outcome::Unknown,
         }
     }
@@ -91,6 +92,14 @@ impl Receipts {
 mod tests {
     use super::*;
     use crate::value::{CollectionType, collection_of};
+
+    #[cfg(feature = "mutations")]
+    #[test]
+    #[should_panic(expected = "NotApplied, NotApplied")]
+    fn receipts_without_since() {
+        let _on = crate::mutation::switch(Some(Mutation::ReceiptsWithoutSince));
+        a_missing_receipt_proves_something_only_while_the_history_is_complete();
+    }
 
     #[test]
     fn a_missing_receipt_proves_something_only_while_the_history_is_complete() {

@@ -34,7 +34,7 @@ use super::executor::run_handler;
 use super::object::ReadObject;
 use super::own_writes::OwnWrite;
 use super::proposers::{Job, Task, take_batch};
-use super::quorum::{WriteFacts, Written, get_request, misses_own_write, put_request, quorum};
+use super::quorum::{WriteFacts, Written, get_request, misses_own_write, put_request, quorum, read_quorum};
 use super::receipts::Doubt;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
 use super::{Answers, Execution};
@@ -296,8 +296,8 @@ impl<D: Disk> Execution<D> {
         let (hash, first) = (round.hash, &round.tasks[0].command);
         if !round.is_paxos && !mutated(Mutation::DeleteWithoutPaxos) {
             let routes = &*core.cluster.view.routes;
-            let is_heard = reach == Reach::Owners
-                && read_reaches_acceptors(routes, first.partition, quorum(core, first.asker, &first.policy));
+            let quorum = read_quorum(core, first.asker, &first.policy, first.partition);
+            let is_heard = reach == Reach::Owners && read_reaches_acceptors(routes, first.partition, quorum);
             if is_heard || has_majority(core, first) {
                 // A majority answers after all, so other nodes may run Paxos rounds on the key.
                 self.proposers.of(hash).has_heard_majority = is_heard;
@@ -567,6 +567,9 @@ impl<D: Disk> Execution<D> {
         if round.doubt.is_none() {
             let proposer = self.proposers.of(round.hash);
             (proposer.tries, proposer.deadline_us) = (0, core.now_us() + core.timeout_us());
+        }
+        if mutated(Mutation::DeferAfterDoubt) && round.merges() && !has_majority(core, &round.tasks[0].command) {
+            return self.proposers.retry(round.hash, round.tasks);
         }
         let is_lost = failure == Failure::TooLarge || failure == Failure::InDoubt && matches!(round.sent, Sent::Other);
         if is_lost || !self.may_retry(core, round.hash) || !has_majority(core, &round.tasks[0].command) {

@@ -8,10 +8,12 @@
 //!
 //! Invariant: a read that lacks its connection's last write ends with an error, not with an older value.
 
-use annulus_cluster::base::ids::ClientToken;
+use annulus_cluster::base::ids::{ClientToken, NodeId};
 use annulus_cluster::base::limits::carrying_us;
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
+use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::keyspace::Policy;
@@ -466,8 +468,25 @@ pub(super) fn get_request<'a>(
 ) -> Get<'a> {
     // Replicas drop a value that has expired, so the read would wait in vain for one that has it.
     let own_last = own.filter(|own| !own.has_expired(core.now.unix_ms)).map(|own| own.dot);
-    let (quorum, deadline_us) = (quorum(core, request.asker, &request.policy), core.now_us() + core.timeout_us());
-    Get { client: token, key: *request.the_key(), own_last, quorum, deadline_us }
+    let quorum = read_quorum(core, request.asker, &request.policy, request.the_key().partition);
+    Get { client: token, key: *request.the_key(), own_last, quorum, deadline_us: core.now_us() + core.timeout_us() }
+}
+
+/// The quorum of a read. A fallback without the key does not count for R. So under `when-cut-off serve`, an R that the
+/// client has not set shrinks to the partition's reachable replicas.
+#[inline]
+pub(super) fn read_quorum(core: &Core, asker: Asker, policy: &Policy, partition: u16) -> Quorum {
+    let quorum = quorum(core, asker, policy);
+    if !core.serves_cut_off(policy) || asker.consistency.sets_r() || mutated(Mutation::CutOffReadNeedsR) {
+        return quorum;
+    }
+    let view = &core.cluster.view;
+    let is_reachable = |replica: &&NodeId| **replica == view.own || view.routes.is_up(**replica);
+    let replicas = view.routes.owners(partition);
+    match replicas.iter().filter(is_reachable).count() {
+        all if all == replicas.len() => quorum,
+        reachable => Quorum { r: quorum.r.min(u8::try_from(reachable).expect("replicas are few").max(1)), ..quorum },
+    }
 }
 
 /// A write request with no causal context.

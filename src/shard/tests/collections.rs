@@ -1,5 +1,7 @@
 //! Collections beside the other features: several cores, pipelines, a cluster, network partitions and blocked clients.
 
+use annulus_cluster::base::mutation::{COMPILED_IN, Mutation, switch};
+
 use super::keyspaces::fleet_with;
 use super::nodes::Fleet;
 use super::transactions::fleet_of;
@@ -122,6 +124,35 @@ fn only_carts_are_written_without_a_majority() {
     fleet.heal();
     let said = fleet.ask(majority, "DYN.CONSISTENCY R 3; HGETALL cart:1");
     assert_eq!(said[1], array(&["milk", "7", "rice", "1", "tea", "1"]));
+}
+
+/// Cuts a client's node off at each step of an increment. Returns whether the increment ever counts twice.
+fn cut_increment_counts_twice() -> bool {
+    (0..16).any(|turns| {
+        let (mut fleet, [minority, majority, _]) = fleet_with(&["cart: preset cart"]);
+        assert_eq!(fleet.ask(minority, "HSET cart:1 milk 0"), [":1|"]);
+        fleet.nodes[0].say(minority.1, "HINCRBY cart:1 milk 1");
+        for _ in 0..turns {
+            fleet.turn();
+        }
+        fleet.cut_off(0);
+        fleet.publish();
+        fleet.settle();
+        let is_acknowledged = fleet.nodes[0].replies(minority.1)[0].starts_with(':');
+        fleet.heal();
+        let count = fleet.ask(majority, "DYN.CONSISTENCY R 3; HGET cart:1 milk").remove(1);
+        assert!(count != bulk("0") || !is_acknowledged, "the increment is lost after {turns} turns");
+        count == bulk("2")
+    })
+}
+
+#[test]
+fn a_write_in_doubt_is_not_deferred_too() {
+    assert!(!cut_increment_counts_twice());
+    if COMPILED_IN {
+        let _on = switch(Some(Mutation::DeferAfterDoubt));
+        assert!(cut_increment_counts_twice());
+    }
 }
 
 #[test]

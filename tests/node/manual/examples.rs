@@ -168,7 +168,12 @@ impl Reader {
             }
             ["redis-cli", "-p", port, request @ ..] => {
                 self.serve();
-                self.session = Some(Client::connect(self.port + (port.parse::<u16>().expect("a port") - 7379)));
+                let mut client = Client::connect(self.port + (port.parse::<u16>().expect("a port") - 7379));
+                if command.contains("# within seconds") {
+                    let arguments: Vec<&[u8]> = request.iter().map(|word| word.as_bytes()).collect();
+                    wait_until("convergence", || expected == Some(&*written(&client.command(&arguments))));
+                }
+                self.session = Some(client);
                 self.ask(request, expected);
             }
             [">", request @ ..] => {

@@ -71,7 +71,7 @@ fn is_clean(seed: u64, options: &Options) -> bool {
 }
 
 /// The bugs that need a keyspace, a cache, collections or another replication factor. These settings would often hide the others.
-const OF_SETTINGS: [Mutation; 21] = [
+const OF_SETTINGS: [Mutation; 22] = [
     Mutation::EarlyAckIsDurable,
     Mutation::AcceptAckedEarly,
     Mutation::LoserOnlyHidden,
@@ -91,6 +91,7 @@ const OF_SETTINGS: [Mutation; 21] = [
     Mutation::RemovalDropsUnseen,
     Mutation::NewestVersionOnly,
     Mutation::DeferredDeleteIsTombstone,
+    Mutation::CutOffReadNeedsR,
     Mutation::WakeIsLost,
     Mutation::TimeoutDuringPop,
 ];

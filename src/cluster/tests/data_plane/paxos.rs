@@ -2,6 +2,9 @@
 
 use annulus_cluster::base::limits::Limits;
 use annulus_cluster::data_plane::event::Event;
+use annulus_object::Context;
+use annulus_object::value::or_map::OrMap;
+use annulus_object::value::{Collection, CollectionType};
 
 use crate::data_plane::world::{ClientReply, World, WriteOptions, quiet_limits, values};
 
@@ -33,16 +36,34 @@ fn holders_after_a_paxos_round() -> usize {
     (0..3).filter(|node| values(&world.owned(*node, b"k")) == ["v"]).count()
 }
 
+/// Whether a replica stores a deferred write that requires an addition which the replica lacks.
+fn stores_removal_before_addition() -> bool {
+    let mut world = World::new(3);
+    world.cuts.extend([(0, 1), (0, 2)]);
+    let set = Collection::empty(CollectionType::Set);
+    let mut changes = OrMap::of(set).changes_to(set, &[], 1);
+    let deferred = |value| WriteOptions { value: Some(value), context: Some(Context::default()), ..Default::default() };
+    let addition = changes.encode();
+    world.put(0, b"k", &deferred(&addition));
+    world.settle();
+    changes.required = world.owned(0, b"k").siblings().iter().map(|sibling| sibling.dot).collect();
+    let removal = changes.encode();
+    let write = world.put(1, b"k", &deferred(&removal));
+    world.wait(1_100);
+    matches!(world.told[&write], ClientReply::Written { .. })
+}
+
+#[test]
+fn a_deferred_removal_waits_for_its_addition() {
+    assert!(!stores_removal_before_addition());
+}
+
 /// Whether a round takes a write for committed that all acceptors have, before and after its coordinator restarts.
 fn is_taken_for_committed() -> [bool; 2] {
     let mut world = World::new(3);
     let round = world.prepare(0, b"k");
     world.wait(20);
-    let options = WriteOptions {
-        value: Some(b"v"),
-        context: Some(annulus_object::Context::default()),
-        ..WriteOptions::default()
-    };
+    let options = WriteOptions { value: Some(b"v"), context: Some(Context::default()), ..WriteOptions::default() };
     let write = world.write(0, b"k", &options, Some(round));
     world.settle();
     assert!(matches!(world.told[&write], ClientReply::Written { .. }));
@@ -128,6 +149,12 @@ mod mutations {
     fn promises_to_other_acceptors() {
         let _on = switch(Some(Mutation::PromisesToOtherGuards));
         assert!(super::is_granted_beside_other_rings(2));
+    }
+
+    #[test]
+    fn a_removal_before_its_addition() {
+        let _on = switch(Some(Mutation::RemovalBeforeAddition));
+        assert!(super::stores_removal_before_addition());
     }
 
     #[test]

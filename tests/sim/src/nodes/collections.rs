@@ -16,9 +16,13 @@ use crate::seeds::{Consumer, Random};
 
 /// One in so many seeds has collections, if it has one data centre.
 const SHARE: u64 = 5;
-/// A cart takes a write that only one node has, so these runs lose no disk.
-const LOSSES: Kinds = Kinds::of(&[Kind::Wipe, Kind::Rollback, Kind::Rot]);
+/// A node that is cut off acknowledges a cart's write alone. So a run that may lose a disk writes carts only in scripts.
+const LOSSES: Kinds = Kinds::of(&[Kind::Wipe, Kind::Rollback, Kind::Restore, Kind::Rot]);
+/// One in so many runs with collections keeps these faults.
+const LOSSY_SHARE: u64 = 4;
 const QUEUES: usize = 2;
+/// So many carts are written while two nodes are cut off.
+const SPLIT_CARTS: usize = 8;
 const CLIENTS_PER_NODE: usize = 3;
 /// The mean time between two commands.
 const INTERVAL: Instant = 4 * MILLISECOND;
@@ -79,7 +83,7 @@ impl Shape {
         if self.scenario != Scenario::Local || !allowed.has(Kind::Split) || seed % SHARE != 2 {
             return self;
         }
-        self.kinds.retain(|kind| !LOSSES.has(*kind));
+        self.kinds.retain(|kind| !LOSSES.has(*kind) || seed / SHARE % LOSSY_SHARE == LOSSY_SHARE - 1);
         if !self.is_standalone() {
             self.kinds.extend([Kind::Split, Kind::Crash, Kind::Reset].into_iter().filter(|kind| allowed.has(*kind)));
         }
@@ -123,6 +127,8 @@ impl World {
         }
         if self.shape.machines == 3 && self.shape.founders == 3 && self.injected.of(Kind::Leave) == 0 {
             self.check_cart_conflicts()?;
+        } else if self.serving_nodes().len() > 3 && self.injected.of(Kind::Leave) == 0 {
+            self.check_carts_on_fallbacks()?;
         }
         self.tally.virtual_ms = self.now / MILLISECOND;
         Ok(())
@@ -136,7 +142,9 @@ impl World {
         }
         let (number, queue) = (operations.len(), random.index(QUEUES));
         let added = (0..number).rev().filter(|earlier| operations[*earlier].verb == Verb::Add).nth(random.index(4));
-        let (verb, command) = match (random.weighted(&[26, 10, 14, 10, 4, 8, 6]), added) {
+        let weights = [26, 10, 14, 10, 4, 8, 6];
+        let has_carts = !self.shape.kinds.iter().any(|kind| LOSSES.has(*kind));
+        let (verb, command) = match (random.weighted(&weights[..if has_carts { 7 } else { 4 }]), added) {
             (0, _) => (Verb::Push(queue), format!("RPUSH queue{queue} {number}")),
             (1, _) => (Verb::Pop, format!("LPOP queue{queue}")),
             (2, _) => (Verb::Pop, format!("BLPOP queue0 queue1 {}", random.pick(&["0.003", "0.02", "0.2"]))),
@@ -301,7 +309,7 @@ impl World {
             self.script(0, &format!("DYN.CONSISTENCY W 3; SADD cart:{index} 1 2"))?;
         }
         self.script(0, "DYN.CONSISTENCY W 3; RPUSH cart:list 1")?;
-        self.split_off(0)?;
+        self.split_off(&[0])?;
         for (index, (minority, majority, _)) in CONFLICTS.iter().enumerate() {
             for (node, commands) in [(0, minority), (1, majority)] {
                 for command in commands.split("; ") {
@@ -313,7 +321,7 @@ impl World {
         if pops.iter().all(|reply| numbers(reply) == [1]) {
             return broken("both sides of a network partition popped the same element".to_owned());
         }
-        self.policies.isolated = None;
+        self.policies.isolated.clear();
         self.heal()?;
         self.eventually(|world| {
             for (index, (minority, majority, expected)) in CONFLICTS.iter().enumerate() {
@@ -321,6 +329,37 @@ impl World {
                 members.sort_unstable();
                 if members != *expected {
                     return broken(format!("after {minority} beside {majority} the cart has {members:?}"));
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Two nodes are cut off. Each side writes every cart, also those of which it has one replica or none.
+    fn check_carts_on_fallbacks(&mut self) -> Result<(), Violation> {
+        let nodes = self.serving_nodes();
+        let keys = || (0..SPLIT_CARTS).map(|index| format!("cart:{index}"));
+        for key in keys() {
+            self.script(nodes[0], &format!("SADD {key} 9"))?;
+        }
+        self.split_off(&nodes[..2])?;
+        for key in keys() {
+            for (place, node) in nodes.iter().enumerate().take(4) {
+                let members =
+                    numbers(&self.script(*node, &format!("SADD {key} {place} 8; SREM {key} 8; SMEMBERS {key}"))?);
+                if !members.contains(&place) {
+                    return broken(format!("n{node} has added {place} to {key}, and reads {members:?}"));
+                }
+            }
+        }
+        self.policies.isolated.clear();
+        self.heal()?;
+        self.eventually(|world| {
+            for key in keys() {
+                let mut members = numbers(&world.script(nodes[0], &format!("SMEMBERS {key}"))?);
+                members.sort_unstable();
+                if members != [0, 1, 2, 3, 9] {
+                    return broken(format!("after additions on both sides {key} has {members:?}"));
                 }
             }
             Ok(())

@@ -73,8 +73,8 @@ pub(super) struct Policies {
     pub random: Random,
     /// `None` in a run without keyspaces.
     pub family: Option<Family>,
-    /// The node that a scripted network partition cuts off.
-    pub isolated: Option<usize>,
+    /// The nodes that a scripted network partition cuts off from the others.
+    pub isolated: Vec<usize>,
     /// The replies to the latest scripted commands.
     pub replies: Vec<String>,
 }
@@ -92,7 +92,7 @@ impl Policies {
             && !shape.checks_status;
         let families = [Family::Majorities, Family::WriteAll, Family::Lww, Family::Interval, Family::Any];
         let family = families.get(random.weighted(&[6, 2, 6, 3, 2, 17])).copied().filter(|_| is_possible);
-        Self { random, family, isolated: None, replies: Vec::new() }
+        Self { random, family, isolated: Vec::new(), replies: Vec::new() }
     }
 
     fn draw_fields(&mut self, family: Family) -> String {

@@ -123,7 +123,7 @@ impl World {
                 self.script(replicas[0], &format!("DYN.CONSISTENCY W 3; {}", command.replace("$k", &conflict.key)))?;
             }
         }
-        self.split_off(replicas[0])?;
+        self.split_off(&replicas[..1])?;
         for conflict in &conflicts {
             for (turn, command) in conflict.during.iter().enumerate() {
                 self.wait_for_clocks()?;
@@ -131,7 +131,7 @@ impl World {
             }
         }
         self.drop_on_both_sides([replicas[0], replicas[1]])?;
-        self.policies.isolated = None;
+        self.policies.isolated.clear();
         self.heal()?;
         // Before any read, whose repair would help.
         let (kept, resolved) = conflicts.split_last().expect("there are conflicts");
@@ -161,27 +161,31 @@ impl World {
         view.routes.owners(self.partition_of(key)).iter().map(|node| index(node.raw())).collect()
     }
 
-    /// Renews the cut around the isolated node. A segment waits until the end of the cut that it meets, so a single
+    /// Renews the cut around the isolated nodes. A segment waits until the end of the cut that it meets, so a single
     /// long cut could not be ended early.
     pub(super) fn renew_cut(&mut self) {
-        let Some(node) = self.policies.isolated else { return };
-        for other in (0..self.shape.machines).filter(|other| *other != node) {
-            self.network.links[node][other].cut_until = self.now + 2 * CUT_RENEWAL;
-            self.network.links[other][node].cut_until = self.now + 2 * CUT_RENEWAL;
+        let isolated = &self.policies.isolated;
+        for &node in isolated {
+            for other in (0..self.shape.machines).filter(|other| !isolated.contains(other)) {
+                self.network.links[node][other].cut_until = self.now + 2 * CUT_RENEWAL;
+                self.network.links[other][node].cut_until = self.now + 2 * CUT_RENEWAL;
+            }
         }
-        self.after(CUT_RENEWAL, Event::RenewCut);
+        if !isolated.is_empty() {
+            self.after(CUT_RENEWAL, Event::RenewCut);
+        }
     }
 
-    /// Cuts a node off, and waits until both sides know.
-    pub(super) fn split_off(&mut self, node: usize) -> Result<(), Violation> {
-        self.tell(|| format!("FAULT n{node} is cut off, and both sides write"));
-        self.policies.isolated = Some(node);
+    /// Cuts some nodes off from the others, and waits until both sides know.
+    pub(super) fn split_off(&mut self, nodes: &[usize]) -> Result<(), Violation> {
+        self.tell(|| format!("FAULT the nodes {nodes:?} are cut off, and both sides write"));
+        self.policies.isolated = nodes.to_vec();
         self.renew_cut();
-        let id = self.machines[node].id;
+        let ids: Vec<_> = nodes.iter().map(|node| self.machines[*node].id).collect();
         self.wait(Promise::Convergence, |world| {
             let mut views = world.machines.iter().filter_map(|machine| Some(machine.serving()?.view.get()));
-            let unaware =
-                views.find(|view| view.members.iter().any(|it| it.is_up && (it.node == id) != (view.own == id)))?;
+            let are_apart = |one, other| ids.contains(&one) != ids.contains(&other);
+            let unaware = views.find(|view| view.members.iter().any(|it| it.is_up && are_apart(it.node, view.own)))?;
             Some(format!("{} does not notice the network partition", unaware.own))
         })
     }
