@@ -397,6 +397,12 @@ mutations! {
     RemovalBeforeAddition = "removal-before-addition",
     /// A missing receipt counts as proof that a write had no effect, although the key was replaced since (G3).
     ReceiptsWithoutSince = "receipts-without-since",
+    /// A copy of a page is used whatever its version (P3).
+    PageVersionUnchecked = "page-version-unchecked",
+    /// A page that was loaded for another root is used whatever its version (P3).
+    CachedPageUnchecked = "cached-page-unchecked",
+    /// A trim of the redo log also drops the patches of writes after the checkpoint (P2).
+    TrimBeyondCheckpoint = "trim-beyond-checkpoint",
     /// A node stores a hint below the hint watermark that it has reported (F2).
     OldHintTaken = "old-hint-taken",
     /// A late version below the GC horizon is stored (F4).

@@ -5,8 +5,9 @@
 //! typed value   marker 8 │ type u8 │ flags u8 │ body
 //! type 0        the bytes of a string that begins with the marker itself
 //! types 1 to 4  a list, set, hash or sorted set: see `collection`; then sections
-//! section       tag u8 │ bytes u32 │ contents       1 receipts, 2 versions of elements, 3 deferred changes
-//! flags         1 the write only removed elements; 2 a deferred write; others are reserved for paged collections
+//! type 5        a page of a large collection: see `tree`
+//! section       tag u8 │ bytes u32 │ contents       1 receipts, 2 versions of elements, 3 deferred changes, 4 tree, 5 redo log
+//! flags         1 the write only removed elements; 2 a deferred write; 4 the root of a tree
 //! ```
 //!
 //! Numbers are little endian. A store that predates collections could hold a string with the marker. That case is
@@ -20,6 +21,7 @@ pub mod or_map;
 mod receipts;
 #[cfg(test)]
 mod tests;
+pub mod tree;
 
 pub use collection::{Collection, Element, Lookup};
 pub use edit::{CollectionMut, MapEditor, pack};
@@ -32,6 +34,8 @@ const FLAGS_AT: usize = TYPE_AT + 1;
 const BODY_AT: usize = FLAGS_AT + 1;
 const ONLY_REMOVED: u8 = 1;
 const DEFERRED: u8 = 2;
+const PAGED: u8 = 4;
+const PAGE_TYPE: u8 = 5;
 
 /// The type of a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -163,6 +167,8 @@ enum Section {
     Receipts = 1,
     Versions = 2,
     Changes = 3,
+    Tree = 4,
+    RedoLog = 5,
 }
 
 impl Section {
@@ -175,7 +181,11 @@ impl Section {
     }
 
     fn find<'a>(self, collection: &Collection<'a>) -> Option<crate::Reader<'a>> {
-        let mut sections = crate::Reader { rest: collection.sections };
+        self.find_in(collection.sections)
+    }
+
+    fn find_in(self, sections: &[u8]) -> Option<crate::Reader<'_>> {
+        let mut sections = crate::Reader { rest: sections };
         loop {
             let (tag, bytes) = (sections.u8().ok()?, sections.u32().ok()?);
             let rest = sections.take(bytes as usize).ok()?;

@@ -60,6 +60,13 @@ impl<'a> Element<'a> {
         self.label.len() + self.value.len() + if of_type == CollectionType::Hash { 1 + bits / 7 } else { 0 }
     }
 
+    /// Whether its value is one that the elements of a type have.
+    #[inline]
+    pub(super) fn fits(&self, of_type: CollectionType) -> bool {
+        let is_scored = of_type == CollectionType::SortedSet;
+        of_type == CollectionType::Hash || self.value.len() == usize::from(is_scored) * SCORE_BYTES
+    }
+
     /// Fills `out`, which has [`Element::encoded_bytes`].
     #[inline]
     pub(super) fn encode(&self, of_type: CollectionType, out: &mut [u8]) {
@@ -69,7 +76,7 @@ impl<'a> Element<'a> {
             *byte = (self.label.len() >> (7 * at)) as u8 & 0x7F | if at < last { 0x80 } else { 0 };
         }
         let is_scored = of_type == CollectionType::SortedSet;
-        assert!(of_type == CollectionType::Hash || self.value.len() == usize::from(is_scored) * SCORE_BYTES);
+        assert!(self.fits(of_type), "the command has checked the type");
         let (first, second) = if is_scored { (self.value, self.label) } else { (self.label, self.value) };
         rest[..first.len()].copy_from_slice(first);
         rest[first.len()..].copy_from_slice(second);

@@ -1,0 +1,279 @@
+//! A large collection as a counted B+tree (Comer 1979; Tatham's "Counted B-Trees") with a redo log. An operation costs
+//! O(log n), by label, by score or by rank.
+//!
+//! ```text
+//! root record:  top node ─┬─▶ inner page ─┬─▶ leaf page      each page is a record of its own
+//!               redo log  └─▶ …           └─▶ …              a pointer has a page's number, version and element count
+//!
+//! edit ─▶ commit: patches join the log ─▶ write the root ─▶ checkpoint: write the pages ─▶ trim the log
+//! ```
+//!
+//! A write stores only the root, so one Paxos round changes the whole tree atomically. Pages follow later. This module
+//! does no I/O: an operation that needs a page fails with [`Missing`], and the caller [supplies](Tree::supply) it.
+//!
+//! A list is ordered by position. A hash or a set is ordered by a hash of the label, which is also the cursor of a scan.
+//! A sorted set has two trees below one root: one like a hash, and one ordered by score. Unlike in a textbook B+tree,
+//! pages are never merged: a page is freed when it is empty.
+//!
+//! Invariant: a page is used only at the version that its pointer names (rule P3), so any replica's copy will do.
+
+mod edit;
+mod node;
+mod order;
+mod read;
+mod redo_log;
+mod root;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use smallvec::SmallVec;
+
+use super::{Collection, CollectionType};
+use crate::mutation::{Mutation, mutated};
+use crate::{DecodeError, KeyMap};
+use node::Node;
+use order::Order;
+use redo_log::{ChangedRanges, RedoLog};
+
+/// The numbers below this one stand for the top nodes, which are stored in the root.
+const FIRST_PAGE: u64 = 2;
+/// The version of a node that was edited since the last commit.
+const UNCOMMITTED: u64 = u64::MAX;
+
+/// One version of a page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PageId {
+    /// No two pages of a tree's committed history have the same number.
+    pub number: u64,
+    /// The commit that changed the page last.
+    pub version: u64,
+}
+
+/// An operation needs these pages, and has changed nothing. With them it may find that it needs their children too.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Missing(pub SmallVec<[PageId; 1]>);
+
+/// Why a copy of a page cannot be used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PageError {
+    /// The copy is absent or too old. Another replica may have a better one, unless a later root has freed the page.
+    Behind,
+    /// The copy is newer than the root. The caller reads the root again.
+    StaleRoot,
+    /// The copy does not decode, or the log's patches do not fit it.
+    Damaged(DecodeError),
+}
+
+impl From<DecodeError> for PageError {
+    fn from(error: DecodeError) -> Self {
+        Self::Damaged(error)
+    }
+}
+
+/// The sizes, in bytes, beyond which nodes are split. They are no part of the format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PageSizes {
+    /// A page with elements. It holds at least one, however large.
+    pub leaf: usize,
+    /// A page with pointers. A split leaves at least four in each part, however long their separators are.
+    pub inner: usize,
+    /// A top node, which every write stores.
+    pub top: usize,
+}
+
+impl PageSizes {
+    /// The sizes for a type. Writes of a list meet in its first and last page, so larger pages cost it little.
+    #[must_use]
+    pub fn of(of_type: CollectionType) -> Self {
+        match of_type {
+            CollectionType::List => Self { leaf: 4096, inner: 1024, top: 512 },
+            _ => Self { leaf: 1024, inner: 512, top: 512 },
+        }
+    }
+}
+
+/// The writes that bring the stored pages up to a root.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// The root's version, for [`Tree::trim_log`].
+    pub version: u64,
+    /// Page numbers with their stored forms; `None` deletes the page.
+    pub pages: Vec<(u64, Option<Vec<u8>>)>,
+}
+
+/// A node that was created, edited or freed since the last commit.
+#[derive(Debug, Default)]
+struct DirtyNode {
+    /// Its committed state; `None` if it is new, or was freed without being loaded.
+    before: Option<Node>,
+    changed: ChangedRanges,
+}
+
+/// Nodes by number.
+#[derive(Debug, Default)]
+struct Nodes(KeyMap<Node>);
+
+impl Nodes {
+    /// The table does not hash its keys.
+    fn key(number: u64) -> u128 {
+        number.wrapping_mul(0x9E37_79B9_7F4A_7C15).into()
+    }
+
+    fn get(&self, number: u64) -> Option<&Node> {
+        self.0.get(&Self::key(number))
+    }
+
+    fn get_mut(&mut self, number: u64) -> Option<&mut Node> {
+        self.0.get_mut(&Self::key(number))
+    }
+
+    fn insert(&mut self, number: u64, node: Node) {
+        self.0.insert(Self::key(number), node);
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Node> {
+        self.0.remove(&Self::key(number))
+    }
+}
+
+/// A root, the pages that were loaded for it, and the edits since its last commit.
+#[derive(Debug)]
+pub struct Tree {
+    of_type: CollectionType,
+    sizes: PageSizes,
+    version: u64,
+    /// The number of the next new page, and its value at the last commit.
+    next_page: u64,
+    committed_next_page: u64,
+    log: RedoLog,
+    /// The top nodes, and a cache of pages with the log and the edits applied.
+    nodes: Nodes,
+    dirty: BTreeMap<u64, DirtyNode>,
+}
+
+impl Tree {
+    /// A tree with the elements of a packed collection. It has to be committed.
+    #[must_use]
+    pub fn from_packed(collection: Collection<'_>, sizes: PageSizes) -> Self {
+        let of_type = collection.of_type();
+        let mut tree = Self {
+            of_type,
+            sizes,
+            version: 0,
+            next_page: FIRST_PAGE,
+            committed_next_page: FIRST_PAGE,
+            log: RedoLog::default(),
+            nodes: Nodes::default(),
+            dirty: BTreeMap::new(),
+        };
+        for &order in Order::all_of(of_type) {
+            tree.nodes.insert(order.top(), Node::empty(order.leaf_type(of_type), 0));
+            tree.fill(order, collection);
+        }
+        tree
+    }
+
+    /// Its type.
+    #[must_use]
+    pub fn of_type(&self) -> CollectionType {
+        self.of_type
+    }
+
+    /// Bytes of the redo log, by which the caller decides when a checkpoint is due.
+    #[must_use]
+    pub fn log_bytes(&self) -> usize {
+        self.log.bytes()
+    }
+
+    /// Takes a stored copy of a [`Missing`] page. The caller tries `None` first: the log may hold all of the page, or the
+    /// patches that a loaded copy lacks.
+    pub fn supply(&mut self, id: PageId, stored: Option<&[u8]>) -> Result<(), PageError> {
+        assert!(id.number >= FIRST_PAGE && !self.dirty.contains_key(&id.number), "only a missing page is supplied");
+        let loaded = || self.nodes.get(id.number).filter(|node| node.version < id.version).cloned();
+        let node = self.log.replay(id.number, stored.map(root::decode_page).transpose()?.or_else(loaded))?;
+        match node.version.cmp(&id.version) {
+            _ if mutated(Mutation::PageVersionUnchecked) => {}
+            std::cmp::Ordering::Less => return Err(PageError::Behind),
+            std::cmp::Ordering::Greater => return Err(PageError::StaleRoot),
+            std::cmp::Ordering::Equal => {}
+        }
+        self.nodes.insert(id.number, Node { version: id.version, ..node });
+        Ok(())
+    }
+
+    /// Frees the memory of the pages that can be supplied again.
+    pub fn unload_pages(&mut self) {
+        let mut kept = Nodes::default();
+        for number in (0..FIRST_PAGE).chain(self.dirty.keys().copied()) {
+            self.nodes.remove(number).into_iter().for_each(|node| kept.insert(number, node));
+        }
+        self.nodes = kept;
+    }
+
+    /// Turns the edits into patches of the log.
+    ///
+    /// `version` is above the tree's (asserted), and no other write of the key has it, not even one that has failed.
+    /// Else a cached page of the failed write would pass for one of this write. A Paxos ballot is such a number.
+    pub fn commit(&mut self, version: u64) {
+        assert!(self.version < version && version < UNCOMMITTED, "versions ascend");
+        for (number, dirty) in std::mem::take(&mut self.dirty) {
+            match self.nodes.get_mut(number) {
+                Some(node) => {
+                    node.commit(dirty.changed.positions(), version);
+                    if number >= FIRST_PAGE {
+                        self.log.add_patch(number, dirty.before.map(|before| before.version), node, &dirty.changed);
+                    }
+                }
+                None if number < self.committed_next_page => self.log.add_freed(number, version),
+                None => {}
+            }
+        }
+        (self.version, self.committed_next_page) = (version, self.next_page);
+    }
+
+    /// Drops the edits since the last commit.
+    pub fn roll_back(&mut self) {
+        for (number, dirty) in std::mem::take(&mut self.dirty) {
+            match dirty.before {
+                Some(before) => self.nodes.insert(number, before),
+                None => drop(self.nodes.remove(number)),
+            }
+        }
+        self.next_page = self.committed_next_page;
+    }
+
+    /// The pages that the log has changed. There are no uncommitted edits (asserted).
+    ///
+    /// The caller stores them only once this root is chosen (rule P1): they overwrite pages that an older root needs.
+    /// A late checkpoint must not overwrite a newer one (rule P4).
+    pub fn checkpoint(&self) -> Result<Checkpoint, Missing> {
+        assert!(self.dirty.is_empty(), "pages hold only committed states");
+        let (mut pages, mut missing) = (Vec::new(), Missing::default());
+        for (id, is_freed) in self.log.pages() {
+            match self.page(id) {
+                _ if is_freed => pages.push((id.number, None)),
+                Ok(node) => pages.push((id.number, Some(root::encode_page(node)))),
+                Err(_) => missing.0.push(id),
+            }
+        }
+        if missing.0.is_empty() { Ok(Checkpoint { version: self.version, pages }) } else { Err(missing) }
+    }
+
+    /// Drops the patches that a checkpoint includes, once a majority has its pages on stable storage (rule P2).
+    pub fn trim_log(&mut self, checkpoint_version: u64) {
+        assert!(checkpoint_version <= self.version, "a checkpoint is of this root or an earlier one");
+        self.log.trim(if mutated(Mutation::TrimBeyondCheckpoint) { self.version } else { checkpoint_version });
+    }
+
+    fn top(&self, order: Order) -> &Node {
+        self.nodes.get(order.top()).expect("the root holds the top nodes")
+    }
+
+    fn page(&self, id: PageId) -> Result<&Node, Missing> {
+        let cached = self.nodes.get(id.number);
+        let is_current = |node: &&Node| node.version == id.version || mutated(Mutation::CachedPageUnchecked);
+        cached.filter(is_current).ok_or_else(|| Missing([id].into()))
+    }
+}

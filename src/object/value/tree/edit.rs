@@ -1,0 +1,262 @@
+//! Edits of a tree. Every edit is a splice in one node, after which the pointers above it are brought up to date.
+//!
+//! Invariant: an edit checks that all its pages are loaded before it changes any.
+
+use std::ops::Range;
+
+use smallvec::SmallVec;
+
+use super::node::{FAN_OUT_MIN, Fill, Node, Pointer};
+use super::order::{Order, SortKey};
+use super::read::Path;
+use super::{DirtyNode, Missing, PageId, Tree, UNCOMMITTED};
+use crate::value::{Collection, CollectionMut, CollectionType, Element, pack};
+
+const LOADED: &str = "the edit has loaded its pages";
+
+/// Encoded pointers.
+type Pointers = SmallVec<[SortKey; 2]>;
+
+impl Tree {
+    /// Adds an element to a hash, a set or a sorted set, or replaces the one with its label. Returns whether the label is
+    /// new.
+    pub fn put(&mut self, element: Element<'_>) -> Result<bool, Missing> {
+        assert_ne!(self.of_type, CollectionType::List, "a list has no lookup");
+        let (path, old) = self.path_to(Order::Label, element)?;
+        if old == Some(element) {
+            return Ok(false);
+        }
+        let is_new = old.is_none();
+        if self.of_type == CollectionType::SortedSet {
+            let old_score = old.map(|old| old.score().to_le_bytes());
+            self.move_member(element, old_score.as_ref().map(|value| Element { value, ..element }))?;
+        }
+        self.splice_at(Order::Label, &path, usize::from(!is_new), std::iter::once(element), Fill::Evenly);
+        Ok(is_new)
+    }
+
+    /// Updates the tree of scores.
+    fn move_member(&mut self, new: Element<'_>, old: Option<Element<'_>>) -> Result<(), Missing> {
+        let path = self.path_to(Order::Score, new)?.0;
+        old.map(|old| self.path_to(Order::Score, old)).transpose()?;
+        // The scores 0 and -0 have the same place.
+        let stays = old.is_some_and(|old| old.score() == new.score());
+        // The insertion comes first: a removal could free its page, and lead it to one that is not loaded.
+        self.splice_at(Order::Score, &path, stays.into(), std::iter::once(new), Fill::Evenly);
+        if let Some(old) = old.filter(|_| !stays) {
+            let path = self.path_to(Order::Score, old).expect(LOADED).0;
+            self.splice_at(Order::Score, &path, 1, std::iter::empty(), Fill::Evenly);
+        }
+        Ok(())
+    }
+
+    /// Removes the element with a label. Returns whether there was one.
+    pub fn remove(&mut self, label: &[u8]) -> Result<bool, Missing> {
+        assert_ne!(self.of_type, CollectionType::List, "a list has no lookup");
+        let (path, Some(old)) = self.path_to(Order::Label, Element::bare(label))? else { return Ok(false) };
+        if self.of_type == CollectionType::SortedSet {
+            let by_score = self.path_to(Order::Score, old)?.0;
+            self.splice_at(Order::Score, &by_score, 1, std::iter::empty(), Fill::Evenly);
+        }
+        self.splice_at(Order::Label, &path, 1, std::iter::empty(), Fill::Evenly);
+        Ok(true)
+    }
+
+    /// Inserts elements into a list, before a rank that is at most the length (asserted).
+    pub fn insert<'e>(&mut self, rank: usize, new: impl Iterator<Item = Element<'e>> + Clone) -> Result<(), Missing> {
+        let length = self.len();
+        assert!(self.of_type == CollectionType::List && rank <= length, "the command has checked type and rank");
+        let fill = match rank {
+            _ if rank == length => Fill::FromFront,
+            0 => Fill::FromBack,
+            _ => Fill::Evenly,
+        };
+        let path = self.path_to_rank(Order::Position, rank)?;
+        self.splice_at(Order::Position, &path, 0, new, fill);
+        Ok(())
+    }
+
+    /// Replaces the element of a list at a rank below the length (asserted).
+    pub fn replace(&mut self, rank: usize, new: Element<'_>) -> Result<(), Missing> {
+        assert!(self.of_type == CollectionType::List && rank < self.len(), "the command has checked type and rank");
+        let path = self.path_to_rank(Order::Position, rank)?;
+        self.splice_at(Order::Position, &path, 1, std::iter::once(new), Fill::Evenly);
+        Ok(())
+    }
+
+    /// Removes the elements at some ranks, which are at most the length (asserted). Except in a sorted set, the leaves
+    /// that it removes whole are not read.
+    pub fn remove_range(&mut self, ranks: Range<usize>) -> Result<(), Missing> {
+        assert!(ranks.end <= self.len(), "the command has checked the ranks");
+        let (order, mut missing) = (Order::of_ranks(self.of_type), Missing::default());
+        let mut members = Vec::new();
+        if order == Order::Score {
+            members.extend(self.range(ranks.clone())?.map(|member| member.label.to_vec()));
+            missing.0.extend(members.iter().filter_map(|member| self.get(member).err()).flat_map(|lacked| lacked.0));
+            missing.0.sort_unstable();
+            missing.0.dedup();
+        }
+        self.collect_missing_for_removal(self.top(order), ranks.clone(), &mut missing);
+        if !missing.0.is_empty() {
+            return Err(missing);
+        }
+        for member in &members {
+            let path = self.path_to(Order::Label, Element::bare(member)).expect(LOADED).0;
+            self.splice_at(Order::Label, &path, 1, std::iter::empty(), Fill::Evenly);
+        }
+        let mut left = ranks.len();
+        while left > 0 {
+            left -= self.remove_some(order, ranks.start, left);
+        }
+        Ok(())
+    }
+
+    /// Removes up to `most` elements from a rank on: a whole subtree, or some of one leaf. Returns their number.
+    fn remove_some(&mut self, order: Order, mut rank: usize, most: usize) -> usize {
+        let (mut path, mut number, mut node) = (Path::new(), order.top(), self.top(order));
+        while node.height > 0 {
+            let position;
+            (position, rank) = node.child_at(rank);
+            path.push((number, position));
+            let Pointer { id, count, .. } = node.pointer(position);
+            if rank == 0 && count <= most {
+                self.free_subtree(id, node.height - 1);
+                self.splice_at(order, &path, 1, std::iter::empty(), Fill::Evenly);
+                return count;
+            }
+            (number, node) = (id.number, self.page(id).expect(LOADED));
+        }
+        let count = most.min(node.count() - rank);
+        path.push((number, rank));
+        self.splice_at(order, &path, count, std::iter::empty(), Fill::Evenly);
+        count
+    }
+
+    fn free_subtree(&mut self, id: PageId, height: u8) {
+        if height > 0 {
+            let children: Vec<_> = self.page(id).expect(LOADED).pointers().map(|pointer| pointer.id).collect();
+            children.into_iter().for_each(|child| self.free_subtree(child, height - 1));
+        }
+        self.free(id.number);
+    }
+
+    /// Fills an empty tree.
+    pub(super) fn fill(&mut self, order: Order, collection: Collection<'_>) {
+        let mut elements: Vec<_> = collection.iter().collect();
+        if order == Order::Label {
+            elements.sort_by_cached_key(|element| order.key(*element));
+        }
+        self.splice_at(order, &[(order.top(), 0)], 0, elements.iter().copied(), Fill::FromFront);
+    }
+
+    /// Replaces `removed` entries at the end of a path. Then it splits or frees that node and those above it as needed.
+    fn splice_at<'e>(
+        &mut self,
+        order: Order,
+        path: &[(u64, usize)],
+        removed: usize,
+        new: impl Iterator<Item = Element<'e>> + Clone,
+        fill: Fill,
+    ) {
+        let (&(mut child, position), above) = path.split_last().expect("a path begins at a top node");
+        self.splice(child, position..position + removed, new);
+        for &(parent, position) in above.iter().rev() {
+            self.update_pointer(order, parent, position, child, fill);
+            child = parent;
+        }
+        self.fit_top(order, fill);
+    }
+
+    /// Replaces the pointer to an edited child by those to its parts.
+    fn update_pointer(&mut self, order: Order, parent: u64, position: usize, child: u64, fill: Fill) {
+        let separator = SortKey::from(self.loaded(parent).pointer(position).separator);
+        let pointers = self.split(order, child, &separator, fill);
+        self.splice(parent, position..position + 1, pointers.iter().map(|pointer| Element::bare(pointer)));
+    }
+
+    /// Frees an edited page if it is empty, or splits it if it is too large. Returns the pointers that replace it.
+    fn split(&mut self, order: Order, number: u64, separator: &[u8], fill: Fill) -> Pointers {
+        let pointer = |number, node: &Node, separator: &[u8]| {
+            Pointer { id: PageId { number, version: UNCOMMITTED }, count: node.count(), separator }.encode()
+        };
+        let node = self.loaded(number);
+        let length = node.view().len();
+        if length == 0 {
+            self.free(number);
+            return Pointers::new();
+        }
+        let parts = node.parts(if node.height == 0 { self.sizes.leaf } else { self.sizes.inner }, fill);
+        // The longest part stays in the page, so that the log need not hold it.
+        let Some(kept) = parts.iter().max_by_key(|part| part.len()) else {
+            return [pointer(number, node, separator)].into_iter().collect();
+        };
+        let (whole, mut pointers) = (node.clone(), Pointers::new());
+        self.splice(number, kept.end..length, std::iter::empty());
+        self.splice(number, 0..kept.start, std::iter::empty());
+        for part in &parts {
+            let page = if part == kept { number } else { self.create(whole.height, whole.view(), part.clone()) };
+            let separator = if part.start == 0 { separator.into() } else { whole.separator_at(part.start, order) };
+            pointers.push(pointer(page, self.loaded(page), &separator));
+        }
+        pointers
+    }
+
+    /// Makes the tree higher while its top node is too large, and lower while that has no use.
+    fn fit_top(&mut self, order: Order, fill: Fill) {
+        loop {
+            let top = self.top(order);
+            let length = top.view().len();
+            if top.packed.len() > self.sizes.top && length > if top.height == 0 { 0 } else { FAN_OUT_MIN } {
+                let top = top.clone();
+                let page = self.create(top.height, top.view(), 0..length);
+                let pointers = self.split(order, page, &[], fill);
+                let packed = pack(CollectionType::List, pointers.iter().map(|pointer| Element::bare(pointer)));
+                self.replace_top(order, Node { height: top.height + 1, packed, ..top });
+            } else if top.height > 0 && length == 0 {
+                self.replace_top(order, Node::empty(order.leaf_type(self.of_type), 0));
+            } else if let Some(only) = (top.height > 0 && length == 1).then(|| top.pointer(0).id)
+                && let Some(child) = self.page(only).ok().filter(|child| child.packed.len() <= self.sizes.top / 2)
+            {
+                let child = child.clone();
+                self.free(only.number);
+                self.replace_top(order, child);
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn replace_top(&mut self, order: Order, node: Node) {
+        let dirty = self.dirty.get_mut(&order.top()).expect("every edit changes the top node");
+        dirty.changed = Default::default();
+        dirty.changed.note(0..0, node.view().len());
+        self.nodes.insert(order.top(), node);
+    }
+
+    /// A new page with some entries of a node.
+    fn create(&mut self, height: u8, from: Collection<'_>, positions: Range<usize>) -> u64 {
+        let number = self.next_page;
+        self.next_page += 1;
+        self.nodes.insert(number, Node::empty(from.of_type(), height));
+        self.dirty.insert(number, DirtyNode::default());
+        self.splice(number, 0..0, from.range(positions));
+        number
+    }
+
+    fn free(&mut self, number: u64) {
+        let before = self.nodes.remove(number);
+        self.dirty.entry(number).or_insert(DirtyNode { before, ..DirtyNode::default() });
+    }
+
+    fn splice<'e>(&mut self, number: u64, positions: Range<usize>, new: impl Iterator<Item = Element<'e>> + Clone) {
+        let node = self.nodes.get_mut(number).expect(LOADED);
+        let first_edit = || DirtyNode { before: Some(node.clone()), ..DirtyNode::default() };
+        self.dirty.entry(number).or_insert_with(first_edit).changed.note(positions.clone(), new.clone().count());
+        node.version = UNCOMMITTED;
+        CollectionMut::new(&mut node.packed).splice(positions, new);
+    }
+
+    fn loaded(&self, number: u64) -> &Node {
+        self.nodes.get(number).expect(LOADED)
+    }
+}

@@ -1,0 +1,181 @@
+//! A node of the tree. A leaf is a packed collection of elements, and an inner node a packed list of pointers.
+//!
+//! ```text
+//! pointer   page number u64 │ version u64 │ count of elements u64 │ separator
+//! ```
+//!
+//! Invariant: a child has the sort keys from its separator up to the next one. A node's first separator is ignored.
+
+use std::ops::Range;
+
+use super::order::{Order, SortKey, separator};
+use super::{PageId, UNCOMMITTED};
+use crate::DecodeError;
+use crate::value::{Collection, CollectionMut, CollectionType, Element};
+
+const POINTER_BYTES: usize = 24;
+/// The fewest pointers in each part of a split.
+pub(super) const FAN_OUT_MIN: usize = 4;
+/// Bytes of an element in a packed collection beside its contents.
+const SLOT_BYTES: usize = 5;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Pointer<'a> {
+    pub(super) id: PageId,
+    pub(super) count: usize,
+    pub(super) separator: &'a [u8],
+}
+
+impl Pointer<'_> {
+    pub(super) fn encode(&self) -> SortKey {
+        let mut bytes = SortKey::new();
+        for number in [self.id.number, self.id.version, self.count as u64] {
+            bytes.extend_from_slice(&number.to_le_bytes());
+        }
+        bytes.extend_from_slice(self.separator);
+        bytes
+    }
+}
+
+/// How a split distributes the elements.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fill {
+    Evenly,
+    /// Only the last part has room: a list grows at its back.
+    FromFront,
+    /// Only the first part has room.
+    FromBack,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Node {
+    pub(super) version: u64,
+    /// 0 for a leaf.
+    pub(super) height: u8,
+    pub(super) packed: Vec<u8>,
+}
+
+impl Node {
+    /// `leaf_type` is ignored above the leaves.
+    pub(super) fn empty(leaf_type: CollectionType, height: u8) -> Self {
+        let of_type = if height == 0 { leaf_type } else { CollectionType::List };
+        Self { version: UNCOMMITTED, height, packed: Collection::empty(of_type).packed().to_vec() }
+    }
+
+    /// Checks a node that was read from storage.
+    pub(super) fn checked(self) -> Result<Self, DecodeError> {
+        let view = Collection::parse(&self.packed).filter(|view| view.sections.is_empty()).ok_or(DecodeError::Field)?;
+        let has_pointers = || !view.is_empty() && view.iter().all(|pointer| pointer.label.len() >= POINTER_BYTES);
+        let is_valid = (0..view.len()).all(|at| view.offset(at) <= view.offset(at + 1))
+            && (self.height == 0 || view.of_type() == CollectionType::List && has_pointers());
+        if is_valid { Ok(self) } else { Err(DecodeError::Field) }
+    }
+
+    #[inline]
+    pub(super) fn view(&self) -> Collection<'_> {
+        Collection::parse(&self.packed).expect("nodes are checked when they are loaded")
+    }
+
+    /// The number of elements in and below it.
+    pub(super) fn count(&self) -> usize {
+        if self.height == 0 { self.view().len() } else { self.pointers().map(|pointer| pointer.count).sum() }
+    }
+
+    pub(super) fn pointers(&self) -> impl Iterator<Item = Pointer<'_>> {
+        self.view().iter().map(decode_pointer)
+    }
+
+    /// The children that have some of these ranks, each with its share as its own ranks.
+    pub(super) fn children_in(&self, ranks: Range<usize>) -> impl Iterator<Item = (Pointer<'_>, Range<usize>)> {
+        let shares = self.pointers().scan(0, move |first, pointer| {
+            let start = std::mem::replace(first, *first + pointer.count);
+            let share = || ranks.start.saturating_sub(start)..(ranks.end - start).min(pointer.count);
+            (start < ranks.end).then(|| (pointer, share()))
+        });
+        shares.filter(|(_, share)| !share.is_empty())
+    }
+
+    pub(super) fn pointer(&self, position: usize) -> Pointer<'_> {
+        decode_pointer(self.view().at(position))
+    }
+
+    /// The position of the child in which a sort key belongs.
+    pub(super) fn child_for(&self, key: &[u8]) -> usize {
+        let view = self.view();
+        let (mut low, mut high) = (1, view.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            (low, high) =
+                if view.at(middle).label[POINTER_BYTES..] <= *key { (middle + 1, high) } else { (low, middle) };
+        }
+        low - 1
+    }
+
+    /// The position of the child with a rank, and the rank within that child. The rank behind the last element belongs
+    /// to the last child.
+    pub(super) fn child_at(&self, mut rank: usize) -> (usize, usize) {
+        let last = self.view().len() - 1;
+        for (position, pointer) in self.pointers().enumerate().take(last) {
+            match rank.checked_sub(pointer.count) {
+                Some(left) => rank = left,
+                None => return (position, rank),
+            }
+        }
+        (last, rank)
+    }
+
+    /// The separator between the entry at a position and the one before it.
+    pub(super) fn separator_at(&self, position: usize, order: Order) -> SortKey {
+        match self.height {
+            0 => separator(&order.key(self.view().at(position - 1)), order.key(self.view().at(position))),
+            _ => self.pointer(position).separator.into(),
+        }
+    }
+
+    /// Gives a version to this node, and to its uncommitted pointers. These are all among `changed`.
+    pub(super) fn commit(&mut self, changed: impl Iterator<Item = usize>, version: u64) {
+        self.version = version;
+        for position in changed.take_while(|_| self.height > 0) {
+            let pointer = decode_pointer(Collection::parse(&self.packed).expect("it is a node").at(position));
+            if pointer.id.version == UNCOMMITTED {
+                let encoded = Pointer { id: PageId { version, ..pointer.id }, ..pointer }.encode();
+                let new = std::iter::once(Element::bare(&encoded));
+                CollectionMut::new(&mut self.packed).splice(position..position + 1, new);
+            }
+        }
+    }
+
+    /// The positions of the parts into which it is split; none if it stays whole.
+    pub(super) fn parts(&self, bytes_max: usize, fill: Fill) -> Vec<Range<usize>> {
+        let (view, bytes) = (self.view(), self.packed.len());
+        let (fewest, fill) = if self.height == 0 { (1, fill) } else { (FAN_OUT_MIN, Fill::Evenly) };
+        let length = view.len();
+        if bytes <= bytes_max || length < 2 * fewest {
+            return Vec::new();
+        }
+        let target = if fill == Fill::Evenly { bytes / bytes.div_ceil(bytes_max) } else { bytes_max };
+        let (mut parts, mut start, mut part_bytes) = (Vec::new(), 0, 0);
+        for step in 0..length {
+            let position = if fill == Fill::FromBack { length - 1 - step } else { step };
+            let entry_bytes = view.offset(position + 1) - view.offset(position) + SLOT_BYTES;
+            let is_full = part_bytes + entry_bytes / 2 > target || part_bytes + entry_bytes > bytes_max;
+            if is_full && step - start >= fewest && length - step >= fewest {
+                parts.push(start..step);
+                (start, part_bytes) = (step, 0);
+            }
+            part_bytes += entry_bytes;
+        }
+        parts.push(start..length);
+        if fill == Fill::FromBack {
+            parts = parts.into_iter().rev().map(|part| length - part.end..length - part.start).collect();
+        }
+        parts
+    }
+}
+
+#[inline]
+fn decode_pointer(element: Element<'_>) -> Pointer<'_> {
+    let (numbers, separator) = element.label.split_first_chunk::<POINTER_BYTES>().expect("nodes are checked");
+    let [number, version, count] = [0, 1, 2].map(|at| u64::from_le_bytes(numbers.as_chunks().0[at]));
+    Pointer { id: PageId { number, version }, count: count as usize, separator }
+}

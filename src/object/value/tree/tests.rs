@@ -1,0 +1,354 @@
+//! Trees against a flat model, on three replicas that miss checkpoints, with writes that fail.
+
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngSeed, TestRunner};
+
+use super::order::cursor_of;
+use super::*;
+use crate::value::{Element, TypedValue, pack};
+
+/// A few elements in each page, so that small trees are deep.
+const TINY: PageSizes = PageSizes { leaf: 64, inner: 100, top: 40 };
+
+type Owned = (Vec<u8>, Vec<u8>);
+
+fn owned<'a>(elements: impl Iterator<Item = Element<'a>>) -> Vec<Owned> {
+    elements.map(|element| (element.label.to_vec(), element.value.to_vec())).collect()
+}
+
+fn borrowed((label, value): &Owned) -> Element<'_> {
+    Element { label, value }
+}
+
+/// The elements in the order of their ranks.
+#[derive(Debug, Clone)]
+struct Model(CollectionType, Vec<Owned>);
+
+impl Model {
+    fn element(&self, label: u16, value: u8) -> Owned {
+        // Long labels with a common prefix make long separators.
+        let label = format!("{}{label}", "x".repeat(if label.is_multiple_of(16) { 90 } else { 0 }));
+        let score = [-0.0, 0.0, f64::INFINITY, -1.5, f64::from(value)][usize::from(value % 8).min(4)];
+        let value = match self.0 {
+            CollectionType::Hash => vec![value; usize::from(value % 20)],
+            CollectionType::SortedSet => score.to_le_bytes().to_vec(),
+            CollectionType::List | CollectionType::Set => Vec::new(),
+        };
+        (label.into_bytes(), value)
+    }
+
+    fn remove(&mut self, label: &[u8]) -> bool {
+        self.1.extract_if(.., |other| other.0 == label).count() == 1
+    }
+
+    fn put(&mut self, new: Owned) -> bool {
+        let is_new = !self.remove(&new.0);
+        let at = self.1.partition_point(|other| match self.0 {
+            CollectionType::SortedSet => borrowed(other).sorts_before(&borrowed(&new)),
+            _ => cursor_of(&other.0) < cursor_of(&new.0),
+        });
+        self.1.insert(at, new);
+        is_new
+    }
+}
+
+/// Each replica's pages, with the version of the checkpoint that wrote them.
+#[derive(Default)]
+struct Replicas([BTreeMap<u64, (u64, Option<Vec<u8>>)>; 3]);
+
+impl Replicas {
+    fn store(&mut self, replica: usize, checkpoint: &Checkpoint) {
+        for (number, page) in &checkpoint.pages {
+            let stored = self.0[replica].entry(*number).or_default();
+            if stored.0 < checkpoint.version {
+                *stored = (checkpoint.version, page.clone());
+            }
+        }
+    }
+
+    /// Runs an operation until it has all its pages.
+    fn run<T>(&self, tree: &mut Tree, mut operation: impl FnMut(&mut Tree) -> Result<T, Missing>) -> T {
+        loop {
+            let Missing(pages) = match operation(tree) {
+                Ok(result) => return result,
+                Err(missing) => missing,
+            };
+            assert!(!pages.is_empty());
+            for id in pages {
+                let copies = self.0.iter().map(|replica| replica.get(&id.number).and_then(|page| page.1.as_deref()));
+                assert!([None].into_iter().chain(copies).any(|copy| tree.supply(id, copy).is_ok()), "{id:?} is lost");
+            }
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+enum Step {
+    Add {
+        label: u16,
+        value: u8,
+        count: u16,
+        rank: usize,
+    },
+    Remove(u16),
+    RemoveRange {
+        start: usize,
+        count: usize,
+    },
+    Commit,
+    /// The write is committed here and not chosen.
+    Fail,
+    RollBack,
+    /// All replicas but one store the pages.
+    Checkpoint {
+        except: usize,
+    },
+    Trim,
+    /// The other of two coordinators goes on.
+    Switch,
+    Unload,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let rank = prop_oneof![Just(0), Just(usize::MAX), 0..300usize];
+    let count = prop_oneof![4 => Just(1), 1 => 2..60u16];
+    prop_oneof![
+        12 => (0..300u16, any::<u8>(), count, rank).prop_map(|(label, value, count, rank)| Step::Add { label, value, count, rank }),
+        5 => (0..300u16).prop_map(Step::Remove),
+        2 => (0..200usize, prop_oneof![1..4usize, 1..400usize]).prop_map(|(start, count)| Step::RemoveRange { start, count }),
+        6 => Just(Step::Commit),
+        2 => (0..3usize).prop_map(|except| Step::Checkpoint { except }),
+        6 => prop::sample::select(vec![Step::Fail, Step::RollBack, Step::Trim, Step::Trim, Step::Switch, Step::Unload]),
+    ]
+}
+
+struct World {
+    trees: [Tree; 2],
+    model: Model,
+    /// The chosen root, and its elements.
+    chosen: (Vec<u8>, Model),
+    replicas: Replicas,
+    ballot: u64,
+    checkpoints: Vec<Checkpoint>,
+}
+
+impl World {
+    fn new(of_type: CollectionType, count: u16) -> Self {
+        let mut model = Model(of_type, Vec::new());
+        for label in 0..count {
+            model.put(model.element(label, label as u8));
+        }
+        let packed = pack(of_type, model.1.iter().map(borrowed));
+        let mut tree = Tree::from_packed(Collection::parse(&packed).unwrap(), TINY);
+        tree.commit(1);
+        let root = tree.encode_root();
+        let trees = [tree, Tree::open(&root, |_| TINY).unwrap()];
+        let chosen = (root, model.clone());
+        Self { trees, model, chosen, replicas: Replicas::default(), ballot: 1, checkpoints: Vec::new() }
+    }
+
+    fn run<T>(&mut self, operation: impl FnMut(&mut Tree) -> Result<T, Missing>) -> T {
+        self.replicas.run(&mut self.trees[0], operation)
+    }
+
+    fn commit(&mut self) {
+        self.ballot += 1;
+        self.trees[0].commit(self.ballot);
+        self.chosen = (self.trees[0].encode_root(), self.model.clone());
+    }
+
+    fn reopen(&mut self) {
+        self.trees[0].reopen(&self.chosen.0).unwrap();
+        self.model = self.chosen.1.clone();
+    }
+
+    fn add(&mut self, new: Vec<Owned>, rank: usize) {
+        if self.model.0 == CollectionType::List {
+            let rank = rank.min(self.model.1.len());
+            self.run(|tree| tree.insert(rank, new.iter().map(borrowed)));
+            return drop(self.model.1.splice(rank..rank, new));
+        }
+        for element in new {
+            assert_eq!(self.run(|tree| tree.put(borrowed(&element))), self.model.put(element));
+        }
+    }
+
+    fn take(&mut self, step: &Step) {
+        let length = self.model.1.len();
+        match *step {
+            Step::Add { label, value, count, rank } => {
+                self.add((label..label + count).map(|label| self.model.element(label, value)).collect(), rank);
+            }
+            Step::Remove(label) => {
+                let (element, rank) = (self.model.element(label, 0), usize::from(label));
+                if self.model.0 != CollectionType::List {
+                    assert_eq!(self.run(|tree| tree.remove(&element.0)), self.model.remove(&element.0));
+                } else if rank < length {
+                    self.run(|tree| tree.replace(rank, borrowed(&element)));
+                    self.model.1[rank] = element;
+                }
+            }
+            Step::RemoveRange { start, count } => {
+                let ranks = start.min(length)..(start + count).min(length);
+                self.run(|tree| tree.remove_range(ranks.clone()));
+                self.model.1.drain(ranks);
+            }
+            Step::Commit => self.commit(),
+            Step::Fail => {
+                self.ballot += 1;
+                self.trees[0].commit(self.ballot);
+                self.reopen();
+            }
+            Step::RollBack => {
+                self.trees[0].roll_back();
+                self.model = self.chosen.1.clone();
+            }
+            Step::Checkpoint { except } => self.checkpoint(except),
+            Step::Trim => {
+                self.checkpoints.last().into_iter().for_each(|last| self.trees[0].trim_log(last.version));
+                self.commit();
+            }
+            Step::Switch => {
+                self.trees.swap(0, 1);
+                self.reopen();
+            }
+            Step::Unload => self.trees[0].unload_pages(),
+        }
+        assert_eq!(self.trees[0].len(), self.model.1.len());
+    }
+
+    fn checkpoint(&mut self, except: usize) {
+        self.commit();
+        let checkpoint = self.run(|tree| tree.checkpoint());
+        (0..3).filter(|replica| *replica != except).for_each(|replica| self.replicas.store(replica, &checkpoint));
+        self.checkpoints.push(checkpoint);
+    }
+
+    fn check_reads(&mut self) {
+        let Model(of_type, elements) = self.model.clone();
+        assert_eq!(self.run(|tree| Ok(owned(tree.range(0..tree.len())?))), elements);
+        for (rank, element) in elements.iter().enumerate() {
+            assert_eq!(self.run(|tree| Ok(owned(tree.range(rank..rank + 1)?))), std::slice::from_ref(element));
+            if of_type != CollectionType::List {
+                assert!(self.run(|tree| Ok(tree.get(&element.0)? == Some(borrowed(element)))));
+            }
+            if of_type == CollectionType::SortedSet {
+                assert_eq!(self.run(|tree| tree.rank_of(borrowed(element).score(), &element.0)), rank);
+            }
+        }
+        let (mut scanned, mut cursor) = (Vec::new(), Some(0).filter(|_| of_type != CollectionType::List));
+        while let Some(from) = cursor {
+            let (found, next) =
+                self.run(|tree| tree.scan(from, 7).map(|(found, next)| (owned(found.into_iter()), next)));
+            scanned.extend(found);
+            cursor = Some(next).filter(|next| *next != 0);
+        }
+        let is_complete = scanned.len() == elements.len() && elements.iter().all(|element| scanned.contains(element));
+        assert!(is_complete || of_type == CollectionType::List);
+    }
+
+    /// After a last checkpoint and all late ones, a replica has exactly the pages that the root reaches.
+    fn check_pages(&mut self) {
+        self.checkpoint(0);
+        self.take(&Step::Trim);
+        assert_eq!(self.trees[0].log_bytes(), 0);
+        self.checkpoints.iter().rev().for_each(|checkpoint| self.replicas.store(0, checkpoint));
+        self.replicas.0[1..].fill(BTreeMap::new());
+        self.trees[0] = Tree::open(&self.chosen.0, |_| TINY).unwrap();
+        self.check_reads();
+        let reached = self.trees[0].nodes.0.len() - Order::all_of(self.model.0).len();
+        assert_eq!(self.replicas.0[0].values().filter(|(_, page)| page.is_some()).count(), reached);
+    }
+}
+
+/// Whether all histories pass. Each is seeded.
+fn histories_pass() -> Result<(), String> {
+    let is_mutated = Mutation::NARROW.iter().any(|mutation| mutated(*mutation));
+    let max_shrink_iters = if is_mutated { 0 } else { 1000 };
+    let config = Config { cases: 150, max_shrink_iters, rng_seed: RngSeed::Fixed(48), ..Config::default() };
+    let history = (prop::sample::select(&CollectionType::ALL[..]), 0..200u16, prop::collection::vec(step(), 0..120));
+    let passed =
+        TestRunner::new(Config { failure_persistence: None, ..config }).run(&history, |(of_type, count, steps)| {
+            let mut world = World::new(of_type, count);
+            steps.iter().for_each(|step| world.take(step));
+            world.check_reads();
+            world.check_pages();
+            Ok(())
+        });
+    passed.map_err(|error| error.to_string())
+}
+
+#[test]
+fn a_tree_follows_its_model_through_failed_writes_and_missed_checkpoints() {
+    histories_pass().unwrap();
+}
+
+#[cfg(feature = "mutations")]
+#[test]
+fn the_histories_catch_each_deliberate_bug() {
+    for bug in [Mutation::PageVersionUnchecked, Mutation::CachedPageUnchecked, Mutation::TrimBeyondCheckpoint] {
+        let _on = crate::mutation::switch(Some(bug));
+        assert!(histories_pass().is_err(), "{bug:?}");
+    }
+}
+
+/// A tree of `count` elements whose pages are all on the replicas, and none in memory.
+fn stored(of_type: CollectionType, count: usize, sizes: PageSizes) -> (Tree, Replicas) {
+    let labels: Vec<_> = (0..count).map(|label| format!("{label:020}")).collect();
+    let value = if of_type == CollectionType::SortedSet { &[0; 8][..] } else { &[] };
+    let packed = pack(of_type, labels.iter().map(|label| Element { label: label.as_bytes(), value }));
+    let (mut tree, mut replicas) = (Tree::from_packed(Collection::parse(&packed).unwrap(), sizes), Replicas::default());
+    tree.commit(1);
+    replicas.store(0, &tree.checkpoint().unwrap());
+    tree.trim_log(1);
+    tree.unload_pages();
+    (tree, replicas)
+}
+
+#[test]
+fn a_write_of_a_large_collection_reads_and_logs_little() {
+    for of_type in CollectionType::ALL {
+        let (mut tree, replicas) = stored(of_type, 100_000, PageSizes::of(of_type));
+        let value = if of_type == CollectionType::SortedSet { &[1; 8][..] } else { &[] };
+        let new = Element { label: b"new", value };
+        replicas.run(&mut tree, |tree| match of_type {
+            CollectionType::List => tree.insert(100_000, std::iter::once(new)),
+            _ => tree.put(new).map(drop),
+        });
+        tree.commit(2);
+        let (nodes, bytes) = (tree.nodes.0.len(), tree.encode_root().len());
+        assert!(nodes <= 14 && bytes <= 3000, "{of_type:?}: {nodes} nodes, and a root of {bytes} bytes");
+    }
+}
+
+#[test]
+fn a_trim_of_a_list_reads_only_the_leaves_at_its_ends() {
+    let (mut tree, mut replicas) = stored(CollectionType::List, 1000, TINY);
+    replicas.run(&mut tree, |tree| Ok(tree.range(1..2)?.chain(tree.range(998..999)?).count()));
+    replicas.0[0].retain(|_, (_, page)| root::decode_page(page.as_ref().unwrap()).unwrap().height > 0);
+    replicas.run(&mut tree, |tree| tree.remove_range(1..999));
+    assert_eq!(tree.len(), 2);
+}
+
+#[test]
+fn a_copy_of_another_version_is_refused_with_the_cause() {
+    let (mut tree, mut replicas) = stored(CollectionType::List, 10, PageSizes { top: 200, leaf: 1000, ..TINY });
+    let copy = |replicas: &Replicas| replicas.0[0][&FIRST_PAGE].1.clone().unwrap();
+    let (old_root, old_copy) = (tree.encode_root(), copy(&replicas));
+    replicas.run(&mut tree, |tree| tree.replace(0, Element::bare(b"new")));
+    tree.commit(2);
+    replicas.store(0, &tree.checkpoint().unwrap());
+    tree.trim_log(2);
+    let supply = |root: &[u8], copy: &[u8]| {
+        let mut tree = Tree::open(root, PageSizes::of).unwrap();
+        let id = tree.range(0..1).err().unwrap().0[0];
+        tree.supply(id, Some(copy))
+    };
+    assert_eq!(supply(&tree.encode_root(), &old_copy), Err(PageError::Behind));
+    assert_eq!(supply(&old_root, &copy(&replicas)), Err(PageError::StaleRoot));
+    assert_eq!(supply(&old_root, &old_copy[..40]), Err(PageError::Damaged(DecodeError::Field)));
+    assert_eq!(supply(&old_root, &old_copy), Ok(()));
+    for stored in [old_root, old_copy] {
+        assert!(matches!(TypedValue::of(&stored), TypedValue::Unknown), "no command reads it as a packed collection");
+    }
+}
