@@ -53,7 +53,22 @@ impl Loss {
     }
 }
 
+/// A restore skips at least this many incarnations: more than a node takes between a snapshot and its restore.
+const SKIPPED_INCARNATIONS: u16 = 256;
+
 impl NodeMeta {
+    /// Records a restore from a snapshot. The member may have used later incarnations than the snapshot knows. While it
+    /// is cut off, no peer tells it so, and its dots would replace writes that it has lost (rule S1). So it skips far
+    /// ahead; `random` keeps two restores of one snapshot apart.
+    pub fn note_restore(&mut self, random: u8) {
+        self.clean = false;
+        self.note_loss(Loss::Restored);
+        if self.cluster.has_others {
+            let skipped_to = self.incarnation.checked_add(SKIPPED_INCARNATIONS + u16::from(random));
+            self.incarnation = skipped_to.filter(|next| *next < u16::MAX).unwrap_or(self.incarnation);
+        }
+    }
+
     /// Records that the node may lack data that its cluster has. Takes effect only once saved.
     pub fn note_loss(&mut self, loss: Loss) {
         if self.cluster.name_hash == [0; 8] {
@@ -95,5 +110,20 @@ mod tests {
         meta.cluster.name_hash = *b"cluster!";
         meta.note_loss(Loss::Damage);
         assert!(meta.cluster.is_refilling);
+    }
+
+    #[test]
+    fn a_restored_member_does_not_take_an_incarnation_of_the_lost_time() {
+        let mut snapshot = NodeMeta::found(1, 8).unwrap();
+        (snapshot.cluster.name_hash, snapshot.cluster.has_others) = ([1; 8], true);
+        let mut original = snapshot.clone();
+        (0..200).for_each(|_| original.take_incarnation().unwrap());
+        let [first, second] = [0, 9].map(|random| {
+            let mut restored = snapshot.clone();
+            restored.note_restore(random);
+            restored.take_incarnation().unwrap();
+            restored.incarnation
+        });
+        assert!(original.incarnation < first && first < second);
     }
 }

@@ -4,6 +4,7 @@
 //! instant, so a quorum of them may lack an acknowledged write that the third has. Members that are not restored yet
 //! are in the map, and tombstone GC waits for them.
 
+use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
 use annulus_cluster::control_plane::membership::Membership;
@@ -13,7 +14,7 @@ use super::{RestoreError, at, copy, target};
 use crate::node::files::members_file;
 use crate::node::files::replica_states_file;
 use crate::node::files::secrets::name_hash;
-use crate::node_meta::{Loss, NodeMeta};
+use crate::node_meta::NodeMeta;
 
 /// The identity and membership map of the restored node.
 pub(super) struct Member {
@@ -27,8 +28,7 @@ impl Member {
         let path = source.root.join(members_file::FILE_NAME);
         let damaged = |error: members_file::MembersError| RestoreError::Damaged { path, what: error.to_string() };
         let (mut map, mut meta) = (members_file::read(&source.root).map_err(damaged)?, source.meta.clone());
-        meta.clean = false;
-        meta.note_loss(Loss::Restored);
+        meta.note_restore(RandomState::new().hash_one(meta.node_id) as u8);
         let Some(name) = new_cluster else { return Ok(Self { meta, map }) };
         let Some(map) = map.as_mut().filter(|map| !map.is_empty()) else {
             return Err(target(

@@ -217,7 +217,7 @@ impl Machine {
     pub fn restore(&mut self) {
         self.roll_back();
         self.files.watermarks = None;
-        self.meta.iter_mut().for_each(|meta| meta.note_loss(node_meta::Loss::Restored));
+        self.meta.iter_mut().for_each(|meta| meta.note_restore(0));
     }
 
     /// The same with `--cluster`.
