@@ -210,7 +210,7 @@ impl MemoryStore {
     }
 
     /// Writes a plain value over the record of `old`, and updates the key directory. Returns false and changes nothing
-    /// unless both records have the same actor, floor and size; the caller then inserts a new record.
+    /// unless both records have the same actor, floor and size class; the caller then inserts a new record.
     #[inline]
     pub(crate) fn write_in_place(
         &mut self,

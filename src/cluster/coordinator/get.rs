@@ -239,7 +239,8 @@ impl Get {
         self.ring = begun.mark;
         self.tally.start((begun.owners.into(), begun.are_all, begun.mark), self.quorum.r, self.quorum.pr);
         self.tally.trusts_partial |= turn.trusts_partial(self.partition, &self.key);
-        self.tally.trusts_absent |= self.tally.trusts_partial && turn.starts_empty(self.partition, &self.key);
+        self.tally.trusts_absent =
+            self.tally.trusts_partial && self.quorum.r == 1 && turn.starts_empty(self.partition, &self.key);
         self.tally.ask(turn.common.node, self.is_owner);
     }
 
@@ -518,7 +519,8 @@ impl Get {
             }
             let is_settled = self.tally.is_settled();
             match verdict {
-                Verdict::Met if has_own || is_settled => self.answer(turn),
+                // Without a replica, only all fallbacks together know what this side has written.
+                Verdict::Met if has_own && !self.tally.trusts_absent || is_settled => self.answer(turn),
                 _ if is_settled && self.begins_anew(turn) => return,
                 _ if is_settled => self.answer_what_is_known(turn),
                 _ => return,

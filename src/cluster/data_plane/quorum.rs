@@ -349,7 +349,7 @@ impl ReadTally {
         let fewer = u8::from(mutated(Mutation::ReadAnswersEarly));
         self.owners = owners;
         self.trusts_partial = mutated(Mutation::PartialReplicaCounts);
-        self.trusts_absent = mutated(Mutation::FallbackNotFoundCounts);
+        self.trusts_absent = false;
         self.are_all = (are_all || mutated(Mutation::AbsentWithoutWitness)).then_some(mark);
         self.need = (r.saturating_sub(fewer).max(1), pr.saturating_sub(fewer));
         self.witnesses.clear();
@@ -431,7 +431,8 @@ impl ReadTally {
         let are_all = self.are_all.is_some() && have_all_told;
         let is_counted = |witness: &&Witness| witness.counts || (are_all && witness.is_owner);
         let owners = answered().filter(is_counted).count();
-        let knows = |other: &&Witness| other.knowing != Knowing::Absent || self.trusts_absent;
+        let trusts_absent = self.trusts_absent || mutated(Mutation::FallbackNotFoundCounts);
+        let knows = |other: &&Witness| other.knowing != Knowing::Absent || trusts_absent;
         let may_count = |other: &&Witness| have_all_told || !other.is_owner || self.trusts_partial;
         let others = answered().filter(|other| !is_counted(other) && may_count(other) && knows(other)).count();
         assert!(owners <= self.owners, "no more replicas count than exist");

@@ -8,7 +8,7 @@
 //! ```text
 //! versions   for each element: count u32 │ version…
 //! version    tag u128 │ 0: the element's value │ 1, bytes u32, another value │ 2, increment i64
-//! changes    expiry u64 │ sets it u8 │ count u32, required dots │ count u32, (label, version) │ count u32, (label, tag)
+//! changes    expiry u64 │ 0 keeps, 1 sets, 2 shortens it │ count u32, required dots │ count u32, (label, version) │ count u32, (label, tag)
 //! ```
 //!
 //! An element without versions has tag 0. Of concurrent values the one with the highest tag is shown, plus all increments.
@@ -107,6 +107,17 @@ fn shown<'a>(versions: &[ElementVersion<'a>]) -> Cow<'a, [u8]> {
     number.map_or(Cow::Borrowed(value), |number| Cow::Owned(number.to_string().into_bytes()))
 }
 
+/// The effect of a deferred write on the expiry of a collection that exists when it is folded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExpiryEffect {
+    /// The collection keeps its expiry.
+    Keeps = 0,
+    /// The write has created the key anew, after removals had emptied it.
+    Sets = 1,
+    /// The earlier of the two expiries holds.
+    Shortens = 2,
+}
+
 /// The changes of one write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changes<'a> {
@@ -114,8 +125,8 @@ pub struct Changes<'a> {
     pub of_type: CollectionType,
     /// The key's expiry after the write; 0 for never.
     pub expires_at_ms: u64,
-    /// The write has set that expiry.
-    pub sets_expiry: bool,
+    /// How that expiry applies.
+    pub expiry_effect: ExpiryEffect,
     /// Deferred writes whose additions it may remove. Its object must include them (rule D7).
     pub required: Vec<Dot>,
     added: Vec<(&'a [u8], ElementVersion<'a>)>,
@@ -134,11 +145,28 @@ impl<'a> Changes<'a> {
         Ok(Self {
             of_type,
             expires_at_ms: reader.u64()?,
-            sets_expiry: reader.u8()? == 1,
+            expiry_effect: match reader.u8()? {
+                0 => ExpiryEffect::Keeps,
+                1 => ExpiryEffect::Sets,
+                2 => ExpiryEffect::Shortens,
+                _ => return Err(DecodeError::Field),
+            },
             required: read_list(reader, |it| Ok(Dot::new(it.clock()?, Actor::from_raw(it.u64()?))))?,
             added: read_list(reader, |it| Ok((read_bytes(it)?, ElementVersion::read(it, &[])?)))?,
             removed: read_list(reader, |it| Ok((read_bytes(it)?, u128::from_le_bytes(it.array()?))))?,
         })
+    }
+
+    /// A collection's expiry after this write; 0 is never.
+    #[must_use]
+    pub fn expiry_after(&self, before_ms: u64) -> u64 {
+        match self.expiry_effect {
+            ExpiryEffect::Keeps => before_ms,
+            ExpiryEffect::Sets => self.expires_at_ms,
+            ExpiryEffect::Shortens => {
+                [before_ms, self.expires_at_ms].into_iter().filter(|ms| *ms != 0).min().unwrap_or(0)
+            }
+        }
     }
 
     /// The numbers of versions that it adds and removes.
@@ -154,7 +182,7 @@ impl<'a> Changes<'a> {
         stored[FLAGS_AT] = DEFERRED;
         set_only_removes(&mut stored, self.added.is_empty());
         Section::Changes.append(&mut stored, |out| {
-            out.extend(self.expires_at_ms.to_le_bytes().into_iter().chain([self.sets_expiry.into()]));
+            out.extend(self.expires_at_ms.to_le_bytes().into_iter().chain([self.expiry_effect as u8]));
             put_count(out, self.required.len());
             out.extend(
                 self.required.iter().flat_map(|dot| [dot.clock.raw(), dot.actor.raw()]).flat_map(u64::to_le_bytes),
@@ -224,7 +252,14 @@ impl<'a> OrMap<'a> {
         }
         let replaced = self.elements.iter().zip(stays).filter(|(_, stays)| !stays);
         let removed = replaced.flat_map(|((label, versions), _)| versions.iter().map(|it| (*label, it.tag))).collect();
-        Changes { of_type: self.of_type, expires_at_ms: 0, sets_expiry: false, required: Vec::new(), added, removed }
+        Changes {
+            of_type: self.of_type,
+            expires_at_ms: 0,
+            expiry_effect: ExpiryEffect::Keeps,
+            required: Vec::new(),
+            added,
+            removed,
+        }
     }
 
     /// Applies changes, whose order does not matter.

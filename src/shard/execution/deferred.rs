@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::paxos::acceptor::are_enough;
 use annulus_engine::{Disk, Key};
-use annulus_object::value::or_map::{Addition, Changes, OrMap};
+use annulus_object::keyspace::Policy;
+use annulus_object::value::or_map::{Addition, Changes, ExpiryEffect, OrMap};
 use annulus_object::value::{self, Collection, Receipts};
 use annulus_object::{Dot, ObjectView, SiblingRef};
 
@@ -61,9 +62,10 @@ impl Folded {
         let mut map = OrMap::of(root);
         map.apply(&changes);
         let mut value = map.encode();
-        let mut expiries = changes.iter().filter(|changes| changes.sets_expiry || base.is_none());
-        let expires_at_ms = expiries.next_back().map(|last| last.expires_at_ms).or(base.map(|base| base.expires_at_ms));
-        let expires_at_ms = expires_at_ms.unwrap_or(0);
+        let expires_at_ms = match base {
+            Some(base) => changes.iter().fold(base.expires_at_ms, |before_ms, next| next.expiry_after(before_ms)),
+            None => changes.last().map_or(0, |last| last.expires_at_ms),
+        };
         if has_expired(expires_at_ms, now_ms) {
             value = Collection::empty(root.of_type()).packed().to_vec();
         }
@@ -92,6 +94,7 @@ pub(super) fn new_tag(core: &mut Core) -> u128 {
 /// The deferred write for a change, as a change that sets its value. `None` if the change is not of a hash or a set.
 pub(super) fn defer(
     core: &mut Core,
+    policy: &Policy,
     object: &ReadObject<'_>,
     change: &Change,
     additions: &[Addition],
@@ -109,14 +112,21 @@ pub(super) fn defer(
     };
     let mut changes =
         OrMap::of(old.unwrap_or(Collection::empty(new.of_type()))).changes_to(new, additions, new_tag(core));
-    (changes.expires_at_ms, changes.sets_expiry) =
-        (expires_at_ms, expires_at_ms != old_expiry_ms || old.is_none() && object.is_folded());
+    // A key that looks new here may exist on the other side, whose expiry then stays.
+    changes.expiry_effect = match old {
+        None if object.has_stored_value() => ExpiryEffect::Sets,
+        None if expires_at_ms != policy.default_expiry_ms(core.now.unix_ms) => ExpiryEffect::Shortens,
+        Some(_) if expires_at_ms != old_expiry_ms => ExpiryEffect::Shortens,
+        _ => ExpiryEffect::Keeps,
+    };
+    changes.expires_at_ms = expires_at_ms;
     let removes = changes.counts().1 > 0;
     if removes {
         changes.required = object.deferred().map(|sibling| sibling.dot).collect();
     }
     // The other side may extend the collection's expiry, and a removal or an earlier expiry has to last as long.
-    let expires_at_ms = if removes || changes.sets_expiry && object.shown().is_some() { 0 } else { expires_at_ms };
+    let lasts = removes || changes.expiry_effect != ExpiryEffect::Keeps && object.shown().is_some();
+    let expires_at_ms = if lasts { 0 } else { expires_at_ms };
     Some(Change::Set { value: NewValue::Collection(changes.encode()), expires_at_ms })
 }
 

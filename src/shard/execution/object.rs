@@ -51,6 +51,12 @@ impl<'a> ReadObject<'a> {
         self.is_folded
     }
 
+    /// Whether the key has a value apart from its deferred writes.
+    pub(super) fn has_stored_value(&self) -> bool {
+        let stored = self.view.and_then(|view| shown_of(view, self.now_ms)?.value);
+        stored.is_some_and(|stored| !value::is_hidden(stored))
+    }
+
     /// The key's collection, which may be empty.
     pub(super) fn collection(&self) -> Option<Collection<'a>> {
         value::collection_of(self.shown?.value?)

@@ -34,7 +34,7 @@ use super::executor::run_handler;
 use super::object::ReadObject;
 use super::own_writes::OwnWrite;
 use super::proposers::{Job, Task, take_batch};
-use super::quorum::{WriteFacts, Written, get_request, misses_own_write, put_request, quorum, read_quorum};
+use super::quorum::{WriteFacts, Written, get_request, misses_own_write, put_request, read_quorum};
 use super::receipts::Doubt;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
 use super::{Answers, Execution};
@@ -132,8 +132,8 @@ fn only_removes(task: &Task) -> bool {
 /// Whether a majority of the key's acceptors is reachable, and as many as the command's R and W require.
 fn has_majority(core: &Core, command: &Parked) -> bool {
     let view = &core.cluster.view;
-    view.routes.knows_claims()
-        && can_prepare(&*view.routes, view.own, command.partition, quorum(core, command.asker, &command.policy))
+    let quorum = read_quorum(core, command.asker, &command.policy, command.partition);
+    view.routes.knows_claims() && can_prepare(&*view.routes, view.own, command.partition, quorum)
 }
 
 /// Whether a command replies with the value that it replaces.
@@ -350,7 +350,8 @@ impl<D: Disk> Execution<D> {
             let receipt = self.seal(core, round.tasks[0].command.partition, &object, &mut change, additions);
             round.sent = receipt.map_or(round.sent, |receipt| Sent::Collection(receipt, core.now_us()));
         } else if round.merges()
-            && let Some(deferred) = defer(core, &object, &change, &additions.unwrap_or_default())
+            && let Some(deferred) =
+                defer(core, &round.tasks[0].command.policy, &object, &change, &additions.unwrap_or_default())
         {
             round.sent = Sent::Deferred;
             core.counts.add(Metric::WritesDeferred, u64::from(deferred != Change::None));

@@ -177,6 +177,27 @@ fn deferred_deletes_and_expiries_hold() {
 }
 
 #[test]
+fn a_side_that_has_not_seen_a_cart_only_shortens_its_expiry() {
+    for (blind, seconds) in [
+        ("SADD cart:1 b", 5000),
+        ("SADD cart:1 b; SREM cart:1 b; SADD cart:1 c", 5000),
+        ("SADD cart:1 b; EXPIRE cart:1 300", 300),
+    ] {
+        let (mut fleet, [minority, majority, _]) = fleet_with(&["cart: preset cart ttl 10min"]);
+        fleet.cut_off(0);
+        fleet.publish();
+        assert_eq!(fleet.ask(majority, "SADD cart:1 a; EXPIRE cart:1 5000"), [":1|"; 2]);
+        for command in blind.split("; ") {
+            assert_eq!(fleet.ask(minority, command), [":1|"], "{command}");
+        }
+        fleet.heal();
+        let said = fleet.ask(majority, "DYN.CONSISTENCY R 3; SCARD cart:1; TTL cart:1");
+        let left: u64 = said[2].trim_matches([':', '|']).parse().unwrap();
+        assert!(said[1] == ":2|" && (seconds - 30..=seconds).contains(&left), "{blind}: {said:?}");
+    }
+}
+
+#[test]
 fn a_cart_takes_a_limited_number_of_deferred_writes() {
     let (mut fleet, [minority, ..]) = split_carts("SADD cart:1 first");
     let said: Vec<String> =
