@@ -185,13 +185,15 @@ impl Section {
     }
 
     fn find_in(self, sections: &[u8]) -> Option<crate::Reader<'_>> {
+        Self::all_in(sections).find(|(tag, _)| *tag == self as u8).map(|(_, contents)| contents)
+    }
+
+    /// The tag and the contents of each section.
+    fn all_in(sections: &[u8]) -> impl Iterator<Item = (u8, crate::Reader<'_>)> {
         let mut sections = crate::Reader { rest: sections };
-        loop {
+        std::iter::from_fn(move || {
             let (tag, bytes) = (sections.u8().ok()?, sections.u32().ok()?);
-            let rest = sections.take(bytes as usize).ok()?;
-            if tag == self as u8 {
-                return Some(crate::Reader { rest });
-            }
-        }
+            Some((tag, crate::Reader { rest: sections.take(bytes as usize).ok()? }))
+        })
     }
 }

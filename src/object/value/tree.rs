@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use super::{Collection, CollectionType};
+use super::{Collection, CollectionType, or_map};
 use crate::mutation::{Mutation, mutated};
 use crate::{DecodeError, KeyMap};
 use node::Node;
@@ -94,6 +94,10 @@ impl PageSizes {
     }
 }
 
+/// Tells a tree from the other trees that its key has had. The names of its pages include it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TreeId(pub u128);
+
 /// The writes that bring the stored pages up to a root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checkpoint {
@@ -141,6 +145,7 @@ impl Nodes {
 /// A root, the pages that were loaded for it, and the edits since its last commit.
 #[derive(Debug)]
 pub struct Tree {
+    id: TreeId,
     of_type: CollectionType,
     sizes: PageSizes,
     version: u64,
@@ -154,11 +159,14 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// A tree with the elements of a packed collection. It has to be committed.
+    /// A tree with the elements of a packed collection. It has to be committed. Pages have no room for the versions of
+    /// an observed-remove map, so the collection has none (asserted).
     #[must_use]
-    pub fn from_packed(collection: Collection<'_>, sizes: PageSizes) -> Self {
+    pub fn from_packed(id: TreeId, collection: Collection<'_>, sizes: PageSizes) -> Self {
+        assert!(!or_map::has_versions(&collection), "a removal would no longer find the versions that it names");
         let of_type = collection.of_type();
         let mut tree = Self {
+            id,
             of_type,
             sizes,
             version: 0,
@@ -173,6 +181,12 @@ impl Tree {
             tree.fill(order, collection);
         }
         tree
+    }
+
+    /// Its id.
+    #[must_use]
+    pub fn id(&self) -> TreeId {
+        self.id
     }
 
     /// Its type.
@@ -190,7 +204,12 @@ impl Tree {
     /// Takes a stored copy of a [`Missing`] page. The caller tries `None` first: the log may hold all of the page, or the
     /// patches that a loaded copy lacks.
     pub fn supply(&mut self, id: PageId, stored: Option<&[u8]>) -> Result<(), PageError> {
-        assert!(id.number >= FIRST_PAGE && !self.dirty.contains_key(&id.number), "only a missing page is supplied");
+        assert!(id.number >= FIRST_PAGE, "a top node is never missing");
+        // Another command may have loaded or edited the page while this copy was fetched.
+        let is_outdated = self.log.latest_version(id.number) > Some(id.version);
+        if is_outdated || self.dirty.contains_key(&id.number) || self.page(id).is_ok() {
+            return Ok(());
+        }
         let loaded = || self.nodes.get(id.number).filter(|node| node.version < id.version).cloned();
         let node = self.log.replay(id.number, stored.map(root::decode_page).transpose()?.or_else(loaded))?;
         match node.version.cmp(&id.version) {
@@ -254,7 +273,7 @@ impl Tree {
         for (id, is_freed) in self.log.pages() {
             match self.page(id) {
                 _ if is_freed => pages.push((id.number, None)),
-                Ok(node) => pages.push((id.number, Some(root::encode_page(node)))),
+                Ok(node) => pages.push((id.number, Some(root::encode_page(self.of_type, node)))),
                 Err(_) => missing.0.push(id),
             }
         }

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::node::{FAN_OUT_MIN, Fill, Node, Pointer};
 use super::order::{Order, SortKey};
-use super::read::Path;
+use super::read::{MISSING_MAX, Path};
 use super::{DirtyNode, Missing, PageId, Tree, UNCOMMITTED};
 use crate::value::{Collection, CollectionMut, CollectionType, Element, pack};
 
@@ -85,14 +85,15 @@ impl Tree {
     }
 
     /// Removes the elements at some ranks, which are at most the length (asserted). Except in a sorted set, the leaves
-    /// that it removes whole are not read.
+    /// that it removes whole are not read. The log grows by a patch for each page that it changes or frees.
     pub fn remove_range(&mut self, ranks: Range<usize>) -> Result<(), Missing> {
         assert!(ranks.end <= self.len(), "the command has checked the ranks");
         let (order, mut missing) = (Order::of_ranks(self.of_type), Missing::default());
         let mut members = Vec::new();
         if order == Order::Score {
             members.extend(self.range(ranks.clone())?.map(|member| member.label.to_vec()));
-            missing.0.extend(members.iter().filter_map(|member| self.get(member).err()).flat_map(|lacked| lacked.0));
+            let lacked = members.iter().filter_map(|member| self.get(member).err()).flat_map(|lacked| lacked.0);
+            missing.0.extend(lacked.take(MISSING_MAX));
             missing.0.sort_unstable();
             missing.0.dedup();
         }
@@ -186,8 +187,13 @@ impl Tree {
             return Pointers::new();
         }
         let parts = node.parts(if node.height == 0 { self.sizes.leaf } else { self.sizes.inner }, fill);
-        // The longest part stays in the page, so that the log need not hold it.
-        let Some(kept) = parts.iter().max_by_key(|part| part.len()) else {
+        // The part with the most committed bytes stays in the page, so that the log need not hold them.
+        let (view, changed) = (node.view(), &self.dirty[&number].changed);
+        let committed_bytes = |part: &&Range<usize>| -> usize {
+            let committed = (*part).clone().filter(|position| !changed.contains(*position));
+            committed.map(|position| view.offset(position + 1) - view.offset(position)).sum()
+        };
+        let Some(kept) = parts.iter().max_by_key(committed_bytes) else {
             return [pointer(number, node, separator)].into_iter().collect();
         };
         let (whole, mut pointers) = (node.clone(), Pointers::new());

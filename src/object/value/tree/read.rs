@@ -10,7 +10,7 @@ use super::{Missing, Tree};
 use crate::value::{Collection, CollectionType, Element};
 
 /// The most pages that one failed read asks for.
-const MISSING_MAX: usize = 1024;
+pub(super) const MISSING_MAX: usize = 1024;
 
 /// The way from a top node to a leaf: each node's number, and a position in it.
 pub(super) type Path = SmallVec<[(u64, usize); 8]>;
@@ -137,7 +137,7 @@ impl Tree {
         }
         for (pointer, ranks) in node.children_in(ranks) {
             match self.page(pointer.id) {
-                _ if missing.0.len() == MISSING_MAX => return,
+                _ if missing.0.len() >= MISSING_MAX => return,
                 Ok(child) => self.collect_leaves(child, ranks, leaves, missing),
                 Err(_) => missing.0.push(pointer.id),
             }
@@ -148,7 +148,7 @@ impl Tree {
     pub(super) fn collect_missing_for_removal(&self, node: &Node, ranks: Range<usize>, missing: &mut Missing) {
         for (pointer, ranks) in (node.height > 0).then(|| node.children_in(ranks)).into_iter().flatten() {
             match self.page(pointer.id) {
-                _ if missing.0.len() == MISSING_MAX => return,
+                _ if missing.0.len() >= MISSING_MAX => return,
                 _ if node.height == 1 && ranks.len() == pointer.count => {}
                 Ok(child) => self.collect_missing_for_removal(child, ranks, missing),
                 Err(_) => missing.0.push(pointer.id),

@@ -54,6 +54,11 @@ impl ChangedRanges {
         }
     }
 
+    pub(super) fn contains(&self, position: usize) -> bool {
+        let next = self.0.partition_point(|range| range.start + range.added <= position);
+        self.0.get(next).is_some_and(|range| range.start <= position)
+    }
+
     pub(super) fn positions(&self) -> impl Iterator<Item = usize> {
         self.0.iter().flat_map(|range| range.start..range.start + range.added)
     }
@@ -111,6 +116,10 @@ impl RedoLog {
     pub(super) fn pages(&self) -> impl Iterator<Item = (PageId, bool)> {
         let latest = self.pages.iter().filter_map(|(number, patches)| Some((*number, patches.last()?)));
         latest.map(|(number, last)| (PageId { number, version: last.version }, matches!(last.kind, PatchKind::Freed)))
+    }
+
+    pub(super) fn latest_version(&self, number: u64) -> Option<u64> {
+        Some(self.pages.get(&number)?.last()?.version)
     }
 
     /// Logs the changes of a page since the version `before`, or since it was created.

@@ -2,19 +2,20 @@
 //!
 //! ```text
 //! root   an empty collection with the flag "paged", and two sections:
-//!          tree   version │ next page number │ for each order: height u8, bytes, packed top node
+//!          tree   id u128 │ version │ next page number │ for each order: height u8, bytes, packed top node
 //!          log    see `redo_log`
-//! page   marker 8 │ type 5 │ flags 0 │ version │ height u8 │ packed node
+//! page   marker 8 │ type 5 │ flags 0 │ type of the collection u8 │ version │ height u8 │ packed node
 //! ```
 //!
-//! Numbers are LEB128. A page states its type and height, so it can be read without its root.
+//! Other numbers are LEB128, and a packed node lacks its marker. A page can be read without its root: the leaves of a
+//! sorted set are packed as hashes in the order by label, and as sorted sets in the order by score.
 
 use std::collections::BTreeMap;
 
 use super::node::Node;
 use super::order::Order;
 use super::redo_log::RedoLog;
-use super::{FIRST_PAGE, Nodes, PageSizes, Tree};
+use super::{FIRST_PAGE, Nodes, PageSizes, Tree, TreeId};
 use crate::value::collection::{HEADER_BYTES, empty_header};
 use crate::value::{CollectionType, FLAGS_AT, MARKER, ONLY_REMOVED, PAGE_TYPE, PAGED, Section};
 use crate::{DecodeError, Reader};
@@ -28,11 +29,12 @@ impl Tree {
         stored.extend(empty_header(self.of_type));
         stored[FLAGS_AT] = PAGED;
         Section::Tree.append(&mut stored, |out| {
+            out.extend(self.id.0.to_le_bytes());
             put_number(out, self.version);
             put_number(out, self.next_page);
             for top in Order::all_of(self.of_type).iter().map(|order| self.top(*order)) {
                 out.push(top.height);
-                put_bytes(out, &top.packed);
+                put_bytes(out, &top.packed[MARKER.len()..]);
             }
         });
         Section::RedoLog.append(&mut stored, |out| self.log.encode(out));
@@ -49,16 +51,22 @@ impl Tree {
         }
         let section = |section: Section| section.find_in(sections).ok_or(DecodeError::Truncated);
         let (reader, mut nodes) = (&mut section(Section::Tree)?, Nodes::default());
+        let id = TreeId(u128::from_le_bytes(reader.array()?));
         let (version, next_page) = (read_number(reader)?, read_number(reader)?);
         for order in Order::all_of(of_type) {
-            let (height, packed) = (reader.u8()?, read_bytes(reader)?.to_vec());
+            let (height, packed) = (reader.u8()?, [&MARKER, read_bytes(reader)?].concat());
             nodes.insert(order.top(), Node { version, height, packed }.checked()?);
         }
-        if next_page < FIRST_PAGE {
+        // The next write would drop what this build does not know.
+        let is_known =
+            |tag| [Section::Receipts, Section::Tree, Section::RedoLog].iter().any(|known| *known as u8 == tag);
+        if next_page < FIRST_PAGE || !reader.rest.is_empty() || !Section::all_in(sections).all(|(tag, _)| is_known(tag))
+        {
             return Err(DecodeError::Field);
         }
         let (log, dirty) = (RedoLog::decode(section(Section::RedoLog)?)?, BTreeMap::new());
         Ok(Self {
+            id,
             of_type,
             sizes: sizes(of_type),
             version,
@@ -70,11 +78,14 @@ impl Tree {
         })
     }
 
-    /// Moves to another root of the same tree, and keeps the loaded pages. Those that differ are found to be missing
+    /// Moves to another root. If that is of the same tree, the loaded pages stay. Those that differ are found to be missing
     /// when they are used. Uncommitted edits are dropped.
     pub fn reopen(&mut self, stored: &[u8]) -> Result<(), DecodeError> {
         let mut opened = Self::open(stored, |_| self.sizes)?;
         self.roll_back();
+        if opened.id != self.id {
+            self.unload_pages();
+        }
         std::mem::swap(&mut opened.nodes, &mut self.nodes);
         for number in 0..FIRST_PAGE {
             self.nodes.remove(number).into_iter().for_each(|top| opened.nodes.insert(number, top));
@@ -84,19 +95,20 @@ impl Tree {
     }
 }
 
-pub(super) fn encode_page(node: &Node) -> Vec<u8> {
+pub(super) fn encode_page(of_type: CollectionType, node: &Node) -> Vec<u8> {
     let mut stored = Vec::with_capacity(HEADER_BYTES + size_of::<u64>() + node.packed.len());
-    stored.extend(MARKER.into_iter().chain([PAGE_TYPE, 0]));
+    stored.extend(MARKER.into_iter().chain([PAGE_TYPE, 0, of_type as u8]));
     put_number(&mut stored, node.version);
     stored.push(node.height);
-    stored.extend_from_slice(&node.packed);
+    stored.extend_from_slice(&node.packed[MARKER.len()..]);
     stored
 }
 
 pub(super) fn decode_page(stored: &[u8]) -> Result<Node, DecodeError> {
     let rest = stored.strip_prefix(&MARKER).and_then(|rest| rest.strip_prefix(&[PAGE_TYPE, 0]));
     let reader = &mut Reader { rest: rest.ok_or(DecodeError::Field)? };
-    Node { version: read_number(reader)?, height: reader.u8()?, packed: reader.rest.to_vec() }.checked()
+    read_type(reader)?;
+    Node { version: read_number(reader)?, height: reader.u8()?, packed: [&MARKER, reader.rest].concat() }.checked()
 }
 
 pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {

@@ -52,9 +52,12 @@ impl Model {
     }
 }
 
-/// Each replica's pages, with the version of the checkpoint that wrote them.
+/// The version of the checkpoint that wrote a page, and the page unless it was deleted.
+type StoredPage = (u64, Option<Vec<u8>>);
+
+/// Each replica's pages.
 #[derive(Default)]
-struct Replicas([BTreeMap<u64, (u64, Option<Vec<u8>>)>; 3]);
+struct Replicas([BTreeMap<u64, StoredPage>; 3]);
 
 impl Replicas {
     fn store(&mut self, replica: usize, checkpoint: &Checkpoint) {
@@ -139,7 +142,7 @@ impl World {
             model.put(model.element(label, label as u8));
         }
         let packed = pack(of_type, model.1.iter().map(borrowed));
-        let mut tree = Tree::from_packed(Collection::parse(&packed).unwrap(), TINY);
+        let mut tree = Tree::from_packed(TreeId(7), Collection::parse(&packed).unwrap(), TINY);
         tree.commit(1);
         let root = tree.encode_root();
         let trees = [tree, Tree::open(&root, |_| TINY).unwrap()];
@@ -297,7 +300,8 @@ fn stored(of_type: CollectionType, count: usize, sizes: PageSizes) -> (Tree, Rep
     let labels: Vec<_> = (0..count).map(|label| format!("{label:020}")).collect();
     let value = if of_type == CollectionType::SortedSet { &[0; 8][..] } else { &[] };
     let packed = pack(of_type, labels.iter().map(|label| Element { label: label.as_bytes(), value }));
-    let (mut tree, mut replicas) = (Tree::from_packed(Collection::parse(&packed).unwrap(), sizes), Replicas::default());
+    let (mut tree, mut replicas) =
+        (Tree::from_packed(TreeId(7), Collection::parse(&packed).unwrap(), sizes), Replicas::default());
     tree.commit(1);
     replicas.store(0, &tree.checkpoint().unwrap());
     tree.trim_log(1);
@@ -350,5 +354,28 @@ fn a_copy_of_another_version_is_refused_with_the_cause() {
     assert_eq!(supply(&old_root, &old_copy), Ok(()));
     for stored in [old_root, old_copy] {
         assert!(matches!(TypedValue::of(&stored), TypedValue::Unknown), "no command reads it as a packed collection");
+    }
+}
+
+#[test]
+fn a_copy_that_arrives_after_an_edit_of_its_page_is_ignored() {
+    let (mut tree, replicas) = stored(CollectionType::List, 10, PageSizes { top: 200, leaf: 1000, ..TINY });
+    let (id, copy) = (tree.range(0..1).err().unwrap().0[0], replicas.0[0][&FIRST_PAGE].1.as_deref());
+    replicas.run(&mut tree, |tree| tree.replace(0, Element::bare(b"new")));
+    assert_eq!(tree.supply(id, copy), Ok(()));
+    tree.commit(2);
+    assert_eq!(tree.supply(id, copy), Ok(()));
+    assert_eq!(tree.range(0..1).unwrap().next(), Some(Element::bare(b"new")));
+}
+
+#[test]
+fn a_push_does_not_log_its_large_neighbour() {
+    let (mut tree, replicas) = stored(CollectionType::List, 1000, PageSizes::of(CollectionType::List));
+    for (version, (rank, bytes)) in (2..).zip([(1000, 100_000), (1001, 1), (0, 100_000), (0, 1)]) {
+        let label = vec![7; bytes];
+        replicas.run(&mut tree, |tree| tree.insert(rank, std::iter::once(Element::bare(&label))));
+        tree.commit(version);
+        assert!(tree.log_bytes() < bytes + 200, "{} bytes for an element of {bytes}", tree.log_bytes());
+        tree.trim_log(version);
     }
 }
