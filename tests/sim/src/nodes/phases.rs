@@ -32,15 +32,13 @@ impl World {
             return self.run_cache();
         }
         if shape.has_collections {
+            self.prepare_rollback()?;
             return self.run_collections();
         }
         if shape.changes_copies && shape.uses_primary_quorums {
             self.require_primary_majorities()?;
         }
-        if shape.kinds.contains(&Kind::Rollback) {
-            self.machines.iter_mut().for_each(super::Machine::take_image);
-            self.run_until(self.now + WITNESSED + shape.round_trip())?;
-        }
+        self.prepare_rollback()?;
         self.start_policies()?;
         self.start_clients(shape.duration);
         self.schedule_faults();
@@ -87,6 +85,15 @@ impl World {
         healed?;
         self.check_policies()?;
         if shape.scenario == Scenario::Healthy { self.check_healthy(&statistics) } else { Ok(()) }
+    }
+
+    /// Takes the images to which a rollback may return, and lets the peers witness later writes.
+    fn prepare_rollback(&mut self) -> Result<(), Violation> {
+        if !self.shape.kinds.contains(&Kind::Rollback) {
+            return Ok(());
+        }
+        self.machines.iter_mut().for_each(super::Machine::take_image);
+        self.run_until(self.now + WITNESSED + self.shape.round_trip())
     }
 
     pub(super) fn serving_nodes(&self) -> Vec<usize> {
