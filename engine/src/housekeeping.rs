@@ -34,6 +34,8 @@ pub(crate) struct DiskState {
     looked_ms: u64,
     /// Per instance: after a failed preallocation, the earliest time for a retry.
     prepare_after_ms: [u64; 2],
+    /// The earliest time for the next segment that only removals may have, unless the last one was preallocated.
+    removal_segment_after_ms: u64,
     /// The last requested segment did not fit on the disk.
     pub(crate) is_full: bool,
     /// The last requested segment could not be preallocated for another reason.
@@ -273,6 +275,20 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// Preallocates a large segment for a write that only removes elements, up to the last watermark. A pop rewrites its
+    /// list, and only a second segment lets a log flush recycle the first. Returns whether a segment is coming.
+    pub(crate) fn want_removal_segment(&mut self) -> bool {
+        let (instance, state) = (usize::from(LARGE), &self.disk_state);
+        let bytes = self.config.segment_bytes(LARGE);
+        let leaves_reserve = || self.disk.space().is_ok_and(|it| it.available_bytes > bytes + state.reserve_bytes);
+        let is_due = !self.wal.preparing[instance] && state.looked_ms >= state.removal_segment_after_ms;
+        if is_due && self.disk_stays_below(DiskLevel::ReadOnly, bytes) && leaves_reserve() {
+            self.disk_state.removal_segment_after_ms = state.looked_ms + self.config.limits.space_interval_ms;
+            self.prepare_segment(instance);
+        }
+        self.wal.preparing[instance]
+    }
+
     fn may_prepare(&self, instance: usize) -> bool {
         let is_due = self.disk_state.looked_ms >= self.disk_state.prepare_after_ms[instance];
         is_due && !self.wal.preparing[instance] && !self.failures.read_only
@@ -338,6 +354,7 @@ impl<D: Disk> Engine<D> {
             return;
         };
         self.counts.segments_created += 1;
+        self.disk_state.removal_segment_after_ms = 0;
         (self.disk_state.is_full, self.disk_state.is_failing) = (false, false);
         self.wal.instances[usize::from(instance)].spares.push_back(file);
     }

@@ -39,13 +39,13 @@ impl<D: Disk> Engine<D> {
         self.config.durability == Durability::Memory
     }
 
-    /// Checks that there is room for a record of `bytes`.
+    /// Checks that there is room for a record of `bytes`, whose newest value is `value`.
     #[inline]
-    pub(crate) fn destination_for(&mut self, bytes: usize) -> Result<Destination, Refusal> {
+    pub(crate) fn destination_for(&mut self, bytes: usize, value: &[u8]) -> Result<Destination, Refusal> {
         if self.is_memory() {
             return Ok(Destination::Memory);
         }
-        Ok(Destination::Log { instance: self.instance_for(bytes)? })
+        Ok(Destination::Log { instance: self.instance_for(bytes, value)? })
     }
 
     /// Stores a key's new record and makes it visible. Returns the commit that the reply has to wait for.

@@ -289,7 +289,7 @@ impl<D: Disk> Engine<D> {
         let mut fields = RecordFields { expires_at_ms, context, value, ..RecordFields::bare(key, kind, dot, floor) };
         let bytes = self.check_length(&fields)?;
         debug_assert!(kind == Kind::Mark || self.replaces_all(key, &fields), "a write covers all versions of its key");
-        let destination = self.destination_for(bytes)?;
+        let destination = self.destination_for(bytes, value)?;
         fields.dot.clock = self.dots.clock.stamp(now_ms, before.above);
         let after = self.store_record(key, &fields, bytes, destination, &before.counted);
         Ok(Written { dot: fields.dot, existed: before.counted.existed, after })
@@ -312,14 +312,19 @@ impl<D: Disk> Engine<D> {
         if bytes > max { Err(Refusal::TooLarge { bytes, max }) } else { Ok(bytes) }
     }
 
-    /// Selects the log instance for a record of `bytes`, and checks that it has room.
-    pub(crate) fn instance_for(&mut self, bytes: usize) -> Result<u8, Refusal> {
+    /// Selects the log instance for a record of `bytes`, and checks that it has room. `value` is the record's newest.
+    pub(crate) fn instance_for(&mut self, bytes: usize, value: &[u8]) -> Result<u8, Refusal> {
         let instance = if bytes <= self.config.limits.small_record_bytes_max { SMALL } else { LARGE };
-        let log = &self.wal.instances[usize::from(instance)];
-        if instance == LARGE && self.disk_state.is_full && log.room(&self.wal.segments) < 2 * bytes as u64 {
+        let room = || self.wal.instances[usize::from(LARGE)].room(&self.wal.segments);
+        if instance == LARGE && self.disk_state.is_space_out() && room() < 2 * bytes as u64 {
+            if annulus_object::value::only_removes(value) && self.want_removal_segment() {
+                self.counts.stalls += 1;
+                return Err(Refusal::Stall);
+            }
             self.counts.refused_disk += 1;
             return Err(Refusal::DiskFull);
         }
+        let log = &self.wal.instances[usize::from(instance)];
         if !log.has_room(bytes, &self.config.limits) || !self.pending.table.has_room(bytes) {
             self.counts.stalls += 1;
             return Err(Refusal::Stall);

@@ -298,7 +298,7 @@ impl<D: Disk> Engine<D> {
         let mut body = Vec::new();
         let fields = fields_of(key, kept, &forgetful.as_ref().unwrap_or(merged).context, &mut body);
         let bytes = self.check_length(&fields)?;
-        let destination = self.destination_for(bytes)?;
+        let destination = self.destination_for(bytes, source.latest().and_then(|it| it.value).unwrap_or_default())?;
         self.counts.siblings_written += u64::from(kept.len() > 1);
         if siblings.len() > 1 && is_replica {
             self.keyspaces.note_conflict(key, siblings.len(), kept.len());

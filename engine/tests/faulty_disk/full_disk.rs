@@ -9,6 +9,7 @@ use crate::support::{Node, PARTITIONS, Random, partition_of};
 use annulus_engine::Durability;
 use annulus_engine::disk::memory::MemoryDisk;
 use annulus_object::Clock;
+use annulus_object::value::{CollectionType, Element, pack, set_only_removes};
 
 /// Ticks, 20 ms each, in which nothing is taken before a disk counts as full: looks at the disk are a second apart.
 const FULL_TICKS: u32 = 150;
@@ -119,6 +120,26 @@ fn a_full_disk_keeps_clocks_with_half_of_its_reserve() {
     assert!(kept > 0, "a delete in a cluster needs a promise");
     let some: Vec<Vec<u8>> = history.node.expected_keys().into_iter().take(5).collect();
     history.delete(some, "the last blocks are for deletes");
+}
+
+#[test]
+fn a_full_disk_takes_more_pops_than_its_log_holds() {
+    let disk = MemoryDisk::new(1);
+    disk.set_total_bytes(8_000 << 10);
+    let mut history = History { node: Node::new(disk, 1, Durability::Sync), random: Random(1), next: 0 };
+    let list = |length| pack(CollectionType::List, std::iter::repeat_n(Element::bare(b"job"), length));
+    assert!(history.write(b"queue", Some(list(600))));
+    history.fill();
+    assert!(!history.write(b"queue", Some(list(601))), "a push is refused");
+    for length in (200..600).rev() {
+        let mut popped = list(length);
+        set_only_removes(&mut popped, true);
+        let is_taken = |_| {
+            history.tick();
+            history.write(b"queue", Some(popped.clone()))
+        };
+        assert!((0..PATIENCE_TICKS).any(is_taken), "the pop to {length} elements is refused\n{}", history.state());
+    }
 }
 
 fn run(seed: u64) {
