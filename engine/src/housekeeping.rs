@@ -14,7 +14,7 @@ use crate::disk::watermarks::DiskLevel;
 use crate::disk::{Disk, DiskError};
 use crate::engine::{Engine, Event};
 use crate::index::{Flags, IndexHash, Place};
-use crate::log::instance::LARGE;
+use crate::log::instance::{LARGE, SMALL};
 use crate::log::segments::{Segment, SegmentState};
 use crate::work::{Done, WorkDone, WorkError, WorkKind};
 use crate::write::commit_of;
@@ -94,6 +94,7 @@ impl<D: Disk> Engine<D> {
         self.pace_compaction();
         self.continue_snapshot();
         self.resume_transfers(false);
+        self.renew_reserve();
         for instance in 0..self.wal.instances.len() {
             self.wal.advance_tail(instance);
             if self.wal.instances[instance].wants_segment(&self.wal.segments) {
@@ -272,6 +273,16 @@ impl<D: Disk> Engine<D> {
         let bytes = self.config.segment_bytes(number);
         if self.may_prepare(instance) && self.disk.space().is_ok_and(|space| space.available_bytes > bytes) {
             self.prepare_segment(instance);
+        }
+    }
+
+    /// Adds a second segment to the log of a full disk when the first refuses promises. Without promises a cluster
+    /// deletes nothing, so the segment would never be sealed, flushed and recycled.
+    fn renew_reserve(&mut self) {
+        let log = &self.wal.instances[usize::from(SMALL)];
+        let has_one_segment = log.sealed.is_empty() && log.passed.is_empty() && log.spares.is_empty();
+        if has_one_segment && !self.keeps_clocks() {
+            self.want_tail_segment(usize::from(SMALL));
         }
     }
 

@@ -7,7 +7,8 @@
 
 use crate::support::{Node, PARTITIONS, Random, partition_of};
 use annulus_engine::Durability;
-use annulus_engine::disk::memory::MemoryDisk;
+use annulus_engine::disk::memory::{MemoryDisk, block_on};
+use annulus_engine::disk::{Disk, File, OpenMode};
 use annulus_object::Clock;
 use annulus_object::value::{CollectionType, Element, pack, set_only_removes};
 
@@ -122,23 +123,29 @@ fn a_full_disk_keeps_clocks_with_half_of_its_reserve() {
     history.delete(some, "the last blocks are for deletes");
 }
 
+/// Another file fills the disk of a new node, whose logs have one segment each. A pop in a cluster needs a promise.
 #[test]
 fn a_full_disk_takes_more_pops_than_its_log_holds() {
-    let disk = MemoryDisk::new(1);
-    disk.set_total_bytes(8_000 << 10);
-    let mut history = History { node: Node::new(disk, 1, Durability::Sync), random: Random(1), next: 0 };
-    let list = |length| pack(CollectionType::List, std::iter::repeat_n(Element::bare(b"job"), length));
-    assert!(history.write(b"queue", Some(list(600))));
-    history.fill();
-    assert!(!history.write(b"queue", Some(list(601))), "a push is refused");
-    for length in (200..600).rev() {
-        let mut popped = list(length);
-        set_only_removes(&mut popped, true);
-        let is_taken = |_| {
-            history.tick();
-            history.write(b"queue", Some(popped.clone()))
-        };
-        assert!((0..PATIENCE_TICKS).any(is_taken), "the pop to {length} elements is refused\n{}", history.state());
+    // A record of the small-record log, and one of the large-record log.
+    for length in [100, 600] {
+        let disk = MemoryDisk::new(1);
+        disk.set_total_bytes(8_000 << 10);
+        let mut history = History { node: Node::new(disk.clone(), 1, Durability::Sync), random: Random(1), next: 0 };
+        let mut list = pack(CollectionType::List, std::iter::repeat_n(Element::bare(b"job"), length));
+        assert!(history.write(b"queue", Some(list.clone())));
+        history.node.settle_all();
+        let other_file = block_on(disk.open("other", OpenMode::Prepare)).unwrap();
+        block_on(other_file.fill_zeros(7_344 << 10)).unwrap();
+        (0..FULL_TICKS).for_each(|_| history.tick());
+        assert!(!history.write(b"queue", Some(list.clone())), "a push is refused");
+        set_only_removes(&mut list, true);
+        for pop in 0..200 {
+            let is_taken = |_| {
+                history.tick();
+                history.node.cores[0].keeps_clocks() && history.write(b"queue", Some(list.clone()))
+            };
+            assert!((0..PATIENCE_TICKS).any(is_taken), "pop {pop} of {length} is refused\n{}", history.state());
+        }
     }
 }
 
