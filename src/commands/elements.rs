@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use annulus_net::resp::Protocol;
+use annulus_object::value::tree::cursor_of;
 use annulus_object::value::{Collection, CollectionType, Element};
-use siphasher::sip::SipHasher13;
 
 use super::call::{Call, ReplyWriter, SYNTAX_ERROR, Scope, Stop};
 use super::data::parse_integer;
@@ -233,7 +233,7 @@ fn scan_step(collection: Collection<'_>, cursor: u64, count: usize) -> (Vec<Elem
     if collection.len() <= SCANNED_AT_ONCE {
         return (collection.iter().collect(), 0);
     }
-    let hashed = collection.iter().map(|element| (SipHasher13::new().hash(element.label) >> 12, element));
+    let hashed = collection.iter().map(|element| (cursor_of(element.label), element));
     let mut left: Vec<_> = hashed.filter(|(hash, _)| *hash >= cursor).collect();
     let (count, mut next) = (count.max(collection.len().div_ceil(SCAN_STEPS_MAX)), 0);
     if count < left.len() {

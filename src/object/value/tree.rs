@@ -35,6 +35,7 @@ use crate::mutation::{Mutation, mutated};
 use crate::{DecodeError, KeyMap};
 use node::Node;
 use order::Order;
+pub use order::cursor_of;
 use redo_log::{ChangedRanges, RedoLog};
 
 /// The numbers below this one stand for the top nodes, which are stored in the root.

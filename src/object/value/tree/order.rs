@@ -23,7 +23,8 @@ pub(super) enum Order {
 }
 
 /// The 52 bits of a label's hash by which scans proceed. It must never change: pages are ordered by it.
-pub(super) fn cursor_of(label: &[u8]) -> u64 {
+#[must_use]
+pub fn cursor_of(label: &[u8]) -> u64 {
     SipHasher13::new().hash(label) >> UNUSED_HASH_BITS
 }
 

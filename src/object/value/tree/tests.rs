@@ -3,7 +3,6 @@
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 
-use super::order::cursor_of;
 use super::*;
 use crate::value::{Element, TypedValue, pack};
 
