@@ -18,7 +18,8 @@
 //!
 //! A fallback never replaces a silent replica. The coordinator asks it because its hints may be newer, but its "not
 //! found" proves nothing. If fewer than R replicas reply by the deadline, the client gets what is known, marked as
-//! possibly stale. PR is never relaxed. A cart without any reachable replica is the exception: it starts empty.
+//! possibly stale. PR is never relaxed. Only for a cart without any reachable replica does a fallback's "not found"
+//! count: the cart starts empty.
 //!
 //! Invariant: the client gets one reply, which includes every version reported by a node that counts.
 
