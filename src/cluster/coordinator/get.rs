@@ -31,7 +31,7 @@ use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::coordinator::compose::shrink;
 use crate::coordinator::put::{NODES_RETRY_US, merge_into, next_retry_us};
-use crate::coordinator::read_repair::repair;
+use crate::coordinator::read_repair::{repair, repair_own_hint};
 use crate::coordinator::read_resolver::{Nodes, ReadResolver, encode_versions};
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
@@ -619,9 +619,12 @@ impl Get {
         // go, or tombstone GC would uncover them.
         let has_loser = turn.policy(&self.key).is_lww() && lww::has_loser(self.resolver.object());
         let stale = if has_loser { told.collect() } else { self.resolver.stale(told) };
+        let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
         if !stale.is_empty() {
-            let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
             repair(turn, &key, &self.resolver.answer(turn.routes), stale.into_iter());
+        }
+        if self.tally.trusts_absent && !self.resolver.stale([turn.common.node].into_iter()).is_empty() {
+            repair_own_hint(turn, &key, &self.resolver.answer(turn.routes));
         }
     }
 

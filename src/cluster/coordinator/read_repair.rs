@@ -1,8 +1,8 @@
 //! Read repair (Dynamo, section 5): sends the merged object to replicas that a read found stale. No request waits for
 //! it.
 //!
-//! Repairs are rate-limited; those above the limit are left to anti-entropy. Fallbacks are never repaired: they store
-//! only hints.
+//! Repairs are rate-limited; those above the limit are left to anti-entropy. A fallback stores only hints, and is repaired
+//! only when it coordinates the read of a cart that has no reachable replica.
 //!
 //! Invariant: a repair carries the merge of objects that nodes really had, never single versions (rule S3).
 
@@ -15,6 +15,7 @@ use crate::data_plane::event::Key;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::Message;
 use crate::gc::purged_versions::{Left, without_purged};
+use crate::replica::{is_owner, is_young};
 
 /// Sends the object to the stale replicas, which may include this node.
 pub(crate) fn repair(turn: &mut EventContext<'_>, key: &Key<'_>, object: &[u8], stale: impl Iterator<Item = NodeId>) {
@@ -29,6 +30,23 @@ pub(crate) fn repair_now(
     stale: impl Iterator<Item = NodeId>,
 ) {
     send(turn, key, object, stale, |_| true);
+}
+
+/// Stores the object as a hint on this fallback. A removal that follows the read must include the additions that it
+/// removes (rule D7), and only another fallback may have them.
+pub(crate) fn repair_own_hint(turn: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) {
+    let Some(&target) = turn.routes.owners(key.partition).first() else { return };
+    if is_owner(turn, key.partition) || !is_young(turn, object) {
+        return;
+    }
+    turn.common.counters.read_repairs += 1;
+    store_here(turn, Home::Hinted { partition: key.partition, target }, key, object);
+}
+
+fn store_here(turn: &mut EventContext<'_>, home: Home, key: &Key<'_>, object: &[u8]) {
+    let key_span = turn.effects.write(|out| out.extend_from_slice(key.bytes));
+    let object_span = turn.effects.write(|out| out.extend_from_slice(object));
+    turn.store_object(StoreToken::NOBODY, home, key.hash, (key_span, object_span));
 }
 
 fn send(
@@ -61,12 +79,9 @@ fn send(
             }
             let mut rest = Vec::new();
             let (Left::Object(object) | Left::Others(object)) = without_purged(&*turn.store, key, object, &mut rest);
-            if object.is_empty() {
-                continue;
+            if !object.is_empty() {
+                store_here(turn, Home::Owned(key.partition), key, object);
             }
-            let key_span = turn.effects.write(|out| out.extend_from_slice(key.bytes));
-            let object_span = turn.effects.write(|out| out.extend_from_slice(object));
-            turn.store_object(StoreToken::NOBODY, Home::Owned(key.partition), key.hash, (key_span, object_span));
             continue;
         }
         let message = message.get_or_insert_with(|| {

@@ -17,3 +17,9 @@ fn the_same_seed_is_the_same_run() {
         hashes.push(first.hash);
     }
 }
+
+#[test]
+fn a_fallback_removes_a_cart_element_that_another_fallback_has_stored() {
+    let report = run(29482, &Options::whole_nodes());
+    assert!(report.violation.is_none(), "{:?}", report.violation);
+}
