@@ -525,6 +525,11 @@ impl<D: Disk> Shard<D> {
         execution.write_open_keys(core, &mut way);
     }
 
+    fn step_trees(&mut self) {
+        let (core, execution, mut way) = self.layers();
+        execution.step_trees(core, &mut way);
+    }
+
     /// Handles the store's completed operations.
     fn take_ended(&mut self) {
         let (core, execution, mut way) = self.layers();
@@ -544,6 +549,7 @@ impl<D: Disk> Shard<D> {
         self.begin_flushdbs();
         self.routing.expire_pops(self.core.now_us());
         self.write_open_keys();
+        self.step_trees();
         self.wake_waiters();
         self.run_due();
         self.execution.adjust_window(&self.core);
@@ -582,7 +588,7 @@ impl<D: Disk> Shard<D> {
         let is_flushed = !self.awaits_more && self.routing.mesh.is_flushed() && !self.links.has_more();
         let is_flushed = is_flushed && !self.clients.awaits_sends() && !self.routing.parts.windows.needs_work();
         let is_due = self.routing.has_due() || self.routing.has_ended_round() || !self.core.emptyings.is_empty();
-        let is_due = is_due || self.execution.waiters.has_due();
+        let is_due = is_due || self.execution.waiters.has_due() || self.execution.trees.has_due();
         if !is_flushed || self.clients.has_ready() || is_due || self.execution.engine().is_expiring() {
             return Duration::ZERO;
         }

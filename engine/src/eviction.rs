@@ -184,7 +184,7 @@ impl<D: Disk> Engine<D> {
         if !mutated(Mutation::StampBelowHorizon) {
             self.dots.clock.observe(horizon);
         }
-        let (keys_before, mut affected) = (self.keydir.index.live_in(partition), Vec::new());
+        let (keys_before, mut affected) = (self.keydir.shown_keys_in(partition), Vec::new());
         self.keydir.index.scan(partition, 0, usize::MAX, |entry| {
             if entry.clock <= horizon || entry.has_siblings() || entry.flags.contains(Flags::REWRITE) {
                 affected.push(entry);
@@ -206,7 +206,7 @@ impl<D: Disk> Engine<D> {
                 self.purge_siblings(partition, &entry, |version| version.dot.clock <= horizon);
             }
         }
-        self.eviction.evicted_keys += keys_before.saturating_sub(self.keydir.index.live_in(partition)) as u64;
+        self.eviction.evicted_keys += keys_before.saturating_sub(self.keydir.shown_keys_in(partition)) as u64;
     }
 
     /// Evicts the hints of one node. A hint may be the only copy of a write, so the horizon of its key's partition

@@ -71,4 +71,5 @@ pub use transfer::Records;
 pub use work::{Work, WorkDone};
 pub use write::Written;
 pub use write::merge::{Merge, Merged, object_record};
+pub use write::trees::AnchorId;
 pub use write::waiting_merges::MergeTicket;

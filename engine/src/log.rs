@@ -20,6 +20,8 @@ pub(crate) struct WriteAheadLog<F> {
     /// Per instance: whether a segment is being preallocated.
     pub(crate) preparing: [bool; 2],
     pub(crate) next_segment_number: u32,
+    /// Per instance: the newest commit that is written without waiting for the interval.
+    pub(crate) hurried: [Option<Commit>; 2],
 }
 
 impl<F: File> WriteAheadLog<F> {
@@ -37,6 +39,7 @@ impl<F: File> WriteAheadLog<F> {
             sequence: 0,
             identity,
             preparing: [false; 2],
+            hurried: [None; 2],
             next_segment_number: 0,
         }
     }

@@ -74,7 +74,7 @@ impl<D: Disk> Engine<D> {
             }
             Destination::Log { instance } => {
                 let commit = self.append(key, fields, (bytes, instance), presence);
-                self.wait_for(commit)
+                self.wait_for_record(commit, fields)
             }
         }
     }

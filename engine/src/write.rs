@@ -18,11 +18,12 @@ pub(crate) mod dots;
 pub(crate) mod flush_all;
 pub(crate) mod merge;
 pub(crate) mod pending;
+pub(crate) mod trees;
 pub(crate) mod waiting_merges;
 
 use std::rc::Rc;
 
-use annulus_object::{CONTEXT_ENTRIES_MAX, Clock, Context, Database, Dot, ObjectView, Version};
+use annulus_object::{CONTEXT_ENTRIES_MAX, Clock, Context, Database, Dot, ObjectView, Version, value};
 
 use crate::Refusal;
 use crate::config::Durability;
@@ -146,8 +147,8 @@ impl<D: Disk> Engine<D> {
         self.make_room_for_value(key, value)?;
         let before = self.before(key, now_ms);
         self.check_may_assign_dot()?;
-        let frees = annulus_object::value::only_removes(value);
-        self.check_may_write(!before.counted.known || self.grows_collection(value), frees)?;
+        let is_new = !before.counted.known && !value::is_internal(value);
+        self.check_may_write(is_new || self.grows_collection(value), value::only_removes(value))?;
         self.write(key, Kind::Value, value, expires_at_ms, &before, now_ms)
     }
 
@@ -239,10 +240,11 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// Whether a value may add elements to a collection in memory. The memory limit applies to it as to a new key.
+    /// Whether a value may add elements to a collection in memory, or pages to the index. The memory limit applies to it
+    /// as to a new key.
     #[inline]
     pub(crate) fn grows_collection(&self, value: &[u8]) -> bool {
-        annulus_object::value::is_typed(value) && self.is_memory() && !annulus_object::value::only_removes(value)
+        value::is_typed(value) && (self.is_memory() || value::is_paged(value)) && !value::only_removes(value)
     }
 
     /// Admission control for a record. `is_new`: the store does not have the key. `frees`: the record may free space.
@@ -285,12 +287,14 @@ impl<D: Disk> Engine<D> {
         let (floor, context) =
             seen.as_ref().map_or((self.dots.context_floor, &[][..]), |seen| (seen.floor(), seen.entries()));
         // The length does not depend on the clock, as long as the clock is above every version in the context.
-        let dot = Dot::new(before.above.next(), self.dots.actor);
-        let mut fields = RecordFields { expires_at_ms, context, value, ..RecordFields::bare(key, kind, dot, floor) };
+        let value_dot = self.birth_of_root(value);
+        let above = value_dot.map_or(before.above, |birth| birth.clock.max(before.above));
+        let bare = RecordFields::bare(key, kind, Dot::new(above.next(), self.dots.actor), floor);
+        let mut fields = RecordFields { expires_at_ms, context, value, value_dot, ..bare };
         let bytes = self.check_length(&fields)?;
         debug_assert!(kind == Kind::Mark || self.replaces_all(key, &fields), "a write covers all versions of its key");
         let destination = self.destination_for(bytes, value)?;
-        fields.dot.clock = self.dots.clock.stamp(now_ms, before.above);
+        fields.dot.clock = self.dots.clock.stamp(now_ms, above);
         let after = self.store_record(key, &fields, bytes, destination, &before.counted);
         Ok(Written { dot: fields.dot, existed: before.counted.existed, after })
     }
@@ -317,7 +321,7 @@ impl<D: Disk> Engine<D> {
         let instance = if bytes <= self.config.limits.small_record_bytes_max { SMALL } else { LARGE };
         let room = || self.wal.instances[usize::from(LARGE)].room(&self.wal.segments);
         if instance == LARGE && self.disk_state.is_space_out() && room() < 2 * bytes as u64 {
-            if annulus_object::value::only_removes(value) && self.want_removal_segment() {
+            if value::only_removes(value) && self.want_removal_segment() {
                 self.counts.stalls += 1;
                 return Err(Refusal::Stall);
             }
@@ -393,8 +397,9 @@ impl<D: Disk> Engine<D> {
     }
 
     pub(crate) fn maybe_commit(&mut self, instance: usize) {
+        let is_hurried = || self.wal.hurried[instance].is_some_and(|commit| self.wal.is_open(commit));
         let eager = match self.config.durability {
-            Durability::Interval { ms } if !self.closing => {
+            Durability::Interval { ms } if !self.closing && !is_hurried() => {
                 Some((self.config.limits.frame_bytes_eager, u64::from(ms) * 1000 / 2))
             }
             _ => None,

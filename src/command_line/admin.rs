@@ -1,6 +1,6 @@
 //! `annulus admin`: sends a DYN.ADMIN request to a running node, and prints the reply as tables or as JSON.
 //!
-//! It knows no subcommand: the request is passed on, and the reply is rendered by its shape. So a new subcommand needs
+//! It knows no subcommand but `salvage`: the request is passed on, and the reply is rendered by its shape. So a new subcommand needs
 //! no change here, unless it needs the long timeout.
 //!
 //! Invariant: the password is neither an argument nor printed.
@@ -106,6 +106,18 @@ pub fn check(question: &Question) -> Result<(String, bool), AdminError> {
     Ok((if question.json { status.to_json() } else { text }, healthy == "yes"))
 }
 
+/// `salvage KEY [DATABASE]` is a command on a key, and so no subcommand of DYN.ADMIN.
+fn salvage(client: &mut Client, words: &[String]) -> Result<Value, AdminError> {
+    let (key, database) = match words {
+        [key] => (key, "0"),
+        [key, database] => (key, database.as_str()),
+        _ => return Err(AdminError::Refused("usage: annulus admin salvage KEY [DATABASE]".to_owned())),
+    };
+    client.ask(&[b"SELECT", database.as_bytes()])?;
+    client.be_patient()?;
+    client.ask(&[b"DYN.SALVAGE", key.as_bytes()])
+}
+
 fn ask(question: &Question, timeout: Duration) -> Result<Value, AdminError> {
     let password = match &question.password_file {
         Some(path) => Some(read_password(path)?),
@@ -126,6 +138,9 @@ fn ask(question: &Question, timeout: Duration) -> Result<Value, AdminError> {
     let begins_with = |names: &[&str]| {
         question.words.first().is_some_and(|word| names.iter().any(|name| word.eq_ignore_ascii_case(name)))
     };
+    if begins_with(&["salvage"]) {
+        return salvage(&mut client, &question.words[1..]);
+    }
     if begins_with(&["snapshot", "leave", "remove", "apply", "copies"]) {
         client.be_patient()?;
     }

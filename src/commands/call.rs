@@ -17,11 +17,13 @@ use std::borrow::Cow;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 use annulus_object::value::or_map::Addition;
-use annulus_object::value::{CollectionMut, CollectionType, Element};
+use annulus_object::value::tree::Missing;
+use annulus_object::value::{CollectionType, Element};
 
 use super::Args;
 use super::data::parse_integer;
 use super::draft::{Change, Draft, Source};
+use super::paged::{Editor, LabelEditor};
 use super::scripts::Scripts;
 use super::table::{Access, Row};
 
@@ -36,11 +38,16 @@ pub(crate) const SYNTAX_ERROR: &str = "ERR syntax error";
 /// Redis' error for a command on a key of another type.
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
+/// A command that lacks pages is repeated this often before other commands get their turn.
+const RUNS_MAX: usize = 64;
+
 /// Why a handler ends early. The part of the reply that it has written is dropped.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
     /// The executor must load the key, from the disk or from the replicas, and run the handler again.
     NotLoaded,
+    /// The key's tree lacks these pages: see [`super::paged`].
+    Missing(Missing),
     /// This error is the reply.
     Error(Cow<'static, str>),
 }
@@ -48,6 +55,12 @@ pub(crate) enum Stop {
 impl From<&'static str> for Stop {
     fn from(text: &'static str) -> Self {
         Self::Error(Cow::Borrowed(text))
+    }
+}
+
+impl From<Missing> for Stop {
+    fn from(missing: Missing) -> Self {
+        Self::Missing(missing)
     }
 }
 
@@ -70,10 +83,13 @@ impl From<NotLoaded> for Stop {
 /// A core's state for commands on collections.
 #[derive(Debug, Default)]
 pub(crate) struct CollectionState {
-    /// The state of the generator for random elements.
-    random: u64,
+    /// The state of the generator for random elements. A command that is repeated starts from the same state, so that
+    /// it needs the same pages.
+    pub(crate) random: u64,
     /// While a round runs on a key whose writes are merged: the labels that its commands have added.
     pub(crate) additions: Option<Vec<Addition>>,
+    /// The buffer for the replies of a round's commands.
+    pub(crate) reply: Vec<u8>,
 }
 
 /// The parts of a core that a command may use.
@@ -95,6 +111,8 @@ pub(crate) struct Scope<'a> {
     pub(crate) collections: &'a mut CollectionState,
     /// The values of a command on several keys, in the order of its keys: see [`super::several_keys`].
     pub(crate) attached: Args<'a>,
+    /// The command is part of a transaction or a script.
+    pub(crate) is_nested: bool,
 }
 
 impl Scope<'_> {
@@ -102,14 +120,25 @@ impl Scope<'_> {
         let Self { key_name, now_ms, default_expiry_ms, value_bytes_max, attached, .. } = *self;
         let (hits, misses, collections) = (&mut *self.hits, &mut *self.misses, &mut *self.collections);
         let scripts = self.scripts.as_deref_mut();
-        Scope { key_name, now_ms, default_expiry_ms, value_bytes_max, hits, misses, scripts, collections, attached }
+        Scope {
+            key_name,
+            now_ms,
+            default_expiry_ms,
+            value_bytes_max,
+            hits,
+            misses,
+            scripts,
+            collections,
+            attached,
+            is_nested: true,
+        }
     }
 
-    /// A pseudo-random number below a positive bound (SplitMix64).
+    /// A pseudo-random number below a positive bound (SplitMix64). A similar bound gives a similar number.
     pub(crate) fn random_below(&mut self, bound: usize) -> usize {
         let state = &mut self.collections.random;
         *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        (split_mix(*state ^ self.now_ms) % bound as u64) as usize
+        ((u128::from(split_mix(*state)) * bound as u128) >> 64) as usize
     }
 
     /// Notes that a command adds or sets these labels. A concurrent removal must not undo that, even if nothing changes.
@@ -201,6 +230,10 @@ pub(crate) struct Call<'a> {
     pub(crate) key: Draft<'a>,
     pub(crate) reply: ReplyWriter<'a>,
     pub(crate) scope: Scope<'a>,
+    /// The position of its reply in `reply.out`.
+    pub(super) reply_start: usize,
+    /// The handler may have made some of its edits when it stops.
+    edits_in_steps: bool,
 }
 
 impl<'a> Call<'a> {
@@ -210,11 +243,52 @@ impl<'a> Call<'a> {
     }
 
     /// The key's collection, to be changed and written. `added` are the arguments that may become part of it. The edit
-    /// may be in place, so the handler must not fail afterwards.
+    /// may be in place, so afterwards the handler fails only for a missing page.
     #[inline]
-    pub(crate) fn edit(&mut self, of_type: CollectionType, added: Args<'_>) -> Result<CollectionMut<'_>, Stop> {
+    pub(crate) fn edit(&mut self, of_type: CollectionType, added: Args<'_>) -> Result<Editor<'_>, Stop> {
         let growth = added.iter().map(|argument| argument.len() + Element::OVERHEAD_BYTES).sum();
         self.key.edit(of_type, growth, self.scope.value_bytes_max)
+    }
+
+    /// As [`Call::edit`], for `count` edits.
+    #[inline]
+    pub(crate) fn edit_repeatedly(
+        &mut self,
+        of_type: CollectionType,
+        added: Args<'_>,
+        count: usize,
+    ) -> Result<Editor<'_>, Stop> {
+        if count > 1 {
+            self.set_savepoint();
+        }
+        self.edit(of_type, added)
+    }
+
+    /// As [`Call::edit`], for `count` edits by label.
+    #[inline]
+    pub(crate) fn edit_by_label(
+        &mut self,
+        of_type: CollectionType,
+        added: Args<'_>,
+        count: usize,
+    ) -> Result<LabelEditor<'_>, Stop> {
+        Ok(self.edit_repeatedly(of_type, added, count)?.by_label(count))
+    }
+
+    /// Prepares for several edits of a tree, which [`Call::roll_back`] undoes together.
+    pub(super) fn set_savepoint(&mut self) {
+        self.edits_in_steps = true;
+        if let Some(open) = self.key.tree().filter(|_| !self.scope.is_nested) {
+            open.commit();
+        }
+    }
+
+    /// Drops the command's change.
+    pub(super) fn roll_back(&mut self) {
+        self.key.discard();
+        if let Some(open) = self.key.tree().filter(|_| self.edits_in_steps && !self.scope.is_nested) {
+            open.roll_back();
+        }
     }
 
     /// Replaces the key, whatever it holds, by a packed collection. An empty one deletes the key.
@@ -246,18 +320,46 @@ pub(crate) fn run<'a>(
     reply: ReplyWriter<'a>,
 ) -> Result<Change, NotLoaded> {
     let command = row.data.as_ref().expect("only data commands are run on a key");
-    let reply_start = reply.out.len();
+    let (reply_start, random) = (reply.out.len(), scope.collections.random);
     let key = Draft::new(source, args, scope.now_ms).with_default_expiry(scope.default_expiry_ms);
-    let mut call = Call { row, args, key, reply, scope };
-    if let Err(stop) = (command.handler)(&mut call) {
+    let mut call = Call { row, args, key, reply, scope, reply_start, edits_in_steps: false };
+    if let Err(stop) = (command.handler)(&mut call)
+        && let Err(stop) = run_again(&mut call, stop, random)
+    {
         return stopped(stop, call.reply.out, reply_start);
     }
+    call.key.close_empty_tree();
     match call.key.was_found() {
         Some(true) if command.access == Access::Read => *call.scope.hits += 1,
         Some(false) if command.access == Access::Read => *call.scope.misses += 1,
         _ => {}
     }
     Ok(call.key.into_change())
+}
+
+/// Rolls a stopped run back, and repeats it while it lacks only pages that the source can load.
+#[cold]
+fn run_again(call: &mut Call<'_>, mut stop: Stop, random: u64) -> Result<(), Stop> {
+    let handler = call.row.data.as_ref().expect("it has run").handler;
+    for _ in 0..RUNS_MAX {
+        call.roll_back();
+        match stop {
+            Stop::Error(_) => return Err(stop),
+            Stop::Missing(missing) => call.key.load_pages(missing),
+            Stop::NotLoaded => {}
+        }
+        // Only the transaction or the script can undo the first edits of a nested command.
+        let is_undone = !(call.scope.is_nested && call.edits_in_steps);
+        if !is_undone || !call.key.tree().is_some_and(|open| open.obstacle.is_none()) {
+            return Err(Stop::NotLoaded);
+        }
+        call.reply.out.truncate(call.reply_start);
+        call.scope.collections.random = random;
+        let Err(next) = handler(call) else { return Ok(()) };
+        stop = next;
+    }
+    call.roll_back();
+    Err(if let Stop::Error(_) = stop { stop } else { Stop::NotLoaded })
 }
 
 /// Replaces the reply from `reply_start` on by the error of a run that has stopped.

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use annulus_engine::{Commit, Refusal};
 use annulus_net::resp::writer;
+use annulus_object::value::tree::RootId;
 use annulus_object::{ObjectView, SiblingRef};
 use smallvec::SmallVec;
 
@@ -22,10 +23,14 @@ pub enum Outcome {
 /// while the key stays the same.
 pub type Version = SmallVec<[u8; 16]>;
 
-/// The version of a key with these siblings, which come in the order of their dots.
+/// The version of a key with these siblings, which come in the order of their dots. A checkpoint writes a root again
+/// without a change, so a root counts by its commit and its expiry.
 pub(crate) fn version_of<'a>(siblings: impl Iterator<Item = SiblingRef<'a>>, now_ms: u64) -> Version {
-    let dots = siblings.filter(|sibling| sibling.is_live(now_ms)).map(|sibling| sibling.dot);
-    dots.flat_map(|dot| [dot.clock.raw(), dot.actor.raw()]).flat_map(u64::to_be_bytes).collect()
+    let numbers = |sibling: SiblingRef<'_>| match sibling.value.and_then(RootId::of) {
+        Some(root) => [root.version as u64, root.tree.0 as u64 ^ sibling.expires_at_ms],
+        None => [sibling.dot.clock.raw(), sibling.dot.actor.raw()],
+    };
+    siblings.filter(|sibling| sibling.is_live(now_ms)).flat_map(numbers).flat_map(u64::to_be_bytes).collect()
 }
 
 /// Whether an expiry (0 = never) has come.

@@ -5,12 +5,14 @@
 //!
 //! Invariant: no other client sees a change before the executor writes it.
 
-use annulus_object::value::{self, Collection, CollectionMut, CollectionType, TypedValue};
+use annulus_object::value::tree::{Missing, RootHeader, Tree, header_of_root};
+use annulus_object::value::{self, Collection, CollectionMut, CollectionType, Elements, TypedValue};
 use smallvec::SmallVec;
 
 use super::Args;
 use super::call::{Stop, WRONG_TYPE};
 use super::data::{Version, has_expired};
+use super::paged::{Editor, OpenTree};
 
 /// A value that a command has computed. Numbers need no allocation.
 pub(crate) type Computed = SmallVec<[u8; 24]>;
@@ -32,6 +34,13 @@ pub(crate) struct Metadata {
     pub(crate) record_bytes: usize,
 }
 
+/// A value, or the tree that it is the root of.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Content<'a> {
+    Stored(&'a [u8]),
+    Tree(&'a Tree),
+}
+
 /// The stored state of one key. `None` means that the key does not exist or has expired.
 pub(crate) trait Source {
     fn value(&mut self) -> Result<Option<Value<'_>>, Stop>;
@@ -50,6 +59,25 @@ pub(crate) trait Source {
     fn pending_collection(&mut self) -> Option<&mut Vec<u8>> {
         None
     }
+
+    /// As [`Source::bytes`], but opens the tree of a large collection.
+    #[inline]
+    fn content(&mut self) -> Result<Option<Content<'_>>, Stop> {
+        Ok(self.bytes()?.map(Content::Stored))
+    }
+
+    /// The tree that [`Source::content`] has opened, with the edits of earlier commands.
+    fn tree(&mut self) -> Option<&mut OpenTree> {
+        None
+    }
+
+    /// Supplies the open tree with those of the pages that are in memory. The others become its obstacle.
+    fn load_pages(&mut self, _: Missing) {
+        unreachable!("only an open tree lacks pages")
+    }
+
+    /// Drops all edits of the open tree, also those that were committed.
+    fn close_tree(&mut self) {}
 }
 
 /// A key that was not loaded. Only a blind write runs to its end on it.
@@ -80,6 +108,8 @@ pub(crate) enum NewValue {
     Derived(Computed),
     /// A collection without sections. If it is empty, the key counts as deleted.
     Collection(Vec<u8>),
+    /// The source's open tree, which is not empty. The executor encodes its root; these are the first bytes.
+    Tree(RootHeader),
 }
 
 impl NewValue {
@@ -90,6 +120,7 @@ impl NewValue {
             Self::Argument(index) => args[*index],
             Self::Copied(bytes) | Self::Derived(bytes) => bytes,
             Self::Collection(packed) => packed,
+            Self::Tree(header) => header,
         }
     }
 }
@@ -114,6 +145,23 @@ impl Change {
     pub(crate) fn collection(&self) -> Option<Collection<'_>> {
         match self {
             Self::Set { value: NewValue::Collection(packed), .. } => value::collection_of(packed),
+            _ => None,
+        }
+    }
+
+    /// Whether it writes the source's open tree.
+    #[inline]
+    pub(crate) fn is_of_tree(&self) -> bool {
+        matches!(self, Self::Set { value: NewValue::Tree(_), .. })
+    }
+
+    /// The type of the collection that it writes, packed or paged.
+    #[inline]
+    pub(crate) fn collection_type(&self) -> Option<CollectionType> {
+        match self {
+            Self::Set { value: value @ (NewValue::Collection(_) | NewValue::Tree(_)), .. } => {
+                TypedValue::of(value.bytes(&[])).collection_type()
+            }
             _ => None,
         }
     }
@@ -154,12 +202,14 @@ pub(crate) struct Draft<'a> {
     default_expiry_ms: u64,
     change: Change,
     was_found: Option<bool>,
+    /// The elements of the key's tree as one value.
+    packed: Vec<u8>,
 }
 
 impl<'a> Draft<'a> {
     #[inline]
     pub(crate) fn new(source: &'a mut dyn Source, args: Args<'a>, now_ms: u64) -> Self {
-        Self { source, args, now_ms, default_expiry_ms: 0, change: Change::None, was_found: None }
+        Self { source, args, now_ms, default_expiry_ms: 0, change: Change::None, was_found: None, packed: Vec::new() }
     }
 
     /// This draft with an expiry for the values that are created without one.
@@ -191,10 +241,24 @@ impl<'a> Draft<'a> {
         self.stored()?.map(string_of).transpose()
     }
 
+    /// The key's value, with a large collection as one packed value.
+    pub(super) fn whole(&mut self) -> Result<Option<&[u8]>, Stop> {
+        let Some(Content::Tree(tree)) = self.content()? else { return self.stored() };
+        (self.packed, self.was_found) = (Elements::Paged(tree).to_packed()?, Some(true));
+        Ok(Some(&self.packed))
+    }
+
     /// The key's collection; an empty one if the key does not exist.
     #[inline]
-    pub(crate) fn collection(&mut self, of_type: CollectionType) -> Result<Collection<'_>, Stop> {
-        collection_of(self.stored()?, of_type)
+    pub(crate) fn collection(&mut self, of_type: CollectionType) -> Result<Elements<'_>, Stop> {
+        let content = content_after(&self.change, self.args, self.source)?;
+        self.was_found = Some(content.is_some());
+        match content {
+            None => Ok(Elements::Packed(Collection::empty(of_type))),
+            Some(Content::Stored(stored)) => collection_of(Some(stored), of_type).map(Elements::Packed),
+            Some(Content::Tree(tree)) if tree.of_type() == of_type => Ok(Elements::Paged(tree)),
+            Some(Content::Tree(_)) => Err(WRONG_TYPE.into()),
+        }
     }
 
     /// The key's collection, to be changed and written. `growth` bounds the bytes that the command adds, and the result
@@ -205,11 +269,14 @@ impl<'a> Draft<'a> {
         of_type: CollectionType,
         growth: usize,
         bytes_max: usize,
-    ) -> Result<CollectionMut<'_>, Stop> {
+    ) -> Result<Editor<'_>, Stop> {
         let is_own = self.pending_collection().is_some();
         let is_shared = !is_own && self.change == Change::None && self.source.pending_collection().is_some();
         let default_expiry_ms = self.default_expiry_ms;
         let old = self.value()?;
+        if let Some(Value { expires_at_ms, .. }) = old.filter(|old| value::is_paged(old.bytes)) {
+            return self.edit_tree(of_type, growth, bytes_max, expires_at_ms);
+        }
         let packed = collection_of(old.map(|old| old.bytes), of_type)?.packed();
         if growth > 0 && packed.len() + growth > bytes_max {
             return Err(too_large(of_type, bytes_max));
@@ -228,7 +295,44 @@ impl<'a> Draft<'a> {
         if growth > 0 {
             value::set_only_removes(packed, false);
         }
-        Ok(CollectionMut::new(packed))
+        Ok(Editor::Packed(CollectionMut::new(packed)))
+    }
+
+    fn edit_tree(
+        &mut self,
+        of_type: CollectionType,
+        growth: usize,
+        bytes_max: usize,
+        expires_at_ms: u64,
+    ) -> Result<Editor<'_>, Stop> {
+        self.collection(of_type)?;
+        if growth > 0 {
+            self.tree().expect("it was just opened").reserve(growth, bytes_max)?;
+        }
+        let mut header = header_of_root(of_type);
+        value::set_only_removes(&mut header, growth == 0);
+        self.apply(Change::Set { value: NewValue::Tree(header), expires_at_ms }, &[]);
+        Ok(Editor::Paged(&mut self.tree().expect("it was just opened").tree))
+    }
+
+    /// Has the key's tree written, even without edits. `None` if the key has no tree.
+    pub(crate) fn rewrite_tree(&mut self) -> Result<Option<&mut Tree>, Stop> {
+        let Some(Content::Tree(tree)) = self.content()? else { return Ok(None) };
+        let of_type = tree.of_type();
+        let Editor::Paged(tree) = self.edit(of_type, 0, 0)? else { unreachable!("the key has a tree") };
+        Ok(Some(tree))
+    }
+
+    /// Replaces a tree that has lost its last element by an empty packed collection. The sweeper frees its pages.
+    #[inline]
+    pub(crate) fn close_empty_tree(&mut self) {
+        if let Change::Set { value: value @ NewValue::Tree(_), .. } = &mut self.change
+            && let Some(open) = self.source.tree().filter(|open| open.tree.is_empty())
+        {
+            let mut empty = Collection::empty(open.tree.of_type()).packed().to_vec();
+            value::set_only_removes(&mut empty, true);
+            *value = NewValue::Collection(empty);
+        }
     }
 
     /// Replaces the key, whatever it holds, by a collection. An empty one deletes the key.
@@ -314,6 +418,13 @@ impl<'a> Draft<'a> {
                 let value = match value {
                     NewValue::Argument(index) => NewValue::Copied(Computed::from_slice(args[index])),
                     NewValue::Derived(bytes) if is_replaced => NewValue::Copied(bytes),
+                    NewValue::Tree(mut header) => {
+                        if let Change::Set { value: NewValue::Tree(before), .. } = &self.change {
+                            let only_removes = value::only_removes(before) && value::only_removes(&header);
+                            value::set_only_removes(&mut header, only_removes);
+                        }
+                        NewValue::Tree(header)
+                    }
                     owned => owned,
                 };
                 self.change = Change::Set { value, expires_at_ms };
@@ -370,10 +481,44 @@ impl Source for Draft<'_> {
             _ => None,
         }
     }
+
+    #[inline]
+    fn content(&mut self) -> Result<Option<Content<'_>>, Stop> {
+        content_after(&self.change, self.args, self.source)
+    }
+
+    #[inline]
+    fn tree(&mut self) -> Option<&mut OpenTree> {
+        self.source.tree()
+    }
+
+    fn load_pages(&mut self, missing: Missing) {
+        self.source.load_pages(missing);
+    }
+
+    fn close_tree(&mut self) {
+        self.source.close_tree();
+    }
+}
+
+/// A key's content after the change of a command with these arguments.
+#[inline]
+fn content_after<'v>(
+    change: &'v Change,
+    args: Args<'v>,
+    source: &'v mut dyn Source,
+) -> Result<Option<Content<'v>>, Stop> {
+    match change {
+        Change::None | Change::Expiry(_) | Change::Set { value: NewValue::Tree(_), .. } => source.content(),
+        Change::Set { value, .. } => {
+            Ok(Some(value.bytes(args)).filter(|bytes| !value::is_hidden(bytes)).map(Content::Stored))
+        }
+        Change::Delete => Ok(None),
+    }
 }
 
 #[cold]
 fn too_large(of_type: CollectionType, bytes_max: usize) -> Stop {
     let name = of_type.name();
-    format!("ERR the {name} would exceed {bytes_max} bytes (proto-max-bulk-len); nothing was changed: spread it over several keys").into()
+    format!("ERR the {name} would exceed {bytes_max} bytes (proto-max-bulk-len); nothing was changed: add fewer elements at once, or spread them over several keys").into()
 }

@@ -5,10 +5,12 @@ use std::ops::Range;
 
 use annulus_net::resp::Protocol;
 use annulus_object::value::tree::cursor_of;
-use annulus_object::value::{Collection, CollectionType, Element};
+use annulus_object::value::{Collection, CollectionType, Element, Elements};
 
 use super::call::{Call, ReplyWriter, SYNTAX_ERROR, Scope, Stop};
 use super::data::parse_integer;
+use super::draft::Source;
+use super::paged::{LongReply, WriteElement};
 use super::{Args, blocking, glob};
 use crate::limits;
 
@@ -17,11 +19,10 @@ const NOT_NEGATABLE: &str =
     "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
 /// A scan returns a collection of this many elements in one reply, as Redis does.
 const SCANNED_AT_ONCE: usize = 512;
-/// A scan of a larger one takes at most this many steps, because each visits every element.
+/// A scan of a larger packed one takes at most this many steps, because each visits every element.
 const SCAN_STEPS_MAX: usize = 16;
-
-/// Writes the value of a hash's field, or the score of a sorted set's member.
-pub(super) type WriteValue = fn(&mut ReplyWriter<'_>, Element<'_>) -> Result<(), Stop>;
+/// A step of a tree's scan returns about this many elements at most, whatever its COUNT.
+const SCANNED_IN_TREE_MAX: usize = 10_000;
 
 /// Whether an argument is this option.
 pub(super) fn is(argument: &[u8], option: &str) -> bool {
@@ -54,7 +55,7 @@ pub(super) fn positions(start: i64, stop: i64, length: usize) -> Range<usize> {
 
 /// The end of a list or a sorted set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+pub(crate) enum End {
     Front,
     Back,
 }
@@ -67,7 +68,7 @@ impl End {
     }
 
     /// The positions of up to `count` elements at this end.
-    pub(super) fn positions(self, count: usize, length: usize) -> Range<usize> {
+    pub(crate) fn positions(self, count: usize, length: usize) -> Range<usize> {
         if self == Self::Front { 0..count.min(length) } else { length.saturating_sub(count)..length }
     }
 }
@@ -98,14 +99,60 @@ pub(super) fn cardinality_limit(options: Args<'_>) -> Result<usize, Stop> {
     Ok(if limit == 0 { usize::MAX } else { limit })
 }
 
+/// Whether the presence of any of the labels is `is_present`.
+#[inline]
+pub(super) fn has_any(collection: Elements<'_>, labels: Args<'_>, is_present: bool) -> Result<bool, Stop> {
+    let lookup = collection.lookup(labels.iter().copied())?;
+    for label in labels {
+        if lookup.get(label)?.is_some() == is_present {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Adds an element to a hash or a sorted set, or replaces the one with its label.
+pub(super) fn put(call: &mut Call<'_>, of_type: CollectionType, element: Element<'_>) -> Result<(), Stop> {
+    let mut map = call.edit_by_label(of_type, &[element.label, element.value], 1)?;
+    map.put(element);
+    Ok(map.finish()?)
+}
+
+pub(super) fn write_label(reply: &mut ReplyWriter<'_>, element: Element<'_>) -> Result<(), Stop> {
+    reply.bulk(element.label)
+}
+
+/// Ends a reply with the elements at some ranks, from one end on. The executor writes many elements of a tree in steps.
+#[inline]
+pub(super) fn write_range(
+    call: &mut Call<'_>,
+    of_type: CollectionType,
+    (ranks, from): (Range<usize>, End),
+    write: WriteElement,
+) -> Result<(), Stop> {
+    let open = call.key.tree().filter(|open| !open.never_waits);
+    let step = open.map_or(usize::MAX, |open| open.paging.reply_step());
+    let collection = call.key.collection(of_type)?;
+    let mut elements = collection.range(ranks.clone())?;
+    if ranks.len() > step && !call.scope.is_nested && matches!(collection, Elements::Paged(_)) {
+        drop(elements);
+        let reply = call.reply.out[call.reply_start..].to_vec();
+        call.key.tree().expect("it is open").obstacle.long_reply = Some(LongReply { reply, ranks, from, write });
+        return Err(Stop::NotLoaded);
+    }
+    match from {
+        End::Front => elements.try_for_each(|element| write(&mut call.reply, element)),
+        End::Back => elements.rev().try_for_each(|element| write(&mut call.reply, element)),
+    }
+}
+
 /// Removes the labels that follow the key, and replies with their number: HDEL, SREM and ZREM.
 pub(super) fn remove(call: &mut Call<'_>, of_type: CollectionType) -> Result<(), Stop> {
     let (labels, mut removed) = (&call.args[2..], 0);
-    let lookup = call.key.collection(of_type)?.lookup(labels.len());
-    if labels.iter().any(|label| lookup.get(label).is_some()) {
-        let mut map = call.edit(of_type, &[])?.by_label(labels.len());
+    if has_any(call.key.collection(of_type)?, labels, true)? {
+        let mut map = call.edit_by_label(of_type, &[], labels.len())?;
         removed = labels.iter().filter(|label| map.remove(label)).count();
-        drop(map);
+        map.finish()?;
         // An increment that follows in the same round starts from nothing.
         call.scope.note_added(labels.iter().copied(), false);
     }
@@ -127,12 +174,13 @@ pub(super) fn sample(scope: &mut Scope<'_>, count: usize, length: usize) -> Vec<
 pub(super) fn random(
     call: &mut Call<'_>,
     of_type: CollectionType,
-    values: Option<(&str, WriteValue)>,
+    values: Option<(&str, WriteElement)>,
 ) -> Result<(), Stop> {
     if call.args.len() == 2 {
         let collection = call.key.collection(of_type)?;
         let position = (!collection.is_empty()).then(|| call.scope.random_below(collection.len()));
-        return call.reply.bulk_or_null(position.map(|position| collection.at(position).label));
+        let element = position.map(|position| collection.at(position)).transpose()?;
+        return call.reply.bulk_or_null(element.map(|element| element.label));
     }
     if values.is_none() && call.args.len() > 3 {
         return Err(SYNTAX_ERROR.into());
@@ -148,11 +196,11 @@ pub(super) fn random(
     }
     let collection = call.key.collection(of_type)?;
     let chosen = match usize::try_from(count) {
-        Ok(count) => sample(&mut call.scope, count, collection.len()),
+        Ok(count) => collection.at_all(&sample(&mut call.scope, count, collection.len()))?,
         Err(_) if collection.is_empty() => Vec::new(),
         Err(_) => repeated_sample(&mut call.scope, count.unsigned_abs() as usize, collection)?,
     };
-    let elements = chosen.iter().map(|position| collection.at(*position));
+    let elements = chosen.into_iter();
     match write_value {
         Some(write_value) => write_pairs(&mut call.reply, elements, write_value),
         None => call.reply.labels(elements),
@@ -169,38 +217,44 @@ pub(super) fn check_reply_bytes(bytes: usize) -> Result<(), Stop> {
     }
 }
 
-/// Random positions that may repeat.
-fn repeated_sample(scope: &mut Scope<'_>, count: usize, collection: Collection<'_>) -> Result<Vec<usize>, Stop> {
-    let mut bytes = count.saturating_mul(16);
+/// Random elements that may repeat.
+fn repeated_sample<'e>(scope: &mut Scope<'_>, count: usize, from: Elements<'e>) -> Result<Vec<Element<'e>>, Stop> {
+    let bytes = count.saturating_mul(16);
     check_reply_bytes(bytes)?;
-    let draw = |_| {
-        let position = scope.random_below(collection.len());
-        let Element { label, value } = collection.at(position);
-        bytes += label.len() + value.len();
-        check_reply_bytes(bytes).map(|()| position)
-    };
-    (0..count).map(draw).collect()
+    let chosen = from.at_all(&(0..count).map(|_| scope.random_below(from.len())).collect::<Vec<_>>())?;
+    check_reply_bytes(chosen.iter().fold(bytes, |sum, element| sum + element.label.len() + element.value.len()))?;
+    Ok(chosen)
 }
 
 /// An array of labels with their values: flat in RESP2, and of pairs in RESP3.
 pub(super) fn write_pairs<'e>(
     reply: &mut ReplyWriter<'_>,
     mut elements: impl ExactSizeIterator<Item = Element<'e>>,
-    write_value: WriteValue,
+    write_value: WriteElement,
 ) -> Result<(), Stop> {
-    let is_nested = reply.protocol == Protocol::Resp3;
-    reply.array(elements.len() * if is_nested { 1 } else { 2 })?;
-    elements.try_for_each(|element| {
-        if is_nested {
-            reply.array(2)?;
-        }
-        reply.bulk(element.label)?;
-        write_value(reply, element)
-    })
+    write_pairs_header(reply, elements.len())?;
+    elements.try_for_each(|element| write_pair(reply, element, write_value))
+}
+
+pub(super) fn write_pairs_header(reply: &mut ReplyWriter<'_>, count: usize) -> Result<(), Stop> {
+    reply.array(if reply.protocol == Protocol::Resp3 { count } else { 2 * count })
+}
+
+#[inline]
+pub(super) fn write_pair(reply: &mut ReplyWriter<'_>, element: Element<'_>, value: WriteElement) -> Result<(), Stop> {
+    if reply.protocol == Protocol::Resp3 {
+        reply.array(2)?;
+    }
+    reply.bulk(element.label)?;
+    value(reply, element)
 }
 
 /// HSCAN, SSCAN and ZSCAN. A cursor is a 52-bit hash of a label, so it stays valid across writes and on every node.
-pub(super) fn scan(call: &mut Call<'_>, of_type: CollectionType, write_value: Option<WriteValue>) -> Result<(), Stop> {
+pub(super) fn scan(
+    call: &mut Call<'_>,
+    of_type: CollectionType,
+    write_value: Option<WriteElement>,
+) -> Result<(), Stop> {
     let cursor: u64 =
         std::str::from_utf8(call.args[2]).ok().and_then(|text| text.parse().ok()).ok_or("ERR invalid cursor")?;
     let collection = call.key.collection(of_type)?;
@@ -216,7 +270,10 @@ pub(super) fn scan(call: &mut Call<'_>, of_type: CollectionType, write_value: Op
             _ => return Err(SYNTAX_ERROR.into()),
         }
     }
-    let (mut found, next) = scan_step(collection, cursor, count);
+    let (mut found, next) = match collection {
+        Elements::Packed(packed) => scan_step(packed, cursor, count),
+        Elements::Paged(tree) => tree.scan(cursor, count.min(SCANNED_IN_TREE_MAX))?,
+    };
     found.retain(|element| pattern.is_none_or(|pattern| glob::matches(pattern, element.label)));
     call.reply.array(2)?;
     call.reply.bulk(next.to_string().as_bytes())?;

@@ -8,34 +8,36 @@ use super::call::{Call, ReplyWriter, Stop};
 use super::changes::NOT_A_FLOAT;
 use super::changes::decimal::Decimal;
 use super::data::parse_integer;
+use super::elements::End;
+use super::paged::WriteElement;
 use super::table::Access::{Exact, Merge, Read};
 use super::table::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
 use super::table::{self, Row, rows};
 use super::{elements, float};
 
-const WHOLE: &str = "O(N) for N bytes of the hash";
-const SEARCH: &str = "O(N) for N fields";
+const WHOLE: &str = "O(N) for N fields";
+const SEARCH: &str = "O(log N) for each field, in a hash of N";
 const UNORDERED: &[&str] = &["nondeterministic_output_order"];
 const RANDOM: &[&str] = &["nondeterministic_output"];
 
 pub(super) static ROWS: &[Row] = rows! { Hash:
     "hset" -4 (1 1 1) [WRITE DENYOOM FAST] "2.0.0"
-        => data(hset, Merge, "key field value [field value ...]", WHOLE, "Sets fields of a hash, and counts the new ones.")
+        => data(hset, Merge, "key field value [field value ...]", SEARCH, "Sets fields of a hash, and counts the new ones.")
         .access(RW | UPDATE);
     "hmset" -4 (1 1 1) [WRITE DENYOOM FAST] "2.0.0"
-        => data(hset, Merge, "key field value [field value ...]", WHOLE, "Sets fields of a hash.")
+        => data(hset, Merge, "key field value [field value ...]", SEARCH, "Sets fields of a hash.")
         .access(RW | UPDATE).deprecated("4.0.0", "`HSET`");
     "hsetnx" 4 (1 1 1) [WRITE DENYOOM FAST] "2.0.0"
-        => data(hsetnx, Exact, "key field value", WHOLE, "Sets a field that is not there yet.")
+        => data(hsetnx, Exact, "key field value", SEARCH, "Sets a field that is not there yet.")
         .access(RW | INSERT);
     "hdel" -3 (1 1 1) [WRITE FAST] "2.0.0"
-        => data(hdel, Merge, "key field [field ...]", WHOLE, "Removes fields from a hash.")
+        => data(hdel, Merge, "key field [field ...]", SEARCH, "Removes fields from a hash.")
         .access(RW | DELETE);
     "hincrby" 4 (1 1 1) [WRITE DENYOOM FAST] "2.0.0"
-        => data(hincrby, Merge, "key field increment", WHOLE, "Adds to the number in a field.")
+        => data(hincrby, Merge, "key field increment", SEARCH, "Adds to the number in a field.")
         .access(RW | ACCESS | UPDATE);
     "hincrbyfloat" 4 (1 1 1) [WRITE DENYOOM FAST] "2.6.0"
-        => data(hincrbyfloat, Exact, "key field increment", WHOLE, "Adds to a field's number with decimal places.")
+        => data(hincrbyfloat, Exact, "key field increment", SEARCH, "Adds to a field's number with decimal places.")
         .access(RW | ACCESS | UPDATE);
     "hget" 3 (1 1 1) [READONLY FAST] "2.0.0"
         => data(hget, Read, "key field", SEARCH, "Returns the value of a field.")
@@ -62,10 +64,10 @@ pub(super) static ROWS: &[Row] = rows! { Hash:
         => data(hstrlen, Read, "key field", SEARCH, "Returns the length of a field's value.")
         .access(RO);
     "hrandfield" -2 (1 1 1) [READONLY] "6.2.0"
-        => data(hrandfield, Read, "key [count [WITHVALUES]]", "O(N) for N fields returned", "Returns random fields.")
+        => data(hrandfield, Read, "key [count [WITHVALUES]]", SEARCH, "Returns random fields.")
         .access(RO | ACCESS).tips(RANDOM);
     "hscan" -3 (1 1 1) [READONLY] "2.8.0"
-        => data(hscan, Read, "key cursor [MATCH pattern] [COUNT count]", WHOLE,
+        => data(hscan, Read, "key cursor [MATCH pattern] [COUNT count]", "O(log N + COUNT) for N fields",
             "Returns some fields with their values, and the cursor with which to go on.")
         .access(RO | ACCESS).tips(RANDOM);
 };
@@ -80,22 +82,21 @@ fn hset(call: &mut Call<'_>) -> Result<(), Stop> {
         table::wrong_arity(call.reply.out, call.row);
         return Ok(());
     };
-    let mut hash = call.edit(Hash, added)?.by_label(pairs.len());
+    let mut hash = call.edit_by_label(Hash, added, pairs.len())?;
     let new = pairs.iter().filter(|[label, value]| hash.put(Element { label, value })).count();
-    drop(hash);
+    hash.finish()?;
     call.scope.note_added(pairs.iter().map(|[label, _]| *label), false);
     if call.row.name == "hmset" { call.reply.ok() } else { call.reply.integer(new) }
 }
 
 /// The value of the field that the command names.
 fn field<'c>(call: &'c mut Call<'_>) -> Result<Option<&'c [u8]>, Stop> {
-    Ok(call.key.collection(Hash)?.get(call.args[2]).map(|element| element.value))
+    Ok(call.key.collection(Hash)?.get(call.args[2])?.map(|element| element.value))
 }
 
 fn set_field(call: &mut Call<'_>, value: &[u8]) -> Result<(), Stop> {
     let label = call.args[2];
-    call.edit(Hash, &[label, value])?.by_label(1).put(Element { label, value });
-    Ok(())
+    elements::put(call, Hash, Element { label, value })
 }
 
 fn hsetnx(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -133,15 +134,15 @@ fn hincrbyfloat(call: &mut Call<'_>) -> Result<(), Stop> {
 }
 
 fn hget(call: &mut Call<'_>) -> Result<(), Stop> {
-    call.reply.bulk_or_null(call.key.collection(Hash)?.get(call.args[2]).map(|element| element.value))
+    call.reply.bulk_or_null(call.key.collection(Hash)?.get(call.args[2])?.map(|element| element.value))
 }
 
 fn hmget(call: &mut Call<'_>) -> Result<(), Stop> {
     let labels = &call.args[2..];
-    let (hash, start) = (call.key.collection(Hash)?.lookup(labels.len()), call.reply.out.len());
+    let (hash, start) = (call.key.collection(Hash)?.lookup(labels.iter().copied())?, call.reply.out.len());
     call.reply.array(labels.len())?;
     for label in labels {
-        call.reply.bulk_or_null(hash.get(label).map(|element| element.value))?;
+        call.reply.bulk_or_null(hash.get(label)?.map(|element| element.value))?;
         // A field may be named many times.
         elements::check_reply_bytes(call.reply.out.len() - start)?;
     }
@@ -149,17 +150,24 @@ fn hmget(call: &mut Call<'_>) -> Result<(), Stop> {
 }
 
 fn hgetall(call: &mut Call<'_>) -> Result<(), Stop> {
-    let hash = call.key.collection(Hash)?;
-    writer::map_header(call.reply.out, call.reply.protocol, hash.len());
-    hash.iter().try_for_each(|element| call.reply.bulk(element.label).and_then(|()| call.reply.bulk(element.value)))
+    let length = call.key.collection(Hash)?.len();
+    writer::map_header(call.reply.out, call.reply.protocol, length);
+    let write = |reply: &mut ReplyWriter<'_>, field: Element<'_>| reply.bulk(field.label).and(reply.bulk(field.value));
+    elements::write_range(call, Hash, (0..length, End::Front), write)
+}
+
+fn write_all(call: &mut Call<'_>, write: WriteElement) -> Result<(), Stop> {
+    let length = call.key.collection(Hash)?.len();
+    call.reply.array(length)?;
+    elements::write_range(call, Hash, (0..length, End::Front), write)
 }
 
 fn hkeys(call: &mut Call<'_>) -> Result<(), Stop> {
-    call.reply.labels(call.key.collection(Hash)?.iter())
+    write_all(call, elements::write_label)
 }
 
 fn hvals(call: &mut Call<'_>) -> Result<(), Stop> {
-    call.reply.labels(call.key.collection(Hash)?.iter().map(|element| Element::bare(element.value)))
+    write_all(call, write_value)
 }
 
 fn hlen(call: &mut Call<'_>) -> Result<(), Stop> {

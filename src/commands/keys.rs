@@ -1,9 +1,10 @@
 //! Commands on a key of any type. A command on several keys runs here one key at a time.
 
-use annulus_object::value::{self, TypedValue};
+use annulus_object::value::{self, CollectionType, Element, Elements, TypedValue};
 
 use super::call::{Call, SYNTAX_ERROR, Stop};
 use super::data::parse_integer;
+use super::draft::{Content, Source};
 use super::several_keys::KeyLayout::Fixed;
 use super::several_keys::KeyUsage::SameOnly;
 use super::table::Access::{Delete, Exact, Read};
@@ -16,6 +17,8 @@ use super::table::{Row, rows};
 const INDEX_BYTES_PER_KEY: usize = 33;
 /// Bytes in memory for an expiry.
 const EXPIRY_BYTES: usize = 48;
+/// The elements by which MEMORY USAGE estimates a large collection, as in Redis.
+const SAMPLES: usize = 5;
 
 pub(super) const NO_SUCH_KEY: &str = "ERR no such key";
 const MULTI_SHARD_SUM: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
@@ -85,11 +88,15 @@ pub(super) fn object_encoding(call: &mut Call<'_>) -> Result<(), Stop> {
         TypedValue::String(string) if string.len() <= 44 => "embstr",
         TypedValue::String(_) | TypedValue::Unknown => "raw",
         TypedValue::Collection(_) => "listpack",
+        TypedValue::Paged(CollectionType::List) => "quicklist",
+        TypedValue::Paged(CollectionType::Set | CollectionType::Hash) => "hashtable",
+        TypedValue::Paged(CollectionType::SortedSet) => "skiplist",
     });
     call.reply.bulk_or_null(encoding.map(str::as_bytes))
 }
 
-/// MEMORY USAGE: the key's share of the index, and its record in the log or in memory.
+/// MEMORY USAGE: the key's share of the index, and its record in the log or in memory. The pages of a large
+/// collection are estimated from a few elements.
 pub(super) fn memory_usage(call: &mut Call<'_>) -> Result<(), Stop> {
     match &call.args[3..] {
         [] => {}
@@ -98,5 +105,13 @@ pub(super) fn memory_usage(call: &mut Call<'_>) -> Result<(), Stop> {
     }
     let Some(metadata) = call.key.describe()? else { return call.reply.null() };
     let expiry_bytes = if metadata.expires_at_ms == 0 { 0 } else { EXPIRY_BYTES };
-    call.reply.integer(INDEX_BYTES_PER_KEY + expiry_bytes + metadata.record_bytes)
+    let mut page_bytes = 0;
+    if let Some(Content::Tree(tree)) = call.key.content()? {
+        let ranks: Vec<usize> = (0..SAMPLES).map(|sample| sample * tree.len() / SAMPLES).collect();
+        let bytes = |element: &Element<'_>| element.label.len() + element.value.len() + Element::OVERHEAD_BYTES;
+        let sampled: usize = Elements::Paged(tree).at_all(&ranks)?.iter().map(bytes).sum();
+        let orders = 1 + usize::from(tree.of_type() == CollectionType::SortedSet);
+        page_bytes = orders * sampled * tree.len() / SAMPLES;
+    }
+    call.reply.integer(INDEX_BYTES_PER_KEY + expiry_bytes + metadata.record_bytes + page_bytes)
 }

@@ -1,7 +1,7 @@
 //! Lists.
 
 use annulus_object::value::CollectionType::List;
-use annulus_object::value::Element;
+use annulus_object::value::{Element, Elements};
 
 use super::blocking;
 use super::call::{Call, SYNTAX_ERROR, Stop};
@@ -14,56 +14,58 @@ use super::table::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
 use super::table::{self, Row, rows};
 
 const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
-const WHOLE: &str = "O(N) for N bytes of the list";
+const EACH: &str = "O(log N) for each element, in a list of N";
+const ONE: &str = "O(log N) for N elements";
+const WHOLE: &str = "O(N) for N elements";
 
 pub(super) static ROWS: &[Row] = rows! { List:
     "lpush" -3 (1 1 1) [WRITE DENYOOM FAST] "1.0.0"
-        => data(lpush, Exact, "key element [element ...]", WHOLE, "Adds elements at the head of a list.")
+        => data(lpush, Exact, "key element [element ...]", EACH, "Adds elements at the head of a list.")
         .access(RW | INSERT);
     "rpush" -3 (1 1 1) [WRITE DENYOOM FAST] "1.0.0"
-        => data(rpush, Exact, "key element [element ...]", WHOLE, "Adds elements at the tail of a list.")
+        => data(rpush, Exact, "key element [element ...]", EACH, "Adds elements at the tail of a list.")
         .access(RW | INSERT);
     "lpushx" -3 (1 1 1) [WRITE DENYOOM FAST] "2.2.0"
-        => data(lpushx, Exact, "key element [element ...]", WHOLE, "Adds elements at the head of a list that exists.")
+        => data(lpushx, Exact, "key element [element ...]", EACH, "Adds elements at the head of a list that exists.")
         .access(RW | INSERT);
     "rpushx" -3 (1 1 1) [WRITE DENYOOM FAST] "2.2.0"
-        => data(rpushx, Exact, "key element [element ...]", WHOLE, "Adds elements at the tail of a list that exists.")
+        => data(rpushx, Exact, "key element [element ...]", EACH, "Adds elements at the tail of a list that exists.")
         .access(RW | INSERT);
     "lpop" -2 (1 1 1) [WRITE FAST] "1.0.0"
-        => data(lpop, Exact, "key [count]", WHOLE, "Removes and returns the first elements of a list.")
+        => data(lpop, Exact, "key [count]", EACH, "Removes and returns the first elements of a list.")
         .access(RW | ACCESS | DELETE);
     "rpop" -2 (1 1 1) [WRITE FAST] "1.0.0"
-        => data(rpop, Exact, "key [count]", WHOLE, "Removes and returns the last elements of a list.")
+        => data(rpop, Exact, "key [count]", EACH, "Removes and returns the last elements of a list.")
         .access(RW | ACCESS | DELETE);
     "lmpop" -4 () [WRITE MOVABLEKEYS] "7.0.0"
-        => data(lmpop, Exact, "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]", WHOLE,
+        => data(lmpop, Exact, "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]", EACH,
             "Pops elements from the first list that has any.")
         .access(RW | ACCESS | DELETE).several(FirstNonEmpty, Counted(1));
     "blpop" -3 (1 -2 1) [WRITE BLOCKING] "2.0.0"
-        => data(blpop, Exact, "key [key ...] timeout", WHOLE, "Pops the first element of a list, or waits for one.")
+        => data(blpop, Exact, "key [key ...] timeout", ONE, "Pops the first element of a list, or waits for one.")
         .access(RW | ACCESS | DELETE).several(FirstNonEmpty, Fixed);
     "brpop" -3 (1 -2 1) [WRITE BLOCKING] "2.0.0"
-        => data(brpop, Exact, "key [key ...] timeout", WHOLE, "Pops the last element of a list, or waits for one.")
+        => data(brpop, Exact, "key [key ...] timeout", ONE, "Pops the last element of a list, or waits for one.")
         .access(RW | ACCESS | DELETE).several(FirstNonEmpty, Fixed);
     "blmpop" -5 () [WRITE BLOCKING MOVABLEKEYS] "7.0.0"
-        => data(lmpop, Exact, "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]", WHOLE,
+        => data(lmpop, Exact, "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]", EACH,
             "Pops elements from the first list that has any, or waits for some.")
         .access(RW | ACCESS | DELETE).several(FirstNonEmpty, Counted(2));
     "llen" 2 (1 1 1) [READONLY FAST] "1.0.0"
         => data(llen, Read, "key", "O(1)", "Returns the length of a list.")
         .access(RO);
     "lindex" 3 (1 1 1) [READONLY] "1.0.0"
-        => data(lindex, Read, "key index", "O(1)", "Returns an element of a list.")
+        => data(lindex, Read, "key index", ONE, "Returns an element of a list.")
         .access(RO | ACCESS);
     "lrange" 4 (1 1 1) [READONLY] "1.0.0"
-        => data(lrange, Read, "key start stop", "O(N) for N elements returned", "Returns a range of a list.")
+        => data(lrange, Read, "key start stop", "O(log N + M) for M of N elements", "Returns a range of a list.")
         .access(RO | ACCESS);
     "lpos" -3 (1 1 1) [READONLY] "6.0.6"
         => data(lpos, Read, "key element [RANK rank] [COUNT num-matches] [MAXLEN len]", WHOLE,
             "Returns the positions of an element in a list.")
         .access(RO | ACCESS);
     "lset" 4 (1 1 1) [WRITE DENYOOM] "1.0.0"
-        => data(lset, Exact, "key index element", WHOLE, "Replaces an element of a list.")
+        => data(lset, Exact, "key index element", ONE, "Replaces an element of a list.")
         .access(RW | UPDATE);
     "linsert" 5 (1 1 1) [WRITE DENYOOM] "2.2.0"
         => data(linsert, Exact, "key <BEFORE | AFTER> pivot element", WHOLE, "Inserts an element beside another.")
@@ -72,21 +74,21 @@ pub(super) static ROWS: &[Row] = rows! { List:
         => data(lrem, Exact, "key count element", WHOLE, "Removes occurrences of an element from a list.")
         .access(RW | DELETE);
     "ltrim" 4 (1 1 1) [WRITE] "1.0.0"
-        => data(ltrim, Exact, "key start stop", WHOLE, "Keeps only a range of a list.")
+        => data(ltrim, Exact, "key start stop", EACH, "Keeps only a range of a list.")
         .access(RW | DELETE);
     "lmove" 5 (1 2 1) [WRITE DENYOOM] "6.2.0"
-        => data(lmove, Exact, "source destination <LEFT | RIGHT> <LEFT | RIGHT>", WHOLE,
+        => data(lmove, Exact, "source destination <LEFT | RIGHT> <LEFT | RIGHT>", ONE,
             "Rotates a list; refused unless both keys are the same.")
         .access(RW | ACCESS | DELETE).several(SameOnly, Fixed);
     "blmove" 6 (1 2 1) [WRITE DENYOOM BLOCKING] "6.2.0"
-        => data(lmove, Exact, "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout", WHOLE,
+        => data(lmove, Exact, "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout", ONE,
             "Rotates a list, or waits for one; refused unless both keys are the same.")
         .access(RW | ACCESS | DELETE).several(SameOnly, Fixed);
     "rpoplpush" 3 (1 2 1) [WRITE DENYOOM] "1.2.0"
-        => data(rpoplpush, Exact, "source destination", WHOLE, "Rotates a list; refused unless both keys are the same.")
+        => data(rpoplpush, Exact, "source destination", ONE, "Rotates a list; refused unless both keys are the same.")
         .access(RW | ACCESS | DELETE).several(SameOnly, Fixed).deprecated("6.2.0", "`LMOVE`");
     "brpoplpush" 4 (1 2 1) [WRITE DENYOOM BLOCKING] "2.2.0"
-        => data(rpoplpush, Exact, "source destination timeout", WHOLE,
+        => data(rpoplpush, Exact, "source destination timeout", ONE,
             "Rotates a list, or waits for one; refused unless both keys are the same.")
         .access(RW | ACCESS | DELETE).several(SameOnly, Fixed).deprecated("6.2.0", "`BLMOVE`");
 };
@@ -110,10 +112,10 @@ fn rpushx(call: &mut Call<'_>) -> Result<(), Stop> {
 fn push(call: &mut Call<'_>, end: End) -> Result<(), Stop> {
     let added = &call.args[2..];
     let mut list = call.edit(List, added)?;
-    let (length, elements) = (list.view().len(), added.iter().map(|label| Element::bare(label)));
+    let (length, elements) = (list.len(), added.iter().map(|label| Element::bare(label)));
     match end {
-        End::Front => list.splice(0..0, elements.rev()),
-        End::Back => list.splice(length..length, elements),
+        End::Front => list.insert(0, elements.rev())?,
+        End::Back => list.insert(length, elements)?,
     }
     call.reply.integer(length + added.len())
 }
@@ -123,12 +125,12 @@ fn take(call: &mut Call<'_>, end: End, count: Option<usize>) -> Result<(), Stop>
     let list = call.key.collection(List)?;
     let positions = end.positions(count.unwrap_or(1), list.len());
     match (count, end) {
-        (None, _) => call.reply.bulk(list.at(positions.start).label)?,
-        (Some(_), End::Front) => call.reply.labels(list.range(positions.clone()))?,
-        (Some(_), End::Back) => call.reply.labels(list.range(positions.clone()).rev())?,
+        (None, _) => call.reply.bulk(list.at(positions.start)?.label)?,
+        (Some(_), End::Front) => call.reply.labels(list.range(positions.clone())?)?,
+        (Some(_), End::Back) => call.reply.labels(list.range(positions.clone())?.rev())?,
     }
     if !positions.is_empty() {
-        call.edit(List, &[])?.remove_range(positions);
+        call.edit(List, &[])?.remove_range(positions)?;
     }
     Ok(())
 }
@@ -191,21 +193,22 @@ fn indexed(call: &mut Call<'_>) -> Result<Option<usize>, Stop> {
 
 fn lindex(call: &mut Call<'_>) -> Result<(), Stop> {
     let Some(position) = indexed(call)? else { return call.reply.null() };
-    call.reply.bulk(call.key.collection(List)?.at(position).label)
+    call.reply.bulk(call.key.collection(List)?.at(position)?.label)
 }
 
 fn lset(call: &mut Call<'_>) -> Result<(), Stop> {
     let error = if call.key.collection(List)?.is_empty() { NO_SUCH_KEY } else { "ERR index out of range" };
     let position = indexed(call)?.ok_or(error)?;
     let new = &call.args[3..];
-    call.edit(List, new)?.splice(position..position + 1, std::iter::once(Element::bare(new[0])));
+    call.edit(List, new)?.replace(position, Element::bare(new[0]))?;
     call.reply.ok()
 }
 
 fn lrange(call: &mut Call<'_>) -> Result<(), Stop> {
     let (start, stop) = (call.integer(2)?, call.integer(3)?);
-    let list = call.key.collection(List)?;
-    call.reply.labels(list.range(elements::positions(start, stop, list.len())))
+    let positions = elements::positions(start, stop, call.key.collection(List)?.len());
+    call.reply.array(positions.len())?;
+    elements::write_range(call, List, (positions, End::Front), elements::write_label)
 }
 
 fn ltrim(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -213,9 +216,9 @@ fn ltrim(call: &mut Call<'_>) -> Result<(), Stop> {
     let length = call.key.collection(List)?.len();
     let kept = elements::positions(start, stop, length);
     if kept.len() < length {
-        let mut list = call.edit(List, &[])?;
-        list.remove_range(kept.end..length);
-        list.remove_range(0..kept.start);
+        let cuts = [kept.end..length, 0..kept.start].into_iter().filter(|cut| !cut.is_empty());
+        let mut list = call.edit_repeatedly(List, &[], cuts.clone().count())?;
+        cuts.into_iter().try_for_each(|cut| list.remove_range(cut))?;
     }
     call.reply.ok()
 }
@@ -224,17 +227,37 @@ fn linsert(call: &mut Call<'_>) -> Result<(), Stop> {
     let (side, args) = (End::parse(call.args[2], ["BEFORE", "AFTER"])?, call.args);
     let list = call.key.collection(List)?;
     let length = list.len();
-    let Some(pivot) = list.iter().position(|element| element.label == args[3]) else {
+    let Some(&pivot) = find(list, args[3], End::Front, length, 1)?.first() else {
         return call.reply.integer(if length == 0 { 0 } else { -1 });
     };
     let position = pivot + usize::from(side == End::Back);
-    call.edit(List, &args[4..])?.splice(position..position, std::iter::once(Element::bare(args[4])));
+    call.edit(List, &args[4..])?.insert(position, std::iter::once(Element::bare(args[4])))?;
     call.reply.integer(length + 1)
 }
 
-/// The positions of a list from one end on.
-fn walk(length: usize, is_backwards: bool) -> impl Iterator<Item = usize> {
-    (0..length).map(move |step| if is_backwards { length - 1 - step } else { step })
+/// The first `wanted` positions of a label among the `compared` elements at one end. It reads ranges of doubling length,
+/// so an early match needs few pages, and a late one few fetches.
+fn find(list: Elements<'_>, label: &[u8], from: End, compared: usize, wanted: usize) -> Result<Vec<usize>, Stop> {
+    let (mut found, mut done, length) = (Vec::new(), 0, list.len());
+    while done < compared.min(length) && found.len() < wanted {
+        let end = (2 * done + 64).min(compared).min(length);
+        let positions = if from == End::Front { done..end } else { length - end..length - done };
+        let numbered = list.range(positions.clone())?.zip(positions);
+        let matches = numbered.filter(|(element, _)| element.label == label).map(|(_, position)| position);
+        let left = wanted - found.len();
+        if from == End::Front {
+            found.extend(matches.take(left))
+        } else {
+            found.extend(matches.rev().take(left))
+        }
+        done = end;
+    }
+    Ok(found)
+}
+
+/// The end at which a search with this count or rank begins.
+fn end_of(count: i64) -> End {
+    if count < 0 { End::Back } else { End::Front }
 }
 
 /// A count of which 0 means no limit.
@@ -245,11 +268,10 @@ fn limit(count: u64) -> usize {
 fn lrem(call: &mut Call<'_>) -> Result<(), Stop> {
     let (count, label) = (elements::negatable(call, 2)?, call.args[3]);
     let list = call.key.collection(List)?;
-    let matches = walk(list.len(), count < 0).filter(|position| list.at(*position).label == label);
-    let mut positions: Vec<usize> = matches.take(limit(count.unsigned_abs())).collect();
+    let mut positions = find(list, label, end_of(count), list.len(), limit(count.unsigned_abs()))?;
     positions.sort_unstable();
     if !positions.is_empty() {
-        call.edit(List, &[])?.remove_all(&positions);
+        call.edit_repeatedly(List, &[], positions.len())?.remove_all(&positions)?;
     }
     call.reply.integer(positions.len())
 }
@@ -270,18 +292,17 @@ fn lpos(call: &mut Call<'_>) -> Result<(), Stop> {
         }
     }
     let list = call.key.collection(List)?;
-    let positions = walk(list.len(), rank < 0).take(limit(compared as u64));
-    let mut matches =
-        positions.filter(|position| list.at(*position).label == label).skip(rank.unsigned_abs() as usize - 1);
-    let Some(count) = count else {
+    let skipped = rank.unsigned_abs() as usize - 1;
+    let wanted = count.map_or(1, |count| limit(count as u64)).saturating_add(skipped);
+    let mut matches = find(list, label, end_of(rank), limit(compared as u64), wanted)?.into_iter().skip(skipped);
+    if count.is_none() {
         return match matches.next() {
             Some(position) => call.reply.integer(position),
             None => call.reply.null(),
         };
-    };
-    let matches: Vec<usize> = matches.take(limit(count as u64)).collect();
+    }
     call.reply.array(matches.len())?;
-    matches.into_iter().try_for_each(|position| call.reply.integer(position))
+    matches.try_for_each(|position| call.reply.integer(position))
 }
 
 fn lmove(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -296,11 +317,11 @@ fn rotate(call: &mut Call<'_>, from: End, to: End) -> Result<(), Stop> {
     blocking::timeout_ms(call.row, call.args)?;
     let list = call.key.collection(List)?;
     let (source, length) = (from.positions(1, list.len()), list.len());
-    let Some(label) = list.range(source.clone()).next().map(|element| element.label.to_vec()) else {
+    let Some(label) = list.range(source.clone())?.next().map(|element| element.label.to_vec()) else {
         return call.reply.null();
     };
-    let mut list = call.edit(List, &[])?;
-    list.remove_range(source);
-    list.splice(to.positions(0, length - 1), std::iter::once(Element::bare(&label)));
+    let mut list = call.edit_repeatedly(List, &[], 2)?;
+    list.remove_range(source)?;
+    list.insert(to.positions(0, length - 1).start, std::iter::once(Element::bare(&label)))?;
     call.reply.bulk(&label)
 }

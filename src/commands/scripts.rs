@@ -114,9 +114,16 @@ pub(super) fn eval(call: &mut Call<'_>) -> Result<(), Stop> {
     if call.scope.key_name.is_some() {
         // The interpreter cannot wait for the key in the middle of a script.
         call.key.value()?;
+        call.set_savepoint();
     }
-    let (args, command) = (call.args, call.row.command().expect("the row is served"));
     let scripts = call.scope.scripts.take().expect("no script calls a script");
+    let result = run_script(call, scripts);
+    call.scope.scripts = Some(scripts);
+    result
+}
+
+fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
+    let (args, command) = (call.args, call.row.command().expect("the row is served"));
     let script = scripts.find(command, args)?;
     let count = declared_keys(args).expect("routing has checked the keys").len();
     // The arguments may have the key's stored name.
@@ -126,11 +133,15 @@ pub(super) fn eval(call: &mut Call<'_>) -> Result<(), Stop> {
     let (may_write, time_max) =
         (script.may_write() && call.row.writes(), Duration::from_millis(scripts.time_max_ms.into()));
     let mut out = std::mem::take(call.reply.out);
-    let mut host = Caller { call, key, may_write, time_max, began: None };
+    let mut host = Caller { call, key, may_write, time_max, began: None, lacks_pages: false };
     let ended = scripts.interpreter.run(&script, input, &mut host, &mut out);
-    *call.reply.out = out;
+    let lacks_pages = host.lacks_pages;
+    (*call.reply.out, call.reply.protocol) = (out, input.protocol);
+    if lacks_pages {
+        return Err(Stop::NotLoaded);
+    }
     if !matches!(ended, Ended::Returned) {
-        call.key.discard();
+        call.roll_back();
     }
     Ok(())
 }
@@ -143,6 +154,8 @@ struct Caller<'c, 'a> {
     time_max: Duration,
     /// The thread's CPU time when the interpreter first asked. Most scripts end before that, and save the system call.
     began: Option<Duration>,
+    /// A command could not run. The script is ended, and runs again with the pages.
+    lacks_pages: bool,
 }
 
 impl Host for Caller<'_, '_> {
@@ -157,7 +170,7 @@ impl Host for Caller<'_, '_> {
 
     fn is_overdue(&mut self) -> bool {
         let now = thread_cpu_time();
-        now.saturating_sub(*self.began.get_or_insert(now)) > self.time_max
+        self.lacks_pages || now.saturating_sub(*self.began.get_or_insert(now)) > self.time_max
     }
 }
 
@@ -243,6 +256,9 @@ impl Caller<'_, '_> {
     }
 
     fn run_once(&mut self, row: &'static Row, args: Args<'_>) {
-        self.call.run_nested(row.on_one_key(), args).expect("the key was loaded before the script began");
+        self.lacks_pages = self.lacks_pages || self.call.run_nested(row.on_one_key(), args).is_err();
+        if self.lacks_pages {
+            writer::error(self.call.reply.out, "ERR the script waits for pages of its key");
+        }
     }
 }

@@ -8,6 +8,7 @@ use annulus_object::value::{Collection, Element, pack};
 
 use super::call::{Call, ReplyWriter, SYNTAX_ERROR, Stop};
 use super::draft::{Draft, collection_of};
+use super::elements::End;
 use super::several_keys::KeyLayout::{Counted, Fixed};
 use super::several_keys::KeyUsage::{Combine, SameOnly};
 use super::table::Access::{Exact, Merge, Read};
@@ -15,24 +16,23 @@ use super::table::access::{ACCESS, DELETE, INSERT, OW, RO, RW, UPDATE};
 use super::table::{Row, rows};
 use super::{Args, elements, several_keys};
 
-const WHOLE: &str = "O(N) for N bytes of the set";
-const SEARCH: &str = "O(N) for N members";
+const SEARCH: &str = "O(log N) for each member, in a set of N";
 const ALL: &str = "O(N) for N bytes of all sets";
 const UNORDERED: &[&str] = &["nondeterministic_output_order"];
 const RANDOM: &[&str] = &["nondeterministic_output"];
 
 pub(super) static ROWS: &[Row] = rows! { Set:
     "sadd" -3 (1 1 1) [WRITE DENYOOM FAST] "1.0.0"
-        => data(sadd, Merge, "key member [member ...]", WHOLE, "Adds members to a set, and counts the new ones.")
+        => data(sadd, Merge, "key member [member ...]", SEARCH, "Adds members to a set, and counts the new ones.")
         .access(RW | INSERT);
     "srem" -3 (1 1 1) [WRITE FAST] "1.0.0"
-        => data(srem, Merge, "key member [member ...]", WHOLE, "Removes members from a set.")
+        => data(srem, Merge, "key member [member ...]", SEARCH, "Removes members from a set.")
         .access(RW | DELETE);
     "spop" -2 (1 1 1) [WRITE FAST] "1.0.0"
-        => data(spop, Exact, "key [count]", WHOLE, "Removes and returns random members.")
+        => data(spop, Exact, "key [count]", SEARCH, "Removes and returns random members.")
         .access(RW | ACCESS | DELETE).tips(RANDOM);
     "smembers" 2 (1 1 1) [READONLY] "1.0.0"
-        => data(smembers, Read, "key", WHOLE, "Returns all members of a set.")
+        => data(smembers, Read, "key", "O(N) for N members", "Returns all members of a set.")
         .access(RO | ACCESS).tips(UNORDERED);
     "scard" 2 (1 1 1) [READONLY FAST] "1.0.0"
         => data(scard, Read, "key", "O(1)", "Returns the number of members.")
@@ -44,10 +44,10 @@ pub(super) static ROWS: &[Row] = rows! { Set:
         => data(smismember, Read, "key member [member ...]", SEARCH, "Returns whether a set has each of the members.")
         .access(RO | ACCESS);
     "srandmember" -2 (1 1 1) [READONLY] "1.0.0"
-        => data(srandmember, Read, "key [count]", "O(N) for N members returned", "Returns random members.")
+        => data(srandmember, Read, "key [count]", SEARCH, "Returns random members.")
         .access(RO | ACCESS).tips(RANDOM);
     "sscan" -3 (1 1 1) [READONLY] "2.8.0"
-        => data(sscan, Read, "key cursor [MATCH pattern] [COUNT count]", WHOLE,
+        => data(sscan, Read, "key cursor [MATCH pattern] [COUNT count]", "O(log N + COUNT) for N members",
             "Returns some members, and the cursor with which to go on.")
         .access(RO | ACCESS).tips(RANDOM);
     "smove" 4 (1 2 1) [WRITE FAST] "1.0.0"
@@ -87,10 +87,10 @@ fn write_set<'e>(
 
 fn sadd(call: &mut Call<'_>) -> Result<(), Stop> {
     let (labels, mut new) = (&call.args[2..], 0);
-    let set = call.key.collection(Set)?.lookup(labels.len());
-    if call.scope.collections.additions.is_some() || labels.iter().any(|label| set.get(label).is_none()) {
-        let mut set = call.edit(Set, labels)?.by_label(labels.len());
+    if elements::has_any(call.key.collection(Set)?, labels, false)? || call.scope.collections.additions.is_some() {
+        let mut set = call.edit_by_label(Set, labels, labels.len())?;
         new = labels.iter().filter(|label| set.put(Element::bare(label))).count();
+        set.finish()?;
     }
     call.scope.note_added(labels.iter().copied(), false);
     call.reply.integer(new)
@@ -107,19 +107,21 @@ fn spop(call: &mut Call<'_>) -> Result<(), Stop> {
     let count = elements::pop_count(call)?;
     let set = call.key.collection(Set)?;
     let positions = elements::sample(&mut call.scope, count.unwrap_or(1), set.len());
-    let mut members = positions.iter().map(|position| set.at(*position));
+    let mut members = set.at_all(&positions)?.into_iter();
     match count {
         Some(_) => write_set(&mut call.reply, members)?,
         None => call.reply.bulk_or_null(members.next().map(|member| member.label))?,
     }
     if !positions.is_empty() {
-        call.edit(Set, &[])?.remove_all(&positions);
+        call.edit_repeatedly(Set, &[], positions.len())?.remove_all(&positions)?;
     }
     Ok(())
 }
 
 fn smembers(call: &mut Call<'_>) -> Result<(), Stop> {
-    write_set(&mut call.reply, call.key.collection(Set)?.iter())
+    let length = call.key.collection(Set)?.len();
+    writer::set_header(call.reply.out, call.reply.protocol, length);
+    elements::write_range(call, Set, (0..length, End::Front), elements::write_label)
 }
 
 fn scard(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -127,14 +129,14 @@ fn scard(call: &mut Call<'_>) -> Result<(), Stop> {
 }
 
 fn sismember(call: &mut Call<'_>) -> Result<(), Stop> {
-    call.reply.integer(call.key.collection(Set)?.position(call.args[call.args.len() - 1]).is_some())
+    call.reply.integer(call.key.collection(Set)?.get(call.args[call.args.len() - 1])?.is_some())
 }
 
 fn smismember(call: &mut Call<'_>) -> Result<(), Stop> {
     let labels = &call.args[2..];
-    let set = call.key.collection(Set)?.lookup(labels.len());
+    let set = call.key.collection(Set)?.lookup(labels.iter().copied())?;
     call.reply.array(labels.len())?;
-    labels.iter().try_for_each(|label| call.reply.integer(set.get(label).is_some()))
+    labels.iter().try_for_each(|label| call.reply.integer(set.get(label)?.is_some()))
 }
 
 fn srandmember(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -159,7 +161,7 @@ fn filtered<'v>(sets: &[Collection<'v>], is_member: bool) -> Vec<Element<'v>> {
     let mut members: Vec<_> = sets[0].iter().collect();
     for other in &sets[1..] {
         let other = other.lookup(members.len());
-        members.retain(|member| other.get(member.label).is_some() == is_member);
+        members.retain(|member| matches!(other.get(member.label), Ok(Some(_))) == is_member);
     }
     members
 }

@@ -111,7 +111,7 @@ impl Call<'_> {
     }
 }
 
-/// The stored values of a command's keys, by their index in [`Call::key_positions`]; `None` for a missing key. Pass
+/// The packed values of a command's keys, by their index in [`Call::key_positions`]; `None` for a missing key. Pass
 /// `call.scope.attached`. Without attached values, all keys are the command's own.
 pub(crate) fn values<'v>(
     key: &'v mut Draft<'_>,
@@ -119,6 +119,6 @@ pub(crate) fn values<'v>(
     indexes: std::ops::Range<usize>,
 ) -> Result<Vec<Option<&'v [u8]>>, Stop> {
     let attached = indexes.map(|index| attached.get(index).copied().unwrap_or(OWN_KEY));
-    let own = if attached.clone().any(|value| value == OWN_KEY) { key.stored()? } else { None };
+    let own = if attached.clone().any(|value| value == OWN_KEY) { key.whole()? } else { None };
     Ok(attached.map(|value| if value == OWN_KEY { own } else { value.strip_prefix(PRESENT) }).collect())
 }

@@ -12,22 +12,24 @@ use super::table::Access::{Exact, Read};
 use super::table::access::{ACCESS, DELETE, OW, RO, RW, UPDATE};
 use super::table::{Row, rows};
 
+const SEARCH: &str = "O(log N) for each member, in a sorted set of N";
+
 pub(super) static ROWS: &[Row] = rows! { SortedSet:
     "bzmpop" -5 () [WRITE BLOCKING MOVABLEKEYS] "7.0.0"
-        => data(pop::zmpop, Exact, "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]", "O(N) for N members",
+        => data(pop::zmpop, Exact, "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]", SEARCH,
             "Pops members from the first sorted set that has any, or waits for one.")
         .access(RW | ACCESS | DELETE).several(FirstNonEmpty, Counted(2));
     "bzpopmax" -3 (1 -2 1) [WRITE BLOCKING FAST] "5.0.0"
-        => data(pop::bzpopmax, Exact, "key [key ...] timeout", "O(N) for N members",
+        => data(pop::bzpopmax, Exact, "key [key ...] timeout", SEARCH,
             "Pops the member with the highest score, or waits for one.")
         .access(RW | ACCESS | DELETE).several(FirstNonEmpty, Fixed);
     "bzpopmin" -3 (1 -2 1) [WRITE BLOCKING FAST] "5.0.0"
-        => data(pop::bzpopmin, Exact, "key [key ...] timeout", "O(N) for N members",
+        => data(pop::bzpopmin, Exact, "key [key ...] timeout", SEARCH,
             "Pops the member with the lowest score, or waits for one.")
         .access(RW | ACCESS | DELETE).several(FirstNonEmpty, Fixed);
     "zadd" -4 (1 1 1) [WRITE DENYOOM FAST] "1.2.0"
         => data(members::zadd, Exact, "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]",
-            "O(N) for N members", "Adds members to a sorted set, or updates their scores.")
+            SEARCH, "Adds members to a sorted set, or updates their scores.")
         .access(RW | UPDATE);
     "zcard" 2 (1 1 1) [READONLY FAST] "1.2.0"
         => data(members::zcard, Read, "key", "O(1)", "Returns the number of members.")
@@ -45,7 +47,7 @@ pub(super) static ROWS: &[Row] = rows! { SortedSet:
             "Stores the difference of sorted sets.")
         .access(OW | UPDATE).several(Combine, Counted(2));
     "zincrby" 4 (1 1 1) [WRITE DENYOOM FAST] "1.2.0"
-        => data(members::zincrby, Exact, "key increment member", "O(N) for N members", "Adds to the score of a member.")
+        => data(members::zincrby, Exact, "key increment member", SEARCH, "Adds to the score of a member.")
         .access(RW | ACCESS | UPDATE);
     "zinter" -3 () [READONLY MOVABLEKEYS] "6.2.0"
         => data(algebra::zinter, Read,
@@ -66,18 +68,18 @@ pub(super) static ROWS: &[Row] = rows! { SortedSet:
             "Counts the members in a lexicographical range.")
         .access(RO | ACCESS);
     "zmpop" -4 () [WRITE MOVABLEKEYS] "7.0.0"
-        => data(pop::zmpop, Exact, "numkeys key [key ...] <MIN | MAX> [COUNT count]", "O(N) for N members",
+        => data(pop::zmpop, Exact, "numkeys key [key ...] <MIN | MAX> [COUNT count]", SEARCH,
             "Pops members from the first sorted set that has any.")
         .access(RW | ACCESS | DELETE).several(FirstNonEmpty, Counted(1));
     "zmscore" -3 (1 1 1) [READONLY FAST] "6.2.0"
-        => data(members::zmscore, Read, "key member [member ...]", "O(N) for N members",
+        => data(members::zmscore, Read, "key member [member ...]", SEARCH,
             "Returns the scores of members.")
         .access(RO | ACCESS);
     "zpopmax" -2 (1 1 1) [WRITE FAST] "5.0.0"
-        => data(pop::zpopmax, Exact, "key [count]", "O(N) for N members", "Pops the members with the highest scores.")
+        => data(pop::zpopmax, Exact, "key [count]", SEARCH, "Pops the members with the highest scores.")
         .access(RW | ACCESS | DELETE);
     "zpopmin" -2 (1 1 1) [WRITE FAST] "5.0.0"
-        => data(pop::zpopmin, Exact, "key [count]", "O(N) for N members", "Pops the members with the lowest scores.")
+        => data(pop::zpopmin, Exact, "key [count]", SEARCH, "Pops the members with the lowest scores.")
         .access(RW | ACCESS | DELETE);
     "zrandmember" -2 (1 1 1) [READONLY] "6.2.0"
         => data(members::zrandmember, Read, "key [count [WITHSCORES]]", "O(M log M) for M members returned",
@@ -100,22 +102,22 @@ pub(super) static ROWS: &[Row] = rows! { SortedSet:
             "O(N) for N members", "Stores the members in a range.")
         .access(OW | UPDATE).several(Combine, Fixed);
     "zrank" -3 (1 1 1) [READONLY FAST] "2.0.0"
-        => data(members::zrank, Read, "key member [WITHSCORE]", "O(N) for N members",
+        => data(members::zrank, Read, "key member [WITHSCORE]", SEARCH,
             "Returns the rank of a member, by ascending score.")
         .access(RO | ACCESS);
     "zrem" -3 (1 1 1) [WRITE FAST] "1.2.0"
-        => data(members::zrem, Exact, "key member [member ...]", "O(N) for N members", "Removes members.")
+        => data(members::zrem, Exact, "key member [member ...]", SEARCH, "Removes members.")
         .access(RW | DELETE);
     "zremrangebylex" 4 (1 1 1) [WRITE] "2.8.9"
-        => data(range::zremrangebylex, Exact, "key min max", "O(N) for N members",
+        => data(range::zremrangebylex, Exact, "key min max", "O(M log N) for M of N members",
             "Removes the members in a lexicographical range.")
         .access(RW | DELETE);
     "zremrangebyrank" 4 (1 1 1) [WRITE] "2.0.0"
-        => data(range::zremrangebyrank, Exact, "key start stop", "O(N) for N members",
+        => data(range::zremrangebyrank, Exact, "key start stop", "O(M log N) for M of N members",
             "Removes the members in a range of ranks.")
         .access(RW | DELETE);
     "zremrangebyscore" 4 (1 1 1) [WRITE] "1.2.0"
-        => data(range::zremrangebyscore, Exact, "key min max", "O(N) for N members",
+        => data(range::zremrangebyscore, Exact, "key min max", "O(M log N) for M of N members",
             "Removes the members in a range of scores.")
         .access(RW | DELETE);
     "zrevrange" -4 (1 1 1) [READONLY] "1.2.0"
@@ -131,15 +133,15 @@ pub(super) static ROWS: &[Row] = rows! { SortedSet:
             "O(log N + M) for M of N members", "Returns the members in a range of scores, in reverse order.")
         .access(RO | ACCESS).deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments");
     "zrevrank" -3 (1 1 1) [READONLY FAST] "2.0.0"
-        => data(members::zrevrank, Read, "key member [WITHSCORE]", "O(N) for N members",
+        => data(members::zrevrank, Read, "key member [WITHSCORE]", SEARCH,
             "Returns the rank of a member, by descending score.")
         .access(RO | ACCESS);
     "zscan" -3 (1 1 1) [READONLY] "2.8.0"
-        => data(members::zscan, Read, "key cursor [MATCH pattern] [COUNT count]", "O(N) for N members",
+        => data(members::zscan, Read, "key cursor [MATCH pattern] [COUNT count]", "O(log N + COUNT) for N members",
             "Iterates over members and their scores.")
         .access(RO | ACCESS);
     "zscore" 3 (1 1 1) [READONLY FAST] "1.2.0"
-        => data(members::zscore, Read, "key member", "O(N) for N members", "Returns the score of a member.")
+        => data(members::zscore, Read, "key member", SEARCH, "Returns the score of a member.")
         .access(RO | ACCESS);
     "zunion" -3 () [READONLY MOVABLEKEYS] "6.2.0"
         => data(algebra::zunion, Read,

@@ -37,7 +37,7 @@ pub use readme::{check_readme, manual_tables, markdown};
 pub use refusals::Refusal;
 
 /// The rows by file, in the order in which COMMAND lists them.
-static ROWS: [&[Row]; 24] = [
+static ROWS: [&[Row]; 25] = [
     super::strings::ROWS,
     super::changes::ROWS,
     super::keys::ROWS,
@@ -49,6 +49,7 @@ static ROWS: [&[Row]; 24] = [
     admin::ROWS,
     dynamo::KEYS,
     dynamo::CONNECTION,
+    super::salvage::ROWS,
     super::list::ROWS,
     super::hash::ROWS,
     super::set::ROWS,

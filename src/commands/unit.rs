@@ -126,7 +126,7 @@ fn row_of(args: Args<'_>) -> &'static Row {
 }
 
 fn read_stored(call: &mut Call<'_>) -> Result<(), Stop> {
-    call.reply.bulk_or_null(call.key.stored()?)
+    call.reply.bulk_or_null(call.key.whole()?)
 }
 
 fn attach(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -189,9 +189,15 @@ fn run(call: &mut Call<'_>) -> Result<(), Stop> {
     }
     writer::array_header(call.reply.out, 1 + commands(args).count());
     call.reply.bulk(&version)?;
+    call.set_savepoint();
+    let mut result = Ok(());
     for (row, args) in commands(args) {
         let start = call.reply.out.len();
-        call.run_nested(row, args)?;
+        if call.run_nested(row, args).is_err() {
+            // The other commands go on, so that one fetch brings the pages of all.
+            call.key.tree().ok_or(Stop::NotLoaded)?;
+            result = Err(Stop::NotLoaded);
+        }
         call.scope.attached = if args[0] == ATTACH { &args[1..] } else { &[] };
         // As a string, so that routing need not parse a reply to find its end.
         let reply = call.reply.out.split_off(start);
@@ -199,10 +205,10 @@ fn run(call: &mut Call<'_>) -> Result<(), Stop> {
         if call.reply.out.len() - reply_start > limits::UNIT_REPLY_BYTES_MAX {
             let most = limits::UNIT_REPLY_BYTES_MAX >> 20;
             let text = "the key was not changed: send smaller transactions";
-            return Err(format!("ERR the replies for this key exceed {most} MiB; {text}").into());
+            return result.and(Err(format!("ERR the replies for this key exceed {most} MiB; {text}").into()));
         }
     }
-    Ok(())
+    result
 }
 
 #[cfg(test)]

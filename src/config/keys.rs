@@ -160,6 +160,11 @@ pub(super) const KEYS: &[Key] = &[
     ),
     key(
         "clients",
+        "page-size",
+        "bytes of a page of a [large collection](large-collections.md); a collection gets pages at 16 times that size",
+    ),
+    key(
+        "clients",
         "client-output-buffer-limit",
         "HARD SOFT SECONDS: a client that does not read is closed above HARD, or after SECONDS above \
          SOFT",

@@ -100,6 +100,12 @@ impl ConfigLimits {
     pub const BULK_BYTES_MIN: u64 = MIB;
     /// Largest `proto-max-bulk-len`.
     pub const BULK_BYTES_MAX: u64 = 32 * MIB;
+    /// Default `page-size`.
+    pub(crate) const PAGE_BYTES: u64 = 1024;
+    /// Least `page-size`. Tests use it to give small collections deep trees.
+    pub(crate) const PAGE_BYTES_MIN: u64 = 8;
+    /// Largest `page-size`. A full redo log of 256 pages then fits the least `proto-max-bulk-len`.
+    pub(crate) const PAGE_BYTES_MAX: u64 = 4096;
     /// Default hard output limit: a client above it is disconnected at once.
     pub const OUTPUT_HARD_BYTES: u64 = 256 * MIB;
     /// Default soft output limit: a client that stays above it is disconnected.

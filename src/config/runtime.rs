@@ -27,6 +27,8 @@ pub struct RuntimeConfig {
     pub tcp_keepalive_s: u32,
     /// Longest bulk string that is accepted, in bytes.
     pub bulk_bytes_max: u64,
+    /// The size of new pages of large collections.
+    pub page_bytes: u64,
     /// When a client that does not read is disconnected.
     pub output_limit: OutputLimit,
     /// The output limit of a subscriber, if it is lower; `hard_bytes` of 0 = the same as other clients.
@@ -136,6 +138,7 @@ impl Default for RuntimeConfig {
             timeout_s: 0,
             tcp_keepalive_s: Limits::TCP_KEEPALIVE_S,
             bulk_bytes_max: Limits::BULK_BYTES,
+            page_bytes: Limits::PAGE_BYTES,
             output_limit: OutputLimit {
                 hard_bytes: Limits::OUTPUT_HARD_BYTES,
                 soft_bytes: Limits::OUTPUT_SOFT_BYTES,
@@ -175,6 +178,7 @@ impl RuntimeConfig {
             timeout_s: sources.get("timeout", parse::count)?.unwrap_or(default.timeout_s),
             tcp_keepalive_s: sources.get("tcp-keepalive", parse::count)?.unwrap_or(default.tcp_keepalive_s),
             bulk_bytes_max: sources.get("proto-max-bulk-len", parse::bytes)?.unwrap_or(default.bulk_bytes_max),
+            page_bytes: sources.get("page-size", parse::bytes)?.unwrap_or(default.page_bytes),
             output_limit: sources
                 .get("client-output-buffer-limit", parse::output_limit)?
                 .unwrap_or(default.output_limit),
@@ -205,6 +209,7 @@ impl RuntimeConfig {
         within("timeout", self.timeout_s.into(), 0, Limits::SECONDS_MAX.into())?;
         within("tcp-keepalive", self.tcp_keepalive_s.into(), 0, Limits::SECONDS_MAX.into())?;
         within("proto-max-bulk-len", self.bulk_bytes_max, Limits::BULK_BYTES_MIN, Limits::BULK_BYTES_MAX)?;
+        within("page-size", self.page_bytes, Limits::PAGE_BYTES_MIN, Limits::PAGE_BYTES_MAX)?;
         within("busy-reply-threshold", self.script_ms_max.into(), 1, Limits::SCRIPT_MS_MAX.into())?;
         within("slowlog-max-len", self.slowlog_entries_max.into(), 0, Limits::SLOWLOG_ENTRIES_MAX.into())?;
         if self.slowlog_slower_than_us < -1 {

@@ -15,7 +15,7 @@
 //! Invariant: two keys, or one key in two databases, never have the same stored name.
 
 /// The start of every prefixed name. It must never change: data is stored under it.
-const MARK: [u8; 8] = [0xFF, 0x2F, 0xB8, 0xFD, 0x71, 0x5D, 0xB1, 0xFA];
+pub(crate) const MARK: [u8; 8] = [0xFF, 0x2F, 0xB8, 0xFD, 0x71, 0x5D, 0xB1, 0xFA];
 
 /// One of the databases that SELECT chooses among.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

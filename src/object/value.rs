@@ -5,9 +5,9 @@
 //! typed value   marker 8 │ type u8 │ flags u8 │ body
 //! type 0        the bytes of a string that begins with the marker itself
 //! types 1 to 4  a list, set, hash or sorted set: see `collection`; then sections
-//! type 5        a page of a large collection: see `tree`
+//! types 5, 6    a page and the anchor of a large collection: see `tree`
 //! section       tag u8 │ bytes u32 │ contents       1 receipts, 2 versions of elements, 3 deferred changes, 4 tree, 5 redo log
-//! flags         1 the write only removed elements; 2 a deferred write; 4 the root of a tree
+//! flags         1 the write only removed elements; 2 a deferred write; 4 the root of a tree; 8 stable
 //! ```
 //!
 //! Numbers are little endian. A store that predates collections could hold a string with the marker. That case is
@@ -17,14 +17,16 @@
 
 mod collection;
 mod edit;
+mod elements;
 pub mod or_map;
 mod receipts;
 #[cfg(test)]
 mod tests;
 pub mod tree;
 
-pub use collection::{Collection, Element, Lookup};
+pub use collection::{Collection, Element};
 pub use edit::{CollectionMut, MapEditor, pack};
+pub use elements::{ElementRange, Elements, Lookup};
 pub use receipts::{Outcome, Receipt, Receipts};
 
 /// It must never change: data is stored under it.
@@ -35,7 +37,9 @@ const BODY_AT: usize = FLAGS_AT + 1;
 const ONLY_REMOVED: u8 = 1;
 const DEFERRED: u8 = 2;
 const PAGED: u8 = 4;
+const STABLE: u8 = 8;
 const PAGE_TYPE: u8 = 5;
+const ANCHOR_TYPE: u8 = 6;
 
 /// The type of a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,7 +83,9 @@ pub enum TypedValue<'a> {
     String(&'a [u8]),
     /// A collection. In a cluster it may be empty, and its key then counts as absent.
     Collection(Collection<'a>),
-    /// A newer version has written it.
+    /// The root of a large collection: see [`tree`].
+    Paged(CollectionType),
+    /// A newer version has written it, or it is a page or an anchor.
     Unknown,
 }
 
@@ -94,6 +100,7 @@ impl<'a> TypedValue<'a> {
     fn of_typed(stored: &'a [u8]) -> Self {
         match stored[TYPE_AT..] {
             [0, 0, ..] => Self::String(&stored[BODY_AT..]),
+            _ if has_flag(stored, PAGED) => tree::type_of_root(stored).map_or(Self::Unknown, Self::Paged),
             _ => Collection::parse(stored).map_or(Self::Unknown, Self::Collection),
         }
     }
@@ -104,7 +111,19 @@ impl<'a> TypedValue<'a> {
         match self {
             Self::String(_) => "string",
             Self::Collection(collection) => collection.of_type().name(),
+            Self::Paged(of_type) => of_type.name(),
             Self::Unknown => "unknown",
+        }
+    }
+
+    /// The type of a collection, packed or paged.
+    #[inline]
+    #[must_use]
+    pub fn collection_type(self) -> Option<CollectionType> {
+        match self {
+            Self::Collection(collection) => Some(collection.of_type()),
+            Self::Paged(of_type) => Some(of_type),
+            Self::String(_) | Self::Unknown => None,
         }
     }
 }
@@ -130,11 +149,38 @@ pub fn collection_of(stored: &[u8]) -> Option<Collection<'_>> {
     is_typed(stored).then(|| Collection::parse(stored)).flatten()
 }
 
-/// Whether a stored value is a collection without elements, whose key counts as absent.
+/// Whether the key of a stored value counts as absent: it is a collection without elements, a page or an anchor.
 #[inline]
 #[must_use]
 pub fn is_hidden(stored: &[u8]) -> bool {
-    collection_of(stored).is_some_and(|collection| collection.is_empty() && !is_deferred(stored))
+    is_internal(stored) || collection_of(stored).is_some_and(|collection| collection.is_empty() && !is_deferred(stored))
+}
+
+/// Whether a stored value is a page or an anchor.
+#[inline]
+#[must_use]
+pub fn is_internal(stored: &[u8]) -> bool {
+    is_typed(stored) && matches!(stored.get(TYPE_AT), Some(&(PAGE_TYPE | ANCHOR_TYPE)))
+}
+
+/// Whether a stored value is the root of a large collection.
+#[inline]
+#[must_use]
+pub fn is_paged(stored: &[u8]) -> bool {
+    has_flag(stored, PAGED)
+}
+
+/// Whether a replica acknowledges a value only from stable storage, also with `interval` durability. A checkpoint needs
+/// that of its root and its pages (rules P1 and P2).
+#[inline]
+#[must_use]
+pub fn is_stable(stored: &[u8]) -> bool {
+    has_flag(stored, STABLE)
+}
+
+/// Marks a root that a checkpoint follows as [stable](is_stable).
+pub fn set_stable(root: &mut [u8]) {
+    root[FLAGS_AT] |= STABLE;
 }
 
 /// Whether a stored value holds changes that are yet to be folded into its key's collection: see [`or_map`].

@@ -259,7 +259,18 @@ impl Core {
         let (now_ms, value_bytes_max) = (self.now.unix_ms, self.value_bytes_max());
         let Self { hits, misses, scripts, collections, .. } = self;
         let (scripts, attached) = (Some(scripts), &[][..]);
-        Scope { key_name, now_ms, default_expiry_ms: 0, value_bytes_max, hits, misses, scripts, collections, attached }
+        Scope {
+            key_name,
+            now_ms,
+            default_expiry_ms: 0,
+            value_bytes_max,
+            hits,
+            misses,
+            scripts,
+            collections,
+            attached,
+            is_nested: false,
+        }
     }
 
     /// Creates the state of one of a node's cores.

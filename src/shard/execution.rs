@@ -26,9 +26,11 @@ mod range;
 mod receipts;
 pub mod replication;
 pub mod request;
+mod round_tasks;
 pub mod scan;
 mod snapshot;
 pub(crate) mod standalone;
+mod trees;
 pub(in crate::shard) mod waiters;
 pub mod waiting;
 mod window;
@@ -62,6 +64,7 @@ use quorum::Operations;
 use replication::{Life, Replication};
 use request::{Parked, Reply, ReplyTo, Request};
 use scan::Scans;
+use trees::Trees;
 use waiters::Waiters;
 use waiting::CommitWaiters;
 
@@ -111,6 +114,8 @@ pub(super) enum Reading {
     Command(Parked),
     /// One of the records of a scan.
     Scan { scan: u32, place: usize },
+    /// The sweeper reads an anchor.
+    Anchor(engine::AnchorId),
 }
 
 /// The command execution state of one core.
@@ -124,6 +129,7 @@ pub struct Execution<D: Disk> {
     purge: Purge,
     unfolded: Unfolded,
     pub(super) open: OpenKeys,
+    pub(super) trees: Trees,
     pub(super) waiters: Waiters,
     pub(super) commits: CommitWaiters,
     pub(super) readings: Slab<Reading>,
@@ -152,6 +158,7 @@ impl<D: Disk> Execution<D> {
             purge: Purge::default(),
             unfolded: Unfolded::default(),
             open: OpenKeys::default(),
+            trees: Trees::new(core, life.session),
             waiters: Waiters::default(),
             commits: CommitWaiters::default(),
             readings: Slab::default(),
@@ -175,7 +182,11 @@ impl<D: Disk> Execution<D> {
 
     /// Whether the protocol has nothing in flight, for clients or for other nodes.
     pub fn is_idle(&self) -> bool {
-        self.replication.is_idle() && self.queues.is_empty() && self.proposers.is_empty() && self.open.is_empty()
+        self.replication.is_idle()
+            && self.queues.is_empty()
+            && self.proposers.is_empty()
+            && self.open.is_empty()
+            && self.trees.is_idle()
     }
 
     /// The current time: the wall clock, unless that is far from the time on which a majority of members agrees.
@@ -276,6 +287,7 @@ impl<D: Disk> Execution<D> {
         let reading = u32::try_from(token).expect("tokens are numbers of readings");
         match self.readings.remove(reading) {
             Reading::Scan { scan, place } => self.on_scan_read(core, answers, (scan, place), result),
+            Reading::Anchor(anchor) => self.on_anchor_read(anchor, result),
             Reading::Command(command) => self.on_fetched(core, answers, command, result),
         }
     }
@@ -352,6 +364,7 @@ impl<D: Disk> Execution<D> {
         self.store.tick(core.store_now());
         self.follow_admission();
         self.fold_deferred(core);
+        self.tick_trees(core);
         self.take_ended(core, answers);
     }
 
@@ -375,11 +388,13 @@ impl<D: Disk> Execution<D> {
     fn on_engine_event(&mut self, core: &mut Core, answers: &mut impl Answers, event: engine::Event) {
         match event {
             engine::Event::Durable(commit) => {
+                self.on_commit_of_trees(commit, true);
                 while let Some((to, reply)) = self.commits.pop_durable(commit) {
                     answers.reply(core, to, &reply);
                 }
             }
             engine::Event::Failed(commit) => {
+                self.on_commit_of_trees(commit, false);
                 tracing::error!(
                     core = core.number,
                     commit = commit.ordinal,

@@ -155,7 +155,12 @@ impl KeyDirectory {
         }
     }
 
-    /// Whether a key's only values are empty collections.
+    /// The durable keys of a partition in all databases: its live records, without the hidden ones.
+    pub(crate) fn shown_keys_in(&self, partition: u16) -> usize {
+        self.index.live_in(partition) - self.durable_keys_of(partition, Database::HIDDEN)
+    }
+
+    /// Whether a key's only values are empty collections, or it is a page or an anchor.
     #[inline]
     pub(crate) fn is_hidden(&self, partition: u16, hash: IndexHash) -> bool {
         self.side.has_hidden() && self.side.get(partition, hash).is_some_and(|extra| extra.database == Database::HIDDEN)

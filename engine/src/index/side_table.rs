@@ -23,8 +23,13 @@
 mod databases;
 mod earliest;
 
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use crate::AnchorId;
 use crate::base::slab::Slab;
 use crate::index::{IndexHash, Slot, Table};
+use annulus_object::value::tree::Anchor;
 use annulus_object::{Actor, Clock, Database, Version};
 
 pub use self::databases::DatabaseKeys;
@@ -222,6 +227,8 @@ pub struct SideTable {
     in_databases: usize,
     /// Those of them with [`Database::HIDDEN`].
     hidden: usize,
+    /// Those of them that have the expiry of an anchor.
+    anchors: BTreeSet<AnchorId>,
     slot_bytes: usize,
     heap_bytes: usize,
 }
@@ -243,6 +250,7 @@ impl SideTable {
             databases: Databases::new(partitions.all().count()),
             in_databases: 0,
             hidden: 0,
+            anchors: BTreeSet::new(),
             slot_bytes: 0,
             heap_bytes: 0,
         }
@@ -413,6 +421,12 @@ impl SideTable {
         self.in_databases = self.in_databases + usize::from(names_any(now)) - usize::from(names_any(before));
         let hides = |row: Option<Packed>| usize::from(row.is_some_and(|row| row.database() == Database::HIDDEN));
         self.hidden = self.hidden + hides(now) - hides(before);
+        let anchor = |row: Option<Packed>| {
+            let row = row.filter(|row| row.instant() == Anchor::EXPIRES_AT_MS && row.database() == Database::HIDDEN)?;
+            Some(AnchorId { partition, hash: row.hash() })
+        };
+        anchor(before).map(|old| self.anchors.remove(&old));
+        self.anchors.extend(anchor(now));
         let partition = self.partitions.slot(partition);
         if let Some(row) = before.filter(|row| self.is_counted(*row)) {
             self.databases.lost(partition, row.database(), row.is_expiring());
@@ -434,7 +448,15 @@ impl SideTable {
         self.in_databases > self.hidden
     }
 
-    /// Whether any key has an empty collection.
+    pub(crate) fn anchors_after(&self, after: Option<AnchorId>) -> impl Iterator<Item = AnchorId> {
+        self.anchors.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).copied()
+    }
+
+    pub(crate) fn anchor_count(&self) -> usize {
+        self.anchors.len()
+    }
+
+    /// Whether any record is an empty collection, a page or an anchor.
     #[inline]
     pub(crate) fn has_hidden(&self) -> bool {
         self.hidden > 0
@@ -513,6 +535,7 @@ impl SideTable {
         self.with_context.fill(0);
         self.databases.clear();
         self.hidden = 0;
+        self.anchors.clear();
         (self.len, self.expiring, self.in_databases, self.slot_bytes, self.heap_bytes) = (0, 0, 0, 0, 0);
     }
 

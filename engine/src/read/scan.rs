@@ -82,7 +82,7 @@ impl<D: Disk> Engine<D> {
             .then(|| ScanEntry::InMemory(Rc::new(Record::new(Rc::clone(&pending.record)))))
     }
 
-    fn scan_entry(&mut self, partition: u16, entry: &Entry) -> ScanEntry {
+    pub(crate) fn scan_entry(&mut self, partition: u16, entry: &Entry) -> ScanEntry {
         match self.record_without_io(partition, entry) {
             Some(record) => ScanEntry::InMemory(Rc::new(Record::new(Rc::from(record.bytes())))),
             None => ScanEntry::OnDisk(self.plan(partition, entry)),

@@ -203,7 +203,10 @@ impl<D: Disk> Engine<D> {
                 false => self.purge_expired_remainder(key),
             }
             self.counts.merges_unchanged += 1;
-            let after = self.open_commit(key).and_then(|commit| self.wait_for(commit));
+            let after = match super::trees::has_stable_value(object) {
+                true => self.hurry_commit(key),
+                false => self.open_commit(key).and_then(|commit| self.wait_for(commit)),
+            };
             return Ok(MergeAttempt::Done(Merged { changed: false, after }));
         }
         debug_assert!(merged.includes(&incoming), "a merge loses nothing of what it takes in");

@@ -74,6 +74,7 @@ impl Client {
         let scope = Scope {
             collections: &mut Default::default(),
             attached: &[],
+            is_nested: false,
             key_name: Some(key.bytes),
             now_ms,
             default_expiry_ms: 0,

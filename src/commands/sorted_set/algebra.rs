@@ -146,7 +146,7 @@ fn intersection<'a>(inputs: &mut [WeightedSet<'a>], aggregate: Aggregate) -> Vec
     for input in &inputs[1..] {
         let lookup = input.members.lookup(result.len());
         result.retain_mut(|(total, label)| {
-            let Some(member) = lookup.get(label) else { return false };
+            let Ok(Some(member)) = lookup.get(label) else { return false };
             *total = aggregate.apply(*total, member.score() * input.weight);
             true
         });

@@ -76,16 +76,20 @@ fn add(call: &mut Call<'_>, mut options: AddOptions) -> Result<(), Stop> {
     for [text, label] in pairs.as_chunks().0 {
         members.push((score::parse(text).ok_or(NOT_A_FLOAT)?, label));
     }
-    let lookup = call.key.collection(SortedSet)?.lookup(members.len());
-    let mut counted = 0_usize;
-    if let Some(first) = members.iter().position(|(new, label)| options.changes(lookup.get(label), *new)) {
-        let mut map = call.edit(SortedSet, &pairs[2 * first..])?.by_label(members.len() - first);
+    let lookup = call.key.collection(SortedSet)?.lookup(members.iter().map(|(_, label)| *label))?;
+    let (mut first, mut counted) = (0, 0_usize);
+    while first < members.len() && !options.changes(lookup.get(members[first].1)?, members[first].0) {
+        first += 1;
+    }
+    if first < members.len() {
+        let mut map = call.edit_by_label(SortedSet, &pairs[2 * first..], members.len() - first)?;
         for (index, &(new, label)) in members[first..].iter().enumerate() {
             if index == 0 || options.changes(map.get(label), new) {
                 let is_new = map.put(Element { label, value: &score::encode(new) });
                 counted += usize::from(is_new || options.ch);
             }
         }
+        map.finish()?;
     }
     call.reply.integer(counted)
 }
@@ -93,7 +97,7 @@ fn add(call: &mut Call<'_>, mut options: AddOptions) -> Result<(), Stop> {
 /// ZINCRBY, and ZADD with INCR. `pair` is the increment and the member.
 fn increment(call: &mut Call<'_>, options: AddOptions, pair: Args<'_>) -> Result<(), Stop> {
     let (step, label) = (score::parse(pair[0]).ok_or(NOT_A_FLOAT)?, pair[1]);
-    let old = call.key.collection(SortedSet)?.get(label).map(|old| old.score());
+    let old = call.key.collection(SortedSet)?.get(label)?.map(|old| old.score());
     let new = old.map_or(step, |old| old + step);
     if new.is_nan() && !options.nx {
         return Err("ERR resulting score is not a number (NaN)".into());
@@ -102,7 +106,7 @@ fn increment(call: &mut Call<'_>, options: AddOptions, pair: Args<'_>) -> Result
         return call.reply.null();
     }
     if old != Some(new) {
-        call.edit(SortedSet, &pair[1..])?.by_label(1).put(Element { label, value: &score::encode(new) });
+        elements::put(call, SortedSet, Element { label, value: &score::encode(new) })?;
     }
     score::write(&mut call.reply, new)
 }
@@ -116,17 +120,17 @@ pub(super) fn zcard(call: &mut Call<'_>) -> Result<(), Stop> {
 }
 
 pub(super) fn zscore(call: &mut Call<'_>) -> Result<(), Stop> {
-    let member = call.key.collection(SortedSet)?.get(call.args[2]);
+    let member = call.key.collection(SortedSet)?.get(call.args[2])?;
     score::write_or_null(&mut call.reply, member.map(|member| member.score()))
 }
 
 pub(super) fn zmscore(call: &mut Call<'_>) -> Result<(), Stop> {
     let labels = &call.args[2..];
-    let lookup = call.key.collection(SortedSet)?.lookup(labels.len());
+    let lookup = call.key.collection(SortedSet)?.lookup(labels.iter().copied())?;
     call.reply.array(labels.len())?;
     labels
         .iter()
-        .try_for_each(|label| score::write_or_null(&mut call.reply, lookup.get(label).map(|member| member.score())))
+        .try_for_each(|label| score::write_or_null(&mut call.reply, lookup.get(label)?.map(|member| member.score())))
 }
 
 pub(super) fn zrank(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -145,7 +149,7 @@ fn rank(call: &mut Call<'_>, from: End) -> Result<(), Stop> {
         _ => return Err(format!("ERR wrong number of arguments for '{}' command", call.row.name).into()),
     };
     let set = call.key.collection(SortedSet)?;
-    let Some(position) = set.position(call.args[2]) else {
+    let Some((position, member)) = set.rank(call.args[2])? else {
         return if with_score { call.reply.null_array() } else { call.reply.null() };
     };
     let rank = if from == End::Front { position } else { set.len() - 1 - position };
@@ -154,7 +158,7 @@ fn rank(call: &mut Call<'_>, from: End) -> Result<(), Stop> {
     }
     call.reply.array(2)?;
     call.reply.integer(rank)?;
-    score::write_of(&mut call.reply, set.at(position))
+    score::write_of(&mut call.reply, member)
 }
 
 pub(super) fn zrandmember(call: &mut Call<'_>) -> Result<(), Stop> {

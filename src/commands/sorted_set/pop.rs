@@ -69,16 +69,17 @@ fn pop_with_key(call: &mut Call<'_>, end: End) -> Result<(), Stop> {
 fn take(call: &mut Call<'_>, end: End, count: usize, layout: Layout) -> Result<(), Stop> {
     let set = call.key.collection(SortedSet)?;
     let positions = end.positions(count, set.len());
-    for rank in 0..count {
-        let member = set.at(if end == End::Front { rank } else { set.len() - 1 - rank });
+    let mut members = set.range(positions.clone())?;
+    while let Some(member) = if end == End::Front { members.next() } else { members.next_back() } {
         if layout == Layout::Pairs {
             call.reply.array(2)?;
         }
         call.reply.bulk(member.label)?;
         score::write_of(&mut call.reply, member)?;
     }
+    drop(members);
     if count > 0 {
-        call.edit(SortedSet, &[])?.remove_range(positions);
+        call.edit(SortedSet, &[])?.remove_range(positions)?;
     }
     Ok(())
 }

@@ -3,13 +3,14 @@
 use std::ops::Range;
 
 use annulus_object::value::CollectionType::SortedSet;
-use annulus_object::value::{Collection, pack};
+use annulus_object::value::{Elements, pack};
 
 use super::score;
 use crate::commands::call::{Call, NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
 use crate::commands::data::parse_integer;
 use crate::commands::draft::collection_of;
 use crate::commands::elements::{self, End, is};
+use crate::commands::paged::WriteElement;
 use crate::commands::several_keys;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +42,18 @@ impl<T: PartialOrd> Cut<T> {
             Self::After(bound) => value <= bound,
             Self::Finish => true,
         }
+    }
+}
+
+impl Cut<f64> {
+    /// The number of members before it.
+    fn position(self, set: Elements<'_>) -> Result<usize, Stop> {
+        Ok(match self {
+            Self::Start => 0,
+            Self::Before(bound) => set.count_below(bound)?,
+            Self::After(bound) if bound < f64::INFINITY => set.count_below(bound.next_up())?,
+            Self::After(_) | Self::Finish => set.len(),
+        })
     }
 }
 
@@ -76,13 +89,14 @@ impl<'a> Bounds<'a> {
         })
     }
 
-    fn positions(self, set: Collection<'a>) -> Range<usize> {
+    fn positions(self, set: Elements<'a>) -> Result<Range<usize>, Stop> {
         let [start, end] = match self {
-            Self::Rank([start, stop]) => return elements::positions(start, stop, set.len()),
-            Self::Score(cuts) => cuts.map(|cut| set.partition_point(|member| cut.follows(&member.score()))),
-            Self::Lex(cuts) => cuts.map(|cut| set.partition_point(|member| cut.follows(&member.label))),
+            Self::Rank([start, stop]) => return Ok(elements::positions(start, stop, set.len())),
+            Self::Score(cuts) => cuts.map(|cut| cut.position(set)),
+            Self::Lex(cuts) => cuts.map(|cut| Ok(set.partition_point(|member| cut.follows(&member.label))?)),
         };
-        start..end.max(start)
+        let start = start?;
+        Ok(start..end?.max(start))
     }
 }
 
@@ -129,33 +143,35 @@ impl<'a> RangeQuery<'a> {
     }
 
     /// The positions of the selected members, ascending.
-    fn positions(&self, set: Collection<'a>) -> Range<usize> {
-        let all = self.bounds.positions(set);
+    fn positions(&self, set: Elements<'a>) -> Result<Range<usize>, Stop> {
+        let all = self.bounds.positions(set)?;
         if let Bounds::Rank(_) = self.bounds {
-            return if self.from == End::Front { all } else { set.len() - all.end..set.len() - all.start };
+            return Ok(if self.from == End::Front { all } else { set.len() - all.end..set.len() - all.start });
         }
         // A negative offset selects nothing, and a negative count everything.
         let skipped = usize::try_from(self.offset).unwrap_or(usize::MAX).min(all.len());
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).min(all.len() - skipped);
         let start = if self.from == End::Front { all.start + skipped } else { all.end - skipped - count };
-        start..start + count
+        Ok(start..start + count)
     }
 }
 
 fn read(call: &mut Call<'_>, kind: Option<RangeKind>, from: Option<End>) -> Result<(), Stop> {
     let query = RangeQuery::parse(call, kind, from)?;
-    let set = call.key.collection(SortedSet)?;
-    let members = set.range(query.positions(set));
-    match query.from {
-        End::Front => score::write_members(&mut call.reply, members, query.with_scores),
-        End::Back => score::write_members(&mut call.reply, members.rev(), query.with_scores),
+    let ranks = query.positions(call.key.collection(SortedSet)?)?;
+    if !query.with_scores {
+        call.reply.array(ranks.len())?;
+        return elements::write_range(call, SortedSet, (ranks, query.from), elements::write_label);
     }
+    elements::write_pairs_header(&mut call.reply, ranks.len())?;
+    let write: WriteElement = |reply, member| elements::write_pair(reply, member, score::write_of);
+    elements::write_range(call, SortedSet, (ranks, query.from), write)
 }
 
 /// The positions between the two bounds that follow the key.
 fn between(call: &mut Call<'_>, kind: RangeKind) -> Result<Range<usize>, Stop> {
     let bounds = Bounds::parse(kind, call.args[2], call.args[3])?;
-    Ok(bounds.positions(call.key.collection(SortedSet)?))
+    bounds.positions(call.key.collection(SortedSet)?)
 }
 
 fn count(call: &mut Call<'_>, kind: RangeKind) -> Result<(), Stop> {
@@ -166,7 +182,7 @@ fn count(call: &mut Call<'_>, kind: RangeKind) -> Result<(), Stop> {
 fn remove(call: &mut Call<'_>, kind: RangeKind) -> Result<(), Stop> {
     let positions = between(call, kind)?;
     if !positions.is_empty() {
-        call.edit(SortedSet, &[])?.remove_range(positions.clone());
+        call.edit(SortedSet, &[])?.remove_range(positions.clone())?;
     }
     call.reply.integer(positions.len())
 }
@@ -174,7 +190,7 @@ fn remove(call: &mut Call<'_>, kind: RangeKind) -> Result<(), Stop> {
 pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), Stop> {
     let query = RangeQuery::parse(call, None, None)?;
     let source = collection_of(several_keys::values(&mut call.key, call.scope.attached, 1..2)?[0], SortedSet)?;
-    let members = source.range(query.positions(source));
+    let members = source.range(query.positions(Elements::Packed(source))?);
     call.reply.integer(members.len())?;
     let packed = pack(SortedSet, members);
     call.store(packed)

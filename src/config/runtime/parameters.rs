@@ -78,6 +78,13 @@ const PARAMETERS: &[Parameter] = &[
         |config, _| config.maxmemory_policy.effective().name().to_owned(),
         "is fixed while the node runs, and the same on every node: see `annulus help cache`",
     ),
+    hot(
+        "page-size",
+        |_, runtime| runtime.page_bytes.to_string(),
+        |runtime, value| {
+            read_memory(value, Limits::PAGE_BYTES_MIN, Limits::PAGE_BYTES_MAX).map(|value| runtime.page_bytes = value)
+        },
+    ),
     immutable("partitions", |config, _| config.partitions.to_string()),
     immutable("port", |config, _| config.listen.port().to_string()),
     hot(

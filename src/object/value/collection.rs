@@ -11,10 +11,9 @@
 //!
 //! Invariant: no bytes make a read panic.
 
-use std::collections::HashMap;
 use std::ops::Range;
 
-use super::{BODY_AT, CollectionType, DEFERRED, FLAGS_AT, MARKER, ONLY_REMOVED, TYPE_AT};
+use super::{BODY_AT, CollectionType, DEFERRED, Elements, FLAGS_AT, Lookup, MARKER, ONLY_REMOVED, TYPE_AT};
 
 pub(super) const HEADER_BYTES: usize = BODY_AT + 4;
 const SCORE_BYTES: usize = 8;
@@ -245,24 +244,6 @@ impl<'a> Collection<'a> {
     #[must_use]
     pub fn lookup(self, count: usize) -> Lookup<'a> {
         let table = || self.iter().map(|element| (element.label, element.value)).collect();
-        Lookup { collection: self, table: (count.min(self.len()) > SEARCHES_MAX).then(table) }
-    }
-}
-
-/// Finds many labels in a collection.
-#[derive(Debug)]
-pub struct Lookup<'a> {
-    collection: Collection<'a>,
-    table: Option<HashMap<&'a [u8], &'a [u8]>>,
-}
-
-impl<'a> Lookup<'a> {
-    /// The element with a label.
-    #[must_use]
-    pub fn get(&self, label: &[u8]) -> Option<Element<'a>> {
-        match &self.table {
-            Some(table) => table.get_key_value(label).map(|(label, value)| Element { label, value }),
-            None => self.collection.get(label),
-        }
+        Lookup { elements: Elements::Packed(self), table: (count.min(self.len()) > SEARCHES_MAX).then(table) }
     }
 }

@@ -169,6 +169,11 @@ impl<'a> Changes<'a> {
         }
     }
 
+    /// The labels that it changes.
+    pub fn labels(&self) -> impl Iterator<Item = &'a [u8]> {
+        self.added.iter().map(|(label, _)| *label).chain(self.removed.iter().map(|(label, _)| *label))
+    }
+
     /// The numbers of versions that it adds and removes.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {

@@ -4,7 +4,8 @@
 //!
 //! Invariant: every write that has read a clock of at least `since` has its receipt here, or a later one of its node.
 
-use super::{Collection, Section};
+use super::collection::HEADER_BYTES;
+use super::{Collection, Section, collection_of, is_paged};
 use crate::mutation::{Mutation, mutated};
 use crate::{Clock, DecodeError, Reader};
 
@@ -44,7 +45,20 @@ impl Receipts {
     /// The receipts of a key whose state has the clock `highest`. Without any, its history begins there.
     #[must_use]
     pub fn of(collection: Option<Collection<'_>>, highest: Clock) -> Self {
-        let section = collection.and_then(|collection| Section::Receipts.find(&collection));
+        Self::in_sections(collection.map(|collection| collection.sections), highest)
+    }
+
+    /// The same for a stored value, which may be a root.
+    #[must_use]
+    pub fn of_stored(stored: Option<&[u8]>, highest: Clock) -> Self {
+        match stored {
+            Some(root) if is_paged(root) => Self::in_sections(root.get(HEADER_BYTES..), highest),
+            _ => Self::of(stored.and_then(collection_of), highest),
+        }
+    }
+
+    fn in_sections(sections: Option<&[u8]>, highest: Clock) -> Self {
+        let section = sections.and_then(|sections| Section::Receipts.find_in(sections));
         section.and_then(|section| Self::read(section).ok()).unwrap_or(Self { since: highest, receipts: Vec::new() })
     }
 
@@ -91,7 +105,7 @@ impl Receipts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::value::{CollectionType, collection_of};
+    use crate::value::CollectionType;
 
     #[cfg(feature = "mutations")]
     #[test]

@@ -17,31 +17,40 @@
 //!
 //! Invariant: a page is used only at the version that its pointer names (rule P3), so any replica's copy will do.
 
+mod anchor;
+mod checkpoint;
 mod edit;
 mod node;
 mod order;
 mod read;
 mod redo_log;
 mod root;
+mod salvage;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-
-use smallvec::SmallVec;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Collection, CollectionType, or_map};
 use crate::mutation::{Mutation, mutated};
-use crate::{DecodeError, KeyMap};
+use crate::{Clock, DecodeError, KeyMap};
+pub use anchor::{Anchor, InternalName};
+pub use checkpoint::{Checkpoint, PageWrite};
 use node::Node;
 use order::Order;
 pub use order::cursor_of;
 use redo_log::{ChangedRanges, RedoLog};
+pub(super) use root::type_of_root;
+pub use root::{RootHeader, RootId, describe_page, header_of_root, page_version};
 
 /// The numbers below this one stand for the top nodes, which are stored in the root.
-const FIRST_PAGE: u64 = 2;
+pub const FIRST_PAGE: u64 = 2;
 /// The version of a node that was edited since the last commit.
-const UNCOMMITTED: u64 = u64::MAX;
+const UNCOMMITTED: TreeVersion = (1 << 96) - 1;
+
+/// Identifies a commit: the number of commits before it, followed by 32 random bits. These tell a write that has failed
+/// from the one that was chosen instead, so that a cached page of the first does not pass for one of the second.
+pub type TreeVersion = u128;
 
 /// One version of a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,12 +58,22 @@ pub struct PageId {
     /// No two pages of a tree's committed history have the same number.
     pub number: u64,
     /// The commit that changed the page last.
-    pub version: u64,
+    pub version: TreeVersion,
 }
 
 /// An operation needs these pages, and has changed nothing. With them it may find that it needs their children too.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Missing(pub SmallVec<[PageId; 1]>);
+pub struct Missing(pub Vec<PageId>);
+
+impl Missing {
+    /// Fails with the pages that any of several operations lack.
+    pub fn gather(results: impl Iterator<Item = Result<(), Self>>) -> Result<(), Self> {
+        let mut pages: Vec<_> = results.filter_map(Result::err).flat_map(|missing| missing.0).collect();
+        pages.sort_unstable();
+        pages.dedup();
+        if pages.is_empty() { Ok(()) } else { Err(Self(pages)) }
+    }
+}
 
 /// Why a copy of a page cannot be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,27 +104,33 @@ pub struct PageSizes {
 }
 
 impl PageSizes {
-    /// The sizes for a type. Writes of a list meet in its first and last page, so larger pages cost it little.
+    /// The sizes for a type, given the setting `page-size`. Writes of a list meet in its first and last page, so larger
+    /// pages cost it little.
     #[must_use]
-    pub fn of(of_type: CollectionType) -> Self {
+    pub fn of(of_type: CollectionType, page_bytes: usize) -> Self {
         match of_type {
-            CollectionType::List => Self { leaf: 4096, inner: 1024, top: 512 },
-            _ => Self { leaf: 1024, inner: 512, top: 512 },
+            CollectionType::List => Self { leaf: 4 * page_bytes, inner: page_bytes, top: page_bytes / 2 },
+            _ => Self { leaf: page_bytes, inner: page_bytes / 2, top: page_bytes / 2 },
         }
     }
 }
 
-/// Tells a tree from the other trees that its key has had. The names of its pages include it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Tells a tree from all others: the clock of its creation, and 64 random bits. The names of its pages include it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TreeId(pub u128);
 
-/// The writes that bring the stored pages up to a root.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Checkpoint {
-    /// The root's version, for [`Tree::trim_log`].
-    pub version: u64,
-    /// Page numbers with their stored forms; `None` deletes the page.
-    pub pages: Vec<(u64, Option<Vec<u8>>)>,
+impl TreeId {
+    /// The id of a tree that is created at `birth`.
+    #[must_use]
+    pub fn new(birth: Clock, random: u64) -> Self {
+        Self(u128::from(birth.raw()) << 64 | u128::from(random))
+    }
+
+    /// The dots of all its pages are above this clock.
+    #[must_use]
+    pub fn birth(self) -> Clock {
+        Clock::from_raw((self.0 >> 64) as u64).unwrap_or(Clock::ZERO)
+    }
 }
 
 /// A node that was created, edited or freed since the last commit.
@@ -118,7 +143,12 @@ struct DirtyNode {
 
 /// Nodes by number.
 #[derive(Debug, Default)]
-struct Nodes(KeyMap<Node>);
+struct Nodes {
+    table: KeyMap<Node>,
+    /// The numbers in the order of their insertion. Some may have been removed since.
+    order: VecDeque<u64>,
+    bytes: usize,
+}
 
 impl Nodes {
     /// The table does not hash its keys.
@@ -127,19 +157,27 @@ impl Nodes {
     }
 
     fn get(&self, number: u64) -> Option<&Node> {
-        self.0.get(&Self::key(number))
+        self.table.get(&Self::key(number))
     }
 
     fn get_mut(&mut self, number: u64) -> Option<&mut Node> {
-        self.0.get_mut(&Self::key(number))
+        self.table.get_mut(&Self::key(number))
     }
 
     fn insert(&mut self, number: u64, node: Node) {
-        self.0.insert(Self::key(number), node);
+        self.bytes += node.memory_bytes();
+        match self.table.insert(Self::key(number), node) {
+            Some(old) => self.bytes -= old.memory_bytes(),
+            None => self.order.push_back(number),
+        }
+        if self.order.len() > 2 * self.table.len() + 16 {
+            let mut seen = BTreeSet::new();
+            self.order.retain(|number| self.table.contains_key(&Self::key(*number)) && seen.insert(*number));
+        }
     }
 
     fn remove(&mut self, number: u64) -> Option<Node> {
-        self.0.remove(&Self::key(number))
+        self.table.remove(&Self::key(number)).inspect(|old| self.bytes -= old.memory_bytes())
     }
 }
 
@@ -149,7 +187,10 @@ pub struct Tree {
     id: TreeId,
     of_type: CollectionType,
     sizes: PageSizes,
-    version: u64,
+    version: TreeVersion,
+    /// The number of elements below each top node.
+    lengths: [usize; 2],
+    edits: u64,
     /// The number of the next new page, and its value at the last commit.
     next_page: u64,
     committed_next_page: u64,
@@ -171,6 +212,8 @@ impl Tree {
             of_type,
             sizes,
             version: 0,
+            lengths: [0; 2],
+            edits: 0,
             next_page: FIRST_PAGE,
             committed_next_page: FIRST_PAGE,
             log: RedoLog::default(),
@@ -196,10 +239,34 @@ impl Tree {
         self.of_type
     }
 
+    /// The last commit.
+    #[must_use]
+    pub fn root_id(&self) -> RootId {
+        RootId { tree: self.id, version: self.version }
+    }
+
     /// Bytes of the redo log, by which the caller decides when a checkpoint is due.
     #[must_use]
     pub fn log_bytes(&self) -> usize {
         self.log.bytes()
+    }
+
+    /// An estimate of its memory.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.nodes.bytes + 2 * self.log.bytes()
+    }
+
+    /// A number that every edit raises.
+    #[must_use]
+    pub fn edits(&self) -> u64 {
+        self.edits
+    }
+
+    /// Whether it was edited since the last commit.
+    #[must_use]
+    pub fn is_dirty(&self) -> bool {
+        !self.dirty.is_empty()
     }
 
     /// Takes a stored copy of a [`Missing`] page. The caller tries `None` first: the log may hold all of the page, or the
@@ -223,21 +290,27 @@ impl Tree {
         Ok(())
     }
 
-    /// Frees the memory of the pages that can be supplied again.
-    pub fn unload_pages(&mut self) {
-        let mut kept = Nodes::default();
-        for number in (0..FIRST_PAGE).chain(self.dirty.keys().copied()) {
-            self.nodes.remove(number).into_iter().for_each(|node| kept.insert(number, node));
+    /// Unloads the pages that were loaded first, until about `bytes` are freed. Edited pages stay.
+    pub fn unload_pages(&mut self, bytes: usize) {
+        let goal = self.nodes.bytes.saturating_sub(bytes);
+        for _ in 0..self.nodes.order.len() {
+            let Some(number) = self.nodes.order.pop_front_if(|_| self.nodes.bytes > goal) else { break };
+            if number < FIRST_PAGE || self.dirty.contains_key(&number) {
+                self.nodes.order.push_back(number);
+            } else {
+                self.nodes.remove(number);
+            }
         }
-        self.nodes = kept;
+        if self.nodes.table.capacity() > 8 * self.nodes.table.len() + 64 {
+            self.nodes.table.shrink_to_fit();
+            self.nodes.order.shrink_to_fit();
+        }
     }
 
-    /// Turns the edits into patches of the log.
-    ///
-    /// `version` is above the tree's (asserted), and no other write of the key has it, not even one that has failed.
-    /// Else a cached page of the failed write would pass for one of this write. A Paxos ballot is such a number.
-    pub fn commit(&mut self, version: u64) {
-        assert!(self.version < version && version < UNCOMMITTED, "versions ascend");
+    /// Turns the edits into patches of the log. `random` becomes part of the new version.
+    pub fn commit(&mut self, random: u32) {
+        let version = ((self.version >> 32) + 1) << 32 | TreeVersion::from(random);
+        assert!(version < UNCOMMITTED, "versions ascend");
         for (number, dirty) in std::mem::take(&mut self.dirty) {
             match self.nodes.get_mut(number) {
                 Some(node) => {
@@ -262,27 +335,15 @@ impl Tree {
             }
         }
         self.next_page = self.committed_next_page;
+        self.count_elements();
     }
 
-    /// The pages that the log has changed. There are no uncommitted edits (asserted).
-    ///
-    /// The caller stores them only once this root is chosen (rule P1): they overwrite pages that an older root needs.
-    /// A late checkpoint must not overwrite a newer one (rule P4).
-    pub fn checkpoint(&self) -> Result<Checkpoint, Missing> {
-        assert!(self.dirty.is_empty(), "pages hold only committed states");
-        let (mut pages, mut missing) = (Vec::new(), Missing::default());
-        for (id, is_freed) in self.log.pages() {
-            match self.page(id) {
-                _ if is_freed => pages.push((id.number, None)),
-                Ok(node) => pages.push((id.number, Some(root::encode_page(self.of_type, node)))),
-                Err(_) => missing.0.push(id),
-            }
-        }
-        if missing.0.is_empty() { Ok(Checkpoint { version: self.version, pages }) } else { Err(missing) }
+    fn count_elements(&mut self) {
+        self.lengths = [0, 1].map(|top| self.nodes.get(top).map_or(0, Node::count));
     }
 
     /// Drops the patches that a checkpoint includes, once a majority has its pages on stable storage (rule P2).
-    pub fn trim_log(&mut self, checkpoint_version: u64) {
+    pub fn trim_log(&mut self, checkpoint_version: TreeVersion) {
         assert!(checkpoint_version <= self.version, "a checkpoint is of this root or an earlier one");
         self.log.trim(if mutated(Mutation::TrimBeyondCheckpoint) { self.version } else { checkpoint_version });
     }
@@ -291,9 +352,10 @@ impl Tree {
         self.nodes.get(order.top()).expect("the root holds the top nodes")
     }
 
+    #[inline]
     fn page(&self, id: PageId) -> Result<&Node, Missing> {
         let cached = self.nodes.get(id.number);
         let is_current = |node: &&Node| node.version == id.version || mutated(Mutation::CachedPageUnchecked);
-        cached.filter(is_current).ok_or_else(|| Missing([id].into()))
+        cached.filter(is_current).ok_or_else(|| Missing(vec![id]))
     }
 }

@@ -4,21 +4,24 @@
 //!
 //! Invariant: a deferred write replaces nothing (rule D1). Only a Paxos round replaces it, after applying it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::paxos::acceptor::are_enough;
 use annulus_engine::{Disk, Key};
 use annulus_object::keyspace::Policy;
 use annulus_object::value::or_map::{Addition, Changes, ExpiryEffect, OrMap};
+use annulus_object::value::tree::Missing;
 use annulus_object::value::{self, Collection, Receipts};
 use annulus_object::{Dot, ObjectView, SiblingRef};
 
 use super::Execution;
 use super::object::ReadObject;
+use super::proposers::Job;
 use super::receipts::kept_until_ms;
+use crate::commands::call::Stop;
 use crate::commands::data::has_expired;
-use crate::commands::draft::{Change, NewValue};
+use crate::commands::draft::{Change, Draft, NewValue};
 use crate::shard::core::Core;
 
 /// The most keys whose fold a core remembers. The others are folded by their next write.
@@ -50,7 +53,7 @@ impl Folded {
             Some(_) => object.collection(),
             None => changes.iter().find(|changes| changes.counts().0 > 0).map(|first| Collection::empty(first.of_type)),
         };
-        // The changes of another type are dropped, as by a SET that came after them.
+        // The changes of another type are dropped, as by a SET that came after them. A tree needs `fold_into_tree`.
         let Some(root) = root.filter(|root| root.of_type().is_mergeable()) else {
             let (version, value) = (object.shown(), object.shown().and_then(|shown| shown.value).unwrap_or_default());
             return Self {
@@ -83,6 +86,31 @@ impl Folded {
     pub(super) fn sibling(&self) -> Option<SiblingRef<'_>> {
         self.version.map(|version| SiblingRef { value: Some(&self.value), ..version })
     }
+}
+
+/// Applies an object's deferred writes to its tree. A keyspace that merges has a tree only if it got that policy later.
+#[cold]
+pub(super) fn fold_into_tree(object: &ReadObject<'_>, draft: &mut Draft<'_>) -> Result<(), Stop> {
+    let Some(tree) = draft.rewrite_tree()? else { return Ok(()) };
+    let all = object.deferred().filter_map(|sibling| Changes::of(sibling.value?));
+    let changes: Vec<_> = all.filter(|changes| changes.of_type == tree.of_type()).collect();
+    let labels: BTreeSet<&[u8]> = changes.iter().flat_map(Changes::labels).collect();
+    let mut old = Vec::new();
+    Missing::gather(labels.iter().map(|label| tree.get(label).map(|found| old.extend(found))))?;
+    if !labels.is_empty() {
+        let old = value::pack(tree.of_type(), old.into_iter());
+        let mut map = OrMap::of(value::collection_of(&old).expect("it was just packed"));
+        map.apply(&changes);
+        let new = map.encode();
+        let new = value::collection_of(&new).expect("it was just packed");
+        let kept: BTreeSet<&[u8]> = new.iter().map(|element| element.label).collect();
+        new.iter().try_for_each(|element| tree.put(element).map(drop))?;
+        labels.difference(&kept).try_for_each(|label| tree.remove(label).map(drop))?;
+    }
+    let before_ms = object.shown().map_or(0, |root| root.expires_at_ms);
+    draft.close_empty_tree();
+    draft.set_expiry(changes.iter().fold(before_ms, |before_ms, next| next.expiry_after(before_ms)));
+    Ok(())
 }
 
 /// A tag for the additions of one write: later writes get higher ones, as far as clocks agree.
@@ -155,7 +183,7 @@ impl<D: Disk> Execution<D> {
         let room = FOLDS_MAX.saturating_sub(self.proposers.purge_count());
         let due: Vec<_> = self.unfolded.0.extract_if(.., has_majority).take(room).collect();
         for (hash, (partition, name)) in due {
-            self.purge_key(Key { bytes: &name, partition, hash });
+            self.propose_job(Key { bytes: &name, partition, hash }, Job::Purge);
         }
     }
 }

@@ -8,7 +8,8 @@ use std::borrow::Cow;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::flushall::is_by_birth;
-use annulus_object::value::{self, Collection};
+use annulus_object::value::tree::RootId;
+use annulus_object::value::{self, Collection, CollectionType, TypedValue};
 use annulus_object::{Actor, Clock, Context, Dot, ObjectView, SiblingRef, Write, encode_object, lww, shown};
 
 use super::deferred::Folded;
@@ -57,7 +58,28 @@ impl<'a> ReadObject<'a> {
         stored.is_some_and(|stored| !value::is_hidden(stored))
     }
 
-    /// The key's collection, which may be empty.
+    /// The type of the key's collection, which may be empty or paged.
+    pub(super) fn collection_type(&self) -> Option<CollectionType> {
+        TypedValue::of(self.shown?.value?).collection_type()
+    }
+
+    pub(super) fn is_paged(&self) -> bool {
+        self.shown.and_then(|shown| shown.value).is_some_and(value::is_paged)
+    }
+
+    /// Whether it has several values between which only a client can choose.
+    pub(super) fn has_rivals(&self) -> bool {
+        let is_string = |sibling: &SiblingRef<'_>| sibling.value.is_some_and(|value| !value::is_paged(value));
+        self.siblings().filter(|sibling| sibling.is_live(self.now_ms)).filter(is_string).count() > 1
+    }
+
+    /// Whether its only version is a Paxos write that stays until another replaces it, or the GC horizon passes it.
+    pub(super) fn is_lasting_paxos_write(&self) -> bool {
+        let lasts = |only: SiblingRef<'_>| only.dot.actor == Actor::CLAIMS && only.ends_at_ms == 0;
+        self.siblings().count() == 1 && self.siblings().all(lasts) && !self.has_hidden_values()
+    }
+
+    /// The key's packed collection, which may be empty.
     pub(super) fn collection(&self) -> Option<Collection<'a>> {
         value::collection_of(self.shown?.value?)
     }
@@ -176,17 +198,27 @@ pub(super) fn blind_write<'a>(change: &'a Change, args: Args<'a>) -> Write<'a> {
 #[inline]
 pub(super) fn without_flushed(bytes: &[u8], flushed_to: Clock) -> Cow<'_, [u8]> {
     let applies = is_by_birth(flushed_to) && !mutated(Mutation::FlushIgnoresBirth);
-    without_values_born_by(bytes, if applies { flushed_to } else { Clock::ZERO })
+    without_values_born_by(bytes, if applies { flushed_to } else { Clock::ZERO }, |sibling| sibling.made_by().clock)
+}
+
+/// The object with those values expired that a cache has evicted. A root goes with its oldest page, although the birth of
+/// a very old value moves on.
+#[inline]
+pub(super) fn without_evicted(bytes: &[u8], horizon: Clock) -> Cow<'_, [u8]> {
+    without_values_born_by(bytes, horizon, |sibling| {
+        let birth = sibling.made_by().clock;
+        sibling.value.and_then(RootId::of).map_or(birth, |root| birth.min(root.tree.birth()))
+    })
 }
 
 /// The object with those values expired that were born at or below a clock. It keeps its context.
 #[inline]
-pub(super) fn without_values_born_by(bytes: &[u8], clock: Clock) -> Cow<'_, [u8]> {
+fn without_values_born_by(bytes: &[u8], clock: Clock, birth: fn(&SiblingRef<'_>) -> Clock) -> Cow<'_, [u8]> {
     if clock == Clock::ZERO || bytes.is_empty() {
         return Cow::Borrowed(bytes);
     }
     let view = ObjectView::checked_before(bytes);
-    let is_dead = |sibling: &SiblingRef<'_>| sibling.value.is_some() && sibling.made_by().clock <= clock;
+    let is_dead = |sibling: &SiblingRef<'_>| sibling.value.is_some() && birth(sibling) <= clock;
     if !view.siblings().any(|sibling| is_dead(&sibling)) {
         return Cow::Borrowed(bytes);
     }

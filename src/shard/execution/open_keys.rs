@@ -1,19 +1,22 @@
 //! Write combining on a standalone node. The record of a collection holds all its elements, so a busy key would be
 //! written whole for each command. From a key's second write in an event-loop iteration on, the key stays *open*: its
-//! commands change one buffer, and the end of the iteration writes it once.
+//! commands change one buffer, and the end of the iteration writes it once. A tree stays open from its first write on.
 //!
 //! Invariant: every command on an open key runs on its buffer or waits, and its reply waits for the buffer's write.
 
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_engine::{Disk, Durability, Key};
 use annulus_object::KeyMap;
+use annulus_object::keyspace::Conflicts;
 
 use super::executor::{Blocked, run_handler};
 use super::request::{Reply, ReplyBytes, ReplyTo, Request};
 use super::standalone::{EngineKey, Unwritten};
+use super::trees::{TreeSource, paging};
 use super::{Answers, Execution};
 use crate::commands::data::{self, Outcome};
-use crate::commands::draft::{Change, Draft, Unloaded};
+use crate::commands::draft::{Change, Draft};
+use crate::commands::paged::OpenTree;
 use crate::commands::table::{Command, Route};
 use crate::commands::{failures, unit};
 use crate::shard::core::Core;
@@ -31,6 +34,10 @@ struct OpenKey {
     partition: u16,
     /// It sets or deletes the key, so the stored value is not needed.
     change: Change,
+    /// The tree with the edits, if the change is of one.
+    tree: Option<Box<OpenTree>>,
+    /// Its keyspace merges hashes and sets.
+    merges: bool,
     replies: Vec<(ReplyTo, ReplyBytes)>,
 }
 
@@ -58,8 +65,12 @@ impl OpenKeys {
         !self.is_empty() && self.keys.contains_key(&hash)
     }
 
-    /// Notes a write of a collection, and returns whether its key should be opened instead.
-    pub(super) fn is_busy(&mut self, hash: u128, bytes: usize, durability: Durability) -> bool {
+    /// Notes a write, and returns whether its key should be opened instead.
+    #[inline]
+    pub(super) fn is_busy(&mut self, hash: u128, change: &Change, durability: Durability) -> bool {
+        let Some(bytes) = change.collection().map(|new| new.packed().len()) else {
+            return change.is_of_tree() && self.bytes < BYTES_MAX;
+        };
         if durability == Durability::Memory && bytes <= COPIED_BYTES_MAX {
             return false;
         }
@@ -68,12 +79,22 @@ impl OpenKeys {
     }
 
     /// Opens a key with the change and the reply of a command.
-    pub(super) fn open(&mut self, key: &Key<'_>, change: Change, to: ReplyTo, reply: &[u8]) {
+    pub(super) fn open(
+        &mut self,
+        request: &Request<'_>,
+        (change, tree): (Change, Option<Box<OpenTree>>),
+        to: ReplyTo,
+        reply: &[u8],
+    ) {
+        let (key, merges) = (request.the_key(), request.policy.conflicts == Conflicts::Merge);
         self.bytes += change.collection().map_or(0, |collection| collection.packed().len()) + reply.len();
         self.commands += 1;
         let replies = vec![(to, ReplyBytes::from_slice(reply))];
         self.order.push(key.hash);
-        self.keys.insert(key.hash, OpenKey { name: key.bytes.into(), partition: key.partition, change, replies });
+        self.keys.insert(
+            key.hash,
+            OpenKey { name: key.bytes.into(), partition: key.partition, change, tree, merges, replies },
+        );
     }
 }
 
@@ -92,11 +113,22 @@ impl<D: Disk> Execution<D> {
             return Err(Blocked::NoRoom);
         }
         let open = self.open.keys.get_mut(&request.the_key().hash).expect("the key is open");
-        let (mut source, reply_start) = (Unloaded, out.len());
+        if open.tree.as_ref().is_some_and(|tree| tree.has_large_edits()) {
+            return Err(Blocked::NoRoom);
+        }
+        let (key, reply_start) =
+            (EngineKey::new(self.store.engine_mut(), request.the_key(), core.now.unix_ms), out.len());
+        let mut source = TreeSource::new(key, &mut self.trees, paging(core));
+        source.resume(open.tree.take());
         let mut draft = Draft::new(&mut source, &[], core.now.unix_ms).resume(std::mem::take(&mut open.change));
-        let change = run_handler(core, request, &mut draft, out).expect("the buffer has the key");
-        draft.apply(change, request.args);
+        let ran = run_handler(core, request, &mut draft, out).map(|change| draft.apply(change, request.args));
         open.change = draft.into_change();
+        open.tree = source.take_tree();
+        if ran.is_err() {
+            // The command runs again after the write, and can then wait for its pages.
+            open.tree.as_mut().expect("the buffer has a packed value").obstacle = Default::default();
+            return Err(Blocked::NoRoom);
+        }
         let reply = &out[reply_start..];
         core.count_call(request.row, request.args, reply);
         open.replies.push((to, ReplyBytes::from_slice(reply)));
@@ -119,20 +151,24 @@ impl<D: Disk> Execution<D> {
 
     /// Returns whether the key was closed.
     fn write_open_key(&mut self, core: &mut Core, answers: &mut impl Answers, hash: u128) -> bool {
-        let open = &self.open.keys[&hash];
+        let open = self.open.keys.get_mut(&hash).expect("the key is open");
         let key = Key { bytes: &open.name, partition: open.partition, hash };
-        let (mut stored, mut error) = (EngineKey::new(self.store.engine_mut(), &key, core.now.unix_ms), Vec::new());
+        let stored = EngineKey::new(self.store.engine_mut(), &key, core.now.unix_ms);
+        let (mut source, mut error) = (TreeSource::new(stored, &mut self.trees, paging(core)), Vec::new());
+        source.resume(open.tree.take());
         // A node that has joined others since may write only through them.
-        match core.cluster.is_alone.then(|| stored.write(&open.change, &[])) {
+        match core.cluster.is_alone.then(|| source.write(core, &open.change, &[], open.merges)) {
             None => failures::write(&mut error, Failure::Busy),
             Some(Ok(())) => self.waiters.on_write(hash),
             Some(Err(Unwritten::Refused(refusal))) if matches!(data::refused(&mut error, &refusal), Outcome::Stall) => {
+                open.tree = source.take_tree().filter(|_| open.change.is_of_tree());
                 return false;
             }
             Some(Err(Unwritten::Refused(_))) => {}
             Some(Err(Unwritten::Stopped(_))) => unreachable!("the change needs no stored value"),
         }
-        let commit = stored.awaited().filter(|_| error.is_empty());
+        let commit = source.key.awaited().filter(|_| error.is_empty());
+        drop(source);
         for (to, reply) in self.open.keys.remove(&hash).expect("the key is open").replies {
             match commit {
                 Some(commit) => self.commits.push(commit, to, &reply),

@@ -23,26 +23,26 @@ use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_cluster::data_plane::event::{Event, Get, Put};
 use annulus_cluster::paxos::acceptor::{can_prepare, read_reaches_acceptors};
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::Disk;
+use annulus_engine::{AnchorId, Disk, Key};
 use annulus_object::keyspace::Conflicts;
 use annulus_object::value::{Outcome, Receipt, or_map};
-use annulus_object::{Context, Dot, Write};
+use annulus_object::{Actor, Context, Dot, Write};
 
 use super::conflict::Conflict;
 use super::deferred::{defer, new_tag};
-use super::executor::run_handler;
 use super::object::ReadObject;
 use super::own_writes::OwnWrite;
 use super::proposers::{Job, Task, take_batch};
 use super::quorum::{WriteFacts, Written, get_request, misses_own_write, put_request, read_quorum};
 use super::receipts::Doubt;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
+use super::trees::{PendingCheckpoint, UnfinishedReply};
 use super::{Answers, Execution};
-use crate::commands::draft::{Change, Draft, NewValue, Source};
-use crate::commands::table::refusals::{OLD_FORMAT, OLD_MEMBER, OLD_MEMBER_OR_RELAXED};
+use crate::commands::draft::{Change, NewValue};
+use crate::commands::paged::OpenTree;
+use crate::commands::table::refusals::{OLD_MEMBER, OLD_MEMBER_OR_RELAXED};
 use crate::commands::table::{self, Access, Command};
-use crate::commands::{failures, unit};
-use crate::limits;
+use crate::commands::unit;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
@@ -58,18 +58,24 @@ const TOO_MANY_DEFERRED: &[u8] = b"-NOQUORUM the key has taken as many writes as
 /// A read and a write for some tasks of one key.
 #[derive(Debug)]
 pub(super) struct Round {
-    hash: u128,
-    tasks: VecDeque<Task>,
-    is_paxos: bool,
+    pub(super) hash: u128,
+    pub(super) tasks: VecDeque<Task>,
+    pub(super) is_paxos: bool,
     /// The last write of the first task's connection, which the read has to show.
     own: Option<OwnWrite>,
     /// Its only task has reported the key's version, which the round's own write replaces.
     tells_old_version: bool,
     /// Earlier writes of its tasks that ended in doubt.
-    doubt: Option<Doubt>,
+    pub(super) doubt: Option<Doubt>,
     sent: Sent,
     /// The tag of the elements that it adds to a hash or a set with versions.
     tag: u128,
+    /// The checkpoint that follows its write, and the birth of the root unless the write creates it.
+    pub(super) checkpoint: Option<(Box<PendingCheckpoint>, Option<Dot>)>,
+    /// The reply of its only task.
+    pub(super) long_reply: Option<Box<UnfinishedReply>>,
+    /// It commits a state without the tree of this anchor.
+    fence: Option<AnchorId>,
 }
 
 /// The write of a round, as far as it matters after a doubt.
@@ -85,47 +91,31 @@ enum Sent {
 
 impl Round {
     fn new(hash: u128, tasks: VecDeque<Task>, is_paxos: bool) -> Self {
-        Self { hash, tasks, is_paxos, own: None, tells_old_version: false, doubt: None, sent: Sent::NoChange, tag: 0 }
+        Self {
+            hash,
+            tasks,
+            is_paxos,
+            own: None,
+            tells_old_version: false,
+            doubt: None,
+            sent: Sent::NoChange,
+            tag: 0,
+            checkpoint: None,
+            long_reply: None,
+            fence: None,
+        }
     }
 
     /// Whether the key's hashes and sets are written without a majority too.
-    fn merges(&self) -> bool {
+    pub(super) fn merges(&self) -> bool {
         self.tasks[0].command.policy.conflicts == Conflicts::Merge
-    }
-
-    /// The reason why this round may not make a command's change, as an error reply.
-    fn refusal(&self, core: &Core, request: &Request<'_>, object: &ReadObject<'_>, change: &Change) -> Option<Vec<u8>> {
-        // A key that deferred writes have emptied keeps its type until they are folded.
-        let typed = if object.is_folded() { object.shown() } else { object.visible() };
-        let stored = typed.map(|_| object.collection().map(|old| old.of_type()));
-        let of_type = match change {
-            Change::Expiry(_) => stored.flatten(),
-            _ => change.collection().map(|new| new.of_type()),
-        }?;
-        if !core.cluster.view.routes.knows_conflicts() {
-            let (title, mut error) = (request.row.title(), Vec::new());
-            table::refuse(
-                &mut error,
-                if request.command() == Command::Exec { "A collection" } else { &title },
-                &OLD_FORMAT,
-            );
-            return Some(error);
-        }
-        // The stored collection would expire before the deferred write that extends it is folded.
-        let (Change::Expiry(new_ms) | Change::Set { expires_at_ms: new_ms, .. }) = *change else { return None };
-        let old_ms = object.visible().map_or(0, |old| old.expires_at_ms);
-        let extends = old_ms != 0 && !(1..=old_ms).contains(&new_ms);
-        let may_defer =
-            !extends && self.merges() && of_type.is_mergeable() && stored.is_none_or(|stored| stored == Some(of_type));
-        (!self.is_paxos && !may_defer && !mutated(Mutation::CollectionWithoutPaxos))
-            .then(|| failures::reply(Failure::NoReplicas))
     }
 }
 
 /// Whether a task only removes, so that a full disk takes its write.
 fn only_removes(task: &Task) -> bool {
     let is_on_collection = || task.command.with(|request| unit::only_removes_elements(request.row, request.args));
-    matches!(task.job, Job::Run(Access::Delete))
+    matches!(task.job, Job::Run(Access::Delete) | Job::Checkpoint | Job::Fence(..))
         || matches!(task.job, Job::Run(_)) && task.is_on_collection && is_on_collection()
 }
 
@@ -185,41 +175,27 @@ impl<D: Disk> Execution<D> {
             return Reply::Ready;
         }
         let is_solo = request.carries_context() || request.command() == Command::Exec && unit::watches(request.args);
-        let (command, reply) = (request.park(to), ReplyBytes::new());
-        self.proposers.push(Task { command, job: Job::Run(access), is_solo, needs_majority, is_on_collection, reply });
+        let task = Task::new(request.park(to), Job::Run(access));
+        self.proposers.push(Task { is_solo, needs_majority, is_on_collection, ..task });
         Reply::Later
     }
 
     /// Holds back the reply of a blind write until a round has made it replace the versions that were there before it.
     pub(super) fn resolve_conflict(&mut self, command: Parked, reply: ReplyBytes, conflict: Conflict) {
-        let job = Job::Resolve(conflict);
-        self.proposers.push(Task {
-            command,
-            job,
-            is_solo: false,
-            needs_majority: false,
-            is_on_collection: false,
-            reply,
-        });
+        self.proposers.push(Task { reply, ..Task::new(command, Job::Resolve(conflict)) });
     }
 
-    /// Queues a round that deletes the hidden values of a request's key.
-    pub(super) fn purge(&mut self, request: &Request<'_>) {
-        let (command, reply) = (request.park(ReplyTo::Nobody), ReplyBytes::new());
-        self.proposers.push(Task {
-            command,
-            job: Job::Purge,
-            is_solo: false,
-            needs_majority: false,
-            is_on_collection: false,
-            reply,
-        });
+    /// Queues a round for which no client waits.
+    pub(super) fn propose_job(&mut self, key: Key<'_>, job: Job) {
+        self.proposers.push(Task::internal(key, job));
     }
 
     /// Queues a purge after a round's write met a concurrent SET. If that SET expires, the older value must not remain.
-    pub(super) fn clean_after(&mut self, round: &Round) {
+    pub(super) fn clean_after(&mut self, round: &mut Round) {
+        round.fence = None;
         if !mutated(Mutation::ReplacedValueStays) {
-            round.tasks[0].command.with(|request| self.purge(request));
+            let command = round.tasks[0].command.with(|request| request.park(ReplyTo::Nobody));
+            self.proposers.push(Task::new(command, Job::Purge));
         }
     }
 
@@ -237,6 +213,9 @@ impl<D: Disk> Execution<D> {
     fn begin_round(&mut self, core: &mut Core, answers: &mut impl Answers, hash: u128) {
         let proposer = self.proposers.of(hash);
         if let Some((tasks, doubt)) = proposer.in_doubt.take().map(|boxed| *boxed) {
+            if proposer.tries == 0 {
+                proposer.deadline_us = core.now_us() + core.timeout_us();
+            }
             proposer.tries += 1;
             let deadline_us = proposer.deadline_us;
             return self.read_round(core, Round { doubt: Some(doubt), ..Round::new(hash, tasks, true) }, deadline_us);
@@ -323,23 +302,41 @@ impl<D: Disk> Execution<D> {
         let partition = round.tasks[0].command.partition;
         let settle =
             |doubt: &Doubt| doubt.settle(&self.receipts_of(core, partition, &object), &mut round.tasks, core.now_us());
-        let (change, value_dot) = match round.doubt.as_ref().map(settle) {
-            None | Some(Outcome::NotApplied) => self.change_of(core, &mut round, object),
-            Some(Outcome::Applied) => (Change::None, None),
-            Some(Outcome::Unknown) => {
+        let outcome = round.doubt.as_ref().map(settle);
+        if outcome == Some(Outcome::Unknown) {
+            self.release(core, proposer, &round);
+            return self.give_up_in_doubt(core, answers, &round);
+        }
+        match self.change_of(core, &mut round, object, outcome == Some(Outcome::Applied)) {
+            Ok(change) => self.write_change(core, answers, (proposer, round), (&object, reach), change),
+            Err(tree) => {
                 self.release(core, proposer, &round);
-                return self.give_up_in_doubt(core, answers, &round);
+                self.wait_for_tree(core, answers, round, tree);
             }
-        };
-        self.write_change(core, answers, (proposer, round), (&object, reach), (change, value_dot));
+        }
     }
 
-    /// Runs a round's commands. Returns the change to write, and the value dot of a value that it sets.
-    fn change_of(&mut self, core: &mut Core, round: &mut Round, object: ReadObject<'_>) -> (Change, Option<Dot>) {
+    /// Runs a round's commands, unless an earlier write `has_applied` them. Returns the change to write, and the value dot
+    /// of a value that it sets. The error is the key's tree, which lacks pages or a checkpoint.
+    fn change_of(
+        &mut self,
+        core: &mut Core,
+        round: &mut Round,
+        object: ReadObject<'_>,
+        has_applied: bool,
+    ) -> Result<(Change, Option<Dot>), Box<OpenTree>> {
         let has_versions = round.merges() || object.collection().is_some_and(|old| or_map::has_versions(&old));
         core.collections.additions = has_versions.then(Vec::new);
-        let (mut change, value_dot) = self.run_tasks(core, round, object);
+        let ran = self.run_tasks(core, round, object, has_applied);
         let additions = core.collections.additions.take();
+        let (mut change, value_dot) = ran?;
+        if has_applied {
+            // Only deferred writes have changed the tree. The receipt of the earlier write stays.
+            if let Change::Set { value: NewValue::Collection(stored), .. } = &mut change {
+                self.receipts_of(core, round.tasks[0].command.partition, &object).append_to(stored);
+            }
+            return Ok((change, value_dot));
+        }
         round.sent = if change == Change::None { Sent::NoChange } else { Sent::Other };
         if round.is_paxos {
             round.tag = round.doubt.as_ref().map_or(0, |doubt| doubt.tag);
@@ -355,9 +352,9 @@ impl<D: Disk> Execution<D> {
         {
             round.sent = Sent::Deferred;
             core.counts.add(Metric::WritesDeferred, u64::from(deferred != Change::None));
-            return (deferred, None);
+            return Ok((deferred, None));
         }
-        (change, value_dot)
+        Ok((change, value_dot))
     }
 
     /// Sends a round's write, or ends the round if it needs none.
@@ -376,18 +373,23 @@ impl<D: Disk> Execution<D> {
         // Only a Paxos round rewrites a collection (rule G1). It also fences a write in doubt, and folds deferred ones.
         let must_clean = match round.is_paxos {
             true => must_clean || round.doubt.is_some() || object.is_folded(),
-            false => must_clean && object.collection().is_none() && !object.is_folded(),
+            false => must_clean && object.collection_type().is_none() && !object.is_folded(),
         };
         // Only a write of this round proves that the state which its commands saw is committed.
         let is_observed = has(|job| matches!(job, Job::Run(_)));
         let must_commit = round.is_paxos && is_observed && reach != Reach::Owners && object.latest().is_some();
+        round.fence = match round.tasks[0].job {
+            Job::Fence(anchor, tree) => Self::is_fence(tree, object).then_some(anchor),
+            _ => None,
+        };
+        let must_fence = round.fence.is_some() && !(reach == Reach::Owners && object.is_lasting_paxos_write());
         // Under last-writer-wins a delete must also discard an older write that no acceptor has seen (rule L3).
         let is_lww = round.tasks[0].command.policy.is_lww();
         let always_deletes = is_lww && change == Change::Delete && !mutated(Mutation::AbsentDeleteSkipped);
         let changed = object.write_of(&change, value_dot).or(always_deletes.then_some(Write::DELETE));
         let knows_births = core.cluster.view.routes.knows_conflicts();
         let rewrite = || if knows_births { object.rewrite_with_birth() } else { object.rewrite() };
-        let Some(write) = changed.or_else(|| (must_clean || must_commit).then(rewrite)) else {
+        let Some(write) = changed.or_else(|| (must_clean || must_commit || must_fence).then(rewrite)) else {
             self.release(core, proposer, &round);
             return self.end_round(core, answers, round, None);
         };
@@ -395,67 +397,27 @@ impl<D: Disk> Execution<D> {
             let is_unit = request.command() == Command::Exec;
             round.tells_old_version = changed.is_none() && is_unit && unit::tells_version(request.args);
             let replaces = !matches!(round.sent, Sent::Deferred) || mutated(Mutation::DeferredWriteReplaces);
-            let context = if replaces { object.context() } else { Context::default() };
+            let mut context = if replaces { object.context() } else { Context::default() };
+            if must_fence {
+                // A write that covers more than it has read is not purged before the GC horizon passes it.
+                context.insert(Dot::new(self.history_clock(core, request.partition, object).next(), Actor::CLAIMS));
+            }
             self.write_round(core, request, (write, &context), round.is_paxos.then_some(proposer))
         });
+        if mutated(Mutation::CheckpointBeforeCommit) {
+            self.checkpoint_after(core, &mut round, Dot::new(object.highest(), Actor::CLAIMS));
+        }
         self.operations.keep_round(token, round);
     }
 
-    /// Runs the tasks of a round on one draft. Returns their change, and the value dot of a value that it sets.
-    fn run_tasks(&mut self, core: &mut Core, round: &mut Round, object: ReadObject<'_>) -> (Change, Option<Dot>) {
-        core.start_timing();
-        let began_ns = (round.tasks.len() > 1).then(|| core.stopwatch_ns());
-        let (mut source, mut out, mut count) = (object, Vec::new(), 0);
-        let mut draft = Draft::new(&mut source, &[], core.now.unix_ms);
-        let mut birth = object.visible().map(|shown| shown.made_by());
-        for at in 0..round.tasks.len() {
-            let task = &round.tasks[at];
-            if count > 0 && round.doubt.is_none() {
-                // The read has looked for the last write of the first task's connection only.
-                let own = self.own_write(core, task.command.asker.client, round.hash);
-                let spent_ns = began_ns.map_or(0, |began_ns| core.stopwatch_ns().saturating_sub(began_ns));
-                if own.is_some_and(|own| !object.covers(own.dot) && !own.has_expired(core.now.unix_ms))
-                    || u128::from(spent_ns) > limits::SHARED_CLAIM_RUNS.as_nanos()
-                {
-                    break;
-                }
-            }
-            count += 1;
-            match &task.job {
-                Job::Run(_) => {}
-                Job::Resolve(conflict)
-                    if conflict.is_lost(&object, birth.filter(|_| matches!(draft.metadata(), Ok(Some(_))))) =>
-                {
-                    birth = None
-                }
-                Job::Resolve(_) | Job::Purge => continue,
-            }
-            out.clear();
-            task.command.with(|request| {
-                let change = run_handler(core, request, &mut draft, &mut out).expect("the object is here");
-                match round.refusal(core, request, &object, &change) {
-                    Some(error) => out = error,
-                    None => draft.apply(change, request.args),
-                }
-                // A command whose round is repeated has a reply already, and was counted.
-                if matches!(task.job, Job::Run(_)) && task.reply.is_empty() {
-                    core.count_call(request.row, request.args, &out);
-                }
-            });
-            if let Job::Run(_) = task.job {
-                round.tasks[at].reply = ReplyBytes::from_slice(&out);
-            }
+    /// Starts the checkpoint of a round's root, whose write has this dot.
+    fn checkpoint_after(&mut self, core: &Core, round: &mut Round, dot: Dot) {
+        if let Some((checkpoint, birth)) = round.checkpoint.take() {
+            let version = (dot, birth.unwrap_or(dot));
+            round.tasks[0]
+                .command
+                .with(|first| self.trees.begin_checkpoint(core, first.the_key(), *checkpoint, version));
         }
-        if count < round.tasks.len() {
-            self.proposers.put_back(round.hash, round.tasks.split_off(count));
-        }
-        let change = draft.into_change();
-        // Without Paxos the read may be stale, so a value that is not derived from it counts as new.
-        let keeps_birth = round.is_paxos || matches!(change, Change::Set { value: NewValue::Derived(_), .. });
-        // An older build would sort the value dot of a change below that of a copy.
-        let is_marked = core.cluster.view.routes.knows_conflicts();
-        let value_dot = |birth: Dot| if is_marked { Dot::of_change(birth.clock, core.now.unix_ms) } else { birth };
-        (change, birth.filter(|_| keeps_birth).map(value_dot))
     }
 
     fn write_round(
@@ -488,21 +450,28 @@ impl<D: Disk> Execution<D> {
         &mut self,
         core: &mut Core,
         answers: &mut impl Answers,
-        round: Round,
+        mut round: Round,
         written: Option<Written<'_>>,
     ) {
+        written.into_iter().for_each(|written| self.checkpoint_after(core, &mut round, written.own.dot));
+        round.fence.into_iter().for_each(|anchor| self.on_fenced(anchor));
         if round.tells_old_version && self.may_retry(core, round.hash) {
             return self.proposers.retry(round.hash, round.tasks);
         }
         for mut task in round.tasks {
-            if let Some(written) = written.filter(|_| !matches!(task.job, Job::Purge)) {
+            if let Some(written) = written.filter(|_| task.job.has_client()) {
                 self.own_writes.note(task.command.asker.client, round.hash, written.own);
                 if matches!(task.job, Job::Run(_)) && task.command.carries_context() {
                     task.reply = written.with_attribute(round.hash, &task.reply);
                 }
             }
-            if self.proposers.end_task(&task) {
-                self.finish(core, answers, task.command.queue(), task.command.to, &task.reply);
+            match (self.proposers.end_task(&task), round.long_reply.take()) {
+                (false, _) => {}
+                (true, None) => self.finish(core, answers, task.command.queue(), task.command.to, &task.reply),
+                (true, Some(reply)) => {
+                    self.queues.end(task.command.queue());
+                    self.finish_in_steps(*reply);
+                }
             }
         }
         self.proposers.go_on(round.hash);
@@ -586,7 +555,7 @@ impl<D: Disk> Execution<D> {
         self.proposers.retry(round.hash, VecDeque::new());
     }
 
-    fn give_up_in_doubt(&mut self, core: &mut Core, answers: &mut impl Answers, round: &Round) {
+    pub(super) fn give_up_in_doubt(&mut self, core: &mut Core, answers: &mut impl Answers, round: &Round) {
         round.tasks.iter().for_each(|task| self.fail_task(core, answers, task, Failure::InDoubt));
         self.proposers.go_on(round.hash);
     }

@@ -1,15 +1,20 @@
 //! The commands that wait for a CASPaxos round, in one queue for each key. `paxos` runs the rounds.
 //!
-//! Invariant: a key has a proposer exactly while one of its rounds is due or in flight.
+//! Invariant: a key has a proposer exactly while one of its rounds is due, is in flight, or waits for the key's tree.
 
 use std::collections::VecDeque;
 
+use annulus_engine::{AnchorId, Key};
+use annulus_net::resp::Protocol;
 use annulus_object::KeyMap;
+use annulus_object::value::tree::TreeId;
 
 use super::conflict::Conflict;
 use super::receipts::Doubt;
-use super::request::{Parked, ReplyBytes};
-use crate::commands::table::Access;
+use super::request::{Parked, ReplyBytes, ReplyTo, Request};
+use crate::commands::consistency::{Asker, Consistency};
+use crate::commands::paged::OpenTree;
+use crate::commands::table::{self, Access};
 use crate::limits;
 
 /// The job of a task.
@@ -21,6 +26,28 @@ pub(super) enum Job {
     Resolve(Conflict),
     /// Delete hidden values: those that a FLUSHALL has removed, or a SET has replaced. No client waits.
     Purge,
+    /// Write the key's root with a shorter redo log, or start the checkpoint for that. No client waits.
+    Checkpoint,
+    /// Commit the key's state, if that lacks the tree of this anchor. No client waits.
+    Fence(AnchorId, TreeId),
+}
+
+impl Job {
+    pub(super) fn has_client(self) -> bool {
+        matches!(self, Self::Run(_) | Self::Resolve(_))
+    }
+}
+
+/// How often a task has stopped for its key's tree.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Stops {
+    pub(super) fetches: u16,
+    /// The checkpoints that it has asked for.
+    pub(super) checkpoints: u8,
+    /// It has waited for a checkpoint, and now runs however long the redo log is.
+    pub(super) has_waited: bool,
+    /// The seed of its random elements, so that each run needs the same pages.
+    pub(super) seed: u64,
 }
 
 /// A command in a round, or waiting for one.
@@ -35,6 +62,25 @@ pub(super) struct Task {
     /// Its command works on the elements of a collection.
     pub(super) is_on_collection: bool,
     pub(super) reply: ReplyBytes,
+    pub(super) stops: Stops,
+}
+
+impl Task {
+    /// A task that shares rounds, with or without a majority.
+    pub(super) fn new(command: Parked, job: Job) -> Self {
+        let (reply, stops) = (ReplyBytes::new(), Stops::default());
+        Self { command, job, is_solo: false, needs_majority: false, is_on_collection: false, reply, stops }
+    }
+
+    /// A task without a client.
+    pub(super) fn internal(key: Key<'_>, job: Job) -> Self {
+        let row = table::lookup(b"exists").expect("the table has EXISTS");
+        let asker = Asker { client: 0, consistency: Consistency::default() };
+        let command =
+            Request::on_key(row, (Protocol::Resp2, asker), key, &[b"exists", key.bytes]).park(ReplyTo::Nobody);
+        let is_on_tree = !matches!(job, Job::Purge);
+        Self { is_solo: is_on_tree, needs_majority: is_on_tree, ..Self::new(command, job) }
+    }
 }
 
 /// The tasks of one key that are in no round yet.
@@ -48,6 +94,8 @@ pub(super) struct Proposer {
     pub(super) has_heard_majority: bool,
     /// Tasks whose write ended in doubt. The next round is theirs.
     pub(super) in_doubt: Option<Box<(VecDeque<Task>, Doubt)>>,
+    /// The key's tree, with the pages that were fetched for the first task.
+    pub(super) tree: Option<Box<OpenTree>>,
 }
 
 /// The keys of a core that have a round, in flight or due.
@@ -97,6 +145,13 @@ impl Proposers {
         proposer.waiting.push_back(task);
     }
 
+    /// Adds a task before all that wait for its key, which has a proposer.
+    pub(super) fn push_front(&mut self, task: Task) {
+        let hash = task.command.key_hash().expect("a task has a key");
+        self.push(task);
+        self.of(hash).waiting.rotate_right(1);
+    }
+
     pub(super) fn of(&mut self, hash: u128) -> &mut Proposer {
         self.keys.get_mut(&hash).expect("a key has its proposer until its last round has ended")
     }
@@ -119,10 +174,9 @@ impl Proposers {
 
     /// Removes a task from the accounting. Returns whether a client waits for it.
     pub(super) fn end_task(&mut self, task: &Task) -> bool {
-        let is_purge = matches!(task.job, Job::Purge);
         self.bytes -= task.command.bytes();
-        self.purges -= usize::from(is_purge);
-        !is_purge
+        self.purges -= usize::from(matches!(task.job, Job::Purge));
+        task.job.has_client()
     }
 
     /// Puts tasks back at the front of their key's queue.

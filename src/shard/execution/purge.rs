@@ -9,13 +9,10 @@ use std::collections::BTreeMap;
 
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Disk, Key};
-use annulus_net::resp::Protocol;
 use annulus_object::{Clock, ObjectView};
 
 use super::Execution;
-use super::request::Request;
-use crate::commands::consistency::{Asker, Consistency};
-use crate::commands::table;
+use super::proposers::Job;
 use crate::shard::core::Core;
 
 /// How long rewrites are recorded after a FLUSHALL is announced: longer than the FLUSHALL or a write can be in flight.
@@ -99,13 +96,6 @@ impl<D: Disk> Execution<D> {
         is_done || core.now_us() >= self.purge.since_us + WAIT_US
     }
 
-    /// Queues a round that replaces a key's hidden values and deferred writes.
-    pub(super) fn purge_key(&mut self, key: Key<'_>) {
-        let row = table::lookup(b"exists").expect("the table has EXISTS");
-        let asker = Asker { client: 0, consistency: Consistency::default() };
-        self.purge(&Request::on_key(row, (Protocol::Resp2, asker), key, &[b"exists", key.bytes]));
-    }
-
     /// Begins the next purges, and stops recording keys when the FLUSHALL is long over or has failed.
     #[inline]
     pub(super) fn continue_purge(&mut self, core: &Core) {
@@ -120,7 +110,7 @@ impl<D: Disk> Execution<D> {
             // One replica is enough. All have taken part in the FLUSHALL.
             let view = &core.cluster.view;
             if noted.birth <= self.purge.flushed_to && view.routes.owners(noted.partition).first() == Some(&view.own) {
-                self.purge_key(Key { bytes: &noted.name, partition: noted.partition, hash });
+                self.propose_job(Key { bytes: &noted.name, partition: noted.partition, hash }, Job::Purge);
             }
         }
         if is_over && self.purge.keys.is_empty() {

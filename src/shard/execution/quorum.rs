@@ -14,7 +14,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::Disk;
+use annulus_engine::{Disk, Key};
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::keyspace::Policy;
 use annulus_object::{Dot, Write, lww, value};
@@ -23,17 +23,19 @@ use super::conflict::Conflict;
 use super::deferred::Folded;
 use super::executor::run_handler;
 use super::key_queue::QueueId;
-use super::object::{ReadObject, blind_write, without_flushed, without_values_born_by};
+use super::object::{ReadObject, blind_write, without_evicted, without_flushed};
 use super::own_writes::OwnWrite;
 use super::paxos::Round;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
+use super::standalone::EngineKey;
+use super::trees::{RecordOperation, TreeSource, UnfinishedReply, paging};
 use super::window::{AdmissionWindow, RequestClass};
 use super::{Answers, Execution};
 use crate::commands::call::{self, ReplyWriter};
 use crate::commands::consistency::{Asker, Bounds};
 use crate::commands::draft::Change;
 use crate::commands::dynamo::{self, Circumstances, Parsed, Wanted};
-use crate::commands::table::Row;
+use crate::commands::table::{Access, Row};
 use crate::limits;
 use crate::node::telemetry::logging::panics;
 use crate::shard::core::Core;
@@ -64,6 +66,8 @@ enum Purpose {
     Write(Option<Box<BlindWrite>>),
     /// The round is filled in after the request was passed to the protocol, because the request borrows from it.
     Round(Option<Round>),
+    /// A page or an anchor. It is filled in like a round.
+    Record(Option<Box<RecordOperation>>),
 }
 
 /// A request in flight in the protocol.
@@ -122,6 +126,8 @@ pub(super) struct Operations {
     pub(super) window: AdmissionWindow,
     /// The requests that are in the reserve, which is outside the window.
     reserved: usize,
+    /// The requests for pages and anchors, which have a limit of their own.
+    records: usize,
     /// Requests that begin now go into the reserve.
     pub(super) uses_reserve: bool,
 }
@@ -129,7 +135,12 @@ pub(super) struct Operations {
 impl Operations {
     #[inline]
     pub(super) fn adjust_window(&mut self, now_us: u64) {
-        self.window.maybe_adjust(now_us, self.all.len() - self.reserved);
+        self.window.maybe_adjust(now_us, self.in_window());
+    }
+
+    #[inline]
+    fn in_window(&self) -> usize {
+        self.all.len() - self.reserved - self.records
     }
 
     /// Whether `count` more requests may begin.
@@ -137,7 +148,7 @@ impl Operations {
     pub(super) fn has_room_for(&self, count: usize) -> bool {
         let (used, size) = match self.uses_reserve {
             true => (self.reserved, limits::RESERVED_COMMANDS_MAX),
-            false => (self.all.len() - self.reserved, self.window.size()),
+            false => (self.in_window(), self.window.size()),
         };
         used + count <= size && self.value_bytes < limits::REPLICATED_VALUE_BYTES_MAX
     }
@@ -158,11 +169,11 @@ impl Operations {
             (Purpose::Read(..), _) => RequestClass::Read,
             (Purpose::Write(_), Quorum { w: 1, .. }) => RequestClass::WriteOne,
             (Purpose::Write(_), _) => RequestClass::Write,
-            (Purpose::Round(_), _) => RequestClass::Round,
+            (Purpose::Round(_) | Purpose::Record(_), _) => RequestClass::Round,
         };
         let is_reserved = self.uses_reserve;
         self.reserved += usize::from(is_reserved);
-        self.window.on_begun(self.all.len() + 1 - self.reserved);
+        self.window.on_begun(self.all.len() + 1 - self.reserved - self.records);
         let (began_us, is_lww) = (core.now_us(), request.policy.is_lww());
         let partition = request.the_key().partition;
         let operation =
@@ -179,10 +190,33 @@ impl Operations {
         self.all.get_mut(number_of(token)).purpose = Purpose::Round(Some(round));
     }
 
+    /// Begins a request for a page or an anchor. [`Operations::keep_record`] follows.
+    pub(super) fn begin_record(&mut self, core: &Core, key: &Key<'_>) -> ClientToken {
+        self.records += 1;
+        let operation = Operation {
+            to: ReplyTo::Nobody,
+            client: 0,
+            partition: key.partition,
+            hash: key.hash,
+            written: WriteFacts::default(),
+            purpose: Purpose::Record(None),
+            class: RequestClass::Round,
+            began_us: core.now_us(),
+            is_reserved: false,
+            is_lww: false,
+        };
+        ClientToken(self.all.insert(operation).into())
+    }
+
+    pub(super) fn keep_record(&mut self, token: ClientToken, record: RecordOperation) {
+        self.all.get_mut(number_of(token)).purpose = Purpose::Record(Some(Box::new(record)));
+    }
+
     #[inline]
     fn remove(&mut self, token: ClientToken) -> Operation {
         let operation = self.all.remove(number_of(token));
         self.reserved -= usize::from(operation.is_reserved);
+        self.records -= usize::from(matches!(operation.purpose, Purpose::Record(_)));
         self.value_bytes -= operation.written.value_bytes;
         operation
     }
@@ -315,7 +349,8 @@ impl<D: Disk> Execution<D> {
         effects: &Effects,
     ) {
         let operation = self.operations.remove(token);
-        if !matches!(answer, Answer::Failed(_) | Answer::Found { reach: Reach::Fewer, .. }) {
+        let has_failed = matches!(answer, Answer::Failed(_) | Answer::Found { reach: Reach::Fewer, .. });
+        if !has_failed && !matches!(operation.purpose, Purpose::Record(_)) {
             self.operations.window.on_completed(operation.class, core.now_us() - operation.began_us);
         }
         let written = |dot: Dot, is_alone, context| {
@@ -329,7 +364,7 @@ impl<D: Disk> Execution<D> {
             Answer::Found { object, reach } => {
                 // A replica may have replied before it knew the eviction horizon that another reply has brought.
                 let horizon = self.engine().eviction_horizon(operation.partition);
-                let object = without_values_born_by(effects.bytes(object), horizon);
+                let object = without_evicted(effects.bytes(object), horizon);
                 let object = without_flushed(&object, core.cluster.view.dead);
                 // The replicas may not have merged the siblings yet.
                 let object = if operation.is_lww { lww::without_losers(object) } else { object };
@@ -350,6 +385,7 @@ impl<D: Disk> Execution<D> {
         let Operation { to, client, hash, purpose, .. } = operation;
         match purpose {
             Purpose::Round(round) => self.on_round_failed(core, answers, round.expect("it was kept"), failure),
+            Purpose::Record(record) => self.on_record_ended(core, *record.expect("it was kept"), None),
             Purpose::Read(..) | Purpose::Write(_) => self.fail(core, answers, QueueId::new(client, hash), to, failure),
         }
     }
@@ -377,8 +413,14 @@ impl<D: Disk> Execution<D> {
             Purpose::Round(round) => {
                 return self.on_round_read(core, answers, (token, round.expect("it was kept")), object, reach);
             }
+            Purpose::Record(record) => {
+                return self.on_record_found(core, (token, *record.expect("it was kept")), bytes, reach);
+            }
             Purpose::Write(_) => unreachable!("a write is answered with its dot"),
         };
+        if let Reader::Command(command) = reader {
+            return self.answer_read(core, answers, &command, object);
+        }
         self.queues.end(id);
         answers.answer(core, to, |core, out| {
             match reader {
@@ -389,19 +431,49 @@ impl<D: Disk> Execution<D> {
                     let reply = ReplyWriter { out, protocol };
                     call::run(row, &[], &mut object, core.scope(None), reply).expect("the object is here");
                 }
-                Reader::Command(command) => command.with(|request| {
-                    core.start_timing();
-                    let reply_start = out.len();
-                    let change = run_handler(core, request, &mut object, out).expect("the object is here");
-                    assert_eq!(change, Change::None, "{} only reads", request.row.name);
-                    core.count_call(request.row, request.args, &out[reply_start..]);
-                }),
-                Reader::DynGet if object.visible().and(object.collection()).is_some() => {
+                Reader::Command(_) => unreachable!("it was answered"),
+                Reader::DynGet if object.visible().and(object.collection_type()).is_some() => {
                     writer::error(out, call::WRONG_TYPE)
                 }
                 Reader::DynGet => dynamo::write_found(out, bytes, hash, core.now.unix_ms),
             }
             Reply::Ready
+        });
+    }
+
+    /// Runs a command that only reads. If it lacks pages of its key's tree, it joins the key's rounds, which fetch them.
+    fn answer_read(&mut self, core: &mut Core, answers: &mut impl Answers, command: &Parked, object: ReadObject<'_>) {
+        answers.answer(core, command.to, |core, out| {
+            command.with(|request| {
+                core.start_timing();
+                let key = EngineKey::new(self.store.engine_mut(), request.the_key(), core.now.unix_ms);
+                let (mut source, reply_start) = (TreeSource::new(key, &mut self.trees, paging(core)), out.len());
+                source.show(object, None);
+                let needs_fold = object.is_folded() && object.is_paged();
+                let change = (!needs_fold).then(|| run_handler(core, request, &mut source, out).ok()).flatten();
+                let stopped = change.is_none().then(|| source.take_tree()).flatten();
+                drop(source);
+                let reply = match (change, stopped.map(|open| UnfinishedReply::of(command, open))) {
+                    (Some(change), _) => {
+                        assert_eq!(change, Change::None, "{} only reads", request.row.name);
+                        Reply::Ready
+                    }
+                    (None, Some(Ok(reply))) => {
+                        self.finish_in_steps(reply);
+                        Reply::Later
+                    }
+                    (None, stopped) => {
+                        stopped
+                            .and_then(Result::err)
+                            .into_iter()
+                            .for_each(|open| self.trees.cache.put(request.the_key().hash, open));
+                        return self.propose(core, request, Access::Read, command.to, out);
+                    }
+                };
+                core.count_call(request.row, request.args, &out[reply_start..]);
+                self.queues.end(request.queue());
+                reply
+            })
         });
     }
 
@@ -419,11 +491,14 @@ impl<D: Disk> Execution<D> {
         let blind = match purpose {
             Purpose::Write(blind) => blind,
             Purpose::Round(round) => {
-                let round = round.expect("it was kept");
+                let mut round = round.expect("it was kept");
                 if beside.is_some() {
-                    self.clean_after(&round);
+                    self.clean_after(&mut round);
                 }
                 return self.end_round(core, answers, round, Some(written));
+            }
+            Purpose::Record(record) => {
+                return self.on_record_ended(core, *record.expect("it was kept"), Some(written.own.dot.clock));
             }
             Purpose::Read(..) => unreachable!("a read is answered with an object"),
         };

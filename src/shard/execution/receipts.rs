@@ -79,7 +79,7 @@ impl Doubt {
 
 impl<D: Disk> Execution<D> {
     /// The clock up to which a key's history may have left no trace in an object.
-    fn history_clock(&self, core: &Core, partition: u16, object: &ReadObject<'_>) -> Clock {
+    pub(super) fn history_clock(&self, core: &Core, partition: u16, object: &ReadObject<'_>) -> Clock {
         let engine = self.engine();
         object
             .highest()
@@ -89,7 +89,7 @@ impl<D: Disk> Execution<D> {
     }
 
     pub(super) fn receipts_of(&self, core: &Core, partition: u16, object: &ReadObject<'_>) -> Receipts {
-        Receipts::of(object.collection(), self.history_clock(core, partition, object))
+        Receipts::of_stored(object.shown().and_then(|shown| shown.value), self.history_clock(core, partition, object))
     }
 
     /// Completes a change that writes a collection: with versions if there are `additions` and their tag, and with a receipt.
@@ -102,10 +102,13 @@ impl<D: Disk> Execution<D> {
         additions: Option<(Vec<Addition>, u128)>,
     ) -> Option<Receipt> {
         let Change::Set { value: NewValue::Collection(stored), expires_at_ms } = change else { return None };
-        let new = value::collection_of(stored).expect("a command has packed it");
-        if new.is_empty() {
+        // A root is neither empty nor has it versions.
+        let packed = value::collection_of(stored);
+        if packed.is_some_and(|new| new.is_empty()) {
             *expires_at_ms = kept_until_ms(core.now.unix_ms);
-        } else if let Some((mut additions, tag)) = additions.filter(|_| new.of_type().is_mergeable()) {
+        } else if let Some((new, (mut additions, tag))) =
+            packed.filter(|new| new.of_type().is_mergeable()).zip(additions)
+        {
             let old = object.collection().filter(|old| old.of_type() == new.of_type());
             let mut map = OrMap::of(old.unwrap_or(Collection::empty(new.of_type())));
             // Here an increment is exact, and replaces the versions of its field.

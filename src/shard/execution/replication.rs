@@ -261,6 +261,7 @@ impl<D: Disk> Execution<D> {
         loop {
             self.resume_queues(core, answers);
             self.continue_purge(core);
+            self.run_records(core);
             self.begin_rounds(core, answers);
             if self.replication.shard.gathers_questions() {
                 self.tell(core, Event::TurnEnds);

@@ -1,8 +1,9 @@
 //! The standalone back end: the node has no peers, and the core's engine is the key's only replica.
 //!
 //! A command loads, runs and writes without yielding, so no other command comes in between. If its record is on disk,
-//! it runs again after the read. A write then sees the key's state at that time. A read answers from the record that it
-//! requested, so later commands need not wait for it.
+//! it runs again after the read. A write then sees the key's state at that time. A read of a string answers from the
+//! record that it requested, so later commands need not wait for it. A command that lacks pages of a large collection
+//! takes the path of a cluster, which fetches them.
 //!
 //! Invariant: a reply is sent only when the writes that it depends on are durable, unless the key's policy says otherwise.
 
@@ -10,23 +11,25 @@ use annulus_cluster::data_plane::effect::Failure;
 use annulus_engine::record::{Kind, RecordRef};
 use annulus_engine::{Commit, Disk, Durability, Engine, Found, Key, ReadPlan, Refusal};
 
-use annulus_object::value::{self, Collection};
+use annulus_object::keyspace::Conflicts;
+use annulus_object::value;
 
 use super::executor::{Blocked, run_handler};
 use super::key_queue::{Mode, Position, Waiting};
 use super::request::{Parked, Reply, ReplyTo, Request};
+use super::trees::{TreeSource, paging};
 use super::{Answers, Execution, Fetched, Reading};
 use crate::commands::call::{self, NotLoaded, Stop};
 use crate::commands::data::{self, Outcome, Version, version_of};
 use crate::commands::draft::{Change, Metadata, NewValue, Source, Value};
-use crate::commands::table::Access;
+use crate::commands::table::{Access, Group};
 use crate::commands::{Args, failures};
 use crate::shard::core::Core;
 
 /// A key in the engine.
 pub(crate) struct EngineKey<'a, D: Disk> {
-    engine: &'a mut Engine<D>,
-    key: &'a Key<'a>,
+    pub(super) engine: &'a mut Engine<D>,
+    pub(super) key: &'a Key<'a>,
     now_ms: u64,
     /// The record that the previous run had to wait for.
     fetched: Option<&'a Fetched>,
@@ -95,6 +98,7 @@ impl<'a, D: Disk> EngineKey<'a, D> {
                 self.write(&Change::Delete, args)
             }
             Change::Set { value: NewValue::Collection(packed), expires_at_ms } => self.put(packed, *expires_at_ms),
+            Change::Set { value: NewValue::Tree(_), .. } => unreachable!("the tree's source encodes its root"),
             Change::Set { value, expires_at_ms } => {
                 if let NewValue::Copied(bytes) | NewValue::Derived(bytes) = value
                     && bytes.spilled()
@@ -119,7 +123,7 @@ impl<'a, D: Disk> EngineKey<'a, D> {
     }
 
     #[inline]
-    fn put(&mut self, value: &[u8], expires_at_ms: u64) -> Result<(), Unwritten> {
+    pub(super) fn put(&mut self, value: &[u8], expires_at_ms: u64) -> Result<(), Unwritten> {
         self.after = self.engine.put(self.key, value, expires_at_ms, self.now_ms).map_err(Unwritten::Refused)?.after;
         Ok(())
     }
@@ -181,8 +185,9 @@ impl<D: Disk> Source for EngineKey<'_, D> {
     }
 }
 
-fn only_reads(request: &Request<'_>) -> bool {
-    request.row.access_class(request.args) == Some(Access::Read)
+/// Whether a command answers from the record that it has requested. The root of a tree would be out of date.
+fn reads_string(request: &Request<'_>) -> bool {
+    request.row.group == Group::String && request.row.access_class(request.args) == Some(Access::Read)
 }
 
 /// Whether a command's reply does not wait for its commit. As in a cluster, one that reads and writes always waits.
@@ -205,23 +210,24 @@ impl<D: Disk> Execution<D> {
     ) -> Result<Reply, Blocked> {
         let reply_start = out.len();
         let mut key = EngineKey::new(self.store.engine_mut(), request.the_key(), core.now.unix_ms);
-        (key.fetched, key.is_pinned) = (fetched, fetched.is_some() && only_reads(request));
-        let written = match run_handler(core, request, &mut key, out) {
+        (key.fetched, key.is_pinned) = (fetched, fetched.is_some() && reads_string(request));
+        let mut source = TreeSource::new(key, &mut self.trees, paging(core));
+        let written = match run_handler(core, request, &mut source, out) {
             Ok(Change::None) => Ok(()),
             Ok(change) => {
-                let (hash, durability) = (key.key.hash, key.engine.durability());
-                let is_busy = |new: Collection<'_>| self.open.is_busy(hash, new.packed().len(), durability);
+                let (hash, engine) = (source.key.key.hash, &*source.key.engine);
                 // On a full node each command gets its own verdict: pops are taken, and pushes are not.
-                if change.collection().is_some_and(is_busy) && key.engine.takes_new_keys() {
+                if self.open.is_busy(hash, &change, engine.durability()) && engine.takes_new_keys() {
                     core.count_call(request.row, request.args, &out[reply_start..]);
-                    self.open.open(request.the_key(), change, to, &out[reply_start..]);
+                    self.open.open(request, (change, source.take_tree()), to, &out[reply_start..]);
                     return Ok(Reply::Later);
                 }
                 self.waiters.on_write(hash);
-                key.write(&change, request.args)
+                source.write(core, &change, request.args, request.policy.conflicts == Conflicts::Merge)
             }
             Err(NotLoaded) => Err(Unwritten::Stopped(Stop::NotLoaded)),
         };
+        let mut after = source.key.after;
         match written {
             Ok(()) => {}
             Err(Unwritten::Refused(refusal)) => {
@@ -230,20 +236,25 @@ impl<D: Disk> Execution<D> {
                     core.start_timing();
                     return Err(Blocked::NoRoom);
                 }
-                key.after = None;
+                after = None;
             }
             Err(Unwritten::Stopped(stop)) => {
                 if call::stopped(stop, out, reply_start).is_err() {
                     core.start_timing();
-                    let Some(plan) = key.plan else {
-                        return self.start_replicated(core, request, Position::First, to, out);
+                    let full = source.tree().filter(|open| open.obstacle.is_log_full).map(|open| open.tree.id());
+                    let plan = source.key.plan.take();
+                    drop(source);
+                    return match plan {
+                        Some(plan) => self.read_from_disk(&plan, request, to),
+                        None if full.is_some_and(|tree| self.trees.is_checkpointing(tree)) => Err(Blocked::NoRoom),
+                        None => self.start_replicated(core, request, Position::First, to, out),
                     };
-                    return self.read_from_disk(&plan, request, to);
                 }
             }
         }
+        drop(source);
         core.count_call(request.row, request.args, &out[reply_start..]);
-        let Some(commit) = key.after else { return Ok(Reply::Ready) };
+        let Some(commit) = after else { return Ok(Reply::Ready) };
         if is_acknowledged_early(request) {
             self.store.note_unawaited(commit);
             return Ok(Reply::Ready);
@@ -258,7 +269,7 @@ impl<D: Disk> Execution<D> {
             self.readings.remove(reading);
             return Err(Blocked::NoRoom);
         }
-        if !only_reads(request) {
+        if !reads_string(request) {
             self.queues.start(request.queue(), Mode::Write, Position::First).expect("no earlier command runs");
         }
         Ok(Reply::Later)
@@ -272,7 +283,7 @@ impl<D: Disk> Execution<D> {
         command: Parked,
         record: &Fetched,
     ) {
-        if command.with(only_reads) {
+        if command.with(reads_string) {
             core.start_timing();
             return answers.answer(core, command.to, |core, out| {
                 let reply = command.with(|request| self.run_standalone(core, request, Some(record), command.to, out));

@@ -33,6 +33,7 @@ mod status_check;
 mod tally;
 #[cfg(test)]
 mod tests;
+mod trees;
 mod wiretap;
 mod zones;
 
@@ -116,6 +117,7 @@ struct World {
     clients: Clients,
     cache: CacheClients,
     collections: CollectionClients,
+    trees: trees::TreeClients,
     probes: Probes,
     policies: Policies,
     ranges: Option<ranges::Ranges>,
@@ -154,7 +156,7 @@ impl World {
     fn new(seed: u64, options: &Options) -> Self {
         let mut shape = Shape { keeps_defaults: options.keeps_defaults, ..Shape::draw(seed, options.kinds) };
         if !shape.keeps_defaults {
-            shape = shape.maybe_collections(seed, options.kinds);
+            shape = shape.maybe_collections(seed, options.kinds).maybe_trees(seed, options.kinds);
         }
         if !shape.keeps_defaults && !shape.has_collections {
             shape = shape.maybe_cache(seed, options.kinds).or_changing_copies(seed, options.kinds);
@@ -171,6 +173,7 @@ impl World {
             clients: Clients::new(seed, &shape),
             cache: CacheClients::default(),
             collections: CollectionClients::default(),
+            trees: trees::TreeClients::default(),
             probes: Probes::default(),
             policies: Policies::new(seed, &shape),
             ranges: None,

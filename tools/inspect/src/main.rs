@@ -23,6 +23,7 @@ mod source;
 mod state;
 mod store;
 mod text;
+mod trees;
 mod typed;
 mod version;
 mod walk;

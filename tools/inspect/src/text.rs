@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use annulus_object::Database;
+use annulus_object::value::tree::InternalName;
 
 use crate::failure::Failure;
 
@@ -53,6 +54,11 @@ pub fn excerpt(bytes: &[u8], most: usize) -> Cow<'static, str> {
 
 /// Formats a stored name as its key, plus its database unless that is 0.
 pub fn key(name: &[u8], most: usize) -> Cow<'static, str> {
+    match InternalName::parse(name) {
+        Some(InternalName::Page(tree, number)) => return format!("page {number} of tree {:032x}", tree.0).into(),
+        Some(InternalName::Anchor(tree)) => return format!("anchor of tree {:032x}", tree.0).into(),
+        None => {}
+    }
     let (database, key) = Database::split(name);
     match database {
         Database::ZERO => excerpt(key, most),

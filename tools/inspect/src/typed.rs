@@ -6,17 +6,22 @@ use std::io::{self, Write};
 
 use annulus_engine::RecordRef;
 use annulus_object::value::or_map::Changes;
+use annulus_object::value::tree::{Anchor, Tree, TreeVersion, describe_page};
 use annulus_object::value::{self, Collection, CollectionType, Element, TypedValue};
 use serde_json::{Value, json};
 
 use crate::finding::{Findings, Site};
-use crate::text;
+use crate::{text, trees};
 
 /// The contents of a stored value.
 enum Contents<'a> {
     String(&'a [u8]),
     Collection(Collection<'a>),
     Deferred(Changes<'a>),
+    Root(Box<Tree>),
+    /// Its version, its height and the number of its entries.
+    Page((TreeVersion, u8, usize)),
+    Anchor(Anchor),
     Unreadable,
 }
 
@@ -28,7 +33,12 @@ impl<'a> Contents<'a> {
                 Changes::of(stored).map_or(Self::Unreadable, Self::Deferred)
             }
             TypedValue::Collection(collection) if is_well_formed(collection) => Self::Collection(collection),
-            TypedValue::Collection(_) | TypedValue::Unknown => Self::Unreadable,
+            TypedValue::Collection(_) => Self::Unreadable,
+            TypedValue::Paged(_) => trees::open(stored).map_or(Self::Unreadable, |tree| Self::Root(Box::new(tree))),
+            TypedValue::Unknown => {
+                let anchor = || Anchor::decode(stored).map(Self::Anchor);
+                describe_page(stored).map(Self::Page).or_else(anchor).unwrap_or(Self::Unreadable)
+            }
         }
     }
 }
@@ -70,6 +80,20 @@ pub fn write(stored: &[u8], bytes_max: usize, out: &mut dyn Write) -> io::Result
             let (name, (added, removed)) = (changes.of_type.name(), changes.counts());
             writeln!(out, "  {name}, deferred write: adds {added} and removes {removed} element versions")
         }
+        Contents::Root(tree) => {
+            let (name, count, id, log_bytes) = (tree.of_type().name(), tree.len(), tree.id().0, tree.log_bytes());
+            let commit = tree.root_id().version >> 32;
+            writeln!(
+                out,
+                "  {name}, {count} elements in tree {id:032x}: commit {commit}, redo log of {log_bytes} bytes"
+            )
+        }
+        Contents::Page((version, height, entries)) => {
+            writeln!(out, "  page of commit {}: height {height}, {entries} entries", version >> 32)
+        }
+        Contents::Anchor(Anchor { owner, ceiling }) => {
+            writeln!(out, "  anchor of {}: page numbers below {ceiling}", text::key(&owner, 200))
+        }
         Contents::Collection(collection) if collection.is_empty() => {
             writeln!(out, "  {}, empty: kept for its receipts, the key counts as absent", collection.of_type().name())
         }
@@ -108,6 +132,18 @@ pub fn add_json(stored: &[u8], version: &mut Value) {
             (None, Some(json!({ "type": changes.of_type.name(), "deferred": deferred })))
         }
         Contents::Collection(collection) => (None, Some(collection_json(collection))),
+        Contents::Root(tree) => {
+            let (id, commit) = (format!("{:032x}", tree.id().0), (tree.root_id().version >> 32) as u64);
+            let root = json!({ "id": id, "commit": commit, "log_bytes": tree.log_bytes() });
+            (None, Some(json!({ "type": tree.of_type().name(), "count": tree.len(), "tree": root })))
+        }
+        Contents::Page((version, height, entries)) => (
+            None,
+            Some(json!({ "type": "page", "commit": (version >> 32) as u64, "height": height, "count": entries })),
+        ),
+        Contents::Anchor(Anchor { owner, ceiling }) => {
+            (None, Some(json!({ "type": "anchor", "owner": text::escape(&owner), "ceiling": ceiling })))
+        }
     };
     version["value"] = string.map(text::escape).into();
     if let Some(typed) = typed {

@@ -211,6 +211,15 @@ metrics! {
     Gauge ClientsBlocked "clients_blocked" "Clients that wait in a blocking pop";
     Counter WritesDeferred "writes_deferred" "Writes of hashes and sets that were made without a majority, to be merged later";
     Counter WritesRechecked "writes_rechecked" "Writes of collections that ended in doubt, and were looked up by their receipt";
+    Gauge Trees "large_collections" "Large collections of which this node is a replica, including deleted ones whose pages are not yet freed";
+    Gauge PageRecords "page_records" "Stored pages and anchors of large collections, and emptied collections that are kept for a minute";
+    Gauge OpenTreeBytes "page_cache_bytes" "Memory of the decoded pages of large collections";
+    Counter PagesFetched "pages_fetched" "Reads of pages that were not in this node's memory";
+    Counter PagesWritten "pages_written" "Pages that checkpoints have sent to their replicas";
+    Counter PagesFreed "pages_freed" "Pages that were deleted, because they were empty or their collection was gone";
+    Counter Checkpoints "checkpoints" "Checkpoints of large collections that have succeeded";
+    Counter CheckpointsFailed "checkpoints_failed" "Checkpoints that have failed; a later write repeats them";
+    Counter TreesFreed "large_collections_freed" "Deleted or expired large collections of which nothing is left";
 }
 
 /// Commands by what they are about.

@@ -8,8 +8,9 @@ use smallvec::SmallVec;
 
 use super::node::{FAN_OUT_MIN, Fill, Node, Pointer};
 use super::order::{Order, SortKey};
-use super::read::{MISSING_MAX, Path};
+use super::read::Path;
 use super::{DirtyNode, Missing, PageId, Tree, UNCOMMITTED};
+use crate::value::collection::HEADER_BYTES;
 use crate::value::{Collection, CollectionMut, CollectionType, Element, pack};
 
 const LOADED: &str = "the edit has loaded its pages";
@@ -71,7 +72,7 @@ impl Tree {
             0 => Fill::FromBack,
             _ => Fill::Evenly,
         };
-        let path = self.path_to_rank(Order::Position, rank)?;
+        let path = self.path_to_rank(Order::Position, rank)?.0;
         self.splice_at(Order::Position, &path, 0, new, fill);
         Ok(())
     }
@@ -79,7 +80,7 @@ impl Tree {
     /// Replaces the element of a list at a rank below the length (asserted).
     pub fn replace(&mut self, rank: usize, new: Element<'_>) -> Result<(), Missing> {
         assert!(self.of_type == CollectionType::List && rank < self.len(), "the command has checked type and rank");
-        let path = self.path_to_rank(Order::Position, rank)?;
+        let path = self.path_to_rank(Order::Position, rank)?.0;
         self.splice_at(Order::Position, &path, 1, std::iter::once(new), Fill::Evenly);
         Ok(())
     }
@@ -92,10 +93,7 @@ impl Tree {
         let mut members = Vec::new();
         if order == Order::Score {
             members.extend(self.range(ranks.clone())?.map(|member| member.label.to_vec()));
-            let lacked = members.iter().filter_map(|member| self.get(member).err()).flat_map(|lacked| lacked.0);
-            missing.0.extend(lacked.take(MISSING_MAX));
-            missing.0.sort_unstable();
-            missing.0.dedup();
+            Missing::gather(members.iter().map(|member| self.get(member).map(drop)))?;
         }
         self.collect_missing_for_removal(self.top(order), ranks.clone(), &mut missing);
         if !missing.0.is_empty() {
@@ -151,7 +149,7 @@ impl Tree {
     }
 
     /// Replaces `removed` entries at the end of a path. Then it splits or frees that node and those above it as needed.
-    fn splice_at<'e>(
+    pub(super) fn splice_at<'e>(
         &mut self,
         order: Order,
         path: &[(u64, usize)],
@@ -160,9 +158,20 @@ impl Tree {
         fill: Fill,
     ) {
         let (&(mut child, position), above) = path.split_last().expect("a path begins at a top node");
+        let grown = self.loaded(child).growth(position..position + removed, new.clone().count());
+        self.lengths[order.top() as usize] = self.lengths[order.top() as usize].strict_add_signed(grown);
+        self.edits += 1;
         self.splice(child, position..position + removed, new);
         for &(parent, position) in above.iter().rev() {
-            self.update_pointer(order, parent, position, child, fill);
+            let node = self.loaded(child);
+            let bytes_max = if node.height == 0 { self.sizes.leaf } else { self.sizes.inner };
+            if (HEADER_BYTES + 1..=bytes_max).contains(&node.packed.len()) {
+                let parent = self.edited(parent, position..position + 1, 1);
+                let count = parent.pointer(position).count.strict_add_signed(grown);
+                parent.set_pointer(position, PageId { number: child, version: UNCOMMITTED }, count);
+            } else {
+                self.update_pointer(order, parent, position, child, fill);
+            }
             child = parent;
         }
         self.fit_top(order, fill);
@@ -249,17 +258,27 @@ impl Tree {
         number
     }
 
-    fn free(&mut self, number: u64) {
+    pub(super) fn free(&mut self, number: u64) {
         let before = self.nodes.remove(number);
         self.dirty.entry(number).or_insert(DirtyNode { before, ..DirtyNode::default() });
     }
 
     fn splice<'e>(&mut self, number: u64, positions: Range<usize>, new: impl Iterator<Item = Element<'e>> + Clone) {
+        let node = self.edited(number, positions.clone(), new.clone().count());
+        let before = node.memory_bytes();
+        CollectionMut::new(&mut node.packed).splice(positions, new);
+        let grown = node.memory_bytes() - before;
+        self.nodes.bytes += grown;
+    }
+
+    /// A node in which `added` entries are about to replace those at some positions.
+    #[inline]
+    fn edited(&mut self, number: u64, positions: Range<usize>, added: usize) -> &mut Node {
         let node = self.nodes.get_mut(number).expect(LOADED);
         let first_edit = || DirtyNode { before: Some(node.clone()), ..DirtyNode::default() };
-        self.dirty.entry(number).or_insert_with(first_edit).changed.note(positions.clone(), new.clone().count());
+        self.dirty.entry(number).or_insert_with(first_edit).changed.note(positions, added);
         node.version = UNCOMMITTED;
-        CollectionMut::new(&mut node.packed).splice(positions, new);
+        node
     }
 
     fn loaded(&self, number: u64) -> &Node {

@@ -1,7 +1,7 @@
 //! A node of the tree. A leaf is a packed collection of elements, and an inner node a packed list of pointers.
 //!
 //! ```text
-//! pointer   page number u64 │ version u64 │ count of elements u64 │ separator
+//! pointer   page number u48 │ count of elements u48 │ version u96 │ separator
 //! ```
 //!
 //! Invariant: a child has the sort keys from its separator up to the next one. A node's first separator is ignored.
@@ -9,10 +9,12 @@
 use std::ops::Range;
 
 use super::order::{Order, SortKey, separator};
-use super::{PageId, UNCOMMITTED};
+use super::{PageId, TreeVersion, UNCOMMITTED};
 use crate::DecodeError;
-use crate::value::{Collection, CollectionMut, CollectionType, Element};
+use crate::value::{Collection, CollectionType, Element};
 
+const COUNT_AT: usize = 6;
+const VERSION_AT: usize = 12;
 const POINTER_BYTES: usize = 24;
 /// The fewest pointers in each part of a split.
 pub(super) const FAN_OUT_MIN: usize = 4;
@@ -29,9 +31,7 @@ pub(super) struct Pointer<'a> {
 impl Pointer<'_> {
     pub(super) fn encode(&self) -> SortKey {
         let mut bytes = SortKey::new();
-        for number in [self.id.number, self.id.version, self.count as u64] {
-            bytes.extend_from_slice(&number.to_le_bytes());
-        }
+        bytes.extend_from_slice(&encode_numbers(self.id, self.count));
         bytes.extend_from_slice(self.separator);
         bytes
     }
@@ -49,7 +49,7 @@ pub(super) enum Fill {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Node {
-    pub(super) version: u64,
+    pub(super) version: TreeVersion,
     /// 0 for a leaf.
     pub(super) height: u8,
     pub(super) packed: Vec<u8>,
@@ -79,6 +79,12 @@ impl Node {
     /// The number of elements in and below it.
     pub(super) fn count(&self) -> usize {
         if self.height == 0 { self.view().len() } else { self.pointers().map(|pointer| pointer.count).sum() }
+    }
+
+    /// The change of its count if the entries at some positions give way to `added` elements, which only a leaf takes.
+    pub(super) fn growth(&self, positions: Range<usize>, added: usize) -> isize {
+        let removed = if self.height == 0 { positions.len() } else { positions.map(|at| self.pointer(at).count).sum() };
+        added.cast_signed() - removed.cast_signed()
     }
 
     pub(super) fn pointers(&self) -> impl Iterator<Item = Pointer<'_>> {
@@ -113,6 +119,7 @@ impl Node {
 
     /// The position of the child with a rank, and the rank within that child. The rank behind the last element belongs
     /// to the last child.
+    #[inline]
     pub(super) fn child_at(&self, mut rank: usize) -> (usize, usize) {
         let last = self.view().len() - 1;
         for (position, pointer) in self.pointers().enumerate().take(last) {
@@ -133,16 +140,27 @@ impl Node {
     }
 
     /// Gives a version to this node, and to its uncommitted pointers. These are all among `changed`.
-    pub(super) fn commit(&mut self, changed: impl Iterator<Item = usize>, version: u64) {
+    pub(super) fn commit(&mut self, changed: impl Iterator<Item = usize>, version: TreeVersion) {
         self.version = version;
-        for position in changed.take_while(|_| self.height > 0) {
-            let pointer = decode_pointer(Collection::parse(&self.packed).expect("it is a node").at(position));
-            if pointer.id.version == UNCOMMITTED {
-                let encoded = Pointer { id: PageId { version, ..pointer.id }, ..pointer }.encode();
-                let new = std::iter::once(Element::bare(&encoded));
-                CollectionMut::new(&mut self.packed).splice(position..position + 1, new);
+        let is_inner = self.height > 0;
+        for position in changed.take_while(|_| is_inner) {
+            let Pointer { id, count, .. } = self.pointer(position);
+            if id.version == UNCOMMITTED {
+                self.set_pointer(position, PageId { version, ..id }, count);
             }
         }
+    }
+
+    /// Changes a pointer in place. It keeps its separator.
+    pub(super) fn set_pointer(&mut self, position: usize, id: PageId, count: usize) {
+        let view = self.view();
+        let start = self.packed.len() - view.offset(view.len()) + view.offset(position);
+        self.packed[start..][..POINTER_BYTES].copy_from_slice(&encode_numbers(id, count));
+    }
+
+    /// An estimate of its memory.
+    pub(super) fn memory_bytes(&self) -> usize {
+        2 * size_of::<Self>() + self.packed.capacity()
     }
 
     /// The positions of the parts into which it is split; none if it stays whole.
@@ -176,6 +194,17 @@ impl Node {
 #[inline]
 fn decode_pointer(element: Element<'_>) -> Pointer<'_> {
     let (numbers, separator) = element.label.split_first_chunk::<POINTER_BYTES>().expect("nodes are checked");
-    let [number, version, count] = [0, 1, 2].map(|at| u64::from_le_bytes(numbers.as_chunks().0[at]));
-    Pointer { id: PageId { number, version }, count: count as usize, separator }
+    let word = |at: usize| u64::from_le_bytes(*numbers[at..].first_chunk().expect("a pointer is longer")) << 16 >> 16;
+    let version = u128::from_le_bytes(*numbers.last_chunk().expect("a pointer is longer")) >> 32;
+    Pointer { id: PageId { number: word(0), version }, count: word(COUNT_AT) as usize, separator }
+}
+
+#[inline]
+fn encode_numbers(id: PageId, count: usize) -> [u8; POINTER_BYTES] {
+    assert!((id.number | count as u64) >> 48 == 0, "no tree has so many pages or elements");
+    let mut bytes = [0; POINTER_BYTES];
+    bytes[..COUNT_AT].copy_from_slice(&id.number.to_le_bytes()[..COUNT_AT]);
+    bytes[COUNT_AT..VERSION_AT].copy_from_slice(&(count as u64).to_le_bytes()[..COUNT_AT]);
+    bytes[VERSION_AT..].copy_from_slice(&id.version.to_le_bytes()[..POINTER_BYTES - VERSION_AT]);
+    bytes
 }

@@ -63,9 +63,10 @@ impl Order {
         if (self, of_type) == (Self::Label, CollectionType::SortedSet) { CollectionType::Hash } else { of_type }
     }
 
-    pub(super) fn key(self, element: Element<'_>) -> SortKey {
+    #[inline]
+    fn prefix(self, element: Element<'_>) -> [u8; 8] {
         let number = match self {
-            Self::Position => return SortKey::new(),
+            Self::Position => 0,
             Self::Label => cursor_of(element.label) << UNUSED_HASH_BITS,
             Self::Score => {
                 // Adding 0 turns -0 into 0. Flipping the sign, and all bits of a negative number, makes the bits ascend.
@@ -73,8 +74,22 @@ impl Order {
                 if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
             }
         };
-        let mut key = SortKey::from_slice(&number.to_be_bytes());
-        key.extend_from_slice(element.label);
+        number.to_be_bytes()
+    }
+
+    pub(super) fn key(self, element: Element<'_>) -> SortKey {
+        let mut key = SortKey::new();
+        if self != Self::Position {
+            key.extend_from_slice(&self.prefix(element));
+            key.extend_from_slice(element.label);
+        }
         key
+    }
+
+    /// Whether an element's sort key is below one of at least eight bytes.
+    #[inline]
+    pub(super) fn is_before(self, element: Element<'_>, key: &[u8]) -> bool {
+        let (prefix, label) = key.split_first_chunk().expect("it is no separator");
+        (u64::from_be_bytes(self.prefix(element)), element.label) < (u64::from_be_bytes(*prefix), label)
     }
 }

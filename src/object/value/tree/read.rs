@@ -7,21 +7,17 @@ use smallvec::SmallVec;
 use super::node::Node;
 use super::order::{Order, cursor_of, key_of_cursor};
 use super::{Missing, Tree};
-use crate::value::{Collection, CollectionType, Element};
-
-/// The most pages that one failed read asks for.
-pub(super) const MISSING_MAX: usize = 1024;
+use crate::value::elements::LeafRanges;
+use crate::value::{CollectionType, Element, ElementRange};
 
 /// The way from a top node to a leaf: each node's number, and a position in it.
 pub(super) type Path = SmallVec<[(u64, usize); 8]>;
-
-type LeafRanges<'a> = SmallVec<[(Collection<'a>, Range<usize>); 2]>;
 
 impl Tree {
     /// The number of elements.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.top(Order::of_ranks(self.of_type)).count()
+        self.lengths[Order::of_ranks(self.of_type).top() as usize]
     }
 
     /// Whether it has no elements.
@@ -38,8 +34,14 @@ impl Tree {
     }
 
     /// The elements at some ranks, which are at most [`Tree::len`] (asserted).
-    pub fn range(&self, ranks: Range<usize>) -> Result<impl DoubleEndedIterator<Item = Element<'_>> + Clone, Missing> {
+    pub fn range(&self, ranks: Range<usize>) -> Result<ElementRange<'_>, Missing> {
         self.range_in(Order::of_ranks(self.of_type), ranks)
+    }
+
+    /// The element at a rank below [`Tree::len`] (asserted).
+    pub fn at(&self, rank: usize) -> Result<Element<'_>, Missing> {
+        let (path, leaf) = self.path_to_rank(Order::of_ranks(self.of_type), rank)?;
+        Ok(leaf.view().at(path[path.len() - 1].1))
     }
 
     /// The number of a sorted set's members that sort before a score and a label.
@@ -77,14 +79,14 @@ impl Tree {
     }
 
     /// The path to a rank, which is at most the length.
-    pub(super) fn path_to_rank(&self, order: Order, mut rank: usize) -> Result<Path, Missing> {
+    pub(super) fn path_to_rank(&self, order: Order, mut rank: usize) -> Result<(Path, &Node), Missing> {
         let choose = |node: &Node| {
             let position;
             (position, rank) = node.child_at(rank);
             position
         };
-        let path = self.descend(order, choose)?.0;
-        Ok(with_position(path, rank))
+        let (path, leaf) = self.descend(order, choose)?;
+        Ok((with_position(path, rank), leaf))
     }
 
     /// The path to the place of an element, and the element that is there with its label.
@@ -96,7 +98,7 @@ impl Tree {
             Order::Score => (leaf.partition_point(|other| other.sorts_before(&element)), None),
             _ => match leaf.position(element.label) {
                 Some(position) => (position, Some(leaf.at(position))),
-                None => (leaf.partition_point(|other| order.key(other) < key), None),
+                None => (leaf.partition_point(|other| order.is_before(other, &key)), None),
             },
         };
         Ok((with_position(path, position), found))
@@ -110,19 +112,14 @@ impl Tree {
             position
         };
         let leaf = self.descend(order, choose)?.1.view();
-        Ok(rank + leaf.partition_point(|element| *order.key(element) < *key))
+        Ok(rank + leaf.partition_point(|element| order.is_before(element, key)))
     }
 
-    fn range_in(
-        &self,
-        order: Order,
-        ranks: Range<usize>,
-    ) -> Result<impl DoubleEndedIterator<Item = Element<'_>> + Clone, Missing> {
-        assert!(ranks.end <= self.len(), "ranks are checked by the command");
+    pub(super) fn range_in(&self, order: Order, ranks: Range<usize>) -> Result<ElementRange<'_>, Missing> {
+        assert!(ranks.end <= self.lengths[order.top() as usize], "ranks are checked by the command");
         let (mut leaves, mut missing) = (LeafRanges::new(), Missing::default());
         self.collect_leaves(self.top(order), ranks, &mut leaves, &mut missing);
-        let elements = leaves.into_iter().flat_map(|(leaf, positions)| leaf.range(positions));
-        if missing.0.is_empty() { Ok(elements) } else { Err(missing) }
+        if missing.0.is_empty() { Ok(ElementRange::new(leaves)) } else { Err(missing) }
     }
 
     fn collect_leaves<'a>(
@@ -137,7 +134,6 @@ impl Tree {
         }
         for (pointer, ranks) in node.children_in(ranks) {
             match self.page(pointer.id) {
-                _ if missing.0.len() >= MISSING_MAX => return,
                 Ok(child) => self.collect_leaves(child, ranks, leaves, missing),
                 Err(_) => missing.0.push(pointer.id),
             }
@@ -148,7 +144,6 @@ impl Tree {
     pub(super) fn collect_missing_for_removal(&self, node: &Node, ranks: Range<usize>, missing: &mut Missing) {
         for (pointer, ranks) in (node.height > 0).then(|| node.children_in(ranks)).into_iter().flatten() {
             match self.page(pointer.id) {
-                _ if missing.0.len() >= MISSING_MAX => return,
                 _ if node.height == 1 && ranks.len() == pointer.count => {}
                 Ok(child) => self.collect_missing_for_removal(child, ranks, missing),
                 Err(_) => missing.0.push(pointer.id),

@@ -7,7 +7,7 @@
 //! splices  bytes │ (position │ entries removed │ entries added │ (bytes, label │ bytes, value)…)…
 //! ```
 //!
-//! Numbers are LEB128.
+//! Numbers are LEB128, and versions are as in `root`.
 //!
 //! Invariant: a page's patches form a chain, from the version of its last checkpoint to the one that its pointer names.
 
@@ -17,8 +17,8 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use super::node::Node;
-use super::root::{put_bytes, put_number, read_bytes, read_number, read_type, read_usize};
-use super::{PageError, PageId};
+use super::root::{put_bytes, put_number, put_version, read_bytes, read_number, read_type, read_usize, read_version};
+use super::{PageError, PageId, TreeVersion};
 use crate::value::{CollectionMut, CollectionType, Element};
 use crate::{DecodeError, Reader};
 
@@ -68,12 +68,12 @@ impl ChangedRanges {
 enum PatchKind {
     Freed,
     New { of_type: CollectionType, height: u8 },
-    Changed { before: u64 },
+    Changed { before: TreeVersion },
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Patch {
-    version: u64,
+    version: TreeVersion,
     kind: PatchKind,
     splices: Vec<u8>,
 }
@@ -105,6 +105,8 @@ impl Patch {
 pub(super) struct RedoLog {
     pages: BTreeMap<u64, SmallVec<[Patch; 1]>>,
     bytes: usize,
+    /// It has no patch up to this version.
+    trimmed_to: TreeVersion,
 }
 
 impl RedoLog {
@@ -118,13 +120,20 @@ impl RedoLog {
         latest.map(|(number, last)| (PageId { number, version: last.version }, matches!(last.kind, PatchKind::Freed)))
     }
 
-    pub(super) fn latest_version(&self, number: u64) -> Option<u64> {
+    /// A log with the patches of one page.
+    pub(super) fn of_page(&self, number: u64) -> Self {
+        let mut log = Self::default();
+        self.pages.get(&number).into_iter().flatten().for_each(|patch| log.push(number, patch.clone()));
+        log
+    }
+
+    pub(super) fn latest_version(&self, number: u64) -> Option<TreeVersion> {
         Some(self.pages.get(&number)?.last()?.version)
     }
 
     /// Logs the changes of a page since the version `before`, or since it was created.
-    pub(super) fn add_patch(&mut self, number: u64, before: Option<u64>, node: &Node, changed: &ChangedRanges) {
-        let (view, mut splices) = (node.view(), Vec::new());
+    pub(super) fn add_patch(&mut self, number: u64, before: Option<TreeVersion>, node: &Node, changed: &ChangedRanges) {
+        let (view, mut splices) = (node.view(), Vec::with_capacity(64));
         for &ChangedRange { start, removed, added } in &changed.0 {
             [start, removed, added].into_iter().for_each(|count| put_number(&mut splices, count as u64));
             for Element { label, value } in view.range(start..start + added) {
@@ -138,7 +147,7 @@ impl RedoLog {
     }
 
     /// Replaces a page's patches by a note that it was freed. An earlier root's checkpoint may have stored it.
-    pub(super) fn add_freed(&mut self, number: u64, version: u64) {
+    pub(super) fn add_freed(&mut self, number: u64, version: TreeVersion) {
         self.bytes -= self.pages.remove(&number).iter().flatten().map(Patch::bytes).sum::<usize>();
         self.push(number, Patch { version, kind: PatchKind::Freed, splices: Vec::new() });
     }
@@ -149,7 +158,11 @@ impl RedoLog {
     }
 
     /// Drops the patches up to a version.
-    pub(super) fn trim(&mut self, version: u64) {
+    pub(super) fn trim(&mut self, version: TreeVersion) {
+        if version <= self.trimmed_to {
+            return;
+        }
+        self.trimmed_to = version;
         self.pages.retain(|_, patches| {
             let old = patches.partition_point(|patch| patch.version <= version);
             self.bytes -= patches.drain(..old).map(|patch| patch.bytes()).sum::<usize>();
@@ -179,13 +192,13 @@ impl RedoLog {
             put_number(out, *number);
             put_number(out, patches.len() as u64);
             for patch in patches {
-                put_number(out, patch.version);
+                put_version(out, patch.version);
                 match patch.kind {
                     PatchKind::Freed => out.push(0),
                     PatchKind::New { of_type, height } => out.extend([1, of_type as u8, height]),
                     PatchKind::Changed { before } => {
                         out.push(2);
-                        put_number(out, before);
+                        put_version(out, before);
                     }
                 }
                 put_bytes(out, &patch.splices);
@@ -198,11 +211,11 @@ impl RedoLog {
         while !reader.rest.is_empty() {
             let number = read_number(reader)?;
             for _ in 0..read_number(reader)? {
-                let version = read_number(reader)?;
+                let version = read_version(reader)?;
                 let kind = match reader.u8()? {
                     0 => PatchKind::Freed,
                     1 => PatchKind::New { of_type: read_type(reader)?, height: reader.u8()? },
-                    2 => PatchKind::Changed { before: read_number(reader)? },
+                    2 => PatchKind::Changed { before: read_version(reader)? },
                     _ => return Err(DecodeError::Field),
                 };
                 log.push(number, Patch { version, kind, splices: read_bytes(reader)?.to_vec() });

@@ -4,10 +4,10 @@
 //! root   an empty collection with the flag "paged", and two sections:
 //!          tree   id u128 │ version │ next page number │ for each order: height u8, bytes, packed top node
 //!          log    see `redo_log`
-//! page   marker 8 │ type 5 │ flags 0 │ type of the collection u8 │ version │ height u8 │ packed node
+//! page   marker 8 │ type 5 │ flags │ type of the collection u8 │ version │ height u8 │ packed node
 //! ```
 //!
-//! Other numbers are LEB128, and a packed node lacks its marker. A page can be read without its root: the leaves of a
+//! A version is its count of commits and a u32. Other numbers are LEB128, and a packed node lacks its marker. A page can be read without its root: the leaves of a
 //! sorted set are packed as hashes in the order by label, and as sorted sets in the order by score.
 
 use std::collections::BTreeMap;
@@ -15,22 +15,64 @@ use std::collections::BTreeMap;
 use super::node::Node;
 use super::order::Order;
 use super::redo_log::RedoLog;
-use super::{FIRST_PAGE, Nodes, PageSizes, Tree, TreeId};
+use super::{FIRST_PAGE, Nodes, PageSizes, Tree, TreeId, TreeVersion};
+use crate::mutation::{Mutation, mutated};
 use crate::value::collection::{HEADER_BYTES, empty_header};
-use crate::value::{CollectionType, FLAGS_AT, MARKER, ONLY_REMOVED, PAGE_TYPE, PAGED, Section};
+use crate::value::{
+    BODY_AT, CollectionType, FLAGS_AT, MARKER, ONLY_REMOVED, PAGE_TYPE, PAGED, STABLE, Section, TYPE_AT,
+};
 use crate::{DecodeError, Reader};
+
+/// The flags of pages and anchors. A full node takes them, or its queues could not be drained.
+pub(super) const INTERNAL_FLAGS: u8 = ONLY_REMOVED | STABLE;
+
+/// A tree, and one of its commits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RootId {
+    /// The tree.
+    pub tree: TreeId,
+    /// The commit.
+    pub version: TreeVersion,
+}
+
+impl RootId {
+    /// The id of a stored value, if that is a root.
+    #[must_use]
+    pub fn of(stored: &[u8]) -> Option<Self> {
+        type_of_root(stored)?;
+        let reader = &mut Section::Tree.find_in(stored.get(HEADER_BYTES..)?)?;
+        Some(Self { tree: TreeId(u128::from_le_bytes(reader.array().ok()?)), version: read_version(reader).ok()? })
+    }
+}
+
+#[inline]
+pub(in crate::value) fn type_of_root(stored: &[u8]) -> Option<CollectionType> {
+    let [of_type, flags] = *stored.strip_prefix(&MARKER)?.first_chunk()?;
+    let is_root = flags & !(ONLY_REMOVED | STABLE) == PAGED;
+    CollectionType::ALL.into_iter().find(|known| *known as u8 == of_type && is_root)
+}
+
+/// The first bytes of a root. They stand for a root that is not encoded yet.
+pub type RootHeader = [u8; HEADER_BYTES];
+
+/// The header of a root of this type.
+#[must_use]
+pub fn header_of_root(of_type: CollectionType) -> RootHeader {
+    let mut header = empty_header(of_type);
+    header[FLAGS_AT] = PAGED;
+    header
+}
 
 impl Tree {
     /// The stored form of the root. There are no uncommitted edits (asserted).
     #[must_use]
     pub fn encode_root(&self) -> Vec<u8> {
         assert!(self.dirty.is_empty(), "a root is stored with the patches of all its edits");
-        let mut stored = Vec::with_capacity(2 * self.sizes.top + self.log.bytes());
-        stored.extend(empty_header(self.of_type));
-        stored[FLAGS_AT] = PAGED;
+        let mut stored = Vec::with_capacity(256 + 2 * self.sizes.top + self.log.bytes());
+        stored.extend(header_of_root(self.of_type));
         Section::Tree.append(&mut stored, |out| {
             out.extend(self.id.0.to_le_bytes());
-            put_number(out, self.version);
+            put_version(out, self.version);
             put_number(out, self.next_page);
             for top in Order::all_of(self.of_type).iter().map(|order| self.top(*order)) {
                 out.push(top.height);
@@ -43,16 +85,12 @@ impl Tree {
 
     /// Opens a stored root, with no page loaded.
     pub fn open(stored: &[u8], sizes: impl FnOnce(CollectionType) -> PageSizes) -> Result<Self, DecodeError> {
-        let (header, sections) = stored.split_at_checked(HEADER_BYTES).ok_or(DecodeError::Truncated)?;
-        let header = &mut Reader { rest: header.strip_prefix(&MARKER).ok_or(DecodeError::Field)? };
-        let of_type = read_type(header)?;
-        if header.u8()? & !ONLY_REMOVED != PAGED {
-            return Err(DecodeError::Field);
-        }
+        let sections = stored.get(HEADER_BYTES..).ok_or(DecodeError::Truncated)?;
+        let of_type = type_of_root(stored).ok_or(DecodeError::Field)?;
         let section = |section: Section| section.find_in(sections).ok_or(DecodeError::Truncated);
         let (reader, mut nodes) = (&mut section(Section::Tree)?, Nodes::default());
         let id = TreeId(u128::from_le_bytes(reader.array()?));
-        let (version, next_page) = (read_number(reader)?, read_number(reader)?);
+        let (version, next_page) = (read_version(reader)?, read_number(reader)?);
         for order in Order::all_of(of_type) {
             let (height, packed) = (reader.u8()?, [&MARKER, read_bytes(reader)?].concat());
             nodes.insert(order.top(), Node { version, height, packed }.checked()?);
@@ -65,8 +103,10 @@ impl Tree {
             return Err(DecodeError::Field);
         }
         let (log, dirty) = (RedoLog::decode(section(Section::RedoLog)?)?, BTreeMap::new());
-        Ok(Self {
+        let mut tree = Self {
             id,
+            lengths: [0; 2],
+            edits: 0,
             of_type,
             sizes: sizes(of_type),
             version,
@@ -75,7 +115,9 @@ impl Tree {
             log,
             nodes,
             dirty,
-        })
+        };
+        tree.count_elements();
+        Ok(tree)
     }
 
     /// Moves to another root. If that is of the same tree, the loaded pages stay. Those that differ are found to be missing
@@ -84,7 +126,7 @@ impl Tree {
         let mut opened = Self::open(stored, |_| self.sizes)?;
         self.roll_back();
         if opened.id != self.id {
-            self.unload_pages();
+            self.nodes = Nodes::default();
         }
         std::mem::swap(&mut opened.nodes, &mut self.nodes);
         for number in 0..FIRST_PAGE {
@@ -97,18 +139,48 @@ impl Tree {
 
 pub(super) fn encode_page(of_type: CollectionType, node: &Node) -> Vec<u8> {
     let mut stored = Vec::with_capacity(HEADER_BYTES + size_of::<u64>() + node.packed.len());
-    stored.extend(MARKER.into_iter().chain([PAGE_TYPE, 0, of_type as u8]));
-    put_number(&mut stored, node.version);
+    let flags = if mutated(Mutation::PagesNotStable) { ONLY_REMOVED } else { INTERNAL_FLAGS };
+    stored.extend(MARKER.into_iter().chain([PAGE_TYPE, flags, of_type as u8]));
+    put_version(&mut stored, node.version);
     stored.push(node.height);
     stored.extend_from_slice(&node.packed[MARKER.len()..]);
     stored
 }
 
+/// A page's version, and the rest of it.
+fn split_page(stored: &[u8]) -> Result<(TreeVersion, Reader<'_>), DecodeError> {
+    let is_page = stored.starts_with(&MARKER) && stored.get(TYPE_AT) == Some(&PAGE_TYPE);
+    let is_known = is_page && stored.get(FLAGS_AT).is_some_and(|flags| flags & !INTERNAL_FLAGS == 0);
+    let mut reader = Reader { rest: stored.get(BODY_AT..).filter(|_| is_known).ok_or(DecodeError::Field)? };
+    read_type(&mut reader)?;
+    Ok((read_version(&mut reader)?, reader))
+}
+
+/// The version of a stored value, if that is a page.
+#[must_use]
+pub fn page_version(stored: &[u8]) -> Option<TreeVersion> {
+    Some(split_page(stored).ok()?.0)
+}
+
+/// The version, the height and the number of entries of a stored value, if that is a sound page.
+#[must_use]
+pub fn describe_page(stored: &[u8]) -> Option<(TreeVersion, u8, usize)> {
+    decode_page(stored).ok().map(|node| (node.version, node.height, node.view().len()))
+}
+
 pub(super) fn decode_page(stored: &[u8]) -> Result<Node, DecodeError> {
-    let rest = stored.strip_prefix(&MARKER).and_then(|rest| rest.strip_prefix(&[PAGE_TYPE, 0]));
-    let reader = &mut Reader { rest: rest.ok_or(DecodeError::Field)? };
-    read_type(reader)?;
-    Node { version: read_number(reader)?, height: reader.u8()?, packed: [&MARKER, reader.rest].concat() }.checked()
+    let (version, mut reader) = split_page(stored)?;
+    Node { version, height: reader.u8()?, packed: [&MARKER, reader.rest].concat() }.checked()
+}
+
+pub(super) fn put_version(out: &mut Vec<u8>, version: TreeVersion) {
+    put_number(out, (version >> 32) as u64);
+    out.extend_from_slice(&(version as u32).to_le_bytes());
+}
+
+pub(super) fn read_version(reader: &mut Reader<'_>) -> Result<TreeVersion, DecodeError> {
+    let commits = Some(read_number(reader)?).filter(|commits| *commits < 1 << 63).ok_or(DecodeError::Field)?;
+    Ok(TreeVersion::from(commits) << 32 | TreeVersion::from(reader.u32()?))
 }
 
 pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {

@@ -52,7 +52,7 @@ impl Model {
 }
 
 /// The version of the checkpoint that wrote a page, and the page unless it was deleted.
-type StoredPage = (u64, Option<Vec<u8>>);
+type StoredPage = (TreeVersion, Option<Vec<u8>>);
 
 /// Each replica's pages.
 #[derive(Default)]
@@ -60,17 +60,28 @@ struct Replicas([BTreeMap<u64, StoredPage>; 3]);
 
 impl Replicas {
     fn store(&mut self, replica: usize, checkpoint: &Checkpoint) {
-        for (number, page) in &checkpoint.pages {
-            let stored = self.0[replica].entry(*number).or_default();
-            if stored.0 < checkpoint.version {
-                *stored = (checkpoint.version, page.clone());
+        for page in &checkpoint.pages {
+            let stored = self.0[replica].entry(page.id.number).or_default();
+            if stored.0 < page.id.version {
+                *stored = (page.id.version, page.bytes().map(<[u8]>::to_vec));
             }
         }
     }
 
+    /// A tree's checkpoint, completed from the stored pages.
+    fn checkpoint(&self, tree: &Tree) -> Checkpoint {
+        let mut checkpoint = tree.checkpoint();
+        for page in &mut checkpoint.pages {
+            let number = page.id.number;
+            let mut copies = self.0.iter().map(|replica| replica.get(&number).and_then(|page| page.1.as_deref()));
+            assert!(copies.any(|copy| page.patch(copy).is_ok()), "{page:?} is lost");
+        }
+        checkpoint
+    }
+
     /// Runs an operation until it has all its pages.
     fn run<T>(&self, tree: &mut Tree, mut operation: impl FnMut(&mut Tree) -> Result<T, Missing>) -> T {
-        loop {
+        for _ in 0..100 {
             let Missing(pages) = match operation(tree) {
                 Ok(result) => return result,
                 Err(missing) => missing,
@@ -81,6 +92,7 @@ impl Replicas {
                 assert!([None].into_iter().chain(copies).any(|copy| tree.supply(id, copy).is_ok()), "{id:?} is lost");
             }
         }
+        panic!("the supplied pages do not suffice");
     }
 }
 
@@ -130,7 +142,7 @@ struct World {
     /// The chosen root, and its elements.
     chosen: (Vec<u8>, Model),
     replicas: Replicas,
-    ballot: u64,
+    ballot: u32,
     checkpoints: Vec<Checkpoint>,
 }
 
@@ -207,21 +219,21 @@ impl World {
             }
             Step::Checkpoint { except } => self.checkpoint(except),
             Step::Trim => {
-                self.checkpoints.last().into_iter().for_each(|last| self.trees[0].trim_log(last.version));
+                self.checkpoints.last().into_iter().for_each(|last| self.trees[0].trim_log(last.root.version));
                 self.commit();
             }
             Step::Switch => {
                 self.trees.swap(0, 1);
                 self.reopen();
             }
-            Step::Unload => self.trees[0].unload_pages(),
+            Step::Unload => self.trees[0].unload_pages(usize::MAX),
         }
         assert_eq!(self.trees[0].len(), self.model.1.len());
     }
 
     fn checkpoint(&mut self, except: usize) {
         self.commit();
-        let checkpoint = self.run(|tree| tree.checkpoint());
+        let checkpoint = self.replicas.checkpoint(&self.trees[0]);
         (0..3).filter(|replica| *replica != except).for_each(|replica| self.replicas.store(replica, &checkpoint));
         self.checkpoints.push(checkpoint);
     }
@@ -258,7 +270,7 @@ impl World {
         self.replicas.0[1..].fill(BTreeMap::new());
         self.trees[0] = Tree::open(&self.chosen.0, |_| TINY).unwrap();
         self.check_reads();
-        let reached = self.trees[0].nodes.0.len() - Order::all_of(self.model.0).len();
+        let reached = self.trees[0].nodes.table.len() - Order::all_of(self.model.0).len();
         assert_eq!(self.replicas.0[0].values().filter(|(_, page)| page.is_some()).count(), reached);
     }
 }
@@ -302,16 +314,16 @@ fn stored(of_type: CollectionType, count: usize, sizes: PageSizes) -> (Tree, Rep
     let (mut tree, mut replicas) =
         (Tree::from_packed(TreeId(7), Collection::parse(&packed).unwrap(), sizes), Replicas::default());
     tree.commit(1);
-    replicas.store(0, &tree.checkpoint().unwrap());
-    tree.trim_log(1);
-    tree.unload_pages();
+    replicas.store(0, &tree.checkpoint());
+    tree.trim_log(tree.version);
+    tree.unload_pages(usize::MAX);
     (tree, replicas)
 }
 
 #[test]
 fn a_write_of_a_large_collection_reads_and_logs_little() {
     for of_type in CollectionType::ALL {
-        let (mut tree, replicas) = stored(of_type, 100_000, PageSizes::of(of_type));
+        let (mut tree, replicas) = stored(of_type, 100_000, PageSizes::of(of_type, 1024));
         let value = if of_type == CollectionType::SortedSet { &[1; 8][..] } else { &[] };
         let new = Element { label: b"new", value };
         replicas.run(&mut tree, |tree| match of_type {
@@ -319,7 +331,7 @@ fn a_write_of_a_large_collection_reads_and_logs_little() {
             _ => tree.put(new).map(drop),
         });
         tree.commit(2);
-        let (nodes, bytes) = (tree.nodes.0.len(), tree.encode_root().len());
+        let (nodes, bytes) = (tree.nodes.table.len(), tree.encode_root().len());
         assert!(nodes <= 14 && bytes <= 3000, "{of_type:?}: {nodes} nodes, and a root of {bytes} bytes");
     }
 }
@@ -340,10 +352,10 @@ fn a_copy_of_another_version_is_refused_with_the_cause() {
     let (old_root, old_copy) = (tree.encode_root(), copy(&replicas));
     replicas.run(&mut tree, |tree| tree.replace(0, Element::bare(b"new")));
     tree.commit(2);
-    replicas.store(0, &tree.checkpoint().unwrap());
-    tree.trim_log(2);
+    replicas.store(0, &tree.checkpoint());
+    tree.trim_log(tree.version);
     let supply = |root: &[u8], copy: &[u8]| {
-        let mut tree = Tree::open(root, PageSizes::of).unwrap();
+        let mut tree = Tree::open(root, |_| TINY).unwrap();
         let id = tree.range(0..1).err().unwrap().0[0];
         tree.supply(id, Some(copy))
     };
@@ -351,9 +363,8 @@ fn a_copy_of_another_version_is_refused_with_the_cause() {
     assert_eq!(supply(&old_root, &copy(&replicas)), Err(PageError::StaleRoot));
     assert_eq!(supply(&old_root, &old_copy[..40]), Err(PageError::Damaged(DecodeError::Field)));
     assert_eq!(supply(&old_root, &old_copy), Ok(()));
-    for stored in [old_root, old_copy] {
-        assert!(matches!(TypedValue::of(&stored), TypedValue::Unknown), "no command reads it as a packed collection");
-    }
+    assert!(matches!(TypedValue::of(&old_root), TypedValue::Paged(CollectionType::List)));
+    assert!(matches!(TypedValue::of(&old_copy), TypedValue::Unknown), "no command reads a page");
 }
 
 #[test]
@@ -369,12 +380,35 @@ fn a_copy_that_arrives_after_an_edit_of_its_page_is_ignored() {
 
 #[test]
 fn a_push_does_not_log_its_large_neighbour() {
-    let (mut tree, replicas) = stored(CollectionType::List, 1000, PageSizes::of(CollectionType::List));
+    let (mut tree, replicas) = stored(CollectionType::List, 1000, PageSizes::of(CollectionType::List, 1024));
     for (version, (rank, bytes)) in (2..).zip([(1000, 100_000), (1001, 1), (0, 100_000), (0, 1)]) {
         let label = vec![7; bytes];
         replicas.run(&mut tree, |tree| tree.insert(rank, std::iter::once(Element::bare(&label))));
         tree.commit(version);
         assert!(tree.log_bytes() < bytes + 200, "{} bytes for an element of {bytes}", tree.log_bytes());
-        tree.trim_log(version);
+        tree.trim_log(tree.version);
+    }
+}
+
+#[test]
+fn a_salvage_keeps_the_elements_of_all_other_pages() {
+    for of_type in CollectionType::ALL {
+        let (whole, replicas) = stored(of_type, 300, TINY);
+        for number in replicas.0[0].keys().step_by(7) {
+            let (mut tree, mut lost) = (Tree::open(&whole.encode_root(), |_| TINY).unwrap(), BTreeSet::new());
+            let mut salvage = |tree: &mut Tree| {
+                lost.extend(
+                    tree.visit_pages(drop).err().into_iter().flat_map(|it| it.0).filter(|id| id.number == *number),
+                );
+                let others = tree.salvage(&lost);
+                others.inspect_err(|missing| assert!(missing.0.iter().all(|id| id.number != *number)))
+            };
+            assert_eq!(replicas.run(&mut tree, &mut salvage), 1);
+            tree.commit(2);
+            let left = owned(tree.range(0..tree.len()).unwrap());
+            assert_eq!(left.len() == 300, of_type == CollectionType::SortedSet, "{of_type:?} without page {number}");
+            let is_found = |element: &Owned| tree.get(&element.0) == Ok(Some(borrowed(element)));
+            assert!(if of_type == CollectionType::List { left.is_sorted() } else { left.iter().all(is_found) });
+        }
     }
 }

@@ -20,6 +20,7 @@ fn run(text: &str, object: Option<&[u8]>) -> String {
     let scope = Scope {
         collections: &mut Default::default(),
         attached: &[],
+        is_nested: false,
         key_name: Some(b"k"),
         now_ms: NOW,
         default_expiry_ms: 0,

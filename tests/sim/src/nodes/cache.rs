@@ -19,7 +19,7 @@ use crate::seeds::{Consumer, Random};
 /// One in so many runs in one data centre is of a cache.
 const SHARE: u64 = 12;
 /// The faults that a node without a disk can have. A wipe stands for its restart.
-const KINDS: Kinds = Kinds::of(&[
+pub(super) const KINDS: Kinds = Kinds::of(&[
     Kind::Loss,
     Kind::Late,
     Kind::Split,

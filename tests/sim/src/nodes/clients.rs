@@ -56,6 +56,8 @@ pub(super) enum Purpose {
     Cache(usize),
     /// The operation of this number on a collection.
     Collection(usize),
+    /// An operation on a large collection, by its number.
+    Tree(usize),
 }
 
 struct Pending {
@@ -367,6 +369,7 @@ impl World {
             }
             Purpose::Probe => {}
             Purpose::Cache(number) => self.on_cache_reply(number, reply),
+            Purpose::Tree(number) => self.on_tree_reply(number, reply),
             Purpose::Collection(number) => self.on_collection_reply(number, reply),
             Purpose::Listing => self.on_listing(reply),
             Purpose::Trickle(number) => self.on_probe_reply(number, is_error),

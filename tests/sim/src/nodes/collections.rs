@@ -17,7 +17,7 @@ use crate::seeds::{Consumer, Random};
 /// One in so many seeds has collections, if it has one data centre.
 const SHARE: u64 = 5;
 /// A node that is cut off acknowledges a cart's write alone. So a run that may lose a disk writes carts only in scripts.
-const LOSSES: Kinds = Kinds::of(&[Kind::Wipe, Kind::Rollback, Kind::Restore, Kind::Rot]);
+pub(super) const LOSSES: Kinds = Kinds::of(&[Kind::Wipe, Kind::Rollback, Kind::Restore, Kind::Rot]);
 /// One in so many runs with collections keeps these faults.
 const LOSSY_SHARE: u64 = 4;
 const QUEUES: usize = 2;
@@ -87,6 +87,8 @@ impl Shape {
         if !self.is_standalone() {
             self.kinds.extend([Kind::Split, Kind::Crash, Kind::Reset].into_iter().filter(|kind| allowed.has(*kind)));
         }
+        // The queues then change between one record and a tree.
+        self.has_small_pages = seed % (2 * SHARE) == 7;
         Self { has_collections: true, faults: self.faults.max(4), checks_status: false, last_fault: None, ..self }
     }
 }
@@ -96,7 +98,7 @@ fn broken<T>(text: String) -> Result<T, Violation> {
 }
 
 /// The numbers among the words of a reply.
-fn numbers(reply: &str) -> Vec<usize> {
+pub(super) fn numbers(reply: &str) -> Vec<usize> {
     reply.split_whitespace().filter_map(|word| word.trim_start_matches(':').parse().ok()).collect()
 }
 

@@ -25,6 +25,7 @@ use super::cores::{Core, CoreId, stopwatch_ns};
 use super::host::{ControlFiles, SimulatedHost};
 use super::network::Ending;
 use super::shape::{CORES_MAX, Shape, control_limits, zone_of};
+use super::trees::{self, TreeMode};
 use super::{Event, World};
 use crate::clock::{Instant, MILLISECOND, NodeClock};
 use crate::engine_store::{Sizes, flip_bits, remove_layouts_but};
@@ -232,7 +233,8 @@ impl Machine {
         &mut self,
         meta: &mut NodeMeta,
         now: Now,
-        cache_bytes: Option<usize>,
+        durability: Durability,
+        memory_bytes: usize,
     ) -> Vec<(Engine<MemoryDisk>, Mesh)> {
         let partition = |number: u32| u16::try_from(number).expect("partitions are few");
         let ranges = |cores: u16| -> Vec<Range<u16>> {
@@ -255,12 +257,12 @@ impl Machine {
                 cluster_id: meta.cluster_id,
                 actor: Actor::new(meta.node_id, meta.incarnation),
                 clock: Clock::from_raw(meta.clock).unwrap_or(Clock::ZERO),
-                durability: if cache_bytes.is_some() { Durability::Memory } else { Durability::Sync },
+                durability,
                 is_alone: !meta.cluster.has_others && meta.cluster.founding == 0,
                 hot_log_bytes: self.sizes.hot_log_bytes,
                 hot_log_bytes_max: self.sizes.hot_log_bytes,
                 cache_bytes: self.sizes.cache_bytes,
-                memory_bytes: cache_bytes.unwrap_or(64 << 20),
+                memory_bytes,
                 limits: self.sizes.limits.clone(),
                 now_unix_ms: now.unix_ms,
                 progress: Arc::default(),
@@ -325,6 +327,12 @@ fn config(shape: &Shape, cluster_name: &str, machine: &Machine) -> Config {
     if shape.is_cache {
         flags.extend([("durability", "memory".to_owned()), ("maxmemory-policy", "allkeys-lrm".to_owned())]);
     }
+    if shape.trees == Some(TreeMode::Interval) {
+        flags.push(("durability", "interval".to_owned()));
+    }
+    if shape.has_small_pages {
+        flags.push(("page-size", trees::PAGE_BYTES.to_string()));
+    }
     let mut sources = Sources::none();
     flags.into_iter().for_each(|(key, value)| sources.flag(key, Raw::Text(value)));
     let environment = Environment { affinity: (0..cores.into()).collect(), cpu_quota: None, memory_bytes: 1 << 30 };
@@ -342,7 +350,12 @@ impl World {
         (machine.life, machine.started, machine.paused_until) = (machine.life + 1, self.now, 0);
         let (now, cores) = (machine.read_clock(self.now), machine.cores);
         let cache_bytes = self.shape.is_cache.then(|| super::cache::memory_bytes(self.seed, index));
-        let mut loading = machine.recover(&mut meta, now, cache_bytes);
+        let durability = match self.shape.trees {
+            _ if self.shape.is_cache => Durability::Memory,
+            Some(TreeMode::Interval) => Durability::Interval { ms: trees::INTERVAL_MS },
+            _ => Durability::Sync,
+        };
+        let mut loading = machine.recover(&mut meta, now, durability, cache_bytes.unwrap_or(64 << 20));
         if loading.iter().any(|(engine, _)| !engine.recovery().corruption.is_empty()) {
             meta.take_incarnation().expect("a run uses few incarnations");
             meta.note_loss(node_meta::Loss::Damage);

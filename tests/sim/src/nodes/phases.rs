@@ -28,6 +28,10 @@ impl World {
         let shape = self.shape.clone();
         self.tell(|| format!("{shape:?}"));
         self.found()?;
+        if let Some(mode) = shape.trees {
+            self.prepare_rollback()?;
+            return self.run_trees(mode);
+        }
         if shape.is_cache {
             return self.run_cache();
         }

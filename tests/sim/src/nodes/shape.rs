@@ -2,6 +2,7 @@
 
 use annulus_cluster::base::limits::ControlLimits;
 
+use super::trees::TreeMode;
 use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::faults::{Kind, Kinds};
 use crate::seeds::{Consumer, Random};
@@ -145,6 +146,10 @@ pub(super) struct Shape {
     pub is_cache: bool,
     /// The clients use collections.
     pub has_collections: bool,
+    /// The clients use large collections.
+    pub trees: Option<TreeMode>,
+    /// A page holds a few elements.
+    pub has_small_pages: bool,
     /// One of [`LAST`].
     pub last_fault: Option<Kind>,
 }
@@ -215,6 +220,8 @@ impl Shape {
             keeps_defaults: false,
             is_cache: false,
             has_collections: false,
+            trees: None,
+            has_small_pages: false,
             last_fault: LAST
                 .into_iter()
                 .find(|kind| may_go_on && founders > 1 && allowed.has(*kind) && (has_only_last || random.one_in(16))),

@@ -19,8 +19,8 @@ use crate::partition_file::to_usize;
 use crate::run::{RunRef, kind_of, seen_by};
 use crate::state::{Fate, Partition};
 use crate::store::Store;
-use crate::typed;
 use crate::version::{Place, Seen, hashes_of};
+use crate::{trees, typed};
 
 /// Counts of the items checked.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,6 +32,7 @@ struct Counts {
     segments: u64,
     frames: u64,
     log_records: u64,
+    trees: u64,
 }
 
 /// Verifies every path.
@@ -54,6 +55,7 @@ pub fn run(paths: &[PathBuf], json: bool, out: &mut dyn Write) -> Result<Verdict
                 "segments": counts.segments,
                 "frames": counts.frames,
                 "log_records": counts.log_records,
+                "large_collections": counts.trees,
                 "damage": findings.damaged(),
                 "findings": findings.to_json(),
             });
@@ -79,6 +81,9 @@ pub fn run(paths: &[PathBuf], json: bool, out: &mut dyn Write) -> Result<Verdict
             counts.frames,
             counts.log_records
         )?;
+        if counts.trees > 0 {
+            writeln!(out, "{}: large collections checked: {}", path.display(), counts.trees)?;
+        }
     }
     Ok(verdict)
 }
@@ -98,6 +103,7 @@ fn verify(store: &mut Store, findings: &mut Findings) -> Result<Counts, Failure>
             counts.runs += 1;
             counts.records += verify_run(&partition, run, findings);
         }
+        counts.trees += trees::verify(store, &partition, findings)?;
     }
     Ok(counts)
 }

@@ -1,0 +1,81 @@
+//! The store's part in large collections (`annulus_object::value::tree`). Roots, pages and anchors are ordinary records,
+//! with three exceptions: some must reach stable storage at once, a cache evicts a tree as a whole, and the store lists
+//! its anchors.
+
+use annulus_object::value::tree::RootId;
+use annulus_object::{Dot, ObjectView, value};
+
+use crate::ScanEntry;
+use crate::config::Durability;
+use crate::disk::Disk;
+use crate::engine::{Engine, Key};
+use crate::format::record::{Kind, RecordFields};
+use crate::index::IndexHash;
+use crate::log::instance::Commit;
+
+/// The place of an anchor in the index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AnchorId {
+    /// Its partition.
+    pub partition: u16,
+    pub(crate) hash: IndexHash,
+}
+
+/// Whether one of an object's values is acknowledged only from stable storage.
+pub(crate) fn has_stable_value(object: &ObjectView<'_>) -> bool {
+    object.siblings().any(|sibling| sibling.value.is_some_and(value::is_stable))
+}
+
+impl<D: Disk> Engine<D> {
+    /// As [`Engine::open_commit`]. With `interval` durability that commit is written at once.
+    pub fn hurry_commit(&mut self, key: &Key<'_>) -> Option<Commit> {
+        self.open_commit(key).map(|commit| self.hurry(commit))
+    }
+
+    fn hurry(&mut self, commit: Commit) -> Commit {
+        let hurried = &mut self.wal.hurried[usize::from(commit.instance)];
+        *hurried = Some(commit).max(*hurried);
+        commit
+    }
+
+    /// Returns `commit` if the acknowledgement of a new record must wait for it.
+    #[inline]
+    pub(crate) fn wait_for_record(&mut self, commit: Commit, fields: &RecordFields<'_>) -> Option<Commit> {
+        let is_stable = || match fields.kind {
+            Kind::Siblings => has_stable_value(&ObjectView::checked_before(fields.value)),
+            _ => value::is_stable(fields.value),
+        };
+        if self.config.durability != Durability::Sync && is_stable() {
+            return Some(self.hurry(commit));
+        }
+        self.wait_for(commit)
+    }
+
+    /// The value dot of a root in a cache. The root is as old as its tree, so it is evicted before any of its pages.
+    #[inline]
+    pub(crate) fn birth_of_root(&self, value: &[u8]) -> Option<Dot> {
+        let root = if self.evicts() { RootId::of(value) } else { None }?;
+        Some(Dot::new(root.tree.birth(), self.dots.actor))
+    }
+
+    /// The first durable anchor behind `after` in the order of the index. Hints are left out.
+    pub fn next_anchor(&self, after: Option<AnchorId>) -> Option<AnchorId> {
+        self.keydir.side.anchors_after(after).find(|anchor| self.partitions.owned().contains(&anchor.partition))
+    }
+
+    /// The record of an anchor, which has its name.
+    pub fn anchor_record(&mut self, anchor: AnchorId) -> Option<ScanEntry> {
+        let entry = self.keydir.index.get(anchor.partition, anchor.hash).filter(|entry| !entry.is_tombstone())?;
+        Some(self.scan_entry(anchor.partition, &entry))
+    }
+
+    /// The number of durable records that hold no key: pages, anchors and empty collections.
+    pub fn hidden_records(&self) -> u64 {
+        self.hidden_keys().keys
+    }
+
+    /// The number of durable anchors, hints included.
+    pub fn anchor_count(&self) -> usize {
+        self.keydir.side.anchor_count()
+    }
+}

@@ -1,0 +1,279 @@
+//! A large collection as commands see it: a tree of which only some pages are loaded.
+//!
+//! ```text
+//! handler ─▶ Stop::Missing ─▶ the source loads pages from memory ─┬─ all are there ─▶ the handler runs again
+//!                                                                 └─ NotLoaded: the executor fetches the others
+//! ```
+//!
+//! Commands edit the tree in place, and several share one commit. A single edit fails before it changes anything. A
+//! command with several edits first commits those of earlier commands, so that it can be rolled back alone.
+//!
+//! Invariant: a command that stops leaves the tree with the elements that it had before.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use annulus_object::value::tree::{Missing, PageId, PageSizes, Tree};
+use annulus_object::value::{CollectionMut, CollectionType, Element, MapEditor};
+
+use super::call::{ReplyWriter, Stop, split_mix};
+use super::elements::End;
+
+/// The sizes that follow from the setting `page-size`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Paging {
+    pub(crate) page_bytes: usize,
+}
+
+impl Paging {
+    pub(crate) fn sizes(self, of_type: CollectionType) -> PageSizes {
+        PageSizes::of(of_type, self.page_bytes)
+    }
+
+    /// A packed collection that grows beyond this size becomes a tree.
+    pub(crate) fn packed_bytes_max(self) -> usize {
+        16 * self.page_bytes
+    }
+
+    /// A redo log of this size is due for a checkpoint.
+    pub(crate) fn checkpoint_bytes(self) -> usize {
+        2 * self.page_bytes
+    }
+
+    /// With a longer redo log, commands that add elements wait for a checkpoint.
+    pub(crate) fn log_bytes_max(self) -> usize {
+        256 * self.page_bytes
+    }
+
+    /// A reply with more elements of a tree is written in steps of this many.
+    pub(crate) fn reply_step(self) -> usize {
+        (4 * self.page_bytes).min(4096)
+    }
+}
+
+/// Appends one element to a reply.
+pub(crate) type WriteElement = fn(&mut ReplyWriter<'_>, Element<'_>) -> Result<(), Stop>;
+
+/// The elements that a reply still lacks. Their pages are loaded.
+#[derive(Debug)]
+pub(crate) struct LongReply {
+    /// The reply so far.
+    pub(crate) reply: Vec<u8>,
+    pub(crate) ranks: Range<usize>,
+    pub(crate) from: End,
+    pub(crate) write: WriteElement,
+}
+
+/// The reason why a command on a tree has stopped.
+#[derive(Debug, Default)]
+pub(crate) struct Obstacle {
+    /// Pages that are not in this node's memory.
+    pub(crate) missing: Vec<PageId>,
+    /// The redo log needs a checkpoint first.
+    pub(crate) is_log_full: bool,
+    pub(crate) long_reply: Option<LongReply>,
+}
+
+impl Obstacle {
+    pub(super) fn is_none(&self) -> bool {
+        self.missing.is_empty() && !self.is_log_full && self.long_reply.is_none()
+    }
+}
+
+/// Why a fetch has not found a page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Unavailable {
+    /// A replica that has not answered may have it.
+    Unreachable,
+    /// No replica has it: the tree is torn.
+    Lost,
+}
+
+/// A tree that commands work on.
+#[derive(Debug)]
+pub(crate) struct OpenTree {
+    pub(crate) tree: Tree,
+    pub(crate) paging: Paging,
+    pub(crate) obstacle: Obstacle,
+    /// The pages that were fetched in vain for the waiting command.
+    pub(crate) unavailable: BTreeMap<PageId, Unavailable>,
+    /// Commands neither wait for a checkpoint nor reply in steps.
+    pub(crate) never_waits: bool,
+    /// The length of the redo log before the commands that the next root includes.
+    pub(crate) written_log_bytes: usize,
+    /// An estimate of the bytes that the uncommitted edits add to the redo log.
+    added_bytes: usize,
+    /// The state of the generator for the random part of versions.
+    random: u64,
+}
+
+impl OpenTree {
+    pub(crate) fn new(tree: Tree, paging: Paging, seed: u64) -> Self {
+        let (obstacle, unavailable) = (Obstacle::default(), BTreeMap::new());
+        Self {
+            tree,
+            paging,
+            obstacle,
+            unavailable,
+            never_waits: false,
+            written_log_bytes: 0,
+            added_bytes: 0,
+            random: seed,
+        }
+    }
+
+    /// Commits the edits, if there are any.
+    pub(crate) fn commit(&mut self) {
+        if self.tree.is_dirty() {
+            self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
+            self.tree.commit(split_mix(self.random) as u32);
+        }
+        self.added_bytes = 0;
+    }
+
+    /// Drops the edits since the last commit.
+    pub(crate) fn roll_back(&mut self) {
+        self.tree.roll_back();
+        self.added_bytes = 0;
+    }
+
+    /// Makes room in the redo log for an edit that adds `growth` bytes. The root must stay within `bytes_max`.
+    #[inline]
+    pub(super) fn reserve(&mut self, growth: usize, bytes_max: usize) -> Result<(), Stop> {
+        // A sorted set has each member twice.
+        let growth = growth << u8::from(self.tree.of_type() == CollectionType::SortedSet);
+        if growth > bytes_max {
+            let text = "(proto-max-bulk-len); nothing was changed: send fewer elements at once";
+            return Err(format!("ERR one write adds at most {bytes_max} bytes to a collection {text}").into());
+        }
+        // One transaction may fill the log, because no checkpoint can begin before it ends.
+        let log_bytes = self.tree.log_bytes();
+        let is_full = log_bytes > self.paging.log_bytes_max() || log_bytes + growth > bytes_max;
+        if is_full && log_bytes >= self.paging.checkpoint_bytes() && !self.never_waits {
+            self.obstacle.is_log_full = true;
+            return Err(Stop::NotLoaded);
+        }
+        self.added_bytes += growth;
+        Ok(())
+    }
+
+    /// Whether further commands should wait for the next write of the root.
+    pub(crate) fn has_large_edits(&self) -> bool {
+        self.added_bytes > self.paging.log_bytes_max() / 2
+    }
+}
+
+/// A collection that is being edited. An edit of a tree may lack pages, and has then changed nothing.
+#[derive(Debug)]
+pub(crate) enum Editor<'a> {
+    Packed(CollectionMut<'a>),
+    Paged(&'a mut Tree),
+}
+
+impl<'a> Editor<'a> {
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Self::Packed(packed) => packed.view().len(),
+            Self::Paged(tree) => tree.len(),
+        }
+    }
+
+    /// Inserts elements into a list.
+    #[inline]
+    pub(super) fn insert<'e>(
+        &mut self,
+        rank: usize,
+        new: impl Iterator<Item = Element<'e>> + Clone,
+    ) -> Result<(), Missing> {
+        match self {
+            Self::Packed(packed) => packed.splice(rank..rank, new),
+            Self::Paged(tree) => tree.insert(rank, new)?,
+        }
+        Ok(())
+    }
+
+    /// Replaces an element of a list.
+    pub(super) fn replace(&mut self, rank: usize, new: Element<'_>) -> Result<(), Missing> {
+        match self {
+            Self::Packed(packed) => packed.splice(rank..rank + 1, std::iter::once(new)),
+            Self::Paged(tree) => tree.replace(rank, new)?,
+        }
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn remove_range(&mut self, ranks: Range<usize>) -> Result<(), Missing> {
+        match self {
+            Self::Packed(packed) => packed.remove_range(ranks),
+            Self::Paged(tree) => tree.remove_range(ranks)?,
+        }
+        Ok(())
+    }
+
+    /// Removes the elements at ascending, distinct ranks. Each is an edit of its own.
+    pub(super) fn remove_all(&mut self, ranks: &[usize]) -> Result<(), Missing> {
+        match self {
+            Self::Packed(packed) => packed.remove_all(ranks),
+            Self::Paged(tree) => Missing::gather(ranks.iter().rev().map(|rank| tree.remove_range(*rank..rank + 1)))?,
+        }
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn by_label(self, count: usize) -> LabelEditor<'a> {
+        match self {
+            Self::Packed(packed) => LabelEditor::Packed(packed.by_label(count)),
+            Self::Paged(tree) => LabelEditor::Paged(tree, Missing::default()),
+        }
+    }
+}
+
+/// Edits a hash, a set or a sorted set by label. It skips the edits that lack pages, so that one fetch serves them all.
+#[derive(Debug)]
+#[must_use = "`finish` tells whether all edits were made"]
+pub(crate) enum LabelEditor<'a> {
+    Packed(MapEditor<'a>),
+    Paged(&'a mut Tree, Missing),
+}
+
+fn or_note<T: Default>(result: Result<T, Missing>, missing: &mut Missing) -> T {
+    result.unwrap_or_else(|more| {
+        missing.0.extend(more.0);
+        T::default()
+    })
+}
+
+impl LabelEditor<'_> {
+    pub(super) fn get(&mut self, label: &[u8]) -> Option<Element<'_>> {
+        match self {
+            Self::Packed(map) => map.get(label),
+            Self::Paged(tree, missing) => or_note(tree.get(label), missing),
+        }
+    }
+
+    /// Adds an element, or replaces the one with its label. Returns whether the label is new.
+    #[inline]
+    pub(super) fn put(&mut self, element: Element<'_>) -> bool {
+        match self {
+            Self::Packed(map) => map.put(element),
+            Self::Paged(tree, missing) => or_note(tree.put(element), missing),
+        }
+    }
+
+    /// Returns whether the label was there.
+    pub(super) fn remove(&mut self, label: &[u8]) -> bool {
+        match self {
+            Self::Packed(map) => map.remove(label),
+            Self::Paged(tree, missing) => or_note(tree.remove(label), missing),
+        }
+    }
+
+    #[inline]
+    pub(super) fn finish(self) -> Result<(), Missing> {
+        match self {
+            Self::Paged(_, missing) if !missing.0.is_empty() => Missing::gather(std::iter::once(Err(missing))),
+            _ => Ok(()),
+        }
+    }
+}

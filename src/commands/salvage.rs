@@ -1,0 +1,44 @@
+//! DYN.SALVAGE: repairs a large collection that has lost pages on all replicas.
+
+use std::collections::BTreeSet;
+
+use annulus_net::resp::writer;
+
+use super::call::{Call, Stop};
+use super::draft::{Content, Source};
+use super::keys::NO_SUCH_KEY;
+use super::paged::Unavailable;
+use super::table::Access::Exact;
+use super::table::access::{DELETE, RW};
+use super::table::{Row, rows};
+
+pub(super) static ROWS: &[Row] = rows! { Generic:
+    "dyn.salvage" 2 (1 1 1) [WRITE NOSCRIPT] "0.2.0"
+        => data(salvage, Exact, "key", "O(N) for N elements",
+            "Drops the pages of a large collection that no replica has, and counts the lost and the kept elements.")
+        .access(RW | DELETE);
+};
+
+/// A page counts as lost only after a fetch has asked all its replicas.
+fn salvage(call: &mut Call<'_>) -> Result<(), Stop> {
+    let (mut pages, mut lost_elements) = (0, 0);
+    let kept = match call.key.content()?.ok_or(NO_SUCH_KEY)? {
+        Content::Stored(stored) => annulus_object::value::collection_of(stored).map_or(1, |packed| packed.len()),
+        Content::Tree(_) => {
+            call.set_savepoint();
+            let open = call.key.tree().expect("it was just opened");
+            let lost = open.unavailable.iter().filter(|(_, why)| **why == Unavailable::Lost);
+            let (lost, before): (BTreeSet<_>, _) = (lost.map(|(id, _)| *id).collect(), open.tree.len());
+            pages = open.tree.salvage(&lost)?;
+            let kept = open.tree.len();
+            lost_elements = before.saturating_sub(kept);
+            if pages > 0 {
+                call.key.rewrite_tree()?;
+            }
+            kept
+        }
+    };
+    let fields = [("lost-pages", pages), ("lost-elements", lost_elements), ("kept-elements", kept)];
+    writer::map_header(call.reply.out, call.reply.protocol, fields.len());
+    fields.into_iter().try_for_each(|(name, count)| call.reply.bulk(name.as_bytes()).and(call.reply.integer(count)))
+}

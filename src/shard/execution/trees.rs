@@ -1,0 +1,153 @@
+//! Large collections: a counted B+tree of ordinary records below the key (`annulus_object::value::tree`).
+//!
+//! ```text
+//! command ─▶ source: the open tree, from `cache` ─▶ root ─▶ the key's write, standalone or by CASPaxos
+//!               │ lacks pages                        └─▶ checkpoint: anchor, pages; a later root drops their patches
+//!               ├─▶ fetch, then run again
+//!               └─▶ long_replies                     sweeper: anchor ─▶ the owner has no such tree ─▶ delete the pages
+//! ```
+//!
+//! A write stores only the root, so it is as atomic and as durable as that of a string. `records` reads and writes pages
+//! and anchors for `fetch`, `checkpoint` and `sweeper`. The rules that these modules cite:
+//!
+//! * **P1** A checkpoint writes the pages of a root that is chosen and on stable storage. Else a write in doubt destroys a
+//!   page that the chosen root needs.
+//! * **P2** A patch leaves the redo log after a majority has its page on stable storage.
+//! * **P3** A page is used only at the version that its pointer names. So any replica's copy will do.
+//! * **P4** A page is a CASPaxos register whose version never falls, and a deleted page is not written again.
+//! * **P5** A tree has an anchor before it has pages, with a ceiling above their numbers.
+//! * **P6** The sweeper frees a tree only after a CASPaxos round has committed a state of its owner without it.
+//! * **P7** Pages and anchors have the birth of their collection, so a FLUSHALL or an eviction takes all or none.
+
+mod cache;
+mod checkpoint;
+mod fetch;
+mod long_replies;
+mod records;
+mod source;
+mod sweeper;
+
+use annulus_engine::{Commit, Disk, Key};
+use annulus_object::KeyMap;
+
+use super::{Answers, Execution};
+use crate::commands::paged::Paging;
+use crate::node::telemetry::metrics::Metric;
+use crate::shard::core::Core;
+use cache::TreeCache;
+use checkpoint::Checkpoints;
+pub(super) use checkpoint::PendingCheckpoint;
+use fetch::Fetch;
+use long_replies::LongReplies;
+pub(super) use long_replies::UnfinishedReply;
+pub(super) use records::RecordOperation;
+use records::Records;
+pub(super) use source::TreeSource;
+use sweeper::Sweeper;
+
+/// A core's open trees take at most this share of its memory limit, beside those that commands wait for.
+const CACHE_SHARE: usize = 8;
+
+/// A key with its own copy of its name.
+#[derive(Debug, Clone)]
+struct OwnedKey {
+    name: smallvec::SmallVec<[u8; 40]>,
+    partition: u16,
+    hash: u128,
+}
+
+impl OwnedKey {
+    fn of(key: &Key<'_>) -> Self {
+        Self { name: key.bytes.into(), partition: key.partition, hash: key.hash }
+    }
+
+    fn borrow(&self) -> Key<'_> {
+        Key { bytes: &self.name, partition: self.partition, hash: self.hash }
+    }
+}
+
+/// The large collections of one core.
+pub(in crate::shard) struct Trees {
+    pub(super) cache: TreeCache,
+    checkpoints: Checkpoints,
+    /// By the hash of the key whose commands wait.
+    fetches: KeyMap<Fetch>,
+    long_replies: LongReplies,
+    records: Records,
+    sweeper: Sweeper,
+    /// A root with large edits was written, for which further commands may have stalled.
+    has_written_much: bool,
+}
+
+impl Trees {
+    /// `seed` differs between all runs of all cores.
+    pub(super) fn new(core: &Core, seed: u64) -> Self {
+        let limit_bytes = core.node.config.memory_limit_bytes as usize / usize::from(core.map.cores());
+        Self {
+            cache: TreeCache::new(limit_bytes / CACHE_SHARE, seed),
+            checkpoints: Checkpoints::default(),
+            fetches: KeyMap::default(),
+            long_replies: LongReplies::default(),
+            records: Records::default(),
+            sweeper: Sweeper::default(),
+            has_written_much: false,
+        }
+    }
+
+    pub(in crate::shard) fn memory_bytes(&self) -> usize {
+        self.cache.bytes()
+    }
+
+    /// Whether the core must not sleep.
+    #[inline]
+    pub(in crate::shard) fn has_due(&self) -> bool {
+        self.has_written_much
+            || !self.long_replies.is_empty()
+            || self.records.has_due()
+            || self.sweeper.has_due()
+            || self.cache.is_over_budget()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.long_replies.is_empty() && self.records.is_empty()
+    }
+}
+
+#[inline]
+pub(super) fn paging(core: &Core) -> Paging {
+    Paging { page_bytes: core.runtime.page_bytes as usize }
+}
+
+impl<D: Disk> Execution<D> {
+    /// Does one event-loop iteration's share of the work that no command drives.
+    #[inline]
+    pub(in crate::shard) fn step_trees(&mut self, core: &mut Core, answers: &mut impl Answers) {
+        self.trees.records.begin_iteration();
+        if self.trees.has_due() {
+            self.trees.has_written_much = false;
+            self.continue_long_replies(core, answers);
+            self.continue_sweeps(core);
+            self.run_records(core);
+            self.trees.cache.shrink();
+        }
+    }
+
+    pub(super) fn tick_trees(&mut self, core: &mut Core) {
+        self.trees.cache.tick(core.now_us());
+        core.collections.random = core.collections.random.wrapping_add(core.now.unix_ms);
+        self.tick_checkpoints(core);
+        self.tick_sweeper(core);
+        core.counts.set(Metric::OpenTreeBytes, self.trees.cache.bytes() as u64);
+        core.counts.set(Metric::PageRecords, self.engine().hidden_records());
+        core.counts.set(Metric::Trees, self.engine().anchor_count() as u64);
+    }
+
+    /// Handles the end of a commit of this core's log.
+    #[inline]
+    pub(super) fn on_commit_of_trees(&mut self, commit: Commit, is_durable: bool) {
+        self.trees.records.on_commit(commit, is_durable);
+        if !is_durable {
+            self.trees.sweeper.distrust_reads();
+        }
+    }
+}

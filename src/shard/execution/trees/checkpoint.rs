@@ -1,0 +1,287 @@
+//! Encodes roots, and runs the checkpoints that keep their redo logs short.
+//!
+//! ```text
+//! the root is chosen and stable ─▶ anchor ─▶ pages ─▶ the tree's next root drops their patches
+//! ```
+//!
+//! The write that takes the log past a multiple of the threshold starts a checkpoint. So one of the nodes that write a
+//! key does the work, and another takes over if it dies. A checkpoint that fails or is late does no harm.
+
+use std::collections::BTreeMap;
+
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_engine::{Commit, Disk, Key};
+use annulus_object::value::tree::{Anchor, Checkpoint, InternalName, RootId, Tree, TreeId, TreeVersion};
+use annulus_object::value::{self, Collection};
+use annulus_object::{Clock, Dot};
+
+use super::records::{Requester, RootVersion, Update};
+use super::{OwnedKey, Trees};
+use crate::commands::paged::{OpenTree, Paging};
+use crate::node::telemetry::metrics::Metric;
+use crate::shard::core::Core;
+use crate::shard::execution::Execution;
+use crate::shard::execution::proposers::Job;
+
+/// The most page writes of one checkpoint that are queued or in flight.
+const WINDOW: usize = 1024;
+/// A checkpoint that takes longer ends by writing its anchor again. The sweeper may have passed its tree meanwhile.
+pub(super) const RENEWAL_US: u64 = 10_000_000;
+/// A key that no client writes for this long gets a write that shortens its log.
+const IDLE_US: u64 = 1_000_000;
+/// The state of a tree without writes is dropped after this time.
+const KEPT_US: u64 = 10_000_000;
+/// The log of an idle key is shortened if it is longer than so many thresholds.
+const IDLE_LOG_THRESHOLDS: usize = 8;
+
+/// A checkpoint whose root is about to be written.
+#[derive(Debug)]
+pub(in crate::shard::execution) struct PendingCheckpoint(Checkpoint);
+
+/// A root to write.
+#[derive(Debug)]
+pub(in crate::shard::execution) struct RootWrite {
+    pub(in crate::shard::execution) stored: Vec<u8>,
+    pub(in crate::shard::execution) checkpoint: Option<Box<PendingCheckpoint>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Root,
+    Anchor,
+    Pages,
+    Renewal,
+}
+
+#[derive(Debug)]
+struct Running {
+    checkpoint: Checkpoint,
+    root: RootVersion,
+    phase: Phase,
+    writes: usize,
+    has_failed: bool,
+    began_us: u64,
+}
+
+/// What this core knows of a tree that it has written lately.
+#[derive(Debug)]
+struct TreeState {
+    owner: OwnedKey,
+    /// The stored anchor has at least this ceiling.
+    ceiling: u64,
+    /// The pages up to this version are stored.
+    stored_to: TreeVersion,
+    running: Option<Running>,
+    /// A checkpoint was due and has not run, so the next write starts one.
+    is_owed: bool,
+    /// The last root that this core wrote has a long log.
+    has_long_log: bool,
+    /// The owner's rounds wait for the running checkpoint.
+    is_awaited: bool,
+    used_us: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Checkpoints {
+    trees: BTreeMap<TreeId, TreeState>,
+    looked_us: u64,
+}
+
+impl Checkpoints {
+    /// Drops the patches whose pages this core has stored.
+    #[inline]
+    pub(super) fn trim(&self, tree: &mut Tree) {
+        let stored_to = self.trees.get(&tree.id()).map_or(0, |state| state.stored_to);
+        // A read may show an older root.
+        if (1..=tree.root_id().version).contains(&stored_to) {
+            tree.trim_log(stored_to);
+        }
+    }
+}
+
+impl Trees {
+    /// A tree for a packed collection that has outgrown one record. Its pages get dots above `birth`.
+    pub(in crate::shard::execution) fn paginate(
+        &mut self,
+        packed: Collection<'_>,
+        paging: Paging,
+        birth: Clock,
+        bytes_max: usize,
+    ) -> Option<Box<OpenTree>> {
+        // The first root has all elements in its log, those of a sorted set twice.
+        let copies = 1 + usize::from(packed.of_type() == value::CollectionType::SortedSet);
+        if (copies * packed.packed().len()).saturating_mul(5) / 4 > bytes_max {
+            return None;
+        }
+        let id = TreeId::new(birth, self.cache.next_random());
+        let tree = Tree::from_packed(id, packed, paging.sizes(packed.of_type()));
+        Some(Box::new(OpenTree::new(tree, paging, self.cache.next_random())))
+    }
+
+    /// Commits a tree's edits and encodes its root. With `is_forced` a checkpoint follows if the log is not short.
+    pub(in crate::shard::execution) fn encode_root(
+        &mut self,
+        core: &Core,
+        open: &mut OpenTree,
+        is_forced: bool,
+    ) -> RootWrite {
+        self.has_written_much |= open.has_large_edits();
+        open.commit();
+        self.checkpoints.trim(&mut open.tree);
+        let (log_bytes, threshold) = (open.tree.log_bytes(), open.paging.checkpoint_bytes());
+        let written_bytes = std::mem::replace(&mut open.written_log_bytes, log_bytes);
+        let mut is_due = log_bytes / threshold > written_bytes / threshold || is_forced && log_bytes >= threshold;
+        if let Some(state) = self.checkpoints.trees.get_mut(&open.tree.id()) {
+            is_due |= state.is_owed && log_bytes >= threshold;
+            (state.is_owed, state.used_us) = (is_due, core.now_us());
+            state.has_long_log = log_bytes > IDLE_LOG_THRESHOLDS * threshold;
+            is_due &= state.running.is_none();
+        }
+        let checkpoint = is_due.then(|| Box::new(PendingCheckpoint(open.tree.checkpoint())));
+        RootWrite { stored: open.tree.encode_root(), checkpoint }
+    }
+
+    /// Whether a checkpoint of a tree is running on this core.
+    pub(in crate::shard::execution) fn is_checkpointing(&self, tree: TreeId) -> bool {
+        self.checkpoints.trees.get(&tree).is_some_and(|state| state.running.is_some())
+    }
+
+    /// Schedules the next round of a tree's owner for the end of the running checkpoint (asserted).
+    pub(in crate::shard::execution) fn await_checkpoint(&mut self, tree: TreeId) {
+        assert!(self.is_checkpointing(tree), "only the end of a checkpoint wakes the round");
+        self.checkpoints.trees.entry(tree).and_modify(|state| state.is_awaited = true);
+    }
+
+    /// Starts a checkpoint whose root a majority has stored with this dot and birth.
+    pub(in crate::shard::execution) fn begin_checkpoint(
+        &mut self,
+        core: &Core,
+        owner: &Key<'_>,
+        pending: PendingCheckpoint,
+        (dot, birth): (Dot, Dot),
+    ) {
+        let clock = dot.clock.max(pending.0.root.tree.birth());
+        self.start(core, owner, pending, RootVersion { birth: Some(birth), clock }, None);
+    }
+
+    /// Starts a checkpoint of a standalone node when its root's commit is durable.
+    pub(in crate::shard::execution) fn begin_checkpoint_after(
+        &mut self,
+        core: &Core,
+        owner: &Key<'_>,
+        pending: PendingCheckpoint,
+        commit: Option<Commit>,
+    ) {
+        self.start(core, owner, pending, RootVersion::default(), commit);
+    }
+
+    fn start(
+        &mut self,
+        core: &Core,
+        owner: &Key<'_>,
+        PendingCheckpoint(checkpoint): PendingCheckpoint,
+        root: RootVersion,
+        commit: Option<Commit>,
+    ) {
+        let (RootId { tree, version }, now_us) = (checkpoint.root, core.now_us());
+        let state = self.checkpoints.trees.entry(tree).or_insert_with(|| TreeState {
+            owner: OwnedKey::of(owner),
+            ceiling: 0,
+            stored_to: 0,
+            running: None,
+            is_owed: false,
+            has_long_log: checkpoint.pages.len() > IDLE_LOG_THRESHOLDS,
+            is_awaited: false,
+            used_us: now_us,
+        });
+        if state.running.is_some() || version <= state.stored_to {
+            return;
+        }
+        if mutated(Mutation::TrimBeforePagesStored) {
+            state.stored_to = version;
+        }
+        state.is_owed = false;
+        state.running =
+            Some(Running { checkpoint, root, phase: Phase::Root, writes: 1, has_failed: false, began_us: now_us });
+        self.records.await_commit(commit, Requester::Checkpoint(tree));
+    }
+}
+
+impl<D: Disk> Execution<D> {
+    /// Goes on with a checkpoint after one of its writes has ended.
+    pub(super) fn on_checkpoint_write(&mut self, core: &mut Core, tree: TreeId, is_stored: bool) {
+        let (engine, records) = (self.store.engine(), &mut self.trees.records);
+        let state = self.trees.checkpoints.trees.get_mut(&tree).expect("the state outlives its checkpoint");
+        let running = state.running.as_mut().expect("a checkpoint ends after its writes");
+        let (root, partition, requester) = (running.root, state.owner.partition, Requester::Checkpoint(tree));
+        // A FLUSHALL or an eviction has removed the tree, and its anchor with it.
+        let is_removed = root.birth.is_some_and(|birth| {
+            birth.clock <= core.cluster.view.dead.max(engine.eviction_horizon(partition))
+                && !mutated(Mutation::PageWithoutBirth)
+        });
+        running.writes -= 1;
+        running.has_failed |= !is_stored || is_removed;
+        let (ceiling, anchor_name) =
+            (running.checkpoint.next_page.next_power_of_two(), InternalName::Anchor(tree).encode());
+        let mut write_anchor = |running: &mut Running, phase| {
+            let anchor = Anchor { owner: state.owner.name.to_vec(), ceiling };
+            let update = Update::Anchor { anchor, root, renews: phase == Phase::Renewal };
+            (running.phase, running.writes) = (phase, 1);
+            records.write(&engine.key(&anchor_name, partition), update, requester);
+        };
+        let is_late = core.now_us() > running.began_us + RENEWAL_US;
+        let has_anchor =
+            || !core.cluster.is_alone || engine.describe(&engine.key(&anchor_name, partition), 0).is_some();
+        match running.phase {
+            Phase::Root | Phase::Anchor if running.has_failed => {}
+            Phase::Root if state.ceiling < ceiling || !has_anchor() => return write_anchor(running, Phase::Anchor),
+            Phase::Root | Phase::Anchor => (running.phase, state.ceiling) = (Phase::Pages, state.ceiling.max(ceiling)),
+            Phase::Pages if running.writes == 0 && (running.has_failed || running.checkpoint.pages.is_empty()) => {
+                if is_late && !is_removed || !has_anchor() {
+                    return write_anchor(running, Phase::Renewal);
+                }
+            }
+            Phase::Pages | Phase::Renewal => {}
+        }
+        while !running.has_failed
+            && running.writes < WINDOW
+            && let Some(page) = running.checkpoint.pages.pop()
+        {
+            running.writes += 1;
+            core.counts.add(if page.frees() { Metric::PagesFreed } else { Metric::PagesWritten }, 1);
+            let name = InternalName::Page(tree, page.id.number).encode();
+            records.write(&engine.key(&name, partition), Update::Page(page, root), requester);
+        }
+        if running.writes > 0 {
+            return;
+        }
+        core.counts.add(if running.has_failed { Metric::CheckpointsFailed } else { Metric::Checkpoints }, 1);
+        if !running.has_failed {
+            state.stored_to = running.checkpoint.root.version;
+        }
+        state.is_owed |= running.has_failed;
+        (state.running, state.used_us) = (None, core.now_us());
+        if std::mem::take(&mut state.is_awaited) {
+            self.proposers.retry(state.owner.hash, Default::default());
+        }
+    }
+
+    /// Has the long logs of idle keys shortened, and drops the state of trees that are no longer written.
+    pub(super) fn tick_checkpoints(&mut self, core: &Core) {
+        let (checkpoints, now_us, mut idle) = (&mut self.trees.checkpoints, core.now_us(), Vec::new());
+        if now_us < checkpoints.looked_us + IDLE_US / 4 {
+            return;
+        }
+        checkpoints.looked_us = now_us;
+        checkpoints.trees.retain(|_, state| {
+            let idle_us = if state.running.is_some() { 0 } else { now_us - state.used_us };
+            if idle_us > IDLE_US && std::mem::take(&mut state.has_long_log) {
+                idle.push(state.owner.clone());
+            }
+            idle_us < KEPT_US
+        });
+        for owner in idle.iter().filter(|owner| !self.open.has(owner.hash)).collect::<Vec<_>>() {
+            self.propose_job(owner.borrow(), Job::Checkpoint);
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Writes the replies that have many elements of a tree, a step in each event-loop iteration. A reply has its own copy of
+//! the tree, so it shows one state, and other commands on the key do not wait for it.
+
+use std::collections::VecDeque;
+
+use annulus_engine::Disk;
+use annulus_net::resp::Protocol;
+
+use crate::commands::call::ReplyWriter;
+use crate::commands::elements::End;
+use crate::commands::paged::{LongReply, OpenTree};
+use crate::shard::core::Core;
+use crate::shard::execution::request::{Parked, Reply, ReplyTo};
+use crate::shard::execution::{Answers, Execution};
+
+/// A long reply, and the tree with its elements.
+#[derive(Debug)]
+pub(in crate::shard::execution) struct UnfinishedReply {
+    rest: LongReply,
+    open: Box<OpenTree>,
+    hash: u128,
+    protocol: Protocol,
+    to: ReplyTo,
+}
+
+pub(super) type LongReplies = VecDeque<UnfinishedReply>;
+
+impl UnfinishedReply {
+    /// The reply that a command has begun on a tree. The error is the tree, if the command has another obstacle.
+    pub(in crate::shard::execution) fn of(command: &Parked, mut open: Box<OpenTree>) -> Result<Self, Box<OpenTree>> {
+        let Some(rest) = open.obstacle.long_reply.take() else { return Err(open) };
+        let hash = command.key_hash().expect("the command has a key");
+        Ok(Self { rest, open, hash, protocol: command.protocol, to: command.to })
+    }
+
+    fn step(&mut self) {
+        let LongReply { reply, ranks, from, write } = &mut self.rest;
+        let count = self.open.paging.reply_step().min(ranks.len());
+        let step = if *from == End::Front { ranks.start..ranks.start + count } else { ranks.end - count..ranks.end };
+        *ranks = if *from == End::Front { step.end..ranks.end } else { ranks.start..step.start };
+        let mut elements = self.open.tree.range(step).expect("the command has found all pages loaded");
+        let reply = &mut ReplyWriter { out: reply, protocol: self.protocol };
+        while let Some(element) = if *from == End::Front { elements.next() } else { elements.next_back() } {
+            write(reply, element).expect("writing a reply never fails");
+        }
+    }
+}
+
+impl<D: Disk> Execution<D> {
+    pub(in crate::shard::execution) fn finish_in_steps(&mut self, reply: UnfinishedReply) {
+        self.trees.long_replies.push_back(reply);
+    }
+
+    pub(super) fn continue_long_replies(&mut self, core: &mut Core, answers: &mut impl Answers) {
+        let Some(mut first) = self.trees.long_replies.pop_front() else { return };
+        first.step();
+        if !first.rest.ranks.is_empty() {
+            return self.trees.long_replies.push_back(first);
+        }
+        let mut reply = first.rest.reply;
+        answers.answer(core, first.to, |_, out| {
+            if out.is_empty() {
+                std::mem::swap(out, &mut reply)
+            } else {
+                out.append(&mut reply)
+            }
+            Reply::Ready
+        });
+        self.trees.cache.put(first.hash, first.open);
+    }
+}

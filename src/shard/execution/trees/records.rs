@@ -1,0 +1,395 @@
+//! Reads and writes of pages and anchors. In a cluster each of these records is a CASPaxos register. A standalone node
+//! writes to its engine, and waits for the commit. Either way a write ends when it is on stable storage (rule P2).
+//!
+//! Invariant: a core has one CASPaxos round in flight for a record. An acceptor cannot tell two of them apart.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use annulus_cluster::base::ids::ClientToken;
+use annulus_cluster::base::limits::carrying_us;
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::effect::Reach;
+use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
+use annulus_cluster::placement::route::Routes;
+use annulus_engine::{AnchorId, Commit, Disk, Found, Key, Refusal};
+use annulus_object::value::tree::{Anchor, PageId, PageWrite, TreeId, page_version};
+use annulus_object::{Actor, Clock, Dot, SiblingRef, Write};
+
+use super::OwnedKey;
+use crate::shard::core::Core;
+use crate::shard::execution::Execution;
+use crate::shard::execution::object::ReadObject;
+
+/// The most requests in flight in the replication protocol. They are outside the admission window, because writers wait
+/// for them.
+const IN_FLIGHT_MAX: usize = 128;
+/// The most operations that begin in one event-loop iteration.
+const BEGUN_MAX: usize = 1024;
+/// The attempts of a write.
+const TRIES_MAX: u8 = 3;
+
+/// The copies that a read asks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Readers {
+    /// None: the requester looks into this core's memory when its turn has come.
+    Memory,
+    One,
+    Majority,
+    AllReachable,
+}
+
+impl Readers {
+    pub(super) fn more(self) -> Option<Self> {
+        match self {
+            Self::Memory => Some(Self::One),
+            Self::One => Some(Self::Majority),
+            Self::Majority => Some(Self::AllReachable),
+            Self::AllReachable => None,
+        }
+    }
+}
+
+/// The task that gets the result of an operation.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Requester {
+    /// With the hash of the owner.
+    Fetch(u128, PageId),
+    Checkpoint(TreeId),
+    Sweep(AnchorId),
+}
+
+/// The root that a page or an anchor is written for.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct RootVersion {
+    /// The birth of its collection; `None` on a standalone node.
+    pub(super) birth: Option<Dot>,
+    /// The clock of its write.
+    pub(super) clock: Clock,
+}
+
+/// A write of a record.
+#[derive(Debug)]
+pub(super) enum Update {
+    Page(PageWrite, RootVersion),
+    /// It keeps a higher ceiling. With `renews` the anchor is written even if it stays the same.
+    Anchor {
+        anchor: Anchor,
+        root: RootVersion,
+        renews: bool,
+    },
+    /// Deletes the record, unless it has a clock above this one.
+    Delete(Clock),
+}
+
+/// The next step of an update, given the record's state.
+enum Decision {
+    /// The state serves as it is.
+    Keep,
+    Store,
+    Delete,
+    /// The update cannot be made.
+    Fail,
+}
+
+impl Update {
+    fn decide(&mut self, stored: Option<SiblingRef<'_>>, is_deleted: bool) -> Decision {
+        let value = stored.and_then(|stored| stored.value);
+        match self {
+            Self::Page(page, _) if page.frees() => Decision::Delete,
+            Self::Page(page, _) => {
+                let is_newer = is_deleted || value.and_then(page_version).is_some_and(|it| it >= page.id.version);
+                match is_newer && !mutated(Mutation::LateCheckpointOverwrites) {
+                    true => Decision::Keep,
+                    false => page.patch(value).map_or(Decision::Fail, |()| Decision::Store),
+                }
+            }
+            Self::Anchor { anchor, renews, .. } => {
+                let ceiling = value.and_then(Anchor::decode).map_or(0, |stored| stored.ceiling);
+                let is_enough = ceiling >= anchor.ceiling || ceiling > 0 && mutated(Mutation::PagesAboveCeiling);
+                anchor.ceiling = anchor.ceiling.max(ceiling);
+                if is_enough && !*renews { Decision::Keep } else { Decision::Store }
+            }
+            Self::Delete(newest) if stored.is_some_and(|stored| stored.dot.clock > *newest) => Decision::Fail,
+            Self::Delete(_) => Decision::Delete,
+        }
+    }
+
+    /// The value for [`Decision::Store`], and its expiry.
+    fn value(&self) -> (std::borrow::Cow<'_, [u8]>, u64) {
+        match self {
+            Self::Page(page, _) => (page.bytes().expect("the page was patched").into(), 0),
+            Self::Anchor { anchor, .. } => (anchor.encode().into(), Anchor::EXPIRES_AT_MS),
+            Self::Delete(_) => unreachable!("it stores no value"),
+        }
+    }
+
+    fn root(&self) -> RootVersion {
+        if let Self::Page(_, root) | Self::Anchor { root, .. } = self { *root } else { RootVersion::default() }
+    }
+}
+
+#[derive(Debug)]
+enum Action {
+    Read(Readers),
+    Write(Update),
+}
+
+/// A read or a write of a record.
+#[derive(Debug)]
+pub(in crate::shard::execution) struct RecordOperation {
+    key: OwnedKey,
+    action: Action,
+    requester: Requester,
+    tries: u8,
+}
+
+/// The operations of a core.
+#[derive(Debug, Default)]
+pub(super) struct Records {
+    queue: VecDeque<RecordOperation>,
+    in_flight: usize,
+    /// The operations that have begun in this iteration. A full log buffer counts as all.
+    begun: usize,
+    /// The hashes of the records with a round in flight.
+    in_round: BTreeSet<u128>,
+    /// Standalone writes that wait for their commit.
+    committing: Vec<(Commit, Requester)>,
+    /// Writes whose requester has yet to be told: with their clock, or `None` after a failure.
+    ended: VecDeque<(Requester, Option<Clock>)>,
+}
+
+impl Records {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty() && self.in_flight == 0 && self.committing.is_empty() && self.ended.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn has_due(&self) -> bool {
+        !self.ended.is_empty() || !self.queue.is_empty() && self.in_flight < IN_FLIGHT_MAX && self.begun != usize::MAX
+    }
+
+    #[inline]
+    pub(super) fn begin_iteration(&mut self) {
+        self.begun = 0;
+    }
+
+    /// Reads go before writes, because a client waits for them.
+    pub(super) fn read(&mut self, key: &Key<'_>, readers: Readers, requester: Requester) {
+        let action = Action::Read(readers);
+        self.queue.push_front(RecordOperation { key: OwnedKey::of(key), action, requester, tries: 0 });
+    }
+
+    pub(super) fn write(&mut self, key: &Key<'_>, update: Update, requester: Requester) {
+        let action = Action::Write(update);
+        self.queue.push_back(RecordOperation { key: OwnedKey::of(key), action, requester, tries: 0 });
+    }
+
+    /// Tells the requester when a commit has ended, or soon if there is none.
+    pub(super) fn await_commit(&mut self, commit: Option<Commit>, requester: Requester) {
+        match commit {
+            Some(commit) => self.committing.push((commit, requester)),
+            None => self.ended.push_back((requester, Some(Clock::ZERO))),
+        }
+    }
+
+    #[inline]
+    pub(super) fn on_commit(&mut self, commit: Commit, is_durable: bool) {
+        let has_ended = |(other, _): &mut (Commit, _)| other.instance == commit.instance && *other <= commit;
+        let ended = self.committing.extract_if(.., has_ended);
+        self.ended.extend(ended.map(|(_, requester)| (requester, is_durable.then_some(Clock::ZERO))));
+    }
+}
+
+fn reachable_replicas(core: &Core, partition: u16) -> usize {
+    let view = &core.cluster.view;
+    view.routes.owners(partition).iter().filter(|node| **node == view.own || view.routes.is_up(**node)).count()
+}
+
+pub(super) fn are_all_replicas_up(core: &Core, partition: u16) -> bool {
+    core.cluster.is_alone || reachable_replicas(core, partition) == core.cluster.view.routes.owners(partition).len()
+}
+
+/// The settings R and W are for clients. Pages need a majority, whatever these say.
+fn quorum(core: &Core, partition: u16, readers: Readers) -> Quorum {
+    let n = core.quorum(Default::default(), &annulus_object::keyspace::Policy::DEFAULT).n;
+    let majority = n / 2 + 1;
+    let r = match readers {
+        Readers::Memory | Readers::One => 1,
+        Readers::Majority => majority,
+        Readers::AllReachable => u8::try_from(reachable_replicas(core, partition)).unwrap_or(n).clamp(1, n),
+    };
+    Quorum { n, r, w: majority, pr: if readers == Readers::AllReachable { r } else { 0 }, pw: 0, dw: majority }
+}
+
+impl<D: Disk> Execution<D> {
+    /// Begins the queued operations, and reports those that have ended.
+    #[inline]
+    pub(in crate::shard::execution) fn run_records(&mut self, core: &mut Core) {
+        while self.trees.records.has_due() {
+            let records = &mut self.trees.records;
+            if let Some((requester, clock)) = records.ended.pop_front() {
+                match requester {
+                    Requester::Checkpoint(tree) => self.on_checkpoint_write(core, tree, clock.is_some()),
+                    Requester::Sweep(anchor) => self.on_sweep_write(core, anchor, clock),
+                    Requester::Fetch(..) => unreachable!("a fetch only reads"),
+                }
+            } else if records.begun < BEGUN_MAX {
+                records.begun += 1;
+                let operation = records.queue.pop_front().expect("it is due");
+                self.begin_record(core, operation);
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn begin_record(&mut self, core: &mut Core, mut operation: RecordOperation) {
+        let (key, requester) = (operation.key.borrow(), operation.requester);
+        let readers = match &mut operation.action {
+            Action::Read(Readers::Memory) => return self.on_record_read(core, &operation, None),
+            Action::Read(readers) => Some(*readers),
+            Action::Write(update) => match core.cluster.is_alone.then(|| self.write_alone(core, &key, update)) {
+                Some(Some(Ok(()))) => {
+                    let commit = self.store.engine_mut().hurry_commit(&key);
+                    return self.trees.records.await_commit(commit, requester);
+                }
+                Some(Some(Err(Refusal::Stall))) => {
+                    self.trees.records.begun = usize::MAX;
+                    return self.trees.records.queue.push_front(operation);
+                }
+                Some(Some(Err(_))) => return self.trees.records.ended.push_back((requester, None)),
+                _ if !self.trees.records.in_round.insert(key.hash) => {
+                    return self.trees.records.ended.push_back((requester, None));
+                }
+                _ => None,
+            },
+        };
+        let (owned, quorum) =
+            (operation.key.clone(), quorum(core, key.partition, readers.unwrap_or(Readers::Majority)));
+        let (key, deadline_us) = (owned.borrow(), core.now_us() + core.timeout_us());
+        self.trees.records.in_flight += 1;
+        let client = self.operations.begin_record(core, &key);
+        self.operations.keep_record(client, operation);
+        let get = Get { client, key, own_last: None, quorum, deadline_us };
+        // A full disk takes pages and anchors, or its queues could not be drained.
+        self.tell(core, if readers.is_some() { Event::Get(get) } else { Event::PrepareToDelete(get) });
+    }
+
+    /// Writes to the engine of a standalone node. `None` if the update needs a record that is on the disk, or cannot be
+    /// made: a CASPaxos round then decides.
+    fn write_alone(&mut self, core: &Core, key: &Key<'_>, update: &mut Update) -> Option<Result<(), Refusal>> {
+        let (engine, now_ms) = (self.store.engine_mut(), core.now.unix_ms);
+        // No other checkpoint of the tree is in flight, so no page is newer.
+        let decision = match update {
+            Update::Delete(_) => Decision::Delete,
+            Update::Page(page, _) if page.frees() => Decision::Delete,
+            Update::Page(page, _) if page.bytes().is_some() => Decision::Store,
+            _ => match engine.find(key, now_ms) {
+                Found::Here { record, .. } => update.decide(record.shown(now_ms), false),
+                Found::Absent { .. } => update.decide(None, false),
+                Found::OnDisk(_) => return None,
+            },
+        };
+        match decision {
+            Decision::Keep => Some(Ok(())),
+            Decision::Delete => Some(engine.delete(key, now_ms).map(drop)),
+            Decision::Store => {
+                let (value, expires_at_ms) = update.value();
+                Some(engine.put(key, &value, expires_at_ms, now_ms).map(drop))
+            }
+            Decision::Fail => None,
+        }
+    }
+
+    fn on_record_read(&mut self, core: &mut Core, operation: &RecordOperation, object: Option<&[u8]>) {
+        let Action::Read(readers) = operation.action else { unreachable!("the operation reads") };
+        match operation.requester {
+            Requester::Fetch(hash, id) => {
+                self.on_page_read(core, (hash, id), (&operation.key.borrow(), readers), object)
+            }
+            Requester::Sweep(anchor) => self.on_sweep_read(core, anchor, object),
+            Requester::Checkpoint(_) => unreachable!("a checkpoint only writes"),
+        }
+    }
+
+    /// Handles the object of a read or of a prepare.
+    pub(in crate::shard::execution) fn on_record_found(
+        &mut self,
+        core: &mut Core,
+        (proposer, mut operation): (ClientToken, RecordOperation),
+        bytes: &[u8],
+        reach: Reach,
+    ) {
+        let Action::Write(update) = &mut operation.action else {
+            self.trees.records.in_flight -= 1;
+            return self.on_record_read(core, &operation, Some(bytes));
+        };
+        let (object, key) = (ReadObject::new(bytes, core.now.unix_ms), operation.key.borrow());
+        let is_deleted = object.latest().is_some() && object.shown().is_none();
+        let (decision, root) = (update.decide(object.shown(), is_deleted), update.root());
+        let (mut context, value) = (object.context(), matches!(decision, Decision::Store).then(|| update.value()));
+        let write = match (decision, &value) {
+            (Decision::Store, Some((value, expires_at_ms))) => {
+                let value_dot = root.birth.filter(|_| !mutated(Mutation::PageWithoutBirth));
+                Write { value_dot, ..Write::value(value, *expires_at_ms) }
+            }
+            (Decision::Delete, _) => Write::DELETE,
+            (Decision::Keep, _) if reach != Reach::Owners => object.rewrite(),
+            (decision, _) => {
+                let clock = matches!(decision, Decision::Keep).then(|| object.highest());
+                self.tell(core, Event::Release { claim: proposer, hash: key.hash });
+                return self.end_record_round(&operation, clock);
+            }
+        };
+        // The write gets a dot above its root's. A tombstone that covers more than it has read stays until the GC
+        // horizon passes it, and keeps late checkpoints away.
+        let lasts = write.value.is_none().then(|| self.history_clock(core, key.partition, &object).next());
+        let above = root.clock.max(lasts.unwrap_or(Clock::ZERO));
+        if above > object.highest() {
+            context.insert(Dot::new(above, Actor::CLAIMS));
+        }
+        let put = Put {
+            client: self.operations.begin_record(core, &key),
+            key,
+            write,
+            context: Some(&context),
+            own_last: None,
+            own_is_alone: false,
+            is_repeatable: false,
+            quorum: quorum(core, key.partition, Readers::Majority),
+            deadline_us: core.now_us() + core.timeout_us() + carrying_us(write.value_bytes()),
+        };
+        let token = put.client;
+        self.tell(core, Event::ClaimedPut { claim: proposer, put });
+        drop(value);
+        self.operations.keep_record(token, operation);
+    }
+
+    /// Handles the end of a request that has found no object: the clock of a write, or `None` after a failure.
+    pub(in crate::shard::execution) fn on_record_ended(
+        &mut self,
+        core: &mut Core,
+        mut operation: RecordOperation,
+        clock: Option<Clock>,
+    ) {
+        operation.tries += 1;
+        let records = &mut self.trees.records;
+        if let Action::Read(_) = operation.action {
+            records.in_flight -= 1;
+            self.on_record_read(core, &operation, None);
+        } else if clock.is_none() && operation.tries < TRIES_MAX {
+            records.in_flight -= 1;
+            records.in_round.remove(&operation.key.hash);
+            records.queue.push_back(operation);
+        } else {
+            self.end_record_round(&operation, clock);
+        }
+    }
+
+    fn end_record_round(&mut self, operation: &RecordOperation, clock: Option<Clock>) {
+        let records = &mut self.trees.records;
+        records.in_flight -= 1;
+        records.in_round.remove(&operation.key.hash);
+        records.ended.push_back((operation.requester, clock));
+    }
+}

@@ -1,0 +1,206 @@
+//! The [`Source`] of a key that may hold a large collection. It opens the tree when a command first asks for it.
+
+use annulus_engine::Disk;
+use annulus_object::value::tree::{InternalName, Missing, RootId, Tree};
+use annulus_object::{Clock, value};
+
+use super::Trees;
+use crate::commands::Args;
+use crate::commands::call::Stop;
+use crate::commands::data::Version;
+use crate::commands::draft::{Change, Content, Metadata, NewValue, Source, Value};
+use crate::commands::paged::{OpenTree, Paging};
+use crate::shard::core::Core;
+use crate::shard::execution::object::ReadObject;
+use crate::shard::execution::standalone::{EngineKey, Unwritten};
+
+/// The most pages that a run of a command loads. `fetch` loads further ones in steps.
+const LOADED_AT_ONCE: usize = 256;
+
+const UNREADABLE: &str =
+    "ERR the collection is damaged, or was written by a newer version: upgrade this node, or DEL it";
+
+/// A key in the engine or as its replicas returned it, and its tree.
+pub(in crate::shard::execution) struct TreeSource<'a, D: Disk> {
+    pub(in crate::shard::execution) key: EngineKey<'a, D>,
+    /// Takes the place of the engine's copy.
+    object: Option<ReadObject<'a>>,
+    pub(in crate::shard::execution) trees: &'a mut Trees,
+    paging: Paging,
+    open: Option<Box<OpenTree>>,
+    /// `open` is known to be of the key's root.
+    is_current: bool,
+    /// See [`OpenTree::never_waits`].
+    never_waits: bool,
+}
+
+impl<'a, D: Disk> TreeSource<'a, D> {
+    #[inline]
+    pub(in crate::shard::execution) fn new(key: EngineKey<'a, D>, trees: &'a mut Trees, paging: Paging) -> Self {
+        Self { key, object: None, trees, paging, open: None, is_current: false, never_waits: false }
+    }
+
+    /// Shows an object from the replicas. `earlier` has the pages that were fetched for an earlier run.
+    #[inline]
+    pub(in crate::shard::execution) fn show(&mut self, object: ReadObject<'a>, earlier: Option<Box<OpenTree>>) {
+        (self.object, self.open) = (Some(object), earlier);
+    }
+
+    /// Goes on with a tree that has edits which are not written yet.
+    #[inline]
+    pub(in crate::shard::execution) fn resume(&mut self, edited: Option<Box<OpenTree>>) {
+        (self.is_current, self.open) = (edited.is_some(), edited);
+    }
+
+    pub(in crate::shard::execution) fn set_never_waits(&mut self, never_waits: bool) {
+        self.never_waits = never_waits;
+    }
+
+    /// Takes the tree that commands have used, instead of leaving it to the cache.
+    #[inline]
+    pub(in crate::shard::execution) fn take_tree(&mut self) -> Option<Box<OpenTree>> {
+        if std::mem::take(&mut self.is_current) { self.open.take() } else { None }
+    }
+
+    /// The tree whose root a change writes: the open one, or a new one for a packed collection that has outgrown its
+    /// record. `birth` is for the id of a new one. A hash or a set that `merges` has versions, and stays packed.
+    #[inline]
+    pub(in crate::shard::execution) fn tree_to_write(
+        &mut self,
+        change: &Change,
+        merges: bool,
+        birth: impl FnOnce(&Self) -> Clock,
+    ) -> Option<(&mut OpenTree, &mut Trees)> {
+        match change {
+            Change::Set { value: NewValue::Tree(_), .. } => assert!(self.is_current, "a command has edited the tree"),
+            Change::Set { value: NewValue::Collection(packed), .. }
+                if packed.len() > self.paging.packed_bytes_max() && !value::only_removes(packed) =>
+            {
+                let packed = change.collection().filter(|new| !(merges && new.of_type().is_mergeable()))?;
+                let (birth, bytes_max) = (birth(self), self.key.engine.value_bytes_max());
+                self.open = Some(self.trees.paginate(packed, self.paging, birth, bytes_max)?);
+                self.is_current = true;
+            }
+            _ => return None,
+        }
+        Some((self.open.as_deref_mut()?, self.trees))
+    }
+
+    /// Writes a change to the engine of a standalone node, and starts a checkpoint if one is due.
+    #[inline]
+    pub(in crate::shard::execution) fn write(
+        &mut self,
+        core: &Core,
+        change: &Change,
+        args: Args<'_>,
+        merges: bool,
+    ) -> Result<(), Unwritten> {
+        let birth = |source: &Self| source.key.engine.clock().next().max(Clock::from_unix_ms(core.now.unix_ms, 0));
+        let (Some((open, trees)), Change::Set { value, expires_at_ms }) =
+            (self.tree_to_write(change, merges, birth), change)
+        else {
+            return self.key.write(change, args);
+        };
+        let mut root = trees.encode_root(core, open, false);
+        value::set_only_removes(&mut root.stored, value::only_removes(value.bytes(args)));
+        self.key.put(&root.stored, *expires_at_ms)?;
+        if let Some(checkpoint) = root.checkpoint {
+            let commit = self.key.engine.hurry_commit(self.key.key);
+            self.trees.begin_checkpoint_after(core, self.key.key, *checkpoint, commit);
+        }
+        Ok(())
+    }
+}
+
+impl<D: Disk> Drop for TreeSource<'_, D> {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some(open) = self.open.take() {
+            self.trees.cache.put(self.key.key.hash, open);
+        }
+    }
+}
+
+/// Opens a stored root, and keeps the pages that `earlier` has loaded.
+fn open_root(
+    trees: &mut Trees,
+    paging: Paging,
+    stored: &[u8],
+    earlier: Option<Box<OpenTree>>,
+) -> Result<Box<OpenTree>, Stop> {
+    let root = RootId::of(stored).ok_or(UNREADABLE)?;
+    let mut open = match earlier.filter(|earlier| earlier.tree.id() == root.tree && earlier.paging == paging) {
+        Some(mut open) => {
+            if open.tree.root_id() != root {
+                open.tree.reopen(stored).map_err(|_| UNREADABLE)?;
+            }
+            open
+        }
+        None => {
+            let tree = Tree::open(stored, |of_type| paging.sizes(of_type)).map_err(|_| UNREADABLE)?;
+            Box::new(OpenTree::new(tree, paging, trees.cache.next_random()))
+        }
+    };
+    trees.checkpoints.trim(&mut open.tree);
+    open.written_log_bytes = open.tree.log_bytes();
+    Ok(open)
+}
+
+impl<D: Disk> Source for TreeSource<'_, D> {
+    #[inline]
+    fn value(&mut self) -> Result<Option<Value<'_>>, Stop> {
+        self.object.as_mut().map_or_else(|| self.key.value(), Source::value)
+    }
+
+    #[inline]
+    fn bytes(&mut self) -> Result<Option<&[u8]>, Stop> {
+        self.object.as_mut().map_or_else(|| self.key.bytes(), Source::bytes)
+    }
+
+    #[inline]
+    fn metadata(&mut self) -> Result<Option<Metadata>, Stop> {
+        self.object.as_mut().map_or_else(|| self.key.metadata(), Source::metadata)
+    }
+
+    fn version(&mut self) -> Result<Version, Stop> {
+        self.object.as_mut().map_or_else(|| self.key.version(), Source::version)
+    }
+
+    #[inline]
+    fn content(&mut self) -> Result<Option<Content<'_>>, Stop> {
+        if !self.is_current {
+            let hash = self.key.key.hash;
+            let stored = self.object.as_mut().map_or_else(|| self.key.bytes(), Source::bytes)?;
+            let Some(root) = stored.filter(|stored| value::is_paged(stored)) else {
+                return Ok(stored.map(Content::Stored));
+            };
+            let earlier = self.open.take().or_else(|| self.trees.cache.take(hash));
+            self.open = Some(open_root(self.trees, self.paging, root, earlier)?);
+            self.is_current = true;
+        }
+        let open = self.open.as_mut().expect("a current tree is open");
+        open.never_waits = self.never_waits;
+        Ok(Some(Content::Tree(&open.tree)))
+    }
+
+    #[inline]
+    fn tree(&mut self) -> Option<&mut OpenTree> {
+        self.open.as_deref_mut().filter(|_| self.is_current)
+    }
+
+    fn close_tree(&mut self) {
+        self.tree().into_iter().for_each(OpenTree::roll_back);
+        self.is_current = false;
+    }
+
+    fn load_pages(&mut self, Missing(pages): Missing) {
+        let open = self.open.as_mut().expect("only an open tree lacks pages");
+        let (now, later) = pages.split_at(pages.len().min(LOADED_AT_ONCE));
+        let (engine, partition, tree) = (&mut *self.key.engine, self.key.key.partition, &mut open.tree);
+        let lacking = now.iter().filter(|id| {
+            let name = InternalName::Page(tree.id(), id.number).encode();
+            !super::fetch::supply_from_memory(engine, &engine.key(&name, partition), tree, **id)
+        });
+        open.obstacle.missing.extend(lacking.chain(later));
+    }
+}

@@ -1,0 +1,316 @@
+//! Runs with large collections. Pages hold a few elements, so a hundred elements make a deep tree.
+//!
+//! A write adds or removes a *batch* of unique elements. No read may show a part of a batch, and no command may find a
+//! torn tree. After healing every acknowledged batch is there, unless it was removed or the run's mode may lose writes.
+//! Then all keys are deleted, and no page may be left.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use annulus::node::telemetry::metrics::Metric;
+
+use super::World;
+use super::clients::Purpose;
+use super::collections::{LOSSES, numbers};
+use super::shape::{Scenario, Shape};
+use crate::checkers::{Promise, Violation};
+use crate::clock::{Instant, MILLISECOND, SECOND};
+use crate::faults::{Kind, Kinds};
+use crate::seeds::{Consumer, Random};
+
+/// One in so many seeds has large collections, if it has one data centre.
+const SHARE: u64 = 10;
+/// The setting `page-size`.
+pub(super) const PAGE_BYTES: usize = 8;
+/// The `interval` of a run with that durability.
+pub(super) const INTERVAL_MS: u32 = 200;
+const CLIENTS_PER_NODE: usize = 2;
+/// The mean time between two commands.
+const INTERVAL: Instant = 8 * MILLISECOND;
+/// Element `i` of the batch of operation `n` is `n * BATCH_MAX + i`.
+const BATCH_MAX: usize = 100;
+/// The pages of deleted collections are gone within this time.
+const SWEEP: Instant = 300 * SECOND;
+/// The keys of each type, with the commands that add, remove and list elements.
+const KEYS: [(&str, &str, &str, &str); 4] = [
+    ("list", "RPUSH", "", "LRANGE list 0 -1"),
+    ("hash", "HSET", "HDEL", "HKEYS hash"),
+    ("set", "SADD", "SREM", "SMEMBERS set"),
+    ("zset", "ZADD", "ZREM", "ZRANGE zset 0 -1"),
+];
+const LIST: usize = 0;
+
+/// The settings of a run, and the commands that go with them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TreeMode {
+    /// No acknowledged write is lost.
+    Durable,
+    /// A power loss may undo the last writes.
+    Interval,
+    /// Clients send FLUSHALL.
+    Flushing,
+    /// The nodes evict.
+    Cache,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verb {
+    /// Adds a batch of this size to a key.
+    Add(usize, usize),
+    /// Removes the batch of this operation.
+    Remove(usize),
+    /// Pops up to this many elements of the list.
+    Pop(usize),
+    List(usize),
+    Other,
+}
+
+#[derive(Debug)]
+struct Operation {
+    verb: Verb,
+    command: String,
+    reply: Option<String>,
+}
+
+impl Operation {
+    fn is_acknowledged(&self) -> bool {
+        self.reply.as_ref().is_some_and(|reply| !reply.starts_with('-'))
+    }
+
+    fn is_refused(&self) -> bool {
+        self.reply.as_ref().is_some_and(|reply| reply.starts_with('-') && !reply.starts_with("-INDOUBT"))
+    }
+}
+
+/// The clients of large collections, and all that they did.
+#[derive(Default)]
+pub(super) struct TreeClients {
+    /// By node and index: the client, and its last operation.
+    clients: BTreeMap<(usize, usize), (usize, usize)>,
+    operations: Vec<Operation>,
+}
+
+impl Shape {
+    /// Gives some runs large collections.
+    pub(super) fn maybe_trees(mut self, seed: u64, allowed: Kinds) -> Self {
+        if self.scenario != Scenario::Local || !allowed.has(Kind::Split) || seed % SHARE != 3 {
+            return self;
+        }
+        let mut random = Random::new(seed, Consumer::Cache, 0);
+        let modes = [TreeMode::Durable, TreeMode::Interval, TreeMode::Flushing, TreeMode::Cache];
+        let mode = modes[random.weighted(&[5, 2, 2, 1])];
+        if !self.is_standalone() {
+            self.kinds.extend([Kind::Split, Kind::Crash, Kind::Reset].into_iter().filter(|kind| allowed.has(*kind)));
+        }
+        let loses_disks = mode == TreeMode::Durable && random.one_in(3);
+        self.kinds.retain(|kind| loses_disks || !LOSSES.has(*kind));
+        self.kinds.retain(|kind| mode != TreeMode::Cache || super::cache::KINDS.has(*kind));
+        let (faults, is_cache) = (self.faults.max(4), mode == TreeMode::Cache);
+        Self {
+            has_collections: true,
+            trees: Some(mode),
+            has_small_pages: true,
+            is_cache,
+            faults,
+            checks_status: false,
+            last_fault: None,
+            ..self
+        }
+    }
+}
+
+fn broken<T>(text: String) -> Result<T, Violation> {
+    Err(Violation::new(Promise::Collections, None, text))
+}
+
+fn add_command(name: &str, key: usize, number: usize, size: usize) -> String {
+    let element = |index| match (KEYS[key].1, number * BATCH_MAX + index) {
+        ("HSET", element) => format!(" {element} v"),
+        ("ZADD", element) => format!(" {} {element}", element * 7919 % 101),
+        (_, element) => format!(" {element}"),
+    };
+    format!("{} {name}{}", KEYS[key].1, (0..size).map(element).collect::<String>())
+}
+
+impl World {
+    pub(super) fn run_trees(&mut self, mode: TreeMode) -> Result<(), Violation> {
+        let mut random = Random::new(self.seed, Consumer::Workload, 1);
+        self.clients.active = self.now..self.now + self.shape.duration;
+        self.schedule_faults();
+        while self.now < self.clients.active.end {
+            let serving = self.serving_nodes();
+            if !serving.is_empty() {
+                self.send_to_tree((*random.pick(&serving), random.index(CLIENTS_PER_NODE)), mode, &mut random);
+            }
+            self.run_until(self.now + random.waiting(INTERVAL))?;
+        }
+        if mode == TreeMode::Interval {
+            self.tell(|| "FAULT most nodes lose power".to_owned());
+            let spared = random.index(self.shape.machines + 1);
+            let serving = self.serving_nodes().into_iter().filter(|node| *node != spared);
+            serving.collect::<Vec<_>>().into_iter().for_each(|node| self.crash(node, 10 * MILLISECOND, true));
+        }
+        self.heal()?;
+        self.tally.tree_runs += 1;
+        self.check_tree_replies()?;
+        for (key, (name, .., list)) in KEYS.iter().enumerate() {
+            // A script is exact, so its round settles the writes in doubt.
+            let node = *random.pick(&self.serving_nodes());
+            let found = numbers(&self.script(node, &format!("EVAL return 1 {name}; {list}"))?);
+            self.check_batches(key, &found)?;
+            if mode == TreeMode::Durable {
+                self.check_elements(key, &found)?;
+            }
+        }
+        self.script(0, "EVAL return(redis.pcall('hkeys',KEYS[1]).err) 1 short")
+            .and_then(|reply| check_whole(&reply))?;
+        self.tally.checkpoints = self.count(Metric::Checkpoints);
+        if mode == TreeMode::Flushing || random.one_in(3) {
+            self.check_sweep(mode)?;
+        }
+        self.tally.virtual_ms = self.now / MILLISECOND;
+        Ok(())
+    }
+
+    fn draw_tree_command(&self, mode: TreeMode, random: &mut Random) -> (Verb, String) {
+        let (operations, key) = (&self.trees.operations, random.index(KEYS.len()));
+        let (number, (name, _, remove, list)) = (operations.len(), KEYS[key]);
+        let size_max = if number < 16 || random.one_in(12) { 40 } else { 4 };
+        let size = 1 + random.index(size_max);
+        let batches = operations.iter().enumerate().filter_map(|(number, operation)| match operation.verb {
+            Verb::Add(added_to, size) if added_to == key && key != LIST => Some((number, size)),
+            _ => None,
+        });
+        let batches: Vec<(usize, usize)> = batches.collect();
+        let weights = [40, 20, 8, 14, u32::from(mode == TreeMode::Flushing), 20 * u32::from(mode == TreeMode::Cache)];
+        match random.weighted(&weights) {
+            1 if key == LIST => (Verb::Pop(2 * size), format!("LPOP list {}", 2 * size)),
+            1 if !batches.is_empty() => {
+                let (batch, size) = *random.pick(&batches);
+                let elements: String = (0..size).map(|index| format!(" {}", batch * BATCH_MAX + index)).collect();
+                (Verb::Remove(batch), format!("{remove} {name}{elements}"))
+            }
+            2 => (Verb::List(key), list.to_owned()),
+            // A tree that lives briefly.
+            3 => {
+                let add = add_command("short", 1, number, 12);
+                let commands = [&*add, &add, &add, "HKEYS short", "DEL short", "SET short 1 PX 30", "PEXPIRE short 40"];
+                (Verb::Other, (*random.pick(&commands)).to_owned())
+            }
+            4 => (Verb::Other, "FLUSHALL".to_owned()),
+            5 => (Verb::Other, format!("SET filler{} {}", random.index(200), "x".repeat(3000))),
+            _ => (Verb::Add(key, size), add_command(name, key, number, size)),
+        }
+    }
+
+    fn send_to_tree(&mut self, place: (usize, usize), mode: TreeMode, random: &mut Random) {
+        let known = self.trees.clients.get(&place).copied().filter(|(client, _)| self.clients.is_connected(*client));
+        if known.is_some_and(|(_, last)| self.trees.operations[last].reply.is_none()) {
+            return;
+        }
+        let (number, (verb, command)) = (self.trees.operations.len(), self.draw_tree_command(mode, random));
+        let client = known.map_or_else(|| self.add_visitor(place.0).0, |(client, _)| client);
+        self.trees.clients.insert(place, (client, number));
+        self.tally.requests += 1;
+        self.send_command(client, &command, Purpose::Tree(number));
+        self.trees.operations.push(Operation { verb, command, reply: None });
+    }
+
+    pub(super) fn on_tree_reply(&mut self, number: usize, reply: &[u8]) {
+        self.trees.operations[number].reply = Some(String::from_utf8_lossy(reply).into_owned());
+        self.tally.acknowledged += u64::from(!reply.starts_with(b"-"));
+    }
+
+    fn check_tree_replies(&self) -> Result<(), Violation> {
+        for Operation { verb, command, reply } in &self.trees.operations {
+            let reply = reply.as_deref().unwrap_or("-");
+            check_whole(reply).or_else(|_| broken(format!("{command} has the reply {reply}")))?;
+            if let (Verb::List(key), false) = (verb, reply.starts_with('-')) {
+                self.check_batches(*key, &numbers(reply))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A read shows whole batches that were not refused, each once. The first one of the list may be partly popped.
+    fn check_batches(&self, key: usize, found: &[usize]) -> Result<(), Violation> {
+        let mut batches: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+        found.iter().for_each(|element| batches.entry(element / BATCH_MAX).or_default().push(element % BATCH_MAX));
+        let runs = found.chunk_by(|one, other| one + 1 == *other).count();
+        for (number, indexes) in &mut batches {
+            let operation = &self.trees.operations[*number];
+            let Verb::Add(_, size) = operation.verb else { return broken(format!("{operation:?} has added elements")) };
+            indexes.sort_unstable();
+            let first = if key == LIST && found[0] / BATCH_MAX == *number { indexes[0] } else { 0 };
+            if operation.is_refused()
+                || operation.verb != Verb::Add(key, size)
+                || !indexes.iter().copied().eq(first..size)
+            {
+                return broken(format!("{} has the elements {indexes:?} of {operation:?}", KEYS[key].0));
+            }
+        }
+        if key == LIST && runs != batches.len() {
+            broken(format!("the list is out of order: {found:?}"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Accounts for every acknowledged batch of a key.
+    fn check_elements(&self, key: usize, found: &[usize]) -> Result<(), Violation> {
+        let operations = &self.trees.operations;
+        let (mut seen, mut may_lack): (BTreeSet<usize>, usize) = (found.iter().copied().collect(), 0);
+        for pop in operations.iter().filter(|_| key == LIST) {
+            match (pop.verb, &pop.reply) {
+                (Verb::Pop(_), Some(reply)) if pop.is_acknowledged() => {
+                    if !numbers(reply).into_iter().all(|element| seen.insert(element)) {
+                        return broken(format!("{pop:?} has an element that was popped before, or is still there"));
+                    }
+                }
+                (Verb::Pop(count), _) if !pop.is_refused() => may_lack += count,
+                _ => {}
+            }
+        }
+        for (number, addition) in operations.iter().enumerate().filter(|(_, operation)| operation.is_acknowledged()) {
+            let Verb::Add(added_to, size) = addition.verb else { continue };
+            let lacking = (0..size).filter(|index| !seen.contains(&(number * BATCH_MAX + index))).count();
+            let removals = || operations.iter().filter(|operation| operation.verb == Verb::Remove(number));
+            let has_removed = |removal: &Operation| removal.reply.as_deref() == Some(&format!(":{size}\r\n"));
+            let may_have_removed = |removal: &Operation| !removal.is_acknowledged() && !removal.is_refused();
+            let is_right = match added_to {
+                _ if added_to != key => true,
+                LIST => may_lack.checked_sub(lacking).inspect(|left| may_lack = *left).is_some(),
+                _ if removals().any(has_removed) => lacking == size,
+                _ => lacking == 0 || removals().any(may_have_removed),
+            };
+            if !is_right {
+                let removals: Vec<_> = removals().collect();
+                return broken(format!("{lacking} elements are absent after {addition:?} and {removals:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes all keys, and waits until no node has a page or an anchor.
+    fn check_sweep(&mut self, mode: TreeMode) -> Result<(), Violation> {
+        self.script(
+            0,
+            if mode == TreeMode::Flushing { "FLUSHALL" } else { "PEXPIRE list 1; SET hash 1; DEL set zset short" },
+        )?;
+        let deadline = self.now + SWEEP;
+        loop {
+            self.run_until(self.now + SECOND)?;
+            let records =
+                |node: usize| self.machines[node].serving().map_or(0, |it| it.metrics.sum(Metric::PageRecords));
+            let Some(node) = (0..self.shape.machines).find(|node| records(*node) > 0) else { break };
+            if self.now > deadline {
+                return broken(format!("n{node} has {} pages and anchors left", records(node)));
+            }
+        }
+        self.tally.sweeps += 1;
+        Ok(())
+    }
+}
+
+fn check_whole(reply: &str) -> Result<(), Violation> {
+    if reply.contains("ERR the collection") { broken(format!("a tree is torn: {reply}")) } else { Ok(()) }
+}
