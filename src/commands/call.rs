@@ -39,7 +39,7 @@ pub(crate) const SYNTAX_ERROR: &str = "ERR syntax error";
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
 /// A command that lacks pages is repeated this often before other commands get their turn.
-const RUNS_MAX: usize = 64;
+const RUNS_MAX: usize = 32;
 
 /// Why a handler ends early. The part of the reply that it has written is dropped.
 #[derive(Debug, PartialEq, Eq)]
@@ -88,6 +88,8 @@ pub(crate) struct CollectionState {
     pub(crate) random: u64,
     /// While a round runs on a key whose writes are merged: the labels that its commands have added.
     pub(crate) additions: Option<Vec<Addition>>,
+    /// A script of a transaction has failed after it may have edited a tree. Only the transaction can undo that.
+    pub(super) has_failed_edits: bool,
     /// The buffer for the replies of a round's commands.
     pub(crate) reply: Vec<u8>,
 }

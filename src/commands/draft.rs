@@ -13,6 +13,7 @@ use super::Args;
 use super::call::{Stop, WRONG_TYPE};
 use super::data::{Version, has_expired};
 use super::paged::{Editor, OpenTree};
+use crate::limits;
 
 /// A value that a command has computed. Numbers need no allocation.
 pub(crate) type Computed = SmallVec<[u8; 24]>;
@@ -244,6 +245,15 @@ impl<'a> Draft<'a> {
     /// The key's value, with a large collection as one packed value.
     pub(super) fn whole(&mut self) -> Result<Option<&[u8]>, Stop> {
         let Some(Content::Tree(tree)) = self.content()? else { return self.stored() };
+        let check = |bytes: usize| {
+            let most = limits::COMBINED_BYTES_MAX;
+            let advice = "read it in parts, with the SCAN commands or with ranges";
+            (bytes <= most)
+                .then_some(())
+                .ok_or_else(|| format!("ERR the collection exceeds {} MiB: {advice}", most >> 20))
+        };
+        check(tree.len() * size_of::<u32>())?;
+        check(tree.range(0..tree.len())?.map(|element| element.label.len() + element.value.len()).sum())?;
         (self.packed, self.was_found) = (Elements::Paged(tree).to_packed()?, Some(true));
         Ok(Some(&self.packed))
     }
@@ -470,7 +480,8 @@ impl Source for Draft<'_> {
     }
 
     fn version(&mut self) -> Result<Version, Stop> {
-        assert!(self.change == Change::None, "a pending change has no version");
+        // A round folds deferred writes into a tree before its commands run.
+        assert!(self.change == Change::None || self.source.tree().is_some(), "a pending change has no version");
         self.source.version()
     }
 

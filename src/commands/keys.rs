@@ -107,7 +107,8 @@ pub(super) fn memory_usage(call: &mut Call<'_>) -> Result<(), Stop> {
     let expiry_bytes = if metadata.expires_at_ms == 0 { 0 } else { EXPIRY_BYTES };
     let mut page_bytes = 0;
     if let Some(Content::Tree(tree)) = call.key.content()? {
-        let ranks: Vec<usize> = (0..SAMPLES).map(|sample| sample * tree.len() / SAMPLES).collect();
+        let ranks: Vec<usize> =
+            (0..SAMPLES).map(|sample| sample * tree.len() / SAMPLES).filter(|_| !tree.is_empty()).collect();
         let bytes = |element: &Element<'_>| element.label.len() + element.value.len() + Element::OVERHEAD_BYTES;
         let sampled: usize = Elements::Paged(tree).at_all(&ranks)?.iter().map(bytes).sum();
         let orders = 1 + usize::from(tree.of_type() == CollectionType::SortedSet);

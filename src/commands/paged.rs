@@ -97,6 +97,9 @@ pub(crate) struct OpenTree {
     pub(crate) obstacle: Obstacle,
     /// The pages that were fetched in vain for the waiting command.
     pub(crate) unavailable: BTreeMap<PageId, Unavailable>,
+    /// With `never_waits`: the stored pages that were fetched, by number. Several commands then run again together, and
+    /// a savepoint between them overwrites the loaded pages.
+    pub(crate) copies: BTreeMap<u64, Vec<u8>>,
     /// Commands neither wait for a checkpoint nor reply in steps.
     pub(crate) never_waits: bool,
     /// The length of the redo log before the commands that the next root includes.
@@ -115,6 +118,7 @@ impl OpenTree {
             paging,
             obstacle,
             unavailable,
+            copies: BTreeMap::new(),
             never_waits: false,
             written_log_bytes: 0,
             added_bytes: 0,
@@ -125,9 +129,14 @@ impl OpenTree {
     /// Commits the edits, if there are any.
     pub(crate) fn commit(&mut self) {
         if self.tree.is_dirty() {
-            self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
-            self.tree.commit(split_mix(self.random) as u32);
+            self.commit_anyway();
         }
+    }
+
+    /// Makes a new version even without edits, as WATCH expects of a write.
+    pub(crate) fn commit_anyway(&mut self) {
+        self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        self.tree.commit(split_mix(self.random) as u32);
         self.added_bytes = 0;
     }
 

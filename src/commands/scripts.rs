@@ -23,6 +23,9 @@ use crate::node::shared::scripts::{Came, KnownScripts};
 /// The index of EVAL's first key argument.
 pub const KEY_ARGUMENT: usize = 3;
 
+/// A script that lacks pages of its key is ended when it has run for this long.
+const VOID_RUN: Duration = Duration::from_millis(2);
+
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
 /// One core's Lua interpreter, and the node's script cache.
@@ -142,6 +145,8 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     }
     if !matches!(ended, Ended::Returned) {
         call.roll_back();
+        call.scope.collections.has_failed_edits =
+            call.scope.is_nested && call.key.tree().is_some_and(|open| open.tree.is_dirty());
     }
     Ok(())
 }
@@ -154,7 +159,7 @@ struct Caller<'c, 'a> {
     time_max: Duration,
     /// The thread's CPU time when the interpreter first asked. Most scripts end before that, and save the system call.
     began: Option<Duration>,
-    /// A command could not run. The script is ended, and runs again with the pages.
+    /// A command could not run, so this run is void. It goes on for a moment, to find further pages that it needs.
     lacks_pages: bool,
 }
 
@@ -170,7 +175,7 @@ impl Host for Caller<'_, '_> {
 
     fn is_overdue(&mut self) -> bool {
         let now = thread_cpu_time();
-        self.lacks_pages || now.saturating_sub(*self.began.get_or_insert(now)) > self.time_max
+        now.saturating_sub(*self.began.get_or_insert(now)) > if self.lacks_pages { VOID_RUN } else { self.time_max }
     }
 }
 
@@ -256,9 +261,9 @@ impl Caller<'_, '_> {
     }
 
     fn run_once(&mut self, row: &'static Row, args: Args<'_>) {
-        self.lacks_pages = self.lacks_pages || self.call.run_nested(row.on_one_key(), args).is_err();
-        if self.lacks_pages {
-            writer::error(self.call.reply.out, "ERR the script waits for pages of its key");
+        if self.call.run_nested(row.on_one_key(), args).is_err() {
+            self.lacks_pages = true;
+            writer::null(self.call.reply.out, self.call.reply.protocol);
         }
     }
 }

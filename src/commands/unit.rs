@@ -9,6 +9,8 @@
 //!
 //! Invariant: a unit reads its key at most once and writes it at most once, so its changes are atomic.
 
+use std::collections::BTreeMap;
+
 use annulus_net::resp::{reader, writer};
 use smallvec::SmallVec;
 
@@ -182,7 +184,7 @@ fn access(args: Args<'_>) -> Access {
 }
 
 fn run(call: &mut Call<'_>) -> Result<(), Stop> {
-    let (args, reply_start) = (call.args, call.reply.out.len());
+    let args = call.args;
     let version = if watches(args) { call.key.version()? } else { Version::new() };
     if args[2].strip_prefix(&[EXPECT]).is_some_and(|expected| *expected != *version) {
         return call.reply.null();
@@ -190,10 +192,25 @@ fn run(call: &mut Call<'_>) -> Result<(), Stop> {
     writer::array_header(call.reply.out, 1 + commands(args).count());
     call.reply.bulk(&version)?;
     call.set_savepoint();
-    let mut result = Ok(());
-    for (row, args) in commands(args) {
+    let (start, random, mut failed) = (call.reply.out.len(), call.scope.collections.random, BTreeMap::new());
+    while let Some((index, error)) = run_commands(call, &failed)? {
+        call.roll_back();
+        call.reply.out.truncate(start);
+        (call.scope.collections.random, call.scope.attached) = (random, &[]);
+        failed.insert(index, error);
+    }
+    Ok(())
+}
+
+/// Runs a unit's commands, but for those that have `failed` with these replies. It ends at a script whose edits of a tree
+/// must be undone, and returns its index and its reply.
+fn run_commands(call: &mut Call<'_>, failed: &BTreeMap<usize, Vec<u8>>) -> Result<Option<(usize, Vec<u8>)>, Stop> {
+    let mut result = Ok(None);
+    for (index, (row, args)) in commands(call.args).enumerate() {
         let start = call.reply.out.len();
-        if call.run_nested(row, args).is_err() {
+        if let Some(error) = failed.get(&index) {
+            call.reply.out.extend_from_slice(error);
+        } else if call.run_nested(row, args).is_err() {
             // The other commands go on, so that one fetch brings the pages of all.
             call.key.tree().ok_or(Stop::NotLoaded)?;
             result = Err(Stop::NotLoaded);
@@ -201,8 +218,11 @@ fn run(call: &mut Call<'_>) -> Result<(), Stop> {
         call.scope.attached = if args[0] == ATTACH { &args[1..] } else { &[] };
         // As a string, so that routing need not parse a reply to find its end.
         let reply = call.reply.out.split_off(start);
+        if std::mem::take(&mut call.scope.collections.has_failed_edits) {
+            return result.and(Ok(Some((index, reply))));
+        }
         call.reply.bulk(&reply)?;
-        if call.reply.out.len() - reply_start > limits::UNIT_REPLY_BYTES_MAX {
+        if call.reply.out.len() - call.reply_start > limits::UNIT_REPLY_BYTES_MAX {
             let most = limits::UNIT_REPLY_BYTES_MAX >> 20;
             let text = "the key was not changed: send smaller transactions";
             return result.and(Err(format!("ERR the replies for this key exceed {most} MiB; {text}").into()));

@@ -40,6 +40,8 @@ const PAGES_UNREACHABLE: &str =
     "NOQUORUM no node that answers has the pages of this collection; nothing was changed: check which nodes are down";
 const NO_CHECKPOINT: &str = "NOQUORUM the pages of this collection cannot be written now; nothing was changed: check \
                              which nodes are down or full";
+const NO_ROOM: &str =
+    "BUSY other commands hold too many pages of large collections; nothing was changed: send it again later";
 const TOO_MANY_FETCHES: &str =
     "BUSY the command needs more pages than this node can fetch for it; nothing was changed: ask for fewer elements";
 
@@ -244,6 +246,10 @@ impl<D: Disk> Execution<D> {
         mut open: Box<OpenTree>,
     ) {
         open.roll_back();
+        if round.tasks[0].stops.fetches == 0 {
+            // The pages of earlier commands must not count against this one.
+            open.tree.unload_pages(open.tree.memory_bytes().saturating_sub(self.loaded_bytes_max() / 2));
+        }
         let (hash, tree, is_log_full) = (round.hash, open.tree.id(), open.obstacle.is_log_full);
         if let Some(text) = self.reason_to_give_up(&round.tasks[0], &open) {
             self.trees.cache.put(hash, open);
@@ -259,14 +265,16 @@ impl<D: Disk> Execution<D> {
             }
             return self.proposers.go_on(hash);
         }
+        let together = if round.doubt.is_some() { round.tasks.len() } else { 1 };
+        for task in round.tasks.iter_mut().take(together).filter(|_| !is_log_full) {
+            task.stops.seed = if task.stops.fetches == 0 { core.next_random() } else { task.stops.seed };
+            task.stops.fetches = task.stops.fetches.saturating_add(1);
+        }
         let (first, mut checkpoint) = (&mut round.tasks[0], None);
         let partition = first.command.partition;
-        if !is_log_full {
-            first.stops.seed = if first.stops.fetches == 0 { core.next_random() } else { first.stops.seed };
-            first.stops.fetches += 1;
-        } else if self.trees.is_checkpointing(tree) {
+        if is_log_full && self.trees.is_checkpointing(tree) {
             first.stops.has_waited = true;
-        } else {
+        } else if is_log_full {
             first.stops.checkpoints += 1;
             checkpoint = Some(first.command.with(|request| Task::internal(*request.the_key(), Job::Checkpoint)));
         }
@@ -301,6 +309,7 @@ impl<D: Disk> Execution<D> {
                     bytes_max >> 20
                 ));
             }
+            None if self.trees.lacks_room_for(open.tree.memory_bytes(), bytes_max) && task.stops.fetches > 0 => NO_ROOM,
             None => (task.stops.fetches == FETCHES_MAX).then_some(TOO_MANY_FETCHES)?,
         };
         Some(text.to_owned())

@@ -95,7 +95,19 @@ impl Trees {
     }
 
     pub(in crate::shard) fn memory_bytes(&self) -> usize {
-        self.cache.bytes()
+        self.cache.bytes() + self.held_bytes()
+    }
+
+    /// The memory of the trees that wait for pages, and of the long replies.
+    fn held_bytes(&self) -> usize {
+        let replies: usize = self.long_replies.iter().map(UnfinishedReply::memory_bytes).sum();
+        replies + self.fetches.values().map(Fetch::memory_bytes).sum::<usize>()
+    }
+
+    /// Whether a command's tree of this size, together with those of other commands, is beyond a limit. A small one
+    /// never is, so that long reads do not starve the others.
+    pub(super) fn lacks_room_for(&self, bytes: usize, bytes_max: usize) -> bool {
+        bytes > bytes_max / 16 && bytes + self.held_bytes() > 2 * bytes_max
     }
 
     /// Whether the core must not sleep.
@@ -137,7 +149,7 @@ impl<D: Disk> Execution<D> {
         core.collections.random = core.collections.random.wrapping_add(core.now.unix_ms);
         self.tick_checkpoints(core);
         self.tick_sweeper(core);
-        core.counts.set(Metric::OpenTreeBytes, self.trees.cache.bytes() as u64);
+        core.counts.set(Metric::OpenTreeBytes, self.trees.memory_bytes() as u64);
         core.counts.set(Metric::PageRecords, self.engine().hidden_records());
         core.counts.set(Metric::Trees, self.engine().anchor_count() as u64);
     }

@@ -74,6 +74,7 @@ impl TreeCache {
         }
         (open.obstacle, open.never_waits) = (Obstacle::default(), false);
         open.unavailable.clear();
+        open.copies.clear();
         let slot = self.slots.entry(hash).or_insert_with(|| {
             self.order.push_back(hash);
             Slot::default()

@@ -118,7 +118,8 @@ impl Trees {
         Some(Box::new(OpenTree::new(tree, paging, self.cache.next_random())))
     }
 
-    /// Commits a tree's edits and encodes its root. With `is_forced` a checkpoint follows if the log is not short.
+    /// Commits a tree's edits and encodes its root. With `is_forced` no client has written it, and a checkpoint follows if
+    /// the log is not short.
     pub(in crate::shard::execution) fn encode_root(
         &mut self,
         core: &Core,
@@ -126,7 +127,11 @@ impl Trees {
         is_forced: bool,
     ) -> RootWrite {
         self.has_written_much |= open.has_large_edits();
-        open.commit();
+        if is_forced {
+            open.commit()
+        } else {
+            open.commit_anyway()
+        }
         self.checkpoints.trim(&mut open.tree);
         let (log_bytes, threshold) = (open.tree.log_bytes(), open.paging.checkpoint_bytes());
         let written_bytes = std::mem::replace(&mut open.written_log_bytes, log_bytes);

@@ -28,6 +28,12 @@ pub(super) struct Fetch {
     reads: usize,
 }
 
+impl Fetch {
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.open.tree.memory_bytes()
+    }
+}
+
 /// Supplies a page from the redo log or from the engine's memory. Returns whether the tree has it now.
 pub(super) fn supply_from_memory<D: Disk>(engine: &mut Engine<D>, key: &Key<'_>, tree: &mut Tree, id: PageId) -> bool {
     // A page never expires.
@@ -53,8 +59,12 @@ impl<D: Disk> Execution<D> {
 
     fn continue_fetch(&mut self, hash: u128) {
         let bytes_max = self.loaded_bytes_max();
+        let (bytes, left) = (self.trees.fetches[&hash].memory_bytes(), self.trees.fetches[&hash].wanted.len());
+        // The sum over all commands is computed once for each window.
+        let is_full = bytes > bytes_max
+            || left % WINDOW == 1 && bytes > bytes_max / 16 && self.trees.held_bytes() > 2 * bytes_max;
         let fetch = self.trees.fetches.get_mut(&hash).expect("a fetch ends after its reads");
-        if fetch.open.tree.memory_bytes() > bytes_max {
+        if is_full {
             fetch.wanted.clear();
         }
         while fetch.reads < WINDOW
@@ -88,7 +98,9 @@ impl<D: Disk> Execution<D> {
             let view = object.filter(|object| !object.is_empty()).map(ObjectView::checked_before);
             let mut copies = view.into_iter().flat_map(ObjectView::siblings).filter_map(|sibling| sibling.value);
             // The next round reads a root that is as new as the page.
-            copies.any(|copy| matches!(tree.supply(id, Some(copy)), Ok(()) | Err(PageError::StaleRoot)))
+            let copy = copies.find(|copy| matches!(tree.supply(id, Some(copy)), Ok(()) | Err(PageError::StaleRoot)));
+            fetch.open.copies.extend(copy.filter(|_| fetch.open.never_waits).map(|copy| (id.number, copy.to_vec())));
+            copy.is_some()
         };
         match readers.more() {
             _ if is_settled => {}

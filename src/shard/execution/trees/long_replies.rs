@@ -33,6 +33,10 @@ impl UnfinishedReply {
         Ok(Self { rest, open, hash, protocol: command.protocol, to: command.to })
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.open.tree.memory_bytes() + self.rest.reply.capacity()
+    }
+
     fn step(&mut self) {
         let LongReply { reply, ranks, from, write } = &mut self.rest;
         let count = self.open.paging.reply_step().min(ranks.len());
@@ -55,7 +59,7 @@ impl<D: Disk> Execution<D> {
         let Some(mut first) = self.trees.long_replies.pop_front() else { return };
         first.step();
         if !first.rest.ranks.is_empty() {
-            return self.trees.long_replies.push_back(first);
+            return self.trees.long_replies.push_front(first);
         }
         let mut reply = first.rest.reply;
         answers.answer(core, first.to, |_, out| {

@@ -12,6 +12,7 @@ use annulus_cluster::data_plane::effect::Reach;
 use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{AnchorId, Commit, Disk, Found, Key, Refusal};
+use annulus_object::keyspace::Policy;
 use annulus_object::value::tree::{Anchor, PageId, PageWrite, TreeId, page_version};
 use annulus_object::{Actor, Clock, Dot, SiblingRef, Write};
 
@@ -211,14 +212,14 @@ pub(super) fn are_all_replicas_up(core: &Core, partition: u16) -> bool {
 
 /// The settings R and W are for clients. Pages need a majority, whatever these say.
 fn quorum(core: &Core, partition: u16, readers: Readers) -> Quorum {
-    let n = core.quorum(Default::default(), &annulus_object::keyspace::Policy::DEFAULT).n;
+    let Quorum { n, dw, .. } = core.quorum(Default::default(), &Policy::DEFAULT);
     let majority = n / 2 + 1;
     let r = match readers {
         Readers::Memory | Readers::One => 1,
         Readers::Majority => majority,
         Readers::AllReachable => u8::try_from(reachable_replicas(core, partition)).unwrap_or(n).clamp(1, n),
     };
-    Quorum { n, r, w: majority, pr: if readers == Readers::AllReachable { r } else { 0 }, pw: 0, dw: majority }
+    Quorum { n, r, w: majority, pr: if readers == Readers::AllReachable { r } else { 0 }, pw: 0, dw: dw.min(majority) }
 }
 
 impl<D: Disk> Execution<D> {

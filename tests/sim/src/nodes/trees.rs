@@ -164,6 +164,9 @@ impl World {
         self.script(0, "EVAL return(redis.pcall('hkeys',KEYS[1]).err) 1 short")
             .and_then(|reply| check_whole(&reply))?;
         self.tally.checkpoints = self.count(Metric::Checkpoints);
+        if self.tally.checkpoints == 0 && self.count(Metric::CheckpointsFailed) > 20 {
+            return broken("every checkpoint has failed".to_owned());
+        }
         if mode == TreeMode::Flushing || random.one_in(3) {
             self.check_sweep(mode)?;
         }
@@ -299,11 +302,17 @@ impl World {
         let deadline = self.now + SWEEP;
         loop {
             self.run_until(self.now + SECOND)?;
-            let records =
-                |node: usize| self.machines[node].serving().map_or(0, |it| it.metrics.sum(Metric::PageRecords));
-            let Some(node) = (0..self.shape.machines).find(|node| records(*node) > 0) else { break };
+            let of_nodes = |metric| -> Vec<u64> {
+                self.machines.iter().map(|machine| machine.serving().map_or(0, |it| it.metrics.sum(metric))).collect()
+            };
+            let (records, anchors) = (of_nodes(Metric::PageRecords), of_nodes(Metric::Trees));
+            if records.iter().all(|count| *count == 0) {
+                break;
+            }
             if self.now > deadline {
-                return broken(format!("n{node} has {} pages and anchors left", records(node)));
+                return broken(format!(
+                    "the nodes have {records:?} records of trees left, {anchors:?} of them anchors"
+                ));
             }
         }
         self.tally.sweeps += 1;
