@@ -100,6 +100,7 @@ Questions:
   scrub [places|now]        the scrub's progress, the damage that it has found, or start a full scrub
   compaction pause|resume   pause or resume log flushes and compactions
   snapshot DIR              write a snapshot of the node to DIR, a path on its machine that is empty or not there
+  salvage KEY [DATABASE]    keep the rest of a large collection that has lost pages
   help                      everything that the node can be asked
 Without a node:
   restore SNAPSHOT --data DIR                make a data directory of a snapshot

@@ -69,6 +69,8 @@ pub static PAGES: &[Page] = pages! {
     "collections" "How do hashes, lists, sets, job queues and merged carts work in a cluster?"
         "collection, hash, list, sorted set, bitmap, hyperloglog, job queue, blocking pop, receipt, deferred write, \
          fold";
+    "large-collections" "How do collections of millions of elements work, and how do I salvage one?"
+        "page, b+tree, redo log, checkpoint, sweeper, salvage";
     "collection-commands" "Which commands act on hashes, lists, sets and sorted sets?" "field, member, score";
     "promises" "What does each command guarantee under concurrent writes, a network partition and a retry?"
         "guarantee, retry, split, idempotent";

@@ -17,6 +17,7 @@ mod failures;
 mod flow_control;
 mod keyspaces;
 mod large;
+mod large_collections;
 mod messages;
 mod moved;
 mod nodes;

@@ -17,6 +17,7 @@ mod durability;
 mod engine_crash;
 mod fixtures;
 mod keyspaces;
+mod large_collections;
 mod loading;
 mod manual;
 mod messages;

@@ -147,6 +147,7 @@ impl<D: Disk> Engine<D> {
             }
         }
         self.index_name(record);
+        let was_hidden = self.keydir.is_hidden(partition, IndexHash::of(hash));
         let (entry, old) = self.enter(partition, &view, place, record.total_bytes());
         self.gained(partition, &entry);
         match old {
@@ -160,8 +161,8 @@ impl<D: Disk> Engine<D> {
         }
         // There is no pending entry if a newer write had replaced it and has failed.
         if self.flush_all.pending.is_none() && was_pending && !self.partitions.is_hints(partition) {
-            let was_live = old.is_some_and(|old| !old.is_tombstone());
-            self.pending.added_keys -= i64::from(!view.is_tombstone) - i64::from(was_live);
+            let was_live = old.is_some_and(|old| !old.is_tombstone() && !was_hidden);
+            self.pending.added_keys -= i64::from(!view.is_tombstone && !record.is_hidden()) - i64::from(was_live);
         }
         // The cache may still hold an older record of the key. Readers compare its dot with the index.
         if let (Some(pending), false, false) = (pending, view.is_tombstone, is_in_log_cache) {

@@ -183,7 +183,7 @@ impl<D: Disk> Execution<D> {
         let room = FOLDS_MAX.saturating_sub(self.proposers.purge_count());
         let due: Vec<_> = self.unfolded.0.extract_if(.., has_majority).take(room).collect();
         for (hash, (partition, name)) in due {
-            self.propose_job(Key { bytes: &name, partition, hash }, Job::Purge);
+            self.propose_job(core, Key { bytes: &name, partition, hash }, Job::Purge);
         }
     }
 }

@@ -186,8 +186,8 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Queues a round for which no client waits.
-    pub(super) fn propose_job(&mut self, key: Key<'_>, job: Job) {
-        self.proposers.push(Task::internal(key, job));
+    pub(super) fn propose_job(&mut self, core: &Core, key: Key<'_>, job: Job) {
+        self.proposers.push(Task::internal(core, key, job));
     }
 
     /// Queues a purge after a round's write met a concurrent SET. If that SET expires, the older value must not remain.
@@ -393,6 +393,13 @@ impl<D: Disk> Execution<D> {
             self.release(core, proposer, &round);
             return self.end_round(core, answers, round, None);
         };
+        // Under last-writer-wins the fence of an absent key must not count as a new delete.
+        let write = match round.tasks[0].job {
+            Job::Fence(_, tree) if object.latest().is_none() => {
+                Write { value_dot: Some(Dot::new(tree.birth(), Actor::CLAIMS)), ..write }
+            }
+            _ => write,
+        };
         let token = round.tasks[0].command.with(|request| {
             let is_unit = request.command() == Command::Exec;
             round.tells_old_version = changed.is_none() && is_unit && unit::tells_version(request.args);
@@ -454,7 +461,7 @@ impl<D: Disk> Execution<D> {
         written: Option<Written<'_>>,
     ) {
         written.into_iter().for_each(|written| self.checkpoint_after(core, &mut round, written.own.dot));
-        round.fence.into_iter().for_each(|anchor| self.on_fenced(anchor));
+        round.fence.into_iter().for_each(|anchor| self.on_fenced(core, anchor));
         if round.tells_old_version && self.may_retry(core, round.hash) {
             return self.proposers.retry(round.hash, round.tasks);
         }

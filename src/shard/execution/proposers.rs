@@ -16,6 +16,7 @@ use crate::commands::consistency::{Asker, Consistency};
 use crate::commands::paged::OpenTree;
 use crate::commands::table::{self, Access};
 use crate::limits;
+use crate::shard::core::Core;
 
 /// The job of a task.
 #[derive(Debug, Clone, Copy)]
@@ -73,12 +74,15 @@ impl Task {
     }
 
     /// A task without a client.
-    pub(super) fn internal(key: Key<'_>, job: Job) -> Self {
+    pub(super) fn internal(core: &Core, key: Key<'_>, job: Job) -> Self {
         let row = table::lookup(b"exists").expect("the table has EXISTS");
         let asker = Asker { client: 0, consistency: Consistency::default() };
-        let command =
+        let mut command =
             Request::on_key(row, (Protocol::Resp2, asker), key, &[b"exists", key.bytes]).park(ReplyTo::Nobody);
         let is_on_tree = !matches!(job, Job::Purge);
+        if is_on_tree {
+            command.policy = *core.cluster.keyspaces.policy(key.bytes);
+        }
         Self { is_solo: is_on_tree, needs_majority: is_on_tree, ..Self::new(command, job) }
     }
 }

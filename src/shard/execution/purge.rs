@@ -110,7 +110,7 @@ impl<D: Disk> Execution<D> {
             // One replica is enough. All have taken part in the FLUSHALL.
             let view = &core.cluster.view;
             if noted.birth <= self.purge.flushed_to && view.routes.owners(noted.partition).first() == Some(&view.own) {
-                self.propose_job(Key { bytes: &noted.name, partition: noted.partition, hash }, Job::Purge);
+                self.propose_job(core, Key { bytes: &noted.name, partition: noted.partition, hash }, Job::Purge);
             }
         }
         if is_over && self.purge.keys.is_empty() {

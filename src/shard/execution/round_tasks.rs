@@ -276,7 +276,7 @@ impl<D: Disk> Execution<D> {
             first.stops.has_waited = true;
         } else if is_log_full {
             first.stops.checkpoints += 1;
-            checkpoint = Some(first.command.with(|request| Task::internal(*request.the_key(), Job::Checkpoint)));
+            checkpoint = Some(first.command.with(|request| Task::internal(core, *request.the_key(), Job::Checkpoint)));
         }
         // The time for the round begins anew.
         self.proposers.of(hash).tries = 0;

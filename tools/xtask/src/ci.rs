@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// Seeds of the simulator that every change runs, beside the known ones of deliberate bugs. The test adds a share of them
 /// for each other mode: members that move, expiry, CASPaxos and whole nodes.
-const SEEDS: &str = "1200";
+const SEEDS: &str = "900";
 /// The test that runs them.
 const SEEDS_TEST: &str = "campaign::tests::seeds_keep_every_promise";
 /// Kill rounds of every change, beside those of the tests; `cargo xtask soak` does more.

@@ -3,7 +3,7 @@
 //! ```text
 //! name of a page     MARK 8 │ 0x80 │ tree id u128 │ page number u64      big endian; `MARK` as in `Database`
 //! name of an anchor  MARK 8 │ 0x81 │ tree id u128
-//! anchor             marker 8 │ type 6 │ flags │ page ceiling (LEB128) │ the owner's stored name
+//! anchor             marker 8 │ type 6 │ flags │ page ceiling │ bytes │ the owner's stored name      numbers are LEB128
 //! ```
 //!
 //! These records are in the partition of their owner, the key that holds the root.
@@ -13,7 +13,7 @@
 use smallvec::SmallVec;
 
 use super::TreeId;
-use super::root::{INTERNAL_FLAGS, put_number, read_number};
+use super::root::{INTERNAL_FLAGS, put_bytes, put_number, read_bytes, read_number};
 use crate::Reader;
 use crate::database::MARK;
 use crate::value::{ANCHOR_TYPE, BODY_AT, MARKER, TYPE_AT, is_typed};
@@ -77,15 +77,16 @@ impl Anchor {
     pub fn encode(&self) -> Vec<u8> {
         let mut stored = [&MARKER[..], &[ANCHOR_TYPE, INTERNAL_FLAGS]].concat();
         put_number(&mut stored, self.ceiling);
-        stored.extend_from_slice(&self.owner);
+        put_bytes(&mut stored, &self.owner);
         stored
     }
 
-    /// Parses a stored value.
+    /// Parses a stored value; `None` also if it has flags or fields that this build does not know.
     #[must_use]
     pub fn decode(stored: &[u8]) -> Option<Self> {
-        let is_anchor = is_typed(stored) && stored.get(TYPE_AT) == Some(&ANCHOR_TYPE);
+        let is_anchor = is_typed(stored) && stored.get(TYPE_AT..BODY_AT) == Some(&[ANCHOR_TYPE, INTERNAL_FLAGS]);
         let reader = &mut Reader { rest: stored.get(BODY_AT..).filter(|_| is_anchor)? };
-        Some(Self { ceiling: read_number(reader).ok()?, owner: reader.rest.to_vec() })
+        let anchor = Self { ceiling: read_number(reader).ok()?, owner: read_bytes(reader).ok()?.to_vec() };
+        reader.rest.is_empty().then_some(anchor)
     }
 }

@@ -47,6 +47,14 @@ impl Tree {
             self.copy_members(Order::Label, Order::Score);
             self.copy_members(Order::Score, Order::Label);
         }
+        // The descendants of a lost page may have patches, which no checkpoint could apply.
+        let mut reached = BTreeSet::new();
+        self.visit_pages(|id| reached.extend([id.number])).expect(LOADED);
+        let logged = self.log.pages().filter(|(id, is_freed)| !is_freed && !reached.contains(&id.number));
+        logged.map(|(id, _)| id.number).collect::<Vec<_>>().into_iter().for_each(|number| self.free(number));
+        // A root that has gone back in time must not reuse the page numbers and versions of its lost successors.
+        self.next_page += 1 << 24;
+        self.version += 1 << 64;
         Ok(cut.len())
     }
 

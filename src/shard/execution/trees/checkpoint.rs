@@ -286,7 +286,7 @@ impl<D: Disk> Execution<D> {
             idle_us < KEPT_US
         });
         for owner in idle.iter().filter(|owner| !self.open.has(owner.hash)).collect::<Vec<_>>() {
-            self.propose_job(owner.borrow(), Job::Checkpoint);
+            self.propose_job(core, owner.borrow(), Job::Checkpoint);
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use annulus_engine::{Disk, Engine, Found, Key};
 use annulus_object::ObjectView;
-use annulus_object::value::tree::{InternalName, PageError, PageId, Tree};
+use annulus_object::value::tree::{InternalName, PageId, Tree, page_version};
 
 use super::records::{Readers, Requester};
 use crate::commands::paged::{OpenTree, Unavailable};
@@ -91,14 +91,19 @@ impl<D: Disk> Execution<D> {
     ) {
         let fetch = self.trees.fetches.get_mut(&hash).expect("a fetch ends after its reads");
         let tree = &mut fetch.open.tree;
+        let view = object.filter(|object| !object.is_empty()).map(ObjectView::checked_before);
+        let mut copies = view.into_iter().flat_map(ObjectView::siblings).filter_map(|sibling| sibling.value);
+        // A salvage must not cut off a page that a newer version has written.
+        let is_unknown = view
+            .into_iter()
+            .flat_map(ObjectView::siblings)
+            .any(|it| it.value.is_some_and(|page| page_version(page).is_none()));
         let is_settled = if readers == Readers::Memory {
             supply_from_memory(self.store.engine_mut(), key, tree, id)
         } else {
             core.counts.add(Metric::PagesFetched, 1);
-            let view = object.filter(|object| !object.is_empty()).map(ObjectView::checked_before);
-            let mut copies = view.into_iter().flat_map(ObjectView::siblings).filter_map(|sibling| sibling.value);
-            // The next round reads a root that is as new as the page.
-            let copy = copies.find(|copy| matches!(tree.supply(id, Some(copy)), Ok(()) | Err(PageError::StaleRoot)));
+            // A copy that is too new does no harm: the next round's root then names another version of the page.
+            let copy = copies.find(|copy| tree.supply(id, Some(copy)).is_ok());
             fetch.open.copies.extend(copy.filter(|_| fetch.open.never_waits).map(|copy| (id.number, copy.to_vec())));
             copy.is_some()
         };
@@ -106,7 +111,7 @@ impl<D: Disk> Execution<D> {
             _ if is_settled => {}
             Some(more) => return self.trees.records.read(key, more, Requester::Fetch(hash, id)),
             None => {
-                let is_lost = object.is_some() && super::records::are_all_replicas_up(core, key.partition);
+                let is_lost = object.is_some() && readers == Readers::All && !is_unknown;
                 fetch.open.unavailable.insert(id, if is_lost { Unavailable::Lost } else { Unavailable::Unreachable });
                 // Only a salvage goes on without a page.
                 fetch.wanted.retain(|_| is_lost);

@@ -37,6 +37,8 @@ pub(super) enum Readers {
     One,
     Majority,
     AllReachable,
+    /// The same, if every replica was reachable when the read began.
+    All,
 }
 
 impl Readers {
@@ -45,7 +47,7 @@ impl Readers {
             Self::Memory => Some(Self::One),
             Self::One => Some(Self::Majority),
             Self::Majority => Some(Self::AllReachable),
-            Self::AllReachable => None,
+            Self::AllReachable | Self::All => None,
         }
     }
 }
@@ -98,12 +100,16 @@ impl Update {
         match self {
             Self::Page(page, _) if page.frees() => Decision::Delete,
             Self::Page(page, _) => {
-                let is_newer = is_deleted || value.and_then(page_version).is_some_and(|it| it >= page.id.version);
-                match is_newer && !mutated(Mutation::LateCheckpointOverwrites) {
-                    true => Decision::Keep,
-                    false => page.patch(value).map_or(Decision::Fail, |()| Decision::Store),
+                let version = value.map(page_version);
+                // A later checkpoint has passed this one, or the root has gone back. Either way the patches must stay.
+                let is_newer = is_deleted || version.is_some_and(|it| it.is_none_or(|it| it > page.id.version));
+                match version {
+                    _ if is_newer && !mutated(Mutation::LateCheckpointOverwrites) => Decision::Fail,
+                    Some(Some(version)) if version == page.id.version => Decision::Keep,
+                    _ => page.patch(value).map_or(Decision::Fail, |()| Decision::Store),
                 }
             }
+            Self::Anchor { .. } if value.is_some_and(|stored| Anchor::decode(stored).is_none()) => Decision::Fail,
             Self::Anchor { anchor, renews, .. } => {
                 let ceiling = value.and_then(Anchor::decode).map_or(0, |stored| stored.ceiling);
                 let is_enough = ceiling >= anchor.ceiling || ceiling > 0 && mutated(Mutation::PagesAboveCeiling);
@@ -206,7 +212,7 @@ fn reachable_replicas(core: &Core, partition: u16) -> usize {
     view.routes.owners(partition).iter().filter(|node| **node == view.own || view.routes.is_up(**node)).count()
 }
 
-pub(super) fn are_all_replicas_up(core: &Core, partition: u16) -> bool {
+fn are_all_replicas_up(core: &Core, partition: u16) -> bool {
     core.cluster.is_alone || reachable_replicas(core, partition) == core.cluster.view.routes.owners(partition).len()
 }
 
@@ -217,9 +223,11 @@ fn quorum(core: &Core, partition: u16, readers: Readers) -> Quorum {
     let r = match readers {
         Readers::Memory | Readers::One => 1,
         Readers::Majority => majority,
-        Readers::AllReachable => u8::try_from(reachable_replicas(core, partition)).unwrap_or(n).clamp(1, n),
+        Readers::AllReachable | Readers::All => {
+            u8::try_from(reachable_replicas(core, partition)).unwrap_or(n).clamp(1, n)
+        }
     };
-    Quorum { n, r, w: majority, pr: if readers == Readers::AllReachable { r } else { 0 }, pw: 0, dw: dw.min(majority) }
+    Quorum { n, r, w: majority, pr: if readers.more().is_none() { r } else { 0 }, pw: 0, dw: dw.min(majority) }
 }
 
 impl<D: Disk> Execution<D> {
@@ -248,7 +256,12 @@ impl<D: Disk> Execution<D> {
         let (key, requester) = (operation.key.borrow(), operation.requester);
         let readers = match &mut operation.action {
             Action::Read(Readers::Memory) => return self.on_record_read(core, &operation, None),
-            Action::Read(readers) => Some(*readers),
+            Action::Read(readers) => {
+                if *readers == Readers::AllReachable && are_all_replicas_up(core, key.partition) {
+                    *readers = Readers::All;
+                }
+                Some(*readers)
+            }
             Action::Write(update) => match core.cluster.is_alone.then(|| self.write_alone(core, &key, update)) {
                 Some(Some(Ok(()))) => {
                     let commit = self.store.engine_mut().hurry_commit(&key);

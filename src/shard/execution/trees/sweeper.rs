@@ -20,6 +20,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::record::RecordRef;
 use annulus_engine::{AnchorId, Disk, Key, ScanEntry};
+use annulus_object::value::TypedValue;
 use annulus_object::value::tree::{Anchor, FIRST_PAGE, InternalName, RootId, TreeId};
 use annulus_object::{Clock, ObjectView, SiblingRef};
 
@@ -38,7 +39,8 @@ const CYCLE_US: u64 = 2_000_000;
 const VISITS_PER_TICK: usize = 256;
 /// The most visits with an operation in flight.
 const BUSY_MAX: usize = 32;
-/// The fences before a tree counts as dead. They are a cycle apart.
+/// The fences before a tree counts as dead. They are a cycle apart, so that with `interval` durability the first
+/// is on stable storage.
 const FENCES: u8 = 2;
 /// After this time every checkpoint of a dead tree has ended, or will renew its anchor.
 const GRACE_US: u64 = 2 * RENEWAL_US;
@@ -72,6 +74,8 @@ struct Sweep {
     /// The owner's clock when it was last seen with the tree.
     seen: Option<Clock>,
     fences: u8,
+    /// When the last fence was counted.
+    fenced_us: u64,
     /// When a pass over its pages first ended without a failure.
     swept_us: Option<u64>,
     marker: Option<Clock>,
@@ -114,8 +118,12 @@ impl Sweeper {
     }
 }
 
+/// A value that a newer version has written may be a root too.
 fn is_root_of(tree: TreeId, sibling: &SiblingRef<'_>) -> bool {
-    sibling.value.and_then(RootId::of).is_some_and(|root| root.tree == tree)
+    sibling.value.is_some_and(|value| match TypedValue::of(value) {
+        TypedValue::String(_) | TypedValue::Collection(_) => false,
+        TypedValue::Paged(_) | TypedValue::Unknown => RootId::of(value).is_none_or(|root| root.tree == tree),
+    })
 }
 
 /// Whether this node sweeps a partition.
@@ -214,6 +222,7 @@ impl<D: Disk> Execution<D> {
             owner: OwnedKey::of(&owner),
             seen: None,
             fences: 0,
+            fenced_us: 0,
             swept_us: None,
             marker: None,
             phase: Phase::Idle,
@@ -258,7 +267,7 @@ impl<D: Disk> Execution<D> {
             let commit = self.store.engine_mut().hurry_commit(&owner.borrow());
             self.trees.records.await_commit(commit, Requester::Sweep(id));
         } else {
-            self.propose_job(owner.borrow(), Job::Fence(id, tree));
+            self.propose_job(core, owner.borrow(), Job::Fence(id, tree));
         }
     }
 
@@ -269,8 +278,10 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Counts a fence that has succeeded.
-    pub(in crate::shard::execution) fn on_fenced(&mut self, id: AnchorId) {
-        if let Some(sweep) = self.trees.sweeper.sweeps.get_mut(&id) {
+    pub(in crate::shard::execution) fn on_fenced(&mut self, core: &Core, id: AnchorId) {
+        let sweep = self.trees.sweeper.sweeps.get_mut(&id);
+        if let Some(sweep) = sweep.filter(|sweep| core.now_us() >= sweep.fenced_us + CYCLE_US) {
+            sweep.fenced_us = core.now_us();
             sweep.fences = (sweep.fences + 1).min(FENCES);
         }
     }

@@ -1,0 +1,99 @@
+//! Large collections: long replies, scans, WATCH, and the salvage of a torn tree.
+
+use std::collections::BTreeSet;
+
+use annulus_engine::Found;
+use annulus_node_meta::slot;
+use annulus_object::value::tree::{FIRST_PAGE, InternalName, RootId};
+
+use super::*;
+
+/// A node with tiny pages, whose key `k` gets the elements 0 to 499 from a command.
+fn node_with(command: &str) -> (Cluster, usize) {
+    let mut node = Cluster::new(1, 1 << 20);
+    let client = node.connect(0);
+    node.expect(client, "CONFIG SET page-size 8", &["+OK|"]);
+    let elements: Vec<String> = (0..500).map(|element| element.to_string()).collect();
+    node.expect(client, &format!("{command} k {}", elements.join(" ")), &[":500|"]);
+    (node, client)
+}
+
+fn numbers(reply: &str) -> Vec<usize> {
+    reply.split('|').filter_map(|part| part.parse().ok()).collect()
+}
+
+#[test]
+fn a_long_reply_shows_one_state_and_lets_other_clients_in() {
+    let (mut node, reader) = node_with("RPUSH");
+    let writer = node.connect(0);
+    node.say(reader, "LRANGE k 0 -1");
+    node.turns(0, 3);
+    node.say(writer, "PING; LTRIM k 100 199");
+    node.turns(0, 3);
+    assert_eq!((node.replies(reader).len(), &node.replies(writer)[0][..]), (0, "+PONG|"));
+    node.settle();
+    node.turns(0, 20);
+    assert!(numbers(&node.replies(reader)[0]).into_iter().eq(0..500));
+    node.expect(reader, "LLEN k", &[":100|"]);
+}
+
+#[test]
+fn a_scan_returns_each_lasting_member_once() {
+    let (mut node, client) = node_with("SADD");
+    let (mut cursor, mut found) = (0, Vec::new());
+    for step in 0.. {
+        let writes = format!("SREM k {}; SADD k {} {}", 400 + step, 1000 + step, 2000 + step);
+        let reply = numbers(&node.ask(client, &format!("{writes}; SSCAN k {cursor}"))[2]);
+        found.extend(reply[1..].iter().filter(|member| **member < 400));
+        cursor = reply[0];
+        if cursor == 0 {
+            break;
+        }
+    }
+    assert_eq!((found.len(), found.into_iter().collect::<BTreeSet<usize>>().len()), (400, 400));
+}
+
+#[test]
+fn pages_do_not_count_as_keys() {
+    let (mut node, client) = node_with("RPUSH");
+    node.expect(client, "SET a 1; SET b 1", &["+OK|", "+OK|"]);
+    node.turns(0, 50);
+    node.expect(client, "DBSIZE", &[":3|"]);
+}
+
+#[test]
+fn watch_sees_every_write_of_a_tree() {
+    let (mut node, client) = node_with("RPUSH");
+    let other = node.connect(0);
+    for (command, is_aborted) in [("LLEN k", false), ("LSET k 0 0", true), ("EXPIRE k 100", true)] {
+        node.expect(client, "WATCH k", &["+OK|"]);
+        node.ask(other, command);
+        assert_eq!(node.ask(client, "MULTI; LLEN k; EXEC")[2] == "*-1|", is_aborted, "{command}");
+    }
+}
+
+#[test]
+fn a_salvage_keeps_the_rest_of_a_torn_tree() {
+    let (mut node, client) = node_with("RPUSH");
+    // The next root drops the patches, and another page size closes the tree.
+    node.expect(client, "RPOP k", &[&bulk("499")]);
+    node.expect(client, "CONFIG SET page-size 9", &["+OK|"]);
+    let shard = &mut node.cores[0].shard;
+    let (partition, now_ms) =
+        (slot::partition(slot::of_key(b"k"), shard.core.map.partitions()), shard.core.now.unix_ms);
+    let engine = shard.execution.engine_mut();
+    let Found::Here { record, .. } = engine.find(&engine.key(b"k", partition), now_ms) else {
+        panic!("it was just written")
+    };
+    let page = InternalName::Page(RootId::of(record.value(now_ms)).unwrap().tree, FIRST_PAGE + 3).encode();
+    assert!(engine.delete(&engine.key(&page, partition), now_ms).unwrap().is_some());
+    let said = node.ask(client, "LPOS k absent; DYN.SALVAGE k; LPOS k absent; LLEN k; DYN.SALVAGE k");
+    assert!(said[0].contains("annulus admin salvage"), "{said:?}");
+    let kept: usize = said[3].trim_matches([':', '|']).parse().unwrap();
+    let report = |pages, lost| {
+        let fields = [("lost-pages", pages), ("lost-elements", lost), ("kept-elements", kept)];
+        format!("*6|{}", fields.map(|(name, count)| format!("{}:{count}|", bulk(name))).concat())
+    };
+    assert!((480..499).contains(&kept), "{said:?}");
+    assert_eq!([&said[1], &said[2], &said[4]], [&report(1, 499 - kept), "$-1|", &report(0, 0)]);
+}

@@ -1,0 +1,156 @@
+//! Large collections on real nodes: random commands with tiny pages, and the fixture `tests/fixtures/trees-1`.
+
+use std::path::Path;
+use std::process::Command;
+
+use support::directory::Directory;
+use support::mirror::Mirror;
+use support::node::{Options, binary};
+use support::resp::{Client, Reply, encode};
+
+/// `#` is an index, `%` a small count, `@` an element, `^` a score, and `*` some elements.
+const COMMANDS: &str = "RPUSH l *,RPUSH l *,LPUSH l *,LPUSHX l @,LPOP l,RPOP l %,LPOP l %,LRANGE l # #,LRANGE l 0 -1,LINDEX l #,\
+    LSET l # @,LINSERT l BEFORE @ @,LREM l # @,LPOS l @ RANK -1 COUNT 0,LPOS l @ MAXLEN 90,LTRIM l % -3,LLEN l,LMOVE l l LEFT RIGHT,\
+    SORT l ALPHA LIMIT 0 9,BRPOP l 0.001,HSET h @ @ @ @ @ @,HSET h @ @,HSETNX h @ @,HDEL h @ @,HGET h @,HMGET h *,HINCRBY h @ %,\
+    HLEN h,HKEYS h,HVALS h,SADD s *,SREM s @ @ @,SISMEMBER s @,SMISMEMBER s *,SMEMBERS s,SCARD s,SUNIONSTORE t s t,SDIFF s t,\
+    SREM t *,ZADD z ^ @ ^ @ ^ @,ZADD z GT CH ^ @ ^ @,ZINCRBY z % @,ZREM z @,ZRANK z @,ZREVRANK z @,ZSCORE z @,ZCOUNT z (^ ^,\
+    ZRANGE z # # WITHSCORES,ZRANGE z ^ (^ BYSCORE REV LIMIT % 70,ZPOPMIN z,ZREMRANGEBYRANK z % %,ZREMRANGEBYSCORE z 5 (6,\
+    ZADD x 0 @ 0 @,ZRANGEBYLEX x [@ (@,ZLEXCOUNT x - [@,ZRANGESTORE y z # #,ZCARD y,TYPE z,GET h,EXPIRE s 9999,DBSIZE";
+/// A script that fails changes nothing, unlike in Redis.
+const FAILING_SCRIPTS: [&str; 2] = [
+    "EVAL error(redis.call('rpush',KEYS[1],ARGV[1],ARGV[1])) 1 l @",
+    "EVAL error(redis.call('ltrim',KEYS[1],1,0)) 1 l",
+];
+const SCRIPT: &str =
+    "EVAL return{redis.call('hset',KEYS[1],ARGV[1],1,ARGV[2],2),redis.call('hget',KEYS[1],ARGV[3])} 1 h @ @ @";
+
+struct Generator(u64);
+
+impl Generator {
+    fn below(&mut self, bound: usize) -> usize {
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) as usize % bound
+    }
+
+    fn fill(&mut self, pattern: &str) -> String {
+        let mut fill = |symbol| match symbol {
+            '#' => (self.below(400) as i64 - 200).to_string(),
+            '%' => self.below(9).to_string(),
+            '@' => format!("e{}", self.below(400)),
+            '^' => self.below(50).to_string(),
+            '*' => (0..=self.below(9)).map(|_| format!("e{}", self.below(400))).collect::<Vec<_>>().join(" "),
+            other => other.to_string(),
+        };
+        pattern.chars().map(&mut fill).collect()
+    }
+
+    fn pipeline(&mut self, has_failing_scripts: bool) -> Vec<String> {
+        let mut patterns: Vec<&str> = COMMANDS.split(',').chain([SCRIPT]).collect();
+        patterns.extend(FAILING_SCRIPTS.iter().filter(|_| has_failing_scripts));
+        let is_transaction = self.below(4) == 0;
+        // A transaction serves only commands on one key.
+        patterns
+            .retain(|pattern| !is_transaction || !["STORE", "SDIFF", "DBSIZE"].iter().any(|it| pattern.contains(it)));
+        let picks: Vec<&str> = (0..=self.below(30)).map(|_| patterns[self.below(patterns.len())]).collect();
+        let mut commands: Vec<String> = picks.into_iter().map(|pattern| self.fill(pattern)).collect();
+        if self.below(300) == 0 {
+            commands.push(format!("DEL {}", ["l", "h", "s", "z"][self.below(4)]));
+        }
+        if is_transaction {
+            ["MULTI".to_owned()].into_iter().chain(commands).chain(["EXEC".to_owned()]).collect()
+        } else {
+            commands
+        }
+    }
+}
+
+/// Sorts the replies whose order is not defined.
+fn normalize(command: &str, reply: &mut Reply) {
+    if let (Reply::Aggregate(_, items), "HKEYS" | "HVALS" | "SMEMBERS" | "SDIFF") =
+        (reply, command.split(' ').next().unwrap_or_default())
+    {
+        items.sort_by(|one, other| one.bytes().cmp(other.bytes()));
+    }
+}
+
+fn ask(client: &mut Client, commands: &[String]) -> Vec<Reply> {
+    let mut request = Vec::new();
+    commands.iter().for_each(|it| encode(&mut request, &it.split(' ').map(str::as_bytes).collect::<Vec<_>>()));
+    client.send(&request).expect("the server reads");
+    let mut replies: Vec<Reply> = commands.iter().map(|_| client.read_reply().expect("the server replies")).collect();
+    if let (Some(Reply::Aggregate(_, results)), "MULTI") = (replies.last_mut(), commands[0].as_str()) {
+        replies = std::mem::take(results);
+        return normalized(&commands[1..], replies);
+    }
+    normalized(commands, replies)
+}
+
+fn normalized(commands: &[String], mut replies: Vec<Reply>) -> Vec<Reply> {
+    commands.iter().zip(&mut replies).for_each(|(command, reply)| normalize(command, reply));
+    replies
+}
+
+/// Sends the same commands to a node with tiny pages and to the oracle. The node is killed now and then, so that its pages
+/// are not in memory. `ANNULUS_COMMANDS` sets their number.
+fn compare(name: &str, oracle_port: u16, has_failing_scripts: bool) {
+    let count = std::env::var("ANNULUS_COMMANDS").map_or(4000, |count| count.parse().expect("a number of commands"));
+    let directory = Directory::new(name);
+    let options = Options::new(directory.path()).cores(1);
+    let (mut generator, mut oracle) = (Generator(48), Client::connect(oracle_port));
+    for _ in 0..2.max(count / 10_000) {
+        let mut node = options.start();
+        let (mut client, mut sent) = (node.client(), 0);
+        client.words("CONFIG SET page-size 8").expect_ok();
+        while sent < 10_000.min(count / 2) {
+            let commands = generator.pipeline(has_failing_scripts);
+            let (ours, theirs) = (ask(&mut client, &commands), ask(&mut oracle, &commands));
+            let difference = ours.iter().zip(&theirs).position(|(ours, theirs)| ours != theirs);
+            assert_eq!(difference.map(|at| (at, &ours[at], &theirs[at])), None, "{commands:?}");
+            sent += commands.len();
+        }
+        assert_eq!(client.words("OBJECT ENCODING x").bytes(), b"skiplist");
+        node.kill();
+    }
+}
+
+#[test]
+fn a_tree_replies_like_one_record() {
+    let directory = Directory::new("packed");
+    let options = Options::new(directory.path()).durability("memory").cores(1);
+    let node = options.start();
+    node.client().words("CONFIG SET page-size 4096").expect_ok();
+    compare("paged", node.port, true);
+}
+
+#[test]
+fn a_tree_replies_like_redis() {
+    let directory = Directory::new("paged-mirror");
+    if let Some(mirror) = Mirror::start(&directory) {
+        compare("paged-beside-redis", mirror.port, false);
+    }
+}
+
+/// The fixture is a snapshot of a node with `page-size 8`. Each of its keys got the elements 0 to 299, and then lost 0 to 9.
+#[test]
+fn a_node_serves_the_trees_of_the_fixture() {
+    let directory = Directory::new("trees-fixture");
+    let (data, snapshot) =
+        (directory.path().join("data"), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/trees-1"));
+    let restored = Command::new(binary()).args(["admin", "restore"]).arg(snapshot).arg("--data").arg(&data).output();
+    assert!(restored.as_ref().is_ok_and(|output| output.status.success()), "{restored:?}");
+    let configuration = directory.path().join("annulus.toml");
+    std::fs::write(&configuration, "partitions = 8\n").expect("the configuration can be written");
+    let node = Options::new(&data).argument("--config").argument(&configuration.to_string_lossy()).start();
+    let mut client = node.client();
+    for (read, is_ordered) in
+        [("LRANGE list 0 -1", true), ("ZRANGE zset 0 -1", true), ("HVALS hash", false), ("SMEMBERS set", false)]
+    {
+        let parse = |item: &Reply| String::from_utf8_lossy(item.bytes()).parse::<usize>().expect("a number");
+        let mut elements: Vec<usize> = client.words(read).items().iter().map(parse).collect();
+        if !is_ordered {
+            elements.sort_unstable();
+        }
+        assert!(elements.into_iter().eq(10..300), "{read}");
+    }
+    assert_eq!((client.words("ZRANK zset 110").integer(), client.words("DBSIZE").integer()), (100, 4));
+}
