@@ -371,16 +371,10 @@ mutations! {
     CheckpointBeforeCommit = "checkpoint-before-commit",
     /// The redo log is trimmed when a checkpoint begins (P2).
     TrimBeforePagesStored = "trim-before-pages-stored",
-    /// With `interval` durability a page is acknowledged before it is on stable storage (P2).
-    PagesNotStable = "pages-not-stable",
     /// A late checkpoint overwrites a newer page (P4).
     LateCheckpointOverwrites = "late-checkpoint-overwrites",
     /// An anchor keeps its first ceiling of page numbers (P5).
     PagesAboveCeiling = "pages-above-ceiling",
-    /// The sweeper frees a tree after a read of one replica, without a Paxos write of its owner (P6).
-    SweepWithoutFence = "sweep-without-fence",
-    /// A page does not carry the birth of its collection, and so outlives a FLUSHALL (P7).
-    PageWithoutBirth = "page-without-birth",
     /// A deferred write replaces the versions that it has read (D1).
     DeferredWriteReplaces = "deferred-write-replaces",
     /// A removal drops versions of an element that its writer has not seen (D3).

@@ -66,16 +66,16 @@ pub(super) struct Round {
     /// Its only task has reported the key's version, which the round's own write replaces.
     tells_old_version: bool,
     /// Earlier writes of its tasks that ended in doubt.
-    pub(super) doubt: Option<Doubt>,
+    pub(super) doubt: Option<Box<Doubt>>,
     sent: Sent,
     /// The tag of the elements that it adds to a hash or a set with versions.
     tag: u128,
     /// The checkpoint that follows its write, and the birth of the root unless the write creates it.
-    pub(super) checkpoint: Option<(Box<PendingCheckpoint>, Option<Dot>)>,
+    pub(super) checkpoint: Option<Box<(PendingCheckpoint, Option<Dot>)>>,
     /// The reply of its only task.
     pub(super) long_reply: Option<Box<UnfinishedReply>>,
     /// It commits a state without the tree of this anchor.
-    fence: Option<AnchorId>,
+    fence: Option<Box<AnchorId>>,
 }
 
 /// The write of a round, as far as it matters after a doubt.
@@ -218,7 +218,11 @@ impl<D: Disk> Execution<D> {
             }
             proposer.tries += 1;
             let deadline_us = proposer.deadline_us;
-            return self.read_round(core, Round { doubt: Some(doubt), ..Round::new(hash, tasks, true) }, deadline_us);
+            return self.read_round(
+                core,
+                Round { doubt: Some(Box::new(doubt)), ..Round::new(hash, tasks, true) },
+                deadline_us,
+            );
         }
         let first = proposer.waiting.front().expect("a key is due while a task waits");
         let has_majority = proposer.has_heard_majority || has_majority(core, &first.command);
@@ -302,7 +306,7 @@ impl<D: Disk> Execution<D> {
         let partition = round.tasks[0].command.partition;
         let settle =
             |doubt: &Doubt| doubt.settle(&self.receipts_of(core, partition, &object), &mut round.tasks, core.now_us());
-        let outcome = round.doubt.as_ref().map(settle);
+        let outcome = round.doubt.as_deref().map(settle);
         if outcome == Some(Outcome::Unknown) {
             self.release(core, proposer, &round);
             return self.give_up_in_doubt(core, answers, &round);
@@ -379,7 +383,7 @@ impl<D: Disk> Execution<D> {
         let is_observed = has(|job| matches!(job, Job::Run(_)));
         let must_commit = round.is_paxos && is_observed && reach != Reach::Owners && object.latest().is_some();
         round.fence = match round.tasks[0].job {
-            Job::Fence(anchor, tree) => Self::is_fence(tree, object).then_some(anchor),
+            Job::Fence(anchor, tree) => Self::is_fence(tree, object).then(|| Box::new(anchor)),
             _ => None,
         };
         let must_fence = round.fence.is_some() && !(reach == Reach::Owners && object.is_lasting_paxos_write());
@@ -419,11 +423,11 @@ impl<D: Disk> Execution<D> {
 
     /// Starts the checkpoint of a round's root, whose write has this dot.
     fn checkpoint_after(&mut self, core: &Core, round: &mut Round, dot: Dot) {
-        if let Some((checkpoint, birth)) = round.checkpoint.take() {
+        if let Some((checkpoint, birth)) = round.checkpoint.take().map(|boxed| *boxed) {
             let version = (dot, birth.unwrap_or(dot));
             round.tasks[0]
                 .command
-                .with(|first| self.trees.begin_checkpoint(core, first.the_key(), *checkpoint, version));
+                .with(|first| self.trees.begin_checkpoint(core, first.the_key(), checkpoint, version));
         }
     }
 
@@ -461,7 +465,7 @@ impl<D: Disk> Execution<D> {
         written: Option<Written<'_>>,
     ) {
         written.into_iter().for_each(|written| self.checkpoint_after(core, &mut round, written.own.dot));
-        round.fence.into_iter().for_each(|anchor| self.on_fenced(core, anchor));
+        round.fence.iter().for_each(|anchor| self.on_fenced(core, **anchor));
         if round.tells_old_version && self.may_retry(core, round.hash) {
             return self.proposers.retry(round.hash, round.tasks);
         }
@@ -552,7 +556,7 @@ impl<D: Disk> Execution<D> {
         if is_lost || !self.may_retry(core, round.hash) || !has_majority(core, &round.tasks[0].command) {
             return self.give_up_in_doubt(core, answers, &round);
         }
-        let mut doubt = round.doubt.take().unwrap_or(Doubt::new(sent_us));
+        let mut doubt = round.doubt.take().map_or(Doubt::new(sent_us), |doubt| *doubt);
         doubt.tag = doubt.tag.max(round.tag);
         if let (Sent::Collection(receipt, _), Failure::InDoubt) = (round.sent, failure) {
             core.counts.add(Metric::WritesRechecked, 1);

@@ -230,7 +230,7 @@ impl<D: Disk> Execution<D> {
             value::set_only_removes(&mut root.stored, value::only_removes(new.bytes(&[])));
             if let Some(checkpoint) = root.checkpoint {
                 value::set_stable(&mut root.stored);
-                round.checkpoint = Some((checkpoint, value_dot));
+                round.checkpoint = Some(Box::new((*checkpoint, value_dot)));
             }
             *new = NewValue::Collection(root.stored);
         }
@@ -281,7 +281,7 @@ impl<D: Disk> Execution<D> {
         // The time for the round begins anew.
         self.proposers.of(hash).tries = 0;
         match round.doubt {
-            Some(doubt) => self.proposers.of(hash).in_doubt = Some(Box::new((round.tasks, doubt))),
+            Some(doubt) => self.proposers.of(hash).in_doubt = Some(Box::new((round.tasks, *doubt))),
             None => self.proposers.put_back(hash, round.tasks),
         }
         if !is_log_full {

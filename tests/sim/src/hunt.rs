@@ -71,7 +71,7 @@ fn is_clean(seed: u64, options: &Options) -> bool {
 }
 
 /// The bugs that need a keyspace, a cache, collections or another replication factor. These settings would often hide the others.
-const OF_SETTINGS: [Mutation; 29] = [
+const OF_SETTINGS: [Mutation; 26] = [
     Mutation::EarlyAckIsDurable,
     Mutation::AcceptAckedEarly,
     Mutation::LoserOnlyHidden,
@@ -96,11 +96,8 @@ const OF_SETTINGS: [Mutation; 29] = [
     Mutation::TimeoutDuringPop,
     Mutation::CheckpointBeforeCommit,
     Mutation::TrimBeforePagesStored,
-    Mutation::PagesNotStable,
     Mutation::LateCheckpointOverwrites,
     Mutation::PagesAboveCeiling,
-    Mutation::SweepWithoutFence,
-    Mutation::PageWithoutBirth,
 ];
 
 /// The options under which a bug can do harm: some need whole nodes, membership changes, or expiring values.

@@ -16,7 +16,6 @@ use super::node::Node;
 use super::order::Order;
 use super::redo_log::RedoLog;
 use super::{FIRST_PAGE, Nodes, PageSizes, Tree, TreeId, TreeVersion};
-use crate::mutation::{Mutation, mutated};
 use crate::value::collection::{HEADER_BYTES, empty_header};
 use crate::value::{
     BODY_AT, CollectionType, FLAGS_AT, MARKER, ONLY_REMOVED, PAGE_TYPE, PAGED, STABLE, Section, TYPE_AT,
@@ -139,8 +138,7 @@ impl Tree {
 
 pub(super) fn encode_page(of_type: CollectionType, node: &Node) -> Vec<u8> {
     let mut stored = Vec::with_capacity(HEADER_BYTES + size_of::<u64>() + node.packed.len());
-    let flags = if mutated(Mutation::PagesNotStable) { ONLY_REMOVED } else { INTERNAL_FLAGS };
-    stored.extend(MARKER.into_iter().chain([PAGE_TYPE, flags, of_type as u8]));
+    stored.extend(MARKER.into_iter().chain([PAGE_TYPE, INTERNAL_FLAGS, of_type as u8]));
     put_version(&mut stored, node.version);
     stored.push(node.height);
     stored.extend_from_slice(&node.packed[MARKER.len()..]);

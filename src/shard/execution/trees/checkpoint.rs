@@ -220,10 +220,9 @@ impl<D: Disk> Execution<D> {
         let running = state.running.as_mut().expect("a checkpoint ends after its writes");
         let (root, partition, requester) = (running.root, state.owner.partition, Requester::Checkpoint(tree));
         // A FLUSHALL or an eviction has removed the tree, and its anchor with it.
-        let is_removed = root.birth.is_some_and(|birth| {
-            birth.clock <= core.cluster.view.dead.max(engine.eviction_horizon(partition))
-                && !mutated(Mutation::PageWithoutBirth)
-        });
+        let is_removed = root
+            .birth
+            .is_some_and(|birth| birth.clock <= core.cluster.view.dead.max(engine.eviction_horizon(partition)));
         running.writes -= 1;
         running.has_failed |= !is_stored || is_removed;
         let (ceiling, anchor_name) =

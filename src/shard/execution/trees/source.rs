@@ -199,7 +199,7 @@ impl<D: Disk> Source for TreeSource<'_, D> {
         let (engine, partition, tree) = (&mut *self.key.engine, self.key.key.partition, &mut open.tree);
         let lacking = now.iter().filter(|id| {
             let name = InternalName::Page(tree.id(), id.number).encode();
-            !open.copies.get(&id.number).is_some_and(|copy| tree.supply(**id, Some(copy)).is_ok())
+            open.copies.get(&id.number).is_none_or(|copy| tree.supply(**id, Some(copy)).is_err())
                 && !super::fetch::supply_from_memory(engine, &engine.key(&name, partition), tree, **id)
         });
         open.obstacle.missing.extend(lacking.chain(later));

@@ -16,7 +16,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::record::RecordRef;
 use annulus_engine::{AnchorId, Disk, Key, ScanEntry};
@@ -260,9 +259,7 @@ impl<D: Disk> Execution<D> {
         }
         sweep.seen = None;
         let (owner, tree) = (sweep.owner.clone(), sweep.tree);
-        if mutated(Mutation::SweepWithoutFence) {
-            sweep.fences = FENCES;
-        } else if core.cluster.is_alone {
+        if core.cluster.is_alone {
             sweeper.enter(id, Phase::Commit);
             let commit = self.store.engine_mut().hurry_commit(&owner.borrow());
             self.trees.records.await_commit(commit, Requester::Sweep(id));

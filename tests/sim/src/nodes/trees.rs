@@ -30,6 +30,8 @@ const INTERVAL: Instant = 8 * MILLISECOND;
 const BATCH_MAX: usize = 100;
 /// The pages of deleted collections are gone within this time.
 const SWEEP: Instant = 300 * SECOND;
+/// Only a cluster with so few cores waits for the sweeper. The heartbeats of a larger one would use up the run's events.
+const SWEPT_CORES_MAX: u16 = 9;
 /// The keys of each type, with the commands that add, remove and list elements.
 const KEYS: [(&str, &str, &str, &str); 4] = [
     ("list", "RPUSH", "", "LRANGE list 0 -1"),
@@ -167,7 +169,8 @@ impl World {
         if self.tally.checkpoints == 0 && self.count(Metric::CheckpointsFailed) > 20 {
             return broken("every checkpoint has failed".to_owned());
         }
-        if mode == TreeMode::Flushing || random.one_in(3) {
+        let cores: u16 = self.machines.iter().map(|machine| machine.cores).sum();
+        if mode == TreeMode::Flushing || random.one_in(3) && cores <= SWEPT_CORES_MAX {
             self.check_sweep(mode)?;
         }
         self.tally.virtual_ms = self.now / MILLISECOND;
@@ -263,15 +266,12 @@ impl World {
         let operations = &self.trees.operations;
         let (mut seen, mut may_lack): (BTreeSet<usize>, usize) = (found.iter().copied().collect(), 0);
         for pop in operations.iter().filter(|_| key == LIST) {
-            match (pop.verb, &pop.reply) {
-                (Verb::Pop(_), Some(reply)) if pop.is_acknowledged() => {
-                    if !numbers(reply).into_iter().all(|element| seen.insert(element)) {
-                        return broken(format!("{pop:?} has an element that was popped before, or is still there"));
-                    }
-                }
-                (Verb::Pop(count), _) if !pop.is_refused() => may_lack += count,
-                _ => {}
+            let Verb::Pop(count) = pop.verb else { continue };
+            let popped = pop.reply.as_deref().filter(|_| pop.is_acknowledged()).map(numbers);
+            if !popped.into_iter().flatten().all(|element| seen.insert(element)) {
+                return broken(format!("{pop:?} has an element that was popped before, or is still there"));
             }
+            may_lack += if pop.is_acknowledged() || pop.is_refused() { 0 } else { count };
         }
         for (number, addition) in operations.iter().enumerate().filter(|(_, operation)| operation.is_acknowledged()) {
             let Verb::Add(added_to, size) = addition.verb else { continue };
