@@ -77,6 +77,7 @@ maxclients = 20
 timeout = 30
 tcp-keepalive = 0
 proto-max-bulk-len = "32mb"
+page-size = "2kb"
 client-output-buffer-limit = "128mb 64mb 10"
 subscriber-output-buffer-limit = "64mb 16mb 5"
 shutdown-timeout = "3s"
