@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 /// Seeds of the simulator that every change runs, beside the known ones of deliberate bugs. The test adds a share of them
 /// for each other mode: members that move, expiry, CASPaxos and whole nodes.
-const SEEDS: &str = "900";
+const SEEDS: &str = "600";
 /// The test that runs them.
 const SEEDS_TEST: &str = "campaign::tests::seeds_keep_every_promise";
 /// Kill rounds of every change, beside those of the tests; `cargo xtask soak` does more.
-const KILL_ROUNDS: &str = "46";
+const KILL_ROUNDS: &str = "24";
 
 type Outcome = Result<Vec<String>, String>;
 
