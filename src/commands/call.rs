@@ -325,7 +325,7 @@ pub(crate) fn run<'a>(
     let (reply_start, random) = (reply.out.len(), scope.collections.random);
     let key = Draft::new(source, args, scope.now_ms).with_default_expiry(scope.default_expiry_ms);
     let mut call = Call { row, args, key, reply, scope, reply_start, edits_in_steps: false };
-    if let Err(stop) = (command.handler)(&mut call)
+    if let Err(stop) = (command.handler)(&mut call).and_then(|()| call.key.commit_expiry_of_tree())
         && let Err(stop) = run_again(&mut call, stop, random)
     {
         return stopped(stop, call.reply.out, reply_start);
@@ -357,7 +357,7 @@ fn run_again(call: &mut Call<'_>, mut stop: Stop, random: u64) -> Result<(), Sto
         }
         call.reply.out.truncate(call.reply_start);
         call.scope.collections.random = random;
-        let Err(next) = handler(call) else { return Ok(()) };
+        let Err(next) = handler(call).and_then(|()| call.key.commit_expiry_of_tree()) else { return Ok(()) };
         stop = next;
     }
     call.roll_back();

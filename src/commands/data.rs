@@ -24,10 +24,10 @@ pub enum Outcome {
 pub type Version = SmallVec<[u8; 16]>;
 
 /// The version of a key with these siblings, which come in the order of their dots. A checkpoint writes a root again
-/// without a change, so a root counts by its commit and its expiry.
+/// without a change, so a root counts by its commit.
 pub(crate) fn version_of<'a>(siblings: impl Iterator<Item = SiblingRef<'a>>, now_ms: u64) -> Version {
     let numbers = |sibling: SiblingRef<'_>| match sibling.value.and_then(RootId::of) {
-        Some(root) => [root.version as u64, root.tree.0 as u64 ^ sibling.expires_at_ms],
+        Some(root) => [root.version as u64, root.tree.0 as u64],
         None => [sibling.dot.clock.raw(), sibling.dot.actor.raw()],
     };
     siblings.filter(|sibling| sibling.is_live(now_ms)).flat_map(numbers).flat_map(u64::to_be_bytes).collect()

@@ -333,6 +333,12 @@ impl<'a> Draft<'a> {
         Ok(Some(tree))
     }
 
+    /// Makes a new expiry of a tree a commit like any other write, so that WATCH sees it.
+    #[inline]
+    pub(super) fn commit_expiry_of_tree(&mut self) -> Result<(), Stop> {
+        if matches!(self.change, Change::Expiry(_)) { self.rewrite_tree().map(drop) } else { Ok(()) }
+    }
+
     /// Replaces a tree that has lost its last element by an empty packed collection. The sweeper frees its pages.
     #[inline]
     pub(crate) fn close_empty_tree(&mut self) {

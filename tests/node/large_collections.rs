@@ -153,4 +153,24 @@ fn a_node_serves_the_trees_of_the_fixture() {
         assert!(elements.into_iter().eq(10..300), "{read}");
     }
     assert_eq!((client.words("ZRANK zset 110").integer(), client.words("DBSIZE").integer()), (100, 4));
+    let endpoint = format!("127.0.0.1:{}", node.port);
+    let salvage = Command::new(binary()).args(["admin", "--endpoint", &endpoint, "salvage", "list"]).output();
+    let report = String::from_utf8(salvage.expect("the command runs").stdout).expect("it prints text");
+    let words: Vec<&str> = report.split_whitespace().collect();
+    assert_eq!(words, ["lost-pages", "0", "lost-elements", "0", "kept-elements", "290"]);
+}
+
+#[test]
+fn a_write_beyond_the_limits_changes_nothing() {
+    let directory = Directory::new("paged-limits");
+    let node = Options::new(directory.path()).cores(1).start();
+    let (mut client, element) = (node.client(), vec![b'x'; 6 << 20]);
+    assert_eq!(client.command(&[b"RPUSH", b"l", &element]).integer(), 1);
+    let refused = client.command(&[b"RPUSH", b"l", &element, &element, &element]);
+    assert!(refused.error().is_some_and(|error| error.contains("one write adds at most")), "{refused:?}");
+    client.words("MULTI").expect_ok();
+    (0..7).for_each(|_| drop(client.command(&[b"RPUSH", b"l", &element])));
+    let refused = client.words("EXEC");
+    assert!(refused.items().iter().all(|reply| reply.error().is_some_and(|it| it.starts_with("ERR"))), "{refused:?}");
+    assert_eq!(client.words("RPUSH l y").integer(), 2);
 }

@@ -190,7 +190,6 @@ pub struct Tree {
     version: TreeVersion,
     /// The number of elements below each top node.
     lengths: [usize; 2],
-    edits: u64,
     /// The number of the next new page, and its value at the last commit.
     next_page: u64,
     committed_next_page: u64,
@@ -213,7 +212,6 @@ impl Tree {
             sizes,
             version: 0,
             lengths: [0; 2],
-            edits: 0,
             next_page: FIRST_PAGE,
             committed_next_page: FIRST_PAGE,
             log: RedoLog::default(),
@@ -255,12 +253,6 @@ impl Tree {
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         size_of::<Self>() + self.nodes.bytes + 2 * self.log.bytes()
-    }
-
-    /// A number that every edit raises.
-    #[must_use]
-    pub fn edits(&self) -> u64 {
-        self.edits
     }
 
     /// Whether it was edited since the last commit.

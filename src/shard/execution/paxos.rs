@@ -34,7 +34,7 @@ use super::object::ReadObject;
 use super::own_writes::OwnWrite;
 use super::proposers::{Job, Task, take_batch};
 use super::quorum::{WriteFacts, Written, get_request, misses_own_write, put_request, read_quorum};
-use super::receipts::Doubt;
+use super::receipts::{Doubt, history_clock};
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
 use super::trees::{PendingCheckpoint, UnfinishedReply};
 use super::{Answers, Execution};
@@ -411,7 +411,10 @@ impl<D: Disk> Execution<D> {
             let mut context = if replaces { object.context() } else { Context::default() };
             if must_fence {
                 // A write that covers more than it has read is not purged before the GC horizon passes it.
-                context.insert(Dot::new(self.history_clock(core, request.partition, object).next(), Actor::CLAIMS));
+                context.insert(Dot::new(
+                    history_clock(self.engine(), core, request.partition, object).next(),
+                    Actor::CLAIMS,
+                ));
             }
             self.write_round(core, request, (write, &context), round.is_paxos.then_some(proposer))
         });

@@ -555,13 +555,16 @@ pub(super) fn read_quorum(core: &Core, asker: Asker, policy: &Policy, partition:
     if !core.serves_cut_off(policy) || asker.consistency.sets_r() || mutated(Mutation::CutOffReadNeedsR) {
         return quorum;
     }
-    let view = &core.cluster.view;
-    let is_reachable = |replica: &&NodeId| **replica == view.own || view.routes.is_up(**replica);
-    let replicas = view.routes.owners(partition);
-    match replicas.iter().filter(is_reachable).count() {
-        all if all == replicas.len() => quorum,
+    match reachable_replicas(core, partition).count() {
+        all if all == core.cluster.view.routes.owners(partition).len() => quorum,
         reachable => Quorum { r: quorum.r.min(u8::try_from(reachable).expect("replicas are few").max(1)), ..quorum },
     }
+}
+
+/// The replicas of a partition that this node considers up, in their order.
+pub(super) fn reachable_replicas(core: &Core, partition: u16) -> impl Iterator<Item = NodeId> {
+    let view = &core.cluster.view;
+    view.routes.owners(partition).iter().copied().filter(|replica| *replica == view.own || view.routes.is_up(*replica))
 }
 
 /// A write request with no causal context.

@@ -15,7 +15,7 @@
 use std::collections::VecDeque;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
-use annulus_engine::Disk;
+use annulus_engine::{Disk, Engine};
 use annulus_object::Clock;
 use annulus_object::value::or_map::{Addition, OrMap};
 use annulus_object::value::{self, Collection, Outcome, Receipt, Receipts};
@@ -77,19 +77,22 @@ impl Doubt {
     }
 }
 
-impl<D: Disk> Execution<D> {
-    /// The clock up to which a key's history may have left no trace in an object.
-    pub(super) fn history_clock(&self, core: &Core, partition: u16, object: &ReadObject<'_>) -> Clock {
-        let engine = self.engine();
-        object
-            .highest()
-            .max(core.cluster.view.dead)
-            .max(engine.floor(partition))
-            .max(engine.eviction_horizon(partition))
-    }
+/// The clock up to which a key's history may have left no trace in an object.
+pub(super) fn history_clock<D: Disk>(
+    engine: &Engine<D>,
+    core: &Core,
+    partition: u16,
+    object: &ReadObject<'_>,
+) -> Clock {
+    object.highest().max(core.cluster.view.dead).max(engine.floor(partition)).max(engine.eviction_horizon(partition))
+}
 
+impl<D: Disk> Execution<D> {
     pub(super) fn receipts_of(&self, core: &Core, partition: u16, object: &ReadObject<'_>) -> Receipts {
-        Receipts::of_stored(object.shown().and_then(|shown| shown.value), self.history_clock(core, partition, object))
+        Receipts::of_stored(
+            object.shown().and_then(|shown| shown.value),
+            history_clock(self.engine(), core, partition, object),
+        )
     }
 
     /// Completes a change that writes a collection: with versions if there are `additions` and their tag, and with a receipt.
@@ -122,7 +125,7 @@ impl<D: Disk> Execution<D> {
         if object.highest().unix_ms() + KEPT_MS < core.now.unix_ms {
             receipts.keep_newest(0);
         }
-        let base = self.history_clock(core, partition, object);
+        let base = history_clock(self.engine(), core, partition, object);
         let receipt = Receipt { node: core.cluster.view.own.raw(), token: core.next_random(), base };
         receipts.add(receipt);
         receipts.append_to(stored);

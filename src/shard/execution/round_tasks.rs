@@ -8,7 +8,7 @@ use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
-use annulus_object::{Clock, Dot, value};
+use annulus_object::{Dot, value};
 
 use super::deferred::fold_into_tree;
 use super::executor::run_handler;
@@ -18,7 +18,7 @@ use super::paxos::Round;
 use super::proposers::{Job, Task};
 use super::request::{ReplyBytes, Request};
 use super::standalone::EngineKey;
-use super::trees::{TreeSource, UnfinishedReply, paging};
+use super::trees::{TreeSource, Trees, UnfinishedReply, paging};
 use super::{Answers, Execution};
 use crate::commands::call::{NotLoaded, Stop};
 use crate::commands::draft::{Change, Draft, NewValue, Source};
@@ -185,7 +185,7 @@ impl<D: Disk> Execution<D> {
         has_applied: bool,
     ) -> Result<(Change, Option<Dot>), Box<OpenTree>> {
         core.start_timing();
-        let (first, history) = (&round.tasks[0], self.history_clock(core, round.tasks[0].command.partition, &object));
+        let first = &round.tasks[0];
         // Only the pages of a tree need the engine, and they have names of their own.
         let key = annulus_engine::Key { bytes: &[], partition: first.command.partition, hash: round.hash };
         let stored = EngineKey::new(self.store.engine_mut(), &key, core.now.unix_ms);
@@ -220,10 +220,8 @@ impl<D: Disk> Execution<D> {
             _ if is_marked => Dot::of_change(birth.clock, core.now.unix_ms),
             _ => birth,
         });
-        let now = || history.next().max(Clock::from_unix_ms(core.now.unix_ms, 0));
-        let tree_birth = |_: &_| value_dot.map_or_else(now, |birth| birth.clock);
         let merges = core.collections.additions.is_some();
-        if let Some((open, trees)) = source.tree_to_write(&change, merges, tree_birth)
+        if let Some((open, trees)) = source.tree_to_write(core, &change, merges, value_dot)
             && let Change::Set { value: new, .. } = &mut change
         {
             let mut root = trees.encode_root(core, open, is_copy);
@@ -309,7 +307,11 @@ impl<D: Disk> Execution<D> {
                     bytes_max >> 20
                 ));
             }
-            None if self.trees.lacks_room_for(open.tree.memory_bytes(), bytes_max) && task.stops.fetches > 0 => NO_ROOM,
+            None if task.stops.fetches > 0
+                && Trees::lacks_room(open.tree.memory_bytes(), self.trees.held_bytes(), bytes_max) =>
+            {
+                NO_ROOM
+            }
             None => (task.stops.fetches == FETCHES_MAX).then_some(TOO_MANY_FETCHES)?,
         };
         Some(text.to_owned())

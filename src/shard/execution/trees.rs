@@ -99,15 +99,15 @@ impl Trees {
     }
 
     /// The memory of the trees that wait for pages, and of the long replies.
-    fn held_bytes(&self) -> usize {
+    pub(super) fn held_bytes(&self) -> usize {
         let replies: usize = self.long_replies.iter().map(UnfinishedReply::memory_bytes).sum();
         replies + self.fetches.values().map(Fetch::memory_bytes).sum::<usize>()
     }
 
-    /// Whether a command's tree of this size, together with those of other commands, is beyond a limit. A small one
-    /// never is, so that long reads do not starve the others.
-    pub(super) fn lacks_room_for(&self, bytes: usize, bytes_max: usize) -> bool {
-        bytes > bytes_max / 16 && bytes + self.held_bytes() > 2 * bytes_max
+    /// Whether a command's tree of this size, together with the `others` in memory, is beyond twice the limit for one. A
+    /// small one never is, so that long reads do not starve the others.
+    pub(super) fn lacks_room(bytes: usize, others: usize, bytes_max: usize) -> bool {
+        bytes > bytes_max / 16 && bytes + others > 2 * bytes_max
     }
 
     /// Whether the core must not sleep.

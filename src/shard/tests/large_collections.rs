@@ -65,7 +65,7 @@ fn pages_do_not_count_as_keys() {
 fn watch_sees_every_write_of_a_tree() {
     let (mut node, client) = node_with("RPUSH");
     let other = node.connect(0);
-    for (command, is_aborted) in [("LLEN k", false), ("LSET k 0 0", true), ("EXPIRE k 100", true)] {
+    for (command, is_aborted) in [("LLEN k", false), ("LSET k 0 0", true), ("EXPIRE k 100; PERSIST k", true)] {
         node.expect(client, "WATCH k", &["+OK|"]);
         node.ask(other, command);
         assert_eq!(node.ask(client, "MULTI; LLEN k; EXEC")[2] == "*-1|", is_aborted, "{command}");

@@ -160,7 +160,6 @@ impl Tree {
         let (&(mut child, position), above) = path.split_last().expect("a path begins at a top node");
         let grown = self.loaded(child).growth(position..position + removed, new.clone().count());
         self.lengths[order.top() as usize] = self.lengths[order.top() as usize].strict_add_signed(grown);
-        self.edits += 1;
         self.splice(child, position..position + removed, new);
         for &(parent, position) in above.iter().rev() {
             let node = self.loaded(child);

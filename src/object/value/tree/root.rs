@@ -105,7 +105,6 @@ impl Tree {
         let mut tree = Self {
             id,
             lengths: [0; 2],
-            edits: 0,
             of_type,
             sizes: sizes(of_type),
             version,

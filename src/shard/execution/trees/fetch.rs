@@ -7,6 +7,7 @@ use annulus_engine::{Disk, Engine, Found, Key};
 use annulus_object::ObjectView;
 use annulus_object::value::tree::{InternalName, PageId, Tree, page_version};
 
+use super::Trees;
 use super::records::{Readers, Requester};
 use crate::commands::paged::{OpenTree, Unavailable};
 use crate::node::telemetry::metrics::Metric;
@@ -62,7 +63,7 @@ impl<D: Disk> Execution<D> {
         let (bytes, left) = (self.trees.fetches[&hash].memory_bytes(), self.trees.fetches[&hash].wanted.len());
         // The sum over all commands is computed once for each window.
         let is_full = bytes > bytes_max
-            || left % WINDOW == 1 && bytes > bytes_max / 16 && self.trees.held_bytes() > 2 * bytes_max;
+            || left % WINDOW == 1 && Trees::lacks_room(bytes, self.trees.held_bytes() - bytes, bytes_max);
         let fetch = self.trees.fetches.get_mut(&hash).expect("a fetch ends after its reads");
         if is_full {
             fetch.wanted.clear();

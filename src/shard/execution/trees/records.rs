@@ -20,6 +20,8 @@ use super::OwnedKey;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::object::ReadObject;
+use crate::shard::execution::quorum::reachable_replicas;
+use crate::shard::execution::receipts::history_clock;
 
 /// The most requests in flight in the replication protocol. They are outside the admission window, because writers wait
 /// for them.
@@ -207,13 +209,9 @@ impl Records {
     }
 }
 
-fn reachable_replicas(core: &Core, partition: u16) -> usize {
-    let view = &core.cluster.view;
-    view.routes.owners(partition).iter().filter(|node| **node == view.own || view.routes.is_up(**node)).count()
-}
-
 fn are_all_replicas_up(core: &Core, partition: u16) -> bool {
-    core.cluster.is_alone || reachable_replicas(core, partition) == core.cluster.view.routes.owners(partition).len()
+    core.cluster.is_alone
+        || reachable_replicas(core, partition).count() == core.cluster.view.routes.owners(partition).len()
 }
 
 /// The settings R and W are for clients. Pages need a majority, whatever these say.
@@ -224,7 +222,7 @@ fn quorum(core: &Core, partition: u16, readers: Readers) -> Quorum {
         Readers::Memory | Readers::One => 1,
         Readers::Majority => majority,
         Readers::AllReachable | Readers::All => {
-            u8::try_from(reachable_replicas(core, partition)).unwrap_or(n).clamp(1, n)
+            u8::try_from(reachable_replicas(core, partition).count()).unwrap_or(n).clamp(1, n)
         }
     };
     Quorum { n, r, w: majority, pr: if readers.more().is_none() { r } else { 0 }, pw: 0, dw: dw.min(majority) }
@@ -357,7 +355,7 @@ impl<D: Disk> Execution<D> {
         };
         // The write gets a dot above its root's. A tombstone that covers more than it has read stays until the GC
         // horizon passes it, and keeps late checkpoints away.
-        let lasts = write.value.is_none().then(|| self.history_clock(core, key.partition, &object).next());
+        let lasts = write.value.is_none().then(|| history_clock(self.engine(), core, key.partition, &object).next());
         let above = root.clock.max(lasts.unwrap_or(Clock::ZERO));
         if above > object.highest() {
             context.insert(Dot::new(above, Actor::CLAIMS));

@@ -2,7 +2,7 @@
 
 use annulus_engine::Disk;
 use annulus_object::value::tree::{InternalName, Missing, RootId, Tree};
-use annulus_object::{Clock, value};
+use annulus_object::{Clock, Dot, value};
 
 use super::Trees;
 use crate::commands::Args;
@@ -12,6 +12,7 @@ use crate::commands::draft::{Change, Content, Metadata, NewValue, Source, Value}
 use crate::commands::paged::{OpenTree, Paging};
 use crate::shard::core::Core;
 use crate::shard::execution::object::ReadObject;
+use crate::shard::execution::receipts::history_clock;
 use crate::shard::execution::standalone::{EngineKey, Unwritten};
 
 /// The most pages that a run of a command loads. `fetch` loads further ones in steps.
@@ -63,13 +64,14 @@ impl<'a, D: Disk> TreeSource<'a, D> {
     }
 
     /// The tree whose root a change writes: the open one, or a new one for a packed collection that has outgrown its
-    /// record. `birth` is for the id of a new one. A hash or a set that `merges` has versions, and stays packed.
+    /// record. A new one is as old as `value_dot`, or is born now. A hash or a set that `merges` has versions, and stays packed.
     #[inline]
     pub(in crate::shard::execution) fn tree_to_write(
         &mut self,
+        core: &Core,
         change: &Change,
         merges: bool,
-        birth: impl FnOnce(&Self) -> Clock,
+        value_dot: Option<Dot>,
     ) -> Option<(&mut OpenTree, &mut Trees)> {
         match change {
             Change::Set { value: NewValue::Tree(_), .. } => assert!(self.is_current, "a command has edited the tree"),
@@ -77,13 +79,24 @@ impl<'a, D: Disk> TreeSource<'a, D> {
                 if packed.len() > self.paging.packed_bytes_max() && !value::only_removes(packed) =>
             {
                 let packed = change.collection().filter(|new| !(merges && new.of_type().is_mergeable()))?;
-                let (birth, bytes_max) = (birth(self), self.key.engine.value_bytes_max());
+                let (birth, bytes_max) = (
+                    value_dot.map_or_else(|| self.new_birth(core), |dot| dot.clock),
+                    self.key.engine.value_bytes_max(),
+                );
                 self.open = Some(self.trees.paginate(packed, self.paging, birth, bytes_max)?);
                 self.is_current = true;
             }
             _ => return None,
         }
         Some((self.open.as_deref_mut()?, self.trees))
+    }
+
+    /// A clock that no FLUSHALL and no eviction has passed.
+    fn new_birth(&self, core: &Core) -> Clock {
+        let engine = &*self.key.engine;
+        let past =
+            self.object.map_or(engine.clock(), |object| history_clock(engine, core, self.key.key.partition, &object));
+        past.next().max(Clock::from_unix_ms(core.now.unix_ms, 0))
     }
 
     /// Writes a change to the engine of a standalone node, and starts a checkpoint if one is due.
@@ -95,9 +108,8 @@ impl<'a, D: Disk> TreeSource<'a, D> {
         args: Args<'_>,
         merges: bool,
     ) -> Result<(), Unwritten> {
-        let birth = |source: &Self| source.key.engine.clock().next().max(Clock::from_unix_ms(core.now.unix_ms, 0));
         let (Some((open, trees)), Change::Set { value, expires_at_ms }) =
-            (self.tree_to_write(change, merges, birth), change)
+            (self.tree_to_write(core, change, merges, None), change)
         else {
             return self.key.write(change, args);
         };

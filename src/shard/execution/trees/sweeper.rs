@@ -16,7 +16,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use annulus_cluster::placement::route::Routes;
 use annulus_engine::record::RecordRef;
 use annulus_engine::{AnchorId, Disk, Key, ScanEntry};
 use annulus_object::value::TypedValue;
@@ -30,6 +29,7 @@ use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::proposers::Job;
+use crate::shard::execution::quorum::reachable_replicas;
 use crate::shard::execution::{Execution, Fetched, Reading};
 
 /// The least time between two visits of an anchor.
@@ -127,9 +127,7 @@ fn is_root_of(tree: TreeId, sibling: &SiblingRef<'_>) -> bool {
 
 /// Whether this node sweeps a partition.
 fn is_first_replica(core: &Core, partition: u16) -> bool {
-    let view = &core.cluster.view;
-    let first = || view.routes.owners(partition).iter().find(|node| **node == view.own || view.routes.is_up(**node));
-    core.cluster.is_alone || first() == Some(&view.own)
+    core.cluster.is_alone || reachable_replicas(core, partition).next() == Some(core.cluster.view.own)
 }
 
 impl<D: Disk> Execution<D> {

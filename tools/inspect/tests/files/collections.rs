@@ -4,6 +4,7 @@ use std::path::Path;
 
 use crate::support::*;
 use annulus_object::value::or_map::OrMap;
+use annulus_object::value::tree::{PageSizes, Tree, TreeId};
 use annulus_object::value::{self, Collection, CollectionType, Element, Receipt, Receipts};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -129,4 +130,25 @@ fn verify_reports_a_typed_value_that_does_not_parse() {
         inspect(&["verify", path]).expect(2).expect_text(&findings);
         inspect(&["dump", path]).expect_text(&["typed value that does not parse"]);
     }
+}
+
+#[test]
+fn verify_checks_that_a_tree_has_its_pages() {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/trees-1");
+    inspect(&["verify", text(&fixture)]).expect(0).expect_text(&["large collections checked: 4"]);
+    // A root whose log was trimmed, although no page was stored.
+    let list = packed(CollectionType::List, &[("0123456789", &b""[..]); 100]);
+    let sizes = PageSizes::of(CollectionType::List, 8);
+    let mut tree = Tree::from_packed(TreeId(7), value::collection_of(&list).unwrap(), sizes);
+    tree.commit(1);
+    tree.trim_log(tree.root_id().version);
+    let directory = TempDir::new().unwrap();
+    write(
+        directory.path(),
+        &[record(b"{file}torn", 80, &Says::Value(&tree.encode_root()))],
+        &[record(b"{log}a", 80, &Says::Value(b"1"))],
+    );
+    inspect(&["verify", text(directory.path())])
+        .expect(2)
+        .expect_text(&["the list \"{file}torn\" lacks page", "1 damaged"]);
 }
