@@ -20,6 +20,7 @@ const POINTER_BYTES: usize = 24;
 pub(super) const FAN_OUT_MIN: usize = 4;
 /// Bytes of an element in a packed collection beside its contents.
 const SLOT_BYTES: usize = 5;
+const PREFETCHED_LINES: usize = 16;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pointer<'a> {
@@ -76,6 +77,13 @@ impl Node {
         Collection::parse(&self.packed).expect("nodes are checked when they are loaded")
     }
 
+    /// Loads its first cache lines at once. A search would wait for them one after the other.
+    #[inline]
+    pub(super) fn prefetch(&self) -> &Self {
+        std::hint::black_box(self.packed.iter().step_by(64).take(PREFETCHED_LINES).fold(0, |all, byte| all | byte));
+        self
+    }
+
     /// The number of elements in and below it.
     pub(super) fn count(&self) -> usize {
         if self.height == 0 { self.view().len() } else { self.pointers().map(|pointer| pointer.count).sum() }
@@ -101,18 +109,21 @@ impl Node {
         shares.filter(|(_, share)| !share.is_empty())
     }
 
+    #[inline]
     pub(super) fn pointer(&self, position: usize) -> Pointer<'_> {
         decode_pointer(self.view().at(position))
     }
 
     /// The position of the child in which a sort key belongs.
+    #[inline]
     pub(super) fn child_for(&self, key: &[u8]) -> usize {
         let view = self.view();
         let (mut low, mut high) = (1, view.len());
         while low < high {
             let middle = low.midpoint(high);
-            (low, high) =
-                if view.at(middle).label[POINTER_BYTES..] <= *key { (middle + 1, high) } else { (low, middle) };
+            // Separators are short, and most differ from the key in their first byte.
+            let is_at_most_key = view.at(middle).label[POINTER_BYTES..].iter().le(key);
+            (low, high) = if is_at_most_key { (middle + 1, high) } else { (low, middle) };
         }
         low - 1
     }

@@ -72,7 +72,7 @@ impl Tree {
             let position = choose(node);
             let id = node.pointer(position).id;
             path.push((number, position));
-            (number, node) = (id.number, self.page(id)?);
+            (number, node) = (id.number, self.page(id)?.prefetch());
         }
         path.push((number, 0));
         Ok((path, node))
