@@ -248,6 +248,12 @@ impl<D: Disk> Engine<D> {
             .or(self.flush_all.pending.map(|marker| marker.commit))
     }
 
+    /// Whether the disk is writing a key's last record, and no further record waits. The key's next record then becomes
+    /// durable no later if it is put when that write has ended.
+    pub fn is_last_in_log(&self, key: &Key<'_>) -> bool {
+        self.open_commit(key).is_some_and(|commit| !self.wal.instances[usize::from(commit.instance)].has_waiting())
+    }
+
     /// Describes a key without reading its record. Keys with the same 72 bits of hash are not distinguished.
     pub fn describe(&self, key: &Key<'_>, now_ms: u64) -> Option<Description> {
         if let Some(pending) = self.pending.get(key.hash) {

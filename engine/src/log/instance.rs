@@ -331,6 +331,11 @@ impl LogInstance {
         self.depth() == 0
     }
 
+    /// Whether a frame waits for its write to begin.
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// Commits whose records are pending.
     pub(crate) fn depth(&self) -> usize {
         self.waiting.len() + usize::from(self.in_flight.is_some()) + usize::from(self.unentered.is_some())

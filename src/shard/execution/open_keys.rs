@@ -1,6 +1,7 @@
 //! Write combining on a standalone node. The record of a collection holds all its elements, so a busy key would be
 //! written whole for each command. From a key's second write in an event-loop iteration on, the key stays *open*: its
 //! commands change one buffer, and the end of the iteration writes it once. A tree stays open from its first write on.
+//! While the disk writes a key's previous record, the key stays open beyond the iteration, so a group commit holds it once.
 //!
 //! Invariant: every command on an open key runs on its buffer or waits, and its reply waits for the buffer's write.
 
@@ -151,8 +152,12 @@ impl<D: Disk> Execution<D> {
 
     /// Returns whether the key was closed.
     fn write_open_key(&mut self, core: &mut Core, answers: &mut impl Answers, hash: u128) -> bool {
+        let is_awaited = self.is_stalled() || !self.queues.is_empty();
         let open = self.open.keys.get_mut(&hash).expect("the key is open");
-        let key = Key { bytes: &open.name, partition: open.partition, hash };
+        let (key, engine) = (Key { bytes: &open.name, partition: open.partition, hash }, self.store.engine());
+        if !is_awaited && engine.durability() == Durability::Sync && engine.is_last_in_log(&key) {
+            return false;
+        }
         let stored = EngineKey::new(self.store.engine_mut(), &key, core.now.unix_ms);
         let (mut source, mut error) = (TreeSource::new(stored, &mut self.trees, paging(core)), Vec::new());
         source.resume(open.tree.take());
