@@ -10,7 +10,7 @@ use annulus_object::value::{Collection, CollectionType, Element, Elements};
 use super::call::{Call, ReplyWriter, SYNTAX_ERROR, Scope, Stop};
 use super::data::parse_integer;
 use super::draft::Source;
-use super::paged::{LongReply, WriteElement};
+use super::paged::{LongReply, OpenTree, WriteElement};
 use super::{Args, blocking, glob};
 use crate::limits;
 
@@ -130,16 +130,14 @@ pub(super) fn write_range(
     (ranks, from): (Range<usize>, End),
     write: WriteElement,
 ) -> Result<(), Stop> {
-    let open = call.key.tree().filter(|open| !open.never_waits);
-    let step = open.map_or(usize::MAX, |open| open.paging.reply_step());
-    let collection = call.key.collection(of_type)?;
-    let mut elements = collection.range(ranks.clone())?;
-    if ranks.len() > step && !call.scope.is_nested && matches!(collection, Elements::Paged(_)) {
-        drop(elements);
+    let is_long = |open: &&mut OpenTree| ranks.len() > open.paging.reply_step() && !open.never_waits;
+    if let Some(open) = call.key.tree().filter(|open| is_long(open) && !call.scope.is_nested) {
+        open.check_loaded(ranks.clone())?;
         let reply = call.reply.out[call.reply_start..].to_vec();
-        call.key.tree().expect("it is open").obstacle.long_reply = Some(LongReply { reply, ranks, from, write });
+        open.obstacle.long_reply = Some(LongReply { reply, ranks, from, write });
         return Err(Stop::NotLoaded);
     }
+    let mut elements = call.key.collection(of_type)?.range(ranks)?;
     match from {
         End::Front => elements.try_for_each(|element| write(&mut call.reply, element)),
         End::Back => elements.rev().try_for_each(|element| write(&mut call.reply, element)),

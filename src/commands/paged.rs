@@ -10,14 +10,17 @@
 //!
 //! Invariant: a command that stops leaves the tree with the elements that it had before.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use annulus_object::value::tree::{Missing, PageId, PageSizes, Tree};
+use annulus_object::value::tree::{Missing, PageId, PageSizes, RootId, Tree};
 use annulus_object::value::{CollectionMut, CollectionType, Element, MapEditor};
 
 use super::call::{ReplyWriter, Stop, split_mix};
 use super::elements::End;
+
+/// The pages of a reply with up to this many steps are checked at once.
+const STEPS_CHECKED_AT_ONCE: usize = 4;
 
 /// The sizes that follow from the setting `page-size`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +72,10 @@ pub(crate) struct LongReply {
 pub(crate) struct Obstacle {
     /// Pages that are not in this node's memory.
     pub(crate) missing: Vec<PageId>,
+    /// Pages that the next commands will probably lack.
+    pub(crate) prefetched: BTreeSet<PageId>,
+    /// Ranks whose pages are too many to check in one step.
+    pub(crate) unchecked: Range<usize>,
     /// The redo log needs a checkpoint first.
     pub(crate) is_log_full: bool,
     pub(crate) long_reply: Option<LongReply>,
@@ -76,7 +83,7 @@ pub(crate) struct Obstacle {
 
 impl Obstacle {
     pub(super) fn is_none(&self) -> bool {
-        self.missing.is_empty() && !self.is_log_full && self.long_reply.is_none()
+        self.missing.is_empty() && self.unchecked.is_empty() && !self.is_log_full && self.long_reply.is_none()
     }
 }
 
@@ -87,6 +94,8 @@ pub(crate) enum Unavailable {
     Unreachable,
     /// No replica has it: the tree is torn.
     Lost,
+    /// This version cannot decode it.
+    Unreadable,
 }
 
 /// A tree that commands work on.
@@ -100,8 +109,12 @@ pub(crate) struct OpenTree {
     /// With `never_waits`: the stored pages that were fetched, by number. Several commands then run again together, and
     /// a savepoint between them overwrites the loaded pages.
     pub(crate) copies: BTreeMap<u64, Vec<u8>>,
+    /// A fetch has loaded the pages of these ranks of this root. The range is empty if it has failed, or is out of date.
+    pub(crate) checked: Option<(RootId, Range<usize>)>,
     /// Commands neither wait for a checkpoint nor reply in steps.
     pub(crate) never_waits: bool,
+    /// A prefetched page was too large to keep, so no more are prefetched.
+    pub(crate) has_large_pages: bool,
     /// The length of the redo log before the commands that the next root includes.
     pub(crate) written_log_bytes: usize,
     /// An estimate of the bytes that the uncommitted edits add to the redo log.
@@ -119,7 +132,9 @@ impl OpenTree {
             obstacle,
             unavailable,
             copies: BTreeMap::new(),
+            checked: None,
             never_waits: false,
+            has_large_pages: false,
             written_log_bytes: 0,
             added_bytes: 0,
             random: seed,
@@ -144,6 +159,26 @@ impl OpenTree {
     pub(crate) fn roll_back(&mut self) {
         self.tree.roll_back();
         self.added_bytes = 0;
+    }
+
+    /// Stops unless the pages of some ranks are loaded. A fetch checks a long range in steps. If the root changes meanwhile,
+    /// the range is checked at once, so that writes through other nodes cannot starve the reader.
+    pub(super) fn check_loaded(&mut self, ranks: Range<usize>) -> Result<(), Stop> {
+        match &self.checked {
+            Some((root, checked)) if (*root, checked) == (self.tree.root_id(), &ranks) && !self.tree.is_dirty() => {
+                Ok(())
+            }
+            None if ranks.len() > STEPS_CHECKED_AT_ONCE * self.paging.reply_step() => {
+                self.obstacle.unchecked = ranks;
+                Err(Stop::NotLoaded)
+            }
+            _ => Ok(self.tree.range(ranks).map(drop)?),
+        }
+    }
+
+    /// Notes that pages may have been unloaded or replaced since a fetch checked them.
+    pub(crate) fn distrust_check(&mut self) {
+        self.checked.iter_mut().for_each(|(_, ranks)| *ranks = 0..0);
     }
 
     /// Makes room in the redo log for an edit that adds `growth` bytes. The root must stay within `bytes_max`.

@@ -18,7 +18,7 @@ use super::paxos::Round;
 use super::proposers::{Job, Task};
 use super::request::{ReplyBytes, Request};
 use super::standalone::EngineKey;
-use super::trees::{TreeSource, Trees, UnfinishedReply, paging};
+use super::trees::{TreeSource, Trees, UNREADABLE, UnfinishedReply, paging};
 use super::{Answers, Execution};
 use crate::commands::call::{NotLoaded, Stop};
 use crate::commands::draft::{Change, Draft, NewValue, Source};
@@ -201,6 +201,7 @@ impl<D: Disk> Execution<D> {
         let (count, birth) = match ran {
             Ok(ran) => ran,
             Err(NotLoaded) => {
+                source.prefetch_for(core, round.tasks.make_contiguous());
                 let open = source.take_tree().expect("the object is here, so the tree has stopped the command");
                 round.long_reply = Some(Box::new(UnfinishedReply::of(&round.tasks[0].command, open)?));
                 round.tasks[0].command.with(|request| core.count_call(request.row, request.args, &[]));
@@ -246,6 +247,7 @@ impl<D: Disk> Execution<D> {
         open.roll_back();
         if round.tasks[0].stops.fetches == 0 {
             // The pages of earlier commands must not count against this one.
+            open.distrust_check();
             open.tree.unload_pages(open.tree.memory_bytes().saturating_sub(self.loaded_bytes_max() / 2));
         }
         let (hash, tree, is_log_full) = (round.hash, open.tree.id(), open.obstacle.is_log_full);
@@ -297,6 +299,7 @@ impl<D: Disk> Execution<D> {
         let text = match open.obstacle.missing.iter().find_map(|id| open.unavailable.get(id)) {
             Some(Unavailable::Lost) => TORN,
             Some(Unavailable::Unreachable) => PAGES_UNREACHABLE,
+            Some(Unavailable::Unreadable) => UNREADABLE,
             None if open.obstacle.is_log_full => {
                 (task.stops.checkpoints == CHECKPOINTS_MAX).then_some(NO_CHECKPOINT)?
             }

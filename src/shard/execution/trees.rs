@@ -3,7 +3,7 @@
 //! ```text
 //! command ─▶ source: the open tree, from `cache` ─▶ root ─▶ the key's write, standalone or by CASPaxos
 //!               │ lacks pages                        └─▶ checkpoint: anchor, pages; a later root drops their patches
-//!               ├─▶ fetch, then run again
+//!               ├─▶ prefetch, fetch, then run again
 //!               └─▶ long_replies                     sweeper: anchor ─▶ the owner has no such tree ─▶ delete the pages
 //! ```
 //!
@@ -23,9 +23,12 @@ mod cache;
 mod checkpoint;
 mod fetch;
 mod long_replies;
+mod prefetch;
 mod records;
 mod source;
 mod sweeper;
+
+use std::collections::VecDeque;
 
 use annulus_engine::{Commit, Disk, Key};
 use annulus_object::KeyMap;
@@ -42,7 +45,7 @@ use long_replies::LongReplies;
 pub(super) use long_replies::UnfinishedReply;
 pub(super) use records::RecordOperation;
 use records::Records;
-pub(super) use source::TreeSource;
+pub(super) use source::{TreeSource, UNREADABLE};
 use sweeper::Sweeper;
 
 /// A core's open trees take at most this share of its memory limit, beside those that commands wait for.
@@ -72,6 +75,8 @@ pub(in crate::shard) struct Trees {
     checkpoints: Checkpoints,
     /// By the hash of the key whose commands wait.
     fetches: KeyMap<Fetch>,
+    /// The fetches that check further ranks in one of the next event-loop iterations.
+    range_checks: VecDeque<u128>,
     long_replies: LongReplies,
     records: Records,
     sweeper: Sweeper,
@@ -87,6 +92,7 @@ impl Trees {
             cache: TreeCache::new(limit_bytes / CACHE_SHARE, seed),
             checkpoints: Checkpoints::default(),
             fetches: KeyMap::default(),
+            range_checks: VecDeque::new(),
             long_replies: LongReplies::default(),
             records: Records::default(),
             sweeper: Sweeper::default(),
@@ -114,6 +120,7 @@ impl Trees {
     #[inline]
     pub(in crate::shard) fn has_due(&self) -> bool {
         self.has_written_much
+            || !self.range_checks.is_empty()
             || !self.long_replies.is_empty()
             || self.records.has_due()
             || self.sweeper.has_due()
@@ -137,6 +144,7 @@ impl<D: Disk> Execution<D> {
         self.trees.records.begin_iteration();
         if self.trees.has_due() {
             self.trees.has_written_much = false;
+            self.continue_range_checks();
             self.continue_long_replies(core, answers);
             self.continue_sweeps(core);
             self.run_records(core);

@@ -1,4 +1,4 @@
-//! Large collections: long replies, scans, WATCH, and the salvage of a torn tree.
+//! Large collections: long replies, prefetching, shared writes, scans, WATCH, and the salvage of a torn tree.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,25 @@ use super::*;
 
 /// A node with tiny pages, whose key `k` gets the elements 0 to 499 from a command.
 fn node_with(command: &str) -> (Cluster, usize) {
-    let mut node = Cluster::new(1, 1 << 20);
+    fill(Cluster::new(1, 1 << 20), command)
+}
+
+fn fill(mut node: Cluster, command: &str) -> (Cluster, usize) {
     let client = node.connect(0);
     node.expect(client, "CONFIG SET page-size 8", &["+OK|"]);
     let elements: Vec<String> = (0..500).map(|element| element.to_string()).collect();
     node.expect(client, &format!("{command} k {}", elements.join(" ")), &[":500|"]);
     (node, client)
+}
+
+/// Unloads the pages of `k`: the root of a write drops the stored patches, and another page size closes the tree.
+fn unload(node: &mut Cluster, client: usize, write: &str) {
+    assert!(!node.ask(client, write)[0].starts_with('-'));
+    node.expect(client, "CONFIG SET page-size 9", &["+OK|"]);
+}
+
+fn records_written(node: &Cluster) -> u64 {
+    node.cores[0].shard.execution.engine().statistics().counts.records_written
 }
 
 fn numbers(reply: &str) -> Vec<usize> {
@@ -73,11 +86,56 @@ fn watch_sees_every_write_of_a_tree() {
 }
 
 #[test]
-fn a_salvage_keeps_the_rest_of_a_torn_tree() {
+fn the_pages_of_a_pipeline_are_read_together() {
+    let (mut node, client) = fill(Cluster::new(1, 0), "SADD");
+    unload(&mut node, client, "SREM k 499");
+    node.say(client, &(0..40).map(|member| format!("SREM k {member}; SISMEMBER k {member};")).collect::<String>());
+    let (mut replies, mut most_reads) = (Vec::new(), 0);
+    while replies.len() < 80 {
+        node.completions_max = 0;
+        node.turns(0, 3);
+        most_reads = most_reads.max(node.in_flight());
+        node.completions_max = usize::MAX;
+        node.turn(0);
+        replies.extend(node.replies(client));
+    }
+    assert!(most_reads >= 10, "{most_reads}");
+    assert_eq!(replies.concat(), ":1|:0|".repeat(40));
+    node.expect(client, "SCARD k", &[":459|"]);
+}
+
+#[test]
+fn the_writes_that_wait_for_one_commit_share_a_root() {
     let (mut node, client) = node_with("RPUSH");
-    // The next root drops the patches, and another page size closes the tree.
-    node.expect(client, "RPOP k", &[&bulk("499")]);
-    node.expect(client, "CONFIG SET page-size 9", &["+OK|"]);
+    node.expect(client, "CONFIG SET page-size 1024; LTRIM k 0 1", &["+OK|", "+OK|"]);
+    node.expect(client, "RPOP k", &[&bulk("1")]);
+    let before = records_written(&node);
+    node.completions_max = 0;
+    for _ in 0..10 {
+        node.say(client, "RPUSH k x");
+        node.turn(0);
+    }
+    assert!(node.replies(client).is_empty());
+    node.completions_max = 1;
+    node.settle();
+    assert_eq!((node.replies(client).pop().as_deref(), records_written(&node) - before), (Some(":11|"), 2));
+}
+
+#[test]
+fn a_command_on_all_keys_does_not_overtake_a_shared_write() {
+    let (mut node, client) = node_with("RPUSH");
+    node.completions_max = 0;
+    for commands in ["RPUSH k x", "RPUSH k y", "FLUSHALL; EXISTS k"] {
+        node.say(client, commands);
+        node.turn(0);
+    }
+    node.completions_max = 1;
+    node.settle();
+    assert_eq!(node.replies(client), [":501|", ":502|", "+OK|", ":0|"]);
+}
+
+/// Overwrites or deletes a page of `k` in the engine.
+fn replace_page(node: &mut Cluster, value: Option<&[u8]>) {
     let shard = &mut node.cores[0].shard;
     let (partition, now_ms) =
         (slot::partition(slot::of_key(b"k"), shard.core.map.partitions()), shard.core.now.unix_ms);
@@ -85,8 +143,28 @@ fn a_salvage_keeps_the_rest_of_a_torn_tree() {
     let Found::Here { record, .. } = engine.find(&engine.key(b"k", partition), now_ms) else {
         panic!("it was just written")
     };
-    let page = InternalName::Page(RootId::of(record.value(now_ms)).unwrap().tree, FIRST_PAGE + 3).encode();
-    assert!(engine.delete(&engine.key(&page, partition), now_ms).unwrap().is_some());
+    let name = InternalName::Page(RootId::of(record.value(now_ms)).unwrap().tree, FIRST_PAGE + 3).encode();
+    let page = engine.key(&name, partition);
+    match value {
+        Some(value) => drop(engine.put(&page, value, 0, now_ms).unwrap()),
+        None => assert!(engine.delete(&page, now_ms).unwrap().is_some()),
+    }
+}
+
+#[test]
+fn a_page_of_a_newer_version_is_not_salvaged() {
+    let (mut node, client) = node_with("RPUSH");
+    unload(&mut node, client, "RPOP k");
+    replace_page(&mut node, Some(b"a page of another format"));
+    let said = node.ask(client, "LPOS k absent; DYN.SALVAGE k; LLEN k");
+    assert!(said[..2].iter().all(|error| error.contains("upgrade this node")) && said[2] == ":499|", "{said:?}");
+}
+
+#[test]
+fn a_salvage_keeps_the_rest_of_a_torn_tree() {
+    let (mut node, client) = node_with("RPUSH");
+    unload(&mut node, client, "RPOP k");
+    replace_page(&mut node, None);
     let said = node.ask(client, "LPOS k absent; DYN.SALVAGE k; LPOS k absent; LLEN k; DYN.SALVAGE k");
     assert!(said[0].contains("annulus admin salvage"), "{said:?}");
     let kept: usize = said[3].trim_matches([':', '|']).parse().unwrap();

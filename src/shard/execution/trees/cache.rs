@@ -9,7 +9,7 @@ use crate::commands::call::split_mix;
 use crate::commands::paged::{Obstacle, OpenTree};
 
 /// A tree that was not used for this long is closed.
-const IDLE_US: u64 = 30_000_000;
+const IDLE_US: u64 = 240_000_000;
 /// The most bytes that are unloaded at once.
 const STEP_BYTES: usize = 1 << 20;
 /// The most trees that a step looks at.
@@ -72,7 +72,7 @@ impl TreeCache {
         if open.tree.is_dirty() {
             open.roll_back();
         }
-        (open.obstacle, open.never_waits) = (Obstacle::default(), false);
+        (open.obstacle, open.checked, open.never_waits) = (Obstacle::default(), None, false);
         open.unavailable.clear();
         open.copies.clear();
         let slot = self.slots.entry(hash).or_insert_with(|| {

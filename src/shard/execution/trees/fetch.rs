@@ -1,15 +1,19 @@
 //! Fetches the pages that the first command of a key's CASPaxos round lacks, from the disk or from other replicas. The
 //! key's rounds wait meanwhile, and hold no promise. Then the round begins again.
 //!
-//! Any copy of the right version will do (rule P3). So one replica is asked first, then a majority, then all.
+//! Any copy of the right version will do (rule P3). So one replica is asked first, then a majority, then all. For a
+//! prefetched page only one is asked.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
 
 use annulus_engine::{Disk, Engine, Found, Key};
 use annulus_object::ObjectView;
-use annulus_object::value::tree::{InternalName, PageId, Tree, page_version};
+use annulus_object::value::tree::{InternalName, Missing, PageId, Tree, page_version};
 
 use super::Trees;
 use super::records::{Readers, Requester};
-use crate::commands::paged::{OpenTree, Unavailable};
+use crate::commands::paged::{Obstacle, OpenTree, Unavailable};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
@@ -18,6 +22,8 @@ use crate::shard::execution::Execution;
 const WINDOW: usize = 128;
 /// One command may load half of its core's memory limit, but at least and at most these bytes.
 const LOADED_BYTES: std::ops::RangeInclusive<usize> = 64 << 20..=2 << 30;
+/// A larger page is loaded only for the command that waits for it, whose limit it counts against.
+const PREFETCHED_PAGE_BYTES_MAX: usize = 32 << 10;
 
 /// The pages that a key's first command waits for.
 #[derive(Debug)]
@@ -26,12 +32,26 @@ pub(super) struct Fetch {
     partition: u16,
     /// The next page is the last.
     wanted: Vec<PageId>,
+    /// The wanted pages that only later commands need.
+    prefetched: BTreeSet<PageId>,
+    /// The ranks of a long reply, and the first whose page may not be loaded yet.
+    ranks: Range<usize>,
+    next_rank: usize,
     reads: usize,
 }
 
 impl Fetch {
     pub(super) fn memory_bytes(&self) -> usize {
         self.open.tree.memory_bytes()
+    }
+
+    /// Checks the next ranks of a long reply, and wants the pages that they lack.
+    fn check_next_ranks(&mut self) {
+        let end = self.ranks.end.min(self.next_rank + self.open.paging.reply_step());
+        match self.open.tree.range(self.next_rank..end) {
+            Ok(_) => self.next_rank = end,
+            Err(Missing(pages)) => self.wanted.extend(pages.into_iter().rev()),
+        }
     }
 }
 
@@ -50,11 +70,22 @@ impl<D: Disk> Execution<D> {
 
     /// Fetches the pages that a tree lacks, gives it to the key's proposer, and schedules the next round.
     pub(in crate::shard::execution) fn fetch(&mut self, hash: u128, partition: u16, mut open: Box<OpenTree>) {
-        let mut wanted = std::mem::take(&mut open.obstacle).missing;
-        wanted.sort_unstable_by(|one, other| other.cmp(one));
-        wanted.dedup();
-        let other = self.trees.fetches.insert(hash, Fetch { open, partition, wanted, reads: 0 });
+        let Obstacle { mut missing, mut prefetched, unchecked, .. } = std::mem::take(&mut open.obstacle);
+        missing.sort_unstable_by(|one, other| other.cmp(one));
+        missing.dedup();
+        prefetched.retain(|id| missing.binary_search_by(|other| id.cmp(other)).is_err());
+        let wanted = prefetched.iter().copied().chain(missing).collect();
+        let fetch =
+            Fetch { open, partition, wanted, prefetched, next_rank: unchecked.start, ranks: unchecked, reads: 0 };
+        let other = self.trees.fetches.insert(hash, fetch);
         assert!(other.is_none(), "a key has one round at a time");
+        self.continue_fetch(hash);
+    }
+
+    /// Takes a step of one fetch that checks a long range.
+    pub(super) fn continue_range_checks(&mut self) {
+        let Some(hash) = self.trees.range_checks.pop_front() else { return };
+        self.trees.fetches.get_mut(&hash).expect("a fetch ends after its checks").check_next_ranks();
         self.continue_fetch(hash);
     }
 
@@ -76,10 +107,18 @@ impl<D: Disk> Execution<D> {
             let key = self.store.engine().key(&name, fetch.partition);
             self.trees.records.read(&key, Readers::Memory, Requester::Fetch(hash, id));
         }
-        if fetch.reads == 0 {
-            self.proposers.of(hash).tree = self.trees.fetches.remove(&hash).map(|fetch| fetch.open);
-            self.proposers.retry(hash, Default::default());
+        if fetch.reads > 0 {
+            return;
         }
+        if fetch.next_rank < fetch.ranks.end && !is_full && fetch.open.unavailable.is_empty() {
+            return self.trees.range_checks.push_back(hash);
+        }
+        let Fetch { mut open, ranks, next_rank, .. } = self.trees.fetches.remove(&hash).expect("it was found");
+        if !ranks.is_empty() {
+            open.checked = Some((open.tree.root_id(), ranks.start..next_rank));
+        }
+        self.proposers.of(hash).tree = Some(open);
+        self.proposers.retry(hash, Default::default());
     }
 
     /// Handles a page's object from some replicas; `None` if too few have answered.
@@ -99,23 +138,32 @@ impl<D: Disk> Execution<D> {
             .into_iter()
             .flat_map(ObjectView::siblings)
             .any(|it| it.value.is_some_and(|page| page_version(page).is_none()));
+        let is_prefetched = fetch.prefetched.contains(&id);
         let is_settled = if readers == Readers::Memory {
             supply_from_memory(self.store.engine_mut(), key, tree, id)
+        } else if is_prefetched && object.is_some_and(|object| object.len() > PREFETCHED_PAGE_BYTES_MAX) {
+            fetch.open.has_large_pages = true;
+            fetch.wanted.retain(|id| !fetch.prefetched.contains(id));
+            true
         } else {
             core.counts.add(Metric::PagesFetched, 1);
             // A copy that is too new does no harm: the next round's root then names another version of the page.
             let copy = copies.find(|copy| tree.supply(id, Some(copy)).is_ok());
             fetch.open.copies.extend(copy.filter(|_| fetch.open.never_waits).map(|copy| (id.number, copy.to_vec())));
-            copy.is_some()
+            copy.is_some() || is_prefetched
         };
         match readers.more() {
             _ if is_settled => {}
             Some(more) => return self.trees.records.read(key, more, Requester::Fetch(hash, id)),
             None => {
-                let is_lost = object.is_some() && readers == Readers::All && !is_unknown;
-                fetch.open.unavailable.insert(id, if is_lost { Unavailable::Lost } else { Unavailable::Unreachable });
+                let why = match readers {
+                    _ if is_unknown => Unavailable::Unreadable,
+                    Readers::All if object.is_some() => Unavailable::Lost,
+                    _ => Unavailable::Unreachable,
+                };
+                fetch.open.unavailable.insert(id, why);
                 // Only a salvage goes on without a page.
-                fetch.wanted.retain(|_| is_lost);
+                fetch.wanted.retain(|_| why == Unavailable::Lost);
             }
         }
         fetch.reads -= 1;

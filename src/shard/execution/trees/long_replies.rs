@@ -13,6 +13,9 @@ use crate::shard::core::Core;
 use crate::shard::execution::request::{Parked, Reply, ReplyTo};
 use crate::shard::execution::{Answers, Execution};
 
+/// The most bytes by which an element is longer in a reply than in its page.
+const FRAMING_BYTES_MAX: usize = 48;
+
 /// A long reply, and the tree with its elements.
 #[derive(Debug)]
 pub(in crate::shard::execution) struct UnfinishedReply {
@@ -43,9 +46,15 @@ impl UnfinishedReply {
         let step = if *from == End::Front { ranks.start..ranks.start + count } else { ranks.end - count..ranks.end };
         *ranks = if *from == End::Front { step.end..ranks.end } else { ranks.start..step.start };
         let mut elements = self.open.tree.range(step).expect("the command has found all pages loaded");
-        let reply = &mut ReplyWriter { out: reply, protocol: self.protocol };
+        let (before, reply) = (reply.len(), &mut ReplyWriter { out: reply, protocol: self.protocol });
         while let Some(element) = if *from == End::Front { elements.next() } else { elements.next_back() } {
             write(reply, element).expect("writing a reply never fails");
+        }
+        // Growing a long reply copies it in one step, so it gets room for the rest early.
+        let step_bytes = reply.out.len() - before;
+        if reply.out.capacity() - reply.out.len() < 2 * step_bytes {
+            let estimate = step_bytes.div_ceil(count).saturating_mul(ranks.len() + ranks.len() / 8);
+            reply.out.reserve(estimate.min(self.open.tree.memory_bytes() + FRAMING_BYTES_MAX * ranks.len()));
         }
     }
 }

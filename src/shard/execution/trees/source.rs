@@ -18,7 +18,7 @@ use crate::shard::execution::standalone::{EngineKey, Unwritten};
 /// The most pages that a run of a command loads. `fetch` loads further ones in steps.
 const LOADED_AT_ONCE: usize = 256;
 
-const UNREADABLE: &str =
+pub(in crate::shard::execution) const UNREADABLE: &str =
     "ERR the collection is damaged, or was written by a newer version: upgrade this node, or DEL it";
 
 /// A key in the engine or as its replicas returned it, and its tree.
@@ -144,6 +144,7 @@ fn open_root(
     let mut open = match earlier.filter(|earlier| earlier.tree.id() == root.tree && earlier.paging == paging) {
         Some(mut open) => {
             if open.tree.root_id() != root {
+                open.distrust_check();
                 open.tree.reopen(stored).map_err(|_| UNREADABLE)?;
             }
             open
