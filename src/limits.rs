@@ -97,6 +97,8 @@ pub(crate) const SUBSCRIBER_SEND_TIMEOUT: Duration = Duration::from_secs(1);
 pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
 /// Bytes of the replies to a transaction's commands on one key.
 pub const UNIT_REPLY_BYTES_MAX: usize = 128 << 20;
+/// Scripts of a transaction that may fail after editing a large collection. Each restarts the commands on that key.
+pub(crate) const UNIT_RESTARTS_MAX: usize = 64;
 /// Bytes of a reply that may repeat elements: HMGET, or SRANDMEMBER with a negative count.
 pub(crate) const REPEATING_REPLY_BYTES_MAX: usize = 64 << 20;
 /// Bytes of the other keys' values that a command on several keys combines.

@@ -130,8 +130,10 @@ pub(super) fn write_range(
     (ranks, from): (Range<usize>, End),
     write: WriteElement,
 ) -> Result<(), Stop> {
+    // A tree stays open after a command has replaced it.
+    let may_take_steps = matches!(call.key.collection(of_type)?, Elements::Paged(_)) && !call.scope.is_nested;
     let is_long = |open: &&mut OpenTree| ranks.len() > open.paging.reply_step() && !open.never_waits;
-    if let Some(open) = call.key.tree().filter(|open| is_long(open) && !call.scope.is_nested) {
+    if let Some(open) = call.key.tree().filter(|open| may_take_steps && is_long(open)) {
         open.check_loaded(ranks.clone())?;
         let reply = call.reply.out[call.reply_start..].to_vec();
         open.obstacle.long_reply = Some(LongReply { reply, ranks, from, write });

@@ -136,9 +136,9 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     let (may_write, time_max) =
         (script.may_write() && call.row.writes(), Duration::from_millis(scripts.time_max_ms.into()));
     let mut out = std::mem::take(call.reply.out);
-    let mut host = Caller { call, key, may_write, time_max, began: None, lacks_pages: false };
+    let mut host = Caller { call, key, may_write, time_max, began: None, lacks_pages: false, has_written: false };
     let ended = scripts.interpreter.run(&script, input, &mut host, &mut out);
-    let lacks_pages = host.lacks_pages;
+    let Caller { lacks_pages, has_written, .. } = host;
     (*call.reply.out, call.reply.protocol) = (out, input.protocol);
     if lacks_pages {
         return Err(Stop::NotLoaded);
@@ -146,7 +146,7 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     if !matches!(ended, Ended::Returned) {
         call.roll_back();
         call.scope.collections.has_failed_edits =
-            call.scope.is_nested && call.key.tree().is_some_and(|open| open.tree.is_dirty());
+            has_written && call.scope.is_nested && call.key.tree().is_some_and(|open| open.tree.is_dirty());
     }
     Ok(())
 }
@@ -161,6 +161,8 @@ struct Caller<'c, 'a> {
     began: Option<Duration>,
     /// A command could not run, so this run is void. It goes on for a moment, to find further pages that it needs.
     lacks_pages: bool,
+    /// The script has called a command that may write.
+    has_written: bool,
 }
 
 impl Host for Caller<'_, '_> {
@@ -208,6 +210,7 @@ impl Caller<'_, '_> {
         if row.writes() && !self.may_write {
             return Err("ERR Write commands are not allowed from read-only scripts.");
         }
+        self.has_written |= row.writes();
         let positions = match row.keys_in(args) {
             Ok(positions) => positions,
             Err(text) => {

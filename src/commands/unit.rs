@@ -194,6 +194,12 @@ fn run(call: &mut Call<'_>) -> Result<(), Stop> {
     call.set_savepoint();
     let (start, random, mut failed) = (call.reply.out.len(), call.scope.collections.random, BTreeMap::new());
     while let Some((index, error)) = run_commands(call, &failed)? {
+        if failed.len() == limits::UNIT_RESTARTS_MAX {
+            let (most, text) = (failed.len(), "the key was not changed: send them outside a transaction");
+            return Err(
+                format!("ERR more than {most} scripts have failed after writing a large collection; {text}").into()
+            );
+        }
         call.roll_back();
         call.reply.out.truncate(start);
         (call.scope.collections.random, call.scope.attached) = (random, &[]);

@@ -100,7 +100,8 @@ impl OpenKeys {
 }
 
 impl<D: Disk> Execution<D> {
-    /// Runs a command on an open key. One that needs the key's version or context waits until the key is written.
+    /// Runs a command on an open key. It waits until the key is written if it needs the key's version or context, or if
+    /// the key has expired meanwhile.
     pub(super) fn run_on_open(
         &mut self,
         core: &mut Core,
@@ -114,7 +115,8 @@ impl<D: Disk> Execution<D> {
             return Err(Blocked::NoRoom);
         }
         let open = self.open.keys.get_mut(&request.the_key().hash).expect("the key is open");
-        if open.tree.as_ref().is_some_and(|tree| tree.has_large_edits()) {
+        let has_expired = matches!(open.change, Change::Set { expires_at_ms, .. } if data::has_expired(expires_at_ms, core.now.unix_ms));
+        if has_expired || open.tree.as_ref().is_some_and(|tree| tree.has_large_edits()) {
             return Err(Blocked::NoRoom);
         }
         let (key, reply_start) =

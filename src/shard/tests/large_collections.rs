@@ -134,6 +134,47 @@ fn a_command_on_all_keys_does_not_overtake_a_shared_write() {
     assert_eq!(node.replies(client), [":501|", ":502|", "+OK|", ":0|"]);
 }
 
+#[test]
+fn a_write_after_the_expiry_of_a_shared_write_makes_a_new_key() {
+    let (mut node, client) = node_with("RPUSH");
+    node.completions_max = 0;
+    for commands in ["PEXPIRE k 20", "RPUSH k x"] {
+        node.say(client, commands);
+        node.turn(0);
+    }
+    node.now.unix_ms += 20;
+    node.say(client, "RPUSH k job");
+    node.turn(0);
+    node.completions_max = 1;
+    node.settle();
+    assert_eq!(node.replies(client), [":1|", ":501|", ":1|"]);
+    node.expect(client, "LPOP k", &[&bulk("job")]);
+}
+
+#[test]
+fn a_long_range_is_read_from_the_list_that_has_replaced_a_tree() {
+    let (mut node, client) = node_with("RPUSH");
+    node.expect(client, "LTRIM k 0 9", &["+OK|"]);
+    let elements: Vec<String> = (0..100).map(|element| element.to_string()).collect();
+    let said = node.ask(client, &format!("RPUSH k x; DEL k; RPUSH k {}; LRANGE k 0 -1", elements.join(" ")));
+    assert!(numbers(&said[3]).into_iter().eq(0..100), "{said:?}");
+}
+
+#[test]
+fn failing_scripts_restart_a_transaction_only_so_often() {
+    let (mut node, client) = node_with("RPUSH");
+    let mut run = |script: &str| {
+        let commands = format!("RPUSH k x; EVAL {script} 1 k;").repeat(crate::limits::UNIT_RESTARTS_MAX + 1);
+        node.ask(client, &format!("MULTI; {commands} EXEC; LLEN k"))
+    };
+    let said = run("error(redis.call('rpush',KEYS[1],1))");
+    assert!(
+        matches!(&said[..], [.., exec, length] if exec.contains("more than 64 scripts") && length == ":500|"),
+        "{said:?}"
+    );
+    assert_eq!(run("error(redis.call('llen',KEYS[1]))").pop().as_deref(), Some(":565|"));
+}
+
 /// Overwrites or deletes a page of `k` in the engine.
 fn replace_page(node: &mut Cluster, value: Option<&[u8]>) {
     let shard = &mut node.cores[0].shard;

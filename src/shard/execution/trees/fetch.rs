@@ -91,10 +91,12 @@ impl<D: Disk> Execution<D> {
 
     fn continue_fetch(&mut self, hash: u128) {
         let bytes_max = self.loaded_bytes_max();
-        let (bytes, left) = (self.trees.fetches[&hash].memory_bytes(), self.trees.fetches[&hash].wanted.len());
-        // The sum over all commands is computed once for each window.
-        let is_full = bytes > bytes_max
-            || left % WINDOW == 1 && Trees::lacks_room(bytes, self.trees.held_bytes() - bytes, bytes_max);
+        let fetch = &self.trees.fetches[&hash];
+        // The sum over all commands is computed once for each window, and for each step of a range.
+        let is_sum_due = fetch.wanted.len() % WINDOW == 1 || fetch.reads == 0 && !fetch.ranks.is_empty();
+        let bytes = fetch.memory_bytes();
+        let is_full =
+            bytes > bytes_max || is_sum_due && Trees::lacks_room(bytes, self.trees.held_bytes() - bytes, bytes_max);
         let fetch = self.trees.fetches.get_mut(&hash).expect("a fetch ends after its reads");
         if is_full {
             fetch.wanted.clear();
