@@ -20,6 +20,8 @@ use crate::shard::execution::Execution;
 
 /// The most reads of one fetch that are queued or in flight.
 const WINDOW: usize = 128;
+/// Fewer large pages are read or loaded at once: about this many bytes.
+pub(super) const WINDOW_BYTES: usize = 8 << 20;
 /// One command may load half of its core's memory limit, but at least and at most these bytes.
 const LOADED_BYTES: std::ops::RangeInclusive<usize> = 64 << 20..=2 << 30;
 /// A larger page is loaded only for the command that waits for it, whose limit it counts against.
@@ -101,12 +103,17 @@ impl<D: Disk> Execution<D> {
         if is_full {
             fetch.wanted.clear();
         }
+        let engine = self.store.engine();
         while fetch.reads < WINDOW
-            && let Some(id) = fetch.wanted.pop()
+            && let Some(&id) = fetch.wanted.last()
         {
-            fetch.reads += 1;
             let name = InternalName::Page(fetch.open.tree.id(), id.number).encode();
-            let key = self.store.engine().key(&name, fetch.partition);
+            let key = engine.key(&name, fetch.partition);
+            if engine.describe(&key, 0).is_some_and(|page| fetch.reads * page.record_bytes > WINDOW_BYTES) {
+                break;
+            }
+            fetch.wanted.pop();
+            fetch.reads += 1;
             self.trees.records.read(&key, Readers::Memory, Requester::Fetch(hash, id));
         }
         if fetch.reads > 0 {

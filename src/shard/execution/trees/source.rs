@@ -5,6 +5,7 @@ use annulus_object::value::tree::{InternalName, Missing, RootId, Tree};
 use annulus_object::{Clock, Dot, value};
 
 use super::Trees;
+use super::fetch::{WINDOW_BYTES, supply_from_memory};
 use crate::commands::Args;
 use crate::commands::call::Stop;
 use crate::commands::data::Version;
@@ -210,10 +211,12 @@ impl<D: Disk> Source for TreeSource<'_, D> {
         let open = self.open.as_mut().expect("only an open tree lacks pages");
         let (now, later) = pages.split_at(pages.len().min(LOADED_AT_ONCE));
         let (engine, partition, tree) = (&mut *self.key.engine, self.key.key.partition, &mut open.tree);
+        let bytes_max = tree.memory_bytes() + WINDOW_BYTES;
         let lacking = now.iter().filter(|id| {
             let name = InternalName::Page(tree.id(), id.number).encode();
             open.copies.get(&id.number).is_none_or(|copy| tree.supply(**id, Some(copy)).is_err())
-                && !super::fetch::supply_from_memory(engine, &engine.key(&name, partition), tree, **id)
+                && (tree.memory_bytes() > bytes_max
+                    || !supply_from_memory(engine, &engine.key(&name, partition), tree, **id))
         });
         open.obstacle.missing.extend(lacking.chain(later));
     }
