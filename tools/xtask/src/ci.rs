@@ -4,6 +4,7 @@
 //! test runners' own results, and the status is 0 only when every step's is.
 
 use crate::{clients, shell, tidy};
+use std::ffi::OsStr;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -16,21 +17,9 @@ const SEEDS_TEST: &str = "campaign::tests::seeds_keep_every_promise";
 const KILL_ROUNDS: &str = "24";
 
 type Outcome = Result<Vec<String>, String>;
+type Lint = fn() -> Result<String, String>;
 
-struct Step {
-    name: &'static str,
-    run: fn() -> Outcome,
-}
-
-/// The quick checks come first. All share one build of every crate: the tests'.
-const CHECKS: &[Step] = &[
-    Step { name: "format", run: format },
-    Step { name: "tidy", run: || tidy::run().map(|()| Vec::new()) },
-    Step { name: "clippy", run: clippy },
-    Step { name: "documentation", run: documentation },
-    Step { name: "fuzz targets", run: fuzz },
-    Step { name: "tests' build", run: || shell::run(&mut shell::cargo(&["test", "--workspace", "--no-run"])) },
-];
+const LINTS: [(&str, Lint); 3] = [("clippy", clippy), ("documentation", documentation), ("fuzz targets", fuzz)];
 
 /// The steps' results so far.
 #[derive(Default)]
@@ -76,12 +65,15 @@ impl Report {
     }
 }
 
-/// Runs every step. Real nodes mostly wait, so the simulator runs beside them, and the kill rounds beside the clients.
-/// The time reported for those two is only the wait for them after the other steps.
+/// Runs every step. Real nodes mostly wait, so the simulator and the lints run beside them, and the kill rounds beside the
+/// clients. The time reported for those is only the wait for them after the other steps.
 pub fn run() -> Result<(), String> {
     let mut report = Report::default();
-    CHECKS.iter().for_each(|check| report.step(check.name, check.run));
+    report.step("format", format);
+    report.step("tidy", || tidy::run().map(|()| Vec::new()));
+    report.step("tests' build", || shell::run(&mut shell::cargo(&["test", "--workspace", "--no-run"])));
     let simulator = std::thread::spawn(|| shell::output(&mut simulator()));
+    let lints = std::thread::spawn(|| LINTS.map(|(name, lint)| (name, lint())));
     report.step("tests", tests);
     let kill_rounds = std::thread::spawn(kills);
     report.step("clients", || clients::run_for_results(&clients::Arguments::of_tests()));
@@ -93,7 +85,28 @@ pub fn run() -> Result<(), String> {
         let results: Vec<String> = passed.map(str::to_owned).collect();
         if results.is_empty() { Err(format!("no test is called {SEEDS_TEST}")) } else { Ok(results) }
     });
+    let mut outcomes = Vec::new();
+    report.step("wait for lints", || {
+        outcomes.extend(lints.join().expect("what goes wrong is returned"));
+        Ok(Vec::new())
+    });
+    for (name, outcome) in outcomes {
+        report.step(name, || outcome.map(|_| Vec::new()));
+    }
     report.end()
+}
+
+/// `cargo` at idle priority, for CPU-bound work beside the tests.
+fn idle_cargo(arguments: &[&str]) -> Command {
+    let (cargo, mut idle) = (shell::cargo(arguments), shell::command("chrt", &["--idle", "0"]));
+    idle.arg(cargo.get_program()).args(cargo.get_args());
+    idle
+}
+
+/// Runs a lint in a build directory of its own, so that no test waits for cargo's lock.
+fn lint(arguments: &[&str], variables: &[(&str, &OsStr)]) -> Result<String, String> {
+    let mut cargo = idle_cargo(arguments);
+    shell::output(cargo.env("CARGO_TARGET_DIR", shell::target().join("lints")).envs(variables.iter().copied()))
 }
 
 fn format() -> Outcome {
@@ -101,27 +114,25 @@ fn format() -> Outcome {
 }
 
 /// Lints with the deliberate bugs compiled in, as in any build that includes the simulator.
-fn clippy() -> Outcome {
-    shell::run(&mut shell::cargo(&["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]))
+fn clippy() -> Result<String, String> {
+    lint(&["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"], &[])
 }
 
-fn documentation() -> Outcome {
-    let mut command = shell::cargo(&["doc", "--workspace", "--no-deps", "--locked"]);
-    shell::run(command.env("RUSTDOCFLAGS", "-D warnings"))
+fn documentation() -> Result<String, String> {
+    lint(&["doc", "--workspace", "--no-deps", "--locked"], &[("RUSTDOCFLAGS", "-D warnings".as_ref())])
 }
 
 /// The fuzz targets are a workspace of their own, whose runtime needs a nightly compiler to link: they are formatted and
 /// type-checked, with the versions that the product is built with, and run by hand (tests/fuzz).
-fn fuzz() -> Outcome {
+fn fuzz() -> Result<String, String> {
     let root = shell::root();
     let (lock, manifest) = (root.join("tests/fuzz/Cargo.lock"), root.join("tests/fuzz/Cargo.toml"));
     std::fs::copy(root.join("Cargo.lock"), &lock).map_err(|error| format!("{}: {error}", lock.display()))?;
     let path = manifest.to_str().ok_or("the path of tests/fuzz is no text")?;
-    shell::run(&mut shell::cargo(&["fmt", "--check", "--manifest-path", path]))?;
-    let mut check = shell::cargo(&["check", "--manifest-path", path]);
+    lint(&["fmt", "--check", "--manifest-path", path], &[]).map_err(|error| format!("not formatted: {error}"))?;
     // Nothing is linked, so the fuzzer's own runtime need not be there: it takes a minute to compile.
-    check.env("CUSTOM_LIBFUZZER_PATH", shell::target().join("none/libfuzzer.a"));
-    shell::run(check.env("CARGO_TARGET_DIR", shell::target()))
+    let runtime = shell::target().join("none/libfuzzer.a");
+    lint(&["check", "--manifest-path", path], &[("CUSTOM_LIBFUZZER_PATH", runtime.as_os_str())])
 }
 
 /// The README's test command; one failing test program does not hide the others' results.
@@ -130,13 +141,12 @@ fn tests() -> Outcome {
 }
 
 /// Seeds that must keep every guarantee. The tests show that each deliberate bug breaks one, in its known seed or in a
-/// narrow test. The simulator is CPU-bound and runs at idle priority.
+/// narrow test.
 fn simulator() -> Command {
     // Uses `--workspace` like the tests; otherwise the simulator's packages would be rebuilt.
-    let cargo = shell::cargo(&["test", "--workspace", "--lib", "--", "--nocapture", "--exact", SEEDS_TEST]);
-    let mut idle = shell::command("chrt", &["--idle", "0"]);
-    idle.arg(cargo.get_program()).args(cargo.get_args()).env("ANNULUS_SEEDS", SEEDS);
-    idle
+    let mut cargo = idle_cargo(&["test", "--workspace", "--lib", "--", "--nocapture", "--exact", SEEDS_TEST]);
+    cargo.env("ANNULUS_SEEDS", SEEDS);
+    cargo
 }
 
 fn kills() -> Outcome {
