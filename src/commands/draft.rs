@@ -537,5 +537,5 @@ fn content_after<'v>(
 #[cold]
 fn too_large(of_type: CollectionType, bytes_max: usize) -> Stop {
     let name = of_type.name();
-    format!("ERR the {name} would exceed {bytes_max} bytes (proto-max-bulk-len); nothing was changed: add fewer elements at once, or spread them over several keys").into()
+    format!("ERR this write of the {name} would exceed {bytes_max} bytes (proto-max-bulk-len); nothing was changed: add fewer elements at once").into()
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use annulus_net::resp::writer;
 
-use super::call::{Call, Stop};
+use super::call::{Call, Stop, WRONG_TYPE};
 use super::draft::{Content, Source};
 use super::keys::NO_SUCH_KEY;
 use super::paged::Unavailable;
@@ -23,7 +23,7 @@ pub(super) static ROWS: &[Row] = rows! { Generic:
 fn salvage(call: &mut Call<'_>) -> Result<(), Stop> {
     let (mut pages, mut lost_elements) = (0, 0);
     let kept = match call.key.content()?.ok_or(NO_SUCH_KEY)? {
-        Content::Stored(stored) => annulus_object::value::collection_of(stored).map_or(1, |packed| packed.len()),
+        Content::Stored(stored) => annulus_object::value::collection_of(stored).ok_or(WRONG_TYPE)?.len(),
         Content::Tree(_) => {
             call.set_savepoint();
             let open = call.key.tree().expect("it was just opened");

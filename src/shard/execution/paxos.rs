@@ -180,6 +180,14 @@ impl<D: Disk> Execution<D> {
         Reply::Later
     }
 
+    /// Queues a read that lacks pages of its key's tree, or needs its deferred writes folded.
+    pub(super) fn propose_read(&mut self, request: &Request<'_>, to: ReplyTo, needs_fold: bool) -> Reply {
+        let task = Task::new(request.park(to), Job::Run(Access::Read));
+        let is_solo = request.carries_context();
+        self.proposers.push(Task { is_solo, is_on_collection: true, is_quorum_read: !needs_fold, ..task });
+        Reply::Later
+    }
+
     /// Holds back the reply of a blind write until a round has made it replace the versions that were there before it.
     pub(super) fn resolve_conflict(&mut self, command: Parked, reply: ReplyBytes, conflict: Conflict) {
         self.proposers.push(Task { reply, ..Task::new(command, Job::Resolve(conflict)) });
@@ -240,7 +248,7 @@ impl<D: Disk> Execution<D> {
         }
         let deletes = matches!(first.job, Job::Run(Access::Delete));
         let is_bypass = deletes && mutated(Mutation::DeleteWithoutPaxos);
-        let is_paxos = (has_majority || first.needs_majority) && !is_bypass;
+        let is_paxos = (has_majority || first.needs_majority) && !is_bypass && !first.is_quorum_read;
         if proposer.tries == 0 {
             proposer.deadline_us = core.now_us() + core.timeout_us();
         }
@@ -276,8 +284,12 @@ impl<D: Disk> Execution<D> {
         object: ReadObject<'_>,
         reach: Reach,
     ) {
+        if round.tasks[0].is_quorum_read && !round.is_paxos && object.is_folded() && object.is_paged() {
+            round.tasks[0].is_quorum_read = false;
+            return self.proposers.retry(round.hash, round.tasks);
+        }
         let (hash, first) = (round.hash, &round.tasks[0].command);
-        if !round.is_paxos && !mutated(Mutation::DeleteWithoutPaxos) {
+        if !round.is_paxos && !round.tasks[0].is_quorum_read && !mutated(Mutation::DeleteWithoutPaxos) {
             let routes = &*core.cluster.view.routes;
             let quorum = read_quorum(core, first.asker, &first.policy, first.partition);
             let is_heard = reach == Reach::Owners && read_reaches_acceptors(routes, first.partition, quorum);

@@ -62,6 +62,8 @@ pub(super) struct Task {
     pub(super) needs_majority: bool,
     /// Its command works on the elements of a collection.
     pub(super) is_on_collection: bool,
+    /// It only reads, and has joined the rounds to fetch pages. A quorum read serves it, which a full node takes too.
+    pub(super) is_quorum_read: bool,
     pub(super) reply: ReplyBytes,
     pub(super) stops: Stops,
 }
@@ -70,7 +72,16 @@ impl Task {
     /// A task that shares rounds, with or without a majority.
     pub(super) fn new(command: Parked, job: Job) -> Self {
         let (reply, stops) = (ReplyBytes::new(), Stops::default());
-        Self { command, job, is_solo: false, needs_majority: false, is_on_collection: false, reply, stops }
+        Self {
+            command,
+            job,
+            is_solo: false,
+            needs_majority: false,
+            is_on_collection: false,
+            is_quorum_read: false,
+            reply,
+            stops,
+        }
     }
 
     /// A task without a client.
@@ -208,6 +219,7 @@ pub(super) fn take_batch(waiting: &mut VecDeque<Task>, is_paxos: bool) -> VecDeq
             && !first.is_solo
             && task.command.asker.consistency == first.command.asker.consistency
             && (is_paxos || !task.needs_majority)
+            && (task.is_quorum_read || !first.is_quorum_read)
     };
     let count = 1 + waiting.iter().take(limits::SHARED_CLAIM_COMMANDS_MAX).skip(1).take_while(can_share).count();
     if count == waiting.len() { std::mem::take(waiting) } else { waiting.drain(..count).collect() }

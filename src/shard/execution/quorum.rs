@@ -35,7 +35,7 @@ use crate::commands::call::{self, ReplyWriter};
 use crate::commands::consistency::{Asker, Bounds};
 use crate::commands::draft::Change;
 use crate::commands::dynamo::{self, Circumstances, Parsed, Wanted};
-use crate::commands::table::{Access, Row};
+use crate::commands::table::Row;
 use crate::limits;
 use crate::node::telemetry::logging::panics;
 use crate::shard::core::Core;
@@ -467,7 +467,7 @@ impl<D: Disk> Execution<D> {
                             .and_then(Result::err)
                             .into_iter()
                             .for_each(|open| self.trees.cache.put(request.the_key().hash, open));
-                        return self.propose(core, request, Access::Read, command.to, out);
+                        return self.propose_read(request, command.to, needs_fold);
                     }
                 };
                 core.count_call(request.row, request.args, &out[reply_start..]);

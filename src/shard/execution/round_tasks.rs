@@ -245,6 +245,13 @@ impl<D: Disk> Execution<D> {
         mut open: Box<OpenTree>,
     ) {
         open.roll_back();
+        let is_unavailable = open.obstacle.missing.iter().any(|id| open.unavailable.contains_key(id));
+        if is_unavailable && std::mem::take(&mut round.tasks[0].is_quorum_read) {
+            // A quorum read may show a root that is older than its pages. Only a Paxos round proves that they are lost.
+            open.obstacle = Default::default();
+            self.proposers.of(round.hash).tree = Some(open);
+            return self.proposers.retry(round.hash, round.tasks);
+        }
         if round.tasks[0].stops.fetches == 0 {
             // The pages of earlier commands must not count against this one.
             open.distrust_check();
@@ -304,7 +311,7 @@ impl<D: Disk> Execution<D> {
                 (task.stops.checkpoints == CHECKPOINTS_MAX).then_some(NO_CHECKPOINT)?
             }
             None if open.tree.memory_bytes() > bytes_max => {
-                let advice = "nothing was changed: read it in parts, with the SCAN commands or with ranges";
+                let advice = "nothing was changed: ask for fewer elements at once, by ranges, counts or a scan";
                 return Some(format!(
                     "ERR the command needs more than {} MiB of the collection; {advice}",
                     bytes_max >> 20

@@ -215,4 +215,5 @@ fn a_salvage_keeps_the_rest_of_a_torn_tree() {
     };
     assert!((480..499).contains(&kept), "{said:?}");
     assert_eq!([&said[1], &said[2], &said[4]], [&report(1, 499 - kept), "$-1|", &report(0, 0)]);
+    assert!(node.ask(client, "SET k v; DYN.SALVAGE k")[1].starts_with("-WRONGTYPE"));
 }
