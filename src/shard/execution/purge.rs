@@ -4,11 +4,15 @@
 //! it. Commands do not see it, because they compare the marker with the value's birth (`object::without_flushed`). But
 //! DBSIZE and SCAN would count it, and it would take space for ever. So while a FLUSHALL is in progress, each replica
 //! records the keys that it stores such values for, and afterwards deletes them in CASPaxos rounds.
+//!
+//! The same holds for the pages and anchors that a checkpoint writes meanwhile (rule P7). No later write would remove one
+//! that a purge has missed. So every replica purges those that it stores, however late they arrive.
 
 use std::collections::BTreeMap;
 
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Disk, Key};
+use annulus_object::value::tree::InternalName;
 use annulus_object::{Clock, ObjectView};
 
 use super::Execution;
@@ -48,20 +52,26 @@ pub(super) struct Purge {
     bytes: usize,
 }
 
+/// Whether a name is that of a page or an anchor.
+#[inline]
+fn is_internal(name: &[u8]) -> bool {
+    InternalName::parse(name).is_some()
+}
+
 impl Purge {
     /// Observes an object that this core stores as a replica.
     #[inline]
     pub(super) fn on_store(&mut self, key: &Key<'_>, object: &[u8]) {
-        if self.watches_to != Clock::ZERO {
+        if self.watches_to != Clock::ZERO || self.flushed_to != Clock::ZERO && is_internal(key.bytes) {
             self.note(key, object);
         }
     }
 
     fn note(&mut self, key: &Key<'_>, object: &[u8]) {
-        let births = ObjectView::checked_before(object).siblings().filter_map(|sibling| sibling.value_dot);
-        let Some(birth) = births.map(|birth| birth.clock).min().filter(|birth| *birth <= self.watches_to) else {
-            return;
-        };
+        let siblings = ObjectView::checked_before(object).siblings();
+        let births = siblings.filter(|it| it.value.is_some() || !is_internal(key.bytes)).filter_map(|it| it.value_dot);
+        let newest = self.watches_to.max(self.flushed_to);
+        let Some(birth) = births.map(|birth| birth.clock).min().filter(|birth| *birth <= newest) else { return };
         if self.bytes < NOTED_BYTES_MAX {
             let noted = self.keys.entry(key.hash).or_insert_with(|| {
                 self.bytes += ENTRY_BYTES + key.bytes.len();
@@ -99,7 +109,7 @@ impl<D: Disk> Execution<D> {
     /// Begins the next purges, and stops recording keys when the FLUSHALL is long over or has failed.
     #[inline]
     pub(super) fn continue_purge(&mut self, core: &Core) {
-        if self.purge.watches_to == Clock::ZERO {
+        if self.purge.watches_to == Clock::ZERO && self.purge.keys.is_empty() {
             return;
         }
         let (is_decided, is_over) =
@@ -107,9 +117,10 @@ impl<D: Disk> Execution<D> {
         while (is_decided || is_over) && self.proposers.purge_count() < IN_FLIGHT_MAX {
             let Some((hash, noted)) = self.purge.keys.pop_first() else { break };
             self.purge.bytes -= ENTRY_BYTES + noted.name.len();
-            // One replica is enough. All have taken part in the FLUSHALL.
+            // One replica is enough for a key. All have taken part in the FLUSHALL.
             let view = &core.cluster.view;
-            if noted.birth <= self.purge.flushed_to && view.routes.owners(noted.partition).first() == Some(&view.own) {
+            let is_first = view.routes.owners(noted.partition).first() == Some(&view.own);
+            if noted.birth <= self.purge.flushed_to && (is_first || is_internal(&noted.name)) {
                 self.propose_job(core, Key { bytes: &noted.name, partition: noted.partition, hash }, Job::Purge);
             }
         }
