@@ -6,16 +6,19 @@
 //!
 //! The write that takes the log past a multiple of the threshold starts a checkpoint. So one of the nodes that write a
 //! key does the work, and another takes over if it dies. A checkpoint that fails or is late does no harm.
+//!
+//! Invariant: a checkpoint writes pages only while it renews its anchor. The tree may be deleted meanwhile, and the sweeper
+//! finds no page without an anchor.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
-use annulus_engine::{Commit, Disk, Key};
+use annulus_engine::{Commit, Disk, Engine, Key};
 use annulus_object::value::tree::{Anchor, Checkpoint, InternalName, RootId, Tree, TreeId, TreeVersion};
 use annulus_object::value::{self, Collection};
 use annulus_object::{Clock, Dot};
 
-use super::records::{Requester, RootVersion, Update};
+use super::records::{Records, Requester, RootVersion, Update};
 use super::{OwnedKey, Trees};
 use crate::commands::paged::{OpenTree, Paging};
 use crate::node::telemetry::metrics::Metric;
@@ -25,7 +28,8 @@ use crate::shard::execution::proposers::Job;
 
 /// The most page writes of one checkpoint that are queued or in flight.
 const WINDOW: usize = 1024;
-/// A checkpoint that takes longer ends by writing its anchor again. The sweeper may have passed its tree meanwhile.
+/// A checkpoint that takes longer writes its anchor again at this interval, and at its end. The sweeper may have passed its
+/// tree meanwhile.
 pub(super) const RENEWAL_US: u64 = 10_000_000;
 /// A key that no client writes for this long gets a write that shortens its log.
 const IDLE_US: u64 = 1_000_000;
@@ -61,6 +65,41 @@ struct Running {
     writes: usize,
     has_failed: bool,
     began_us: u64,
+    /// When it began, or last began to renew its anchor.
+    renewed_us: u64,
+}
+
+impl Running {
+    fn new(checkpoint: Checkpoint, root: RootVersion, now_us: u64) -> Self {
+        Self {
+            checkpoint,
+            root,
+            phase: Phase::Root,
+            writes: 1,
+            has_failed: false,
+            began_us: now_us,
+            renewed_us: now_us,
+        }
+    }
+
+    fn ceiling(&self) -> u64 {
+        self.checkpoint.next_page.next_power_of_two()
+    }
+
+    /// Whether a FLUSHALL or an eviction has removed the tree, and its anchor with it.
+    fn is_removed<D: Disk>(&self, core: &Core, engine: &Engine<D>, partition: u16) -> bool {
+        let removed_to = core.cluster.view.dead.max(engine.eviction_horizon(partition));
+        self.root.birth.is_some_and(|birth| birth.clock <= removed_to)
+    }
+
+    fn write_anchor<D: Disk>(&mut self, records: &mut Records, engine: &Engine<D>, owner: &OwnedKey) {
+        let (tree, anchor) =
+            (self.checkpoint.root.tree, Anchor { owner: owner.name.to_vec(), ceiling: self.ceiling() });
+        let update = Update::Anchor { anchor, root: self.root, renews: self.phase != Phase::Anchor };
+        self.writes += 1;
+        let name = InternalName::Anchor(tree).encode();
+        records.write(&engine.key(&name, owner.partition), update, Requester::Checkpoint(tree));
+    }
 }
 
 /// What this core knows of a tree that it has written lately.
@@ -206,8 +245,7 @@ impl Trees {
             state.stored_to = version;
         }
         state.is_owed = false;
-        state.running =
-            Some(Running { checkpoint, root, phase: Phase::Root, writes: 1, has_failed: false, began_us: now_us });
+        state.running = Some(Running::new(checkpoint, root, now_us));
         self.records.await_commit(commit, Requester::Checkpoint(tree));
     }
 }
@@ -219,19 +257,13 @@ impl<D: Disk> Execution<D> {
         let state = self.trees.checkpoints.trees.get_mut(&tree).expect("the state outlives its checkpoint");
         let running = state.running.as_mut().expect("a checkpoint ends after its writes");
         let (root, partition, requester) = (running.root, state.owner.partition, Requester::Checkpoint(tree));
-        // A FLUSHALL or an eviction has removed the tree, and its anchor with it.
-        let is_removed = root
-            .birth
-            .is_some_and(|birth| birth.clock <= core.cluster.view.dead.max(engine.eviction_horizon(partition)));
+        let is_removed = running.is_removed(core, engine, partition);
         running.writes -= 1;
         running.has_failed |= !is_stored || is_removed;
-        let (ceiling, anchor_name) =
-            (running.checkpoint.next_page.next_power_of_two(), InternalName::Anchor(tree).encode());
+        let (ceiling, anchor_name) = (running.ceiling(), InternalName::Anchor(tree).encode());
         let mut write_anchor = |running: &mut Running, phase| {
-            let anchor = Anchor { owner: state.owner.name.to_vec(), ceiling };
-            let update = Update::Anchor { anchor, root, renews: phase == Phase::Renewal };
-            (running.phase, running.writes) = (phase, 1);
-            records.write(&engine.key(&anchor_name, partition), update, requester);
+            running.phase = phase;
+            running.write_anchor(records, engine, &state.owner);
         };
         let is_late = core.now_us() > running.began_us + RENEWAL_US;
         let has_anchor =
@@ -286,6 +318,27 @@ impl<D: Disk> Execution<D> {
         });
         for owner in idle.iter().filter(|owner| !self.open.has(owner.hash)).collect::<Vec<_>>() {
             self.propose_job(core, owner.borrow(), Job::Checkpoint);
+        }
+        self.renew_anchors(core);
+    }
+
+    /// Renews the anchors of long checkpoints. A checkpoint that has failed renews none, so its queued pages are dropped.
+    fn renew_anchors(&mut self, core: &Core) {
+        let (engine, records, mut failed) = (self.store.engine(), &mut self.trees.records, BTreeSet::new());
+        for (tree, state) in &mut self.trees.checkpoints.trees {
+            let Some(running) = state.running.as_mut().filter(|running| running.phase == Phase::Pages) else {
+                continue;
+            };
+            running.has_failed |= running.is_removed(core, engine, state.owner.partition);
+            if running.has_failed {
+                failed.insert(*tree);
+            } else if core.now_us() > running.renewed_us + RENEWAL_US {
+                running.renewed_us = core.now_us();
+                running.write_anchor(records, engine, &state.owner);
+            }
+        }
+        if !failed.is_empty() {
+            records.cancel_pages(&failed);
         }
     }
 }

@@ -190,7 +190,26 @@ impl Records {
 
     pub(super) fn write(&mut self, key: &Key<'_>, update: Update, requester: Requester) {
         let action = Action::Write(update);
-        self.queue.push_back(RecordOperation { key: OwnedKey::of(key), action, requester, tries: 0 });
+        self.queue_write(RecordOperation { key: OwnedKey::of(key), action, requester, tries: 0 });
+    }
+
+    /// The renewal of an anchor goes before the pages that it protects.
+    fn queue_write(&mut self, operation: RecordOperation) {
+        match operation.action {
+            Action::Write(Update::Anchor { renews: true, .. }) => self.queue.push_front(operation),
+            _ => self.queue.push_back(operation),
+        }
+    }
+
+    /// Fails the queued page writes of some trees.
+    pub(super) fn cancel_pages(&mut self, trees: &BTreeSet<TreeId>) {
+        self.queue.retain(|operation| match (&operation.action, operation.requester) {
+            (Action::Write(Update::Page(..)), Requester::Checkpoint(tree)) if trees.contains(&tree) => {
+                self.ended.push_back((operation.requester, None));
+                false
+            }
+            _ => true,
+        });
     }
 
     /// Tells the requester when a commit has ended, or soon if there is none.
@@ -392,7 +411,7 @@ impl<D: Disk> Execution<D> {
         } else if clock.is_none() && operation.tries < TRIES_MAX {
             records.in_flight -= 1;
             records.in_round.remove(&operation.key.hash);
-            records.queue.push_back(operation);
+            records.queue_write(operation);
         } else {
             self.end_record_round(&operation, clock);
         }

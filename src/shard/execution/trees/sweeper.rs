@@ -41,7 +41,7 @@ const BUSY_MAX: usize = 32;
 /// The fences before a tree counts as dead. They are a cycle apart, so that with `interval` durability the first
 /// is on stable storage.
 const FENCES: u8 = 2;
-/// After this time every checkpoint of a dead tree has ended, or will renew its anchor.
+/// This long after an anchor was read, every checkpoint of its dead tree has ended or has renewed the anchor.
 const GRACE_US: u64 = 2 * RENEWAL_US;
 /// A step deletes this many pages, or looks for so many, whichever comes first.
 const DELETES_PER_STEP: usize = 256;
@@ -77,6 +77,8 @@ struct Sweep {
     fenced_us: u64,
     /// When a pass over its pages first ended without a failure.
     swept_us: Option<u64>,
+    /// The anchor's clock when the last pass began.
+    anchor: Clock,
     marker: Option<Clock>,
     phase: Phase,
     writes: usize,
@@ -221,6 +223,7 @@ impl<D: Disk> Execution<D> {
             fences: 0,
             fenced_us: 0,
             swept_us: None,
+            anchor: Clock::ZERO,
             marker: None,
             phase: Phase::Idle,
             writes: 0,
@@ -239,8 +242,8 @@ impl<D: Disk> Execution<D> {
         let shown = ReadObject::new(object, now_ms).shown();
         if phase == Phase::ReadAnchor {
             let Some((shown, anchor)) = shown.and_then(|it| Some((it, Anchor::decode(it.value?)?))) else { return };
-            if sweep.marker.is_some_and(|marker| marker < shown.dot.clock) {
-                // A late checkpoint has renewed the anchor.
+            if std::mem::replace(&mut sweep.anchor, shown.dot.clock) != shown.dot.clock {
+                // A late checkpoint has renewed the anchor, and may write pages after the marker.
                 (sweep.marker, sweep.swept_us) = (None, None);
             }
             let is_last = sweep.marker.is_some() || core.cluster.is_alone && sweep.swept_us.is_some();
@@ -306,7 +309,7 @@ impl<D: Disk> Execution<D> {
     /// Takes the next step of one pass over a dead tree's pages.
     pub(super) fn continue_sweeps(&mut self, core: &Core) {
         let Some(id) = self.trees.sweeper.due.pop_front() else { return };
-        let Sweep { phase: Phase::Pages { mut next, ceiling, is_last }, tree, has_failed, marker, .. } =
+        let Sweep { phase: Phase::Pages { mut next, ceiling, is_last }, tree, has_failed, anchor, .. } =
             *self.trees.sweeper.of(id)
         else {
             unreachable!("only a pass is due")
@@ -318,7 +321,7 @@ impl<D: Disk> Execution<D> {
         }
         if next >= ceiling {
             self.trees.sweeper.enter(id, Phase::DeleteAnchor);
-            return self.delete_for_sweep(id, &InternalName::Anchor(tree).encode(), marker.unwrap_or(Clock::MAX));
+            return self.delete_for_sweep(id, &InternalName::Anchor(tree).encode(), anchor);
         }
         let (end, mut deletes) = (ceiling.min(next + LOOKS_PER_STEP), 0);
         while next < end && deletes < DELETES_PER_STEP {
