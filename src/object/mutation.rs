@@ -53,7 +53,7 @@ macro_rules! mutations {
             /// The subset between a client's connection and the protocol. Only simulations of entire nodes find them.
             pub const OF_NODES: &'static [Mutation] = &[$(Mutation::$nodes_name,)+];
             /// Data plane bugs that only cost work, or break a guarantee too rarely for the simulator to find.
-            /// `tests/data_plane` or the tests in `rebalance` find each.
+            /// `tests/data_plane`, the tests in `rebalance` or a scripted execution of whole nodes find each.
             pub const NARROW: &'static [Mutation] = &[$(Mutation::$narrow_name,)+];
             /// Bugs in the membership map and the ring: `tests/control/bugs.rs` names the scenario that finds each.
             pub const MAP: &'static [Mutation] = &[$(Mutation::$map_name,)+];
@@ -411,6 +411,12 @@ mutations! {
     CachedPageUnchecked = "cached-page-unchecked",
     /// A trim of the redo log also drops the patches of writes after the checkpoint (P2).
     TrimBeyondCheckpoint = "trim-beyond-checkpoint",
+    /// With `interval` durability a page counts as written before it is on stable storage (P2).
+    PagesNotStable = "pages-not-stable",
+    /// The sweeper frees a tree after plain reads of its owner, without a Paxos round (P6).
+    SweepWithoutFence = "sweep-without-fence",
+    /// Pages and anchors do not carry the birth of their collection, and so outlive its FLUSHALL (P7).
+    PageWithoutBirth = "page-without-birth",
     /// A node stores a hint below the hint watermark that it has reported (F2).
     OldHintTaken = "old-hint-taken",
     /// A late version below the GC horizon is stored (F4).

@@ -161,6 +161,10 @@ impl World {
         if !shape.keeps_defaults && !shape.has_collections {
             shape = shape.maybe_cache(seed, options.kinds).or_changing_copies(seed, options.kinds);
         }
+        Self::with_shape(seed, shape, options)
+    }
+
+    fn with_shape(seed: u64, shape: Shape, options: &Options) -> Self {
         Self {
             seed,
             cluster_name: "simulated",

@@ -126,7 +126,10 @@ impl Update {
     /// The value for [`Decision::Store`], and its expiry.
     fn value(&self) -> (std::borrow::Cow<'_, [u8]>, u64) {
         match self {
-            Self::Page(page, _) => (page.bytes().expect("the page was patched").into(), 0),
+            Self::Page(page, _) => {
+                let page = page.bytes().expect("the page was patched");
+                (if mutated(Mutation::PagesNotStable) { without_stable_flag(page).into() } else { page.into() }, 0)
+            }
             Self::Anchor { anchor, .. } => (anchor.encode().into(), Anchor::EXPIRES_AT_MS),
             Self::Delete(_) => unreachable!("it stores no value"),
         }
@@ -135,6 +138,13 @@ impl Update {
     fn root(&self) -> RootVersion {
         if let Self::Page(_, root) | Self::Anchor { root, .. } = self { *root } else { RootVersion::default() }
     }
+}
+
+/// A page for the deliberate bug [`Mutation::PagesNotStable`].
+fn without_stable_flag(page: &[u8]) -> Vec<u8> {
+    let mut flag = vec![0; page.len()];
+    annulus_object::value::set_stable(&mut flag);
+    page.iter().zip(flag).map(|(byte, flag)| byte & !flag).collect()
 }
 
 #[derive(Debug)]
@@ -361,7 +371,7 @@ impl<D: Disk> Execution<D> {
         let (mut context, value) = (object.context(), matches!(decision, Decision::Store).then(|| update.value()));
         let write = match (decision, &value) {
             (Decision::Store, Some((value, expires_at_ms))) => {
-                let value_dot = root.birth;
+                let value_dot = root.birth.filter(|_| !mutated(Mutation::PageWithoutBirth));
                 Write { value_dot, ..Write::value(value, *expires_at_ms) }
             }
             (Decision::Delete, _) => Write::DELETE,

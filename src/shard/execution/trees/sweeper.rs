@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::record::RecordRef;
 use annulus_engine::{AnchorId, Disk, Key, ScanEntry};
 use annulus_object::value::TypedValue;
@@ -264,6 +265,8 @@ impl<D: Disk> Execution<D> {
             sweeper.enter(id, Phase::Commit);
             let commit = self.store.engine_mut().hurry_commit(&owner.borrow());
             self.trees.records.await_commit(commit, Requester::Sweep(id));
+        } else if mutated(Mutation::SweepWithoutFence) {
+            self.on_fenced(core, id);
         } else {
             self.propose_job(core, owner.borrow(), Job::Fence(id, tree));
         }

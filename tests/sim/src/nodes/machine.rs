@@ -61,7 +61,7 @@ pub(super) struct Machine {
     random: Random,
     pub clock: NodeClock,
     pub disk: MemoryDisk,
-    sizes: Sizes,
+    pub sizes: Sizes,
     /// `None` while the disk is empty.
     meta: Option<NodeMeta>,
     files: ControlFiles,
@@ -317,7 +317,8 @@ fn config(shape: &Shape, cluster_name: &str, machine: &Machine) -> Config {
     if !shape.is_standalone() {
         let seeds: Vec<String> = (0..shape.founders).map(|seed| client_address(seed).to_string()).collect();
         flags.extend([("cluster", cluster_name.to_owned()), ("secret-file", "unread".to_owned())]);
-        flags.extend([("seeds", seeds.join(",")), ("copies", shape.copies.to_string())]);
+        flags.extend((shape.founders > 1 || node > 0).then(|| ("seeds", seeds.join(","))));
+        flags.push(("copies", shape.copies.to_string()));
     }
     if shape.scenario.is_stretched() {
         // A clone has the configuration of its original.
@@ -352,7 +353,7 @@ impl World {
         let cache_bytes = self.shape.is_cache.then(|| super::cache::memory_bytes(self.seed, index));
         let durability = match self.shape.trees {
             _ if self.shape.is_cache => Durability::Memory,
-            Some(TreeMode::Interval) => Durability::Interval { ms: trees::INTERVAL_MS },
+            Some(TreeMode::Interval) => Durability::Interval { ms: self.shape.interval_ms },
             _ => Durability::Sync,
         };
         let mut loading = machine.recover(&mut meta, now, durability, cache_bytes.unwrap_or(64 << 20));
@@ -431,7 +432,8 @@ impl World {
         (meta.cluster.copies, meta.cluster.name_hash) = (self.shape.copies as u8, name_hash(self.cluster_name));
         let is_new = machine.life == 0;
         if is_new && index < self.shape.founders {
-            meta.cluster.founding = u8::try_from(self.shape.founders).expect("nodes are few");
+            let founders = u8::try_from(self.shape.founders).expect("nodes are few");
+            meta.cluster.founding = if founders > 1 { founders } else { 0 };
             return Some(meta);
         }
         let reachable = (0..self.machines.len()).filter(|seed| self.network.connects(index, *seed, self.now));

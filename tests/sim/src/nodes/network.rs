@@ -211,6 +211,15 @@ impl World {
         self.transmit(socket, Segment::Reset, noticed_after);
     }
 
+    /// Resets both ends of a connection, and loses all bytes on their way.
+    #[cfg(test)]
+    pub(super) fn break_connection(&mut self, socket: SocketId) {
+        for end in [socket, socket.other_end()] {
+            self.network.socket(end).inbound.retain(|(_, segment)| !matches!(segment, Segment::Bytes(_)));
+            self.reset(end, 0);
+        }
+    }
+
     pub(super) fn close_sockets_of(&mut self, node: usize, ending: Ending) {
         for socket in self.network.open_sockets_of(node) {
             if let Ending::Reset { noticed_after } = ending {

@@ -129,7 +129,7 @@ impl World {
         self.machines.iter().map(|machine| machine.count(metric)).sum()
     }
 
-    fn found(&mut self) -> Result<(), Violation> {
+    pub(super) fn found(&mut self) -> Result<(), Violation> {
         let (founders, machines) = (self.shape.founders, self.shape.machines);
         (0..founders).for_each(|node| self.start(node));
         self.wait(Promise::Convergence, |world| world.unsettled(founders))?;

@@ -155,7 +155,7 @@ impl World {
         slot::partition(slot::of_key(key.as_bytes()), self.shape.partitions)
     }
 
-    fn replicas_of(&self, key: &str) -> Vec<usize> {
+    pub(super) fn replicas_of(&self, key: &str) -> Vec<usize> {
         let view = self.machines[0].serving().expect("the cluster has healed").view.get();
         let index = |id: u64| usize::try_from(id - 1).expect("nodes are few");
         view.routes.owners(self.partition_of(key)).iter().map(|node| index(node.raw())).collect()
@@ -211,7 +211,7 @@ impl World {
         })
     }
 
-    fn stored_versions(&mut self, node: usize, key: &str) -> Versions {
+    pub(super) fn stored_versions(&mut self, node: usize, key: &str) -> Versions {
         let partition = self.partition_of(key);
         let process = self.machines[node].process.as_mut().expect("the cluster has healed");
         let core = &mut process.cores[usize::from(process.node.map.core_of(partition))];

@@ -111,7 +111,7 @@ impl Scenario {
 #[derive(Debug, Clone)]
 pub(super) struct Shape {
     pub scenario: Scenario,
-    /// The nodes that found the cluster. A single one is standalone and has no control plane.
+    /// The nodes that found the cluster. A single one is standalone, and has a control plane only if others join.
     pub founders: usize,
     /// The founders, and a spare node where one joins.
     pub machines: usize,
@@ -150,6 +150,8 @@ pub(super) struct Shape {
     pub trees: Option<TreeMode>,
     /// A page holds a few elements.
     pub has_small_pages: bool,
+    /// The time between two log writes in [`TreeMode::Interval`].
+    pub interval_ms: u32,
     /// One of [`LAST`].
     pub last_fault: Option<Kind>,
 }
@@ -222,6 +224,7 @@ impl Shape {
             has_collections: false,
             trees: None,
             has_small_pages: false,
+            interval_ms: 200,
             last_fault: LAST
                 .into_iter()
                 .find(|kind| may_go_on && founders > 1 && allowed.has(*kind) && (has_only_last || random.one_in(16))),
@@ -240,7 +243,7 @@ impl Shape {
     }
 
     pub fn is_standalone(&self) -> bool {
-        self.founders == 1
+        self.machines == 1
     }
 
     /// Whether a node that is no replica of a key can count towards a client's quorum.

@@ -1,5 +1,8 @@
 //! A whole-node run depends on its seed alone, and its verdict is reported.
 
+mod scripted;
+mod trees;
+
 use crate::{Options, run};
 
 #[test]

@@ -21,15 +21,13 @@ use crate::seeds::{Consumer, Random};
 const SHARE: u64 = 10;
 /// The setting `page-size`.
 pub(super) const PAGE_BYTES: usize = 8;
-/// The `interval` of a run with that durability.
-pub(super) const INTERVAL_MS: u32 = 200;
 const CLIENTS_PER_NODE: usize = 2;
 /// The mean time between two commands.
 const INTERVAL: Instant = 8 * MILLISECOND;
 /// Element `i` of the batch of operation `n` is `n * BATCH_MAX + i`.
 const BATCH_MAX: usize = 100;
 /// The pages of deleted collections are gone within this time.
-const SWEEP: Instant = 300 * SECOND;
+pub(super) const SWEEP: Instant = 300 * SECOND;
 /// Only a cluster with so few cores waits for the sweeper. The heartbeats of a larger one would use up the run's events.
 const SWEPT_CORES_MAX: u16 = 9;
 /// The keys of each type, with the commands that add, remove and list elements.
@@ -299,7 +297,12 @@ impl World {
             0,
             if mode == TreeMode::Flushing { "FLUSHALL" } else { "PEXPIRE list 1; SET hash 1; DEL set zset short" },
         )?;
-        let deadline = self.now + SWEEP;
+        self.wait_for_sweep(SWEEP)
+    }
+
+    /// Waits until no node has a page or an anchor.
+    pub(super) fn wait_for_sweep(&mut self, within: Instant) -> Result<(), Violation> {
+        let deadline = self.now + within;
         loop {
             self.run_until(self.now + SECOND)?;
             let of_nodes = |metric| -> Vec<u64> {
@@ -320,6 +323,6 @@ impl World {
     }
 }
 
-fn check_whole(reply: &str) -> Result<(), Violation> {
+pub(super) fn check_whole(reply: &str) -> Result<(), Violation> {
     if reply.contains("ERR the collection") { broken(format!("a tree is torn: {reply}")) } else { Ok(()) }
 }

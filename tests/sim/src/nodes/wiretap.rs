@@ -1,13 +1,14 @@
 //! Decodes the data-plane messages between nodes: to notice a fallback that stands in for a replica, to aim faults, to follow probe
 //! writes, and for the story.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulus::peers::Channel;
 use annulus_cluster::data_plane::message::{DigestReply, ForwardOutcome, ForwardPut, Header, Message, Unverified};
 use annulus_cluster::data_plane::store::{Versions, VersionsView};
 use annulus_cluster::placement::route::Routes;
 use annulus_net::peer_frame::FrameDecoder;
+use annulus_object::value::tree::{InternalName, TreeId};
 use annulus_object::{Clock, Database, ObjectView};
 
 use super::World;
@@ -22,6 +23,8 @@ use crate::model::KeyIndex;
 pub(super) struct Wiretap {
     /// A coordinator has asked a node that was no replica, or was none itself.
     pub has_seen_fallback: bool,
+    /// The trees whose anchor a node has written since a test began to look.
+    pub anchored: Option<BTreeSet<TreeId>>,
     /// The rest is for the story only.
     decoders: BTreeMap<SocketId, FrameDecoder>,
     names: Vec<Vec<u8>>,
@@ -96,6 +99,15 @@ impl World {
         if matches!(self.shape.scenario, Scenario::Healthy | Scenario::FailingZone(_)) {
             visit_messages(&mut FrameDecoder::new(), bytes, |header, message, _| {
                 self.probes.on_sent(from.node, header, message);
+            });
+        }
+        if let Some(anchored) = &mut self.wiretap.anchored {
+            visit_messages(&mut FrameDecoder::new(), bytes, |_, message, _| {
+                if let Message::Write { key, is_claimed: true, .. } = message
+                    && let Some(InternalName::Anchor(tree)) = InternalName::parse(key)
+                {
+                    anchored.insert(tree);
+                }
             });
         }
         if self.faults.aimed_cuts_until > self.now {
