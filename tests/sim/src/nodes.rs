@@ -171,7 +171,7 @@ impl World {
             has_written_without_majority: false,
             now: 0,
             agenda: Agenda::default(),
-            machines: (0..shape.machines).map(|node| Machine::new(seed, node)).collect(),
+            machines: (0..shape.machines).map(|node| Machine::new(seed, node).for_shape(&shape)).collect(),
             network: Network::new(seed, &shape),
             wiretap: Wiretap::default(),
             clients: Clients::new(seed, &shape),

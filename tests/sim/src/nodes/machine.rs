@@ -129,6 +129,14 @@ impl Machine {
         }
     }
 
+    /// A tree has all its pages in one partition. In tiny files their overhead counts as garbage, and compaction never ends.
+    pub fn for_shape(mut self, shape: &Shape) -> Self {
+        if shape.trees.is_some() {
+            self.sizes.limits.partition_file_bytes_max = Limits::PRODUCTION.partition_file_bytes_max;
+        }
+        self
+    }
+
     /// A machine with the image of another one.
     pub fn clone_of(original: &mut Self, seed: u64, index: usize) -> Self {
         let Self { id, is_rotten, .. } = *original;

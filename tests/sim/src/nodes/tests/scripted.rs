@@ -42,8 +42,6 @@ impl World {
         let mut world = Self::with_shape(1, shape, &Options::whole_nodes());
         for machine in &mut world.machines {
             machine.sizes.limits = Limits {
-                // A tree has all its pages in one partition. Tiny files would be compacted all the time.
-                partition_file_bytes_max: Limits::PRODUCTION.partition_file_bytes_max,
                 // With `interval` durability a few pages do not fill a frame, and so stay in memory.
                 frame_bytes_max: 16 << 10,
                 frame_bytes_eager: 16 << 10,
