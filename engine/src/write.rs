@@ -287,7 +287,7 @@ impl<D: Disk> Engine<D> {
         let (floor, context) =
             seen.as_ref().map_or((self.dots.context_floor, &[][..]), |seen| (seen.floor(), seen.entries()));
         // The length does not depend on the clock, as long as the clock is above every version in the context.
-        let value_dot = self.birth_of_root(value);
+        let value_dot = self.birth_in_tree(key, value);
         let above = value_dot.map_or(before.above, |birth| birth.clock.max(before.above));
         let bare = RecordFields::bare(key, kind, Dot::new(above.next(), self.dots.actor), floor);
         let mut fields = RecordFields { expires_at_ms, context, value, value_dot, ..bare };

@@ -2,7 +2,7 @@
 //! with three exceptions: some must reach stable storage at once, a cache evicts a tree as a whole, and the store lists
 //! its anchors.
 
-use annulus_object::value::tree::RootId;
+use annulus_object::value::tree::{InternalName, RootId};
 use annulus_object::{Dot, ObjectView, value};
 
 use crate::ScanEntry;
@@ -51,11 +51,17 @@ impl<D: Disk> Engine<D> {
         self.wait_for(commit)
     }
 
-    /// The value dot of a root in a cache. The root is as old as its tree, so it is evicted before any of its pages.
+    /// The value dot of a root, a page or an anchor in a cache. Each is as old as its tree, so all are evicted together.
     #[inline]
-    pub(crate) fn birth_of_root(&self, value: &[u8]) -> Option<Dot> {
-        let root = if self.evicts() { RootId::of(value) } else { None }?;
-        Some(Dot::new(root.tree.birth(), self.dots.actor))
+    pub(crate) fn birth_in_tree(&self, key: &Key<'_>, value: &[u8]) -> Option<Dot> {
+        if !self.evicts() || !value::is_typed(value) {
+            return None;
+        }
+        let tree = match InternalName::parse(key.bytes) {
+            Some(InternalName::Page(tree, _) | InternalName::Anchor(tree)) => tree,
+            None => RootId::of(value)?.tree,
+        };
+        Some(Dot::new(tree.birth(), self.dots.actor))
     }
 
     /// The first durable anchor behind `after` in the order of the index. Hints are left out.

@@ -239,6 +239,20 @@ fn deferred_writes_are_folded_into_a_tree() -> Outcome {
 }
 
 #[test]
+fn full_disks_serve_the_pages_that_are_not_loaded() -> Outcome {
+    let (mut world, [first, ..]) = World::founded(three_nodes(), "k")?;
+    world.push_and_trim(first, 0..600)?;
+    world.restart_all()?;
+    (0..3).for_each(|node| world.fill_disk(node, world.now + LASTING, false));
+    world.run_to("a refused write", |world| world.try_script(first, "SET a 1").is_ok_and(|it| it.starts_with('-')))?;
+    world.run_until(world.now + SECOND)?;
+    for node in 0..3 {
+        assert_eq!(numbers(&world.try_script(node, "LRANGE k 0 -1")?), Vec::from_iter(0..600), "n{node}");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_checkpoint_that_loses_its_majority_keeps_its_patches() -> Outcome {
     let (mut world, [first, second, third]) = World::founded(three_nodes(), "k")?;
     world.begin_checkpoint(first, 600)?;
