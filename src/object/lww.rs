@@ -38,7 +38,8 @@ pub fn recorded_birth(dot: Dot, ends_at_ms: u64) -> Option<Dot> {
         return Some(dot);
     }
     let is_possible = (Clock::ZERO.unix_ms()..=dot.clock.unix_ms()).contains(&birth_ms);
-    is_possible.then(|| Dot::new(Clock::from_unix_ms(birth_ms, 0), dot.actor))
+    // No dot has the clock zero.
+    is_possible.then(|| Dot::new(Clock::from_unix_ms(birth_ms, 0).max(Clock::ZERO.next()), dot.actor))
 }
 
 /// The write that created a sibling's value, or that first deleted it. A tombstone of unknown age is the oldest.
@@ -132,6 +133,7 @@ mod tests {
         };
         assert_eq!(left(&[set(1), unknown]), [1, 2]);
         assert_eq!(left(&[set(1), rewritten(Some(birth(&unknown)))]), [1, 2]);
+        assert_eq!(birth(&rewritten(Some(birth(&unknown)))), birth(&unknown), "a message cannot carry the clock zero");
         assert_eq!(left(&[set(1), rewritten(None)]), [2]);
         assert_eq!(left(&[unknown, set(3)]), [3]);
     }
