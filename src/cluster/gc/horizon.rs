@@ -38,7 +38,7 @@ use crate::base::slab::{Handle, Kind, Slab};
 use crate::base::timers::Timers;
 use crate::coordinator::read_resolver::Nodes;
 use crate::data_plane::event_context::EventContext;
-use crate::data_plane::message::{ExchangeMessage, Message};
+use crate::data_plane::message::{ExchangeMessage, ExchangeRefusal, Message};
 use crate::placement::route::Routes;
 
 /// The most concurrent rounds per core, within a data centre.
@@ -156,7 +156,7 @@ impl Horizons {
             mark: turn.routes.standing(partition).mark,
             step: HorizonStep::Lows,
             waiting: others,
-            cut: 0,
+            cut: u64::MAX,
             floor: low,
         };
         self.ask(turn, handle, &Message::LowRead);
@@ -200,6 +200,18 @@ impl Horizons {
         answer: &ExchangeMessage<'_>,
     ) {
         let Some(round) = self.rounds.get(handle).filter(|round| round.step != HorizonStep::Lows) else { return };
+        if let ExchangeMessage::Refused { why: ExchangeRefusal::Behind, epoch } = *answer
+            && round.step == HorizonStep::Trees
+        {
+            // The replica's clock is behind, so the comparison begins again at its cutoff. A late "equal" for the higher
+            // cutoff covers the lower horizon too.
+            if cut_of(epoch) < round.cut {
+                (round.cut, round.step) = (cut_of(epoch), HorizonStep::Lows);
+                round.waiting.clear();
+                self.go_on(turn, handle);
+            }
+            return;
+        }
         if *answer != ExchangeMessage::Equal || !is_same {
             let partition = round.partition;
             self.end(handle);
@@ -225,7 +237,7 @@ impl Horizons {
         match round.step {
             HorizonStep::Lows => {
                 let limits = &turn.common.limits;
-                round.cut = cut_of(epoch_of(turn.now, limits));
+                round.cut = round.cut.min(cut_of(epoch_of(turn.now, limits)));
                 round.floor = round.floor.min(end_of(round.cut, limits));
                 if round.floor <= turn.store.floor(partition) || !turn.store.has_forgettable(partition, round.floor) {
                     return self.end(handle);

@@ -59,6 +59,20 @@ fn the_horizon_waits_for_an_acknowledged_write_to_reach_the_disk() {
 }
 
 #[test]
+fn the_horizon_advances_beside_a_wrong_clock() {
+    for (owner, skew_ms) in (0..3).flat_map(|owner| [(owner, -20_000), (owner, 20_000)]) {
+        let mut world =
+            World::with_limits(3, Limits { floor_interval_us: 100_000, exchange_epoch_bits: 12, ..limits() });
+        for node in &mut world.nodes {
+            (node.store.low, node.store.has_forgettable) = (Clock::from_unix_ms(BEGIN_MS - 60_000, 0), true);
+        }
+        world.nodes[owner].skew_ms = skew_ms;
+        world.wait(ROUND_MS);
+        assert_eq!(floors_raised(&world), 3, "owner {owner}, {skew_ms} ms");
+    }
+}
+
+#[test]
 fn what_was_forgotten_does_not_come_back_by_a_message() {
     assert!(!takes_a_stray());
 }
