@@ -203,11 +203,13 @@ impl Horizons {
         if let ExchangeMessage::Refused { why: ExchangeRefusal::Behind, epoch } = *answer
             && round.step == HorizonStep::Trees
         {
-            // The replica's clock is behind, so the comparison begins again at its cutoff. A late "equal" for the higher
-            // cutoff covers the lower horizon too.
-            if cut_of(epoch) < round.cut {
-                (round.cut, round.step) = (cut_of(epoch), HorizonStep::Lows);
-                round.waiting.clear();
+            // The replica's clock is behind, so the comparison begins again at its cutoff. It gets a new request id,
+            // because a late reply is about another root.
+            let (cut, is_lower) = (cut_of(epoch), cut_of(epoch) < round.cut);
+            let again = Round { cut, step: HorizonStep::Lows, waiting: Nodes::new(), ..*round };
+            self.end(handle);
+            if let Some(handle) = is_lower.then(|| self.rounds.reserve()).flatten() {
+                *self.rounds.get(handle).expect("just allocated") = again;
                 self.go_on(turn, handle);
             }
             return;
