@@ -541,7 +541,10 @@ impl<D: Disk> Execution<D> {
             round.tasks.iter_mut().for_each(|task| task.is_solo = true);
             return self.proposers.retry(round.hash, round.tasks);
         }
-        let mut failed = round.tasks;
+        // A read that has only shared the round may succeed alone.
+        let (reads, mut failed): (VecDeque<_>, VecDeque<_>) =
+            round.tasks.into_iter().partition(|task| round.is_paxos && task.is_quorum_read);
+        self.proposers.put_back(hash, reads);
         let first_delete = failed.iter().position(|task| matches!(task.job, Job::Run(Access::Delete)));
         if let (Failure::NoReplicas, Some(place @ 1..)) = (failure, first_delete) {
             // A delete may succeed where the commands before it have failed: on full disks, or without a majority.

@@ -248,6 +248,7 @@ impl<D: Disk> Execution<D> {
         let is_unavailable = open.obstacle.missing.iter().any(|id| open.unavailable.contains_key(id));
         if is_unavailable && std::mem::take(&mut round.tasks[0].is_quorum_read) {
             // A quorum read may show a root that is older than its pages. Only a Paxos round proves that they are lost.
+            round.tasks[0].needs_majority = open.unavailable.values().any(|why| *why == Unavailable::Lost);
             open.obstacle = Default::default();
             self.proposers.of(round.hash).tree = Some(open);
             return self.proposers.retry(round.hash, round.tasks);
