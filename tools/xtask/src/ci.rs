@@ -14,7 +14,7 @@ const SEEDS: &str = "600";
 /// The test that runs them.
 const SEEDS_TEST: &str = "campaign::tests::seeds_keep_every_promise";
 /// Kill rounds of every change, beside those of the tests; `cargo xtask soak` does more.
-const KILL_ROUNDS: &str = "24";
+const KILL_ROUNDS: &str = "32";
 
 type Outcome = Result<Vec<String>, String>;
 type Lint = fn() -> Result<String, String>;

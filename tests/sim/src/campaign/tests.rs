@@ -8,7 +8,7 @@ use crate::{Options, run};
 
 const SEEDS: u64 = 100;
 /// Whole-node seeds for every hundred of the others.
-const NODE_SEEDS_PERCENT: u64 = 12;
+const NODE_SEEDS_PERCENT: u64 = 25;
 
 #[test]
 fn seeds_keep_every_promise() {
