@@ -4,6 +4,7 @@
 use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Command, Output};
+use std::time::Duration;
 
 use support::figures::fields;
 use support::node::{Node, Options, binary};
@@ -169,8 +170,11 @@ fn a_lost_snapshot_is_given_up_by_name() {
     let places: Vec<Place> = (0..3).map(|number| cluster.place_apart(number)).collect();
     let early = [0, 1].map(|number| restore_apart(&cluster, &places, &snapshots, number));
     let missing = wait_for_two_of_three(&early);
+    let mut client = early[0].client();
+    // REMOVE replies after a minute in which other members may object, or after two if the node has stalled.
+    client.stream().set_read_timeout(Some(Duration::from_secs(120) + support::TIMEOUT)).expect("it is a socket");
     for command in [format!("DYN.ADMIN REMOVE {missing}"), format!("DYN.ADMIN FORGET {missing} GIVE-UP-DATA")] {
-        wait_until(&command, || early[0].client().words(&command).error().is_none());
+        wait_until(&command, || client.words(&command).error().is_none());
     }
     wait_until("the keys to be served", || has_keys(&mut early[1].client()));
     assert_eq!(early[1].client().words("GET meanwhile"), Reply::Bulk(b"1".into()));
