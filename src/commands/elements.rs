@@ -10,7 +10,7 @@ use annulus_object::value::{Collection, CollectionType, Element, Elements};
 use super::call::{Call, ReplyWriter, SYNTAX_ERROR, Scope, Stop};
 use super::data::parse_integer;
 use super::draft::Source;
-use super::paged::{LongReply, OpenTree, WriteElement};
+use super::paged::{LongReply, WriteElement};
 use super::{Args, blocking, glob};
 use crate::limits;
 
@@ -130,16 +130,18 @@ pub(super) fn write_range(
     (ranks, from): (Range<usize>, End),
     write: WriteElement,
 ) -> Result<(), Stop> {
+    let open = call.key.tree().filter(|open| !open.never_waits);
+    let step = open.map_or(usize::MAX, |open| open.paging.reply_step());
+    let collection = call.key.collection(of_type)?;
     // A tree stays open after a command has replaced it.
-    let may_take_steps = matches!(call.key.collection(of_type)?, Elements::Paged(_)) && !call.scope.is_nested;
-    let is_long = |open: &&mut OpenTree| ranks.len() > open.paging.reply_step() && !open.never_waits;
-    if let Some(open) = call.key.tree().filter(|open| may_take_steps && is_long(open)) {
+    if ranks.len() > step && !call.scope.is_nested && matches!(collection, Elements::Paged(_)) {
+        let open = call.key.tree().expect("it is open");
         open.check_loaded(ranks.clone())?;
         let reply = call.reply.out[call.reply_start..].to_vec();
         open.obstacle.long_reply = Some(LongReply { reply, ranks, from, write });
         return Err(Stop::NotLoaded);
     }
-    let mut elements = call.key.collection(of_type)?.range(ranks)?;
+    let mut elements = collection.range(ranks)?;
     match from {
         End::Front => elements.try_for_each(|element| write(&mut call.reply, element)),
         End::Back => elements.rev().try_for_each(|element| write(&mut call.reply, element)),

@@ -2,8 +2,8 @@
 //!
 //! A command loads, runs and writes without yielding, so no other command comes in between. If its record is on disk,
 //! it runs again after the read. A write then sees the key's state at that time. A read of a string answers from the
-//! record that it requested, so later commands need not wait for it. A command that lacks pages of a large collection
-//! takes the path of a cluster, which fetches them.
+//! record that it requested, so later commands need not wait for it. A command that needs pages or a checkpoint of a large
+//! collection takes the path of a cluster, where only that key's commands wait.
 //!
 //! Invariant: a reply is sent only when the writes that it depends on are durable, unless the key's policy says otherwise.
 
@@ -241,12 +241,10 @@ impl<D: Disk> Execution<D> {
             Err(Unwritten::Stopped(stop)) => {
                 if call::stopped(stop, out, reply_start).is_err() {
                     core.start_timing();
-                    let full = source.tree().filter(|open| open.obstacle.is_log_full).map(|open| open.tree.id());
                     let plan = source.key.plan.take();
                     drop(source);
                     return match plan {
                         Some(plan) => self.read_from_disk(&plan, request, to),
-                        None if full.is_some_and(|tree| self.trees.is_checkpointing(tree)) => Err(Blocked::NoRoom),
                         None => self.start_replicated(core, request, Position::First, to, out),
                     };
                 }

@@ -91,7 +91,7 @@ fn the_pages_of_a_pipeline_are_read_together() {
     unload(&mut node, client, "SREM k 499");
     node.say(client, &(0..40).map(|member| format!("SREM k {member}; SISMEMBER k {member};")).collect::<String>());
     let (mut replies, mut most_reads) = (Vec::new(), 0);
-    while replies.len() < 80 {
+    for _ in 0..1000 {
         node.completions_max = 0;
         node.turns(0, 3);
         most_reads = most_reads.max(node.in_flight());
@@ -119,6 +119,24 @@ fn the_writes_that_wait_for_one_commit_share_a_root() {
     node.completions_max = 1;
     node.settle();
     assert_eq!((node.replies(client).pop().as_deref(), records_written(&node) - before), (Some(":11|"), 2));
+}
+
+#[test]
+fn a_full_redo_log_delays_only_its_own_key() {
+    let (mut node, client) = node_with("RPUSH");
+    let other = node.connect(0);
+    node.completions_max = 0;
+    for _ in 0..2 {
+        node.say(client, &format!("RPUSH k {}", "element ".repeat(500).trim_end()));
+        node.turns(0, 3);
+    }
+    node.say(other, "EXISTS absent");
+    node.turns(0, 3);
+    assert_eq!(node.replies(other), [":0|"]);
+    assert!(!node.cores[0].shard.execution.is_stalled());
+    node.completions_max = 1;
+    node.settle();
+    assert_eq!(node.replies(client), [":1000|", ":1500|"]);
 }
 
 #[test]
