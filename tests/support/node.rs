@@ -30,17 +30,23 @@ pub fn binary() -> &'static Path {
 /// Blocks start below the kernel's range for outgoing connections, at a place that depends on this
 /// process, so that test binaries which run side by side rarely try the same block.
 pub fn free_ports() -> u16 {
-    let first = (std::process::id() % 150) as u16;
-    for _ in 0..300 {
-        let block = (first + NEXT_BLOCK.fetch_add(1, Ordering::Relaxed)) % 300;
+    free_ports_for(1)
+}
+
+/// The same for each node of a local cluster, whose base ports are 100 apart.
+pub fn free_ports_for(nodes: u16) -> u16 {
+    /// The HTTP port of the last of five nodes stays below the kernel's range too.
+    const BLOCKS: u16 = 280;
+    let (first, span) = ((std::process::id() % 150) as u16, (nodes - 1) * 100 + PORTS_PER_NODE);
+    for _ in 0..BLOCKS {
+        let block = (first + NEXT_BLOCK.fetch_add(span.div_ceil(PORTS_PER_NODE), Ordering::Relaxed)) % BLOCKS;
         let base = 12_000 + block * PORTS_PER_NODE;
-        let http = base.checked_add(2_000).expect("blocks end below 31,300");
-        let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-        if (base..base + PORTS_PER_NODE).all(free) && free(http) {
+        let http = (0..nodes).map(|node| base + node * 100 + 2_000);
+        if (base..base + span).chain(http).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
             return base;
         }
     }
-    panic!("no block of {PORTS_PER_NODE} free ports on 127.0.0.1");
+    panic!("no block of {span} free ports on 127.0.0.1");
 }
 
 /// How to start a node. Everything has a default; tests set only the options that matter to them.

@@ -13,7 +13,7 @@ use annulus::commands::table;
 use annulus::config::Environment;
 use support::directory::Directory;
 use support::local_cluster::LocalCluster;
-use support::node::{Node, Options, binary, free_ports};
+use support::node::{Node, Options, binary, free_ports_for};
 use support::resp::{Client, Reply};
 use support::{machine, wait_until};
 
@@ -97,7 +97,7 @@ impl Reader {
             session: None,
             context: String::new(),
             hurt: Vec::new(),
-            port: free_ports(),
+            port: free_ports_for(5),
             directory,
         }
     }
