@@ -31,6 +31,7 @@ use crate::env::watchdog::Watchdog;
 use crate::node::core_map::CoreMap;
 use crate::node::files::secrets::ClusterSecrets;
 use crate::node::files::snapshot::Desk;
+use crate::node::reload::SharedSecrets;
 use crate::node::shared::control_inbox::{self, ControlInbox};
 use crate::node::shared::startup::Startup;
 use crate::node::telemetry::http;
@@ -52,12 +53,14 @@ mod membership;
 mod original;
 pub mod parent;
 mod peers;
+mod security;
 
 use self::core::CoreStart;
 use self::files::Files;
 use self::health::Health;
 use self::loading::Loading;
 use self::membership::{Member, PeerSockets, Running};
+use self::security::Security;
 use identity::{OldLayout, identify, remove_layouts_but, save, take_incarnation};
 
 /// How long binding retries a port that is in use, and at which interval.
@@ -86,7 +89,7 @@ pub enum BootError {
         /// The cause.
         error: String,
     },
-    /// The cluster's secret cannot be read.
+    /// The cluster's secret, or the TLS certificate, cannot be used.
     #[error("{0}")]
     Secret(String),
     /// The node ran, but cannot continue as a member of its cluster.
@@ -121,26 +124,29 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     let log = logging::install(config.runtime.log_level).map_err(BootError::System)?;
     panics::install();
     config.log();
+    let security = Security::read(&config)?;
     let _lock = preflight(&config)?;
     let secrets = membership::secrets(&config)?;
     original::refuse_copy(&config, secrets.as_ref())?;
     let Sockets { base, cores, peers } = bind(&config)?;
     let health = Health::new(config.core_count());
-    let loading = Loading::start(std::iter::once(&base).chain(&cores), &config, &health.startup).map(Arc::new);
+    let loading =
+        Loading::start(std::iter::once(&base).chain(&cores), &config, &health.startup, &security).map(Arc::new);
     let loading =
         loading.map_err(|error| BootError::System(format!("clients cannot be answered while loading: {error}")))?;
     let http = http::start(config.http, Arc::clone(&health)).map_err(|error| BootError::System(error.to_string()))?;
     let (meta_file, mut meta, migrate_from) =
-        identify(&config, secrets.as_ref(), &peers::introducer(secrets.as_ref(), config.is_cache()), &health.startup)?;
+        identify(&config, secrets.as_ref(), &peers::introducer(secrets.as_ref(), &config), &health.startup)?;
     let meta_file = Arc::new(Mutex::new((meta_file, meta.clone())));
     let mut files = Files::begin(&config, &meta_file)?;
     let map = membership::stored_map(&config)?;
     let is_alone = membership::is_alone(&meta, &map);
-    let (node, inbox) = new_node(config, &meta, &health)?;
+    security.check_users(&config, &meta, &meta_file, is_alone)?;
+    let (node, inbox) = new_node(config, &meta, &health, &security, secrets.clone())?;
     if node.control.is_none() && !map.settings().is_empty() {
         node.publish_settings(map.settings());
     }
-    let links = peers::Links::of(&node, &meta, secrets.as_ref());
+    let links = peers::Links::of(&node, &meta);
     let (member, peer_listener) = member(&node, secrets, peers, inbox, map);
     let is_asked_to_stop = watch_signals(&node, &loading)?;
 
@@ -179,7 +185,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     let links = links.zip(peer_listener).map(|(links, listener)| links.start(&node, listener)).transpose()?;
     let control = member.map(|member| Running::start(member, &node, &meta_file, &loading)).transpose()?;
     control.iter().for_each(|control| control.wait_heard(&node));
-    leave_loading(&node, &loading, Phase::Ready);
+    security::begin_serving(&node, &loading, &health.startup);
     let ended = run(&node, &reports, &mut files);
     let told = control.map_or(Ok(()), Running::end);
     drop(links);
@@ -279,13 +285,19 @@ fn bind_patiently<T>(bind: impl Fn() -> std::io::Result<T>) -> std::io::Result<T
     }
 }
 
-/// Leaves [`Phase::Loading`]. This is the only way to do so: cores begin to accept clients when the phase changes.
-fn leave_loading(node: &Node, loading: &Loading, phase: Phase) {
+/// Begins the shutdown of a node that may still be loading.
+fn begin_shutdown(node: &Node, loading: &Loading) {
     loading.stop();
-    node.enter(phase);
+    node.enter(Phase::Draining);
 }
 
-fn new_node(config: Config, meta: &NodeMeta, health: &Health) -> Result<(Arc<Node>, Option<ControlInbox>), BootError> {
+fn new_node(
+    config: Config,
+    meta: &NodeMeta,
+    health: &Health,
+    security: &Security,
+    secrets: Option<ClusterSecrets>,
+) -> Result<(Arc<Node>, Option<ControlInbox>), BootError> {
     let mut random = [0; 20];
     getrandom::fill(&mut random).map_err(|error| BootError::System(format!("no random bytes: {error}")))?;
     let mut run_id = String::with_capacity(40);
@@ -296,6 +308,8 @@ fn new_node(config: Config, meta: &NodeMeta, health: &Health) -> Result<(Arc<Nod
     let identity = (meta.cluster_id, meta.node_id, meta.incarnation);
     let listen = config.listen;
     let mut node = Node::new(config, identity, run_id, map, listen, now().unix_ms, Arc::clone(&health.metrics));
+    security.give_to(&mut node);
+    (node.secrets, node.defers_clients) = (SharedSecrets::new(secrets), true.into());
     node.progress = Arc::clone(&health.startup.progress);
     node.refilling.note(meta.cluster.is_refilling);
     let failed = |error| BootError::System(format!("the control plane cannot be told anything: {error}"));
@@ -324,7 +338,7 @@ fn watch_signals(node: &Arc<Node>, loading: &Arc<Loading>) -> Result<Arc<AtomicB
     let is_asked = Arc::new(AtomicBool::new(false));
     let noted = Arc::clone(&is_asked);
     let (of_parent, loading_of_parent) = (Arc::clone(&node), Arc::clone(&loading));
-    parent::watch(move || leave_loading(&of_parent, &loading_of_parent, Phase::Draining))
+    parent::watch(move || begin_shutdown(&of_parent, &loading_of_parent))
         .map_err(|error| BootError::System(format!("a thread cannot be started: {error}")))?;
     std::thread::Builder::new()
         .name("signals".into())
@@ -332,7 +346,7 @@ fn watch_signals(node: &Arc<Node>, loading: &Arc<Loading>) -> Result<Arc<AtomicB
             for signal in signals.forever() {
                 tracing::info!(signal, "asked to stop");
                 noted.store(true, Ordering::Relaxed);
-                leave_loading(&node, &loading, Phase::Draining);
+                begin_shutdown(&node, &loading);
             }
         })
         .map_err(|error| BootError::System(format!("a thread cannot be started: {error}")))?;

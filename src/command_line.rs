@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::command_line::admin::Question;
+use crate::command_line::admin::{Credentials, Question};
 use crate::command_line::restore::Restore;
 use crate::config::{Config, Environment, Raw, Sources};
 
@@ -48,6 +48,10 @@ pub enum Invocation {
     },
     /// Ask a running node for its status, and fail unless every replica works.
     CheckStatus(Question),
+    /// Like `Admin`, as another user or over TLS.
+    AdminAs(Question, Credentials),
+    /// Like `CheckStatus`, as another user or over TLS.
+    CheckStatusAs(Question, Credentials),
     /// Let a stopped node start without files that are missing from its data directory.
     ForgetMissing(PathBuf),
     /// Run a local cluster, or send a command to a running one.
@@ -101,6 +105,8 @@ Questions:
   compaction pause|resume   pause or resume log flushes and compactions
   snapshot DIR              write a snapshot of the node to DIR, a path on its machine that is empty or not there
   salvage KEY [DATABASE]    keep the rest of a large collection that has lost pages
+  users [import FILE]       the users and their rules, or define those of a Redis ACL file: see `annulus help users`
+  reload                    read the TLS certificate and the cluster's secret again
   help                      everything that the node can be asked
 Without a node:
   restore SNAPSHOT --data DIR                make a data directory of a snapshot
@@ -234,6 +240,33 @@ struct NodeFlags {
     /// Listen beyond loopback without a password
     #[arg(long)]
     insecure: bool,
+    /// TLS for clients, on the same ports [default: required with a certificate, else off]
+    #[arg(long, value_name = "off|allowed|required")]
+    tls: Option<String>,
+    /// The node's certificate and its issuers, as PEM; it is read again when it changes
+    #[arg(long, value_name = "FILE")]
+    tls_cert_file: Option<String>,
+    /// The certificate's key, as PEM
+    #[arg(long, value_name = "FILE")]
+    tls_key_file: Option<String>,
+    /// Whether clients present certificates [default: no]
+    #[arg(long, value_name = "no|optional|yes")]
+    tls_auth_clients: Option<String>,
+    /// The issuers of client certificates, as PEM
+    #[arg(long, value_name = "FILE")]
+    tls_ca_cert_file: Option<String>,
+    /// Log a client in as the user that the first DNS name of its certificate names
+    #[arg(long)]
+    tls_auth_clients_user: bool,
+    /// Encrypt links between nodes: whenever both can, always, or never [default: auto]
+    #[arg(long, value_name = "auto|required|off")]
+    peer_encryption: Option<String>,
+    /// Snapshots may go only below this directory
+    #[arg(long, value_name = "DIR")]
+    snapshot_root: Option<String>,
+    /// Let the user `default` in from loopback by requirepass, with all rights, whatever the users say
+    #[arg(long)]
+    rescue: bool,
     /// Keep every core's executor busy with a synthetic background task, to measure what clients notice of it
     #[arg(long, hide = true)]
     background_load: bool,
@@ -250,6 +283,8 @@ struct AdminFlags {
     /// File whose first line is the password
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
+    #[command(flatten)]
+    credentials: Credentials,
     /// Print JSON in one line instead of tables
     #[arg(long)]
     json: bool,
@@ -323,8 +358,20 @@ pub fn parse_from(
 
 impl AdminFlags {
     fn invocation(self) -> Result<Invocation, Refusal> {
-        let Self { endpoint, password_file, json, node, no_wait, force, data, partition, cluster, check, mut words } =
-            self;
+        let Self {
+            endpoint,
+            password_file,
+            credentials,
+            json,
+            node,
+            no_wait,
+            force,
+            data,
+            partition,
+            cluster,
+            check,
+            mut words,
+        } = self;
         let refused = |text: &str| Refusal { text: format!("error: {text}"), code: EXIT_USAGE };
         if let Some(node) = node {
             let is_change = matches!(words.as_slice(), [word] if ["join", "leave"].contains(&word.as_str()));
@@ -345,9 +392,15 @@ impl AdminFlags {
             return Err(refused("--force is for leave and apply alone"));
         }
         words.extend(force.then(|| "FORCE".to_owned()));
+        let is_plain = credentials == Credentials::default();
         match (words.iter().map(String::as_str).collect::<Vec<_>>().as_slice(), data) {
             ([status], None) if check && status.eq_ignore_ascii_case("status") => {
-                Ok(Invocation::CheckStatus(Question { endpoint, password_file, json, words }))
+                let question = Question { endpoint, password_file, json, words };
+                Ok(if is_plain {
+                    Invocation::CheckStatus(question)
+                } else {
+                    Invocation::CheckStatusAs(question, credentials)
+                })
             }
             _ if check => Err(refused("--check is for status alone")),
             (["restore", snapshot], Some(data)) => Ok(match cluster {
@@ -362,7 +415,10 @@ impl AdminFlags {
             (_, Some(_)) => {
                 Err(refused("--data is for restore and forget-missing: everything else is asked of a running node"))
             }
-            (_, None) => Ok(Invocation::Admin(Question { endpoint, password_file, json, words })),
+            (_, None) => {
+                let question = Question { endpoint, password_file, json, words };
+                Ok(if is_plain { Invocation::Admin(question) } else { Invocation::AdminAs(question, credentials) })
+            }
         }
     }
 }
@@ -427,14 +483,26 @@ impl NodeFlags {
             ("replace-dead-after", self.replace_dead_after),
             ("shed-after", self.shed_after),
             ("log-level", self.log_level),
+            ("tls", self.tls),
+            ("tls-cert-file", self.tls_cert_file),
+            ("tls-key-file", self.tls_key_file),
+            ("tls-auth-clients", self.tls_auth_clients),
+            ("tls-ca-cert-file", self.tls_ca_cert_file),
+            ("peer-encryption", self.peer_encryption),
+            ("snapshot-root", self.snapshot_root),
         ];
         for (key, text) in texts {
             if let Some(text) = text {
                 sources.flag(key, Raw::Text(text));
             }
         }
-        let switches =
-            [("unpinned", self.unpinned), ("insecure", self.insecure), ("background-load", self.background_load)];
+        let switches = [
+            ("unpinned", self.unpinned),
+            ("insecure", self.insecure),
+            ("background-load", self.background_load),
+            ("tls-auth-clients-user", self.tls_auth_clients_user),
+            ("rescue", self.rescue),
+        ];
         for (key, _) in switches.into_iter().filter(|(_, is_given)| *is_given) {
             sources.flag(key, Raw::Boolean(true));
         }

@@ -5,6 +5,7 @@
 //! are answered by the client's own core, or by every core through a gather.
 
 pub mod acknowledged;
+pub mod acl;
 pub mod admin;
 pub mod astray;
 mod bitmap;

@@ -17,6 +17,7 @@ mod listing;
 mod parse;
 mod ports;
 pub mod runtime;
+pub(crate) mod security;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -40,6 +41,7 @@ pub use runtime::{LogLevel, OutputLimit, RuntimeConfig};
 pub use source::{ConfigError, Origin, Raw, Sources};
 
 use limits::ConfigLimits as Limits;
+use security::SecurityConfig;
 
 /// The unit that CLUSTER replies announce as a Redis Cluster node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,6 +118,7 @@ pub struct Config {
     pub unpinned: bool,
     /// The initial values of the settings that may change while the node runs.
     pub runtime: RuntimeConfig,
+    pub(crate) security: SecurityConfig,
     /// Where each key was given, for the listing; sorted by key.
     origins: Vec<(&'static str, Origin)>,
 }
@@ -166,6 +169,7 @@ impl Config {
             background_load: sources.get("background-load", parse::boolean)?.unwrap_or(false),
             preempt_timer: sources.get("preempt-timer", parse::duration)?.unwrap_or(Limits::PREEMPT_TIMER),
             runtime: RuntimeConfig::build(sources)?,
+            security: SecurityConfig::build(sources)?,
             origins: keys::KEYS.iter().map(|key| (key.name, sources.origin(key.name))).collect(),
         };
         config.validate(sources)?;
@@ -225,6 +229,11 @@ impl Config {
         is_loopback(self.listen.ip())
     }
 
+    /// Whether a user without a password may log in.
+    pub(crate) fn allows_nopass(&self) -> bool {
+        self.is_loopback() || self.insecure
+    }
+
     /// Logs the effective configuration, one line per section, with the origin of each value that is not a default.
     pub fn log(&self) {
         for (section, text) in listing::sections(self) {
@@ -266,7 +275,7 @@ impl Config {
             let text = format!("{} leaves no ports for {} cores", self.announced_port(), self.core_count());
             return Err(sources.error("announce-port", text));
         }
-        if !self.is_loopback() && self.runtime.requirepass.is_none() && !self.insecure {
+        if self.runtime.requirepass.is_none() && !self.allows_nopass() {
             let text = format!(
                 "{} can be reached from other machines and no password is set. Set `requirepass` in the configuration \
                  file, or listen on {}:{}, or pass --insecure if the network itself keeps strangers out",

@@ -35,6 +35,7 @@ mod rollback;
 #[cfg(test)]
 mod tests;
 mod turn;
+mod users;
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -70,6 +71,7 @@ use host::SystemHost;
 use id_conflict::IdConflict;
 use joiner::Joiner;
 use operations::Operations;
+use users::Users;
 
 pub use names::resolve;
 pub(crate) use names::{resolve_all, source_address};
@@ -196,6 +198,9 @@ pub struct Control<H> {
     operations: Operations,
     flushing: Flushing,
     copies: Copies,
+    users: Users,
+    /// The reloads of the secrets that the datagrams follow.
+    secret_reloads: u64,
     on_fatal: Box<dyn Fn(Fatal) + Send>,
     /// A seed introduced this node to a cluster, and the node started without that cluster's map.
     is_newcomer: bool,
@@ -246,7 +251,16 @@ impl<H: Host> Control<H> {
             NodeSetup { identity, announced: announced.clone(), holdings, secrets: secrets.gossip(), seed, limits };
         let joiner = Joiner::new(config, cluster, announced, host.now().steady_us);
         node.note_founding((founding > 0).then_some((1, founding)));
+        let mut users = Users::new(&node, own, host.now().steady_us, seed);
+        if is_newcomer {
+            users.await_table(&node);
+        } else if is_refilling {
+            users.replication.mark_stale();
+        }
+        node.users.set_awaited(founding == 0 && !config.security.rescue);
         Ok(Self {
+            users,
+            secret_reloads: 0,
             own,
             meta,
             host,
@@ -284,6 +298,7 @@ impl<H: Host> Control<H> {
             self.outgoing.next_due_us(now_us),
             self.gathering.due_us(),
             self.reports.next_due_us(),
+            self.users.replication.next_due_us(now_us),
         ];
         let wait_us = due_us.into_iter().flatten().min().map_or(u64::MAX, |due_us| due_us.saturating_sub(now_us));
         SLEEP_MAX.min(Duration::from_micros(wait_us))
@@ -313,10 +328,12 @@ impl<H: Host> Control<H> {
         self.node.phase() == Phase::Draining
     }
 
-    /// Lets a newcomer serve once its ring cannot have too few replicas. After losing its disk, a node may learn the
-    /// roles of only some members first. A ring of those would lower N and W, or make it a single-node cluster.
+    /// Lets a newcomer serve once it has the users, and its ring cannot have too few replicas. After losing its disk, a
+    /// node may learn the roles of only some members first. A ring of those would lower N and W, or make it a single-node
+    /// cluster.
     fn admit_newcomer(&mut self) {
-        if !self.awaits_map || self.control.map().stamps().all(|(node, _)| node == self.own) {
+        let is_alone = || self.control.map().stamps().all(|(node, _)| node == self.own);
+        if !self.awaits_map || is_alone() || !self.users.replication.may_serve() {
             return;
         }
         let ring = self.routing.ring();

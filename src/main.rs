@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::process::ExitCode;
 
+use annulus::command_line::admin::{self, Credentials, Question};
 use annulus::command_line::{self, Invocation};
 
 /// Many small buffers of like sizes come and go on every core; this allocator gives each thread its own.
@@ -40,14 +41,10 @@ fn main() -> ExitCode {
             let report = annulus::boot::check::run(&config, annulus::boot::check::Ports::Probe);
             print(&report.to_string(), if report.failed() { command_line::EXIT_PREFLIGHT } else { 0 })
         }
-        Invocation::Admin(question) => match annulus::command_line::admin::run(&question) {
-            Ok(text) => print(&text, 0),
-            Err(error) => fail(&error, error.exit_code()),
-        },
-        Invocation::CheckStatus(question) => match command_line::admin::check(&question) {
-            Ok((text, is_healthy)) => print(&text, if is_healthy { 0 } else { command_line::EXIT_FAILED }),
-            Err(error) => fail(&error, error.exit_code()),
-        },
+        Invocation::Admin(question) => ask(&question, &Credentials::default()),
+        Invocation::AdminAs(question, credentials) => ask(&question, &credentials),
+        Invocation::CheckStatus(question) => check_status(&question, &Credentials::default()),
+        Invocation::CheckStatusAs(question, credentials) => check_status(&question, &credentials),
         Invocation::Restore(restore) => report(command_line::restore::run(&restore)),
         Invocation::RestoreAsNewCluster { snapshot, data, name } => {
             report(command_line::restore::run_as_new_cluster(&snapshot, &data, &name))
@@ -76,6 +73,20 @@ fn main() -> ExitCode {
             let _ = std::io::stdout().lock().write_all(&script);
             ExitCode::SUCCESS
         }
+    }
+}
+
+fn ask(question: &Question, credentials: &Credentials) -> ExitCode {
+    match admin::run_as(question, credentials) {
+        Ok(text) => print(&text, 0),
+        Err(error) => fail(&error, error.exit_code()),
+    }
+}
+
+fn check_status(question: &Question, credentials: &Credentials) -> ExitCode {
+    match admin::check_as(question, credentials) {
+        Ok((text, is_healthy)) => print(&text, if is_healthy { 0 } else { command_line::EXIT_FAILED }),
+        Err(error) => fail(&error, error.exit_code()),
     }
 }
 

@@ -96,8 +96,12 @@ pub static PAGES: &[Page] = pages! {
         "config, configure, toml, flag, exit code";
     "settings" "Which settings are there, and what are their defaults?"
         "option, default";
-    "network" "What must the firewall let through? How do I change the secret?"
-        "firewall, port, dns, hostname, password, secret, security, tls, encryption";
+    "network" "What must the firewall let through?"
+        "firewall, port, dns, hostname";
+    "security" "How do I lock a cluster with TLS and users? How do I change a certificate or the secret?"
+        "password, secret, rotation, ssl, mtls, certificate, encryption, encrypted, hardening";
+    "users" "How do I give each program its own rights? I am locked out: what now?"
+        "user, acl, access control, permission, selector, login, locked out";
     "sizing" "How much memory and disk do 100 million keys need?"
         "memory, ram, size, capacity, million, hardware";
     "zones" "How do I spread a cluster over racks or data centres? What if one of them fails?"
@@ -111,6 +115,8 @@ pub static PAGES: &[Page] = pages! {
         "overloaded, load shedding, shedding, admission window, admission control, fair queueing, fairness, codel";
     "upgrade" "How do I upgrade, and what do clients notice?"
         "update, downgrade, rollback";
+    "upgrade-crates" "What must a program change that uses the Rust crates of an older version?"
+        "crate, api";
     "backup" "How do I back up, and restore a node, a cluster or one key range?"
         "back up, restore, snapshot, key range, disaster recovery, drill, clone, image";
     "monitoring" "Which metrics do I watch, and at which value do I act?"

@@ -2,8 +2,9 @@
 //! cluster view.
 
 pub mod files;
+pub(crate) mod reload;
 pub mod shared;
-mod standalone_settings;
+pub(crate) mod standalone_settings;
 pub mod telemetry;
 pub mod view;
 
@@ -21,12 +22,16 @@ use annulus_object::Actor;
 use crate::config::Announce;
 use crate::config::Config;
 use crate::node::core_map::CoreMap;
+use crate::node::files::certificates::ClientTls;
+use crate::node::reload::SharedSecrets;
 use crate::node::shared::admin_request::{NotDone, Operation};
 use crate::node::shared::control_inbox::{ControlSender, ToControl};
 use crate::node::shared::flushes::Flushes;
 use crate::node::shared::scripts::KnownScripts;
 use crate::node::shared::startup::Startup;
 use crate::node::shared::subscriptions::NodeSubscriptions;
+use crate::node::shared::unauthenticated::UnauthenticatedClients;
+use crate::node::shared::users::{SharedUsers, UserChange};
 use crate::node::standalone_settings::SettingsLock;
 use crate::node::telemetry::databases::Databases;
 use crate::node::telemetry::hot_keys::FrequentKeys;
@@ -38,7 +43,7 @@ use crate::node::view::cluster_view::SharedView;
 use crate::node::view::health::SharedHealth;
 use crate::node::view::quorums::Quorums;
 use crate::node::view::topology::TopologyCache;
-use crate::peers::core_inbox::{self, CoreSenders};
+use crate::peers::core_inbox::{self, CoreEvent, CoreSender, CoreSenders};
 use crate::peers::dialer::Dialer;
 use crate::peers::refusal_log::RefusalLog;
 
@@ -104,7 +109,15 @@ pub struct Node {
     pub(crate) health: SharedHealth,
     /// Set only on the placeholder that answers clients while the real node loads: the real node's startup status.
     pub(crate) loading: Option<Arc<Startup>>,
-    settings_lock: SettingsLock,
+    /// The users.
+    pub users: Arc<SharedUsers>,
+    /// `None` without a certificate.
+    pub(crate) tls: Option<Arc<ClientTls>>,
+    pub(crate) secrets: SharedSecrets,
+    pub(crate) unauthenticated: UnauthenticatedClients,
+    /// The placeholder still answers the clients. The cores serve only peers, who may have newer users.
+    pub(crate) defers_clients: AtomicBool,
+    pub(crate) settings_lock: SettingsLock,
     /// Founding nodes seen and expected; both 0 if this node is not founding a cluster.
     founding: [AtomicU8; 2],
     phase: AtomicU8,
@@ -178,6 +191,11 @@ impl Node {
             frequent_keys: FrequentKeys::new(map.cores()),
             health: SharedHealth::new(map.cores()),
             loading: None,
+            users: Arc::default(),
+            tls: None,
+            secrets: SharedSecrets::default(),
+            unauthenticated: UnauthenticatedClients::default(),
+            defers_clients: AtomicBool::new(false),
             settings_lock: SettingsLock::default(),
             founding: [AtomicU8::new(0), AtomicU8::new(0)],
             config,
@@ -258,8 +276,17 @@ impl Node {
     /// Passes a core's admin request to the control plane. A draining node refuses it: the control plane may exit
     /// first, and the waiting client would block the shutdown for ever.
     pub fn operate(&self, core: u16, operation: Operation) -> Result<(), NotDone> {
+        self.ask_control(ToControl::Operate { core, operation })
+    }
+
+    /// Like [`Node::operate`], for a change of users.
+    pub fn change_users(&self, core: u16, change: UserChange) -> Result<(), NotDone> {
+        self.ask_control(ToControl::ChangeUsers { core, change })
+    }
+
+    fn ask_control(&self, request: ToControl) -> Result<(), NotDone> {
         let control = self.control.as_ref().ok_or(NotDone::NoCluster)?;
-        let is_sent = self.phase() != Phase::Draining && control.send(ToControl::Operate { core, operation }).is_ok();
+        let is_sent = self.phase() != Phase::Draining && control.send(request).is_ok();
         if is_sent { Ok(()) } else { Err(NotDone::Busy) }
     }
 
@@ -290,6 +317,19 @@ impl Node {
             return false;
         }
         true
+    }
+
+    /// Counts a new client of a full node in place of the oldest one that has never logged in, which is closed.
+    pub(crate) fn displace_client(&self, core: u16) -> bool {
+        let close = |(client, of_core): (u64, u16)| {
+            self.inboxes[usize::from(of_core)].get()?.send(CoreEvent::CloseClient(client)).ok()
+        };
+        self.unauthenticated.take_oldest().and_then(close).is_some() && self.add_client(core, u64::MAX)
+    }
+
+    /// Wakes every core, so that it sees new shared state.
+    pub(crate) fn wake_cores(&self) {
+        self.inboxes.iter().filter_map(OnceLock::get).for_each(CoreSender::ring);
     }
 
     /// Stops counting a client of a core.

@@ -22,6 +22,8 @@ mod offered;
 mod outgoing;
 mod peer;
 pub mod refusal_log;
+pub(crate) mod renewal;
+pub(crate) mod seats;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -85,6 +87,8 @@ pub struct Peers {
     counters: PeersCounters,
     /// The summed counters of closed links.
     ended_counts: LinkCounts,
+    /// Links from before this time are renewed.
+    renew_before_us: u64,
 }
 
 impl Peers {
@@ -103,6 +107,7 @@ impl Peers {
             lost: VecDeque::new(),
             counters: PeersCounters::default(),
             ended_counts: LinkCounts::default(),
+            renew_before_us: 0,
         }
     }
 

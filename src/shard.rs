@@ -32,6 +32,7 @@ mod overload;
 mod peer_input;
 mod prefetch;
 pub mod routing;
+mod security;
 pub mod slab;
 #[cfg(test)]
 mod tests;
@@ -114,6 +115,8 @@ pub struct Shard<D: Disk> {
     is_mesh_next: bool,
     /// The other core whose requests were taken last.
     last_served_core: u16,
+    /// The reloads of the secrets that this core has followed.
+    secret_reloads: u64,
 }
 
 impl<D: Disk> Shard<D> {
@@ -140,6 +143,7 @@ impl<D: Disk> Shard<D> {
             iteration_began_ns: 0,
             is_mesh_next: false,
             last_served_core: 0,
+            secret_reloads: 0,
             core,
         };
         shard.adopt_keyspaces();
@@ -161,6 +165,7 @@ impl<D: Disk> Shard<D> {
         self.core.counts.add(Metric::Turns, 1);
         self.iteration_began_ns = self.core.stopwatch_ns();
         self.clients.begin_turn();
+        self.follow_users();
         if !self.core.cluster.is_alone {
             self.routing.mesh.limit_backlog(self.execution.window_size());
         }
@@ -225,13 +230,16 @@ impl<D: Disk> Shard<D> {
     pub fn may_connect(&mut self, core: u16) -> bool {
         let node = &self.core.node;
         assert!(core < node.map.cores(), "a client is served by a core of this node");
-        let taken = node.phase() == Phase::Ready && node.add_client(core, u64::from(self.core.runtime.maxclients));
+        let is_open = node.phase() == Phase::Ready && (node.loading.is_some() || !node.users.are_awaited());
+        let taken =
+            is_open && (node.add_client(core, self.core.runtime.maxclients.into()) || node.displace_client(core));
         self.core.counts.add(if taken { Metric::ConnectionsAccepted } else { Metric::ConnectionsRefused }, 1);
         taken
     }
 
     /// Registers the connection of a client that [`Shard::may_connect`] admitted.
     pub fn on_connected(&mut self, connection: ConnectionId, addresses: (SocketAddr, SocketAddr)) {
+        self.follow_users();
         self.clients.connect(&mut self.core, connection, addresses);
     }
 
@@ -454,6 +462,8 @@ impl<D: Disk> Shard<D> {
 
     /// Handles the result of an admin request from the outbox.
     pub fn on_operated(&mut self, token: u64, result: Result<Fulfilled, NotDone>) {
+        // The client's next command must see its change of users.
+        self.follow_users();
         let (to, protocol) = self.routing.end_operation(token);
         let (core, _, mut way) = self.layers();
         way.answer(core, to, |core, out| {
@@ -463,6 +473,7 @@ impl<D: Disk> Shard<D> {
                 Ok(Fulfilled::Shared) => writer::integer(out, 1),
                 Ok(Fulfilled::Planned(plan)) => write_plan(&core.node.view.get(), protocol, &plan, out),
                 Ok(Fulfilled::Configured(configured)) => write_configured(&core.node, protocol, &configured, out),
+                Ok(Fulfilled::Reply(reply)) => out.extend_from_slice(&reply),
                 Err(why) => writer::error(out, &why.to_string()),
             }
             Reply::Ready
@@ -481,7 +492,11 @@ impl<D: Disk> Shard<D> {
     /// Handles an event from a thread that is not a core.
     pub fn on_core_event(&mut self, event: CoreEvent) {
         match event {
-            CoreEvent::PeerConnected { .. } => unreachable!("the driver takes its socket first"),
+            CoreEvent::PeerConnected { .. }
+            | CoreEvent::EncryptedPeerConnected { .. }
+            | CoreEvent::ClientNegotiated { .. }
+            | CoreEvent::ClientAdmitted(_) => unreachable!("the driver takes its socket first"),
+            CoreEvent::CloseClient(id) => self.displace_client(id),
             CoreEvent::DialFailed { peer, why, is_refused } => {
                 self.links.peers.on_dial_failed(peer, why, is_refused, self.core.now_us());
             }

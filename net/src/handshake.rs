@@ -37,8 +37,12 @@ pub use proof::Keys;
 pub const HOST_BYTES_MAX: usize = 255;
 /// The protocol versions that this build supports. Version 2 added replica states and partition handoff, 3 purge times
 /// of versions, 4 agreement on what a FLUSHALL deletes, 5 forwarding of published messages and databases, 6 batched
-/// digest reads, and 7 conflict reports by replicas.
-pub const VERSIONS: RangeInclusive<u16> = 1..=7;
+/// digest reads, 7 conflict reports by replicas, and 8 users.
+pub const VERSIONS: RangeInclusive<u16> = 1..=8;
+
+/// The capability of a node that encrypts links. If both sides have it, a TLS handshake follows Welcome. The proofs cover
+/// the capabilities, so nobody on the path can remove it.
+pub const ENCRYPTS: u64 = 1;
 
 /// The capability of a node that evicts keys. Unlike other capabilities, both sides must agree on it.
 pub const EVICTS: u64 = 1 << 32;

@@ -4,6 +4,7 @@
 //! * [`ring`]: each core's io_uring, for sockets, write-ahead log writes, record reads and wake-ups from other cores.
 //! * [`peer_frame`], [`link`]: the transport between nodes; [`handshake`]: peer authentication; [`backoff`]: retry
 //!   delays.
+//! * [`tls`]: encryption below clients and peers.
 //! * [`listener`]: listening sockets and socket options.
 //! * [`probe`]: diagnoses why io_uring is unavailable on this machine.
 
@@ -16,3 +17,4 @@ pub mod peer_frame;
 pub mod probe;
 pub mod resp;
 pub mod ring;
+pub mod tls;

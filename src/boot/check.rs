@@ -6,6 +6,7 @@
 //!
 //! Invariant: every failed test has a remedy.
 
+mod certificate;
 pub mod data_lock;
 mod storage;
 mod system;
@@ -75,6 +76,7 @@ pub fn run(config: &Config, ports: Ports) -> Report {
     }
     findings.extend(lent_ports(config, Path::new("/proc/sys/net/ipv4")));
     findings.extend(config.cluster.as_ref().map(secret));
+    findings.extend(certificate::findings(config));
     findings.push(safety(config));
     assert!(findings.iter().all(|finding| finding.verdict == Verdict::Ok || !finding.remedy.is_empty()));
     Report { findings }

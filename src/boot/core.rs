@@ -38,6 +38,8 @@ const LOADING_POLL: Duration = Duration::from_millis(1);
 /// Does the process-wide setup for the executors, while the process still has one thread.
 pub(super) fn prepare_process() {
     glommio::early_init();
+    // Only this user may read the data, also in a snapshot.
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     // This signal would end the process at a write beyond `ulimit -f`. Once it is caught, only the write fails.
     let _ = signal_hook::flag::register(signal_hook::consts::SIGXFSZ, Arc::default());
 }

@@ -1,5 +1,6 @@
 //! The health that HTTP reports, from before the node knows its identity.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use crate::node::shared::startup::Startup;
@@ -28,7 +29,10 @@ impl Health {
 
 impl Status for Health {
     fn phase(&self) -> Phase {
-        self.node.get().map_or(Phase::Loading, |node| node.phase())
+        match self.node.get().map(|node| (node.phase(), node.defers_clients.load(Ordering::Acquire))) {
+            None | Some((Phase::Ready, true)) => Phase::Loading,
+            Some((phase, _)) => phase,
+        }
     }
 
     fn metrics(&self) -> &Arc<NodeMetrics> {

@@ -3,7 +3,7 @@
 //! other command (`shard/routing/loading.rs`). It shares only the listening sockets with the cores, as duplicates.
 //!
 //! ```text
-//! bind ──▶ Loading::start ──▶ cores recover ──▶ Loading::stop ──▶ phase changes ──▶ cores accept
+//! bind ──▶ Loading::start ──▶ cores recover ──▶ users arrive ──▶ Loading::stop ──▶ cores accept
 //! ```
 //!
 //! Invariant: either the placeholder accepts or the cores do, never both. In between, clients wait in the kernel's
@@ -23,6 +23,7 @@ use futures_lite::future::block_on;
 use tracing::subscriber::NoSubscriber;
 
 use super::core::{memory_store, new_ring};
+use super::security::Security;
 use crate::config::Config;
 use crate::env::background::Background;
 use crate::env::disk::RingDisk;
@@ -53,11 +54,13 @@ impl Loading {
         listeners: impl IntoIterator<Item = &'a OwnedFd>,
         config: &Config,
         startup: &Arc<Startup>,
+        security: &Security,
     ) -> io::Result<Self> {
         let listeners = listeners.into_iter().map(OwnedFd::try_clone).collect::<io::Result<Vec<_>>>()?;
         let (map, metrics) = (CoreMap::new(1, 1), NodeMetrics::new(1));
         let mut node =
             Node::new(config.clone(), ([0; 16], 1, 1), "0".repeat(40), map, config.listen, now().unix_ms, metrics);
+        security.give_to(&mut node);
         node.loading = Some(Arc::clone(startup));
         node.enter(Phase::Ready);
         let placeholder = Arc::new(node);

@@ -14,7 +14,7 @@ use annulus_cluster::base::limits::ControlLimits;
 use annulus_cluster::control_plane::membership::Membership;
 
 use super::loading::Loading;
-use super::{BootError, leave_loading};
+use super::{BootError, begin_shutdown};
 use crate::config::{ClusterConfig, Config};
 use crate::control::{self, ControlSetup, ControlThread, Fatal, OwnAddress};
 use crate::node::files::members_file::{self, MembersError};
@@ -107,7 +107,7 @@ impl Running {
         let on_fatal = Box::new(move |fatal: Fatal| {
             // Only the first fatal error is reported.
             let _ = noted.set(fatal);
-            leave_loading(&of_node, &of_loading, Phase::Draining);
+            begin_shutdown(&of_node, &of_loading);
         });
         let Member { secrets, gossip, inbox, map, address } = member;
         let setup = ControlSetup {

@@ -44,8 +44,7 @@ pub(super) fn refuse_copy(config: &Config, secrets: Option<&ClusterSecrets>) -> 
     };
     let addresses = (&*last.host, last.port).to_socket_addrs().into_iter().flatten();
     for address in addresses.filter(|address| *address != cluster.peer_listen).take(ADDRESSES_MAX) {
-        if let Err(HandshakeFailed::Refused(refusal)) =
-            ask_for_introduction(secrets, &applicant, config.is_cache(), address)
+        if let Err(HandshakeFailed::Refused(refusal)) = ask_for_introduction(secrets, &applicant, config, address)
             && refusal.code == RefusalCode::SameNode
         {
             return Err(BootError::Data(format!(

@@ -7,10 +7,13 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::users::USERS_SINCE_VERSION;
 use annulus_net::handshake::{self, Gate, Keys};
 
 use super::BootError;
 use super::introduction::{Applicant, Introduced, KnownNode};
+use crate::config::Config;
+use crate::config::security::PeerEncryption;
 use crate::env::driver::now;
 use crate::node::files::secrets::ClusterSecrets;
 use crate::node::view::announced::announced;
@@ -21,15 +24,19 @@ use crate::peers::core_inbox::CoreSender;
 use crate::peers::dialer::{self, Dialer};
 use crate::peers::{HandshakeContext, HandshakeCounters, HandshakeFailed, Offered};
 
+fn offered(config: &Config) -> Offered {
+    Offered::here().for_cache(config.is_cache()).with_encryption(config.security.peer_encryption != PeerEncryption::Off)
+}
+
 /// Returns a function that asks a node for its cluster's identity, by a handshake.
 pub(super) fn introducer(
     secrets: Option<&ClusterSecrets>,
-    is_cache: bool,
+    config: &Config,
 ) -> impl Fn(&Applicant, SocketAddr) -> Result<Introduced, String> {
     move |applicant, address| {
         let secrets = secrets.ok_or("this node has no secret of a cluster")?;
-        let told = ask_for_introduction(secrets, applicant, is_cache, address)
-            .map_err(|error| format!("{address} {error}"))?;
+        let told =
+            ask_for_introduction(secrets, applicant, config, address).map_err(|error| format!("{address} {error}"))?;
         let known = told.known.and_then(|known| {
             let node = NodeId::checked(known.node)?;
             let generation = u32::try_from(known.generation).ok()?;
@@ -44,10 +51,10 @@ pub(super) fn introducer(
 pub(super) fn ask_for_introduction(
     secrets: &ClusterSecrets,
     applicant: &Applicant,
-    is_cache: bool,
+    config: &Config,
     address: SocketAddr,
 ) -> Result<handshake::Introduced, HandshakeFailed> {
-    let offered = Offered::here().for_cache(is_cache);
+    let offered = offered(config);
     let identity = handshake::Identity {
         node: applicant.node.raw(),
         generation: 0,
@@ -60,9 +67,11 @@ pub(super) fn ask_for_introduction(
         versions: offered.versions,
         capabilities: offered.capabilities,
     };
+    let keys = Keys::new(secrets.handshake());
     let context = HandshakeContext {
         identity,
-        keys: Keys::new(secrets.handshake()),
+        keys: Box::new(move || keys.clone()),
+        requires_encryption: config.security.peer_encryption == PeerEncryption::Required,
         hash_key: [0; 16],
         cores: 1,
         source: applicant.source,
@@ -81,10 +90,10 @@ pub(super) struct Links {
 
 impl Links {
     /// `None` for a node without a cluster.
-    pub(super) fn of(node: &Arc<Node>, meta: &NodeMeta, secrets: Option<&ClusterSecrets>) -> Option<Self> {
-        let secrets = secrets?;
+    pub(super) fn of(node: &Arc<Node>, meta: &NodeMeta) -> Option<Self> {
+        node.config.cluster.as_ref()?;
         let peers = announced(&node.config, meta.incarnation, meta.cores).peers;
-        let offered = Offered::here().for_cache(node.config.is_cache());
+        let offered = offered(&node.config);
         let identity = handshake::Identity {
             node: meta.node_id,
             generation: meta.cluster.generation.into(),
@@ -105,10 +114,15 @@ impl Links {
             Phase::Draining => Gate::Draining,
         };
         let of_node = Arc::clone(node);
-        let oldest_version = move || of_node.view.get().oldest_version;
+        let oldest_version = move || match of_node.users.get().stored.table.is_empty() {
+            true => of_node.view.get().oldest_version,
+            false => USERS_SINCE_VERSION,
+        };
+        let of_node = Arc::clone(node);
         let context = HandshakeContext {
             identity,
-            keys: Keys::new(secrets.handshake()),
+            keys: Box::new(move || Keys::new(of_node.secrets.get().expect("a cluster has secrets").handshake())),
+            requires_encryption: node.config.security.peer_encryption == PeerEncryption::Required,
             hash_key: meta.hash_key,
             cores: node.map.cores(),
             source: node.config.ports().peers().ip(),

@@ -9,3 +9,4 @@ pub mod membership;
 pub mod node;
 pub mod reachability;
 pub mod route_table;
+pub mod users;

@@ -1,16 +1,18 @@
 //! `annulus admin`: sends a DYN.ADMIN request to a running node, and prints the reply as tables or as JSON.
 //!
-//! It knows no subcommand but `salvage`: the request is passed on, and the reply is rendered by its shape. So a new subcommand needs
+//! It knows no subcommand but `salvage` and `users import`: the request is passed on, and the reply is rendered by its shape. So a new subcommand needs
 //! no change here, unless it needs the long timeout.
 //!
 //! Invariant: the password is neither an argument nor printed.
 
 mod client;
+mod credentials;
 mod table;
 mod value;
 
 use std::ffi::OsString;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,10 +21,13 @@ use annulus_net::resp::reader::ReplyError;
 
 use crate::config::text_file;
 use client::{ANSWER_TIMEOUT, CHECK_TIMEOUT, Client};
+pub use credentials::Credentials;
 use value::Value;
 
 /// The variable that holds the password when no file is named.
 pub const PASSWORD_VARIABLE: &str = "ANNULUS_PASSWORD";
+
+const USERS_FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// An admin request, and the node to send it to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,13 +83,16 @@ pub enum AdminError {
     /// The node answers with an error.
     #[error("{0}")]
     Refused(String),
+    /// A flag, or a file that it names, cannot be used.
+    #[error("{0}")]
+    Usage(String),
 }
 
 impl AdminError {
     /// The process' exit code.
     pub fn exit_code(&self) -> u8 {
         match self {
-            Self::PasswordFile { .. } => crate::command_line::EXIT_USAGE,
+            Self::PasswordFile { .. } | Self::Usage(_) => crate::command_line::EXIT_USAGE,
             _ => crate::command_line::EXIT_FAILED,
         }
     }
@@ -92,13 +100,23 @@ impl AdminError {
 
 /// Sends the request, and returns the text to print.
 pub fn run(question: &Question) -> Result<String, AdminError> {
-    let answer = ask(question, ANSWER_TIMEOUT)?;
+    run_as(question, &Credentials::default())
+}
+
+/// Like [`run`], as another user or over TLS.
+pub fn run_as(question: &Question, credentials: &Credentials) -> Result<String, AdminError> {
+    let answer = ask(question, credentials, ANSWER_TIMEOUT)?;
     Ok(if question.json { answer.to_json() } else { table::render(&answer) })
 }
 
 /// Requests the status. Returns the text to print, and whether every key has all of its replicas in working order.
 pub fn check(question: &Question) -> Result<(String, bool), AdminError> {
-    let status = ask(question, CHECK_TIMEOUT)?;
+    check_as(question, &Credentials::default())
+}
+
+/// Like [`check`], as another user or over TLS.
+pub fn check_as(question: &Question, credentials: &Credentials) -> Result<(String, bool), AdminError> {
+    let status = ask(question, credentials, CHECK_TIMEOUT)?;
     let field = |name| Some(status.field("safety")?.field(name)?.shown());
     let (Some(text), Some(healthy)) = (field("text"), field("healthy")) else {
         return Err(AdminError::Refused(format!("{} runs an older build, which cannot tell", question.endpoint)));
@@ -118,16 +136,34 @@ fn salvage(client: &mut Client, words: &[String]) -> Result<Value, AdminError> {
     client.ask(&[b"DYN.SALVAGE", key.as_bytes()])
 }
 
-fn ask(question: &Question, timeout: Duration) -> Result<Value, AdminError> {
+/// `users import FILE` sends the text of a file on this machine.
+fn import_users(client: &mut Client, words: &[String]) -> Result<Value, AdminError> {
+    let [path] = words else { return Err(AdminError::Usage("usage: annulus admin users import FILE".to_owned())) };
+    let failed = |why: &dyn std::fmt::Display| AdminError::Usage(format!("{path}: {why}"));
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(USERS_FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|why| failed(&why))?;
+    if bytes.len() as u64 > USERS_FILE_BYTES_MAX {
+        return Err(failed(&"it has more than 16 MiB"));
+    }
+    let text = text_file::decode(&bytes).map_err(|why| failed(&why))?;
+    client.ask(&[b"DYN.ADMIN", b"USERS", b"IMPORT", text.as_bytes()])
+}
+
+fn ask(question: &Question, credentials: &Credentials, timeout: Duration) -> Result<Value, AdminError> {
     let password = match &question.password_file {
         Some(path) => Some(read_password(path)?),
         None => std::env::var_os(PASSWORD_VARIABLE).map(OsString::into_vec),
     };
+    let connector = credentials.connector().map_err(AdminError::Usage)?;
+    // A named user may have no password.
+    let password = password.or(credentials.user().map(|_| Vec::new()));
     let greet = || {
-        let mut client = Client::connect(&question.endpoint, timeout)?;
+        let mut client = Client::connect(&question.endpoint, connector.as_ref(), timeout)?;
         let mut hello: Vec<&[u8]> = vec![b"HELLO", b"3"];
         if let Some(password) = &password {
-            hello.extend([&b"AUTH"[..], b"default", password]);
+            hello.extend([&b"AUTH"[..], credentials.user().unwrap_or("default").as_bytes(), password]);
         }
         client.ask(&hello)?;
         Ok::<Client, AdminError>(client)
@@ -140,6 +176,9 @@ fn ask(question: &Question, timeout: Duration) -> Result<Value, AdminError> {
     };
     if begins_with(&["salvage"]) {
         return salvage(&mut client, &question.words[1..]);
+    }
+    if begins_with(&["users"]) && question.words.get(1).is_some_and(|word| word.eq_ignore_ascii_case("import")) {
+        return import_users(&mut client, &question.words[2..]);
     }
     if begins_with(&["snapshot", "leave", "remove", "apply", "copies"]) {
         client.be_patient()?;

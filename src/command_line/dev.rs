@@ -13,6 +13,7 @@
 //! Invariant: only processes that `annulus dev` started are stopped. None outlives it unless it is killed itself; the
 //! next run in the same directory stops those.
 
+pub(crate) mod certificates;
 pub mod command;
 mod control;
 pub mod plan;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::command_line::dev::Request;
+use crate::command_line::dev::certificates::Certificates;
 use crate::command_line::dev::command::{Command, Direction};
 use crate::command_line::dev::plan::Options;
 use crate::command_line::dev::zones::Zones;
@@ -42,6 +43,9 @@ pub(super) struct DevFlags {
     /// Nodes talk without relays between them: faster, and nothing can be cut
     #[arg(long)]
     direct: bool,
+    /// Clients connect with TLS; the certificates are made in the directory, and ca.crt is their authority
+    #[arg(long)]
+    tls: bool,
     /// Flags of `annulus serve` for every node, behind --
     #[arg(last = true, value_name = "FLAG")]
     flags: Vec<String>,
@@ -101,8 +105,11 @@ struct Which {
 impl DevFlags {
     /// The request that these flags express.
     pub(super) fn request(self) -> Request {
-        let Self { told, nodes, dir, base_port, cores, zones, rtt, direct, flags } = self;
-        let options = Options { nodes, directory: dir, base_port, cores, is_direct: direct, flags };
+        let Self { told, nodes, dir, base_port, cores, zones, rtt, direct, tls, flags } = self;
+        let mut options = Options { nodes, directory: dir, base_port, cores, is_direct: direct, flags };
+        if tls {
+            options.flags.extend(Certificates::of(&options).flags());
+        }
         let round_trips = rtt.into_iter().map(Duration::from_millis).collect();
         match (told, zones) {
             (None, None) => Request::Run(options),

@@ -17,13 +17,14 @@ mod source;
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use annulus_engine::log_directory;
 use annulus_engine::snapshot::ManifestError;
 
 use crate::boot::check::DataLock;
+use crate::node::files::users_file;
 use crate::node_meta;
 
 use cluster::Member;
@@ -107,6 +108,11 @@ pub fn run_as_new_cluster(snapshot: &Path, data: &Path, name: &str) -> Result<St
 
 fn restore_all(source: &Source, data: &Path, new_cluster: Option<&str>) -> Result<String, RestoreError> {
     let member = Member::of(source, new_cluster)?;
+    let damaged = |what: String| RestoreError::Damaged { path: source.root.clone(), what };
+    let users = users_file::read(&source.root).map_err(|error| damaged(error.to_string()))?;
+    if source.meta.cluster.has_users && users.is_none() {
+        return Err(damaged("the file `users` is missing".to_owned()));
+    }
     DataLock::probe(data).map_err(target)?;
     match fs::read_dir(data) {
         Ok(mut entries) => {
@@ -143,6 +149,7 @@ fn restore_all(source: &Source, data: &Path, new_cluster: Option<&str>) -> Resul
         directory.parent().map_or(Ok(()), sync_directory)?;
     }
     member.write(source, data)?;
+    users.map_or(Ok(()), |users| users_file::write(data, &users)).map_err(at(data))?;
     node_meta::write_new(data, &member.meta).map_err(target)?;
     let advice = member.advice(new_cluster).map(|advice| format!("\n{advice}")).unwrap_or_default();
     let cores = source.meta.cores;
@@ -156,7 +163,7 @@ fn restore_all(source: &Source, data: &Path, new_cluster: Option<&str>) -> Resul
 /// writes into them in place.
 fn copy(from: &Path, to: &Path, bytes: u64, length: u64) -> Result<(), RestoreError> {
     let mut source = File::open(from).map_err(at(from))?.take(bytes);
-    let mut target = File::options().write(true).create_new(true).open(to).map_err(at(to))?;
+    let mut target = File::options().write(true).create_new(true).mode(0o600).open(to).map_err(at(to))?;
     let copied = io::copy(&mut source, &mut target).map_err(at(to))?;
     if copied < bytes {
         let what = format!("it has {copied} of {bytes} bytes");

@@ -28,6 +28,7 @@ use annulus_engine::{DamagedPlace, Disk, DiskLevel, PartitionStatus, ScrubStatus
 use annulus_net::resp::{Protocol, writer};
 
 use super::Args;
+use super::acl::user::DEFAULT;
 use super::data::parse_integer;
 use super::fields::Fields;
 use super::session::{Answer, CorePart, SessionCommand};
@@ -35,7 +36,8 @@ use super::table::{self, Command, Gather};
 use crate::config::Durability;
 use crate::node::Node;
 use crate::node::files::snapshot::parse_directory;
-use crate::node::shared::admin_request::Configured;
+use crate::node::shared::admin_request::{AdminMode, AdminRequest, Configured};
+use crate::node::telemetry::metrics::Metric;
 
 pub use changes::write_plan;
 
@@ -62,6 +64,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
             Answer::Done
         }
         Command::DynAdminHints => Answer::EveryCore(Gather::Concat),
+        Command::DynAdminReload => Answer::Operate(AdminRequest { changes: Vec::new(), manner: AdminMode::Reload }),
         Command::DynAdminCopies => copies::run(context, args),
         Command::DynAdminKeyspace => keyspaces::change(context, args),
         Command::DynAdminKeyspaces => {
@@ -117,7 +120,10 @@ pub(crate) fn write_configured(node: &Node, protocol: Protocol, configured: &Con
 
 /// HOTKEYS. A name is escaped here, so that no program prints a user's control characters on an operator's terminal.
 fn write_hot_keys(context: &mut SessionCommand<'_>) {
-    let keys = context.node.frequent_keys.of_node();
+    let mut keys = context.node.frequent_keys.of_node();
+    if let Some(user) = context.client.restricted_user() {
+        keys.retain(|key| user.may_read(&key.name.prefix, key.name.prefix.len() == key.name.bytes));
+    }
     writer::array_header(context.out, keys.len());
     for key in keys {
         Fields::new(context.client.protocol)
@@ -136,6 +142,9 @@ fn write_hot_keys(context: &mut SessionCommand<'_>) {
 /// Checks that a snapshot can start, and marks it as in progress.
 fn may_snapshot(context: &SessionCommand<'_>, directory: &[u8]) -> Result<(), &'static str> {
     parse_directory(directory)?;
+    if context.client.user_name() != DEFAULT && context.node.config.security.snapshot_root.is_none() {
+        return Err("ERR only the user default may take a snapshot, unless the node has the setting snapshot-root");
+    }
     if context.node.config.durability == Durability::Memory {
         return Err("ERR with memory durability nothing is on disk that could be kept");
     }
@@ -236,6 +245,11 @@ fn node_status(context: &SessionCommand<'_>) -> Fields {
         .text("when_cut_off", node.config.when_cut_off.name())
         .number("map_epoch", view.epoch)
         .text("ring", format_args!("{:016x}", view.routes.fingerprint().0))
+        .optional("tls", node.config.security.value("tls"))
+        .number("plain_clients", node.metrics.sum(Metric::ConnectionsPlain))
+        .number("plain_links", node.metrics.sum(Metric::LinksPlain))
+        .number("secrets", node.secrets.get().map_or(0, |secrets| secrets.handshake().len() as u64))
+        .number("links_to_renew", node.metrics.sum(Metric::LinksToRenew))
 }
 
 fn core_status<D: Disk>(part: &CorePart<'_, D>) -> Fields {

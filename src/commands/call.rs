@@ -21,6 +21,7 @@ use annulus_object::value::tree::Missing;
 use annulus_object::value::{CollectionType, Element};
 
 use super::Args;
+use super::acl::cache::ScriptCaller;
 use super::data::parse_integer;
 use super::draft::{Change, Draft, Source};
 use super::paged::{Editor, LabelEditor};
@@ -108,6 +109,7 @@ pub(crate) struct Scope<'a> {
     pub(crate) hits: &'a mut u64,
     /// Counts reads of keys that do not.
     pub(crate) misses: &'a mut u64,
+    pub(crate) caller: ScriptCaller,
     /// `None` inside a script.
     pub(crate) scripts: Option<&'a mut Scripts>,
     pub(crate) collections: &'a mut CollectionState,
@@ -119,7 +121,7 @@ pub(crate) struct Scope<'a> {
 
 impl Scope<'_> {
     fn reborrow(&mut self) -> Scope<'_> {
-        let Self { key_name, now_ms, default_expiry_ms, value_bytes_max, attached, .. } = *self;
+        let Self { key_name, now_ms, default_expiry_ms, value_bytes_max, attached, caller, .. } = *self;
         let (hits, misses, collections) = (&mut *self.hits, &mut *self.misses, &mut *self.collections);
         let scripts = self.scripts.as_deref_mut();
         Scope {
@@ -129,6 +131,7 @@ impl Scope<'_> {
             value_bytes_max,
             hits,
             misses,
+            caller,
             scripts,
             collections,
             attached,

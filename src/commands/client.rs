@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 
+use super::acl::user::DEFAULT;
 use super::client_state::{Buffers, ClientState, Listed, ReplyMode};
 use super::data::parse_integer;
 use super::session::{Answer, CorePart, SessionCommand, ok, syntax_error};
@@ -106,6 +107,7 @@ struct Filter {
     not_id: Option<u64>,
     address: Option<String>,
     local_address: Option<String>,
+    user: Option<Vec<u8>>,
     /// Connected for at least so many seconds.
     age_s: Option<u64>,
     /// Those that have subscribed to something, or those that have not.
@@ -121,6 +123,7 @@ impl Filter {
             && self.not_id.is_none_or(|id| id != client.id)
             && self.address.as_ref().is_none_or(|address| *address == client.peer.to_string())
             && self.local_address.as_ref().is_none_or(|address| *address == client.local.to_string())
+            && self.user.as_ref().is_none_or(|user| user == client.user_name())
             && self.subscribes.is_none_or(|subscribes| subscribes == client.subscriptions.is_some())
             && self.age_s.is_none_or(|age_s| seconds(client.connected_ms, now_ms) >= age_s)
     }
@@ -167,8 +170,7 @@ impl Filter {
                 b"ADDR" => filter.address = Some(text()),
                 b"LADDR" => filter.local_address = Some(text()),
                 b"TYPE" => filter.take_type(value)?,
-                b"USER" if *value == b"default" => {}
-                b"USER" => return Err(format!("ERR No such user '{}'", text())),
+                b"USER" => filter.user = Some(value.to_vec()),
                 b"MAXAGE" => {
                     filter.age_s = Some(positive().ok_or("ERR maxage is not an integer or out of range")?);
                 }
@@ -213,6 +215,11 @@ pub fn kill(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
         Ok(filter) => filter,
         Err(text) => return context.refuse(&text),
     };
+    if let Some(user) =
+        filter.user.as_deref().filter(|user| *user != DEFAULT && context.users.table().rules(user).is_none())
+    {
+        return context.refuse(&format!("ERR No such user '{}'", String::from_utf8_lossy(user)));
+    }
     let is_skipme = |pair: &[&[u8]]| pair[0].eq_ignore_ascii_case(b"SKIPME");
     let pairs = args[2..].chunks_exact(2).filter(|pair| !is_skipme(pair)).flatten();
     let mut part: Vec<Vec<u8>> = args[..2].iter().chain(pairs).map(|arg| arg.to_vec()).collect();
@@ -220,7 +227,7 @@ pub fn kill(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
         part.extend([b"NOTID".to_vec(), id.to_string().into_bytes()]);
     }
     if part.len() == 2 {
-        part.extend([b"USER".to_vec(), b"default".to_vec()]);
+        part.extend([b"SKIPME".to_vec(), b"no".to_vec()]);
     }
     Answer::EveryCoreWith(Gather::Sum, part)
 }
@@ -252,6 +259,13 @@ fn seconds(since_ms: u64, now_ms: u64) -> u64 {
     now_ms.saturating_sub(since_ms) / 1000
 }
 
+/// A client for ACL LOG.
+pub(crate) fn line(client: &ClientState, now_ms: u64) -> String {
+    let mut text = String::new();
+    describe(client, &Buffers::default(), now_ms, &mut text);
+    text.chars().take_while(|one| *one != '\n').take(1024).collect()
+}
+
 /// One line of CLIENT LIST, in Redis' fields; figures that do not exist here are 0.
 fn describe(client: &ClientState, buffers: &Buffers, now_ms: u64, text: &mut String) {
     let shown = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -281,7 +295,7 @@ fn describe(client: &ClientState, buffers: &Buffers, now_ms: u64, text: &mut Str
         text,
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} multi={multi} qbuf={input} \
          qbuf-free={} argv-mem=0 multi-mem={multi_bytes} rbs=0 rbp=0 obl={output} oll=0 omem={output} tot-mem={} events=r cmd={} \
-         user=default redir=-1 resp={resp} lib-name={} lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={}",
+         user={} redir=-1 resp={resp} lib-name={} lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={}",
         client.id,
         client.peer,
         client.local,
@@ -296,6 +310,7 @@ fn describe(client: &ClientState, buffers: &Buffers, now_ms: u64, text: &mut Str
         buffers.input_capacity - input,
         buffers.input_capacity + output + size_of::<ClientState>(),
         if client.last_command.is_empty() { "NULL" } else { client.last_command },
+        shown(client.user_name()),
         shown(&client.driver_name),
         shown(&client.driver_version),
         client.bytes_in,

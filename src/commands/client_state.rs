@@ -3,17 +3,22 @@
 //! Its connection, its unparsed bytes and its replies belong to the core that serves it; commands never touch them.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_net::resp::Protocol;
 use annulus_object::Database;
 
+use super::acl::login::Credential;
+use super::acl::user::{DEFAULT, User};
 use super::astray::Astray;
 use super::consistency::{Asker, Consistency, Promised};
 use super::messages::Subscriptions;
 use super::table::Command;
 use super::transactions::Transaction;
+use crate::config::Config;
 use crate::config::runtime::CommandOrder;
+use crate::node::shared::users::UserId;
 
 /// `CLIENT REPLY`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +70,12 @@ pub struct ClientState {
     pub promised: Promised,
     /// `AUTH` was given or is not needed.
     pub authenticated: bool,
+    /// Its user; `None` for `default` as long as that follows `requirepass`.
+    pub(crate) user: Option<Arc<User>>,
+    pub(crate) credential: Credential,
+    pub(crate) logged_in_ms: u64,
+    /// Its connection has TLS.
+    pub(crate) is_encrypted: bool,
     /// A failed SELECT or AUTH that blocks its commands.
     pub astray: Astray,
     /// Its subscriptions; `None` if it has none. Only the core changes them.
@@ -120,6 +131,10 @@ impl ClientState {
             is_blocked: false,
             promised: Promised::default(),
             authenticated,
+            user: None,
+            credential: Credential::None,
+            logged_in_ms: now_ms,
+            is_encrypted: false,
             astray: Astray::default(),
             subscriptions: None,
             transaction: None,
@@ -139,6 +154,21 @@ impl ClientState {
         }
     }
 
+    pub(crate) fn user_name(&self) -> &[u8] {
+        self.user.as_ref().map_or(DEFAULT, |user| &user.name)
+    }
+
+    /// Its user, unless that may do everything.
+    #[inline]
+    pub(crate) fn restricted_user(&self) -> Option<&User> {
+        self.user.as_deref().filter(|user| user.id != UserId::UNRESTRICTED)
+    }
+
+    /// Whether `--rescue` applies to it.
+    pub(crate) fn may_be_rescued(&self, config: &Config) -> bool {
+        config.security.rescue && self.peer.ip().to_canonical().is_loopback()
+    }
+
     /// Whether its next command waits under overload instead of being refused. A client without replies would not learn
     /// of a refusal.
     pub(crate) fn is_exempt_from_shedding(&self) -> bool {
@@ -148,7 +178,8 @@ impl ClientState {
     /// The client id and consistency settings that accompany its commands to their key's core.
     #[inline]
     pub fn asker(&self) -> Asker {
-        Asker { client: self.id, consistency: self.consistency }
+        let user = self.user.as_ref().map_or(UserId::UNRESTRICTED, |user| user.id);
+        Asker { client: self.id, consistency: self.consistency, user }
     }
 
     /// The protocol and client for which replies are written.

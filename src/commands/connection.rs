@@ -5,6 +5,7 @@ use annulus_cluster::rebalance::replica_states::DATABASES_SINCE_VERSION;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 
+use super::acl::user::DEFAULT;
 use super::astray::Astray;
 use super::call::SYNTAX_ERROR;
 use super::client_state::ReplyMode;
@@ -13,13 +14,12 @@ use super::fields::Fields;
 use super::session::{Answer, SessionCommand, ok};
 use super::{Args, client, messages, table};
 use crate::commands::consistency::Consistency;
-use crate::config::{Announce, RuntimeConfig};
+use crate::config::Announce;
 use crate::node::Node;
 
 /// The version of Redis whose replies are given.
 pub const REDIS_VERSION: &str = "7.2.4";
 
-const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 const NO_PASSWORD_SET: &str = "ERR AUTH <password> called without any password configured for the default user. Are you \
     sure your configuration is correct?";
 const HELLO_BEFORE_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
@@ -52,13 +52,13 @@ pub fn quit(context: &mut SessionCommand<'_>) -> Answer {
 
 /// RESET: restores the state of a new connection, except for CLIENT SETINFO.
 pub fn reset(context: &mut SessionCommand<'_>) -> Answer {
+    context.login().reset();
     let client = &mut *context.client;
     client.protocol = Protocol::Resp2;
     client.database = Database::ZERO;
     client.consistency = Consistency::default();
     client.order = None;
     client.reads_at_replicas = false;
-    client.authenticated = context.runtime.requirepass.is_none();
     client.astray = Astray::default();
     client.transaction = None;
     client.name.clear();
@@ -118,31 +118,20 @@ pub fn database_named(node: &Node, argument: &[u8]) -> Result<Database, NoDataba
     old.map_or(Ok(database), |node| Err(NoDatabase::OldMember(node)))
 }
 
-/// Checks credentials. The only user is `default`. If no password is configured, any password is accepted.
-fn may_enter(runtime: &RuntimeConfig, user: &[u8], password: &[u8]) -> bool {
-    let right = runtime.requirepass.as_ref().is_none_or(|required| required.matches(password));
-    right & (user == b"default")
-}
-
 /// AUTH.
 pub fn auth(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     let (user, password) = match *args {
-        [_, password] if context.runtime.requirepass.is_some() => (&b"default"[..], password),
-        [_, _] => {
+        [_, _] if context.login().is_default_open() => {
             context.client.astray.user = false;
-            return context.refuse(NO_PASSWORD_SET);
+            return context.refuse(context.loading_refusal(DEFAULT).as_deref().unwrap_or(NO_PASSWORD_SET));
         }
+        [_, password] => (DEFAULT, password),
         [_, user, password] => (user, password),
         _ => return context.refuse(SYNTAX_ERROR),
     };
-    if may_enter(context.runtime, user, password) {
-        context.client.authenticated = true;
-        context.client.astray.user = false;
-        ok(context.out);
-    } else {
-        // With no password configured, all clients have the same rights.
-        context.client.astray.user = context.runtime.requirepass.is_some();
-        writer::error(context.out, WRONG_PASSWORD);
+    match context.authenticate(b"AUTH", user, password) {
+        Ok(()) => ok(context.out),
+        Err(text) => writer::error(context.out, &text),
     }
     Answer::Done
 }
@@ -198,13 +187,7 @@ pub fn hello(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
 fn try_hello(context: &mut SessionCommand<'_>, args: Args<'_>) -> Result<(), String> {
     let hello = Hello::parse(args)?;
     if let Some((user, password)) = hello.credentials {
-        if !may_enter(context.runtime, user, password) {
-            // With no password configured, all clients have the same rights.
-            context.client.astray.user = context.runtime.requirepass.is_some();
-            return Err(WRONG_PASSWORD.to_owned());
-        }
-        context.client.authenticated = true;
-        context.client.astray.user = false;
+        context.authenticate(b"HELLO", user, password)?;
     }
     if !context.client.authenticated {
         return Err(HELLO_BEFORE_AUTH.to_owned());
@@ -246,7 +229,6 @@ fn greet(context: &mut SessionCommand<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Password;
 
     fn parse(text: &str) -> Result<String, String> {
         let args: Vec<&[u8]> = text.split_ascii_whitespace().map(str::as_bytes).collect();
@@ -278,16 +260,5 @@ mod tests {
         for (text, expected) in bad {
             assert_eq!(parse(text).unwrap_err(), expected, "{text}");
         }
-    }
-
-    #[test]
-    fn one_user_and_one_password() {
-        let open = RuntimeConfig::default();
-        assert!(may_enter(&open, b"default", b"anything"));
-        assert!(!may_enter(&open, b"root", b"anything"));
-        let closed = RuntimeConfig { requirepass: Some(Password::new("secret".to_owned())), ..open };
-        assert!(may_enter(&closed, b"default", b"secret"));
-        assert!(!may_enter(&closed, b"default", b"Secret"));
-        assert!(!may_enter(&closed, b"root", b"secret"));
     }
 }

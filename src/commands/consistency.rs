@@ -8,6 +8,7 @@ use annulus_object::keyspace::{Policy, Replicas};
 
 use crate::commands::data::parse_integer;
 use crate::config::{Config, Durability, QuorumConfig};
+use crate::node::shared::users::UserId;
 use crate::node::view::cluster_view::ClusterView;
 
 /// Marks a count as unset. Real counts are at most [`annulus_cluster::base::limits::COPIES_MAX`].
@@ -237,27 +238,40 @@ pub struct Asker {
     pub client: u64,
     /// The client's consistency settings.
     pub consistency: Consistency,
+    /// The user whose rules a script's calls must obey.
+    pub(crate) user: UserId,
 }
 
 impl Asker {
+    /// The node itself, in a request that no client has sent.
+    pub(crate) fn internal() -> Self {
+        Self { client: 0, consistency: Consistency::default(), user: UserId::UNRESTRICTED }
+    }
+
     /// Bytes of [`Asker::to_bytes`].
-    pub const BYTES: usize = 8 + Consistency::BYTES;
+    pub const BYTES: usize = 16 + Consistency::BYTES;
 
     /// Encodes it for a message between the cores of a node.
     #[inline]
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         bytes[..8].copy_from_slice(&self.client.to_le_bytes());
-        bytes[8..].copy_from_slice(&self.consistency.to_bytes());
+        bytes[8..16].copy_from_slice(&self.user.0.to_le_bytes());
+        bytes[16..].copy_from_slice(&self.consistency.to_bytes());
         bytes
     }
 
     /// The inverse of [`Asker::to_bytes`].
     #[inline]
     pub fn from_bytes(bytes: &[u8; Self::BYTES]) -> Self {
-        let (client, consistency) = bytes.split_first_chunk().expect("it begins with the client");
+        let (client, rest) = bytes.split_first_chunk().expect("it begins with the client");
+        let (user, consistency) = rest.split_first_chunk().expect("the user follows");
         let consistency = consistency.try_into().expect("the rest is what it has said");
-        Self { client: u64::from_le_bytes(*client), consistency: Consistency::from_bytes(consistency) }
+        Self {
+            client: u64::from_le_bytes(*client),
+            consistency: Consistency::from_bytes(consistency),
+            user: UserId(u64::from_le_bytes(*user)),
+        }
     }
 }
 
@@ -347,7 +361,7 @@ mod tests {
         let mut consistency = said(&[(Count::R, 1), (Count::Dw, 0)]);
         consistency.attributes = true;
         for consistency in [consistency, Consistency::default()] {
-            let asker = Asker { client: 1 << 40, consistency };
+            let asker = Asker { client: 1 << 40, consistency, user: UserId(7) };
             assert_eq!(Asker::from_bytes(&asker.to_bytes()), asker);
         }
     }

@@ -28,11 +28,21 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
         why: "the command is refused: see [refused commands](refused-commands.md)",
         remedy: "what the text says",
     },
-    ErrorReply { begins: "NOAUTH", why: "a password is set", remedy: "AUTH, or the client's password option" },
+    ErrorReply { begins: "NOAUTH", why: "the client must log in", remedy: "AUTH, or the client's password option" },
     ErrorReply {
         begins: "WRONGPASS",
-        why: "the password is wrong, or the user is not `default`",
-        remedy: "give the password of `requirepass`",
+        why: "the password is wrong, or the [user](users.md) is unknown or off",
+        remedy: "check both; `ACL LOG` shows the name that the client gave",
+    },
+    ErrorReply {
+        begins: "NOPERM",
+        why: "the user's [rules](users.md#rules) deny the command, a key or a channel",
+        remedy: "`ACL LOG` shows which; allow it with `ACL SETUSER`",
+    },
+    ErrorReply {
+        begins: "ERR this port needs TLS",
+        why: "the node requires [TLS](security.md#2-give-clients-tls), and closes the connection",
+        remedy: "turn TLS on in the client",
     },
     ErrorReply { begins: "NOPROTO", why: "HELLO asked for an unknown version of the protocol", remedy: "use 2 or 3" },
     ErrorReply {

@@ -171,6 +171,7 @@ fn persistence(lines: &mut Lines, context: &SessionCommand<'_>) {
 }
 
 fn statistics(lines: &mut Lines, context: &SessionCommand<'_>) {
+    use crate::node::shared::users::DenialReason::{Auth, Channel, Command, Key};
     let sum = |metric| context.node.metrics.sum_anew(metric);
     let commands = crate::node::telemetry::metrics::Family::ALL.iter().map(|family| sum(family.metric())).sum::<u64>();
     lines.add("total_connections_received", sum(Metric::ConnectionsAccepted));
@@ -206,6 +207,10 @@ fn statistics(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("forwarded_to_cores", to_cores);
     lines.add("forwarded_to_nodes", to_nodes);
     lines.add("mesh_sent", sum(Metric::MeshSent));
+    let denials = context.node.users.log().counts;
+    for (name, reason) in [("auth", Auth), ("cmd", Command), ("key", Key), ("channel", Channel)] {
+        lines.add(&format!("acl_access_denied_{name}"), denials[reason as usize]);
+    }
 }
 
 fn replication(lines: &mut Lines, context: &SessionCommand<'_>) {

@@ -13,12 +13,14 @@ use annulus_object::Database;
 use annulus_script::{Call as ScriptCall, Ended, Host, Interpreter, Script, sha, sha_from_hex, sha_to_hex};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::call::{Call, Stop};
+use super::acl::cache::UserCache;
+use super::call::{Call, Scope, Stop};
 use super::data::parse_integer;
 use super::draft::Source;
 use super::table::{self, Command, Row, flag};
 use super::{Args, server, session};
 use crate::node::shared::scripts::{Came, KnownScripts};
+use crate::node::shared::users::UserId;
 
 /// The index of EVAL's first key argument.
 pub const KEY_ARGUMENT: usize = 3;
@@ -32,6 +34,8 @@ const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 pub struct Scripts {
     interpreter: Interpreter,
     known: Arc<KnownScripts>,
+    /// The users of the clients whose scripts run on this core.
+    users: UserCache,
     /// `busy-reply-threshold`.
     pub time_max_ms: u32,
 }
@@ -39,12 +43,17 @@ pub struct Scripts {
 impl Scripts {
     /// Creates an interpreter that uses the node's script cache.
     pub fn new(known: Arc<KnownScripts>, time_max_ms: u32) -> Self {
-        Self { interpreter: Interpreter::default(), known, time_max_ms }
+        Self { interpreter: Interpreter::default(), known, users: UserCache::default(), time_max_ms }
     }
 
     /// Limits Lua's memory.
     pub(crate) fn with_memory_limit(self, bytes: usize) -> Self {
         Self { interpreter: Interpreter::with_memory_limit(bytes), ..self }
+    }
+
+    /// Lets the scripts of restricted users run.
+    pub(crate) fn with_users(self, users: UserCache) -> Self {
+        Self { users, ..self }
     }
 
     /// The memory of this core's Lua state, and its share of the sources that the node keeps.
@@ -136,7 +145,9 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     let (may_write, time_max) =
         (script.may_write() && call.row.writes(), Duration::from_millis(scripts.time_max_ms.into()));
     let mut out = std::mem::take(call.reply.out);
-    let mut host = Caller { call, key, may_write, time_max, began: None, lacks_pages: false, has_written: false };
+    let users = &mut scripts.users;
+    let mut host =
+        Caller { call, users, key, may_write, time_max, began: None, lacks_pages: false, has_written: false };
     let ended = scripts.interpreter.run(&script, input, &mut host, &mut out);
     let Caller { lacks_pages, has_written, .. } = host;
     (*call.reply.out, call.reply.protocol) = (out, input.protocol);
@@ -154,6 +165,7 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
 /// Runs the commands that a script calls.
 struct Caller<'c, 'a> {
     call: &'c mut Call<'a>,
+    users: &'c mut UserCache,
     key: Option<&'c [u8]>,
     may_write: bool,
     time_max: Duration,
@@ -193,6 +205,13 @@ impl Caller<'_, '_> {
         let row = row.map_err(|_| "ERR Unknown Redis command called from script")?;
         if !row.check_arity(args.len()) {
             return Err("ERR Wrong number of args calling Redis command from script");
+        }
+        let Scope { caller, now_ms, .. } = self.call.scope;
+        if caller.user != UserId::UNRESTRICTED
+            && let Err(text) = self.users.check_in_script(caller, row, args, now_ms)
+        {
+            writer::error(self.call.reply.out, &text);
+            return Ok(());
         }
         let is_on_keys = row.data.is_some() && !row.has(flag::NOSCRIPT);
         match (row.command(), args) {

@@ -5,6 +5,7 @@ use annulus_net::resp::writer;
 use annulus_object::Database;
 
 use super::Args;
+use super::acl::user::DEFAULT;
 use super::data::{self, Outcome};
 use super::session::{Answer, CorePart, SessionCommand, ok, syntax_error};
 use super::table::{self, Gather};
@@ -37,6 +38,13 @@ pub fn config_set(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
         table::wrong_arity(context.out, row);
         return Answer::Done;
     };
+    let sets_password = pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass"));
+    if sets_password && context.users.table().rules(DEFAULT).is_some() {
+        return context.refuse(
+            "ERR CONFIG SET failed (possibly related to argument 'requirepass') - ACL has changed the user default, which \
+             now belongs to the cluster: use ACL SETUSER default resetpass >PASSWORD",
+        );
+    }
     match parameters::set(&context.node.config, context.runtime, &pairs) {
         Ok(_) => Answer::EveryCore(Gather::AllOk),
         Err(text) => context.refuse(&text),

@@ -10,6 +10,7 @@ use annulus_engine::{Disk, Engine};
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 
+use super::acl::{self, cache::UserCache};
 use super::client_state::{Buffers, ClientState, Listed};
 use super::data::Outcome;
 use super::slowlog::SlowLog;
@@ -22,6 +23,7 @@ use crate::config::RuntimeConfig;
 use crate::node::Node;
 use crate::node::shared::admin_request::AdminRequest;
 use crate::node::shared::subscriptions::Kind;
+use crate::node::shared::users::UserChange;
 use crate::node::telemetry::core_facts::CoreFacts;
 use crate::node::telemetry::latency::Latency;
 use crate::node::view::coverage::OwnCoverage;
@@ -34,6 +36,7 @@ pub struct SessionCommand<'a> {
     pub core: u16,
     /// The settings that can change at run time.
     pub runtime: &'a RuntimeConfig,
+    pub(crate) users: &'a mut UserCache,
     /// The client.
     pub client: &'a mut ClientState,
     /// The buffers of its connection.
@@ -72,6 +75,8 @@ pub enum Answer {
     Operate(AdminRequest),
     /// No reply: the node shall stop.
     Shutdown,
+    /// No reply yet: the result of this change is the reply.
+    ChangeUsers(UserChange),
 }
 
 /// The context of a command's part on each core.
@@ -160,9 +165,13 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         | Command::DynAdminWeight
         | Command::DynAdminMembers
         | Command::DynAdminRing
+        | Command::DynAdminReload
         | Command::DynAdminScrub
         | Command::DynAdminSnapshot
         | Command::DynAdminSync => admin::run(command, context, args),
+        _ if (Command::AclCat..=Command::AclWhoAmI).contains(&command) || command == Command::DynAdminUsers => {
+            acl::run(command, context, args)
+        }
         Command::Wait => acknowledged::wait(context, args),
         Command::WaitAof => acknowledged::wait_aof(context, args),
         _ => {
@@ -212,7 +221,8 @@ fn reply(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
         Command::Discard => transactions::discard(context),
         Command::Unwatch => transactions::unwatch(context),
         Command::Help => help(context.out, args),
-        Command::Client
+        Command::Acl
+        | Command::Client
         | Command::Config
         | Command::Latency
         | Command::Memory

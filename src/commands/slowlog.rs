@@ -121,9 +121,10 @@ fn shorten(args: Args<'_>) -> Option<Vec<Vec<u8>>> {
         return None;
     }
     let is_config_set = is(0, b"config") && is(1, b"set");
+    let has_rules = is(0, b"acl") && is(1, b"setuser") || is(0, b"dyn.admin") && is(1, b"users");
     let kept = if args.len() > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { args.len() };
     let shown = |(at, arg): (usize, &&[u8])| {
-        if is_config_set && at > 2 && is(at - 1, b"requirepass") {
+        if is_config_set && at > 2 && is(at - 1, b"requirepass") || has_rules && at > 1 {
             return REDACTED.to_vec();
         }
         // Outside database 0 a key runs under its stored name, which is internal.

@@ -17,6 +17,7 @@ mod data;
 mod dynamo;
 mod errors;
 mod generic;
+mod key_access;
 mod lookup;
 mod messaging;
 mod promise;

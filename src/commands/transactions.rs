@@ -128,6 +128,7 @@ pub fn is_never_queued(command: Command) -> bool {
 pub fn may_queue(row: &Row, command: Command, args: Args<'_>) -> bool {
     match command {
         Command::FlushAll | Command::FlushDb | Command::Hello | Command::Auth | Command::ClientReply => false,
+        Command::AclSetUser | Command::AclDelUser => false,
         Command::MSetNx => args.len() == 3,
         // A wrong number of keys is reported by EXEC.
         _ if row.route == Route::SeveralKeys => {

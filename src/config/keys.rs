@@ -62,7 +62,7 @@ pub(super) const KEYS: &[Key] = &[
     key("network", "listen", "base address; the port is at most 55535"),
     key("network", "http", "health and metrics, or `off`").by_default("`127.0.0.1`, base port + 2000"),
     key("network", "insecure", "the node may listen beyond loopback without a password"),
-    key("network", "requirepass", "password for AUTH and HELLO, at most 512 bytes").by_default("none"),
+    key("network", "requirepass", "password of the [user](users.md) `default`, at most 512 bytes").by_default("none"),
     key("network", "announce", "CLUSTER replies name every `core`, or the `node` as one, or are `off` (standalone)"),
     key("network", "announce-host", "host in CLUSTER and MOVED replies, and for other nodes").by_default("as reached"),
     key(
@@ -72,6 +72,21 @@ pub(super) const KEYS: &[Key] = &[
          core k is on it plus 1 plus k",
     )
     .by_default("port of `listen`"),
+    key("security", "tls", "[TLS for clients](security.md): `off`, `allowed` beside plain connections, or `required`")
+        .by_default("`required` with a certificate"),
+    key("security", "tls-cert-file", "the node's certificate and its issuers, as PEM").by_default("none"),
+    key("security", "tls-key-file", "its key, as PEM").by_default("none"),
+    key("security", "tls-auth-clients", "whether clients present certificates: `no`, `optional` or `yes`"),
+    key("security", "tls-ca-cert-file", "the issuers of client certificates, as PEM").by_default("none"),
+    key("security", "tls-auth-clients-user", "the first DNS name in a client's certificate logs that user in"),
+    key("security", "peer-encryption", "links are encrypted if both nodes can (`auto`), always (`required`), or `off`"),
+    key("security", "snapshot-root", "snapshots go below this directory; users other than `default` need it")
+        .by_default("none"),
+    key(
+        "security",
+        "rescue",
+        "from loopback, `default` [logs in by `requirepass`](users.md#locked-out) and may do everything",
+    ),
     key(
         "cluster",
         "cluster",

@@ -112,6 +112,15 @@ deadline = "2s"
 when-cut-off = "serve"
 demote-when-slow = false
 replace-dead-after = "2h"
+tls = "allowed"
+tls-cert-file = "node.crt"
+tls-key-file = "node.key"
+tls-auth-clients = "optional"
+tls-ca-cert-file = "/ca.crt"
+tls-auth-clients-user = true
+peer-encryption = "required"
+snapshot-root = "/backup"
+rescue = true
 "#,
     )
     .unwrap();
@@ -147,6 +156,9 @@ replace-dead-after = "2h"
     let deadline = Duration::from_secs(2);
     assert_eq!((config.announce_port, config.when_cut_off), (Some(17_379), WhenCutOff::Serve));
     assert_eq!(config.quorums, QuorumConfig { copies: 5, read: 2, write: 4, durable: 1, deadline });
+    let security = ["tls", "tls-auth-clients", "tls-ca-cert-file", "peer-encryption", "snapshot-root", "rescue"];
+    let security = security.map(|key| config.security.value(key).unwrap()).join(" ");
+    assert_eq!(security, "allowed optional /ca.crt required /backup true");
     // No key of the table is left a default here, or this test does not know it.
     assert!(config.listing().iter().all(|(_, _, origin)| *origin != Origin::Default), "{:?}", config.listing());
 }
@@ -369,7 +381,7 @@ fn the_listing_is_one_line_a_section_and_hides_the_password() {
     let config = from_file("requirepass = \"hush\"\ncache = \"1gb\"").unwrap();
     let sections = listing::sections(&config);
     let names: Vec<&str> = sections.iter().map(|(section, _)| *section).collect();
-    assert_eq!(names, ["storage", "memory", "network", "cluster", "clients", "cores", "observability"]);
+    assert_eq!(names, ["storage", "memory", "network", "security", "cluster", "clients", "cores", "observability"]);
     assert_eq!(sections[1].1, "memory-limit=8GiB cache=1GiB (a.toml:2) maxmemory-policy=noeviction");
     assert!(sections[2].1.contains("requirepass=(set) (a.toml:1)"));
     assert!(!format!("{sections:?} {config:?}").contains("hush"));

@@ -112,28 +112,33 @@ impl<H: Host> Control<H> {
         self.tell_cores();
     }
 
-    /// Persists the map and the replica states if they have changed. Returns false while that fails.
+    /// Persists the map, the replica states and the users if they have changed. Returns false while that fails.
     fn store(&mut self) -> bool {
-        if self.outgoing.is_map_stored && !self.outgoing.are_replica_states_new {
+        if self.is_stored() {
             return true;
         }
         let now_us = self.now().steady_us;
         if now_us < self.outgoing.store_from_us {
             return false;
         }
-        let result = self.store_map().and_then(|()| self.store_replica_states());
-        match result {
+        // A node with a stored map is no newcomer any more, so it must have stored first that it lacks the users.
+        let result = self.store_users().map_err(|error| error.to_string());
+        match result.and_then(|()| self.store_map()).and_then(|()| self.store_replica_states()) {
             Ok(()) => (self.outgoing.is_map_stored, self.outgoing.are_replica_states_new) = (true, false),
             Err(error) => {
                 self.counts.failed_stores += 1;
                 self.outgoing.store_from_us = now_us + u64::try_from(STORE_RETRY.as_micros()).expect("a short while");
                 tracing::error!(
                     error,
-                    "the membership map or the replica states cannot be stored: this node does not gossip until they can"
+                    "the membership map, the replica states or the users cannot be stored: this node does not gossip until they can"
                 );
             }
         }
-        self.outgoing.is_map_stored && !self.outgoing.are_replica_states_new
+        self.is_stored()
+    }
+
+    fn is_stored(&self) -> bool {
+        self.outgoing.is_map_stored && !self.outgoing.are_replica_states_new && self.users.is_stored()
     }
 
     fn store_map(&mut self) -> Result<(), String> {

@@ -122,6 +122,7 @@ impl<H: Host> Control<H> {
         if !self.reports.marks.includes(report.seen) && !mutated(Mutation::RollbackUnnoticed) {
             tracing::warn!(member = %from, "this data directory went back in time: a member has seen a later state of it");
             self.start_over(report.incarnation.max(self.node.incarnation()));
+            self.users.replication.mark_stale();
             self.reports.marks.account_for(report.seen, self.now().unix_ms);
             self.reports.next_us = 0;
         }

@@ -17,6 +17,7 @@ use super::names::{self, Answer, Names, Wanted};
 use crate::env::driver;
 use crate::node::files::members_file;
 use crate::node::files::replica_states_file::{self, HoldingsError};
+use crate::node::files::users_file::{self, StoredUsers};
 use crate::node::files::watermarks_file;
 use crate::node::telemetry::http;
 use crate::node::{Node, Phase};
@@ -42,6 +43,8 @@ pub trait Host {
     }
     /// Stores the membership map durably.
     fn write_members(&mut self, map: &Membership) -> io::Result<()>;
+    /// Stores the users durably.
+    fn write_users(&mut self, users: &StoredUsers) -> io::Result<()>;
     /// The stored replica states, if there are any.
     fn read_holdings(
         &mut self,
@@ -129,6 +132,10 @@ impl Host for SystemHost {
         replica_states_file::read(&self.node.config.data, own, partitions, copies)
     }
 
+    fn write_users(&mut self, users: &StoredUsers) -> io::Result<()> {
+        users_file::write(&self.node.config.data, users)
+    }
+
     fn set_holdings_aside(&mut self) {
         replica_states_file::set_aside(&self.node.config.data);
     }
@@ -163,6 +170,6 @@ impl Host for SystemHost {
     }
 
     fn wake_cores(&mut self) {
-        self.node.inboxes.iter().filter_map(|sender| sender.get()).for_each(|sender| sender.ring());
+        self.node.wake_cores();
     }
 }

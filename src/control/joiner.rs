@@ -275,6 +275,7 @@ impl<H: Host> Control<H> {
             FoundingStep::Done => self.end_founding("the cluster is founded"),
             FoundingStep::Late => {
                 (self.awaits_map, self.is_founder) = (true, false);
+                self.users.await_table(&self.node);
                 self.end_founding("the cluster was founded without this node, which stays Joining");
             }
         }

@@ -4,7 +4,7 @@
 
 use std::io::ErrorKind;
 
-use annulus_cluster::control_plane::control_message::health_report;
+use annulus_cluster::control_plane::control_message::{health_report, users_body};
 use annulus_cluster::control_plane::failure_detector::Twin;
 use annulus_cluster::control_plane::membership::Announced;
 use annulus_cluster::control_plane::node::{NodeEffect, NodeEvent};
@@ -36,6 +36,7 @@ enum Next {
 impl<H: Host> Control<H> {
     /// Runs one iteration: processes the pending input, persists the changes, and sends the output.
     pub fn turn(&mut self) {
+        self.follow_secrets();
         self.take_datagrams();
         self.take_told();
         self.take_gathered();
@@ -68,9 +69,19 @@ impl<H: Host> Control<H> {
         }
         self.admit_newcomer();
         self.go_on_reporting();
+        self.go_on_with_users();
         self.deliver();
+        self.end_wait_for_users();
         self.counts.node = self.control.counts();
         self.inbox.status().note(&self.counts);
+    }
+
+    /// Signs and accepts datagrams under the secrets that were last reloaded.
+    fn follow_secrets(&mut self) {
+        let reloads = self.node.secrets.reloads();
+        if std::mem::replace(&mut self.secret_reloads, reloads) != reloads {
+            self.control.set_secrets(self.node.secrets.get().expect("they were reloaded").gossip());
+        }
     }
 
     /// Logs a second process with this node's id, and ends this process if the members hear the other one.
@@ -151,10 +162,12 @@ impl<H: Host> Control<H> {
 
     fn on_told(&mut self, told: ToControl) {
         match told {
-            ToControl::Message { from, bytes } => match health_report(&bytes) {
-                Some(report) => self.on_health_report(from, report),
-                None => self.event(NodeEvent::Message { from, bytes: &bytes }),
+            ToControl::Message { from, bytes } => match (health_report(&bytes), users_body(&bytes)) {
+                (Some(report), _) => self.on_health_report(from, report),
+                (_, Some(body)) => self.on_users_message(from, body),
+                (None, None) => self.event(NodeEvent::Message { from, bytes: &bytes }),
             },
+            ToControl::ChangeUsers { core, change } => self.users.request(core, change),
             ToControl::Unreachable { peer } => self.event(NodeEvent::Unreachable { peer }),
             ToControl::Observed { peer, outcome } => self.event(NodeEvent::Observed { peer, outcome }),
             ToControl::Operate { core, operation: Operation { token, wish: request } } => {
@@ -225,6 +238,7 @@ impl<H: Host> Control<H> {
             NodeEffect::Liveness { node, up } => {
                 tracing::info!(%node, up, "a member has gone down or come up");
                 self.on_liveness(*node, *up);
+                self.users.replication.on_liveness(*node);
             }
             NodeEffect::RingChanged => {
                 if let Some(news) = self.routing.on_effect(effect, self.control.map()) {

@@ -8,7 +8,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use annulus_cluster::control_plane::membership::SettingChange;
 use annulus_engine::{Work, WorkDone};
 use annulus_object::Actor;
 use glommio::{Latency, Shares, TaskQueueHandle};
@@ -17,9 +16,9 @@ use super::disk::RingDisk;
 use super::helper::Helper;
 use super::watchdog::Gate;
 use crate::limits;
-use crate::node::Node;
 use crate::node::files::snapshot::{self, Desk};
 use crate::node::shared::admin_request::{Fulfilled, NotDone};
+use crate::node_meta::SharedMeta;
 
 /// Scheduler shares of background work, relative to the event loop's [`TURN_SHARES`].
 const BACKGROUND_SHARES: usize = 100;
@@ -121,9 +120,18 @@ impl Background {
         self.spawn(async move { done.await.map_or(BackgroundDone::Nothing, BackgroundDone::Snapshot) });
     }
 
-    /// Starts to change a setting of a node without a cluster.
-    pub(crate) fn configure(&self, node: Arc<Node>, token: u64, change: SettingChange) {
-        let done = on_own_thread("settings", move || node.configure_standalone(change), || false);
+    /// The node's `node.meta`.
+    pub(crate) fn meta(&self) -> SharedMeta {
+        Arc::clone(self.executor().snapshots.meta())
+    }
+
+    /// Starts an admin request that needs the disk, but no control plane.
+    pub(crate) fn operate(
+        &self,
+        token: u64,
+        work: impl FnOnce() -> Result<Fulfilled, NotDone> + Clone + Send + 'static,
+    ) {
+        let done = on_own_thread("settings", work, || false);
         self.spawn(async move {
             done.await.map_or(BackgroundDone::Nothing, |result| BackgroundDone::Operated(token, result))
         });

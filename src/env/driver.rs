@@ -8,22 +8,27 @@
 //! Invariant: the queues from other cores are checked again between `about_to_sleep` and the system call, so no wake-up
 //! is lost.
 
+mod connections;
+
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use annulus_net::listener;
 use annulus_net::ring::{Event, Ring, Wait};
+use annulus_net::tls::{InputEnd, Negotiated, Transport};
 use annulus_object::{Actor, Clock};
 
 use super::background::{Background, BackgroundDone};
 use super::cpu_share::CpuShare;
 use super::disk::{InFlight, RingDisk, completion};
+use crate::commands::acl::change::change_standalone;
 use crate::limits;
+use crate::node::files::users_file;
 use crate::node::shared::admin_request::{AdminMode, Operation};
 use crate::node::shared::control_inbox::ToControl;
+use crate::node::shared::users::UserChange;
 use crate::node::telemetry::logging::LogHandle;
 use crate::node::{Node, Phase};
 use crate::peers::DialRequest;
@@ -59,6 +64,9 @@ pub struct Driver {
     node: Arc<Node>,
     core: u16,
     ring: Ring<InFlight>,
+    transport: Transport,
+    /// The listening sockets, until this core accepts on them.
+    listeners: Vec<(u16, OwnedFd)>,
     disk: RingDisk,
     shard: Shard<RingDisk>,
     doorbells: Doorbells,
@@ -97,6 +105,8 @@ impl Driver {
             node,
             core,
             ring,
+            transport: Transport::default(),
+            listeners: Vec::new(),
             disk,
             shard,
             doorbells,
@@ -118,7 +128,8 @@ impl Driver {
 
     /// Accepts clients on a listening socket.
     pub fn listen(&mut self, number: u16, socket: OwnedFd) {
-        self.ring.listen(number, socket);
+        self.listeners.push((number, socket));
+        self.maybe_accept();
     }
 
     /// Runs until the node has shut down. Errors: the ring is unusable.
@@ -141,7 +152,7 @@ impl Driver {
             self.take_events();
             self.take_background();
             self.take_inbox();
-            self.maybe_retry_accepts();
+            self.maybe_accept();
             self.take_mesh();
             let more_comes = self.more_comes();
             self.shard.end_turn(more_comes);
@@ -188,7 +199,8 @@ impl Driver {
             most =
                 most.min(if self.disk.helper().is_gentle() { limits::GENTLE_SLEEP } else { limits::BACKGROUND_SLEEP });
         }
-        if most == Duration::ZERO || self.background.has_results() || !self.handovers.is_empty() {
+        let has_work = self.transport.take_has_more() || self.background.has_results() || !self.handovers.is_empty();
+        if most == Duration::ZERO || has_work {
             return Wait::No;
         }
         Wait::AtMost(most)
@@ -262,32 +274,43 @@ impl Driver {
             // for each request.
             (self.spin_credit, self.spins_skipped) = (0, 0);
         }
-        let Self { ring, shard, node, handovers, core, .. } = self;
-        let (mut adopted, mut has_no_descriptors) = (Vec::new(), false);
+        let Self { ring, transport, shard, node, core, .. } = self;
+        let (mut accepted, mut has_no_descriptors) = (Vec::new(), false);
         shard.warm_arrivals(ring.arrivals());
         while let Some(event) = ring.next_event() {
             match event {
-                Event::Received { connection, bytes } => {
+                Event::Received { connection, bytes } if !transport.is_encrypted(connection) => {
                     shard.on_received(connection, bytes);
                     shard.maybe_receive_rest(connection, |input, missing, gathers| {
                         ring.receive_into(connection, input, missing, gathers)
                     });
                 }
-                Event::Sent { connection, buffer, result } => shard.on_sent(connection, buffer, result.is_ok()),
-                Event::File { operation, buffer, result } => shard.on_disk(completion(operation, buffer, result)),
-                Event::Ended { connection, error } => shard.on_ended(connection, error.is_none()),
-                Event::Closed { connection } => shard.on_closed(connection),
-                Event::Woken => {}
-                Event::Accepted { listener, socket } => {
-                    let target = if listener == BASE_LISTENER { node.least_busy_core() } else { *core };
-                    if !shard.may_connect(target) {
-                        refuse(&socket, node);
-                    } else if target == *core {
-                        adopted.push(socket);
-                    } else {
-                        handovers.push((target, socket));
+                Event::Received { connection, bytes } => {
+                    let input = transport.on_received(connection, bytes);
+                    if !input.bytes.is_empty() {
+                        shard.on_received(connection, input.bytes);
+                    }
+                    if let Some(InputEnd::Failed(error)) = &input.end {
+                        shard.count_tls_failure();
+                        connections::log_tls_failure(node, None, error);
+                    }
+                    input.end.into_iter().for_each(|end| shard.on_ended(connection, matches!(end, InputEnd::Closed)));
+                }
+                Event::Sent { connection, buffer, result } => {
+                    if let Some(buffer) = transport.on_sent(ring, connection, buffer, result.is_ok()) {
+                        shard.on_sent(connection, buffer, result.is_ok());
                     }
                 }
+                Event::File { operation, buffer, result } => shard.on_disk(completion(operation, buffer, result)),
+                Event::Ended { connection, error } if error.is_some() || transport.on_ended(connection) => {
+                    shard.on_ended(connection, error.is_none());
+                }
+                Event::Closed { connection } => {
+                    transport.on_closed(connection);
+                    shard.on_closed(connection);
+                }
+                Event::Ended { .. } | Event::Woken => {}
+                Event::Accepted { listener, socket } => accepted.push((listener, socket)),
                 Event::AcceptFailed { listener, error } => {
                     has_no_descriptors |= matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE));
                     let nobody = Ipv4Addr::UNSPECIFIED.into();
@@ -301,32 +324,9 @@ impl Driver {
             }
         }
         if has_no_descriptors {
-            ring.turn_away(NO_ROOM);
+            ring.turn_away(connections::NO_ROOM);
         }
-        adopted.into_iter().for_each(|socket| self.adopt(socket));
-    }
-
-    /// Retries failed accepts after a delay: without free descriptors, an immediate retry would fail too.
-    fn maybe_retry_accepts(&mut self) {
-        if self.ring.has_failed_accepts() && self.turn_began.duration_since(self.accepts_tried) > limits::ACCEPT_RETRY {
-            self.accepts_tried = self.turn_began;
-            self.ring.retry_accepts();
-        }
-    }
-
-    /// Adopts a client that is already included in the node's client count.
-    fn adopt(&mut self, socket: OwnedFd) {
-        let keepalive = self.shard.keepalive();
-        let prepared = listener::configure(&socket, keepalive).and_then(|()| listener::addresses(&socket));
-        match (prepared, self.node.phase()) {
-            (Ok(addresses), Phase::Ready) => {
-                let connection = self.ring.adopt(socket);
-                return self.shard.on_connected(connection, addresses);
-            }
-            (Ok(_), _) => refuse(&socket, &self.node),
-            (Err(error), _) => tracing::debug!(core = self.core, %error, "a client went before it was taken in"),
-        }
-        self.node.remove_client(self.core);
+        accepted.into_iter().for_each(|(listener, socket)| self.on_accepted(listener, socket));
     }
 
     fn take_background(&mut self) {
@@ -365,10 +365,10 @@ impl Driver {
     fn take_inbox(&mut self) {
         while let Some(event) = self.inbox.next() {
             match event {
-                CoreEvent::PeerConnected { connected, socket } => {
-                    let connection = self.ring.adopt(socket);
-                    self.shard.on_peer_connected(connection, connected);
-                }
+                CoreEvent::PeerConnected { connected, socket } => self.adopt_peer(connected, Negotiated::plain(socket)),
+                CoreEvent::EncryptedPeerConnected { connected, negotiated } => self.adopt_peer(connected, negotiated),
+                CoreEvent::ClientNegotiated { listener, peer, result } => self.on_negotiated(listener, peer, result),
+                CoreEvent::ClientAdmitted(client) => self.adopt(client),
                 other => self.shard.on_core_event(other),
             }
         }
@@ -377,7 +377,7 @@ impl Driver {
     fn take_mesh(&mut self) {
         let mut sockets = Vec::new();
         self.shard.on_mesh(|socket| sockets.push(socket));
-        sockets.into_iter().for_each(|socket| self.adopt(socket));
+        sockets.into_iter().for_each(|socket| self.adopt(Negotiated::plain(socket)));
         for (core, socket) in std::mem::take(&mut self.handovers) {
             match self.shard.mesh().send(core, Message::Client(socket)) {
                 Ok(()) => self.ring_at(core),
@@ -408,16 +408,17 @@ impl Driver {
         let outbox = std::mem::take(self.shard.outbox());
         let mut outbox = outbox;
         for (connection, buffer) in outbox.sends.drain(..) {
-            self.ring.send(connection, buffer);
+            self.transport.send(&mut self.ring, connection, buffer);
         }
         for (connection, receives) in outbox.receives.drain(..) {
             if receives { self.ring.resume(connection) } else { self.ring.pause(connection) }
         }
-        outbox.closes.drain(..).for_each(|connection| self.ring.close(connection));
+        outbox.closes.drain(..).for_each(|connection| self.transport.close(&mut self.ring, connection));
         self.has_told_cores = !outbox.wakes.is_empty();
         outbox.wakes.drain(..).for_each(|core| self.ring_at(core));
         outbox.dials.drain(..).for_each(|dial| self.dial(dial));
         outbox.operations.drain(..).for_each(|operation| self.operate(operation));
+        outbox.user_changes.drain(..).for_each(|change| self.change_users(change));
         if std::mem::take(&mut outbox.shutdown) {
             self.node.enter(Phase::Draining);
         }
@@ -450,15 +451,32 @@ impl Driver {
 
     fn operate(&mut self, operation: Operation) {
         let token = operation.token;
-        if let (None, AdminMode::Configure(change)) = (&self.node.control, operation.mode()) {
-            self.background.configure(Arc::clone(&self.node), token, change);
-        } else if let Err(why) = self.node.operate(self.core, operation) {
-            self.shard.on_operated(token, Err(why));
+        let node = Arc::clone(&self.node);
+        match (&self.node.control, operation.mode()) {
+            (None, AdminMode::Configure(change)) => {
+                self.background.operate(token, move || node.configure_standalone(change))
+            }
+            (_, AdminMode::Reload) => self.background.operate(token, move || Ok(node.reload())),
+            _ => node.operate(self.core, operation).unwrap_or_else(|why| self.shard.on_operated(token, Err(why))),
         }
+    }
+
+    fn change_users(&mut self, change: UserChange) {
+        let (token, node) = (change.token, Arc::clone(&self.node));
+        if node.control.is_some() {
+            return node.change_users(self.core, change).unwrap_or_else(|why| self.shard.on_operated(token, Err(why)));
+        }
+        let meta = self.background.meta();
+        self.background.operate(token, move || {
+            let store =
+                |users: &_| users_file::write(&node.config.data, users).and_then(|()| users_file::register(&meta));
+            Ok(change_standalone(&node, &change, now().unix_ms, store))
+        });
     }
 
     fn drain(&mut self) {
         let began = *self.drain_began.get_or_insert_with(|| {
+            self.listeners.clear();
             self.ring.stop_listening();
             Instant::now()
         });
@@ -487,21 +505,6 @@ impl Driver {
             );
         }
     }
-}
-
-/// The reply to a client that exceeds the connection limit.
-const NO_ROOM: &[u8] = b"-ERR max number of clients reached\r\n";
-
-/// Sends a rejected client the reason; best effort, without blocking.
-fn refuse(socket: &OwnedFd, node: &Node) {
-    let reply: &[u8] = match node.phase() {
-        Phase::Ready => NO_ROOM,
-        // Loading has just ended: the client connects again, like the placeholder's other clients.
-        _ if node.loading.is_some() => return,
-        _ => b"-TRYAGAIN the node is shutting down: connect to another one, or later\r\n",
-    };
-    let flags = rustix::net::SendFlags::DONTWAIT | rustix::net::SendFlags::NOSIGNAL;
-    let _ = rustix::net::send(socket, reply, flags);
 }
 
 /// Reads the wall clock and the monotonic clock.

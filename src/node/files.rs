@@ -2,8 +2,10 @@
 
 pub(crate) mod atomic_file;
 pub(crate) mod backup_mount;
+pub(crate) mod certificates;
 pub mod members_file;
 pub mod replica_states_file;
 pub mod secrets;
 pub mod snapshot;
+pub mod users_file;
 pub(crate) mod watermarks_file;

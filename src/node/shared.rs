@@ -6,3 +6,5 @@ pub mod flushes;
 pub mod scripts;
 pub(crate) mod startup;
 pub mod subscriptions;
+pub(crate) mod unauthenticated;
+pub mod users;

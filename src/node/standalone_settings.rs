@@ -16,7 +16,7 @@ use crate::node::view::cluster_view::ClusterView;
 
 /// Lets one change at a time read and replace the file.
 #[derive(Debug, Default)]
-pub(crate) struct SettingsLock(Mutex<()>);
+pub(crate) struct SettingsLock(pub(crate) Mutex<()>);
 
 impl Node {
     /// Publishes a view with these settings. The node has no control plane (asserted).
@@ -26,7 +26,7 @@ impl Node {
         let keyspaces = Arc::new(settings.keyspaces_in_force(self.config.is_cache()));
         let routes = Arc::new(RouteTable::clone(&view.routes).with_keyspaces(keyspaces));
         self.view.publish(ClusterView { number: view.number + 1, routes, ..ClusterView::clone(&view) });
-        self.inboxes.iter().filter_map(|sender| sender.get()).for_each(|sender| sender.ring());
+        self.wake_cores();
     }
 
     /// Stores a change, and publishes it. Blocks on the disk.

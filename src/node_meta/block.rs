@@ -13,6 +13,8 @@ pub(super) const COPIES: usize = 4;
 /// Bytes of the file.
 pub(super) const FILE_BYTES: usize = COPIES * BLOCK_BYTES;
 
+/// The first format of a node with users.
+const USERS_FORMAT: u32 = 3;
 const MAGIC: [u8; 8] = *b"ANNLMETA";
 /// The CRC covers what comes after it.
 const CRC_END: usize = 12;
@@ -71,7 +73,7 @@ pub(super) fn encode(meta: &NodeMeta, generation: u64) -> Vec<u8> {
     let header = Header {
         magic: MAGIC,
         crc: 0,
-        version: FORMAT_VERSION,
+        version: if meta.cluster.has_users { USERS_FORMAT } else { USERS_FORMAT - 1 },
         generation,
         cluster_id: meta.cluster_id,
         hash_key: meta.hash_key,
@@ -157,6 +159,7 @@ fn decode(header: &Header) -> Option<NodeMeta> {
             has_others: header.others == 1,
             name_hash: header.name_hash,
             ring: header.ring,
+            has_users: header.version >= USERS_FORMAT,
         },
     };
     let has_flags = [header.clean, header.refilling, header.others].iter().all(|flag| *flag <= 1);

@@ -26,7 +26,8 @@
 //!    104      8  fingerprint of the last ring in force, 0 = none yet
 //! ```
 //!
-//! Format 1 ends after the durability; the later fields are zero and are read as such.
+//! Format 1 ends after the durability; the later fields are zero and are read as such. Format 3 has the fields of
+//! format 2, and says that the file `users` exists. A release that would ignore that file refuses the directory.
 //!
 //! A save writes copies 0 and 1 and syncs, then copies 2 and 3 and syncs. A reader takes the newest generation that has
 //! two valid, equal copies; a single newer copy stems from an interrupted save and is ignored. Opening the file first
@@ -58,8 +59,8 @@ pub use loss::Loss;
 
 /// Name of the file in the data directory.
 pub const FILE_NAME: &str = "node.meta";
-/// Newest format that this program knows, and the one it writes.
-pub const FORMAT_VERSION: u32 = 2;
+/// Newest format that this program knows. It writes format 2 as long as the node has no users.
+pub const FORMAT_VERSION: u32 = 3;
 /// Width of a node id in bits.
 pub const NODE_ID_BITS: u32 = 48;
 
@@ -108,6 +109,8 @@ pub struct ClusterMeta {
     pub name_hash: [u8; 8],
     /// Fingerprint of the ring that was last in force; 0 before the first.
     pub ring: u64,
+    /// The node has stored users. Never reset.
+    pub has_users: bool,
 }
 
 /// The open `node.meta` and its content, shared by all threads of a running node.

@@ -27,6 +27,7 @@ fn meta(clock: u64) -> NodeMeta {
             has_others: true,
             name_hash: *b"cluster!",
             ring: 77,
+            has_users: false,
         },
     }
 }
@@ -286,4 +287,15 @@ fn used_up_incarnations_make_a_new_node() {
 #[test]
 fn the_debug_form_keeps_the_hash_key() {
     assert!(!format!("{:?}", meta(1)).contains("hash_key"));
+}
+
+#[test]
+fn only_a_node_with_users_has_a_format_that_older_releases_refuse() {
+    let mut meta = meta(1);
+    for (has_users, format) in [(false, 2_u32), (true, 3)] {
+        meta.cluster.has_users = has_users;
+        let block = encode(&meta, 1);
+        assert_eq!(block[12..16], format.to_le_bytes());
+        assert_eq!(choose(&block.repeat(COPIES)).unwrap().meta, meta);
+    }
 }

@@ -27,6 +27,8 @@ macro_rules! mutations {
         $($(#[doc = $narrow_text:literal])+ $narrow_name:ident = $narrow_word:literal,)+
         map:
         $($(#[doc = $map_text:literal])+ $map_name:ident = $map_word:literal,)+
+        users:
+        $($(#[doc = $users_text:literal])+ $users_name:ident = $users_word:literal,)+
     ) => {
         /// A deliberate bug.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +40,7 @@ macro_rules! mutations {
             $($(#[doc = $nodes_text])+ $nodes_name,)+
             $($(#[doc = $narrow_text])+ $narrow_name,)+
             $($(#[doc = $map_text])+ $map_name,)+
+            $($(#[doc = $users_text])+ $users_name,)+
         }
 
         impl Mutation {
@@ -57,6 +60,8 @@ macro_rules! mutations {
             pub const NARROW: &'static [Mutation] = &[$(Mutation::$narrow_name,)+];
             /// Bugs in the membership map and the ring: `tests/control/bugs.rs` names the scenario that finds each.
             pub const MAP: &'static [Mutation] = &[$(Mutation::$map_name,)+];
+            /// Those of the replication of users, which the cluster crate's seeded model finds.
+            pub const OF_USERS: &'static [Mutation] = &[$(Mutation::$users_name,)+];
 
             /// Whether it does harm only in runs with FLUSHALL.
             #[must_use]
@@ -75,6 +80,7 @@ macro_rules! mutations {
                     $(Mutation::$nodes_name => $nodes_word,)+
                     $(Mutation::$narrow_name => $narrow_word,)+
                     $(Mutation::$map_name => $map_word,)+
+                    $(Mutation::$users_name => $users_word,)+
                 }
             }
 
@@ -89,6 +95,7 @@ macro_rules! mutations {
                     $(Mutation::$nodes_name => concat!($($nodes_text),+),)+
                     $(Mutation::$narrow_name => concat!($($narrow_text),+),)+
                     $(Mutation::$map_name => concat!($($map_text),+),)+
+                    $(Mutation::$users_name => concat!($($users_text),+),)+
                 }
             }
         }
@@ -487,6 +494,18 @@ mutations! {
     LostIncarnationUsed = "lost-incarnation-used",
     /// Two policies of a keyspace are merged field by field, so two operators' R and W mix.
     PolicyMergedByField = "policy-merged-by-field",
+
+    users:
+    /// A change of a user does not read a majority first.
+    UsersReadLocally = "users-read-locally",
+    /// A change of a user is reported as done before a majority has stored it.
+    UsersStoredLocally = "users-stored-locally",
+    /// A node that has lost its users counts in a read.
+    IncompleteUsersAreRead = "incomplete-users-are-read",
+    /// A change of a user wins over an earlier delete that it has not seen.
+    LaterUserChangeBeatsDelete = "later-user-change-beats-delete",
+    /// The tombstone of a user is purged before every member has it.
+    UserTombstonesPurgedEarly = "user-tombstones-purged-early",
 }
 
 /// Whether this build has the deliberate bugs.

@@ -1,23 +1,24 @@
 //! Accepts peer connections: one thread on the peer port, and a short-lived thread per handshake.
 //!
 //! Invariant: at most [`limits::HANDSHAKES_MAX`] unauthenticated connections are served at a time, each for at most
-//! [`limits::HANDSHAKE_WITHIN`], and they cannot disturb other connections.
+//! [`limits::HANDSHAKE_WITHIN`], and silent ones cannot keep a member out.
 
 use std::fmt;
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_net::handshake::{self, Accepted, HandshakeError, Introduction, KnownNode, RefusalCode};
+use annulus_net::tls::LinkKeys;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 
 use super::handshaking::{HandshakeContext, HandshakeCounters, HandshakeFailed, Wire, hand_over, nonce};
 use super::limits;
-use crate::peers::core_inbox::{Connected, CoreEvent, CoreSender, PeerCore};
+use super::seats::{Seat, Seats};
+use crate::peers::core_inbox::{Connected, CoreSender, PeerCore};
 
 /// Finds the unreachable member that had a given host and port, for a node that returns with an empty disk.
 pub type Lookup = dyn Fn(&str, u16) -> Option<KnownNode> + Send + Sync;
@@ -34,7 +35,7 @@ struct Shared {
     context: Arc<HandshakeContext>,
     senders: Vec<CoreSender>,
     lookup: Arc<Lookup>,
-    under_way: AtomicUsize,
+    seats: Arc<Seats>,
 }
 
 impl fmt::Debug for Shared {
@@ -56,7 +57,7 @@ impl Acceptor {
         assert_eq!(senders.len(), usize::from(context.cores), "every core is told of its connections");
         listener.set_nonblocking(true)?;
         let stop = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
-        let shared = Arc::new(Shared { context, senders, lookup, under_way: AtomicUsize::new(0) });
+        let shared = Arc::new(Shared { context, senders, lookup, seats: Seats::new(limits::HANDSHAKES_MAX) });
         let stopped = Arc::clone(&stop);
         let run = move || shared.run(&listener, &stopped);
         let thread = thread::Builder::new().name("peers-accept".to_owned()).spawn(run)?;
@@ -95,23 +96,23 @@ impl Shared {
 
     /// Runs the handshake of a new connection on its own thread.
     fn receive(self: &Arc<Self>, stream: TcpStream, from: SocketAddr) {
-        let is_over = self.under_way.fetch_add(1, Ordering::Relaxed) >= limits::HANDSHAKES_MAX;
-        let shared = Arc::clone(self);
-        let run = move || {
-            shared.shake_hands(stream, from);
-            shared.under_way.fetch_sub(1, Ordering::Relaxed);
-        };
-        if is_over || thread::Builder::new().name("handshake".to_owned()).spawn(run).is_err() {
-            self.under_way.fetch_sub(1, Ordering::Relaxed);
-            HandshakeCounters::count(&self.context.counters.turned_away);
-            if self.context.counters.may_log(from, "turned away") {
-                tracing::warn!(%from, "a peer is refused: too many handshakes are in progress");
+        let (shared, counters) = (Arc::clone(self), &self.context.counters);
+        let started = self.seats.take(&stream).and_then(|seat| {
+            if seat.has_displaced {
+                HandshakeCounters::count(&counters.turned_away);
+                if counters.may_log(from, "turned away") {
+                    tracing::warn!(%from, "too many handshakes are in progress: the oldest silent one is closed");
+                }
             }
+            thread::Builder::new().name("handshake".to_owned()).spawn(move || shared.shake_hands(stream, from, seat))
+        });
+        if let Err(error) = started {
+            counters.count_failure(&error.into());
         }
     }
 
-    fn shake_hands(&self, stream: TcpStream, from: SocketAddr) {
-        let Err(failed) = self.try_to(stream, from) else {
+    fn shake_hands(&self, stream: TcpStream, from: SocketAddr, seat: Seat) {
+        let Err(failed) = self.try_to(stream, from, seat) else {
             return;
         };
         self.context.counters.count_failure(&failed);
@@ -124,41 +125,42 @@ impl Shared {
         }
     }
 
-    fn try_to(&self, stream: TcpStream, from: SocketAddr) -> Result<(), HandshakeFailed> {
+    fn try_to(&self, stream: TcpStream, from: SocketAddr, seat: Seat) -> Result<(), HandshakeFailed> {
         stream.set_nonblocking(false)?;
         let mut wire = Wire::new(&stream, limits::HANDSHAKE_WITHIN)?;
-        let result = self.speak(&mut wire, from);
+        let result = self.speak(&mut wire, from, &seat);
         if let Err(failed) = &result {
             wire.tell(failed);
         }
-        match result? {
-            None => Ok(()),
-            Some(event) => self.hand_over(stream, event),
-        }
+        // The dialler has proved the secret, or is gone.
+        drop(seat);
+        result?.map_or(Ok(()), |(established, link_keys)| self.hand_over(stream, established, &link_keys))
     }
 
     /// Runs the handshake and returns the link's parameters; `None` if the dialler only wanted an introduction.
-    fn speak(&self, wire: &mut Wire<'_>, from: SocketAddr) -> Result<Option<handshake::Established>, HandshakeFailed> {
-        let context = &*self.context;
-        let identity = context.current_identity();
-        let (acceptor, challenge) = handshake::Acceptor::challenge(
-            &identity,
-            &context.keys,
-            (context.cores, (context.gate)()),
-            &wire.receive()?,
-            nonce()?,
-            (context.clock_ms)(),
-        )?;
+    fn speak(
+        &self,
+        wire: &mut Wire<'_>,
+        from: SocketAddr,
+        seat: &Seat,
+    ) -> Result<Option<(handshake::Established, LinkKeys)>, HandshakeFailed> {
+        let (context, hello) = (&*self.context, wire.receive()?);
+        let (identity, keys) = (context.current_identity(), (context.keys)());
+        let gate = (context.cores, (context.gate)());
+        let (acceptor, challenge) =
+            handshake::Acceptor::challenge(&identity, &keys, gate, &hello, nonce()?, (context.clock_ms)())?;
+        context.check_encryption(acceptor.capabilities())?;
+        seat.protect();
         wire.send(&challenge)?;
-        match acceptor.check(&wire.receive()?)? {
-            Accepted::Link { welcome, established } => {
+        match acceptor.check_with_keys(&wire.receive()?)? {
+            (Accepted::Link { welcome, established }, link_keys) => {
                 if NodeId::checked(established.node).is_none() {
                     return Err(HandshakeError::malformed("no node id").into());
                 }
                 wire.send(&welcome)?;
-                Ok(Some(established))
+                Ok(Some((established, link_keys)))
             }
-            Accepted::Introduction(newcomer) => {
+            (Accepted::Introduction(newcomer), _) => {
                 wire.send(&self.introduce(&newcomer))?;
                 HandshakeCounters::count(&context.counters.introduced);
                 let (host, port) = newcomer.place();
@@ -174,20 +176,26 @@ impl Shared {
         newcomer.welcome(self.context.hash_key, known)
     }
 
-    fn hand_over(&self, stream: TcpStream, established: handshake::Established) -> Result<(), HandshakeFailed> {
+    fn hand_over(
+        &self,
+        stream: TcpStream,
+        established: handshake::Established,
+        link_keys: &LinkKeys,
+    ) -> Result<(), HandshakeFailed> {
         let handshake::Established { node, from_core, to_core, version, capabilities, skew_ms, .. } = established;
         let node = NodeId::checked(node).expect("checked before the welcome");
         let peer = PeerCore { node, core: from_core };
-        let socket = hand_over(stream)?;
         let connected = Connected { peer, version, capabilities, is_dialled: false, skew_ms };
-        let event = CoreEvent::PeerConnected { connected, socket };
+        let encryption = Wire::new(&stream, limits::HANDSHAKE_WITHIN)?.encrypt(&connected, link_keys)?;
+        let encrypted = encryption.is_some();
+        let event = hand_over(stream, connected, encryption)?;
         // The handshake has checked that the core is there.
         if self.senders[usize::from(to_core)].send(event).is_err() {
             HandshakeCounters::count(&self.context.counters.not_taken);
             return Err(HandshakeError::ours(RefusalCode::TooMany, "the core's inbox is full").into());
         }
         HandshakeCounters::count(&self.context.counters.established);
-        tracing::info!(node = %peer.node, core = peer.core, to_core, version, skew_ms, "a peer has connected");
+        tracing::info!(node = %peer.node, core = peer.core, to_core, version, skew_ms, encrypted, "a peer has connected");
         Ok(())
     }
 }

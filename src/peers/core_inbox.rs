@@ -11,6 +11,7 @@ use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{SettingChange, Settings};
 use annulus_cluster::control_plane::node::{MapChange, Refusal};
 use annulus_net::ring::Bell;
+use annulus_net::tls::{HandshakeFailure, Negotiated};
 use annulus_object::Actor;
 
 /// Capacity of an inbox; far more than a core processes in one event-loop iteration.
@@ -51,6 +52,8 @@ pub enum Fulfilled {
     Planned(Box<Plan>),
     /// A setting was changed.
     Configured(Box<Configured>),
+    /// This is the whole reply, which may be an error.
+    Reply(Vec<u8>),
 }
 
 /// A change of a setting that was made.
@@ -125,6 +128,26 @@ pub enum CoreEvent {
     Adopt(Actor),
     /// New writes could be lost, so the core must reject them.
     RefuseWrites,
+    /// Like `PeerConnected`, for an encrypted link.
+    EncryptedPeerConnected {
+        /// The connection's properties.
+        connected: Connected,
+        /// The socket, non-blocking, with its TLS session.
+        negotiated: Negotiated,
+    },
+    /// The TLS handshake of a client that this core accepted has ended.
+    ClientNegotiated {
+        /// The number of the listener.
+        listener: u16,
+        /// The client's address.
+        peer: SocketAddr,
+        /// The outcome.
+        result: Result<Negotiated, HandshakeFailure>,
+    },
+    /// Another core has admitted this client for this core.
+    ClientAdmitted(Negotiated),
+    /// The client with this id has never logged in, and must make room for a new one.
+    CloseClient(u64),
 }
 
 /// The sending end; every thread has its own.

@@ -5,13 +5,12 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::os::fd::OwnedFd;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_net::handshake::{Dialled, Dialler, Established, HandshakeError, Introduced, Wish};
-
+use annulus_net::tls::LinkKeys;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
@@ -19,7 +18,7 @@ use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 use super::DialRequest;
 use super::handshaking::{HandshakeContext, HandshakeCounters, HandshakeFailed, Wire, hand_over, nonce};
 use super::limits;
-use crate::peers::core_inbox::{Connected, CoreEvent, CoreSender, PeerCore};
+use crate::peers::core_inbox::{Connected, CoreEvent, CoreSender};
 
 /// The dial was rejected: too many are queued, or no thread could be started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -121,12 +120,9 @@ impl Shared {
     fn dial(&self, core: u16, request: DialRequest) {
         let DialRequest { peer, address } = request;
         let event = match connect(&self.context, core, request) {
-            Ok((socket, established)) => {
+            Ok(event) => {
                 HandshakeCounters::count(&self.context.counters.established);
-                let Established { version, capabilities, skew_ms, .. } = established;
-                tracing::info!(node = %peer.node, core = peer.core, %address, version, skew_ms, "a peer is connected");
-                let connected = Connected { peer, version, capabilities, is_dialled: true, skew_ms };
-                CoreEvent::PeerConnected { connected, socket }
+                event
             }
             Err(failed) => {
                 self.context.counters.count_failure(&failed);
@@ -141,19 +137,19 @@ impl Shared {
     }
 }
 
-/// Connects to a peer and runs the handshake.
-fn connect(
-    context: &HandshakeContext,
-    core: u16,
-    request: DialRequest,
-) -> Result<(OwnedFd, Established), HandshakeFailed> {
-    let PeerCore { node, core: to_core } = request.peer;
-    let intent = Wish::Link { node: node.raw(), from_core: core, to_core };
-    let (stream, dialled) = shake_hands(context, request.address, intent)?;
-    match dialled {
-        Dialled::Link(established) => Ok((hand_over(stream)?, established)),
-        Dialled::Introduced(_) => unreachable!("a link request yields a link or an error"),
-    }
+/// Connects to a peer and runs the handshakes. Returns the event for the core.
+fn connect(context: &HandshakeContext, core: u16, request: DialRequest) -> Result<CoreEvent, HandshakeFailed> {
+    let DialRequest { peer, address } = request;
+    let intent = Wish::Link { node: peer.node.raw(), from_core: core, to_core: peer.core };
+    let (stream, dialled, link_keys) = shake_hands(context, address, intent)?;
+    let Dialled::Link(Established { version, capabilities, skew_ms, .. }) = dialled else {
+        unreachable!("a link request yields a link or an error")
+    };
+    let connected = Connected { peer, version, capabilities, is_dialled: true, skew_ms };
+    let encryption = Wire::new(&stream, limits::HANDSHAKE_WITHIN)?.encrypt(&connected, &link_keys)?;
+    let encrypted = encryption.is_some();
+    tracing::info!(node = %peer.node, core = peer.core, %address, version, skew_ms, encrypted, "a peer is connected");
+    Ok(hand_over(stream, connected, encryption)?)
 }
 
 /// Asks a node for its cluster's identity, on behalf of a node that has no cluster yet. Blocks for at most three
@@ -162,7 +158,7 @@ fn connect(
 /// Errors: the connection or the handshake failed.
 pub fn introduce(context: &HandshakeContext, address: SocketAddr) -> Result<Introduced, HandshakeFailed> {
     match shake_hands(context, address, Wish::Introduction) {
-        Ok((_, Dialled::Introduced(introduced))) if NodeId::checked(introduced.node).is_some() => Ok(introduced),
+        Ok((_, Dialled::Introduced(introduced), _)) if NodeId::checked(introduced.node).is_some() => Ok(introduced),
         Ok(_) => Err(HandshakeError::malformed("no introduction").into()),
         Err(failed) => {
             context.counters.count_failure(&failed);
@@ -175,14 +171,14 @@ fn shake_hands(
     context: &HandshakeContext,
     address: SocketAddr,
     intent: Wish,
-) -> Result<(TcpStream, Dialled), HandshakeFailed> {
+) -> Result<(TcpStream, Dialled, LinkKeys), HandshakeFailed> {
     let stream = connect_from(context.source, address).map_err(HandshakeFailed::Unreachable)?;
     let mut wire = Wire::new(&stream, limits::HANDSHAKE_WITHIN)?;
     let result = speak(context, intent, &mut wire);
     if let Err(failed) = &result {
         wire.tell(failed);
     }
-    result.map(|dialled| (stream, dialled))
+    result.map(|(dialled, link_keys)| (stream, dialled, link_keys))
 }
 
 /// Connects from `source` to `address`, with a timeout. Firewalls and proxies between nodes identify them by source
@@ -209,12 +205,18 @@ fn connect_from(source: IpAddr, address: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-fn speak(context: &HandshakeContext, intent: Wish, wire: &mut Wire<'_>) -> Result<Dialled, HandshakeFailed> {
+fn speak(
+    context: &HandshakeContext,
+    intent: Wish,
+    wire: &mut Wire<'_>,
+) -> Result<(Dialled, LinkKeys), HandshakeFailed> {
     let clock_ms = &context.clock_ms;
-    let identity = context.current_identity();
-    let (dialler, hello) = Dialler::hello(&identity, &context.keys, intent, nonce()?, clock_ms());
+    let (identity, keys) = (context.current_identity(), (context.keys)());
+    let (dialler, hello) = Dialler::hello(&identity, &keys, intent, nonce()?, clock_ms());
     wire.send(&hello)?;
     let (proven, proof) = dialler.prove(&wire.receive()?, clock_ms())?;
+    context.check_encryption(proven.capabilities())?;
     wire.send(&proof)?;
-    Ok(proven.finish(&wire.receive()?)?)
+    let link_keys = proven.link_keys();
+    Ok((proven.finish(&wire.receive()?)?, link_keys))
 }

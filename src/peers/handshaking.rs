@@ -2,7 +2,8 @@
 //!
 //! This code blocks, and never runs on a core's thread.
 //!
-//! Invariant: a handshake never reads beyond its own frames, because the following bytes belong to the link.
+//! Invariant: a handshake loses no byte that belongs to the link. It reads exactly its own frames, and TLS passes on
+//! what it has read ahead.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -10,17 +11,21 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use annulus_net::handshake::{FRAME_BYTES_MAX, Gate, HandshakeError, Identity, Keys, refusal};
+use annulus_net::handshake::{ENCRYPTS, FRAME_BYTES_MAX, Gate, HandshakeError, Identity, Keys, RefusalCode, refusal};
 use annulus_net::peer_frame::{Frame, FrameError, HEADER_BYTES, announced_bytes, decode_one};
+use annulus_net::tls::{LinkKeys, Negotiated, Session};
 
+use super::core_inbox::{Connected, CoreEvent};
 use super::refusal_log::RefusalLog;
 
 /// Everything that handshakes of this node need; shared by those that dial and those that accept.
 pub struct HandshakeContext {
     /// This node's identity.
     pub identity: Identity,
-    /// Made from the cluster's secrets.
-    pub keys: Keys,
+    /// The keys of the cluster's secrets in force.
+    pub keys: Box<dyn Fn() -> Keys + Send + Sync>,
+    /// A link without encryption is refused.
+    pub requires_encryption: bool,
     /// The key of the hash function that is applied to keys, for newcomers; zeros while there is no cluster.
     pub hash_key: [u8; 16],
     /// Cores of this node.
@@ -43,13 +48,24 @@ impl HandshakeContext {
         let (oldest, newest) = self.identity.versions.clone().into_inner();
         Identity { versions: oldest.max((self.oldest_version)())..=newest, ..self.identity.clone() }
     }
+
+    /// Checks the capabilities that both sides have.
+    pub(super) fn check_encryption(&self, capabilities: u64) -> Result<(), HandshakeError> {
+        match self.requires_encryption && capabilities & ENCRYPTS == 0 {
+            true => Err(HandshakeError::ours(
+                RefusalCode::NotEncrypted,
+                "upgrade the other node, or set its peer-encryption",
+            )),
+            false => Ok(()),
+        }
+    }
 }
 
 impl fmt::Debug for HandshakeContext {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Keep the hash key out of logs: an attacker who knows it can make keys collide.
         let mut fields = formatter.debug_struct("HandshakeContext");
-        fields.field("identity", &self.identity).field("keys", &self.keys).field("cores", &self.cores);
+        fields.field("identity", &self.identity).field("cores", &self.cores);
         fields.field("counters", &self.counters).finish_non_exhaustive()
     }
 }
@@ -67,7 +83,7 @@ pub struct HandshakeCounters {
     pub refused_by_peer: AtomicU64,
     /// The connection failed, broke or timed out.
     pub failed: AtomicU64,
-    /// Rejected before the handshake, because too many were in flight.
+    /// Closed without a valid message, because too many were in flight.
     pub turned_away: AtomicU64,
     /// Established, and dropped because the core did not take it.
     pub not_taken: AtomicU64,
@@ -160,9 +176,16 @@ impl<'a> Wire<'a> {
     }
 
     pub(super) fn send(&mut self, frame: &[u8]) -> Result<(), HandshakeFailed> {
-        // Handshake frames fit the socket buffer, so this blocks only if a peer has let it fill up.
-        self.stream.set_write_timeout(Some(self.left()?))?;
-        Ok((&mut &*self.stream).write_all(frame)?)
+        Ok(self.write_all(frame)?)
+    }
+
+    /// Runs the TLS handshake that follows Welcome, if both sides have offered encryption.
+    pub(super) fn encrypt(&mut self, connected: &Connected, keys: &LinkKeys) -> Result<Encryption, HandshakeFailed> {
+        Ok(match (connected.capabilities & ENCRYPTS != 0, connected.is_dialled) {
+            (false, _) => None,
+            (true, true) => Some(keys.dial(self)?),
+            (true, false) => Some(keys.accept(self)?),
+        })
     }
 
     pub(super) fn receive(&mut self) -> Result<Frame<'_>, HandshakeFailed> {
@@ -191,30 +214,44 @@ impl<'a> Wire<'a> {
         }
     }
 
-    /// Fills `into`. Each read may block, but only until the shared deadline.
-    fn read_exact(&self, mut into: &mut [u8]) -> Result<(), HandshakeFailed> {
-        while !into.is_empty() {
-            self.stream.set_read_timeout(Some(self.left()?))?;
-            match (&mut &*self.stream).read(into) {
-                Ok(0) => return Err(HandshakeFailed::Ended),
-                Ok(bytes) => into = &mut into[bytes..],
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(())
-    }
-
-    fn left(&self) -> Result<Duration, HandshakeFailed> {
+    fn left(&self) -> io::Result<Duration> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() { Err(HandshakeFailed::Late) } else { Ok(left) }
+        if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
     }
 }
 
-/// Prepares a socket for a core: non-blocking and without timeouts.
-pub(super) fn hand_over(stream: TcpStream) -> Result<std::os::fd::OwnedFd, HandshakeFailed> {
+impl Read for Wire<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.stream.set_read_timeout(Some(self.left()?))?;
+        self.stream.read(buffer)
+    }
+}
+
+impl Write for Wire<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.stream.set_write_timeout(Some(self.left()?))?;
+        self.stream.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A link's TLS session, and the plaintext that arrived with its handshake; `None` for a plain link.
+pub(super) type Encryption = Option<(Session, Vec<u8>)>;
+
+/// The event that gives a link to its core. The socket becomes non-blocking, without timeouts.
+pub(super) fn hand_over(stream: TcpStream, connected: Connected, encryption: Encryption) -> io::Result<CoreEvent> {
     stream.set_read_timeout(None)?;
     stream.set_write_timeout(None)?;
     stream.set_nonblocking(true)?;
-    Ok(stream.into())
+    let socket = stream.into();
+    Ok(match encryption {
+        None => CoreEvent::PeerConnected { connected, socket },
+        Some((session, early_input)) => {
+            let negotiated = Negotiated { socket, session: Some(session), early_input };
+            CoreEvent::EncryptedPeerConnected { connected, negotiated }
+        }
+    })
 }

@@ -46,7 +46,7 @@ impl Default for PeersLimits {
 pub const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// How long a handshake may take, from the first byte to the last.
 pub const HANDSHAKE_WITHIN: Duration = Duration::from_secs(2);
-/// Maximum inbound handshakes in flight; further connections are rejected.
+/// Maximum inbound handshakes in flight. A further one displaces the oldest that is silent.
 pub const HANDSHAKES_MAX: usize = 32;
 /// Maximum dial threads. A node that vanished silently occupies one for [`CONNECT_WITHIN`] per core and attempt.
 pub const DIALLERS_MAX: usize = 32;

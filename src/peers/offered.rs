@@ -9,10 +9,10 @@
 
 use std::ops::RangeInclusive;
 
-use annulus_net::handshake::{EVICTS, VERSIONS};
+use annulus_net::handshake::{ENCRYPTS, EVICTS, VERSIONS};
 
-/// This build's capability flags, beyond the protocol version; none so far. A cache adds [`EVICTS`].
-pub const CAPABILITIES: u64 = 0;
+/// This build's capability flags, beyond the protocol version. A cache adds [`EVICTS`].
+pub const CAPABILITIES: u64 = ENCRYPTS;
 /// The capability of the simulated next version: the top bit, which no real version will use.
 #[cfg(debug_assertions)]
 const CAPABILITY_OF_NEXT: u64 = 1 << 63;
@@ -42,6 +42,11 @@ impl Offered {
     /// This offer for a node that may be a cache.
     pub(crate) fn for_cache(self, is_cache: bool) -> Self {
         Self { capabilities: self.capabilities | if is_cache { EVICTS } else { 0 }, ..self }
+    }
+
+    /// This offer for a node that may have `peer-encryption` off.
+    pub(crate) fn with_encryption(self, encrypts: bool) -> Self {
+        Self { capabilities: self.capabilities & !if encrypts { 0 } else { ENCRYPTS }, ..self }
     }
 
     fn this_version() -> Self {

@@ -106,8 +106,11 @@ impl Clients {
             bulk_bytes_max: usize::try_from(core.runtime.bulk_bytes_max).expect("checked with the configuration"),
             ..RespLimits::PRODUCTION
         };
-        let authenticated = core.runtime.requirepass.is_none();
-        let mut client = ClientState::new(core.node.next_client_id(), addresses, authenticated, core.now.unix_ms);
+        let mut client = ClientState::new(core.node.next_client_id(), addresses, false, core.now.unix_ms);
+        core.login(&mut client).reset();
+        if !client.authenticated {
+            core.node.unauthenticated.add(client.id, core.number);
+        }
         client.on_core_port = addresses.1.port() == core.node.core_port(core.number);
         self.sessions.add(Session::new(client, connection, limits));
         core.counts.set(Metric::ConnectionsOpen, self.sessions.len() as u64);
@@ -349,6 +352,9 @@ impl Clients {
         // Its output will never be read, so no send would unblock it.
         let session = self.sessions.get_mut(index);
         session.abandon();
+        if !session.requester.client.authenticated {
+            core.node.unauthenticated.remove(session.requester.client.id);
+        }
         core.forget_subscriptions((index, &mut session.requester.client));
         self.waiting.remove(index);
         for list in [&mut self.publishers, &mut self.lagging] {
@@ -383,7 +389,7 @@ impl Clients {
         self.sessions.iter().map(|session| session.requester.index).collect()
     }
 
-    fn close_now(&mut self, core: &mut Core, index: u32) {
+    pub(super) fn close_now(&mut self, core: &mut Core, index: u32) {
         let session = self.sessions.get_mut(index);
         if !session.closed {
             session.closed = true;

@@ -10,7 +10,10 @@ use annulus_net::ring::ConnectionId;
 use annulus_object::keyspace::{Keyspace, Keyspaces, Policy};
 
 use crate::commands::Args;
+use crate::commands::acl::cache::{ScriptCaller, UserCache};
+use crate::commands::acl::login::Login;
 use crate::commands::call::{CollectionState, Scope, split_mix};
+use crate::commands::client_state::ClientState;
 use crate::commands::consistency::Consistency;
 use crate::commands::scripts::Scripts;
 use crate::commands::slowlog::SlowLog;
@@ -22,6 +25,7 @@ use crate::node::core_map::CoreMap;
 use crate::node::files::snapshot::Task;
 use crate::node::shared::admin_request::Operation;
 use crate::node::shared::control_inbox::ToControl;
+use crate::node::shared::users::UserChange;
 use crate::node::telemetry::hot_keys::HotKeys;
 use crate::node::telemetry::keyspaces::KeyspaceUsage;
 use crate::node::telemetry::latency::{COMMANDS_MAX, Latency};
@@ -72,6 +76,8 @@ pub struct Outbox {
     pub operations: Vec<Operation>,
     /// A snapshot task. Its result comes back through [`crate::shard::Shard::on_snapshot`].
     pub snapshot: Option<Task>,
+    /// Changes of users. Each result comes back through [`crate::shard::Shard::on_operated`].
+    pub user_changes: Vec<UserChange>,
 }
 
 /// A command that runs while no other command of its client is in flight.
@@ -81,6 +87,8 @@ pub enum Lone {
     Operation(Operation),
     /// A FLUSHDB, by its index.
     Emptying(u32),
+    /// A change of users.
+    ChangeUsers(Box<UserChange>),
 }
 
 /// The cluster as a core sees it.
@@ -198,6 +206,8 @@ pub struct Core {
     /// The requests whose replies became ready in this iteration.
     pub(crate) completed: Completed,
     pub(crate) collections: CollectionState,
+    /// The users of this core's clients.
+    pub(crate) users: UserCache,
     stopwatch: SteadyClock,
     /// When the current command began.
     command_started_ns: u64,
@@ -266,11 +276,17 @@ impl Core {
             value_bytes_max,
             hits,
             misses,
+            caller: ScriptCaller::default(),
             scripts,
             collections,
             attached,
             is_nested: false,
         }
+    }
+
+    /// The parts of the core that decide which user a client is.
+    pub(crate) fn login<'a>(&'a mut self, client: &'a mut ClientState) -> Login<'a> {
+        Login { node: &self.node, runtime: &self.runtime, users: &mut self.users, client, now_ms: self.now.unix_ms }
     }
 
     /// Creates the state of one of a node's cores.
@@ -284,7 +300,9 @@ impl Core {
         Self {
             number,
             map: node.map.clone(),
-            scripts: Scripts::new(Arc::clone(&node.scripts), runtime.script_ms_max).with_memory_limit(quarter),
+            scripts: Scripts::new(Arc::clone(&node.scripts), runtime.script_ms_max)
+                .with_memory_limit(quarter)
+                .with_users(UserCache::new(Arc::clone(&node.users))),
             transactions: Budget::new(quarter),
             runtime,
             cluster: Surroundings::new(node.view.get(), &node.config, (&node.map, number)),
@@ -305,6 +323,7 @@ impl Core {
             keyspace_usage: Vec::new(),
             completed: Completed::default(),
             collections: CollectionState::default(),
+            users: UserCache::new(Arc::clone(&node.users)),
             stopwatch,
             command_started_ns: stopwatch(),
             random: u64::from(number) + 1,
@@ -318,6 +337,7 @@ impl Core {
             None => {}
             Some(Lone::Operation(operation)) => self.outbox.operations.push(operation),
             Some(Lone::Emptying(number)) => self.emptyings.push(number),
+            Some(Lone::ChangeUsers(change)) => self.outbox.user_changes.push(*change),
         }
     }
 

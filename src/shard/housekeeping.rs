@@ -47,6 +47,7 @@ impl<D: Disk> Shard<D> {
         let (core, execution, mut way) = self.layers();
         execution.tick(core, &mut way);
         self.links.peers.tick(now / 1000);
+        self.tick_links();
         self.follow_flushes();
         self.routing.parts.windows.tick();
         let client_bytes = self.clients.buffer_bytes();
@@ -76,6 +77,7 @@ impl<D: Disk> Shard<D> {
             }
             self.tick_waiters();
             self.look_at_skews();
+            self.count_security();
             self.publish_hot_keys();
         }
     }

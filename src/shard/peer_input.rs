@@ -10,7 +10,7 @@ use super::Shard;
 use super::execution::Answers;
 use super::execution::request::Request;
 use super::routing::flow_control;
-use crate::commands::consistency::{Asker, Consistency};
+use crate::commands::consistency::Asker;
 use crate::commands::table::Route;
 use crate::node::shared::control_inbox::ToControl;
 use crate::peers::Channel;
@@ -44,7 +44,7 @@ impl<D: Disk> Shard<D> {
         let Self { core, routing, links, .. } = self;
         let Some((flags, part, to)) = routing.parts.begin(core, links, (peer, message)) else { return };
         core.start_timing();
-        let asker = Asker { client: 0, consistency: Consistency::default() };
+        let asker = Asker::internal();
         let (protocol, partition) = (flags.protocol(), flags.partition());
         let (row, args, database) = (part.row, &part.args, flags.database());
         let request = Request { row, protocol, asker, partition, database, key: None, policy: Policy::DEFAULT, args };

@@ -24,6 +24,7 @@ pub mod mesh;
 pub mod messages;
 mod ordering;
 pub mod peer_parts;
+mod permissions;
 mod range;
 mod referral;
 pub mod remote;

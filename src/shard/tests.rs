@@ -32,6 +32,7 @@ mod support;
 mod timing;
 mod transactions;
 mod two_cores;
+mod users;
 mod wide;
 
 use std::cell::Cell;
@@ -362,6 +363,12 @@ impl Cluster {
             assert!(!std::mem::replace(&mut self.clients[client].closing, true), "a connection is closed once");
         }
         self.operations.extend(outbox.operations.into_iter().map(|operation| (core, operation)));
+        for change in outbox.user_changes {
+            let now_ms = self.now.unix_ms;
+            let result = crate::commands::acl::change::change_standalone(&self.node, &change, now_ms, |_| Ok(()));
+            self.cores[core].shard.on_operated(change.token, Ok(result));
+            any = true;
+        }
         if outbox.shutdown {
             self.node.enter(Phase::Draining);
         }

@@ -125,7 +125,7 @@ fn a_directory_from_a_newer_format() {
     for block in newer.chunks_mut(BLOCK) {
         assert_eq!(crc32fast::hash(&block[12..]).to_le_bytes(), block[8..12], "the layout is the documented one");
         let version = u32::from_le_bytes(block[12..16].try_into().expect("four bytes"));
-        block[12..16].copy_from_slice(&(version + 1).to_le_bytes());
+        block[12..16].copy_from_slice(&(version + 100).to_le_bytes());
         let crc = crc32fast::hash(&block[12..]);
         block[8..12].copy_from_slice(&crc.to_le_bytes());
     }

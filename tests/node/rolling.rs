@@ -7,6 +7,7 @@
 //! The next version is this one with a switch that only builds with debug assertions have: `src/peers/offered.rs`.
 
 use crate::relayed_cluster::{Cluster, write_secret};
+use annulus_net::handshake::ENCRYPTS;
 use std::collections::BTreeMap;
 use support::figures::{fields, members_status, status};
 use support::resp::Reply;
@@ -32,8 +33,8 @@ impl Version {
     fn offers(self) -> (i64, u64) {
         let this = i64::from(*annulus_net::handshake::VERSIONS.end());
         match self {
-            Version::This => (this, 0),
-            Version::Next => (this + 1, 1 << 63),
+            Version::This => (this, ENCRYPTS),
+            Version::Next => (this + 1, ENCRYPTS | 1 << 63),
         }
     }
 }

@@ -7,6 +7,7 @@ use super::error::{HandshakeError, RefusalCode};
 use super::proof::{Keys, Purpose};
 use super::{Established, Identity, KnownNode, common_version};
 use crate::peer_frame::Frame;
+use crate::tls::LinkKeys;
 
 /// Whether a node accepts links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,16 +96,28 @@ impl<'a> Acceptor<'a> {
     ///
     /// Errors: either side has refused the other.
     pub fn check(self, proof: &Frame<'_>) -> Result<Accepted<'a>, HandshakeError> {
+        self.check_with_keys(proof).map(|(accepted, _)| accepted)
+    }
+
+    /// The capabilities that both sides have. The dialler has not proved them yet.
+    pub fn capabilities(&self) -> u64 {
+        self.established.capabilities
+    }
+
+    /// Like [`Acceptor::check`], and also returns the keys that encrypt the link.
+    pub fn check_with_keys(self, proof: &Frame<'_>) -> Result<(Accepted<'a>, LinkKeys), HandshakeError> {
         let payload = codec::payload(proof)?;
         let proof = codec::read_proof(payload)?;
         let said: [&[u8]; 2] = [&self.hello, &self.challenge];
         let wrong = || HandshakeError::ours(RefusalCode::WrongSecret, "");
         let which = self.keys.find(&[proof], Purpose::Dial, &said).ok_or_else(wrong)?;
+        let link_keys = self.keys.link_keys(which, &self.hello, &self.challenge);
         if self.newcomer.is_some() {
-            return Ok(Accepted::Introduction(Introduction { acceptor: self, which, proof: payload.to_vec() }));
+            let introduction = Introduction { acceptor: self, which, proof: payload.to_vec() };
+            return Ok((Accepted::Introduction(introduction), link_keys));
         }
         let welcome = self.welcome(codec::welcome(None), which, payload);
-        Ok(Accepted::Link { welcome, established: self.established })
+        Ok((Accepted::Link { welcome, established: self.established }, link_keys))
     }
 
     /// Appends the final proof to `body` and frames it.

@@ -8,6 +8,7 @@ use super::error::{HandshakeError, RefusalCode};
 use super::proof::{Keys, Purpose};
 use super::{Established, Identity, Introduced, Wish};
 use crate::peer_frame::Frame;
+use crate::tls::LinkKeys;
 
 /// The dialler's state after sending Hello.
 #[derive(Debug)]
@@ -110,6 +111,16 @@ impl<'a> Dialler<'a> {
 }
 
 impl Proven<'_> {
+    /// The capabilities that both sides have.
+    pub fn capabilities(&self) -> u64 {
+        self.established.capabilities
+    }
+
+    /// The keys that encrypt the link.
+    pub fn link_keys(&self) -> LinkKeys {
+        self.dialler.keys.link_keys(self.which, &self.dialler.hello, &self.challenge)
+    }
+
     /// Verifies the Welcome and completes the handshake.
     ///
     /// Errors: the acceptor has refused, or has violated the protocol.

@@ -40,12 +40,14 @@ pub enum RefusalCode {
     Malformed,
     /// One node is a cache, and the other is not.
     OtherEviction,
+    /// One side requires encrypted links, and the other does not offer them.
+    NotEncrypted,
     /// An unknown code, from a newer build.
     Other,
 }
 
 /// Each code with its wire number and its text.
-const CODES: [(RefusalCode, u8, &str); 16] = [
+const CODES: [(RefusalCode, u8, &str); 17] = [
     (RefusalCode::OtherClusterName, 1, "other cluster name"),
     (RefusalCode::OtherClusterId, 2, "other cluster id"),
     (RefusalCode::WrongSecret, 3, "wrong secret"),
@@ -61,6 +63,7 @@ const CODES: [(RefusalCode, u8, &str); 16] = [
     (RefusalCode::NoCluster, 13, "has no cluster yet"),
     (RefusalCode::Malformed, 14, "malformed"),
     (RefusalCode::OtherEviction, 15, "different eviction policy"),
+    (RefusalCode::NotEncrypted, 16, "encryption is required"),
     (RefusalCode::Other, 255, "refused"),
 ];
 

@@ -1,10 +1,12 @@
-//! Proofs of the shared secret (BLAKE3 MACs), and masking of the hash key in transit.
+//! Proofs of the shared secret (BLAKE3 MACs), masking of the hash key in transit, and the seeds of TLS keys.
 //!
 //! Invariant: proofs are compared in constant time, and no two purposes hash the same bytes.
 
 use std::fmt;
 
 use blake3::{Hash, Hasher};
+
+use crate::tls::LinkKeys;
 
 /// Bytes of a proof.
 pub(super) const PROOF_BYTES: usize = blake3::OUT_LEN;
@@ -58,6 +60,12 @@ impl Keys {
         keyed(&self.0[which], purpose, said) == Hash::from_bytes(*proof)
     }
 
+    /// The seeds of a link's TLS keys. They depend on the secret that both sides have proved, and on both nonces.
+    pub(super) fn link_keys(&self, which: usize, hello: &[u8], challenge: &[u8]) -> LinkKeys {
+        let seed = |purpose| self.prove(which, purpose, &[hello, challenge]);
+        LinkKeys { dialler: seed(Purpose::DiallerKey), acceptor: seed(Purpose::AcceptorKey) }
+    }
+
     /// Masks or unmasks 16 bytes by XOR with a keyed hash.
     pub(super) fn mask(&self, which: usize, bytes: [u8; 16], said: &[&[u8]]) -> [u8; 16] {
         let stream = keyed(&self.0[which], Purpose::Mask, said);
@@ -76,6 +84,10 @@ pub(super) enum Purpose {
     Welcome,
     /// The keystream that masks the hash key.
     Mask,
+    /// The seed of the dialler's TLS key. It is never sent.
+    DiallerKey,
+    /// The seed of the acceptor's TLS key. It is never sent.
+    AcceptorKey,
 }
 
 /// Each part is length-prefixed, so that different lists of parts never give the same input.
@@ -85,6 +97,8 @@ fn keyed(key: &[u8; 32], purpose: Purpose, said: &[&[u8]]) -> Hash {
         Purpose::Dial => b"dial",
         Purpose::Welcome => b"welcome",
         Purpose::Mask => b"hash key",
+        Purpose::DiallerKey => b"tls key of the dialler",
+        Purpose::AcceptorKey => b"tls key of the acceptor",
     };
     let mut hasher = Hasher::new_keyed(key);
     for part in std::iter::once(&name).chain(said) {
@@ -102,7 +116,14 @@ mod tests {
     fn no_two_purposes_and_no_two_lists_hash_alike() {
         let keys = Keys::new(&[[1; 32], [2; 32]]);
         let lists: [&[&[u8]]; 5] = [&[], &[b""], &[b"ab"], &[b"a", b"b"], &[b"", b"ab"]];
-        let purposes = [Purpose::Accept, Purpose::Dial, Purpose::Welcome, Purpose::Mask];
+        let purposes = [
+            Purpose::Accept,
+            Purpose::Dial,
+            Purpose::Welcome,
+            Purpose::Mask,
+            Purpose::DiallerKey,
+            Purpose::AcceptorKey,
+        ];
         let every = |which| purposes.iter().flat_map(move |purpose| lists.map(|said| (which, *purpose, said)));
         let mut hashes: Vec<_> =
             (0..2).flat_map(every).map(|(which, purpose, said)| keys.prove(which, purpose, said)).collect();

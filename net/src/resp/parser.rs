@@ -250,11 +250,11 @@ impl Parser {
     #[inline]
     fn check_bulk(&self, value: i64, authenticated: bool, progress: &mut Progress) -> Result<usize, ProtocolError> {
         let bytes = usize::try_from(value).map_err(|_| ProtocolError::InvalidBulk)?;
-        if bytes > self.limits.bulk_bytes_max {
-            return Err(ProtocolError::BulkTooBig { bytes: value, maximum: self.limits.bulk_bytes_max });
-        }
         if !authenticated && bytes > self.limits.unauthenticated_bulk_bytes_max {
             return Err(ProtocolError::UnauthenticatedBulk);
+        }
+        if bytes > self.limits.bulk_bytes_max {
+            return Err(ProtocolError::BulkTooBig { bytes: value, maximum: self.limits.bulk_bytes_max });
         }
         progress.argument_bytes += bytes;
         if progress.argument_bytes > self.limits.command_bytes_max {

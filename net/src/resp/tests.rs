@@ -176,6 +176,7 @@ fn clients_that_have_not_logged_in_get_less() {
         assert_eq!(error_of(Limits::PRODUCTION, false, bytes.as_bytes()), text);
         assert_eq!(parse_whole(Limits::PRODUCTION, true, bytes.as_bytes()), (vec![], bytes.len()));
     }
+    assert_eq!(error_of(Limits::PRODUCTION, false, bulk(100_000_000).as_bytes()), "unauthenticated bulk length");
 }
 
 #[test]

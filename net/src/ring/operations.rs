@@ -56,6 +56,12 @@ impl<B: StableBytes> Ring<B> {
         self.attempted_sends.push(connection);
     }
 
+    /// Sends as much of some last bytes as the socket takes at once, and ends the sending side. No send may be in
+    /// flight.
+    pub(crate) fn send_last(&mut self, connection: ConnectionId, bytes: &[u8]) {
+        self.sockets.send_last(connection, bytes);
+    }
+
     /// Resolves each attempted send: it is complete, has failed, or is resubmitted for its remaining bytes.
     pub(super) fn settle_attempts(&mut self) {
         if self.attempted_sends.is_empty() {

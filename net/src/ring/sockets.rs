@@ -7,7 +7,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 use rustix::buffer::spare_capacity;
 use rustix::io::ioctl_fionread;
-use rustix::net::{RecvFlags, Shutdown, recv};
+use rustix::net::{RecvFlags, SendFlags, Shutdown, recv};
 
 use super::provided::Group;
 
@@ -241,6 +241,14 @@ impl Sockets {
         let bytes = u32::try_from(buffer.len()).expect("an output buffer is far below 4 GiB");
         let sending = socket.sending.insert(Sending { buffer, sent: 0, error: None, fell_short: false });
         (socket.fd.as_raw_fd(), sending.buffer.as_ptr(), bytes)
+    }
+
+    pub(super) fn send_last(&self, connection: ConnectionId, bytes: &[u8]) {
+        let socket = self.get(connection);
+        assert!(socket.sending.is_none(), "the last bytes follow all others");
+        // An error means that the peer is gone, or does not read.
+        let _ = rustix::net::send(&socket.fd, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
+        let _ = rustix::net::shutdown(&socket.fd, Shutdown::Write);
     }
 
     fn sending(&mut self, connection: ConnectionId) -> &mut Sending {

@@ -31,7 +31,7 @@ impl Node {
         let environment = Environment { affinity: vec![0], cpu_quota: None, memory_bytes: 1 << 30 };
         let mut config = Config::build(&Sources::none(), &environment).unwrap();
         config.runtime.maxclients = CLIENTS_MAX;
-        let loading = Loading::start(&listeners, &config, &startup).unwrap();
+        let loading = Loading::start(&listeners, &config, &startup, &Security::default()).unwrap();
         Self { listeners, addresses, startup, loading }
     }
 

@@ -20,9 +20,10 @@
 //! | 9 Holdings | a node's replica states | see [`crate::rebalance::replica_states`] |
 //! | 10 Health | the sender's health report | opaque here; the server extracts it with [`health_report`] |
 //! | 11 Referral | the sender has named the receiver as a Sentinel client's master | its IP address (16); see [`referral`] |
+//! | 12 Users | a request or reply about users | see [`crate::control_plane::users`] |
 //!
-//! Kinds 8 and 9 are sent only to nodes of protocol version 2 or later, and kinds 10 and 11 from version 7 on: older nodes drop
-//! the connection on an unknown kind.
+//! Kinds 8 and 9 are sent only to nodes of protocol version 2 or later, kinds 10 and 11 from version 7 on, and kind 12
+//! from version 8 on: older nodes drop the connection on an unknown kind.
 //!
 //! Integers are little-endian. The transport frames the messages and identifies their sender.
 //!
@@ -56,6 +57,7 @@ const ASK_REPLICA_STATES: u8 = 8;
 const REPLICA_STATES: u8 = 9;
 const HEALTH: u8 = 10;
 const REFERRAL: u8 = 11;
+const USERS: u8 = 12;
 
 /// The header in wire format.
 #[derive(Debug, Clone, Copy, Pod, Zeroable)]
@@ -270,6 +272,17 @@ pub fn write_health(out: &mut Vec<u8>, report: impl FnOnce(&mut Vec<u8>)) {
 pub fn health_report(message: &[u8]) -> Option<&[u8]> {
     let (header, body) = message.split_at_checked(HEADER_BYTES)?;
     header.starts_with(&[FORMAT, HEALTH]).then_some(body)
+}
+
+pub(super) fn write_users(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
+    write(USERS, 0, out, body);
+}
+
+/// Returns the unvalidated body if the message is about users.
+#[must_use]
+pub fn users_body(message: &[u8]) -> Option<&[u8]> {
+    let (header, body) = message.split_at_checked(HEADER_BYTES)?;
+    header.starts_with(&[FORMAT, USERS]).then_some(body)
 }
 
 /// Appends the referral of a Sentinel client on this host.

@@ -186,6 +186,11 @@ impl ControlNode {
         }
     }
 
+    /// Replaces the secrets that sign datagrams.
+    pub fn set_secrets(&mut self, secrets: Secrets) {
+        self.secrets = secrets;
+    }
+
     /// The membership map.
     pub const fn map(&self) -> &Membership {
         &self.map

@@ -3,3 +3,4 @@
 mod allocations;
 mod control;
 mod data_plane;
+mod users;

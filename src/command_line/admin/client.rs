@@ -7,6 +7,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use annulus_net::resp::{reader, writer};
+use annulus_net::tls::{Connector, Stream};
 
 use super::AdminError;
 use super::value::Value;
@@ -27,15 +28,19 @@ const REPLY_BYTES_MAX: usize = 64 << 20;
 /// A connection.
 pub(super) struct Client {
     endpoint: String,
-    stream: TcpStream,
+    stream: Stream,
     timeout: Duration,
     received: Vec<u8>,
 }
 
 impl Client {
     /// Connects to `HOST:PORT`, by whichever of the host's addresses answers. `timeout` applies to reads and writes.
-    pub fn connect(endpoint: &str, timeout: Duration) -> Result<Self, AdminError> {
-        let stream = connect(endpoint, timeout);
+    pub fn connect(endpoint: &str, tls: Option<&Connector>, timeout: Duration) -> Result<Self, AdminError> {
+        let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
+        let stream = connect(endpoint, timeout).and_then(|socket| match tls {
+            Some(tls) => tls.connect(socket, host),
+            None => Ok(Stream::plain(socket)),
+        });
         let stream = stream.map_err(|error| AdminError::Connect { endpoint: endpoint.to_owned(), error })?;
         Ok(Self { endpoint: endpoint.to_owned(), stream, timeout, received: Vec::new() })
     }
@@ -43,7 +48,7 @@ impl Client {
     /// Switches to the long timeout.
     pub fn be_patient(&mut self) -> Result<(), AdminError> {
         self.timeout = LONG_TIMEOUT;
-        self.stream.set_read_timeout(Some(self.timeout)).map_err(|error| self.broken(error))
+        self.stream.socket().set_read_timeout(Some(self.timeout)).map_err(|error| self.broken(error))
     }
 
     /// Sends a command and returns its reply. An error reply becomes an `Err`.
@@ -56,7 +61,7 @@ impl Client {
     /// Like `ask`, but calls `watch` every few seconds until the reply comes.
     pub fn ask_and_watch(&mut self, arguments: &[&[u8]], watch: &mut dyn FnMut()) -> Result<Value, AdminError> {
         self.send(arguments)?;
-        self.stream.set_read_timeout(Some(WATCH_EVERY)).map_err(|error| self.broken(error))?;
+        self.stream.socket().set_read_timeout(Some(WATCH_EVERY)).map_err(|error| self.broken(error))?;
         let reply = self.read_reply(Some(watch))?;
         Self::judge(&reply)
     }
@@ -73,6 +78,9 @@ impl Client {
             return Ok(Value::read(reply));
         };
         let text = String::from_utf8_lossy(text).into_owned();
+        if text.ends_with("needs TLS") {
+            return Err(AdminError::Refused(format!("{text} (give --tls, or --cacert FILE)")));
+        }
         let wants_password = text.starts_with("NOAUTH") || text.starts_with("WRONGPASS");
         Err(if wants_password { AdminError::Password(text) } else { AdminError::Refused(text) })
     }

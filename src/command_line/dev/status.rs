@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::command_line::admin::{self, Question};
+use crate::command_line::admin::{self, Credentials, Question};
 
 /// The polling interval.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -55,10 +55,10 @@ impl Standing {
     }
 
     /// Queries the node now; `None` if it is loading or does not reply.
-    pub fn ask(endpoint: SocketAddr) -> Option<Self> {
+    pub fn ask(endpoint: SocketAddr, credentials: &Credentials) -> Option<Self> {
         let words = vec!["status".to_owned()];
         let question = Question { endpoint: endpoint.to_string(), password_file: None, json: true, words };
-        let reply = admin::run(&question).ok()?;
+        let reply = admin::run_as(&question, credentials).ok()?;
         Self::of(&serde_json::from_str(&reply).ok()?)
     }
 
@@ -70,13 +70,13 @@ impl Standing {
 
 impl Watch {
     /// Starts polling. The threads end with the process.
-    pub fn start(endpoints: &[SocketAddr]) -> std::io::Result<Self> {
+    pub fn start(endpoints: &[SocketAddr], credentials: &Credentials) -> std::io::Result<Self> {
         let answers: Arc<Vec<Mutex<Answer>>> = Arc::new(endpoints.iter().map(|_| Mutex::new(None)).collect());
         for (number, endpoint) in endpoints.iter().enumerate() {
-            let (endpoint, answers) = (*endpoint, Arc::clone(&answers));
+            let (endpoint, answers, credentials) = (*endpoint, Arc::clone(&answers), credentials.clone());
             let body = move || {
                 loop {
-                    if let Some(standing) = Standing::ask(endpoint) {
+                    if let Some(standing) = Standing::ask(endpoint, &credentials) {
                         *answers[number].lock().expect("no thread panics with it") = Some((Instant::now(), standing));
                     }
                     std::thread::sleep(INTERVAL);

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use super::certificates::Certificates;
 use super::command::{Command, Direction, Order, Scope};
 use super::plan::{self, NodePlan, Options};
 use super::process::NodeProcess;
@@ -27,6 +28,7 @@ use super::status::{Row, Standing, Watch, table};
 use super::zones::Zones;
 use super::{DevError, control, failed};
 use crate::boot::check::DataLock;
+use crate::command_line::admin::Credentials;
 use crate::config::Environment;
 
 /// A node that has not exited this long after SIGTERM is killed.
@@ -69,6 +71,8 @@ pub fn run(options: &Options, zones: Option<&Zones>) -> Result<(), DevError> {
     directory::take_over(&options.directory, plan.len(), STOP_TIMEOUT)?;
     directory::probe_ports(&plan, options)?;
     let secret = directory::secret(&options.directory)?;
+    let made = Certificates::in_use(options).map_or(Ok(()), |files| files.make());
+    made.map_err(|error| DevError::Failed(format!("{}: {error}", options.directory.display())))?;
     let listener = TcpListener::bind("127.0.0.1:0").map_err(|error| DevError::Failed(error.to_string()))?;
     let relay = match options.is_direct {
         true => None,
@@ -100,6 +104,7 @@ pub fn run(options: &Options, zones: Option<&Zones>) -> Result<(), DevError> {
 
 impl Cluster {
     fn run(mut self, listener: TcpListener, stop: &AtomicBool) -> Result<(), DevError> {
+        let credentials = credentials(&self.options);
         let endpoints: Vec<SocketAddr> = self.plan.iter().map(|node| node.listen).collect();
         let directory = self.options.directory.clone();
         for number in 0..self.plan.len() {
@@ -109,7 +114,7 @@ impl Cluster {
         let shared = Arc::new(Mutex::new(self));
         let told = Arc::clone(&shared);
         let carry_out = move |order: Order| told.lock().expect("no thread panics with it").carry_out(order);
-        let watch = Watch::start(&endpoints);
+        let watch = Watch::start(&endpoints, &credentials);
         let served = control::serve(listener, token, Arc::new(carry_out));
         let result = match (watch, served) {
             (Ok(watch), Ok(())) => wait_complete(&shared, &watch, stop)
@@ -246,7 +251,7 @@ impl Cluster {
         }
         self.start(node)?;
         let deadline = Instant::now() + START_TIMEOUT;
-        while Standing::ask(self.plan[node].listen).is_none() {
+        while Standing::ask(self.plan[node].listen, &credentials(&self.options)).is_none() {
             let has_ended = self.nodes[node].running().is_none();
             if has_ended || Instant::now() > deadline {
                 let tail = self.nodes[node].process.as_ref().map(NodeProcess::tail).unwrap_or_default();
@@ -316,7 +321,9 @@ fn wait_complete(shared: &Mutex<Cluster>, watch: &Watch, stop: &AtomicBool) -> R
         if standings.len() == nodes && standings.iter().all(|standing| standing.is_complete(nodes)) {
             let [copies, read, write] = standings[0].quorums;
             let port = lock().options.base_port;
-            say(&format!("ready nodes={nodes} N={copies} R={read} W={write} | redis-cli -c -p {port}"));
+            let tls = Certificates::in_use(&lock().options).map(|files| files.authority);
+            let tls = tls.map_or_else(String::new, |path| format!(" --tls --cacert {}", path.display()));
+            say(&format!("ready nodes={nodes} N={copies} R={read} W={write} | redis-cli -c -p {port}{tls}"));
             return Ok(true);
         }
         std::thread::sleep(LOOK);
@@ -348,6 +355,10 @@ fn attend(shared: &Mutex<Cluster>, watch: &Watch, stop: &AtomicBool) -> Result<(
         std::thread::sleep(LOOK);
     }
     Ok(())
+}
+
+fn credentials(options: &Options) -> Credentials {
+    Certificates::in_use(options).map(|files| files.credentials()).unwrap_or_default()
 }
 
 fn say(text: &str) {

@@ -72,6 +72,7 @@ impl Client {
         let Self { engine, now_ms, protocol, hits, misses } = self;
         let (now_ms, mut stored) = (*now_ms, EngineKey::new(engine, &key, *now_ms));
         let scope = Scope {
+            caller: Default::default(),
             collections: &mut Default::default(),
             attached: &[],
             is_nested: false,

@@ -66,7 +66,6 @@ fn kill_filters() {
     let bad = [
         ("ID 0", "ERR client-id should be greater than 0"),
         ("ID", "ERR syntax error"),
-        ("USER root", "ERR No such user 'root'"),
         ("SKIPME maybe", "ERR syntax error"),
         ("NOTID 3", "ERR syntax error"),
         ("WHAT 3", "ERR syntax error"),

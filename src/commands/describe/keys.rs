@@ -5,39 +5,33 @@ use annulus_net::resp::Protocol;
 use annulus_net::resp::writer as write;
 
 use super::statuses;
-use crate::commands::several_keys::KeyPositions;
-use crate::commands::table::{self, Command, Route, Row, access};
-use crate::commands::{Args, scripts};
+use crate::commands::Args;
+use crate::commands::table::{self, Row, access};
 
 /// Answers COMMAND GETKEYS; the arguments are the full command's.
 pub(super) fn keys(out: &mut Vec<u8>, args: Args<'_>) {
     let Some(row) = row_with_keys(out, args) else { return };
-    let positions = positions(row, args);
-    write::array_header(out, positions.len());
-    positions.for_each(|at| write::bulk(out, args[at]));
+    let keys = sorted_keys(row, args);
+    write::array_header(out, keys.len());
+    keys.into_iter().for_each(|(at, _)| write::bulk(out, args[at]));
 }
 
 /// Answers COMMAND GETKEYSANDFLAGS; the arguments are the full command's.
 pub(super) fn keys_and_flags(out: &mut Vec<u8>, protocol: Protocol, args: Args<'_>) {
     let Some(row) = row_with_keys(out, args) else { return };
-    let positions = positions(row, args);
-    let access = access_of(row, args);
-    write::array_header(out, positions.len());
-    for at in positions {
+    let keys = sorted_keys(row, args);
+    write::array_header(out, keys.len());
+    for (at, access) in keys {
         write::array_header(out, 2);
         write::bulk(out, args[at]);
         statuses(out, protocol, table::names(access, access::NAMES));
     }
 }
 
-fn positions(row: &Row, args: Args<'_>) -> impl ExactSizeIterator<Item = usize> {
-    if row.route != Route::Script {
-        let mut positions = row.keys_in(args).unwrap_or_default();
-        positions.sort_unstable();
-        return positions.into_iter();
-    }
-    let declared = scripts::declared_keys(args).map_or(0, <[_]>::len);
-    (scripts::KEY_ARGUMENT..scripts::KEY_ARGUMENT + declared).collect::<KeyPositions>().into_iter()
+fn sorted_keys(row: &Row, args: Args<'_>) -> Vec<(usize, u32)> {
+    let mut keys = row.key_accesses(args).into_vec();
+    keys.sort_unstable();
+    keys
 }
 
 /// The row of a command that has keys. Otherwise writes the error reply.
@@ -54,13 +48,4 @@ fn row_with_keys(out: &mut Vec<u8>, args: Args<'_>) -> Option<&'static Row> {
         Some(row) => return Some(row),
     }
     None
-}
-
-/// A command's key access flags. Only those of SET depend on an option.
-fn access_of(row: &Row, args: Args<'_>) -> u32 {
-    if row.command() != Some(Command::Set) {
-        return row.access;
-    }
-    let reads = args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"GET"));
-    if reads { access::RW | access::ACCESS | access::UPDATE } else { access::OW | access::UPDATE }
 }

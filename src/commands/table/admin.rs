@@ -65,6 +65,8 @@ static ADMIN: &[Row] = rows! { Server:
     "dyn.admin|plan" -4 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminPlan, Session, "<JOIN | LEAVE | REMOVE | WEIGHT> node [node ...]", "O(N) for N partitions",
             "Returns the rebalance that membership changes would cause, and the command that makes them.");
+    "dyn.admin|reload" 2 () [ADMIN NOSCRIPT STALE] "0.2.0"
+        => served(DynAdminReload, Session, "", "O(1)", "Lets this node read its TLS certificate and the cluster's secret again.");
     "dyn.admin|remove" 3 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminRemove, Session, "node", "O(N) for N partitions",
             "Removes a node that does not answer: the others take over its partitions. Replies when it is removed.");
@@ -86,6 +88,9 @@ static ADMIN: &[Row] = rows! { Server:
         => served(DynAdminSync, Session, "[first [last]]", "O(N) for N partitions",
             "Returns since when anti-entropy knows replicas to be equal, for all partitions, one, or some, by peer.")
         .tips(FIGURES);
+    "dyn.admin|users" -2 () [ADMIN NOSCRIPT STALE] "0.2.0"
+        => served(DynAdminUsers, Session, "[IMPORT text]", "O(N) for N users",
+            "Returns the users and their rules, or defines those of an ACL file anew.");
     "dyn.admin|weight" 4 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminWeight, Session, "node weight", "O(N) for N partitions",
             "Says how much a node takes, compared with others; the usual weight is 100.");

@@ -50,6 +50,8 @@ commands! {
     Multi Exec Discard Watch Unwatch MSetNx
     Eval EvalRo EvalSha EvalShaRo Script ScriptExists ScriptFlush ScriptKill ScriptLoad
     Object ObjectEncoding
+    Acl AclCat AclDelUser AclDryRun AclGenPass AclGetUser AclList AclLog AclSave AclSetUser AclUsers AclWhoAmI
+    DynAdminReload DynAdminUsers
     Help Data
 }
 

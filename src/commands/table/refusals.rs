@@ -47,7 +47,7 @@ refusals! {
     NO_FAILOVER: "no failover has to wait for clients to pause"; "stop the traffic at the clients";
     #[doc(hidden)]
     NOTHING_BLOCKS: "no command blocks"; "close a connection with CLIENT KILL";
-    /// Users and their rights.
+    #[doc(hidden)]
     ACCOUNTS: "every client has the same rights"; "set requirepass and use AUTH";
     /// CONFIG REWRITE.
     CONFIGURATION_FILE: "the server never writes its configuration file";

@@ -4,8 +4,8 @@ use super::access::RO;
 use super::build::rows;
 use super::category::{ADMIN, CONNECTION, DANGEROUS, KEYSPACE};
 use super::refusals::{
-    ACCOUNTS, CONFIGURATION_FILE, DURABLE_LOG, INTERNALS, LATENCY_EVENTS, LEADERLESS, MEMORY_FIGURES, MODULES,
-    MONITORING, OWN_FORMAT, PICTURES, SWAPPED_DATABASES,
+    CONFIGURATION_FILE, DURABLE_LOG, INTERNALS, LATENCY_EVENTS, LEADERLESS, MEMORY_FIGURES, MODULES, MONITORING,
+    OWN_FORMAT, PICTURES, SWAPPED_DATABASES,
 };
 use super::{Command::*, Gather::*, Promise, Route::*, Row};
 
@@ -46,7 +46,8 @@ pub(super) static ROWS: &[Row] = rows! { Server:
     "time" 1 () [LOADING STALE FAST] "2.6.0"
         => served(Time, Session, "", "O(1)", "Returns the server's time: seconds and microseconds.")
         .tips(&["nondeterministic_output"]);
-    "acl" -2 () [] "6.0.0" => refused(ACCOUNTS).container(ACL);
+    "acl" -2 () [] "6.0.0"
+        => served(Acl, Session, "", DEPENDS, "A container for commands on users.").container(crate::commands::acl::ROWS);
     "module" -2 () [] "4.0.0"
         => served(Module, Session, "", DEPENDS, "A container for module commands.").container(MODULE);
 
@@ -152,22 +153,6 @@ static SLOWLOG: &[Row] = rows! { Server:
     "slowlog|reset" 2 () [ADMIN LOADING STALE] "2.2.12"
         => served(SlowLogReset, Session, "", "O(N) for N entries", "Empties the slow log.")
         .tips(ALL_NODES_OK);
-};
-
-static ACL: &[Row] = rows! { Server:
-    "acl|cat" -2 () [NOSCRIPT LOADING STALE] "6.0.0" => refused(ACCOUNTS);
-    "acl|deluser" -3 () [ADMIN NOSCRIPT LOADING STALE] "6.0.0" => refused(ACCOUNTS);
-    "acl|dryrun" -4 () [ADMIN NOSCRIPT LOADING STALE] "7.0.0" => refused(ACCOUNTS);
-    "acl|genpass" -2 () [NOSCRIPT LOADING STALE] "6.0.0" => refused(ACCOUNTS);
-    "acl|getuser" 3 () [ADMIN NOSCRIPT LOADING STALE] "6.0.0" => refused(ACCOUNTS);
-    "acl|help" 2 () [LOADING STALE] "6.0.0" => refused(ACCOUNTS);
-    "acl|list" 2 () [ADMIN NOSCRIPT LOADING STALE] "6.0.0" => refused(ACCOUNTS);
-    "acl|load" 2 () [ADMIN NOSCRIPT LOADING STALE] "6.0.0" => refused(ACCOUNTS);
-    "acl|log" -2 () [ADMIN NOSCRIPT LOADING STALE] "6.0.0" => refused(ACCOUNTS);
-    "acl|save" 2 () [ADMIN NOSCRIPT LOADING STALE] "6.0.0" => refused(ACCOUNTS);
-    "acl|setuser" -3 () [ADMIN NOSCRIPT LOADING STALE] "6.0.0" => refused(ACCOUNTS);
-    "acl|users" 2 () [ADMIN NOSCRIPT LOADING STALE] "6.0.0" => refused(ACCOUNTS);
-    "acl|whoami" 2 () [NOSCRIPT LOADING STALE] "6.0.0" => refused(ACCOUNTS);
 };
 
 static MODULE: &[Row] = rows! { Server:

@@ -30,8 +30,12 @@ struct Parameter {
 
 const RESTART: &str = "is fixed while the node runs: change the configuration and restart";
 
+const SAME_FILE: &str = "is fixed while the node runs: replace the file, which is then read again";
+
 /// Every parameter, sorted by name.
 const PARAMETERS: &[Parameter] = &[
+    fixed("acl-pubsub-default", |_, _| "resetchannels".to_owned(), "is fixed: give a user `allchannels` instead"),
+    fixed("acllog-max-len", |_, _| Limits::ACL_LOG_ENTRIES.to_string(), "is fixed"),
     fixed("announce", |config, _| config.announce.name().to_owned(), RESTART),
     fixed("announce-host", |config, _| config.announce_host.clone().unwrap_or_default(), RESTART),
     fixed("announce-port", |config, _| config.announce_port.map_or_else(String::new, |port| port.to_string()), RESTART),
@@ -86,6 +90,7 @@ const PARAMETERS: &[Parameter] = &[
         },
     ),
     immutable("partitions", |config, _| config.partitions.to_string()),
+    fixed("peer-encryption", |config, _| security(config, "peer-encryption"), RESTART),
     immutable("port", |config, _| config.listen.port().to_string()),
     hot(
         "proto-max-bulk-len",
@@ -130,6 +135,11 @@ const PARAMETERS: &[Parameter] = &[
         |_, runtime| runtime.timeout_s.to_string(),
         |runtime, value| read_count(value, 0, Limits::SECONDS_MAX).map(|value| runtime.timeout_s = value),
     ),
+    fixed("tls", |config, _| security(config, "tls"), RESTART),
+    fixed("tls-auth-clients", |config, _| security(config, "tls-auth-clients"), RESTART),
+    fixed("tls-ca-cert-file", |config, _| security(config, "tls-ca-cert-file"), SAME_FILE),
+    fixed("tls-cert-file", |config, _| security(config, "tls-cert-file"), SAME_FILE),
+    fixed("tls-key-file", |config, _| security(config, "tls-key-file"), SAME_FILE),
 ];
 
 type Get = fn(&Config, &RuntimeConfig) -> String;
@@ -190,7 +200,7 @@ pub fn set(config: &Config, runtime: &RuntimeConfig, pairs: &[(&[u8], &[u8])]) -
         format!("ERR CONFIG SET failed (possibly related to argument '{key}') - {why}")
     };
     changed.validate().map_err(relation)?;
-    if changed.requirepass.is_none() && !config.is_loopback() && !config.insecure {
+    if changed.requirepass.is_none() && !config.allows_nopass() {
         let why = "other machines can reach this node: it keeps a password unless started with --insecure";
         return Err(relation(("requirepass", why.to_owned())));
     }
@@ -211,6 +221,10 @@ fn find(name: &str) -> Option<&'static Parameter> {
 /// Keeps an error reply short whatever a client sends.
 fn clip(text: &str) -> String {
     text.chars().take(128).collect()
+}
+
+fn security(config: &Config, key: &str) -> String {
+    config.security.value(key).unwrap_or_default()
 }
 
 fn appendfsync(config: &Config) -> &'static str {

@@ -430,7 +430,13 @@ impl Cores {
                     self.answers.insert(token, result.map(|_| ()));
                 }
                 CoreEvent::Adopt(actor) => self.adopted.push((address, actor)),
-                CoreEvent::PeerConnected { .. } | CoreEvent::DialFailed { .. } | CoreEvent::RefuseWrites => {
+                CoreEvent::PeerConnected { .. }
+                | CoreEvent::EncryptedPeerConnected { .. }
+                | CoreEvent::ClientNegotiated { .. }
+                | CoreEvent::ClientAdmitted(_)
+                | CoreEvent::CloseClient(_)
+                | CoreEvent::DialFailed { .. }
+                | CoreEvent::RefuseWrites => {
                     unreachable!("nobody dials here, or has files")
                 }
             }

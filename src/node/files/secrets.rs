@@ -3,7 +3,7 @@
 //! The secret is never used directly. BLAKE3 derives a separate key for each purpose, so that no use reveals anything
 //! about another. A node with two secrets signs and proves with both, and accepts both.
 //!
-//! Rotation: write the new secret above the old one on every node and do a rolling restart, then remove the old one the
+//! Rotation: write the new secret above the old one on every node and reload each, then remove the old one the
 //! same way. The cluster stays connected throughout, because any two nodes always share a secret.
 //!
 //! Invariant: no debug form and no error shows a secret, or anything derived from one.

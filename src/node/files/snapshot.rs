@@ -11,10 +11,10 @@
 //! Invariant: `node.meta` is in the directory only once every core's part is complete. It records an unclean shutdown,
 //! so that a node started from it assigns dots under another actor.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use annulus_engine::SnapshotReport;
@@ -23,7 +23,7 @@ use annulus_engine::snapshot::manifest_name;
 use crate::node::Node;
 use crate::node::files::backup_mount::on_mount;
 use crate::node::files::members_file;
-use crate::node::files::replica_states_file;
+use crate::node::files::{replica_states_file, users_file};
 use crate::node_meta::{self, MetaFile, NodeMeta};
 
 /// How a core's part ended.
@@ -70,6 +70,11 @@ impl Desk {
         Self { node, meta, state: Mutex::default() }
     }
 
+    /// The node's `node.meta`.
+    pub(crate) fn meta(&self) -> &node_meta::SharedMeta {
+        &self.meta
+    }
+
     /// Runs a core's task. May block on the disk.
     pub fn run(&self, task: Task) -> Done {
         let mut state = self.state.lock().expect("a panic ends the process");
@@ -79,7 +84,9 @@ impl Desk {
                     state.holdings = self.stored_states();
                 }
                 let prepared = state.prepared.get_or_insert_with(|| {
-                    on_mount(&directory, prepare).map_err(|text| format!("{}: {text}", directory.display()))
+                    let root = self.node.config.security.snapshot_root.clone();
+                    on_mount(&directory, move |directory| prepare(directory, root.as_deref()))
+                        .map_err(|text| format!("{}: {text}", directory.display()))
                 });
                 Done::Prepared(prepared.clone())
             }
@@ -103,13 +110,14 @@ impl Desk {
         replica_states_file::read_encoded(&self.node.config.data).ok()?
     }
 
-    /// Adds the members, the replica states and `node.meta`. States that have changed since `states_before` may
+    /// Adds the members, the users, the replica states and `node.meta`. States that have changed since `states_before` may
     /// describe other data than the snapshot has. They are left out, and a node that is restored from it bootstraps.
     fn write_cluster(&self, directory: &Path, states_before: Option<Vec<u8>>) -> Result<(), String> {
         let map = members_file::read(&self.node.config.data).map_err(|error| error.to_string())?;
         let holdings = self.stored_states().filter(|now| Some(now) == states_before.as_ref());
         let mut meta = self.meta.lock().expect("a panic ends the process").1.clone();
         meta.clean = false;
+        let users = users_file::read(&self.node.config.data).map_err(|error| error.to_string())?;
         on_mount(directory, move |directory| {
             if let Some(map) = map {
                 members_file::write(directory, &map).map_err(|error| error.to_string())?;
@@ -117,20 +125,41 @@ impl Desk {
             if let Some(holdings) = holdings {
                 replica_states_file::write(directory, &holdings).map_err(|error| error.to_string())?;
             }
+            if let Some(users) = users {
+                users_file::write(directory, &users).map_err(|error| error.to_string())?;
+            }
             node_meta::write_new(directory, &meta).map_err(|error| error.to_string())
         })
     }
 }
 
-/// Creates the directory, or accepts an empty one.
-fn prepare(directory: &Path) -> Result<(), String> {
+/// Creates the directory, or accepts an empty one. Either way only the node's user can read it.
+fn prepare(directory: &Path, root: Option<&Path>) -> Result<(), String> {
+    if let Some(root) = root {
+        check_confined(directory, root)?;
+    }
     match fs::read_dir(directory) {
         Ok(mut entries) => match entries.next() {
-            None => Ok(()),
+            None => {
+                // Another user's directory keeps its mode. The files in it are private all the same.
+                let _ = fs::set_permissions(directory, Permissions::from_mode(0o700));
+                Ok(())
+            }
             Some(_) => Err("the directory is not empty: a snapshot needs one of its own".to_owned()),
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => make(directory).map_err(|error| error.to_string()),
         Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Checks that a directory, which may not exist yet, is below `snapshot-root` when all symbolic links are followed.
+fn check_confined(directory: &Path, root: &Path) -> Result<(), String> {
+    let real_root = root.canonicalize().map_err(|error| format!("snapshot-root {}: {error}", root.display()))?;
+    let existing = directory.ancestors().find_map(|ancestor| ancestor.canonicalize().ok());
+    let goes_up = directory.components().any(|component| component == Component::ParentDir);
+    match !goes_up && existing.is_some_and(|existing| existing.starts_with(real_root)) {
+        true => Ok(()),
+        false => Err(format!("it is not below snapshot-root, {}", root.display())),
     }
 }
 

@@ -43,6 +43,8 @@ pub enum AdminMode {
     Configure(SettingChange),
     /// Like `Configure`, but reply once the replication factor has reached its target.
     ConfigureAndWait(SettingChange),
+    /// No member is changed: the node reads its certificate and its secrets again.
+    Reload,
 }
 
 /// An admin request in flight.

@@ -14,6 +14,7 @@ use annulus_cluster::rebalance::replica_states::Finding;
 use rustix::event::{EventfdFlags, eventfd};
 
 use super::admin_request::Operation;
+use super::users::UserChange;
 use crate::node::telemetry::control_counts::{ControlCounts, ControlStatus};
 
 /// Capacity of the inbox.
@@ -66,6 +67,13 @@ pub enum ToControl {
     },
     /// The node is shutting down, and must notify its peers.
     Leave,
+    /// A change of users. [`crate::peers::core_inbox::CoreEvent::Operated`] carries the result.
+    ChangeUsers {
+        /// The core that gets the result.
+        core: u16,
+        /// The request and its token.
+        change: UserChange,
+    },
 }
 
 /// How a sender wakes the control plane.

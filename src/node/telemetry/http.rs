@@ -10,11 +10,10 @@ mod request;
 #[cfg(test)]
 mod tests;
 
-use std::io::{self, Write};
+use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -22,8 +21,9 @@ use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 
 use crate::node::Phase;
 use crate::node::telemetry::metrics::{self, Metric, NodeMetrics};
+use crate::peers::seats::{Seat, Seats};
 
-/// Connections served at once; further ones are answered 503 and closed.
+/// Connections served at once; a further one displaces the oldest that is silent.
 pub const CONNECTIONS_MAX: usize = 16;
 /// Time that a client may take for request and answer together.
 pub const EXCHANGE_MAX: Duration = Duration::from_secs(2);
@@ -133,7 +133,7 @@ impl Drop for HttpServer {
 
 /// Accepts until told to stop; returns when every connection is done.
 fn serve(listener: &TcpListener, stop: &OwnedFd, status: &dyn Status) {
-    let active = AtomicUsize::new(0);
+    let seats = Seats::new(CONNECTIONS_MAX);
     thread::scope(|scope| {
         while wait(listener, stop) {
             let stream = match listener.accept() {
@@ -146,18 +146,11 @@ fn serve(listener: &TcpListener, stop: &OwnedFd, status: &dyn Status) {
                     continue;
                 }
             };
-            if active.load(Ordering::Acquire) >= CONNECTIONS_MAX {
-                refuse(stream);
-                continue;
-            }
-            active.fetch_add(1, Ordering::AcqRel);
-            let exchange = || {
-                exchange(stream, status);
-                active.fetch_sub(1, Ordering::AcqRel);
-            };
-            let spawned = thread::Builder::new().name("annulus-http-client".to_owned()).spawn_scoped(scope, exchange);
+            let spawned = seats.take(&stream).and_then(|seat| {
+                let builder = thread::Builder::new().name("annulus-http-client".to_owned());
+                builder.spawn_scoped(scope, move || exchange(stream, &seat, status))
+            });
             if let Err(error) = spawned {
-                active.fetch_sub(1, Ordering::AcqRel);
                 tracing::warn!("HTTP has no thread for a client: {error}");
             }
         }
@@ -174,20 +167,17 @@ fn wait(listener: &TcpListener, stop: &OwnedFd) -> bool {
     }
 }
 
-fn refuse(stream: TcpStream) {
-    let busy = Answer::text("503 Service Unavailable", "too many connections");
-    // Do not block: a new socket has room for the response, and closing it signals the refusal anyway.
-    let _ = stream.set_nonblocking(true).and_then(|()| (&stream).write_all(&busy.encode(false)));
-}
-
 /// Serves one request. A client that disconnects is ignored.
-fn exchange(stream: TcpStream, status: &dyn Status) {
+fn exchange(stream: TcpStream, seat: &Seat, status: &dyn Status) {
     let deadline = Instant::now() + EXCHANGE_MAX;
     if stream.set_nonblocking(false).is_err() {
         return;
     }
     let (answer, is_head) = match request::read(&stream, deadline) {
-        Ok(head) => (answer(&head, status), head.method == "HEAD"),
+        Ok(head) => {
+            seat.protect();
+            (answer(&head, status), head.method == "HEAD")
+        }
         Err(request::ReadError::Gone) => return,
         Err(request::ReadError::Malformed) => (Answer::text("400 Bad Request", "malformed request"), false),
         Err(request::ReadError::TooLarge) => {

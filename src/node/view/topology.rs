@@ -69,6 +69,8 @@ pub fn shard_id(cluster_id: &[u8; 16], node_id: u64, core: u16) -> String {
 /// The settings that determine how the topology is announced.
 #[derive(Debug, Clone, Copy)]
 pub struct Style<'a> {
+    /// This node has TLS, and takes it that the others have it too.
+    pub(crate) has_tls: bool,
     /// Core ids are derived from this and the node id.
     pub cluster_id: &'a [u8; 16],
     /// The partitions of this node's cores.
@@ -128,6 +130,7 @@ pub struct Topology {
     health: Health,
     epoch: u64,
     fingerprint: Fingerprint,
+    has_tls: bool,
 }
 
 impl Topology {
@@ -136,6 +139,7 @@ impl Topology {
         let mut topology = Self {
             endpoints: Vec::new(),
             own: 0..0,
+            has_tls: style.has_tls,
             ranges: Vec::new(),
             health: Health::default(),
             epoch: view.epoch,
@@ -284,6 +288,7 @@ impl<'a> Style<'a> {
         Self {
             cluster_id: &node.cluster_id,
             map: &node.map,
+            has_tls: node.config.security.tls.is_some(),
             own_port: node.config.announced_port(),
             announce: node.config.announce,
             own_host: node.config.announce_host.as_deref(),

@@ -63,6 +63,9 @@ impl Drop for TestNode {
     }
 }
 
+/// A capability without an effect, so that the tests can read the sockets.
+const CAPABILITY: u64 = 2;
+
 fn identity(node: NodeId) -> Identity {
     Identity {
         node: node.raw(),
@@ -74,7 +77,7 @@ fn identity(node: NodeId) -> Identity {
         host: "host".to_owned(),
         port: 17379,
         versions: VERSIONS,
-        capabilities: 1,
+        capabilities: CAPABILITY,
     }
 }
 
@@ -91,7 +94,8 @@ pub(super) fn node(id: NodeId, ahead_ms: u64, change: impl FnOnce(&mut Identity,
     let shown = Arc::clone(&gate);
     let context = Arc::new(HandshakeContext {
         identity,
-        keys,
+        keys: Box::new(move || keys.clone()),
+        requires_encryption: false,
         hash_key: [0x4a; 16],
         cores: CORES,
         source: IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -147,7 +151,7 @@ fn a_link_stands_between_the_cores_that_were_named() {
     let wanted = PeerCore { node: B.node, core: 2 };
     let CoreEvent::PeerConnected { connected, socket } = a.dial(wanted, b.address) else { panic!("no link") };
     let version = *VERSIONS.end();
-    let expected = Connected { peer: wanted, version, capabilities: 1, is_dialled: true, skew_ms: 90_000 };
+    let expected = Connected { peer: wanted, version, capabilities: CAPABILITY, is_dialled: true, skew_ms: 90_000 };
     assert_eq!(connected, expected);
     let mut socket = TcpStream::from(socket);
     let nothing = socket.read(&mut [0; 1]).unwrap_err();
@@ -313,20 +317,11 @@ fn a_dialler_takes_garbage_cuts_and_hanging_up() {
 }
 
 #[test]
-fn more_strangers_than_are_listened_to_are_turned_away() {
+fn silent_connections_do_not_keep_a_member_out() {
     let (a, b) = (plain(A.node), plain(B.node));
-    let strangers: Vec<TcpStream> = (0..40).map(|_| TcpStream::connect(b.address).unwrap()).collect();
-    let until = Instant::now() + Duration::from_secs(5);
-    while b.count(|counters| &counters.turned_away) < 8 {
-        assert!(Instant::now() < until);
-        thread::sleep(Duration::from_millis(2));
-    }
-    drop(strangers);
-    while b.count(|counters| &counters.failed) < 32 {
-        assert!(Instant::now() < until);
-        thread::sleep(Duration::from_millis(2));
-    }
+    let _silent: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect(b.address).unwrap()).collect();
     assert_links(&a, &b);
+    assert!(b.count(|counters| &counters.turned_away) > 0);
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub(super) fn run_handler(
 ) -> Result<Change, NotLoaded> {
     panics::enter_command(request.row.name);
     let default_expiry_ms = request.policy.default_expiry_ms(core.now.unix_ms);
-    let scope = Scope { default_expiry_ms, ..core.scope(Some(request.the_key().bytes)) };
+    let scope = Scope { default_expiry_ms, caller: request.asker.into(), ..core.scope(Some(request.the_key().bytes)) };
     call::run(request.row, request.args, source, scope, ReplyWriter { out, protocol: request.protocol })
 }
 

@@ -12,7 +12,7 @@ use annulus_object::value::tree::TreeId;
 use super::conflict::Conflict;
 use super::receipts::Doubt;
 use super::request::{Parked, ReplyBytes, ReplyTo, Request};
-use crate::commands::consistency::{Asker, Consistency};
+use crate::commands::consistency::Asker;
 use crate::commands::paged::OpenTree;
 use crate::commands::table::{self, Access};
 use crate::limits;
@@ -87,7 +87,7 @@ impl Task {
     /// A task without a client.
     pub(super) fn internal(core: &Core, key: Key<'_>, job: Job) -> Self {
         let row = table::lookup(b"exists").expect("the table has EXISTS");
-        let asker = Asker { client: 0, consistency: Consistency::default() };
+        let asker = Asker::internal();
         let mut command =
             Request::on_key(row, (Protocol::Resp2, asker), key, &[b"exists", key.bytes]).park(ReplyTo::Nobody);
         let is_on_tree = !matches!(job, Job::Purge);

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::Routing;
 use super::gather::Gather;
 use super::mesh::RequestFlags;
-use crate::commands::call::{self, ReplyWriter};
+use crate::commands::call::{self, ReplyWriter, Scope};
 use crate::commands::client_state::{Buffers, ClientState};
 use crate::commands::consistency::Asker;
 use crate::commands::draft::Unloaded;
@@ -97,6 +97,8 @@ impl<D: Disk> Dispatch<'_, D> {
             self.refuse_with(|out| table::wrong_arity(out, row));
         } else if let Some(text) = client.astray.refusal(row) {
             self.refuse(text);
+        } else if let Some(denial) = client.restricted_user().and_then(|user| user.check(row, args).err()) {
+            self.deny(denial, row, args);
         } else if messages::only_listens(client)
             && let Some(text) = messages::refusal_of_command(row)
         {
@@ -193,7 +195,8 @@ impl<D: Disk> Dispatch<'_, D> {
                 (Ok(Some(_)), Ok(_)) => return self.route_key(row, args, raw),
                 (Ok(None), Ok(_)) => {
                     let reply = ReplyWriter { out: &mut out, protocol: self.requester.client.protocol };
-                    call::run(row, args, &mut Unloaded, core.scope(None), reply).expect("the script has no key");
+                    let scope = Scope { caller: self.requester.client.asker().into(), ..core.scope(None) };
+                    call::run(row, args, &mut Unloaded, scope, reply).expect("the script has no key");
                 }
             }
         }
@@ -454,6 +457,7 @@ impl<D: Disk> Dispatch<'_, D> {
             node: &core.node,
             core: core.number,
             runtime: &core.runtime,
+            users: &mut core.users,
             client,
             buffers,
             now_ms: core.now.unix_ms,
@@ -481,6 +485,7 @@ impl<D: Disk> Dispatch<'_, D> {
                 self.give(self.core.number, row, 0, args, to);
             }
             Answer::Operate(request) => self.operate(request),
+            Answer::ChangeUsers(change) => self.change_users(change),
             Answer::Shutdown => {
                 let client = &self.requester.client;
                 tracing::info!(client = client.id, peer = %client.peer, "SHUTDOWN was asked for");
@@ -497,7 +502,7 @@ impl<D: Disk> Dispatch<'_, D> {
             return self.refuse(&NotDone::Busy.to_string());
         }
         let client = &self.requester.client;
-        if request.manner != AdminMode::Plan {
+        if !matches!(request.manner, AdminMode::Plan | AdminMode::Reload) {
             let (id, peer) = (client.id, &client.peer);
             tracing::info!(client = id, %peer, changes = ?request.changes, manner = ?request.manner, "a cluster-wide change was requested");
         }

@@ -31,7 +31,7 @@ use super::mesh::RequestFlags;
 use super::messages::receiver;
 use super::{Routing, remote};
 use crate::commands::Args;
-use crate::commands::consistency::{Asker, Consistency};
+use crate::commands::consistency::Asker;
 use crate::commands::table::{self, Command, Gather as GatherKind, Row};
 use crate::limits::MESSAGES_WINDOW_BYTES;
 use crate::node::telemetry::metrics::Metric;
@@ -241,7 +241,7 @@ impl Routing {
             cores.push(core.number);
         }
         let Ok(row) = table::resolve(PROBE[0], None) else { unreachable!("PING has a row") };
-        let (protocol, asker) = (Protocol::Resp2, Asker { client: 0, consistency: Consistency::default() });
+        let (protocol, asker) = (Protocol::Resp2, Asker::internal());
         let request = Request {
             row,
             protocol,

@@ -10,7 +10,7 @@ use annulus_object::keyspace::Policy;
 
 use super::Routing;
 use crate::commands::blocking;
-use crate::commands::consistency::{Asker, Consistency};
+use crate::commands::consistency::Asker;
 use crate::node::slot;
 use crate::shard::core::Core;
 use crate::shard::execution::request::{ReplyTo, Request};
@@ -75,7 +75,7 @@ impl Routing {
     pub(in crate::shard) fn signal(&mut self, core: &mut Core, signal: &Signal<'_>) {
         let to =
             if signal.kind == SignalKind::Wake { signal.waiter.core } else { core.map.core_of(signal.partition(core)) };
-        let (row, asker) = (blocking::signal_row(), Asker { client: 0, consistency: Consistency::default() });
+        let (row, asker) = (blocking::signal_row(), Asker::internal());
         let args = &[row.name.as_bytes(), &signal.encode()];
         let (protocol, database, policy) = (Protocol::Resp2, Database::ZERO, Policy::DEFAULT);
         self.run_on(

@@ -44,6 +44,9 @@ pub struct Arguments {
     /// What to do.
     #[command(subcommand)]
     pub chore: Chore,
+    /// TLS and the login.
+    #[command(flatten)]
+    pub credentials: crate::credentials::Credentials,
 }
 
 /// What to do.

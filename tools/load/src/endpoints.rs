@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use crc::{CRC_16_XMODEM, Crc, Table};
 
+use annulus_net::tls::Stream;
+
 use crate::reply::{self, Reply};
 
 const SLOTS: usize = 16_384;
@@ -129,19 +131,19 @@ pub fn resolve(endpoint: &str) -> Result<SocketAddr, EndpointError> {
 }
 
 /// Connects with `TCP_NODELAY` and the default timeout.
-pub fn connect(address: SocketAddr) -> Result<TcpStream, EndpointError> {
+pub fn connect(address: SocketAddr) -> Result<Stream, EndpointError> {
     connect_within(address, TIMEOUT).map_err(|error| EndpointError::Absent { address, error })
 }
 
 /// Like [`connect`], with the given timeout.
-pub fn connect_within(address: SocketAddr, patience: Duration) -> io::Result<TcpStream> {
+pub fn connect_within(address: SocketAddr, patience: Duration) -> io::Result<Stream> {
     let stream = TcpStream::connect_timeout(&address, patience)?;
     stream.set_nodelay(true)?;
-    Ok(stream)
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    crate::credentials::open(stream)
 }
 
-fn ask(mut stream: TcpStream, request: &[u8]) -> io::Result<Vec<u8>> {
-    stream.set_read_timeout(Some(TIMEOUT))?;
+fn ask(mut stream: Stream, request: &[u8]) -> io::Result<Vec<u8>> {
     stream.write_all(request)?;
     let deadline = Instant::now() + TIMEOUT;
     let mut answer = Vec::new();

@@ -15,6 +15,7 @@ mod arguments;
 mod compare;
 mod connection;
 mod content;
+mod credentials;
 mod endpoints;
 mod ledger;
 mod load;
@@ -44,13 +45,14 @@ const EXIT_VERIFICATION: u8 = 3;
 const EXIT_FAILED: u8 = 1;
 
 fn main() -> ExitCode {
-    let result = match Arguments::parse().chore {
+    let Arguments { chore, credentials } = Arguments::parse();
+    let result = credentials.install().map_err(Into::into).and_then(|()| match chore {
         Chore::Run(arguments) => run(&arguments),
         Chore::Torture(options) => torture::run(&options),
         Chore::Compare { a, b } => {
             compare::run(&a, &b, &mut std::io::stdout().lock()).map(|()| ExitCode::SUCCESS).map_err(Into::into)
         }
-    };
+    });
     result.unwrap_or_else(|error| {
         // Stderr may be closed.
         let _ = writeln!(std::io::stderr(), "annulus-load: {error}");

@@ -12,6 +12,7 @@ use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 
 use annulus_net::ring::{Event, Ring, RingLimits, Wait};
+use annulus_net::tls::{Stream, Transport};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::endpoints::{self, EndpointError, Endpoints};
@@ -69,6 +70,7 @@ pub struct Shared {
 /// One thread.
 pub struct Worker {
     ring: Ring<Infallible>,
+    transport: Transport,
     load: Load,
     endpoints: Endpoints,
     settings: Settings,
@@ -90,6 +92,7 @@ impl Worker {
         let _ = rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1));
         let mut worker = Self {
             ring: Ring::new(&RingLimits::PRODUCTION)?,
+            transport: Transport::default(),
             load: Load::new(settings, endpoints, thread),
             endpoints: endpoints.clone(),
             settings: settings.clone(),
@@ -100,8 +103,7 @@ impl Worker {
         for index in 0..worker.load.connections().len() {
             let address = endpoints.addresses()[worker.load.connections()[index].endpoint];
             let socket = endpoints::connect(address)?;
-            let id = worker.ring.adopt(socket.into());
-            worker.load.on_connected(index, id);
+            worker.adopt(index, socket);
         }
         Ok(worker)
     }
@@ -238,7 +240,10 @@ impl Worker {
         Ok(())
     }
 
-    fn wait(&self, source: &Source, until_ns: Option<u64>) -> Wait {
+    fn wait(&mut self, source: &Source, until_ns: Option<u64>) -> Wait {
+        if self.transport.take_has_more() {
+            return Wait::No;
+        }
         let now_ns = self.now_ns();
         let due_ns = match source {
             Source::Scheduled(schedule) => Some(schedule.next_ns()),
@@ -260,7 +265,7 @@ impl Worker {
                 Some(id) if !one.sending && !one.out.is_empty() => {
                     one.sending = true;
                     let out = std::mem::take(&mut one.out);
-                    self.ring.send(id, out);
+                    self.transport.send(&mut self.ring, id, out);
                 }
                 // If a send is in flight, its completion schedules the next one.
                 Some(_) | None => {}
@@ -276,6 +281,8 @@ impl Worker {
             match event {
                 Event::Received { connection, bytes } => {
                     let now_ns = u64::try_from(self.shared.origin.elapsed().as_nanos()).expect("less than 500 years");
+                    // The end of a TLS session is followed by that of its socket.
+                    let bytes = self.transport.on_received(connection, bytes).bytes;
                     if let Some(index) = self.load.of_id(connection)
                         && self.load.on_received(index, bytes, now_ns).is_err()
                     {
@@ -283,8 +290,10 @@ impl Worker {
                         closing.push(connection);
                     }
                 }
-                Event::Sent { connection, mut buffer, .. } => {
-                    if let Some(index) = self.load.of_id(connection) {
+                Event::Sent { connection, buffer, result } => {
+                    if let Some(mut buffer) = self.transport.on_sent(&mut self.ring, connection, buffer, result.is_ok())
+                        && let Some(index) = self.load.of_id(connection)
+                    {
                         let one = &mut self.load.connections()[index];
                         one.sending = false;
                         if one.out.is_empty() {
@@ -301,13 +310,20 @@ impl Worker {
                     }
                     closing.push(connection);
                 }
-                Event::Closed { .. } | Event::Woken => {}
+                Event::Closed { connection } => self.transport.on_closed(connection),
+                Event::Woken => {}
                 Event::Accepted { .. } | Event::AcceptFailed { .. } => unreachable!("nothing listens"),
                 Event::File { buffer, .. } => match buffer {},
             }
         }
         closing.into_iter().for_each(|id| self.ring.close(id));
         events
+    }
+
+    fn adopt(&mut self, index: usize, stream: Stream) {
+        let (socket, session) = stream.into_parts();
+        let id = self.transport.adopt(&mut self.ring, socket.into(), session);
+        self.load.on_connected(index, id);
     }
 
     fn reconnect(&mut self) {
@@ -323,8 +339,7 @@ impl Worker {
             let address = self.endpoints.addresses()[one.endpoint];
             // If one connection is refused, the others would be too.
             let Ok(socket) = endpoints::connect_within(address, RECONNECT_TIMEOUT) else { return };
-            let id = self.ring.adopt(socket.into());
-            self.load.on_connected(index, id);
+            self.adopt(index, socket);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! `cargo xtask clients`: unmodified clients of other languages against nodes with two cores: first a standalone node,
-//! then a cluster of three, one of which is killed and restarted. On request `frameworks` does the same with web
-//! frameworks, and `exact` tests counters and locks on five nodes that are killed at random.
+//! then a cluster of three, one of which is killed and restarted, then a cluster with TLS and users. On request
+//! `frameworks` runs web frameworks, and `exact` tests counters and locks on five nodes that are killed at random.
 //!
 //! [`install`] installs a client, [`server`] runs the nodes, and the scripts of `tools/clients` run and count the
 //! checks. A client that cannot be installed is a failure if it was asked for, or in an automatic run (`ANNULUS_CI`).
@@ -12,6 +12,7 @@ mod install;
 mod server;
 
 use crate::shell;
+use Servers::{Cluster, Standalone, TlsCluster};
 use install::Interpreter;
 use server::Server;
 use std::path::{Path, PathBuf};
@@ -69,17 +70,36 @@ impl Arguments {
 struct Client {
     name: &'static str,
     install: fn(&Path) -> Result<Interpreter, String>,
-    /// For each run: the number of nodes, and a script of `tools/clients` with its arguments.
-    runs: &'static [(u16, &'static str)],
+    /// For each run: the servers, and a script of `tools/clients` with its arguments.
+    runs: &'static [(Servers, &'static str)],
+}
+
+#[derive(Clone, Copy)]
+enum Servers {
+    Standalone,
+    Cluster(u16),
+    TlsCluster,
 }
 
 /// The first group runs with every change. The others take minutes, and run on request.
 const GROUPS: [(&str, &[Client]); 3] = [("libraries", LIBRARIES), ("frameworks", FRAMEWORKS), ("exact", EXACT)];
 
 const LIBRARIES: &[Client] = &[
-    Client { name: "redis-py", install: install::python, runs: &[(1, "redis_py.py"), (3, "redis_py_cluster.py")] },
-    Client { name: "ioredis", install: install::node, runs: &[(1, "ioredis.mjs"), (3, "ioredis_cluster.mjs")] },
-    Client { name: "redis-cli", install: install::cli, runs: &[(1, "redis_cli.sh"), (3, "redis_cli_cluster.sh")] },
+    Client {
+        name: "redis-py",
+        install: install::python,
+        runs: &[(Standalone, "redis_py.py"), (Cluster(3), "redis_py_cluster.py"), (TlsCluster, "redis_py_tls.py")],
+    },
+    Client {
+        name: "ioredis",
+        install: install::node,
+        runs: &[(Standalone, "ioredis.mjs"), (Cluster(3), "ioredis_cluster.mjs"), (TlsCluster, "ioredis_tls.mjs")],
+    },
+    Client {
+        name: "redis-cli",
+        install: install::cli,
+        runs: &[(Standalone, "redis_cli.sh"), (Cluster(3), "redis_cli_cluster.sh"), (TlsCluster, "redis_cli_tls.sh")],
+    },
 ];
 
 const FRAMEWORKS: &[Client] = &[
@@ -93,12 +113,12 @@ const FRAMEWORKS: &[Client] = &[
 ];
 
 const EXACT: &[Client] = &[
-    Client { name: "counters", install: install::python_for_campaign, runs: &[(5, "exact.py counters")] },
-    Client { name: "locks", install: install::python_for_campaign, runs: &[(5, "exact.py locks")] },
+    Client { name: "counters", install: install::python_for_campaign, runs: &[(Cluster(5), "exact.py counters")] },
+    Client { name: "locks", install: install::python_for_campaign, runs: &[(Cluster(5), "exact.py locks")] },
 ];
 
-const fn one_and_three(script: &str) -> [(u16, &str); 2] {
-    [(1, script), (3, script)]
+const fn one_and_three(script: &str) -> [(Servers, &str); 2] {
+    [(Standalone, script), (Cluster(3), script)]
 }
 
 /// Builds, installs, runs.
@@ -116,11 +136,12 @@ pub fn run_for_results(arguments: &Arguments) -> Result<Vec<String>, String> {
     for Client { name, install, runs } in wanted {
         match install(&place) {
             Ok(interpreter) => {
-                for &(nodes, script) in *runs {
-                    let (data, script) = (place.join(format!("data-{name}-{nodes}")), interpreter.command(script));
-                    let (against, result) = match nodes {
-                        1 => ("one node".into(), with_node(&binary, &data, script)),
-                        _ => (format!("{nodes} nodes"), with_cluster(&binary, &data, nodes, script)),
+                for (run, &(servers, script)) in runs.iter().enumerate() {
+                    let (data, script) = (place.join(format!("data-{name}-{run}")), interpreter.command(script));
+                    let (against, result) = match servers {
+                        Standalone => ("one node".into(), with_node(&binary, &data, script)),
+                        Cluster(nodes) => (format!("{nodes} nodes"), with_cluster(&binary, &data, nodes, script)),
+                        TlsCluster => ("3 nodes with TLS".into(), with_tls_cluster(&binary, &data, script)),
                     };
                     match result {
                         Ok(line) => results.push(format!("{name}, {against}: {line}")),
@@ -155,11 +176,18 @@ fn with_cluster(binary: &Path, data: &Path, nodes: u16, mut script: Command) -> 
     script.env("ANNULUS_CORES", server::cores().to_string());
     script.env("ANNULUS_BINARY", binary).env("ANNULUS_DIR", data);
     let start = |script: &mut Command| {
-        let server = Server::cluster(binary, data, &ports)?;
+        let server = Server::cluster(binary, data, &ports, &[])?;
         script.env("ANNULUS_MASTER", server::sentinel_master(&ports)?.to_string());
         Ok(server)
     };
     checked(data, start, script)
+}
+
+/// Runs a script against a fresh cluster that requires TLS.
+fn with_tls_cluster(binary: &Path, data: &Path, mut script: Command) -> Result<String, String> {
+    let ports = server::free_ports_of_cluster(3)?;
+    script.env("ANNULUS_PORT", ports[0].to_string()).env("ANNULUS_CACERT", data.join("ca.crt"));
+    checked(data, |_| Server::cluster(binary, data, &ports, &["--tls"]), script)
 }
 
 /// Starts a server on an empty directory, runs a script and stops the server; returns the script's line of counts.

@@ -1,6 +1,6 @@
 //! Real connections on loopback.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::sync::Mutex;
 
 use super::*;
@@ -121,14 +121,11 @@ fn large_and_slow_requests_are_cut_off() {
 }
 
 #[test]
-fn connections_are_bounded_and_stopping_waits_for_them() {
+fn idle_connections_fail_no_health_check_and_stopping_waits_for_them() {
     let (_, _, server) = start();
-    let idle: Vec<TcpStream> = (0..CONNECTIONS_MAX).map(|_| TcpStream::connect(server.address()).unwrap()).collect();
-    thread::sleep(Duration::from_millis(200));
-    let mut refused = TcpStream::connect(server.address()).unwrap();
-    let mut answer = String::new();
-    refused.read_to_string(&mut answer).unwrap();
-    assert!(answer.contains("too many connections"));
+    let idle: Vec<TcpStream> =
+        (0..4 * CONNECTIONS_MAX).map(|_| TcpStream::connect(server.address()).unwrap()).collect();
+    assert_eq!(status(&get(&server, "/health/live")), "200");
     let address = server.address();
     let begun = Instant::now();
     server.stop();

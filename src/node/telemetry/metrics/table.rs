@@ -58,6 +58,12 @@ metrics! {
     Counter CommandsShed "commands_shed" "Commands refused with BUSY because they had waited longer than shed-after";
     Gauge ConnectionsWaiting "connections_waiting" "Client connections whose next command waits for the core's capacity";
     Gauge AdmissionWindow "admission_window" "Requests that the core may have in flight for its clients; 0 on a standalone node";
+    Gauge ConnectionsPlain "connections_plain" "Client connections without TLS";
+    Counter ConnectionsDisplaced "connections_displaced" "Connections that never logged in, closed for new ones at maxclients";
+    Counter TlsFailures "tls_failures" "Connections closed for a failed TLS handshake or a changed record";
+    Gauge TlsCertificateDays "tls_certificate_days" "Days until the certificate expires, on core 0; 0 without TLS";
+    Counter LoginsFailed "logins_failed" "Logins with a wrong password, or as an unknown or disabled user, on core 0";
+    Counter CommandsDenied "commands_denied" "Commands that their user may not run, on core 0";
     Counter ProtocolErrors "protocol_errors" "Connections closed because of malformed requests";
     Counter MessagesDelivered "messages_delivered" "Published messages that were given to subscribers, each subscriber counting";
     Counter MessagesDropped "messages_dropped" "Published messages that were not passed on to a node or core, because it was not reached or too much waited for it";
@@ -190,6 +196,8 @@ metrics! {
     Gauge MembersDemoted "members_demoted" "Members that have demoted themselves; the same for every core";
     Gauge PeerRoundTripMicroseconds "peer_round_trip_microseconds" "The typical round trip to an idle peer; with zones, at least that to the nearest other zone";
     Gauge LinksOpen "links_open" "Connections to cores of other nodes";
+    Gauge LinksPlain "links_plain" "Connections to other nodes without encryption";
+    Gauge LinksToRenew "links_to_renew" "Connections to other nodes that were made before the secrets were reloaded";
     Gauge LinkQueuedBytes "link_queued_bytes" "Bytes that wait to be sent to other nodes";
     Counter LinkFramesSent "link_frames_sent" "Frames sent to other nodes";
     Counter LinkFramesReceived "link_frames_received" "Frames received from other nodes";

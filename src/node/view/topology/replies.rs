@@ -96,7 +96,7 @@ impl Topology {
             writer::array_header(out, owners.len());
             for (rank, place) in owners.iter().enumerate() {
                 let role = if rank == 0 { "master" } else { "replica" };
-                self.endpoint(*place).write_in_shard(out, protocol, role, reached);
+                self.endpoint(*place).write_in_shard(out, protocol, role, reached, self.has_tls);
             }
         }
     }
@@ -187,7 +187,7 @@ impl Endpoint {
         self.host.as_deref().unwrap_or(reached)
     }
 
-    fn write_in_shard(&self, out: &mut Vec<u8>, protocol: Protocol, role: &str, reached: &str) {
+    fn write_in_shard(&self, out: &mut Vec<u8>, protocol: Protocol, role: &str, reached: &str, has_tls: bool) {
         let text = |out: &mut Vec<u8>, name: &str, value: &str| {
             writer::bulk(out, name.as_bytes());
             writer::bulk(out, value.as_bytes());
@@ -196,7 +196,7 @@ impl Endpoint {
             writer::bulk(out, name.as_bytes());
             writer::integer(out, value);
         };
-        writer::map_header(out, protocol, 7);
+        writer::map_header(out, protocol, 7 + usize::from(has_tls));
         text(out, "id", &self.id);
         number(out, "port", self.port.into());
         text(out, "ip", self.host(reached));
@@ -204,6 +204,9 @@ impl Endpoint {
         text(out, "role", role);
         number(out, "replication-offset", 0);
         text(out, "health", if self.is_up { "online" } else { "fail" });
+        if has_tls {
+            number(out, "tls-port", self.port.into());
+        }
     }
 
     /// Writes one line of CLUSTER NODES, and returns the offset of its flags.

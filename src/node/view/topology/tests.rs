@@ -20,7 +20,7 @@ const REACHED: &str = "192.0.2.7";
 /// The style of a node with two cores.
 fn style(map: &CoreMap) -> Style<'_> {
     let (announce, wanted) = (Announce::Core, Quorums::default());
-    Style { cluster_id: &[9; 16], map, own_port: 7379, announce, own_host: None, wanted }
+    Style { cluster_id: &[9; 16], map, own_port: 7379, announce, own_host: None, wanted, has_tls: false }
 }
 
 /// The topology of a view with 8 partitions, as a node with two cores tells it.

@@ -18,6 +18,7 @@ fn run(text: &str, object: Option<&[u8]>) -> String {
     let row = table::resolve(args[0], args.get(1).copied()).expect(text);
     let (hits, misses, mut out) = (&mut 0, &mut 0, Vec::new());
     let scope = Scope {
+        caller: Default::default(),
         collections: &mut Default::default(),
         attached: &[],
         is_nested: false,

@@ -9,7 +9,7 @@ fn batches_cross_with_their_tokens() {
     let flags = RequestFlags::new(Protocol::Resp3, 1023);
     let mut consistency = Consistency::default();
     consistency.set(Count::R, 1);
-    let asker = Asker { client: 77, consistency };
+    let asker = Asker { client: 77, consistency, ..Asker::internal() };
     meshes[0].requests_to(1).push_request(7, (flags, asker), |bytes| bytes.extend_from_slice(b"GET"));
     meshes[0].requests_to(1).push_request(8, (flags, asker), |bytes| bytes.extend_from_slice(b"SET"));
     let mut woken = Vec::new();
@@ -38,7 +38,7 @@ fn a_full_queue_keeps_the_batch() {
     let mut meshes = Mesh::for_cores(2);
     let mut sent = 0;
     for token in 0..limits::MESH_QUEUE_MESSAGES as u64 + 3 {
-        let asker = Asker { client: token, consistency: Consistency::default() };
+        let asker = Asker { client: token, ..Asker::internal() };
         meshes[0].requests_to(1).push_request(token, (RequestFlags::new(Protocol::Resp2, 0), asker), |_| {});
         meshes[0].flush(|_| sent += 1);
     }

@@ -211,7 +211,14 @@ impl<D: Disk> Dispatch<'_, D> {
             None => pop.trying = pop.untried.pop_front(),
         }
         if let Some(index) = pop.trying {
-            return Next::Round(vec![pop.attempt(index)]);
+            // The user may have lost its rights while the client waited.
+            let user = self.requester.client.restricted_user();
+            let Some(denial) = user.and_then(|user| user.check(pop.row, &pop.command.arguments()).err()) else {
+                return Next::Round(vec![pop.attempt(index)]);
+            };
+            let (row, command, mut reply) = (pop.row, pop.command.clone(), Vec::new());
+            writer::error(&mut reply, &self.log_denial(denial, "toplevel", row, &command.arguments()));
+            return self.end_pop(number, &reply);
         }
         let Some(deadline_us) = pop.deadline_us.filter(|_| !pop.has_expired) else {
             return self.end_pop(number, &null);

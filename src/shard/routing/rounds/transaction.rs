@@ -233,6 +233,9 @@ impl<D: Disk> Dispatch<'_, D> {
         packed: Packed,
     ) -> Result<Source, String> {
         let (command, args) = (row.command().expect("refused rows are not queued"), &packed.arguments()[..]);
+        if let Some(reply) = self.denial_at_exec(row, args) {
+            return Ok(Source::Known(reply));
+        }
         let mut reply = Vec::new();
         match row.route {
             Route::SeveralKeys if let Err(text) = row.keys_in(args) => writer::error(&mut reply, &text),

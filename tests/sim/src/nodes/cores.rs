@@ -10,6 +10,7 @@ use std::time::Duration;
 use annulus::limits::TICK;
 use annulus::node::shared::admin_request::Operation;
 use annulus::node::shared::control_inbox::ToControl;
+use annulus::node::shared::users::UserChange;
 use annulus::node_meta;
 use annulus::peers::core_inbox::CoreEvent;
 use annulus::shard::{Now, Progress, Shard};
@@ -283,7 +284,9 @@ impl World {
             self.after(delay, Event::Input(id, Input::Incarnation));
         }
         let operations = std::mem::take(&mut outbox.operations);
+        let user_changes = std::mem::take(&mut outbox.user_changes);
         *shard.outbox() = outbox;
+        user_changes.into_iter().for_each(|change| self.change_users(id, shard, change));
         operations.into_iter().for_each(|operation| self.operate(id, shard, operation));
     }
 
@@ -291,6 +294,14 @@ impl World {
         let token = operation.token;
         let node = &self.machines[id.node].process.as_ref().expect("the core runs").node;
         if let Err(why) = node.operate(id.core, operation) {
+            shard.on_operated(token, Err(why));
+        }
+    }
+
+    fn change_users(&mut self, id: CoreId, shard: &mut SimulatedShard, change: UserChange) {
+        let token = change.token;
+        let node = &self.machines[id.node].process.as_ref().expect("the core runs").node;
+        if let Err(why) = node.change_users(id.core, change) {
             shard.on_operated(token, Err(why));
         }
     }

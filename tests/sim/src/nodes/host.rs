@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 
 use annulus::control::{Answer, Host, Wanted};
 use annulus::node::files::replica_states_file::HoldingsError;
+use annulus::node::files::users_file::StoredUsers;
 use annulus::node::view::cluster_view::ClusterView;
 use annulus::peers::core_inbox::CoreEvent;
 use annulus_cluster::base::ids::NodeId;
@@ -21,6 +22,7 @@ use crate::clock::{Instant, MILLISECOND};
 #[derive(Debug, Clone, Default)]
 pub(super) struct ControlFiles {
     pub members: Membership,
+    pub users: StoredUsers,
     holdings: Option<Vec<u8>>,
     pub watermarks: Option<Vec<u8>>,
 }
@@ -90,6 +92,12 @@ impl Host for SimulatedHost {
     fn write_members(&mut self, map: &Membership) -> io::Result<()> {
         self.check_space()?;
         self.files.members = map.clone();
+        Ok(())
+    }
+
+    fn write_users(&mut self, users: &StoredUsers) -> io::Result<()> {
+        self.check_space()?;
+        self.files.users = users.clone();
         Ok(())
     }
 

@@ -378,6 +378,7 @@ impl World {
         let (map, listen) = (CoreMap::new(meta.partitions, cores), config.listen);
         let mut node = Node::new(config, identity, "0".repeat(40), map, listen, now.unix_ms, NodeMetrics::new(cores));
         node.refilling.note(meta.cluster.is_refilling);
+        node.users.publish(machine.files.users.clone());
         let (sender, inbox) = (!self.shape.is_standalone()).then(control_inbox::polled_channel).unzip();
         node.control = sender;
         let (node, meta) = (Arc::new(node), Arc::new(Mutex::new((MetaFile::detached(), meta))));

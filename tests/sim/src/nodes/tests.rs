@@ -2,6 +2,7 @@
 
 mod scripted;
 mod trees;
+mod users;
 
 use crate::{Options, run};
 

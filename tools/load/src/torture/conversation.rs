@@ -3,8 +3,10 @@
 //! Invariant: a failed connection is not reused, because a late reply would be mistaken for that of the next command.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
+
+use annulus_net::tls::Stream;
 
 use crate::content::head;
 use crate::endpoints::connect_within;
@@ -31,7 +33,7 @@ const REFUSALS: [&str; 12] = [
 /// A connection.
 #[derive(Debug)]
 pub struct Conversation {
-    stream: TcpStream,
+    stream: Stream,
     received: Vec<u8>,
 }
 
@@ -114,7 +116,7 @@ impl Conversation {
             command.extend_from_slice(b"\r\n");
         }
         let left = Self::left(deadline)?;
-        let sent = self.stream.set_write_timeout(Some(left)).and_then(|()| self.stream.write_all(&command));
+        let sent = self.stream.socket().set_write_timeout(Some(left)).and_then(|()| self.stream.write_all(&command));
         sent.map_err(|error| Failure::of_io(&error))?;
         loop {
             if let Some((reply, length)) = reply::parse(&self.received).map_err(|_| Failure::Malformed)? {
@@ -133,7 +135,7 @@ impl Conversation {
         let left = Self::left(deadline)?;
         // The buffer is small because it is zeroed for every read, and nearly all replies are short.
         let mut part = [0; 4 << 10];
-        let read = self.stream.set_read_timeout(Some(left)).and_then(|()| self.stream.read(&mut part));
+        let read = self.stream.socket().set_read_timeout(Some(left)).and_then(|()| self.stream.read(&mut part));
         match read {
             Ok(0) => Err(Failure::Disconnected),
             Ok(count) => {

@@ -86,11 +86,11 @@ impl Server {
     }
 
     /// One node for each base port, as one cluster; each is Active and sees the others when this returns.
-    pub fn cluster(binary: &Path, directory: &Path, ports: &[u16]) -> Result<Server, String> {
+    pub fn cluster(binary: &Path, directory: &Path, ports: &[u16], more_flags: &[&str]) -> Result<Server, String> {
         let (nodes, port, cores) = (ports.len().to_string(), ports[0].to_string(), cores().to_string());
         let flags = ["--nodes", &nodes, "--base-port", &port, "--cores", &cores].map(OsStr::new);
         let mut command = Command::new(binary);
-        command.args(["dev", "--dir"]).arg(directory).args(flags);
+        command.args(["dev", "--dir"]).arg(directory).args(flags).args(more_flags);
         // The nodes share the CPUs, and a demotion would move primaries under the checks.
         Self::start(command.args(["--", "--deadline", DEADLINE, "--demote-when-slow", "false"]))
     }

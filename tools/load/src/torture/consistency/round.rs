@@ -4,12 +4,13 @@
 //! therefore contains the true one, and a slow thread can hide a violation but never cause one.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use annulus_history::{ConnectionId, History, Message, Request, Workload, WorkloadOptions};
+use annulus_net::tls::Stream;
 
 use crate::endpoints::connect_within;
 use crate::torture::client::Shared;
@@ -39,7 +40,7 @@ struct Round<'a> {
 
 struct Connection {
     id: ConnectionId,
-    stream: TcpStream,
+    stream: Stream,
 }
 
 /// Runs the clients, then reads every key through every node that answers.
@@ -126,8 +127,8 @@ impl Round<'_> {
 
     fn connect_to(&self, endpoint: SocketAddr, client: usize) -> io::Result<Connection> {
         let mut stream = connect_within(endpoint, CONNECT_TIMEOUT)?;
-        stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
-        stream.set_write_timeout(Some(self.shared.patience))?;
+        stream.socket().set_read_timeout(Some(CONNECT_TIMEOUT))?;
+        stream.socket().set_write_timeout(Some(self.shared.patience))?;
         stream.write_all(&Request::parse("PING").encode())?;
         let mut reply = [0; 7];
         stream.read_exact(&mut reply)?;
@@ -166,7 +167,7 @@ impl Round<'_> {
 
     fn receive(&self, connection: &mut Connection, patience: Duration) -> io::Result<Vec<Message>> {
         let mut buffer = [0; 4096];
-        connection.stream.set_read_timeout(Some(patience))?;
+        connection.stream.socket().set_read_timeout(Some(patience))?;
         match connection.stream.read(&mut buffer) {
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
             Ok(count) => Ok(self.recorder().history.receive(connection.id, &buffer[..count], self.epoch.elapsed())),

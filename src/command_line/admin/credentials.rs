@@ -1,0 +1,57 @@
+//! How `annulus admin` identifies itself and the node: the user, and TLS.
+
+use std::path::PathBuf;
+
+use annulus_net::tls::{Authorities, CertificateChain, Connector};
+
+use crate::node::files::certificates::read_pem;
+
+/// The default is the user `default` on a plain connection.
+#[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
+pub struct Credentials {
+    /// The user whose password is given [default: default]
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Connect with TLS, and trust the system's certificate authorities
+    #[arg(long)]
+    tls: bool,
+    /// Connect with TLS, and trust the authorities in this PEM file instead
+    #[arg(long, value_name = "FILE")]
+    cacert: Option<PathBuf>,
+    /// Connect with TLS, and present this client certificate
+    #[arg(long, value_name = "FILE", requires = "key")]
+    cert: Option<PathBuf>,
+    /// The key of the client certificate
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+}
+
+impl Credentials {
+    /// TLS under this authority, with a client certificate.
+    pub(crate) fn of_files(cacert: PathBuf, cert: PathBuf, key: PathBuf) -> Self {
+        Self { cacert: Some(cacert), cert: Some(cert), key: Some(key), ..Self::default() }
+    }
+
+    pub(super) fn user(&self) -> Option<&str> {
+        self.user.as_deref()
+    }
+
+    /// Reads the files; `None` for a plain connection. The error names the flag and the file.
+    pub(super) fn connector(&self) -> Result<Option<Connector>, String> {
+        if !self.tls && self.cacert.is_none() && self.cert.is_none() {
+            return Ok(None);
+        }
+        let trusted = match &self.cacert {
+            Some(path) => Authorities::parse(&read_pem("--cacert", path)?)
+                .map_err(|error| format!("--cacert: {}: {error}", path.display()))?,
+            None => Authorities::of_system(),
+        };
+        let own = self.cert.as_ref().zip(self.key.as_ref()).map(|(cert, key)| {
+            CertificateChain::parse(&read_pem("--cert", cert)?, &read_pem("--key", key)?).map_err(|error| {
+                let (flag, path) = if error.is_of_key() { ("--key", key) } else { ("--cert", cert) };
+                format!("{flag}: {}: {error}", path.display())
+            })
+        });
+        Ok(Some(Connector::new(&trusted, own.transpose()?.as_ref())))
+    }
+}

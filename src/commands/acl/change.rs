@@ -1,0 +1,119 @@
+//! Turns a request to change users into edits of the table. It runs outside the cores, on the newest table.
+//!
+//! Invariant: a request with one bad rule changes nothing.
+
+use std::collections::BTreeSet;
+
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::users::{UserEdit, UserName, UserReplication, UserTable};
+use annulus_net::resp::writer;
+
+use super::selector::has_spaces;
+use super::user::{DEFAULT, User, hash_password, words};
+use crate::commands::session::SessionCommand;
+use crate::node::Node;
+use crate::node::files::users_file::StoredUsers;
+use crate::node::shared::admin_request::Fulfilled;
+use crate::node::shared::users::{UserAction, UserChange};
+
+const NOPASS: &str = "other machines can reach this node: a user that is on needs a password, unless the node is started \
+                      with --insecure";
+
+/// The request for an action. Routing gives it its token.
+pub(super) fn request(context: &SessionCommand<'_>, action: UserAction) -> UserChange {
+    let default_password =
+        context.runtime.requirepass.as_ref().map(|password| hash_password(password.reveal().as_bytes()));
+    UserChange { token: 0, action, default_password, allows_nopass: context.node.config.allows_nopass() }
+}
+
+/// An error reply as the result of a request.
+pub(crate) fn error(text: &str) -> Fulfilled {
+    let mut reply = Vec::new();
+    writer::error(&mut reply, text);
+    Fulfilled::Reply(reply)
+}
+
+/// The edits that a request makes, and its reply. The error is the reply without its code.
+pub(crate) fn edits(change: &UserChange, table: &UserTable) -> Result<(Vec<UserEdit>, Fulfilled), String> {
+    match &change.action {
+        UserAction::Set { name, rules } => {
+            let user = match table.rules(name) {
+                Some(stored) => User::parse(UserName::clone(name), stored),
+                None if **name == *DEFAULT => User::implicit_default(change.default_password),
+                None => User::new(UserName::clone(name)),
+            };
+            Ok((vec![edit(change, user, rules)?], Fulfilled::Made))
+        }
+        UserAction::Delete(names) if names.iter().any(|name| **name == *DEFAULT) => {
+            Err("The 'default' user cannot be removed".to_owned())
+        }
+        UserAction::Delete(names) => {
+            let (names, mut reply) = (BTreeSet::from_iter(names), Vec::new());
+            writer::integer(&mut reply, names.iter().filter(|name| table.rules(name).is_some()).count() as i64);
+            let edits = names.into_iter().map(|name| UserEdit { name: UserName::clone(name), rules: None });
+            Ok((edits.collect(), Fulfilled::Reply(reply)))
+        }
+        UserAction::Import(text) => {
+            let (edits, mut reply) = (import(change, text)?, Vec::new());
+            writer::simple(&mut reply, &format!("users imported: {}", edits.len()));
+            Ok((edits, Fulfilled::Reply(reply)))
+        }
+    }
+}
+
+fn edit(change: &UserChange, mut user: User, rules: &[impl AsRef<[u8]>]) -> Result<UserEdit, String> {
+    if has_spaces(&user.name) {
+        return Err("Usernames can't contain spaces or null characters".to_owned());
+    }
+    user.apply_all(rules)?;
+    if user.is_enabled && user.has_nopass && !change.allows_nopass {
+        return Err(NOPASS.to_owned());
+    }
+    Ok(UserEdit { rules: Some(user.encode().into()), name: user.name })
+}
+
+/// Parses an ACL file: each line `user NAME RULES` defines a user anew. Empty lines and comments are skipped.
+fn import(change: &UserChange, text: &[u8]) -> Result<Vec<UserEdit>, String> {
+    let (mut edits, mut names) = (Vec::new(), BTreeSet::new());
+    for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
+        let result = match &words(line).collect::<Vec<_>>()[..] {
+            [] | [[b'#', ..], ..] => continue,
+            [b"user", name, rules @ ..] if names.insert(*name) => edit(change, User::new((*name).into()), rules),
+            [b"user", name, ..] => Err(format!("the user '{}' is defined twice", name.escape_ascii())),
+            _ => Err("it does not begin with `user NAME`".to_owned()),
+        };
+        edits.push(result.map_err(|why| format!("line {number}: {why}; no user was changed"))?);
+    }
+    if edits.is_empty() { Err("the file has no line `user NAME RULES`".to_owned()) } else { Ok(edits) }
+}
+
+/// Makes a change on a node without a cluster. `store` makes the users durable, and may block.
+pub fn change_standalone(
+    node: &Node,
+    change: &UserChange,
+    unix_ms: u64,
+    store: impl FnOnce(&StoredUsers) -> std::io::Result<()>,
+) -> Fulfilled {
+    let _one_at_a_time = node.settings_lock.0.lock().expect("a panic ends the process");
+    let mut table = node.users.table();
+    let prepared = edits(change, &table).and_then(|(edits, reply)| {
+        Ok((table.prepare(&edits, NodeId::new(node.node_id), unix_ms).map_err(|limit| limit.to_string())?, reply))
+    });
+    let (written, reply) = match prepared {
+        Ok((written, reply)) if written.is_empty() => return reply,
+        Ok(prepared) => prepared,
+        Err(why) => return error(&format!("ERR {why}")),
+    };
+    table.merge(&written);
+    table.purge(UserReplication::TOMBSTONES_KEPT, unix_ms);
+    let users = StoredUsers { table, is_incomplete: false };
+    if let Err(why) = store(&users) {
+        tracing::error!(error = %why, "the users cannot be stored");
+        return error(&format!(
+            "INDOUBT the file `users` cannot be written ({why}): the change may appear at the next start"
+        ));
+    }
+    node.users.publish(users);
+    node.wake_cores();
+    reply
+}

@@ -1,0 +1,44 @@
+//! How a full command accesses each of its keys, for ACL and for COMMAND GETKEYSANDFLAGS.
+
+use smallvec::SmallVec;
+
+use super::access::{ACCESS, INSERT, NOT_KEY, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
+use super::{Access, Command, Route, Row};
+use crate::commands::several_keys::{KeyLayout, KeyUsage};
+use crate::commands::{Args, scripts};
+
+impl Row {
+    /// The bits of [`super::access`] of the first key. Those of SET and BITFIELD depend on the options.
+    #[inline]
+    pub(crate) fn access_with(&self, args: Args<'_>) -> u32 {
+        if self.access & VARIABLE_FLAGS == 0 {
+            return self.access;
+        }
+        match self.command() {
+            Some(Command::Set) if !args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"GET")) => OW | UPDATE,
+            _ if self.access_class(args) == Some(Access::Read) => RO | ACCESS,
+            _ => RW | ACCESS | UPDATE,
+        }
+    }
+
+    /// The index of each key among the arguments, and its bits of [`super::access`]. The arity must be right. A command
+    /// with a wrong number of keys has none, and fails.
+    pub(crate) fn key_accesses(&self, args: Args<'_>) -> SmallVec<[(usize, u32); 4]> {
+        let positions = match self.route {
+            _ if self.access == NOT_KEY => SmallVec::new(),
+            Route::Script => {
+                (scripts::KEY_ARGUMENT..).take(scripts::declared_keys(args).map_or(0, <[_]>::len)).collect()
+            }
+            _ => self.keys_in(args).unwrap_or_default(),
+        };
+        let first = self.access_with(args);
+        let (first, others) = match self.several_keys().map(|several| (several.usage, several.layout)) {
+            Some((_, KeyLayout::StoreOption)) if positions.len() > 1 => (OW | UPDATE, RO | ACCESS),
+            Some((KeyUsage::Combine, _)) => (first, RO | ACCESS),
+            Some((KeyUsage::SameOnly, _)) if self.is_on_collection() => (first, RW | INSERT),
+            Some((KeyUsage::SameOnly, _)) => (first, OW | UPDATE),
+            Some((KeyUsage::FirstNonEmpty, _)) | None => (first, first),
+        };
+        positions.into_iter().enumerate().map(|(index, at)| (at, if index == 0 { first } else { others })).collect()
+    }
+}

@@ -1,0 +1,170 @@
+//! The users as the cores see them, requests to change them, and the log of denied requests.
+//!
+//! Invariant: a table is stored before it is published.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use annulus_cluster::control_plane::users::{UserName, UserTable};
+
+use crate::config::ConfigLimits;
+use crate::node::files::users_file::StoredUsers;
+
+/// Equal denials within this time share an entry.
+const LOG_GROUPING_MS: u64 = 60_000;
+
+/// A user's number in messages between cores: a hash of its name.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct UserId(pub(crate) u64);
+
+impl UserId {
+    /// Stands for any user that may do everything.
+    pub(crate) const UNRESTRICTED: Self = Self(0);
+
+    pub(crate) fn of(name: &[u8]) -> Self {
+        let hash = blake3::hash(name);
+        Self(u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes")).max(1))
+    }
+}
+
+/// A client's request to change users.
+#[derive(Clone, PartialEq, Eq)]
+pub struct UserChange {
+    /// Returned with the result, to the same core.
+    pub token: u64,
+    pub(crate) action: UserAction,
+    /// The hash of the node's `requirepass`, with which `default` begins.
+    pub(crate) default_password: Option<[u8; 32]>,
+    /// Whether a user may be enabled without a password.
+    pub(crate) allows_nopass: bool,
+}
+
+impl std::fmt::Debug for UserChange {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("UserChange").field("token", &self.token).finish_non_exhaustive()
+    }
+}
+
+/// The kinds of change. It has no debug form, because rules have passwords.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum UserAction {
+    /// ACL SETUSER.
+    Set { name: UserName, rules: Vec<Vec<u8>> },
+    /// ACL DELUSER.
+    Delete(Vec<UserName>),
+    /// The text of an ACL file.
+    Import(Vec<u8>),
+}
+
+/// One version of the users.
+#[derive(Debug, Default)]
+pub(crate) struct PublishedUsers {
+    pub(crate) version: u64,
+    pub(crate) stored: StoredUsers,
+    pub(crate) names: BTreeMap<UserId, UserName>,
+}
+
+/// Why a request was denied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DenialReason {
+    Command,
+    Key,
+    Auth,
+    Channel,
+}
+
+/// The properties that equal denials share.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Denied {
+    pub(crate) reason: DenialReason,
+    /// `toplevel`, `multi` or `lua`.
+    pub(crate) context: &'static str,
+    /// The command, key or channel.
+    pub(crate) object: Vec<u8>,
+    pub(crate) user: Vec<u8>,
+}
+
+/// An entry of ACL LOG.
+#[derive(Debug, Clone)]
+pub(crate) struct LogEntry {
+    pub(crate) id: u64,
+    pub(crate) denied: Denied,
+    pub(crate) count: u64,
+    /// The last client, as CLIENT INFO shows it.
+    pub(crate) client: String,
+    pub(crate) created_ms: u64,
+    pub(crate) updated_ms: u64,
+}
+
+/// The newest denials, and the numbers of all.
+#[derive(Debug, Default)]
+pub(crate) struct DenialLog {
+    /// The newest comes first.
+    pub(crate) entries: VecDeque<LogEntry>,
+    /// By [`DenialReason`].
+    pub(crate) counts: [u64; 4],
+    next_id: u64,
+}
+
+impl DenialLog {
+    pub(crate) fn add(&mut self, denied: Denied, client: String, now_ms: u64) {
+        self.counts[denied.reason as usize] += 1;
+        let is_same = |entry: &LogEntry| entry.denied == denied && now_ms.abs_diff(entry.updated_ms) <= LOG_GROUPING_MS;
+        let entry = match self.entries.iter().position(is_same).and_then(|at| self.entries.remove(at)) {
+            Some(same) => LogEntry { count: same.count + 1, client, updated_ms: now_ms, ..same },
+            None => {
+                self.next_id += 1;
+                LogEntry { id: self.next_id - 1, denied, count: 1, client, created_ms: now_ms, updated_ms: now_ms }
+            }
+        };
+        self.entries.push_front(entry);
+        self.entries.truncate(ConfigLimits::ACL_LOG_ENTRIES);
+    }
+}
+
+/// The node's users.
+#[derive(Debug, Default)]
+pub struct SharedUsers {
+    version: AtomicU64,
+    published: Mutex<Arc<PublishedUsers>>,
+    are_awaited: AtomicBool,
+    log: Mutex<DenialLog>,
+}
+
+impl SharedUsers {
+    /// Makes the cores use these users from their next event-loop iteration on.
+    pub fn publish(&self, stored: StoredUsers) {
+        let names = stored.table.iter().map(|(name, _)| (UserId::of(name), Arc::clone(name))).collect();
+        let mut published = self.published.lock().expect("a panic ends the process");
+        *published = Arc::new(PublishedUsers { version: published.version + 1, stored, names });
+        self.version.store(published.version, Ordering::Release);
+    }
+
+    pub(crate) fn get(&self) -> Arc<PublishedUsers> {
+        Arc::clone(&self.published.lock().expect("a panic ends the process"))
+    }
+
+    /// A copy of the table.
+    pub fn table(&self) -> UserTable {
+        self.get().stored.table.clone()
+    }
+
+    #[inline]
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Whether the node still waits for the other members' users, and so lets no client in.
+    pub fn are_awaited(&self) -> bool {
+        self.are_awaited.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_awaited(&self, are_awaited: bool) {
+        self.are_awaited.store(are_awaited, Ordering::Release);
+    }
+
+    pub(crate) fn log(&self) -> MutexGuard<'_, DenialLog> {
+        self.log.lock().expect("a panic ends the process")
+    }
+}

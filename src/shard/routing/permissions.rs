@@ -1,0 +1,76 @@
+//! Checks a client's commands against its user, and passes changes of users on.
+
+use annulus_engine::Disk;
+use annulus_net::resp::writer;
+
+use super::dispatch::Dispatch;
+use crate::commands::acl::user::Denial;
+use crate::commands::table::{Command, Row};
+use crate::commands::{Args, client, transactions};
+use crate::node::shared::admin_request::NotDone;
+use crate::node::shared::users::{DenialReason, Denied, UserAction, UserChange};
+use crate::shard::core::Lone;
+
+impl<D: Disk> Dispatch<'_, D> {
+    /// Why the client may not run a command whose arity is right.
+    #[inline]
+    pub(super) fn denial(&self, row: &Row, args: Args<'_>) -> Option<Denial> {
+        self.requester.client.restricted_user()?.check(row, args).err()
+    }
+
+    /// Adds a denial to ACL LOG, and returns its error reply.
+    #[cold]
+    pub(super) fn log_denial(&self, denial: Denial, context: &'static str, row: &Row, args: Args<'_>) -> String {
+        let (client, now_ms) = (&self.requester.client, self.core.now.unix_ms);
+        let denied = Denied::new(denial.reason, context, denial.object(row, args), client.user_name());
+        self.core.node.users.log().add(denied, client::line(client, now_ms), now_ms);
+        format!("NOPERM {}", denial.text(client.user_name(), row))
+    }
+
+    /// Refuses a command that the client has just sent.
+    #[cold]
+    pub(super) fn deny(&mut self, denial: Denial, row: &Row, args: Args<'_>) {
+        let is_queued = transactions::open(&mut self.requester.client).is_some();
+        let text = self.log_denial(denial, if is_queued { "multi" } else { "toplevel" }, row, args);
+        match row.command() {
+            Some(Command::Exec) => self.refuse(&format!("EXECABORT Transaction discarded because of: {text}")),
+            _ => self.refuse(&text),
+        }
+    }
+
+    /// The reply to a queued command that the user has lost the right to since.
+    pub(super) fn denial_at_exec(&self, row: &Row, args: Args<'_>) -> Option<Vec<u8>> {
+        let (denial, mut reply) = (self.denial(row, args)?, Vec::new());
+        self.log_denial(denial, "multi", row, args);
+        let reason = match denial.reason {
+            DenialReason::Key => "touch the specified keys",
+            DenialReason::Channel => "access one of the channels used as arguments",
+            DenialReason::Command | DenialReason::Auth => "execute the command or subcommand",
+        };
+        let text = format!(
+            "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is \
+             no longer allowed for the following reason: no permission to {reason}"
+        );
+        writer::error(&mut reply, &text);
+        Some(reply)
+    }
+
+    /// Sends a change of users off when the client's earlier commands have ended. Its later ones wait for the result.
+    pub(super) fn change_users(&mut self, change: UserChange) {
+        if !self.routing.may_operate() {
+            return self.refuse(&NotDone::Busy.to_string());
+        }
+        let shown = |name: &[u8]| name[..name.len().min(256)].escape_ascii().to_string();
+        let (what, users): (_, Vec<_>) = match &change.action {
+            UserAction::Set { name, .. } => ("set", vec![shown(name)]),
+            UserAction::Delete(names) => ("delete", names.iter().take(16).map(|name| shown(name)).collect()),
+            UserAction::Import(_) => ("import", Vec::new()),
+        };
+        let client = &self.requester.client;
+        tracing::info!(peer = %client.peer, by = shown(client.user_name()), what, ?users, "a change of users was requested");
+        let (to, protocol) = (self.requester.reserve(), self.requester.client.protocol);
+        let token = self.routing.begin_operation(to, protocol);
+        self.requester.run_alone(Lone::ChangeUsers(Box::new(UserChange { token, ..change })));
+        self.core.begin(self.requester.begin_alone());
+    }
+}

@@ -1,0 +1,119 @@
+//! Applies users and secrets to a core's connections: new clients, changed users, and the renewal of links.
+//!
+//! Invariant: a client's next command is checked against the users that were published when its iteration began.
+
+use annulus_cluster::base::ids::NodeId;
+use annulus_engine::Disk;
+use annulus_net::ring::ConnectionId;
+
+use super::Shard;
+use crate::commands::acl::{login, user::User};
+use crate::commands::client_state::ClientState;
+use crate::node::shared::subscriptions::Kind;
+use crate::node::shared::users::DenialReason;
+use crate::node::telemetry::metrics::Metric;
+use crate::peers::renewal;
+
+fn may_keep_subscriptions(user: &User, client: &ClientState) -> bool {
+    client.subscriptions.as_ref().is_none_or(|subscriptions| {
+        let may_keep = |kind| subscriptions.names(kind).iter().all(|name| user.may_listen(name, kind == Kind::Pattern));
+        Kind::ALL.into_iter().all(may_keep)
+    })
+}
+
+impl<D: Disk> Shard<D> {
+    /// Notes that a new client has TLS, and which name its certificate has proved.
+    pub(crate) fn on_encrypted(&mut self, connection: ConnectionId, certified_name: Option<&str>) {
+        let client = &mut self.clients.session(self.clients.of(connection)).requester.client;
+        client.is_encrypted = true;
+        let logs_in = self.core.node.config.security.tls.as_ref().is_some_and(|tls| tls.certificate_logs_in);
+        if let Some(name) = certified_name.filter(|_| logs_in) {
+            self.core.login(client).by_certificate(name);
+        }
+    }
+
+    /// Counts a connection that TLS has ended.
+    pub(crate) fn count_tls_failure(&mut self) {
+        self.core.counts.add(Metric::TlsFailures, 1);
+        self.core.unpublished = true;
+    }
+
+    /// Closes a client that has never logged in, to make room for a new one.
+    pub(super) fn displace_client(&mut self, id: u64) {
+        let found = self.clients.sessions.iter().find(|session| session.requester.client.id == id);
+        if let Some(index) = found.filter(|session| session.connection.is_some()).map(|session| session.requester.index)
+        {
+            self.core.counts.add(Metric::ConnectionsDisplaced, 1);
+            self.clients.close_now(&mut self.core, index);
+        }
+    }
+
+    #[inline]
+    pub(super) fn follow_users(&mut self) {
+        if self.core.users.refresh() {
+            self.apply_users();
+        }
+    }
+
+    /// Gives each client its user's new rules. Closes those whose user is deleted or whose login is void, and subscribers
+    /// that have lost a channel.
+    #[cold]
+    fn apply_users(&mut self) {
+        let (core, mut closing) = (&mut self.core, Vec::new());
+        for (index, session) in self.clients.sessions.iter_mut().filter(|(_, session)| session.connection.is_some()) {
+            let client = &mut session.requester.client;
+            if client.user.is_none() && client.may_be_rescued(&core.node.config) {
+                continue;
+            }
+            match core.users.get(client.user_name()) {
+                Some(user) if login::outlasts(client, &user) && may_keep_subscriptions(&user, client) => {
+                    client.user = Some(user)
+                }
+                None if client.user.is_none() => {}
+                _ => {
+                    // No message may reach it any more, and no command that it has queued may run.
+                    core.forget_subscriptions((index, client));
+                    client.user = Some(User::without_rights(client.user_name()));
+                    closing.push(index);
+                }
+            }
+        }
+        for index in closing {
+            self.clients.close_after_replies(index);
+            self.unblock_session(index);
+        }
+    }
+
+    /// Renews the links after a reload of the secrets, and updates the metrics of links.
+    pub(super) fn tick_links(&mut self) {
+        let (core, peers) = (&mut self.core, &mut self.links.peers);
+        let reloads = core.node.secrets.reloads();
+        if std::mem::replace(&mut self.secret_reloads, reloads) != reloads {
+            peers.begin_renewal(core.now_us());
+        }
+        if peers.old_links() > 0 {
+            let view = &core.cluster.view;
+            let mut members: Vec<NodeId> = view.members.iter().map(|member| member.node).collect();
+            members.sort_unstable();
+            let partner = renewal::partner(&members, view.own, core.now.unix_ms);
+            peers.renew(core.now_us(), |node| partner == Some(node) || !members.contains(&node));
+        }
+        core.counts.set(Metric::LinksToRenew, peers.old_links() as u64);
+        core.counts.set(Metric::LinksPlain, peers.plain_links() as u64);
+    }
+
+    /// Updates the metrics of clients' security. It runs each second.
+    pub(super) fn count_security(&mut self) {
+        let core = &mut self.core;
+        let plain = self.clients.sessions.iter().filter(|session| !session.requester.client.is_encrypted).count();
+        core.counts.set(Metric::ConnectionsPlain, plain as u64);
+        if core.number == 0 {
+            let denials = core.node.users.log().counts;
+            let logins = denials[DenialReason::Auth as usize];
+            core.counts.set(Metric::LoginsFailed, logins);
+            core.counts.set(Metric::CommandsDenied, denials.iter().sum::<u64>() - logins);
+            let days = core.node.tls.as_ref().map(|tls| tls.days_left((core.now.unix_ms / 1000).cast_signed()));
+            core.counts.set(Metric::TlsCertificateDays, days.unwrap_or(0));
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Users on two cores: every path by which a command can run is checked.
+
+use super::*;
+use crate::commands::table::{self, Route, Row, flag};
+
+/// A node, an administrator on core 0, and a client of the user `app` on core 1.
+fn node_with(rules: &str) -> (Cluster, usize, usize) {
+    let mut node = Cluster::new(2, 1 << 20);
+    let (admin, app) = (node.connect(0), node.connect(1));
+    node.expect(admin, &format!("ACL SETUSER app on >secret {rules}"), &["+OK|"]);
+    node.expect(app, "AUTH app secret", &["+OK|"]);
+    (node, admin, app)
+}
+
+/// The shortest command of a row, with `1` for every argument.
+fn example(row: &Row) -> String {
+    let arguments = usize::from(row.arity.unsigned_abs()) - row.name.split('|').count();
+    format!("{}{}", row.name.replace('|', " "), " 1".repeat(arguments))
+}
+
+fn served_rows() -> impl Iterator<Item = &'static Row> {
+    table::served()
+        .flat_map(|row| row.subcommands.is_empty().then_some(row).into_iter().chain(row.served_subcommands()))
+}
+
+/// Tries a command directly, in a transaction and in a script.
+fn assert_denied_everywhere(node: &mut Cluster, app: usize, row: &Row, command: &str) {
+    assert!(node.ask(app, command)[0].starts_with("-NOPERM "), "{command}");
+    let replies = node.ask(app, &format!("MULTI; {command}; EXEC"));
+    assert!(replies[1].starts_with("-NOPERM ") && replies[2].starts_with("-EXECABORT"), "{command}: {replies:?}");
+    if !row.has(flag::NOSCRIPT) {
+        let reply = &node.ask(app, &format!("EVAL return(redis.call(unpack(ARGV))) 1 own {command}"))[0];
+        assert!(reply.starts_with("-ERR ACL failure in script"), "{command}: {reply}");
+    }
+}
+
+#[test]
+fn every_command_is_denied_to_a_user_without_it() {
+    let (mut node, _, app) = node_with("~* &* +multi +exec +eval +select");
+    let is_given = |row: &Row| row.has(flag::NO_AUTH) || ["multi", "exec", "eval", "select"].contains(&row.name);
+    for database in ["SELECT 0", "SELECT 1"] {
+        node.expect(app, database, &["+OK|"]);
+        served_rows()
+            .filter(|row| !is_given(row))
+            .for_each(|row| assert_denied_everywhere(&mut node, app, row, &example(row)));
+    }
+}
+
+#[test]
+fn every_command_on_a_key_is_denied_to_a_user_without_that_key() {
+    let (mut node, _, app) = node_with("~own +@all");
+    let has_key = |row: &Row| row.key_argument().is_some() || row.keys.is_some() && row.route != Route::Messages;
+    for database in ["SELECT 0", "SELECT 1"] {
+        node.expect(app, &format!("{database}; SET own 1"), &["+OK|", "+OK|"]);
+        for row in served_rows().filter(|row| has_key(row)) {
+            let command = example(row) + if row.route == Route::Script { " 1" } else { "" };
+            assert_denied_everywhere(&mut node, app, row, &command);
+        }
+    }
+}
+
+#[test]
+fn a_change_reaches_queued_and_blocked_commands() {
+    let (mut node, admin, app) = node_with("~* +@all");
+    node.expect(app, "MULTI; SET a 1; SET b 1", &["+OK|", "+QUEUED|", "+QUEUED|"]);
+    node.expect(admin, "ACL SETUSER app resetkeys ~a ~list", &["+OK|"]);
+    assert!(node.ask(app, "EXEC")[0].starts_with("*2|+OK|-NOPERM ACLs rules changed"));
+    node.expect(app, "BLPOP list 0", &[]);
+    node.expect(admin, "ACL SETUSER app resetkeys; RPUSH list 1", &["+OK|", ":1|"]);
+    assert_eq!(node.replies(app), ["-NOPERM No permissions to access a key|"]);
+    node.expect(admin, "LLEN list; EXISTS b", &[":1|", ":0|"]);
+}
+
+#[test]
+fn a_deleted_user_and_a_subscriber_without_its_channel_are_closed() {
+    for change in ["ACL DELUSER app", "ACL SETUSER app resetchannels &other"] {
+        let (mut node, admin, app) = node_with("&news* +@all");
+        assert!(node.ask(app, "PSUBSCRIBE news?")[0].starts_with("-NOPERM"));
+        node.ask(app, "SUBSCRIBE news1");
+        assert_eq!(node.ask(admin, &format!("{change}; PUBLISH news1 secret")).len(), 2);
+        assert!(node.replies(app).is_empty() && !node.ask(admin, "CLIENT LIST")[0].contains("user=app"), "{change}");
+    }
+}
+
+#[test]
+fn a_new_password_ends_no_connection_but_a_new_user_of_the_same_name_does() {
+    let (mut node, admin, app) = node_with("+@all");
+    node.expect(admin, "ACL SETUSER app resetpass >new; CLIENT KILL USER root", &["+OK|", "-ERR No such user 'root'|"]);
+    node.expect(app, "PING", &["+PONG|"]);
+    node.expect(admin, "ACL DELUSER app; ACL SETUSER app on >secret +@all", &[":1|", "+OK|"]);
+    assert!(!node.ask(admin, "CLIENT LIST")[0].contains("user=app"));
+}
+
+#[test]
+fn default_follows_requirepass_until_acl_changes_it() {
+    let (mut node, admin, _) = node_with("");
+    node.expect(admin, "CONFIG SET requirepass one; ACL SETUSER default >two -flushall", &["+OK|", "+OK|"]);
+    assert!(node.ask(admin, "CONFIG SET requirepass three")[0].contains("belongs to the cluster"));
+    assert!(node.ask(admin, "FLUSHALL")[0].starts_with("-NOPERM"));
+    let new = node.connect(1);
+    let wrong = "-WRONGPASS invalid username-password pair or user is disabled.|";
+    node.expect(new, "PING; AUTH three; AUTH nobody two", &["-NOAUTH Authentication required.|", wrong, wrong]);
+    node.expect(new, "AUTH one; AUTH two; ACL WHOAMI", &["+OK|", "+OK|", "$7|default|"]);
+}
+
+#[test]
+fn ranges_keyspaces_and_snapshots_obey_the_user() {
+    let (mut node, admin, app) = node_with("~cart:* %R~price:* +@all");
+    for (command, is_allowed) in [
+        ("DYN.RANGE [cart: (cart<", false),
+        ("DYN.RANGE [cart:a [cart:z", true),
+        ("DYN.RANGE [price:1 +", false),
+        ("DYN.PUT price:1 9", false),
+        ("DYN.GET price:1", true),
+        ("DYN.KEYSPACE other", false),
+        ("DYN.ADMIN KEYSPACE DROP cart:old:", true),
+        ("DYN.ADMIN KEYSPACE DROP price:", false),
+        ("DYN.ADMIN KEYSPACE DROP c", false),
+    ] {
+        assert_eq!(node.ask(admin, &format!("ACL DRYRUN app {command}")) == ["+OK|"], is_allowed, "{command}");
+    }
+    assert!(node.ask(app, "DYN.ADMIN SNAPSHOT /anywhere")[0].contains("snapshot-root"));
+}
+
+#[test]
+fn the_log_groups_denials_and_no_log_has_a_password_or_a_value() {
+    let (mut node, admin, app) = node_with("+set");
+    node.ask(admin, "CONFIG SET slowlog-log-slower-than 0; ACL SETUSER app >hunter2; AUTH app hunter3");
+    node.ask(app, "SET k hunter4; SET k hunter4");
+    let logs = node.ask(admin, "ACL LOG; SLOWLOG GET 100").concat();
+    assert!(logs.starts_with("*2|*20|$5|count|:2|$6|reason|$3|key|") && logs.contains("(redacted)"), "{logs}");
+    assert!(!logs.contains("hunter"), "{logs}");
+}
