@@ -8,6 +8,7 @@
 use std::borrow::Cow;
 use std::fs::{self, File};
 use std::io::Write;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use annulus_engine::{Key, RecordRef, object_record};
@@ -24,6 +25,9 @@ use crate::state::Partition;
 use crate::store::{Store, record_of};
 use crate::version::Version;
 
+/// A standalone node that had users does not start without this file.
+const USERS_FILE: &str = "users";
+
 /// Counts of the data copied and lost.
 #[derive(Default)]
 struct Counts {
@@ -39,8 +43,9 @@ pub fn run(source: &Path, destination: &Path, out: &mut dyn Write) -> Result<Ver
     let mut store = Store::open_with(source, |_| Scope { rescue: true, ..Scope::default() })?;
     create(source, destination)?;
     let mut findings = store.findings.clone();
-    if store.meta().is_some() {
-        let (from, to) = (source.join(node_meta::FILE_NAME), destination.join(node_meta::FILE_NAME));
+    let has_users = source.join(USERS_FILE).exists();
+    for name in [store.meta().map(|_| node_meta::FILE_NAME), has_users.then_some(USERS_FILE)].into_iter().flatten() {
+        let (from, to) = (source.join(name), destination.join(name));
         fs::copy(&from, &to).map_err(|error| Failure::io("copy", &from, error))?;
         sync(&to)?;
     }
@@ -75,7 +80,7 @@ fn create(source: &Path, destination: &Path) -> Result<(), Failure> {
         let what = format!("{} lies in the source, which is never written to", destination.display());
         return Err(Failure::Usage(what));
     }
-    fs::create_dir(destination).map_err(|error| match error.kind() {
+    fs::DirBuilder::new().mode(0o700).create(destination).map_err(|error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => {
             Failure::Usage(format!("{} exists; name a directory that does not", destination.display()))
         }

@@ -1,6 +1,7 @@
 //! What is sound is copied, into files that verify clean; and two sides are compared.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 
 use crate::support::*;
 use annulus_engine::sealed_run::{RUN_BLOCK_BYTES, Trailer};
@@ -29,6 +30,16 @@ fn a_sound_directory_is_copied_whole() {
     let roots = |path: &str| inspect(&["merkle", path]).expect(0).text;
     assert_eq!(roots(text(directory.path())), roots(text(&copy)));
     assert!(copy.join("node.meta").exists() && !copy.join("log-0003").exists());
+}
+
+#[test]
+fn the_copy_has_the_users_and_is_private() {
+    let (directory, scratch) = (directory(), TempDir::new().unwrap());
+    fs::write(directory.path().join("users"), "any bytes").unwrap();
+    let copy = scratch.path().join("copy");
+    inspect(&["salvage", text(directory.path()), text(&copy)]).expect(0);
+    assert_eq!(fs::read_to_string(copy.join("users")).unwrap(), "any bytes");
+    assert_eq!(fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o700);
 }
 
 #[test]
