@@ -31,6 +31,7 @@ mod restart;
 mod results;
 mod runner;
 mod scrape;
+mod security;
 mod server;
 mod suite;
 mod table;

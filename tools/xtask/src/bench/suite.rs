@@ -18,6 +18,7 @@ use super::results::Metric::{
     P999Us, QueueDepth, RecordReads, ResidentMib, Throughput,
 };
 use super::results::Results;
+use super::security;
 use super::server::{Product, Setup};
 use super::verdict;
 use super::zones;
@@ -203,6 +204,10 @@ pub const SUITES: &[Suite] = &[
     Suite {
         verdict: commands::verdict,
         ..suite("commands", "Expiry, locks and counters beside a plain SET", commands::parts)
+    },
+    Suite {
+        verdict: security::verdict,
+        ..suite("security", "TLS for clients and encrypted links, beside plain connections", security::parts)
     },
     suite("restart", "From the start of the process to the first answered PING and GET", restart),
     suite("background", "A task that always wants to run on the node's core", background),
@@ -578,7 +583,7 @@ mod tests {
         let runs: usize = blocks(false).iter().map(runs_of).sum();
         // Measured, warm-up, settling and start; loading and the restarts have the rest.
         let seconds = runs as f64 * 3.0 * (4.0 + 0.3 + 0.4);
-        assert!(seconds < 50.0 * 60.0, "{seconds} s");
+        assert!(seconds < 52.0 * 60.0, "{seconds} s");
         assert!(blocks(true).iter().all(|block| block.keys <= 1_000_000));
     }
 }
