@@ -187,6 +187,16 @@ impl Host for Caller<'_, '_> {
         std::mem::swap(self.call.reply.out, out);
     }
 
+    fn may_call(&mut self, args: &[&[u8]]) -> Result<bool, &'static str> {
+        let row = table::resolve(args[0], args.get(1).copied());
+        let row = row.map_err(|_| "ERR Invalid command passed to redis.acl_check_cmd()")?;
+        if !row.check_arity(args.len()) {
+            return Err("ERR Wrong number of args for redis.acl_check_cmd()");
+        }
+        let id = self.call.scope.caller.user;
+        Ok(id == UserId::UNRESTRICTED || self.users.by_id(id).is_some_and(|user| user.check(row, args).is_ok()))
+    }
+
     fn is_overdue(&mut self) -> bool {
         let now = thread_cpu_time();
         now.saturating_sub(*self.began.get_or_insert(now)) > if self.lacks_pages { VOID_RUN } else { self.time_max }

@@ -443,7 +443,11 @@ impl Row {
             (flag::FAST, category::FAST),
         ];
         let given = implied.iter().filter(|(flag, _)| self.has(*flag));
-        let categories = given.fold(self.own_categories, |sum, (_, implied)| sum | implied);
+        let mut categories = given.fold(self.own_categories, |sum, (_, implied)| sum | implied);
+        if categories & category::SCRIPTING != 0 {
+            // As in Redis, `+@read` allows no script.
+            categories &= !category::READ;
+        }
         if self.has(flag::FAST) { categories } else { categories | category::SLOW }
     }
 

@@ -38,6 +38,11 @@ pub trait Host {
     /// `out`.
     fn call(&mut self, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>);
 
+    /// Decides `redis.acl_check_cmd`: whether the script's user may run a command. The error is raised in the script.
+    fn may_call(&mut self, _args: &[&[u8]]) -> Result<bool, &'static str> {
+        Ok(true)
+    }
+
     /// Called every few thousand instructions, and at each tick of a [`Watchdog`]. `true` aborts the script.
     fn is_overdue(&mut self) -> bool;
 }

@@ -7,6 +7,7 @@
 //! Invariant: after a stop the host is not used again, and every function that catches errors raises the stop again.
 
 use crate::{Host, Protocol, watchdog};
+use annulus_net::resp::writer;
 use mlua::{BorrowedBytes, Error, Function, HookTriggers, Lua, Result, VmState};
 use smallvec::SmallVec;
 use std::cell::{Cell, RefCell};
@@ -21,6 +22,14 @@ const KEPT_REPLY_BYTES_MAX: usize = 16 << 10;
 
 /// The name and the arguments of a command.
 pub type Command = SmallVec<[BorrowedBytes; 6]>;
+
+/// A script's request to its host.
+pub enum Request {
+    /// `redis.call` or `redis.pcall`.
+    Call(Command),
+    /// `redis.acl_check_cmd`. The reply is 1, 0 or an error.
+    CheckPermission(Command),
+}
 
 /// Why a script must end, whatever errors it catches.
 #[derive(Clone, Copy)]
@@ -45,9 +54,9 @@ pub struct Run {
     steps_per_hook: Cell<u8>,
     steps: Cell<usize>,
     /// A scoped function, because that is the safe way to lend the host to functions that outlive the run.
-    /// The function runs `command` if there is one, and else tells whether the script is overdue.
+    /// The function serves `request` if there is one, and else tells whether the script is overdue.
     host: RefCell<Option<Function>>,
-    command: Cell<Option<Command>>,
+    request: Cell<Option<Request>>,
     reply: RefCell<Vec<u8>>,
 }
 
@@ -88,15 +97,23 @@ impl Run {
     }
 
     fn serve(&self, host: &mut dyn Host) -> bool {
-        let Some(command) = self.command.take() else { return host.is_overdue() };
+        let Some(request) = self.request.take() else { return host.is_overdue() };
+        let (Request::Call(command) | Request::CheckPermission(command)) = &request;
         let args: SmallVec<[&[u8]; 8]> = command.iter().map(|argument| &**argument).collect();
-        host.call(&args, self.protocol.get(), &mut self.reply.borrow_mut());
+        let reply = &mut self.reply.borrow_mut();
+        match request {
+            Request::Call(_) => host.call(&args, self.protocol.get(), reply),
+            Request::CheckPermission(_) => match host.may_call(&args) {
+                Ok(is_allowed) => writer::integer(reply, is_allowed.into()),
+                Err(text) => writer::error(reply, text),
+            },
+        }
         false
     }
 
-    fn use_host(&self, command: Option<Command>) -> Result<()> {
+    fn use_host(&self, request: Option<Request>) -> Result<()> {
         self.raise_stop()?;
-        self.command.set(command);
+        self.request.set(request);
         self.stop.set(match self.host.borrow().as_ref().map(|host| host.call(())) {
             Some(Ok(false)) => None,
             Some(Ok(true)) => Some(Stop::Overdue),
@@ -105,10 +122,10 @@ impl Run {
         self.raise_stop()
     }
 
-    /// Lets the host run a command, and gives the reply to `read`.
-    pub fn call<T>(&self, command: Command, read: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
+    /// Lets the host serve a request, and gives the reply to `read`.
+    pub fn call<T>(&self, request: Request, read: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
         self.spend(STEPS_PER_COMMAND)?;
-        let served = self.use_host(Some(command));
+        let served = self.use_host(Some(request));
         let mut reply = self.reply.take();
         let value = served.and_then(|()| read(&reply));
         if reply.capacity() <= KEPT_REPLY_BYTES_MAX {

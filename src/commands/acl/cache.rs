@@ -74,6 +74,12 @@ impl UserCache {
         Some(user)
     }
 
+    /// The newest version of the user that runs a script.
+    pub(crate) fn by_id(&mut self, id: UserId) -> Option<Arc<User>> {
+        self.refresh();
+        self.published.names.get(&id).cloned().and_then(|name| self.get(&name))
+    }
+
     /// Checks a script's call, and logs a denial. The error is the reply.
     pub(crate) fn check_in_script(
         &mut self,
@@ -82,9 +88,7 @@ impl UserCache {
         args: Args<'_>,
         now_ms: u64,
     ) -> Result<(), String> {
-        self.refresh();
-        let user = self.published.names.get(&caller.user).cloned().and_then(|name| self.get(&name));
-        let user = user.ok_or("ERR ACL failure in script: the user was deleted")?;
+        let user = self.by_id(caller.user).ok_or("ERR ACL failure in script: the user was deleted")?;
         user.check(row, args).map_err(|denial| {
             let client = format!("id={} cmd=eval user={}", caller.client, user.name.escape_ascii());
             self.shared.log().add(

@@ -166,6 +166,7 @@ fn categories_follow_from_flags() {
     assert_eq!(categories(b"get"), ["read", "string", "fast"]);
     assert_eq!(categories(b"flushall"), ["keyspace", "write", "slow", "dangerous"]);
     assert_eq!(categories(b"client"), ["slow"]);
+    assert_eq!(categories(b"eval_ro"), ["slow", "scripting"]);
     assert_eq!(categories(b"client|kill"), ["admin", "slow", "dangerous", "connection"]);
     assert_eq!(categories(b"blpop"), ["write", "list", "slow", "blocking"]);
     assert_eq!(names(flag::WRITE | flag::FAST, flag::NAMES).collect::<Vec<_>>(), ["write", "fast"]);

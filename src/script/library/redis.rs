@@ -4,7 +4,7 @@ use crate::failure::error_reply;
 use crate::native::{Library, Native, as_number};
 use crate::number::argument_text;
 use crate::reply::{self, tagged};
-use crate::run::Command;
+use crate::run::{Command, Request};
 use crate::{Protocol, sha, sha_to_hex};
 use annulus_net::resp::reader;
 use mlua::{BorrowedBytes, Result, Value};
@@ -29,8 +29,9 @@ const WRONG_ARGUMENTS: &str = "ERR wrong number or type of arguments";
 pub fn install(library: &Library<'_>) -> Result<()> {
     library.table.raw_set("REDIS_VERSION", VERSION)?;
     CONSTANTS.iter().try_for_each(|(name, value)| library.table.raw_set(*name, *value))?;
-    library.define("call", |native| call(native, |text| Err(error_reply(text))))?;
-    library.define("pcall", |native| call(native, |text| tagged(native.lua, "err", native.string(text)?)))?;
+    library.define("call", |native| ask(native, Request::Call, |text| Err(error_reply(text))))?;
+    library
+        .define("pcall", |native| ask(native, Request::Call, |text| tagged(native.lua, "err", native.string(text)?)))?;
     library.define("error_reply", error_table)?;
     library.define("status_reply", status_table)?;
     library.define("sha1hex", sha1hex)?;
@@ -38,12 +39,22 @@ pub fn install(library: &Library<'_>) -> Result<()> {
     library.define("setresp", set_protocol)?;
     library.define("set_repl", check_replication_flags)?;
     library.define("replicate_commands", |_| Ok(true))?;
-    library.define("acl_check_cmd", |_| Ok(true))?;
+    library.define("acl_check_cmd", check_permission)?;
     library.define("breakpoint", |_| Ok(false))?;
     library.define("debug", |_| Ok(()))
 }
 
-fn call(native: &Native<'_>, on_error: impl FnOnce(&[u8]) -> Result<Value>) -> Result<Value> {
+fn check_permission(native: &Native<'_>) -> Result<bool> {
+    let verdict = ask(native, Request::CheckPermission, |text| Err(error_reply(text)))?;
+    Ok(as_number(&verdict) == Some(1.0))
+}
+
+/// Sends the function's arguments to the host as a command.
+fn ask(
+    native: &Native<'_>,
+    request: impl FnOnce(Command) -> Request,
+    on_error: impl FnOnce(&[u8]) -> Result<Value>,
+) -> Result<Value> {
     if native.arguments.is_empty() {
         return on_error(b"ERR Please specify at least one argument for this redis lib call");
     }
@@ -56,7 +67,9 @@ fn call(native: &Native<'_>, on_error: impl FnOnce(&[u8]) -> Result<Value>) -> R
         });
     }
     native.check_growth(0, command.iter().map(|argument| argument.len()).sum())?;
-    native.run.call(command, |reply| reader::read_error(reply).map_or_else(|| reply::read(native, reply), on_error))
+    native
+        .run
+        .call(request(command), |reply| reader::read_error(reply).map_or_else(|| reply::read(native, reply), on_error))
 }
 
 fn only_string(native: &Native<'_>) -> Option<BorrowedBytes> {

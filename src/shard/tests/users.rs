@@ -92,6 +92,23 @@ fn a_new_password_ends_no_connection_but_a_new_user_of_the_same_name_does() {
 }
 
 #[test]
+fn a_script_can_ask_what_its_user_may_do() {
+    let (mut node, admin, app) = node_with("~cart:* +@read +@scripting");
+    let script = |words: &str| format!("EVAL return(redis.acl_check_cmd(unpack(ARGV))) 0 {words}");
+    for (client, words, reply) in [
+        (app, "get cart:1", ":1|"),
+        (app, "get other", "$-1|"),
+        (app, "set cart:1 v", "$-1|"),
+        (admin, "set other v", ":1|"),
+        (admin, "nosuch", "-ERR Invalid command"),
+        (app, "get", "-ERR Wrong number"),
+    ] {
+        let replies = node.ask(client, &script(words));
+        assert!(replies[0].starts_with(reply), "{words}: {replies:?}");
+    }
+}
+
+#[test]
 fn default_follows_requirepass_until_acl_changes_it() {
     let (mut node, admin, _) = node_with("");
     node.expect(admin, "CONFIG SET requirepass one; ACL SETUSER default >two -flushall", &["+OK|", "+OK|"]);
