@@ -78,7 +78,9 @@ pub enum AdminError {
         error: ReplyError,
     },
     /// The password is missing or wrong.
-    #[error("{0} (give the password with --password-file or in {PASSWORD_VARIABLE})")]
+    #[error(
+        "{0} (give the password with --password-file or in {PASSWORD_VARIABLE}, and another user than default with --user)"
+    )]
     Password(String),
     /// The node answers with an error.
     #[error("{0}")]
@@ -89,6 +91,11 @@ pub enum AdminError {
 }
 
 impl AdminError {
+    /// Whether the node has refused the login, or the user's request.
+    pub(crate) fn is_denial(&self) -> bool {
+        matches!(self, Self::Password(_)) || matches!(self, Self::Refused(text) if text.starts_with("NOPERM"))
+    }
+
     /// The process' exit code.
     pub fn exit_code(&self) -> u8 {
         match self {
@@ -122,6 +129,16 @@ pub fn check_as(question: &Question, credentials: &Credentials) -> Result<(Strin
         return Err(AdminError::Refused(format!("{} runs an older build, which cannot tell", question.endpoint)));
     };
     Ok((if question.json { status.to_json() } else { text }, healthy == "yes"))
+}
+
+/// Whether a node still loads. It tells that without a login.
+pub(crate) fn is_loading(endpoint: &str, credentials: &Credentials) -> Result<bool, AdminError> {
+    let connector = credentials.connector().map_err(AdminError::Usage)?;
+    match Client::connect(endpoint, connector.as_ref(), CHECK_TIMEOUT)?.ask(&[b"INFO"]) {
+        Ok(info) => Ok(info.shown().contains("loading:1")),
+        Err(error) if error.is_denial() => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// `salvage KEY [DATABASE]` is a command on a key, and so no subcommand of DYN.ADMIN.

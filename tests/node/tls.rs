@@ -186,5 +186,11 @@ fn a_local_cluster_makes_its_certificates_and_the_load_generator_uses_them() {
         .current_dir(directory.path())
         .output();
     assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
+
+    std::fs::write(directory.path().join("users.acl"), "user default off\n").expect("it can be written");
+    assert!(admin(port, directory.path(), "--cacert ca.crt users import users.acl").status.success());
     cluster.interrupt();
+    let mut locked = LocalCluster::start_with(directory.path(), port, 1, "--tls");
+    assert!(locked.ready.starts_with("ready nodes=1 |"), "{}", locked.ready);
+    locked.interrupt();
 }

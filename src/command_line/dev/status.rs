@@ -16,6 +16,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// A status counts as current for this long.
 const FRESH: Duration = Duration::from_secs(2);
 
+const LOCKED: &str = "locked";
+
 /// The status that a node last reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Standing {
@@ -58,13 +60,23 @@ impl Standing {
     pub fn ask(endpoint: SocketAddr, credentials: &Credentials) -> Option<Self> {
         let words = vec!["status".to_owned()];
         let question = Question { endpoint: endpoint.to_string(), password_file: None, json: true, words };
-        let reply = admin::run_as(&question, credentials).ok()?;
-        Self::of(&serde_json::from_str(&reply).ok()?)
+        match admin::run_as(&question, credentials) {
+            Ok(reply) => Self::of(&serde_json::from_str(&reply).ok()?),
+            Err(error) if error.is_denial() && !admin::is_loading(&question.endpoint, credentials).ok()? => {
+                Some(Self { phase: LOCKED.to_owned(), members: 0, members_up: 0, keys: 0, quorums: [0; 3] })
+            }
+            Err(_) => None,
+        }
     }
 
-    /// Whether it serves in a cluster of `nodes`, all of which it sees.
+    /// Whether it serves, but does not show its status to `default`. Its numbers are unknown.
+    pub fn is_locked(&self) -> bool {
+        self.phase == LOCKED
+    }
+
+    /// Whether it serves in a cluster of `nodes`, all of which it sees as far as is known.
     pub fn is_complete(&self, nodes: usize) -> bool {
-        self.phase == "ready" && [self.members, self.members_up] == [nodes as u64; 2]
+        self.is_locked() || self.phase == "ready" && [self.members, self.members_up] == [nodes as u64; 2]
     }
 }
 
@@ -116,6 +128,7 @@ pub(super) fn table(rows: &[Row]) -> String {
     for (number, row) in rows.iter().enumerate() {
         let process = row.process.map_or_else(|| "-".to_owned(), |id| id.to_string());
         let (state, members, keys) = match (&row.standing, row.process) {
+            (Some(said), Some(_)) if said.is_locked() => (LOCKED, "-".to_owned(), "-".to_owned()),
             (Some(said), Some(_)) => {
                 (said.phase.as_str(), format!("{}/{}", said.members_up, said.members), said.keys.to_string())
             }

@@ -320,10 +320,12 @@ fn wait_complete(shared: &Mutex<Cluster>, watch: &Watch, stop: &AtomicBool) -> R
         let standings: Vec<_> = (0..nodes).filter_map(|node| watch.of(node)).collect();
         if standings.len() == nodes && standings.iter().all(|standing| standing.is_complete(nodes)) {
             let [copies, read, write] = standings[0].quorums;
+            let quorums =
+                if standings[0].is_locked() { String::new() } else { format!(" N={copies} R={read} W={write}") };
             let port = lock().options.base_port;
             let tls = Certificates::in_use(&lock().options).map(|files| files.authority);
             let tls = tls.map_or_else(String::new, |path| format!(" --tls --cacert {}", path.display()));
-            say(&format!("ready nodes={nodes} N={copies} R={read} W={write} | redis-cli -c -p {port}{tls}"));
+            say(&format!("ready nodes={nodes}{quorums} | redis-cli -c -p {port}{tls}"));
             return Ok(true);
         }
         std::thread::sleep(LOOK);
