@@ -69,7 +69,9 @@ impl Node {
             let renews = if self.secrets.replace(secrets)? { ", and renews its links" } else { ", as before" };
             Ok(format!("the node uses {count}{renews}"))
         });
-        let results: Vec<Result<String, String>> = certificate.into_iter().chain(secrets).collect();
+        let mut results: Vec<Result<String, String>> = certificate.into_iter().chain(secrets).collect();
+        // A reply begins with its errors.
+        results.sort_by_key(Result::is_ok);
         let texts: Vec<&str> =
             results.iter().map(|result| result.as_ref().unwrap_or_else(|error| error).as_str()).collect();
         let (text, mut reply) = (texts.join("; "), Vec::new());

@@ -41,6 +41,20 @@ fn a_change_holds_on_nodes_that_return_join_or_have_a_damaged_file() {
 }
 
 #[test]
+fn a_returning_member_refuses_no_client_while_it_asks_for_the_users() {
+    let mut cluster = Cluster::start("users-wait", 2);
+    wait_until("a user", || cluster.client(0).words("ACL SETUSER app on >two").error().is_none());
+    (0..2).for_each(|number| cluster.kill(number));
+    let _node = cluster.options(0).spawn();
+    wait_until("the end of the wait", || {
+        let reply = Client::try_connect(cluster.places[0].port).and_then(|mut client| client.try_command(&[b"PING"]));
+        let error = reply.as_ref().ok().and_then(Reply::error);
+        assert!(!error.is_some_and(|error| error.contains("users")), "{error:?}");
+        reply.is_ok() && error.is_none()
+    });
+}
+
+#[test]
 fn a_standalone_node_keeps_its_users_and_starts_without_them_only_for_a_rescue() {
     let directory = Directory::new("users-alone");
     let options = Options::new(directory.path());
@@ -53,6 +67,8 @@ fn a_standalone_node_keeps_its_users_and_starts_without_them_only_for_a_rescue()
     wait_until("the failure to be logged", || node.said().matches("a login has failed").count() == 1);
     node.stop();
     std::fs::remove_file(directory.path().join("users")).expect("it is there");
+    let checked = Command::new(binary()).args(["check", "--data"]).arg(directory.path()).output().expect("it runs");
+    assert!(String::from_utf8_lossy(&checked.stdout).contains("`users` is missing"), "{checked:?}");
     let (status, said) = options.start_refused();
     assert!(status.code() == Some(1) && said.contains("`users` is missing") && said.contains("--rescue"), "{said}");
     let mut node = options.clone().argument("--rescue").start();
@@ -131,6 +147,8 @@ fn verdicts_equal_those_of_redis() {
         let arguments = (row.name.split('|').count()..row.arity.unsigned_abs().into()).zip(1..);
         arguments.fold(row.name.replace('|', " "), |command, (_, number)| format!("{command} k{number}"))
     });
+    // Redis 7.2 checks no key of a PFMERGE without sources, and its versions differ on `@blocking` for WAIT and WAITAOF.
+    let examples = examples.filter(|command| command != "pfmerge k1" && !command.starts_with("wait"));
     let commands: Vec<String> = examples.chain(WITH_OPTIONS.split(';').map(str::to_owned)).collect();
     let of_keys =
         ["", "%R~*", "%W~*", "%R~k1 ~k2 ~k3 &k1", "%W~k1 ~k2 ~k3", "~k1 %R~k2 %R~k3", "~k1 %W~k2 %W~k3", "~k1"];

@@ -116,9 +116,11 @@ impl Authorities {
     }
 }
 
-/// Removes the indentation of text that was pasted from YAML, and the byte-order marks of files that were joined.
+/// Removes the indentation of text that was pasted from YAML. Separates files that were joined without a line break, and
+/// removes their byte-order marks.
 fn trim_lines(text: &str) -> String {
-    text.lines()
+    text.replace("-----BEGIN", "\n-----BEGIN")
+        .lines()
         .flat_map(|line| [line.trim_matches(|one: char| one.is_whitespace() || one == '\u{feff}'), "\n"])
         .collect()
 }

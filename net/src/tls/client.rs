@@ -36,6 +36,10 @@ impl Connector {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
                 io::Error::other("it closed the connection during the TLS handshake: does it have a certificate?")
             }
+            // `openssl req -x509` marks a self-signed certificate so.
+            _ if error.to_string().contains("CaUsedAsEndEntity") => io::Error::other(
+                "its certificate is marked as an authority: issue it with `-addext basicConstraints=critical,CA:FALSE`",
+            ),
             kind => io::Error::new(kind, format!("TLS handshake: {error}")),
         })?;
         Ok(Stream { socket, session: Some(session), input: input.into() })

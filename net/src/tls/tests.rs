@@ -20,9 +20,13 @@ fn keys_of_every_format_and_chains_in_any_order_are_read() {
     assert!(expected.names("localhost") && expected.names("127.0.0.1") && !expected.names("example.org"));
     let key = fixture("rsa.pkcs1");
     let with_text = format!("subject=CN = root\n{root}\nBag Attributes\n{key}\u{feff}{leaf}\n# the issuer\n{middle}");
-    for text in
-        [format!("{root}{middle}{leaf}{key}"), with_text.replace('\n', "\r\n"), with_text.replace('\n', " \n    ")]
-    {
+    let joined = [&leaf, &middle, &root, &key].map(|text| text.trim_end()).concat();
+    for text in [
+        joined,
+        format!("{root}{middle}{leaf}{key}"),
+        with_text.replace('\n', "\r\n"),
+        with_text.replace('\n', " \n    "),
+    ] {
         assert_eq!(CertificateChain::parse(&text, &text).unwrap().key.cert, expected.key.cert);
     }
     assert!(CertificateChain::parse(&fixture("ec.crt"), &fixture("ec.sec1")).is_ok());

@@ -12,6 +12,7 @@ use rustix::fs::{Access, access, statfs, statvfs};
 use super::data_lock::{DataLock, LockError};
 use super::{Finding, Ports};
 use crate::config::{Config, Durability};
+use crate::node::files::users_file;
 use crate::node_meta::{self, MetaError, NodeMeta, inventory};
 
 /// Unit of direct I/O.
@@ -47,6 +48,8 @@ pub(super) fn findings(config: &Config, ports: Ports) -> Vec<Finding> {
     let is_new = matches!(meta, Ok(None));
     if let Ok(Some(meta)) = &meta {
         findings.push(files(&config.data, meta));
+        // `annulus serve` reads the users itself.
+        findings.extend((ports == Ports::Probe).then(|| lost_users(config, meta)).flatten());
     }
     findings.push(format(meta));
     let space = statvfs(&directory).map(|answer| Space {
@@ -161,6 +164,20 @@ fn forbidden(directory: &Path) -> io::Result<Option<PathBuf>> {
         }
     }
     Ok(None)
+}
+
+/// Reports a file of users that is damaged or missing.
+fn lost_users(config: &Config, meta: &NodeMeta) -> Option<Finding> {
+    let text = match users_file::read(&config.data) {
+        Ok(None) if meta.cluster.has_users => format!("the file `users` is missing from {}", config.data.display()),
+        Ok(_) => return None,
+        Err(error) => error.to_string(),
+    };
+    Some(if meta.cluster.has_others || config.security.rescue {
+        Finding::warn("users", text, "the node starts, and takes the users from the other members, if there are any")
+    } else {
+        Finding::fail("users", text, "copy it from a snapshot, or start with --rescue and define the users again")
+    })
 }
 
 /// Checks that all of the node's files exist and are accessible.

@@ -65,6 +65,10 @@ fn edit(change: &UserChange, mut user: User, rules: &[impl AsRef<[u8]>]) -> Resu
     if has_spaces(&user.name) {
         return Err("Usernames can't contain spaces or null characters".to_owned());
     }
+    if user.name.is_empty() {
+        // ACL LIST would show its first rule as its name.
+        return Err("Usernames can't be empty".to_owned());
+    }
     user.apply_all(rules)?;
     if user.is_enabled && user.has_nopass && !change.allows_nopass {
         return Err(NOPASS.to_owned());
@@ -78,6 +82,7 @@ fn import(change: &UserChange, text: &[u8]) -> Result<Vec<UserEdit>, String> {
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
         let result = match &words(line).collect::<Vec<_>>()[..] {
             [] | [[b'#', ..], ..] => continue,
+            words if words.contains(&&b"#"[..]) => Err("a comment needs a line of its own".to_owned()),
             [b"user", name, rules @ ..] if names.insert(*name) => edit(change, User::new((*name).into()), rules),
             [b"user", name, ..] => Err(format!("the user '{}' is defined twice", name.escape_ascii())),
             _ => Err("it does not begin with `user NAME`".to_owned()),

@@ -119,6 +119,7 @@ fn a_file_is_imported_whole_or_not_at_all() {
         ("\nrequirepass x", "line 2: it does not begin"),
         ("user a +what", "line 1: Error in ACL SETUSER modifier '+what'"),
         ("user a on nopass", "needs a password"),
+        ("user a on # the shop", "line 1: a comment needs a line of its own"),
         ("", "no line"),
     ] {
         assert!(import(text).unwrap_err().contains(error), "{text}");

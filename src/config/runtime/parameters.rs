@@ -125,6 +125,7 @@ const PARAMETERS: &[Parameter] = &[
             read_count(value, 0, Limits::SLOWLOG_ENTRIES_MAX).map(|value| runtime.slowlog_entries_max = value)
         },
     ),
+    fixed("snapshot-root", |config, _| security(config, "snapshot-root"), RESTART),
     hot(
         "tcp-keepalive",
         |_, runtime| runtime.tcp_keepalive_s.to_string(),

@@ -30,8 +30,10 @@ pub(crate) fn read_pem(setting: &str, path: &Path) -> Result<String, String> {
         .map_err(|it| failed(&it))?;
     match bytes[..] {
         _ if bytes.len() as u64 > FILE_BYTES_MAX => Err(failed(&"it has more than 4 MiB")),
-        // An ASN.1 sequence of more than 127 bytes.
-        [0x30, 0x81..=0x83, ..] => Err(failed(&"it is DER or PKCS#12: convert it to PEM with openssl")),
+        // An ASN.1 sequence of more than 127 bytes, or a shorter one that begins with a key's version.
+        [0x30, 0x81..=0x83, ..] | [0x30, _, 0x02, 0x01, ..] => {
+            Err(failed(&"it is DER or PKCS#12: convert it to PEM with openssl"))
+        }
         // The text around the sections may be in any encoding.
         _ => Ok(text_file::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned())),
     }
