@@ -126,7 +126,11 @@ fn clients_that_never_log_in_cannot_hold_all_connections() {
     wait_until("a login", || {
         node.client().try_command(&[b"AUTH", b"secret"]).is_ok_and(|reply| reply.error().is_none())
     });
-    assert!(idle[0].read_to_end().is_ok());
+    // The cores accept at their own pace, so any of them may be the oldest.
+    let is_open = |client: &mut Client| {
+        client.try_command(&[b"PING"]).is_ok_and(|reply| reply.error().is_some_and(|text| text.starts_with("NOAUTH")))
+    };
+    wait_until("idle clients to be closed", || idle.iter_mut().map(is_open).filter(|is_open| *is_open).count() < 10);
     assert_eq!(admin.words("PING"), Reply::Simple("PONG".to_owned()));
 }
 

@@ -264,7 +264,7 @@ class Load(threading.Thread):
         super().__init__()
         self.label, self.stopped = f"py:load{number}", threading.Event()
         self.acknowledged, self.operations, self.errors, self.doubts = {}, 0, collections.Counter(), 0
-        self.broken = 0
+        self.broken = collections.Counter()
         self.gap_s = 0.0
         self.client = client
 
@@ -277,7 +277,7 @@ class Load(threading.Thread):
                 self.step(n)
             except redis.RedisError as error:
                 if isinstance(error, redis.ConnectionError) and isinstance(self.client, redis.Redis):
-                    self.broken += 1
+                    self.broken[f"{type(error).__name__} {error}"[:200]] += 1
                 else:
                     self.errors[f"{type(error).__name__} {error}"[:200]] += 1
             self.gap_s = max(self.gap_s, time.monotonic() - started)
@@ -351,7 +351,7 @@ def failures(label):
     for load in loads:
         check(not load.errors, f"{label} errors of {load.operations} operations: {dict(load.errors)}")
         check(load.doubts <= DOUBTS_MAX, f"{label} {load.doubts} writes in doubt")
-        check(load.broken <= BROKEN_MAX, f"{label} {load.broken} commands broken off")
+        check(load.broken.total() <= BROKEN_MAX, f"{label} commands broken off: {dict(load.broken)}")
         verify(load, label)
 
 
@@ -368,7 +368,7 @@ def verify(load, label):
     check(lost == 0, f"{label} {lost} acknowledged writes were not found")
     print(
         f"{load.label}: {load.operations} operations, {len(acknowledged)} writes acknowledged, {lost} lost, "
-        f"{load.doubts} in doubt, {load.broken} broken off, {sum(load.errors.values())} errors, longest operation {load.gap_s * 1000:.0f} ms"
+        f"{load.doubts} in doubt, {load.broken.total()} broken off, {sum(load.errors.values())} errors, longest operation {load.gap_s * 1000:.0f} ms"
     )
 
 

@@ -104,7 +104,10 @@ impl World {
                 _ if is_cut => {}
                 0..2 if loses => {}
                 2..6 => self.in_flight.push((from, to, message)),
-                _ => self.machines[to].users.on_message(id(from), users_body(&message).unwrap()).unwrap(),
+                _ => {
+                    let body = users_body(&message).expect("it is a message of users");
+                    self.machines[to].users.on_message(id(from), body).expect("it is well-formed");
+                }
             }
         }
     }
@@ -122,7 +125,7 @@ impl World {
         match users.advance_change(self.now_us, &members) {
             ChangeProgress::Idle | ChangeProgress::Waiting => {}
             ChangeProgress::Read => {
-                let (mut read, mut merged) = (change.take().unwrap(), users.table().clone());
+                let (mut read, mut merged) = (change.take().expect("a change is in progress"), users.table().clone());
                 merged.merge(&read.earlier);
                 if !self.purges && merged != *users.table() {
                     return Err("a read has missed an acknowledged change");
@@ -132,13 +135,13 @@ impl World {
                 {
                     let edits = [read.edit.clone()];
                     read.written = users.table().prepare(&edits, id(index), now.unix_ms).ok();
-                    users.write(now, &edits).unwrap();
+                    users.write(now, &edits).expect("no limit is reached");
                     *change = Some(read);
                 }
             }
             ChangeProgress::Stored => {
-                let Change { edit, written, .. } = change.take().unwrap();
-                self.acknowledged.merge(&written.unwrap());
+                let Change { edit, written, .. } = change.take().expect("a change is in progress");
+                self.acknowledged.merge(&written.expect("it was written"));
                 self.deleted.extend(edit.rules.is_none().then_some(edit.name));
             }
             ChangeProgress::NoQuorum | ChangeProgress::InDoubt => *change = None,
