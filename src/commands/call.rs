@@ -18,7 +18,7 @@ use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 use annulus_object::value::or_map::Addition;
 use annulus_object::value::tree::Missing;
-use annulus_object::value::{CollectionType, Element};
+use annulus_object::value::{self, CollectionType, Element};
 
 use super::Args;
 use super::acl::cache::ScriptCaller;
@@ -298,6 +298,11 @@ impl<'a> Call<'a> {
 
     /// Replaces the key, whatever it holds, by a packed collection. An empty one deletes the key.
     pub(crate) fn store(&mut self, packed: Vec<u8>) -> Result<(), Stop> {
+        let collection = value::collection_of(&packed).expect("the command has packed it");
+        let has_tags = matches!(collection.of_type(), CollectionType::Set | CollectionType::Hash);
+        if has_tags && packed.len() <= self.scope.value_bytes_max {
+            self.scope.note_added(collection.iter().map(|element| element.label), false);
+        }
         self.key.set_to_collection(packed, self.scope.value_bytes_max)
     }
 

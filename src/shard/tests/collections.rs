@@ -126,6 +126,15 @@ fn only_carts_are_written_without_a_majority() {
     assert_eq!(said[1], array(&["milk", "7", "rice", "1", "tea", "1"]));
 }
 
+#[test]
+fn a_stored_collection_outlasts_a_concurrent_delete() {
+    let (mut fleet, [minority, majority, _]) = split_carts("SADD cart:1 milk");
+    assert_eq!(fleet.ask(minority, "DEL cart:1"), [":1|"]);
+    assert_eq!(fleet.ask(majority, "SUNIONSTORE cart:1 cart:1"), [":1|"]);
+    fleet.heal();
+    assert_eq!(fleet.ask(majority, "DYN.CONSISTENCY R 3; SMEMBERS cart:1")[1], array(&["milk"]));
+}
+
 /// Cuts a client's node off at each step of an increment. Returns whether the increment ever counts twice.
 fn cut_increment_counts_twice() -> bool {
     (0..16).any(|turns| {
