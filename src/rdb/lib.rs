@@ -1,0 +1,37 @@
+//! The codec for the RDB files and DUMP payloads of Redis and Valkey. It opens no file and no socket.
+//!
+//! [`Reader`] and [`restore`] read every encoding of Redis up to RDB version 14 and of Valkey's version 80. [`Writer`]
+//! and [`dump`] write only the plain types, which both families load. The format is defined by `rdb.c` of each family.
+//!
+//! ```text
+//! file     header (opcode operands | type key value)* 0xFF CRC-64     reader.rs, writer.rs
+//! payload  type value version CRC-64                                  payload.rs
+//! value    decode.rs (kept), skip.rs (read past), encode.rs
+//!            packed/: listpack, ziplist, zipmap and intset, each inside one string
+//! string   a length and bytes, an integer, or LZF                     input.rs, lzf.rs
+//! ```
+//!
+//! RESTORE runs the decoder on a client's bytes inside a node, where a panic ends the process. The decoder therefore
+//! allocates by the bytes that it has read, never by an announced length, and each turn of a loop consumes a byte.
+
+mod collector;
+mod decode;
+mod encode;
+mod error;
+mod format;
+mod input;
+mod lzf;
+mod packed;
+mod payload;
+mod reader;
+mod skip;
+#[cfg(test)]
+mod tests;
+mod value;
+mod writer;
+
+pub use error::{PayloadError, ReadError};
+pub use payload::{dump, restore};
+pub use reader::{Entry, Reader};
+pub use value::{Limits, Unsupported, Value};
+pub use writer::Writer;
