@@ -12,6 +12,7 @@ mod dev_options;
 pub mod forget_missing;
 pub mod help;
 pub mod restore;
+pub mod transfer;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -56,6 +57,10 @@ pub enum Invocation {
     ForgetMissing(PathBuf),
     /// Run a local cluster, or send a command to a running one.
     Dev(crate::command_line::dev::Request),
+    /// Write the keys of RDB files into a cluster.
+    Import(Box<transfer::Import>),
+    /// Write a cluster's keys into an RDB file.
+    Export(Box<transfer::Export>),
     /// Print the version.
     Version,
     /// Print a shell's completion script.
@@ -134,6 +139,12 @@ enum Command {
     Admin(AdminFlags),
     /// Run a local cluster until Ctrl-C, and try failures on it
     Dev(dev_options::DevFlags),
+    /// Copy the keys of Redis' or Valkey's RDB files into a node or a cluster
+    #[command(after_help = "More: annulus help migration")]
+    Import(Box<transfer::Import>),
+    /// Write the keys of a node or a cluster as an RDB file, which Redis and Valkey load
+    #[command(after_help = "More: annulus help migration")]
+    Export(Box<transfer::Export>),
     /// Print the version and the commit
     Version,
     /// Print the completion script of a shell
@@ -350,6 +361,8 @@ pub fn parse_from(
         Command::Check(flags) => build(flags).map(Invocation::Check),
         Command::Admin(flags) => flags.invocation(),
         Command::Dev(flags) => Ok(Invocation::Dev(flags.request())),
+        Command::Import(import) => Ok(Invocation::Import(import)),
+        Command::Export(export) => Ok(Invocation::Export(export)),
         Command::Version => Ok(Invocation::Version),
         Command::Completions { shell } => Ok(Invocation::Completions(shell)),
         Command::Man { directory } => Ok(Invocation::Man(directory)),

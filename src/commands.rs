@@ -20,6 +20,7 @@ pub mod consistency;
 pub mod data;
 pub mod describe;
 pub(crate) mod draft;
+mod dump;
 pub mod dynamo;
 pub(crate) mod elements;
 pub mod error_replies;

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use annulus::command_line::admin::{self, Credentials, Question};
+use annulus::command_line::transfer::TransferError;
 use annulus::command_line::{self, Invocation};
 
 /// Many small buffers of like sizes come and go on every core; this allocator gives each thread its own.
@@ -54,6 +55,8 @@ fn main() -> ExitCode {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => fail(&error, error.exit_code()),
         },
+        Invocation::Import(import) => report_transfer(import.run()),
+        Invocation::Export(export) => report_transfer(export.run()),
         Invocation::Man(directory) => match command_line::write_man_pages(&directory) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
@@ -95,6 +98,13 @@ fn report(result: Result<String, impl std::fmt::Display>) -> ExitCode {
     match result {
         Ok(text) => print(&text, 0),
         Err(error) => fail(&error, command_line::EXIT_FAILED),
+    }
+}
+
+fn report_transfer(result: Result<String, TransferError>) -> ExitCode {
+    match result {
+        Ok(text) => print(&text, 0),
+        Err(error) => fail(&error, error.exit_code()),
     }
 }
 

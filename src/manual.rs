@@ -119,6 +119,8 @@ pub static PAGES: &[Page] = pages! {
         "crate, api";
     "backup" "How do I back up, and restore a node, a cluster or one key range?"
         "back up, restore, snapshot, key range, disaster recovery, drill, clone, image";
+    "migration" "How do I move my data in from Redis or Valkey, and out again?"
+        "move from redis, import, export, rdb";
     "monitoring" "Which metrics do I watch, and at which value do I act?"
         "alert, health, prometheus, slow";
     "metrics" "What do the metrics of clients and storage count?"

@@ -20,6 +20,7 @@ use std::time::Duration;
 use annulus_net::resp::reader::ReplyError;
 
 use crate::config::text_file;
+pub(crate) use client::open_stream;
 use client::{ANSWER_TIMEOUT, CHECK_TIMEOUT, Client};
 pub use credentials::Credentials;
 use value::Value;
@@ -91,6 +92,15 @@ pub enum AdminError {
 }
 
 impl AdminError {
+    /// The error for a node's error reply.
+    pub(crate) fn of_reply(text: String) -> Self {
+        if text.ends_with("needs TLS") {
+            return Self::Refused(format!("{text} (give --tls, or --cacert FILE)"));
+        }
+        let wants_password = text.starts_with("NOAUTH") || text.starts_with("WRONGPASS");
+        if wants_password { Self::Password(text) } else { Self::Refused(text) }
+    }
+
     /// Whether the node has refused the login, or the user's request.
     pub(crate) fn is_denial(&self) -> bool {
         matches!(self, Self::Password(_)) || matches!(self, Self::Refused(text) if text.starts_with("NOPERM"))
@@ -168,14 +178,19 @@ fn import_users(client: &mut Client, words: &[String]) -> Result<Value, AdminErr
     client.ask(&[b"DYN.ADMIN", b"USERS", b"IMPORT", text.as_bytes()])
 }
 
-fn ask(question: &Question, credentials: &Credentials, timeout: Duration) -> Result<Value, AdminError> {
-    let password = match &question.password_file {
+/// The password with which to log in; `None` for no login.
+pub(crate) fn password(file: Option<&Path>, credentials: &Credentials) -> Result<Option<Vec<u8>>, AdminError> {
+    let password = match file {
         Some(path) => Some(read_password(path)?),
         None => std::env::var_os(PASSWORD_VARIABLE).map(OsString::into_vec),
     };
-    let connector = credentials.connector().map_err(AdminError::Usage)?;
     // A named user may have no password.
-    let password = password.or(credentials.user().map(|_| Vec::new()));
+    Ok(password.or(credentials.user().map(|_| Vec::new())))
+}
+
+fn ask(question: &Question, credentials: &Credentials, timeout: Duration) -> Result<Value, AdminError> {
+    let password = password(question.password_file.as_deref(), credentials)?;
+    let connector = credentials.connector().map_err(AdminError::Usage)?;
     let greet = || {
         let mut client = Client::connect(&question.endpoint, connector.as_ref(), timeout)?;
         let mut hello: Vec<&[u8]> = vec![b"HELLO", b"3"];

@@ -156,6 +156,7 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
         why: "this node does not know the script",
         remedy: "send it with EVAL; client libraries do so by themselves",
     },
+    ErrorReply { begins: "BUSYKEY", why: "RESTORE has found its key", remedy: "add REPLACE, or use another key" },
     ErrorReply {
         begins: "NOTBUSY",
         why: "SCRIPT KILL found no script to end",

@@ -38,11 +38,12 @@ pub use readme::{check_readme, manual_tables, markdown};
 pub use refusals::Refusal;
 
 /// The rows by file, in the order in which COMMAND lists them.
-static ROWS: [&[Row]; 25] = [
+static ROWS: [&[Row]; 26] = [
     super::strings::ROWS,
     super::changes::ROWS,
     super::keys::ROWS,
     super::expiry::ROWS,
+    super::dump::ROWS,
     generic::ROWS,
     connection::ROWS,
     server::ROWS,

@@ -22,6 +22,7 @@ mod large_collections;
 mod loading;
 mod manual;
 mod messages;
+mod migration;
 mod missing_files;
 mod overload;
 mod paxos;

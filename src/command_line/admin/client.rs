@@ -36,12 +36,7 @@ pub(super) struct Client {
 impl Client {
     /// Connects to `HOST:PORT`, by whichever of the host's addresses answers. `timeout` applies to reads and writes.
     pub fn connect(endpoint: &str, tls: Option<&Connector>, timeout: Duration) -> Result<Self, AdminError> {
-        let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
-        let stream = connect(endpoint, timeout).and_then(|socket| match tls {
-            Some(tls) => tls.connect(socket, host),
-            None => Ok(Stream::plain(socket)),
-        });
-        let stream = stream.map_err(|error| AdminError::Connect { endpoint: endpoint.to_owned(), error })?;
+        let stream = open_stream(endpoint, tls, timeout)?;
         Ok(Self { endpoint: endpoint.to_owned(), stream, timeout, received: Vec::new() })
     }
 
@@ -74,15 +69,10 @@ impl Client {
     }
 
     fn judge(reply: &[u8]) -> Result<Value, AdminError> {
-        let Some(text) = reader::read_error(reply) else {
-            return Ok(Value::read(reply));
-        };
-        let text = String::from_utf8_lossy(text).into_owned();
-        if text.ends_with("needs TLS") {
-            return Err(AdminError::Refused(format!("{text} (give --tls, or --cacert FILE)")));
+        match reader::read_error(reply) {
+            Some(text) => Err(AdminError::of_reply(String::from_utf8_lossy(text).into_owned())),
+            None => Ok(Value::read(reply)),
         }
-        let wants_password = text.starts_with("NOAUTH") || text.starts_with("WRONGPASS");
-        Err(if wants_password { AdminError::Password(text) } else { AdminError::Refused(text) })
     }
 
     fn read_reply(&mut self, mut watch: Option<&mut dyn FnMut()>) -> Result<Vec<u8>, AdminError> {
@@ -117,11 +107,22 @@ impl Client {
     }
 }
 
+/// Connects as [`Client::connect`] does.
+pub(crate) fn open_stream(endpoint: &str, tls: Option<&Connector>, timeout: Duration) -> Result<Stream, AdminError> {
+    let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
+    let stream = connect(endpoint, timeout).and_then(|socket| match tls {
+        Some(tls) => tls.connect(socket, host),
+        None => Ok(Stream::plain(socket)),
+    });
+    stream.map_err(|error| AdminError::Connect { endpoint: endpoint.to_owned(), error })
+}
+
 fn connect(endpoint: &str, timeout: Duration) -> io::Result<TcpStream> {
     let mut last = io::Error::other("the host has no address");
     for address in endpoint.to_socket_addrs()? {
         match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT.min(timeout)) {
             Ok(stream) => {
+                stream.set_nodelay(true)?;
                 stream.set_read_timeout(Some(timeout))?;
                 stream.set_write_timeout(Some(timeout))?;
                 return Ok(stream);

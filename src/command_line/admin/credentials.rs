@@ -32,12 +32,12 @@ impl Credentials {
         Self { cacert: Some(cacert), cert: Some(cert), key: Some(key), ..Self::default() }
     }
 
-    pub(super) fn user(&self) -> Option<&str> {
+    pub(crate) fn user(&self) -> Option<&str> {
         self.user.as_deref()
     }
 
     /// Reads the files; `None` for a plain connection. The error names the flag and the file.
-    pub(super) fn connector(&self) -> Result<Option<Connector>, String> {
+    pub(crate) fn connector(&self) -> Result<Option<Connector>, String> {
         if !self.tls && self.cacert.is_none() && self.cert.is_none() {
             return Ok(None);
         }

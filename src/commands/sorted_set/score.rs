@@ -25,7 +25,7 @@ pub(super) fn parse_lenient(text: &[u8]) -> Option<f64> {
 }
 
 /// The stored form of a score. Negative zero becomes zero, as in Redis' small sorted sets.
-pub(super) fn encode(score: f64) -> [u8; 8] {
+pub(in crate::commands) fn encode(score: f64) -> [u8; 8] {
     assert!(!score.is_nan(), "NaN has no place in the order");
     (score + 0.0).to_le_bytes()
 }

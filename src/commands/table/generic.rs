@@ -3,7 +3,7 @@
 use super::access::RO;
 use super::build::rows;
 use super::category::{CONNECTION, DANGEROUS, KEYSPACE};
-use super::refusals::{MOVES, OWN_FORMAT, STATISTICS_OF_KEYS, TWO_KEYS};
+use super::refusals::{MIGRATION, MOVES, STATISTICS_OF_KEYS, TWO_KEYS};
 use super::{Access, Command::*, Gather::*, Promise, Route::*, Row};
 use crate::commands::keys::object_encoding;
 
@@ -38,11 +38,8 @@ pub(super) static ROWS: &[Row] = rows! { Generic:
 
     "copy" -3 (1 2 1) [WRITE DENYOOM] "6.2.0" => refused(TWO_KEYS);
     "move" 3 (1 1 1) [WRITE FAST] "1.0.0" => refused(MOVES);
-    "dump" 2 (1 1 1) [READONLY] "2.6.0" => refused(OWN_FORMAT);
-    "restore" -4 (1 1 1) [WRITE DENYOOM] "2.6.0"
-        => refused(OWN_FORMAT).categories_instead(KEYSPACE | DANGEROUS);
     "migrate" -6 (3 3 1) [WRITE MOVABLEKEYS] "2.6.0"
-        => refused(OWN_FORMAT).categories_instead(KEYSPACE | DANGEROUS);
+        => refused(MIGRATION).categories_instead(KEYSPACE | DANGEROUS);
 };
 
 static OBJECT: &[Row] = rows! { Generic:

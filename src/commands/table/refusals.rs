@@ -36,7 +36,7 @@ refusals! {
     /// SWAPDB.
     SWAPPED_DATABASES: "the database is a part of each key's name"; "let the clients SELECT the other one";
     /// Redis' serialised values.
-    OWN_FORMAT: "Redis' serialised values are neither written nor read"; "copy keys with SCAN, PTTL and the commands of their type";
+    MIGRATION: "a node does not move single keys to another server"; "use DUMP and RESTORE, or annulus export and annulus import";
     #[doc(hidden)]
     SORTING: "only strings are stored, and there is no list or set to sort"; "sort in the client";
     /// OBJECT.

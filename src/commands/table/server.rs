@@ -4,8 +4,8 @@ use super::access::RO;
 use super::build::rows;
 use super::category::{ADMIN, CONNECTION, DANGEROUS, KEYSPACE};
 use super::refusals::{
-    CONFIGURATION_FILE, DURABLE_LOG, INTERNALS, LATENCY_EVENTS, LEADERLESS, MEMORY_FIGURES, MODULES, MONITORING,
-    OWN_FORMAT, PICTURES, SWAPPED_DATABASES,
+    CONFIGURATION_FILE, DURABLE_LOG, INTERNALS, LATENCY_EVENTS, LEADERLESS, MEMORY_FIGURES, MIGRATION, MODULES,
+    MONITORING, PICTURES, SWAPPED_DATABASES,
 };
 use super::{Command::*, Gather::*, Promise, Route::*, Row};
 
@@ -68,7 +68,7 @@ pub(super) static ROWS: &[Row] = rows! { Server:
     "lolwut" -1 () [READONLY FAST] "5.0.0" => refused(PICTURES);
     "monitor" 1 () [ADMIN NOSCRIPT LOADING STALE] "1.0.0" => refused(MONITORING);
     "restore-asking" -4 (1 1 1) [WRITE DENYOOM ASKING] "3.0.0"
-        => refused(OWN_FORMAT).categories_instead(KEYSPACE | DANGEROUS);
+        => refused(MIGRATION).categories_instead(KEYSPACE | DANGEROUS);
     "swapdb" 3 () [WRITE FAST] "4.0.0" => refused(SWAPPED_DATABASES).categories_instead(KEYSPACE | DANGEROUS);
 };
 

@@ -148,7 +148,7 @@ impl Reader {
                 self.stop();
                 self.run(&words, &[]);
             }
-            ["annulus", "admin", ..] => {
+            ["annulus", "admin" | "import" | "export", ..] => {
                 self.serve();
                 self.run(&words, &["--endpoint", &address]);
             }

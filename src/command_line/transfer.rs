@@ -1,0 +1,119 @@
+//! `annulus import` and `annulus export`: keys between RDB files and a cluster.
+//!
+//! Both are ordinary clients of one node, so quorums, users and keyspaces apply to them.
+
+mod connection;
+mod export;
+mod import;
+mod loader;
+mod progress;
+
+use std::num::NonZeroU32;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use super::admin::{AdminError, Credentials};
+use super::{EXIT_FAILED, endpoint};
+use crate::commands::glob;
+pub use export::Export;
+pub use import::Import;
+
+const DATABASES: u64 = 16;
+/// An error shows so many bytes of a key.
+const KEY_BYTES_SHOWN: usize = 100;
+
+/// Why an import or an export has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum TransferError {
+    /// The node cannot be reached, or refuses the login.
+    #[error(transparent)]
+    Node(#[from] AdminError),
+    /// A file, a key or the target's content is the cause.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl TransferError {
+    /// The process' exit code.
+    pub fn exit_code(&self) -> u8 {
+        match self {
+            Self::Node(error) => error.exit_code(),
+            Self::Failed(_) => EXIT_FAILED,
+        }
+    }
+
+    fn of_key(key: &[u8], why: &str) -> Self {
+        Self::Failed(format!("key {}: {why}", shown(key)))
+    }
+}
+
+/// The flags that both commands have.
+#[derive(Debug, clap::Args)]
+struct CommonFlags {
+    /// The base port of any node
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7379", value_parser = endpoint)]
+    endpoint: String,
+    /// File whose first line is the password [default: the environment variable ANNULUS_PASSWORD]
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    #[command(flatten)]
+    credentials: Credentials,
+    /// Only the keys that match this pattern, as in SCAN
+    #[arg(long = "match", value_name = "PATTERN")]
+    pattern: Option<String>,
+    /// Only the database FROM; its keys go into the database TO
+    #[arg(long = "db", value_name = "FROM[:TO]", value_parser = DatabaseChoice::parse)]
+    database: Option<DatabaseChoice>,
+    /// At most so many keys a second
+    #[arg(long, value_name = "KEYS")]
+    rate: Option<NonZeroU32>,
+    /// Print the result as JSON in one line
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct DatabaseChoice {
+    from: u64,
+    to: u64,
+}
+
+impl DatabaseChoice {
+    fn parse(text: &str) -> Result<Self, String> {
+        let (from, to) = text.split_once(':').unwrap_or((text, text));
+        match (from.parse(), to.parse()) {
+            (Ok(from), Ok(to @ ..DATABASES)) => Ok(Self { from, to }),
+            _ => Err("it has the form FROM or FROM:TO, and the keys go into a database from 0 to 15".to_owned()),
+        }
+    }
+}
+
+impl CommonFlags {
+    /// The database into which the keys of another go; `None` if they are not selected.
+    fn target_of(&self, database: u64) -> Option<u64> {
+        self.database.map_or(Some(database), |choice| (choice.from == database).then_some(choice.to))
+    }
+
+    fn selects(&self, key: &[u8]) -> bool {
+        self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern.as_bytes(), key))
+    }
+
+    /// The number of keys in one pipeline. At a low rate, a full one would be a burst.
+    fn batch_keys(&self) -> usize {
+        const BATCH_KEYS_MAX: usize = 512;
+        self.rate.map_or(BATCH_KEYS_MAX, |rate| (rate.get() as usize / 10).clamp(1, BATCH_KEYS_MAX))
+    }
+
+    /// Waits until the rate allows the keys that were handled since a time.
+    fn pace(&self, began: Instant, keys: u64) {
+        if let Some(rate) = self.rate {
+            std::thread::sleep((Duration::from_secs(keys) / rate.get()).saturating_sub(began.elapsed()));
+        }
+    }
+}
+
+fn shown(key: &[u8]) -> String {
+    let rest = if key.len() > KEY_BYTES_SHOWN { "…" } else { "" };
+    let key = &key[..key.len().min(KEY_BYTES_SHOWN)];
+    str::from_utf8(key).map_or_else(|_| format!("\"{}\"{rest}", key.escape_ascii()), |text| format!("{text:?}{rest}"))
+}

@@ -1,0 +1,296 @@
+//! A pipelining RESP2 connection that repeats commands after passing failures, and connects again.
+//!
+//! Invariant: all replies to a pipeline are read before the next is sent, or the socket is dropped.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::str::FromStr;
+use std::time::{Duration, Instant};
+
+use annulus_net::resp::writer;
+use annulus_net::tls::{Connector, Stream};
+
+use super::{CommonFlags, TransferError};
+use crate::command_line::admin::{self, AdminError};
+
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Failures that may pass are retried for so long.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(300);
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
+const PASSING_ERRORS: [&str; 6] = ["INDOUBT", "NOQUORUM", "BUSY", "LOADING", "TRYAGAIN", "CLUSTERDOWN"];
+const LINE_BYTES_MAX: u64 = 64 << 10;
+const NESTING_MAX: usize = 4;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Reply {
+    Error(String),
+    Integer(i64),
+    /// A simple or a bulk string.
+    Bytes(Vec<u8>),
+    Null,
+    Array(Vec<Reply>),
+}
+
+impl Reply {
+    /// The text of an error after which the same command may succeed.
+    pub(super) fn passing_error(&self) -> Option<&str> {
+        let Self::Error(text) = self else { return None };
+        let word = text.split(' ').next().unwrap_or_default();
+        (PASSING_ERRORS.contains(&word) || text.starts_with("OOM too many large")).then_some(text)
+    }
+
+    pub(super) fn into_bytes(self) -> Option<Vec<u8>> {
+        if let Self::Bytes(bytes) = self { Some(bytes) } else { None }
+    }
+
+    /// The strings of an array.
+    pub(super) fn into_strings(self) -> Option<Vec<Vec<u8>>> {
+        let Self::Array(items) = self else { return None };
+        items.into_iter().map(Self::into_bytes).collect()
+    }
+
+    /// The words with which an error names a reply that was not expected.
+    pub(super) fn describe(&self) -> &str {
+        if let Self::Error(text) = self { text } else { "the node's reply has an unexpected form" }
+    }
+
+    fn read(input: &mut impl BufRead, depth: usize) -> io::Result<Self> {
+        let malformed = || io::Error::new(io::ErrorKind::InvalidData, "its reply is not RESP");
+        let closed = || io::Error::other("it closed the connection");
+        let mut line = Vec::new();
+        input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
+        let (kind, text) = line.strip_suffix(b"\r\n").ok_or_else(closed)?.split_first().ok_or_else(malformed)?;
+        let number = str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok());
+        Ok(match (kind, number) {
+            (b'+', _) => Self::Bytes(text.to_vec()),
+            (b'-', _) => Self::Error(String::from_utf8_lossy(text).into_owned()),
+            (b':', Some(number)) => Self::Integer(number),
+            (b'$' | b'*', Some(-1)) => Self::Null,
+            (b'$', Some(length @ 0..)) => {
+                let mut bytes = Vec::new();
+                input.by_ref().take(length.unsigned_abs()).read_to_end(&mut bytes)?;
+                input.read_exact(&mut [0; 2]).map_err(|_| closed())?;
+                Self::Bytes(bytes)
+            }
+            (b'*', Some(count @ 0..)) if depth < NESTING_MAX => {
+                Self::Array((0..count).map(|_| Self::read(input, depth + 1)).collect::<io::Result<_>>()?)
+            }
+            _ => return Err(malformed()),
+        })
+    }
+}
+
+/// Encoded commands.
+#[derive(Debug, Default)]
+pub(super) struct Pipeline {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl Pipeline {
+    pub(super) fn of(words: &[&[u8]]) -> Self {
+        let mut pipeline = Self::default();
+        pipeline.push(words);
+        pipeline
+    }
+
+    pub(super) fn push(&mut self, words: &[&[u8]]) {
+        writer::array_header(&mut self.bytes, words.len());
+        words.iter().for_each(|word| writer::bulk(&mut self.bytes, word));
+        self.ends.push(self.bytes.len());
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn command(&self, index: usize) -> &[u8] {
+        &self.bytes[index.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[index]]
+    }
+
+    /// The first argument of a command, which is its key.
+    pub(super) fn key(&self, index: usize) -> Vec<u8> {
+        match Reply::read(&mut self.command(index), 0) {
+            Ok(Reply::Array(mut words)) if words.len() > 1 => words.swap_remove(1).into_bytes().unwrap_or_default(),
+            _ => Vec::new(),
+        }
+    }
+
+    fn only(&self, indices: &[usize]) -> Self {
+        let mut part = Self::default();
+        for index in indices {
+            part.bytes.extend_from_slice(self.command(*index));
+            part.ends.push(part.bytes.len());
+        }
+        part
+    }
+}
+
+/// The pauses between the attempts of one piece of work.
+pub(super) struct Backoff {
+    /// The time of the first failure.
+    began: Option<Instant>,
+    pause: Duration,
+}
+
+impl Backoff {
+    pub(super) fn new() -> Self {
+        Self { began: None, pause: RETRY_PAUSE_MIN }
+    }
+
+    /// Waits for the next attempt, or gives up with the last failure.
+    pub(super) fn wait(&mut self, failure: &str) -> Result<(), TransferError> {
+        if self.began.get_or_insert_with(Instant::now).elapsed() > RETRY_TIME_MAX {
+            return Err(TransferError::Failed(format!("no success within 5 minutes: {failure}")));
+        }
+        if self.pause < RETRY_PAUSE_MAX && self.pause * 2 >= RETRY_PAUSE_MAX {
+            eprintln!("annulus: trying again for up to 5 minutes: {failure}");
+        }
+        std::thread::sleep(self.pause);
+        self.pause = RETRY_PAUSE_MAX.min(self.pause * 2);
+        Ok(())
+    }
+}
+
+pub(super) struct Connection {
+    endpoint: String,
+    connector: Option<Connector>,
+    /// AUTH, or PING without a password.
+    greeting: Pipeline,
+    socket: Option<Socket>,
+}
+
+struct Socket {
+    stream: BufReader<Stream>,
+    database: u64,
+}
+
+impl Connection {
+    /// Connects and logs in. A failure here is not retried, because it is usually a wrong flag.
+    pub(super) fn open(flags: &CommonFlags) -> Result<Self, AdminError> {
+        let user = flags.credentials.user().unwrap_or("default").as_bytes();
+        let greeting = match admin::password(flags.password_file.as_deref(), &flags.credentials)? {
+            Some(password) => Pipeline::of(&[b"AUTH", user, &password]),
+            None => Pipeline::of(&[b"PING"]),
+        };
+        let connector = flags.credentials.connector().map_err(AdminError::Usage)?;
+        let mut connection = Self { endpoint: flags.endpoint.clone(), connector, greeting, socket: None };
+        connection.socket = Some(connection.connect()?);
+        Ok(connection)
+    }
+
+    fn connect(&self) -> Result<Socket, AdminError> {
+        let stream = admin::open_stream(&self.endpoint, self.connector.as_ref(), REPLY_TIMEOUT)?;
+        let mut socket = Socket { stream: BufReader::with_capacity(64 << 10, stream), database: 0 };
+        match socket.exchange(&self.greeting).map_err(|error| self.broken(error))?.remove(0) {
+            Reply::Error(text) if !text.starts_with("NOPERM") => Err(AdminError::of_reply(text)),
+            _ => Ok(socket),
+        }
+    }
+
+    fn broken(&self, error: io::Error) -> AdminError {
+        AdminError::Exchange { endpoint: self.endpoint.clone(), error }
+    }
+
+    /// Sends commands once. After an `Err`, any of them may have run.
+    pub(super) fn send_once(&mut self, database: u64, pipeline: &Pipeline) -> Result<Vec<Reply>, AdminError> {
+        let mut socket = self.socket.take().map_or_else(|| self.connect(), Ok)?;
+        if socket.database != database {
+            // It has a round trip of its own: after a refusal, no command may run in the wrong database.
+            let select = Pipeline::of(&[b"SELECT", database.to_string().as_bytes()]);
+            if let Reply::Error(text) = socket.exchange(&select).map_err(|error| self.broken(error))?.remove(0) {
+                self.socket = Some(socket);
+                return Ok((0..pipeline.len()).map(|_| Reply::Error(text.clone())).collect());
+            }
+            socket.database = database;
+        }
+        let replies = socket.exchange(pipeline).map_err(|error| self.broken(error))?;
+        self.socket = Some(socket);
+        Ok(replies)
+    }
+
+    /// Sends idempotent commands until each has a final reply, which may be an error.
+    pub(super) fn send(&mut self, database: u64, pipeline: &Pipeline) -> Result<Vec<Reply>, TransferError> {
+        let mut backoff = Backoff::new();
+        let mut replies = self.send_connected(database, pipeline, &mut backoff)?;
+        while let Some(failure) = replies.iter().find_map(Reply::passing_error) {
+            backoff.wait(failure)?;
+            let failed: Vec<usize> = (0..replies.len()).filter(|at| replies[*at].passing_error().is_some()).collect();
+            let repeated = self.send_connected(database, &pipeline.only(&failed), &mut backoff)?;
+            failed.into_iter().zip(repeated).for_each(|(at, reply)| replies[at] = reply);
+        }
+        Ok(replies)
+    }
+
+    fn send_connected(
+        &mut self,
+        database: u64,
+        pipeline: &Pipeline,
+        backoff: &mut Backoff,
+    ) -> Result<Vec<Reply>, TransferError> {
+        loop {
+            match self.send_once(database, pipeline) {
+                Ok(replies) => return Ok(replies),
+                Err(error) if error.is_denial() => return Err(error.into()),
+                Err(error) => backoff.wait(&error.to_string())?,
+            }
+            // A node closes a client whose replies exceed its output buffer, so the halves go separately.
+            if pipeline.len() > 1 {
+                let all: Vec<usize> = (0..pipeline.len()).collect();
+                let (first, second) = all.split_at(all.len() / 2);
+                let mut replies = self.send_connected(database, &pipeline.only(first), backoff)?;
+                replies.extend(self.send_connected(database, &pipeline.only(second), backoff)?);
+                return Ok(replies);
+            }
+        }
+    }
+
+    /// Like [`Connection::send`], for one command.
+    pub(super) fn ask(&mut self, database: u64, words: &[&[u8]]) -> Result<Reply, TransferError> {
+        Ok(self.send(database, &Pipeline::of(words))?.remove(0))
+    }
+
+    /// The value of one of the node's settings.
+    pub(super) fn setting<T: FromStr>(&mut self, name: &str) -> Result<T, TransferError> {
+        let reply = self.ask(0, &[b"CONFIG", b"GET", name.as_bytes()])?;
+        let failure = TransferError::Failed(format!("CONFIG GET {name}: {}", reply.describe()));
+        reply.into_strings().and_then(|pair| str::from_utf8(pair.get(1)?).ok()?.parse().ok()).ok_or(failure)
+    }
+
+    /// Refuses a port for cluster clients, on which SCAN and DBSIZE silently cover only some slots.
+    pub(super) fn require_all_slots(&mut self) -> Result<(), TransferError> {
+        let (announce, base) = (self.setting::<String>("announce")?, self.setting::<u16>("port")?);
+        let reply = self.ask(0, &[b"CLIENT", b"INFO"])?;
+        let Reply::Bytes(info) = &reply else {
+            return Err(TransferError::Failed(format!("CLIENT INFO: {}", reply.describe())));
+        };
+        let is_base = String::from_utf8_lossy(info)
+            .split(' ')
+            .any(|field| field.starts_with("laddr=") && field.ends_with(&format!(":{base}")));
+        let port = match (announce.as_str(), is_base) {
+            ("core", false) => base,
+            ("node", true) => base + 1,
+            _ => return Ok(()),
+        };
+        let endpoint = &self.endpoint;
+        Err(TransferError::Failed(format!("{endpoint} serves only some slots: give --endpoint the node's port {port}")))
+    }
+
+    pub(super) fn count_keys(&mut self, database: u64) -> Result<u64, TransferError> {
+        match self.ask(database, &[b"DBSIZE"])? {
+            Reply::Integer(count) => Ok(count.unsigned_abs()),
+            other => Err(TransferError::Failed(format!("DBSIZE of database {database}: {}", other.describe()))),
+        }
+    }
+}
+
+impl Socket {
+    fn exchange(&mut self, pipeline: &Pipeline) -> io::Result<Vec<Reply>> {
+        self.stream.get_mut().write_all(&pipeline.bytes)?;
+        (0..pipeline.len()).map(|_| Reply::read(&mut self.stream, 0)).collect()
+    }
+}

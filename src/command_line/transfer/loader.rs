@@ -1,0 +1,217 @@
+//! Writes keys into a cluster, in pipelines over several connections.
+//!
+//! A string is one SET, and a small collection one RESTORE. Both may be repeated. A large collection is a DEL and then
+//! parts, and begins anew after a failure, because a part of a list must not be pushed twice.
+//!
+//! Invariant: the caller gives each key to a loader only once, so the order of the connections does not matter.
+
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+
+use annulus_object::value::Element;
+use annulus_rdb::Value;
+
+use super::connection::{Backoff, Connection, Pipeline, Reply};
+use super::{CommonFlags, TransferError};
+
+const CONNECTIONS: usize = 4;
+/// The size at which a pipeline is sent, and of a part of a large collection.
+const BATCH_BYTES: usize = 1 << 20;
+const PART_ELEMENTS_MAX: usize = 5000;
+
+/// A key that is to be written.
+pub(super) struct Record {
+    pub(super) database: u64,
+    pub(super) key: Vec<u8>,
+    pub(super) expires_ms: Option<i64>,
+    pub(super) value: Value,
+}
+
+enum Job {
+    Batch { database: u64, pipeline: Pipeline },
+    LargeCollection { record: Record, part_bytes: usize },
+}
+
+pub(super) struct Loader {
+    /// It has no room, so each connection holds one job at most. It is closed by the first failure.
+    jobs: SyncSender<Job>,
+    workers: Vec<JoinHandle<Result<(), TransferError>>>,
+    database: u64,
+    pipeline: Pipeline,
+    batch_keys: usize,
+    part_bytes: usize,
+}
+
+/// The workers' end of the queue; `None` after a failure.
+type SharedJobs = Arc<Mutex<Option<Receiver<Job>>>>;
+
+/// A connection has failed. [`Loader::finish`] returns the cause.
+pub(super) struct Stopped;
+
+impl Loader {
+    /// `value_bytes_max` is the target's `proto-max-bulk-len`. A node charges a ZADD up to eight times its part's size.
+    pub(super) fn start(flags: &CommonFlags, value_bytes_max: usize) -> Result<Self, TransferError> {
+        let (jobs, receiver) = sync_channel(0);
+        let receiver = Arc::new(Mutex::new(Some(receiver)));
+        let start_worker = |_| {
+            let (connection, receiver) = (Connection::open(flags)?, Arc::clone(&receiver));
+            let started = thread::Builder::new().spawn(move || work(connection, &receiver));
+            started.map_err(|error| TransferError::Failed(format!("a thread cannot be started: {error}")))
+        };
+        let workers = (0..CONNECTIONS).map(start_worker).collect::<Result<_, TransferError>>()?;
+        let (batch_keys, part_bytes) = (flags.batch_keys(), BATCH_BYTES.min(value_bytes_max / 8));
+        Ok(Self { jobs, workers, database: 0, pipeline: Pipeline::default(), batch_keys, part_bytes })
+    }
+
+    pub(super) fn add(&mut self, record: Record) -> Result<(), Stopped> {
+        if record.database != self.database {
+            self.flush()?;
+            self.database = record.database;
+        }
+        let (key, expiry) = (&record.key[..], record.expires_ms.map(|at_ms| at_ms.to_string()));
+        match (&record.value, expiry.as_ref().map(String::as_bytes)) {
+            (Value::String(string), None) => self.pipeline.push(&[b"SET", key, string]),
+            (Value::String(string), Some(expiry)) => self.pipeline.push(&[b"SET", key, string, b"PXAT", expiry]),
+            (value, expiry) if element_sizes(value).sum::<usize>() <= self.part_bytes => {
+                let payload = annulus_rdb::dump(value);
+                self.pipeline.push(&[b"RESTORE", key, expiry.unwrap_or(b"0"), &payload, b"REPLACE", b"ABSTTL"]);
+            }
+            _ => return self.jobs.send(Job::LargeCollection { record, part_bytes: self.part_bytes }).or(Err(Stopped)),
+        }
+        if self.pipeline.len() >= self.batch_keys || self.pipeline.size() >= BATCH_BYTES {
+            self.flush()
+        } else {
+            Ok(())
+        }
+    }
+
+    fn flush(&mut self) -> Result<(), Stopped> {
+        let pipeline = std::mem::take(&mut self.pipeline);
+        if pipeline.len() == 0 {
+            return Ok(());
+        }
+        self.jobs.send(Job::Batch { database: self.database, pipeline }).or(Err(Stopped))
+    }
+
+    /// Waits until every key is acknowledged.
+    pub(super) fn finish(mut self) -> Result<(), TransferError> {
+        let flushed = self.flush();
+        drop(self.jobs);
+        let results: Vec<_> = self.workers.into_iter().map(|worker| worker.join().expect("no worker panics")).collect();
+        results.into_iter().collect::<Result<(), _>>()?;
+        assert!(flushed.is_ok(), "only a worker that has failed closes the queue");
+        Ok(())
+    }
+}
+
+fn work(mut connection: Connection, jobs: &SharedJobs) -> Result<(), TransferError> {
+    let lock = || jobs.lock().expect("no worker panics");
+    let next = || lock().as_ref()?.recv().ok();
+    let result = std::iter::from_fn(next).try_for_each(|job| match job {
+        Job::Batch { database, pipeline } => write_batch(&mut connection, database, &pipeline),
+        Job::LargeCollection { record, part_bytes } => write_large(&mut connection, &record, part_bytes),
+    });
+    if result.is_err() {
+        lock().take();
+    }
+    result
+}
+
+fn write_batch(connection: &mut Connection, database: u64, pipeline: &Pipeline) -> Result<(), TransferError> {
+    let replies = connection.send(database, pipeline)?;
+    match replies.iter().position(|reply| !matches!(reply, Reply::Bytes(_))) {
+        Some(at) => Err(TransferError::of_key(&pipeline.key(at), replies[at].describe())),
+        None => Ok(()),
+    }
+}
+
+fn write_large(connection: &mut Connection, record: &Record, part_bytes: usize) -> Result<(), TransferError> {
+    let mut backoff = Backoff::new();
+    while let Some(failure) = try_large(connection, record, part_bytes)? {
+        backoff.wait(&failure)?;
+    }
+    Ok(())
+}
+
+/// Writes a large collection once. Returns the failure after which it must begin anew.
+fn try_large(connection: &mut Connection, record: &Record, part_bytes: usize) -> Result<Option<String>, TransferError> {
+    let Record { database, key, expires_ms, value } = record;
+    let parts = split(value, part_bytes).into_iter().map(|range| part(key, value, range));
+    let count = Pipeline::of(&[commands_of(value).1, key]);
+    let expiry = expires_ms.map(|at_ms| Pipeline::of(&[b"PEXPIREAT", key, at_ms.to_string().as_bytes()]));
+    let mut last = 0;
+    for command in std::iter::once(Pipeline::of(&[b"DEL", key])).chain(parts).chain([count]) {
+        last = match connection.send_once(*database, &command).map(|mut replies| replies.remove(0)) {
+            Ok(Reply::Integer(number)) => number,
+            Ok(reply) if reply.passing_error().is_some() => return Ok(Some(reply.describe().to_owned())),
+            Ok(reply) => return Err(TransferError::of_key(key, reply.describe())),
+            Err(error) if error.is_denial() => return Err(error.into()),
+            Err(error) => return Ok(Some(error.to_string())),
+        };
+    }
+    // A part from a lost connection may have arrived after the DEL.
+    let wanted = element_sizes(value).count();
+    if usize::try_from(last) != Ok(wanted) {
+        return Ok(Some(TransferError::of_key(key, &format!("it has {last} elements, not {wanted}")).to_string()));
+    }
+    match expiry.map(|command| connection.send(*database, &command)).transpose()?.as_deref() {
+        Some([Reply::Error(text)]) => Err(TransferError::of_key(key, text)),
+        _ => Ok(None),
+    }
+}
+
+/// The commands that add a collection's elements, and that count them.
+fn commands_of(value: &Value) -> (&'static [u8], &'static [u8]) {
+    match value {
+        Value::String(_) => unreachable!("a string is written whole"),
+        Value::List(_) => (b"RPUSH", b"LLEN"),
+        Value::Set(_) => (b"SADD", b"SCARD"),
+        Value::Hash(_) => (b"HSET", b"HLEN"),
+        Value::SortedSet(_) => (b"ZADD", b"ZCARD"),
+    }
+}
+
+/// The bytes that each element takes in a node.
+fn element_sizes(value: &Value) -> impl Iterator<Item = usize> {
+    let lengths: Box<dyn Iterator<Item = usize>> = match value {
+        Value::String(string) => Box::new(std::iter::once(string.len())),
+        Value::List(elements) | Value::Set(elements) => Box::new(elements.iter().map(Vec::len)),
+        Value::Hash(fields) => Box::new(fields.iter().map(|(field, value)| field.len() + value.len())),
+        Value::SortedSet(members) => Box::new(members.iter().map(|(member, _)| member.len())),
+    };
+    lengths.map(|length| length + Element::OVERHEAD_BYTES)
+}
+
+/// The positions of each part's elements. An element beyond the size is a part of its own.
+fn split(value: &Value, part_bytes: usize) -> Vec<std::ops::Range<usize>> {
+    let (mut parts, mut bytes) = (Vec::<std::ops::Range<usize>>::new(), 0);
+    for (at, size) in element_sizes(value).enumerate() {
+        match parts.last_mut() {
+            Some(last) if bytes + size <= part_bytes && last.len() < PART_ELEMENTS_MAX => {
+                (last.end, bytes) = (at + 1, bytes + size);
+            }
+            _ => {
+                parts.push(at..at + 1);
+                bytes = size;
+            }
+        }
+    }
+    parts
+}
+
+fn part(key: &[u8], value: &Value, range: std::ops::Range<usize>) -> Pipeline {
+    let (mut words, scores): (Vec<&[u8]>, Vec<String>);
+    words = vec![commands_of(value).0, key];
+    match value {
+        Value::String(_) => unreachable!("a string is written whole"),
+        Value::List(elements) | Value::Set(elements) => words.extend(elements[range].iter().map(Vec::as_slice)),
+        Value::Hash(fields) => words.extend(fields[range].iter().flat_map(|(field, value)| [&field[..], value])),
+        Value::SortedSet(members) => {
+            let members = &members[range];
+            scores = members.iter().map(|(_, score)| format!("{score:e}")).collect();
+            words.extend(members.iter().zip(&scores).flat_map(|((member, _), score)| [score.as_bytes(), member]));
+        }
+    }
+    Pipeline::of(&words)
+}

@@ -1,0 +1,164 @@
+//! `annulus import` and `annulus export`, DUMP and RESTORE, on real nodes.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use annulus_rdb::{Limits, Reader, Value, Writer};
+use support::directory::Directory;
+use support::node::{Options, binary};
+use support::resp::Reply;
+use support::wait_until;
+
+use crate::relayed_cluster::Cluster;
+
+const LIMITS: Limits = Limits { element_bytes_max: 1 << 20, value_bytes_max: 1 << 26 };
+const IN_2100_MS: i64 = 4_102_444_800_000;
+
+/// The expiry and the value of each database and key.
+type Contents = BTreeMap<(u64, Vec<u8>), (Option<i64>, Value)>;
+
+/// A value of each type, whose elements ascend.
+fn values(elements: usize, element_bytes: usize) -> [Value; 5] {
+    let labels: Vec<Vec<u8>> = (0..elements).map(|number| format!("{number:0element_bytes$}").into()).collect();
+    let score = |at: usize| if at == 0 { f64::NEG_INFINITY } else { at as f64 / 3.0 };
+    [
+        Value::String([b"\xff\0\r\n", &labels[0][..]].concat()),
+        Value::Hash(labels.iter().map(|label| (label.clone(), b"\0".to_vec())).collect()),
+        Value::SortedSet(labels.iter().enumerate().map(|(at, label)| (label.clone(), score(at))).collect()),
+        Value::Set(labels.clone()),
+        Value::List(labels),
+    ]
+}
+
+fn in_order(mut value: Value) -> Value {
+    match &mut value {
+        Value::Set(members) => members.sort(),
+        Value::Hash(fields) => fields.sort(),
+        Value::String(_) | Value::List(_) | Value::SortedSet(_) => {}
+    }
+    value
+}
+
+fn save(path: &Path, contents: &Contents) {
+    let mut writer = Writer::new(Vec::new()).expect("memory has room");
+    for ((database, key), (expires_ms, value)) in contents {
+        writer.write_entry(*database, key, *expires_ms, value).expect("memory has room");
+    }
+    std::fs::write(path, writer.finish().expect("memory has room")).expect("it can be written");
+}
+
+fn command(directory: &Path, port: u16, words: &str) -> Command {
+    let mut command = Command::new(binary());
+    command.args(words.split(' ')).args(["--endpoint", &format!("127.0.0.1:{port}")]);
+    command.current_dir(directory).env_remove("ANNULUS_PASSWORD");
+    command
+}
+
+fn succeeds(output: &Output) -> String {
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn exported(directory: &Path, port: u16) -> Contents {
+    succeeds(&command(directory, port, "export out.rdb").output().expect("it starts"));
+    let bytes = std::fs::read(directory.join("out.rdb")).expect("it was written");
+    let (mut reader, mut contents) = (Reader::new(&bytes[..], LIMITS).expect("it has a header"), Contents::new());
+    while let Some(entry) = reader.next_entry().expect("the file is whole") {
+        let content = (entry.expires_ms, in_order(entry.value.expect("it is supported")));
+        assert!(contents.insert((entry.database, entry.key), content).is_none(), "a key is there twice");
+    }
+    contents
+}
+
+#[test]
+fn an_import_outlasts_the_death_of_its_node_and_the_export_is_equal() {
+    let mut contents = Contents::new();
+    for number in 0..60 {
+        // The first collections are written in parts.
+        let values = if number == 0 { values(1100, 1000) } else { values(number, 4) };
+        for (kind, value) in values.into_iter().enumerate() {
+            let place = ([0, 1, 15][number % 3], format!("{number}:{kind}").into_bytes());
+            contents.insert(place, ((number % 2 == 0).then_some(IN_2100_MS), value));
+        }
+    }
+    let mut cluster = Cluster::start("migration", 3);
+    cluster.wait_members(&[0, 1, 2], 3, 3);
+    let (directory, port) = (cluster.path().to_owned(), cluster.places[0].port);
+    save(&directory.join("in.rdb"), &contents);
+    let mut import = command(&directory, port, "import in.rdb --rate 200").spawn().unwrap();
+    wait_until("the first keys", || matches!(cluster.client(1).words("DBSIZE"), Reply::Integer(1..)));
+    cluster.kill(0);
+    cluster.restart(0);
+    assert!(import.wait().unwrap().success());
+    cluster.wait_converged();
+    assert!(exported(&directory, cluster.places[1].port) == contents);
+}
+
+#[test]
+fn a_refused_import_writes_nothing_and_says_why() {
+    let directory = Directory::new("import-refused");
+    let (path, node) = (directory.path(), Options::new(&directory.path().join("data")).start());
+    let string = |expires_ms| (expires_ms, Value::String(b"v".to_vec()));
+    let contents = [(0, "a", None), (0, "b", None), (0, "expired", Some(1000)), (16, "far", None)];
+    save(&path.join("in.rdb"), &contents.map(|(db, key, expiry)| ((db, key.into()), string(expiry))).into());
+    let whole = std::fs::read(path.join("in.rdb")).unwrap();
+    std::fs::write(path.join("cut.rdb"), &whole[..whole.len() - 3]).unwrap();
+    let run = |port, words| command(path, port, words).output().unwrap();
+    let refuses = |port, words, reason: &str| {
+        let output = run(port, words);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(1) && said.contains(reason) && !said.contains("secret"), "{output:?}");
+    };
+    refuses(node.port, "import in.rdb", "keys in databases above 15: 1 (\"far\")");
+    refuses(node.port, "import in.rdb cut.rdb --skip-unsupported", "cut.rdb: ");
+    refuses(node.port, "import data", "no regular file");
+    refuses(node.port, "import redis://:secret@127.0.0.1", "redis-cli --rdb");
+    refuses(node.port + 1, "export out.rdb", "serves only some slots");
+    assert!(succeeds(&run(node.port, "import in.rdb --skip-unsupported --dry-run")).starts_with("would import 2 keys"));
+    assert!(exported(path, node.port).is_empty());
+
+    let report = succeeds(&run(node.port, "import in.rdb --db 0 --match [ae]* --json"));
+    assert!(report.contains("\"keys\":1") && report.contains("\"expired\":1"), "{report}");
+    refuses(node.port, "import in.rdb --db 16:0", "database 0 has keys already");
+    succeeds(&run(node.port, "import in.rdb --db 16:0 --replace"));
+    assert_eq!(exported(path, node.port), ["a", "far"].map(|key| ((0, key.into()), string(None))).into());
+
+    node.client().words("ACL SETUSER mover on nopass ~a +config|get +client|info +select +@read +@write").expect_ok();
+    refuses(node.port, "import in.rdb --db 0 --replace --user mover", "key \"b\": NOPERM");
+}
+
+#[test]
+fn restore_takes_the_result_of_dump_and_checks_its_arguments() {
+    let directory = Directory::new("dump");
+    let node = Options::new(directory.path()).start();
+    let mut client = node.client();
+    // The second size makes trees.
+    for value in [values(3, 2), values(3000, 20)].concat() {
+        client.command(&[b"RESTORE", b"k", b"0", &annulus_rdb::dump(&value), b"REPLACE"]).expect_ok();
+        let payload = client.words("DUMP k");
+        assert!(in_order(annulus_rdb::restore(payload.bytes(), LIMITS).unwrap()) == value);
+    }
+    assert!(client.words("DUMP absent").is_null());
+    let payload = annulus_rdb::dump(&Value::List(vec![b"x".to_vec()]));
+    for (words, reply) in [
+        ("k 0", "-BUSYKEY"),
+        ("new -1", "-ERR Invalid TTL"),
+        ("new 9223372036854775807", "-ERR invalid expire time"),
+        ("new 0 IDLETIME 1 FREQ 1", "-ERR syntax error"),
+        ("new 0 FREQ 256", "-ERR Invalid FREQ"),
+        ("k 1 REPLACE ABSTTL", "+OK"),
+        ("new 60000 IDLETIME 5", "+OK"),
+    ] {
+        let mut arguments: Vec<&[u8]> = ["RESTORE"].into_iter().chain(words.split(' ')).map(str::as_bytes).collect();
+        arguments.insert(3, &payload);
+        let found = client.command(&arguments);
+        let found = found.error().map_or_else(|| found.to_string(), |error| format!("-{error}"));
+        assert!(found.starts_with(reply), "{words}: {found}");
+    }
+    assert_eq!(client.words("EXISTS k"), Reply::Integer(0));
+    assert!((1..=60_000).contains(&client.words("PTTL new").integer()));
+    let cut = client.command(&[b"RESTORE", b"new", b"0", &payload[1..], b"REPLACE"]);
+    assert_eq!(cut.error(), Some("ERR DUMP payload version or checksum are wrong"));
+    assert_eq!(client.words("LLEN new"), Reply::Integer(1));
+}
