@@ -126,10 +126,12 @@ fn idle_connections_fail_no_health_check_and_stopping_waits_for_them() {
     let idle: Vec<TcpStream> =
         (0..4 * CONNECTIONS_MAX).map(|_| TcpStream::connect(server.address()).unwrap()).collect();
     assert_eq!(status(&get(&server, "/health/live")), "200");
-    let address = server.address();
     let begun = Instant::now();
     server.stop();
     assert!(begun.elapsed() < EXCHANGE_MAX + Duration::from_secs(1));
-    drop(idle);
-    assert!(TcpStream::connect(address).is_err());
+    // Another test may take the port now, so the old connections show that the server has ended.
+    for mut connection in idle {
+        connection.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        assert!(!connection.read_to_end(&mut Vec::new()).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock));
+    }
 }
