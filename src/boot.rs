@@ -141,6 +141,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     let mut files = Files::begin(&config, &meta_file)?;
     let map = membership::stored_map(&config)?;
     let is_alone = membership::is_alone(&meta, &map);
+    let is_active = membership::is_active(&meta, &map);
     security.check_users(&config, &meta, &meta_file, is_alone)?;
     let (node, inbox) = new_node(config, &meta, &health, &security, secrets.clone())?;
     if node.control.is_none() && !map.settings().is_empty() {
@@ -183,6 +184,11 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     files.remove_layouts_but(meta.layout);
     remove_layouts_but(&node.config, meta.layout)?;
     let links = links.zip(peer_listener).map(|(links, listener)| links.start(&node, listener)).transpose()?;
+    if is_active && !node.users.get().stored.is_incomplete {
+        // The other nodes send clients to an active member as soon as they hear of it. Its remaining waits have timeouts,
+        // so these clients wait in the kernel's backlog, and get no LOADING.
+        loading.stop();
+    }
     let control = member.map(|member| Running::start(member, &node, &meta_file, &loading)).transpose()?;
     control.iter().for_each(|control| control.wait_heard(&node));
     security::begin_serving(&node, &loading, &health.startup);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::limits::ControlLimits;
-use annulus_cluster::control_plane::membership::Membership;
+use annulus_cluster::control_plane::membership::{Membership, Role};
 
 use super::loading::Loading;
 use super::{BootError, begin_shutdown};
@@ -73,6 +73,11 @@ pub(super) fn stored_map(config: &Config) -> Result<Membership, BootError> {
 pub(super) fn is_alone(meta: &NodeMeta, map: &Membership) -> bool {
     let own = NodeId::new(meta.node_id);
     !meta.cluster.has_others && meta.cluster.founding == 0 && map.stamps().all(|(node, _)| node == own)
+}
+
+/// Whether the node was in the ring when it last ran.
+pub(super) fn is_active(meta: &NodeMeta, map: &Membership) -> bool {
+    map.get(NodeId::new(meta.node_id)).is_some_and(|entry| entry.role() == Role::Active)
 }
 
 /// This node's peer address. If it is a host name, the control plane keeps resolving it, even if it does not exist yet.

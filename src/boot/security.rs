@@ -89,12 +89,6 @@ impl Security {
 /// Lets the cores serve. They serve only peers until the members' users have come.
 pub(super) fn begin_serving(node: &Node, loading: &Loading, startup: &Startup) {
     if node.users.are_awaited() {
-        // The other nodes send clients to an active member as soon as it is ready, and its wait has a timeout. So these
-        // clients wait in the kernel's backlog. Any other node may wait for long, and its placeholder answers LOADING.
-        let view = node.view.get();
-        if view.active().any(|member| member.node == view.own) && !node.users.get().stored.is_incomplete {
-            loading.stop();
-        }
         node.enter(Phase::Ready);
         startup.set_awaited(Some("this node asks the other members for the users".to_owned()));
         while node.users.are_awaited() && node.phase() == Phase::Ready {
