@@ -74,9 +74,11 @@ impl<D: Disk> Engine<D> {
     pub fn may_be_of(&self, entry: &ScanEntry, database: Database) -> bool {
         match entry {
             ScanEntry::InMemory(record) => Database::split(record.key()).0 == database,
+            ScanEntry::OnDisk(_) if !self.keydir.side.has_databases() && !self.keydir.side.has_hidden() => {
+                database == Database::ZERO
+            }
             ScanEntry::OnDisk(ReadPlan { partition, hash, .. }) => {
-                !self.keydir.side.has_databases() && !self.keydir.side.has_hidden()
-                    || self.keydir.side.get(*partition, *hash).unwrap_or_default().database == database
+                self.keydir.side.get(*partition, *hash).unwrap_or_default().database == database
             }
         }
     }

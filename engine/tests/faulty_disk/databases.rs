@@ -27,6 +27,10 @@ pub fn check_counts(node: &mut Node) {
             let all: u64 = Database::all().map(|database| core.keys_of(database, |of| of == partition)).sum();
             assert_eq!(all, core.keys_in(partition));
             let entries = core.scan(partition, 0, usize::MAX, now_ms).entries;
+            for entry in &entries {
+                let databases = Database::all().filter(|database| core.may_be_of(entry, *database));
+                assert!(databases.count() <= 1, "a scan of another database would read this record");
+            }
             for database in Database::all() {
                 let counted = core.keys_of(database, |of| of == partition);
                 let found = entries.iter().filter(|entry| core.may_be_of(entry, database)).count() as u64;
