@@ -30,7 +30,7 @@ fn is_memory_fit() -> bool {
 }
 
 /// A temporary directory on the disk that holds the checkout.
-fn target_tmp() -> PathBuf {
+pub(crate) fn target_tmp() -> PathBuf {
     tool::built_beside().with_file_name("tmp")
 }
 

@@ -3,6 +3,7 @@
 //! Nothing here knows the server's code, only its command line, its ports and the bytes that it sends. Processes are ended by the id
 //! of the child that was started here, never by name.
 
+mod conda;
 pub mod conversation;
 pub mod directory;
 pub mod figures;
@@ -20,6 +21,8 @@ pub mod torture;
 pub mod writers;
 
 use std::time::{Duration, Instant};
+
+pub use conda::conda_program;
 
 /// The timeout for operations that are expected to succeed, generous enough for a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
