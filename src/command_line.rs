@@ -57,7 +57,7 @@ pub enum Invocation {
     ForgetMissing(PathBuf),
     /// Run a local cluster, or send a command to a running one.
     Dev(crate::command_line::dev::Request),
-    /// Write the keys of RDB files into a cluster.
+    /// Write the keys of a running Redis or of RDB files into a cluster.
     Import(Box<transfer::Import>),
     /// Write a cluster's keys into an RDB file.
     Export(Box<transfer::Export>),
@@ -139,7 +139,7 @@ enum Command {
     Admin(AdminFlags),
     /// Run a local cluster until Ctrl-C, and try failures on it
     Dev(dev_options::DevFlags),
-    /// Copy the keys of Redis' or Valkey's RDB files into a node or a cluster
+    /// Copy the keys of a running Redis or Valkey, or of RDB files, into a node or a cluster
     #[command(after_help = "More: annulus help migration")]
     Import(Box<transfer::Import>),
     /// Write the keys of a node or a cluster as an RDB file, which Redis and Valkey load

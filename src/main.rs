@@ -104,6 +104,7 @@ fn report(result: Result<String, impl std::fmt::Display>) -> ExitCode {
 fn report_transfer(result: Result<String, TransferError>) -> ExitCode {
     match result {
         Ok(text) => print(&text, 0),
+        Err(TransferError::Different(text)) => print(&text, command_line::EXIT_FAILED),
         Err(error) => fail(&error, error.exit_code()),
     }
 }

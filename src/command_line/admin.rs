@@ -232,7 +232,7 @@ fn ask(question: &Question, credentials: &Credentials, timeout: Duration) -> Res
 }
 
 /// The first line of a file.
-fn read_password(path: &Path) -> Result<Vec<u8>, AdminError> {
+pub(crate) fn read_password(path: &Path) -> Result<Vec<u8>, AdminError> {
     let failed = |error| AdminError::PasswordFile { path: path.to_path_buf(), error };
     let bytes = std::fs::read(path).map_err(failed)?;
     let text = text_file::decode(&bytes).map_err(|error| failed(io::Error::other(error)))?;

@@ -1,16 +1,21 @@
-//! `annulus import` and `annulus export`: keys between RDB files and a cluster.
+//! `annulus import` and `annulus export`: keys from RDB files or a running Redis into a cluster, and into a file.
 //!
 //! Both are ordinary clients of one node, so quorums, users and keyspaces apply to them.
 
+mod comparison;
 mod connection;
 mod export;
+mod files;
 mod import;
+mod live;
 mod loader;
 mod progress;
+mod source;
+mod summary;
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use super::admin::{AdminError, Credentials};
 use super::{EXIT_FAILED, endpoint};
@@ -31,6 +36,9 @@ pub enum TransferError {
     /// A file, a key or the target's content is the cause.
     #[error("{0}")]
     Failed(String),
+    /// The report of a verification that has found differences. It belongs on standard output.
+    #[error("{0}")]
+    Different(String),
 }
 
 impl TransferError {
@@ -38,8 +46,13 @@ impl TransferError {
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Node(error) => error.exit_code(),
-            Self::Failed(_) => EXIT_FAILED,
+            Self::Failed(_) | Self::Different(_) => EXIT_FAILED,
         }
+    }
+
+    /// Adds a line that says in which state the failure leaves the target.
+    fn followed_by(self, line: &str) -> Self {
+        Self::Failed(format!("{self}\n{line}"))
     }
 
     fn of_key(key: &[u8], why: &str) -> Self {
@@ -48,7 +61,7 @@ impl TransferError {
 }
 
 /// The flags that both commands have.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 struct CommonFlags {
     /// The base port of any node
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7379", value_parser = endpoint)]
@@ -94,6 +107,12 @@ impl CommonFlags {
         self.database.map_or(Some(database), |choice| (choice.from == database).then_some(choice.to))
     }
 
+    /// The selected databases that a node has: pairs of the source's number and the target's.
+    fn database_pairs(&self) -> Vec<DatabaseChoice> {
+        let all = || (0..DATABASES).map(|number| DatabaseChoice { from: number, to: number }).collect();
+        self.database.map_or_else(all, |choice| vec![choice])
+    }
+
     fn selects(&self, key: &[u8]) -> bool {
         self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern.as_bytes(), key))
     }
@@ -110,6 +129,16 @@ impl CommonFlags {
             std::thread::sleep((Duration::from_secs(keys) / rate.get()).saturating_sub(began.elapsed()));
         }
     }
+}
+
+fn now_ms() -> i64 {
+    SystemTime::UNIX_EPOCH.elapsed().ok().and_then(|since| since.as_millis().try_into().ok()).unwrap_or(0)
+}
+
+/// A key's database and name in 16 bytes. Among 2^32 keys, two are equal with a probability of 2^-65.
+fn fingerprint(database: u64, key: &[u8]) -> [u8; 16] {
+    let hash = blake3::Hasher::new().update(&database.to_le_bytes()).update(key).finalize();
+    *hash.as_bytes().first_chunk().expect("it has 32 bytes")
 }
 
 fn shown(key: &[u8]) -> String {

@@ -1,5 +1,8 @@
 //! `annulus import` and `annulus export`, DUMP and RESTORE, on real nodes.
 
+mod live;
+mod source_server;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Output};
@@ -35,7 +38,8 @@ fn in_order(mut value: Value) -> Value {
     match &mut value {
         Value::Set(members) => members.sort(),
         Value::Hash(fields) => fields.sort(),
-        Value::String(_) | Value::List(_) | Value::SortedSet(_) => {}
+        Value::SortedSet(members) => members.sort_by(|one, other| one.0.cmp(&other.0)),
+        Value::String(_) | Value::List(_) => {}
     }
     value
 }
@@ -51,7 +55,7 @@ fn save(path: &Path, contents: &Contents) {
 fn command(directory: &Path, port: u16, words: &str) -> Command {
     let mut command = Command::new(binary());
     command.args(words.split(' ')).args(["--endpoint", &format!("127.0.0.1:{port}")]);
-    command.current_dir(directory).env_remove("ANNULUS_PASSWORD");
+    command.current_dir(directory).env_remove("ANNULUS_PASSWORD").env_remove("ANNULUS_SOURCE_PASSWORD");
     command
 }
 
@@ -113,7 +117,6 @@ fn a_refused_import_writes_nothing_and_says_why() {
     refuses(node.port, "import in.rdb", "keys in databases above 15: 1 (\"far\")");
     refuses(node.port, "import in.rdb cut.rdb --skip-unsupported", "cut.rdb: ");
     refuses(node.port, "import data", "no regular file");
-    refuses(node.port, "import redis://:secret@127.0.0.1", "redis-cli --rdb");
     refuses(node.port + 1, "export out.rdb", "serves only some slots");
     assert!(succeeds(&run(node.port, "import in.rdb --skip-unsupported --dry-run")).starts_with("would import 2 keys"));
     assert!(exported(path, node.port).is_empty());
@@ -126,6 +129,37 @@ fn a_refused_import_writes_nothing_and_says_why() {
 
     node.client().words("ACL SETUSER mover on nopass ~a +config|get +client|info +select +@read +@write").expect_ok();
     refuses(node.port, "import in.rdb --db 0 --replace --user mover", "key \"b\": NOPERM");
+}
+
+#[test]
+fn a_verification_names_each_kind_of_difference_and_an_export_counts_siblings() {
+    let directory = Directory::new("import-verify");
+    let (path, node) = (directory.path(), Options::new(&directory.path().join("data")).start());
+    let named = |prefix: &str, values: [Value; 5]| {
+        let names = ["string", "hash", "zset", "set", "list"].map(|name| (0, format!("{prefix}{name}").into_bytes()));
+        names.into_iter().zip(values.map(|value| (None, value)))
+    };
+    save(&path.join("old.rdb"), &named("", values(2, 2)).collect());
+    let contents = named("", values(3, 1)).chain(named("x", values(3, 1))).chain(named("large", values(5100, 4)));
+    save(&path.join("new.rdb"), &contents.collect());
+    let run = |words| command(path, node.port, words).output().unwrap();
+    succeeds(&run("import old.rdb new.rdb"));
+    assert!(succeeds(&run("import old.rdb new.rdb --verify-only")).starts_with("compared 15 keys"));
+
+    let mut client = node.client();
+    let changes = "APPEND string x; HSET hash 1 x; ZINCRBY zset 1e-9 2; SREM set 1; SADD set x; LSET largelist 5099 x; \
+                   RPUSH xlist x; DEL xset; SET xhash x; EXPIRE xzset 999; SELECT 3; SET other x";
+    changes.split(';').for_each(|change| assert_eq!(client.words(change).error(), None));
+    let output = run("import new.rdb --verify-only --json");
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let wanted = serde_json::json!({
+        "different content": 6, "different expiry": 1, "different type": 1, "only in the source": 1, "only in the target": 1,
+    });
+    assert!(output.status.code() == Some(1) && report["differences"] == wanted, "{output:?}");
+
+    client.command(&[b"DYN.PUT", b"other", b"newer", b"CONTEXT", b""]);
+    assert!(succeeds(&run("export out.rdb")).contains("1 of them have siblings"));
+    assert_eq!(exported(path, node.port)[&(3, b"other".to_vec())].1, Value::String(b"newer".to_vec()));
 }
 
 #[test]

@@ -32,6 +32,11 @@ impl Credentials {
         Self { cacert: Some(cacert), cert: Some(cert), key: Some(key), ..Self::default() }
     }
 
+    /// TLS under this authority or the system's, with or without a client certificate.
+    pub(crate) fn of_tls(cacert: Option<PathBuf>, cert: Option<PathBuf>, key: Option<PathBuf>) -> Self {
+        Self { user: None, tls: true, cacert, cert, key }
+    }
+
     pub(crate) fn user(&self) -> Option<&str> {
         self.user.as_deref()
     }

@@ -17,9 +17,11 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_TIME_MAX: Duration = Duration::from_secs(300);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
-const PASSING_ERRORS: [&str; 6] = ["INDOUBT", "NOQUORUM", "BUSY", "LOADING", "TRYAGAIN", "CLUSTERDOWN"];
+const PASSING_ERRORS: [&str; 8] =
+    ["INDOUBT", "NOQUORUM", "BUSY", "LOADING", "TRYAGAIN", "CLUSTERDOWN", "MASTERDOWN", "NOMASTERLINK"];
 const LINE_BYTES_MAX: u64 = 64 << 10;
-const NESTING_MAX: usize = 4;
+/// The reply to COMMAND has ten levels.
+const NESTING_MAX: usize = 16;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reply {
@@ -51,10 +53,14 @@ impl Reply {
 
     /// The words with which an error names a reply that was not expected.
     pub(super) fn describe(&self) -> &str {
-        if let Self::Error(text) = self { text } else { "the node's reply has an unexpected form" }
+        if let Self::Error(text) = self { text } else { "the reply has an unexpected form" }
     }
 
-    fn read(input: &mut impl BufRead, depth: usize) -> io::Result<Self> {
+    pub(super) fn read(input: &mut impl BufRead) -> io::Result<Self> {
+        Self::read_nested(input, 0)
+    }
+
+    fn read_nested(input: &mut impl BufRead, depth: usize) -> io::Result<Self> {
         let malformed = || io::Error::new(io::ErrorKind::InvalidData, "its reply is not RESP");
         let closed = || io::Error::other("it closed the connection");
         let mut line = Vec::new();
@@ -73,7 +79,7 @@ impl Reply {
                 Self::Bytes(bytes)
             }
             (b'*', Some(count @ 0..)) if depth < NESTING_MAX => {
-                Self::Array((0..count).map(|_| Self::read(input, depth + 1)).collect::<io::Result<_>>()?)
+                Self::Array((0..count).map(|_| Self::read_nested(input, depth + 1)).collect::<io::Result<_>>()?)
             }
             _ => return Err(malformed()),
         })
@@ -81,7 +87,7 @@ impl Reply {
 }
 
 /// Encoded commands.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Pipeline {
     bytes: Vec<u8>,
     ends: Vec<usize>,
@@ -108,13 +114,17 @@ impl Pipeline {
         self.bytes.len()
     }
 
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     fn command(&self, index: usize) -> &[u8] {
         &self.bytes[index.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[index]]
     }
 
     /// The first argument of a command, which is its key.
     pub(super) fn key(&self, index: usize) -> Vec<u8> {
-        match Reply::read(&mut self.command(index), 0) {
+        match Reply::read(&mut self.command(index)) {
             Ok(Reply::Array(mut words)) if words.len() > 1 => words.swap_remove(1).into_bytes().unwrap_or_default(),
             _ => Vec::new(),
         }
@@ -127,6 +137,30 @@ impl Pipeline {
             part.ends.push(part.bytes.len());
         }
         part
+    }
+}
+
+/// A reply to SCAN.
+pub(super) struct ScanPage {
+    /// The next cursor; `None` at the end.
+    pub(super) next: Option<Vec<u8>>,
+    pub(super) keys: Vec<Vec<u8>>,
+}
+
+impl ScanPage {
+    pub(super) const FIRST_CURSOR: &[u8] = b"0";
+
+    pub(super) fn command(flags: &CommonFlags, cursor: &[u8]) -> Pipeline {
+        let (pattern, count) = (flags.pattern.as_deref().unwrap_or("*"), flags.batch_keys().to_string());
+        Pipeline::of(&[b"SCAN", cursor, b"MATCH", pattern.as_bytes(), b"COUNT", count.as_bytes()])
+    }
+
+    pub(super) fn of(reply: Reply) -> Result<Self, TransferError> {
+        let failure = TransferError::Failed(format!("SCAN: {}", reply.describe()));
+        let Reply::Array(items) = reply else { return Err(failure) };
+        let Ok([cursor, keys]) = <[Reply; 2]>::try_from(items) else { return Err(failure) };
+        let (cursor, keys) = cursor.into_bytes().zip(keys.into_strings()).ok_or(failure)?;
+        Ok(Self { next: (cursor != Self::FIRST_CURSOR).then_some(cursor), keys })
     }
 }
 
@@ -156,12 +190,20 @@ impl Backoff {
     }
 }
 
+/// How connections to a server begin.
+#[derive(Clone)]
+pub(super) struct Login {
+    pub(super) connector: Option<Connector>,
+    /// AUTH, or PING without a password.
+    pub(super) greeting: Pipeline,
+}
+
 pub(super) struct Connection {
     endpoint: String,
-    connector: Option<Connector>,
-    /// AUTH, or PING without a password.
-    greeting: Pipeline,
+    login: Login,
     socket: Option<Socket>,
+    /// How often commands may have run without an acknowledgement.
+    pub(super) doubts: u64,
 }
 
 struct Socket {
@@ -178,15 +220,25 @@ impl Connection {
             None => Pipeline::of(&[b"PING"]),
         };
         let connector = flags.credentials.connector().map_err(AdminError::Usage)?;
-        let mut connection = Self { endpoint: flags.endpoint.clone(), connector, greeting, socket: None };
+        let mut connection = Self::lazy(&flags.endpoint, Login { connector, greeting });
         connection.socket = Some(connection.connect()?);
         Ok(connection)
     }
 
+    /// Connects at the first command.
+    pub(super) fn lazy(endpoint: &str, login: Login) -> Self {
+        Self { endpoint: endpoint.to_owned(), login, socket: None, doubts: 0 }
+    }
+
+    /// A further socket after its login, for a protocol in which the server sends unasked.
+    pub(super) fn open_stream(&self) -> Result<Stream, AdminError> {
+        Ok(self.connect()?.stream.into_inner())
+    }
+
     fn connect(&self) -> Result<Socket, AdminError> {
-        let stream = admin::open_stream(&self.endpoint, self.connector.as_ref(), REPLY_TIMEOUT)?;
+        let stream = admin::open_stream(&self.endpoint, self.login.connector.as_ref(), REPLY_TIMEOUT)?;
         let mut socket = Socket { stream: BufReader::with_capacity(64 << 10, stream), database: 0 };
-        match socket.exchange(&self.greeting).map_err(|error| self.broken(error))?.remove(0) {
+        match socket.exchange(&self.login.greeting).map_err(|error| self.broken(error))?.remove(0) {
             Reply::Error(text) if !text.starts_with("NOPERM") => Err(AdminError::of_reply(text)),
             _ => Ok(socket),
         }
@@ -208,7 +260,14 @@ impl Connection {
             }
             socket.database = database;
         }
-        let replies = socket.exchange(pipeline).map_err(|error| self.broken(error))?;
+        let replies = socket.exchange(pipeline).map_err(|error| {
+            // A reset discards the unsent commands, which could otherwise arrive after later ones.
+            let _ = rustix::net::sockopt::set_socket_linger(socket.stream.get_ref().socket(), Some(Duration::ZERO));
+            self.doubts += 1;
+            self.broken(error)
+        })?;
+        let is_in_doubt = |reply: &Reply| matches!(reply, Reply::Error(text) if text.starts_with("INDOUBT"));
+        self.doubts += u64::from(replies.iter().any(is_in_doubt));
         self.socket = Some(socket);
         Ok(replies)
     }
@@ -280,6 +339,16 @@ impl Connection {
         Err(TransferError::Failed(format!("{endpoint} serves only some slots: give --endpoint the node's port {port}")))
     }
 
+    /// One step of a walk over the keys that the flags select.
+    pub(super) fn scan(
+        &mut self,
+        flags: &CommonFlags,
+        database: u64,
+        cursor: &[u8],
+    ) -> Result<ScanPage, TransferError> {
+        ScanPage::of(self.send(database, &ScanPage::command(flags, cursor))?.remove(0))
+    }
+
     pub(super) fn count_keys(&mut self, database: u64) -> Result<u64, TransferError> {
         match self.ask(database, &[b"DBSIZE"])? {
             Reply::Integer(count) => Ok(count.unsigned_abs()),
@@ -291,6 +360,6 @@ impl Connection {
 impl Socket {
     fn exchange(&mut self, pipeline: &Pipeline) -> io::Result<Vec<Reply>> {
         self.stream.get_mut().write_all(&pipeline.bytes)?;
-        (0..pipeline.len()).map(|_| Reply::read(&mut self.stream, 0)).collect()
+        (0..pipeline.len()).map(|_| Reply::read(&mut self.stream)).collect()
     }
 }

@@ -14,9 +14,9 @@ use std::time::Instant;
 use annulus_rdb::{Value, Writer};
 use serde_json::json;
 
-use super::connection::{Connection, Pipeline, Reply};
+use super::connection::{Connection, Pipeline, Reply, ScanPage};
 use super::progress::Progress;
-use super::{CommonFlags, DATABASES, TransferError};
+use super::{CommonFlags, DATABASES, TransferError, fingerprint};
 
 /// The number of values that are in memory at a time.
 const READ_KEYS_MAX: usize = 64;
@@ -40,7 +40,14 @@ struct Exporter<'a> {
     writer: Writer<BufWriter<File>>,
     progress: Progress,
     began: Instant,
+    counts: Counts,
+}
+
+#[derive(Default, Clone, Copy)]
+struct Counts {
     keys: u64,
+    /// The strings of which the file lacks older siblings.
+    with_siblings: u64,
 }
 
 impl Export {
@@ -58,21 +65,25 @@ impl Export {
         let mut connection = Connection::open(&self.common)?;
         connection.require_all_slots()?;
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
-        let keys = self.write(connection, file.map_err(|error| self.failed(&error))?, partial.as_ref());
-        let keys = keys.inspect_err(|_| drop(fs::remove_file(&partial)))?;
+        let counts = self.write(connection, file.map_err(|error| self.failed(&error))?, partial.as_ref());
+        let Counts { keys, with_siblings } = counts.inspect_err(|_| drop(fs::remove_file(&partial)))?;
         let seconds = began.elapsed().as_secs_f64();
+        let siblings = match with_siblings {
+            0 => String::new(),
+            _ => format!("; {with_siblings} of them have siblings, and the file has only the value that GET shows"),
+        };
         Ok(match self.common.json {
-            true => json!({ "keys": keys, "seconds": seconds }).to_string(),
-            false => format!("exported {keys} keys to {} in {seconds:.1} s", self.file.display()),
+            true => json!({ "keys": keys, "keys_with_siblings": with_siblings, "seconds": seconds }).to_string(),
+            false => format!("exported {keys} keys to {} in {seconds:.1} s{siblings}", self.file.display()),
         })
     }
 
-    fn write(&self, mut connection: Connection, file: File, partial: &Path) -> Result<u64, TransferError> {
+    fn write(&self, mut connection: Connection, file: File, partial: &Path) -> Result<Counts, TransferError> {
         let databases: Vec<_> = (0..DATABASES).filter_map(|from| Some((from, self.common.target_of(from)?))).collect();
         let total = databases.iter().map(|(from, _)| connection.count_keys(*from)).sum::<Result<u64, _>>()?;
         let writer = Writer::new(BufWriter::with_capacity(1 << 20, file)).map_err(|error| self.failed(&error))?;
         let (progress, began) = (Progress::new("exporting", total), Instant::now());
-        let mut exporter = Exporter { export: self, connection, writer, progress, began, keys: 0 };
+        let mut exporter = Exporter { export: self, connection, writer, progress, began, counts: Counts::default() };
         databases.into_iter().try_for_each(|(from, to)| exporter.copy_database(from, to))?;
         let commit = || {
             exporter.writer.finish()?.into_inner()?.sync_all()?;
@@ -81,7 +92,7 @@ impl Export {
             File::open(directory.unwrap_or(".".as_ref()))?.sync_all()
         };
         commit().map_err(|error| self.failed(&error))?;
-        Ok(exporter.keys)
+        Ok(exporter.counts)
     }
 
     fn failed(&self, error: &io::Error) -> TransferError {
@@ -91,23 +102,18 @@ impl Export {
 
 impl Exporter<'_> {
     fn copy_database(&mut self, from: u64, to: u64) -> Result<(), TransferError> {
-        let flags = &self.export.common;
-        let (pattern, count) = (flags.pattern.as_deref().unwrap_or("*"), flags.batch_keys().to_string());
-        // SCAN may return a key twice. Among 2^32 keys, two hashes of 128 bits are equal with a probability of 2^-65.
-        let mut seen = HashSet::<[u8; 16]>::new();
-        let mut cursor = b"0".to_vec();
-        loop {
-            let words: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", pattern.as_bytes(), b"COUNT", count.as_bytes()];
-            let (next, mut keys) = scan_result(self.connection.ask(from, &words)?)?;
-            keys.retain(|key| seen.insert(*blake3::hash(key).as_bytes().first_chunk().expect("it has 32 bytes")));
-            for keys in keys.chunks(READ_KEYS_MAX) {
+        // SCAN may return a key twice.
+        let mut seen = HashSet::new();
+        let mut next = Some(ScanPage::FIRST_CURSOR.to_vec());
+        while let Some(cursor) = next {
+            let mut page = self.connection.scan(&self.export.common, from, &cursor)?;
+            page.keys.retain(|key| seen.insert(fingerprint(from, key)));
+            for keys in page.keys.chunks(READ_KEYS_MAX) {
                 self.copy_keys(from, to, keys.iter().map(Vec::as_slice).collect())?;
             }
-            if next == b"0" {
-                return Ok(());
-            }
-            cursor = next;
+            next = page.next;
         }
+        Ok(())
     }
 
     fn copy_keys(&mut self, from: u64, to: u64, mut keys: Vec<&[u8]>) -> Result<(), TransferError> {
@@ -124,7 +130,10 @@ impl Exporter<'_> {
                 match replies.next().zip(replies.next()).expect("each command has a reply") {
                     (Reply::Error(text), _) if text.starts_with("WRONGTYPE") => others.push(key),
                     (Reply::Error(text), _) | (_, Reply::Error(text)) => return Err(TransferError::of_key(key, &text)),
-                    (content, expiry) => self.write_key(to, key, of_type.parse(key, content)?, &expiry)?,
+                    (content, expiry) => {
+                        self.counts.with_siblings += u64::from(of_type.has_siblings(&content));
+                        self.write_key(to, key, of_type.parse(key, content)?, &expiry)?;
+                    }
                 }
             }
             if others.is_empty() {
@@ -147,19 +156,11 @@ impl Exporter<'_> {
         let (Some(value), &Reply::Integer(expiry_ms @ -1..)) = (value, expiry) else { return Ok(()) };
         let written = self.writer.write_entry(to, key, (expiry_ms >= 0).then_some(expiry_ms), &value);
         written.map_err(|error| self.export.failed(&error))?;
-        self.keys += 1;
-        self.progress.update(self.keys, self.keys);
-        self.export.common.pace(self.began, self.keys);
+        self.counts.keys += 1;
+        self.progress.update(self.counts.keys, self.counts.keys);
+        self.export.common.pace(self.began, self.counts.keys);
         Ok(())
     }
-}
-
-/// The next cursor and the keys.
-fn scan_result(reply: Reply) -> Result<(Vec<u8>, Vec<Vec<u8>>), TransferError> {
-    let failure = TransferError::Failed(format!("SCAN: {}", reply.describe()));
-    let Reply::Array(items) = reply else { return Err(failure) };
-    let Ok([cursor, keys]) = <[Reply; 2]>::try_from(items) else { return Err(failure) };
-    cursor.into_bytes().zip(keys.into_strings()).ok_or(failure)
 }
 
 #[derive(Clone, Copy)]
@@ -186,7 +187,7 @@ impl KeyType {
 
     fn push_read(self, key: &[u8], pipeline: &mut Pipeline) {
         match self {
-            Self::String => pipeline.push(&[b"GET", key]),
+            Self::String => pipeline.push(&[b"DYN.GET", key]),
             Self::List => pipeline.push(&[b"LRANGE", key, b"0", b"-1"]),
             Self::Set => pipeline.push(&[b"SMEMBERS", key]),
             Self::Hash => pipeline.push(&[b"HGETALL", key]),
@@ -194,9 +195,15 @@ impl KeyType {
         }
     }
 
+    /// DYN.GET gives a context, and then the values from the newest on.
+    fn has_siblings(self, reply: &Reply) -> bool {
+        matches!((self, reply), (Self::String, Reply::Array(items)) if items.len() > 2)
+    }
+
     /// The value in the reply to its read; `None` if the key is gone.
     fn parse(self, key: &[u8], reply: Reply) -> Result<Option<Value>, TransferError> {
-        if reply == Reply::Null || reply == Reply::Array(Vec::new()) {
+        let items_if_gone = usize::from(matches!(self, Self::String));
+        if matches!(&reply, Reply::Array(items) if items.len() == items_if_gone) {
             return Ok(None);
         }
         let pairs = |strings: Vec<Vec<u8>>| {
@@ -205,7 +212,7 @@ impl KeyType {
         };
         let scored = |(member, score): (Vec<u8>, Vec<u8>)| Some((member, str::from_utf8(&score).ok()?.parse().ok()?));
         let value = match self {
-            Self::String => reply.into_bytes().map(Value::String),
+            Self::String => reply.into_strings().and_then(|strings| strings.into_iter().nth(1)).map(Value::String),
             Self::List => reply.into_strings().map(Value::List),
             Self::Set => reply.into_strings().map(Value::Set),
             Self::Hash => reply.into_strings().map(|strings| Value::Hash(pairs(strings).collect())),

@@ -1,255 +1,181 @@
-//! `annulus import FILE…`: reads RDB files twice, first to check them and then to write their keys.
+//! `annulus import`: its flags, the choice of the source, and the steps and reports that all sources share.
 //!
-//! Invariant: nothing is written unless every file is whole, and every key is supported or skipped by request.
+//! Invariant: nothing is written before a first pass has found every key supported, or skipped by request.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{BufReader, Seek};
-use std::path::{Path, PathBuf};
-use std::time::{Instant, SystemTime};
+use std::path::PathBuf;
+use std::time::Instant;
 
-use annulus_engine::format::record;
-use annulus_object::Database;
-use annulus_object::value::Element;
-use annulus_rdb::{Entry, Limits, Reader, Unsupported, Value};
 use serde_json::json;
 
 use super::connection::Connection;
-use super::loader::{Loader, Record};
-use super::progress::Progress;
-use super::{CommonFlags, DATABASES, TransferError, shown};
-
-/// The importer holds a few decoded values at a time, each of at most this size.
-const DECODED_BYTES_MAX: usize = 4 << 30;
-/// The longest key in database 0, and in the others.
-const KEY_BYTES_MAX: [usize; 2] = [record::KEY_BYTES_MAX, record::KEY_BYTES_MAX - Database::NAME_BYTES];
-/// The bytes of a collection beside its elements, rounded up.
-const COLLECTION_HEADER_BYTES: usize = 64;
-/// The longest text of a score, rounded up.
-const SCORE_BYTES_MAX: usize = 32;
-const EXAMPLES_MAX: usize = 10;
+use super::files::Files;
+use super::live::{self, FollowFlags, RunningServer};
+use super::source::{RefusedCommand, SourceFlags};
+use super::summary::{Filter, Summary, Tally};
+use super::{CommonFlags, TransferError};
+use crate::command_line::admin::AdminError;
 
 /// The flags of `annulus import`.
 #[derive(Debug, clap::Args)]
 pub struct Import {
-    /// RDB files of Redis or Valkey, such as one of each primary; of equal keys the last counts
-    #[arg(value_name = "FILE", required = true)]
-    files: Vec<PathBuf>,
+    /// A running Redis, Valkey or node of a Redis Cluster as redis://[USER@]HOST[:PORT], with TLS as rediss://; or RDB
+    /// files, such as one of each primary, in which the last of equal keys counts
+    #[arg(value_name = "SOURCE", required_unless_present = "finish")]
+    sources: Vec<PathBuf>,
     /// Write into databases that have keys, and replace the keys of the same name
-    #[arg(long)]
+    #[arg(long, conflicts_with = "follow")]
     replace: bool,
-    /// Leave out the keys that Annulus cannot store, instead of refusing the files
+    /// Leave out the keys that Annulus cannot store, instead of refusing the source
     #[arg(long)]
     skip_unsupported: bool,
-    /// Check the files and the target, and write nothing
-    #[arg(long)]
+    /// Check the source and the target, and write nothing
+    #[arg(long, conflicts_with = "follow")]
     dry_run: bool,
+    /// Compare the source with the target in both directions, and write nothing
+    #[arg(long, conflicts_with_all = ["follow", "dry_run", "replace"])]
+    verify_only: bool,
+    #[command(flatten)]
+    following: FollowFlags,
+    #[command(flatten)]
+    source: SourceFlags,
     #[command(flatten)]
     common: CommonFlags,
 }
 
-/// The fate of a file's entry.
-enum Verdict {
-    Write(Record),
-    Unselected,
-    Expired,
-    /// Its kind in the plural, and its key.
-    Unsupported(String, Vec<u8>),
-}
+/// A kind of source, whose keys can be read several times.
+pub(super) trait Origin {
+    /// Reads every key, and writes nothing.
+    fn check(&mut self) -> Result<Summary, TransferError>;
 
-/// The result of one pass over the files.
-#[derive(Default)]
-struct Summary {
-    keys: u64,
-    databases: BTreeSet<u64>,
-    expired: u64,
-    /// For each kind its number, and the first keys.
-    unsupported: BTreeMap<String, (u64, Vec<String>)>,
-}
+    fn write(&mut self) -> Result<Summary, TransferError>;
 
-/// An open file. Both passes read the same one, even if Redis replaces it meanwhile.
-struct Source<'a> {
-    path: &'a Path,
-    file: File,
-    bytes: u64,
-}
+    /// Compares every key with the target's, and looks for keys that only the target has.
+    fn verify(&mut self) -> Result<Summary, TransferError>;
 
-/// One reading of all files.
-struct Pass<'a> {
-    import: &'a Import,
-    value_bytes_max: usize,
-    began: Instant,
-    progress: Progress,
-    bytes_done: u64,
-    summary: Summary,
+    /// The commands that the source has served and Annulus refuses, if the source knows them.
+    fn refused_commands(&mut self) -> Result<Option<Vec<RefusedCommand>>, TransferError> {
+        Ok(None)
+    }
 }
 
 impl Import {
     /// Runs the import, and returns its report.
     pub fn run(&self) -> Result<String, TransferError> {
-        let began = Instant::now();
-        let sources = self.files.iter().map(|path| Source::open(path)).collect::<Result<Vec<_>, _>>()?;
-        let mut connection = Connection::open(&self.common)?;
-        connection.require_all_slots()?;
-        let value_bytes_max = connection.setting("proto-max-bulk-len")?;
-        let unwritten = |error| TransferError::Failed(format!("{error}\nNothing was written."));
-
-        let mut pass = Pass::new(self, "checking", &sources, value_bytes_max);
-        sources.iter().try_for_each(|source| pass.read(source, None)).map_err(unwritten)?;
-        let summary = pass.end();
-        self.check(&summary, &mut connection).map_err(unwritten)?;
-        if self.dry_run {
-            return Ok(self.report(&summary, began));
+        if let Some(directory) = self.following.directory_to_finish() {
+            return live::finish(directory, self.common.json);
         }
-
-        let mut pass = Pass::new(self, "writing", &sources, value_bytes_max);
-        for source in &sources {
-            // A loader ends before the next file begins, which may have the same keys.
-            let mut loader = Loader::start(&self.common, value_bytes_max)?;
-            let read = pass.read(source, Some(&mut loader));
-            loader.finish().and(read).map_err(|error| {
-                TransferError::Failed(format!("{error}\nSome keys are written. Run the import again with --replace."))
-            })?;
+        let address = self.source.address_among(&self.sources)?;
+        if address.is_none() && self.following.directory_to_follow().is_some() {
+            return Err(
+                AdminError::Usage("--follow needs a running source, such as redis://HOST:PORT".to_owned()).into()
+            );
         }
-        Ok(self.report(&pass.end(), began))
-    }
-
-    fn check(&self, summary: &Summary, connection: &mut Connection) -> Result<(), TransferError> {
-        if !summary.unsupported.is_empty() && !self.skip_unsupported {
-            let kinds = summary.unsupported_lines();
-            let text = format!("Annulus cannot store these; --skip-unsupported leaves them out:{kinds}");
-            return Err(TransferError::Failed(text));
-        }
-        for database in summary.databases.iter().filter(|_| !self.replace) {
-            if connection.count_keys(*database)? > 0 {
-                let text = format!("database {database} has keys already; --replace overwrites those of the same name");
-                return Err(TransferError::Failed(text));
+        let mut target = Connection::open(&self.common)?;
+        target.require_all_slots()?;
+        let filter = Filter { flags: &self.common, value_bytes_max: target.setting("proto-max-bulk-len")? };
+        // Each kind of source is chosen here.
+        match (address, self.following.directory_to_follow()) {
+            (Some(address), Some(directory)) => {
+                let server = RunningServer::open(&address, filter)?;
+                live::follow(server, &self.following, directory, self.skip_unsupported)
             }
+            (Some(address), None) => self.run_once(&mut RunningServer::open(&address, filter)?, &mut target),
+            (None, _) => self.run_once(&mut Files::open(&self.sources, filter)?, &mut target),
         }
-        Ok(())
     }
 
-    fn report(&self, summary: &Summary, began: Instant) -> String {
-        let (Summary { keys, expired, databases, .. }, seconds) = (summary, began.elapsed().as_secs_f64());
+    fn run_once(&self, origin: &mut impl Origin, target: &mut Connection) -> Result<String, TransferError> {
+        let began = Instant::now();
+        if self.verify_only {
+            return self.report_verification(&origin.verify()?, began);
+        }
+        let commands = if self.dry_run { origin.refused_commands()? } else { None };
+        let checked = origin.check().and_then(|summary| {
+            require_supported(&summary.unsupported, self.skip_unsupported)?;
+            let remedy = "--replace overwrites those of the same name";
+            require_empty(target, summary.databases.iter().copied().filter(|_| !self.replace), remedy)?;
+            Ok(summary)
+        });
+        let summary = checked.map_err(|error| {
+            error.followed_by(&format!("Nothing was written.{}", command_lines(commands.as_deref())))
+        })?;
+        if self.dry_run {
+            return Ok(self.report(&summary, commands.as_deref(), began));
+        }
+        let written = origin.write().and_then(|summary| {
+            require_supported(&summary.unsupported, self.skip_unsupported)?;
+            Ok(summary)
+        });
+        let advice = "Some keys are written. Run the import again with --replace.";
+        Ok(self.report(&written.map_err(|error| error.followed_by(advice))?, None, began))
+    }
+
+    fn report(&self, summary: &Summary, commands: Option<&[RefusedCommand]>, began: Instant) -> String {
+        let (Summary { keys, expired, databases, unsupported, .. }, seconds) = (summary, began.elapsed().as_secs_f64());
         if self.common.json {
-            let skipped: BTreeMap<_, _> = summary.unsupported.iter().map(|(kind, (count, _))| (kind, count)).collect();
-            let report = json!({
-                "dry_run": self.dry_run, "keys": keys, "databases": databases, "expired": expired, "skipped": skipped,
-                "seconds": seconds,
+            let mut report = json!({
+                "dry_run": self.dry_run, "keys": keys, "databases": databases, "expired": expired,
+                "skipped": unsupported.counts(), "seconds": seconds,
             });
+            if let Some(commands) = commands {
+                report["refused_commands"] = commands.iter().map(|command| (&command.name, command.calls)).collect();
+            }
             return report.to_string();
         }
         let done = if self.dry_run { "would import" } else { "imported" };
-        let mut text = format!("{done} {keys} keys in {seconds:.1} s; {expired} more had expired");
-        if !summary.unsupported.is_empty() {
-            text += &format!("\nskipped:{}", summary.unsupported_lines());
-        }
-        text
+        let details = skipped_lines(unsupported) + &command_lines(commands);
+        format!("{done} {keys} keys in {seconds:.1} s; {expired} more had expired{details}")
     }
-}
 
-impl Summary {
-    fn unsupported_lines(&self) -> String {
-        let line = |(kind, (count, examples)): (&String, &(u64, Vec<String>))| {
-            let examples = if examples.is_empty() { String::new() } else { format!(" ({})", examples.join(", ")) };
-            format!("\n  {kind}: {count}{examples}")
+    fn report_verification(&self, summary: &Summary, began: Instant) -> Result<String, TransferError> {
+        let (Summary { keys, differences, unsupported, .. }, seconds) = (summary, began.elapsed().as_secs_f64());
+        let is_equal = differences.is_empty() && (unsupported.is_empty() || self.skip_unsupported);
+        let text = if self.common.json {
+            let (differences, skipped) = (differences.counts(), unsupported.counts());
+            json!({ "equal": is_equal, "keys": keys, "differences": differences, "skipped": skipped, "seconds": seconds })
+                .to_string()
+        } else {
+            let verdict = if is_equal { "source and target are equal" } else { "source and target differ" };
+            let rest = require_supported(unsupported, self.skip_unsupported)
+                .map_or_else(|error| format!("\n{error}"), |()| skipped_lines(unsupported));
+            format!("compared {keys} keys in {seconds:.1} s: {verdict}{}{rest}", differences.lines())
         };
-        self.unsupported.iter().map(line).collect()
+        if is_equal { Ok(text) } else { Err(TransferError::Different(text)) }
     }
 }
 
-impl<'a> Source<'a> {
-    fn open(path: &'a Path) -> Result<Self, TransferError> {
-        let failed = |why: &dyn std::fmt::Display| TransferError::Failed(format!("{}: {why}", path.display()));
-        if path.to_string_lossy().contains("://") {
-            // The address may have a password in it.
-            let text = "a source is an RDB file, not an address: `redis-cli --rdb FILE` fetches one from a server";
-            return Err(TransferError::Failed(text.to_owned()));
-        }
-        if !path.metadata().map_err(|error| failed(&error))?.is_file() {
-            return Err(failed(&"it is no regular file, so it cannot be read twice: save the RDB data in a file"));
-        }
-        let file = File::open(path).map_err(|error| failed(&error))?;
-        let bytes = file.metadata().map_err(|error| failed(&error))?.len();
-        Ok(Self { path, file, bytes })
+pub(super) fn require_supported(unsupported: &Tally, skips_unsupported: bool) -> Result<(), TransferError> {
+    if unsupported.is_empty() || skips_unsupported {
+        return Ok(());
     }
+    let kinds = unsupported.lines();
+    Err(TransferError::Failed(format!("Annulus cannot store these; --skip-unsupported leaves them out:{kinds}")))
 }
 
-impl<'a> Pass<'a> {
-    fn new(import: &'a Import, label: &'static str, sources: &[Source<'_>], value_bytes_max: usize) -> Self {
-        let progress = Progress::new(label, sources.iter().map(|source| source.bytes).sum());
-        Self { import, value_bytes_max, began: Instant::now(), progress, bytes_done: 0, summary: Summary::default() }
-    }
-
-    fn end(self) -> Summary {
-        self.summary
-    }
-
-    /// Reads a file to its end, or until the loader has stopped.
-    fn read(&mut self, source: &Source<'_>, mut loader: Option<&mut Loader>) -> Result<(), TransferError> {
-        let failed = |why: &dyn std::fmt::Display| TransferError::Failed(format!("{}: {why}", source.path.display()));
-        let mut input = BufReader::with_capacity(1 << 20, &source.file);
-        input.rewind().map_err(|error| failed(&error))?;
-        let limits = Limits { element_bytes_max: self.value_bytes_max, value_bytes_max: DECODED_BYTES_MAX };
-        let mut reader = Reader::new(input, limits).map_err(|error| failed(&error))?;
-        while let Some(entry) = reader.next_entry().map_err(|error| failed(&error))? {
-            match self.judge(entry) {
-                Verdict::Write(record) => {
-                    self.summary.keys += 1;
-                    self.summary.databases.insert(record.database);
-                    if let Some(loader) = &mut loader {
-                        self.import.common.pace(self.began, self.summary.keys);
-                        if loader.add(record).is_err() {
-                            break;
-                        }
-                    }
-                }
-                Verdict::Unselected => {}
-                Verdict::Expired => self.summary.expired += 1,
-                Verdict::Unsupported(kind, key) => {
-                    let (count, examples) = self.summary.unsupported.entry(kind).or_default();
-                    *count += 1;
-                    examples.extend((examples.len() < EXAMPLES_MAX && !key.is_empty()).then(|| shown(&key)));
-                }
-            }
-            self.progress.update(self.bytes_done + reader.offset(), self.summary.keys);
-        }
-        self.bytes_done += source.bytes;
-        Ok(())
-    }
-
-    fn judge(&self, Entry { database, key, expires_ms, value }: Entry) -> Verdict {
-        let flags = &self.import.common;
-        let Some(database) = flags.target_of(database).filter(|_| flags.selects(&key)) else {
-            return Verdict::Unselected;
-        };
-        if expires_ms.is_some_and(has_passed) {
-            return Verdict::Expired;
-        }
-        let kind = match value {
-            Err(kind) => kind.to_string(),
-            Ok(_) if database >= DATABASES => "keys in databases above 15".to_owned(),
-            Ok(_) if key.len() > KEY_BYTES_MAX[usize::from(database > 0)] => "keys that are too long".to_owned(),
-            Ok(value) if !self.has_room_for_each_element(&value) => Unsupported::TooLarge.to_string(),
-            Ok(value) => return Verdict::Write(Record { database, key, expires_ms, value }),
-        };
-        Verdict::Unsupported(kind, key)
-    }
-
-    /// One write adds at most `proto-max-bulk-len` to a collection, and an element cannot be split. A sorted set's tree
-    /// has each member twice.
-    fn has_room_for_each_element(&self, value: &Value) -> bool {
-        let fits = |bytes: usize| bytes + 2 * Element::OVERHEAD_BYTES + COLLECTION_HEADER_BYTES <= self.value_bytes_max;
-        match value {
-            Value::String(_) => true,
-            Value::List(elements) | Value::Set(elements) => elements.iter().all(|element| fits(element.len())),
-            Value::Hash(fields) => fields.iter().all(|(field, value)| fits(field.len() + value.len())),
-            Value::SortedSet(members) => members.iter().all(|(member, _)| fits(2 * (member.len() + SCORE_BYTES_MAX))),
+pub(super) fn require_empty(
+    target: &mut Connection,
+    databases: impl Iterator<Item = u64>,
+    remedy: &str,
+) -> Result<(), TransferError> {
+    for database in databases {
+        if target.count_keys(database)? > 0 {
+            return Err(TransferError::Failed(format!("database {database} has keys already; {remedy}")));
         }
     }
+    Ok(())
 }
 
-fn has_passed(unix_ms: i64) -> bool {
-    let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis());
-    !u128::try_from(unix_ms).is_ok_and(|unix_ms| unix_ms > now_ms)
+pub(super) fn skipped_lines(unsupported: &Tally) -> String {
+    if unsupported.is_empty() { String::new() } else { format!("\nskipped:{}", unsupported.lines()) }
+}
+
+fn command_lines(commands: Option<&[RefusedCommand]>) -> String {
+    let line = |RefusedCommand { name, calls, advice }: &RefusedCommand| format!("\n  {name}: {calls} ({advice})");
+    match commands {
+        None => String::new(),
+        Some([]) => "\nAnnulus serves every command in the source's statistics".to_owned(),
+        Some(commands) => {
+            format!("\ncalls of commands that Annulus refuses:{}", commands.iter().map(line).collect::<String>())
+        }
+    }
 }

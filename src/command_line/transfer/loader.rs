@@ -17,7 +17,7 @@ use super::{CommonFlags, TransferError};
 
 const CONNECTIONS: usize = 4;
 /// The size at which a pipeline is sent, and of a part of a large collection.
-const BATCH_BYTES: usize = 1 << 20;
+pub(super) const BATCH_BYTES: usize = 1 << 20;
 const PART_ELEMENTS_MAX: usize = 5000;
 
 /// A key that is to be written.
@@ -50,7 +50,7 @@ type SharedJobs = Arc<Mutex<Option<Receiver<Job>>>>;
 pub(super) struct Stopped;
 
 impl Loader {
-    /// `value_bytes_max` is the target's `proto-max-bulk-len`. A node charges a ZADD up to eight times its part's size.
+    /// `value_bytes_max` is the target's `proto-max-bulk-len`.
     pub(super) fn start(flags: &CommonFlags, value_bytes_max: usize) -> Result<Self, TransferError> {
         let (jobs, receiver) = sync_channel(0);
         let receiver = Arc::new(Mutex::new(Some(receiver)));
@@ -60,7 +60,7 @@ impl Loader {
             started.map_err(|error| TransferError::Failed(format!("a thread cannot be started: {error}")))
         };
         let workers = (0..CONNECTIONS).map(start_worker).collect::<Result<_, TransferError>>()?;
-        let (batch_keys, part_bytes) = (flags.batch_keys(), BATCH_BYTES.min(value_bytes_max / 8));
+        let (batch_keys, part_bytes) = (flags.batch_keys(), part_bytes(value_bytes_max));
         Ok(Self { jobs, workers, database: 0, pipeline: Pipeline::default(), batch_keys, part_bytes })
     }
 
@@ -69,16 +69,10 @@ impl Loader {
             self.flush()?;
             self.database = record.database;
         }
-        let (key, expiry) = (&record.key[..], record.expires_ms.map(|at_ms| at_ms.to_string()));
-        match (&record.value, expiry.as_ref().map(String::as_bytes)) {
-            (Value::String(string), None) => self.pipeline.push(&[b"SET", key, string]),
-            (Value::String(string), Some(expiry)) => self.pipeline.push(&[b"SET", key, string, b"PXAT", expiry]),
-            (value, expiry) if element_sizes(value).sum::<usize>() <= self.part_bytes => {
-                let payload = annulus_rdb::dump(value);
-                self.pipeline.push(&[b"RESTORE", key, expiry.unwrap_or(b"0"), &payload, b"REPLACE", b"ABSTTL"]);
-            }
-            _ => return self.jobs.send(Job::LargeCollection { record, part_bytes: self.part_bytes }).or(Err(Stopped)),
+        if is_large(&record.value, self.part_bytes) {
+            return self.jobs.send(Job::LargeCollection { record, part_bytes: self.part_bytes }).or(Err(Stopped));
         }
+        push_write(&record, &mut self.pipeline);
         if self.pipeline.len() >= self.batch_keys || self.pipeline.size() >= BATCH_BYTES {
             self.flush()
         } else {
@@ -118,15 +112,45 @@ fn work(mut connection: Connection, jobs: &SharedJobs) -> Result<(), TransferErr
     result
 }
 
-fn write_batch(connection: &mut Connection, database: u64, pipeline: &Pipeline) -> Result<(), TransferError> {
+/// The size of a large collection's parts. A node charges a ZADD up to eight times its part's size.
+pub(super) fn part_bytes(value_bytes_max: usize) -> usize {
+    BATCH_BYTES.min(value_bytes_max / 8)
+}
+
+/// Whether a value needs [`write_large`] instead of [`push_write`].
+pub(super) fn is_large(value: &Value, part_bytes: usize) -> bool {
+    !matches!(value, Value::String(_)) && element_sizes(value).sum::<usize>() > part_bytes
+}
+
+pub(super) fn push_write(record: &Record, pipeline: &mut Pipeline) {
+    let (key, expiry) = (&record.key[..], record.expires_ms.map(|at_ms| at_ms.to_string()));
+    match (&record.value, expiry.as_ref().map(String::as_bytes)) {
+        (Value::String(string), None) => pipeline.push(&[b"SET", key, string]),
+        (Value::String(string), Some(expiry)) => pipeline.push(&[b"SET", key, string, b"PXAT", expiry]),
+        (value, expiry) => {
+            let payload = annulus_rdb::dump(value);
+            pipeline.push(&[b"RESTORE", key, expiry.unwrap_or(b"0"), &payload, b"REPLACE", b"ABSTTL"]);
+        }
+    }
+}
+
+pub(super) fn write_batch(
+    connection: &mut Connection,
+    database: u64,
+    pipeline: &Pipeline,
+) -> Result<(), TransferError> {
     let replies = connection.send(database, pipeline)?;
-    match replies.iter().position(|reply| !matches!(reply, Reply::Bytes(_))) {
+    match replies.iter().position(|reply| !matches!(reply, Reply::Bytes(_) | Reply::Integer(_))) {
         Some(at) => Err(TransferError::of_key(&pipeline.key(at), replies[at].describe())),
         None => Ok(()),
     }
 }
 
-fn write_large(connection: &mut Connection, record: &Record, part_bytes: usize) -> Result<(), TransferError> {
+pub(super) fn write_large(
+    connection: &mut Connection,
+    record: &Record,
+    part_bytes: usize,
+) -> Result<(), TransferError> {
     let mut backoff = Backoff::new();
     while let Some(failure) = try_large(connection, record, part_bytes)? {
         backoff.wait(&failure)?;
@@ -162,7 +186,7 @@ fn try_large(connection: &mut Connection, record: &Record, part_bytes: usize) ->
 }
 
 /// The commands that add a collection's elements, and that count them.
-fn commands_of(value: &Value) -> (&'static [u8], &'static [u8]) {
+pub(super) fn commands_of(value: &Value) -> (&'static [u8], &'static [u8]) {
     match value {
         Value::String(_) => unreachable!("a string is written whole"),
         Value::List(_) => (b"RPUSH", b"LLEN"),
@@ -173,7 +197,7 @@ fn commands_of(value: &Value) -> (&'static [u8], &'static [u8]) {
 }
 
 /// The bytes that each element takes in a node.
-fn element_sizes(value: &Value) -> impl Iterator<Item = usize> {
+pub(super) fn element_sizes(value: &Value) -> impl Iterator<Item = usize> {
     let lengths: Box<dyn Iterator<Item = usize>> = match value {
         Value::String(string) => Box::new(std::iter::once(string.len())),
         Value::List(elements) | Value::Set(elements) => Box::new(elements.iter().map(Vec::len)),
@@ -184,7 +208,7 @@ fn element_sizes(value: &Value) -> impl Iterator<Item = usize> {
 }
 
 /// The positions of each part's elements. An element beyond the size is a part of its own.
-fn split(value: &Value, part_bytes: usize) -> Vec<std::ops::Range<usize>> {
+pub(super) fn split(value: &Value, part_bytes: usize) -> Vec<std::ops::Range<usize>> {
     let (mut parts, mut bytes) = (Vec::<std::ops::Range<usize>>::new(), 0);
     for (at, size) in element_sizes(value).enumerate() {
         match parts.last_mut() {

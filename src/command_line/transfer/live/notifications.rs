@@ -1,0 +1,69 @@
+//! A feed that subscribes to a primary's keyspace notifications, for sources that refuse PSYNC.
+//!
+//! Notifications can be turned off, and FLUSHALL sends none. The cut-over therefore compares everything.
+
+use std::convert::Infallible;
+use std::sync::LazyLock;
+use std::time::Instant;
+
+use super::changes::Change;
+use super::feed::{Listener, Position};
+use crate::command_line::admin::AdminError;
+use crate::command_line::transfer::connection::{Pipeline, Reply};
+
+const SETTING: &str = "notify-keyspace-events";
+
+/// The offset is a time of this process. Each PING carries it, and the reply follows all earlier notifications.
+pub(super) fn position_now() -> Position {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    Position { history: String::new(), offset: START.elapsed().as_micros() as u64 }
+}
+
+pub(super) fn listen(listener: &mut Listener) -> Result<Infallible, AdminError> {
+    require_notifications(listener)?;
+    let mut link = listener.open_link()?;
+    link.get_mut().send(&Pipeline::of(&[b"PSUBSCRIBE", b"__keyevent@*"])).map_err(|error| listener.broken(error))?;
+    if let Reply::Error(text) = Reply::read(&mut link).map_err(|error| listener.broken(error))? {
+        return Err(AdminError::Refused(format!("{text} (PSUBSCRIBE at {})", listener.endpoint)));
+    }
+    link.get_mut().heartbeat = Some(|| Pipeline::of(&[b"PING", position_now().offset.to_string().as_bytes()]));
+    listener.attach(Position { offset: 0, ..position_now() });
+    loop {
+        let reply = Reply::read(&mut link).map_err(|error| listener.broken(error))?;
+        if let Reply::Error(text) = &reply {
+            return Err(AdminError::Refused(format!("{text} (PING at {})", listener.endpoint)));
+        }
+        match &reply.into_strings().unwrap_or_default()[..] {
+            [_, _, channel, key] => match parse_channel(channel) {
+                Some((_, "keymiss")) | None => {}
+                Some((database, "del" | "expired" | "evicted" | "hexpired")) => {
+                    listener.note(database, key, Change::Removal)
+                }
+                Some((database, _)) => listener.note(database, key, Change::Write),
+            },
+            [_, time] => listener.advance(String::from_utf8_lossy(time).parse().unwrap_or(0)),
+            _ => {}
+        }
+    }
+}
+
+/// The database and the event of a channel such as `__keyevent@0__:set`.
+fn parse_channel(channel: &[u8]) -> Option<(u64, &str)> {
+    let (database, event) = str::from_utf8(channel).ok()?.strip_prefix("__keyevent@")?.split_once("__:")?;
+    Some((database.parse().ok()?, event))
+}
+
+fn require_notifications(listener: &mut Listener) -> Result<(), AdminError> {
+    let setting = listener.ask(&[b"CONFIG", b"GET", SETTING.as_bytes()])?.into_strings();
+    let endpoint = &listener.endpoint;
+    match setting.as_deref() {
+        Some([_, classes]) if classes.contains(&b'E') && classes.contains(&b'A') => {}
+        Some([_, _]) => {
+            return Err(AdminError::Refused(format!(
+                "ERR {endpoint} does not announce all changes: add E and A to its setting, as with `CONFIG SET {SETTING} EA`"
+            )));
+        }
+        _ => eprintln!("annulus: {endpoint} does not show its settings: make sure that {SETTING} has E and A"),
+    }
+    Ok(())
+}

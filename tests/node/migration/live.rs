@@ -1,0 +1,249 @@
+//! `annulus import` from a running Redis, Valkey and Redis Cluster.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output};
+
+use annulus_net::tls::SelfSignedAuthority;
+use support::directory::Directory;
+use support::node::{Node, Options, binary};
+use support::resp::{Client, Reply};
+use support::wait_until;
+
+use super::source_server::{SourceServer, Writers};
+use super::{Contents, command, exported, succeeds, values};
+
+/// A running `annulus import --follow`. Dropping it kills the process.
+struct Follower {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Follower {
+    fn start(directory: &Path, port: u16, source: &SourceServer, flags: &str) -> Self {
+        let words = format!("import {} --follow --state state {flags}", source.url());
+        let log = directory.join("follower.log");
+        let output = File::create(&log).expect("it can be written");
+        let mut command = command(directory, port, words.trim());
+        command.stdout(output.try_clone().expect("a descriptor is left")).stderr(output);
+        Self { child: command.spawn().expect("it starts"), log }
+    }
+
+    fn said(&self) -> String {
+        std::fs::read_to_string(&self.log).expect("it was created")
+    }
+
+    fn wait_compared(&mut self) {
+        wait_until("the comparison", || {
+            assert!(self.child.try_wait().expect("our own child").is_none(), "{}", self.said());
+            self.said().contains("all keys are copied and compared")
+        });
+    }
+
+    fn expect_exit(mut self, code: i32, text: &str) {
+        wait_until("the import to end", || self.child.try_wait().expect("our own child").is_some());
+        let status = self.child.wait().expect("our own child");
+        assert!(status.code() == Some(code) && self.said().contains(text), "{status}: {}", self.said());
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn finish(directory: &Path) -> Output {
+    let mut command = Command::new(binary());
+    command.args(["import", "--finish", "--state", "state"]).current_dir(directory).output().expect("it starts")
+}
+
+#[track_caller]
+fn fails(output: &Output, code: i32, text: &str) {
+    let said = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
+    assert!(output.status.code() == Some(code) && said.contains(text) && !said.contains("secret"), "{output:?}");
+}
+
+fn standalone(name: &str) -> (Directory, Node) {
+    let directory = Directory::new(name);
+    let node = Options::new(&directory.path().join("data")).start();
+    (directory, node)
+}
+
+#[track_caller]
+fn assert_equal(source: &Contents, target: &Contents) {
+    let different: Vec<_> =
+        source.keys().chain(target.keys()).filter(|key| source.get(key) != target.get(key)).collect();
+    let names: Vec<_> = different.iter().map(|(database, key)| format!("{database} {}", key.escape_ascii())).collect();
+    assert!(names.is_empty() && !source.is_empty(), "these keys differ: {names:?}");
+}
+
+#[test]
+fn following_outlasts_the_deaths_of_the_importer_of_its_node_and_of_its_link() {
+    let (directory, mut node) = standalone("follow");
+    let (path, port) = (directory.path().to_owned(), node.port);
+    let Some(source) = SourceServer::start("redis-server", &path, "") else { return };
+    let payload = annulus_rdb::dump(&values(1100, 1000)[4]);
+    Client::connect(source.port).command(&[b"RESTORE", b"large", b"0", &payload]).expect_ok();
+    source.run("SET deleted-meanwhile 1");
+    let writers = Writers::start(source.port);
+    let mut follower = Follower::start(&path, port, &source, "");
+    follower.wait_compared();
+    fails(&finish(&path), 1, "a client still writes to the source");
+    assert_eq!(source.run("SET k v; WAIT 1 200"), Reply::Integer(0), "the importer is no copy of the data");
+
+    drop(follower);
+    fails(&finish(&path), 1, "no import is running");
+    source.run("DEL deleted-meanwhile");
+    writers.wait_for_more(200);
+    Follower::start(&path, port, &source, "--db 0").expect_exit(1, "repeat those arguments");
+    let mut follower = Follower::start(&path, port, &source, "");
+    follower.wait_compared();
+    node.kill();
+    source.run("CLIENT KILL TYPE replica; SET without-link 1");
+    let _node = Options { port, ..Options::new(&path.join("data")) }.start();
+    writers.wait_for_more(500);
+    writers.stop();
+    source.run("LPOP large");
+    assert!(succeeds(&finish(&path)).starts_with("finished in"));
+    follower.expect_exit(0, "finished in");
+    assert_equal(&source.contents(), &exported(&path, port));
+    Follower::start(&path, port, &source, "").expect_exit(1, "this import is finished");
+}
+
+#[test]
+fn following_a_cluster_outlasts_resharding_to_a_new_primary() {
+    let (directory, node) = standalone("follow-cluster");
+    let start =
+        || SourceServer::start("valkey-server", directory.path(), "--cluster-enabled yes --cluster-port $SPARE");
+    let (Some(old), Some(new)) = (start(), start()) else { return };
+    old.run("CLUSTER ADDSLOTSRANGE 0 16383");
+    let is_up = |server: &SourceServer| server.text("CLUSTER INFO").contains("cluster_state:ok");
+    wait_until("the cluster", || is_up(&old));
+    let writers = Writers::start(old.port);
+    writers.wait_for_more(500);
+    let mut follower = Follower::start(directory.path(), node.port, &old, "");
+    follower.wait_compared();
+
+    let (old_id, new_id) = (old.text("CLUSTER MYID"), new.text("CLUSTER MYID"));
+    new.run(&format!("CLUSTER MEET 127.0.0.1 {} {}", old.port, old.port + 1));
+    wait_until("the new primary", || is_up(&new) && old.text("CLUSTER NODES").contains(&new_id));
+    for tag in 0..8 {
+        let slot = old.run(&format!("CLUSTER KEYSLOT {tag}")).integer();
+        new.run(&format!("CLUSTER SETSLOT {slot} IMPORTING {old_id}"));
+        old.run(&format!("CLUSTER SETSLOT {slot} MIGRATING {new_id}"));
+        writers.wait_for_more(50);
+        while let [key, ..] = old.run(&format!("CLUSTER GETKEYSINSLOT {slot} 1")).items() {
+            old.run(&format!("MIGRATE 127.0.0.1 {} {} 0 5000 REPLACE", new.port, key.bytes().escape_ascii()));
+        }
+        // The last slot stays open, so its keys are found only by ASK.
+        for server in [&new, &old].into_iter().filter(|_| tag < 7) {
+            server.run(&format!("CLUSTER SETSLOT {slot} NODE {new_id}"));
+        }
+    }
+    writers.wait_for_more(300);
+    writers.stop();
+    succeeds(&finish(directory.path()));
+    let mut contents = old.contents();
+    contents.extend(new.contents());
+    assert_equal(&contents, &exported(directory.path(), node.port));
+    let verification = command(directory.path(), node.port, &format!("import {} --verify-only", old.url())).output();
+    fails(&verification.unwrap(), 1, "wait until its resharding has ended");
+}
+
+#[test]
+fn a_source_that_refuses_psync_is_followed_by_its_notifications() {
+    let (directory, node) = standalone("follow-scan");
+    let Some(source) = SourceServer::start("valkey-server", directory.path(), "") else { return };
+    let follow = |flags| Follower::start(directory.path(), node.port, &source, flags);
+    source.run("ACL SETUSER default -psync -memory");
+    follow("").expect_exit(1, "--scan follows it without");
+    follow("--scan").expect_exit(1, "CONFIG SET notify-keyspace-events EA");
+    source.run("CONFIG SET notify-keyspace-events EA; SET unannounced 1");
+    let writers = Writers::start(source.port);
+    let mut follower = follow("--scan");
+    follower.wait_compared();
+    source.run("SET announced 1");
+    wait_until("the change", || !node.client().words("GET announced").is_null());
+    writers.wait_for_more(300);
+    writers.stop();
+    source.run("CONFIG SET notify-keyspace-events E; RENAME unannounced renamed");
+    succeeds(&finish(directory.path()));
+    assert_equal(&source.contents(), &exported(directory.path(), node.port));
+}
+
+#[test]
+fn a_flush_or_an_unsupported_key_stops_the_follower() {
+    let (directory, node) = standalone("follow-flush");
+    let Some(source) = SourceServer::start("redis-server", directory.path(), "--repl-diskless-sync no") else { return };
+    let follow = |flags: &str| Follower::start(directory.path(), node.port, &source, &format!("--db 1:0 {flags}"));
+    let pairs: String = (1..=200).map(|number| format!(" {number} v")).collect();
+    let fill = || source.run(&format!("SELECT 1; MSET{pairs}"));
+    let count = || node.client().words("DBSIZE").integer();
+    fill();
+    let mut follower = follow("");
+    follower.wait_compared();
+    follow("").expect_exit(1, "another import is running");
+    source.run("SELECT 2; SET k v; FLUSHDB; SELECT 1; DEL 1; XADD 1 * f v");
+    follower.expect_exit(1, "streams: 1 (\"1\")");
+
+    source.run("FLUSHALL");
+    follow("").expect_exit(1, "has only 0 keys in database 1");
+    assert_eq!(count(), 199);
+    fill();
+    for flush in ["FLUSHALL", "SWAPDB 1 2"] {
+        let mut follower = follow("");
+        follower.wait_compared();
+        source.run(flush);
+        follower.expect_exit(1, &format!("has run {}", &flush[..6]));
+        follow("").expect_exit(1, "--allow-flush");
+        assert_eq!(count(), 200);
+        follow("--allow-flush").wait_compared();
+        assert_eq!(count(), 0);
+        fill();
+    }
+}
+
+#[test]
+fn a_single_import_checks_first_and_logs_in_over_tls() {
+    let (directory, node) = standalone("import-once");
+    let (path, authority) = (directory.path(), SelfSignedAuthority::generate().unwrap());
+    let pair = authority.issue(&["127.0.0.1"]).unwrap();
+    let files =
+        [("ca", authority.certificate()), ("cert", pair.certificate), ("key", pair.key), ("word", "secret".into())];
+    files.iter().for_each(|(name, text)| std::fs::write(path.join(name), text).unwrap());
+    let tls = "--tls-port $SPARE --tls-cert-file cert --tls-key-file key --tls-ca-cert-file ca";
+    let Some(source) = SourceServer::start("valkey-server", path, tls) else { return };
+    source.run("ACL SETUSER mover on >secret ~* +@read +@connection +info +function|list");
+    source.run("SET a 1 EX 9999; ZADD z -inf m; XADD events * f v; HSETEX h EX 9999 FIELDS 1 f v; SELECT 5; SADD s 1");
+    let run = |words: &str| command(path, node.port, words).output().unwrap();
+    let url = format!("rediss://mover@127.0.0.1:{}", source.port + 1);
+    let import =
+        |flags: &str| run(&format!("import {url} --source-cacert ca --source-cert cert --source-key key {flags}"));
+    fails(&import("--dry-run"), 1, "--source-password-file");
+    let import = |flags: &str| import(&format!("--source-password-file word {flags}"));
+    for text in
+        ["streams: 1 (\"events\")", "hashes with field expiries: 1", "XADD: 1 (use a list", "Nothing was written"]
+    {
+        fails(&import("--dry-run"), 1, text);
+    }
+    assert!(succeeds(&import("--dry-run --skip-unsupported --json")).contains("\"XADD\":1"));
+    assert!(exported(path, node.port).is_empty());
+
+    assert!(succeeds(&import("--skip-unsupported")).starts_with("imported 3 keys"));
+    assert_equal(&source.contents(), &exported(path, node.port));
+    assert!(succeeds(&import("--skip-unsupported --verify-only")).contains("are equal"));
+    source.run("DEL a");
+    fails(&import("--skip-unsupported --verify-only"), 1, "only in the target: 1 (\"a\")");
+    fails(&import("--skip-unsupported --follow --state state"), 1, "database 0 has keys already");
+
+    let url = source.url();
+    fails(&run(&format!("import {}", url.replace("//", "//mover:secret@"))), 2, "--source-password-file");
+    for flags in
+        ["--scan", "--state s", "--dry-run --state s", "--follow", "--finish --state s", "--source-cacert ca", "f"]
+    {
+        fails(&run(&format!("import {url} {flags}")), 2, "");
+    }
+    fails(&run("import file.rdb --follow --state s"), 2, "needs a running source");
+}
