@@ -192,6 +192,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     let control = member.map(|member| Running::start(member, &node, &meta_file, &loading)).transpose()?;
     control.iter().for_each(|control| control.wait_heard(&node));
     security::begin_serving(&node, &loading, &health.startup);
+    crate::backup::schedule::start(&node);
     let ended = run(&node, &reports, &mut files);
     let told = control.map_or(Ok(()), Running::end);
     drop(links);

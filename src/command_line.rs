@@ -108,6 +108,8 @@ Questions:
   merkle [FIRST [LAST]]     the Merkle roots of all partitions, of one, or of some
   scrub [places|now]        the scrub's progress, the damage that it has found, or start a full scrub
   compaction pause|resume   pause or resume log flushes and compactions
+  backup now [full]         back the cluster up to the setting backup-to: see `annulus help backup`
+  backup list|verify        list the backups there, or read and check them
   snapshot DIR              write a snapshot of the node to DIR, a path on its machine that is empty or not there
   salvage KEY [DATABASE]    keep the rest of a large collection that has lost pages
   users [import FILE]       the users and their rules, or define those of a Redis ACL file: see `annulus help users`
@@ -134,7 +136,7 @@ enum Command {
     Serve(NodeFlags),
     /// Check whether a node with these flags could run here, and say what to change
     Check(NodeFlags),
-    /// Show the state of a cluster, change its members, take and restore snapshots
+    /// Show the state of a cluster, change its members, back it up, take and restore snapshots
     #[command(after_help = ADMIN_QUESTIONS)]
     Admin(AdminFlags),
     /// Run a local cluster until Ctrl-C, and try failures on it
@@ -275,6 +277,30 @@ struct NodeFlags {
     /// Snapshots may go only below this directory
     #[arg(long, value_name = "DIR")]
     snapshot_root: Option<String>,
+    /// Back the cluster up to this place
+    #[arg(long, value_name = "DIR|s3://BUCKET/PATH")]
+    backup_to: Option<String>,
+    /// The time between two backups [default: 1h]
+    #[arg(long, value_name = "DURATION|never")]
+    backup_every: Option<String>,
+    /// How far back a restore can go [default: 7d]
+    #[arg(long, value_name = "DURATION")]
+    backup_keep: Option<String>,
+    /// The bytes that a backup reads in a second [default: 32MiB]
+    #[arg(long, value_name = "BYTES")]
+    backup_rate: Option<String>,
+    /// The URL of an S3-compatible store [default: Amazon S3]
+    #[arg(long, value_name = "URL")]
+    backup_endpoint: Option<String>,
+    /// The bucket's region [default: us-east-1]
+    #[arg(long, value_name = "NAME")]
+    backup_region: Option<String>,
+    /// A file with aws_access_key_id and aws_secret_access_key
+    #[arg(long, value_name = "FILE")]
+    backup_credentials_file: Option<String>,
+    /// Take the store's credentials from this machine's EC2 instance role
+    #[arg(long)]
+    backup_instance_role: bool,
     /// Let the user `default` in from loopback by requirepass, with all rights, whatever the users say
     #[arg(long)]
     rescue: bool,
@@ -503,6 +529,13 @@ impl NodeFlags {
             ("tls-ca-cert-file", self.tls_ca_cert_file),
             ("peer-encryption", self.peer_encryption),
             ("snapshot-root", self.snapshot_root),
+            ("backup-to", self.backup_to),
+            ("backup-every", self.backup_every),
+            ("backup-keep", self.backup_keep),
+            ("backup-rate", self.backup_rate),
+            ("backup-endpoint", self.backup_endpoint),
+            ("backup-region", self.backup_region),
+            ("backup-credentials-file", self.backup_credentials_file),
         ];
         for (key, text) in texts {
             if let Some(text) = text {
@@ -512,6 +545,7 @@ impl NodeFlags {
         let switches = [
             ("unpinned", self.unpinned),
             ("insecure", self.insecure),
+            ("backup-instance-role", self.backup_instance_role),
             ("background-load", self.background_load),
             ("tls-auth-clients-user", self.tls_auth_clients_user),
             ("rescue", self.rescue),

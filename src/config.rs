@@ -7,6 +7,7 @@
 //! that other machines can reach has a password or `insecure`. Errors name the key and its origin: file and line, or
 //! the flag.
 
+pub(crate) mod backup;
 mod cluster;
 pub mod cores;
 mod environment;
@@ -40,6 +41,7 @@ pub use ports::Ports;
 pub use runtime::{LogLevel, OutputLimit, RuntimeConfig};
 pub use source::{ConfigError, Origin, Raw, Sources};
 
+use backup::BackupConfig;
 use limits::ConfigLimits as Limits;
 use security::SecurityConfig;
 
@@ -119,6 +121,7 @@ pub struct Config {
     /// The initial values of the settings that may change while the node runs.
     pub runtime: RuntimeConfig,
     pub(crate) security: SecurityConfig,
+    pub(crate) backup: BackupConfig,
     /// Where each key was given, for the listing; sorted by key.
     origins: Vec<(&'static str, Origin)>,
 }
@@ -170,6 +173,7 @@ impl Config {
             preempt_timer: sources.get("preempt-timer", parse::duration)?.unwrap_or(Limits::PREEMPT_TIMER),
             runtime: RuntimeConfig::build(sources)?,
             security: SecurityConfig::build(sources)?,
+            backup: BackupConfig::build(sources)?,
             origins: keys::KEYS.iter().map(|key| (key.name, sources.origin(key.name))).collect(),
         };
         config.validate(sources)?;

@@ -11,6 +11,7 @@
 //! | [`control`] | the control plane's thread: runs the node's protocol and carries out its effects |
 //! | [`mod@env`] | a core's runtime: executor, io_uring, disk and clock. No other module names them |
 //! | [`shard`] | per-core state: clients, routing, execution |
+//! | `backup` | scheduled backups: threads beside the cores, which read as a client |
 //! | [`commands`] | command handlers; one row per command, one file per family |
 //! | [`node`] | per-node state: identity, cluster view, metrics, HTTP, logging, snapshots |
 //! | [`peers`] | frames and links to the cores of other nodes; messages are opaque to it |
@@ -20,6 +21,7 @@
 //! versioned objects that both use (`annulus_object`), the adapter between the two (`annulus_replica_store`), node
 //! identity and the mapping of keys to cores (`annulus_node_meta`), and io_uring with the codecs (`annulus_net`).
 
+mod backup;
 pub mod boot;
 pub mod command_line;
 pub mod commands;

@@ -117,8 +117,10 @@ pub static PAGES: &[Page] = pages! {
         "update, downgrade, rollback";
     "upgrade-crates" "What must a program change that uses the Rust crates of an older version?"
         "crate, api";
-    "backup" "How do I back up, and restore a node, a cluster or one key range?"
-        "back up, restore, snapshot, key range, disaster recovery, drill, clone, image";
+    "backup" "How do I back a cluster up on a schedule, and restore it or some keys?"
+        "back up, restore, s3, bucket, incremental, retention, disaster recovery";
+    "snapshots" "How do I copy a node's files, and restore a node, a cluster or one key range from them?"
+        "snapshot, key range, restore one key range, drill, clone, image";
     "migration" "How do I move my data in from Redis or Valkey, and out again?"
         "move from redis, import, export, rdb";
     "monitoring" "Which metrics do I watch, and at which value do I act?"

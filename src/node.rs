@@ -25,6 +25,7 @@ use crate::node::core_map::CoreMap;
 use crate::node::files::certificates::ClientTls;
 use crate::node::reload::SharedSecrets;
 use crate::node::shared::admin_request::{NotDone, Operation};
+use crate::node::shared::backups::Backups;
 use crate::node::shared::control_inbox::{ControlSender, ToControl};
 use crate::node::shared::flushes::Flushes;
 use crate::node::shared::scripts::KnownScripts;
@@ -118,6 +119,7 @@ pub struct Node {
     /// The placeholder still answers the clients. The cores serve only peers, who may have newer users.
     pub(crate) defers_clients: AtomicBool,
     pub(crate) settings_lock: SettingsLock,
+    pub(crate) backups: Backups,
     /// Founding nodes seen and expected; both 0 if this node is not founding a cluster.
     founding: [AtomicU8; 2],
     phase: AtomicU8,
@@ -197,6 +199,7 @@ impl Node {
             unauthenticated: UnauthenticatedClients::default(),
             defers_clients: AtomicBool::new(false),
             settings_lock: SettingsLock::default(),
+            backups: Backups::default(),
             founding: [AtomicU8::new(0), AtomicU8::new(0)],
             config,
             cluster_id,

@@ -212,7 +212,7 @@ fn ask(question: &Question, credentials: &Credentials, timeout: Duration) -> Res
     if begins_with(&["users"]) && question.words.get(1).is_some_and(|word| word.eq_ignore_ascii_case("import")) {
         return import_users(&mut client, &question.words[2..]);
     }
-    if begins_with(&["snapshot", "leave", "remove", "apply", "copies"]) {
+    if begins_with(&["backup", "snapshot", "leave", "remove", "apply", "copies"]) {
         client.be_patient()?;
     }
     if begins_with(&["leave", "remove", "apply", "copies"]) {

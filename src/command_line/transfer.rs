@@ -10,8 +10,10 @@ mod import;
 mod live;
 mod loader;
 mod progress;
+mod restore;
 mod source;
 mod summary;
+mod verifier;
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;

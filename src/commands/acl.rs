@@ -13,6 +13,7 @@ mod selector;
 mod tests;
 pub(crate) mod user;
 
+use annulus_cluster::control_plane::users::UserTable;
 use annulus_net::resp::{Protocol, writer};
 
 use super::Args;
@@ -138,6 +139,11 @@ fn all_users(context: &SessionCommand<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut users: Vec<_> = users.map(|(name, rules)| (name.to_vec(), user::as_line(rules))).collect();
     users.sort_unstable();
     users
+}
+
+/// The stored users as the text of an ACL file. It lacks `default` while that follows `requirepass`.
+pub(crate) fn users_file(table: &UserTable) -> Vec<u8> {
+    table.iter().flat_map(|(name, rules)| [b"user ", &name[..], b" ", &user::as_line(rules), b"\n"].concat()).collect()
 }
 
 fn find_user(context: &mut SessionCommand<'_>, name: &[u8]) -> Option<std::sync::Arc<User>> {

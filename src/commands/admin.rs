@@ -36,7 +36,7 @@ use super::table::{self, Command, Gather};
 use crate::config::Durability;
 use crate::node::Node;
 use crate::node::files::snapshot::parse_directory;
-use crate::node::shared::admin_request::{AdminMode, AdminRequest, Configured};
+use crate::node::shared::admin_request::{AdminMode, AdminRequest, BackupAction, Configured};
 use crate::node::telemetry::metrics::Metric;
 
 pub use changes::write_plan;
@@ -65,6 +65,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         }
         Command::DynAdminHints => Answer::EveryCore(Gather::Concat),
         Command::DynAdminReload => Answer::Operate(AdminRequest { changes: Vec::new(), manner: AdminMode::Reload }),
+        Command::DynAdminBackup => backup(context, args),
         Command::DynAdminCopies => copies::run(context, args),
         Command::DynAdminKeyspace => keyspaces::change(context, args),
         Command::DynAdminKeyspaces => {
@@ -108,6 +109,24 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         },
         other => unreachable!("{other:?} is no subcommand of DYN.ADMIN"),
     }
+}
+
+fn backup(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
+    let words: Vec<_> = args[2..].iter().take(3).map(|word| word.to_ascii_lowercase()).collect();
+    let action = match words.iter().map(Vec::as_slice).collect::<Vec<_>>()[..] {
+        [b"now"] => BackupAction::Now,
+        [b"now", b"full"] => BackupAction::Full,
+        [b"list"] => BackupAction::List,
+        [b"verify"] => BackupAction::Verify,
+        _ => {
+            return context
+                .refuse("ERR BACKUP takes NOW, NOW FULL, LIST or VERIFY; the target is the setting backup-to");
+        }
+    };
+    if context.node.config.backup.target.is_none() {
+        return context.refuse("ERR this node has no setting backup-to: see `annulus help backup`");
+    }
+    Answer::Operate(AdminRequest { changes: Vec::new(), manner: AdminMode::Backup(action, context.client.protocol) })
 }
 
 /// The reply to a change of a setting.

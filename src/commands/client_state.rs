@@ -76,6 +76,8 @@ pub struct ClientState {
     pub(crate) logged_in_ms: u64,
     /// Its connection has TLS.
     pub(crate) is_encrypted: bool,
+    /// It is a thread of this node.
+    pub(crate) is_internal: bool,
     /// A failed SELECT or AUTH that blocks its commands.
     pub astray: Astray,
     /// Its subscriptions; `None` if it has none. Only the core changes them.
@@ -135,6 +137,7 @@ impl ClientState {
             credential: Credential::None,
             logged_in_ms: now_ms,
             is_encrypted: false,
+            is_internal: false,
             astray: Astray::default(),
             subscriptions: None,
             transaction: None,

@@ -5,6 +5,7 @@
 //!
 //! Invariant: no other client sees a change before the executor writes it.
 
+use annulus_object::SiblingRef;
 use annulus_object::value::tree::{Missing, RootHeader, Tree, header_of_root};
 use annulus_object::value::{self, Collection, CollectionMut, CollectionType, Elements, TypedValue};
 use smallvec::SmallVec;
@@ -42,6 +43,22 @@ pub(crate) enum Content<'a> {
     Tree(&'a Tree),
 }
 
+/// Strings in their stored form, each with its expiry. The newest comes first.
+pub(crate) type Rivals = Vec<(Vec<u8>, u64)>;
+
+/// The live strings among a key's siblings beside the shown one, if that is a string too.
+pub(crate) fn rivals_among<'a>(
+    siblings: impl Iterator<Item = SiblingRef<'a>>,
+    shown: Option<SiblingRef<'a>>,
+    now_ms: u64,
+) -> Rivals {
+    let is_string = |sibling: &SiblingRef<'_>| sibling.value.is_some_and(|stored| string_of(stored).is_ok());
+    let Some(shown) = shown.filter(is_string) else { return Rivals::new() };
+    let mut rivals: Vec<_> = siblings.filter(|it| it.dot != shown.dot && it.is_live(now_ms) && is_string(it)).collect();
+    rivals.sort_unstable_by_key(|rival| std::cmp::Reverse(rival.newness()));
+    rivals.iter().map(|rival| (rival.value.unwrap_or_default().to_vec(), rival.expires_at_ms)).collect()
+}
+
 /// The stored state of one key. `None` means that the key does not exist or has expired.
 pub(crate) trait Source {
     fn value(&mut self) -> Result<Option<Value<'_>>, Stop>;
@@ -55,6 +72,11 @@ pub(crate) trait Source {
 
     /// The version that WATCH compares; empty if the key does not exist.
     fn version(&mut self) -> Result<Version, Stop>;
+
+    /// The strings that are concurrent with the key's string.
+    fn rivals(&mut self) -> Result<Rivals, Stop> {
+        Ok(Rivals::new())
+    }
 
     /// A collection that an earlier command has copied and that is not written yet. It is edited in place.
     fn pending_collection(&mut self) -> Option<&mut Vec<u8>> {
@@ -489,6 +511,10 @@ impl Source for Draft<'_> {
         // A round folds deferred writes into a tree before its commands run.
         assert!(self.change == Change::None || self.source.tree().is_some(), "a pending change has no version");
         self.source.version()
+    }
+
+    fn rivals(&mut self) -> Result<Rivals, Stop> {
+        if self.change == Change::None { self.source.rivals() } else { Ok(Rivals::new()) }
     }
 
     #[inline]

@@ -33,14 +33,19 @@ pub(super) static ROWS: &[Row] = rows! { Generic:
 
 fn dump(call: &mut Call<'_>) -> Result<(), Stop> {
     let Some(stored) = call.key.whole()? else { return call.reply.null() };
-    let value = match TypedValue::of(stored) {
-        TypedValue::Collection(collection) => unpack(collection),
-        _ => Value::String(string_of(stored)?.to_vec()),
-    };
-    call.reply.bulk(&annulus_rdb::dump(&value))
+    let payload = annulus_rdb::dump(&value_of(stored)?);
+    call.reply.bulk(&payload)
 }
 
-fn unpack(collection: Collection<'_>) -> Value {
+/// Decodes a string or a packed collection.
+pub(super) fn value_of(stored: &[u8]) -> Result<Value, Stop> {
+    match TypedValue::of(stored) {
+        TypedValue::Collection(collection) => Ok(unpack(collection)),
+        _ => Ok(Value::String(string_of(stored)?.to_vec())),
+    }
+}
+
+pub(super) fn unpack(collection: Collection<'_>) -> Value {
     let elements = collection.iter();
     match collection.of_type() {
         List => Value::List(elements.map(|element| element.label.to_vec()).collect()),

@@ -5,29 +5,29 @@ use std::fmt::Display;
 use annulus_net::resp::{Protocol, writer};
 
 /// Builds a map reply field by field. The header is written once the number of fields is known.
-pub(super) struct Fields {
+pub(crate) struct Fields {
     protocol: Protocol,
     count: usize,
     bytes: Vec<u8>,
 }
 
 impl Fields {
-    pub(super) fn new(protocol: Protocol) -> Self {
+    pub(crate) fn new(protocol: Protocol) -> Self {
         Self { protocol, count: 0, bytes: Vec::new() }
     }
 
-    pub(super) fn field(mut self, name: &str, write: impl FnOnce(&mut Vec<u8>)) -> Self {
+    pub(crate) fn field(mut self, name: &str, write: impl FnOnce(&mut Vec<u8>)) -> Self {
         self.count += 1;
         writer::bulk(&mut self.bytes, name.as_bytes());
         write(&mut self.bytes);
         self
     }
 
-    pub(super) fn text(self, name: &str, value: impl Display) -> Self {
+    pub(crate) fn text(self, name: &str, value: impl Display) -> Self {
         self.field(name, |out| writer::bulk(out, value.to_string().as_bytes()))
     }
 
-    pub(super) fn optional(self, name: &str, value: Option<impl Display>) -> Self {
+    pub(crate) fn optional(self, name: &str, value: Option<impl Display>) -> Self {
         let protocol = self.protocol;
         self.field(name, |out| match value {
             Some(value) => writer::bulk(out, value.to_string().as_bytes()),
@@ -35,11 +35,11 @@ impl Fields {
         })
     }
 
-    pub(super) fn number(self, name: &str, value: u64) -> Self {
+    pub(crate) fn number(self, name: &str, value: u64) -> Self {
         self.field(name, |out| writer::integer(out, i64::try_from(value).unwrap_or(i64::MAX)))
     }
 
-    pub(super) fn signed(self, name: &str, value: Option<i64>) -> Self {
+    pub(crate) fn signed(self, name: &str, value: Option<i64>) -> Self {
         let protocol = self.protocol;
         self.field(name, |out| match value {
             Some(value) => writer::integer(out, value),
@@ -47,12 +47,12 @@ impl Fields {
         })
     }
 
-    pub(super) fn flag(self, name: &str, value: bool) -> Self {
+    pub(crate) fn flag(self, name: &str, value: bool) -> Self {
         let protocol = self.protocol;
         self.field(name, |out| writer::boolean(out, protocol, value))
     }
 
-    pub(super) fn write(self, out: &mut Vec<u8>) {
+    pub(crate) fn write(self, out: &mut Vec<u8>) {
         writer::map_header(out, self.protocol, self.count);
         out.extend_from_slice(&self.bytes);
     }

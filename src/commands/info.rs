@@ -336,6 +336,9 @@ fn annulus(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("disk_free_bytes", metrics.cores()[0].get(Metric::DiskFreeBytes));
     lines.add("read_only_cores", metrics.sum(Metric::ReadOnly));
     lines.add("stalls", metrics.sum(Metric::Stalls));
+    lines.add("backup_age_seconds", metrics.sum(Metric::BackupAgeSeconds));
+    lines.add("backups_failed", metrics.sum(Metric::BackupsFailed));
+    lines.add("backup_uploaded_bytes", metrics.sum(Metric::BackupUploadedBytes));
 }
 
 /// As Redis shows sizes: `1.50M`.

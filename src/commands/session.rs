@@ -165,6 +165,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         | Command::DynAdminWeight
         | Command::DynAdminMembers
         | Command::DynAdminRing
+        | Command::DynAdminBackup
         | Command::DynAdminReload
         | Command::DynAdminScrub
         | Command::DynAdminSnapshot

@@ -38,12 +38,13 @@ pub use readme::{check_readme, manual_tables, markdown};
 pub use refusals::Refusal;
 
 /// The rows by file, in the order in which COMMAND lists them.
-static ROWS: [&[Row]; 26] = [
+static ROWS: [&[Row]; 27] = [
     super::strings::ROWS,
     super::changes::ROWS,
     super::keys::ROWS,
     super::expiry::ROWS,
     super::dump::ROWS,
+    super::backup::ROWS,
     generic::ROWS,
     connection::ROWS,
     server::ROWS,
@@ -159,6 +160,8 @@ pub enum Route {
     Scripts,
     /// As `OneKey` if all its keys are the same and it does not block; else in rounds.
     SeveralKeys,
+    /// On the core that has a partition, on the node that argument 2 names.
+    Replica,
 }
 
 impl Route {

@@ -87,6 +87,15 @@ pub(super) const KEYS: &[Key] = &[
         "rescue",
         "from loopback, `default` [logs in by `requirepass`](users.md#locked-out) and may do everything",
     ),
+    key("backup", "backup-to", "a directory or `s3://BUCKET/PATH` for [backups](backup.md); the same on every node")
+        .by_default("none"),
+    key("backup", "backup-every", "the time between two runs, or `never`"),
+    key("backup", "backup-keep", "how far back a restore can go; at least a day"),
+    key("backup", "backup-rate", "bytes that a run reads in a second; a key counts as at least 1 KiB"),
+    key("backup", "backup-endpoint", "the URL of an S3-compatible store").by_default("Amazon S3"),
+    key("backup", "backup-region", "the bucket's region"),
+    key("backup", "backup-credentials-file", "the store's keys, as in `~/.aws/credentials`").by_default("none"),
+    key("backup", "backup-instance-role", "take the keys from the machine's EC2 metadata service instead"),
     key(
         "cluster",
         "cluster",

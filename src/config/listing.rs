@@ -99,6 +99,7 @@ fn value(config: &Config, key: &str) -> String {
         "slowlog-log-slower-than" => runtime.slowlog_slower_than_us.to_string(),
         "slowlog-max-len" => runtime.slowlog_entries_max.to_string(),
         "latency-tracking" => runtime.latency_tracking.to_string(),
+        other if other.starts_with("backup-") => config.backup.value(other).unwrap_or_else(|| "(none)".to_owned()),
         other => config.security.value(other).unwrap_or_else(|| "(none)".to_owned()),
     }
 }

@@ -120,6 +120,14 @@ tls-ca-cert-file = "/ca.crt"
 tls-auth-clients-user = true
 peer-encryption = "required"
 snapshot-root = "/backup"
+backup-to = "s3://bucket/shop/"
+backup-every = "90min"
+backup-keep = "48h"
+backup-rate = "1MiB"
+backup-endpoint = "https://store:9000"
+backup-region = "eu-west-1"
+backup-credentials-file = "/keys"
+backup-instance-role = false
 rescue = true
 "#,
     )
@@ -159,6 +167,9 @@ rescue = true
     let security = ["tls", "tls-auth-clients", "tls-ca-cert-file", "peer-encryption", "snapshot-root", "rescue"];
     let security = security.map(|key| config.security.value(key).unwrap()).join(" ");
     assert_eq!(security, "allowed optional /ca.crt required /backup true");
+    let backup = ["to", "every", "keep", "rate", "endpoint", "region", "credentials-file"];
+    let backup = backup.map(|key| config.backup.value(&format!("backup-{key}")).unwrap()).join(" ");
+    assert_eq!(backup, "s3://bucket/shop 5400s 2d 1MiB https://store:9000 eu-west-1 /keys");
     // No key of the table is left a default here, or this test does not know it.
     assert!(config.listing().iter().all(|(_, _, origin)| *origin != Origin::Default), "{:?}", config.listing());
 }
@@ -381,7 +392,10 @@ fn the_listing_is_one_line_a_section_and_hides_the_password() {
     let config = from_file("requirepass = \"hush\"\ncache = \"1gb\"").unwrap();
     let sections = listing::sections(&config);
     let names: Vec<&str> = sections.iter().map(|(section, _)| *section).collect();
-    assert_eq!(names, ["storage", "memory", "network", "security", "cluster", "clients", "cores", "observability"]);
+    assert_eq!(
+        names,
+        ["storage", "memory", "network", "security", "backup", "cluster", "clients", "cores", "observability"]
+    );
     assert_eq!(sections[1].1, "memory-limit=8GiB cache=1GiB (a.toml:2) maxmemory-policy=noeviction");
     assert!(sections[2].1.contains("requirepass=(set) (a.toml:1)"));
     assert!(!format!("{sections:?} {config:?}").contains("hush"));

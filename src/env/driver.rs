@@ -369,6 +369,7 @@ impl Driver {
                 CoreEvent::EncryptedPeerConnected { connected, negotiated } => self.adopt_peer(connected, negotiated),
                 CoreEvent::ClientNegotiated { listener, peer, result } => self.on_negotiated(listener, peer, result),
                 CoreEvent::ClientAdmitted(client) => self.adopt(client),
+                CoreEvent::InternalClient(socket) => self.adopt_internal(socket),
                 other => self.shard.on_core_event(other),
             }
         }
@@ -457,6 +458,11 @@ impl Driver {
                 self.background.operate(token, move || node.configure_standalone(change))
             }
             (_, AdminMode::Reload) => self.background.operate(token, move || Ok(node.reload())),
+            (_, AdminMode::Backup(action, protocol)) => {
+                if let Err(reply) = crate::backup::admin::begin(node, self.core, token, action, protocol) {
+                    self.shard.on_operated(token, Ok(reply));
+                }
+            }
             _ => node.operate(self.core, operation).unwrap_or_else(|why| self.shard.on_operated(token, Err(why))),
         }
     }

@@ -148,6 +148,8 @@ pub enum CoreEvent {
     ClientAdmitted(Negotiated),
     /// The client with this id has never logged in, and must make room for a new one.
     CloseClient(u64),
+    /// A thread of this node is a client on the other end of this socket pair. It needs no login.
+    InternalClient(OwnedFd),
 }
 
 /// The sending end; every thread has its own.

@@ -11,6 +11,7 @@
 //! Invariant: every command is answered once, and a connection's commands on one key take effect in arrival order.
 
 mod admission;
+mod backup;
 mod conflict;
 mod deferred;
 mod executor;
@@ -260,6 +261,7 @@ impl<D: Disk> Execution<D> {
                 self.list_range(core, request, out);
                 Reply::Ready
             }
+            None if request.row.route == Route::Replica => self.list_replica(core, request, to, out),
             None => self.start_scan(core, request, to, out),
         }
     }

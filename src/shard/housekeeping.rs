@@ -4,6 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use std::sync::atomic::Ordering;
+
 use annulus_engine::Disk;
 
 use super::{Shard, figures};
@@ -78,6 +80,7 @@ impl<D: Disk> Shard<D> {
             self.tick_waiters();
             self.look_at_skews();
             self.count_security();
+            self.count_backups();
             self.publish_hot_keys();
         }
     }
@@ -169,6 +172,19 @@ impl<D: Disk> Shard<D> {
             Drain::No => Progress::Serve,
             Drain::Clients | Drain::Engine => Progress::Drain,
             Drain::Done => Progress::Ended,
+        }
+    }
+}
+
+impl<D: Disk> Shard<D> {
+    fn count_backups(&mut self) {
+        let (node, counts) = (&self.core.node, &mut self.core.counts);
+        if self.core.number == 0 && node.config.backup.target.is_some() {
+            let newest_ms = Some(node.backups.newest_ms.load(Ordering::Relaxed)).filter(|at_ms| *at_ms > 0);
+            let age_ms = self.core.now.unix_ms.saturating_sub(newest_ms.unwrap_or(node.started_ms));
+            counts.set(Metric::BackupAgeSeconds, age_ms / 1000);
+            counts.set(Metric::BackupsFailed, node.backups.failed.load(Ordering::Relaxed));
+            counts.set(Metric::BackupUploadedBytes, node.backups.uploaded_bytes.load(Ordering::Relaxed));
         }
     }
 }

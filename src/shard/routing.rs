@@ -28,6 +28,7 @@ mod permissions;
 mod range;
 mod referral;
 pub mod remote;
+mod replica;
 pub mod rounds;
 mod shedding;
 pub(in crate::shard) mod signal;

@@ -2,6 +2,8 @@
 //!
 //! Invariant: a client's next command is checked against the users that were published when its iteration began.
 
+use std::net::SocketAddr;
+
 use annulus_cluster::base::ids::NodeId;
 use annulus_engine::Disk;
 use annulus_net::ring::ConnectionId;
@@ -30,6 +32,16 @@ impl<D: Disk> Shard<D> {
         if let Some(name) = certified_name.filter(|_| logs_in) {
             self.core.login(client).by_certificate(name);
         }
+    }
+
+    /// Registers a thread of this node as a client, which no user's rules restrict.
+    pub(crate) fn on_internal_client(&mut self, connection: ConnectionId) {
+        let nowhere = SocketAddr::from(([0; 4], 0));
+        self.on_connected(connection, (nowhere, nowhere));
+        let client = &mut self.clients.session(self.clients.of(connection)).requester.client;
+        self.core.node.unauthenticated.remove(client.id);
+        (client.is_internal, client.authenticated, client.user, client.no_evict) = (true, true, None, true);
+        client.name = b"backup".to_vec();
     }
 
     /// Counts a connection that TLS has ended.
@@ -62,7 +74,7 @@ impl<D: Disk> Shard<D> {
         let (core, mut closing) = (&mut self.core, Vec::new());
         for (index, session) in self.clients.sessions.iter_mut().filter(|(_, session)| session.connection.is_some()) {
             let client = &mut session.requester.client;
-            if client.user.is_none() && client.may_be_rescued(&core.node.config) {
+            if client.is_internal || client.user.is_none() && client.may_be_rescued(&core.node.config) {
                 continue;
             }
             match core.users.get(client.user_name()) {
@@ -105,7 +117,8 @@ impl<D: Disk> Shard<D> {
     /// Updates the metrics of clients' security. It runs each second.
     pub(super) fn count_security(&mut self) {
         let core = &mut self.core;
-        let plain = self.clients.sessions.iter().filter(|session| !session.requester.client.is_encrypted).count();
+        let clients = self.clients.sessions.iter().map(|session| &session.requester.client);
+        let plain = clients.filter(|client| !client.is_encrypted && !client.is_internal).count();
         core.counts.set(Metric::ConnectionsPlain, plain as u64);
         if core.number == 0 {
             let denials = core.node.users.log().counts;

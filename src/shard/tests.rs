@@ -5,6 +5,7 @@
 //! only after its close) and asserts it.
 
 mod admin;
+mod backup;
 mod cache;
 mod clients;
 mod cluster;

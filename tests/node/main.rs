@@ -4,6 +4,7 @@
 //! answers which doubt.
 
 mod admin;
+mod backup;
 mod bad_input;
 mod clocks;
 mod cluster;

@@ -5,13 +5,15 @@
 //!
 //! Invariant: a key that exists throughout a scan is returned.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use annulus_object::Database;
+use annulus_object::{Database, Version};
 
 use super::{Record, ScanBatch, ScanEntry};
 use crate::disk::Disk;
 use crate::engine::Engine;
+use crate::format::record::RecordRef;
 use crate::index::{Entry, IndexHash};
 use crate::write::PendingWrite;
 
@@ -40,6 +42,55 @@ impl<D: Disk> Engine<D> {
             }
         }
         ScanBatch { entries, next }
+    }
+
+    /// Like [`Engine::scan`], but reads no record: visits the upper 72 bits of each key's hash, and its siblings. It
+    /// leaves out pages and empty collections, and returns the hash at which to resume.
+    pub fn scan_versions(
+        &self,
+        partition: u16,
+        from: u64,
+        max: usize,
+        now_ms: u64,
+        mut visit: impl FnMut(u128, &[Version]),
+    ) -> Option<u64> {
+        let mut found = Vec::with_capacity(max.min(1024));
+        let next = self.keydir.index.scan(partition, from, max, |entry| found.push(entry));
+        let mut replaced: Vec<IndexHash> = Vec::new();
+        for (hash, pending) in self.pending.iter().filter(|(_, pending)| pending.partition == partition) {
+            let (hash, record) = (IndexHash::of(hash), pending.view());
+            if hash.high < from || next.is_some_and(|next| hash.high >= next) {
+                continue;
+            }
+            replaced.push(hash);
+            if self.is_listed(&record, now_ms) && !record.is_hidden() {
+                visit(hash.widen(), &record.siblings().map(|sibling| Version::of(&sibling)).collect::<Vec<_>>());
+            }
+        }
+        replaced.sort_unstable();
+        for entry in found.iter().filter(|entry| replaced.binary_search(&entry.hash).is_err()) {
+            let is_key = self.keydir.database_of(partition, entry) != Database::HIDDEN;
+            if is_key && self.visible(partition, entry.hash, now_ms).is_some() {
+                visit(entry.hash.widen(), &self.keydir.versions_of_entry(partition, entry).siblings);
+            }
+        }
+        next
+    }
+
+    /// The records of keys that [`Engine::scan_versions`] has named. A key that was deleted since may be missing.
+    pub fn entries_of(&mut self, partition: u16, hashes: &[u128]) -> Vec<ScanEntry> {
+        let mut wanted: BTreeSet<IndexHash> = hashes.iter().copied().map(IndexHash::of).collect();
+        let mut entries = Vec::with_capacity(wanted.len());
+        for (hash, pending) in self.pending.iter() {
+            if pending.partition == partition && wanted.remove(&IndexHash::of(hash)) {
+                entries.push(ScanEntry::InMemory(Rc::new(Record::new(Rc::clone(&pending.record)))));
+            }
+        }
+        for hash in wanted {
+            let entry = self.visible(partition, hash, 0);
+            entries.extend(entry.map(|entry| self.scan_entry(partition, &entry)));
+        }
+        entries
     }
 
     /// A nearly uniformly random key of a database, from the partitions that `is_wanted` selects. `None` if there is
@@ -77,9 +128,12 @@ impl<D: Disk> Engine<D> {
     }
 
     fn pending_entry(&self, pending: &PendingWrite, now_ms: u64) -> Option<ScanEntry> {
-        let record = pending.view();
-        (record.is_shown(now_ms) && !self.flush_all.hides(record.dot().clock))
-            .then(|| ScanEntry::InMemory(Rc::new(Record::new(Rc::clone(&pending.record)))))
+        let is_listed = self.is_listed(&pending.view(), now_ms);
+        is_listed.then(|| ScanEntry::InMemory(Rc::new(Record::new(Rc::clone(&pending.record)))))
+    }
+
+    fn is_listed(&self, pending: &RecordRef<'_>, now_ms: u64) -> bool {
+        pending.is_shown(now_ms) && !self.flush_all.hides(pending.dot().clock)
     }
 
     pub(crate) fn scan_entry(&mut self, partition: u16, entry: &Entry) -> ScanEntry {

@@ -1,6 +1,5 @@
 //! RDB files as the source of an import. They are read twice: first to check them, and then to write their keys.
 
-use std::collections::HashSet;
 use std::fs::File;
 use std::io::{BufReader, Seek};
 use std::ops::ControlFlow;
@@ -9,13 +8,12 @@ use std::time::Instant;
 
 use annulus_rdb::Reader;
 
-use super::comparison::{Wanted, compare};
-use super::connection::{Connection, ScanPage};
+use super::TransferError;
 use super::import::Origin;
-use super::loader::{self, BATCH_BYTES, Loader, Record};
+use super::loader::{Loader, Record};
 use super::progress::Progress;
-use super::summary::{Filter, Summary, Tally, Verdict};
-use super::{TransferError, fingerprint};
+use super::summary::{Filter, Summary, Verdict};
+use super::verifier::Verifier;
 
 pub(super) struct Files<'a> {
     files: Vec<OpenFile<'a>>,
@@ -72,64 +70,12 @@ impl Origin for Files<'_> {
     }
 
     fn verify(&mut self) -> Result<Summary, TransferError> {
-        let (mut pass, flags) = (self.pass("comparing"), self.filter.flags);
-        let mut verifier = Verifier {
-            connection: Connection::open(flags)?,
-            batch: Vec::new(),
-            bytes: 0,
-            differences: Tally::default(),
-        };
-        let (began, mut seen) = (Instant::now(), HashSet::new());
+        let (mut pass, mut verifier) = (self.pass("comparing"), Verifier::open(self.filter.flags)?);
         // Of equal keys, the last file's counts.
         for file in self.files.iter().rev() {
-            pass.read(file, |record| {
-                if seen.insert(fingerprint(record.database, &record.key)) {
-                    flags.pace(began, seen.len() as u64);
-                    verifier.add(Wanted::Present(record), flags.batch_keys())?;
-                }
-                Ok(ControlFlow::Continue(()))
-            })?;
+            pass.read(file, |record| verifier.add_present(record).map(ControlFlow::Continue))?;
         }
-        pass.summary.keys = seen.len() as u64;
-        for database in flags.database_pairs().into_iter().map(|pair| pair.to) {
-            let mut next = Some(ScanPage::FIRST_CURSOR.to_vec());
-            while let Some(cursor) = next {
-                let page = verifier.connection.scan(flags, database, &cursor)?;
-                for key in page.keys.into_iter().filter(|key| !seen.contains(&fingerprint(database, key))) {
-                    verifier.add(Wanted::Absent { database, key }, flags.batch_keys())?;
-                }
-                next = page.next;
-            }
-        }
-        verifier.flush()?;
-        Ok(Summary { differences: verifier.differences, ..pass.summary })
-    }
-}
-
-/// Compares keys with the target in batches.
-struct Verifier {
-    connection: Connection,
-    batch: Vec<Wanted>,
-    bytes: usize,
-    differences: Tally,
-}
-
-impl Verifier {
-    fn add(&mut self, wanted: Wanted, batch_keys: usize) -> Result<(), TransferError> {
-        if let Wanted::Present(record) = &wanted {
-            self.bytes += loader::element_sizes(&record.value).sum::<usize>();
-        }
-        self.batch.push(wanted);
-        if self.batch.len() >= batch_keys || self.bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
-    }
-
-    fn flush(&mut self) -> Result<(), TransferError> {
-        let batch = std::mem::take(&mut self.batch);
-        for (wanted, difference) in batch.iter().zip(compare(&mut self.connection, &batch, 0)?) {
-            difference.inspect(|difference| self.differences.add(difference.name(), wanted.key()));
-        }
-        self.bytes = 0;
-        Ok(())
+        verifier.finish(pass.summary)
     }
 }
 

@@ -10,6 +10,7 @@ use serde_json::json;
 use super::connection::Connection;
 use super::files::Files;
 use super::live::{self, FollowFlags, RunningServer};
+use super::restore::BackupFlags;
 use super::source::{RefusedCommand, SourceFlags};
 use super::summary::{Filter, Summary, Tally};
 use super::{CommonFlags, TransferError};
@@ -20,7 +21,7 @@ use crate::command_line::admin::AdminError;
 pub struct Import {
     /// A running Redis, Valkey or node of a Redis Cluster as redis://[USER@]HOST[:PORT], with TLS as rediss://; or RDB
     /// files, such as one of each primary, in which the last of equal keys counts
-    #[arg(value_name = "SOURCE", required_unless_present = "finish")]
+    #[arg(value_name = "SOURCE", required_unless_present_any = ["finish", "backup"])]
     sources: Vec<PathBuf>,
     /// Write into databases that have keys, and replace the keys of the same name
     #[arg(long, conflicts_with = "follow")]
@@ -38,6 +39,8 @@ pub struct Import {
     following: FollowFlags,
     #[command(flatten)]
     source: SourceFlags,
+    #[command(flatten)]
+    backup: BackupFlags,
     #[command(flatten)]
     common: CommonFlags,
 }
@@ -80,7 +83,10 @@ impl Import {
                 live::follow(server, &self.following, directory, self.skip_unsupported)
             }
             (Some(address), None) => self.run_once(&mut RunningServer::open(&address, filter)?, &mut target),
-            (None, _) => self.run_once(&mut Files::open(&self.sources, filter)?, &mut target),
+            (None, _) => match self.backup.open(filter)? {
+                Some(mut backup) => self.run_once(&mut backup, &mut target),
+                None => self.run_once(&mut Files::open(&self.sources, filter)?, &mut target),
+            },
         }
     }
 

@@ -12,7 +12,7 @@ use annulus_cluster::data_plane::event::Quorum;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::OrderedState;
 use annulus_net::resp::{Protocol, writer};
-use annulus_object::keyspace::{KeyspaceName, Policy};
+use annulus_object::keyspace::{KeyspaceName, Policy, Replicas};
 
 use super::Fields;
 use super::changes::name_of;
@@ -48,9 +48,6 @@ impl EffectivePolicy {
     }
 
     fn add_to(&self, fields: Fields) -> Fields {
-        fn name<T: PartialEq>(names: &[(&'static str, T)], value: T) -> Option<&'static str> {
-            names.iter().find(|(_, named)| *named == value).map(|(name, _)| *name)
-        }
         let Policy { r, w, serves_cut_off, conflicts, index, ttl_ms, .. } = self.policy;
         let preset = name(&PRESETS, Policy { r, w, serves_cut_off, conflicts, ..Policy::DEFAULT });
         let Quorum { n, r, w, pr, pw, dw } = self.quorum;
@@ -64,6 +61,30 @@ impl EffectivePolicy {
             .optional("ttl", (ttl_ms > 0).then(|| format_ttl(ttl_ms)))
             .optional("index", name(&INDEXES, index))
     }
+}
+
+/// The fields and values with which KEYSPACE SET gives a keyspace this policy.
+pub(crate) fn words_of(policy: &Policy) -> Vec<String> {
+    let Policy { r, w, pr, pw, dw, serves_cut_off, acks_early, conflicts, index, ttl_ms } = *policy;
+    let count = |replicas| match replicas {
+        Replicas::Count(count) => count.to_string(),
+        Replicas::Majority => "majority".to_owned(),
+        Replicas::All => "all".to_owned(),
+    };
+    let counts = [("r", r), ("w", w), ("pr", pr), ("pw", pw), ("dw", dw)].map(|(field, it)| (field, it.map(count)));
+    let named = [
+        ("when-cut-off", serves_cut_off.and_then(|serves| name(&WHEN_CUT_OFF, serves))),
+        ("durability", acks_early.then_some("interval")),
+        ("conflicts", name(&CONFLICTS, conflicts).filter(|_| conflicts != Policy::DEFAULT.conflicts)),
+        ("index", name(&INDEXES, index)),
+    ];
+    let named = named.map(|(field, word)| (field, word.map(str::to_owned)));
+    let fields = counts.into_iter().chain(named).chain([("ttl", (ttl_ms > 0).then(|| format_ttl(ttl_ms)))]);
+    fields.filter_map(|(field, word)| Some([field.to_owned(), word?])).flatten().collect()
+}
+
+fn name<T: PartialEq>(names: &[(&'static str, T)], value: T) -> Option<&'static str> {
+    names.iter().find(|(_, named)| *named == value).map(|(name, _)| *name)
 }
 
 /// A time to live in its largest whole unit.
@@ -186,4 +207,31 @@ pub(crate) fn of_key(context: &mut SessionCommand<'_>, key: &[u8]) {
         .optional("prefix", index.map(|index| table.list()[index].name.prefix().escape_ascii()))
         .number("db", database.number().into());
     EffectivePolicy::new(table.policy_at(index), &context.node.config, &view).add_to(fields).write(context.out);
+}
+
+#[cfg(test)]
+mod tests {
+    use annulus_cluster::control_plane::membership::SettingChange;
+
+    use super::*;
+
+    #[test]
+    fn the_words_of_a_policy_give_that_policy() {
+        let limits = PolicyLimits { copies: 3, durability: Durability::Sync, is_cache: false };
+        let policy_of = |fields: &str| {
+            let words: Vec<_> = ["set", "p"].into_iter().chain(fields.split_whitespace()).map(str::as_bytes).collect();
+            let Ok(SettingChange::Keyspace(_, Some(policy))) = parse::change(&words, limits) else {
+                panic!("{fields}")
+            };
+            policy
+        };
+        let others = [
+            "",
+            "r 1 w 3 pr 0 pw majority dw all ttl 90min",
+            "durability interval index hash ttl 1500ms when-cut-off refuse",
+        ];
+        for fields in PRESETS.map(|(name, _)| format!("preset {name}")).into_iter().chain(others.map(str::to_owned)) {
+            assert_eq!(policy_of(&words_of(&policy_of(&fields)).join(" ")), policy_of(&fields), "{fields}");
+        }
+    }
 }

@@ -52,6 +52,7 @@ commands! {
     Object ObjectEncoding
     Acl AclCat AclDelUser AclDryRun AclGenPass AclGetUser AclList AclLog AclSave AclSetUser AclUsers AclWhoAmI
     DynAdminReload DynAdminUsers
+    DynAdminBackup DynBackup DynBackupDump DynBackupKeys DynBackupVersions
     Help Data
 }
 
@@ -80,7 +81,7 @@ impl Command {
 
 const fn has_same_letters(row_name: &[u8], variant: &[u8]) -> bool {
     match (row_name, variant) {
-        ([b'|' | b'_', rest @ ..], _) => has_same_letters(rest, variant),
+        ([b'|' | b'_' | b'.', rest @ ..], _) => has_same_letters(rest, variant),
         ([one, rest @ ..], [other, others @ ..]) => one.eq_ignore_ascii_case(other) && has_same_letters(rest, others),
         _ => row_name.is_empty() && variant.is_empty(),
     }

@@ -91,6 +91,7 @@ fn served_is_sane(row: &Row) {
             assert_eq!(i16::from(keys.first), i16::from(keys.last), "{name}")
         }
         (Route::Gather(_), Some(keys)) => assert_eq!(keys.last, -1, "{name}"),
+        (Route::Replica, None) => assert!(row.arity > 3, "{name}"),
         (Route::Slot, None) => assert!(row.check_arity(row.arity.unsigned_abs().max(3).into()), "{name}"),
         (
             Route::Session | Route::EveryCore(_) | Route::Cursor | Route::Range | Route::Script | Route::Scripts,

@@ -49,6 +49,10 @@ const PARAMETERS: &[Parameter] = &[
         |config, _| yes_no(config.durability != Durability::Memory),
         "follows `durability`, which is fixed while the node runs",
     ),
+    fixed("backup-every", |config, _| config.backup.value("backup-every").unwrap_or_default(), RESTART),
+    fixed("backup-keep", |config, _| config.backup.value("backup-keep").unwrap_or_default(), RESTART),
+    fixed("backup-rate", |config, _| config.backup.value("backup-rate").unwrap_or_default(), RESTART),
+    fixed("backup-to", |config, _| config.backup.value("backup-to").unwrap_or_default(), RESTART),
     fixed("bind", |config, _| config.listen.ip().to_string(), RESTART),
     hot(
         "busy-reply-threshold",

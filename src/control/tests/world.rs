@@ -434,6 +434,7 @@ impl Cores {
                 | CoreEvent::EncryptedPeerConnected { .. }
                 | CoreEvent::ClientNegotiated { .. }
                 | CoreEvent::ClientAdmitted(_)
+                | CoreEvent::InternalClient(_)
                 | CoreEvent::CloseClient(_)
                 | CoreEvent::DialFailed { .. }
                 | CoreEvent::RefuseWrites => {

@@ -112,6 +112,14 @@ impl Driver {
         self.node.remove_client(self.core);
     }
 
+    /// Adopts a thread of this node as a client. It counts towards `maxclients`, but is not refused by it.
+    pub(super) fn adopt_internal(&mut self, socket: OwnedFd) {
+        if self.node.phase() == Phase::Ready && self.node.add_client(self.core, u64::MAX) {
+            let connection = self.transport.adopt(&mut self.ring, socket, None);
+            self.shard.on_internal_client(connection);
+        }
+    }
+
     pub(super) fn adopt_peer(&mut self, connected: Connected, link: Negotiated) {
         let connection = self.transport.adopt(&mut self.ring, link.socket, link.session);
         self.shard.on_peer_connected(connection, connected);

@@ -10,6 +10,7 @@
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::SettingChange;
 use annulus_cluster::control_plane::node::{MapChange, Refusal};
+use annulus_net::resp::Protocol;
 
 pub use crate::peers::core_inbox::{Configured, Fulfilled, Plan};
 
@@ -45,6 +46,21 @@ pub enum AdminMode {
     ConfigureAndWait(SettingChange),
     /// No member is changed: the node reads its certificate and its secrets again.
     Reload,
+    /// No member is changed: the node works on its backups, and replies in this protocol.
+    Backup(BackupAction, Protocol),
+}
+
+/// A subcommand of DYN.ADMIN BACKUP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupAction {
+    /// An incremental run.
+    Now,
+    /// A run that uses nothing of earlier ones.
+    Full,
+    /// Lists the runs.
+    List,
+    /// Reads and checks all objects of all runs.
+    Verify,
 }
 
 /// An admin request in flight.

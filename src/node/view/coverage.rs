@@ -85,7 +85,8 @@ pub(crate) fn first_complete_core(view: &ClusterView, map: &CoreMap, partition: 
     view.routes.owners(partition).iter().find(serves).map(|node| core_at(view, map, *node, partition))
 }
 
-fn core_at(view: &ClusterView, map: &CoreMap, node: NodeId, partition: PartitionId) -> PeerCore {
+/// The core of a node that has a partition.
+pub(crate) fn core_at(view: &ClusterView, map: &CoreMap, node: NodeId, partition: PartitionId) -> PeerCore {
     let announced = view.member(node).filter(|_| node != view.own).and_then(|other| reachable(other, map.partitions()));
     let core = match announced {
         Some(announced) => CoreMap::core_among(partition, map.partitions(), announced.cores),

@@ -19,6 +19,7 @@
 
 mod anchor;
 mod checkpoint;
+mod copy;
 mod edit;
 mod node;
 mod order;
@@ -36,6 +37,7 @@ use crate::mutation::{Mutation, mutated};
 use crate::{Clock, DecodeError, KeyMap};
 pub use anchor::{Anchor, InternalName};
 pub use checkpoint::{Checkpoint, PageWrite};
+pub use copy::{NodeContent, Selection};
 use node::Node;
 use order::Order;
 pub use order::cursor_of;

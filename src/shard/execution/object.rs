@@ -16,7 +16,7 @@ use super::deferred::Folded;
 use crate::commands::Args;
 use crate::commands::call::Stop;
 use crate::commands::data::{Version, version_of};
-use crate::commands::draft::{Change, Metadata, Source, Value};
+use crate::commands::draft::{Change, Metadata, Rivals, Source, Value, rivals_among};
 
 /// A merged object. Its bytes were validated, and are empty if no replica has the key.
 #[derive(Debug, Clone, Copy)]
@@ -242,6 +242,10 @@ impl Source for ReadObject<'_> {
 
     fn version(&mut self) -> Result<Version, Stop> {
         Ok(version_of(self.siblings(), self.now_ms))
+    }
+
+    fn rivals(&mut self) -> Result<Rivals, Stop> {
+        Ok(rivals_among(self.siblings(), self.shown, self.now_ms))
     }
 }
 

@@ -22,6 +22,7 @@ use super::deferred::Folded;
 use super::object::ReadObject;
 use super::request::{Reply, ReplyTo, Request};
 use super::{Answers, Execution, Fetched, Reading};
+use crate::commands::backup::wire;
 use crate::commands::data::parse_integer;
 use crate::commands::table::{Command, Row};
 use crate::commands::{glob, scan_options};
@@ -70,6 +71,8 @@ pub fn is_scan(row: &Row) -> bool {
             Command::Scan
                 | Command::Keys
                 | Command::DynRange
+                | Command::DynBackupKeys
+                | Command::DynBackupVersions
                 | Command::RandomKey
                 | Command::ClusterCountKeysInSlot
                 | Command::ClusterGetKeysInSlot
@@ -82,6 +85,7 @@ fn listed_by(core: &Core, request: &Request<'_>) -> Option<PartitionSet> {
     let named = match request.command() {
         Command::Keys => request.args.get(2),
         Command::RandomKey => request.args.get(1),
+        Command::DynBackupKeys => return None,
         _ if step_end(request.partition).is_some() => return None,
         _ => None,
     };
@@ -149,9 +153,42 @@ enum Kind {
     CountSlot,
     /// CLUSTER GETKEYSINSLOT, at most so many.
     SlotKeys(usize),
+    /// DYN.BACKUP KEYS, which reads given records and does not walk.
+    Names,
+    /// The same, after a record could not be read.
+    NamesUnreadable,
 }
 
 impl Scan {
+    /// A KEYS of all of this core's partitions.
+    fn new(core: &Core, request: &Request<'_>, to: ReplyTo) -> Self {
+        let owned = core.map.owned(core.number);
+        let start = Position { partition: owned.start, hash: 0 };
+        Self {
+            kind: Kind::Keys,
+            to,
+            protocol: request.protocol,
+            database: request.database,
+            pattern: None,
+            range: None,
+            slot: None,
+            of_type: None,
+            position: start,
+            began: start,
+            end: owned.end,
+            listed: listed_by(core, request),
+            ends_walk: !core.cluster.is_alone,
+            budget: usize::MAX,
+            looks_left: usize::MAX,
+            partitions_left: limits::SCAN_PARTITIONS_MAX,
+            found: Vec::new(),
+            found_count: 0,
+            records: Vec::new(),
+            missing: 0,
+            attempts: 0,
+        }
+    }
+
     /// The encoding of the cursors that it takes and returns.
     fn form(&self) -> CursorForm {
         if matches!(self.to, ReplyTo::Peer { .. }) { CursorForm::Peer } else { CursorForm::Client }
@@ -165,7 +202,7 @@ impl Scan {
             Kind::Keys | Kind::SlotKeys(_) => {
                 matches!(self.to, ReplyTo::Peer { .. }) && self.found.len() > limits::REMOTE_REPLY_BYTES_MAX
             }
-            Kind::RandomKey | Kind::CountSlot => false,
+            Kind::RandomKey | Kind::CountSlot | Kind::Names | Kind::NamesUnreadable => false,
         }
     }
 
@@ -182,6 +219,12 @@ impl Scan {
     fn take_records(&mut self, now_ms: u64) {
         assert_eq!(self.missing, 0, "the records of a step are taken together");
         for record in std::mem::take(&mut self.records).into_iter().flatten() {
+            if self.kind == Kind::Names {
+                wire::put_hash(&mut self.found, record.view().hash());
+                wire::put_number(&mut self.found, record.view().total_bytes() as u64);
+                wire::put_bytes(&mut self.found, record.key());
+                continue;
+            }
             let (database, key) = Database::split(record.key());
             let matches = self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key));
             let in_slot = self.slot.is_none_or(|slot| slot == slot::of_key(key)) && database == self.database;
@@ -206,30 +249,7 @@ impl<D: Disk> Execution<D> {
         out: &mut Vec<u8>,
     ) -> Reply {
         let owned = core.map.owned(core.number);
-        let start = Position { partition: owned.start, hash: 0 };
-        let mut scan = Scan {
-            kind: Kind::Keys,
-            to,
-            protocol: request.protocol,
-            database: request.database,
-            pattern: None,
-            range: None,
-            slot: None,
-            of_type: None,
-            position: start,
-            began: start,
-            end: owned.end,
-            listed: listed_by(core, request),
-            ends_walk: !core.cluster.is_alone,
-            budget: usize::MAX,
-            looks_left: usize::MAX,
-            partitions_left: limits::SCAN_PARTITIONS_MAX,
-            found: Vec::new(),
-            found_count: 0,
-            records: Vec::new(),
-            missing: 0,
-            attempts: 0,
-        };
+        let mut scan = Scan::new(core, request, to);
         match request.row.command() {
             Some(Command::Scan) => {
                 let options = scan_options::parse(request.args).expect("checked by the core that sent it");
@@ -325,24 +345,46 @@ impl<D: Disk> Execution<D> {
                 self.finish_scan(core, number, next, out);
                 return Reply::Ready;
             };
-            let scan = self.scans.walks.get_mut(number);
-            scan.records = vec![None; entries.len()];
-            scan.missing = 0;
             if let Some(next) = next {
-                scan.position = next;
+                self.scans.walks.get_mut(number).position = next;
             }
-            for (place, entry) in entries.into_iter().enumerate() {
-                match entry {
-                    ScanEntry::InMemory(record) => self.scans.walks.get_mut(number).records[place] = Some(record),
-                    ScanEntry::OnDisk(plan) => self.read_for_scan(number, place, &plan),
-                }
-            }
-            let scan = self.scans.walks.get_mut(number);
-            if scan.missing > 0 {
+            if self.read_entries(core, number, entries) == Reply::Later {
                 return Reply::Later;
             }
-            scan.take_records(core.now.unix_ms);
         }
+    }
+
+    /// Starts DYN.BACKUP KEYS, which returns the names in some records.
+    pub(super) fn start_naming(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        entries: Vec<ScanEntry>,
+        to: ReplyTo,
+        out: &mut Vec<u8>,
+    ) -> Reply {
+        let number = self.scans.walks.insert(Scan { kind: Kind::Names, end: 0, ..Scan::new(core, request, to) });
+        match self.read_entries(core, number, entries) {
+            Reply::Ready => self.step_scan(core, number, out),
+            Reply::Later => Reply::Later,
+        }
+    }
+
+    /// Takes the records of a step, or starts to read them from the disk.
+    fn read_entries(&mut self, core: &Core, number: u32, entries: Vec<ScanEntry>) -> Reply {
+        self.scans.walks.get_mut(number).records = vec![None; entries.len()];
+        for (place, entry) in entries.into_iter().enumerate() {
+            match entry {
+                ScanEntry::InMemory(record) => self.scans.walks.get_mut(number).records[place] = Some(record),
+                ScanEntry::OnDisk(plan) => self.read_for_scan(number, place, &plan),
+            }
+        }
+        let scan = self.scans.walks.get_mut(number);
+        if scan.missing > 0 {
+            return Reply::Later;
+        }
+        scan.take_records(core.now.unix_ms);
+        Reply::Ready
     }
 
     /// The next batch of entries and the position after it. Returns no entries when the walk is over or has used its
@@ -444,6 +486,7 @@ impl<D: Disk> Execution<D> {
         let scan = self.scans.walks.get_mut(number);
         match result {
             Ok(record) => scan.records[place] = Some(Rc::clone(record)),
+            Err(_) if matches!(scan.kind, Kind::Names | Kind::NamesUnreadable) => scan.kind = Kind::NamesUnreadable,
             Err(error) => {
                 tracing::warn!(core = core.number, %error, "a key was left out of a scan: its record cannot be read");
             }
@@ -463,6 +506,11 @@ impl<D: Disk> Execution<D> {
         match scan.kind {
             Kind::RandomKey if scan.found_count == 0 => writer::null(out, scan.protocol),
             Kind::RandomKey => out.extend_from_slice(&scan.found),
+            Kind::Names => writer::bulk(out, &scan.found),
+            Kind::NamesUnreadable => {
+                let node = core.cluster.view.own;
+                writer::error(out, &format!("ERR node {node} cannot read a record: see `annulus admin scrub places`"));
+            }
             Kind::CountSlot => {
                 writer::integer(out, i64::try_from(scan.found_count).expect("keys are counted in i64"));
             }

@@ -21,7 +21,7 @@ use super::trees::{TreeSource, paging};
 use super::{Answers, Execution, Fetched, Reading};
 use crate::commands::call::{self, NotLoaded, Stop};
 use crate::commands::data::{self, Outcome, Version, version_of};
-use crate::commands::draft::{Change, Metadata, NewValue, Source, Value};
+use crate::commands::draft::{Change, Metadata, NewValue, Rivals, Source, Value, rivals_among};
 use crate::commands::table::{Access, Group};
 use crate::commands::{Args, failures};
 use crate::shard::core::Core;
@@ -182,6 +182,11 @@ impl<D: Disk> Source for EngineKey<'_, D> {
     fn version(&mut self) -> Result<Version, Stop> {
         let now_ms = self.now_ms;
         Ok(self.record()?.map_or_else(Version::new, |record| version_of(record.siblings(), now_ms)))
+    }
+
+    fn rivals(&mut self) -> Result<Rivals, Stop> {
+        let now_ms = self.now_ms;
+        Ok(self.record()?.map_or_else(Rivals::new, |it| rivals_among(it.siblings(), it.shown(now_ms), now_ms)))
     }
 }
 

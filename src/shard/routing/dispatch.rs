@@ -169,6 +169,7 @@ impl<D: Disk> Dispatch<'_, D> {
                 }
             }
             Route::Range => self.route_range(row, args),
+            Route::Replica => self.route_to_replica(row, args),
             Route::Slot => match slot::parse(args[2]) {
                 Ok(slot) => self.route_slot(row, slot::partition(slot, self.core.map.partitions()), args),
                 Err(text) => self.refuse(text),
@@ -502,7 +503,7 @@ impl<D: Disk> Dispatch<'_, D> {
             return self.refuse(&NotDone::Busy.to_string());
         }
         let client = &self.requester.client;
-        if !matches!(request.manner, AdminMode::Plan | AdminMode::Reload) {
+        if !matches!(request.manner, AdminMode::Plan | AdminMode::Reload | AdminMode::Backup(..)) {
             let (id, peer) = (client.id, &client.peer);
             tracing::info!(client = id, %peer, changes = ?request.changes, manner = ?request.manner, "a cluster-wide change was requested");
         }

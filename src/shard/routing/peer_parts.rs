@@ -65,7 +65,7 @@ fn expected_of(command: Command) -> Expected {
     match command {
         Command::DbSize | Command::ClusterCountKeysInSlot => Expected::Count,
         Command::Keys | Command::DynRange | Command::ClusterGetKeysInSlot => Expected::Keys,
-        Command::RandomKey => Expected::Key,
+        Command::RandomKey | Command::DynBackupKeys | Command::DynBackupVersions => Expected::Key,
         other => unreachable!("{other:?} has no part for other nodes, or it is a step of a SCAN"),
     }
 }

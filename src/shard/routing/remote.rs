@@ -64,7 +64,7 @@ pub enum Expected {
     Count,
     /// Keys.
     Keys,
-    /// A key, or null.
+    /// A string, or null.
     Key,
     /// The result of a SCAN step.
     Step {

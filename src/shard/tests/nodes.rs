@@ -130,6 +130,12 @@ impl Fleet {
         }
     }
 
+    /// Lets one node reach the others again.
+    pub(super) fn reconnect(&mut self, node: usize) {
+        self.cut.remove(&node);
+        self.publish();
+    }
+
     pub(super) fn heal(&mut self) {
         self.cut.clear();
         self.publish();

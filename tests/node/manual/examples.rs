@@ -5,7 +5,7 @@
 //! is parsed, and run if it leaves the node as it is.
 
 use std::io::{Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use annulus::command_line::{Invocation, parse_from};
@@ -104,11 +104,22 @@ impl Reader {
 
     /// Starts a node, unless a node or a cluster runs.
     fn serve(&mut self) {
+        self.serve_with(&[]);
+    }
+
+    fn serve_with(&mut self, flags: &[&str]) {
         if self.node.is_none() && self.cluster.is_none() {
             let options = Options { port: self.port, ..Options::new(&self.directory.path().join("var/lib/annulus")) };
             let http = format!("127.0.0.1:{}", self.port + 2000);
+            let options =
+                flags.iter().fold(options, |options, flag| options.argument(&self.in_home(flag).to_string_lossy()));
             self.node = Some(options.cores(1).argument("--http").argument(&http).start());
         }
+    }
+
+    /// An argument, with a full path moved into the test's directory.
+    fn in_home(&self, word: &str) -> PathBuf {
+        word.strip_prefix('/').map_or(word.into(), |path| self.directory.path().join(path))
     }
 
     fn stop(&mut self) {
@@ -133,9 +144,9 @@ impl Reader {
         eprintln!("run: {line}");
         let address = format!("127.0.0.1:{}", self.port);
         match &words[..] {
-            ["annulus", "serve"] => {
+            ["annulus", "serve", flags @ ..] => {
                 self.cluster = None;
-                self.serve();
+                self.serve_with(flags);
             }
             ["annulus", "dev", "--nodes", nodes, more @ ..] => {
                 self.stop();
@@ -194,8 +205,7 @@ impl Reader {
 
     fn run(&self, words: &[&str], more: &[&str]) {
         let home = self.directory.path();
-        let arguments =
-            words[1..].iter().map(|word| word.strip_prefix('/').map_or(word.into(), |path| home.join(path)));
+        let arguments = words[1..].iter().map(|word| self.in_home(word));
         let mut command = Command::new(binary());
         command.args(arguments).args(more).current_dir(home).env_remove("ANNULUS_PASSWORD");
         let output = command.output().expect("it starts");

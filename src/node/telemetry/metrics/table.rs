@@ -64,6 +64,9 @@ metrics! {
     Gauge TlsCertificateDays "tls_certificate_days" "Days until the certificate expires, on core 0; 0 without TLS";
     Counter LoginsFailed "logins_failed" "Logins with a wrong password, or as an unknown or disabled user, on core 0";
     Counter CommandsDenied "commands_denied" "Commands that their user may not run, on core 0";
+    Gauge BackupAgeSeconds "backup_age_seconds" "Age of the newest backup, or else of the process, on core 0; 0 without `backup-to`";
+    Counter BackupsFailed "backups_failed" "Backup runs of this node that failed, on core 0";
+    Counter BackupUploadedBytes "backup_uploaded_bytes" "Bytes that its backup runs have uploaded, on core 0";
     Counter ProtocolErrors "protocol_errors" "Connections closed because of malformed requests";
     Counter MessagesDelivered "messages_delivered" "Published messages that were given to subscribers, each subscriber counting";
     Counter MessagesDropped "messages_dropped" "Published messages that were not passed on to a node or core, because it was not reached or too much waited for it";

@@ -9,7 +9,7 @@ use super::fetch::{WINDOW_BYTES, supply_from_memory};
 use crate::commands::Args;
 use crate::commands::call::Stop;
 use crate::commands::data::Version;
-use crate::commands::draft::{Change, Content, Metadata, NewValue, Source, Value};
+use crate::commands::draft::{Change, Content, Metadata, NewValue, Rivals, Source, Value};
 use crate::commands::paged::{OpenTree, Paging};
 use crate::shard::core::Core;
 use crate::shard::execution::object::ReadObject;
@@ -178,6 +178,10 @@ impl<D: Disk> Source for TreeSource<'_, D> {
 
     fn version(&mut self) -> Result<Version, Stop> {
         self.object.as_mut().map_or_else(|| self.key.version(), Source::version)
+    }
+
+    fn rivals(&mut self) -> Result<Rivals, Stop> {
+        self.object.as_mut().map_or_else(|| self.key.rivals(), Source::rivals)
     }
 
     #[inline]

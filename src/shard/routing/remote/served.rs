@@ -86,7 +86,7 @@ fn check_arguments(
     match row.command() {
         Some(Command::DbSize | Command::RandomKey | Command::Keys | Command::Publish | Command::SPublish) => Ok(()),
         // Its part checks its own arguments.
-        Some(Command::DynRange) => Ok(()),
+        Some(Command::DynRange | Command::DynBackupKeys | Command::DynBackupVersions) => Ok(()),
         // The probe of flow control.
         Some(Command::Ping) => Ok(()),
         Some(Command::Scan) => {

@@ -26,6 +26,8 @@ const ACCEPTED: &[(&str, &str)] = &[
     ("bitmaps", "MPL-2.0+"),
     // The same: the failure detector, used unchanged.
     ("foca", "MPL-2.0"),
+    // A permissive licence for data: the root certificates of the S3 client, on platforms without their own.
+    ("webpki-root-certs", "CDLA-Permissive-2.0"),
 ];
 
 /// The licence of every crate in the tree, as cargo knows it.

@@ -1,0 +1,107 @@
+//! DYN.ADMIN BACKUP. Each request has a thread, and its reply goes back to the client's core.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use annulus_net::resp::{Protocol, writer};
+
+use super::manifest::Manifest;
+use super::schedule::{self, Extent};
+use super::store::Store;
+use super::{BackupError, contents};
+use crate::commands::fields::Fields;
+use crate::node::shared::admin_request::{BackupAction, Fulfilled};
+use crate::node::{Node, Phase};
+use crate::peers::core_inbox::CoreEvent;
+
+const REQUESTS_MAX: usize = 4;
+/// An error names so many damaged objects.
+const FAULTS_SHOWN: usize = 20;
+
+fn error(text: &str) -> Fulfilled {
+    let mut reply = Vec::new();
+    writer::error(&mut reply, text);
+    Fulfilled::Reply(reply)
+}
+
+/// Begins a request. The error is its reply.
+pub(crate) fn begin(
+    node: Arc<Node>,
+    core: u16,
+    token: u64,
+    action: BackupAction,
+    protocol: Protocol,
+) -> Result<(), Fulfilled> {
+    let more = |requests| (requests < REQUESTS_MAX).then_some(requests + 1);
+    if node.backups.requests.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_err() {
+        return Err(error("BUSY too many backup requests are in progress: try again"));
+    }
+    let of_thread = Arc::clone(&node);
+    let serve = move || {
+        let (node, mut out) = (of_thread, Vec::new());
+        let result = answer(&node, action, protocol, &mut out);
+        let reply = result.map_or_else(|why| error(&format!("ERR {why}")), |()| Fulfilled::Reply(out));
+        node.backups.requests.fetch_sub(1, Ordering::Relaxed);
+        let inbox = node.inboxes[usize::from(core)].get().expect("a core that serves has one");
+        let send = || inbox.send(CoreEvent::Operated { token, result: Ok(reply.clone()) });
+        while send().is_err() && node.phase() == Phase::Ready {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    };
+    std::thread::Builder::new().name("backup".into()).spawn(serve).map(drop).map_err(|why| {
+        node.backups.requests.fetch_sub(1, Ordering::Relaxed);
+        error(&format!("ERR a thread cannot be started: {why}"))
+    })
+}
+
+fn answer(node: &Node, action: BackupAction, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), BackupError> {
+    let target = node.config.backup.target.as_ref().expect("the command has checked it");
+    match action {
+        BackupAction::Now => row(&schedule::run(node, target, Extent::Changes)?, protocol).write(out),
+        BackupAction::Full => row(&schedule::run(node, target, Extent::Everything)?, protocol).write(out),
+        BackupAction::List => list(&Store::open(target)?, protocol, out)?,
+        BackupAction::Verify => verify(&Store::open(target)?, protocol, out)?,
+    }
+    Ok(())
+}
+
+fn row(manifest: &Manifest, protocol: Protocol) -> Fields {
+    let bytes =
+        |is_counted: &dyn Fn(_) -> bool| manifest.layers().filter(|(_, run, _)| is_counted(*run)).map(|it| it.2).sum();
+    Fields::new(protocol)
+        .text("run", manifest.run)
+        .text("began", manifest.run.time())
+        .number("seconds", manifest.ended_ms.saturating_sub(manifest.run.began_ms).div_ceil(1000))
+        .number("keys", manifest.keys())
+        .number("bytes", bytes(&|_| true))
+        .number("new_bytes", bytes(&|run| run == manifest.run))
+}
+
+/// Leaves out runs whose manifest is damaged, which VERIFY names.
+fn list(store: &Store, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), BackupError> {
+    let mut rows = Vec::new();
+    for run in Manifest::list(store)? {
+        match Manifest::read(store, run) {
+            Err(BackupError::Damaged(..)) => {}
+            manifest => rows.push(row(&manifest?, protocol)),
+        }
+    }
+    writer::array_header(out, rows.len());
+    rows.into_iter().for_each(|row| row.write(out));
+    Ok(())
+}
+
+fn verify(store: &Store, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), BackupError> {
+    let verified = contents::verify(store)?;
+    if verified.runs == 0 {
+        return Err(BackupError::Refused("backup-to has no backup".to_owned()));
+    }
+    if !verified.faults.is_empty() {
+        let shown = verified.faults.iter().take(FAULTS_SHOWN).cloned().collect::<Vec<_>>().join("; ");
+        let advice = "`annulus admin backup now full` makes a backup that needs none of them";
+        return Err(BackupError::Refused(format!("damaged objects: {}; {shown}; {advice}", verified.faults.len())));
+    }
+    Fields::new(protocol).number("runs", verified.runs as u64).number("keys_of_newest", verified.keys).write(out);
+    Ok(())
+}

@@ -1,0 +1,116 @@
+//! The cluster as a run reads it. A real run has a `session`, and a test has simulated nodes.
+
+use std::sync::Arc;
+
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::placement::route::Routes;
+use annulus_net::resp::writer;
+use annulus_object::Database;
+
+use super::BackupError;
+use crate::commands::backup::wire::Dump;
+use crate::node::view::cluster_view::ClusterView;
+
+/// Encoded commands that change no data, so they may be repeated.
+#[derive(Debug, Default)]
+pub(crate) struct Pipeline {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) commands: usize,
+}
+
+impl Pipeline {
+    /// Adds a command, and returns the position of its reply.
+    pub(super) fn push(&mut self, words: &[&[u8]]) -> usize {
+        writer::array_header(&mut self.bytes, words.len());
+        words.iter().for_each(|word| writer::bulk(&mut self.bytes, word));
+        self.commands += 1;
+        self.commands - 1
+    }
+}
+
+/// A string, a null, or the text of an error.
+pub(crate) type Reply = Result<Option<Vec<u8>>, String>;
+
+pub(crate) trait Cluster {
+    fn view(&self) -> Arc<ClusterView>;
+
+    /// Sends a pipeline, and returns all its replies.
+    fn ask(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError>;
+
+    /// Waits until the rate allows so many more bytes.
+    fn pace(&mut self, bytes: usize);
+
+    /// Waits before a partition is tried again.
+    fn pause(&mut self);
+}
+
+/// A majority of a partition's replicas that are complete and reachable. Further attempts choose other ones.
+pub(super) fn majority(view: &ClusterView, partition: u16, attempt: usize) -> Result<Vec<NodeId>, BackupError> {
+    if view.is_alone() {
+        return Ok(vec![view.own]);
+    }
+    let all = view.routes.owners(partition);
+    let serves = |node: &NodeId| *node == view.own || view.routes.is_up(*node);
+    let mut replicas: Vec<_> =
+        all.iter().copied().filter(|node| serves(node) && view.routes.is_complete_replica(partition, *node)).collect();
+    let (found, wanted) = (replicas.len(), all.len() / 2 + 1);
+    if found < wanted {
+        let text = format!("partition {partition} has {found} complete replicas that answer, and needs {wanted}");
+        return Err(BackupError::Read(text));
+    }
+    replicas.sort_by_key(|node| (*node != view.own, view.routes.is_demoted(*node)));
+    replicas.rotate_left(attempt % found);
+    replicas.truncate(wanted);
+    Ok(replicas)
+}
+
+/// Builds a pipeline of reads that a majority answers.
+pub(super) struct KeyReads {
+    pipeline: Pipeline,
+    database: Option<u8>,
+    /// The position of each DUMP, and its stored name.
+    dumps: Vec<(usize, Vec<u8>)>,
+}
+
+impl KeyReads {
+    pub(super) fn new(majority: usize) -> Self {
+        let (mut pipeline, count) = (Pipeline::default(), majority.to_string());
+        pipeline.push(&[b"DYN.CONSISTENCY", b"R", count.as_bytes(), b"PR", count.as_bytes()]);
+        Self { pipeline, database: None, dumps: Vec::new() }
+    }
+
+    /// Adds a DYN.BACKUP DUMP of a stored name.
+    pub(super) fn add(&mut self, name: &[u8], selection: Option<&[u8]>) {
+        let (database, key) = Database::split(name);
+        if self.database.replace(database.number()) != Some(database.number()) {
+            self.pipeline.push(&[b"SELECT", database.number().to_string().as_bytes()]);
+        }
+        let position = self.pipeline.push(&[&[&b"DYN.BACKUP"[..], b"DUMP", key], selection.as_slice()].concat());
+        self.dumps.push((position, name.to_vec()));
+    }
+
+    /// Returns each key's content, and the bytes of all.
+    pub(super) fn send(self, cluster: &mut dyn Cluster) -> Result<(Vec<Option<Dump>>, usize), BackupError> {
+        let (mut dumps, mut bytes, mut names) = (Vec::new(), 0, self.dumps.iter().peekable());
+        for (position, reply) in cluster.ask(&self.pipeline)?.into_iter().enumerate() {
+            match (reply, names.next_if(|(at, _)| *at == position)) {
+                (Err(why), Some((_, name))) => return Err(key_error(name, &why)),
+                (Err(why), None) => return Err(BackupError::Read(why)),
+                (Ok(reply), Some(_)) => {
+                    bytes += reply.as_ref().map_or(0, Vec::len);
+                    dumps
+                        .push(reply.map(|it| Dump::decode(&it).ok_or_else(BackupError::unexpected_reply)).transpose()?);
+                }
+                (Ok(_), None) => {}
+            }
+        }
+        Ok((dumps, bytes))
+    }
+}
+
+/// The error for a key that cannot be read.
+pub(super) fn key_error(name: &[u8], why: &str) -> BackupError {
+    let (database, key) = Database::split(name);
+    let key = key[..key.len().min(200)].escape_ascii();
+    BackupError::Read(format!("key \"{key}\" of database {}: {why}", database.number()))
+}

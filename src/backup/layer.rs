@@ -1,0 +1,223 @@
+//! A layer: the entries of one partition that a run has changed. As in a log-structured merge tree, the newest layer that
+//! has an entry decides. An entry is a key, or a leaf page of a key's large collection.
+//!
+//! ```text
+//! index     number (of data objects) │ (id │ fingerprint u64)*      a fingerprint of 0 removes the entry
+//! data      (id │ fingerprint u64 │ bytes (content))*               valid only with the index's fingerprint
+//! id        hash (of the key) │ number (0 for the key, else 1 + the page's)
+//! content   bytes (stored name) │ 0 │ (number (expiry) │ bytes (DUMP payload))+
+//!           bytes (stored name) │ 1 │ number (expiry) │ number (of a leaf)+
+//!           DUMP payload                                            a leaf
+//! ```
+//!
+//! `commands/backup/wire.rs` defines the parts.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use super::BackupError;
+use super::manifest::RunId;
+use super::store::Store;
+use crate::commands::backup::wire::{self, Input, Sibling};
+
+/// A data object is uploaded when it has this size.
+const OBJECT_BYTES: usize = 8 << 20;
+const REMOVED: u64 = 0;
+/// The fingerprint of a key whose replicas differed. The next run reads it again.
+pub(super) const UNCERTAIN: u64 = 1;
+
+/// A key's hash in the upper 72 bits, and a page in the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct EntryId(u128);
+
+impl EntryId {
+    const PAGE_MASK: u128 = (1 << 56) - 1;
+
+    pub(super) fn of_key(hash: u128) -> Self {
+        Self(hash & !Self::PAGE_MASK)
+    }
+
+    /// The id of a page of the same key. A page's number has 48 bits.
+    pub(super) fn page(self, number: u64) -> Self {
+        Self(self.key().0 | ((u128::from(number) + 1) & Self::PAGE_MASK))
+    }
+
+    pub(super) fn key(self) -> Self {
+        Self::of_key(self.0)
+    }
+
+    pub(super) fn hash(self) -> u128 {
+        self.key().0
+    }
+
+    pub(super) fn is_key(self) -> bool {
+        self == self.key()
+    }
+
+    /// The key and all its pages.
+    fn with_pages(self) -> RangeInclusive<Self> {
+        self.key()..=Self(self.0 | Self::PAGE_MASK)
+    }
+
+    fn put(self, fingerprint: u64, out: &mut Vec<u8>) {
+        wire::put_hash(out, self.0);
+        wire::put_number(out, self.0 & Self::PAGE_MASK);
+        out.extend_from_slice(&fingerprint.to_le_bytes());
+    }
+
+    fn take(input: &mut Input<'_>) -> Option<(Self, u64)> {
+        let (hash, page) = (input.hash()?, input.number::<u128>().filter(|page| *page <= Self::PAGE_MASK)?);
+        Some((Self(hash | page), input.fingerprint()?))
+    }
+}
+
+/// The content of a key's entry, beside its name.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum KeyContent {
+    Siblings(Vec<Sibling>),
+    Pages { expires_at_ms: u64, leaves: Vec<u64> },
+}
+
+impl KeyContent {
+    pub(super) fn encode(&self, name: &[u8]) -> Vec<u8> {
+        let mut out = Vec::new();
+        wire::put_bytes(&mut out, name);
+        out.push(u8::from(matches!(self, Self::Pages { .. })));
+        match self {
+            Self::Siblings(siblings) => siblings.iter().for_each(|sibling| sibling.put(&mut out)),
+            Self::Pages { expires_at_ms, leaves } => {
+                [expires_at_ms].into_iter().chain(leaves).for_each(|number| wire::put_number(&mut out, *number));
+            }
+        }
+        out
+    }
+
+    pub(super) fn decode(content: &[u8]) -> Option<(&[u8], Self)> {
+        let mut input = Input(content);
+        Some(match (input.bytes()?, input.byte()?) {
+            (name, 0) => (name, Self::Siblings(input.all(Sibling::take).filter(|all| !all.is_empty())?)),
+            (name, 1) => (name, Self::Pages { expires_at_ms: input.number()?, leaves: input.all(Input::number)? }),
+            _ => return None,
+        })
+    }
+}
+
+/// Names a layer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Layer {
+    pub(super) partition: usize,
+    pub(super) run: RunId,
+}
+
+/// A layer's index object.
+pub(super) struct LayerIndex {
+    pub(super) objects: u64,
+    changes: Vec<(EntryId, u64)>,
+}
+
+impl Layer {
+    pub(super) fn name(self, suffix: impl std::fmt::Display) -> String {
+        format!("data/{:05}/{}.{suffix}", self.partition, self.run)
+    }
+
+    /// The layer of an object below `data`.
+    pub(super) fn of_object(name: &str) -> Option<Self> {
+        let (partition, file) = name.split_once('/')?;
+        Some(Self { partition: partition.parse().ok()?, run: RunId::parse(file.rsplit_once('.')?.0)? })
+    }
+
+    pub(super) fn read_index(self, store: &Store) -> Result<LayerIndex, BackupError> {
+        let name = self.name("index");
+        let content = store.get(&name)?;
+        let mut input = Input(&content);
+        let parsed = input.number().zip(input.all(EntryId::take));
+        parsed.map(|(objects, changes)| LayerIndex { objects, changes }).ok_or_else(|| BackupError::malformed(&name))
+    }
+
+    /// Visits the id, the fingerprint and the content of each entry in a data object.
+    pub(super) fn read_data<E: From<BackupError>>(
+        self,
+        store: &Store,
+        number: u64,
+        mut visit: impl FnMut(EntryId, u64, &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let name = self.name(number);
+        let content = store.get(&name)?;
+        let entries = Input(&content).all(|input| EntryId::take(input).zip(input.bytes()));
+        let entries = entries.ok_or_else(|| BackupError::malformed(&name))?;
+        entries.into_iter().try_for_each(|((id, fingerprint), content)| visit(id, fingerprint, content))
+    }
+}
+
+/// The entries of some layers, each with its fingerprint and the position of its layer.
+#[derive(Debug, Default)]
+pub(super) struct Index(pub(super) BTreeMap<EntryId, (u64, usize)>);
+
+impl Index {
+    pub(super) fn add_layer(&mut self, position: usize, layer: &LayerIndex) {
+        for (id, fingerprint) in &layer.changes {
+            match *fingerprint {
+                REMOVED => self.0.remove(id),
+                fingerprint => self.0.insert(*id, (fingerprint, position)),
+            };
+        }
+    }
+}
+
+/// Writes a layer on top of others.
+pub(super) struct LayerWriter<'a> {
+    store: &'a Store,
+    layer: Layer,
+    below: &'a Index,
+    changes: BTreeMap<EntryId, u64>,
+    data: Vec<u8>,
+    objects: u64,
+    bytes: u64,
+}
+
+impl<'a> LayerWriter<'a> {
+    pub(super) fn new(store: &'a Store, layer: Layer, below: &'a Index) -> Self {
+        Self { store, layer, below, changes: BTreeMap::new(), data: Vec::new(), objects: 0, bytes: 0 }
+    }
+
+    /// Whether an entry has this content already.
+    pub(super) fn has(&self, id: EntryId, fingerprint: u64) -> bool {
+        let below = || self.below.0.get(&id).map(|(fingerprint, _)| fingerprint);
+        fingerprint != UNCERTAIN && self.changes.get(&id).or_else(below) == Some(&fingerprint)
+    }
+
+    pub(super) fn write(&mut self, id: EntryId, fingerprint: u64, content: &[u8]) -> Result<(), BackupError> {
+        assert_ne!(fingerprint, REMOVED, "the index would take the entry for a removal");
+        id.put(fingerprint, &mut self.data);
+        wire::put_bytes(&mut self.data, content);
+        self.changes.insert(id, fingerprint);
+        if self.data.len() >= OBJECT_BYTES { self.upload() } else { Ok(()) }
+    }
+
+    /// Removes those entries of a key and its pages that are not to be kept.
+    pub(super) fn retain(&mut self, key: EntryId, is_kept: impl Fn(EntryId) -> bool) {
+        self.changes.extract_if(key.with_pages(), |id, _| !is_kept(*id)).for_each(drop);
+        let gone = self.below.0.range(key.with_pages()).filter(|(id, _)| !is_kept(**id));
+        self.changes.extend(gone.map(|(id, _)| (*id, REMOVED)));
+    }
+
+    fn upload(&mut self) -> Result<(), BackupError> {
+        if !self.data.is_empty() {
+            self.bytes += self.store.put(&self.layer.name(self.objects), std::mem::take(&mut self.data))?;
+            self.objects += 1;
+        }
+        Ok(())
+    }
+
+    /// Stores the rest, and returns the layer's bytes; `None` if it has changed nothing.
+    pub(super) fn finish(mut self) -> Result<Option<u64>, BackupError> {
+        if self.changes.is_empty() {
+            return Ok(None);
+        }
+        self.upload()?;
+        let mut index = Vec::new();
+        wire::put_number(&mut index, self.objects);
+        self.changes.iter().for_each(|(id, fingerprint)| id.put(*fingerprint, &mut index));
+        Ok(Some(self.bytes + self.store.put(&self.layer.name("index"), index)?))
+    }
+}

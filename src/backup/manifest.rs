@@ -1,0 +1,162 @@
+//! A run's name and its manifest, which is one line of JSON. A run without a manifest is no backup.
+
+use std::fmt;
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+
+use super::BackupError;
+use super::store::Store;
+
+pub(super) const FORMAT: u32 = 1;
+/// A run that claims to begin later than this from now was made with a wrong clock.
+const SKEW_MS_MAX: u64 = 600_000;
+/// The last millisecond of the year 9999.
+const TIME_MS_MAX: u64 = 253_402_300_799_999;
+
+/// A run's start, and random bits that tell it from a run of another node. Its text is `20270131T020000.000Z-5f3a9c01`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct RunId {
+    pub(crate) began_ms: u64,
+    pub(crate) random: u32,
+}
+
+fn time_of(unix_ms: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms.min(TIME_MS_MAX))
+}
+
+impl RunId {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (time, random) = text.split_once('-').filter(|(time, _)| time.len() == 20 && time.is_ascii())?;
+        let time = format!("{}-{}-{}:{}:{}", &time[..4], &time[4..6], &time[6..11], &time[11..13], &time[13..]);
+        let since = humantime::parse_rfc3339(&time).ok()?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+        let id = Self { began_ms: since.as_millis().try_into().ok()?, random: u32::from_str_radix(random, 16).ok()? };
+        (id.to_string() == text).then_some(id)
+    }
+
+    /// Its start, as in RFC 3339.
+    pub(crate) fn time(self) -> impl fmt::Display {
+        humantime::format_rfc3339_seconds(time_of(self.began_ms))
+    }
+
+    pub(super) fn manifest_name(self) -> String {
+        format!("runs/{self}")
+    }
+
+    /// Whether a wrong clock has dated it. Otherwise it would stay the newest run.
+    pub(crate) fn is_in_future(self, now_ms: u64) -> bool {
+        self.began_ms > now_ms.saturating_add(SKEW_MS_MAX)
+    }
+}
+
+impl fmt::Display for RunId {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = humantime::format_rfc3339_millis(time_of(self.began_ms)).to_string().replace(['-', ':'], "");
+        write!(formatter, "{time}-{:08x}", self.random)
+    }
+}
+
+impl TryFrom<String> for RunId {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        Self::parse(&text).ok_or("no name of a run")
+    }
+}
+
+impl From<RunId> for String {
+    fn from(id: RunId) -> Self {
+        id.to_string()
+    }
+}
+
+/// One partition in a run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PartitionBackup {
+    pub(crate) keys: u64,
+    /// A fingerprint of all versions that the replicas have listed; 0 if the next run must compare them one by one.
+    pub(super) digest: u64,
+    /// The runs whose layers make it up, each with its bytes. The base comes first.
+    pub(crate) layers: Vec<(RunId, u64)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeyspaceBackup {
+    pub(crate) database: u8,
+    #[serde(with = "base64_text")]
+    pub(crate) prefix: Vec<u8>,
+    /// The fields and values of KEYSPACE SET.
+    pub(crate) policy: Vec<String>,
+}
+
+/// The facts of a cluster beside its keys.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterFacts {
+    /// Its id, in hexadecimal.
+    pub(crate) id: String,
+    pub(crate) keyspaces: Vec<KeyspaceBackup>,
+    /// The text of an ACL file, with the hashes of the passwords.
+    #[serde(with = "base64_text")]
+    pub(crate) users: Vec<u8>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub(super) format: u32,
+    pub(crate) run: RunId,
+    pub(crate) ended_ms: u64,
+    pub(crate) cluster: ClusterFacts,
+    pub(crate) partitions: Vec<PartitionBackup>,
+}
+
+impl Manifest {
+    /// The runs that have a manifest, the oldest first.
+    pub(crate) fn list(store: &Store) -> Result<Vec<RunId>, BackupError> {
+        let mut runs: Vec<_> = store.list("runs")?.iter().filter_map(|name| RunId::parse(name)).collect();
+        runs.sort_unstable();
+        Ok(runs)
+    }
+
+    pub(crate) fn read(store: &Store, run: RunId) -> Result<Self, BackupError> {
+        #[derive(Deserialize)]
+        struct Format {
+            format: u32,
+        }
+        let name = run.manifest_name();
+        let content = store.get(&name)?;
+        if serde_json::from_slice(&content).is_ok_and(|Format { format }| format > FORMAT) {
+            return Err(BackupError::Refused(format!("a newer version has written {name}: upgrade this one")));
+        }
+        serde_json::from_slice(&content).map_err(|_| BackupError::malformed(&name))
+    }
+
+    pub(super) fn write(&self, store: &Store) -> Result<(), BackupError> {
+        store.put(&self.run.manifest_name(), serde_json::to_vec(self).expect("it has no map")).map(drop)
+    }
+
+    pub(crate) fn keys(&self) -> u64 {
+        self.partitions.iter().map(|partition| partition.keys).sum()
+    }
+
+    /// Each layer's partition, run and bytes.
+    pub(crate) fn layers(&self) -> impl Iterator<Item = (usize, RunId, u64)> {
+        let partitions = self.partitions.iter().enumerate();
+        partitions
+            .flat_map(|(number, partition)| partition.layers.iter().map(move |(run, bytes)| (number, *run, *bytes)))
+    }
+}
+
+mod base64_text {
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&STANDARD.encode(bytes))
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        STANDARD.decode(String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+    }
+}

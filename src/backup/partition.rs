@@ -1,0 +1,186 @@
+//! Backs one partition up: lists the versions of a majority of its replicas, and reads the keys that the last run lacks.
+//!
+//! A write that a majority has acknowledged is in one of the lists. So its key has another fingerprint than in the last
+//! run, or the lists differ. Either way the key is read again, from a majority.
+//!
+//! Invariant: an entry has a fingerprint only if its content is at least as new as these versions. With differing lists
+//! the read may miss the newest, so the entry is [`UNCERTAIN`].
+
+use std::collections::BTreeMap;
+
+use annulus_cluster::base::ids::NodeId;
+
+use super::BackupError;
+use super::cluster::{self, Cluster, KeyReads, Pipeline};
+use super::collection::{self, CopiedKey};
+use super::layer::{EntryId, Index, Layer, LayerWriter, UNCERTAIN};
+use super::manifest::PartitionBackup;
+use super::store::Store;
+use crate::commands::backup::wire::{self, Input};
+
+/// Each run reads the indexes of all layers. With more, the next layer takes the place of all above the base.
+const LAYERS_MAX: usize = 48;
+/// One pipeline reads so many keys, or so many bytes. A client's request may wait behind them.
+const BATCH_KEYS: usize = 32;
+const BATCH_BYTES: u64 = 256 << 10;
+/// The rate counts a key as at least so many bytes, and a listed version as so many.
+pub(super) const READ_BYTES_MIN: usize = 1 << 10;
+const LISTED_BYTES: usize = 16;
+
+/// A key that some replica has listed.
+#[derive(Debug, Clone, Copy)]
+struct Listed {
+    fingerprint: u64,
+    /// The position of the first replica that has it, and the number of all.
+    holder: u8,
+    holders: u8,
+}
+
+/// One attempt to back a partition up.
+pub(super) struct PartitionCopy<'a> {
+    cluster: &'a mut dyn Cluster,
+    partition: u16,
+    replicas: Vec<NodeId>,
+}
+
+/// The layers on which the next one is built. Once the others outweigh the base, there is a new base.
+fn layers_to_keep(last: &PartitionBackup) -> usize {
+    match last.layers.split_first() {
+        Some(((_, base), others)) if others.iter().map(|(_, bytes)| bytes).sum::<u64>() > *base => 0,
+        _ if last.layers.len() >= LAYERS_MAX => 1,
+        _ => last.layers.len(),
+    }
+}
+
+/// The index below the next layer, and its layers. Damaged ones are left out, so their keys are uploaded again.
+fn read_below(store: &Store, partition: usize, last: &PartitionBackup) -> Result<(Index, usize), BackupError> {
+    let (mut index, kept) = (Index::default(), layers_to_keep(last));
+    for (position, (run, _)) in last.layers[..kept].iter().enumerate() {
+        match (Layer { partition, run: *run }).read_index(store) {
+            Ok(layer) => index.add_layer(position, &layer),
+            Err(error @ BackupError::Damaged(..)) => {
+                tracing::warn!(partition, %error, "an earlier backup is damaged: its keys are uploaded again");
+                return Ok((index, position));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok((index, kept))
+}
+
+impl<'a> PartitionCopy<'a> {
+    pub(super) fn new(cluster: &'a mut dyn Cluster, partition: u16, attempt: usize) -> Result<Self, BackupError> {
+        let replicas = cluster::majority(&cluster.view(), partition, attempt)?;
+        Ok(Self { cluster, partition, replicas })
+    }
+
+    pub(super) fn run(
+        mut self,
+        store: &Store,
+        layer: Layer,
+        last: &PartitionBackup,
+    ) -> Result<PartitionBackup, BackupError> {
+        let listed = self.list()?;
+        let digest = wire::fingerprint(listed.iter().flat_map(|(id, key)| [id.hash(), key.fingerprint.into()]));
+        let is_certain = listed.values().all(|key| key.fingerprint != UNCERTAIN);
+        if listed.is_empty() {
+            return Ok(PartitionBackup::default());
+        } else if is_certain && digest == last.digest {
+            return Ok(last.clone());
+        }
+        let (below, kept) = read_below(store, layer.partition, last)?;
+        let mut writer = LayerWriter::new(store, layer, &below);
+        for gone in below.0.keys().filter(|id| id.is_key() && !listed.contains_key(id)) {
+            writer.retain(*gone, |_| false);
+        }
+        // A stale replica may drop a key that the others have, so the next one is asked for its name.
+        let (mut absent, mut unnamed) = (0, Vec::new());
+        for holder in 0..self.replicas.len() {
+            let is_due = |(id, key): &(&EntryId, &Listed)| {
+                usize::from(key.holder) == holder && !writer.has(**id, key.fingerprint)
+            };
+            let changed = listed.iter().filter(is_due).map(|(id, key)| (*id, key.fingerprint));
+            let changed: Vec<_> = changed.chain(unnamed.drain(..)).collect();
+            for keys in changed.chunks(BATCH_KEYS) {
+                absent += self.copy(self.replicas[holder], keys, &mut writer, &mut unnamed)?;
+            }
+        }
+        unnamed.iter().for_each(|(id, _)| writer.retain(*id, |_| false));
+        absent += unnamed.len();
+        let mut layers = last.layers[..kept].to_vec();
+        layers.extend(writer.finish()?.map(|bytes| (layer.run, bytes)));
+        let digest = if is_certain && absent == 0 { digest } else { 0 };
+        Ok(PartitionBackup { keys: (listed.len() - absent) as u64, digest, layers })
+    }
+
+    fn ask_replica(&mut self, subcommand: &[u8], replica: NodeId, argument: &[u8]) -> Result<Vec<u8>, BackupError> {
+        let (mut pipeline, node, partition) =
+            (Pipeline::default(), replica.raw().to_string(), self.partition.to_string());
+        pipeline.push(&[b"DYN.BACKUP", subcommand, node.as_bytes(), partition.as_bytes(), argument]);
+        self.cluster.ask(&pipeline)?.remove(0).map_err(BackupError::Read)?.ok_or_else(BackupError::unexpected_reply)
+    }
+
+    fn list(&mut self) -> Result<BTreeMap<EntryId, Listed>, BackupError> {
+        let mut listed = BTreeMap::<EntryId, Listed>::new();
+        for (holder, replica) in (0..).zip(self.replicas.clone()) {
+            let mut cursor = Some(0u64);
+            while let Some(from) = cursor {
+                let reply = self.ask_replica(b"VERSIONS", replica, from.to_string().as_bytes())?;
+                let mut input = Input(&reply);
+                let next = input.number().filter(|next| *next == 0 || *next > from);
+                let step = next.zip(input.all(|input| input.hash().zip(input.fingerprint())));
+                let (next, keys) = step.ok_or_else(BackupError::unexpected_reply)?;
+                self.cluster.pace(keys.len() * LISTED_BYTES);
+                for (hash, fingerprint) in keys {
+                    let key = listed.entry(EntryId::of_key(hash)).or_insert(Listed { fingerprint, holder, holders: 0 });
+                    key.holders += u8::from(key.fingerprint == fingerprint);
+                }
+                cursor = (next != 0).then_some(next);
+            }
+        }
+        let differing = listed.values_mut().filter(|key| usize::from(key.holders) != self.replicas.len());
+        differing.for_each(|key| key.fingerprint = UNCERTAIN);
+        Ok(listed)
+    }
+
+    /// Reads and writes the keys that a replica can name. Returns the number of those among them that do not exist.
+    fn copy(
+        &mut self,
+        holder: NodeId,
+        keys: &[(EntryId, u64)],
+        writer: &mut LayerWriter<'_>,
+        unnamed: &mut Vec<(EntryId, u64)>,
+    ) -> Result<usize, BackupError> {
+        let mut hashes = Vec::new();
+        keys.iter().for_each(|(id, _)| wire::put_hash(&mut hashes, id.hash()));
+        let reply = self.ask_replica(b"KEYS", holder, &hashes)?;
+        let names = Input(&reply).all(|it| Some((EntryId::of_key(it.hash()?), (it.number::<u64>()?, it.bytes()?))));
+        let names: BTreeMap<_, _> = names.ok_or_else(BackupError::unexpected_reply)?.into_iter().collect();
+        let (mut batch, mut batch_bytes, mut absent) = (Vec::new(), 0, 0);
+        for &(id, fingerprint) in keys {
+            let Some(&(bytes, name)) = names.get(&id) else {
+                unnamed.push((id, fingerprint));
+                continue;
+            };
+            batch.push(CopiedKey { id, fingerprint, name });
+            batch_bytes += bytes;
+            if batch_bytes >= BATCH_BYTES {
+                (absent, batch_bytes) = (absent + self.read(&std::mem::take(&mut batch), writer)?, 0);
+            }
+        }
+        Ok(absent + self.read(&batch, writer)?)
+    }
+
+    /// Returns the number of keys that do not exist.
+    fn read(&mut self, keys: &[CopiedKey<'_>], writer: &mut LayerWriter<'_>) -> Result<usize, BackupError> {
+        let mut reads = KeyReads::new(self.replicas.len());
+        keys.iter().for_each(|key| reads.add(key.name, None));
+        let (dumps, bytes) = reads.send(self.cluster)?;
+        self.cluster.pace(bytes.max(keys.len() * READ_BYTES_MIN));
+        let mut absent = 0;
+        for (key, dump) in keys.iter().zip(dumps) {
+            absent += usize::from(!collection::write_key(self.cluster, self.replicas.len(), key, dump, writer)?);
+        }
+        Ok(absent)
+    }
+}

@@ -1,0 +1,116 @@
+//! A backup thread's connection to a core of its own node, over a socket pair.
+
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use super::cluster::{Cluster, Pipeline, Reply};
+use super::manifest::RunId;
+use super::{BackupError, run, unix_ms};
+use crate::node::view::cluster_view::ClusterView;
+use crate::node::{Node, Phase};
+use crate::peers::core_inbox::CoreEvent;
+
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+/// A pipeline that meets one of these errors is sent again after each of the pauses, in milliseconds.
+const PASSING_ERRORS: [&str; 4] = ["BUSY", "NOQUORUM", "INDOUBT", "OOM"];
+const PAUSES_MS: [u64; 3] = [10, 100, 500];
+const PARTITION_PAUSE: Duration = Duration::from_secs(1);
+/// Time in which nothing was read is saved up to this much.
+const BURST: Duration = Duration::from_millis(10);
+
+/// The time from which the threads of a run may read again.
+pub(super) type Pacer = Mutex<Instant>;
+
+pub(super) struct Session<'a> {
+    node: &'a Node,
+    run: RunId,
+    pacer: &'a Pacer,
+    socket: Option<BufReader<UnixStream>>,
+}
+
+fn read_reply(input: &mut impl BufRead) -> io::Result<Reply> {
+    let mut line = Vec::new();
+    input.read_until(b'\n', &mut line)?;
+    let line = String::from_utf8_lossy(line.strip_suffix(b"\r\n").ok_or(io::ErrorKind::UnexpectedEof)?);
+    Ok(match line.split_at_checked(1) {
+        Some(("-", text)) => Err(text.to_owned()),
+        Some(("+", _) | ("$", "-1")) => Ok(None),
+        Some(("$", length)) => {
+            let mut bytes = vec![0; length.parse().map_err(io::Error::other)?];
+            input.read_exact(&mut bytes)?;
+            input.read_exact(&mut [0; 2])?;
+            Ok(Some(bytes))
+        }
+        _ => return Err(io::ErrorKind::InvalidData.into()),
+    })
+}
+
+/// Parses the replies to a pipeline.
+pub(crate) fn read_replies(input: &mut impl BufRead, pipeline: &Pipeline) -> io::Result<Vec<Reply>> {
+    (0..pipeline.commands).map(|_| read_reply(input)).collect()
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(node: &'a Node, run: RunId, pacer: &'a Pacer) -> Self {
+        Self { node, run, pacer, socket: None }
+    }
+
+    fn connect(&self) -> io::Result<BufReader<UnixStream>> {
+        let (own, of_core) = UnixStream::pair()?;
+        own.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        own.set_write_timeout(Some(REPLY_TIMEOUT))?;
+        of_core.set_nonblocking(true)?;
+        let inbox = self.node.inboxes[usize::from(self.node.least_busy_core())].get().expect("every core serves");
+        inbox.send(CoreEvent::InternalClient(of_core.into())).map_err(|_| io::Error::other("its inbox is full"))?;
+        Ok(BufReader::with_capacity(64 << 10, own))
+    }
+
+    fn exchange(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError> {
+        run::check_time(self.run, unix_ms())?;
+        if self.node.phase() != Phase::Ready {
+            return Err(BackupError::Refused("the node stops".to_owned()));
+        }
+        let mut exchange = || -> io::Result<_> {
+            let mut socket = self.socket.take().map_or_else(|| self.connect(), Ok)?;
+            socket.get_mut().write_all(&pipeline.bytes)?;
+            let replies = read_replies(&mut socket, pipeline)?;
+            self.socket = Some(socket);
+            Ok(replies)
+        };
+        exchange()
+            .map_err(|error| BackupError::Read(format!("the connection to a core of this node has failed: {error}")))
+    }
+}
+
+impl Cluster for Session<'_> {
+    fn view(&self) -> Arc<ClusterView> {
+        self.node.view.get()
+    }
+
+    fn ask(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError> {
+        let passes =
+            |reply: &Reply| reply.as_ref().is_err_and(|it| PASSING_ERRORS.iter().any(|word| it.starts_with(word)));
+        for pause_ms in PAUSES_MS {
+            match self.exchange(pipeline)? {
+                replies if replies.iter().any(passes) => std::thread::sleep(Duration::from_millis(pause_ms)),
+                replies => return Ok(replies),
+            }
+        }
+        self.exchange(pipeline)
+    }
+
+    fn pace(&mut self, bytes: usize) {
+        let (mut free_at, now) = (self.pacer.lock().expect("a panic ends the process"), Instant::now());
+        let cost = Duration::from_secs_f64(bytes as f64 / self.node.config.backup.rate_bytes as f64);
+        *free_at = (*free_at).max(now.checked_sub(BURST).unwrap_or(now)) + cost;
+        let pause = free_at.saturating_duration_since(now);
+        drop(free_at);
+        std::thread::sleep(pause);
+    }
+
+    fn pause(&mut self) {
+        std::thread::sleep(PARTITION_PAUSE);
+    }
+}

@@ -1,0 +1,241 @@
+//! A backup as the source of an import. Its keys are written anew, so the cluster may have any size.
+//!
+//! ```text
+//! keyspaces ─▶ keys, through the loader ─▶ keys with siblings ─▶ PERSIST where a keyspace has added an expiry ─▶ users
+//! ```
+//!
+//! Keyspaces come first, because a cart is stored differently. Users come last, because they may lock this client out.
+
+use std::time::{Instant, SystemTime};
+
+use annulus_rdb::{Entry, Value};
+
+use super::TransferError;
+use super::connection::{Backoff, Connection, Pipeline, Reply};
+use super::import::Origin;
+use super::loader::{self, Loader, Record};
+use super::progress::Progress;
+use super::summary::{Filter, Summary, Verdict};
+use super::verifier::Verifier;
+use crate::backup::contents::{self, BackedUpKey};
+use crate::backup::manifest::{Manifest, RunId};
+use crate::backup::store::Store;
+use crate::backup::{BackupError, unix_ms};
+use crate::command_line::admin::AdminError;
+use crate::config::backup::{S3Access, Target};
+
+/// The flags that choose a backup.
+#[derive(Debug, clap::Args)]
+pub(super) struct BackupFlags {
+    /// Restore a backup from this place, instead of importing a SOURCE
+    #[arg(long, value_name = "DIR|s3://BUCKET/PATH", conflicts_with_all = ["sources", "follow", "finish"])]
+    backup: Option<String>,
+    /// The last run that began by this time, such as 2027-01-31T02:00:00Z, or the run of this name [default: the newest]
+    #[arg(long, value_name = "TIME|RUN", requires = "backup", value_parser = RunChoice::parse)]
+    at: Option<RunChoice>,
+    /// Restore neither keyspaces nor users
+    #[arg(long, requires = "backup")]
+    keys_only: bool,
+    #[command(flatten)]
+    access: S3Access,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum RunChoice {
+    Named(RunId),
+    /// In Unix seconds.
+    By(u64),
+}
+
+impl RunChoice {
+    fn parse(text: &str) -> Result<Self, String> {
+        let in_utc = || humantime::parse_rfc3339(text).ok()?.duration_since(SystemTime::UNIX_EPOCH).ok();
+        let choice = RunId::parse(text).map(Self::Named).or_else(|| in_utc().map(|since| Self::By(since.as_secs())));
+        choice.ok_or_else(|| {
+            "write a time in UTC as 2027-01-31T02:00:00Z, or a run from `annulus admin backup list`".into()
+        })
+    }
+}
+
+impl From<BackupError> for TransferError {
+    fn from(error: BackupError) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+pub(super) struct Backup<'a> {
+    store: Store,
+    manifest: Manifest,
+    filter: Filter<'a>,
+    /// Whether keyspaces and users are restored too.
+    is_whole: bool,
+}
+
+impl BackupFlags {
+    /// Finds the run, if the flags name a backup.
+    pub(super) fn open<'a>(&self, filter: Filter<'a>) -> Result<Option<Backup<'a>>, TransferError> {
+        let Some(place) = &self.backup else { return Ok(None) };
+        let target =
+            Target::parse(place, self.access.clone()).map_err(|why| AdminError::Usage(format!("--backup: {why}")))?;
+        let store = Store::open(&target)?;
+        let runs = Manifest::list(&store)?;
+        let is_chosen = |run: &&RunId| match self.at {
+            None => !run.is_in_future(unix_ms()),
+            Some(RunChoice::Named(named)) => **run == named,
+            Some(RunChoice::By(unix_s)) => run.began_ms / 1000 <= unix_s,
+        };
+        let run = match (runs.iter().rfind(is_chosen), runs.first().zip(runs.last())) {
+            (Some(run), _) => *run,
+            (None, None) => return Err(TransferError::Failed(format!("{target} has no backup"))),
+            (None, Some((oldest, newest))) => {
+                let (oldest, newest) = (oldest.time(), newest.time());
+                let text =
+                    format!("{target} has no such run: the oldest run began at {oldest}, the newest at {newest}");
+                return Err(TransferError::Failed(text));
+            }
+        };
+        let manifest = Manifest::read(&store, run)?;
+        eprintln!("annulus: the run {run} began at {}, and has {} keys", run.time(), manifest.keys());
+        let is_whole = !self.keys_only && filter.flags.pattern.is_none() && filter.flags.database.is_none();
+        Ok(Some(Backup { store, manifest, filter, is_whole }))
+    }
+}
+
+impl Backup<'_> {
+    /// Reads the run. `take` gets each key's siblings that have not expired, the one that GET showed first.
+    fn read(
+        &self,
+        label: &'static str,
+        mut take: impl FnMut(Vec<Record>) -> Result<(), TransferError>,
+    ) -> Result<Summary, TransferError> {
+        let (mut progress, mut summary, mut done) = (Progress::new(label, self.manifest.keys()), Summary::default(), 0);
+        let mut visit = |BackedUpKey { database, key, siblings }| {
+            done += 1;
+            progress.update(done, summary.keys);
+            let (mut records, mut has_expired) = (Vec::new(), false);
+            for (value, expires_at_ms) in siblings {
+                let expires_ms = i64::try_from(expires_at_ms).ok().filter(|at_ms| *at_ms > 0);
+                let entry =
+                    Entry { database: database.number().into(), key: key.clone(), expires_ms, value: Ok(value) };
+                match self.filter.judge(entry) {
+                    Verdict::Write(record) => records.push(record),
+                    Verdict::Unselected => {}
+                    Verdict::Expired => has_expired = true,
+                    Verdict::Unsupported(kind, key) => summary.unsupported.add(&kind, &key),
+                }
+            }
+            summary.expired += u64::from(has_expired && records.is_empty());
+            records.first().inspect(|record| summary.count_key(record.database));
+            if records.is_empty() { Ok(()) } else { take(records) }
+        };
+        (0..self.manifest.partitions.len())
+            .try_for_each(|partition| contents::read_partition(&self.store, &self.manifest, partition, &mut visit))?;
+        Ok(summary)
+    }
+
+    fn set_keyspaces(&self, target: &mut Connection) -> Result<(), TransferError> {
+        for keyspace in &self.manifest.cluster.keyspaces {
+            let database = keyspace.database.to_string();
+            let head: [&[u8]; 6] = [b"DYN.ADMIN", b"KEYSPACE", b"SET", &keyspace.prefix, b"db", database.as_bytes()];
+            let words: Vec<_> = head.into_iter().chain(keyspace.policy.iter().map(String::as_bytes)).collect();
+            if let Reply::Error(why) = target.ask(0, &words)? {
+                let (prefix, policy) = (keyspace.prefix.escape_ascii(), keyspace.policy.join(" "));
+                let advice = "set the keyspaces yourself, and use --keys-only";
+                return Err(TransferError::Failed(format!(
+                    "keyspace \"{prefix}\" db {database} {policy}: {why}; {advice}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a key without an expiry lies in a keyspace that gives it one.
+    fn needs_persist(&self, record: &Record) -> bool {
+        let mut keyspaces = self.manifest.cluster.keyspaces.iter();
+        record.expires_ms.is_none()
+            && keyspaces.any(|it| record.key.starts_with(&it.prefix) && it.policy.iter().any(|word| word == "ttl"))
+    }
+}
+
+impl Origin for Backup<'_> {
+    fn check(&mut self) -> Result<Summary, TransferError> {
+        self.read("checking", |_| Ok(()))
+    }
+
+    fn write(&mut self) -> Result<Summary, TransferError> {
+        let Filter { flags, value_bytes_max } = self.filter;
+        let mut target = Connection::open(flags)?;
+        if self.is_whole {
+            self.set_keyspaces(&mut target)?;
+        }
+        let (mut loader, mut persistent) = (Loader::start(flags, value_bytes_max)?, Vec::new());
+        let (began, mut keys) = (Instant::now(), 0);
+        let summary = self.read("writing", |mut siblings| {
+            keys += 1;
+            flags.pace(began, keys);
+            if siblings.len() > 1 {
+                return write_siblings(&mut target, &siblings);
+            }
+            let record = siblings.remove(0);
+            persistent.extend(self.needs_persist(&record).then(|| (record.database, record.key.clone())));
+            loader.add(record).map_err(|_| TransferError::Failed("the loader has stopped".to_owned()))
+        });
+        let summary = loader.finish().and(summary)?;
+        for keys in persistent.chunk_by(|one, other| one.0 == other.0).flat_map(|keys| keys.chunks(flags.batch_keys()))
+        {
+            let mut pipeline = Pipeline::default();
+            keys.iter().for_each(|(_, key)| pipeline.push(&[b"PERSIST", key]));
+            loader::write_batch(&mut target, keys[0].0, &pipeline)?;
+        }
+        let users = &self.manifest.cluster.users;
+        if self.is_whole
+            && !users.is_empty()
+            && let Reply::Error(why) = target.ask(0, &[b"DYN.ADMIN", b"USERS", b"IMPORT", users])?
+        {
+            return Err(TransferError::Failed(format!("all keys are restored, but not the users: {why}")));
+        }
+        Ok(summary)
+    }
+
+    fn verify(&mut self) -> Result<Summary, TransferError> {
+        let mut verifier = Verifier::open(self.filter.flags)?;
+        let summary = self.read("comparing", |mut siblings| verifier.add_present(siblings.swap_remove(0)))?;
+        verifier.finish(summary)
+    }
+}
+
+/// Replaces a key by concurrent strings: each is written with the same context. After a failure, a new context covers
+/// those that were written.
+fn write_siblings(target: &mut Connection, siblings: &[Record]) -> Result<(), TransferError> {
+    let (Record { database, key, .. }, mut backoff) = (&siblings[0], Backoff::new());
+    loop {
+        let context = match target.ask(*database, &[b"DYN.GET", key])? {
+            Reply::Error(text) if text.starts_with("WRONGTYPE") => {
+                loader::write_batch(target, *database, &Pipeline::of(&[b"DEL", key]))?;
+                continue;
+            }
+            Reply::Array(items) => items.into_iter().next().and_then(Reply::into_bytes).unwrap_or_default(),
+            other => return Err(TransferError::of_key(key, other.describe())),
+        };
+        let mut puts = Pipeline::default();
+        for Record { value, expires_ms, .. } in siblings.iter().rev() {
+            let Value::String(string) = value else { return Err(TransferError::of_key(key, "a sibling is no string")) };
+            let expiry = expires_ms.map(|at_ms| at_ms.to_string());
+            let expiry = expiry.iter().flat_map(|at_ms| [b"PXAT", at_ms.as_bytes()]);
+            puts.push(
+                &[&b"DYN.PUT"[..], key, string, b"CONTEXT", &context].into_iter().chain(expiry).collect::<Vec<_>>(),
+            );
+        }
+        match target
+            .send_once(*database, &puts)
+            .map(|replies| replies.into_iter().find(|it| matches!(it, Reply::Error(_))))
+        {
+            Ok(None) => return Ok(()),
+            Ok(Some(reply)) => {
+                backoff.wait(reply.passing_error().ok_or_else(|| TransferError::of_key(key, reply.describe()))?)?
+            }
+            Err(error) if error.is_denial() => return Err(error.into()),
+            Err(error) => backoff.wait(&error.to_string())?,
+        }
+    }
+}

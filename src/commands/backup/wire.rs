@@ -1,0 +1,211 @@
+//! The binary arguments and replies of DYN.BACKUP. A backup's objects are made of the same parts.
+//!
+//! ```text
+//! number    unsigned LEB128                  bytes  number │ so many bytes
+//! hash      the upper 72 bits, big-endian    page   number │ number (version)
+//!
+//! VERSIONS  number (the next cursor; 0 at the end) │ (hash │ fingerprint u64)*
+//! KEYS      (hash │ number (bytes of the record) │ bytes (stored name))*
+//! DUMP      0 │ (number (expiry) │ bytes (DUMP payload))+                            the value that GET shows comes first
+//!           1 │ number (expiry) │ number (tree) │ (page │ height u8 │ bytes)+        a leaf's payload, or page*
+//! selection number (version) │ number*
+//! ```
+
+use std::hash::Hasher;
+
+use annulus_object::Version;
+use annulus_object::value::tree::{PageId, TreeId, TreeVersion};
+
+pub(crate) const HASH_BYTES: usize = 9;
+
+pub(crate) fn put_number(out: &mut Vec<u8>, number: impl Into<u128>) {
+    let mut number = number.into();
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_number(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+pub(crate) fn put_hash(out: &mut Vec<u8>, hash: u128) {
+    out.extend_from_slice(&hash.to_be_bytes()[..HASH_BYTES]);
+}
+
+fn put_page(out: &mut Vec<u8>, id: PageId) {
+    put_number(out, id.number);
+    put_number(out, id.version);
+}
+
+/// Bytes that are not parsed yet. A method returns `None` if they are malformed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
+
+impl<'a> Input<'a> {
+    pub(crate) fn byte(&mut self) -> Option<u8> {
+        self.0.split_off_first().copied()
+    }
+
+    pub(crate) fn number<T: TryFrom<u128>>(&mut self) -> Option<T> {
+        let mut number = 0;
+        for shift in (0..128).step_by(7) {
+            let byte = self.byte()?;
+            number |= u128::from(byte & 0x7F) << shift;
+            if byte < 0x80 {
+                return number.try_into().ok();
+            }
+        }
+        None
+    }
+
+    pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
+        let length: usize = self.number()?;
+        self.0.split_off(..length)
+    }
+
+    pub(crate) fn hash(&mut self) -> Option<u128> {
+        let mut bytes = [0; 16];
+        bytes[..HASH_BYTES].copy_from_slice(self.0.split_off(..HASH_BYTES)?);
+        Some(u128::from_be_bytes(bytes))
+    }
+
+    pub(crate) fn fingerprint(&mut self) -> Option<u64> {
+        Some(u64::from_le_bytes(self.0.split_off(..8)?.try_into().ok()?))
+    }
+
+    fn page(&mut self) -> Option<PageId> {
+        Some(PageId { number: self.number().filter(|number| number >> 48 == 0u64)?, version: self.number()? })
+    }
+
+    /// Parses items up to the end. Each must take at least one byte.
+    pub(crate) fn all<T>(mut self, mut item: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        let mut items = Vec::new();
+        while !self.0.is_empty() {
+            items.push(item(&mut self)?);
+        }
+        Some(items)
+    }
+}
+
+/// A hash of some numbers that is above 1. Backups store it, so a change makes them upload everything once.
+pub(crate) fn fingerprint(numbers: impl IntoIterator<Item = u128>) -> u64 {
+    let mut hasher = siphasher::sip::SipHasher13::new();
+    numbers.into_iter().for_each(|number| hasher.write(&number.to_le_bytes()));
+    hasher.finish().max(2)
+}
+
+/// Appends one key of VERSIONS.
+pub(crate) fn put_versions(out: &mut Vec<u8>, hash: u128, siblings: &[Version]) {
+    let dots = siblings.iter().map(|it| u128::from(it.dot.clock.raw()) << 64 | u128::from(it.dot.actor.raw()));
+    put_hash(out, hash);
+    out.extend_from_slice(&fingerprint(dots).to_le_bytes());
+}
+
+pub(crate) fn encode_selection(since: TreeVersion, ascending: impl IntoIterator<Item = u64>) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_number(&mut out, since);
+    ascending.into_iter().for_each(|number| put_number(&mut out, number));
+    out
+}
+
+pub(super) fn decode_selection(bytes: &[u8], numbers_max: usize) -> Option<(TreeVersion, Vec<u64>)> {
+    let mut input = (bytes.len() <= 10 * numbers_max).then_some(Input(bytes))?;
+    let (since, numbers) = (input.number()?, input.all(Input::number)?);
+    (numbers.len() <= numbers_max && numbers.is_sorted()).then_some((since, numbers))
+}
+
+/// One of a key's concurrent values.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Sibling {
+    /// In Unix milliseconds; 0 for never.
+    pub(crate) expires_at_ms: u64,
+    /// As DUMP returns it.
+    pub(crate) payload: Vec<u8>,
+}
+
+impl Sibling {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        put_number(out, self.expires_at_ms);
+        put_bytes(out, &self.payload);
+    }
+
+    pub(crate) fn take(input: &mut Input<'_>) -> Option<Self> {
+        Some(Self { expires_at_ms: input.number()?, payload: input.bytes()?.to_vec() })
+    }
+}
+
+/// A node of a large collection's tree.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Node {
+    /// Its elements, as DUMP would return a collection of them.
+    Leaf(Vec<u8>),
+    /// Its height, and its children.
+    Inner(u8, Vec<PageId>),
+}
+
+/// The reply to DUMP for a key that exists.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Dump {
+    Siblings(Vec<Sibling>),
+    /// The top node comes first. Its version is that of the tree.
+    Tree {
+        expires_at_ms: u64,
+        tree: TreeId,
+        nodes: Vec<(PageId, Node)>,
+    },
+}
+
+impl Dump {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut out = vec![u8::from(matches!(self, Self::Tree { .. }))];
+        match self {
+            Self::Siblings(siblings) => siblings.iter().for_each(|sibling| sibling.put(&mut out)),
+            Self::Tree { expires_at_ms, tree, nodes } => {
+                put_number(&mut out, *expires_at_ms);
+                put_number(&mut out, tree.0);
+                nodes.iter().for_each(|(id, node)| put_node(&mut out, *id, node));
+            }
+        }
+        out
+    }
+
+    pub(crate) fn decode(reply: &[u8]) -> Option<Self> {
+        let mut input = Input(reply);
+        match input.byte()? {
+            0 => input.all(Sibling::take).filter(|siblings| !siblings.is_empty()).map(Self::Siblings),
+            1 => Some(Self::Tree {
+                expires_at_ms: input.number()?,
+                tree: TreeId(input.number()?),
+                nodes: input.all(take_node).filter(|nodes| !nodes.is_empty())?,
+            }),
+            _ => None,
+        }
+    }
+}
+
+fn put_node(out: &mut Vec<u8>, id: PageId, node: &Node) {
+    put_page(out, id);
+    match node {
+        Node::Leaf(payload) => {
+            out.push(0);
+            put_bytes(out, payload);
+        }
+        Node::Inner(height, children) => {
+            let mut pages = Vec::new();
+            children.iter().for_each(|child| put_page(&mut pages, *child));
+            out.push(*height);
+            put_bytes(out, &pages);
+        }
+    }
+}
+
+fn take_node(input: &mut Input<'_>) -> Option<(PageId, Node)> {
+    Some(match (input.page()?, input.byte()?, input.bytes()?) {
+        (id, 0, payload) => (id, Node::Leaf(payload.to_vec())),
+        (id, height, pages) => (id, Node::Inner(height, Input(pages).all(Input::page)?)),
+    })
+}

@@ -1,0 +1,62 @@
+//! DYN.BACKUP VERSIONS and KEYS: the keys of this core's replica of a partition.
+//!
+//! Invariant: only a complete replica answers, and never with fewer keys than it has. A backup takes a missing key for a
+//! deleted one.
+
+use annulus_cluster::placement::route::Routes;
+use annulus_engine::Disk;
+use annulus_net::resp::writer;
+
+use super::Execution;
+use super::request::{Reply, ReplyTo, Request};
+use crate::commands::backup::{self, Replica, wire};
+use crate::commands::table::Command;
+use crate::shard::core::Core;
+
+/// The index entries that one VERSIONS looks at.
+const STEP_KEYS: usize = 1024;
+
+impl<D: Disk> Execution<D> {
+    pub(super) fn list_replica(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        to: ReplyTo,
+        out: &mut Vec<u8>,
+    ) -> Reply {
+        let result = own_partition(core, request).and_then(|partition| match request.command() {
+            Command::DynBackupKeys => {
+                let entries = self.engine_mut().entries_of(partition, &backup::hashes(request.args)?);
+                Ok(self.start_naming(core, request, entries, to, out))
+            }
+            _ => {
+                self.list_versions(core, partition, backup::cursor(request.args)?, out);
+                Ok(Reply::Ready)
+            }
+        });
+        result.unwrap_or_else(|text| {
+            writer::error(out, &text);
+            Reply::Ready
+        })
+    }
+
+    fn list_versions(&self, core: &Core, partition: u16, from: u64, out: &mut Vec<u8>) {
+        let (mut reply, mut keys) = (Vec::new(), Vec::new());
+        let put = |hash, siblings: &_| wire::put_versions(&mut keys, hash, siblings);
+        let next = self.engine().scan_versions(partition, from, STEP_KEYS, core.now.unix_ms, put);
+        wire::put_number(&mut reply, next.unwrap_or(0));
+        reply.append(&mut keys);
+        writer::bulk(out, &reply);
+    }
+}
+
+/// The partition that a request names. The error is the reply.
+fn own_partition(core: &Core, request: &Request<'_>) -> Result<u16, String> {
+    let Replica { node, partition } = Replica::parse(request.args, core.map.partitions())?;
+    let view = &core.cluster.view;
+    let is_here = node == view.own && core.map.core_of(partition) == core.number;
+    match is_here && (core.cluster.is_alone || view.routes.is_complete_replica(partition, node)) {
+        true => Ok(partition),
+        false => Err(format!("NOQUORUM node {node} is no complete replica of partition {partition}: send it again")),
+    }
+}

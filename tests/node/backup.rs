@@ -1,0 +1,242 @@
+//! Backups of real nodes to a directory and to an S3 server, and `annulus import --backup`.
+
+use std::path::Path;
+use std::process::{Command, Output};
+
+use support::directory::{Directory, files_below};
+use support::figures::{Figures, fields};
+use support::node::{Node, Options, binary};
+use support::resp::{Client, Reply};
+use support::s3_server::S3Server;
+use support::wait_until;
+
+use crate::relayed_cluster::Cluster;
+
+const IN_2100_MS: i64 = 4_102_444_800_000;
+
+fn annulus(port: u16, words: &str) -> Output {
+    let mut command = Command::new(binary());
+    command.args(words.split_whitespace()).args(["--endpoint", &format!("127.0.0.1:{port}")]);
+    command.env_remove("ANNULUS_PASSWORD").output().expect("it starts")
+}
+
+fn succeeds(port: u16, words: &str) -> String {
+    let output = annulus(port, words);
+    assert!(output.status.success(), "{words}: {output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn fails(port: u16, words: &str) -> String {
+    let output = annulus(port, words);
+    assert!(!output.status.success(), "{words}: {output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// A node with few partitions, since each one with keys is two objects in a run.
+fn with_flags(options: Options, directory: &Path, flags: &str) -> Options {
+    let configuration = directory.join("annulus.toml");
+    std::fs::write(&configuration, "partitions = 16\n").expect("it can be written");
+    let options = options.argument("--config").argument(&configuration.to_string_lossy());
+    flags.split_whitespace().fold(options, Options::argument)
+}
+
+fn start(directory: &Directory, name: &str, flags: &str) -> Node {
+    with_flags(Options::new(&directory.path().join(name)), directory.path(), flags).start()
+}
+
+fn ask(client: &mut Client, line: &str) -> Reply {
+    let reply = client.words(line);
+    assert_eq!(reply.error(), None, "{}", &line[..line.len().min(60)]);
+    reply
+}
+
+fn strings(reply: &Reply) -> Vec<String> {
+    reply.items().iter().map(|item| String::from_utf8_lossy(item.bytes()).into_owned()).collect()
+}
+
+/// Makes a run, and returns its name.
+fn back_up(client: &mut Client) -> String {
+    String::from_utf8_lossy(fields(&ask(client, "DYN.ADMIN BACKUP NOW"))["run"].bytes()).into_owned()
+}
+
+fn numbers(form: impl Fn(usize) -> String) -> String {
+    (0..3000).map(form).collect::<Vec<_>>().join(" ")
+}
+
+/// Writes the first part of the contents that the fixture `backup-1` has too.
+fn write_first_part(client: &mut Client) {
+    let context = strings(&ask(client, "DYN.GET siblings")).remove(0);
+    for line in [
+        "DYN.ADMIN KEYSPACE SET cart: preset cart",
+        "DYN.ADMIN KEYSPACE SET session: ttl 1h",
+        "ACL SETUSER app on >secret ~cart:* +@all",
+        "MSET kept old deleted soon session:persistent 1",
+        "PERSIST session:persistent",
+        "HSET cart:ann tea 2",
+        &format!("SET expiring 1 PXAT {IN_2100_MS}"),
+        &format!("DYN.PUT siblings one CONTEXT {context} PXAT {IN_2100_MS}"),
+        &format!("DYN.PUT siblings two CONTEXT {context}"),
+        &format!("RPUSH queue {}", numbers(|number| format!("job{number}"))),
+        &format!("ZADD board {}", numbers(|number| format!("{number} player{number}"))),
+        "SELECT 3",
+        "SADD kept other",
+        "SELECT 0",
+    ] {
+        ask(client, line);
+    }
+}
+
+fn write_second_part(client: &mut Client) {
+    for line in ["SET kept new", "DEL deleted", "LPOP queue 1000", "RPUSH queue last", "ZADD board -1 player7"] {
+        ask(client, line);
+    }
+}
+
+fn assert_both_parts(client: &mut Client) {
+    let keys = ["board", "cart:ann", "expiring", "kept", "queue", "session:persistent", "siblings"];
+    wait_until("all keys", || {
+        let mut found = strings(&ask(client, "KEYS *"));
+        found.sort();
+        found == keys
+    });
+    assert_eq!((ask(client, "GET kept").bytes(), ask(client, "HGET cart:ann tea").bytes()), (&b"new"[..], &b"2"[..]));
+    for (key, expiry) in [("expiring", IN_2100_MS), ("session:persistent", -1), ("siblings", -1)] {
+        assert_eq!(ask(client, &format!("PEXPIRETIME {key}")).integer(), expiry, "{key}");
+    }
+    assert_eq!(strings(&ask(client, "DYN.GET siblings"))[1..], ["two", "one"]);
+    let jobs = (1000..3000).map(|number| format!("job{number}")).chain(["last".to_owned()]);
+    assert!(strings(&ask(client, "LRANGE queue 0 -1")).into_iter().eq(jobs));
+    let players =
+        [7].into_iter().chain((0..3000).filter(|number| *number != 7)).map(|number| format!("player{number}"));
+    assert!(strings(&ask(client, "ZRANGE board 0 -1")).into_iter().eq(players));
+    assert_eq!(fields(&ask(client, "DYN.KEYSPACE cart:ann"))["conflicts"].bytes(), b"merge");
+    ask(client, "SELECT 3");
+    assert_eq!(strings(&ask(client, "SMEMBERS kept")), ["other"]);
+    ask(client, "AUTH app secret");
+    assert!(client.words("GET kept").error().is_some_and(|text| text.starts_with("NOPERM")));
+}
+
+#[test]
+fn a_backup_of_three_nodes_in_s3_restores_into_one_and_into_five() {
+    let directory = Directory::new("backup-s3");
+    let Some(server) = S3Server::start(directory.path()) else { return };
+    let access = format!("--backup-endpoint {} --backup-credentials-file {}", server.url, server.credentials.display());
+    let flags = format!("--backup-to s3://bucket/shop --backup-every never {access}");
+    let mut cluster = Cluster::start_with("backup", 3, |options, cluster| with_flags(options, cluster.path(), &flags));
+    cluster.wait_members(&[0, 1, 2], 3, 3);
+    write_first_part(&mut cluster.client(0));
+    let first = back_up(&mut cluster.client(1));
+    write_second_part(&mut cluster.client(0));
+    cluster.kill(1);
+    back_up(&mut cluster.client(2));
+    assert!(succeeds(cluster.places[0].port, "admin backup verify").contains("keys_of_newest"));
+
+    let restore = format!("import --backup s3://bucket/shop {access}");
+    let one = start(&directory, "one", "");
+    succeeds(one.port, &restore);
+    assert_both_parts(&mut one.client());
+    assert!(fails(one.port, &restore).contains("has keys already"));
+    succeeds(one.port, &format!("{restore} --verify-only"));
+    succeeds(one.port, &format!("{restore} --at {first} --match kept --db 0 --replace"));
+    assert_eq!(strings(&ask(&mut one.client(), "MGET kept session:persistent")), ["old", "1"]);
+    assert!(ask(&mut one.client(), "GET deleted").is_null());
+    drop((cluster, one));
+
+    let five = Cluster::start("backup-five", 5);
+    succeeds(five.places[4].port, &restore);
+    assert_both_parts(&mut five.client(0));
+
+    std::fs::write(&server.credentials, "aws_access_key_id = id\naws_secret_access_key = a-wrong-secret\n").unwrap();
+    let error = fails(five.places[0].port, &restore);
+    assert!(error.contains("403") && !error.contains("a-wrong-secret"), "{error}");
+}
+
+#[test]
+fn runs_follow_the_schedule_and_another_member_takes_over() {
+    let directory = Directory::new("backup-schedule");
+    let flags = format!("--backup-to {} --backup-every 1s --backup-keep 1d", directory.path().display());
+    let mut cluster =
+        Cluster::start_with("schedule", 3, |options, cluster| with_flags(options, cluster.path(), &flags));
+    cluster.wait_members(&[0, 1, 2], 3, 3);
+    let newest_has = |client: &mut Client, keys| {
+        ask(client, "DYN.ADMIN BACKUP LIST").items().last().is_some_and(|run| fields(run)["keys"].integer() == keys)
+    };
+    // The backup's own connections need no login, whatever becomes of the user `default`.
+    ask(&mut cluster.client(0), "ACL SETUSER default -dyn.backup");
+    ask(&mut cluster.client(0), "SET one 1");
+    wait_until("a scheduled run", || newest_has(&mut cluster.client(0), 1));
+    let uploaded = |node: &usize| Figures::of(&mut cluster.client(*node)).get("backup_uploaded_bytes");
+    wait_until("the metrics", || (0..3).any(|node| uploaded(&node) > 0));
+    let runner = (0..3).max_by_key(uploaded).unwrap();
+    cluster.kill(runner);
+    let mut client = cluster.client((runner + 1) % 3);
+    wait_until("a write", || client.words("SET two 2").error().is_none());
+    wait_until("a run of another member", || newest_has(&mut client, 2));
+}
+
+#[test]
+fn damage_and_a_wrong_place_fail_only_the_backup() {
+    let directory = Directory::new("backup-damage");
+    let place = directory.path().join("place");
+    let flags = format!("--backup-to {} --backup-every never", place.display());
+    let node = start(&directory, "node", &flags);
+    ask(&mut node.client(), "MSET a 1 b 2 c 3");
+    assert!(fails(node.port, "admin backup now").contains("it is no directory: create or mount it"));
+    std::fs::create_dir(&place).unwrap();
+    assert!(fails(node.port, "admin backup verify").contains("has no backup"));
+    succeeds(node.port, "admin backup now");
+    wait_until("the metrics", || Figures::of(&mut node.client()).get("backups_failed") == 1);
+
+    let other = start(&directory, "other", &flags);
+    assert!(fails(other.port, "admin backup now").contains("the backups of another cluster"));
+    let restore = format!("import --backup {}", place.display());
+    assert!(fails(other.port, &format!("{restore} --at 2020-01-01T00:00:00Z")).contains("the oldest run began"));
+
+    let object =
+        files_below(&place).into_iter().filter(|file| file.extension().is_some_and(|it| it == "0")).max().unwrap();
+    let mut bytes = std::fs::read(&object).unwrap();
+    bytes[20] ^= 1;
+    std::fs::write(&object, bytes).unwrap();
+    let fault = format!("the object {} has a wrong checksum", object.strip_prefix(&place).unwrap().display());
+    assert!(fails(node.port, "admin backup verify").contains(&fault));
+    assert!(fails(other.port, &restore).contains(&fault));
+    assert_eq!(ask(&mut other.client(), "DBSIZE").integer(), 0);
+    succeeds(node.port, "admin backup now full");
+    assert!(succeeds(other.port, &restore).contains("imported 3 keys"));
+}
+
+#[test]
+fn settings_that_could_lose_backups_or_ask_a_metadata_service_are_refused() {
+    let directory = Directory::new("backup-settings");
+    for (flags, why) in [
+        ("--backup-to s3://bucket", "needs either backup-credentials-file or backup-instance-role"),
+        ("--backup-to https://user:hidden@store/bucket", "a store's URL goes into backup-endpoint"),
+        (
+            "--backup-to s3://b --backup-credentials-file k --backup-endpoint http://user:hidden@store",
+            "without a password",
+        ),
+        ("--backup-to here --backup-region eu-west-1", "a directory needs no"),
+        ("--backup-every 1h", "the other backup settings need it"),
+        ("--backup-to here --backup-keep 1h", "at least 1d"),
+    ] {
+        let (status, said) = with_flags(Options::new(directory.path()), directory.path(), flags).start_refused();
+        assert!(status.code() == Some(2) && said.contains(why) && !said.contains("hidden"), "{flags}: {said}");
+    }
+}
+
+/// `ANNULUS_BLESS` writes the fixture if it does not exist.
+#[test]
+fn a_backup_of_the_first_format_is_restored() {
+    let (directory, fixture) =
+        (Directory::new("backup-fixture"), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-1"));
+    if std::env::var_os("ANNULUS_BLESS").is_some() && std::fs::create_dir(fixture).is_ok() {
+        let node = start(&directory, "writer", &format!("--backup-to {fixture} --backup-every never"));
+        for write in [write_first_part, write_second_part] {
+            write(&mut node.client());
+            back_up(&mut node.client());
+        }
+    }
+    let node = start(&directory, "node", "");
+    succeeds(node.port, &format!("import --backup {fixture} --at 2100-01-01T00:00:00Z"));
+    assert_both_parts(&mut node.client());
+}

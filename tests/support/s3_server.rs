@@ -1,0 +1,71 @@
+//! A real S3 server on loopback: SeaweedFS.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use crate::node::free_ports;
+use crate::{conda_program, wait_until};
+
+const IDENTITIES: &str =
+    r#"{"identities":[{"name":"test","credentials":[{"accessKey":"id","secretKey":"secret"}],"actions":["Admin"]}]}"#;
+
+/// A server with the empty bucket `bucket`. Dropping it ends it.
+pub struct S3Server {
+    /// Its endpoint.
+    pub url: String,
+    /// A file with its keys.
+    pub credentials: PathBuf,
+    child: Child,
+}
+
+/// Whether an HTTP request without a body succeeds.
+fn succeeds(port: u16, request: &str) -> bool {
+    let exchange = || {
+        let (mut stream, mut reply) = (TcpStream::connect(("127.0.0.1", port))?, String::new());
+        write!(stream, "{request} HTTP/1.0\r\nContent-Length: 0\r\n\r\n")?;
+        stream.read_to_string(&mut reply).map(|_| reply)
+    };
+    exchange().is_ok_and(|reply| reply.starts_with("HTTP/1.0 2"))
+}
+
+impl S3Server {
+    /// Starts it below a directory; `None` if the test is to be skipped.
+    pub fn start(directory: &Path) -> Option<Self> {
+        let (program, home) = (conda_program("seaweedfs", "weed")?, directory.join("s3"));
+        let credentials = directory.join("credentials");
+        std::fs::create_dir(&home).expect("the directory can be made");
+        std::fs::write(home.join("identities.json"), IDENTITIES).expect("it can be written");
+        std::fs::write(&credentials, "aws_access_key_id = id\naws_secret_access_key = secret\n")
+            .expect("it can be written");
+        let mut command = Command::new(program);
+        command.args([
+            "server",
+            "-dir=.",
+            "-ip=127.0.0.1",
+            "-ip.bind=127.0.0.1",
+            "-master.peers=none",
+            "-filer",
+            "-s3",
+        ]);
+        command.args(["-master.telemetry=false", "-master.volumeSizeLimitMB=64", "-volume.max=16"]);
+        command.args(["-volume.minFreeSpace=0", "-s3.port.iceberg=0", "-s3.config=identities.json"]);
+        let base = free_ports();
+        for (port, service) in (base..).step_by(2).zip(["s3", "filer", "master", "volume"]) {
+            command.args([format!("-{service}.port={port}"), format!("-{service}.port.grpc={}", port + 1)]);
+        }
+        let log = std::fs::File::create(home.join("log")).expect("it can be written");
+        let child = command.current_dir(&home).stderr(log).spawn().expect("it starts");
+        let server = Self { url: format!("http://127.0.0.1:{base}"), credentials, child };
+        wait_until("the S3 server", || succeeds(base, "GET /status") && succeeds(base + 2, "POST /buckets/bucket/"));
+        Some(server)
+    }
+}
+
+impl Drop for S3Server {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
