@@ -143,8 +143,9 @@ pub(in super::super) fn follow(
         follower.prepare().map_err(|error| error.followed_by("Nothing was written."))?;
     }
     follower.state.save(&Phase::Following)?;
-    let report =
-        follower.run(&requests).map_err(|error| error.followed_by("The same command continues the import."))?;
+    let report = follower
+        .run(&requests)
+        .map_err(|error| error.followed_by("Once the cause is removed, the same command continues the import."))?;
     Ok(cut_over::render(&report, follower.server.filter.flags.json))
 }
 
@@ -186,9 +187,10 @@ impl Follower<'_> {
         }
     }
 
-    /// Copies one round of changed keys, and one of the pass.
+    /// Copies one round of changed keys, and then continues the pass for as long, so that neither starves.
     fn step(&mut self) -> Result<(), TransferError> {
         self.watch_source()?;
+        let began = Instant::now();
         let changed = self.changes.lock().queue.take(self.server.copiers.round_keys());
         let is_behind = changed.len() == self.server.copiers.round_keys();
         self.run_round(Task::Copy, changed, LARGE_VALUE_BYTES)?;
@@ -198,18 +200,20 @@ impl Follower<'_> {
             self.run_round(Task::Copy, keys, usize::MAX)?;
             self.large_due = Instant::now() + began.elapsed() * LARGE_VALUE_REST_FACTOR;
         }
+        let pass_until = Instant::now() + began.elapsed();
         if self.pass.is_none() && self.is_attached() && std::mem::take(&mut self.changes.lock().has_gap) {
             self.begin_pass("comparing", Task::Repair, Scope::Both)?;
         }
-        if self.pass.is_some() {
-            self.continue_pass()?;
-        } else if !is_behind {
+        while self.continue_pass()? && Instant::now() < pass_until {}
+        if self.pass.is_none() && !is_behind {
             std::thread::sleep(IDLE_PAUSE);
         }
-        let was_announced = self.is_announced;
-        self.is_announced = self.is_verified();
-        if self.is_announced && !was_announced {
-            self.status.announce("all keys are copied and compared. To cut over, stop the writers and run --finish");
+        if self.is_announced != self.is_verified() {
+            self.is_announced = !self.is_announced;
+            self.status.announce(match self.is_announced {
+                true => "all keys are copied and compared. To cut over, stop the writers and run --finish",
+                false => "changes may have been missed, so all keys are compared again",
+            });
         }
         if self.status.is_due() {
             self.status.show(&self.describe());
@@ -235,11 +239,7 @@ impl Follower<'_> {
     /// Reacts to the feeds, and to a change of the primaries.
     fn watch_source(&mut self) -> Result<(), TransferError> {
         self.check_feeds()?;
-        // A walk passes over a server that the last reading of the topology does not name.
-        let has_changed = !self.feeds.keys().eq(&self.server.source.topology.primaries);
-        if has_changed {
-            self.changes.lock().has_gap = true;
-        }
+        let has_changed = !self.has_feed_of_each_primary();
         if has_changed || self.topology_read.elapsed() >= TOPOLOGY_INTERVAL { self.follow_topology() } else { Ok(()) }
     }
 
@@ -265,8 +265,12 @@ impl Follower<'_> {
         Ok(())
     }
 
+    fn has_feed_of_each_primary(&self) -> bool {
+        self.feeds.keys().eq(&self.server.source.topology.primaries)
+    }
+
     fn is_attached(&self) -> bool {
-        self.feeds.keys().eq(&self.server.source.topology.primaries) && self.feeds.values().all(Feed::is_attached)
+        self.has_feed_of_each_primary() && self.feeds.values().all(Feed::is_attached)
     }
 
     /// Whether the module's invariant holds. A feed notes its gap before it is attached, so the gap is read last.
@@ -297,21 +301,25 @@ impl Follower<'_> {
             self.require_unflushed()?;
         }
         let walk = Walk::begin(&mut self.server, scope)?;
+        self.changes.lock().has_gap |= !self.has_feed_of_each_primary();
         self.pass = Some(Pass { task, progress: Progress::new(label, walk.total), walk });
         Ok(())
     }
 
-    fn continue_pass(&mut self) -> Result<(), TransferError> {
-        let Some(pass) = &mut self.pass else { return Ok(()) };
+    /// Runs one round of the pass. Returns whether there was one.
+    fn continue_pass(&mut self) -> Result<bool, TransferError> {
+        let Some(pass) = &mut self.pass else { return Ok(false) };
         let (task, deletes) = (pass.task, pass.walk.is_in_target());
         let Some(keys) = pass.walk.next_keys(&mut self.server)? else {
             self.pass = None;
-            return Ok(());
+            return Ok(false);
         };
+        // The walk has passed over a primary that is gone, even if it is back at the next step.
+        self.changes.lock().has_gap |= !self.has_feed_of_each_primary();
         if deletes && !keys.is_empty() {
             self.require_unflushed()?;
         }
-        self.run_round(task, keys, usize::MAX)
+        self.run_round(task, keys, usize::MAX).map(|()| true)
     }
 
     /// Notices a flush that no feed has reported, and a restart of a source without persistence.
@@ -340,7 +348,7 @@ impl Follower<'_> {
 
     fn describe(&self) -> String {
         let activity = match &self.pass {
-            Some(Pass { walk, progress, .. }) => progress.text(walk.done, walk.done),
+            Some(Pass { walk, progress, .. }) => progress.text(walk.done, walk.keys),
             None if self.is_attached() => "following".to_owned(),
             None => "waiting for the source".to_owned(),
         };

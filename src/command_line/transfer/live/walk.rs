@@ -5,6 +5,9 @@ use crate::command_line::admin::AdminError;
 use crate::command_line::transfer::connection::{Backoff, ScanPage};
 use crate::command_line::transfer::{DatabaseChoice, TransferError};
 
+/// The work for a key of the source. For a key of the target, the source is only asked whether it exists.
+const SOURCE_KEY_WORK: u64 = 10;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     Source,
@@ -20,7 +23,9 @@ pub(super) struct Walk {
     /// The databases that are left, in reverse order.
     legs: Vec<Leg>,
     cursor: Vec<u8>,
-    /// The keys that SCAN has returned, and an estimate of all that it will.
+    /// The source's keys that SCAN has returned.
+    pub(super) keys: u64,
+    /// The work that is done, and an estimate of all of it. A key of the target counts 1.
     pub(super) done: u64,
     pub(super) total: u64,
 }
@@ -33,22 +38,23 @@ impl Walk {
             legs.push(Leg::Target(pair));
         }
         for keyspace in server.source.keyspaces(server.filter.flags)? {
-            total += keyspace.keys;
+            total += keyspace.keys * SOURCE_KEY_WORK;
             legs.push(Leg::Source { endpoint: keyspace.endpoint, database: keyspace.database });
         }
-        Ok(Self { legs, cursor: ScanPage::FIRST_CURSOR.to_vec(), done: 0, total })
+        Ok(Self { legs, cursor: ScanPage::FIRST_CURSOR.to_vec(), keys: 0, done: 0, total })
     }
 
     /// The next keys, of one database; `None` at the end. They may be none, and may have been returned before.
     pub(super) fn next_keys(&mut self, server: &mut RunningServer<'_>) -> Result<Option<Vec<Key>>, TransferError> {
-        let (mut keys, enough) = (Vec::new(), self.done + server.copiers.round_keys() as u64);
+        let mut keys = Vec::new();
         // A pattern that matches few keys must not keep the caller from its other work.
         for _ in 0..super::copier::COPIERS {
             let (database, page) = match self.legs.last() {
                 None => return Ok(None),
                 Some(Leg::Source { endpoint, database }) => {
                     let page = scan_source(server, endpoint, *database, &self.cursor)?;
-                    self.done += page.keys.len() as u64;
+                    self.keys += page.keys.len() as u64;
+                    self.done += page.keys.len() as u64 * SOURCE_KEY_WORK;
                     (*database, page)
                 }
                 Some(Leg::Target(pair)) => {
@@ -63,7 +69,7 @@ impl Walk {
             keys.extend(page.keys.into_iter().map(|name| Key { database, name }));
             let has_ended = page.next.is_none() && self.legs.pop().is_some();
             self.cursor = page.next.unwrap_or_else(|| ScanPage::FIRST_CURSOR.to_vec());
-            if has_ended || self.done >= enough {
+            if has_ended || keys.len() >= server.copiers.round_keys() {
                 break;
             }
         }

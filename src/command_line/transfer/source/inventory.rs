@@ -24,10 +24,15 @@ pub(in super::super) struct RefusedCommand {
 }
 
 impl Source {
-    /// The selected databases that have keys.
+    /// The selected databases that may have keys.
     pub(in super::super) fn keyspaces(&mut self, flags: &CommonFlags) -> Result<Vec<Keyspace>, TransferError> {
         let mut keyspaces = Vec::new();
         for (endpoint, info) in self.info_of_primaries("keyspace")? {
+            // Some hosted services list no databases.
+            if info.fields().next().is_none() && flags.target_of(0).is_some() {
+                let keys = self.connection(&endpoint).count_keys(0)?;
+                keyspaces.push(Keyspace { endpoint: endpoint.clone(), database: 0, keys });
+            }
             keyspaces.extend(info.fields().filter_map(|(name, counts)| {
                 let database = name.strip_prefix("db")?.parse().ok().filter(|from| flags.target_of(*from).is_some())?;
                 Some(Keyspace { endpoint: endpoint.clone(), database, keys: count(counts, "keys=")? })

@@ -40,6 +40,10 @@ impl Topology {
                 primaries.push((endpoint_of(words[1], asked, has_tls)?, slots.to_vec()));
             }
         }
+        // A node that was removed from its cluster knows only itself.
+        if primaries.iter().all(|(_, slots)| slots.is_empty()) {
+            return None;
+        }
         primaries.sort();
         let mut topology = Self { primaries: Vec::new(), ..Self::single(asked) };
         for (position, (endpoint, slots)) in primaries.into_iter().enumerate() {
@@ -53,7 +57,7 @@ impl Topology {
                 }
             }
         }
-        (!topology.primaries.is_empty()).then_some(topology)
+        Some(topology)
     }
 
     pub(super) fn primary_of(&self, key: &[u8]) -> &str {
@@ -112,7 +116,8 @@ impl Source {
         }
         let nodes = self.text_once(endpoint, &[b"CLUSTER", b"NODES"])?;
         let topology = Topology::of_cluster(&nodes, endpoint, self.address.login.connector.is_some());
-        topology.ok_or_else(|| AdminError::Refused(format!("ERR CLUSTER NODES of {endpoint} has an unknown form")))
+        topology
+            .ok_or_else(|| AdminError::Refused(format!("ERR CLUSTER NODES of {endpoint} names no primary with slots")))
     }
 }
 
@@ -133,6 +138,7 @@ mod tests {
         let moved = Reply::Error("MOVED 12182 :1".to_owned());
         assert_eq!(topology.redirection(&moved, "seed:2"), Some(("seed:1".to_owned(), false)));
         assert_eq!(topology.primary_of(b"foo"), "seed:1");
+        assert!(Topology::of_cluster("a :1@2 myself,master - 0 0 1 connected", "seed:1", false).is_none());
         assert!(Topology::of_cluster("a :1@2 master - 0 0 1 connected 0-16384", "seed:1", false).is_none());
     }
 }
