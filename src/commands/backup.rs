@@ -7,12 +7,13 @@
 pub(crate) mod wire;
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_object::value::tree::{NodeContent, Selection};
+use annulus_object::value::tree::{Missing, NodeContent, Selection, Tree, TreeVersion};
 
 use super::Args;
 use super::call::{Call, SYNTAX_ERROR, Stop};
 use super::draft::{Content, Source};
 use super::dump::{unpack, value_of};
+use super::paged::OpenTree;
 use super::table::access::{ACCESS, RO};
 use super::table::{Access, Command, Route, Row, rows};
 use wire::{Dump, Input, Node, Sibling};
@@ -76,35 +77,64 @@ pub(crate) fn hashes(args: Args<'_>) -> Result<Vec<u128>, &'static str> {
     hashes.flatten().ok_or("ERR the hashes are malformed, or more than 128")
 }
 
+/// A DUMP of some pages of a large collection.
+///
+/// While it waits for a page, writes through other nodes may change further ones, which it would then wait for in turn.
+/// So a fetch completes it on the root at which it has stopped, and the handler's next run returns that reply. Any root
+/// will do that is not older than `since`, which the run has read itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PageDump {
+    since: TreeVersion,
+    numbers: Vec<u64>,
+    expires_at_ms: u64,
+}
+
+impl PageDump {
+    pub(crate) fn reply(&self, tree: &Tree) -> Result<Vec<u8>, Missing> {
+        let Self { since, ref numbers, expires_at_ms } = *self;
+        let selection = Selection { since, numbers, bytes_max: PAGE_BYTES_MAX, missing_max: MISSING_PAGES_MAX };
+        let nodes = tree.select_nodes(&selection)?.into_iter().map(|(id, content)| match content {
+            NodeContent::Leaf(elements) => (id, Node::Leaf(annulus_rdb::dump(&unpack(elements)))),
+            NodeContent::Inner(height, children) => (id, Node::Inner(height, children)),
+        });
+        Ok(Dump::Tree { expires_at_ms, tree: tree.id(), nodes: nodes.collect() }.encode())
+    }
+
+    fn run(self, open: &mut OpenTree) -> Result<Vec<u8>, Missing> {
+        if let Some((_, reply)) = open.dumped.take().filter(|(dump, _)| *dump == self) {
+            return Ok(reply);
+        }
+        let result = self.reply(&open.tree);
+        // With `never_waits`, the root may have edits that are not written.
+        if result.is_err() && !open.never_waits && open.tree.root_id().version >= self.since {
+            open.obstacle.dump = Some(self);
+        }
+        result
+    }
+}
+
 fn dump(call: &mut Call<'_>) -> Result<(), Stop> {
     let (since, numbers) = match &call.args[3..] {
         _ if call.scope.is_nested => return Err("ERR DYN.BACKUP is not allowed in a transaction".into()),
-        [] => (u128::MAX, Vec::new()),
+        [] => (TreeVersion::MAX, Vec::new()),
         [selection] => wire::decode_selection(selection, NUMBERS_MAX).ok_or(SYNTAX_ERROR)?,
         _ => return Err(SYNTAX_ERROR.into()),
     };
     let Some(value) = call.key.value()? else { return call.reply.null() };
     let expires_at_ms = value.expires_at_ms;
-    let dump = match call.key.content()?.expect("the key has a value") {
+    let reply = match call.key.content()?.expect("the key has a value") {
         Content::Stored(stored) => {
             let mut siblings = vec![Sibling { expires_at_ms, payload: annulus_rdb::dump(&value_of(stored)?) }];
             for (stored, expires_at_ms) in call.key.rivals()? {
                 siblings.push(Sibling { expires_at_ms, payload: annulus_rdb::dump(&value_of(&stored)?) });
             }
-            Dump::Siblings(siblings)
+            Dump::Siblings(siblings).encode()
         }
         Content::Tree(_) => {
             // This commits the edits of earlier commands in the same round.
             call.set_savepoint();
-            let tree = &call.key.tree().expect("it was just opened").tree;
-            let selection =
-                Selection { since, numbers: &numbers, bytes_max: PAGE_BYTES_MAX, missing_max: MISSING_PAGES_MAX };
-            let nodes = tree.select_nodes(&selection)?.into_iter().map(|(id, content)| match content {
-                NodeContent::Leaf(elements) => (id, Node::Leaf(annulus_rdb::dump(&unpack(elements)))),
-                NodeContent::Inner(height, children) => (id, Node::Inner(height, children)),
-            });
-            Dump::Tree { expires_at_ms, tree: tree.id(), nodes: nodes.collect() }
+            PageDump { since, numbers, expires_at_ms }.run(call.key.tree().expect("it was just opened"))?
         }
     };
-    call.reply.bulk(&dump.encode())
+    call.reply.bulk(&reply)
 }

@@ -16,6 +16,7 @@ use std::ops::Range;
 use annulus_object::value::tree::{Missing, PageId, PageSizes, RootId, Tree};
 use annulus_object::value::{CollectionMut, CollectionType, Element, MapEditor};
 
+use super::backup::PageDump;
 use super::call::{ReplyWriter, Stop, split_mix};
 use super::elements::End;
 
@@ -79,6 +80,8 @@ pub(crate) struct Obstacle {
     /// The redo log needs a checkpoint first.
     pub(crate) is_log_full: bool,
     pub(crate) long_reply: Option<LongReply>,
+    /// The command that lacks the pages, if it is a backup's.
+    pub(crate) dump: Option<PageDump>,
 }
 
 impl Obstacle {
@@ -111,6 +114,8 @@ pub(crate) struct OpenTree {
     pub(crate) copies: BTreeMap<u64, Vec<u8>>,
     /// A fetch has loaded the pages of these ranks of this root. The range is empty if it has failed, or is out of date.
     pub(crate) checked: Option<(RootId, Range<usize>)>,
+    /// The reply that a fetch has completed for the waiting command.
+    pub(crate) dumped: Option<(PageDump, Vec<u8>)>,
     /// Commands neither wait for a checkpoint nor reply in steps.
     pub(crate) never_waits: bool,
     /// A prefetched page was too large to keep, so no more are prefetched.
@@ -133,6 +138,7 @@ impl OpenTree {
             unavailable,
             copies: BTreeMap::new(),
             checked: None,
+            dumped: None,
             never_waits: false,
             has_large_pages: false,
             written_log_bytes: 0,

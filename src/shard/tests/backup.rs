@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use annulus_cluster::placement::route::Routes;
 use annulus_rdb::Value;
 use object_store::memory::InMemory;
 
@@ -28,7 +29,7 @@ enum Bug {
     ReadsOneReplica,
 }
 
-/// A run's connection to a node. `meanwhile` runs before each read of a key.
+/// A run's connection to a node. `meanwhile` runs before each turn while it reads keys.
 struct Reader<'a> {
     fleet: &'a mut Fleet,
     at: (usize, usize),
@@ -50,11 +51,12 @@ impl cluster::Cluster for Reader<'_> {
             (Some(Bug::ReadsOneReplica), _, Some(at)) => (bytes[at], bytes[at + 15]) = (b'1', b'1'),
             _ => {}
         }
-        if after(&bytes, b"DUMP").is_some() {
-            (self.meanwhile)(self.fleet);
-        }
+        let reads_keys = after(&bytes, b"DUMP").is_some();
         self.fleet.nodes[node].clients[client].wire.extend(bytes);
         for _ in 0..100_000 {
+            if reads_keys {
+                (self.meanwhile)(self.fleet);
+            }
             self.fleet.turn();
             let output = &mut self.fleet.nodes[node].clients[client].output;
             if let Ok(replies) = session::read_replies(&mut &output[..], pipeline) {
@@ -247,31 +249,37 @@ fn words(numbers: impl Iterator<Item = usize>, word: impl Fn(usize) -> String) -
     numbers.map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// Each write is sent just before a read of the run, so the two meet in the key's rounds.
+/// A client of one node writes without a pause, and the run is made by each node in turn. One of four has no replica.
 #[test]
 fn a_busy_queue_and_a_busy_sorted_set_are_of_one_moment() {
-    for (seed, nodes) in [(1, 3), (2, 3), (3, 1), (4, 4)] {
+    for (seed, nodes) in [(1, 3), (2, 1), (3, 4)] {
         let (mut fleet, mut backups, mut random) = (tiny_pages(nodes), Backups::new(), Random(seed));
-        let (mut queue, mut scores): (VecDeque<usize>, Vec<usize>) = ((0..400).collect(), (0..300).collect());
+        let (mut queue, mut scores): (VecDeque<usize>, Vec<usize>) = ((0..400).collect(), (0..2000).collect());
         write(&mut fleet, 0, &format!("RPUSH {{06S}}q {}", words(0..400, |it| it.to_string())));
-        write(&mut fleet, 0, &format!("ZADD {{06S}}z {}", words(0..300, |it| format!("{it} m{it}"))));
-        let (writer, mut states) = ((nodes - 1, fleet.nodes[nodes - 1].connect(0)), vec![scores.clone()]);
-        for _ in 0..4 {
+        write(&mut fleet, 0, &format!("ZADD {{06S}}z {}", words(0..2000, |it| format!("{it} m{it}"))));
+        let replica = fleet.nodes[0].node.view.get().routes.owners(0)[0].raw() as usize - 1;
+        let (writer, mut states) = ((replica, fleet.nodes[replica].connect(0)), vec![scores.clone()]);
+        for runner in 0..nodes {
+            let mut awaited = 0;
             let mut change = |fleet: &mut Fleet| {
-                let (next, one, other) = (queue[399] + 1, random.below(150), 150 + random.below(150));
+                let replies = fleet.nodes[writer.0].replies(writer.1);
+                assert!(replies.iter().all(|reply| !reply.starts_with('-')), "{replies:?}");
+                awaited -= replies.len();
+                if awaited > 0 {
+                    return;
+                }
+                let (next, one, other) = (queue[399] + 1, random.below(1000), 1000 + random.below(1000));
                 queue.drain(..3);
                 queue.extend(next..next + 3);
                 scores.swap(one, other);
                 states.push(scores.clone());
                 let pushed = words(next..next + 3, |it| it.to_string());
                 let swap = format!("ZADD {{06S}}z {} m{one} {} m{other}", scores[one], scores[other]);
-                let commands = format!("MULTI; RPUSH {{06S}}q {pushed}; LPOP {{06S}}q 3; EXEC; {swap}");
+                let commands = format!("{swap}; MULTI; RPUSH {{06S}}q {pushed}; LPOP {{06S}}q 3; EXEC");
                 fleet.nodes[writer.0].say(writer.1, &commands);
-                for _ in 0..random.below(30) {
-                    fleet.turn();
-                }
+                awaited = 5;
             };
-            let manifest = backups.run_during(&mut fleet, 0, &mut change).unwrap();
+            let manifest = backups.run_during(&mut fleet, runner, &mut change).unwrap();
             let keys = backups.keys(&manifest);
             let [Value::List(elements)] = &keys[&(0, "{06S}q".into())][..] else { panic!("{keys:?}") };
             let numbers: Vec<usize> = elements.iter().map(|it| str::from_utf8(it).unwrap().parse().unwrap()).collect();
@@ -280,11 +288,11 @@ fn a_busy_queue_and_a_busy_sorted_set_are_of_one_moment() {
             let is_it = |state: &Vec<usize>| {
                 (0..).zip(state).all(|(at, score)| members[*score] == (format!("m{at}").into(), *score as f64))
             };
-            assert!(members.len() == 300 && states.iter().any(is_it), "seed {seed}: {members:?}");
+            assert!(members.len() == 2000 && states.iter().any(is_it), "seed {seed}: {members:?}");
             fleet.settle();
             assert!(fleet.nodes[writer.0].replies(writer.1).iter().all(|reply| !reply.starts_with('-')));
         }
-        assert!(states.len() > 40, "the runs took several steps");
+        assert!((6..300).contains(&states.len()), "neither starves the other: {} writes", states.len());
     }
 }
 

@@ -195,3 +195,21 @@ fn a_plain_write_does_not_wait_out_a_paxos_round_that_cannot_succeed() {
     let (alone, before_a_write) = (turns_of("INCR k"), turns_of("INCR k; SET k 1"));
     assert!(before_a_write * 10 < alone, "{before_a_write} turns, and {alone} where nobody waits");
 }
+
+#[test]
+fn of_concurrent_restores_of_a_new_key_exactly_one_succeeds() {
+    let mut fleet = Fleet::new(3, 1);
+    let clients: Vec<usize> = (0..3).map(|node| fleet.nodes[node].connect(0)).collect();
+    let payloads = [b"a", b"b", b"c"].map(|element| annulus_rdb::dump(&annulus_rdb::Value::List(vec![element.into()])));
+    for (node, payload) in payloads.iter().enumerate() {
+        let wire = &mut fleet.nodes[node].clients[clients[node]].wire;
+        annulus_net::resp::writer::array_header(wire, 4);
+        [&b"RESTORE"[..], b"k", b"0", payload].iter().for_each(|word| annulus_net::resp::writer::bulk(wire, word));
+    }
+    fleet.settle();
+    let replies: Vec<String> = (0..3).flat_map(|node| fleet.nodes[node].replies(clients[node])).collect();
+    assert_eq!(replies.iter().filter(|reply| reply.starts_with("-BUSYKEY")).count(), 2, "{replies:?}");
+    let winner = replies.iter().position(|reply| reply == "+OK|").unwrap();
+    let payload = format!("${}|{}|", payloads[winner].len(), String::from_utf8_lossy(&payloads[winner]));
+    assert_eq!(fleet.ask((0, clients[0]), "DUMP k"), [payload]);
+}

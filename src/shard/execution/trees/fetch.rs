@@ -13,6 +13,7 @@ use annulus_object::value::tree::{InternalName, Missing, PageId, Tree, page_vers
 
 use super::Trees;
 use super::records::{Readers, Requester};
+use crate::commands::backup::PageDump;
 use crate::commands::paged::{Obstacle, OpenTree, Unavailable};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
@@ -40,11 +41,28 @@ pub(super) struct Fetch {
     ranks: Range<usize>,
     next_rank: usize,
     reads: usize,
+    /// A command that is completed on this root.
+    dump: Option<PageDump>,
 }
 
 impl Fetch {
     pub(super) fn memory_bytes(&self) -> usize {
         self.open.tree.memory_bytes()
+    }
+
+    /// Completes the dump, or wants the pages that it lacks. Returns whether there are any. Each call has loaded or given
+    /// up all pages of the one before.
+    fn continue_dump(&mut self) -> bool {
+        let Some(dump) = self.dump.take() else { return false };
+        match dump.reply(&self.open.tree) {
+            Ok(reply) => self.open.dumped = Some((dump, reply)),
+            Err(Missing(pages)) if pages.iter().any(|id| self.open.unavailable.contains_key(id)) => {}
+            Err(Missing(pages)) => {
+                self.prefetched.clear();
+                (self.wanted, self.dump) = (pages, Some(dump));
+            }
+        }
+        self.dump.is_some()
     }
 
     /// Checks the next ranks of a long reply, and wants the pages that they lack.
@@ -72,13 +90,13 @@ impl<D: Disk> Execution<D> {
 
     /// Fetches the pages that a tree lacks, gives it to the key's proposer, and schedules the next round.
     pub(in crate::shard::execution) fn fetch(&mut self, hash: u128, partition: u16, mut open: Box<OpenTree>) {
-        let Obstacle { mut missing, mut prefetched, unchecked, .. } = std::mem::take(&mut open.obstacle);
+        let Obstacle { mut missing, mut prefetched, unchecked, dump, .. } = std::mem::take(&mut open.obstacle);
         missing.sort_unstable_by(|one, other| other.cmp(one));
         missing.dedup();
         prefetched.retain(|id| missing.binary_search_by(|other| id.cmp(other)).is_err());
         let wanted = prefetched.iter().copied().chain(missing).collect();
         let fetch =
-            Fetch { open, partition, wanted, prefetched, next_rank: unchecked.start, ranks: unchecked, reads: 0 };
+            Fetch { open, partition, wanted, prefetched, next_rank: unchecked.start, ranks: unchecked, reads: 0, dump };
         let other = self.trees.fetches.insert(hash, fetch);
         assert!(other.is_none(), "a key has one round at a time");
         self.continue_fetch(hash);
@@ -118,6 +136,9 @@ impl<D: Disk> Execution<D> {
         }
         if fetch.reads > 0 {
             return;
+        }
+        if !is_full && fetch.continue_dump() {
+            return self.continue_fetch(hash);
         }
         if fetch.next_rank < fetch.ranks.end && !is_full && fetch.open.unavailable.is_empty() {
             return self.trees.range_checks.push_back(hash);
