@@ -195,6 +195,9 @@ fn a_flush_or_an_unsupported_key_stops_the_follower() {
     for flush in ["FLUSHALL", "SWAPDB 1 2"] {
         let mut follower = follow("");
         follower.wait_compared();
+        // Until the stream has begun, FLUSHALL ends the snapshot's process and with it the link.
+        source.run(&format!("SELECT 1; SET 1 {}", &flush[..6]));
+        wait_until("the change", || node.client().words("GET 1").bytes() == &flush.as_bytes()[..6]);
         source.run(flush);
         follower.expect_exit(1, &format!("has run {}", &flush[..6]));
         follow("").expect_exit(1, "--allow-flush");
