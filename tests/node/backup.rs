@@ -137,7 +137,11 @@ fn a_backup_of_three_nodes_in_s3_restores_into_one_and_into_five() {
     assert_both_parts(&mut one.client());
     assert!(fails(one.port, &restore).contains("has keys already"));
     succeeds(one.port, &format!("{restore} --verify-only"));
-    succeeds(one.port, &format!("{restore} --at {first} --match kept --db 0 --replace"));
+    ask(&mut one.client(), "DYN.ADMIN KEYSPACE SET kept ttl 1ms");
+    ask(&mut one.client(), "DYN.ADMIN KEYSPACE SET siblings ttl 1ms");
+    succeeds(one.port, &format!("{restore} --at {first} --match [ks]*[ts] --db 0 --replace"));
+    assert_eq!(ask(&mut one.client(), "PTTL kept").integer(), -1);
+    assert_eq!(strings(&ask(&mut one.client(), "DYN.GET siblings"))[1..], ["two", "one"]);
     assert_eq!(strings(&ask(&mut one.client(), "MGET kept session:persistent")), ["old", "1"]);
     assert!(ask(&mut one.client(), "GET deleted").is_null());
     drop((cluster, one));

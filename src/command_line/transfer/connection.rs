@@ -51,6 +51,13 @@ impl Reply {
         items.into_iter().map(Self::into_bytes).collect()
     }
 
+    /// A field of a map, which RESP2 sends as an array.
+    pub(super) fn field(&self, name: &str) -> Option<&Self> {
+        let Self::Array(items) = self else { return None };
+        let is_named = |pair: &&[Self; 2]| matches!(&pair[0], Self::Bytes(found) if found == name.as_bytes());
+        items.as_chunks().0.iter().find(is_named).map(|[_, value]| value)
+    }
+
     /// The words with which an error names a reply that was not expected.
     pub(super) fn describe(&self) -> &str {
         if let Self::Error(text) = self { text } else { "the reply has an unexpected form" }
@@ -204,6 +211,8 @@ pub(super) struct Connection {
     socket: Option<Socket>,
     /// How often commands may have run without an acknowledgement.
     pub(super) doubts: u64,
+    /// How often it has connected at a command. The server may have restarted before.
+    pub(super) reconnects: u64,
 }
 
 struct Socket {
@@ -227,7 +236,7 @@ impl Connection {
 
     /// Connects at the first command.
     pub(super) fn lazy(endpoint: &str, login: Login) -> Self {
-        Self { endpoint: endpoint.to_owned(), login, socket: None, doubts: 0 }
+        Self { endpoint: endpoint.to_owned(), login, socket: None, doubts: 0, reconnects: 0 }
     }
 
     /// A further socket after its login, for a protocol in which the server sends unasked.
@@ -239,7 +248,10 @@ impl Connection {
         let stream = admin::open_stream(&self.endpoint, self.login.connector.as_ref(), REPLY_TIMEOUT)?;
         let mut socket = Socket { stream: BufReader::with_capacity(64 << 10, stream), database: 0 };
         match socket.exchange(&self.login.greeting).map_err(|error| self.broken(error))?.remove(0) {
-            Reply::Error(text) if !text.starts_with("NOPERM") => Err(AdminError::of_reply(text)),
+            // A server without AUTH quotes the password.
+            Reply::Error(text) if !text.starts_with("NOPERM") => {
+                Err(AdminError::of_reply(text.split(", with args").next().unwrap_or_default().to_owned()))
+            }
             _ => Ok(socket),
         }
     }
@@ -250,6 +262,7 @@ impl Connection {
 
     /// Sends commands once. After an `Err`, any of them may have run.
     pub(super) fn send_once(&mut self, database: u64, pipeline: &Pipeline) -> Result<Vec<Reply>, AdminError> {
+        self.reconnects += u64::from(self.socket.is_none());
         let mut socket = self.socket.take().map_or_else(|| self.connect(), Ok)?;
         if socket.database != database {
             // It has a round trip of its own: after a refusal, no command may run in the wrong database.

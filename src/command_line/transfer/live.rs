@@ -21,6 +21,7 @@ mod follower;
 mod notifications;
 mod replication;
 mod state;
+mod target_health;
 mod walk;
 
 use annulus_rdb::Unsupported;

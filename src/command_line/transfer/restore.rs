@@ -1,10 +1,13 @@
 //! A backup as the source of an import. Its keys are written anew, so the cluster may have any size.
 //!
 //! ```text
-//! keyspaces ─▶ keys, through the loader ─▶ keys with siblings ─▶ PERSIST where a keyspace has added an expiry ─▶ users
+//! keyspaces ─▶ keys ─▶ users
 //! ```
 //!
 //! Keyspaces come first, because a cart is stored differently. Users come last, because they may lock this client out.
+//!
+//! A keyspace's `ttl` applies to a write without an expiry. So a persistent key in such a keyspace is written with an expiry
+//! that never comes, which PERSIST then removes. Siblings keep it, because PERSIST would merge them.
 
 use std::time::{Instant, SystemTime};
 
@@ -23,6 +26,11 @@ use crate::backup::store::Store;
 use crate::backup::{BackupError, unix_ms};
 use crate::command_line::admin::AdminError;
 use crate::config::backup::{S3Access, Target};
+
+/// The start of the year 9000.
+const NEVER_MS: i64 = 221_845_392_000_000;
+/// So many keys wait for their PERSIST at most.
+const PERSISTENT_KEYS_MAX: usize = 50_000;
 
 /// The flags that choose a backup.
 #[derive(Debug, clap::Args)]
@@ -149,12 +157,29 @@ impl Backup<'_> {
         Ok(())
     }
 
-    /// Whether a key without an expiry lies in a keyspace that gives it one.
-    fn needs_persist(&self, record: &Record) -> bool {
-        let mut keyspaces = self.manifest.cluster.keyspaces.iter();
-        record.expires_ms.is_none()
-            && keyspaces.any(|it| record.key.starts_with(&it.prefix) && it.policy.iter().any(|word| word == "ttl"))
+    /// The escaped prefixes of the keyspaces with a `ttl`. The run's stand in for the target's if this user may not ask.
+    fn expiring_prefixes(&self, target: &mut Connection) -> Result<Vec<Vec<u8>>, TransferError> {
+        let listed = target.ask(0, &[b"DYN.ADMIN", b"KEYSPACES"])?;
+        let Some(Reply::Array(policies)) = listed.field("policies") else {
+            let expiring =
+                self.manifest.cluster.keyspaces.iter().filter(|it| it.policy.iter().any(|word| word == "ttl"));
+            return Ok(expiring.map(|keyspace| keyspace.prefix.escape_ascii().collect()).collect());
+        };
+        let prefix = |policy: &Reply| match (policy.field("prefix")?, policy.field("ttl")?) {
+            (Reply::Bytes(prefix), Reply::Bytes(_)) => Some(prefix.clone()),
+            _ => None,
+        };
+        Ok(policies.iter().filter_map(prefix).collect())
     }
+}
+
+/// Removes the expiries of keys that a loader has written.
+fn persist(target: &mut Connection, keys: &[(u64, Vec<u8>)], batch_keys: usize) -> Result<(), TransferError> {
+    keys.chunk_by(|one, other| one.0 == other.0).flat_map(|keys| keys.chunks(batch_keys)).try_for_each(|keys| {
+        let mut pipeline = Pipeline::default();
+        keys.iter().for_each(|(_, key)| pipeline.push(&[b"PERSIST", key]));
+        loader::write_batch(target, keys[0].0, &pipeline)
+    })
 }
 
 impl Origin for Backup<'_> {
@@ -169,24 +194,30 @@ impl Origin for Backup<'_> {
             self.set_keyspaces(&mut target)?;
         }
         let (mut loader, mut persistent) = (Loader::start(flags, value_bytes_max)?, Vec::new());
-        let (began, mut keys) = (Instant::now(), 0);
+        let (began, mut keys, prefixes) = (Instant::now(), 0, self.expiring_prefixes(&mut target)?);
         let summary = self.read("writing", |mut siblings| {
             keys += 1;
             flags.pace(began, keys);
+            let has_prefix =
+                |prefix: &Vec<u8>| siblings[0].key.escape_ascii().take(prefix.len()).eq(prefix.iter().copied());
+            if prefixes.iter().any(has_prefix) {
+                if let [Record { database, key, expires_ms: None, .. }] = &siblings[..] {
+                    persistent.push((*database, key.clone()));
+                }
+                siblings.iter_mut().for_each(|sibling| sibling.expires_ms = sibling.expires_ms.or(Some(NEVER_MS)));
+            }
             if siblings.len() > 1 {
                 return write_siblings(&mut target, &siblings);
             }
-            let record = siblings.remove(0);
-            persistent.extend(self.needs_persist(&record).then(|| (record.database, record.key.clone())));
-            loader.add(record).map_err(|_| TransferError::Failed("the loader has stopped".to_owned()))
+            loader.add(siblings.remove(0)).map_err(|_| TransferError::Failed("the loader has stopped".to_owned()))?;
+            if persistent.len() >= PERSISTENT_KEYS_MAX {
+                std::mem::replace(&mut loader, Loader::start(flags, value_bytes_max)?).finish()?;
+                persist(&mut target, &std::mem::take(&mut persistent), flags.batch_keys())?;
+            }
+            Ok(())
         });
         let summary = loader.finish().and(summary)?;
-        for keys in persistent.chunk_by(|one, other| one.0 == other.0).flat_map(|keys| keys.chunks(flags.batch_keys()))
-        {
-            let mut pipeline = Pipeline::default();
-            keys.iter().for_each(|(_, key)| pipeline.push(&[b"PERSIST", key]));
-            loader::write_batch(&mut target, keys[0].0, &pipeline)?;
-        }
+        persist(&mut target, &persistent, flags.batch_keys())?;
         let users = &self.manifest.cluster.users;
         if self.is_whole
             && !users.is_empty()

@@ -12,6 +12,7 @@ use support::wait_until;
 
 use super::source_server::{SourceServer, Writers};
 use super::{Contents, command, exported, succeeds, values};
+use crate::relayed_cluster::Cluster;
 
 /// A running `annulus import --follow`. Dropping it kills the process.
 struct Follower {
@@ -110,6 +111,44 @@ fn following_outlasts_the_deaths_of_the_importer_of_its_node_and_of_its_link() {
     follower.expect_exit(0, "finished in");
     assert_equal(&source.contents(), &exported(&path, port));
     Follower::start(&path, port, &source, "").expect_exit(1, "this import is finished");
+    fails(&finish(&path), 1, "was finished earlier");
+}
+
+#[test]
+fn a_target_that_restarts_without_its_keys_is_filled_again() {
+    let directory = Directory::new("follow-memory");
+    let Some(source) = SourceServer::start("redis-server", directory.path(), "") else { return };
+    let options = Options::new(&directory.path().join("data")).durability("memory");
+    let mut node = options.start();
+    source.run("MSET a 1 b 2");
+    let mut follower = Follower::start(directory.path(), node.port, &source, "");
+    follower.wait_compared();
+    node.kill();
+    let node = Options { port: node.port, ..options }.start();
+    succeeds(&finish(directory.path()));
+    assert_equal(&source.contents(), &exported(directory.path(), node.port));
+}
+
+#[test]
+fn a_comparison_beside_a_dead_node_is_repeated_when_it_is_back() {
+    let mut cluster = Cluster::start("follow-health", 3);
+    let (path, port) = (cluster.path().to_owned(), cluster.places[0].port);
+    let Some(source) = SourceServer::start("redis-server", &path, "") else { return };
+    source.run("MSET a 1 b 2");
+    cluster.kill(2);
+    cluster.wait_members(&[0, 1], 3, 2);
+    let mut follower = Follower::start(&path, port, &source, "");
+    let mut client = cluster.client(0);
+    let status_calls = |client: &mut Client| {
+        let info = String::from_utf8_lossy(client.words("INFO commandstats").bytes()).into_owned();
+        info.split_once("status:calls=").and_then(|(_, rest)| rest.split(',').next()?.parse::<u64>().ok()).unwrap_or(0)
+    };
+    let before = status_calls(&mut client);
+    wait_until("the import to wait", || status_calls(&mut client) >= before + 3);
+    assert!(!follower.said().contains("all keys are copied"), "{}", follower.said());
+    cluster.restart(2);
+    follower.wait_compared();
+    succeeds(&finish(&path));
 }
 
 #[test]

@@ -25,7 +25,9 @@ fn with_socket_path<T>(directory: &Path, action: impl FnOnce(&str) -> io::Result
 
 pub(in super::super) fn finish(directory: &Path, is_json: bool) -> Result<String, TransferError> {
     let mut refusal = Vec::new();
-    if let Ok(socket) = with_socket_path(directory, |path| UnixStream::connect(path)) {
+    let socket = with_socket_path(directory, |path| UnixStream::connect(path));
+    let was_running = socket.is_ok();
+    if let Ok(socket) = socket {
         let mut status = StatusLine::new();
         for line in BufReader::new(socket).lines().map_while(Result::ok) {
             match line.strip_prefix(PROGRESS) {
@@ -36,7 +38,10 @@ pub(in super::super) fn finish(directory: &Path, is_json: bool) -> Result<String
         }
     }
     match state::read(directory)? {
-        Some((_, Phase::Finished(report))) => Ok(render(&report, is_json)),
+        Some((_, Phase::Finished(report))) if was_running => Ok(render(&report, is_json)),
+        Some((_, Phase::Finished(_))) => {
+            Err(failed(directory, "its import was finished earlier, and has copied no later change"))
+        }
         _ if !refusal.is_empty() => Err(TransferError::Failed(refusal.join("\n"))),
         _ => Err(failed(directory, "no import is running with it: start the import with --follow, and then --finish")),
     }

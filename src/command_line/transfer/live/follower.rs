@@ -1,7 +1,8 @@
 //! `annulus import --follow`: keeps the target equal to a source that is in use, until the cut-over.
 //!
 //! Rounds of changed keys alternate with the rounds of a pass over all keys. The first pass loads them. A pass that
-//! compares and repairs follows every gap in the feeds: their start, a lost link, a new primary, a full queue.
+//! compares and repairs follows every gap in the feeds: their start, a lost link, a new primary, a full queue. So does
+//! a fault of the target.
 //!
 //! Invariant: once a comparison has ended that began with all feeds attached and after the last gap, every key that
 //! differs is in a queue, or its change is on its way through a feed.
@@ -17,6 +18,7 @@ use super::copier::{COPIERS, Finding, Task};
 use super::cut_over::{self, FinishListener, FinishRequest};
 use super::feed::{Feed, Method};
 use super::state::{self, Phase, State};
+use super::target_health::TargetHealth;
 use super::walk::{Scope, Walk};
 use super::{Key, RunningServer, notifications, replication};
 use crate::command_line::transfer::import::{Origin, require_empty, require_supported, skipped_lines};
@@ -95,6 +97,7 @@ struct Follower<'a> {
     large_due: Instant,
     /// An unacknowledged write of these keys may outlive a later DEL, so the cut-over copies them again.
     in_doubt: KeyQueue,
+    target: TargetHealth,
     skipped: Tally,
     skipped_keys: HashSet<[u8; 16]>,
     status: StatusLine,
@@ -134,6 +137,7 @@ pub(in super::super) fn follow(
         large: KeyQueue::default(),
         large_due: Instant::now(),
         in_doubt: KeyQueue::default(),
+        target: TargetHealth::default(),
         skipped: Tally::default(),
         skipped_keys: HashSet::new(),
         status: StatusLine::new(),
@@ -246,6 +250,7 @@ impl Follower<'_> {
     /// Gives each primary a feed.
     fn follow_topology(&mut self) -> Result<(), TransferError> {
         self.server.source.refresh_topology()?;
+        self.watch_target()?;
         self.topology_read = Instant::now();
         let (source, flags) = (&self.server.source, self.server.filter.flags);
         if source.topology.is_replica {
@@ -265,6 +270,13 @@ impl Follower<'_> {
         Ok(())
     }
 
+    fn watch_target(&mut self) -> Result<(), TransferError> {
+        let is_comparing = self.pass.as_ref().is_some_and(|pass| pass.task == Task::Repair);
+        let needs_comparison = self.target.look(&mut self.server.target, is_comparing)?;
+        self.changes.lock().has_gap |= needs_comparison;
+        Ok(())
+    }
+
     fn has_feed_of_each_primary(&self) -> bool {
         self.feeds.keys().eq(&self.server.source.topology.primaries)
     }
@@ -275,7 +287,7 @@ impl Follower<'_> {
 
     /// Whether the module's invariant holds. A feed notes its gap before it is attached, so the gap is read last.
     fn is_verified(&self) -> bool {
-        self.pass.is_none() && self.is_attached() && !self.changes.lock().has_gap
+        self.pass.is_none() && !self.target.is_awaited() && self.is_attached() && !self.changes.lock().has_gap
     }
 
     fn run_round(&mut self, task: Task, keys: Vec<Key>, value_bytes_max: usize) -> Result<(), TransferError> {
@@ -303,7 +315,7 @@ impl Follower<'_> {
         let walk = Walk::begin(&mut self.server, scope)?;
         self.changes.lock().has_gap |= !self.has_feed_of_each_primary();
         self.pass = Some(Pass { task, progress: Progress::new(label, walk.total), walk });
-        Ok(())
+        self.watch_target()
     }
 
     /// Runs one round of the pass. Returns whether there was one.
@@ -349,6 +361,7 @@ impl Follower<'_> {
     fn describe(&self) -> String {
         let activity = match &self.pass {
             Some(Pass { walk, progress, .. }) => progress.text(walk.done, walk.keys),
+            None if self.target.is_awaited() => "waiting for `annulus admin status --check` to succeed".to_owned(),
             None if self.is_attached() => "following".to_owned(),
             None => "waiting for the source".to_owned(),
         };

@@ -140,7 +140,14 @@ fn note_command(
                 keys.iter().for_each(|key| listener.note(database, key, change));
             }
         }
-        None => listener.changes.lock().has_gap = true,
+        None => {
+            let mut changes = listener.changes.lock();
+            changes.has_gap = true;
+            // Redis before 7.0 may replicate a script instead of its effects.
+            if words[0].starts_with(b"eval") {
+                changes.written = Some(b"(of a script)".to_vec());
+            }
+        }
     }
     Ok(())
 }

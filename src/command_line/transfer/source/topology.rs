@@ -111,6 +111,10 @@ impl Source {
 
     fn topology_at(&mut self, endpoint: &str) -> Result<Topology, AdminError> {
         let info = self.info_once(endpoint, "default")?;
+        // INFO lists only the databases that are loaded so far.
+        if info.field("loading") == Some("1") {
+            return Err(AdminError::Refused(format!("LOADING {endpoint} still loads its data")));
+        }
         if info.field("cluster_enabled") != Some("1") {
             return Ok(Topology { is_replica: info.field("role") == Some("slave"), ..Topology::single(endpoint) });
         }
