@@ -16,36 +16,19 @@ use support::wait_until;
 const LOAD: &str = "--seconds 240 --clients 9 --keys 4 --rate 600 --settle 60 --patience 20000";
 /// Acknowledged writes through each node by which a test sees that the cluster goes on.
 const WRITES: usize = 50;
-/// Commands of the load before a node is hurt, and once more when all is healed: enough to show what is lost.
-const COMMANDS: u64 = 300;
 
 /// Load, during which something happens; everything is healed when `hurt` returns.
 fn under_load(cluster: &mut Cluster, hurt: impl FnOnce(&mut Cluster)) -> Outcome {
     let load = cluster.torture(LOAD);
-    expect_load(cluster);
+    cluster.expect_load();
     hurt(cluster);
     expect_writes(cluster, &[0, 1, 2]);
-    expect_load(cluster);
+    cluster.expect_load();
     let outcome = load.end();
     let acknowledged = outcome.acknowledged();
     eprintln!("acknowledged {acknowledged}, survived {acknowledged}, lost 0");
     assert!(acknowledged > 300, "{acknowledged} writes are too few to show anything");
     outcome
-}
-
-/// The load goes on, wherever its clients are by now: they leave a node that is gone.
-fn expect_load(cluster: &Cluster) {
-    let mut clients = [0, 1, 2].map(|node| cluster.client(node));
-    let mut commands = || -> u64 {
-        let of = |client| Figures::of_section(client, "stats").get("total_commands_processed");
-        clients.iter_mut().map(of).sum()
-    };
-    let before = commands();
-    let mut looks = 0;
-    wait_until("the load to go on", || {
-        looks += 3;
-        commands() >= before + looks + COMMANDS
-    });
 }
 
 /// Clients of these nodes go on: each of their writes is acknowledged in the end, whatever is wrong with the other nodes.

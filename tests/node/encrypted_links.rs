@@ -107,6 +107,7 @@ fn turning_encryption_on_and_reloading_the_secret_lose_no_write() {
     let mut cluster = Cluster::start_with("encrypt", 3, |options, _| with(options, "--peer-encryption", "off"));
     cluster.wait_members(&[0, 1, 2], 3, 3);
     let load = cluster.torture("--seconds 240 --clients 6 --keys 4 --rate 300 --settle 60 --patience 20000");
+    cluster.expect_load();
     wait_for(&cluster, "plain_links", |links| links > 0);
     cluster.stop(0);
     cluster.restart_with(0, |options| with(options, "--peer-encryption", "required"));

@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use support::directory::Directory;
-use support::figures::{fields, roots, status};
+use support::figures::{Figures, fields, roots, status};
 use support::node::{Node, Options, free_ports};
 use support::resp::{Client, Reply};
 use support::torture::Torture;
@@ -221,6 +221,22 @@ impl Cluster {
     /// Starts verified load on every node.
     pub fn torture(&self, options: &str) -> Torture {
         Torture::start(&self.ports(), self.path(), options)
+    }
+
+    /// Waits until the first three nodes have served enough commands of a load to show what is lost. Its clients may be at
+    /// any of them: they leave a node that is gone.
+    pub fn expect_load(&self) {
+        const COMMANDS: u64 = 300;
+        let mut clients = [0, 1, 2].map(|node| self.client(node));
+        let mut commands = || -> u64 {
+            let of = |client| Figures::of_section(client, "stats").get("total_commands_processed");
+            clients.iter_mut().map(of).sum()
+        };
+        let (before, mut looks) = (commands(), 0);
+        wait_until("the load to go on", || {
+            looks += 3;
+            commands() >= before + looks + COMMANDS
+        });
     }
 }
 

@@ -135,10 +135,12 @@ fn to_another_secret() {
 fn to_more_cores_and_back() {
     let mut cluster = Cluster::start("rolling-cores", NODES);
     let load = cluster.torture(LOAD);
+    cluster.expect_load();
     for cores in [2.min(support::processors()), 1] {
         cluster.stop(1);
         cluster.restart_with(1, |options| options.without("--cores").cores(cores));
         cluster.wait_members(&[0, 1, 2], NODES, NODES);
+        cluster.expect_load();
     }
     let outcome = load.end();
     assert!(outcome.acknowledged() > 0 && outcome.kinds().into_iter().all(is_expected), "{:?}", outcome.kinds());
@@ -153,12 +155,14 @@ fn to_the_next_version_and_one_back() {
     let mut versions = [This; NODES];
     println!("{} links of {versions:?}", wait_agreed(&cluster, &versions));
     let load = cluster.torture(LOAD);
+    cluster.expect_load();
     let steps = [(0, This), (1, This), (2, This), (0, Next), (1, Next), (2, Next), (1, This), (1, Next)];
     for (number, version) in steps {
         restart(&mut cluster, number, version);
         versions[number] = version;
         println!("{} links of {versions:?}", wait_agreed(&cluster, &versions));
         wait_announced(&cluster, &versions);
+        cluster.expect_load();
     }
     assert_eq!(versions, [Next; NODES]);
     let outcome = load.end();
