@@ -24,6 +24,7 @@ use clap_complete::Shell;
 use crate::command_line::admin::{Credentials, Question};
 use crate::command_line::restore::Restore;
 use crate::config::{Config, Environment, Raw, Sources};
+use crate::node::telemetry::{alerts, dashboard};
 
 pub use crate::boot::exit::{EXIT_FAILED, EXIT_NO_MEMBER, EXIT_PREFLIGHT, EXIT_USAGE};
 
@@ -36,6 +37,8 @@ pub enum Invocation {
     Check(Box<Config>),
     /// Send an admin request to a running node.
     Admin(Question),
+    /// Print this text, without a pager.
+    Print(String),
     /// Restore a snapshot, or one partition of it, into a data directory.
     Restore(Restore),
     /// Restore a snapshot into a data directory, for a node of a new cluster.
@@ -120,6 +123,8 @@ Without a node:
   restore SNAPSHOT --data DIR --cluster NAME the same for a node of a new cluster: disaster recovery, or a drill
   restore SNAPSHOT --data DIR --partition N  add one partition of a snapshot to what a stopped node has of it
   forget-missing --data DIR                  let a stopped node go on without files that are gone for good
+  alerts                                     print alert rules for Prometheus: see `annulus help alerts`
+  dashboard                                  print a dashboard for Grafana
 The password is read from --password-file, else from the environment variable ANNULUS_PASSWORD.
 More: annulus help administration";
 
@@ -454,6 +459,9 @@ impl AdminFlags {
             (_, Some(_)) => {
                 Err(refused("--data is for restore and forget-missing: everything else is asked of a running node"))
             }
+            (["alerts"], None) => Ok(Invocation::Print(alerts::prometheus_rules())),
+            (["dashboard"], None) => Ok(Invocation::Print(dashboard::grafana_json())),
+            (["alerts" | "dashboard", ..], None) => Err(refused("alerts and dashboard take no argument")),
             (_, None) => {
                 let question = Question { endpoint, password_file, json, words };
                 Ok(if is_plain { Invocation::Admin(question) } else { Invocation::AdminAs(question, credentials) })

@@ -68,6 +68,7 @@ fn main() -> ExitCode {
             command_line::help::show(&text);
             ExitCode::SUCCESS
         }
+        Invocation::Print(text) => print(&text, 0),
         Invocation::Version => print(&format!("{} ({COMMIT})", command_line::version_text()), 0),
         Invocation::Completions(shell) => {
             let mut script = Vec::new();

@@ -123,8 +123,10 @@ pub static PAGES: &[Page] = pages! {
         "snapshot, key range, restore one key range, drill, clone, image";
     "migration" "How do I move my data in from Redis or Valkey, and out again?"
         "move from redis, import, export, rdb";
-    "monitoring" "Which metrics do I watch, and at which value do I act?"
-        "alert, health, prometheus, slow";
+    "monitoring" "How do I see whether a node is healthy, busy or slow?"
+        "health, slow";
+    "alerts" "At which value of a metric do I act, and how do I set up Prometheus and Grafana?"
+        "alert, when to act, prometheus, grafana, dashboard";
     "metrics" "What do the metrics of clients and storage count?"
         "openmetrics";
     "cluster-metrics" "What do the metrics of replication count?"

@@ -414,6 +414,11 @@ impl<D: Disk> Engine<D> {
             counts: self.counts.clone(),
         }
     }
+
+    /// The size of the data's file system at the last check; 0 before that, and with memory durability.
+    pub fn disk_total_bytes(&self) -> u64 {
+        self.disk_state.total_bytes
+    }
 }
 
 /// The 128-bit keyed hash of a key.

@@ -29,6 +29,7 @@ const EXPIRIES_PER_ITERATION: usize = 64;
 pub(crate) struct DiskState {
     pub(crate) level: DiskLevel,
     pub(crate) available_bytes: u64,
+    pub(crate) total_bytes: u64,
     /// The part of the available bytes that compaction needs before it frees any.
     reserve_bytes: u64,
     looked_ms: u64,
@@ -189,7 +190,7 @@ impl<D: Disk> Engine<D> {
             Err(error) => tracing::warn!(core = self.config.core, %error, "the free space of the disk cannot be read"),
             Ok(space) => {
                 let level = state.level_of(space.total_bytes, space.available_bytes);
-                state.available_bytes = space.available_bytes;
+                (state.available_bytes, state.total_bytes) = (space.available_bytes, space.total_bytes);
                 state.is_full &= !takes_more;
                 if level != state.level {
                     let available_mib = space.available_bytes >> 20;

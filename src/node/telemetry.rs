@@ -1,7 +1,9 @@
 //! Metrics, latency histograms, logging and the HTTP endpoints.
 
+pub mod alerts;
 pub mod control_counts;
 pub mod core_facts;
+pub(crate) mod dashboard;
 pub mod databases;
 pub(crate) mod hot_keys;
 pub mod http;

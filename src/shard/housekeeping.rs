@@ -183,6 +183,7 @@ impl<D: Disk> Shard<D> {
             let newest_ms = Some(node.backups.newest_ms.load(Ordering::Relaxed)).filter(|at_ms| *at_ms > 0);
             let age_ms = self.core.now.unix_ms.saturating_sub(newest_ms.unwrap_or(node.started_ms));
             counts.set(Metric::BackupAgeSeconds, age_ms / 1000);
+            counts.set(Metric::BackupIntervalSeconds, node.config.backup.every.map_or(0, |every| every.as_secs()));
             counts.set(Metric::BackupsFailed, node.backups.failed.load(Ordering::Relaxed));
             counts.set(Metric::BackupUploadedBytes, node.backups.uploaded_bytes.load(Ordering::Relaxed));
         }

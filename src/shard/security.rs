@@ -127,6 +127,7 @@ impl<D: Disk> Shard<D> {
             core.counts.set(Metric::CommandsDenied, denials.iter().sum::<u64>() - logins);
             let days = core.node.tls.as_ref().map(|tls| tls.days_left((core.now.unix_ms / 1000).cast_signed()));
             core.counts.set(Metric::TlsCertificateDays, days.unwrap_or(0));
+            core.counts.set(Metric::TlsCertificates, days.is_some().into());
         }
     }
 }

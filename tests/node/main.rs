@@ -4,6 +4,7 @@
 //! answers which doubt.
 
 mod admin;
+mod alerts;
 mod backup;
 mod bad_input;
 mod clocks;

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The version of each package.
-const VERSIONS: [(&str, &str); 3] = [("redis-server", "8.8.0"), ("seaweedfs", "4.18"), ("valkey-server", "9.1.0")];
+const VERSIONS: [(&str, &str); 4] =
+    [("prometheus", "2.34.0"), ("redis-server", "8.8.0"), ("seaweedfs", "4.18"), ("valkey-server", "9.1.0")];
 
 /// The path of a package's program. `micromamba` installs the package once, below cargo's target directory. Without
 /// `micromamba`, the program on `PATH` is used. Without either, the caller skips its test, and CI fails.

@@ -5,6 +5,7 @@ use annulus::commands::table::{self, flag};
 use annulus::config::runtime::parameters::is_hot;
 use annulus::config::{self, Config, Environment, Sources};
 use annulus::manual::PAGES;
+use annulus::node::telemetry::alerts;
 use annulus::node::telemetry::metrics::{self, METRICS, Metric, NodeMetrics};
 use support::directory::files_below;
 
@@ -61,7 +62,11 @@ fn the_tables_are_current() {
     // All commands together are too long for one page.
     tables.retain(|(name, _)| *name != "commands");
     tables.extend([("settings", settings()), ("errors", errors()), ("pages", table("page | question", pages))]);
-    tables.extend([("metrics", metrics(false)), ("cluster-metrics", metrics(true))]);
+    tables.extend([
+        ("metrics", metrics(false)),
+        ("cluster-metrics", metrics(true)),
+        ("alerts", alerts::manual_table()),
+    ]);
     for (name, expected) in tables {
         let (begin, end) = (format!("<!-- {name}:begin -->\n"), format!("<!-- {name}:end -->"));
         let path = documents().into_iter().find(|path| read(path).contains(&begin));

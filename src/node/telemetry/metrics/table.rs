@@ -40,6 +40,7 @@ macro_rules! metrics {
 
 metrics! {
     Gauge ConnectionsOpen "connections_open" "Client connections that are open";
+    Gauge ConnectionsLimit "connections_limit" "`maxclients`; the same for every core";
     Counter ConnectionsAccepted "connections_accepted" "Client connections accepted";
     Counter ConnectionsRefused "connections_refused" "Client connections refused because maxclients was reached";
     Counter ConnectionsIdleClosed "connections_idle_closed" "Client connections closed because they were idle";
@@ -62,9 +63,11 @@ metrics! {
     Counter ConnectionsDisplaced "connections_displaced" "Connections that never logged in, closed for new ones at maxclients";
     Counter TlsFailures "tls_failures" "Connections closed for a failed TLS handshake or a changed record";
     Gauge TlsCertificateDays "tls_certificate_days" "Days until the certificate expires, on core 0; 0 without TLS";
+    Gauge TlsCertificates "tls_certificates" "1 with TLS for clients, on core 0";
     Counter LoginsFailed "logins_failed" "Logins with a wrong password, or as an unknown or disabled user, on core 0";
     Counter CommandsDenied "commands_denied" "Commands that their user may not run, on core 0";
     Gauge BackupAgeSeconds "backup_age_seconds" "Age of the newest backup, or else of the process, on core 0; 0 without `backup-to`";
+    Gauge BackupIntervalSeconds "backup_interval_seconds" "`backup-every`, on core 0; 0 without a schedule";
     Counter BackupsFailed "backups_failed" "Backup runs of this node that failed, on core 0";
     Counter BackupUploadedBytes "backup_uploaded_bytes" "Bytes that its backup runs have uploaded, on core 0";
     Counter ProtocolErrors "protocol_errors" "Connections closed because of malformed requests";
@@ -111,6 +114,7 @@ metrics! {
     Counter ScrubDamage "scrub_damage" "Damaged places that the scrub has found";
     Counter ScrubCycles "scrub_cycles" "Times that the scrub has looked at everything";
     Gauge DiskFreeBytes "disk_free_bytes" "Bytes free where the data is; the same for every core";
+    Gauge DiskSizeBytes "disk_size_bytes" "The size of that file system; the same for every core";
     Counter RecordReads "record_reads" "Records read from the disk";
     Counter RecordReadFailures "record_read_failures" "Records that could not be read or had a bad checksum";
     Counter SnapshotsFailed "snapshots_failed" "Snapshots whose part on this core has failed";
@@ -125,6 +129,7 @@ metrics! {
     Gauge OrderedIndexesUnready "ordered_indexes_unready" "Those that serve no ranges: incomplete, or too large";
     Gauge OrderedIndexBytes "ordered_index_bytes" "Bytes that the ordered indexes take";
     Gauge MemoryBytes "memory_bytes" "Bytes that count towards the memory limit";
+    Gauge MemoryLimitBytes "memory_limit_bytes" "The core's share of `memory-limit`";
     Gauge Keys "keys" "Keys that are held";
     Gauge KeysWithExpiry "keys_with_expiry" "Keys that are held and will expire";
     Gauge PendingBytes "pending_bytes" "Bytes of writes that are not durable yet";
