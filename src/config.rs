@@ -36,7 +36,7 @@ pub use environment::Environment;
 pub use eviction::MaxmemoryPolicy;
 pub use limits::ConfigLimits;
 pub use listing::{Setting, settings};
-pub(crate) use parse::{duration_of_text, format_duration};
+pub(crate) use parse::{duration_of_text, format_long_duration};
 pub use ports::Ports;
 pub use runtime::{LogLevel, OutputLimit, RuntimeConfig};
 pub use source::{ConfigError, Origin, Raw, Sources};

@@ -17,7 +17,7 @@ mod verifier;
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use super::admin::{AdminError, Credentials};
 use super::{EXIT_FAILED, endpoint};
@@ -134,7 +134,7 @@ impl CommonFlags {
 }
 
 fn now_ms() -> i64 {
-    SystemTime::UNIX_EPOCH.elapsed().ok().and_then(|since| since.as_millis().try_into().ok()).unwrap_or(0)
+    crate::backup::unix_ms().cast_signed()
 }
 
 /// A key's database and name in 16 bytes. Among 2^32 keys, two are equal with a probability of 2^-65.

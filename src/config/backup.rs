@@ -146,16 +146,10 @@ impl BackupConfig {
             Some(Target::Bucket { access, .. }) => access,
             _ => &S3Access::default(),
         };
-        let units = [(86_400, "d"), (3600, "h")];
-        let span =
-            |span: Duration| match units.iter().find(|(unit_s, _)| span.as_millis().is_multiple_of(unit_s * 1000)) {
-                Some((unit_s, unit)) => format!("{}{unit}", span.as_millis() / (unit_s * 1000)),
-                None => parse::format_duration(span),
-            };
         match key {
             "backup-to" => self.target.as_ref().map(Target::to_string),
-            "backup-every" => Some(self.every.map_or_else(|| "never".to_owned(), span)),
-            "backup-keep" => Some(span(self.keep)),
+            "backup-every" => Some(self.every.map_or_else(|| "never".to_owned(), parse::format_long_duration)),
+            "backup-keep" => Some(parse::format_long_duration(self.keep)),
             "backup-rate" => Some(parse::format_bytes(self.rate_bytes)),
             "backup-endpoint" => access.endpoint.clone(),
             "backup-region" => Some(access.region().to_owned()),

@@ -97,6 +97,15 @@ pub(crate) fn format_duration(duration: Duration) -> String {
     }
 }
 
+/// Like [`format_duration`], in days, hours or minutes where it has a whole number of them.
+pub(crate) fn format_long_duration(duration: Duration) -> String {
+    let (micros, units) = (duration.as_micros(), [(86_400_000_000, "d"), (3_600_000_000, "h"), (60_000_000, "min")]);
+    match units.into_iter().find(|(unit_us, _)| micros.is_multiple_of(*unit_us)) {
+        Some((unit_us, unit)) => format!("{}{unit}", micros / unit_us),
+        None => format_duration(duration),
+    }
+}
+
 /// A duration, or 0 for never.
 pub(super) fn shed_after(raw: &Raw) -> Result<Duration, String> {
     let limit = if raw.text()?.trim() == "0" { Duration::ZERO } else { duration(raw)? };

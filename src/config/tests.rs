@@ -169,7 +169,7 @@ rescue = true
     assert_eq!(security, "allowed optional /ca.crt required /backup true");
     let backup = ["to", "every", "keep", "rate", "endpoint", "region", "credentials-file"];
     let backup = backup.map(|key| config.backup.value(&format!("backup-{key}")).unwrap()).join(" ");
-    assert_eq!(backup, "s3://bucket/shop 5400s 2d 1MiB https://store:9000 eu-west-1 /keys");
+    assert_eq!(backup, "s3://bucket/shop 90min 2d 1MiB https://store:9000 eu-west-1 /keys");
     // No key of the table is left a default here, or this test does not know it.
     assert!(config.listing().iter().all(|(_, _, origin)| *origin != Origin::Default), "{:?}", config.listing());
 }

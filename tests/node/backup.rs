@@ -222,6 +222,9 @@ fn settings_that_could_lose_backups_or_ask_a_metadata_service_are_refused() {
         ("--backup-to here --backup-region eu-west-1", "a directory needs no"),
         ("--backup-every 1h", "the other backup settings need it"),
         ("--backup-to here --backup-keep 1h", "at least 1d"),
+        ("--backup-to here --backup-every 1s", "at most 100,000 runs are kept"),
+        ("--backup-to here --backup-every 500ms", "at least 1s"),
+        ("--backup-to here --backup-rate 1KiB", "at least 64KiB"),
     ] {
         let (status, said) = with_flags(Options::new(directory.path()), directory.path(), flags).start_refused();
         assert!(status.code() == Some(2) && said.contains(why) && !said.contains("hidden"), "{flags}: {said}");

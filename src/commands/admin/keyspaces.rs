@@ -19,7 +19,7 @@ use super::changes::name_of;
 use crate::commands::Args;
 use crate::commands::consistency::Consistency;
 use crate::commands::session::{Answer, SessionCommand};
-use crate::config::{Config, Durability, WhenCutOff, format_duration};
+use crate::config::{Config, Durability, WhenCutOff, format_long_duration};
 use crate::node::Node;
 use crate::node::shared::admin_request::{AdminMode, AdminRequest, Configured};
 use crate::node::view::cluster_view::ClusterView;
@@ -87,13 +87,8 @@ fn name<T: PartialEq>(names: &[(&'static str, T)], value: T) -> Option<&'static 
     names.iter().find(|(_, named)| *named == value).map(|(name, _)| *name)
 }
 
-/// A time to live in its largest whole unit.
 fn format_ttl(ms: u64) -> String {
-    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min")];
-    match units.into_iter().find(|(unit_ms, _)| ms.is_multiple_of(*unit_ms)) {
-        Some((unit_ms, unit)) => format!("{}{unit}", ms / unit_ms),
-        None => format_duration(Duration::from_millis(ms)),
-    }
+    format_long_duration(Duration::from_millis(ms))
 }
 
 fn name_fields(protocol: Protocol, name: &KeyspaceName) -> Fields {

@@ -367,5 +367,11 @@ fn a_listing_refuses_bad_arguments() {
     let client = (0, fleet.nodes[0].connect(0));
     let commands = "DYN.BACKUP VERSIONS x 0 0; DYN.BACKUP VERSIONS 2 1024 0; DYN.BACKUP VERSIONS 9 0 0; \
                     DYN.BACKUP VERSIONS 2 0 x; DYN.BACKUP KEYS 2 0 short; DYN.BACKUP DUMP k a b; DYN.BACKUP DUMP k 0ba";
-    assert!(fleet.ask(client, commands).iter().all(|reply| reply.starts_with('-')));
+    let replies = fleet.ask(client, commands);
+    let causes =
+        ["decimal number", "no such partition", "no member", "invalid cursor", "malformed", "syntax", "syntax"];
+    assert_eq!(replies.len(), causes.len(), "{replies:?}");
+    for (reply, cause) in replies.iter().zip(causes) {
+        assert!(reply.starts_with('-') && reply.contains(cause), "{reply} lacks {cause}");
+    }
 }
