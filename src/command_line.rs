@@ -37,6 +37,8 @@ pub enum Invocation {
     Check(Box<Config>),
     /// Send an admin request to a running node.
     Admin(Question),
+    /// Draw the load of a cluster.
+    Top(admin::Top),
     /// Print this text, without a pager.
     Print(String),
     /// Restore a snapshot, or one partition of it, into a data directory.
@@ -105,7 +107,13 @@ Questions:
   keyspace set PREFIX FIELDS  give a prefix a policy, such as `preset timestamp ttl 30min`: see `annulus help keyspaces`
   keyspace drop PREFIX      remove a policy; the keys stay
   hints                     the hints that each core keeps for unreachable nodes
-  hotkeys                   the keys that the node's clients use most, and their rates
+  top [SECONDS] [--once]    load and latency of each node and core, each second: see `annulus help diagnosis`
+  top history [SECONDS [NODE]]  the same over time, for up to 15 minutes
+  hotkeys [cluster]         the keys that the clients of this node, or of all nodes, use most
+  slow [SECONDS]            the slowest recent requests of all nodes
+  key KEY [DATABASE]        a key's versions on each replica, and its hints
+  trace COMMAND KEY ...     run a command, and show the time of each step on each node
+  moves                     the replicas that a rebalance still has to move
   sync [FIRST [LAST]]       anti-entropy: since when replicas are known to be equal, and the repairs
   partitions [FIRST [LAST]] all partitions, one, or some
   merkle [FIRST [LAST]]     the Merkle roots of all partitions, of one, or of some
@@ -353,8 +361,11 @@ struct AdminFlags {
     /// Only for status: print the first line, and exit with 1 unless every key has all of its replicas in working order
     #[arg(long)]
     check: bool,
+    /// Only for top: print the figures once, and exit
+    #[arg(long)]
+    once: bool,
     /// What to ask, and its arguments
-    #[arg(value_name = "QUESTION", required = true)]
+    #[arg(value_name = "QUESTION", required = true, allow_negative_numbers = true)]
     words: Vec<String>,
 }
 
@@ -414,6 +425,7 @@ impl AdminFlags {
             partition,
             cluster,
             check,
+            once,
             mut words,
         } = self;
         let refused = |text: &str| Refusal { text: format!("error: {text}"), code: EXIT_USAGE };
@@ -437,7 +449,15 @@ impl AdminFlags {
         }
         words.extend(force.then(|| "FORCE".to_owned()));
         let is_plain = credentials == Credentials::default();
+        let is_word = |at: usize, name: &str| words.get(at).is_some_and(|word| word.eq_ignore_ascii_case(name));
+        let is_top = is_word(0, "top") && !is_word(1, "history");
         match (words.iter().map(String::as_str).collect::<Vec<_>>().as_slice(), data) {
+            (_, None) if is_top && !check => Ok(Invocation::Top(admin::Top {
+                question: Question { endpoint, password_file, json, words },
+                credentials,
+                once,
+            })),
+            _ if once => Err(refused("--once is for top alone")),
             ([status], None) if check && status.eq_ignore_ascii_case("status") => {
                 let question = Question { endpoint, password_file, json, words };
                 Ok(if is_plain {

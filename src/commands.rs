@@ -52,6 +52,7 @@ pub mod slowlog;
 mod sort;
 mod sorted_set;
 pub mod strings;
+pub(crate) mod survey;
 pub mod table;
 pub mod transactions;
 pub mod unit;

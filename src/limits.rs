@@ -62,6 +62,10 @@ pub const REMOTE_ARGUMENTS_MAX: usize = 16;
 pub const REMOTE_REPLY_BYTES_MAX: usize = 16 << 20;
 /// Minimum timeout for listing the keys of entire partitions, which reads their records.
 pub const REMOTE_KEYS_WITHIN: Duration = Duration::from_secs(5);
+/// A member that takes longer than this and a round trip for its report counts as silent.
+pub(crate) const REPORT_WITHIN: Duration = Duration::from_millis(500);
+/// Maximum number of a core's surveys that wait for reports.
+pub(crate) const SURVEYS_MAX: usize = 128;
 /// The largest admission window: replicated commands that a core has in flight for its clients; further ones wait. Each
 /// key of an MGET counts.
 pub const REPLICATED_COMMANDS_MAX: usize = 4096;

@@ -46,6 +46,7 @@ fn main() -> ExitCode {
         Invocation::AdminAs(question, credentials) => ask(&question, &credentials),
         Invocation::CheckStatus(question) => check_status(&question, &Credentials::default()),
         Invocation::CheckStatusAs(question, credentials) => check_status(&question, &credentials),
+        Invocation::Top(top) => top.run().map_or_else(|error| fail(&error, error.exit_code()), |()| ExitCode::SUCCESS),
         Invocation::Restore(restore) => report(command_line::restore::run(&restore)),
         Invocation::RestoreAsNewCluster { snapshot, data, name } => {
             report(command_line::restore::run_as_new_cluster(&snapshot, &data, &name))

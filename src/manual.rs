@@ -125,6 +125,8 @@ pub static PAGES: &[Page] = pages! {
         "move from redis, import, export, rdb";
     "monitoring" "How do I see whether a node is healthy, busy or slow?"
         "health, slow";
+    "diagnosis" "Which node, key or request is slow, and what does each replica of a key hold?"
+        "top, hot key, slow request, trace, tracing, moves";
     "alerts" "At which value of a metric do I act, and how do I set up Prometheus and Grafana?"
         "alert, when to act, prometheus, grafana, dashboard";
     "metrics" "What do the metrics of clients and storage count?"

@@ -37,7 +37,9 @@ use crate::node::standalone_settings::SettingsLock;
 use crate::node::telemetry::databases::Databases;
 use crate::node::telemetry::hot_keys::FrequentKeys;
 use crate::node::telemetry::latency::Latency;
+use crate::node::telemetry::load_history::LoadHistory;
 use crate::node::telemetry::metrics::NodeMetrics;
+use crate::node::telemetry::slow_requests::SlowRequests;
 use crate::node::view::bootstrap_progress::BootstrapProgress;
 use crate::node::view::clock_skews::ClockSkews;
 use crate::node::view::cluster_view::SharedView;
@@ -106,6 +108,8 @@ pub struct Node {
     pub foreigners: RefusalLog,
     /// The cores' most frequent keys.
     pub(crate) frequent_keys: FrequentKeys,
+    pub(crate) load_history: LoadHistory,
+    pub(crate) slow_requests: SlowRequests,
     /// The cores' health reports.
     pub(crate) health: SharedHealth,
     /// Set only on the placeholder that answers clients while the real node loads: the real node's startup status.
@@ -191,6 +195,8 @@ impl Node {
             databases: Databases::new(map.cores()),
             foreigners: RefusalLog::default(),
             frequent_keys: FrequentKeys::new(map.cores()),
+            load_history: LoadHistory::new(map.cores()),
+            slow_requests: SlowRequests::new(map.cores()),
             health: SharedHealth::new(map.cores()),
             loading: None,
             users: Arc::default(),
@@ -344,6 +350,10 @@ impl Node {
     /// Clients of the node.
     pub fn clients(&self) -> u64 {
         self.clients.iter().map(|clients| clients.load(Ordering::Relaxed)).sum()
+    }
+
+    pub(crate) fn clients_of(&self, core: u16) -> u64 {
+        self.clients[usize::from(core)].load(Ordering::Relaxed)
     }
 
     /// The core with the fewest clients.

@@ -31,11 +31,13 @@ pub mod listeners;
 mod overload;
 mod peer_input;
 mod prefetch;
+mod reports;
 pub mod routing;
 mod security;
 pub mod slab;
 #[cfg(test)]
 mod tests;
+mod tracer;
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -52,13 +54,14 @@ use annulus_object::Actor;
 use smallvec::SmallVec;
 
 use crate::commands::admin::{write_configured, write_plan};
-use crate::commands::table::Route;
+use crate::commands::table::{Command, Route};
 use crate::config::QuorumConfig;
 use crate::limits;
 use crate::node::files::snapshot::Done;
 use crate::node::shared::admin_request::{Fulfilled, NotDone};
 use crate::node::shared::control_inbox::ToControl;
 use crate::node::shared::flushes::CoreFlush;
+use crate::node::telemetry::load_history::CpuTime;
 use crate::node::telemetry::metrics::Metric;
 use crate::node::view::cluster_view::ClusterView;
 use crate::node::{Node, Phase};
@@ -109,8 +112,7 @@ pub struct Shard<D: Disk> {
     /// The last iteration deferred work because more input was expected. That input may never come, so the core must
     /// not sleep.
     awaits_more: bool,
-    /// The stopwatch's reading when this iteration began.
-    iteration_began_ns: u64,
+    cpu_time: CpuTime,
     /// Other cores' requests get the next capacity that becomes free. They alternate with this core's clients.
     is_mesh_next: bool,
     /// The other core whose requests were taken last.
@@ -140,7 +142,7 @@ impl<D: Disk> Shard<D> {
             drain: Drain::No,
             has_abandoned_clients: false,
             awaits_more: false,
-            iteration_began_ns: 0,
+            cpu_time: CpuTime::default(),
             is_mesh_next: false,
             last_served_core: 0,
             secret_reloads: 0,
@@ -163,7 +165,7 @@ impl<D: Disk> Shard<D> {
         self.time_requests(Duration::ZERO);
         self.core.set_time(now, self.execution.judge_time(now));
         self.core.counts.add(Metric::Turns, 1);
-        self.iteration_began_ns = self.core.stopwatch_ns();
+        self.core.iteration_began_ns = self.core.stopwatch_ns();
         self.clients.begin_turn();
         self.follow_users();
         if !self.core.cluster.is_alone {
@@ -266,8 +268,11 @@ impl<D: Disk> Shard<D> {
 
     /// Runs any kind of command on this core, and sends its reply to `to`.
     fn run_request(&mut self, request: &Request<'_>, to: ReplyTo) {
-        if request.row.route == Route::Messages {
-            return self.deliver(request, to);
+        match request.row.route {
+            Route::Messages => return self.deliver(request, to),
+            Route::Report => return self.report(request, to),
+            Route::Rounds if request.command() == Command::DynTrace => return self.run_traced(request, to),
+            _ => {}
         }
         if request.key.is_none() && flow_control::is_probe(request.row) {
             return self.hold_probe(to);
@@ -634,9 +639,11 @@ impl<D: Disk> Shard<D> {
         (seconds > 0).then(|| Duration::from_secs(seconds))
     }
 
-    /// Notes whether this core's thread uses nearly all of a CPU.
-    pub(crate) fn note_saturated(&mut self, is_saturated: bool) {
+    /// Notes the CPU time of this core's thread, and whether it uses nearly all of a CPU.
+    pub(crate) fn note_cpu(&mut self, used: Duration, is_saturated: bool) {
         self.core.is_saturated = is_saturated;
+        self.cpu_time = CpuTime { used_us: used.as_micros() as u64, at_us: self.core.now_us() };
+        self.core.node.metrics.cores()[usize::from(self.core.number)].publish_busy(used);
     }
 
     /// Records the durations of the requests that this iteration, which `took` so long, has answered. Without this call

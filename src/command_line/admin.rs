@@ -1,13 +1,14 @@
 //! `annulus admin`: sends a DYN.ADMIN request to a running node, and prints the reply as tables or as JSON.
 //!
-//! It knows no subcommand but `salvage` and `users import`: the request is passed on, and the reply is rendered by its shape. So a new subcommand needs
-//! no change here, unless it needs the long timeout.
+//! Most requests are passed on as they are, and the reply is rendered by its shape. So a new subcommand needs no change
+//! here, unless it needs the long timeout.
 //!
 //! Invariant: the password is neither an argument nor printed.
 
 mod client;
 mod credentials;
 mod table;
+mod top;
 mod value;
 
 use std::ffi::OsString;
@@ -23,6 +24,7 @@ use crate::config::text_file;
 pub(crate) use client::open_stream;
 use client::{ANSWER_TIMEOUT, CHECK_TIMEOUT, Client};
 pub use credentials::Credentials;
+pub use top::Top;
 use value::Value;
 
 /// The variable that holds the password when no file is named.
@@ -151,16 +153,15 @@ pub(crate) fn is_loading(endpoint: &str, credentials: &Credentials) -> Result<bo
     }
 }
 
-/// `salvage KEY [DATABASE]` is a command on a key, and so no subcommand of DYN.ADMIN.
-fn salvage(client: &mut Client, words: &[String]) -> Result<Value, AdminError> {
-    let (key, database) = match words {
+/// Sends `command` for the words `NAME KEY [DATABASE]`.
+fn ask_about_key(client: &mut Client, command: &[&[u8]], words: &[String]) -> Result<Value, AdminError> {
+    let (key, database) = match &words[1..] {
         [key] => (key, "0"),
         [key, database] => (key, database.as_str()),
-        _ => return Err(AdminError::Refused("usage: annulus admin salvage KEY [DATABASE]".to_owned())),
+        _ => return Err(AdminError::Refused(format!("usage: annulus admin {} KEY [DATABASE]", words[0]))),
     };
     client.ask(&[b"SELECT", database.as_bytes()])?;
-    client.be_patient()?;
-    client.ask(&[b"DYN.SALVAGE", key.as_bytes()])
+    client.ask(&[command, &[key.as_bytes()]].concat())
 }
 
 /// `users import FILE` sends the text of a file on this machine.
@@ -188,26 +189,44 @@ pub(crate) fn password(file: Option<&Path>, credentials: &Credentials) -> Result
     Ok(password.or(credentials.user().map(|_| Vec::new())))
 }
 
-fn ask(question: &Question, credentials: &Credentials, timeout: Duration) -> Result<Value, AdminError> {
+/// A function that connects and logs in. The password is read once, because its file may be a pipe.
+fn dialer(
+    question: &Question,
+    credentials: &Credentials,
+    timeout: Duration,
+) -> Result<impl Fn() -> Result<Client, AdminError>, AdminError> {
     let password = password(question.password_file.as_deref(), credentials)?;
     let connector = credentials.connector().map_err(AdminError::Usage)?;
-    let greet = || {
+    Ok(move || {
         let mut client = Client::connect(&question.endpoint, connector.as_ref(), timeout)?;
         let mut hello: Vec<&[u8]> = vec![b"HELLO", b"3"];
         if let Some(password) = &password {
             hello.extend([&b"AUTH"[..], credentials.user().unwrap_or("default").as_bytes(), password]);
         }
         client.ask(&hello)?;
-        Ok::<Client, AdminError>(client)
-    };
-    let mut client = greet()?;
-    let command: Vec<&[u8]> =
-        std::iter::once(&b"DYN.ADMIN"[..]).chain(question.words.iter().map(String::as_bytes)).collect();
+        Ok(client)
+    })
+}
+
+fn admin_command(question: &Question) -> Vec<&[u8]> {
+    std::iter::once(&b"DYN.ADMIN"[..]).chain(question.words.iter().map(String::as_bytes)).collect()
+}
+
+fn ask(question: &Question, credentials: &Credentials, timeout: Duration) -> Result<Value, AdminError> {
+    let greet = dialer(question, credentials, timeout)?;
+    let (mut client, command) = (greet()?, admin_command(question));
     let begins_with = |names: &[&str]| {
         question.words.first().is_some_and(|word| names.iter().any(|name| word.eq_ignore_ascii_case(name)))
     };
     if begins_with(&["salvage"]) {
-        return salvage(&mut client, &question.words[1..]);
+        client.be_patient()?;
+        return ask_about_key(&mut client, &[b"DYN.SALVAGE"], &question.words);
+    }
+    if begins_with(&["key"]) {
+        return ask_about_key(&mut client, &command[..2], &question.words);
+    }
+    if begins_with(&["trace"]) {
+        return client.ask(&[&[&b"DYN.TRACE"[..]], &command[2..]].concat());
     }
     if begins_with(&["users"]) && question.words.get(1).is_some_and(|word| word.eq_ignore_ascii_case("import")) {
         return import_users(&mut client, &question.words[2..]);

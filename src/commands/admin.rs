@@ -10,11 +10,12 @@
 //! 4. an arm in [`part`], which writes one core's reply.
 //!
 //! A part that has to wait for its reply (for a disk, say) gives an `Outcome` from `session::core_part` instead, as
-//! FLUSHALL does. The program `annulus admin` passes every subcommand on, and prints what comes.
+//! FLUSHALL does. A subcommand that asks all members is a survey: see `survey.rs`.
+//! The program `annulus admin` passes every subcommand on, and prints what comes.
 //!
 //! Invariant: replies are maps of plain values, lists of such maps, or maps of both, so that they print as tables.
 
-mod changes;
+pub(super) mod changes;
 mod cluster;
 mod copies;
 pub(crate) mod keyspaces;
@@ -60,7 +61,11 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
             Answer::Done
         }
         Command::DynAdminRing => {
-            cluster::write_ring(context);
+            match &args[2..] {
+                [] => cluster::write_ring(context),
+                [word] if word.eq_ignore_ascii_case(b"owners") => cluster::write_owners(context),
+                _ => return context.refuse("ERR RING takes no argument, or OWNERS"),
+            }
             Answer::Done
         }
         Command::DynAdminHints => Answer::EveryCore(Gather::Concat),
@@ -72,10 +77,15 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
             keyspaces::write_list(context);
             Answer::Done
         }
-        Command::DynAdminHotKeys => {
+        Command::DynAdminHotKeys if args.len() == 2 => {
             write_hot_keys(context);
             Answer::Done
         }
+        Command::DynAdminHotKeys
+        | Command::DynAdminKey
+        | Command::DynAdminMoves
+        | Command::DynAdminSlow
+        | Command::DynAdminTop => Answer::Survey,
         Command::DynAdminApply
         | Command::DynAdminForget
         | Command::DynAdminJoin

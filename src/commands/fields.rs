@@ -47,6 +47,20 @@ impl Fields {
         })
     }
 
+    /// A number that may be unknown.
+    pub(crate) fn count(self, name: &str, value: Option<u64>) -> Self {
+        self.signed(name, value.map(|value| i64::try_from(value).unwrap_or(i64::MAX)))
+    }
+
+    pub(crate) fn map(self, name: &str, fields: Self) -> Self {
+        self.field(name, |out| fields.write(out))
+    }
+
+    /// A list of maps.
+    pub(crate) fn rows(self, name: &str, rows: impl IntoIterator<Item = Self>) -> Self {
+        self.field(name, |out| write_list(out, rows, |out, row| row.write(out)))
+    }
+
     pub(crate) fn flag(self, name: &str, value: bool) -> Self {
         let protocol = self.protocol;
         self.field(name, |out| writer::boolean(out, protocol, value))
@@ -56,4 +70,11 @@ impl Fields {
         writer::map_header(out, self.protocol, self.count);
         out.extend_from_slice(&self.bytes);
     }
+}
+
+/// Writes an array with one element for each item.
+pub(crate) fn write_list<T>(out: &mut Vec<u8>, items: impl IntoIterator<Item = T>, write: impl Fn(&mut Vec<u8>, T)) {
+    let items: Vec<T> = items.into_iter().collect();
+    writer::array_header(out, items.len());
+    items.into_iter().for_each(|item| write(out, item));
 }

@@ -77,6 +77,8 @@ pub enum Answer {
     Shutdown,
     /// No reply yet: the result of this change is the reply.
     ChangeUsers(UserChange),
+    /// No reply yet: the members are asked for reports.
+    Survey,
 }
 
 /// The context of a command's part on each core.
@@ -153,6 +155,10 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         | Command::DynAdminCompaction
         | Command::DynAdminHints
         | Command::DynAdminHotKeys
+        | Command::DynAdminKey
+        | Command::DynAdminMoves
+        | Command::DynAdminSlow
+        | Command::DynAdminTop
         | Command::DynAdminKeyspace
         | Command::DynAdminKeyspaces
         | Command::DynAdminCopies

@@ -162,6 +162,8 @@ pub enum Route {
     SeveralKeys,
     /// On the core that has a partition, on the node that argument 2 names.
     Replica,
+    /// On the cores that a survey asks.
+    Report,
 }
 
 impl Route {

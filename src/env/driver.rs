@@ -498,8 +498,7 @@ impl Driver {
         self.shard.time_requests(took);
         self.shard.note_iteration(took);
         if let Some(is_saturated) = self.cpu_share.sample(self.turn_began) {
-            self.shard.note_saturated(is_saturated);
-            self.node.metrics.cores()[usize::from(self.core)].publish_busy(self.cpu_share.used());
+            self.shard.note_cpu(self.cpu_share.used(), is_saturated);
         }
         if took > limits::STALL {
             self.shard.count_stall();

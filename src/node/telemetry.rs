@@ -9,6 +9,8 @@ pub(crate) mod hot_keys;
 pub mod http;
 pub(crate) mod keyspaces;
 pub mod latency;
+pub(crate) mod load_history;
 pub mod logging;
 pub mod metrics;
 pub(crate) mod ordered_indexes;
+pub(crate) mod slow_requests;

@@ -16,6 +16,8 @@ pub enum Channel {
     Reply,
     /// A message about a key that blocked clients wait for.
     Signal,
+    /// A request to record the work on a key, for DYN.TRACE. Since version 9.
+    Trace,
 }
 
 impl Channel {
@@ -27,6 +29,7 @@ impl Channel {
             Self::Command => 3,
             Self::Reply => 4,
             Self::Signal => 5,
+            Self::Trace => 6,
         }
     }
 
@@ -38,6 +41,7 @@ impl Channel {
             3 => Some(Self::Command),
             4 => Some(Self::Reply),
             5 => Some(Self::Signal),
+            6 => Some(Self::Trace),
             _ => None,
         }
     }

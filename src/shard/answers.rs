@@ -30,6 +30,8 @@ impl Answers for WayBack<'_> {
             | ReplyTo::Walk { .. }
             | ReplyTo::Emptying { .. }
             | ReplyTo::Rounds { .. }
+            | ReplyTo::Survey { .. }
+            | ReplyTo::Trace { .. }
             | ReplyTo::Peer { .. } => {
                 let mut reply = Vec::new();
                 if write(core, &mut reply) == Reply::Ready {
@@ -75,6 +77,16 @@ impl WayBack<'_> {
             ReplyTo::Emptying { emptying: number } => {
                 if let Some((to, merged)) = self.routing.on_flushdb_answer(core, self.links, number, reply) {
                     self.reply(core, to, &merged);
+                }
+            }
+            ReplyTo::Survey { survey, part } => {
+                if let Some((to, merged)) = self.routing.on_report(core, survey, part, reply) {
+                    self.reply(core, to, &merged);
+                }
+            }
+            ReplyTo::Trace { number } => {
+                if let Some((to, trace)) = self.routing.on_traced_reply(core, self.links, number, reply) {
+                    self.reply(core, to, &trace);
                 }
             }
             ReplyTo::Peer { part } => self.routing.parts.answer(core, self.links, part, reply),

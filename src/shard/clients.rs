@@ -159,8 +159,13 @@ impl Clients {
         write: impl FnOnce(&mut Core, &mut Vec<u8>) -> Reply,
     ) {
         let session = self.sessions.get_mut(index);
-        let Requester { replies, promises: pending_acks, .. } = &mut session.requester;
+        let Requester { client, replies, promises: pending_acks, .. } = &mut session.requester;
+        let slow =
+            replies.labelled(slot).and_then(|(arrived_ns, label)| Some((core.slow_duration_ns(arrived_ns)?, *label)));
         let Some(says) = replies.fill(slot, |out| write(core, out)) else { return };
+        if let Some((duration_ns, label)) = slow {
+            core.note_slow(label, client.peer, duration_ns);
+        }
         core.counts.add(Metric::CommandErrors, u64::from(says != Says::Done));
         pending_acks.on_reply(replies, says);
         core.completed.take_from(&mut replies.completed);

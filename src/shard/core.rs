@@ -30,11 +30,13 @@ use crate::node::telemetry::hot_keys::HotKeys;
 use crate::node::telemetry::keyspaces::KeyspaceUsage;
 use crate::node::telemetry::latency::{COMMANDS_MAX, Latency};
 use crate::node::telemetry::metrics::{CoreCounts, Family};
+use crate::node::telemetry::slow_requests::{RequestLabel, SlowRequest, SlowThreshold};
 use crate::node::view::cluster_view::ClusterView;
 use crate::node::view::coverage::OwnCoverage;
 use crate::peers::DialRequest;
 use crate::shard::clients::timing::Completed;
 use crate::shard::listeners::Listeners;
+use crate::shard::tracer::Tracer;
 
 /// From this round trip on, the deadline grows by so many round trips. A forwarded Paxos round takes four, and may
 /// wait for other rounds of its key.
@@ -208,6 +210,10 @@ pub struct Core {
     pub(crate) collections: CollectionState,
     /// The users of this core's clients.
     pub(crate) users: UserCache,
+    pub(super) tracer: Tracer,
+    slow_threshold: SlowThreshold,
+    /// The stopwatch's reading when this iteration began.
+    pub(super) iteration_began_ns: u64,
     stopwatch: SteadyClock,
     /// When the current command began.
     command_started_ns: u64,
@@ -324,6 +330,9 @@ impl Core {
             completed: Completed::default(),
             collections: CollectionState::default(),
             users: UserCache::new(Arc::clone(&node.users)),
+            tracer: Tracer::new(number),
+            slow_threshold: SlowThreshold::default(),
+            iteration_began_ns: 0,
             stopwatch,
             command_started_ns: stopwatch(),
             random: u64::from(number) + 1,
@@ -441,6 +450,24 @@ impl Core {
     /// The stopwatch's current reading, in nanoseconds.
     pub fn stopwatch_ns(&self) -> u64 {
         (self.stopwatch)()
+    }
+
+    /// The steady clock, including the time that this iteration has taken so far.
+    pub(super) fn precise_ns(&self) -> u64 {
+        self.now.steady_ns + self.stopwatch_ns().saturating_sub(self.iteration_began_ns)
+    }
+
+    /// The duration of a request that ends now, if it is among this minute's slowest. No clock is read for it.
+    #[inline]
+    pub(super) fn slow_duration_ns(&self, arrived_ns: u64) -> Option<u64> {
+        let ended_ns = self.now.steady_ns + self.command_started_ns.saturating_sub(self.iteration_began_ns);
+        Some(ended_ns.saturating_sub(arrived_ns)).filter(|ns| self.slow_threshold.is_exceeded(*ns, self.now.steady_ns))
+    }
+
+    #[cold]
+    pub(super) fn note_slow(&mut self, label: RequestLabel, client: SocketAddr, duration_ns: u64) {
+        let request = SlowRequest { label, client, core: self.number, ended_ns: self.now.steady_ns, duration_ns };
+        self.slow_threshold = self.node.slow_requests.add(request);
     }
 
     /// Records a call of a command and its duration.

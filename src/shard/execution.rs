@@ -15,6 +15,7 @@ mod backup;
 mod conflict;
 mod deferred;
 mod executor;
+mod inspection;
 mod key_queue;
 mod object;
 mod open_keys;
@@ -117,6 +118,8 @@ pub(super) enum Reading {
     Scan { scan: u32, place: usize },
     /// The sweeper reads an anchor.
     Anchor(engine::AnchorId),
+    /// DYN.ADMIN KEY.
+    Inspection(inspection::Inspection),
 }
 
 /// The command execution state of one core.
@@ -290,6 +293,11 @@ impl<D: Disk> Execution<D> {
         match self.readings.remove(reading) {
             Reading::Scan { scan, place } => self.on_scan_read(core, answers, (scan, place), result),
             Reading::Anchor(anchor) => self.on_anchor_read(anchor, result),
+            Reading::Inspection(inspection) => {
+                answers.answer(core, inspection.to, |core, out| {
+                    self.continue_inspection(core, inspection, Some(result), out)
+                });
+            }
             Reading::Command(command) => self.on_fetched(core, answers, command, result),
         }
     }

@@ -55,7 +55,7 @@ impl Links {
                     self.peers.send_in_lane(peer, address, way, bytes, now_us)
                 }
             }
-            Channel::Control | Channel::Command | Channel::Reply | Channel::Signal => {
+            Channel::Control | Channel::Command | Channel::Reply | Channel::Signal | Channel::Trace => {
                 self.peers.send(peer, address, channel, bytes, now_us)
             }
         };

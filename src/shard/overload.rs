@@ -27,7 +27,8 @@ impl<D: Disk> Shard<D> {
     pub(super) fn admit_arrival(&mut self, index: u32) -> Allowance {
         // Deep pipelines are fastest if they run where they were received. A standalone node gives that up only to shed.
         let is_timed = !self.core.cluster.is_alone || !self.core.runtime.shed_after.is_zero();
-        let has_time = !is_timed || self.core.timing_started_ns().saturating_sub(self.iteration_began_ns) < PHASE_NS;
+        let has_time =
+            !is_timed || self.core.timing_started_ns().saturating_sub(self.core.iteration_began_ns) < PHASE_NS;
         if has_time && self.clients.waiting.is_empty() && !self.execution.is_stalled() && !self.execution.has_backlog()
         {
             return Allowance::UNLIMITED;

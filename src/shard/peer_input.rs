@@ -23,6 +23,7 @@ impl<D: Disk> Shard<D> {
         let Self { core, execution, links, gathered, .. } = self;
         links.peers.on_received(connection, bytes, core.now_us(), &mut |peer, channel, bytes| match channel {
             Channel::Data => gathered.push(core, execution, peer.node, bytes),
+            Channel::Trace => core.tracer.on_frame(bytes, core.now.steady_ns / 1000),
             Channel::Control => match referral(bytes) {
                 Some(host) => core.node.health.note_sentinel_client(host),
                 None => core.tell_control(ToControl::Message { from: peer.node, bytes: bytes.to_vec() }),

@@ -6,6 +6,7 @@
 //!           ├─ mesh ──────▶ another core of this node
 //!           ├─ peer_parts ▶ cores of other nodes
 //!           ├─ gather, wide, range: scatter-gather, one reply from many parts
+//!           ├─ surveys, traces: reports of all members, for operators
 //!           ├─ rounds: transactions, key by key
 //!           └─ messages: to all subscribers, at the pace that flow_control allows
 //! ```
@@ -19,6 +20,7 @@ pub(crate) mod flow_control;
 pub mod flushdb;
 pub mod forwarded;
 pub mod gather;
+mod labels;
 mod loading;
 pub mod mesh;
 pub mod messages;
@@ -32,6 +34,8 @@ mod replica;
 pub mod rounds;
 mod shedding;
 pub(in crate::shard) mod signal;
+mod surveys;
+mod traces;
 pub mod wide;
 
 #[doc(hidden)]
@@ -54,6 +58,8 @@ use mesh::{Mesh, RequestFlags};
 use peer_parts::PeerParts;
 use rounds::Rounds;
 use rounds::pop::BlockedClients;
+use surveys::PendingSurvey;
+use traces::RunningTrace;
 use wide::Walk;
 
 /// One core's routing state: its queues to other cores, and its multi-part commands in flight.
@@ -63,6 +69,8 @@ pub struct Routing {
     pub(super) gathers: Slab<Gather>,
     /// SCANs over the cluster.
     walks: Slab<Walk>,
+    surveys: Slab<PendingSurvey>,
+    pub(super) traces: Slab<RunningTrace>,
     /// FLUSHDBs.
     flushdbs: Slab<FlushDb>,
     /// Multi-round commands, such as transactions. `ended_rounds` has their completed rounds, with the replies.
@@ -88,6 +96,8 @@ impl Routing {
             mesh,
             gathers: Slab::default(),
             walks: Slab::default(),
+            surveys: Slab::default(),
+            traces: Slab::default(),
             flushdbs: Slab::default(),
             rounds: Slab::default(),
             ended_rounds: VecDeque::new(),
@@ -157,6 +167,6 @@ impl Routing {
     #[cfg(test)]
     pub fn is_idle(&self) -> bool {
         let has_ended = self.gathers.is_empty() && self.walks.is_empty() && self.flushdbs.is_empty();
-        has_ended && self.rounds.is_empty() && self.parts.is_idle()
+        has_ended && self.surveys.is_empty() && self.traces.is_empty() && self.rounds.is_empty() && self.parts.is_idle()
     }
 }

@@ -30,6 +30,7 @@ mod random;
 mod ranges;
 mod sentinel;
 mod support;
+mod surveys;
 mod timing;
 mod transactions;
 mod two_cores;

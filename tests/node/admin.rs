@@ -205,3 +205,21 @@ fn a_check_gives_up_on_a_frozen_node() {
     let (code, said) = failed(admin(listener.local_addr().expect("it is bound").port(), "status --check"));
     assert!(code == 1 && said.contains("nothing came for 4 s"), "{said}");
 }
+
+#[test]
+fn top_key_and_trace_show_a_standalone_node() {
+    let directory = Directory::new("admin-top");
+    let node = node(&directory, None);
+    let json =
+        |words: &str| serde_json::from_str::<Value>(&said(admin(node.port, &format!("--json {words}")))).expect("JSON");
+    let top = json("top --once");
+    assert!(top["nodes"][0]["state"] == "ok" && top["cluster"]["answering"] == 1, "{top}");
+    let drawn = said(admin(node.port, "top 60 --once"));
+    assert!(drawn.starts_with(top["safety"]["text"].as_str().expect("text")) && drawn.contains("last 60 s"), "{drawn}");
+    assert_eq!(json("key key-7")["versions"][0]["value"], "x");
+    assert_eq!(json("key key-7 1")["replicas"][0]["holds"], "nothing");
+    let trace = json("trace incrby n -2");
+    assert!(trace["reply"] == -2 && trace["steps"].to_string().contains("commit"), "{trace}");
+    assert_eq!(json("ring owners")["owners"][0], serde_json::json!([0]));
+    assert_eq!(failed(admin(node.port, "slow --once")).0, 2);
+}

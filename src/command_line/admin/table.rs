@@ -13,15 +13,19 @@ const GAP: &str = "  ";
 pub(super) fn render(value: &Value) -> String {
     let mut blocks = Vec::new();
     blocks_of(value, &mut blocks);
-    blocks.join("\n\n")
+    // A traced command may return any bytes, and none of them may control the terminal.
+    let escaped =
+        |one: char| if one.is_control() && one != '\n' { one.escape_default().collect() } else { one.to_string() };
+    blocks.join("\n\n").chars().map(escaped).collect()
 }
 
 /// Paragraphs, each without a final line break.
 fn blocks_of(value: &Value, blocks: &mut Vec<String>) {
     match value {
         Value::Map(fields) => {
-            // A map with a `text` field is printed as that summary, before everything else.
-            let (said, others): (Vec<_>, Vec<_>) = fields.iter().partition(|(_, value)| value.field("text").is_some());
+            // A map with a `text` field is printed as that summary, before everything else. A traced `reply` is a user's.
+            let (said, others): (Vec<_>, Vec<_>) =
+                fields.iter().partition(|(name, value)| name != "reply" && value.field("text").is_some());
             blocks.extend(said.iter().filter_map(|(_, value)| value.field("text")).map(Value::shown));
             let (nested, plain): (Vec<_>, Vec<_>) = others.into_iter().partition(|(_, value)| is_nested(value));
             if !plain.is_empty() || (nested.is_empty() && said.is_empty()) {
@@ -69,14 +73,15 @@ fn table(items: &[Value]) -> String {
         })
         .collect();
     // Numbers are right-aligned.
-    let is_number = |at: usize| rows.iter().all(|row| matches!(row[at], Value::Integer(_) | Value::Number(_)));
+    let is_number =
+        |at: usize| rows.iter().all(|row| matches!(row[at], Value::Integer(_) | Value::Number(_) | Value::Null));
     let right: Vec<bool> = (0..columns.len()).map(is_number).collect();
     let cells = rows.iter().map(|row| row.iter().map(Value::shown).collect());
     aligned(std::iter::once(columns).chain(cells).collect(), &right)
 }
 
 /// Aligns rows in columns. The columns that `right` flags are right-aligned.
-fn aligned(rows: Vec<Vec<String>>, right: &[bool]) -> String {
+pub(super) fn aligned(rows: Vec<Vec<String>>, right: &[bool]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width_of = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
     let widths: Vec<usize> = (0..columns).map(|column| width_of(column).unwrap_or(0)).collect();
@@ -111,6 +116,7 @@ mod tests {
     fn plain_values_come_before_nested_ones() {
         assert_eq!(rendered("%2 +list *2 +a :1 +plain :7 "), "plain  7\n\nlist\na\n1");
         assert_eq!(rendered("+OK "), "OK");
+        assert_eq!(rendered("%1 +reply %1 +text +\x1b[2J "), "reply\ntext  \\u{1b}[2J");
         assert_eq!(rendered("*0 "), "(none)");
         assert_eq!(rendered("%0 "), "");
         assert_eq!(rendered("%1 +runs *0 "), "runs\n(none)");

@@ -221,6 +221,7 @@ impl Selector {
             Some(Command::Subscribe | Command::SSubscribe) => channels(1..args.len(), false),
             Some(Command::PSubscribe) => channels(1..args.len(), true),
             Some(Command::DynKeyspace) => self.check_key(args, 1, 0),
+            Some(Command::DynAdminKey) => keys(self.allows_key(args[2], Permissions::READ), 2),
             Some(Command::DynAdminKeyspace) => keys(self.allows_prefix(args[3], Permissions::WRITE), 3),
             // The command itself reports wrong arguments.
             Some(Command::DynRange) => range::parse(Database::ZERO, args).map_or(Ok(()), |options| {

@@ -159,7 +159,7 @@ fn parse_weight(text: &[u8]) -> Result<Weight, String> {
 }
 
 /// Finds a member by its hexadecimal id, or by its client or peer address.
-fn find(view: &ClusterView, name: &[u8]) -> Result<NodeId, String> {
+pub(crate) fn find(view: &ClusterView, name: &[u8]) -> Result<NodeId, String> {
     let name = &*String::from_utf8_lossy(name);
     if let Some(id) = parse_id(name)
         && view.member(id).is_some()
@@ -203,7 +203,7 @@ fn clients_of(Announced { peers, clients, .. }: &Announced) -> Endpoint {
 }
 
 /// A member's name for operators: its client address.
-pub(super) fn name_of(view: &ClusterView, node: NodeId) -> String {
+pub(crate) fn name_of(view: &ClusterView, node: NodeId) -> String {
     let announced = view.member(node).and_then(|member| member.announced.as_ref());
     announced.map_or_else(|| node.to_string(), |announced| host_and_port(&clients_of(announced)))
 }

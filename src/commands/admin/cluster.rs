@@ -14,8 +14,9 @@ use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 
-use super::Fields;
+use crate::commands::fields::{Fields, write_list};
 use crate::commands::session::{CorePart, SessionCommand};
+use crate::commands::survey::moves;
 use crate::node::telemetry::core_facts::HintFact;
 use crate::node::view::cluster_view::{ClusterView, MemberView};
 
@@ -152,6 +153,21 @@ pub(super) fn write_ring(context: &mut SessionCommand<'_>) {
             .number("percent_of_fair", share.owned * 100 / fair.max(1))
             .write(context.out);
     }
+}
+
+/// RING OWNERS: the serving replicas of each partition, as indexes into a list of nodes.
+pub(super) fn write_owners(context: &mut SessionCommand<'_>) {
+    let (view, partitions) = (context.node.view.get(), context.node.map.partitions());
+    let nodes: Vec<NodeId> = shares(&view, partitions).into_keys().collect();
+    let write_replicas = |out: &mut Vec<u8>, partition| {
+        let indexes = view.routes.owners(partition).iter().map(|node| nodes.partition_point(|other| other < node));
+        write_list(out, indexes, |out, index| writer::integer(out, index as i64));
+    };
+    Fields::new(context.client.protocol)
+        .field("nodes", |out| write_list(out, &nodes, |out, node| writer::bulk(out, node.to_string().as_bytes())))
+        .field("owners", |out| write_list(out, (0..).take(partitions as usize), write_replicas))
+        .field("moving", |out| write_list(out, moves::moving(&view).map(i64::from), writer::integer))
+        .write(context.out);
 }
 
 /// One core's part of HINTS.

@@ -6,11 +6,16 @@ use super::build::rows;
 use super::{Command::*, Route::*, Row};
 
 const FIGURES: &[&str] = &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"];
+const SURVEY: &[&str] = &["nondeterministic_output"];
 
 pub(super) static ROWS: &[Row] = rows! { Server:
     "dyn.admin" -2 () [] "0.1.0"
         => served(DynAdmin, Session, "", "Depends on the subcommand.", "A container for administration commands.")
         .container(ADMIN);
+    "dyn.trace" -3 () [NOSCRIPT] "0.2.0"
+        => served(DynTrace, Rounds, "command key [argument [argument ...]]", "That of the command.",
+            "Runs a command on one key, and returns its reply with the time of each step on each node.")
+        .tips(&["nondeterministic_output"]);
 };
 
 static ADMIN: &[Row] = rows! { Server:
@@ -36,13 +41,17 @@ static ADMIN: &[Row] = rows! { Server:
         => served(DynAdminHints, Session, "", "O(N) for N nodes and cores",
             "Returns the hints that each core keeps for unreachable nodes.")
         .tips(FIGURES);
-    "dyn.admin|hotkeys" 2 () [ADMIN NOSCRIPT STALE] "0.2.0"
-        => served(DynAdminHotKeys, Session, "", "O(N) for N cores",
-            "Returns the keys that this node's clients use most, with their estimated rates.")
+    "dyn.admin|hotkeys" -2 () [ADMIN NOSCRIPT STALE] "0.2.0"
+        => served(DynAdminHotKeys, Session, "[CLUSTER]", "O(N) for N cores",
+            "Returns the keys that the clients of this node, or of all nodes, use most, with their estimated rates.")
         .tips(FIGURES);
     "dyn.admin|join" -2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminJoin, Session, "[node]", "O(N) for N partitions",
             "Bootstraps a node into the ring: this one, or the one with that id or address.");
+    "dyn.admin|key" 3 () [ADMIN NOSCRIPT STALE] "0.2.0"
+        => served(DynAdminKey, Session, "key", "O(N) for N nodes",
+            "Returns a key's versions on each replica, and its hints. It repairs nothing.")
+        .tips(SURVEY);
     "dyn.admin|keyspace" -4 () [ADMIN NOSCRIPT STALE] "0.2.0"
         => served(DynAdminKeyspace, Session, "<SET | DROP> prefix [DB number] [field value [field value ...]]", "O(N) for N keyspaces",
             "Gives the keys with a prefix a policy in place of their earlier one, or drops the policy and keeps the keys.");
@@ -61,6 +70,10 @@ static ADMIN: &[Row] = rows! { Server:
         => served(DynAdminMerkle, Session, "[first [last]]", "O(N) for N partitions",
             "Returns the Merkle root of all partitions, of one, or of some.")
         .tips(FIGURES);
+    "dyn.admin|moves" 2 () [ADMIN NOSCRIPT STALE] "0.2.0"
+        => served(DynAdminMoves, Session, "", "O(N) for N partitions",
+            "Returns the replicas that a rebalance still has to move, and what each move waits for.")
+        .tips(SURVEY);
     "dyn.admin|partitions" -2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminPartitions, Session, "[first [last]]", "O(N) for N partitions",
             "Returns core, keys and files of all partitions, of one, or of some.")
@@ -73,13 +86,18 @@ static ADMIN: &[Row] = rows! { Server:
     "dyn.admin|remove" 3 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminRemove, Session, "node", "O(N) for N partitions",
             "Removes a node that does not answer: the others take over its partitions. Replies when it is removed.");
-    "dyn.admin|ring" 2 () [ADMIN NOSCRIPT STALE] "0.1.0"
-        => served(DynAdminRing, Session, "", "O(N) for N partitions", "Returns how the partitions are spread over the nodes.")
+    "dyn.admin|ring" -2 () [ADMIN NOSCRIPT STALE] "0.1.0"
+        => served(DynAdminRing, Session, "[OWNERS]", "O(N) for N partitions",
+            "Returns how the partitions are spread over the nodes, or the replicas of each.")
         .tips(FIGURES);
     "dyn.admin|scrub" -2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminScrub, Session, "[PLACES | NOW]", "O(N) for N cores",
             "Returns how far the scrub has come, or the damaged places that it has found, or lets it read everything now.")
         .tips(FIGURES);
+    "dyn.admin|slow" -2 () [ADMIN NOSCRIPT STALE] "0.2.0"
+        => served(DynAdminSlow, Session, "[seconds]", "O(N) for N nodes",
+            "Returns the slowest recent requests of all nodes, with their waits included.")
+        .tips(SURVEY);
     "dyn.admin|snapshot" 3 () [ADMIN NOSCRIPT] "0.1.0"
         => served(DynAdminSnapshot, Session, "directory", "O(N) for N files, and for the bytes of the log",
             "Writes a snapshot of the node to a directory of its machine, while writes go on. Replies when it is complete.")
@@ -91,6 +109,10 @@ static ADMIN: &[Row] = rows! { Server:
         => served(DynAdminSync, Session, "[first [last]]", "O(N) for N partitions",
             "Returns since when anti-entropy knows replicas to be equal, for all partitions, one, or some, by peer.")
         .tips(FIGURES);
+    "dyn.admin|top" -2 () [ADMIN NOSCRIPT STALE] "0.2.0"
+        => served(DynAdminTop, Session, "[HISTORY] [seconds [node]]", "O(N) for N nodes and cores",
+            "Returns the load and the latency of each node and core, or their history for the cluster or one node.")
+        .tips(SURVEY);
     "dyn.admin|users" -2 () [ADMIN NOSCRIPT STALE] "0.2.0"
         => served(DynAdminUsers, Session, "[IMPORT text]", "O(N) for N users",
             "Returns the users and their rules, or defines those of an ACL file anew.");

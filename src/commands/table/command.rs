@@ -53,6 +53,7 @@ commands! {
     Acl AclCat AclDelUser AclDryRun AclGenPass AclGetUser AclList AclLog AclSave AclSetUser AclUsers AclWhoAmI
     DynAdminReload DynAdminUsers
     DynAdminBackup DynBackup DynBackupDump DynBackupKeys DynBackupVersions
+    DynAdminKey DynAdminMoves DynAdminSlow DynAdminTop DynTrace
     Help Data
 }
 

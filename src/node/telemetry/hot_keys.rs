@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use annulus_object::Database;
 
 /// The keys that a core tracks. Every key with more than one in so many samples is among them.
-const COUNTERS: usize = 32;
+const COUNTERS: usize = 256;
 /// The least mean gap between two samples, in commands.
 const GAP_MIN: u64 = 16;
 /// A busy core widens the gap, to take about so many samples a second.
@@ -56,6 +56,7 @@ impl Counter {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FrequentKey {
     pub(crate) name: KeyName,
+    pub(crate) hash: u128,
     pub(crate) core: u16,
     /// A moving average with a half-life of one second.
     pub(crate) per_second: u64,
@@ -142,6 +143,7 @@ impl HotKeys {
         // Under a steady load, a count is now that of 1 + 1/2 + 1/4 + … = 2 seconds.
         let report = |counter: &Counter| FrequentKey {
             name: counter.name.clone(),
+            hash: counter.hash,
             core,
             per_second: counter.guaranteed() / 2,
             error_per_second: counter.error / 2,
@@ -216,6 +218,15 @@ mod tests {
             assert_eq!(table.hot_count(), 0);
             (0..24).for_each(|_| _ = second(&mut table, 0, |_| 0));
             assert!(table.counters.is_empty() && table.gap == GAP_MIN);
+        }
+    }
+
+    #[test]
+    fn a_key_with_one_percent_of_the_commands_is_listed_from_the_first_second_on() {
+        let mut table = HotKeys::default();
+        for _ in 0..10 {
+            let (report, _) = second(&mut table, 50_000, |command| if command % 100 == 0 { 0 } else { command });
+            assert_eq!(report.iter().max_by_key(|key| key.per_second).unwrap().name.prefix, b"k0");
         }
     }
 

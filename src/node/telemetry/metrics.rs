@@ -25,7 +25,8 @@ pub use export::{CONTENT_TYPE, render};
 pub use histogram::{BUCKETS, Histogram, HistogramSnapshot, bucket_of, bucket_upper_us};
 pub use rates::{Counted, Rates};
 pub use replication::{REPLICATION_METRICS, figures};
-use requests::{PublishedDurations, RequestDurations};
+use requests::PublishedDurations;
+pub(crate) use requests::RequestDurations;
 pub use table::{Family, Kind, METRICS, Metric};
 
 /// Number of metrics.
@@ -123,8 +124,7 @@ impl NodeMetrics {
 
     /// Memory in use. The cache counts with its contents, not its capacity.
     pub fn used_bytes(&self) -> u64 {
-        let unused = self.sum(Metric::CacheCapacityBytes).saturating_sub(self.sum(Metric::CacheBytes));
-        self.sum(Metric::MemoryBytes).saturating_sub(unused)
+        self.cores.iter().map(CoreMetrics::used_bytes).sum()
     }
 
     /// Samples the rates. Called about once a second.
@@ -165,6 +165,12 @@ impl CoreMetrics {
     /// The published value of a metric.
     pub fn get(&self, metric: Metric) -> u64 {
         self.values[metric as usize].load(Ordering::Relaxed)
+    }
+
+    /// This core's part of [`NodeMetrics::used_bytes`].
+    pub(crate) fn used_bytes(&self) -> u64 {
+        let unused = self.get(Metric::CacheCapacityBytes).saturating_sub(self.get(Metric::CacheBytes));
+        self.get(Metric::MemoryBytes).saturating_sub(unused)
     }
 
     /// Sets the baseline of [`NodeMetrics::sum_anew`] to the published values. Only the owning core may call this.

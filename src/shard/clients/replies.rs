@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 
 use super::timing::Completed;
+use crate::node::telemetry::slow_requests::RequestLabel;
 use crate::shard::execution::request::Reply;
 
 /// The slack in the held bytes above which they are compacted.
@@ -44,6 +45,8 @@ enum Slot {
         arrived_ns: u64,
         /// The reply is dropped when it comes: the client wants none (`CLIENT REPLY`).
         is_muted: bool,
+        /// The index of its label.
+        label: Option<u16>,
     },
     Held {
         start: usize,
@@ -56,6 +59,8 @@ enum Slot {
 pub struct Replies {
     output: Vec<u8>,
     slots: VecDeque<Slot>,
+    /// The commands and keys of the outstanding requests, for those that turn out slow.
+    labels: slab::Slab<RequestLabel>,
     /// Number of the slot at the front; wraps.
     first_slot: u32,
     /// Slots that are not filled.
@@ -85,6 +90,30 @@ impl Replies {
             if let Slot::Missing { arrived_ns, .. } = slot {
                 *arrived_ns = now_ns;
             }
+        }
+    }
+
+    /// Counts the last request as if it had not waited: operators must not see their own questions in the percentiles.
+    pub(crate) fn exempt_last_from_timing(&mut self) {
+        if let Some(Slot::Missing { arrived_ns, .. }) = self.slots.back_mut() {
+            *arrived_ns = u64::MAX;
+        }
+    }
+
+    /// Labels the last request, if its reply is outstanding.
+    #[inline]
+    pub(crate) fn label_last(&mut self, new: RequestLabel) {
+        if let Some(Slot::Missing { label: label @ None, .. }) = self.slots.back_mut() {
+            *label = Some(u16::try_from(self.labels.insert(new)).expect("outstanding requests are bounded"));
+        }
+    }
+
+    /// The arrival and the label of an outstanding request.
+    #[inline]
+    pub(crate) fn labelled(&self, slot: u32) -> Option<(u64, &RequestLabel)> {
+        match *self.slots.get(slot.wrapping_sub(self.first_slot) as usize)? {
+            Slot::Missing { arrived_ns, label, .. } => Some((arrived_ns, &self.labels[label?.into()])),
+            Slot::Held { .. } => None,
         }
     }
 
@@ -159,7 +188,7 @@ impl Replies {
 
     #[inline]
     fn defer(&mut self, is_muted: bool) {
-        self.slots.push_back(Slot::Missing { arrived_ns: self.arrived_ns, is_muted });
+        self.slots.push_back(Slot::Missing { arrived_ns: self.arrived_ns, is_muted, label: None });
         self.outstanding += 1;
         self.deferred += 1;
         assert!(self.outstanding <= self.slots.len(), "every reply that is outstanding has its place");
@@ -182,7 +211,7 @@ impl Replies {
     pub fn fill(&mut self, slot: u32, write: impl FnOnce(&mut Vec<u8>) -> Reply) -> Option<Says> {
         let index = slot.wrapping_sub(self.first_slot) as usize;
         assert!(index < self.slots.len(), "a slot leaves only after it was filled");
-        let Slot::Missing { arrived_ns, is_muted } = self.slots[index] else { panic!("a slot is filled once") };
+        let Slot::Missing { arrived_ns, is_muted, label } = self.slots[index] else { panic!("a slot is filled once") };
         if index > 0 {
             self.maybe_close_gaps();
         }
@@ -200,6 +229,9 @@ impl Replies {
         assert!(self.outstanding > 0, "a slot that is filled was outstanding");
         self.outstanding -= 1;
         self.completed.add(arrived_ns, 1);
+        if let Some(label) = label {
+            self.labels.remove(label.into());
+        }
         if index > 0 {
             self.held_bytes += bytes;
             self.slots[index] = Slot::Held { start, bytes };
@@ -289,6 +321,9 @@ impl Replies {
         self.sending_bytes = self.output.len();
         if self.slots.is_empty() && self.held.capacity() > HELD_SLACK_BYTES {
             self.held = Vec::new();
+        }
+        if self.slots.is_empty() && self.labels.capacity() * size_of::<RequestLabel>() > HELD_SLACK_BYTES {
+            self.labels = slab::Slab::new();
         }
         std::mem::replace(&mut self.output, spare)
     }

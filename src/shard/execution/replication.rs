@@ -132,8 +132,14 @@ impl<D: Disk> Execution<D> {
     /// Passes an event to the protocol.
     pub fn tell(&mut self, core: &Core, event: Event<'_>) {
         let now = core.protocol_now();
-        let Replication { shard, effects, .. } = &mut self.replication;
+        let Replication { shard, effects, carried, .. } = &mut self.replication;
+        if core.tracer.is_recording() {
+            core.tracer.on_event(&event, core.precise_ns() / 1000);
+        }
         shard.handle(now, event, &mut self.store, &*core.cluster.view.routes, effects);
+        if core.tracer.is_recording() {
+            core.tracer.on_effects(effects, *carried, core.precise_ns() / 1000);
+        }
         self.carry_out_stores(now);
     }
 

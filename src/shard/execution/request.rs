@@ -73,10 +73,23 @@ pub enum ReplyTo {
     },
     /// Nowhere: no reply is wanted.
     Nobody,
+    /// A report for a survey of this core.
+    Survey {
+        /// Index of the survey.
+        survey: u32,
+        /// The part.
+        part: u32,
+    },
+    /// The trace of a command that runs on this core.
+    Trace {
+        /// Index of the trace.
+        number: u32,
+    },
 }
 
 const TOKEN_GATHER: u64 = 1 << 63;
 const TOKEN_WALK: u64 = 1 << 62;
+const TOKEN_SURVEY: u64 = TOKEN_GATHER | TOKEN_WALK;
 const TOKEN_NOBODY: u64 = u64::MAX;
 
 impl ReplyTo {
@@ -92,8 +105,13 @@ impl ReplyTo {
                 TOKEN_GATHER | u64::from(gather) << 32 | u64::from(part)
             }
             Self::Walk { walk } => TOKEN_WALK | u64::from(walk),
+            Self::Survey { survey, part } => TOKEN_SURVEY | u64::from(survey) << 32 | u64::from(part),
             Self::Nobody => TOKEN_NOBODY,
-            Self::Core { .. } | Self::Peer { .. } | Self::Emptying { .. } | Self::Rounds { .. } => {
+            Self::Core { .. }
+            | Self::Peer { .. }
+            | Self::Emptying { .. }
+            | Self::Rounds { .. }
+            | Self::Trace { .. } => {
                 unreachable!("a request is forwarded once: the core it reaches has what it is about")
             }
         }
@@ -102,11 +120,12 @@ impl ReplyTo {
     /// The inverse of [`ReplyTo::token`].
     pub fn from_token(token: u64) -> Self {
         let low = u32::try_from(token & u64::from(u32::MAX)).expect("masked");
-        let high = u32::try_from((token & !TOKEN_GATHER) >> 32).expect("shifted");
-        match token {
-            TOKEN_NOBODY => Self::Nobody,
-            _ if token & (TOKEN_GATHER | TOKEN_WALK) == TOKEN_WALK => Self::Walk { walk: low },
-            _ if token & TOKEN_GATHER != 0 => Self::Gather { gather: high, part: low },
+        let high = u32::try_from((token & !TOKEN_SURVEY) >> 32).expect("shifted");
+        match token & TOKEN_SURVEY {
+            _ if token == TOKEN_NOBODY => Self::Nobody,
+            TOKEN_SURVEY => Self::Survey { survey: high, part: low },
+            TOKEN_WALK => Self::Walk { walk: low },
+            TOKEN_GATHER => Self::Gather { gather: high, part: low },
             _ => Self::Session { session: high, slot: low },
         }
     }
@@ -262,6 +281,7 @@ mod tests {
             ReplyTo::Session { session: (1 << 30) - 1, slot: u32::MAX },
             ReplyTo::Gather { gather: 5, part: 9 },
             ReplyTo::Gather { gather: (1 << 30) - 1, part: u32::MAX },
+            ReplyTo::Survey { survey: 3, part: 4 },
             ReplyTo::Walk { walk: 0 },
             ReplyTo::Walk { walk: u32::MAX },
             ReplyTo::Nobody,

@@ -77,6 +77,16 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     fn check_and_route(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
+        if self.admit(row, args)
+            && (self.requester.client.transaction.is_none() || !self.takes_into_transaction(row, args))
+        {
+            self.route(row, args, known);
+        }
+    }
+
+    /// Checks a command, and notes a write for WAIT. Returns false if it has refused the command.
+    #[inline(always)]
+    pub(super) fn admit(&mut self, row: &'static Row, args: Args<'_>) -> bool {
         let Requester { client, promises: pending_acks, .. } = &mut *self.requester;
         client.last_command = row.name;
         client.last_served = row.command();
@@ -109,14 +119,18 @@ impl<D: Disk> Dispatch<'_, D> {
             let text = self.core.node.why_unowned();
             self.refuse(&text);
         } else {
-            let is_queued = client.transaction.is_some();
             if self.core.cluster.has_weaker_keyspace && row.writes() {
                 self.lower_guarantee(row, args);
             }
-            if !is_queued || !self.takes_into_transaction(row, args) {
-                self.route(row, args, known);
-            }
+            return true;
         }
+        false
+    }
+
+    /// Lowers the guarantee that WAIT reports to the quorums that a DYN command asks for.
+    pub(super) fn lower_guarantee_by_options(&mut self, row: &Row, args: Args<'_>) {
+        let command = row.command().expect("refused rows were answered");
+        self.requester.client.promised.lower_by_options(dynamo::options(command, args));
     }
 
     /// Lowers the guarantee that WAIT reports to that of a write's keyspaces.
@@ -153,8 +167,7 @@ impl<D: Disk> Dispatch<'_, D> {
                 _ => self.route_key(row, args, known.raw),
             },
             Route::Protocol => {
-                let command = row.command().expect("refused rows were answered");
-                self.requester.client.promised.lower_by_options(dynamo::options(command, args));
+                self.lower_guarantee_by_options(row, args);
                 self.route_key(row, args, known.raw);
             }
             Route::Session => self.answer(row, args),
@@ -170,6 +183,7 @@ impl<D: Disk> Dispatch<'_, D> {
             }
             Route::Range => self.route_range(row, args),
             Route::Replica => self.route_to_replica(row, args),
+            Route::Report => unreachable!("no name resolves to its row"),
             Route::Slot => match slot::parse(args[2]) {
                 Ok(slot) => self.route_slot(row, slot::partition(slot, self.core.map.partitions()), args),
                 Err(text) => self.refuse(text),
@@ -487,6 +501,7 @@ impl<D: Disk> Dispatch<'_, D> {
             }
             Answer::Operate(request) => self.operate(request),
             Answer::ChangeUsers(change) => self.change_users(change),
+            Answer::Survey => self.route_survey(row, args),
             Answer::Shutdown => {
                 let client = &self.requester.client;
                 tracing::info!(client = client.id, peer = %client.peer, "SHUTDOWN was asked for");

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::mesh;
 use crate::commands::table::{self, Row};
-use crate::commands::{Args, blocking};
+use crate::commands::{Args, blocking, survey};
 use crate::limits;
 use crate::shard::execution::request::{ReplyTo, Request};
 
@@ -30,7 +30,7 @@ impl<'a> Forwarded<'a> {
         let args: SmallVec<[&[u8]; 6]> =
             parser.arguments_in(bytes).expect("another core sends no inline command").collect();
         let row = table::resolve(args[0], args.get(1).copied()).unwrap_or_else(|_| {
-            let mut internal = [table::unit(), blocking::signal_row()].into_iter();
+            let mut internal = [table::unit(), blocking::signal_row(), survey::report_row()].into_iter();
             internal.find(|row| row.name.as_bytes() == args[0]).expect("another core sends known commands")
         });
         // A part of a command on all keys may name its partitions in one more argument.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | PUBLISH, SPUBLISH, SCRIPT FLUSH, and an EXEC with one of them | all but PUBLISH and SPUBLISH |
 //! | a plain write, and an EXEC that writes | exact commands, deletes, and an EXEC that writes |
-//! | any, with strict order | all |
+//! | DYN.TRACE; any, with strict order | all |
 //!
 //! A plain write does not wait here for exact commands on its own key: the key queue puts it behind them, and ends a
 //! CASPaxos round early that cannot succeed.
@@ -36,18 +36,22 @@ struct Needs {
     commands: bool,
     /// The barrier behind exact commands.
     exact: bool,
+    /// The barrier behind all commands.
+    all: bool,
 }
 
 impl Needs {
     fn of(row: &Row, args: Args<'_>, client: &ClientState) -> Self {
         if row.command() != Some(Command::Exec) {
             let is_plain_write = row.access_class(args) == Some(Access::Overwrite) || is_versioned_write(row);
-            return Self { window: publishes(row), commands: follows_all(row), exact: is_plain_write };
+            let all = row.command() == Some(Command::DynTrace);
+            return Self { window: publishes(row), commands: follows_all(row), exact: is_plain_write, all };
         }
         queued(client).fold(Self::default(), |needs, row| Self {
             window: needs.window || publishes(row),
             commands: needs.commands || follows_all(row),
             exact: needs.exact || may_write(row),
+            all: false,
         })
     }
 }
@@ -125,7 +129,13 @@ impl<D: Disk> Dispatch<'_, D> {
             mesh_sent: self.core.counts.get(Metric::MeshSent),
         };
         self.run(args, known);
-        if self.requester.replies.outstanding() > before.outstanding && !self.has_run_at_once(row, before) {
+        let is_deferred = self.requester.replies.outstanding() > before.outstanding;
+        if is_deferred {
+            self.label_deferred(row, args);
+        } else if let Some(duration_ns) = self.core.slow_duration_ns(self.requester.replies.arrived_ns) {
+            self.note_slow(row, args, duration_ns);
+        }
+        if is_deferred && !self.has_run_at_once(row, before) {
             let is_exact = is_writing_exec
                 || matches!(row.access_class(args), Some(Access::Exact | Access::Merge | Access::Delete));
             self.raise_barriers(row, before);
@@ -145,7 +155,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let Requester { client, replies, barriers, .. } = &*self.requester;
         // Each of these barriers is at or behind the next.
         let barrier = match needs {
-            _ if self.order() == CommandOrder::Strict => Some(barriers.any),
+            _ if needs.all || self.order() == CommandOrder::Strict => Some(barriers.any),
             Needs { commands: true, .. } => Some(barriers.command),
             Needs { exact: true, .. } if is_exact_key(barriers, client, key) => Some(barriers.exact_on_other_keys),
             Needs { exact: true, .. } => Some(barriers.exact),

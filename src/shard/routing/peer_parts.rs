@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_net::resp::{Parser, writer};
+use annulus_net::resp::{Parser, Protocol, writer};
 
 use super::flow_control::{self, Windows};
 use super::mesh::RequestFlags;
@@ -103,11 +103,30 @@ impl PeerParts {
         (flags, args): (RequestFlags, Args<'_>),
         to: ReplyTo,
     ) {
-        assert_ne!(peer.node, core.cluster.view.own, "cores of this node are asked through the mesh");
         let least = if takes_long(command) { limits::REMOTE_KEYS_WITHIN } else { Duration::ZERO };
         let since_us = core.now_us();
         let deadline_us = since_us + core.timeout_us().max(u64::try_from(least.as_micros()).expect("seconds"));
-        let token = self.asked.insert(Given { peer, to, expected, since_us, deadline_us });
+        self.give(core, links, Given { peer, to, expected, since_us, deadline_us }, flags, args);
+    }
+
+    /// As [`PeerParts::ask`], for the question of a survey.
+    pub(super) fn ask_for_report(
+        &mut self,
+        core: &Core,
+        links: &mut Links,
+        peer: PeerCore,
+        args: Args<'_>,
+        to: ReplyTo,
+    ) {
+        let since_us = core.now_us();
+        let deadline_us = since_us + limits::REPORT_WITHIN.as_micros() as u64 + core.round_trip_us;
+        let given = Given { peer, to, expected: Expected::Key, since_us, deadline_us };
+        self.give(core, links, given, RequestFlags::new(Protocol::Resp2, 0), args);
+    }
+
+    fn give(&mut self, core: &Core, links: &mut Links, given: Given, flags: RequestFlags, args: Args<'_>) {
+        assert_ne!(given.peer.node, core.cluster.view.own, "cores of this node are asked through the mesh");
+        let (peer, token) = (given.peer, self.asked.insert(given));
         self.message.clear();
         remote::encode_command(&mut self.message, token, flags, args);
         // An unreachable node is reported lost at the end of the iteration. On a full link the part times out early.

@@ -9,6 +9,7 @@
 //! * `new_keys`: the rounds of MSETNX.
 //! * `combine`: commands that read several keys, such as SINTER.
 //! * `pop`: pops from the first of several keys, and blocking pops.
+//! * `trace`: the one round of DYN.TRACE.
 //!
 //! Invariant: a command that has begun completes all its rounds, even if its client disconnects. The client's next
 //! command waits for that, unless the command has only one round.
@@ -16,6 +17,7 @@
 mod combine;
 mod new_keys;
 pub(in crate::shard) mod pop;
+mod trace;
 mod transaction;
 
 use annulus_engine::Disk;
@@ -58,6 +60,7 @@ enum Job {
     NewKeys(NewKeys),
     Combine(Combine),
     Pop(Pop),
+    Trace,
 }
 
 /// The step after a round.
@@ -104,12 +107,13 @@ impl Routing {
 }
 
 impl<D: Disk> Dispatch<'_, D> {
-    /// EXEC, WATCH or MSETNX.
+    /// EXEC, WATCH, MSETNX or DYN.TRACE.
     pub(super) fn route_rounds(&mut self, row: &'static Row, args: Args<'_>) {
         match row.command() {
             Some(Command::Exec) => self.exec(),
             Some(Command::Watch) => self.watch(row, args),
             Some(Command::MSetNx) => self.set_new_keys(row, args),
+            Some(Command::DynTrace) => self.trace(row, args),
             other => unreachable!("{other:?} has no rounds"),
         }
     }
@@ -131,6 +135,12 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Begins a command. With `holds_client` the client's next command waits for its end.
     fn begin_rounds(&mut self, job: Job, first: &[Unit], holds_client: bool) {
+        let number = self.add_job(job, holds_client);
+        self.begin_round(number, first);
+    }
+
+    /// Reserves a command's reply slot, and returns the command's index.
+    fn add_job(&mut self, job: Job, holds_client: bool) -> u32 {
         let requester = &mut *self.requester;
         let mut reply_as = requester.client.reply_as();
         // Attributes belong to whole replies.
@@ -138,8 +148,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let (session, slot, is_muted) = (requester.index, requester.replies.reserve(), requester.client.is_muted());
         assert!(requester.alone.is_none(), "a client that is held runs no command");
         requester.alone = holds_client.then_some(Alone::Runs);
-        let number = self.routing.rounds.insert(Rounds { session, slot, is_muted, reply_as, job });
-        self.begin_round(number, first);
+        self.routing.rounds.insert(Rounds { session, slot, is_muted, reply_as, job })
     }
 
     fn begin_round(&mut self, number: u32, units: &[Unit]) {
@@ -174,6 +183,7 @@ impl<D: Disk> Dispatch<'_, D> {
             Job::Transaction(plan) => plan.next(replies, &mut self.requester.client),
             Job::NewKeys(keys) => keys.next(&replies),
             Job::Combine(combine) => combine.next(self.core, &replies),
+            Job::Trace => trace::end(&replies[0]),
             Job::Pop(_) => self.continue_pop(number, &replies),
         };
         let ending = match next {

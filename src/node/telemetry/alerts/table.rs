@@ -231,7 +231,7 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
             words: "has a rate above 0.8",
         },
         minutes: 10,
-        action: "on one core: look for a [hot key](monitoring.md#hot-keys); on all: add nodes",
+        action: "on one core: look for a [hot key](diagnosis.md#hot-keys); on all: add nodes",
     },
     Alert {
         name: "Stalls",

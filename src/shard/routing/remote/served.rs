@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use super::step_end;
 use crate::commands::table::{self, Command, Route, Row};
-use crate::commands::{Args, scan_options};
+use crate::commands::{Args, scan_options, survey};
 use crate::limits;
 use crate::node::slot;
 use crate::node::view::coverage::{CursorForm, PartitionSet, Position};
@@ -60,6 +60,11 @@ pub fn check<'a>(
         None => return Err("ERR another node sent an inline command"),
     };
     let name = *args.first().ok_or("ERR another node sent an empty command")?;
+    let report = survey::report_row();
+    if name == report.name.as_bytes() && report.check_arity(args.len()) {
+        // Its part checks its own arguments.
+        return Ok(Part { row: report, args });
+    }
     let row = table::resolve(name, args.get(1).copied()).map_err(|_| "ERR another node sent an unknown command")?;
     let is_listing = matches!(row.command(), Some(Command::DbSize | Command::RandomKey | Command::Keys));
     if is_listing && row.check_arity(args.len() - 1) {

@@ -92,7 +92,7 @@ impl World {
     }
 
     /// Takes the images to which a rollback may return, and lets the peers witness later writes.
-    fn prepare_rollback(&mut self) -> Result<(), Violation> {
+    pub(super) fn prepare_rollback(&mut self) -> Result<(), Violation> {
         if !self.shape.kinds.contains(&Kind::Rollback) {
             return Ok(());
         }

@@ -1,0 +1,29 @@
+//! Surveys beside an older member and stale replicas. `tests/sim` has them on whole nodes.
+
+use super::nodes::Fleet;
+
+#[test]
+fn an_older_member_is_named_and_is_a_bare_round_trip_in_a_trace() {
+    let mut fleet = Fleet::new(3, 2);
+    fleet.old = Some(2);
+    fleet.publish();
+    let at = (0, fleet.nodes[0].connect(0));
+    let said = fleet.ask(at, "DYN.CONSISTENCY W 3; DYN.ADMIN SLOW; DYN.TRACE SET k v");
+    assert!(said[1].ends_with("|missing|*1|*4|$4|node|$12|000000000003|$5|state|$5|older|"), "{said:?}");
+    assert_eq!((said[2].matches("|write|").count(), said[2].matches("|remote_us|:").count()), (2, 1), "{said:?}");
+    assert!(fleet.nodes.iter().flat_map(|node| &node.cores).all(|core| !core.shard.core.tracer.is_recording()));
+}
+
+#[test]
+fn looking_at_a_key_repairs_nothing() {
+    let mut fleet = Fleet::new(3, 1);
+    let at = (0, fleet.nodes[0].connect(0));
+    let (now_ms, partition) =
+        (fleet.nodes[1].now.unix_ms, crate::node::slot::partition(crate::node::slot::of_key(b"k"), 1024));
+    let engine = fleet.nodes[1].cores[0].shard.engine();
+    engine.put(&engine.key(b"k", partition), b"only here", 0, now_ms).unwrap();
+    for _ in 0..2 {
+        let said = fleet.ask(at, "DYN.ADMIN KEY k").remove(0);
+        assert!(said.contains("|agree|:0|") && said.matches("only here").count() == 1, "{said}");
+    }
+}
