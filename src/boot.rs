@@ -34,7 +34,6 @@ use crate::node::files::snapshot::Desk;
 use crate::node::reload::SharedSecrets;
 use crate::node::shared::control_inbox::{self, ControlInbox};
 use crate::node::shared::startup::Startup;
-use crate::node::telemetry::http;
 use crate::node::telemetry::logging::{self, panics};
 use crate::node::{Node, Phase};
 use crate::node_meta::{Loss, NodeMeta, SharedMeta};
@@ -134,7 +133,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
         Loading::start(std::iter::once(&base).chain(&cores), &config, &health.startup, &security).map(Arc::new);
     let loading =
         loading.map_err(|error| BootError::System(format!("clients cannot be answered while loading: {error}")))?;
-    let http = http::start(config.http, Arc::clone(&health)).map_err(|error| BootError::System(error.to_string()))?;
+    let http = health.serve(&config, &security).map_err(|error| BootError::System(error.to_string()))?;
     let (meta_file, mut meta, migrate_from) =
         identify(&config, secrets.as_ref(), &peers::introducer(secrets.as_ref(), &config), &health.startup)?;
     let meta_file = Arc::new(Mutex::new((meta_file, meta.clone())));

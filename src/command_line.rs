@@ -206,9 +206,15 @@ struct NodeFlags {
     /// Size of the write-ahead log [default: 5 % of the live bytes, at least 256mb]
     #[arg(long, value_name = "BYTES")]
     hot_log_bytes: Option<String>,
-    /// Address of health and metrics [default: 127.0.0.1, client port plus 2000]
+    /// Address of health, metrics and the console [default: 127.0.0.1, client port plus 2000]
     #[arg(long, value_name = "HOST:PORT|off")]
     http: Option<String>,
+    /// The web console; beyond loopback, on needs TLS and a password [default: on]
+    #[arg(long, value_name = "on|off|insecure")]
+    console: Option<String>,
+    /// Further host names under which browsers reach the console, with commas
+    #[arg(long, value_name = "HOSTS")]
+    console_hosts: Option<String>,
     /// Name or address that cluster clients are given [default: the address they reached]
     #[arg(long, value_name = "HOST")]
     announce_host: Option<String>,
@@ -531,6 +537,8 @@ impl NodeFlags {
             ("maxmemory-policy", self.maxmemory_policy),
             ("hot-log-bytes", self.hot_log_bytes),
             ("http", self.http),
+            ("console", self.console),
+            ("console-hosts", self.console_hosts),
             ("announce-host", self.announce_host),
             ("announce-port", self.announce_port),
             ("cluster", self.cluster),

@@ -56,7 +56,6 @@ pub(crate) mod in_node {
     pub use crate::node::telemetry::control_counts;
     pub use crate::node::telemetry::core_facts;
     pub use crate::node::telemetry::databases;
-    pub use crate::node::telemetry::http;
     pub use crate::node::telemetry::latency;
     pub use crate::node::telemetry::logging;
     pub use crate::node::telemetry::metrics;
@@ -66,6 +65,13 @@ pub(crate) mod in_node {
     pub use crate::node::view::coverage;
     pub use crate::node::view::quorums;
     pub use crate::node::view::topology;
+
+    /// Health and metrics over HTTP.
+    pub mod http {
+        pub use crate::console::health::{SILENCE_MAX_MS, Status, start};
+        pub use crate::console::limits::{CONNECTIONS_MAX, EXCHANGE_MAX};
+        pub use crate::console::server::HttpServer;
+    }
 
     /// Now [`crate::node::shared::subscriptions`].
     pub mod audience {

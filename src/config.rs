@@ -9,6 +9,7 @@
 
 pub(crate) mod backup;
 mod cluster;
+mod console;
 pub mod cores;
 mod environment;
 mod eviction;
@@ -42,6 +43,7 @@ pub use runtime::{LogLevel, OutputLimit, RuntimeConfig};
 pub use source::{ConfigError, Origin, Raw, Sources};
 
 use backup::BackupConfig;
+use console::ConsoleConfig;
 use limits::ConfigLimits as Limits;
 use security::SecurityConfig;
 
@@ -90,7 +92,7 @@ pub struct Config {
     pub maxmemory_policy: MaxmemoryPolicy,
     /// Size of the hot log; `None` = chosen from the live bytes, see [`Config::hot_log_bytes_per_core`].
     pub hot_log_bytes: Option<u64>,
-    /// Where health and metrics are served; `None` = nowhere.
+    /// Where health, metrics and the console are served; `None` = nowhere.
     pub http: Option<SocketAddr>,
     /// Allows listening beyond loopback without a password.
     pub insecure: bool,
@@ -122,6 +124,7 @@ pub struct Config {
     pub runtime: RuntimeConfig,
     pub(crate) security: SecurityConfig,
     pub(crate) backup: BackupConfig,
+    pub(crate) console: ConsoleConfig,
     /// Where each key was given, for the listing; sorted by key.
     origins: Vec<(&'static str, Origin)>,
 }
@@ -174,6 +177,7 @@ impl Config {
             runtime: RuntimeConfig::build(sources)?,
             security: SecurityConfig::build(sources)?,
             backup: BackupConfig::build(sources)?,
+            console: ConsoleConfig::build(sources)?,
             origins: keys::KEYS.iter().map(|key| (key.name, sources.origin(key.name))).collect(),
         };
         config.validate(sources)?;

@@ -11,9 +11,10 @@
 //! | [`control`] | the control plane's thread: runs the node's protocol and carries out its effects |
 //! | [`mod@env`] | a core's runtime: executor, io_uring, disk and clock. No other module names them |
 //! | [`shard`] | per-core state: clients, routing, execution |
+//! | `console` | the HTTP port: health, metrics and the web console |
 //! | `backup` | scheduled backups: threads beside the cores, which read as a client |
 //! | [`commands`] | command handlers; one row per command, one file per family |
-//! | [`node`] | per-node state: identity, cluster view, metrics, HTTP, logging, snapshots |
+//! | [`node`] | per-node state: identity, cluster view, metrics, logging, snapshots |
 //! | [`peers`] | frames and links to the cores of other nodes; messages are opaque to it |
 //! | [`config`], [`limits`] | the typed configuration, and all fixed limits |
 //!
@@ -27,6 +28,7 @@ pub mod command_line;
 pub mod commands;
 mod compat;
 pub mod config;
+mod console;
 pub mod control;
 pub mod env;
 pub mod limits;

@@ -501,6 +501,7 @@ impl<D: Disk> Shard<D> {
             | CoreEvent::EncryptedPeerConnected { .. }
             | CoreEvent::ClientNegotiated { .. }
             | CoreEvent::InternalClient(_)
+            | CoreEvent::ConsoleClient { .. }
             | CoreEvent::ClientAdmitted(_) => unreachable!("the driver takes its socket first"),
             CoreEvent::CloseClient(id) => self.displace_client(id),
             CoreEvent::DialFailed { peer, why, is_refused } => {

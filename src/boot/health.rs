@@ -3,8 +3,12 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
+use super::security::Security;
+use crate::config::Config;
+use crate::console::health::Status;
+use crate::console::node_site::NodeSite;
+use crate::console::server::HttpServer;
 use crate::node::shared::startup::Startup;
-use crate::node::telemetry::http::Status;
 use crate::node::telemetry::metrics::NodeMetrics;
 use crate::node::{Node, Phase};
 
@@ -12,7 +16,7 @@ use crate::node::{Node, Phase};
 #[derive(Debug)]
 pub(super) struct Health {
     /// Set once the identity is known.
-    pub node: OnceLock<Arc<Node>>,
+    pub node: Arc<OnceLock<Arc<Node>>>,
     /// The metrics of its cores, whether they run yet or not.
     pub metrics: Arc<NodeMetrics>,
     /// The status until the node is ready.
@@ -23,7 +27,12 @@ impl Health {
     /// The initial health of a node with `cores` cores.
     pub fn new(cores: u16) -> Arc<Self> {
         let metrics = NodeMetrics::new(cores);
-        Arc::new(Self { node: OnceLock::new(), metrics, startup: Arc::default() })
+        Arc::new(Self { node: Arc::default(), metrics, startup: Arc::default() })
+    }
+
+    /// Opens the HTTP port, unless it is off.
+    pub fn serve(self: &Arc<Self>, config: &Config, security: &Security) -> std::io::Result<Option<HttpServer>> {
+        NodeSite::new(config, security.tls.clone(), self.clone(), Arc::clone(&self.node)).start()
     }
 }
 

@@ -21,7 +21,7 @@ const USERS_POLL: Duration = Duration::from_millis(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Security {
-    tls: Option<Arc<ClientTls>>,
+    pub(super) tls: Option<Arc<ClientTls>>,
     users: Arc<SharedUsers>,
 }
 

@@ -9,7 +9,6 @@ mod client;
 mod credentials;
 mod table;
 mod top;
-mod value;
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -21,11 +20,11 @@ use std::time::Duration;
 use annulus_net::resp::reader::ReplyError;
 
 use crate::config::text_file;
+use crate::console::value::{self, Value};
 pub(crate) use client::open_stream;
 use client::{ANSWER_TIMEOUT, CHECK_TIMEOUT, Client};
 pub use credentials::Credentials;
 pub use top::Top;
-use value::Value;
 
 /// The variable that holds the password when no file is named.
 pub const PASSWORD_VARIABLE: &str = "ANNULUS_PASSWORD";

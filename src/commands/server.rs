@@ -56,6 +56,9 @@ pub fn config_set_part<D: Disk>(part: &mut CorePart<'_, D>, args: Args<'_>) {
     let pairs = pairs(args).expect("checked before it was sent to the cores");
     match parameters::set(&part.node.config, part.runtime, &pairs) {
         Ok(changed) => {
+            if changed.requirepass != part.runtime.requirepass {
+                part.node.users.note_requirepass_change();
+            }
             *part.runtime = changed;
             part.slowlog.set_entries_max(part.runtime.slowlog_entries_max as usize);
             ok(part.out);

@@ -71,6 +71,8 @@ maxmemory-policy = "noeviction"
 memory-limit = "2gb"
 hot-log-bytes = "512 MiB"
 http = "off"
+console = "insecure"
+console-hosts = ["db", "db.example.org"]
 insecure = false
 requirepass = "secret"
 maxclients = 20
@@ -467,4 +469,25 @@ fn values_as_people_write_them() {
 fn quotes_of_word_processors_are_named() {
     let error = Sources::parse("f", "cache = 1\nlisten = “127.0.0.1:7379”\n").unwrap_err().to_string();
     assert!(error.contains("f:2") && error.contains('“'), "{error}");
+}
+
+#[test]
+fn beyond_loopback_the_console_needs_tls_and_a_password() {
+    let (open, tls) = ("http = \"0.0.0.0:9379\"\n", "tls-cert-file = \"/c\"\ntls-key-file = \"/k\"\n");
+    // Plain connections pass; encrypted ones pass; a password is needed.
+    for (file, expected) in [
+        (String::new(), [true, true, false]),
+        (tls.to_owned(), [true, true, false]),
+        (format!("{open}insecure = true"), [false, true, true]),
+        (format!("{open}{tls}"), [false, true, true]),
+        (format!("{open}console = \"insecure\""), [true, true, false]),
+        (format!("{tls}console = \"off\""), [false, false, false]),
+    ] {
+        let config = from_file(&file).unwrap();
+        let passes = |is_encrypted| config.console_refusal(is_encrypted).is_none();
+        assert_eq!([passes(false), passes(true), config.is_console_guarded()], expected, "{file}");
+    }
+    for bad in ["console = \"yes\"", "console-hosts = [\"db:9379\"]", "console-hosts = \"*\""] {
+        assert!(from_file(bad).is_err(), "{bad}");
+    }
 }

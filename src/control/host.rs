@@ -14,12 +14,12 @@ use annulus_cluster::data_plane::event::Now;
 use annulus_cluster::rebalance::replica_states::ReplicaStates;
 
 use super::names::{self, Answer, Names, Wanted};
+use crate::console::health::SILENCE_MAX_MS;
 use crate::env::driver;
 use crate::node::files::members_file;
 use crate::node::files::replica_states_file::{self, HoldingsError};
 use crate::node::files::users_file::{self, StoredUsers};
 use crate::node::files::watermarks_file;
-use crate::node::telemetry::http;
 use crate::node::{Node, Phase};
 use crate::peers::core_inbox::CoreEvent;
 
@@ -159,7 +159,7 @@ impl Host for SystemHost {
     }
 
     fn has_hanging_core(&self) -> bool {
-        self.node.phase() == Phase::Ready && self.node.metrics.silence_ms().any(|ms| ms >= http::SILENCE_MAX_MS)
+        self.node.phase() == Phase::Ready && self.node.metrics.silence_ms().any(|ms| ms >= SILENCE_MAX_MS)
     }
 
     fn tell_core(&mut self, core: u16, event: CoreEvent) -> Result<(), CoreEvent> {

@@ -370,6 +370,9 @@ impl Driver {
                 CoreEvent::ClientNegotiated { listener, peer, result } => self.on_negotiated(listener, peer, result),
                 CoreEvent::ClientAdmitted(client) => self.adopt(client),
                 CoreEvent::InternalClient(socket) => self.adopt_internal(socket),
+                CoreEvent::ConsoleClient { socket, addresses, is_encrypted } => {
+                    self.adopt_console(socket, addresses, is_encrypted)
+                }
                 other => self.shard.on_core_event(other),
             }
         }

@@ -1,4 +1,4 @@
-//! Metrics, latency histograms, logging and the HTTP endpoints.
+//! Metrics, latency histograms and logging.
 
 pub mod alerts;
 pub mod control_counts;
@@ -6,7 +6,6 @@ pub mod core_facts;
 pub(crate) mod dashboard;
 pub mod databases;
 pub(crate) mod hot_keys;
-pub mod http;
 pub(crate) mod keyspaces;
 pub mod latency;
 pub(crate) mod load_history;

@@ -150,6 +150,15 @@ pub enum CoreEvent {
     CloseClient(u64),
     /// A thread of this node is a client on the other end of this socket pair. It needs no login.
     InternalClient(OwnedFd),
+    /// The console is a client on behalf of a browser. It logs in like any other client.
+    ConsoleClient {
+        /// One end of a socket pair, non-blocking.
+        socket: OwnedFd,
+        /// The browser's address, and that of the HTTP port.
+        addresses: (SocketAddr, SocketAddr),
+        /// Whether the browser uses HTTPS.
+        is_encrypted: bool,
+    },
 }
 
 /// The sending end; every thread has its own.

@@ -3,6 +3,7 @@
 //! Invariant: a client's next command is checked against the users that were published when its iteration began.
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_engine::Disk;
@@ -125,6 +126,8 @@ impl<D: Disk> Shard<D> {
             let logins = denials[DenialReason::Auth as usize];
             core.counts.set(Metric::LoginsFailed, logins);
             core.counts.set(Metric::CommandsDenied, denials.iter().sum::<u64>() - logins);
+            core.counts.set(Metric::ConsoleRequests, core.node.metrics.console_requests.load(Ordering::Relaxed));
+            core.counts.set(Metric::ConsoleRefusals, core.node.metrics.console_refusals.load(Ordering::Relaxed));
             let days = core.node.tls.as_ref().map(|tls| tls.days_left((core.now.unix_ms / 1000).cast_signed()));
             core.counts.set(Metric::TlsCertificateDays, days.unwrap_or(0));
             core.counts.set(Metric::TlsCertificates, days.is_some().into());

@@ -15,11 +15,11 @@ use support::{TIMEOUT, wait_until};
 
 use crate::relayed_cluster::write_secret;
 
-fn authority() -> SelfSignedAuthority {
+pub(crate) fn authority() -> SelfSignedAuthority {
     SelfSignedAuthority::generate().expect("there are random bytes")
 }
 
-fn issue(authority: &SelfSignedAuthority, name: &str) -> PemPair {
+pub(crate) fn issue(authority: &SelfSignedAuthority, name: &str) -> PemPair {
     authority.issue(&[name]).expect("there are random bytes")
 }
 
@@ -35,7 +35,7 @@ fn with_flags(options: Options, directory: &Path, flags: &str) -> Options {
         .fold(options, |options, flag| options.argument(&flag.replace('@', &directory.display().to_string())))
 }
 
-fn options(directory: &Directory, authority: &SelfSignedAuthority, flags: &str) -> Options {
+pub(crate) fn options(directory: &Directory, authority: &SelfSignedAuthority, flags: &str) -> Options {
     install(directory.path(), &issue(authority, "127.0.0.1"));
     write_secret(&directory.path().join("ca.crt"), &authority.certificate());
     with_flags(
@@ -45,7 +45,7 @@ fn options(directory: &Directory, authority: &SelfSignedAuthority, flags: &str) 
     )
 }
 
-fn connect(port: u16, authority: &SelfSignedAuthority, own: Option<&PemPair>) -> std::io::Result<Stream> {
+pub(crate) fn connect(port: u16, authority: &SelfSignedAuthority, own: Option<&PemPair>) -> std::io::Result<Stream> {
     let socket = TcpStream::connect(("127.0.0.1", port))?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     let own = own.map(|own| CertificateChain::parse(&own.certificate, &own.key).expect("it is valid"));

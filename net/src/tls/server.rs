@@ -62,6 +62,11 @@ impl ServerSettings {
         config.send_tls13_tickets = 1;
         Ok(Self { config: Arc::new(config), allows_plain })
     }
+
+    /// The same certificate and client authentication, for a server that drives rustls itself.
+    pub fn rustls_config(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.config)
+    }
 }
 
 /// A new client, until it is known to be plain or has completed its TLS handshake.

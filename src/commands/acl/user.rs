@@ -107,7 +107,7 @@ pub(crate) struct User {
     pub(crate) id: UserId,
     pub(super) version: UserVersion,
     pub(super) is_enabled: bool,
-    pub(super) has_nopass: bool,
+    pub(crate) has_nopass: bool,
     /// Redis' flag for RESTORE. It is only shown: every payload is checked.
     skips_sanitizing: bool,
     passwords: Vec<PasswordHash>,

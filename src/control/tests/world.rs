@@ -435,6 +435,7 @@ impl Cores {
                 | CoreEvent::ClientNegotiated { .. }
                 | CoreEvent::ClientAdmitted(_)
                 | CoreEvent::InternalClient(_)
+                | CoreEvent::ConsoleClient { .. }
                 | CoreEvent::CloseClient(_)
                 | CoreEvent::DialFailed { .. }
                 | CoreEvent::RefuseWrites => {

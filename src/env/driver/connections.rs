@@ -120,6 +120,17 @@ impl Driver {
         }
     }
 
+    /// Adopts a session of the console. `maxclients` does not refuse it either, so operators can look at a full node.
+    pub(super) fn adopt_console(&mut self, socket: OwnedFd, addresses: (SocketAddr, SocketAddr), is_encrypted: bool) {
+        if self.node.phase() == Phase::Ready && self.node.add_client(self.core, u64::MAX) {
+            let connection = self.transport.adopt(&mut self.ring, socket, None);
+            self.shard.on_connected(connection, addresses);
+            if is_encrypted {
+                self.shard.on_encrypted(connection, None);
+            }
+        }
+    }
+
     pub(super) fn adopt_peer(&mut self, connected: Connected, link: Negotiated) {
         let connection = self.transport.adopt(&mut self.ring, link.socket, link.session);
         self.shard.on_peer_connected(connection, connected);

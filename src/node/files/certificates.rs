@@ -160,7 +160,11 @@ impl ClientTls {
         socket: OwnedFd,
         report: impl FnOnce(Result<Negotiated, HandshakeFailure>) + Send + 'static,
     ) {
-        let settings = self.in_force().settings.clone();
-        self.pool.begin(socket, settings, report);
+        self.pool.begin(socket, self.settings(), report);
+    }
+
+    /// The settings for a new connection.
+    pub(crate) fn settings(&self) -> ServerSettings {
+        self.in_force().settings.clone()
     }
 }

@@ -129,6 +129,7 @@ pub struct SharedUsers {
     version: AtomicU64,
     published: Mutex<Arc<PublishedUsers>>,
     are_awaited: AtomicBool,
+    requirepass_changes: AtomicU64,
     log: Mutex<DenialLog>,
 }
 
@@ -162,6 +163,15 @@ impl SharedUsers {
 
     pub(crate) fn set_awaited(&self, are_awaited: bool) {
         self.are_awaited.store(are_awaited, Ordering::Release);
+    }
+
+    /// Grows whenever a core adopts another `requirepass`.
+    pub(crate) fn requirepass_changes(&self) -> u64 {
+        self.requirepass_changes.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn note_requirepass_change(&self) {
+        self.requirepass_changes.fetch_add(1, Ordering::AcqRel);
     }
 
     pub(crate) fn log(&self) -> MutexGuard<'_, DenialLog> {

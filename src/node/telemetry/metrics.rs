@@ -45,6 +45,9 @@ pub struct NodeMetrics {
     pub(crate) keyspaces: KeyspaceTotals,
     /// The ordered indexes of each core.
     pub(crate) ordered_indexes: OrderedIndexReports,
+    /// The HTTP thread counts these two, and core 0 publishes them.
+    pub(crate) console_requests: AtomicU64,
+    pub(crate) console_refusals: AtomicU64,
 }
 
 /// One core's published numbers. Aligned so that no two cores share a cache line, nor a pair that is fetched together.
@@ -82,6 +85,8 @@ impl NodeMetrics {
             rates: Rates::default(),
             keyspaces: KeyspaceTotals::default(),
             ordered_indexes: OrderedIndexReports::default(),
+            console_requests: AtomicU64::new(0),
+            console_refusals: AtomicU64::new(0),
         })
     }
 

@@ -66,6 +66,8 @@ metrics! {
     Gauge TlsCertificates "tls_certificates" "1 with TLS for clients, on core 0";
     Counter LoginsFailed "logins_failed" "Logins with a wrong password, or as an unknown or disabled user, on core 0";
     Counter CommandsDenied "commands_denied" "Commands that their user may not run, on core 0";
+    Counter ConsoleRequests "console_requests" "HTTP requests to the console, on core 0";
+    Counter ConsoleRefusals "console_refusals" "Requests to the console that got an HTTP error status, on core 0";
     Gauge BackupAgeSeconds "backup_age_seconds" "Age of the newest backup, or else of the process, on core 0; 0 without `backup-to`";
     Gauge BackupIntervalSeconds "backup_interval_seconds" "`backup-every`, on core 0; 0 without a schedule";
     Counter BackupsFailed "backups_failed" "Backup runs of this node that failed, on core 0";

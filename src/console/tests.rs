@@ -1,10 +1,14 @@
 //! Real connections on loopback.
 
-use std::io::{Read, Write};
-use std::sync::Mutex;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
-use super::*;
-use crate::node::telemetry::metrics::CoreCounts;
+use super::health::{live, ready};
+use crate::http::{CONNECTIONS_MAX, EXCHANGE_MAX, HttpServer, Status};
+use crate::node::Phase;
+use crate::node::telemetry::metrics::{CoreCounts, Metric, NodeMetrics};
 
 #[derive(Debug)]
 struct Health {
@@ -112,19 +116,19 @@ fn metrics_and_refusals() {
 #[test]
 fn large_and_slow_requests_are_cut_off() {
     let (_, _, server) = start();
-    let large = format!("GET / HTTP/1.1\r\nX: {}", "x".repeat(8 * 1024 - 19));
-    assert_eq!(large.len(), 8 * 1024);
+    let large = format!("GET / HTTP/1.1\r\nX: {}", "x".repeat(8 * 1024 - 18));
+    assert_eq!(large.len(), 8 * 1024 + 1);
     assert_eq!(status(&send(&server, &large)), "431");
     let begun = Instant::now();
-    assert_eq!(status(&send(&server, "GET / HTT")), "408");
+    assert_eq!(send(&server, "GET / HTT"), "");
     assert!(begun.elapsed() < EXCHANGE_MAX + Duration::from_secs(1));
 }
 
 #[test]
-fn idle_connections_fail_no_health_check_and_stopping_waits_for_them() {
+fn idle_connections_fail_no_health_check_and_stopping_closes_them() {
     let (_, _, server) = start();
     let idle: Vec<TcpStream> =
-        (0..4 * CONNECTIONS_MAX).map(|_| TcpStream::connect(server.address()).unwrap()).collect();
+        (0..CONNECTIONS_MAX + 16).map(|_| TcpStream::connect(server.address()).unwrap()).collect();
     assert_eq!(status(&get(&server, "/health/live")), "200");
     let begun = Instant::now();
     server.stop();
@@ -134,4 +138,16 @@ fn idle_connections_fail_no_health_check_and_stopping_waits_for_them() {
         connection.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         assert!(!connection.read_to_end(&mut Vec::new()).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock));
     }
+}
+
+#[test]
+fn a_probe_that_closes_its_half_gets_the_released_bytes() {
+    let (_, _, server) = start();
+    let mut stream = TcpStream::connect(server.address()).unwrap();
+    stream.write_all(b"GET /health/live HTTP/1.1\r\n\r\n").unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(
+        io::read_to_string(stream).unwrap(),
+        "HTTP/1.1 200 OK\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: 3\r\nConnection: close\r\n\r\nok\n"
+    );
 }

@@ -8,7 +8,7 @@ use annulus_net::resp::reader;
 
 /// One reply, or a part of one.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Value {
+pub(crate) enum Value {
     /// RESP null.
     Null,
     /// A boolean.
