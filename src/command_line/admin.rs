@@ -21,8 +21,8 @@ use annulus_net::resp::reader::ReplyError;
 
 use crate::config::text_file;
 use crate::console::value::{self, Value};
-pub(crate) use client::open_stream;
-use client::{ANSWER_TIMEOUT, CHECK_TIMEOUT, Client};
+use client::{ANSWER_TIMEOUT, CHECK_TIMEOUT};
+pub(crate) use client::{Client, open_stream};
 pub use credentials::Credentials;
 pub use top::Top;
 
@@ -140,6 +140,16 @@ pub fn check_as(question: &Question, credentials: &Credentials) -> Result<(Strin
         return Err(AdminError::Refused(format!("{} runs an older build, which cannot tell", question.endpoint)));
     };
     Ok((if question.json { status.to_json() } else { text }, healthy == "yes"))
+}
+
+/// Connects as `default`, with the password of the environment.
+pub(crate) fn log_in(endpoint: &str, credentials: &Credentials, timeout: Duration) -> Result<Client, AdminError> {
+    let mut client = Client::connect(endpoint, credentials.connector().map_err(AdminError::Usage)?.as_ref(), timeout)?;
+    match password(None, credentials)? {
+        Some(password) => client.ask(&[b"HELLO", b"3", b"AUTH", b"default", &password])?,
+        None => client.ask(&[b"HELLO", b"3"])?,
+    };
+    Ok(client)
 }
 
 /// Whether a node still loads. It tells that without a login.

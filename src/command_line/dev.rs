@@ -4,6 +4,7 @@
 //! annulus dev ──┬─ node-0 … node-N   children, each with a directory and a log; Ctrl-C stops them gracefully
 //!               ├─ relay             every link between two nodes goes through it
 //!               ├─ status            one thread per node polls its status
+//!               ├─ site ◀─────────── the browser: the console, with fault buttons and the demo
 //!               └─ control ◀──────── annulus dev kill|pause|cut|slow|heal N, annulus-load torture --faults
 //! ```
 //!
@@ -16,9 +17,11 @@
 pub(crate) mod certificates;
 pub mod command;
 mod control;
+mod demo;
 pub mod plan;
 mod process;
 pub mod relay;
+mod site;
 mod state;
 mod status;
 mod supervisor;
@@ -95,14 +98,8 @@ pub fn run(request: &Request) -> Result<(), DevError> {
         Request::Tell { directory, command } => {
             control::tell(directory, Order { scope: Scope::Node, command: *command })
         }
-        Request::Split { directory, sides: [one, other] } => {
-            if let Some(node) = one.iter().find(|node| other.contains(node)) {
-                return Err(DevError::Failed(format!("node {node} is on both sides")));
-            }
-            let mut links: Vec<_> =
-                one.iter().flat_map(|one| other.iter().map(|other| Command::Separate(*one, *other))).collect();
-            // A node that does not exist is refused before any link is cut.
-            links.sort_by_key(|link| std::cmp::Reverse(link.node()));
+        Request::Split { directory, sides } => {
+            let links = command::split(sides).map_err(DevError::Failed)?;
             links.into_iter().try_for_each(|command| control::tell(directory, Order { scope: Scope::Node, command }))
         }
         Request::TellZone { directory, command } => {

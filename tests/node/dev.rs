@@ -1,5 +1,6 @@
 //! `annulus dev` as a process: its refusals, and its commands that inject and end faults in a local cluster.
 
+use serde_json::{Value, json};
 use std::process::{Command, Output};
 use support::directory::Directory;
 use support::figures::Figures;
@@ -8,6 +9,8 @@ use support::machine;
 use support::node::{binary, free_ports};
 use support::resp::Client;
 use support::wait_until;
+
+use crate::http::post;
 
 fn dev(arguments: &str) -> Output {
     Command::new(binary()).arg("dev").args(arguments.split_whitespace()).output().expect("the binary can be started")
@@ -74,6 +77,40 @@ fn a_local_cluster_is_hurt_and_healed() {
     wait_until("every node to have ended", || {
         (0..3).all(|node| std::net::TcpStream::connect(("127.0.0.1", port + 100 * node)).is_err())
     });
+}
+
+#[test]
+fn the_console_shows_a_split_and_outlives_a_node() {
+    let _alone = machine::alone();
+    let (directory, port) = (Directory::new("dev-console"), free_ports());
+    let local = LocalCluster::start(directory.path(), port, 3);
+    let (http, token) = local.console.trim_start_matches("http://127.0.0.1:").split_once("/#token=").unwrap();
+    let http = http.parse().unwrap();
+    let act = |action: Value| post(http, "dev", token, &action.to_string());
+    let groups = |action: Value| {
+        let state = act(action).json;
+        (0..3).map(|node| state["nodes"][node]["group"].clone()).collect::<Value>()
+    };
+    post(http, "dev", "wrong", r#"{"action":"kill","node":0}"#).expect_error(401, "token");
+    post(http, "command", token, r#"{"command":["FLUSHALL"]}"#).expect_error(403, "only reads");
+    act(json!({ "action": "burn" })).expect_error(400, "burn");
+    act(json!({ "action": "step", "step": 1 })).expect_error(409, "--nodes 5");
+    act(json!({ "action": "split", "groups": [[0], [1, 3]] })).expect_error(409, "no node 3");
+    failed(&format!("split 0,1 1,2 --dir {}", directory.path().display()), 1, "node 1 is on both sides");
+    assert_eq!(groups(json!({ "action": "state" })), json!([null, null, null]));
+
+    let writes = |node: u16| Client::connect(port + 100 * node).words("SET key value").error().is_none();
+    local.tell("split 0 1,2");
+    assert_eq!(groups(json!({ "action": "state" })), json!([0, 1, 1]));
+    wait_until("only the majority to write", || !writes(0) && writes(1));
+    assert_eq!(act(json!({ "action": "kill", "node": 0 })).json["nodes"][0]["state"], "killed");
+    let status = |node: Option<usize>| {
+        post(http, "command", token, &json!({ "command": ["DYN.ADMIN", "STATUS"], "node": node }).to_string())
+    };
+    assert_eq!(status(None).json["reply"]["node"]["phase"], "ready");
+    status(Some(0)).expect_error(503, "does not run");
+    assert_eq!(groups(json!({ "action": "heal" })), json!([null, null, null]));
+    wait_until("node 0 to write again", || writes(0));
 }
 
 #[test]

@@ -14,6 +14,8 @@ pub struct LocalCluster {
     directory: PathBuf,
     /// its `ready` line
     pub ready: String,
+    /// the address of its console, with the token
+    pub console: String,
 }
 
 impl LocalCluster {
@@ -29,14 +31,18 @@ impl LocalCluster {
         command.args(arguments.split_whitespace());
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("the binary can be started");
         let stdout = child.stdout.take().expect("stdout is piped");
-        let mut cluster = Self { child, directory: directory.into(), ready: String::new() };
+        let mut cluster = Self { child, directory: directory.into(), ready: String::new(), console: String::new() };
         let (sender, ready) = channel();
         std::thread::spawn(move || {
             // Read to the end, or the process could not print any more.
             let lines = BufReader::new(stdout).lines().map_while(Result::ok);
-            lines.filter(|line| line.starts_with("ready ")).for_each(|line| drop(sender.send(line)));
+            lines
+                .filter(|line| line.starts_with("console ") || line.starts_with("ready "))
+                .for_each(|line| drop(sender.send(line)));
         });
-        cluster.ready = ready.recv_timeout(TIMEOUT).unwrap_or_else(|error| panic!("the nodes do not serve: {error}"));
+        let next = || ready.recv_timeout(TIMEOUT).unwrap_or_else(|error| panic!("the nodes do not serve: {error}"));
+        cluster.console = next().replacen("console ", "", 1);
+        cluster.ready = next();
         cluster
     }
 

@@ -26,7 +26,7 @@ const WATCH_EVERY: Duration = Duration::from_secs(5);
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// A connection.
-pub(super) struct Client {
+pub(crate) struct Client {
     endpoint: String,
     stream: Stream,
     timeout: Duration,

@@ -6,6 +6,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use super::plan::NODES_MAX;
+
 /// Which directions are cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Direction {
@@ -60,6 +62,21 @@ impl Command {
             Self::Separate(one, other) => one.max(other),
         }
     }
+}
+
+/// The commands that cut every link between two groups of nodes.
+pub(super) fn split([one, other]: &[Vec<usize>; 2]) -> Result<Vec<Command>, String> {
+    if [one, other].iter().any(|side| side.is_empty() || side.len() > NODES_MAX.into()) {
+        return Err(format!("each side has 1 to {NODES_MAX} nodes"));
+    }
+    if let Some(node) = one.iter().find(|node| other.contains(node)) {
+        return Err(format!("node {node} is on both sides"));
+    }
+    let mut links: Vec<_> =
+        one.iter().flat_map(|one| other.iter().map(|other| Command::Separate(*one, *other))).collect();
+    // A node that does not exist is refused before any link is cut.
+    links.sort_by_key(|link| std::cmp::Reverse(link.node()));
+    Ok(links)
 }
 
 impl fmt::Display for Direction {

@@ -21,6 +21,8 @@ const LOCKED: &str = "locked";
 /// The status that a node last reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Standing {
+    /// Its node id, unless it is locked.
+    pub id: Option<String>,
     /// `ready`, `loading`, …
     pub phase: String,
     /// Members that own partitions.
@@ -36,7 +38,7 @@ pub(super) struct Standing {
 type Answer = Option<(Instant, Standing)>;
 
 /// Polls every node.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Watch {
     answers: Arc<Vec<Mutex<Answer>>>,
 }
@@ -48,6 +50,7 @@ impl Standing {
         let number = |name: &str| node[name].as_u64().unwrap_or(1);
         let keys = reply["cores"].as_array()?.iter().filter_map(|core| core["keys"].as_u64()).sum();
         Some(Self {
+            id: node["node_id"].as_str().map(str::to_owned),
             phase: node["phase"].as_str()?.to_owned(),
             members: number("members_active"),
             members_up: number("members_up"),
@@ -63,7 +66,7 @@ impl Standing {
         match admin::run_as(&question, credentials) {
             Ok(reply) => Self::of(&serde_json::from_str(&reply).ok()?),
             Err(error) if error.is_denial() && !admin::is_loading(&question.endpoint, credentials).ok()? => {
-                Some(Self { phase: LOCKED.to_owned(), members: 0, members_up: 0, keys: 0, quorums: [0; 3] })
+                Some(Self { id: None, phase: LOCKED.to_owned(), members: 0, members_up: 0, keys: 0, quorums: [0; 3] })
             }
             Err(_) => None,
         }
@@ -97,6 +100,11 @@ impl Watch {
             std::thread::Builder::new().name(format!("dev-status-{number}")).spawn(body)?;
         }
         Ok(Self { answers })
+    }
+
+    /// The id that a node has reported last, however long ago.
+    pub fn id_of(&self, node: usize) -> Option<String> {
+        self.answers[node].lock().expect("no thread panics with it").as_ref()?.1.id.clone()
     }
 
     /// A node's status, if it is current.
@@ -168,7 +176,8 @@ mod tests {
 
     #[test]
     fn the_table_has_a_line_for_each_node() {
-        let standing = Standing { phase: "ready".into(), members: 3, members_up: 2, keys: 7, quorums: [3, 2, 2] };
+        let standing =
+            Standing { id: None, phase: "ready".into(), members: 3, members_up: 2, keys: 7, quorums: [3, 2, 2] };
         let listen = "127.0.0.1:7379".parse().unwrap();
         let row = |process, fault: &str, standing| Row { listen, process, fault: fault.into(), standing };
         let text = table(&[

@@ -1,12 +1,13 @@
 //! Supervises the nodes of a local cluster: starts them, injects faults on command, and stops them.
 //!
 //! Order: lock the directory → stop an earlier run's leftover nodes → check that the ports are free → relay → nodes →
-//! control → wait until all are Active → monitor until Ctrl-C → stop the nodes.
+//! control → console → wait until all are Active → monitor until Ctrl-C → stop the nodes.
 //!
 //! Invariant: a fault that was reported as done is in force, and `heal` undoes every fault of its node or zone. A zone's
 //! network fault ends only when the zone is healed.
 
 mod directory;
+pub(super) mod handle;
 
 use std::io::{self, IsTerminal, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -26,10 +27,11 @@ use super::relay::Relay;
 use super::state::{NodeState, ProcessMark, State};
 use super::status::{Row, Standing, Watch, table};
 use super::zones::Zones;
-use super::{DevError, control, failed};
+use super::{DevError, control, failed, site};
 use crate::boot::check::DataLock;
 use crate::command_line::admin::Credentials;
 use crate::config::Environment;
+use handle::ClusterHandle;
 
 /// A node that has not exited this long after SIGTERM is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -50,6 +52,8 @@ struct Cluster {
     relay: Option<Relay>,
     nodes: Vec<Member>,
     state: State,
+    /// No command may start a node any more.
+    is_stopped: bool,
 }
 
 #[derive(Default)]
@@ -97,8 +101,17 @@ pub fn run(options: &Options, zones: Option<&Zones>) -> Result<(), DevError> {
             .collect(),
     };
     let nodes = plan.iter().map(|_| Member::default()).collect();
-    let cluster =
-        Cluster { options: options.clone(), plan, zones: zones.cloned(), environment, secret, relay, nodes, state };
+    let cluster = Cluster {
+        options: options.clone(),
+        plan,
+        zones: zones.cloned(),
+        environment,
+        secret,
+        relay,
+        nodes,
+        state,
+        is_stopped: false,
+    };
     cluster.run(listener, &stop)
 }
 
@@ -115,10 +128,9 @@ impl Cluster {
         let told = Arc::clone(&shared);
         let carry_out = move |order: Order| told.lock().expect("no thread panics with it").carry_out(order);
         let watch = Watch::start(&endpoints, &credentials);
-        let served = control::serve(listener, token, Arc::new(carry_out));
+        let served = control::serve(listener, token.clone(), Arc::new(carry_out));
         let result = match (watch, served) {
-            (Ok(watch), Ok(())) => wait_complete(&shared, &watch, stop)
-                .and_then(|is_complete| if is_complete { attend(&shared, &watch, stop) } else { Ok(()) }),
+            (Ok(watch), Ok(())) => supervise(&shared, &watch, &token, stop),
             (Err(error), _) | (_, Err(error)) => Err(DevError::Failed(format!("a thread cannot be started: {error}"))),
         };
         say("stopping");
@@ -161,6 +173,9 @@ impl Cluster {
 
     /// Carries out a fault command.
     fn carry_out(&mut self, order: Order) -> Result<(), String> {
+        if self.is_stopped {
+            return Err("the cluster has stopped".to_owned());
+        }
         let (Order { scope, command }, nodes) = (order, self.targets(order)?);
         match command {
             Command::Kill(_) => {
@@ -265,6 +280,7 @@ impl Cluster {
 
     /// Stops all nodes concurrently.
     fn stop(&mut self) {
+        self.is_stopped = true;
         let mut running: Vec<_> = self.nodes.iter_mut().filter_map(Member::running).collect();
         for process in &mut running {
             let _ = process.signal(Signal::CONT);
@@ -307,6 +323,14 @@ impl Member {
         let process = self.process.as_mut()?;
         if process.ended().is_none() { Some(process) } else { None }
     }
+}
+
+/// Serves the console and watches the nodes until `stop` is set.
+fn supervise(shared: &Arc<Mutex<Cluster>>, watch: &Watch, token: &str, stop: &AtomicBool) -> Result<(), DevError> {
+    let console = site::serve(ClusterHandle::new(shared, watch), token);
+    let console = console.map_err(|error| DevError::Failed(error.to_string()))?;
+    say(&format!("console http://{}/#token={token}", console.address()));
+    if wait_complete(shared, watch, stop)? { attend(shared, watch, stop) } else { Ok(()) }
 }
 
 /// Waits until every node serves and sees all others. Returns false if `stop` is set first.
