@@ -144,12 +144,8 @@ pub fn check_as(question: &Question, credentials: &Credentials) -> Result<(Strin
 
 /// Connects as `default`, with the password of the environment.
 pub(crate) fn log_in(endpoint: &str, credentials: &Credentials, timeout: Duration) -> Result<Client, AdminError> {
-    let mut client = Client::connect(endpoint, credentials.connector().map_err(AdminError::Usage)?.as_ref(), timeout)?;
-    match password(None, credentials)? {
-        Some(password) => client.ask(&[b"HELLO", b"3", b"AUTH", b"default", &password])?,
-        None => client.ask(&[b"HELLO", b"3"])?,
-    };
-    Ok(client)
+    let question = Question { endpoint: endpoint.to_owned(), password_file: None, json: false, words: Vec::new() };
+    dialer(&question, credentials, timeout)?()
 }
 
 /// Whether a node still loads. It tells that without a login.

@@ -40,8 +40,8 @@ impl Value {
                 None => Self::Null,
             },
             b'%' => {
-                let items: Vec<Self> = reader::array_items(reply).into_iter().flatten().map(Self::read).collect();
-                Self::Map(items.chunks_exact(2).map(|pair| (pair[0].shown(), pair[1].clone())).collect())
+                let mut items = reader::array_items(reply).into_iter().flatten().map(Self::read);
+                Self::Map(std::iter::from_fn(|| Some((items.next()?.shown(), items.next()?))).collect())
             }
             b'_' => Self::Null,
             _ => Self::Text(line()),
@@ -76,7 +76,7 @@ impl Value {
         match self {
             Self::Null => out.push_str("null"),
             Self::Flag(flag) => out.push_str(if *flag { "true" } else { "false" }),
-            Self::Integer(number) => out.push_str(&number.to_string()),
+            Self::Integer(number) => write!(out, "{number}").expect("writing to a string"),
             // JSON has neither infinities nor NaN.
             Self::Number(text) if text.parse().is_ok_and(f64::is_finite) => out.push_str(text),
             Self::Number(text) | Self::Text(text) => write_text(out, text),

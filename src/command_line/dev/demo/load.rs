@@ -17,6 +17,8 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const UNATTENDED_MAX: Duration = Duration::from_secs(120);
 /// The time that hinted handoff gets to deliver a write that no replica has.
 const HANDOFF_TIMEOUT: Duration = Duration::from_secs(20);
+/// The concurrent reads of an audit.
+const AUDIT_READERS: usize = 32;
 
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub struct WriteCounts {
@@ -102,35 +104,52 @@ impl DemoLoad {
 
     /// Reads every write that is acknowledged by now, with a quorum of all three replicas.
     pub(super) fn audit(&self, cluster: &ClusterHandle) -> Result<WriteCounts, String> {
-        let mut client = cluster.connect(0).map_err(|error| error.to_string())?;
-        let read = |key: &str| client.ask(&[b"DYN.GET", key.as_bytes(), b"R", b"3", b"PR", b"3"]);
-        self.audit_with(HANDOFF_TIMEOUT, read).map_err(|error| format!("the writes cannot be read back: {error}"))
+        let counts = self.audit_with(|keys| {
+            let mut client = cluster.connect(0)?;
+            count_lost(keys, HANDOFF_TIMEOUT, |key| client.ask(&[b"DYN.GET", key.as_bytes(), b"R", b"3", b"PR", b"3"]))
+        });
+        counts.map_err(|error| format!("the writes cannot be read back: {error}"))
     }
 
     fn audit_with(
         &self,
-        timeout: Duration,
-        mut read: impl FnMut(&str) -> Result<Value, AdminError>,
+        count_lost: impl Fn(&[String]) -> Result<usize, AdminError> + Sync,
     ) -> Result<WriteCounts, AdminError> {
-        let mut missing = self.ledger().acknowledged_keys.clone();
-        let (total, deadline) = (missing.len(), Instant::now() + timeout);
-        loop {
-            let is_last_pass = Instant::now() >= deadline;
-            for key in std::mem::take(&mut missing) {
-                match read(&key) {
-                    Ok(Value::List(siblings)) if siblings.iter().any(|value| value.shown() == key) => {}
-                    Ok(_) => missing.push(key),
-                    Err(AdminError::Refused(_)) if Instant::now() < deadline => missing.push(key),
-                    Err(error) => return Err(error),
+        let keys = self.ledger().acknowledged_keys.clone();
+        let lost = std::thread::scope(|scope| {
+            let shares = keys.chunks(keys.len() / AUDIT_READERS + 1);
+            let readers: Vec<_> = shares.map(|share| scope.spawn(|| count_lost(share))).collect();
+            readers.into_iter().map(|reader| reader.join().expect("no reader panics")).sum::<Result<usize, _>>()
+        })?;
+        let counts = &mut self.ledger().counts;
+        (counts.verified, counts.lost) = (keys.len() - lost, lost);
+        Ok(*counts)
+    }
+}
+
+/// Counts the keys whose value is missing after `timeout` without progress. A key that cannot be read is an error.
+fn count_lost(
+    keys: &[String],
+    timeout: Duration,
+    mut read: impl FnMut(&str) -> Result<Value, AdminError>,
+) -> Result<usize, AdminError> {
+    let (mut missing, mut deadline) = (Vec::from_iter(keys), Instant::now() + timeout);
+    loop {
+        let is_last_pass = Instant::now() >= deadline;
+        for key in std::mem::take(&mut missing) {
+            match read(key) {
+                Ok(Value::List(siblings)) if siblings.iter().any(|value| value.shown() == *key) => {
+                    deadline = Instant::now() + timeout
                 }
+                Ok(_) => missing.push(key),
+                Err(AdminError::Refused(_)) if Instant::now() < deadline => missing.push(key),
+                Err(error) => return Err(error),
             }
-            if is_last_pass || missing.is_empty() {
-                let counts = &mut self.ledger().counts;
-                (counts.verified, counts.lost) = (total - missing.len(), missing.len());
-                return Ok(*counts);
-            }
-            std::thread::sleep(INTERVAL);
         }
+        if is_last_pass || missing.is_empty() {
+            return Ok(missing.len());
+        }
+        std::thread::sleep(INTERVAL);
     }
 }
 
@@ -146,11 +165,11 @@ mod tests {
         }
         load.record("refused".to_owned(), &refusal("NOQUORUM"));
         load.record("doubtful".to_owned(), &refusal("INDOUBT"));
-        assert!(load.audit_with(Duration::ZERO, |_| refusal("NOQUORUM")).is_err());
+        assert!(load.audit_with(|keys| count_lost(keys, Duration::ZERO, |_| refusal("NOQUORUM"))).is_err());
         assert_eq!([load.counts().verified, load.counts().lost], [0, 0]);
         let read = |key: &str| Ok(Value::read(if key == "gone" { b"*1\r\n+c\r\n" } else { b"*2\r\n+c\r\n+kept\r\n" }));
         let WriteCounts { acknowledged, refused, in_doubt, verified, lost } =
-            load.audit_with(Duration::ZERO, read).unwrap();
+            load.audit_with(|keys| count_lost(keys, Duration::ZERO, read)).unwrap();
         assert_eq!([acknowledged, refused, in_doubt, verified, lost], [3, 1, 1, 1, 2]);
     }
 }

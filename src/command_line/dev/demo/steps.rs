@@ -43,7 +43,7 @@ pub(super) const STEPS: [DemoStep; 5] = [
 fn write_cart(run: &StepRun<'_>) -> StepResult {
     let [first, second, third] = run.heal()?;
     run.load.start(run.cluster)?;
-    run.send(first, &["SET", CART, FIRST_CART])?;
+    run.trace(first, &["SET", CART, FIRST_CART])?;
     wait_for("the lock of an earlier demo to be deleted", || run.ask(first, &["DEL", LOCK]))?;
     run.wait_for_copies(first, FIRST_CART)?;
     run.say(format!("Nodes {first}, {second} and {third} each hold a copy of the cart."));
@@ -55,7 +55,7 @@ fn kill_owner(run: &StepRun<'_>) -> StepResult {
     run.say(format!("$ annulus dev kill {victim}"));
     run.cluster.tell(Command::Kill(victim))?;
     let before = run.load.counts().acknowledged;
-    run.send(coordinator, &["SET", CART, SECOND_CART])?;
+    run.trace(coordinator, &["SET", CART, SECOND_CART])?;
     let holder = wait_for("a hint", || {
         let key = run.inspect(coordinator)?;
         let hint = items(&key["versions"]).iter().find(|it| run.index_of(&it["hint_for"]) == Some(victim));
@@ -161,6 +161,27 @@ impl StepRun<'_> {
         wait_for(words[0], || self.send_once(node, words))
     }
 
+    /// Like `send`, with the steps of the request in the transcript.
+    fn trace(&self, node: usize, words: &[&str]) -> StepResult {
+        let words = [&["DYN.TRACE"], words].concat();
+        wait_for(words[1], || {
+            let trace = self.ask(node, &words)?;
+            let error = trace["error"].as_str().map(str::to_owned);
+            let shown = error.clone().unwrap_or_else(|| trace["reply"].to_string());
+            self.say(format!("node {node}> {} → {shown} in {} µs", words.join(" "), trace["total_us"]));
+            error.map_or(Ok(()), Err)?;
+            for step in items(&trace["steps"]) {
+                if let (Some(name @ ("disk" | "write" | "hint")), Some(at)) =
+                    (step["step"].as_str(), self.index_of(&step["node"]))
+                {
+                    let time = step["duration_us"].as_u64().map(|us| format!("{us} µs"));
+                    self.say(format!("  {name} at node {at}: {}", time.as_deref().unwrap_or("not awaited")));
+                }
+            }
+            Ok(())
+        })
+    }
+
     /// The cart's replicas and versions. Unlike a read, it repairs nothing.
     fn inspect(&self, node: usize) -> StepResult<Value> {
         self.ask(node, &["DYN.ADMIN", "KEY", CART])
@@ -197,7 +218,7 @@ impl StepRun<'_> {
     fn wait_for_copies(&self, node: usize, cart: &str) -> StepResult {
         wait_for("three equal copies", || {
             let key = self.inspect(node)?;
-            require(items(&key["replicas"]).iter().all(|it| it["state"] == "ok"), "a node does not answer")?;
+            require(items(&key["missing"]).is_empty(), "a node does not answer")?;
             require(holders(&key, cart) == 3, "a replica lacks the cart")?;
             let is_settled = items(&key["versions"]).iter().all(|it| it["value"] == cart && it["hint_for"].is_null());
             require(is_settled, "a hint or another version remains")
@@ -205,6 +226,7 @@ impl StepRun<'_> {
     }
 
     fn audit(&self) -> StepResult {
+        self.say("Each acknowledged write of the load is now read from all three replicas.".to_owned());
         let counts = self.load.audit(self.cluster)?;
         self.say(format!("{} acknowledged writes were read back. Lost: {}.", counts.verified, counts.lost));
         require(counts.lost == 0, "acknowledged writes are missing")
