@@ -20,7 +20,7 @@ const SECOND_CART: &str = "bread,milk";
 /// The carts that the two sides of the split write.
 const SPLIT_CARTS: [&str; 2] = ["bread,eggs,milk", "bread,milk,tea"];
 
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(200);
 /// The siblings stay this long, so that the page shows them.
 const SIBLINGS_SHOWN: Duration = Duration::from_secs(3);
@@ -57,9 +57,7 @@ fn kill_owner(run: &StepRun<'_>) -> StepResult {
     let before = run.load.counts().acknowledged;
     run.trace(coordinator, &["SET", CART, SECOND_CART])?;
     let holder = wait_for("a hint", || {
-        let key = run.inspect(coordinator)?;
-        let hint = items(&key["versions"]).iter().find(|it| run.index_of(&it["hint_for"]) == Some(victim));
-        hint.and_then(|hint| run.index_of(&hint["node"])).ok_or_else(|| "no node has one".to_owned())
+        run.hint_holder(&run.inspect(coordinator)?, victim).ok_or_else(|| "no node has one".to_owned())
     })?;
     run.say(format!("Node {holder} keeps the new cart as a hint for node {victim}."));
     let since = || run.load.counts().acknowledged - before;
@@ -71,6 +69,11 @@ fn kill_owner(run: &StepRun<'_>) -> StepResult {
 fn heal_owner(run: &StepRun<'_>) -> StepResult {
     let [coordinator, _, victim] = run.heal()?;
     run.wait_for_copies(coordinator, SECOND_CART)?;
+    wait_for("hinted handoff", || {
+        let key = run.inspect(coordinator)?;
+        require(items(&key["missing"]).is_empty(), "a node does not answer")?;
+        require(run.hint_holder(&key, victim).is_none(), "the hint remains")
+    })?;
     run.say(format!("Node {victim} is back and holds \"{SECOND_CART}\". The hint is gone."));
     run.audit()
 }
@@ -214,15 +217,20 @@ impl StepRun<'_> {
         })
     }
 
-    /// Waits until three replicas hold this cart, and no node holds another version or a hint.
+    /// Waits until three replicas hold this cart and no other. Hints may remain: a slow replica causes them, too.
     fn wait_for_copies(&self, node: usize, cart: &str) -> StepResult {
         wait_for("three equal copies", || {
             let key = self.inspect(node)?;
-            require(items(&key["missing"]).is_empty(), "a node does not answer")?;
             require(holders(&key, cart) == 3, "a replica lacks the cart")?;
-            let is_settled = items(&key["versions"]).iter().all(|it| it["value"] == cart && it["hint_for"].is_null());
-            require(is_settled, "a hint or another version remains")
+            let mut copies = items(&key["versions"]).iter().filter(|it| it["hint_for"].is_null());
+            require(copies.all(|it| it["value"] == cart), "another version remains")
         })
+    }
+
+    /// A node that keeps a hint for `target`, in a reply to DYN.ADMIN KEY.
+    fn hint_holder(&self, key: &Value, target: usize) -> Option<usize> {
+        let hint = items(&key["versions"]).iter().find(|it| self.index_of(&it["hint_for"]) == Some(target))?;
+        self.index_of(&hint["node"])
     }
 
     fn audit(&self) -> StepResult {
