@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::ExitCode;
 
-use annulus::command_line::admin::{self, Credentials, Question};
+use annulus::command_line::admin::{self, Credentials};
 use annulus::command_line::transfer::TransferError;
 use annulus::command_line::{self, Invocation};
 
@@ -42,10 +42,10 @@ fn main() -> ExitCode {
             let report = annulus::boot::check::run(&config, annulus::boot::check::Ports::Probe);
             print(&report.to_string(), if report.failed() { command_line::EXIT_PREFLIGHT } else { 0 })
         }
-        Invocation::Admin(question) => ask(&question, &Credentials::default()),
-        Invocation::AdminAs(question, credentials) => ask(&question, &credentials),
-        Invocation::CheckStatus(question) => check_status(&question, &Credentials::default()),
-        Invocation::CheckStatusAs(question, credentials) => check_status(&question, &credentials),
+        Invocation::Admin(question) => report_admin(admin::run_and_judge(&question, &Credentials::default())),
+        Invocation::AdminAs(question, credentials) => report_admin(admin::run_and_judge(&question, &credentials)),
+        Invocation::CheckStatus(question) => report_admin(admin::check_as(&question, &Credentials::default())),
+        Invocation::CheckStatusAs(question, credentials) => report_admin(admin::check_as(&question, &credentials)),
         Invocation::Top(top) => top.run().map_or_else(|error| fail(&error, error.exit_code()), |()| ExitCode::SUCCESS),
         Invocation::Restore(restore) => report(command_line::restore::run(&restore)),
         Invocation::RestoreAsNewCluster { snapshot, data, name } => {
@@ -81,16 +81,10 @@ fn main() -> ExitCode {
     }
 }
 
-fn ask(question: &Question, credentials: &Credentials) -> ExitCode {
-    match admin::run_as(question, credentials) {
-        Ok(text) => print(&text, 0),
-        Err(error) => fail(&error, error.exit_code()),
-    }
-}
-
-fn check_status(question: &Question, credentials: &Credentials) -> ExitCode {
-    match admin::check_as(question, credentials) {
-        Ok((text, is_healthy)) => print(&text, if is_healthy { 0 } else { command_line::EXIT_FAILED }),
+/// Prints the reply to an admin request, which may itself report a failure.
+fn report_admin(result: Result<(String, bool), admin::AdminError>) -> ExitCode {
+    match result {
+        Ok((text, is_good)) => print(&text, if is_good { 0 } else { command_line::EXIT_FAILED }),
         Err(error) => fail(&error, error.exit_code()),
     }
 }

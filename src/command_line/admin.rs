@@ -123,8 +123,14 @@ pub fn run(question: &Question) -> Result<String, AdminError> {
 
 /// Like [`run`], as another user or over TLS.
 pub fn run_as(question: &Question, credentials: &Credentials) -> Result<String, AdminError> {
+    run_and_judge(question, credentials).map(|(text, _)| text)
+}
+
+/// Like [`run_as`]. Also returns false if the reply reports an error, as that of a failed traced command does.
+pub fn run_and_judge(question: &Question, credentials: &Credentials) -> Result<(String, bool), AdminError> {
     let answer = ask(question, credentials, ANSWER_TIMEOUT)?;
-    Ok(if question.json { answer.to_json() } else { table::render(&answer) })
+    let has_succeeded = answer.field("error").is_none_or(|error| *error == Value::Null);
+    Ok((if question.json { answer.to_json() } else { table::render(&answer) }, has_succeeded))
 }
 
 /// Requests the status. Returns the text to print, and whether every key has all of its replicas in working order.

@@ -124,6 +124,7 @@ impl Query {
                 targets = moves::holders(&view);
                 Question::Moves
             }
+            (Some(Command::DynAdminKey), _) if !view.has_owners() => return Err(node.why_unowned()),
             (Some(Command::DynAdminKey), [name]) => {
                 (targets, key) = (all(slot::partition(slot::of_key(name), node.map.partitions())), database.name(name));
                 if key.len() > u16::MAX.into() {

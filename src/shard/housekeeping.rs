@@ -63,7 +63,7 @@ impl<D: Disk> Shard<D> {
         self.publish_ordered_indexes();
         figures::publish(&mut self.core, &self.execution, &self.links);
         self.core.node.load_history.sample(self.core.number, now / 1000, &self.core.counts, self.cpu_time);
-        self.core.tracer.expire(now / 1000);
+        self.expire_surveys();
         // A process's first view does not describe the cluster yet.
         if self.core.cluster.view.number > 1 && self.execution.is_carried_out() {
             self.core.node.core_has_looked(self.core.number);

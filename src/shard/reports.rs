@@ -1,4 +1,4 @@
-//! This core's part of a survey or a trace. A report does not wait for capacity: operators ask most under overload.
+//! This core's part of a survey or a trace. A report bypasses the admission window: operators ask most under overload.
 
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
@@ -31,6 +31,15 @@ impl<D: Disk> Shard<D> {
             report.write(out);
             Reply::Ready
         });
+    }
+
+    /// Ends the surveys and recordings whose time is over.
+    pub(super) fn expire_surveys(&mut self) {
+        let (core, _, mut way) = self.layers();
+        core.tracer.expire(core.now.steady_ns / 1000);
+        while let Some((to, reply)) = way.routing.next_late_survey(core) {
+            way.reply(core, to, &reply);
+        }
     }
 
     /// Runs the command of a DYN.TRACE, which the client's core has checked.

@@ -41,7 +41,7 @@ pub mod wide;
 #[doc(hidden)]
 pub use crate::compat::in_routing::*;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use annulus_net::resp::{Protocol, writer};
 
@@ -69,7 +69,8 @@ pub struct Routing {
     pub(super) gathers: Slab<Gather>,
     /// SCANs over the cluster.
     walks: Slab<Walk>,
-    surveys: Slab<PendingSurvey>,
+    surveys: BTreeMap<u32, PendingSurvey>,
+    last_survey: u32,
     pub(super) traces: Slab<RunningTrace>,
     /// FLUSHDBs.
     flushdbs: Slab<FlushDb>,
@@ -96,7 +97,8 @@ impl Routing {
             mesh,
             gathers: Slab::default(),
             walks: Slab::default(),
-            surveys: Slab::default(),
+            surveys: BTreeMap::new(),
+            last_survey: 0,
             traces: Slab::default(),
             flushdbs: Slab::default(),
             rounds: Slab::default(),

@@ -220,6 +220,7 @@ fn top_key_and_trace_show_a_standalone_node() {
     assert_eq!(json("key key-7 1")["replicas"][0]["holds"], "nothing");
     let trace = json("trace incrby n -2");
     assert!(trace["reply"] == -2 && trace["steps"].to_string().contains("commit"), "{trace}");
+    assert_eq!(output(admin(node.port, "trace incr key-7")).status.code(), Some(1));
     assert_eq!(json("ring owners")["owners"][0], serde_json::json!([0]));
     assert_eq!(failed(admin(node.port, "slow --once")).0, 2);
 }

@@ -56,6 +56,14 @@ impl Span {
         self.start_us.saturating_add(self.duration_us.unwrap_or(u64::MAX))
     }
 
+    fn includes(&self, other: &Self) -> bool {
+        (self.start_us..self.end_us()).contains(&other.start_us)
+    }
+
+    fn is_forward(&self) -> bool {
+        self.step == "forward"
+    }
+
     fn is_request(&self) -> bool {
         matches!(self.operation, Operation::Quorum { .. } | Operation::Received { .. })
     }
@@ -82,7 +90,9 @@ pub(crate) fn traced_row(args: Args<'_>) -> Result<&'static Row, &'static str> {
         _ => false,
     };
     let row = row_of(args).filter(has_one_key);
-    row.ok_or("ERR DYN.TRACE takes a command on one key that does not block, such as GET, SET, INCR or HGET")
+    row.ok_or(
+        "ERR DYN.TRACE takes a single-key command that does not block, such as GET, INCR or HSET; not MGET or SUNION",
+    )
 }
 
 /// Whether a reply of DYN.TRACE says that its write is in doubt.
@@ -94,10 +104,10 @@ pub(crate) fn is_in_doubt(reply: &[u8]) -> bool {
 /// Writes the reply, given the spans of this core.
 pub(crate) fn write(survey: &Survey, traced: &Traced, spans: &[Span], out: &mut Vec<u8>) {
     let own = &spans[..spans.partition_point(|span| span.start_us <= traced.ended_us)];
-    let mut steps = Steps { survey, rows: Vec::new(), is_shared: false };
+    let mut steps = Steps { survey, own: spans, rows: Vec::new(), is_shared: false };
     steps.add(own, Frame { node: survey.view.own, depth: 0, origin_us: traced.arrived_us, offset_us: 0 });
     let error = reader::read_error(&traced.reply);
-    survey
+    let fields = survey
         .fields()
         .field("reply", |out| match error {
             Some(_) => writer::null(out, survey.protocol),
@@ -106,8 +116,8 @@ pub(crate) fn write(survey: &Survey, traced: &Traced, spans: &[Span], out: &mut 
         .optional("error", error.map(String::from_utf8_lossy))
         .number("total_us", traced.ended_us.saturating_sub(traced.arrived_us))
         .flag("key_was_busy", steps.is_shared)
-        .rows("steps", steps.rows)
-        .write(out);
+        .rows("steps", steps.rows);
+    survey.with_missing(fields).write(out);
 }
 
 /// Places a node's spans in the trace: its time `origin_us` is `offset_us` after the command's arrival.
@@ -121,27 +131,40 @@ struct Frame {
 
 struct Steps<'a> {
     survey: &'a Survey,
+    own: &'a [Span],
     rows: Vec<Fields>,
     is_shared: bool,
 }
 
 impl<'a> Steps<'a> {
     fn add(&mut self, spans: &[Span], frame: Frame) {
-        let requests: Vec<&Span> = spans.iter().filter(|span| span.is_request()).collect();
-        let is_shared = requests.windows(2).any(|pair| pair[1].start_us < pair[0].end_us());
+        // A node that forwards may be a replica too. Its coordinator's requests are then part of this command.
+        let is_coordinator = |node| {
+            spans
+                .iter()
+                .any(|span| span.is_forward() && matches!(span.operation, Operation::Sent { to, .. } if to == node))
+        };
+        let (returned, requests): (Vec<&Span>, Vec<&Span>) =
+            spans.iter().filter(|span| span.is_request()).partition(|span| {
+                frame.depth == 0 && matches!(span.operation, Operation::Received { from, .. } if is_coordinator(from))
+            });
+        let coordinates = frame.depth == 0 || spans[0].is_forward();
+        let is_shared = coordinates && requests.windows(2).any(|pair| pair[1].start_us < pair[0].end_us());
         self.is_shared |= is_shared;
         let mut shown = Vec::new();
         for span in spans {
             let (node, received) = match span.operation {
                 Operation::Received { .. } => continue,
                 Operation::Quorum { .. } if frame.depth > 0 => continue,
+                Operation::Store { .. } if returned.iter().any(|request| request.includes(span)) => continue,
+                Operation::Sent { .. } if !coordinates => continue,
                 Operation::Sent { to, request } => {
                     let Some(to) = NodeId::checked(to) else { continue };
                     (to, self.received(to, Operation::Received { from: frame.node.raw(), request }, &span.step))
                 }
                 _ => (frame.node, &[][..]),
             };
-            if !is_shared || !shown.contains(&(node, &span.step)) {
+            if coordinates && !is_shared || !shown.contains(&(node, &span.step)) {
                 shown.push((node, &span.step));
                 self.add_step(span, node, received, frame);
             }
@@ -174,7 +197,11 @@ impl<'a> Steps<'a> {
 
     /// A node's span of a request that it has received, and its spans that have begun before it replied.
     fn received(&self, node: NodeId, operation: Operation, step: &str) -> &'a [Span] {
-        let [Report::Spans(spans)] = self.survey.reports(node) else { return &[] };
+        let spans = match self.survey.reports(node) {
+            _ if node == self.survey.view.own => self.own,
+            [Report::Spans(spans)] => spans,
+            _ => &[],
+        };
         let Some(first) = spans.iter().position(|span| span.operation == operation && span.step == step) else {
             return &[];
         };

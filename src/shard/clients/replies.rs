@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use super::timing::Completed;
+use super::timing::{Completed, UNTIMED};
 use crate::node::telemetry::slow_requests::RequestLabel;
 use crate::shard::execution::request::Reply;
 
@@ -88,15 +88,15 @@ impl Replies {
     pub(crate) fn restart_timing(&mut self, now_ns: u64) {
         for slot in &mut self.slots {
             if let Slot::Missing { arrived_ns, .. } = slot {
-                *arrived_ns = now_ns;
+                *arrived_ns = now_ns.max(*arrived_ns);
             }
         }
     }
 
-    /// Counts the last request as if it had not waited: operators must not see their own questions in the percentiles.
+    /// Leaves the last request, whose reply is outstanding, out of the request durations.
     pub(crate) fn exempt_last_from_timing(&mut self) {
         if let Some(Slot::Missing { arrived_ns, .. }) = self.slots.back_mut() {
-            *arrived_ns = u64::MAX;
+            *arrived_ns = UNTIMED;
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! No clock is read for it. Requests that arrive together share one time, so they are counted as one batch.
 //!
-//! Invariant: each command of a client is counted once, also if its reply is muted or the client has gone.
+//! Invariant: each command of a client is counted once, also if its reply is muted or the client has gone. Only
+//! an admin command that waits is left out, or operators would see their own questions in the percentiles.
 
 use std::collections::VecDeque;
 
@@ -12,6 +13,9 @@ use crate::node::telemetry::metrics::CoreCounts;
 
 /// The receives of a blocked client whose times are kept. Further ones share the time of the last.
 const RECEIVES_MAX: usize = 64;
+
+/// The arrival time of a request that is left out.
+pub(super) const UNTIMED: u64 = u64::MAX;
 
 /// Requests whose replies are ready, in batches of one arrival time.
 #[derive(Debug, Default)]
@@ -25,7 +29,7 @@ impl Completed {
     pub(crate) fn add(&mut self, arrived_ns: u64, requests: u64) {
         match self.batches.last_mut() {
             Some((last_ns, count)) if *last_ns == arrived_ns => *count += requests,
-            _ if requests == 0 => {}
+            _ if requests == 0 || arrived_ns == UNTIMED => {}
             _ => self.batches.push((arrived_ns, requests)),
         }
     }

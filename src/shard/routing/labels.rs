@@ -11,8 +11,9 @@ impl<D: Disk> Dispatch<'_, D> {
     /// Labels the request whose reply has just been deferred.
     #[inline]
     pub(super) fn label_deferred(&mut self, row: &'static Row, args: Args<'_>) {
-        if let Some(label) = self.label(row, args) {
-            self.requester.replies.label_last(label);
+        match self.label(row, args) {
+            Some(label) => self.requester.replies.label_last(label),
+            None => self.requester.replies.exempt_last_from_timing(),
         }
     }
 

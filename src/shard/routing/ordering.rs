@@ -4,7 +4,7 @@
 //! |---|---|
 //! | PUBLISH, SPUBLISH, SCRIPT FLUSH, and an EXEC with one of them | all but PUBLISH and SPUBLISH |
 //! | a plain write, and an EXEC that writes | exact commands, deletes, and an EXEC that writes |
-//! | DYN.TRACE; any, with strict order | all |
+//! | DYN.TRACE, DYN.ADMIN KEY; any, with strict order | all |
 //!
 //! A plain write does not wait here for exact commands on its own key: the key queue puts it behind them, and ends a
 //! CASPaxos round early that cannot succeed.
@@ -44,7 +44,7 @@ impl Needs {
     fn of(row: &Row, args: Args<'_>, client: &ClientState) -> Self {
         if row.command() != Some(Command::Exec) {
             let is_plain_write = row.access_class(args) == Some(Access::Overwrite) || is_versioned_write(row);
-            let all = row.command() == Some(Command::DynTrace);
+            let all = matches!(row.command(), Some(Command::DynTrace | Command::DynAdminKey));
             return Self { window: publishes(row), commands: follows_all(row), exact: is_plain_write, all };
         }
         queued(client).fold(Self::default(), |needs, row| Self {
@@ -113,7 +113,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let Requester { client, replies, barriers, .. } = &*self.requester;
         let mut is_writing_exec = false;
         if replies.awaits_before(barriers.exact)
-            || matches!(row.route, Route::Messages | Route::Scripts | Route::Rounds)
+            || matches!(row.route, Route::Messages | Route::Scripts | Route::Rounds | Route::Session)
             || replies.awaits_before(barriers.any) && self.order() == CommandOrder::Strict
         {
             let needs = Needs::of(row, args, client);

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_net::resp::{Parser, Protocol, writer};
+use annulus_net::resp::{Parser, writer};
 
 use super::flow_control::{self, Windows};
 use super::mesh::RequestFlags;
@@ -109,22 +109,8 @@ impl PeerParts {
         self.give(core, links, Given { peer, to, expected, since_us, deadline_us }, flags, args);
     }
 
-    /// As [`PeerParts::ask`], for the question of a survey.
-    pub(super) fn ask_for_report(
-        &mut self,
-        core: &Core,
-        links: &mut Links,
-        peer: PeerCore,
-        args: Args<'_>,
-        to: ReplyTo,
-    ) {
-        let since_us = core.now_us();
-        let deadline_us = since_us + limits::REPORT_WITHIN.as_micros() as u64 + core.round_trip_us;
-        let given = Given { peer, to, expected: Expected::Key, since_us, deadline_us };
-        self.give(core, links, given, RequestFlags::new(Protocol::Resp2, 0), args);
-    }
-
-    fn give(&mut self, core: &Core, links: &mut Links, given: Given, flags: RequestFlags, args: Args<'_>) {
+    /// As [`PeerParts::ask`], with any deadline.
+    pub(super) fn give(&mut self, core: &Core, links: &mut Links, given: Given, flags: RequestFlags, args: Args<'_>) {
         assert_ne!(given.peer.node, core.cluster.view.own, "cores of this node are asked through the mesh");
         let (peer, token) = (given.peer, self.asked.insert(given));
         self.message.clear();

@@ -1,8 +1,8 @@
 //! Sends the questions of a survey (`commands/survey.rs`) to the members' cores, and collects their reports.
 //!
-//! Invariant: a survey ends within [`limits::REPORT_WITHIN`] and a round trip, whatever other nodes do.
+//! Invariant: a survey ends within [`limits::REPORT_WITHIN`] and a round trip, whatever other cores and nodes do.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use annulus_cluster::base::ids::NodeId;
@@ -13,7 +13,9 @@ use annulus_object::keyspace::Policy;
 
 use super::Routing;
 use super::dispatch::Dispatch;
+use super::mesh::RequestFlags;
 use super::peer_parts::BUSY;
+use super::remote::{Expected, Given};
 use super::traces::EndedTrace;
 use crate::commands::Args;
 use crate::commands::consistency::Asker;
@@ -26,21 +28,24 @@ use crate::shard::core::Core;
 use crate::shard::execution::request::{ReplyTo, Request};
 use crate::shard::links::Links;
 
+/// A survey's number is reused only after so many others, so a late report matches none.
+const NUMBERS: u32 = 1 << 29;
+
 /// A survey that waits for reports.
 pub(super) struct PendingSurvey {
     query: Query,
     survey: Survey,
     to: ReplyTo,
-    /// The node of each part.
-    asked: Vec<NodeId>,
-    answered: usize,
+    /// The node of each part that has not answered.
+    awaited: BTreeMap<u32, NodeId>,
+    deadline_us: u64,
     /// The trace whose spans it collects.
     trace: Option<EndedTrace>,
 }
 
 impl PendingSurvey {
     pub(super) fn new(query: Query, survey: Survey, to: ReplyTo, trace: Option<EndedTrace>) -> Self {
-        Self { query, survey, to, asked: Vec::new(), answered: 0, trace }
+        Self { query, survey, to, awaited: BTreeMap::new(), deadline_us: 0, trace }
     }
 }
 
@@ -78,32 +83,34 @@ impl Routing {
         &mut self,
         core: &mut Core,
         links: &mut Links,
-        pending: PendingSurvey,
+        mut pending: PendingSurvey,
     ) -> Option<(ReplyTo, Vec<u8>)> {
         let (view, query, row) = (Arc::clone(&core.cluster.view), &pending.query, survey::report_row());
         let core_of = |&(node, partition): &(NodeId, u16)| coverage::core_at(&view, &core.map, node, partition);
         let peers: BTreeSet<_> = query.targets.iter().map(core_of).collect();
         let question = serde_json::to_vec(&query.question).expect("a question has only plain values");
         let args = &[row.name.as_bytes(), &question, &query.key.clone()];
-        let number = self.surveys.insert(pending);
-        for peer in peers {
-            let pending = self.surveys.get_mut(number);
+        self.last_survey = (self.last_survey + 1) % NUMBERS;
+        let (number, since_us) = (self.last_survey, core.now_us());
+        let deadline_us = since_us + limits::REPORT_WITHIN.as_micros() as u64 + core.round_trip_us;
+        for (part, peer) in (0..).zip(peers) {
             if let Some(state) = why_unavailable(&view, peer.node).or((!self.parts.has_room(1)).then_some(BUSY)) {
                 pending.survey.add_missing(peer.node, state);
                 continue;
             }
-            let to =
-                ReplyTo::Survey { survey: number, part: u32::try_from(pending.asked.len()).expect("cores are few") };
-            pending.asked.push(peer.node);
+            let to = ReplyTo::Survey { survey: number, part };
+            pending.awaited.insert(part, peer.node);
             if peer.node == view.own {
                 let (protocol, asker, database) = (Protocol::Resp2, Asker::internal(), Database::ZERO);
                 let request =
                     Request { row, protocol, asker, partition: 0, database, key: None, policy: Policy::DEFAULT, args };
                 self.run_on(core, peer.core, &request, to);
             } else {
-                self.parts.ask_for_report(core, links, peer, args, to);
+                let given = Given { peer, to, expected: Expected::Key, since_us, deadline_us };
+                self.parts.give(core, links, given, RequestFlags::new(Protocol::Resp2, 0), args);
             }
         }
+        self.surveys.insert(number, PendingSurvey { deadline_us, ..pending });
         self.maybe_end_survey(core, number)
     }
 
@@ -115,18 +122,25 @@ impl Routing {
         part: u32,
         reply: &[u8],
     ) -> Option<(ReplyTo, Vec<u8>)> {
-        let pending = self.surveys.get_mut(number);
-        pending.survey.add(pending.asked[part as usize], reply);
-        pending.answered += 1;
+        let pending = self.surveys.get_mut(&number)?;
+        pending.survey.add(pending.awaited.remove(&part)?, reply);
+        self.maybe_end_survey(core, number)
+    }
+
+    /// Ends the next survey whose time is over, and returns its destination and reply.
+    pub(in crate::shard) fn next_late_survey(&mut self, core: &mut Core) -> Option<(ReplyTo, Vec<u8>)> {
+        let (&number, pending) = self.surveys.iter_mut().find(|(_, pending)| pending.deadline_us <= core.now_us())?;
+        std::mem::take(&mut pending.awaited)
+            .into_values()
+            .for_each(|node| pending.survey.add_missing(node, survey::SILENT));
         self.maybe_end_survey(core, number)
     }
 
     fn maybe_end_survey(&mut self, core: &mut Core, number: u32) -> Option<(ReplyTo, Vec<u8>)> {
-        let pending = self.surveys.get_mut(number);
-        if pending.answered < pending.asked.len() {
+        if !self.surveys[&number].awaited.is_empty() {
             return None;
         }
-        let (PendingSurvey { query, survey, to, trace, .. }, mut reply) = (self.surveys.remove(number), Vec::new());
+        let (PendingSurvey { query, survey, to, trace, .. }, mut reply) = (self.surveys.remove(&number)?, Vec::new());
         match trace {
             Some(trace) => trace.write(core, &survey, &mut reply),
             None => survey.write(&query, core.map.partitions(), core.now.unix_ms, &mut reply),

@@ -62,10 +62,11 @@ impl Routing {
         core.tracer.begin(id, key.hash, began_us).then_some(())?;
         let (view, partition) = (&core.cluster.view, key.partition);
         // Fallbacks stand in for the replicas that are down.
-        let preferred = view.routes.owners(partition).iter().chain(view.routes.fallbacks(partition));
-        let available = preferred.filter(|node| why_unavailable(view, **node).is_none()).take(view.copies);
-        let recorders: Vec<_> = available.filter(|node| **node != view.own).map(|node| (*node, partition)).collect();
-        for (node, _) in &recorders {
+        let (replicas, is_up) = (view.routes.owners(partition), |node: &&NodeId| view.routes.is_up(**node));
+        let down = replicas.len() - replicas.iter().filter(is_up).count();
+        let involved = replicas.iter().chain(view.routes.fallbacks(partition).iter().filter(is_up).take(down));
+        let recorders: Vec<_> = involved.filter(|node| **node != view.own).map(|node| (*node, partition)).collect();
+        for (node, _) in recorders.iter().filter(|(node, _)| why_unavailable(view, *node).is_none()) {
             let peer = coverage::core_at(view, &core.map, *node, partition);
             links.send(core, peer, core.cluster.address(*node), Channel::Trace, &tracer::encode_begin(id, key.hash));
         }

@@ -27,3 +27,14 @@ fn looking_at_a_key_repairs_nothing() {
         assert!(said.contains("|agree|:0|") && said.matches("only here").count() == 1, "{said}");
     }
 }
+
+#[test]
+fn a_hanging_core_of_the_asked_node_is_silent_and_the_wait_is_not_timed() {
+    let mut node = super::Cluster::new(2, 1 << 20);
+    let client = node.connect(0);
+    node.say(client, &format!("DYN.ADMIN KEY {}", super::key_of(1, 0)));
+    node.turns(0, 600);
+    assert!(node.replies(client)[0].ends_with("|silent|"));
+    node.settle();
+    assert_eq!((node.replies(client).len(), node.cores[0].shard.core.counts.requests.count()), (0, 0));
+}

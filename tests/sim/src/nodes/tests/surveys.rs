@@ -52,8 +52,12 @@ fn a_trace_shows_the_slow_disk_behind_a_forward() -> Outcome {
         assert_eq!(number(&trace, "duration_us", row) >= 20 * MILLISECOND, is_slow, "{trace}");
     }
     assert!((20 * MILLISECOND..number(&trace, "total_us", 0)).contains(&number(&trace, "remote_us", forward)));
-    let round = world.script(replicas[0], "DEL k; DYN.TRACE INCR k")?;
-    assert!(round.contains("reply :1 ") && column(&round, "step").contains(&"accept"), "{round}");
+    for node in replicas.into_iter().chain([other]) {
+        let round = world.script(node, "DEL k; DYN.TRACE INCR k")?;
+        let count = |step| column(&round, "step").into_iter().filter(|other| *other == step).count();
+        assert!(round.contains("reply :1 ") && column(&round, "key_was_busy") == ["0"], "{round}");
+        assert_eq!((count("accept"), count("disk")), (2, 3), "{round}");
+    }
     let read = world.script(replicas[1], "DYN.TRACE GET k")?;
     assert!(column(&read, "reply") == ["1"] && column(&read, "step").contains(&"read"), "{read}");
     Ok(())
@@ -63,6 +67,7 @@ fn a_trace_shows_the_slow_disk_behind_a_forward() -> Outcome {
 fn a_trace_keeps_the_order_the_rights_and_the_doubt_of_its_command() -> Outcome {
     let (mut world, [first, second, third]) = World::founded(three_nodes(), "k")?;
     assert_eq!(world.script(first, "SELECT 2; SET k 5; DYN.TRACE INCR k; DYN.TRACE APPEND k 0; GET k")?, "$2 60");
+    assert_eq!(column(&world.script(second, "INCR new; DYN.ADMIN KEY new")?, "type").first(), Some(&"string"));
     world.script(first, "ACL SETUSER app on >one %R~k +@all")?;
     for (commands, error) in [
         ("AUTH app one; DYN.TRACE SET k v", "-NOPERM"),
