@@ -86,6 +86,7 @@ interface KeyReport {
   key: NamedKey & { slot: number; partition: number; keyspace: string | null; agree: boolean | null };
   replicas: Replica[];
   versions: Version[];
+  missing: Missing;
 }
 
 /** The replies of DYN.ADMIN, by subcommand. */
@@ -118,6 +119,7 @@ interface AdminReplies {
 interface TraceStep extends Figures<"core" | "duration_us" | "remote_us"> {
   step: string;
   node: string;
+  depth: number;
   start_us: number;
   detail: string | null;
 }
@@ -126,6 +128,7 @@ interface Trace {
   reply: unknown;
   error: string | null;
   total_us: number;
+  key_was_busy: boolean;
   steps: TraceStep[];
 }
 

@@ -139,6 +139,26 @@ function clusterFaults(nodes) {
   );
 }
 
+/**
+ * Shortens causal contexts, which would fill the transcript.
+ * @param {string} text
+ */
+function withShortContexts(text) {
+  const parts = text.split(/([\w-]{40,})/);
+  return parts.map((part, at) => (at % 2 ? h("abbr", { title: part }, `…${part.slice(-6)}`) : part));
+}
+
+/**
+ * A command with its reply, or else an observation.
+ * @param {string} line
+ */
+function transcriptLine(line) {
+  const [, prompt, command, reply = ""] = line.match(/^(node \d+>|\$)(.*?)(→.*)?$/s) ?? [];
+  // An indented line is a step of a trace.
+  if (!prompt) return h("p", { class: line.startsWith(" ") ? "prompt" : "observation" }, line);
+  return h("p", {}, h("span.prompt", {}, prompt), withShortContexts(command), h("samp", {}, withShortContexts(reply)));
+}
+
 /** @param {DevState} dev */
 function story({ demo: { available, steps } }) {
   if (available !== true) return notice("info", available);
@@ -159,9 +179,9 @@ function story({ demo: { available, steps } }) {
       (!hasBegun || index === 0) && button(hasBegun ? "Restart" : "Run", { action: "step", step: index + 1 }, options),
     ]);
   });
-  const lines = steps[opened]?.lines.map((line) => h("div", {}, line)) ?? [];
+  const lines = steps[opened]?.lines.map(transcriptLine) ?? [];
   const transcript = lines.length ? lines : "Run a step. Its commands and the nodes' replies appear here.";
-  return h("div.story", {}, h("ol", {}, items), h("div.transcript", { role: "log" }, transcript));
+  return h("div.story", {}, h("ol", {}, items), h("div.transcript", { role: "log" }, h("div", {}, transcript)));
 }
 
 /** @param {DevState} dev */
@@ -170,10 +190,11 @@ function counts({ writes }) {
     tile("Acknowledged writes", format.count(writes.acknowledged), "of a light background load"),
     tile("Refused", format.count(writes.refused), "the client got an error"),
     tile("In doubt", format.count(writes.in_doubt), "may have taken effect"),
-    tile("Verified", format.count(writes.verified), "acknowledged and read back"),
+    tile("Verified", format.count(writes.verified), "read back in steps 3 and 5"),
     tile(
       "Lost",
-      format.count(writes.lost),
+      // Before the first write is read back, the count is not known.
+      format.count(writes.verified + writes.lost > 0 ? writes.lost : null),
       writes.lost ? badge("bad", "acknowledged, then missing") : "acknowledged, then missing",
     ),
   ];

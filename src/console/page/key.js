@@ -101,7 +101,7 @@ export function keyView(cluster) {
   return [
     search,
     feed.reply && tiles(feed, summary),
-    panel("Replicas", feed, (report) => replicaTable(cluster, report)),
+    panel("Replicas", feed, (report) => [cluster.missing(report.missing), replicaTable(cluster, report)]),
     feed.reply && panel("Versions", feed, ({ versions }) => versionTable(cluster, versions)),
   ];
 }

@@ -41,7 +41,8 @@ export function hotKeys(cluster) {
 
 /** @param {Cluster} cluster @param {AdminReplies["SLOW"]["requests"]} requests */
 function requestTable(cluster, requests) {
-  if (requests.length === 0) return empty("No slow requests", "The nodes that answered have recorded none.");
+  if (requests.length === 0)
+    return empty("No slow requests", "The nodes that answered have recorded none in the last five minutes.");
   const most = Math.max(...requests.map((row) => row.duration_us));
   return table("slow", requests, (row) => ({ key: `${row.node} ${row.core} ${row.duration_us}` }), [
     figure(
@@ -63,6 +64,6 @@ export function slowRequests(cluster) {
   return panel("Slowest requests", admin("SLOW"), ({ requests, missing }) => [
     cluster.missing(missing),
     requestTable(cluster, requests),
-    footnote("A duration includes the waits for disk and replicas. Keys that you may not read are left out."),
+    footnote("The last five minutes, with the waits for disk and replicas. Keys that you may not read are left out."),
   ]);
 }

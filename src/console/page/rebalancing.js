@@ -45,7 +45,7 @@ function moveTable(cluster, moves) {
   return table(
     "moves",
     moves,
-    ({ from, to }) => ({ key: `${from} ${to}` }),
+    ({ from, to, waits_for }) => ({ key: `${from} ${to} ${waits_for}` }),
     [
       { title: "From", cell: ({ from }) => cluster.chip(from), order: ({ from }) => from && cluster.name(from) },
       { title: "To", cell: ({ to }) => cluster.chip(to), order: ({ to }) => to && cluster.name(to) },
@@ -55,7 +55,7 @@ function moveTable(cluster, moves) {
         (left) => meter(left, most, format.count),
       ),
       figure("Bytes left", (move) => move.bytes_left, format.bytes),
-      figure("Rate", (move) => move.bytes_per_second, format.byteRate),
+      figure("Receiver's total rate", (move) => move.bytes_per_second, format.byteRate),
       { title: "Waits for", kind: "wide", cell: (move) => move.waits_for ?? format.UNKNOWN },
     ],
     12,
@@ -92,7 +92,7 @@ export function rebalancing(cluster) {
   const shares = panel("Shares", admin("RING"), ({ nodes }) => shareTable(cluster, nodes));
   return [
     tiles(feed, ({ rebalance }) => [
-      tile("Partitions moving", format.count(rebalance.partitions_moving)),
+      tile("Partitions to move", format.count(rebalance.partitions_moving), "with those that wait for a node"),
       tile("Bytes left", format.bytes(rebalance.bytes_left)),
       tile("Rate", format.byteRate(rebalance.bytes_per_second)),
       tile("Time left", format.seconds(rebalance.seconds_left)),

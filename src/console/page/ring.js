@@ -144,7 +144,9 @@ function picture(cluster, ring, absent) {
 export function ringPanel(cluster, asked) {
   const status = cluster.status.reply;
   if (!status) return panel("Ring", cluster.status, () => null);
-  const version = `${status.node.ring} ${status.safety.partitions_moving}`;
+  // The safety line does not count the moves that wait for a node that is down. The members do.
+  const pending = status.members.reduce((sum, member) => sum + member.filling + member.handing_over, 0);
+  const version = `${status.node.ring} ${status.safety.partitions_moving} ${pending}`;
   const feed = admin("RING OWNERS", [], { every: Infinity, version });
   const away = [...cluster.members.filter(({ up }) => !up), ...asked.filter(({ state }) => state === "silent")];
   const absent = new Set(away.map(({ node }) => node));

@@ -9,6 +9,7 @@ import { card, data, field, footnote, form, muted, notice, panel } from "./widge
 
 /** @import {Outcome} from "./api.js" */
 /** @import {Cluster} from "./cluster.js" */
+/** @import {Child} from "./dom.js" */
 
 /** Maximum characters of a reply on the page. */
 const REPLY_MAX = 4096;
@@ -50,12 +51,23 @@ function bar({ start_us, duration_us, remote_us }, total, colour) {
   ]);
 }
 
+/**
+ * @param {TraceStep} step
+ * @param {number} depth
+ * @returns {Child}
+ */
+function stepName(step, depth) {
+  if (depth > 0) return h("div.nested", {}, stepName(step, depth - 1));
+  return [h("b", {}, step.step), h("div.muted.detail", {}, step.detail)];
+}
+
 /** @param {Cluster} cluster @param {Trace} trace */
-function waterfall(cluster, { steps, total_us }) {
+function waterfall(cluster, { steps, total_us, key_was_busy }) {
   const total = Math.max(1, total_us, ...steps.map((step) => step.start_us + (step.duration_us ?? 0)));
   return [
+    key_was_busy && notice("warn", "Other requests on this key overlapped. Some steps may belong to them."),
     table("steps", steps, () => ({}), [
-      { title: "Step", cell: ({ step, detail }) => [h("b", {}, step), h("div.muted.detail", {}, detail)] },
+      { title: "Step", cell: (step) => stepName(step, step.depth) },
       { title: "Node", cell: ({ node, core }) => [cluster.chip(node), core !== null && muted(` core ${core}`)] },
       {
         title: `0 to ${format.micros(total)}`,
