@@ -3,7 +3,7 @@
 //! Every step runs even when an earlier one failed, so that one run shows all that is wrong; the last lines are the
 //! test runners' own results, and the status is 0 only when every step's is.
 
-use crate::{clients, shell, tidy};
+use crate::{clients, console, shell, tidy};
 use std::ffi::OsStr;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -65,19 +65,23 @@ impl Report {
     }
 }
 
-/// Runs every step. Real nodes mostly wait, so the simulator and the lints run beside them, and the kill rounds beside the
-/// clients. The time reported for those is only the wait for them after the other steps.
+/// Runs every step. Real nodes mostly wait, so the simulator and the lints run beside them, and the kill rounds and the
+/// console beside the clients. The time reported for those is only the wait for them after the other steps.
 pub fn run() -> Result<(), String> {
     let mut report = Report::default();
     report.step("format", format);
     report.step("tidy", || tidy::run().map(|()| Vec::new()));
+    let page_lints = std::thread::spawn(|| console::install().and_then(|()| console::lint()));
     report.step("tests' build", || shell::run(&mut shell::cargo(&["test", "--workspace", "--no-run"])));
+    report.step("console's lints", || page_lints.join().expect("what goes wrong is returned"));
     let simulator = std::thread::spawn(|| shell::output(&mut simulator()));
     let lints = std::thread::spawn(|| LINTS.map(|(name, lint)| (name, lint())));
     report.step("tests", tests);
     let kill_rounds = std::thread::spawn(kills);
+    let browser = std::thread::spawn(|| console::test(&console::debug_binary()));
     report.step("clients", || clients::run_for_results(&clients::Arguments::of_tests()));
     report.step("kill rounds", || kill_rounds.join().expect("what goes wrong is returned"));
+    report.step("console", || browser.join().expect("what goes wrong is returned"));
     report.step("simulator", || {
         let said = simulator.join().expect("what goes wrong is returned")?;
         println!("{said}");

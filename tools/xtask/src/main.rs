@@ -1,4 +1,4 @@
-//! The project's own chores, run as `cargo xtask NAME`: ci, tidy, soak, clients, bench, placement, pgo, package.
+//! The project's own chores, run as `cargo xtask NAME`: ci, tidy, soak, clients, console, bench, placement, pgo, package.
 //!
 //! Not part of the product. A chore prints what it does and ends with a status other than 0 when anything failed.
 
@@ -7,6 +7,7 @@
 mod bench;
 mod ci;
 mod clients;
+mod console;
 mod package;
 mod pgo;
 mod placement;
@@ -26,7 +27,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Chore {
-    /// Everything that the server runs: format, lints, documentation, tidy, tests, kill rounds, clients
+    /// Everything that the server runs: format, lints, documentation, tidy, tests, kill rounds, clients, console
     Ci,
     /// What rustc and clippy do not check: layout, places of unsafe code, links, licences
     Tidy,
@@ -34,6 +35,8 @@ enum Chore {
     Soak(soak::Arguments),
     /// Unmodified clients of other languages against a node with two cores, and against three of which one dies
     Clients(clients::Arguments),
+    /// The web console: types, lints and format of its JavaScript, then its views and the demo in headless Chromium
+    Console(console::Arguments),
     /// Annulus beside Redis and Valkey: throughput, CPU time per request, latencies, as ratios
     Bench(bench::Arguments),
     /// How evenly partitions are placed, beside the strategies of the Dynamo paper, and what moves when nodes join and leave
@@ -51,6 +54,7 @@ fn main() -> ExitCode {
         Chore::Tidy => tidy::run(),
         Chore::Soak(arguments) => soak::run(&arguments),
         Chore::Clients(arguments) => clients::run(&arguments),
+        Chore::Console(arguments) => console::run(&arguments),
         Chore::Bench(arguments) => bench::run(&arguments),
         Chore::Placement(arguments) => placement::run(&arguments),
         Chore::Pgo => pgo::run(),

@@ -83,3 +83,13 @@ pub fn exists(program: &str) -> bool {
 pub fn is_ci() -> bool {
     std::env::var_os("ANNULUS_CI").is_some()
 }
+
+/// Installs Debian's packages as root. Any other user is told the command.
+pub fn apt(packages: &str) -> Result<(), String> {
+    if output(&mut command("id", &["-u"]))?.trim() != "0" {
+        return Err(format!("run first: sudo apt-get install --no-install-recommends {packages}"));
+    }
+    let line =
+        format!("DEBIAN_FRONTEND=noninteractive apt-get install --yes --quiet --no-install-recommends {packages}");
+    run(&mut command("sh", &["-c", &format!("{line} || (apt-get update --quiet && {line})")])).map(|_| ())
+}

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a returned interpreter can be run, and its scripts have a timeout.
 
-use crate::shell;
+use crate::shell::{self, apt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -107,13 +107,4 @@ pub fn ruby(_place: &Path) -> Result<Interpreter, String> {
         apt("ruby ruby-redis ruby-activesupport ruby-rack-attack ruby-connection-pool")?;
     }
     Ok(Interpreter::new("ruby"))
-}
-
-fn apt(packages: &str) -> Result<(), String> {
-    if shell::output(&mut shell::command("id", &["-u"]))?.trim() != "0" {
-        return Err(format!("run first: sudo apt-get install --no-install-recommends {packages}"));
-    }
-    let line =
-        format!("DEBIAN_FRONTEND=noninteractive apt-get install --yes --quiet --no-install-recommends {packages}");
-    shell::run(&mut shell::command("sh", &["-c", &format!("{line} || (apt-get update --quiet && {line})")])).map(|_| ())
 }
