@@ -129,6 +129,8 @@ pub static PAGES: &[Page] = pages! {
         "top, hot key, slow request, trace, tracing, moves";
     "alerts" "At which value of a metric do I act, and how do I set up Prometheus and Grafana?"
         "alert, when to act, prometheus, grafana, dashboard";
+    "console" "What does the web console show?"
+        "web console, browser, gui";
     "console-access" "How do I reach the console from another machine, and who may log in?"
         "https, token, reverse proxy";
     "metrics" "What do the metrics of clients and storage count?"
