@@ -63,7 +63,10 @@ async function showsOverviewAndLoad(page, port) {
   await inspect(page, "5 overview");
   await visit(page, "Load");
   await seesCount(rows(page, "Cores"), 5);
-  await sees(rows(page, "Nodes"), /\d [µm]s/);
+  await until("a node shows the latency of its requests", async () => {
+    await send(port, "GET nothing");
+    return /\d [µm]?s/.test(await rows(page, "Nodes").first().innerText());
+  });
   await page.locator('.chart .line[d*="L"]').first().waitFor({ state: "attached" });
   await inspect(page, "5 load");
   await rows(page, "Nodes").getByRole("link").last().click();

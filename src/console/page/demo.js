@@ -207,6 +207,6 @@ export function demo(cluster) {
     state.problem && notice("bad", state.problem),
     panel("Five steps", dev, story),
     panel("Nodes", dev, (reply) => machines(cluster, reply), clusterFaults(dev.reply?.nodes ?? [])),
-    tiles(dev, counts),
+    dev.reply?.demo.available === true && tiles(dev, counts),
   ];
 }
