@@ -115,6 +115,8 @@ fn heal_split(run: &StepRun<'_>) -> StepResult {
 
 fn join_siblings(run: &StepRun<'_>, node: usize) -> StepResult {
     wait_for("both carts on every replica", || {
+        // Read repair spreads the siblings, so the step does not depend on the pace of background work.
+        run.ask(node, &["DYN.GET", CART, "R", "3", "PR", "3"])?;
         let key = run.inspect(node)?;
         require(SPLIT_CARTS.iter().all(|cart| holders(&key, cart) == 3), "a replica lacks one")
     })?;
