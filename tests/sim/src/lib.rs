@@ -9,11 +9,12 @@
 //!
 //! [`nodes`] runs whole nodes instead of the protocol alone: production shards and control planes, spoken to in RESP.
 //! [`scale`] measures the control plane alone, with up to a thousand nodes.
+//! [`timing`] runs the protocol in a queueing model, for the experiments of the Dynamo paper.
 //!
 //! A run has two phases. The first injects the faults that the seed has chosen and checks safety at every step. The
 //! second injects none and checks liveness: the cluster must converge by itself.
 //!
-//! Sockets, the kernel, real disks and performance are not simulated. Other tests kill real processes.
+//! Sockets, the kernel and real disks are not simulated. Other tests kill real processes.
 #![forbid(unsafe_code)]
 
 pub mod agenda;
@@ -38,6 +39,7 @@ pub mod seeds;
 pub mod set;
 pub mod shape;
 pub mod store;
+pub mod timing;
 pub mod trace;
 pub mod watched;
 pub mod workload;

@@ -4,11 +4,10 @@
 //! readable trace. A failed seed's story covers the key of the violation. `--set` runs the set test. `--hunt` enables
 //! deliberate bugs one at a time and reports which seed caught each (with the feature `mutations`); `--hunt --known`
 //! runs only the seeds that caught them before. `--nodes` runs whole nodes instead of the protocol alone. `--scale`
-//! measures the control plane.
+//! measures the control plane. `--experiment` runs an experiment of the Dynamo paper in the timing mode.
 
 #![allow(clippy::print_stdout, reason = "a program that tells")]
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -56,6 +55,12 @@ struct Arguments {
     scale: bool,
     #[command(flatten)]
     scaled: ScaleArguments,
+    /// Runs an experiment of the Dynamo paper in the timing mode, and prints JSON
+    #[arg(long, conflicts_with_all = ["seeds", "faults", "nodes", "moving", "expiring", "claiming", "set", "store", "scale"])]
+    experiment: Option<sim::timing::Experiment>,
+    /// With --experiment: the number of requests, in per cent of a full run
+    #[arg(long, requires = "experiment", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    percent: u64,
     /// Prints every failed seed at once
     #[arg(long)]
     verbose: bool,
@@ -92,9 +97,12 @@ struct ScaleArguments {
     /// With --scale: one node in a hundred stalls for this many seconds all the time
     #[arg(long, requires = "scale", default_value_t = 0)]
     stalls: u64,
-    /// With --scale: where to draw it
+    /// With --scale: the crashes, joins and changes that each figure is the mean of
+    #[arg(long, requires = "scale", default_value_t = scale::Options::default().rounds)]
+    rounds: usize,
+    /// With --scale: prints JSON instead of text
     #[arg(long, requires = "scale")]
-    svg: Option<PathBuf>,
+    json: bool,
 }
 
 impl ScaleArguments {
@@ -105,16 +113,15 @@ impl ScaleArguments {
             loss_per_million: self.loss,
             paced_for: self.paced_for,
             stall_s: self.stalls,
+            rounds: self.rounds,
             ..scale::Options::default()
         };
         let report = scale::run(&options);
-        println!("{report}");
-        if let Some(path) = &self.svg
-            && let Err(error) = report.draw(path)
-        {
-            println!("{error}");
-            return ExitCode::FAILURE;
+        if self.json {
+            println!("{}", report.json());
+            return ExitCode::SUCCESS;
         }
+        println!("{report}");
         if report.is_stable() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 }
@@ -151,6 +158,10 @@ fn main() -> ExitCode {
     }
     if arguments.scale {
         return arguments.scaled.run(arguments.seed);
+    }
+    if let Some(experiment) = arguments.experiment {
+        println!("{}", experiment.run(arguments.seed, arguments.percent));
+        return ExitCode::SUCCESS;
     }
     let options = arguments.options();
     #[cfg(feature = "mutations")]

@@ -174,7 +174,7 @@ fn introduce(map: &mut Membership, node: usize, clock: Clock, version: u32) {
     }
 }
 
-fn announced(incarnation: u16, version: u32, holdings: ReplicaSummary) -> Announced {
+pub(crate) fn announced(incarnation: u16, version: u32, holdings: ReplicaSummary) -> Announced {
     let endpoint = || Endpoint { host: "n".into(), port: 1 };
     Announced { peers: endpoint(), clients: endpoint(), cores: 1, incarnation, version, founding: 0, holdings }
 }

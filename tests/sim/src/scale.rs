@@ -11,7 +11,6 @@
 //! Invariant: the same options give the same numbers, wall time excepted.
 
 mod announced;
-pub mod drawing;
 pub mod measure;
 pub mod report;
 pub mod world;

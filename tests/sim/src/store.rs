@@ -19,6 +19,7 @@ use annulus_object::{Actor, Clock, Dot, HybridClock, Object, Version};
 use crate::clock::Instant;
 use crate::node::{CoreStore, Disk, DiskCounts, Done, Opening, Troubles};
 use crate::seeds::Random;
+use crate::timing::distributions::LogNormal;
 
 #[path = "../../../src/cluster/tests/support/records.rs"]
 mod records;
@@ -68,6 +69,8 @@ struct State {
     troubles: Troubles,
     counts: DiskCounts,
     random: Random,
+    /// The duration of a log write in the timing mode.
+    commit_time: Option<LogNormal>,
 }
 
 impl State {
@@ -115,6 +118,13 @@ pub struct PlainDisk {
     state: Rc<RefCell<State>>,
 }
 
+impl PlainDisk {
+    pub(crate) fn with_commit_time(self, time: LogNormal) -> Self {
+        self.state.borrow_mut().commit_time = Some(time);
+        self
+    }
+}
+
 impl Disk for PlainDisk {
     type Core = PlainStore;
     // Maps have no bytes to corrupt.
@@ -130,6 +140,7 @@ impl Disk for PlainDisk {
             troubles: Troubles::NONE,
             counts: DiskCounts::default(),
             random,
+            commit_time: None,
         };
         Self { partitions, state: Rc::new(RefCell::new(state)) }
     }
@@ -164,6 +175,7 @@ impl Disk for PlainDisk {
             trees: PlainTrees::new(
                 [1, 6, 8][usize::from(opening.actor.node() % 3 == 1) + usize::from(opening.cores > 1)],
             ),
+            epoch: None,
             hints: BTreeMap::new(),
             waiting: Vec::new(),
             writing: Vec::new(),
@@ -258,6 +270,8 @@ pub struct PlainStore {
     clock: HybridClock,
     visible: BTreeMap<Place, Kept>,
     trees: PlainTrees,
+    /// The cutoff epoch that the trees have open.
+    epoch: Option<u64>,
     hints: BTreeMap<(NodeId, u128), PartitionId>,
     waiting: Vec<Write>,
     writing: Vec<Write>,
@@ -485,7 +499,11 @@ impl CoreStore for PlainStore {
         }
         if self.writing.is_empty() && !self.waiting.is_empty() {
             self.writing = std::mem::take(&mut self.waiting);
-            self.written_at = instant + APPEND_US / 3 + state.random.waiting(APPEND_US) * slowness;
+            let takes = match state.commit_time {
+                Some(time) => time.draw(&mut state.random),
+                None => APPEND_US / 3 + state.random.waiting(APPEND_US) * slowness,
+            };
+            self.written_at = instant + takes;
         }
     }
 

@@ -1,12 +1,12 @@
-//! The measurements as text: a table, and a chart of every figure against the cluster size.
+//! The measurements as text and as JSON: a table, and a chart of every figure against the cluster size.
 //!
-//! Invariant: the text says everything that the picture shows.
+//! Invariant: the text says everything that the JSON holds.
 
 use std::fmt;
-use std::path::Path;
+
+use serde_json::{Value, json};
 
 use super::Options;
-use super::drawing::{self, DrawingError};
 use super::measure::{Death, Wall};
 use super::world::{DATAGRAM_HEAD_BYTES, MESSAGE_HEAD_BYTES, Sent};
 
@@ -106,13 +106,18 @@ impl Report {
         self.rows.iter().all(|row| row.false_deaths == 0 && row.gave_up == 0 && row.is_faultless)
     }
 
-    /// Draws the charts into a file.
-    ///
-    /// # Errors
-    ///
-    /// [`DrawingError`] where the file cannot be written.
-    pub fn draw(&self, path: &Path) -> Result<(), DrawingError> {
-        drawing::draw(&self.charts(), path)
+    /// The charts, for `cargo xtask paper`.
+    #[must_use]
+    pub fn json(&self) -> Value {
+        let curve = |curve: &Curve| json!({ "name": curve.name, "points": curve.points });
+        let chart =
+            |chart: &Chart| json!({ "title": chart.title, "curves": Value::from_iter(chart.curves.iter().map(curve)) });
+        json!({
+            "loss_per_million": self.options.loss_per_million,
+            "sizes": self.options.sizes,
+            "is_stable": self.is_stable(),
+            "charts": Value::from_iter(self.charts().iter().map(chart)),
+        })
     }
 
     fn curve(&self, name: &'static str, value: impl Fn(&Row) -> f64) -> Curve {
@@ -124,49 +129,49 @@ impl Report {
     pub fn charts(&self) -> Vec<Chart> {
         vec![
             Chart {
-                title: "Gossip while nothing happens: bytes per node and second",
+                title: "Idle traffic, bytes per node and second",
                 curves: vec![
                     self.curve("datagrams", |row| row.quiet.datagram_bytes as f64),
-                    self.curve("reliable", |row| row.quiet.message_bytes as f64),
-                    self.curve("the node that sends most", |row| {
+                    self.curve("over TCP", |row| row.quiet.message_bytes as f64),
+                    self.curve("busiest node", |row| {
                         (row.quiet_most.datagram_bytes + row.quiet_most.message_bytes) as f64
                     }),
                 ],
             },
             Chart {
-                title: "Because of an event, beyond what is sent all the time: bytes per node",
+                title: "Traffic of a change, bytes per node",
                 curves: vec![
                     self.curve("an entry changes", |row| Row::total(&row.change_bytes)),
                     self.curve("a node joins", |row| Row::total(&row.join_bytes)),
                 ],
             },
             Chart {
-                title: "From a death until it is noticed: seconds",
+                title: "Failure detection, s",
                 curves: vec![
-                    self.curve("by the first", |row| seconds(row.deaths_us.iter().map(|death| death.first_us))),
+                    self.curve("by the first node", |row| seconds(row.deaths_us.iter().map(|death| death.first_us))),
                     self.curve("by half", |row| seconds(row.deaths_us.iter().map(|death| death.median_us))),
                     self.curve("by all", |row| seconds(row.deaths_us.iter().map(|death| death.all_us))),
                 ],
             },
             Chart {
-                title: "Until all maps agree: seconds",
+                title: "Convergence after a change, s",
                 curves: vec![
-                    self.curve("after an entry changed", |row| seconds(row.changes_us.iter().copied())),
-                    self.curve("after a node joined", |row| seconds(row.joins_us.iter().copied())),
+                    self.curve("an entry changes", |row| seconds(row.changes_us.iter().copied())),
+                    self.curve("a node joins", |row| seconds(row.joins_us.iter().copied())),
                 ],
             },
             Chart {
-                title: "Storms, until all hear all and all maps agree: seconds",
+                title: "Convergence after an outage, s",
                 curves: vec![
-                    self.curve("all begin within a second", |row| row.start_agree_us as f64 / SECOND),
-                    self.curve("two halves meet again", |row| row.heal_us as f64 / SECOND),
+                    self.curve("all start within 1 s", |row| row.start_agree_us as f64 / SECOND),
+                    self.curve("a network partition heals", |row| row.heal_us as f64 / SECOND),
                 ],
             },
             Chart {
-                title: "Storms: kilobytes per node",
+                title: "Traffic after an outage, kB per node",
                 curves: vec![
-                    self.curve("all begin within a second", |row| Row::total(&[row.start_bytes]) / 1e3),
-                    self.curve("two halves meet again", |row| Row::total(&[row.heal_bytes]) / 1e3),
+                    self.curve("all start within 1 s", |row| Row::total(&[row.start_bytes]) / 1e3),
+                    self.curve("a network partition heals", |row| Row::total(&[row.heal_bytes]) / 1e3),
                 ],
             },
         ]
@@ -174,7 +179,7 @@ impl Report {
 }
 
 /// Formats a value with three significant digits.
-pub(super) fn short(value: f64) -> String {
+fn short(value: f64) -> String {
     match value {
         0.0..10.0 => format!("{value:.2}"),
         10.0..100.0 => format!("{value:.1}"),

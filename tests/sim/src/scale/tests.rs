@@ -22,15 +22,12 @@ fn a_lossy_network_is_slower_but_nobody_is_taken_for_dead() {
 }
 
 #[test]
-fn the_text_and_the_picture_show_every_curve() {
+fn the_text_and_the_json_show_every_curve() {
     let report = run(&Options { sizes: vec![3, 6], rounds: 1, quiet_s: 5, ..Options::default() });
     let text = report.to_string();
-    let path = std::env::temp_dir().join(format!("scale-{}.svg", std::process::id()));
-    report.draw(&path).expect("the file can be written");
-    let picture = std::fs::read_to_string(&path).expect("the picture is there");
-    std::fs::remove_file(&path).expect("it was there");
+    let json = report.json().to_string();
     for chart in report.charts() {
-        assert!(text.contains(chart.title) && picture.contains(chart.title));
-        assert!(chart.curves.iter().all(|curve| text.contains(curve.name) && picture.contains(curve.name)));
+        assert!(text.contains(chart.title) && json.contains(chart.title));
+        assert!(chart.curves.iter().all(|curve| text.contains(curve.name) && json.contains(curve.name)));
     }
 }

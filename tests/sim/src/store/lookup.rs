@@ -79,7 +79,10 @@ impl Store for PlainStore {
 
     fn open_epoch(&mut self, epoch: u64, bits: u32) {
         self.now_ms = epoch << bits;
-        self.trees.open_epoch(epoch, bits);
+        // Every tick calls this, and the trees scan all their recent changes.
+        if self.epoch.replace(epoch) != Some(epoch) {
+            self.trees.open_epoch(epoch, bits);
+        }
     }
 
     fn root_at(&self, partition: PartitionId, cut: u64) -> u128 {

@@ -87,9 +87,10 @@ impl PlainStore {
     pub(super) fn find_low(&mut self) -> Clock {
         self.clock.observe(Clock::from_unix_ms(self.now_ms, 0));
         let most = Clock::from_unix_ms(self.clock.last().unix_ms().saturating_sub(HINT_AGE_MS), 0);
-        let is_hint = |place: &Place| matches!(place.1, Home::Hinted { .. });
-        let hints = self.visible.iter().filter(|(place, _)| is_hint(place) && !mutated(Mutation::LowIgnoresHints));
-        let oldest = hints.filter_map(|(_, kept)| kept.object.siblings().first()).map(|first| first.dot.clock);
+        let hints = self.hints.iter().filter(|_| !mutated(Mutation::LowIgnoresHints));
+        let places = hints.map(|(&(target, hash), &partition)| (hash, Home::Hinted { partition, target }));
+        let firsts = places.filter_map(|place| self.visible.get(&place)?.object.siblings().first());
+        let oldest = firsts.map(|first| first.dot.clock);
         let under_way = self.waiting.iter().chain(&self.writing).filter_map(|write| write.kept.object.latest());
         let oldest = oldest.chain(under_way.map(|latest| latest.dot.clock)).min();
         let below = oldest.map_or(Clock::MAX, |oldest| Clock::from_raw(oldest.raw() - 1).expect("no dot is at zero"));
