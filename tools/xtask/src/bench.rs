@@ -6,7 +6,7 @@
 //! Invariant: whatever fails, every process is ended by its id and every data directory is removed. Results from before
 //! a failure are stored and marked incomplete.
 
-mod admission;
+pub(crate) mod admission;
 mod aims;
 mod cluster;
 mod commands;
@@ -15,26 +15,26 @@ mod copies;
 mod copying;
 mod counters;
 mod exchange;
-mod figures;
+pub(crate) mod figures;
 mod floor;
-mod load;
-mod machine;
+pub(crate) mod load;
+pub(crate) mod machine;
 mod moving;
 mod node;
 mod outage;
 mod overwrite;
 mod peers;
-mod process;
+pub(crate) mod process;
 mod publish;
 mod redis_benchmark;
 mod restart;
-mod results;
-mod runner;
+pub(crate) mod results;
+pub(crate) mod runner;
 mod scrape;
 mod security;
-mod server;
-mod suite;
-mod table;
+pub(crate) mod server;
+pub(crate) mod suite;
+pub(crate) mod table;
 mod torture;
 mod training;
 mod verdict;
@@ -170,8 +170,7 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
         if arguments.pgo {
             pgo::run()?;
         } else if arguments.server.is_none() {
-            let options = ["build", "--release", "--locked", "--package", "annulus", "--package", "annulus-load"];
-            shell::run(&mut shell::cargo(&options))?;
+            build()?;
         }
         let has_floor = |part: &Part| matches!(part, Part::Floor { .. });
         let wanted = || SUITES.iter().filter(|suite| arguments.is_wanted(suite));
@@ -203,6 +202,12 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
     if failures.is_empty() { Ok(()) } else { Err(format!("not complete: {}", failures.join(", "))) }
 }
 
+/// Builds the server and the load generator for release.
+pub(crate) fn build() -> Result<(), String> {
+    let options = ["build", "--release", "--locked", "--package", "annulus", "--package", "annulus-load"];
+    shell::run(&mut shell::cargo(&options)).map(drop)
+}
+
 /// Runs the PGO training workloads against an instrumented server.
 pub fn train(server: PathBuf) -> Result<(), String> {
     let scratch = Scratch::create(&absolute(shell::target())?, "bench-data")?;
@@ -213,12 +218,12 @@ fn programs(server: PathBuf) -> Result<Programs, String> {
     Programs::new(server, shell::target().join("release/annulus-load"), &machine::cpus())
 }
 
-fn existing(path: &Path) -> Result<PathBuf, String> {
+pub(crate) fn existing(path: &Path) -> Result<PathBuf, String> {
     path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Cargo's target directory may be relative, and the servers have a different working directory.
-fn absolute(path: PathBuf) -> Result<PathBuf, String> {
+pub(crate) fn absolute(path: PathBuf) -> Result<PathBuf, String> {
     std::path::absolute(&path).map_err(|error| format!("{}: {error}", path.display()))
 }
 

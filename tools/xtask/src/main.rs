@@ -1,4 +1,5 @@
-//! The project's own chores, run as `cargo xtask NAME`: ci, tidy, soak, clients, console, bench, placement, pgo, package.
+//! The project's own chores, run as `cargo xtask NAME`: ci, tidy, soak, clients, console, bench, paper, placement, pgo,
+//! package.
 //!
 //! Not part of the product. A chore prints what it does and ends with a status other than 0 when anything failed.
 
@@ -9,8 +10,8 @@ mod ci;
 mod clients;
 mod console;
 mod package;
+mod paper;
 mod pgo;
-mod placement;
 mod shell;
 mod soak;
 mod tidy;
@@ -39,8 +40,10 @@ enum Chore {
     Console(console::Arguments),
     /// Annulus beside Redis and Valkey: throughput, CPU time per request, latencies, as ratios
     Bench(bench::Arguments),
-    /// How evenly partitions are placed, beside the strategies of the Dynamo paper, and what moves when nodes join and leave
-    Placement(placement::Arguments),
+    /// The experiments of the Dynamo paper, as the page benches/paper.md
+    Paper(paper::Arguments),
+    /// The tables of `paper placement`, printed, and the time to make a ring
+    Placement(paper::placement::Arguments),
     /// The server, optimised by a profile of its own work
     Pgo,
     /// The Debian package, and its trial on a clean root file system
@@ -56,7 +59,8 @@ fn main() -> ExitCode {
         Chore::Clients(arguments) => clients::run(&arguments),
         Chore::Console(arguments) => console::run(&arguments),
         Chore::Bench(arguments) => bench::run(&arguments),
-        Chore::Placement(arguments) => placement::run(&arguments),
+        Chore::Paper(arguments) => paper::run(&arguments),
+        Chore::Placement(arguments) => paper::placement::run(&arguments),
         Chore::Pgo => pgo::run(),
         Chore::Package(arguments) => package::run(&arguments),
     };

@@ -5,7 +5,7 @@
 //! its partitions. The target is the admission controller's, applied to the clients' latency: twice the quiet p99 plus
 //! 0.5 ms. Compaction is not paused for the quiet slices, because a growing log allocates segments, which stalls the disk.
 //!
-//! Invariant: a run without hints, without copied records or without compaction is an error.
+//! Invariant: a full run without hints, without copied records or without compaction is an error.
 
 use super::load::{self, Length, Load, Paced};
 use super::node::{ANSWER, Node};
@@ -19,28 +19,56 @@ use super::{copies, figures, moving};
 use std::time::Instant;
 
 const CASE: &str = "SET and GET, open loop";
-const QUIET: &str = "quiet";
-const BUSY: &str = "hints, join and compaction";
-/// The preloaded data. The first `HINTED_KEYS` are written again while a node is down.
-const KEYS: u64 = 60_000;
-const HINTED_KEYS: u64 = 30_000;
+pub(crate) const QUIET: &str = "quiet";
+pub(crate) const BUSY: &str = "hints, join and compaction";
 const VALUE_BYTES: u64 = 1_000;
 const CONNECTIONS: u32 = 50;
 /// The node that is down meanwhile.
 const VICTIM: usize = 2;
 /// The length of a slice, and the numbers of slices.
-const SLICE_SECONDS: u32 = 3;
+pub(crate) const SLICE_SECONDS: u32 = 3;
 const QUIET_SLICES: u32 = 4;
 const BUSY_SLICES_MAX: u32 = 40;
 const WARM_UP_MS: u32 = 100;
 const TARGET_MARGIN_US: f64 = 500.0;
 
-/// Runs it.
+/// The size of a run.
+#[derive(Clone, Copy)]
+pub(crate) struct SlicePlan {
+    /// The preloaded data. The first `hinted_keys` are written again while a node is down.
+    pub(crate) keys: u64,
+    pub(crate) hinted_keys: u64,
+    /// The most slices with background work.
+    pub(crate) busy_max: u32,
+    pub(crate) first_seed: u32,
+}
+
+pub(crate) const FULL: SlicePlan =
+    SlicePlan { keys: 60_000, hinted_keys: 30_000, busy_max: BUSY_SLICES_MAX, first_seed: 0 };
+
+/// Runs it. The background work must end.
 pub fn run(context: &Context) -> (Table, Result<(), String>) {
+    let (table, result) = run_slices(context, FULL);
+    let ended =
+        ended_after_s(&table).ok_or(format!("the background work has not ended after {BUSY_SLICES_MAX} slices"));
+    (table, result.and(ended.map(drop)))
+}
+
+/// The time that the background work took, if it has ended.
+pub(crate) fn ended_after_s(table: &Table) -> Option<f64> {
+    table.runs.last()?.values.get(&Metric::MovedS).copied()
+}
+
+pub(crate) fn target_us(quiet_p99_us: f64) -> f64 {
+    2.0 * quiet_p99_us + TARGET_MARGIN_US
+}
+
+/// Runs slices until the background work or the plan ends.
+pub(crate) fn run_slices(context: &Context, plan: SlicePlan) -> (Table, Result<(), String>) {
     let setup = Setup::new("annulus ×3, ×4", Product::Annulus, &["--durability", "sync"]);
     let setup = setup.replicated().with_spares(1).with_metrics();
     let mut table = Table {
-        title: format!("{KEYS} keys of {VALUE_BYTES} bytes, slices of {SLICE_SECONDS} s"),
+        title: format!("{} keys of {VALUE_BYTES} bytes, slices of {SLICE_SECONDS} s", plan.keys),
         contestants: [BUSY, QUIET].map(|name| Contestant { name: name.into(), ..contestant(&setup) }).into(),
         pairs: Vec::new(),
         columns: vec![
@@ -62,29 +90,29 @@ pub fn run(context: &Context) -> (Table, Result<(), String>) {
         )],
     };
     println!("\n{}", table.title);
-    let result = measure(context, &setup, &mut table);
+    let result = measure(context, &setup, plan, &mut table);
     let removed = remove(context.scratch);
     (table, result.and(removed))
 }
 
-fn measure(context: &Context, setup: &Setup, table: &mut Table) -> Result<(), String> {
+fn measure(context: &Context, setup: &Setup, plan: SlicePlan, table: &mut Table) -> Result<(), String> {
     let mut server = Server::start(context.programs, setup, &context.scratch.join("admission"))?;
-    load::preload(context.programs, &mut server, KEYS, VALUE_BYTES, context.scratch)?;
+    load::preload(context.programs, &mut server, plan.keys, VALUE_BYTES, context.scratch)?;
     figures::rest(&mut server)?;
-    let closed = slice(context, &mut server, Paced::Closed { connections: CONNECTIONS, pipeline: 1 }, 0)?.0;
+    let closed = slice(context, &mut server, Paced::Closed { connections: CONNECTIONS, pipeline: 1 }, plan, 0)?.0;
     let capacity = *closed.get(&Metric::Throughput).ok_or("the capacity was not measured")?;
     println!("  capacity: {capacity:.0} requests a second");
     let open = Paced::Open { rate: capacity * f64::from(context.options.load) / 100.0 };
     for round in 1..=QUIET_SLICES {
-        enter(table, QUIET, round, slice(context, &mut server, open, round)?);
+        enter(table, QUIET, round, slice(context, &mut server, open, plan, round)?);
     }
     figures::rest(&mut server)?;
     moving::change(&server, "JOIN")?;
-    leave_hints(context, &mut server)?;
+    leave_hints(context, &mut server, plan.hinted_keys)?;
     let (began, compacted) = (Instant::now(), total(&server, "compaction_read_bytes")?);
     let mut are_delivered = false;
-    for round in 1..=BUSY_SLICES_MAX {
-        let (mut values, remarks) = slice(context, &mut server, open, QUIET_SLICES + round)?;
+    for round in 1..=plan.busy_max {
+        let (mut values, remarks) = slice(context, &mut server, open, plan, QUIET_SLICES + round)?;
         let has_copied = total(&server, "batch_sent_bytes")? > 0;
         let (hints, draining) = (copies::hints(&server)?, total(&server, "partitions_draining")?);
         // The load itself may leave a hint now and then.
@@ -93,19 +121,19 @@ fn measure(context: &Context, setup: &Setup, table: &mut Table) -> Result<(), St
         values.extend(has_ended.then(|| (Metric::MovedS, began.elapsed().as_secs_f64())));
         enter(table, BUSY, round, (values, remarks));
         println!("    left: {hints} hints, {draining} partitions to hand off");
-        if has_ended && total(&server, "compaction_read_bytes")? == compacted {
+        if has_ended && plan.keys == FULL.keys && total(&server, "compaction_read_bytes")? == compacted {
             return Err("nothing was compacted beside the hints and the join".into());
         } else if has_ended {
-            return server.stop();
+            break;
         }
     }
-    Err(format!("the background work has not ended after {:.0?}", began.elapsed()))
+    server.stop()
 }
 
 /// Writes keys while a node is down, and starts that node again.
-fn leave_hints(context: &Context, server: &mut Server) -> Result<(), String> {
+fn leave_hints(context: &Context, server: &mut Server, keys: u64) -> Result<(), String> {
     server.node(VICTIM).kill()?;
-    load::preload(context.programs, server, HINTED_KEYS, VALUE_BYTES, context.scratch)?;
+    load::preload(context.programs, server, keys, VALUE_BYTES, context.scratch)?;
     let hints = copies::hints(server)?;
     println!("  {hints} hints are kept");
     server.node(VICTIM).start()?;
@@ -115,15 +143,21 @@ fn leave_hints(context: &Context, server: &mut Server) -> Result<(), String> {
 }
 
 /// Runs one slice of the load; returns its values and remarks.
-fn slice(context: &Context, server: &mut Server, paced: Paced, seed: u32) -> Result<(Values, Vec<String>), String> {
+fn slice(
+    context: &Context,
+    server: &mut Server,
+    paced: Paced,
+    plan: SlicePlan,
+    number: u32,
+) -> Result<(Values, Vec<String>), String> {
     let load = Load {
         workload: "mixed",
         distribution: "uniform",
         paced,
-        keys: KEYS,
+        keys: plan.keys,
         value_bytes: VALUE_BYTES,
         length: Length::Seconds(SLICE_SECONDS),
-        seed,
+        seed: plan.first_seed + number,
         warm_up_ms: WARM_UP_MS,
         extra: Vec::new(),
     };
@@ -170,7 +204,7 @@ pub fn verdict(results: &Results) -> Vec<String> {
 }
 
 fn judged(tables: &[Table]) -> Vec<String> {
-    let target = median(tables, CASE, QUIET, Metric::P99Us).map(|quiet| 2.0 * quiet + TARGET_MARGIN_US);
+    let target = median(tables, CASE, QUIET, Metric::P99Us).map(target_us);
     let over_target = |p99: Option<f64>| Some(p99? / target?);
     let p99s = tables.iter().flat_map(|table| table.values(CASE, BUSY, Metric::P99Us));
     let worst = p99s.map(|(_, p99)| p99).max_by(f64::total_cmp);

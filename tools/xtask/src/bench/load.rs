@@ -5,7 +5,7 @@
 use super::process::{Process, pinned};
 use super::results::{Metric, Values};
 use super::server::{Programs, Server};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -176,15 +176,19 @@ pub struct Report {
     errors: BTreeMap<String, u64>,
     latency: Latency,
     #[serde(default)]
+    pub(crate) operations: BTreeMap<String, Latency>,
+    #[serde(default)]
     generator: Generator,
 }
 
-#[derive(Debug, Clone, Deserialize)]
-struct Latency {
-    mean: f64,
+/// In microseconds.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Latency {
+    pub(crate) count: u64,
+    pub(crate) mean: f64,
     p50: f64,
     p99: f64,
-    p999: f64,
+    pub(crate) p999: f64,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -213,8 +217,17 @@ impl Report {
             (Metric::P50Us, self.latency.p50),
             (Metric::P99Us, self.latency.p99),
             (Metric::P999Us, self.latency.p999),
+            (Metric::Errors, self.error_count() as f64),
             (Metric::ClientShare, self.generator.cpu_share),
         ])
+    }
+
+    pub(crate) fn error_count(&self) -> u64 {
+        self.errors.values().sum()
+    }
+
+    pub(crate) fn is_generator_limited(&self) -> bool {
+        self.generator.limited.is_some()
     }
 
     /// Reasons to doubt the values.

@@ -42,7 +42,7 @@ const PASSES_QUICK: u32 = 2;
 pub const TAILS: &str = "SET open at 40 % of Redis' best P1";
 
 /// Chosen on the command line.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct Options {
     pub rounds: u32,
     pub seconds: u32,

@@ -205,7 +205,7 @@ pub fn line(columns: &[Metric], values: &Values) -> String {
 }
 
 /// A whole number with commas.
-fn grouped(value: f64) -> String {
+pub(crate) fn grouped(value: f64) -> String {
     let digits = format!("{:.0}", value.abs());
     let mut text = if value < 0.0 { String::from("-") } else { String::new() };
     for (index, digit) in digits.chars().enumerate() {

@@ -2,13 +2,16 @@
 //!
 //! Invariant: the same seed gives the same cluster.
 
+use std::ops::Range;
+
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Announced, Endpoint, Membership, ReplicaSummary, Role, Weight, Zone};
 use annulus_cluster::placement::Member;
 use annulus_cluster::placement::ring::Ring;
 use annulus_object::Clock;
 
-use super::strategies::Point;
+use super::COPIES;
+use super::strategies::{Layout, Partition, Point};
 
 /// A pseudo-random node id, like those that nodes draw.
 fn id(seed: u64, at: u64) -> NodeId {
@@ -32,15 +35,27 @@ pub fn ring(members: &[Member], partitions: u16, copies: u8) -> Ring {
     Ring::new(Clock::ZERO, members, partitions, copies)
 }
 
+/// The ring of a cluster of equal nodes in one zone.
+pub(super) fn layout(nodes: u64, partitions: u16, seed: u64) -> Layout {
+    let members = members(seed, nodes, 1, |_| 100);
+    let (ring, size) = (ring(&members, partitions, COPIES), 1.0 / f64::from(partitions));
+    let partition = |number: u16| {
+        let mut owners = ring.owners(number).filter_map(|node| members.iter().position(|member| member.node == node));
+        let replicas = std::array::from_fn(|_| owners.next().expect("there are at least N nodes"));
+        Partition { start: f64::from(number) * size, size, replicas }
+    };
+    Layout { nodes, tokens: Vec::new(), partitions: (0..partitions).map(partition).collect() }
+}
+
 /// The load-balancing efficiency of clusters of equal nodes, with the size of their full membership map.
-pub fn efficiency(nodes: u64, zones: u64, partitions: u16, copies: u8, seeds: u64) -> Point {
+pub fn efficiency(nodes: u64, zones: u64, partitions: u16, copies: u8, seeds: Range<u64>) -> Point {
     let one = |seed| {
         let members = members(seed, nodes, zones, |_| 100);
         let ring = ring(&members, partitions, copies);
         let greatest = ring.loads().map(|(_, load)| load.copies).max().expect("a cluster has nodes");
         f64::from(partitions) * ring.copies() as f64 / nodes as f64 / f64::from(greatest)
     };
-    let efficiencies: Vec<f64> = (0..seeds).map(one).collect();
+    let efficiencies: Vec<f64> = seeds.map(one).collect();
     let bytes = map_bytes(&members(0, nodes, zones, |_| 100));
     Point::of(format!("Q = {partitions}"), bytes as f64 / 8.0, &efficiencies)
 }
@@ -76,8 +91,8 @@ mod tests {
 
     #[test]
     fn metadata_grows_with_nodes_only() {
-        let bytes = |nodes| efficiency(nodes, 3, 64, 3, 1).units;
+        let bytes = |nodes| efficiency(nodes, 3, 64, 3, 0..1).units;
         assert_eq!(bytes(60) - bytes(30), bytes(90) - bytes(60));
-        assert_eq!(efficiency(30, 3, 1024, 3, 1).units, bytes(30));
+        assert_eq!(efficiency(30, 3, 1024, 3, 0..1).units, bytes(30));
     }
 }

@@ -11,6 +11,10 @@
 //!
 //! Invariant: the same seed gives the same figures.
 
+use serde::{Deserialize, Serialize};
+
+use super::COPIES;
+
 /// One of the paper's strategies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Strategy {
@@ -23,7 +27,7 @@ pub enum Strategy {
 const PARTITIONS_PER_TOKEN: u64 = 8;
 
 /// One setting and its efficiency.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Point {
     pub parameter: String,
     /// The metadata size per node.
@@ -35,12 +39,48 @@ pub struct Point {
 /// A range of the ring, as 64-bit positions: (end, start).
 type Range = (u64, u64);
 
+/// A ring. Positions and sizes are shares of the key space.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Layout {
+    pub(super) nodes: u64,
+    /// The position and the node of each token.
+    pub(super) tokens: Vec<(f64, usize)>,
+    pub(super) partitions: Vec<Partition>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Partition {
+    pub(super) start: f64,
+    pub(super) size: f64,
+    pub(super) replicas: [usize; COPIES as usize],
+}
+
+impl Layout {
+    /// Each node's share of the key space.
+    fn loads(&self) -> Vec<f64> {
+        let mut loads = vec![0.0; self.nodes as usize];
+        for partition in &self.partitions {
+            partition.replicas.iter().for_each(|node| loads[*node] += partition.size);
+        }
+        loads
+    }
+
+    fn efficiency(&self) -> f64 {
+        f64::from(COPIES) / self.nodes as f64 / self.loads().into_iter().fold(0.0, f64::max)
+    }
+}
+
 impl Strategy {
-    pub fn name(self) -> &'static str {
+    pub(super) const ALL: [Strategy; 3] =
+        [Strategy::RandomTokens, Strategy::TokensAndPartitions, Strategy::EqualTokens];
+
+    pub(super) fn layout(self, nodes: u64, tokens: u64, seed: u64) -> Layout {
+        assert!(nodes >= u64::from(COPIES), "every replica has its own node");
+        let random = &mut Random(seed);
         match self {
-            Strategy::RandomTokens => "Strategy 1",
-            Strategy::TokensAndPartitions => "Strategy 2",
-            Strategy::EqualTokens => "Strategy 3",
+            Strategy::RandomTokens => by_token(nodes, tokens, random),
+            Strategy::TokensAndPartitions => by_partition(nodes, tokens, random),
+            Strategy::EqualTokens => by_equal_tokens(nodes, tokens, random),
         }
     }
 }
@@ -54,7 +94,7 @@ impl Point {
 }
 
 /// `tokens` per node, T or Q/S.
-pub fn efficiency(strategy: Strategy, nodes: u64, tokens: u64, copies: u8, seeds: u64) -> Point {
+pub fn efficiency(strategy: Strategy, nodes: u64, tokens: u64, seeds: std::ops::Range<u64>) -> Point {
     let all = nodes * tokens;
     let (parameter, units) = match strategy {
         Strategy::RandomTokens => (format!("T = {tokens}"), all),
@@ -64,17 +104,7 @@ pub fn efficiency(strategy: Strategy, nodes: u64, tokens: u64, copies: u8, seeds
         }
         Strategy::EqualTokens => (format!("Q = {all}"), all),
     };
-    let one = |seed| {
-        let mut random = Random(seed);
-        let loads = match strategy {
-            Strategy::RandomTokens => by_token(nodes, tokens, copies, &mut random),
-            Strategy::TokensAndPartitions => by_partition(nodes, tokens, copies, &mut random),
-            Strategy::EqualTokens => by_equal_tokens(nodes, tokens, copies, &mut random),
-        };
-        let greatest = loads.iter().copied().fold(0.0, f64::max);
-        loads.iter().sum::<f64>() / nodes as f64 / greatest
-    };
-    let efficiencies: Vec<f64> = (0..seeds).map(one).collect();
+    let efficiencies: Vec<f64> = seeds.map(|seed| strategy.layout(nodes, tokens, seed).efficiency()).collect();
     Point::of(parameter, units as f64, &efficiencies)
 }
 
@@ -86,15 +116,15 @@ fn draw_tokens(nodes: u64, tokens: u64, random: &mut Random) -> Vec<(u64, usize)
     ring
 }
 
-fn by_token(nodes: u64, tokens: u64, copies: u8, random: &mut Random) -> Vec<f64> {
+fn by_token(nodes: u64, tokens: u64, random: &mut Random) -> Layout {
     let ring = draw_tokens(nodes, tokens, random);
     let before = |at: usize| ring[(at + ring.len() - 1) % ring.len()].0;
     // A range ends at its token; the first one wraps around.
     let ranges: Vec<(usize, Range)> = (0..ring.len()).map(|at| (at, (ring[at].0, before(at)))).collect();
-    walk(&ring, &ranges, nodes, copies)
+    walk(&ring, &ranges, nodes)
 }
 
-fn by_partition(nodes: u64, tokens: u64, copies: u8, random: &mut Random) -> Vec<f64> {
+fn by_partition(nodes: u64, tokens: u64, random: &mut Random) -> Layout {
     let ring = draw_tokens(nodes, tokens, random);
     let partitions = PARTITIONS_PER_TOKEN * nodes * tokens;
     let end = |partition: u64| (u128::from(partition) * (1 << 64) / u128::from(partitions)) as u64;
@@ -103,10 +133,10 @@ fn by_partition(nodes: u64, tokens: u64, copies: u8, random: &mut Random) -> Vec
         (first, (end(partition), end((partition + partitions - 1) % partitions)))
     };
     let ranges: Vec<(usize, Range)> = (0..partitions).map(range).collect();
-    walk(&ring, &ranges, nodes, copies)
+    walk(&ring, &ranges, nodes)
 }
 
-fn by_equal_tokens(nodes: u64, tokens: u64, copies: u8, random: &mut Random) -> Vec<f64> {
+fn by_equal_tokens(nodes: u64, tokens: u64, random: &mut Random) -> Layout {
     let mut owners: Vec<usize> = (0..nodes * tokens).map(|token| (token % nodes) as usize).collect();
     for last in (1..owners.len()).rev() {
         owners.swap(last, (random.next() % (last as u64 + 1)) as usize);
@@ -115,28 +145,24 @@ fn by_equal_tokens(nodes: u64, tokens: u64, copies: u8, random: &mut Random) -> 
     let end = |at: u128| ((at % partitions) * (1 << 64) / partitions) as u64;
     let ring: Vec<(u64, usize)> = (0..).zip(owners).map(|(at, owner)| (end(at + 1), owner)).collect();
     let ranges: Vec<(usize, Range)> = (0..ring.len()).map(|at| (at, (end(at as u128 + 1), end(at as u128)))).collect();
-    walk(&ring, &ranges, nodes, copies)
+    walk(&ring, &ranges, nodes)
 }
 
-/// Assigns each range to the first distinct nodes from its token on. Returns each node's fraction of the key space.
-fn walk(ring: &[(u64, usize)], ranges: &[(usize, Range)], nodes: u64, copies: u8) -> Vec<f64> {
-    let mut loads = vec![0.0; nodes as usize];
-    let mut met: Vec<usize> = Vec::new();
-    for (first, (end, start)) in ranges {
-        met.clear();
-        let size = if ranges.len() == 1 { 1.0 } else { end.wrapping_sub(*start) as f64 / 2f64.powi(64) };
-        for step in 0..ring.len() {
-            let node = ring[(first + step) % ring.len()].1;
-            if !met.contains(&node) {
-                met.push(node);
-                loads[node] += size;
+/// Assigns each range to the first distinct nodes from its token on.
+fn walk(ring: &[(u64, usize)], ranges: &[(usize, Range)], nodes: u64) -> Layout {
+    let share = |position: u64| position as f64 / u64::MAX as f64;
+    let partition = |&(mut token, (end, start)): &(usize, Range)| {
+        let mut replicas = [0; COPIES as usize];
+        for rank in 0..replicas.len() {
+            while replicas[..rank].contains(&ring[token].1) {
+                token = (token + 1) % ring.len();
             }
-            if met.len() == usize::from(copies) {
-                break;
-            }
+            replicas[rank] = ring[token].1;
         }
-    }
-    loads
+        Partition { start: share(start), size: share(end.wrapping_sub(start)), replicas }
+    };
+    let tokens = ring.iter().map(|(position, node)| (share(*position), *node)).collect();
+    Layout { nodes, tokens, partitions: ranges.iter().map(partition).collect() }
 }
 
 /// Splitmix64: enough for drawing tokens.
@@ -158,19 +184,19 @@ mod tests {
 
     #[test]
     fn every_strategy_places_every_copy() {
-        for strategy in [by_token, by_partition, by_equal_tokens] {
-            for (nodes, tokens) in [(1, 1), (3, 1), (5, 4), (30, 16)] {
-                let loads = strategy(nodes, tokens, 3, &mut Random(9));
+        for strategy in Strategy::ALL {
+            for (nodes, tokens) in [(3, 1), (5, 4), (30, 16)] {
+                let loads = strategy.layout(nodes, tokens, 9).loads();
                 let sum: f64 = loads.iter().sum();
-                assert!((sum - 3.min(nodes) as f64).abs() < 1e-6, "{nodes} nodes, {tokens} tokens: {sum}");
+                assert!((sum - 3.0).abs() < 1e-6, "{nodes} nodes, {tokens} tokens: {sum}");
             }
         }
     }
 
     #[test]
     fn more_tokens_are_more_even_and_equal_ones_most() {
-        let mean = |strategy, tokens| efficiency(strategy, 30, tokens, 3, 10).mean;
-        for strategy in [Strategy::RandomTokens, Strategy::TokensAndPartitions, Strategy::EqualTokens] {
+        let mean = |strategy, tokens| efficiency(strategy, 30, tokens, 0..10).mean;
+        for strategy in Strategy::ALL {
             // With one token each, equal ones are perfectly even: whoever comes next has the copies.
             assert!(mean(strategy, 2) < mean(strategy, 16) && mean(strategy, 16) < mean(strategy, 128));
         }

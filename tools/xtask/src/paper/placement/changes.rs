@@ -3,10 +3,12 @@
 //! Invariant: the ideal is the fair share of the node that comes or goes, by weight and zones.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::placement::Member;
 use annulus_cluster::placement::ring::Ring;
+use serde::{Deserialize, Serialize};
 
 use super::ours;
 
@@ -39,14 +41,14 @@ pub const CASES: [(u16, u64, u64, Weights, bool); 15] = [
 ];
 
 /// The mean and the worst ratio over several clusters.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Ratio {
     pub mean: f64,
     pub worst: f64,
 }
 
 /// One case.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Changes {
     pub join: Ratio,
     pub leave: Ratio,
@@ -77,10 +79,17 @@ impl Ratio {
 }
 
 impl Changes {
-    /// For each of `seeds` clusters, measures one node joining and, separately, one original node leaving.
-    pub fn measure(partitions: u16, nodes: u64, zones: u64, weights: Weights, copies: u8, seeds: u64) -> Changes {
+    /// For each seed's cluster, measures one node joining and, separately, one original node leaving.
+    pub fn measure(
+        partitions: u16,
+        nodes: u64,
+        zones: u64,
+        weights: Weights,
+        copies: u8,
+        seeds: Range<u64>,
+    ) -> Changes {
         let (mut joins, mut leaves, mut load, mut violations) = (Vec::new(), Vec::new(), 0.0, 0);
-        for seed in 0..seeds {
+        for seed in seeds {
             let members = ours::members(seed, nodes, zones, |at| weights.of(at));
             let before = ours::ring(&members, partitions, copies);
             let newcomer = ours::member(seed, nodes, zones, weights.of(nodes));
