@@ -5,6 +5,7 @@
 //!
 //! Invariant: a script that raises an error, or runs for too long, changes nothing.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use annulus_net::resp::{Protocol, reader, writer};
 use annulus_object::Database;
 use annulus_script::{Call as ScriptCall, Ended, Host, Interpreter, Script, sha, sha_from_hex, sha_to_hex};
 use rustix::time::{ClockId, clock_gettime};
+use smallvec::SmallVec;
 
 use super::acl::cache::UserCache;
 use super::call::{Call, Scope, Stop};
@@ -28,12 +30,18 @@ pub const KEY_ARGUMENT: usize = 3;
 /// A script that lacks pages of its key is ended when it has run for this long.
 const VOID_RUN: Duration = Duration::from_millis(2);
 
+const RECENT_MAX: usize = 8;
+
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
 /// One core's Lua interpreter, and the node's script cache.
 pub struct Scripts {
     interpreter: Interpreter,
     known: Arc<KnownScripts>,
+    /// The scripts that this core has found last, and their digests as text. They need neither SHA-1 nor the node's lock.
+    recent: VecDeque<([u8; 40], Arc<Script>)>,
+    /// [`KnownScripts::removals`] when they were found.
+    removals: u64,
     /// The users of the clients whose scripts run on this core.
     users: UserCache,
     /// `busy-reply-threshold`.
@@ -43,7 +51,14 @@ pub struct Scripts {
 impl Scripts {
     /// Creates an interpreter that uses the node's script cache.
     pub fn new(known: Arc<KnownScripts>, time_max_ms: u32) -> Self {
-        Self { interpreter: Interpreter::default(), known, users: UserCache::default(), time_max_ms }
+        Self {
+            interpreter: Interpreter::default(),
+            known,
+            recent: VecDeque::new(),
+            removals: 0,
+            users: UserCache::default(),
+            time_max_ms,
+        }
     }
 
     /// Limits Lua's memory.
@@ -63,10 +78,27 @@ impl Scripts {
 
     /// Finds the script of an EVAL or EVALSHA. A new one is compiled and cached for all cores. The error is the reply.
     pub fn find(&mut self, command: Command, args: Args<'_>) -> Result<Arc<Script>, String> {
-        if matches!(command, Command::EvalSha | Command::EvalShaRo) {
-            return self.by_digest(args[1]).ok_or_else(|| NO_SCRIPT.to_owned());
+        self.find_recent(command, args).map(|index| Arc::clone(&self.recent[index].1))
+    }
+
+    /// As [`Scripts::find`], but returns the script's index among the recent ones.
+    pub(crate) fn find_recent(&mut self, command: Command, args: Args<'_>) -> Result<usize, String> {
+        let (removals, is_digest) = (self.known.removals(), matches!(command, Command::EvalSha | Command::EvalShaRo));
+        if std::mem::replace(&mut self.removals, removals) != removals {
+            self.recent.clear();
         }
-        self.known.get(&sha(args[1])).map_or_else(|| self.learn(args[1], Came::Run), Ok)
+        let mut names =
+            self.recent.iter().map(|(digest, script)| if is_digest { &digest[..] } else { script.source() });
+        if let Some(index) = names.position(|name| name == args[1]) {
+            return Ok(index);
+        }
+        let script = match is_digest {
+            true => self.by_digest(args[1]).ok_or(NO_SCRIPT)?,
+            false => self.known.get(&sha(args[1])).map_or_else(|| self.learn(args[1], Came::Run), Ok)?,
+        };
+        self.recent.truncate(RECENT_MAX - 1);
+        self.recent.push_front((sha_to_hex(script.sha()), script));
+        Ok(0)
     }
 
     fn by_digest(&self, digest: &[u8]) -> Option<Arc<Script>> {
@@ -125,7 +157,7 @@ pub fn key_of(args: Args<'_>) -> Result<Option<&[u8]>, &'static str> {
 pub(super) fn eval(call: &mut Call<'_>) -> Result<(), Stop> {
     if call.scope.key_name.is_some() {
         // The interpreter cannot wait for the key in the middle of a script.
-        call.key.value()?;
+        call.key.bytes()?;
         call.set_savepoint();
     }
     let scripts = call.scope.scripts.take().expect("no script calls a script");
@@ -136,11 +168,12 @@ pub(super) fn eval(call: &mut Call<'_>) -> Result<(), Stop> {
 
 fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     let (args, command) = (call.args, call.row.command().expect("the row is served"));
-    let script = scripts.find(command, args)?;
+    let index = scripts.find_recent(command, args)?;
+    let script = &scripts.recent[index].1;
     let count = declared_keys(args).expect("routing has checked the keys").len();
     // The arguments may have the key's stored name.
     let key = call.scope.key_name.map(|name| Database::split(name).1);
-    let keys = key.map_or_else(Vec::new, |key| vec![key; count]);
+    let keys: SmallVec<[&[u8]; 2]> = key.map_or_else(SmallVec::new, |key| SmallVec::from_elem(key, count));
     let input = ScriptCall { keys: &keys, arguments: &args[KEY_ARGUMENT + count..], protocol: call.reply.protocol };
     let (may_write, time_max) =
         (script.may_write() && call.row.writes(), Duration::from_millis(scripts.time_max_ms.into()));
@@ -148,7 +181,7 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     let users = &mut scripts.users;
     let mut host =
         Caller { call, users, key, may_write, time_max, began: None, lacks_pages: false, has_written: false };
-    let ended = scripts.interpreter.run(&script, input, &mut host, &mut out);
+    let ended = scripts.interpreter.run(script, input, &mut host, &mut out);
     let Caller { lacks_pages, has_written, .. } = host;
     (*call.reply.out, call.reply.protocol) = (out, input.protocol);
     if lacks_pages {
@@ -296,6 +329,31 @@ impl Caller<'_, '_> {
         if self.call.run_nested(row.on_one_key(), args).is_err() {
             self.lacks_pages = true;
             writer::null(self.call.reply.out, self.call.reply.protocol);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_core_finds_exactly_the_scripts_that_the_node_has() {
+        // The cache has room for 12 of the 14 scripts.
+        let known = Arc::new(KnownScripts::within(16 * 12 * "return 10".len() as u64));
+        let mut cores = [0, 1].map(|_| Scripts::new(Arc::clone(&known), 100));
+        for random in (0..2000).map(crate::commands::call::split_mix) {
+            let (core, source) = (&mut cores[random as usize % 2], format!("return {}", 10 + random / 2 % 14));
+            let digest = sha(source.as_bytes());
+            let found = match random >> 58 {
+                0 => {
+                    known.clear();
+                    continue;
+                }
+                1..32 => core.find(Command::Eval, &[b"EVAL", source.as_bytes()]),
+                _ => core.find(Command::EvalSha, &[b"EVALSHA", &sha_to_hex(&digest)]),
+            };
+            assert_eq!(found.ok().map(|script| *script.sha()), known.get(&digest).map(|_| digest));
         }
     }
 }

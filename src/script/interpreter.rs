@@ -1,11 +1,11 @@
 //! The Lua state of one core, its compiled functions, and one run from start to reply.
 
-use crate::run::{Run, Stop};
+use crate::run::Run;
 use crate::sandbox::{self, Sandbox};
 use crate::{Call, Ended, Host, Script, Sha, failure, reply, sha_to_hex};
 use annulus_net::resp::writer;
-use mlua::{Lua, LuaOptions, RegistryKey, StdLib, Value};
-use std::collections::HashMap;
+use mlua::{Lua, LuaOptions, RegistryKey, StdLib, Thread, Value};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// Room for a few values of the largest size. Garbage counts until Lua has collected it.
@@ -83,10 +83,11 @@ impl Interpreter {
 
 struct State {
     /// Registry keys and not `Function`s: `mlua` has only 8,000 handles, and the arguments of a command need them.
-    compiled: HashMap<Sha, RegistryKey>,
+    compiled: BTreeMap<Sha, RegistryKey>,
     compiled_source_bytes: usize,
     sandbox: Sandbox,
     run: Rc<Run>,
+    thread: Thread,
     lua: Lua,
 }
 
@@ -95,8 +96,16 @@ impl State {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
         let run = Rc::new(Run::new(memory_bytes_max.min(BUFFER_BYTES_MAX)));
         let sandbox = Sandbox::new(&lua, &run)?;
+        run.install_hook(&lua)?;
         lua.set_memory_limit(memory_bytes_max)?;
-        Ok(Self { compiled: HashMap::new(), compiled_source_bytes: 0, sandbox, run, lua })
+        Ok(Self {
+            compiled: BTreeMap::new(),
+            compiled_source_bytes: 0,
+            sandbox,
+            run,
+            thread: lua.current_thread(),
+            lua,
+        })
     }
 
     fn compile(&mut self, script: &Script) -> mlua::Result<()> {
@@ -118,15 +127,14 @@ impl State {
 
     fn answer(&self, script: &Script, call: Call<'_>, host: &mut dyn Host, out: &mut Vec<u8>) -> Ended {
         let start = out.len();
-        let result = self.run.with_host(&self.lua, host, || {
+        let result = self.run.with_host(&self.lua, &self.thread, host, || {
             let value: Value = self.sandbox.enter(&self.lua, &self.compiled[script.sha()], call)?;
             reply::write(&self.run, &value, call.protocol, out)
         });
-        let (ended, text) = match (self.run.stop(), result) {
-            (None, Ok(())) => return Ended::Returned,
-            (None, Err(error)) => (Ended::Failed, failure::reply_text(&error) + &self.place_of_failure(script)),
-            (Some(Stop::Exhausted), _) => (Ended::Failed, "ERR not enough memory, or stack overflow".into()),
-            (Some(Stop::Overdue), _) => (Ended::Overdue, OVERDUE.into()),
+        let (ended, text) = match (self.run.is_overdue(), result) {
+            (false, Ok(())) => return Ended::Returned,
+            (false, Err(error)) => (Ended::Failed, failure::reply_text(&error) + &self.place_of_failure(script)),
+            (true, _) => (Ended::Overdue, OVERDUE.into()),
         };
         out.truncate(start);
         writer::error(out, &text);

@@ -5,6 +5,7 @@
 //! * `sandbox`: the globals that a script sees.
 //! * `run`: the connection from a running script to its host, and the time limit.
 //! * `watchdog`: a CPU timer that makes a script with slow instructions check its time limit.
+//! * `raw`: the steps of a run that use Lua's C interface.
 //! * `number`: numbers as text.
 //! * `reply`: RESP replies to Lua values and back.
 //! * `failure`: conversion of errors for the script and for the client.
@@ -16,6 +17,7 @@ mod interpreter;
 mod library;
 mod native;
 mod number;
+mod raw;
 mod reply;
 mod run;
 mod sandbox;

@@ -6,10 +6,10 @@
 //!
 //! Invariant: after a stop the host is not used again, and every function that catches errors raises the stop again.
 
+use crate::raw::HostSlot;
 use crate::{Host, Protocol, watchdog};
 use annulus_net::resp::writer;
-use mlua::{BorrowedBytes, Error, Function, HookTriggers, Lua, Result, VmState};
-use smallvec::SmallVec;
+use mlua::{Error, HookTriggers, Lua, Result, Thread, VmState};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
@@ -20,23 +20,13 @@ const BYTES_PER_STEP: usize = 32;
 const STEPS_PER_COMMAND: usize = 100;
 const KEPT_REPLY_BYTES_MAX: usize = 16 << 10;
 
-/// The name and the arguments of a command.
-pub type Command = SmallVec<[BorrowedBytes; 6]>;
-
 /// A script's request to its host.
+#[derive(Clone, Copy)]
 pub enum Request {
     /// `redis.call` or `redis.pcall`.
-    Call(Command),
+    Call,
     /// `redis.acl_check_cmd`. The reply is 1, 0 or an error.
-    CheckPermission(Command),
-}
-
-/// Why a script must end, whatever errors it catches.
-#[derive(Clone, Copy)]
-pub enum Stop {
-    Overdue,
-    /// The script has left too little memory or stack to ask the host.
-    Exhausted,
+    CheckPermission,
 }
 
 /// The state of the current run. [`Run::with_host`] resets it.
@@ -50,13 +40,11 @@ pub struct Run {
     pub failed_line: Cell<Option<usize>>,
     /// The longest reply, command or string that Rust builds for a script. Lua does not count such buffers.
     pub buffer_bytes_max: usize,
-    stop: Cell<Option<Stop>>,
+    /// The script must end, whatever errors it catches.
+    is_overdue: Cell<bool>,
     steps_per_hook: Cell<u8>,
     steps: Cell<usize>,
-    /// A scoped function, because that is the safe way to lend the host to functions that outlive the run.
-    /// The function serves `request` if there is one, and else tells whether the script is overdue.
-    host: RefCell<Option<Function>>,
-    request: Cell<Option<Request>>,
+    host: HostSlot,
     reply: RefCell<Vec<u8>>,
 }
 
@@ -65,28 +53,31 @@ impl Run {
         Self { buffer_bytes_max, ..Self::default() }
     }
 
-    /// Begins a run, and lends it `host` until `body` returns.
-    pub fn with_host(self: &Rc<Self>, lua: &Lua, host: &mut dyn Host, body: impl FnOnce() -> Result<()>) -> Result<()> {
-        self.protocol.set(Protocol::Resp2);
-        self.random.set(None);
-        self.failed_line.set(None);
-        self.stop.set(None);
-        self.steps.set(0);
-        self.steps_per_hook.set(STEPS_PER_HOOK);
-        // Setting the hook restarts Lua's count. Coroutines inherit only a global hook.
+    /// Lets Lua count its instructions. Coroutines inherit only a global hook.
+    pub fn install_hook(self: &Rc<Self>, lua: &Lua) -> Result<()> {
         let run = Rc::clone(self);
-        let triggers = HookTriggers::new().every_nth_instruction(STEPS_PER_HOOK.into());
-        lua.set_global_hook(triggers, move |_, _| {
+        lua.set_global_hook(HookTriggers::new().every_nth_instruction(STEPS_PER_HOOK.into()), move |_, _| {
             let steps = run.steps_per_hook.get();
             watchdog::set_hook_period(steps);
             run.spend(steps.into()).map(|()| VmState::Continue)
-        })?;
-        lua.scope(|scope| {
-            self.host.replace(Some(scope.create_function_mut(|_, ()| Ok(self.serve(host)))?));
-            let result = watchdog::watch(lua, body);
-            self.host.take();
-            result
         })
+    }
+
+    /// Begins a run on the main `thread` of `lua`, and lends it `host` until `body` returns.
+    pub fn with_host(
+        &self,
+        lua: &Lua,
+        thread: &Thread,
+        host: &mut dyn Host,
+        body: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        self.protocol.set(Protocol::Resp2);
+        self.random.set(None);
+        self.failed_line.set(None);
+        self.is_overdue.set(false);
+        self.steps.set(0);
+        self.steps_per_hook.set(STEPS_PER_HOOK);
+        self.host.lend(host, || watchdog::watch(lua, thread, STEPS_PER_HOOK, body))
     }
 
     /// Lets the hook run at every instruction for the rest of this run. New coroutines inherit that, and need it: each
@@ -96,38 +87,23 @@ impl Run {
         watchdog::set_hook_period(1);
     }
 
-    fn serve(&self, host: &mut dyn Host) -> bool {
-        let Some(request) = self.request.take() else { return host.is_overdue() };
-        let (Request::Call(command) | Request::CheckPermission(command)) = &request;
-        let args: SmallVec<[&[u8]; 8]> = command.iter().map(|argument| &**argument).collect();
-        let reply = &mut self.reply.borrow_mut();
-        match request {
-            Request::Call(_) => host.call(&args, self.protocol.get(), reply),
-            Request::CheckPermission(_) => match host.may_call(&args) {
-                Ok(is_allowed) => writer::integer(reply, is_allowed.into()),
-                Err(text) => writer::error(reply, text),
-            },
-        }
-        false
-    }
-
-    fn use_host(&self, request: Option<Request>) -> Result<()> {
+    fn use_host<T>(&self, ask: impl FnOnce(&mut dyn Host) -> T) -> Result<T> {
         self.raise_stop()?;
-        self.request.set(request);
-        self.stop.set(match self.host.borrow().as_ref().map(|host| host.call(())) {
-            Some(Ok(false)) => None,
-            Some(Ok(true)) => Some(Stop::Overdue),
-            Some(Err(_)) | None => Some(Stop::Exhausted),
-        });
-        self.raise_stop()
+        self.host.with(ask).ok_or_else(|| Error::runtime("no script is running"))
     }
 
-    /// Lets the host serve a request, and gives the reply to `read`.
-    pub fn call<T>(&self, request: Request, read: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
+    /// Lets the host serve a request about a command, and gives the reply to `read`.
+    pub fn call<T>(&self, request: Request, args: &[&[u8]], read: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
         self.spend(STEPS_PER_COMMAND)?;
-        let served = self.use_host(Some(request));
         let mut reply = self.reply.take();
-        let value = served.and_then(|()| read(&reply));
+        self.use_host(|host| match request {
+            Request::Call => host.call(args, self.protocol.get(), &mut reply),
+            Request::CheckPermission => match host.may_call(args) {
+                Ok(is_allowed) => writer::integer(&mut reply, is_allowed.into()),
+                Err(text) => writer::error(&mut reply, text),
+            },
+        })?;
+        let value = read(&reply);
         if reply.capacity() <= KEPT_REPLY_BYTES_MAX {
             reply.clear();
             self.reply.replace(reply);
@@ -150,14 +126,15 @@ impl Run {
     /// Asks the host now. Fails if the script is overdue.
     fn check_time(&self) -> Result<()> {
         self.steps.set(0);
-        self.use_host(None)
+        self.is_overdue.set(self.use_host(|host| host.is_overdue())?);
+        self.raise_stop()
     }
 
-    pub fn stop(&self) -> Option<Stop> {
-        self.stop.get()
+    pub fn is_overdue(&self) -> bool {
+        self.is_overdue.get()
     }
 
     pub fn raise_stop(&self) -> Result<()> {
-        self.stop().map_or(Ok(()), |_| Err(Error::runtime("the script was ended")))
+        if self.is_overdue() { Err(Error::runtime("the script was ended")) } else { Ok(()) }
     }
 }

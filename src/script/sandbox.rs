@@ -3,7 +3,7 @@
 use crate::native::{Library, Native};
 use crate::run::Run;
 use crate::script::SOURCE_BYTES_MAX;
-use crate::{Call, failure, library};
+use crate::{Call, failure, library, raw};
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, RegistryKey, Result, Table, Value};
 use std::rc::Rc;
@@ -19,7 +19,7 @@ const JUMP_WORDS_MAX: usize = 5000;
 
 pub struct Sandbox {
     globals: Table,
-    enter: Function,
+    enter: RegistryKey,
     /// The parser of Lua 5.1 does not protect the name from the garbage collector (CVE-2025-49844). This handle does.
     _script_name: LuaString,
 }
@@ -51,8 +51,7 @@ impl Sandbox {
 
     /// Calls a compiled script and returns its first result.
     pub fn enter(&self, lua: &Lua, script: &RegistryKey, call: Call<'_>) -> Result<Value> {
-        let list = |strings: &[&[u8]]| lua.create_sequence_from(strings.iter().map(LuaString::wrap));
-        let (has_returned, value) = self.enter.call((script, list(call.keys)?, list(call.arguments)?))?;
+        let (has_returned, value) = raw::enter(lua, &self.enter, script, call)?;
         if has_returned { Ok(value) } else { Err(failure::uncaught(lua, value)) }
     }
 }

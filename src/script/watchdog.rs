@@ -8,7 +8,7 @@
 
 #![allow(unsafe_code)] // SAFETY: proofs at each block.
 
-use mlua::{Lua, ffi};
+use mlua::{Lua, Thread, ffi};
 use std::io;
 use std::ptr::null_mut;
 use std::sync::atomic::Ordering::SeqCst;
@@ -123,21 +123,26 @@ impl Shared {
     }
 }
 
-/// Runs `body` under the watchdog of this thread, if it has one. The count hook of `lua` must be set.
-pub(crate) fn watch<T>(lua: &Lua, body: impl FnOnce() -> T) -> T {
+/// Runs `body` under the watchdog of this thread, if it has one. `thread` is the main thread of `_lua`, whose borrow
+/// keeps it alive. Its count hook must be set, and starts anew with a period of `instructions`.
+pub(crate) fn watch<T>(_lua: &Lua, thread: &Thread, instructions: u8, body: impl FnOnce() -> T) -> T {
     struct Unwatch;
     impl Drop for Unwatch {
         fn drop(&mut self) {
             SHARED.with(|shared| shared.state.store(null_mut(), SeqCst));
         }
     }
-    // The handle keeps the state alive, and is dropped after `_unwatch`.
-    let thread = lua.current_thread();
+    // SAFETY: as in `set_hook_period`.
+    unsafe {
+        ffi::lua_sethook(thread.state(), ffi::lua_gethook(thread.state()), ffi::LUA_MASKCOUNT, instructions.into())
+    };
+    take_tick();
     let _unwatch = Unwatch;
     SHARED.with(|shared| {
-        shared.has_ticked.store(false, SeqCst);
         shared.state.store(thread.state(), SeqCst);
-        shared.set_armed(true);
+        if !shared.is_armed.load(SeqCst) {
+            shared.set_armed(true);
+        }
     });
     body()
 }

@@ -5,6 +5,7 @@
 //! generates a script per call does not evict those of SCRIPT LOAD.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use annulus_script::{Script, Sha};
@@ -22,7 +23,10 @@ pub enum Came {
 
 /// The script cache, shared by all cores.
 #[derive(Debug)]
-pub struct KnownScripts(RwLock<Kept>);
+pub struct KnownScripts {
+    kept: RwLock<Kept>,
+    removals: AtomicU64,
+}
 
 impl Default for KnownScripts {
     fn default() -> Self {
@@ -43,22 +47,27 @@ impl KnownScripts {
     /// For a node with this `memory-limit`, of which the sources get a sixteenth at most.
     pub(crate) fn within(memory_limit_bytes: u64) -> Self {
         let bytes_max = usize::try_from(memory_limit_bytes / 16).unwrap_or(usize::MAX).min(limits::SCRIPTS_BYTES_MAX);
-        Self(RwLock::new(Kept { bytes_max, ..Kept::default() }))
+        Self { kept: RwLock::new(Kept { bytes_max, ..Kept::default() }), removals: AtomicU64::new(0) }
+    }
+
+    /// A number that changes whenever a script leaves the cache.
+    pub(crate) fn removals(&self) -> u64 {
+        self.removals.load(Ordering::Acquire)
     }
 
     /// The bytes of all sources.
     pub(crate) fn bytes(&self) -> usize {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).bytes
+        self.kept.read().unwrap_or_else(PoisonError::into_inner).bytes
     }
 
     /// The script with this digest.
     pub fn get(&self, sha: &Sha) -> Option<Arc<Script>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).scripts.get(sha).cloned()
+        self.kept.read().unwrap_or_else(PoisonError::into_inner).scripts.get(sha).cloned()
     }
 
     /// Caches a script, evicting others if necessary.
     pub fn insert(&self, script: Arc<Script>, came: Came) {
-        let kept = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let kept = &mut *self.kept.write().unwrap_or_else(PoisonError::into_inner);
         let (sha, bytes) = (*script.sha(), script.source().len());
         if kept.scripts.contains_key(&sha) {
             let [run, loaded] = &mut kept.order;
@@ -66,6 +75,7 @@ impl KnownScripts {
             return loaded.extend(place.and_then(|place| run.remove(place)));
         }
         while kept.scripts.len() >= limits::SCRIPTS_MAX || kept.bytes + bytes > kept.bytes_max {
+            self.removals.fetch_add(1, Ordering::Release);
             let oldest = kept.order.iter_mut().find_map(VecDeque::pop_front).expect("one script alone fits");
             kept.bytes -= kept.scripts.remove(&oldest).expect("the order names what is kept").source().len();
         }
@@ -76,7 +86,8 @@ impl KnownScripts {
 
     /// Empties the cache.
     pub fn clear(&self) {
-        let kept = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let kept = &mut *self.kept.write().unwrap_or_else(PoisonError::into_inner);
+        self.removals.fetch_add(1, Ordering::Release);
         *kept = Kept { bytes_max: kept.bytes_max, ..Kept::default() };
     }
 }

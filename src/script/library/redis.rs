@@ -4,10 +4,11 @@ use crate::failure::error_reply;
 use crate::native::{Library, Native, as_number};
 use crate::number::argument_text;
 use crate::reply::{self, tagged};
-use crate::run::{Command, Request};
+use crate::run::Request;
 use crate::{Protocol, sha, sha_to_hex};
 use annulus_net::resp::reader;
 use mlua::{BorrowedBytes, Result, Value};
+use smallvec::SmallVec;
 
 /// The version that the server names in INFO and HELLO.
 const VERSION: &str = "7.2.4";
@@ -50,15 +51,11 @@ fn check_permission(native: &Native<'_>) -> Result<bool> {
 }
 
 /// Sends the function's arguments to the host as a command.
-fn ask(
-    native: &Native<'_>,
-    request: impl FnOnce(Command) -> Request,
-    on_error: impl FnOnce(&[u8]) -> Result<Value>,
-) -> Result<Value> {
+fn ask(native: &Native<'_>, request: Request, on_error: impl FnOnce(&[u8]) -> Result<Value>) -> Result<Value> {
     if native.arguments.is_empty() {
         return on_error(b"ERR Please specify at least one argument for this redis lib call");
     }
-    let mut command = Command::new();
+    let mut command = SmallVec::<[BorrowedBytes; 6]>::new();
     for argument in &native.arguments {
         command.push(match (argument, as_number(argument)) {
             (Value::String(string), _) => string.as_bytes(),
@@ -67,9 +64,10 @@ fn ask(
         });
     }
     native.check_growth(0, command.iter().map(|argument| argument.len()).sum())?;
+    let args: SmallVec<[&[u8]; 8]> = command.iter().map(|argument| &**argument).collect();
     native
         .run
-        .call(request(command), |reply| reader::read_error(reply).map_or_else(|| reply::read(native, reply), on_error))
+        .call(request, &args, |reply| reader::read_error(reply).map_or_else(|| reply::read(native, reply), on_error))
 }
 
 fn only_string(native: &Native<'_>) -> Option<BorrowedBytes> {

@@ -22,6 +22,7 @@ const UNSAFE: &[&str] = &[
     "net/src/ring",
     "src/cluster/tests/allocations.rs",
     "src/env/",
+    "src/script/raw.rs",
     "src/script/watchdog.rs",
     "tools/inspect/src/map.rs",
 ];

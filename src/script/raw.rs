@@ -1,0 +1,60 @@
+//! The steps of every run that bypass `mlua`'s safe interface, which allocates closures and handles for each.
+//!
+//! Lua raises errors with `longjmp`, so no value with a destructor is alive during a call of its C interface.
+
+#![allow(unsafe_code)] // SAFETY: proofs at each block.
+
+use crate::{Call, Host};
+use mlua::{Lua, RegistryKey, Result, Value, ffi};
+use std::cell::Cell;
+use std::ffi::c_int;
+use std::ptr::NonNull;
+
+/// Lends a run's host to Lua functions, which outlive the run.
+#[derive(Default)]
+pub struct HostSlot(Cell<Option<NonNull<dyn Host>>>);
+
+impl HostSlot {
+    /// Lends `host` until `body` returns or unwinds.
+    pub fn lend<T>(&self, host: &mut dyn Host, body: impl FnOnce() -> T) -> T {
+        struct Reclaim<'a>(&'a HostSlot);
+        impl Drop for Reclaim<'_> {
+            fn drop(&mut self) {
+                self.0.0.set(None);
+            }
+        }
+        // SAFETY: only the lifetime changes, and `Reclaim` removes the pointer before the borrow ends.
+        let host = unsafe { std::mem::transmute::<NonNull<dyn Host + '_>, NonNull<dyn Host>>(host.into()) };
+        let _reclaim = Reclaim(self);
+        self.0.set(Some(host));
+        body()
+    }
+
+    /// Calls `ask` with the host; `None` if none is lent, or it is in use.
+    pub fn with<T>(&self, ask: impl FnOnce(&mut dyn Host) -> T) -> Option<T> {
+        let mut host = self.0.take()?;
+        // SAFETY: the pointer is in the slot only within `lend`, which holds the exclusive borrow, and this call ends
+        // before that one. The slot is empty meanwhile, so there is no second reference.
+        let result = ask(unsafe { host.as_mut() });
+        self.0.set(Some(host));
+        Some(result)
+    }
+}
+
+/// Calls `enter(script, KEYS, ARGV)`, and returns its two results.
+pub fn enter(lua: &Lua, enter: &RegistryKey, script: &RegistryKey, call: Call<'_>) -> Result<(bool, Value)> {
+    // SAFETY: `exec_raw` runs the closure as a protected C function, which has 20 free stack slots, with the two
+    // functions on its stack. The closure uses three slots, and holds only slices and numbers.
+    unsafe {
+        lua.exec_raw((enter, script), |state| {
+            for strings in [call.keys, call.arguments].as_slice() {
+                ffi::lua_createtable(state, c_int::try_from(strings.len()).unwrap_or(0), 0);
+                for (index, string) in (1..).zip(*strings) {
+                    ffi::lua_pushlstring(state, string.as_ptr().cast(), string.len());
+                    ffi::lua_rawseti(state, -2, index);
+                }
+            }
+            ffi::lua_call(state, 3, 2);
+        })
+    }
+}
