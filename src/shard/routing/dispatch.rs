@@ -1,6 +1,6 @@
 //! Dispatches a client's command: looks it up in the command table, checks it, and follows its route.
 
-use annulus_engine::{Disk, Key};
+use annulus_engine::{Disk, Key, Need};
 use annulus_net::resp::writer;
 use annulus_object::Database;
 use annulus_object::keyspace::Policy;
@@ -32,6 +32,9 @@ use crate::shard::execution::request::{Reply, ReplyBytes, ReplyTo, Request};
 use crate::shard::execution::scan::step_until;
 use crate::shard::figures;
 use crate::shard::links::Links;
+
+/// The keys of a multi-key command that are prefetched together.
+const KEYS_AHEAD: usize = 16;
 
 /// The facts that the pipeline look-ahead has already found about a command.
 #[derive(Clone, Copy, Default)]
@@ -156,16 +159,7 @@ impl<D: Disk> Dispatch<'_, D> {
 
     fn route(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
         match row.route {
-            Route::OneKey => match known.key {
-                // A SELECT may have run since the look-ahead.
-                Some(key)
-                    if self.requester.client.database == Database::ZERO
-                        && !self.may_move(row, key.partition, known.raw) =>
-                {
-                    self.run_here(row, key, args);
-                }
-                _ => self.route_key(row, args, known.raw),
-            },
+            Route::OneKey => self.route_known_key(row, args, known),
             Route::Protocol => {
                 self.lower_guarantee_by_options(row, args);
                 self.route_key(row, args, known.raw);
@@ -192,22 +186,22 @@ impl<D: Disk> Dispatch<'_, D> {
             Route::Messages => self.route_message(row, args),
             Route::Rounds => self.route_rounds(row, args),
             Route::SeveralKeys => self.route_several_keys(row, args, known.raw),
-            Route::Script | Route::Scripts => self.route_script(row, args, known.raw),
+            Route::Script | Route::Scripts => self.route_script(row, args, known),
         }
     }
 
     /// SCRIPT, or a script: one with a key runs on the key's core, another one here.
-    fn route_script(&mut self, row: &'static Row, args: Args<'_>, raw: Option<&[u8]>) {
+    fn route_script(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
         let (command, core) = (row.command().expect("refused rows were answered"), &mut *self.core);
         let mut out = Vec::new();
         if row.route == Route::Scripts {
             core.scripts.manage(command, args, &mut out);
         } else {
             // The client's next command may name the script by its digest, on any core.
-            match (scripts::key_of(args), core.scripts.find(command, args)) {
+            match (scripts::key_of(args), core.scripts.find_recent(command, args)) {
                 (Err(text), _) => return self.refuse(text),
                 (_, Err(text)) => return self.refuse(&text),
-                (Ok(Some(_)), Ok(_)) => return self.route_key(row, args, raw),
+                (Ok(Some(_)), Ok(_)) => return self.route_known_key(row, args, known),
                 (Ok(None), Ok(_)) => {
                     let reply = ReplyWriter { out: &mut out, protocol: self.requester.client.protocol };
                     let scope = Scope { caller: self.requester.client.asker().into(), ..core.scope(None) };
@@ -226,6 +220,21 @@ impl<D: Disk> Dispatch<'_, D> {
         let request = Request::on_key(row, requester.client.reply_as(), key, args);
         if requester.answer(|to, out| execution.run(core, &request, to, out)) != Says::Done {
             core.counts.add(Metric::CommandErrors, 1);
+        }
+    }
+
+    /// As [`Dispatch::route_key`], for a key that the look-ahead may have found.
+    #[inline(always)]
+    fn route_known_key(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
+        match known.key {
+            // A SELECT may have run since the look-ahead.
+            Some(key)
+                if self.requester.client.database == Database::ZERO
+                    && !self.may_move(row, key.partition, known.raw) =>
+            {
+                self.run_here(row, key, args);
+            }
+            _ => self.route_key(row, args, known.raw),
         }
     }
 
@@ -305,12 +314,19 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// The key of a single-key command, if this core owns it and stores it without a prefix.
+    /// For a script it is a guess, until routing has checked the number of keys.
     #[inline]
     pub fn own_key<'k>(&self, row: &Row, args: &[&'k [u8]]) -> Option<Key<'k>> {
-        if row.route != Route::OneKey || !row.check_arity(args.len()) {
-            return None;
+        match row.route {
+            _ if !row.check_arity(args.len()) => None,
+            Route::OneKey => self.hashed_if_own(args[usize::from(row.keys?.first)]),
+            Route::Script => self.hashed_if_own(args.get(scripts::KEY_ARGUMENT)?),
+            _ => None,
         }
-        let key = args[usize::from(row.keys?.first)];
+    }
+
+    #[inline]
+    fn hashed_if_own<'k>(&self, key: &'k [u8]) -> Option<Key<'k>> {
         if key.len() > key_bytes_max(true) || !self.requester.client.database.stores_plainly(key) {
             return None;
         }
@@ -334,9 +350,18 @@ impl<D: Disk> Dispatch<'_, D> {
         let gather = self.routing.gathers.insert(Gather::new(kind, (to, protocol), (parts, row.writes()), 0));
         let mut is_forwarded = false;
         let (mut reply, mut name) = (Vec::new(), std::mem::take(&mut self.routing.name));
+        let (mut ahead, mut own) = (positions.clone(), [None; KEYS_AHEAD]);
         for (part, at) in positions.enumerate() {
-            let mut part_args = part_of((row, part_row), args, at);
-            let partition = slot::partition(slot::of_key(args[at]), self.core.map.partitions());
+            if part % KEYS_AHEAD == 0 && parts > 1 {
+                own.fill_with(|| self.hashed_if_own(args[ahead.next()?]));
+                let need = if row.writes() { Need::Write } else { Need::Read };
+                self.execution.engine().warm_keys(need, || own.iter().flatten());
+            }
+            let (mut part_args, known) = (part_of((row, part_row), args, at), own[part % KEYS_AHEAD]);
+            let partition = known.map_or_else(
+                || slot::partition(slot::of_key(args[at]), self.core.map.partitions()),
+                |key| key.partition,
+            );
             if !database.stores_plainly(args[at]) {
                 name.clear();
                 database.push_name(args[at], &mut name);
@@ -351,7 +376,7 @@ impl<D: Disk> Dispatch<'_, D> {
                 self.routing.send(self.core, core, to, head, &part_args);
                 continue;
             }
-            let key = self.execution.key(part_args[1], partition);
+            let key = known.unwrap_or_else(|| self.execution.key(part_args[1], partition));
             let request = Request::on_key(part_row, (protocol, asker), key, &part_args);
             reply.clear();
             if self.execution.run(self.core, &request, to, &mut reply) == Reply::Ready {
