@@ -1,6 +1,7 @@
 //! A core's production environment: the executor, the io_uring and the disk. Only this module and `boot` refer to them.
 
 pub mod background;
+mod coalescing;
 mod cpu_share;
 pub mod disk;
 pub mod driver;

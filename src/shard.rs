@@ -245,7 +245,8 @@ impl<D: Disk> Shard<D> {
         self.clients.connect(&mut self.core, connection, addresses);
     }
 
-    /// Handles bytes received from a client or a peer.
+    /// Handles bytes received from a client or a peer. `cargo xtask instructions` counts this function by its name.
+    #[inline(never)]
     pub fn on_received(&mut self, connection: ConnectionId, bytes: &[u8]) {
         self.core.unpublished = true;
         if self.links.peers.owns(connection) {
@@ -632,6 +633,11 @@ impl<D: Disk> Shard<D> {
     /// its in-flight limit.
     pub fn takes_requests(&self) -> bool {
         !self.execution.is_stalled()
+    }
+
+    /// The setting `coalesce-requests`.
+    pub(crate) fn coalescing_delay(&self) -> Duration {
+        self.core.runtime.coalesce_requests
     }
 
     /// Time between keep-alive probes of a client's socket.

@@ -111,8 +111,6 @@ impl<B: StableBytes> Ring<B> {
             .setup_cqsize(limits.completion_entries)
             .build(limits.submission_entries)?;
         let provided = ProvidedBuffers::register(&io, limits)?;
-        // Saves a descriptor look-up per enter; older kernels refuse, which costs only that.
-        let _ = io.submitter().register_ring_fd();
         Ok(Self {
             io,
             provided,
@@ -201,6 +199,11 @@ impl<B: StableBytes> Ring<B> {
     /// Runs the I/O of one event-loop iteration: submits queued operations and reaps completions. If there are none,
     /// waits for one as long as `wait` allows.
     pub fn turn(&mut self, wait: Wait) -> io::Result<()> {
+        self.turn_for(1, wait)
+    }
+
+    /// As [`Ring::turn`], but the wait ends early only with this many completions.
+    pub fn turn_for(&mut self, completions: u32, wait: Wait) -> io::Result<()> {
         self.give_back_lent();
         self.completions.drain(..std::mem::take(&mut self.next_completion));
         self.rearm();
@@ -210,7 +213,7 @@ impl<B: StableBytes> Ring<B> {
                     self.enter(0, None)?;
                 }
             }
-            Wait::AtMost(duration) => self.enter(1, Some(duration))?,
+            Wait::AtMost(duration) => self.enter(completions, Some(duration))?,
         }
         // A missing completion means a successful send only once all completions, including overflowed ones, are
         // reaped.

@@ -224,6 +224,11 @@ pub(super) const KEYS: &[Key] = &[
     ),
     key(
         "clients",
+        "coalesce-requests",
+        "how long a busy core may [let a request wait for others](latency.md#coalescing), up to 1 ms; 0 is never",
+    ),
+    key(
+        "clients",
         "shed-after",
         "under [overload](overload.md), commands that have waited this long are refused with `BUSY`: 1 ms to 60 s, \
          such as `50ms`; 0 is never",

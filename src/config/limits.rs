@@ -34,6 +34,8 @@ impl ConfigLimits {
     pub const DEADLINE_MIN: Duration = Duration::from_millis(10);
     /// Largest `deadline`.
     pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
+    /// The longest `coalesce-requests`.
+    pub(crate) const COALESCE_MAX: Duration = Duration::from_millis(1);
     /// The shortest `shed-after` other than 0.
     pub(crate) const SHED_AFTER_MIN: Duration = Duration::from_millis(1);
     /// The longest `shed-after`.

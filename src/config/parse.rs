@@ -107,8 +107,21 @@ pub(crate) fn format_long_duration(duration: Duration) -> String {
 }
 
 /// A duration, or 0 for never.
+fn duration_or_zero(raw: &Raw) -> Result<Duration, String> {
+    if raw.text()?.trim() == "0" { Ok(Duration::ZERO) } else { duration(raw) }
+}
+
+pub(super) fn coalesce_requests(raw: &Raw) -> Result<Duration, String> {
+    let (delay, most) = (duration_or_zero(raw)?, ConfigLimits::COALESCE_MAX);
+    if delay <= most {
+        Ok(delay)
+    } else {
+        Err(format!("{delay:?} is more than {most:?}; write for example 100us, or 0"))
+    }
+}
+
 pub(super) fn shed_after(raw: &Raw) -> Result<Duration, String> {
-    let limit = if raw.text()?.trim() == "0" { Duration::ZERO } else { duration(raw)? };
+    let limit = duration_or_zero(raw)?;
     let (least, most) = (ConfigLimits::SHED_AFTER_MIN, ConfigLimits::SHED_AFTER_MAX);
     match limit.is_zero() || (least..=most).contains(&limit) {
         true => Ok(limit),
@@ -116,8 +129,8 @@ pub(super) fn shed_after(raw: &Raw) -> Result<Duration, String> {
     }
 }
 
-/// A duration in the form that [`shed_after`] reads.
-pub(super) fn format_shed_after(limit: Duration) -> String {
+/// A duration in the form that [`duration_or_zero`] reads.
+pub(super) fn format_duration_or_zero(limit: Duration) -> String {
     if limit.is_zero() { "0".to_owned() } else { format_duration(limit) }
 }
 

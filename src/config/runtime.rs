@@ -41,6 +41,8 @@ pub struct RuntimeConfig {
     pub(crate) sentinel_master: SentinelMaster,
     /// Under overload, commands that have waited this long are refused; zero = never.
     pub(crate) shed_after: Duration,
+    /// How long a busy core may let a request wait for others; zero = not at all.
+    pub(crate) coalesce_requests: Duration,
     /// The timeout of a script, in milliseconds.
     pub script_ms_max: u32,
     /// Commands that took at least this many microseconds are kept in the slow log; below 0 = none.
@@ -153,6 +155,7 @@ impl Default for RuntimeConfig {
             command_order: CommandOrder::Key,
             sentinel_master: SentinelMaster::Any,
             shed_after: Duration::ZERO,
+            coalesce_requests: Duration::from_micros(100),
             script_ms_max: Limits::SCRIPT_MS,
             slowlog_slower_than_us: Limits::SLOWLOG_US,
             slowlog_entries_max: Limits::SLOWLOG_ENTRIES,
@@ -189,6 +192,9 @@ impl RuntimeConfig {
             command_order: sources.get("command-order", parse::command_order)?.unwrap_or(default.command_order),
             sentinel_master: sources.get("sentinel-master", parse::sentinel_master)?.unwrap_or(default.sentinel_master),
             shed_after: sources.get("shed-after", parse::shed_after)?.unwrap_or(default.shed_after),
+            coalesce_requests: sources
+                .get("coalesce-requests", parse::coalesce_requests)?
+                .unwrap_or(default.coalesce_requests),
             script_ms_max: sources.get("busy-reply-threshold", parse::count)?.unwrap_or(default.script_ms_max),
             slowlog_slower_than_us: sources
                 .get("slowlog-log-slower-than", parse::integer)?

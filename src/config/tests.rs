@@ -91,6 +91,7 @@ relaxed-commands = true
 command-order = "strict"
 sentinel-master = "zone"
 shed-after = "50ms"
+coalesce-requests = "20us"
 announce-host = "db-1.example.org"
 announce-port = 17379
 announce = "node"
@@ -326,6 +327,7 @@ fn quorums_follow_the_copies() {
         ("durable-quorum = 300", "300 is outside 0 to 3"),
         ("durable-quorum = 1\ndurability = \"memory\"", "nothing is ever on stable storage"),
         ("shed-after = \"2min\"", "120s is outside 1ms to 60s; 0 turns shedding off"),
+        ("coalesce-requests = \"2ms\"", "2ms is more than 1ms"),
         ("shed-after = 50", "`50` is not a duration"),
         ("deadline = \"1ms\"", "outside 10ms to 60s"),
         ("replace-dead-after = \"5s\"", "5s is outside 60s to 2592000s: a restart must not move data; or off"),

@@ -21,6 +21,7 @@ use annulus_net::tls::{InputEnd, Negotiated, Transport};
 use annulus_object::{Actor, Clock};
 
 use super::background::{Background, BackgroundDone};
+use super::coalescing::{self, Coalescing};
 use super::cpu_share::CpuShare;
 use super::disk::{InFlight, RingDisk, completion};
 use crate::commands::acl::change::change_standalone;
@@ -87,6 +88,7 @@ pub struct Driver {
     /// Start time of the last iteration after which the driver yielded to the executor.
     gave_way: Instant,
     cpu_share: CpuShare,
+    coalescing: Coalescing,
 }
 
 impl Driver {
@@ -123,6 +125,7 @@ impl Driver {
             has_told_cores: false,
             gave_way: Instant::now(),
             cpu_share: CpuShare::new(),
+            coalescing: Coalescing::new(Instant::now()),
         }
     }
 
@@ -145,7 +148,7 @@ impl Driver {
             }
             // Announce the sleep only now: while this core spins, other cores reach it without a system call.
             let wait = if wait != Wait::No && self.may_sleep() { wait } else { Wait::No };
-            self.ring.turn(wait)?;
+            self.turn_ring(wait)?;
             self.doorbell().awake();
             self.turn_began = Instant::now();
             self.shard.begin_turn(now());
@@ -179,6 +182,16 @@ impl Driver {
         let may_keep_actor = self.shard.may_keep_actor();
         let engine = self.shard.engine();
         Ok(Ended { clock: engine.clock(), kept_everything: !engine.may_have_lost_writes(), may_keep_actor })
+    }
+
+    fn turn_ring(&mut self, wait: Wait) -> io::Result<()> {
+        let delay = self.shard.coalescing_delay();
+        match wait {
+            Wait::AtMost(most) if self.coalescing.begin_sleep(delay) => {
+                self.ring.turn_for(coalescing::BATCH, Wait::AtMost(most.min(delay)))
+            }
+            _ => self.ring.turn(wait),
+        }
     }
 
     fn doorbell(&self) -> &Doorbell {
@@ -274,10 +287,13 @@ impl Driver {
             // for each request.
             (self.spin_credit, self.spins_skipped) = (0, 0);
         }
-        let Self { ring, transport, shard, node, core, .. } = self;
+        let Self { ring, transport, shard, node, core, coalescing, turn_began, .. } = self;
         let (mut accepted, mut has_no_descriptors) = (Vec::new(), false);
         shard.warm_arrivals(ring.arrivals());
         while let Some(event) = ring.next_event() {
+            if let Event::Received { connection, .. } = event {
+                coalescing.on_receive(connection.index(), *turn_began);
+            }
             match event {
                 Event::Received { connection, bytes } if !transport.is_encrypted(connection) => {
                     shard.on_received(connection, bytes);
@@ -392,6 +408,7 @@ impl Driver {
     }
 
     fn ring_at(&mut self, core: u16) {
+        self.coalescing.on_core_message();
         // A core that has no doorbell yet finds the message when it starts.
         if let Some(address) = self.doorbells[usize::from(core)].get().and_then(Doorbell::must_ring) {
             self.ring.wake(address);

@@ -62,6 +62,13 @@ const PARAMETERS: &[Parameter] = &[
     fixed("cache", |config, _| config.cache_bytes.to_string(), RESTART),
     hot("client-output-buffer-limit", |_, runtime| output_limit_text(runtime), set_output_limit),
     immutable("cluster-enabled", |config, _| yes_no(config.announce != Announce::Off)),
+    hot(
+        "coalesce-requests",
+        |_, runtime| parse::format_duration_or_zero(runtime.coalesce_requests),
+        |runtime, value| {
+            parse::coalesce_requests(&Raw::Text(value.to_owned())).map(|value| runtime.coalesce_requests = value)
+        },
+    ),
     hot("command-order", |_, runtime| runtime.command_order.name().to_owned(), set_command_order),
     immutable("databases", |_, _| Database::COUNT.to_string()),
     immutable("dir", |config, _| config.data.display().to_string()),
@@ -114,7 +121,7 @@ const PARAMETERS: &[Parameter] = &[
     hot("sentinel-master", |_, runtime| runtime.sentinel_master.name().to_owned(), set_sentinel_master),
     hot(
         "shed-after",
-        |_, runtime| parse::format_shed_after(runtime.shed_after),
+        |_, runtime| parse::format_duration_or_zero(runtime.shed_after),
         |runtime, value| parse::shed_after(&Raw::Text(value.to_owned())).map(|value| runtime.shed_after = value),
     ),
     hot(
