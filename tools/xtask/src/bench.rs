@@ -17,6 +17,7 @@ mod counters;
 mod exchange;
 pub(crate) mod figures;
 mod floor;
+pub(crate) mod instructions;
 pub(crate) mod load;
 pub(crate) mod machine;
 mod moving;

@@ -1,5 +1,5 @@
-//! The project's own chores, run as `cargo xtask NAME`: ci, tidy, soak, clients, console, bench, paper, placement, pgo,
-//! package.
+//! The project's own chores, run as `cargo xtask NAME`: ci, tidy, soak, clients, console, bench, instructions, paper,
+//! placement, pgo, package.
 //!
 //! Not part of the product. A chore prints what it does and ends with a status other than 0 when anything failed.
 
@@ -40,6 +40,8 @@ enum Chore {
     Console(console::Arguments),
     /// Annulus beside Redis and Valkey: throughput, CPU time per request, latencies, as ratios
     Bench(bench::Arguments),
+    /// The instructions of a request under Callgrind, beside their stored values
+    Instructions(bench::instructions::Arguments),
     /// The experiments of the Dynamo paper, as the page benches/paper.md
     Paper(paper::Arguments),
     /// The tables of `paper placement`, printed, and the time to make a ring
@@ -59,6 +61,7 @@ fn main() -> ExitCode {
         Chore::Clients(arguments) => clients::run(&arguments),
         Chore::Console(arguments) => console::run(&arguments),
         Chore::Bench(arguments) => bench::run(&arguments),
+        Chore::Instructions(arguments) => bench::instructions::run(&arguments),
         Chore::Paper(arguments) => paper::run(&arguments),
         Chore::Placement(arguments) => paper::placement::run(&arguments),
         Chore::Pgo => pgo::run(),

@@ -26,7 +26,7 @@ pub const METRICS_OFFSET: u16 = 2_000;
 /// The cluster secret; it guards nothing that outlives the run.
 const SECRET: &str = "known to every node of this bench";
 /// Below the kernel's ephemeral port range.
-const PORTS: std::ops::Range<u16> = 20_000..32_000;
+pub(super) const PORTS: std::ops::Range<u16> = 20_000..32_000;
 
 /// A product under comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -369,7 +369,7 @@ fn write_secret(path: &Path) -> Result<(), String> {
 }
 
 /// A base port with free ports for its cores and its replicas.
-fn free_port(first: u16) -> Result<u16, String> {
+pub(super) fn free_port(first: u16) -> Result<u16, String> {
     let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     let mut bases = (first..PORTS.end).step_by(usize::from(PORT_STEP));
     let has_room = |port: u16| (port..port + 3).all(free) && free(port + METRICS_OFFSET) && free(port + 10_000);

@@ -30,7 +30,7 @@ fn exchange(port: u16, words: &[&str], deadline: Duration) -> Result<String, Str
 }
 
 /// A command as RESP.
-fn encode(words: &[&str]) -> Vec<u8> {
+pub(super) fn encode(words: &[&str]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
         bytes.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
@@ -39,7 +39,7 @@ fn encode(words: &[&str]) -> Vec<u8> {
 }
 
 /// One reply; `None` where there is no value.
-fn read_reply(source: &mut dyn BufRead) -> Result<Option<String>, String> {
+pub(super) fn read_reply(source: &mut dyn BufRead) -> Result<Option<String>, String> {
     let mut line = String::new();
     source.read_line(&mut line).map_err(|error| error.to_string())?;
     let line = line.strip_suffix("\r\n").ok_or("the connection ended within a reply")?;
