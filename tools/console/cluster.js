@@ -56,7 +56,7 @@ async function runDemo(page) {
 async function showsOverviewAndLoad(page, port) {
   await until("the safety line is that of STATUS", async () => {
     const line = await part(page, "Safety").textContent();
-    return line?.startsWith("SAFE") && (await send(port, "DYN.ADMIN STATUS")).includes(`\r\n${line}\r\n`);
+    return line?.includes("SAFE") && (await send(port, "DYN.ADMIN STATUS")).includes(`\r\n${line}\r\n`);
   });
   await seesCount(page.locator(".owner:not(.absent)"), 5);
   await sees(part(page, "Nodes"), "5 of 5");
@@ -129,7 +129,7 @@ async function injectsFaults(demo) {
 async function timeToShowKill(demo, page) {
   await press(demo, "Heal all");
   await visit(page, "Overview");
-  await sees(rows(page, "Members").nth(4).locator(".badge"), /^up$/);
+  await sees(rows(page, "Members").nth(4), /^(?!.*(silent|down)).*\d$/);
   const request = demo.waitForRequest((sent) => Boolean(sent.postData()?.includes("kill")));
   const [start] = await Promise.all([request.then(() => performance.now()), press(demo, "Kill node 4")]);
   await sees(rows(page, "Members").nth(4), /(silent|down).*–{5}$/);

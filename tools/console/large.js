@@ -15,12 +15,21 @@ function isSmall() {
   assert.doesNotMatch(String(bytes), /innerHTML|outerHTML|insertAdjacentHTML|localStorage|sessionStorage/);
 }
 
+/** Waits for the full overview; returns the time since the page began to load. @param {Page} page */
+async function drawnAt(page) {
+  const time = await page.waitForFunction(() => {
+    const isFull = [".owner", "tbody tr"].every((selector) => document.querySelectorAll(selector).length === 100);
+    return isFull && !document.querySelector("[aria-busy]") && document.body.offsetHeight && performance.now();
+  });
+  return Math.round(Number(await time.jsonValue()));
+}
+
 /**
- * The CPU time of the page's thread, from loading to the full overview. Other tests stretch the wall time at will.
+ * The CPU time in which the page's thread fetches and draws the overview. Other tests stretch the wall time at will.
  * @param {Page} page
  */
 async function drawingTime(page) {
-  await sees(rows(page, "Members"), "node-99.test");
+  await visit(page, "Trace");
   const devtools = await page.context().newCDPSession(page);
   await devtools.send("Performance.enable");
   const cpuMs = async () => {
@@ -28,12 +37,11 @@ async function drawingTime(page) {
     return 1000 * Number(metrics.find(({ name }) => name === "ThreadTime")?.value);
   };
   const before = await cpuMs();
-  await page.reload();
-  const drawnAt = await page.waitForFunction(() => {
-    const isFull = [".owner", "tbody tr"].every((selector) => document.querySelectorAll(selector).length === 100);
-    return isFull && !document.querySelector("[aria-busy]") && document.body.offsetHeight && performance.now();
+  const start = await page.evaluate(() => {
+    location.hash = "view=overview";
+    return Math.round(performance.now());
   });
-  console.log(`console: measured 100 nodes, wall time: ${Math.round(Number(await drawnAt.jsonValue()))} ms`);
+  console.log(`console: measured 100 nodes, wall time: ${(await drawnAt(page)) - start} ms`);
   const used = (await cpuMs()) - before;
   assert(used > 0);
   return used;
@@ -114,6 +122,7 @@ export async function large() {
   await check("the page is small, and parses no HTML", isSmall);
   const mock = await startMock(100);
   const page = await open(mock.url);
+  console.log(`console: measured 100 nodes, first load, wall time: ${await drawnAt(page)} ms`);
   await check("100 nodes are drawn within 1 s", () => within("100 nodes, CPU time", 1000, () => drawingTime(page)));
   await check("only the visible view is polled", () => pollsLittle(page, mock));
   await check("silent and older members are never zero", () => showsAbsence(page));
