@@ -222,7 +222,7 @@ impl Survey {
 }
 
 /// The start of a key or a value, as text that can neither control a terminal nor hide a character.
-fn printable(bytes: &[u8]) -> String {
+pub(crate) fn printable(bytes: &[u8]) -> String {
     let mut text = String::new();
     let escape = |text: &mut String, bytes: &[u8]| {
         bytes.iter().for_each(|byte| write!(text, "\\x{byte:02x}").expect("writing to a string"));

@@ -6,6 +6,8 @@ use std::fmt::Write as _;
 
 use annulus_net::resp::reader;
 
+use crate::commands::survey::printable;
+
 /// One reply, or a part of one.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Value {
@@ -28,7 +30,10 @@ pub(crate) enum Value {
 impl Value {
     /// Parses a complete reply. [`reader::reply_end`] has found its end, and has bounded its nesting.
     pub fn read(reply: &[u8]) -> Self {
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Self::read_with(reply, |bytes| String::from_utf8_lossy(bytes).into_owned())
+    }
+
+    fn read_with(reply: &[u8], text: fn(&[u8]) -> String) -> Self {
         let line = || text(reply[1..].strip_suffix(b"\r\n").unwrap_or_default());
         match reply[0] {
             b':' => reader::read_integer(reply).map_or(Self::Null, Self::Integer),
@@ -36,12 +41,18 @@ impl Value {
             b',' => Self::Number(line()),
             b'$' => reader::read_bulk(reply).map_or(Self::Null, |bytes| Self::Text(text(bytes))),
             b'*' | b'~' | b'>' => match reader::array_items(reply) {
-                Some(items) => Self::List(items.map(Self::read).collect()),
+                Some(items) => Self::List(items.map(|item| Self::read_with(item, text)).collect()),
                 None => Self::Null,
             },
             b'%' => {
-                let mut items = reader::array_items(reply).into_iter().flatten().map(Self::read);
-                Self::Map(std::iter::from_fn(|| Some((items.next()?.shown(), items.next()?))).collect())
+                let mut items = reader::array_items(reply).into_iter().flatten();
+                let field = || {
+                    let name = Self::read_with(items.next()?, text).shown();
+                    // The `reply` of a trace holds a user's bytes.
+                    let value = Self::read_with(items.next()?, if name == "reply" { printable } else { text });
+                    Some((name, value))
+                };
+                Self::Map(std::iter::from_fn(field).collect())
             }
             b'_' => Self::Null,
             _ => Self::Text(line()),
@@ -143,6 +154,7 @@ mod tests {
 
     #[test]
     fn cells() {
+        assert_eq!(Value::read(b"%1\r\n+reply\r\n*1\r\n$2\r\n\xff\0\r\n").shown(), r#"{"reply":["\\xff\\x00"]}"#);
         let shown = |reply: &str| Value::read(reply.as_bytes()).shown();
         assert_eq!([shown("_\r\n"), shown("#f\r\n"), shown(":7\r\n"), shown("+a b\r\n")], ["-", "no", "7", "a b"]);
         assert_eq!(shown("*1\r\n:7\r\n"), "[7]");

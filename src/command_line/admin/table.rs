@@ -13,10 +13,7 @@ const GAP: &str = "  ";
 pub(super) fn render(value: &Value) -> String {
     let mut blocks = Vec::new();
     blocks_of(value, &mut blocks);
-    // A traced command may return any bytes, and none of them may control the terminal.
-    let escaped =
-        |one: char| if one.is_control() && one != '\n' { one.escape_default().collect() } else { one.to_string() };
-    blocks.join("\n\n").chars().map(escaped).collect()
+    blocks.join("\n\n")
 }
 
 /// Paragraphs, each without a final line break.
@@ -116,7 +113,7 @@ mod tests {
     fn plain_values_come_before_nested_ones() {
         assert_eq!(rendered("%2 +list *2 +a :1 +plain :7 "), "plain  7\n\nlist\na\n1");
         assert_eq!(rendered("+OK "), "OK");
-        assert_eq!(rendered("%1 +reply %1 +text +\x1b[2J "), "reply\ntext  \\u{1b}[2J");
+        assert_eq!(rendered("%1 +reply %1 +text +\x1b[2J "), "reply\ntext  \\x1b[2J");
         assert_eq!(rendered("*0 "), "(none)");
         assert_eq!(rendered("%0 "), "");
         assert_eq!(rendered("%1 +runs *0 "), "runs\n(none)");

@@ -10,7 +10,7 @@ use annulus_cluster::base::ids::NodeId;
 use annulus_net::resp::{reader, writer};
 use serde::{Deserialize, Serialize};
 
-use super::{Report, Survey};
+use super::{Report, Survey, printable};
 use crate::commands::fields::Fields;
 use crate::commands::table::{self, Route, Row};
 use crate::commands::{Args, scripts};
@@ -113,7 +113,7 @@ pub(crate) fn write(survey: &Survey, traced: &Traced, spans: &[Span], out: &mut 
             Some(_) => writer::null(out, survey.protocol),
             None => out.extend_from_slice(&traced.reply),
         })
-        .optional("error", error.map(String::from_utf8_lossy))
+        .optional("error", error.map(printable))
         .number("total_us", traced.ended_us.saturating_sub(traced.arrived_us))
         .flag("key_was_busy", steps.is_shared)
         .rows("steps", steps.rows);
