@@ -1,7 +1,7 @@
 // A real `annulus dev --nodes 5`: the demo on the supervisor's page, and each view on a node's page.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
+import { spawnSync } from "node:child_process";
 import { inspect, open, part, press, rows, sees, seesCount, until, visit } from "./browser.js";
 import { check, within } from "./check.js";
 import { BINARY, ensure, send, startDev } from "./servers.js";
@@ -151,8 +151,10 @@ async function showsRebalance(page, port) {
   await page.getByRole("spinbutton").fill("120");
   await sees(page.locator(".command"), " 120 ");
   const words = (await page.innerText(".command code")).split(" ").slice(1);
-  const apply = String(execFileSync(BINARY, words)).match(/annulus admin (apply .*)/);
-  await ensure(port, `DYN.ADMIN ${apply?.[1]}`);
+  await until("the plan is applied", async () => {
+    const apply = String(spawnSync(BINARY, words).stdout).match(/annulus admin (apply .*)/);
+    return apply && !(await send(port, `DYN.ADMIN ${apply[1]}`)).startsWith("-");
+  });
   await sees(rows(page, "Moves"), `127.0.0.1:${port}`);
   await sees(part(page, "Ring"), "are moving");
   await inspect(page, "5 rebalancing");

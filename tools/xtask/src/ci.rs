@@ -65,8 +65,8 @@ impl Report {
     }
 }
 
-/// Runs every step. Real nodes mostly wait, so the simulator and the lints run beside them, and the kill rounds and the
-/// console beside the clients. The time reported for those is only the wait for them after the other steps.
+/// Runs every step. Real nodes mostly wait, so the simulator and the lints run beside them, and the kill rounds beside the
+/// clients. The time reported for those is only the wait for them after the other steps.
 pub fn run() -> Result<(), String> {
     let mut report = Report::default();
     report.step("format", format);
@@ -78,10 +78,9 @@ pub fn run() -> Result<(), String> {
     let lints = std::thread::spawn(|| LINTS.map(|(name, lint)| (name, lint())));
     report.step("tests", tests);
     let kill_rounds = std::thread::spawn(kills);
-    let browser = std::thread::spawn(|| console::test(&console::debug_binary()));
     report.step("clients", || clients::run_for_results(&clients::Arguments::of_tests()));
     report.step("kill rounds", || kill_rounds.join().expect("what goes wrong is returned"));
-    report.step("console", || browser.join().expect("what goes wrong is returned"));
+    report.step("console", || console::test(&console::debug_binary()));
     report.step("simulator", || {
         let said = simulator.join().expect("what goes wrong is returned")?;
         println!("{said}");

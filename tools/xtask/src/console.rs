@@ -63,7 +63,8 @@ pub fn install() -> Result<(), String> {
     if !shell::exists("npm") {
         shell::apt("nodejs npm")?;
     }
-    shell::run(&mut beside_scripts("npm", &["ci", "--no-audit", "--no-fund", "--silent"])).map(drop)
+    shell::run(&mut beside_scripts("npm", &["ci", "--no-audit", "--no-fund", "--engine-strict", "--loglevel=error"]))
+        .map(drop)
 }
 
 /// Checks the types, lints and format of the page and of its tests.

@@ -129,7 +129,11 @@ fn join_siblings(run: &StepRun<'_>, node: usize) -> StepResult {
     std::thread::sleep(SIBLINGS_SHOWN);
     let articles: BTreeSet<&str> = siblings.iter().flat_map(|cart| cart.split(',')).collect();
     let union = Vec::from_iter(articles).join(",");
-    run.send(node, &["DYN.PUT", CART, &union, "CONTEXT", context(&read)?])?;
+    wait_for("DYN.PUT", || {
+        // An attempt that ended INDOUBT may have added a sibling, which the next one must replace too.
+        let read = run.ask(node, &["DYN.GET", CART, "R", "3", "PR", "3"])?;
+        run.send_once(node, &["DYN.PUT", CART, &union, "CONTEXT", context(&read)?])
+    })?;
     run.wait_for_copies(node, &union)?;
     run.send(node, &["DYN.GET", CART])?;
     require(run.send(node, &["GET", LOCK])? == "laptop", "the lock has changed its holder")

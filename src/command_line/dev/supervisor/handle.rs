@@ -13,7 +13,7 @@ use crate::command_line::dev::command::{self, Command, Order, Scope};
 use crate::command_line::dev::status::Watch;
 
 /// Longer than a node's own deadlines, so that a client sees its refusals.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A node's worst fault, from the mildest on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
