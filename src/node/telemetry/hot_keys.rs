@@ -99,6 +99,8 @@ impl HotKeys {
     /// command of a repeated pipeline.
     #[cold]
     pub(crate) fn sample(&mut self, hash: u128, stored_name: &[u8], random: u64) {
+        // A sudden load widens the gap before its first second has ended.
+        self.gap = self.gap.max(self.total / (2 * SAMPLES_PER_SECOND));
         self.until_sample = 1 + random % (2 * self.gap - 1);
         self.total += self.gap;
         let known = self.counters.iter().position(|counter| counter.hash == hash);
@@ -228,6 +230,12 @@ mod tests {
             let (report, _) = second(&mut table, 50_000, |command| if command % 100 == 0 { 0 } else { command });
             assert_eq!(report.iter().max_by_key(|key| key.per_second).unwrap().name.prefix, b"k0");
         }
+    }
+
+    #[test]
+    fn a_sudden_load_takes_few_samples() {
+        let (_, samples) = second(&mut HotKeys::default(), 800_000, |command| command);
+        assert!(samples < 10 * SAMPLES_PER_SECOND, "{samples}");
     }
 
     #[test]

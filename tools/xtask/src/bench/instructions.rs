@@ -71,6 +71,8 @@ fn count(program: &Path) -> Result<BTreeMap<&'static str, u64>, String> {
     let profile = scratch.path().join("callgrind");
     let mut valgrind =
         shell::command("valgrind", &["--tool=callgrind", "--fair-sched=yes", "--toggle-collect=*Shard*::on_received"]);
+    // The rate of sampling follows the load.
+    valgrind.arg("--toggle-collect=*HotKeys*::sample");
     valgrind.arg(format!("--callgrind-out-file={}", profile.display())).arg(program);
     valgrind
         .args(format!("serve --cores 1 --durability memory --http off --listen 127.0.0.1:{port} --data").split(' '));
