@@ -4,7 +4,7 @@
 //! delay would only slow it down. So a core coalesces only while requests arrive quickly, many connections take turns,
 //! and no other core is involved. A busy link to another node ends it like a busy client.
 //!
-//! Invariant: a request waits at most `coalesce-requests` for others.
+//! Invariant: a completion, of a receive or of the disk, waits at most `coalesce-requests` for others.
 
 use std::time::{Duration, Instant};
 
