@@ -40,8 +40,10 @@ pub struct Arguments {
 
 /// Fails if a request has become dearer.
 pub fn run(arguments: &Arguments) -> Result<(), String> {
-    if !shell::exists("valgrind") {
-        return Err("valgrind is missing: apt install valgrind".into());
+    // Under 3.19, a thread that sleeps in io_uring stops all others, and the node never starts.
+    let version = shell::output(&mut shell::command("valgrind", &["--version"])).unwrap_or_default();
+    if version.as_str() < "valgrind-3.27" {
+        return Err("Valgrind 3.27 or newer must be on the path; conda-forge has it".into());
     }
     if arguments.server.is_none() {
         shell::run(&mut shell::cargo(&["build", "--release", "--locked", "--package", "annulus"]))?;
