@@ -145,12 +145,17 @@ fn sizes_and_depths_are_limited() {
         ("string.find(('a'):rep(1e5), ('a?'):rep(1e5))", "pattern too complex"),
         ("local function f() ('a'):gsub('a', f) end f()", "stack overflow"),
         ("local function f() table.sort({1, 2}, f) end f()", "stack overflow"),
-        ("local function f() pcall(f) while true do end end f()", "stack overflow"),
         ("table.insert({}, -2^31, 1)", "out of bounds"),
         ("error(select(2, loadstring('return ' .. ('a or '):rep(5001) .. 'a')))", "more than 5000 of the words"),
         ("\x1bLua", "binary chunk"),
     ];
     with_full_stack(|| check(Ended::Failed, 10_000, &cases));
+}
+
+#[test]
+fn the_time_limit_holds_after_a_caught_stack_overflow() {
+    let source = "local function f() pcall(f) while true do end end f()";
+    with_full_stack(|| check(Ended::Overdue, 100, &[(source, "-BUSY")]));
 }
 
 fn with_full_stack(test: impl FnOnce() + Send) {
