@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::time::Duration;
 
 use crate::node::free_ports;
 use crate::{conda_program, wait_until};
@@ -24,6 +25,8 @@ pub struct S3Server {
 fn succeeds(port: u16, request: &str) -> bool {
     let exchange = || {
         let (mut stream, mut reply) = (TcpStream::connect(("127.0.0.1", port))?, String::new());
+        // A request that arrives while the server starts may hang for two minutes.
+        stream.set_read_timeout(Some(Duration::from_secs(2)))?;
         write!(stream, "{request} HTTP/1.0\r\nContent-Length: 0\r\n\r\n")?;
         stream.read_to_string(&mut reply).map(|_| reply)
     };
