@@ -55,9 +55,11 @@ impl ControlNode {
         self.change_replica_states(now_us, effects, |holdings, _, clocks| holdings.on_ring(ring, clocks));
     }
 
-    /// Applies the first ring of a cluster that this node has founded with others.
+    /// Applies the first ring of a cluster that this node has founded with others, and pushes its states to them. Paxos
+    /// rounds wait until the acceptors know each other's states, and pulling those may take longer than a request may.
     pub(super) fn on_founded(&mut self, now_us: u64, ring: &Ring, effects: &mut NodeEffects) {
         self.change_replica_states(now_us, effects, |holdings, _, clocks| holdings.found(ring, clocks));
+        self.tellers().into_iter().for_each(|member| self.push_replica_states(member, effects));
     }
 
     /// Records that this node may have lost data.
@@ -259,7 +261,11 @@ impl ControlNode {
     fn tell_witnesses(&self, effects: &mut NodeEffects) {
         let stays = |node: &NodeId| self.map.get(*node).is_some_and(|entry| entry.role() == Role::Active);
         for witness in self.tellers().into_iter().filter(stays).take(WITNESSES) {
-            self.on_ask_replica_states(witness, (self.own, (Clock::ZERO, Clock::ZERO)), effects);
+            self.push_replica_states(witness, effects);
         }
+    }
+
+    fn push_replica_states(&self, to: NodeId, effects: &mut NodeEffects) {
+        self.on_ask_replica_states(to, (self.own, (Clock::ZERO, Clock::ZERO)), effects);
     }
 }
