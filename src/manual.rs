@@ -33,7 +33,7 @@ pub static PAGES: &[Page] = pages! {
         "manual, topics";
     "install" "How do I install one node, or a cluster of three machines?"
         "installation, package, debian, deb, systemd, container, docker, build, requirements, io_uring, \
-         setup";
+         setup, pgo";
     "kubernetes" "How do I run a cluster on Kubernetes?"
         "k8s, statefulset, pod, headless service, manifest";
     "local-cluster" "How do I try failures on my own machine?"
@@ -53,10 +53,10 @@ pub static PAGES: &[Page] = pages! {
          event loop, event-loop iteration, prefetch, watchdog";
     "latency" "One node is slow: what do clients notice, and how do I find it?"
         "slow node, tail latency, p99, hedged read, hedging, probation, demotion, demoted, outlier, gray failure, \
-         snitch, speculative retry, round trip";
+         snitch, speculative retry, round trip, coalescing";
     "clients" "How do I use it from Django, or with another framework or client library?"
         "django, python, javascript, nodejs, java, go, php, ruby, rust, rails, laravel, spring, library, \
-         framework";
+         framework, redis-benchmark";
     "sentinel" "Which node does a client in Sentinel mode use, and when does that change?"
         "master, switch-master";
     "consistency" "What does `OK` guarantee? Two clients wrote at once: what do I read?"
@@ -68,7 +68,7 @@ pub static PAGES: &[Page] = pages! {
         "redis, string, lock, counter, expiry, read-modify-write, compare-and-set";
     "collections" "How do hashes, lists, sets, job queues and merged carts work in a cluster?"
         "collection, hash, list, sorted set, bitmap, hyperloglog, job queue, blocking pop, receipt, deferred write, \
-         fold";
+         fold, celery, sidekiq";
     "large-collections" "How do collections of millions of elements work, and how do I salvage one?"
         "page, b+tree, redo log, checkpoint, sweeper, salvage";
     "collection-commands" "Which commands act on hashes, lists, sets and sorted sets?" "field, member, score";

@@ -231,7 +231,7 @@ fn what_completes(view: &ClusterView) -> String {
             "{gone} was removed and may hold data that other nodes lack: {bring_back}, or give that up: annulus admin forget {gone}."
         );
     }
-    let wait = "The nodes that answer complete each other: wait.";
+    let wait = "The reachable replicas are catching up with each other: wait.";
     match view.members.iter().find(|member| is_missed(member)) {
         Some(member) => {
             let (away, bring_back) = (name_of(view, member.node), how_to_bring_back(member));

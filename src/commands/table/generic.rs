@@ -44,7 +44,7 @@ pub(super) static ROWS: &[Row] = rows! { Generic:
 
 static OBJECT: &[Row] = rows! { Generic:
     "object|encoding" 3 (2 2 1) [READONLY] "2.2.3"
-        => data(object_encoding, Access::Read, "key", "O(1)", "Returns the encoding of a value: listpack for every collection.")
+        => data(object_encoding, Access::Read, "key", "O(1)", "Returns the encoding of a value: listpack for a small collection.")
         .access(RO);
     "object|freq" 3 (2 2 1) [READONLY] "4.0.0" => refused(STATISTICS_OF_KEYS);
     "object|help" 2 () [LOADING STALE] "6.2.0" => help();

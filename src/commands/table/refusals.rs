@@ -54,7 +54,7 @@ refusals! {
         "edit the file, and CONFIG SET until the next start";
     /// Snapshots and rewrites.
     DURABLE_LOG: "the log keeps every write, and is compacted in the background";
-        "see INFO persistence and the setting durability; DYN.ADMIN SNAPSHOT takes a backup";
+        "see INFO persistence and the setting durability; DYN.ADMIN BACKUP NOW takes a backup";
     /// DEBUG.
     INTERNALS: "clients cannot reach into the server"; "use INFO, SLOWLOG and LATENCY HISTOGRAM";
     /// LATENCY but for HISTOGRAM.
