@@ -46,7 +46,8 @@ pub fn tails(results: &Results) -> Vec<String> {
     let meanwhile = |metric: Metric| {
         at_least(&format!("{} meanwhile", metric.title()), median(&results.tables, TAILS, NODE, metric), 1.0)
     };
-    vec![beside(&results.tables, TAILS, (NODE, REDIS), P999Us, 1.0), meanwhile(Drains), meanwhile(Compactions)]
+    let tail = |case| beside(&results.tables, case, (NODE, REDIS), P999Us, 1.0);
+    vec![tail("SET P1"), tail(TAILS), meanwhile(Drains), meanwhile(Compactions)]
 }
 
 pub fn keys(results: &Results) -> Vec<String> {

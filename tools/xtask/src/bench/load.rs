@@ -85,7 +85,7 @@ impl Load {
             Length::Seconds(seconds) => Duration::from_millis(u64::from(seconds) * 1000 + u64::from(self.warm_up_ms)),
             Length::Requests(count) => Duration::from_secs(count / REQUESTS_PER_SECOND),
         };
-        let port = server.port();
+        let port = server.load_port;
         start(programs, server, directory, length + GRACE, |report| self.arguments(port, report))
     }
 }
@@ -109,7 +109,7 @@ pub fn preload_with(
     more: &[&str],
     directory: &Path,
 ) -> Result<(), String> {
-    let port = server.port();
+    let port = server.load_port;
     let pipeline = (PRELOAD_BYTES / value_bytes.max(1) / u64::from(PRELOAD_CONNECTIONS)).clamp(1, 64);
     let pipeline = u32::try_from(pipeline).expect("clamped to 64");
     let arguments = |report: &str| {

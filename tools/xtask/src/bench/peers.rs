@@ -1,6 +1,6 @@
 //! The suite `peers`: Annulus beside Valkey and Redis, under `redis-benchmark` and under `annulus-load`.
 //!
-//! A case runs under both tools where both can send it. `annulus-load` has no MGET and no EVAL; `redis-benchmark` has
+//! A case runs under both tools where both can send it. `annulus-load` sends only single strings; `redis-benchmark` has
 //! no fixed rate and cannot send WAIT behind a SET.
 //!
 //! Invariant: the servers of a block have matching durability settings, and a case's name ends with its load tool.
@@ -9,6 +9,7 @@ use super::aims::beside;
 use super::redis_benchmark;
 use super::results::Metric::{ClientShare, CpuUs, KernelCpuUs, P50Us, P99Us, P999Us, Throughput};
 use super::results::Results;
+use super::security::with_tls;
 use super::server::{Product, Setup};
 use super::suite::{Block, CONNECTIONS, Case, KEYS, Options, Pace, Part, VALUE_BYTES, Work, in_memory};
 
@@ -35,13 +36,14 @@ const FIXED_RATE_CASE: &str = "3-node SET 3,000/s";
 const KEY: &str = "key:__rand_int__";
 const MGET: &[&str] = &["MGET", KEY, KEY, KEY, KEY, KEY, KEY, KEY, KEY, KEY, KEY];
 const EVAL: &[&str] = &["EVAL", "return redis.call('INCR', KEYS[1])", "1", "counter:__rand_int__"];
+const HSET: &[&str] = &["HSET", "hash:__rand_int__", "field", "__rand_int__"];
 const AOF: &[&str] = &["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"];
 
 pub fn parts(_: &Options) -> Vec<Part> {
     blocks().map(Part::Loads).into()
 }
 
-pub fn blocks() -> [Block; 3] {
+pub fn blocks() -> [Block; 4] {
     // The SETs come first: they store the keys that `redis-benchmark` reads afterwards.
     let memory = [
         both("SET P1", "set", 1),
@@ -49,7 +51,9 @@ pub fn blocks() -> [Block; 3] {
         both("GET P1", "get", 1),
         both("GET P16", "get", 16),
         [benchmark("INCR P16", &["-t", "incr"], 16), load("INCR P16", "set", &["--write", "incr"], saturated(16))],
-        [benchmark("MGET P1", MGET, 1), benchmark("EVAL P16", EVAL, 16)],
+        [benchmark("MGET P1", MGET, 1), benchmark("MSET P1", &["-t", "mset"], 1)],
+        [benchmark("EVAL P16", EVAL, 16), benchmark("HSET P16", HSET, 16)],
+        [benchmark("LPUSH P16", &["-t", "lpush"], 16), benchmark("ZADD P16", &["-t", "zadd"], 16)],
     ];
     let durable = [both("durable SET P1", "set", 1), both("durable SET P16", "set", 16)];
     // No pipelines here: WAIT blocks its connection, so the peers could not profit from them.
@@ -61,8 +65,10 @@ pub fn blocks() -> [Block; 3] {
         Product::Annulus => setup.replicated(),
         Product::Redis | Product::Valkey => setup.replicated().under(&["--wait", "1"]),
     };
+    let tls = in_memory("Memory only, over TLS", VALUE_BYTES, KEYS, vec![load("TLS SET P1", "set", &[], saturated(1))]);
     [
         in_memory("Memory only", VALUE_BYTES, KEYS, memory.into_iter().flatten().collect()),
+        Block { contestants: tls.contestants.into_iter().map(with_tls).collect(), ..tls },
         on_disk("Every reply after the data is on disk", durable_servers(), durable.into_iter().flatten().collect()),
         on_disk("Every reply after two of three servers have the write", durable_servers().map(three), replicated),
     ]
@@ -121,6 +127,8 @@ pub fn verdict(results: &Results) -> Vec<String> {
         ("durable SET P1", Throughput, 1.4),
         ("durable SET P16", Throughput, 2.5),
         ("3-node SET P1", CpuUs, 1.0),
+        (FIXED_RATE_CASE, CpuUs, 0.8),
+        ("TLS SET P1", CpuUs, 0.7),
     ];
     aims.map(|(case, metric, bound)| beside(&results.tables, &name(case, LOAD), (NODE, &PEERS), metric, bound)).into()
 }

@@ -20,10 +20,17 @@ const LINKS: (&str, &str) = ("encrypted links", "plain links");
 const CLIENT_THROUGHPUT_MIN: f64 = 0.8;
 const LINK_CPU_MAX: f64 = 1.1;
 
+/// The same server with TLS, under a load that uses it.
+pub fn with_tls(mut setup: Setup) -> Setup {
+    let mode = if setup.product == Product::Annulus { ["--tls", "allowed"] } else { ["--tls-auth-clients", "no"] };
+    setup.flags.extend(mode.into_iter().chain(["--tls-cert-file", CERTIFICATE, "--tls-key-file", KEY]));
+    setup.under(&["--cacert", AUTHORITY])
+}
+
 /// The parts of the suite.
 pub fn parts(_: &Options) -> Vec<Part> {
     let node = |name, flags: &[_]| Setup::new(name, Product::Annulus, &[&["--durability", "memory"], flags].concat());
-    let tls = node(CLIENTS.0, &["--tls", "allowed", "--tls-cert-file", CERTIFICATE, "--tls-key-file", KEY]);
+    let tls = with_tls(node(CLIENTS.0, &[]));
     let cluster = |name, mode| node(name, &["--peer-encryption", mode]).replicated().under(&["--cluster"]);
     let loads = [("SET P1", "set", 1), ("SET P16", "set", 16), ("GET P1", "get", 1), ("GET P16", "get", 16)];
     let part = |title, contestants, pair, loads: &[(&str, &'static str, u32)]| {
@@ -36,7 +43,7 @@ pub fn parts(_: &Options) -> Vec<Part> {
         })
     };
     vec![
-        part("One node", vec![tls.under(&["--cacert", AUTHORITY]), node(CLIENTS.1, &[])], CLIENTS, &loads),
+        part("One node", vec![tls, node(CLIENTS.1, &[])], CLIENTS, &loads),
         part("Three nodes", vec![cluster(LINKS.0, "required"), cluster(LINKS.1, "off")], LINKS, &loads[..2]),
     ]
 }

@@ -93,6 +93,11 @@ impl Setup {
         Setup { cores, ..self }
     }
 
+    /// The port of the load, given that of plain connections. Redis and Valkey serve TLS on a port of its own.
+    fn load_port(&self, port: u16) -> u16 {
+        port + u16::from(self.product != Product::Annulus && self.flags.contains(&"--tls-cert-file"))
+    }
+
     /// The arguments of server `number`.
     fn arguments(&self, data: &str, ports: &[String], number: usize) -> Vec<String> {
         let listen = format!("127.0.0.1:{}", ports[number]);
@@ -218,6 +223,8 @@ impl Programs {
 pub struct Server {
     /// Commands go to the first node.
     nodes: Vec<Node>,
+    /// The port to which `annulus-load` connects.
+    pub load_port: u16,
 }
 
 impl Server {
@@ -245,7 +252,8 @@ impl Server {
         let port = free_port(programs.first_port)?;
         let names: Vec<String> = ports(port, setup.copies + setup.spares).map(|port| port.to_string()).collect();
         let cpus = [programs.server_cpu, programs.second_cpu];
-        let mut nodes = Vec::new();
+        let (mut nodes, load_port) = (Vec::new(), setup.load_port(port));
+        let tls_port = if load_port == port { Vec::new() } else { vec!["--tls-port".into(), load_port.to_string()] };
         for number in 0..names.len() {
             // A machine that is added later brings a CPU of its own.
             let one = if number < usize::from(setup.copies) { &cpus[..1] } else { &cpus[1..] };
@@ -257,14 +265,14 @@ impl Server {
             }
             nodes.push(Node::spawn(Launch {
                 program: program.to_path_buf(),
-                arguments: setup.arguments(&own_text, &names, number),
+                arguments: [setup.arguments(&own_text, &names, number), tls_port.clone()].concat(),
                 cpus: if setup.cores == "1" { one.to_vec() } else { cpus.to_vec() },
                 name: setup.name,
                 data: own,
                 port: port + COPY_STEP * u16::try_from(number).expect("few copies"),
             })?);
         }
-        Ok(Server { nodes })
+        Ok(Server { nodes, load_port })
     }
 
     /// Waits until `wanted` holds; returns the time taken.
