@@ -14,33 +14,23 @@ pub(super) enum Line {
 /// byte.
 #[inline]
 pub(super) fn number_line(input: &[u8], at: usize, scanned: usize, line_bytes_max: usize) -> Line {
-    match short_number(input, at + 1) {
-        Some((value, next)) => Line::Number { value, next },
+    match short_number(&input[at + 1..]) {
+        Some((value, rest)) => Line::Number { value: value.into(), next: input.len() - rest.len() },
         None => long_number(input, at, scanned, line_bytes_max),
     }
 }
 
-/// Fast path for nearly all lines: one to eight digits without a leading zero, then CR LF. `None` falls back to
-/// [`long_number`].
-#[inline]
-fn short_number(input: &[u8], at: usize) -> Option<(i64, usize)> {
-    let line = input.get(at..)?;
-    let mut value = i64::from(line.first()?.wrapping_sub(b'0'));
-    if !(1..=9).contains(&value) {
-        return None;
+/// Fast path for nearly all lines: one to four digits without a leading zero, then CR LF. Returns the number and the
+/// bytes behind the line. `None` falls back to [`long_number`].
+#[inline(always)]
+pub(super) fn short_number(line: &[u8]) -> Option<(u16, &[u8])> {
+    let (first, mut rest) = line.split_first().filter(|(first, _)| matches!(first, b'1'..=b'9'))?;
+    let mut value = u16::from(first - b'0');
+    for _ in 0..3 {
+        let [digit @ b'0'..=b'9', more @ ..] = rest else { break };
+        (value, rest) = (value * 10 + u16::from(digit - b'0'), more);
     }
-    for index in 1..=8 {
-        let byte = *line.get(index)?;
-        let digit = byte.wrapping_sub(b'0');
-        if digit <= 9 {
-            value = value * 10 + i64::from(digit);
-        } else if byte == b'\r' && line.get(index + 1) == Some(&b'\n') {
-            return Some((value, at + index + 2));
-        } else {
-            return None;
-        }
-    }
-    None
+    Some((value, rest.strip_prefix(b"\r\n")?))
 }
 
 /// General path: any line, complete or not.

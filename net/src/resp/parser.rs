@@ -6,7 +6,7 @@
 
 use super::arguments::{Arguments, Span};
 use super::error::ProtocolError;
-use super::number::{Line, number_line};
+use super::number::{Line, number_line, short_number};
 use super::{foreign, inline};
 use crate::limits::Limits;
 
@@ -79,6 +79,29 @@ impl Parser {
             Some(_) => self.parse_inline(input),
             None => Ok(Parsed::Incomplete { needed: 1 }),
         }
+    }
+
+    /// Fast path of [`Parser::parse`] for an authenticated client's command that has arrived whole: passes its arguments
+    /// to `push`, and returns its length. After `None` the caller drops those arguments, and calls `parse`.
+    #[inline(always)]
+    pub fn parse_complete<'a>(&mut self, input: &'a [u8], mut push: impl FnMut(&'a [u8])) -> Option<usize> {
+        if self.is_midway() {
+            return None;
+        }
+        self.begin();
+        // A command within this window keeps both limits.
+        let window = &input[..input.len().min(self.limits.bulk_bytes_max).min(self.limits.command_bytes_max)];
+        let (count, mut rest) = short_number(window.strip_prefix(b"*")?)?;
+        if usize::from(count) > self.limits.arguments_max {
+            return None;
+        }
+        for _ in 0..count {
+            let (bytes, body) = short_number(rest.strip_prefix(b"$")?)?;
+            let (argument, line_end) = body.split_at_checked(bytes.into())?;
+            rest = line_end.strip_prefix(b"\r\n")?;
+            push(argument);
+        }
+        Some(window.len() - rest.len())
     }
 
     /// The arguments of the command that [`Parser::parse`] has just found in the same `input`. Meaningless after any

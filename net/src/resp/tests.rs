@@ -33,7 +33,7 @@ fn parse_pieces<'a>(
         buffer.extend_from_slice(piece);
         loop {
             let input = &buffer[start..];
-            match parser.parse(input, authenticated) {
+            match parse_both_ways(&mut parser, input, authenticated) {
                 Ok(Parsed::Command { consumed }) => {
                     seen.push(Seen::Command(parser.arguments(input).iter().map(<[u8]>::to_vec).collect()));
                     assert!(!parser.is_midway() && consumed > 0);
@@ -59,6 +59,29 @@ fn parse_pieces<'a>(
         }
     }
     (seen, buffer.len() - start)
+}
+
+/// Parses on the general path, and checks that the fast path agrees or declines.
+fn parse_both_ways(parser: &mut Parser, input: &[u8], authenticated: bool) -> Result<Parsed, ProtocolError> {
+    let mut arguments = Vec::new();
+    let fast = parser.parse_complete(input, |argument| arguments.push(argument));
+    let general = parser.parse(input, authenticated);
+    if let Some(consumed) = fast.filter(|_| authenticated) {
+        assert_eq!(general, Ok(Parsed::Command { consumed }));
+        assert!(parser.arguments(input).iter().eq(arguments));
+    }
+    general
+}
+
+#[test]
+fn the_fast_path_takes_arguments_of_up_to_four_digits() {
+    for bytes in [0, 1, 9, 10, 99, 100, 999, 1000, 9999, 10_000] {
+        let argument = "x".repeat(bytes);
+        let request = format!("*1\r\n${bytes}\r\n{argument}\r\n");
+        let consumed = Parser::new(Limits::PRODUCTION).parse_complete(request.as_bytes(), drop);
+        assert_eq!(consumed, (1..10_000).contains(&bytes).then_some(request.len()));
+        assert_eq!(parse_whole(Limits::PRODUCTION, true, request.as_bytes()).0, [command(&[&argument])]);
+    }
 }
 
 fn parse_whole(limits: Limits, authenticated: bool, bytes: &[u8]) -> (Vec<Seen>, usize) {

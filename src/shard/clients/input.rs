@@ -88,16 +88,22 @@ impl<'a> Lookahead<'a> {
             if self.commands.len() == most {
                 return Then::More;
             }
-            let rest = &input[end..];
-            let consumed = match parser.parse(rest, authenticated) {
-                Ok(Parsed::Command { consumed }) => consumed,
-                Ok(Parsed::Nothing { consumed }) => return Then::Nothing { consumed },
-                Ok(Parsed::Incomplete { needed }) => return Then::Incomplete { needed },
-                Err(error) => return Then::Failed(error),
+            let (rest, first) = (&input[end..], self.args.len());
+            let complete = if authenticated { parser.parse_complete(rest, |it| self.args.push(it)) } else { None };
+            let consumed = match complete {
+                Some(consumed) => consumed,
+                None => match parser.parse(rest, authenticated) {
+                    Ok(Parsed::Command { consumed }) => {
+                        let Some(args) = parser.arguments_in(rest) else { return Then::Inline { consumed } };
+                        self.args.truncate(first);
+                        self.args.extend(args);
+                        consumed
+                    }
+                    Ok(Parsed::Nothing { consumed }) => return Then::Nothing { consumed },
+                    Ok(Parsed::Incomplete { needed }) => return Then::Incomplete { needed },
+                    Err(error) => return Then::Failed(error),
+                },
             };
-            let Some(args) = parser.arguments_in(rest) else { return Then::Inline { consumed } };
-            let first = self.args.len();
-            args.for_each(|argument| self.args.push(argument));
             end += consumed;
             let known = Known { raw: Some(&rest[..consumed]), ..Known::default() };
             self.commands.push(Ahead { args: first..self.args.len(), end, known });
@@ -197,7 +203,7 @@ pub fn run<D: Disk>(
 }
 
 /// Runs or sheds a command, and charges it to the session's allowance. Returns the reason if it has to wait.
-#[inline]
+#[inline(always)]
 fn run_command<D: Disk>(dispatch: &mut Dispatch<'_, D>, args: Args<'_>, known: Known<'_>) -> Blocked {
     let Allowance::Commands(left) = &mut dispatch.requester.allowance else { return dispatch.shed(args) };
     *left -= 1;

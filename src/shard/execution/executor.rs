@@ -100,7 +100,7 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Starts a command on its back end. `fetched` is the record that its last run had to wait for.
-    #[inline]
+    #[inline(always)]
     fn start(
         &mut self,
         core: &mut Core,
@@ -128,7 +128,7 @@ impl<D: Disk> Execution<D> {
     #[inline]
     fn is_standalone(&self, core: &Core, request: &Request<'_>) -> bool {
         core.cluster.is_alone
-            && request.row.route != Route::Protocol
+            && !matches!(request.row.route, Route::Protocol)
             && !request.carries_context()
             && !self.proposers.has(request.the_key().hash)
     }

@@ -63,6 +63,7 @@ pub struct Dispatch<'a, D: Disk> {
 
 impl<D: Disk> Dispatch<'_, D> {
     /// Runs or forwards one command of the client.
+    #[inline(always)]
     pub fn run(&mut self, args: Args<'_>, known: Known<'_>) {
         assert!(!args.is_empty(), "a command has a name");
         let client = &mut self.requester.client;
@@ -79,6 +80,7 @@ impl<D: Disk> Dispatch<'_, D> {
         self.requester.client.end_command();
     }
 
+    #[inline(always)]
     fn check_and_route(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
         if self.admit(row, args)
             && (self.requester.client.transaction.is_none() || !self.takes_into_transaction(row, args))
@@ -157,6 +159,7 @@ impl<D: Disk> Dispatch<'_, D> {
         keys.for_each(|key| lower(table.policy_at(table.find_in(database, key))));
     }
 
+    #[inline(always)]
     fn route(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
         match row.route {
             Route::OneKey => self.route_known_key(row, args, known),
@@ -191,6 +194,7 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// SCRIPT, or a script: one with a key runs on the key's core, another one here.
+    #[inline(never)]
     fn route_script(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
         let (command, core) = (row.command().expect("refused rows were answered"), &mut *self.core);
         let mut out = Vec::new();
@@ -214,7 +218,7 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// Runs a command on a key of this core; in the common case the reply is in the client's output afterwards.
-    #[inline]
+    #[inline(always)]
     fn run_here(&mut self, row: &'static Row, key: Key<'_>, args: Args<'_>) {
         let Self { core, execution, requester, .. } = self;
         let request = Request::on_key(row, requester.client.reply_as(), key, args);
@@ -297,7 +301,7 @@ impl<D: Disk> Dispatch<'_, D> {
     ///
     /// Pipelined commands on the partition of the last redirect follow it. If they ran here, the command that the client
     /// sends again would overtake them.
-    #[inline]
+    #[inline(always)]
     fn may_move(&self, row: &Row, partition: u16, raw: Option<&[u8]>) -> bool {
         let (core, client) = (&*self.core, &self.requester.client);
         let since_ms = core.now.unix_ms.saturating_sub(client.last_moved_ms);
@@ -325,7 +329,7 @@ impl<D: Disk> Dispatch<'_, D> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn hashed_if_own<'k>(&self, key: &'k [u8]) -> Option<Key<'k>> {
         if key.len() > key_bytes_max(true) || !self.requester.client.database.stores_plainly(key) {
             return None;
@@ -335,6 +339,7 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// Splits a multi-key command into one single-key command per key, which its core can run by itself.
+    #[inline(never)]
     fn route_keys(&mut self, row: &'static Row, kind: GatherKind, args: Args<'_>) {
         let database = self.requester.client.database;
         if let Err(text) = check_keys(database, row, args) {
@@ -349,7 +354,7 @@ impl<D: Disk> Dispatch<'_, D> {
         assert!(parts > 0, "the command's arity asks for a key");
         let gather = self.routing.gathers.insert(Gather::new(kind, (to, protocol), (parts, row.writes()), 0));
         let mut is_forwarded = false;
-        let (mut reply, mut name) = (Vec::new(), std::mem::take(&mut self.routing.name));
+        let (mut reply, mut name) = (Vec::with_capacity(256), std::mem::take(&mut self.routing.name));
         let (mut ahead, mut own) = (positions.clone(), [None; KEYS_AHEAD]);
         for (part, at) in positions.enumerate() {
             if part % KEYS_AHEAD == 0 && parts > 1 {
@@ -389,7 +394,10 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Fills in a part of this client's multi-key command that completed at once.
     fn fill(&mut self, gather: u32, part: u32, reply: &[u8]) {
-        let Some(merged) = self.routing.fill(gather, part, reply) else { return };
+        if !self.routing.gathers.get_mut(gather).fill(part, reply) {
+            return;
+        }
+        let merged = self.routing.gathers.remove(gather);
         let ReplyTo::Session { slot, .. } = merged.to() else {
             unreachable!("a client's command is answered to the client")
         };
@@ -448,6 +456,7 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// SCAN: to the core of the partition that its cursor names.
+    #[inline(never)]
     fn route_cursor(&mut self, row: &'static Row, args: Args<'_>) {
         let options = match crate::commands::scan_options::parse(args) {
             Ok(options) => options,
@@ -476,6 +485,7 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// A command about the connection or the node.
+    #[inline(never)]
     fn answer(&mut self, row: &'static Row, args: Args<'_>) {
         let command = row.command().expect("refused rows were answered");
         let mut out = std::mem::take(&mut self.routing.scratch);
@@ -629,7 +639,9 @@ pub(super) fn check_keys(database: Database, row: &Row, args: Args<'_>) -> Resul
 }
 
 /// The part of a command on several keys that concerns the key at `at`, as a command of the row `part`.
+#[inline(always)]
 pub(super) fn part_of<'a>((row, part): (&Row, &Row), args: Args<'a>, at: usize) -> SmallVec<[&'a [u8]; 4]> {
     let step = usize::from(row.keys.expect("a row on several keys says where they are").step);
-    std::iter::once(part.name.as_bytes()).chain(args[at..at + step].iter().copied()).collect()
+    assert!(step <= 2, "a key comes with at most a value");
+    SmallVec::from_buf_and_len([part.name.as_bytes(), args[at], args[at + step - 1], &[]], 1 + step)
 }
