@@ -164,12 +164,14 @@ impl Tree {
         for &(parent, position) in above.iter().rev() {
             let node = self.loaded(child);
             let bytes_max = if node.height == 0 { self.sizes.leaf } else { self.sizes.inner };
-            if (HEADER_BYTES + 1..=bytes_max).contains(&node.packed.len()) {
+            if !(HEADER_BYTES + 1..=bytes_max).contains(&node.packed.len()) {
+                self.update_pointer(order, parent, position, child, fill);
+            } else if self.nodes.get_mut(parent).expect(LOADED).recount_edited(position, grown) {
+                debug_assert!(self.dirty[&parent].changed.contains(position), "the next patch has the pointer");
+            } else {
                 let parent = self.edited(parent, position..position + 1, 1);
                 let count = parent.pointer(position).count.strict_add_signed(grown);
                 parent.set_pointer(position, PageId { number: child, version: UNCOMMITTED }, count);
-            } else {
-                self.update_pointer(order, parent, position, child, fill);
             }
             child = parent;
         }
@@ -207,6 +209,10 @@ impl Tree {
         let (whole, mut pointers) = (node.clone(), Pointers::new());
         self.splice(number, kept.end..length, std::iter::empty());
         self.splice(number, 0..kept.start, std::iter::empty());
+        if fill != Fill::Evenly {
+            // A list's full page grows no more. A copy has none of its spare capacity, which is up to half.
+            self.nodes.insert(number, self.loaded(number).clone());
+        }
         for part in &parts {
             let page = if part == kept { number } else { self.create(whole.height, whole.view(), part.clone()) };
             let separator = if part.start == 0 { separator.into() } else { whole.separator_at(part.start, order) };

@@ -11,7 +11,8 @@ use std::ops::Range;
 use super::order::{Order, SortKey, separator};
 use super::{PageId, TreeVersion, UNCOMMITTED};
 use crate::DecodeError;
-use crate::value::{Collection, CollectionType, Element};
+use crate::value::collection::HEADER_BYTES;
+use crate::value::{BODY_AT, Collection, CollectionType, Element};
 
 const COUNT_AT: usize = 6;
 const VERSION_AT: usize = 12;
@@ -81,7 +82,11 @@ impl Node {
     /// takes about 15 % less CPU with this and the comparison in [`Node::child_for`].
     #[inline]
     pub(super) fn prefetch(&self) -> &Self {
-        std::hint::black_box(self.packed.iter().step_by(64).take(PREFETCHED_LINES).fold(0, |all, byte| all | byte));
+        // A node that was just edited is in the cache.
+        if self.version != UNCOMMITTED {
+            let lines = self.packed.as_chunks::<64>().0.iter().take(PREFETCHED_LINES);
+            std::hint::black_box(lines.fold(0, |all, line| all | line[63]));
+        }
         self
     }
 
@@ -110,20 +115,41 @@ impl Node {
         shares.filter(|(_, share)| !share.is_empty())
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn pointer(&self, position: usize) -> Pointer<'_> {
-        decode_pointer(self.view().at(position))
+        decode_pointer(Element::bare(&self.packed[self.pointer_bytes(position)]))
+    }
+
+    /// The place of a pointer in `packed`. An inner node is a checked list, so its header need not be parsed.
+    #[inline(always)]
+    fn pointer_bytes(&self, position: usize) -> Range<usize> {
+        debug_assert!(self.height > 0, "a leaf has no pointers");
+        // The count, and then the end of each element.
+        let words = self.packed[BODY_AT..].as_chunks::<4>().0;
+        let word = |at: usize| u32::from_le_bytes(words[at]) as usize;
+        assert!(position < word(0), "the node has this pointer");
+        let first = HEADER_BYTES + 4 * word(0);
+        first + if position == 0 { 0 } else { word(position) }..first + word(position + 1)
+    }
+
+    /// Changes the count of a pointer if it was edited since the last commit. Returns whether it was.
+    #[inline]
+    pub(super) fn recount_edited(&mut self, position: usize, grown: isize) -> bool {
+        let Pointer { id, count, .. } = self.pointer(position);
+        if id.version == UNCOMMITTED {
+            self.set_pointer(position, id, count.strict_add_signed(grown));
+        }
+        id.version == UNCOMMITTED
     }
 
     /// The position of the child in which a sort key belongs.
     #[inline]
     pub(super) fn child_for(&self, key: &[u8]) -> usize {
-        let view = self.view();
-        let (mut low, mut high) = (1, view.len());
+        let (mut low, mut high) = (1, self.view().len());
         while low < high {
             let middle = low.midpoint(high);
             // Separators are short, and most differ from the key in their first byte.
-            let is_at_most_key = view.at(middle).label[POINTER_BYTES..].iter().le(key);
+            let is_at_most_key = self.pointer(middle).separator.iter().le(key);
             (low, high) = if is_at_most_key { (middle + 1, high) } else { (low, middle) };
         }
         low - 1
@@ -134,8 +160,8 @@ impl Node {
     #[inline]
     pub(super) fn child_at(&self, mut rank: usize) -> (usize, usize) {
         let last = self.view().len() - 1;
-        for (position, pointer) in self.pointers().enumerate().take(last) {
-            match rank.checked_sub(pointer.count) {
+        for position in 0..last {
+            match rank.checked_sub(self.pointer(position).count) {
                 Some(left) => rank = left,
                 None => return (position, rank),
             }
@@ -164,9 +190,9 @@ impl Node {
     }
 
     /// Changes a pointer in place. It keeps its separator.
+    #[inline]
     pub(super) fn set_pointer(&mut self, position: usize, id: PageId, count: usize) {
-        let view = self.view();
-        let start = self.packed.len() - view.offset(view.len()) + view.offset(position);
+        let start = self.pointer_bytes(position).start;
         self.packed[start..][..POINTER_BYTES].copy_from_slice(&encode_numbers(id, count));
     }
 

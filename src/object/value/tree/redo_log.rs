@@ -48,9 +48,15 @@ impl ChangedRanges {
         let removed = touched.iter().fold(end - start, |removed, range| removed + range.removed - range.added);
         let merged = ChangedRange { start, removed, added: end - start - positions.len() + added };
         self.0[behind..].iter_mut().for_each(|later| later.start = later.start + added - positions.len());
-        self.0.drain(first..behind);
+        let mut kept = first;
         if merged.removed + merged.added > 0 {
-            self.0.insert(first, merged);
+            if first == behind {
+                return self.0.insert(first, merged);
+            }
+            (self.0[first], kept) = (merged, first + 1);
+        }
+        if kept < behind {
+            self.0.drain(kept..behind);
         }
     }
 

@@ -11,10 +11,11 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Reach;
 use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::{AnchorId, Commit, Disk, Found, Key, Refusal};
+use annulus_engine::{AnchorId, Commit, Disk, Found, Key, Need, Refusal};
 use annulus_object::keyspace::Policy;
 use annulus_object::value::tree::{Anchor, PageId, PageWrite, TreeId, page_version};
 use annulus_object::{Actor, Clock, Dot, SiblingRef, Write};
+use smallvec::SmallVec;
 
 use super::OwnedKey;
 use crate::shard::core::Core;
@@ -28,6 +29,8 @@ use crate::shard::execution::receipts::history_clock;
 const IN_FLIGHT_MAX: usize = 128;
 /// The most operations that begin in one event-loop iteration.
 const BEGUN_MAX: usize = 1024;
+/// The operations whose keys a standalone node prefetches together.
+const PREFETCHED: usize = 16;
 /// The attempts of a write.
 const TRIES_MAX: u8 = 3;
 
@@ -270,6 +273,11 @@ impl<D: Disk> Execution<D> {
                     Requester::Fetch(..) => unreachable!("a fetch only reads"),
                 }
             } else if records.begun < BEGUN_MAX {
+                if records.begun.is_multiple_of(PREFETCHED) && core.cluster.is_alone {
+                    let next = records.queue.iter().take(PREFETCHED).map(|operation| operation.key.borrow());
+                    let keys: SmallVec<[Key<'_>; PREFETCHED]> = next.collect();
+                    self.store.engine().warm_keys(Need::Overwrite, || keys.iter());
+                }
                 records.begun += 1;
                 let operation = records.queue.pop_front().expect("it is due");
                 self.begin_record(core, operation);
