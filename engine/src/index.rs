@@ -149,6 +149,12 @@ impl Index {
         Some(entry)
     }
 
+    /// Raises the clock of the entry of `hash`, which exists (asserted).
+    #[inline]
+    pub(crate) fn advance(&mut self, partition: u16, hash: IndexHash, clock: annulus_object::Clock) {
+        self.table_mut(partition).table.get_mut(hash).expect("the key is indexed").advance(clock);
+    }
+
     /// Visits the entries of `partition` whose hash's upper 64 bits are at least `from`, in hash order, tombstones
     /// included. Stops after `max`, but never between entries with equal upper bits. Returns the next cursor, `None` at
     /// the end. An entry that is present throughout a scan is visited exactly once, however the table changes between

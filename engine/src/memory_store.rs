@@ -179,7 +179,7 @@ impl MemoryStore {
     }
 
     /// The memory that holds the record of `number`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn memory(&self, number: u64) -> &[u8] {
         match number & IN_CELL {
             0 => self.boxed.get(number).expect("the index names records that are there"),
@@ -238,10 +238,7 @@ impl MemoryStore {
             && old.size_class == size_class(bytes)
             && self.overwrite(old.place.raw(), fields, bytes)
         {
-            let clock = fields.dot.clock;
-            assert!(clock >= old.clock, "a write does not bring an older version back");
-            let updated = keydir.index.update(key.partition, old.hash, |entry| entry.clock = clock);
-            assert!(updated.is_some(), "the key is indexed");
+            keydir.index.advance(key.partition, old.hash, fields.dot.clock);
             if expires_at_ms > 0 {
                 let (database, _) = Database::split(key.bytes);
                 let extra = Extra { expires_at_ms, ends_at_ms, database, ..Extra::default() };

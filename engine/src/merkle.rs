@@ -53,9 +53,17 @@ pub struct Item {
     pub root: [u64; 2],
 }
 
+impl Item {
+    #[inline]
+    fn minus(self, other: Self) -> Self {
+        let root = [self.root[0].wrapping_sub(other.root[0]), self.root[1].wrapping_sub(other.root[1])];
+        Self { leaf: self.leaf.wrapping_sub(other.leaf), root }
+    }
+}
+
 /// The item of a key with a sibling of this dot; a tombstone is a sibling like any other.
 #[must_use]
-#[inline]
+#[inline(always)]
 pub fn item_of(hash: IndexHash, dot: Dot) -> Item {
     let stamp = dot.clock.raw() << 8 | u64::from(hash.low);
     let actor = dot.actor.raw();

@@ -64,7 +64,7 @@ impl<D: Disk> Engine<D> {
                 let old = presence.entry.filter(|_| fields.value_dot.is_none() || !self.evicts());
                 // So does an empty collection, before and after.
                 let old = old.filter(|old| {
-                    !annulus_object::value::is_hidden(fields.value) && !self.keydir.is_hidden(key.partition, old.hash)
+                    !annulus_object::value::is_hidden(fields.value) && !self.keydir.is_entry_hidden(key.partition, old)
                 });
                 if !old.is_some_and(|old| self.memory_store.write_in_place(&mut self.keydir, key, fields, bytes, &old))
                 {

@@ -511,6 +511,7 @@ pub(crate) struct KeyPresence {
 }
 
 impl<D: Disk> Engine<D> {
+    #[inline(always)]
     fn before(&mut self, key: &Key<'_>, now_ms: u64) -> PriorState {
         let counted = self.counted(key, now_ms);
         let plain = match (self.pending.get(key.hash), &counted.entry) {
@@ -537,6 +538,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Looks up a key's presence. An expired value is marked as expired here, so that the key count changes only once.
+    #[inline(always)]
     pub(crate) fn counted(&mut self, key: &Key<'_>, now_ms: u64) -> KeyPresence {
         if let Some(pending) = self.pending.get(key.hash) {
             let record = pending.view();
@@ -560,7 +562,7 @@ impl<D: Disk> Engine<D> {
         }
         // With several siblings, the index cannot show that all of their values have expired.
         let existed = counts || entry.is_some_and(|entry| self.keydir.has_sibling_with_value(key.partition, &entry));
-        let counts = counts && !self.keydir.is_hidden(key.partition, hash);
+        let counts = counts && entry.is_some_and(|entry| !self.keydir.is_entry_hidden(key.partition, &entry));
         KeyPresence { existed, known: entry.is_some(), counts, entry }
     }
 }

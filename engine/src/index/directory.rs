@@ -166,6 +166,12 @@ impl KeyDirectory {
         self.side.has_hidden() && self.side.get(partition, hash).is_some_and(|extra| extra.database == Database::HIDDEN)
     }
 
+    /// As [`KeyDirectory::is_hidden`]. Most entries have no row, and need no lookup.
+    #[inline]
+    pub(crate) fn is_entry_hidden(&self, partition: u16, entry: &Entry) -> bool {
+        self.side.has_hidden() && self.database_of(partition, entry) == Database::HIDDEN
+    }
+
     /// The database that an entry's key counts for.
     pub(crate) fn database_of(&self, partition: u16, entry: &Entry) -> Database {
         self.extra_of(partition, entry).unwrap_or_default().database

@@ -262,6 +262,14 @@ impl PackedEntry {
         self.0[2] & u64::from(Flags::TOMBSTONE.bits()) != 0
     }
 
+    /// Raises the clock (asserted), without unpacking the rest.
+    #[inline]
+    pub(super) fn advance(&mut self, clock: Clock) {
+        let word = clock.raw() << LOW_BITS | u64::from(self.low());
+        assert!(word >= self.0[1], "a write does not bring an older version back");
+        self.0[1] = word;
+    }
+
     /// The key for sorting entries by hash.
     pub(crate) fn sort_key(&self) -> IndexHash {
         self.hash()

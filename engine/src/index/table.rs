@@ -23,6 +23,7 @@
 //! The table knows nothing about a slot except its hash.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::entry::IndexHash;
 use crate::base::prefetch::prefetch;
@@ -78,6 +79,8 @@ pub(crate) struct Table<S> {
     grows: bool,
     /// This table's offset within a growth step: 0 to 1.
     phase: f32,
+    /// The last slot that a lookup found: low bits of its hash 32 │ chunk 24 │ offset 8. It may have moved since.
+    last_found: AtomicU64,
 }
 
 impl<S: Slot> Table<S> {
@@ -85,7 +88,16 @@ impl<S: Slot> Table<S> {
     pub(crate) fn new(ordinal: u16) -> Table<S> {
         const { assert!(size_of::<Chunk<S>>() + 8 <= CHUNK_BYTES) };
         let phase = (f64::from(ordinal) * 0.618_033_988_749_894_9).fract() as f32;
-        Table { chunks: Vec::new(), homes: [0; 2], border: 0, len: 0, level: 0, grows: true, phase }
+        Table {
+            chunks: Vec::new(),
+            homes: [0; 2],
+            border: 0,
+            len: 0,
+            level: 0,
+            grows: true,
+            phase,
+            last_found: 0.into(),
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -98,10 +110,25 @@ impl<S: Slot> Table<S> {
         self.chunks.len() * CHUNK_BYTES + self.chunks.capacity() * size_of::<usize>()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn get(&self, hash: IndexHash) -> Option<&S> {
+        self.locate(hash).map(|(chunk, offset)| &self.chunks[chunk][offset])
+    }
+
+    /// The chunk and offset of `hash`. A command looks its key up two to five times, and only the first lookup probes.
+    #[inline(always)]
+    fn locate(&self, hash: IndexHash) -> Option<(usize, usize)> {
+        let last = self.last_found.load(Relaxed);
+        let (chunk, offset) = ((last as u32 >> 8) as usize, usize::from(last as u8));
+        let is_there = |slots: &Chunk<S>| slots[offset].hash() == hash && !slots[offset].is_empty();
+        if (last >> 32) as u32 == hash.high as u32 && self.chunks.get(chunk).is_some_and(|slots| is_there(slots)) {
+            debug_assert_eq!(self.find(hash), Ok(chunk * CHUNK_SLOTS + offset), "a hash has one slot");
+            return Some((chunk, offset));
+        }
         let index = self.find(hash).ok()?;
-        Some(self.slot(index))
+        let (chunk, offset) = (index / CHUNK_SLOTS, index % CHUNK_SLOTS);
+        self.last_found.store(hash.high << 32 | (chunk as u64) << 8 | offset as u64, Relaxed);
+        Some((chunk, offset))
     }
 
     /// Prefetches the pointer to the chunk of `hash`.
@@ -127,8 +154,7 @@ impl<S: Slot> Table<S> {
     /// The slot of `hash`, for changes that leave its hash as it is.
     #[inline]
     pub(crate) fn get_mut(&mut self, hash: IndexHash) -> Option<&mut S> {
-        let index = self.find(hash).ok()?;
-        Some(self.slot_mut(index))
+        self.locate(hash).map(|(chunk, offset)| &mut self.chunks[chunk][offset])
     }
 
     /// Grows so that `more` slots fit.

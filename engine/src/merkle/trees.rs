@@ -15,7 +15,7 @@ use crate::index::directory::KeyDirectory;
 use crate::index::update::FieldsView;
 use crate::index::{Entry, IndexHash};
 use crate::merkle::epochs::{Deltas, Epochs};
-use crate::merkle::{MerkleTree, leaves_for};
+use crate::merkle::{MerkleTree, item_of, leaves_for};
 use crate::partitions::Partitions;
 
 /// Entries added to a growing tree for each new key in its partition.
@@ -207,17 +207,13 @@ impl KeyDirectory {
     }
 
     /// Adds a newly indexed version of a key to the tree, replacing `old` if given.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn tree_insert(&mut self, partition: u16, hash: IndexHash, new: Dot, old: Option<Dot>) {
         if !self.trees.follows || old == Some(new) {
             return;
         }
-        self.trees.change(partition, hash, new.clock, |tree| {
-            tree.add(hash, new);
-            if let Some(old) = old {
-                tree.remove(hash, old);
-            }
-        });
+        let difference = old.map_or_else(|| item_of(hash, new), |old| item_of(hash, new).minus(item_of(hash, old)));
+        self.trees.change(partition, hash, new.clock, |tree| tree.change(hash, difference, u64::wrapping_add));
     }
 
     /// Like [`KeyDirectory::tree_insert`], where either state may have any number of siblings. Call it while the side
