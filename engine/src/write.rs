@@ -396,6 +396,13 @@ impl<D: Disk> Engine<D> {
         self.resume_rested();
     }
 
+    /// The time at which [`Engine::end_turn`] starts a log write that is delayed because compaction is behind.
+    pub fn delayed_write_due_us(&self) -> Option<u64> {
+        let logs = self.wal.instances.iter().zip(self.pacing.write_began_us);
+        let waiting = logs.filter(|(log, _)| log.is_due(self.now_us, None));
+        waiting.map(|(_, began_us)| began_us + self.pacing.write_delay_us).filter(|due_us| *due_us > self.now_us).min()
+    }
+
     pub(crate) fn maybe_commit(&mut self, instance: usize) {
         let is_hurried = || self.wal.hurried[instance].is_some_and(|commit| self.wal.is_open(commit));
         let eager = match self.config.durability {

@@ -39,9 +39,10 @@ impl<D: Disk> Engine<D> {
         let elapsed = self.now_us.saturating_sub(self.pacing.measured_us);
         let space = self.space();
         self.pacing.live_bytes = space.live_bytes;
-        let debts = [SMALL, LARGE].map(|instance| {
-            let log_bytes = self.wal.instances[usize::from(instance)].bytes_in_use(&self.wal.segments);
-            (log_bytes, self.log_budget(instance))
+        // Only written bytes count. With whole segments, the delay of writers would jump from 1.6 to 12.5 to 42 ms.
+        let written = [SMALL, LARGE].map(|instance| {
+            let (log, segments) = (&self.wal.instances[usize::from(instance)], &self.wal.segments);
+            (log.bytes_in_use(segments) - log.unwritten_bytes(segments), self.log_budget(instance))
         });
         if elapsed > 0 {
             let written = self.counts.bytes_written - self.pacing.log_bytes;
@@ -52,15 +53,10 @@ impl<D: Disk> Engine<D> {
             self.pacing.log_bytes = self.counts.bytes_written;
             self.pacing.measured_us = self.now_us;
         }
-        let delays = debts.iter().map(|(bytes, budget)| policy::write_delay_us(*bytes, *budget));
+        let delays = written.iter().map(|(bytes, budget)| policy::write_delay_us(*bytes, *budget));
         let delay = delays.max().expect("there are two instances");
         self.pacing.write_delay_us = if self.pacing.paused { 0 } else { delay };
         self.pacing.memory_bytes = self.compaction.as_ref().map_or(0, |job| job.memory_bytes());
-        // Writers are delayed only once the log takes a segment beyond its budget.
-        let written = [SMALL, LARGE].map(usize::from).map(|instance| {
-            let (bytes, budget) = debts[instance];
-            (bytes - self.wal.instances[instance].unwritten_bytes(&self.wal.segments), budget)
-        });
         let room = written.iter().map(|(bytes, budget)| budget.saturating_sub(*bytes));
         let room = room.fold(self.wal.instances[usize::from(SMALL)].room(&self.wal.segments), u64::min);
         // Large records get their segments when they need them.

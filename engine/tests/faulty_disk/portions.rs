@@ -1,7 +1,7 @@
 //! Work on many keys is done a portion at a time, and ends as if it had been done at once.
 
 use crate::support::{Node, partition_of};
-use annulus_engine::disk::memory::block_on;
+use annulus_engine::disk::memory::{MemoryDisk, block_on};
 use annulus_engine::{Durability, Limits};
 use annulus_object::{Actor, Clock, Context, Dot, Object, Sibling};
 
@@ -90,4 +90,35 @@ fn the_records_of_one_read_are_flushed_over_many_iterations() {
     assert!(moved >= 2_000 && iterations >= moved / 112, "{moved} records in {iterations} turns");
     assert_eq!(core.keys(), 14_001);
     node.check_trees();
+}
+
+#[test]
+fn the_delay_of_writers_grows_with_each_write_and_ends_on_time() {
+    let (mut node, bytes) = (Node::closed(MemoryDisk::new(5), Durability::Sync), 256 << 10);
+    node.limits =
+        Limits { segment_bytes_min: bytes, segment_bytes_max: bytes, frame_bytes_max: 128 << 10, ..Limits::PRODUCTION };
+    node.hot_log_bytes = 4 * bytes;
+    node.open(1, None).unwrap();
+    let delays = [290, 1, 1, 1].map(|blocks| {
+        node.cores[0].let_compaction_run(false);
+        for _ in 0..blocks {
+            node.write(b"key", Some(vec![0; 3_000]));
+            node.settle_all();
+        }
+        node.cores[0].let_compaction_run(true);
+        node.cores[0].tick(node.now_ms);
+        node.cores[0].statistics().write_delay_us
+    });
+    assert!(delays[0] > 0 && delays.is_sorted_by(|before, after| before < after), "{delays:?}");
+
+    node.now_us += 1_000_000;
+    node.write(b"key", Some(vec![1]));
+    node.turn(8);
+    assert_eq!((node.disk.in_flight(), node.cores[0].delayed_write_due_us()), (0, None));
+    node.write(b"key", Some(vec![2]));
+    let due_us = node.cores[0].delayed_write_due_us().expect("it follows the last write too soon");
+    for (now_us, in_flight) in [(due_us - 1, 0), (due_us, 1)] {
+        node.cores[0].end_turn(now_us);
+        assert_eq!(node.disk.in_flight(), in_flight);
+    }
 }
