@@ -604,7 +604,8 @@ impl<D: Disk> Shard<D> {
     /// How long the core may sleep when nothing happens: until its next housekeeping.
     pub fn sleep_at_most(&self) -> Duration {
         let until = |deadline_us: u64| Duration::from_micros(deadline_us.saturating_sub(self.core.now_us()));
-        let deadlines = [self.routing.blocked.next_deadline_us(), self.execution.engine().delayed_write_due_us()];
+        let write_due_us = self.execution.engine().delayed_write_due_us(self.core.now_us());
+        let deadlines = [self.routing.blocked.next_deadline_us(), write_due_us];
         deadlines.into_iter().flatten().map(until).fold(self.sleep_until_housekeeping(), Duration::min)
     }
 

@@ -396,11 +396,11 @@ impl<D: Disk> Engine<D> {
         self.resume_rested();
     }
 
-    /// The time at which [`Engine::end_turn`] starts a log write that is delayed because compaction is behind.
-    pub fn delayed_write_due_us(&self) -> Option<u64> {
+    /// The time after `now_us` until which a log write is delayed, because compaction is behind.
+    pub fn delayed_write_due_us(&self, now_us: u64) -> Option<u64> {
         let logs = self.wal.instances.iter().zip(self.pacing.write_began_us);
-        let waiting = logs.filter(|(log, _)| log.is_due(self.now_us, None));
-        waiting.map(|(_, began_us)| began_us + self.pacing.write_delay_us).filter(|due_us| *due_us > self.now_us).min()
+        let waiting = logs.filter(|(log, _)| log.is_due(now_us, None));
+        waiting.map(|(_, began_us)| began_us + self.pacing.write_delay_us).filter(|due_us| *due_us > now_us).min()
     }
 
     pub(crate) fn maybe_commit(&mut self, instance: usize) {
@@ -446,8 +446,9 @@ impl<D: Disk> Engine<D> {
     /// Whether [`Engine::keep_clock`] may write. It may on a full disk, because a delete in a cluster needs a Paxos
     /// promise. It leaves the last half of the reserve to the deletes themselves.
     pub fn keeps_clocks(&self) -> bool {
-        let has_reserve =
-            || self.wal.instances[usize::from(SMALL)].room(&self.wal.segments) > self.config.segment_bytes(SMALL) / 8;
+        // Deletes can use neither the tail's blocks nor the padding of their own frame.
+        let reserve = || self.config.segment_bytes(SMALL) / 8 + TAIL_BYTES + BLOCK_BYTES as u64;
+        let has_reserve = || self.wal.instances[usize::from(SMALL)].room(&self.wal.segments) > reserve();
         self.takes_values() || !self.failures.read_only && self.check_disk_room(true).is_ok() && has_reserve()
     }
 

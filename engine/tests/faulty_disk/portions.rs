@@ -102,7 +102,7 @@ fn the_delay_of_writers_grows_with_each_write_and_ends_on_time() {
     let delays = [290, 1, 1, 1].map(|blocks| {
         node.cores[0].let_compaction_run(false);
         for _ in 0..blocks {
-            node.write(b"key", Some(vec![0; 3_000]));
+            node.write(&node.now_us.to_le_bytes(), Some((vec![0; 3_000], 0)));
             node.settle_all();
         }
         node.cores[0].let_compaction_run(true);
@@ -112,11 +112,12 @@ fn the_delay_of_writers_grows_with_each_write_and_ends_on_time() {
     assert!(delays[0] > 0 && delays.is_sorted_by(|before, after| before < after), "{delays:?}");
 
     node.now_us += 1_000_000;
-    node.write(b"key", Some(vec![1]));
+    node.write(b"key", Some((vec![1], 0)));
     node.turn(8);
-    assert_eq!((node.disk.in_flight(), node.cores[0].delayed_write_due_us()), (0, None));
-    node.write(b"key", Some(vec![2]));
-    let due_us = node.cores[0].delayed_write_due_us().expect("it follows the last write too soon");
+    assert_eq!((node.disk.in_flight(), node.cores[0].delayed_write_due_us(node.now_us)), (0, None));
+    node.write(b"key", Some((vec![2], 0)));
+    let due_us = node.cores[0].delayed_write_due_us(node.now_us).expect("it follows the last write too soon");
+    assert_eq!(node.cores[0].delayed_write_due_us(due_us), None, "a core that puts it off further may sleep");
     for (now_us, in_flight) in [(due_us - 1, 0), (due_us, 1)] {
         node.cores[0].end_turn(now_us);
         assert_eq!(node.disk.in_flight(), in_flight);
