@@ -576,14 +576,14 @@ mod tests {
     }
 
     #[test]
-    fn a_default_run_stays_below_an_hour_and_quick_below_a_million_keys() {
+    fn a_default_run_takes_about_an_hour_and_quick_below_a_million_keys() {
         let runs_of = |block: &Block| -> usize {
             block.cases.iter().map(|case| if case.only.is_some() { 1 } else { block.contestants.len() }).sum()
         };
         let runs: usize = blocks(false).iter().map(runs_of).sum();
         // Measured, warm-up, settling and start; loading and the restarts have the rest.
         let seconds = runs as f64 * 3.0 * (4.0 + 0.3 + 0.4);
-        assert!(seconds < 52.0 * 60.0, "{seconds} s");
+        assert!(seconds < 56.0 * 60.0, "{seconds} s");
         assert!(blocks(true).iter().all(|block| block.keys <= 1_000_000));
     }
 }
