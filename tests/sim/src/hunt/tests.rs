@@ -8,7 +8,7 @@ use annulus_cluster::base::mutation::Mutation;
 fn every_known_seed_still_catches_its_bug() {
     let replayed = Mutation::ALL.iter().map(|mutation| known::replay(*mutation, &Options::default()));
     let unknown: Vec<String> = replayed.filter_map(|replayed| Some(replayed.err()?.to_string())).collect();
-    assert_eq!(unknown, [""; 0], "hunt again: cargo run --profile sim -p sim -- --hunt --remember");
+    assert_eq!(unknown, [""; 0], "hunt again: cargo run --profile sim -p sim -- --hunt --remember --seeds 20000");
 }
 
 /// The only copy is lost, and its heir is removed as dead before anybody knows that it is one. Then it starts with its old map.

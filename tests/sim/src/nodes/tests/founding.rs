@@ -13,7 +13,8 @@ fn all_acceptors_are_known_as_soon_as_the_cluster_is_founded() -> Outcome {
         let view = |world: &World, node: usize| world.machines[node].serving().map(|node| node.view.get());
         (0..3).for_each(|node| world.start(node));
         world.run_to("a ring", |world| (0..3).all(|node| view(world, node).is_some_and(|view| view.has_owners())))?;
-        world.run_until(world.now + 50 * MILLISECOND)?;
+        // The control plane gathers replica states for up to 250 ms.
+        world.run_until(world.now + 300 * MILLISECOND)?;
         let states = [0, 1, 2].map(|node| view(&world, node).expect("it serves").routes.standing(0));
         assert!(states.iter().all(|state| state.whole == 0b111 && state.mark == states[0].mark), "seed {seed}");
         for node in 0..3 {

@@ -40,6 +40,11 @@ fn a_trace_shows_the_slow_disk_behind_a_forward() -> Outcome {
     let (mut world, replicas, other) = five_nodes()?;
     world.script(other, "DYN.TRACE SET k warm")?;
     world.machines[replicas[2]].slow_disk = (LASTING, 40 * MILLISECOND);
+    // The other replicas must begin to record before the forwarded write reaches them.
+    for replica in &replicas[1..] {
+        let link = &mut world.network.links[replicas[0]][*replica];
+        (link.slow_until, link.slow_delay) = (LASTING, 2 * MILLISECOND);
+    }
     let trace = world.script(other, "DYN.CONSISTENCY W 3; DYN.TRACE SET k v")?;
     let (steps, depths, nodes) = (column(&trace, "step"), column(&trace, "depth"), column(&trace, "node"));
     let forward = steps.iter().position(|step| *step == "forward").expect(&trace);
