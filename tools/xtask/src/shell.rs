@@ -6,6 +6,9 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+const PANICS_MAX: usize = 10;
+const PANIC_LINES: usize = 4;
+
 /// The workspace's directory.
 pub fn root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -44,24 +47,31 @@ pub fn shown(command: &Command) -> String {
     words.join(" ")
 }
 
-/// Runs the command; returns the test runners' result lines.
+/// Runs the command; returns the test runners' result lines. An error repeats the last panics, which a long log buries.
 pub fn run(command: &mut Command) -> Result<Vec<String>, String> {
     let text = shown(command);
     println!("$ {text}");
     command.stdout(Stdio::piped());
     let mut child = command.spawn().map_err(|error| format!("{text}: {error}"))?;
     let stdout = child.stdout.take().expect("stdout is piped");
-    let mut results = Vec::new();
+    let (mut results, mut panics) = (Vec::new(), Vec::<Vec<String>>::new());
     for line in BufReader::new(stdout).split(b'\n') {
         let line = line.map_err(|error| format!("{text}: {error}"))?;
         let line = String::from_utf8_lossy(&line).into_owned();
         println!("{line}");
+        if line.contains(" panicked at ") {
+            panics.push(Vec::new());
+        }
+        if let Some(panic) = panics.last_mut().filter(|lines| lines.len() < PANIC_LINES) {
+            panic.push(format!("\n{line:.400}"));
+        }
         if line.starts_with("test result:") || (line.contains(" passed, ") && line.ends_with(" failed")) {
             results.push(line);
         }
     }
     let status = child.wait().map_err(|error| format!("{text}: {error}"))?;
-    if status.success() { Ok(results) } else { Err(format!("{text}: {status}")) }
+    let panics = panics[panics.len().saturating_sub(PANICS_MAX)..].concat().concat();
+    if status.success() { Ok(results) } else { Err(format!("{text}: {status}{panics}")) }
 }
 
 /// Runs it silently and returns what it printed.
