@@ -146,8 +146,9 @@ impl Routing {
     }
 
     /// Fills in a part of a gather. After the last part, removes the gather and returns it.
+    #[inline(always)]
     pub fn fill(&mut self, gather: u32, part: u32, reply: &[u8]) -> Option<Gather> {
-        self.gathers.get_mut(gather).fill(part, reply).then(|| self.gathers.remove(gather))
+        if self.gathers.get_mut(gather).fill(part, reply) { Some(self.gathers.remove(gather)) } else { None }
     }
 
     /// Whether one more admin request may wait for the control plane.

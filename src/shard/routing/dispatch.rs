@@ -354,7 +354,7 @@ impl<D: Disk> Dispatch<'_, D> {
         assert!(parts > 0, "the command's arity asks for a key");
         let gather = self.routing.gathers.insert(Gather::new(kind, (to, protocol), (parts, row.writes()), 0));
         let mut is_forwarded = false;
-        let (mut reply, mut name) = (Vec::with_capacity(256), std::mem::take(&mut self.routing.name));
+        let (mut reply, mut name) = (Vec::new(), std::mem::take(&mut self.routing.name));
         let (mut ahead, mut own) = (positions.clone(), [None; KEYS_AHEAD]);
         for (part, at) in positions.enumerate() {
             if part % KEYS_AHEAD == 0 && parts > 1 {
@@ -394,10 +394,7 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Fills in a part of this client's multi-key command that completed at once.
     fn fill(&mut self, gather: u32, part: u32, reply: &[u8]) {
-        if !self.routing.gathers.get_mut(gather).fill(part, reply) {
-            return;
-        }
-        let merged = self.routing.gathers.remove(gather);
+        let Some(merged) = self.routing.fill(gather, part, reply) else { return };
         let ReplyTo::Session { slot, .. } = merged.to() else {
             unreachable!("a client's command is answered to the client")
         };

@@ -42,7 +42,8 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> Result<(), String> {
     // Under 3.19, a thread that sleeps in io_uring stops all others, and the node never starts.
     let version = shell::output(&mut shell::command("valgrind", &["--version"])).unwrap_or_default();
-    if version.as_str() < "valgrind-3.27" {
+    let numbers = version.split(['-', '.']).filter_map(|part| part.trim().parse::<u32>().ok());
+    if numbers.lt([3, 27]) {
         return Err("Valgrind 3.27 or newer must be on the path; conda-forge has it".into());
     }
     if arguments.server.is_none() {

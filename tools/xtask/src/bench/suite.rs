@@ -311,13 +311,20 @@ fn larger(options: &Options) -> Vec<Part> {
     vec![Part::Loads(block), Part::Floor { part: "reads", bytes }]
 }
 
+/// A sweep over one parameter has a single peer, so that a run of all suites stays below an hour.
+fn beside_redis(mut block: Block) -> Part {
+    block.contestants.retain(|setup| setup.name != "valkey");
+    block.pairs.retain(|(_, peer)| *peer != "valkey");
+    Part::Loads(block)
+}
+
 fn pipeline(_: &Options) -> Vec<Part> {
     let mut cases = Vec::new();
     for depth in [4, 64] {
         cases.push(closed(&format!("SET P{depth}"), "set", CONNECTIONS, depth));
         cases.push(closed(&format!("GET P{depth}"), "get", CONNECTIONS, depth));
     }
-    vec![Part::Loads(in_memory("Memory only", VALUE_BYTES, KEYS, cases))]
+    vec![beside_redis(in_memory("Memory only", VALUE_BYTES, KEYS, cases))]
 }
 
 fn values(_: &Options) -> Vec<Part> {
@@ -328,7 +335,7 @@ fn values(_: &Options) -> Vec<Part> {
             closed(&format!("GET {name}"), "get", CONNECTIONS, 1),
         ];
         let keys = (VALUES_BYTES_MAX / bytes).min(KEYS);
-        Part::Loads(in_memory(&format!("{name}, {keys} keys"), bytes, keys, cases))
+        beside_redis(in_memory(&format!("{name}, {keys} keys"), bytes, keys, cases))
     };
     sizes.into_iter().map(block).collect()
 }
@@ -339,7 +346,7 @@ fn connections(_: &Options) -> Vec<Part> {
         cases.push(closed(&format!("SET {count}×P1"), "set", count, 1));
         cases.push(closed(&format!("GET {count}×P1"), "get", count, 1));
     }
-    vec![Part::Loads(in_memory("Memory only", VALUE_BYTES, KEYS, cases))]
+    vec![beside_redis(in_memory("Memory only", VALUE_BYTES, KEYS, cases))]
 }
 
 fn growth(options: &Options) -> Vec<Part> {
@@ -576,14 +583,14 @@ mod tests {
     }
 
     #[test]
-    fn a_default_run_takes_about_an_hour_and_quick_below_a_million_keys() {
+    fn a_default_run_stays_below_an_hour_and_quick_below_a_million_keys() {
         let runs_of = |block: &Block| -> usize {
             block.cases.iter().map(|case| if case.only.is_some() { 1 } else { block.contestants.len() }).sum()
         };
         let runs: usize = blocks(false).iter().map(runs_of).sum();
         // Measured, warm-up, settling and start; loading and the restarts have the rest.
         let seconds = runs as f64 * 3.0 * (4.0 + 0.3 + 0.4);
-        assert!(seconds < 56.0 * 60.0, "{seconds} s");
+        assert!(seconds < 52.0 * 60.0, "{seconds} s");
         assert!(blocks(true).iter().all(|block| block.keys <= 1_000_000));
     }
 }
