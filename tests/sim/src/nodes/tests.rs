@@ -1,5 +1,6 @@
 //! A whole-node run depends on its seed alone, and its verdict is reported.
 
+mod carts;
 mod founding;
 mod scripted;
 mod surveys;
@@ -22,10 +23,4 @@ fn the_same_seed_is_the_same_run() {
         assert!(!hashes.contains(&first.hash), "seed {seed} repeats another one");
         hashes.push(first.hash);
     }
-}
-
-#[test]
-fn a_fallback_removes_a_cart_element_that_another_fallback_has_stored() {
-    let report = run(29482, &Options::whole_nodes());
-    assert!(report.violation.is_none(), "{:?}", report.violation);
 }

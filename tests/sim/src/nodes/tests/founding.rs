@@ -18,7 +18,7 @@ fn all_acceptors_are_known_as_soon_as_the_cluster_is_founded() -> Outcome {
         let states = [0, 1, 2].map(|node| view(&world, node).expect("it serves").routes.standing(0));
         assert!(states.iter().all(|state| state.whole == 0b111 && state.mark == states[0].mark), "seed {seed}");
         for node in 0..3 {
-            assert_eq!(world.script(node, "INCR k")?, format!(":{}", node + 1), "seed {seed}");
+            assert_eq!(world.try_script(node, "INCR k")?, format!(":{}", node + 1), "seed {seed}");
         }
     }
     Ok(())
