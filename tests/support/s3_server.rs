@@ -1,6 +1,6 @@
 //! A real S3 server on loopback: SeaweedFS.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -21,16 +21,16 @@ pub struct S3Server {
     child: Child,
 }
 
-/// Whether an HTTP request without a body succeeds.
+/// Whether an HTTP request without a body succeeds, or an earlier attempt has created its directory (409).
 fn succeeds(port: u16, request: &str) -> bool {
     let exchange = || {
         let (mut stream, mut reply) = (TcpStream::connect(("127.0.0.1", port))?, String::new());
-        // A request that arrives while the server starts may hang for two minutes.
         stream.set_read_timeout(Some(Duration::from_secs(2)))?;
         write!(stream, "{request} HTTP/1.0\r\nContent-Length: 0\r\n\r\n")?;
-        stream.read_to_string(&mut reply).map(|_| reply)
+        // The server may leave the connection open for two minutes after its reply.
+        BufReader::new(stream).read_line(&mut reply).map(|_| reply)
     };
-    exchange().is_ok_and(|reply| reply.starts_with("HTTP/1.0 2"))
+    exchange().is_ok_and(|reply| reply.starts_with("HTTP/1.0 2") || reply.starts_with("HTTP/1.0 409"))
 }
 
 impl S3Server {
