@@ -8,8 +8,9 @@ const FIELDS: [&str; 5] = ["lost", "resurrected", "duplicated", "invented", "div
 
 fn torture(wrong: Wrong, options: &str) -> (Option<i32>, Value, String) {
     let cluster = Cluster::start(3, wrong);
-    // What has no remedy is waited for in vain, so shortly.
-    let common = "--seconds 30 --clients 6 --keys 3 --settle 0.2 --patience 5000 --seed 5";
+    // The mock never repairs anything, so the wait for convergence is short. It orders writes without clocks; an
+    // allowance for skew longer than the run would excuse most lost writes to a register.
+    let common = "--seconds 30 --clients 6 --keys 3 --settle 0.2 --patience 5000 --clock-skew 0 --seed 5";
     let (output, report) = cluster.torture(&format!("{common} {options}"));
     let said = [output.stdout, output.stderr].concat();
     (output.status.code(), report, String::from_utf8_lossy(&said).into_owned())
