@@ -20,6 +20,7 @@ pub(crate) mod anti_entropy;
 pub(crate) mod epochs;
 pub(crate) mod trees;
 
+use annulus_base::random;
 use annulus_object::Dot;
 
 use crate::base::prefetch::prefetch;
@@ -72,9 +73,9 @@ pub fn item_of(hash: IndexHash, dot: Dot) -> Item {
     let first = murmur(hash.high ^ 0x243f_6a88_85a3_08d3);
     let first = murmur(first ^ stamp ^ 0x1319_8a2e_0370_7344);
     let first = murmur(first ^ actor ^ 0xa409_3822_299f_31d0);
-    let second = stafford(actor ^ 0x082e_fa98_ec4e_6c89);
-    let second = stafford(second ^ hash.high ^ 0x4528_21e6_38d0_1377);
-    let second = stafford(second ^ stamp ^ 0xbe54_66cf_34e9_0c6c);
+    let second = random::mix(actor ^ 0x082e_fa98_ec4e_6c89);
+    let second = random::mix(second ^ hash.high ^ 0x4528_21e6_38d0_1377);
+    let second = random::mix(second ^ stamp ^ 0xbe54_66cf_34e9_0c6c);
     Item { leaf: murmur(first.wrapping_add(second.rotate_left(32))), root: [first, second] }
 }
 
@@ -84,14 +85,6 @@ const fn murmur(mut word: u64) -> u64 {
     word = (word ^ word >> 33).wrapping_mul(0xff51_afd7_ed55_8ccd);
     word = (word ^ word >> 33).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
     word ^ word >> 33
-}
-
-/// Stafford's thirteenth variant of it, as in SplitMix64.
-#[inline]
-const fn stafford(mut word: u64) -> u64 {
-    word = (word ^ word >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    word = (word ^ word >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    word ^ word >> 31
 }
 
 /// The tree of one partition. Equal trees have equal sums in as many leaves.

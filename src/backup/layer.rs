@@ -15,6 +15,8 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use annulus_base::bytes::{put_bytes, put_varint};
+
 use super::BackupError;
 use super::manifest::RunId;
 use super::store::Store;
@@ -61,7 +63,7 @@ impl EntryId {
 
     fn put(self, fingerprint: u64, out: &mut Vec<u8>) {
         wire::put_hash(out, self.0);
-        wire::put_number(out, self.0 & Self::PAGE_MASK);
+        put_varint(out, self.0 & Self::PAGE_MASK);
         out.extend_from_slice(&fingerprint.to_le_bytes());
     }
 
@@ -81,19 +83,19 @@ pub(super) enum KeyContent {
 impl KeyContent {
     pub(super) fn encode(&self, name: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
-        wire::put_bytes(&mut out, name);
+        put_bytes(&mut out, name);
         out.push(u8::from(matches!(self, Self::Pages { .. })));
         match self {
             Self::Siblings(siblings) => siblings.iter().for_each(|sibling| sibling.put(&mut out)),
             Self::Pages { expires_at_ms, leaves } => {
-                [expires_at_ms].into_iter().chain(leaves).for_each(|number| wire::put_number(&mut out, *number));
+                [expires_at_ms].into_iter().chain(leaves).for_each(|number| put_varint(&mut out, *number));
             }
         }
         out
     }
 
     pub(super) fn decode(content: &[u8]) -> Option<(&[u8], Self)> {
-        let mut input = Input(content);
+        let mut input = Input::new(content);
         Some(match (input.bytes()?, input.byte()?) {
             (name, 0) => (name, Self::Siblings(input.all(Sibling::take).filter(|all| !all.is_empty())?)),
             (name, 1) => (name, Self::Pages { expires_at_ms: input.number()?, leaves: input.all(Input::number)? }),
@@ -129,7 +131,7 @@ impl Layer {
     pub(super) fn read_index(self, store: &Store) -> Result<LayerIndex, BackupError> {
         let name = self.name("index");
         let content = store.get(&name)?;
-        let mut input = Input(&content);
+        let mut input = Input::new(&content);
         let parsed = input.number().zip(input.all(EntryId::take));
         parsed.map(|(objects, changes)| LayerIndex { objects, changes }).ok_or_else(|| BackupError::malformed(&name))
     }
@@ -143,7 +145,7 @@ impl Layer {
     ) -> Result<(), E> {
         let name = self.name(number);
         let content = store.get(&name)?;
-        let entries = Input(&content).all(|input| EntryId::take(input).zip(input.bytes()));
+        let entries = Input::new(&content).all(|input| EntryId::take(input).zip(input.bytes()));
         let entries = entries.ok_or_else(|| BackupError::malformed(&name))?;
         entries.into_iter().try_for_each(|((id, fingerprint), content)| visit(id, fingerprint, content))
     }
@@ -189,7 +191,7 @@ impl<'a> LayerWriter<'a> {
     pub(super) fn write(&mut self, id: EntryId, fingerprint: u64, content: &[u8]) -> Result<(), BackupError> {
         assert_ne!(fingerprint, REMOVED, "the index would take the entry for a removal");
         id.put(fingerprint, &mut self.data);
-        wire::put_bytes(&mut self.data, content);
+        put_bytes(&mut self.data, content);
         self.changes.insert(id, fingerprint);
         if self.data.len() >= OBJECT_BYTES { self.upload() } else { Ok(()) }
     }
@@ -216,7 +218,7 @@ impl<'a> LayerWriter<'a> {
         }
         self.upload()?;
         let mut index = Vec::new();
-        wire::put_number(&mut index, self.objects);
+        put_varint(&mut index, self.objects);
         self.changes.iter().for_each(|(id, fingerprint)| id.put(*fingerprint, &mut index));
         Ok(Some(self.bytes + self.store.put(&self.layer.name("index"), index)?))
     }

@@ -126,7 +126,7 @@ impl<'a> PartitionCopy<'a> {
             let mut cursor = Some(0u64);
             while let Some(from) = cursor {
                 let reply = self.ask_replica(b"VERSIONS", replica, from.to_string().as_bytes())?;
-                let mut input = Input(&reply);
+                let mut input = Input::new(&reply);
                 let next = input.number().filter(|next| *next == 0 || *next > from);
                 let step = next.zip(input.all(|input| input.hash().zip(input.fingerprint())));
                 let (next, keys) = step.ok_or_else(BackupError::unexpected_reply)?;
@@ -154,7 +154,8 @@ impl<'a> PartitionCopy<'a> {
         let mut hashes = Vec::new();
         keys.iter().for_each(|(id, _)| wire::put_hash(&mut hashes, id.hash()));
         let reply = self.ask_replica(b"KEYS", holder, &hashes)?;
-        let names = Input(&reply).all(|it| Some((EntryId::of_key(it.hash()?), (it.number::<u64>()?, it.bytes()?))));
+        let names =
+            Input::new(&reply).all(|it| Some((EntryId::of_key(it.hash()?), (it.number::<u64>()?, it.bytes()?))));
         let names: BTreeMap<_, _> = names.ok_or_else(BackupError::unexpected_reply)?.into_iter().collect();
         let (mut batch, mut batch_bytes, mut absent) = (Vec::new(), 0, 0);
         for &(id, fingerprint) in keys {

@@ -73,7 +73,7 @@ pub(crate) fn cursor(args: Args<'_>) -> Result<u64, &'static str> {
 
 /// The hashes of KEYS.
 pub(crate) fn hashes(args: Args<'_>) -> Result<Vec<u128>, &'static str> {
-    let hashes = (args[4].len() <= HASHES_MAX * wire::HASH_BYTES).then(|| Input(args[4]).all(Input::hash));
+    let hashes = (args[4].len() <= HASHES_MAX * wire::HASH_BYTES).then(|| Input::new(args[4]).all(Input::hash));
     hashes.flatten().ok_or("ERR the hashes are malformed, or more than 128")
 }
 

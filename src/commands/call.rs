@@ -14,6 +14,7 @@
 
 use std::borrow::Cow;
 
+use annulus_base::random;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 use annulus_object::value::or_map::Addition;
@@ -141,9 +142,7 @@ impl Scope<'_> {
 
     /// A pseudo-random number below a positive bound (SplitMix64). A similar bound gives a similar number.
     pub(crate) fn random_below(&mut self, bound: usize) -> usize {
-        let state = &mut self.collections.random;
-        *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        ((u128::from(split_mix(*state)) * bound as u128) >> 64) as usize
+        ((u128::from(random::next(&mut self.collections.random)) * bound as u128) >> 64) as usize
     }
 
     /// Notes that a command adds or sets these labels. A concurrent removal must not undo that, even if nothing changes.
@@ -153,13 +152,6 @@ impl Scope<'_> {
             additions.extend(labels.into_iter().map(|label| Addition { label: label.to_vec(), is_increment }));
         }
     }
-}
-
-/// The output function of SplitMix64 (Steele et al. 2014).
-pub(crate) fn split_mix(state: u64) -> u64 {
-    let mixed = (state ^ (state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    mixed ^ (mixed >> 31)
 }
 
 /// Writes a reply in the client's protocol. The methods never fail: their result lets a handler end with them.

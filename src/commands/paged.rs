@@ -13,11 +13,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use annulus_base::random::SplitMix64;
 use annulus_object::value::tree::{Missing, PageId, PageSizes, RootId, Tree};
 use annulus_object::value::{CollectionMut, CollectionType, Element, MapEditor};
 
 use super::backup::PageDump;
-use super::call::{ReplyWriter, Stop, split_mix};
+use super::call::{ReplyWriter, Stop};
 use super::elements::End;
 
 /// The pages of a reply with up to this many steps are checked at once.
@@ -124,8 +125,8 @@ pub(crate) struct OpenTree {
     pub(crate) written_log_bytes: usize,
     /// An estimate of the bytes that the uncommitted edits add to the redo log.
     added_bytes: usize,
-    /// The state of the generator for the random part of versions.
-    random: u64,
+    /// The generator for the random part of versions.
+    random: SplitMix64,
 }
 
 impl OpenTree {
@@ -143,7 +144,7 @@ impl OpenTree {
             has_large_pages: false,
             written_log_bytes: 0,
             added_bytes: 0,
-            random: seed,
+            random: SplitMix64::new(seed),
         }
     }
 
@@ -156,8 +157,7 @@ impl OpenTree {
 
     /// Makes a new version even without edits, as WATCH expects of a write.
     pub(crate) fn commit_anyway(&mut self) {
-        self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        self.tree.commit(split_mix(self.random) as u32);
+        self.tree.commit(self.random.bits() as u32);
         self.added_bytes = 0;
     }
 

@@ -342,7 +342,7 @@ mod tests {
         // The cache has room for 12 of the 14 scripts.
         let known = Arc::new(KnownScripts::within(16 * 12 * "return 10".len() as u64));
         let mut cores = [0, 1].map(|_| Scripts::new(Arc::clone(&known), 100));
-        for random in (0..2000).map(crate::commands::call::split_mix) {
+        for random in (0..2000).map(annulus_base::random::mix) {
             let (core, source) = (&mut cores[random as usize % 2], format!("return {}", 10 + random / 2 % 14));
             let digest = sha(source.as_bytes());
             let found = match random >> 58 {

@@ -33,6 +33,8 @@ pub mod value;
 mod value_dot;
 mod view;
 
+use annulus_base::bytes::{Reader, Truncated, VarintError};
+
 pub use context::{CONTEXT_ENTRIES_MAX, Context};
 pub use database::Database;
 pub use dot::{Actor, Clock, Dot, HybridClock};
@@ -80,37 +82,20 @@ impl std::fmt::Display for DecodeError {
 
 impl std::error::Error for DecodeError {}
 
-/// A bounds-checked cursor over untrusted bytes.
-struct Reader<'a> {
-    rest: &'a [u8],
+impl From<Truncated> for DecodeError {
+    #[inline]
+    fn from(Truncated: Truncated) -> Self {
+        Self::Truncated
+    }
 }
 
-impl<'a> Reader<'a> {
-    fn take(&mut self, bytes: usize) -> Result<&'a [u8], DecodeError> {
-        let (head, rest) = self.rest.split_at_checked(bytes).ok_or(DecodeError::Truncated)?;
-        self.rest = rest;
-        Ok(head)
+impl From<VarintError> for DecodeError {
+    fn from(error: VarintError) -> Self {
+        if error == VarintError::Truncated { Self::Truncated } else { Self::Field }
     }
+}
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let (head, rest) = self.rest.split_first_chunk::<N>().ok_or(DecodeError::Truncated)?;
-        self.rest = rest;
-        Ok(*head)
-    }
-
-    fn u8(&mut self) -> Result<u8, DecodeError> {
-        self.array::<1>().map(|[byte]| byte)
-    }
-
-    fn u32(&mut self) -> Result<u32, DecodeError> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    fn u64(&mut self) -> Result<u64, DecodeError> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    fn clock(&mut self) -> Result<Clock, DecodeError> {
-        Clock::from_raw(self.u64()?).ok_or(DecodeError::ClockRange)
-    }
+#[inline]
+fn read_clock(reader: &mut Reader<'_>) -> Result<Clock, DecodeError> {
+    Clock::from_raw(reader.u64()?).ok_or(DecodeError::ClockRange)
 }

@@ -15,6 +15,8 @@
 //!
 //! Invariant: no client's string is ever read as a collection.
 
+use annulus_base::bytes::Reader;
+
 mod collection;
 mod edit;
 mod elements;
@@ -226,20 +228,20 @@ impl Section {
         out[start - 4..start].copy_from_slice(&bytes.to_le_bytes());
     }
 
-    fn find<'a>(self, collection: &Collection<'a>) -> Option<crate::Reader<'a>> {
+    fn find<'a>(self, collection: &Collection<'a>) -> Option<Reader<'a>> {
         self.find_in(collection.sections)
     }
 
-    fn find_in(self, sections: &[u8]) -> Option<crate::Reader<'_>> {
+    fn find_in(self, sections: &[u8]) -> Option<Reader<'_>> {
         Self::all_in(sections).find(|(tag, _)| *tag == self as u8).map(|(_, contents)| contents)
     }
 
     /// The tag and the contents of each section.
-    fn all_in(sections: &[u8]) -> impl Iterator<Item = (u8, crate::Reader<'_>)> {
-        let mut sections = crate::Reader { rest: sections };
+    fn all_in(sections: &[u8]) -> impl Iterator<Item = (u8, Reader<'_>)> {
+        let mut sections = Reader::new(sections);
         std::iter::from_fn(move || {
             let (tag, bytes) = (sections.u8().ok()?, sections.u32().ok()?);
-            Some((tag, crate::Reader { rest: sections.take(bytes as usize).ok()? }))
+            Some((tag, Reader::new(sections.take(bytes as usize).ok()?)))
         })
     }
 }

@@ -14,7 +14,9 @@
 
 use std::hash::{Hash, Hasher};
 
-use crate::{Actor, CONTEXT_ENTRIES_MAX, Clock, Context, DecodeError, Dot, Reader};
+use annulus_base::bytes::Reader;
+
+use crate::{Actor, CONTEXT_ENTRIES_MAX, Clock, Context, DecodeError, Dot, read_clock};
 
 const FORMAT_PLAIN: u8 = 1;
 const FORMAT_VALUE_DOTS: u8 = 2;
@@ -178,30 +180,30 @@ pub struct ContextView<'a> {
 impl<'a> ContextView<'a> {
     /// Checks a context that fills `bytes`. Only the normal form is accepted.
     pub fn check(bytes: &'a [u8]) -> Result<ContextView<'a>, DecodeError> {
-        let mut reader = Reader { rest: bytes };
+        let mut reader = Reader::new(bytes);
         let context = ContextView::read(&mut reader)?;
-        if reader.rest.is_empty() { Ok(context) } else { Err(DecodeError::Trailing) }
+        if reader.rest().is_empty() { Ok(context) } else { Err(DecodeError::Trailing) }
     }
 
     /// Checks the context at the beginning of `bytes`; also returns the remaining bytes.
     pub fn check_prefix(bytes: &'a [u8]) -> Result<(ContextView<'a>, &'a [u8]), DecodeError> {
-        let mut reader = Reader { rest: bytes };
+        let mut reader = Reader::new(bytes);
         let context = ContextView::read(&mut reader)?;
-        Ok((context, reader.rest))
+        Ok((context, reader.rest()))
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<ContextView<'a>, DecodeError> {
-        let start = reader.rest;
-        let floor = reader.clock()?;
+        let start = reader.rest();
+        let floor = read_clock(reader)?;
         let count = reader.u32()? as usize;
         if count > CONTEXT_ENTRIES_MAX {
             return Err(DecodeError::TooManyEntries);
         }
-        let mut entries = Reader { rest: reader.take(count * ENTRY_BYTES)? };
+        let mut entries = Reader::new(reader.take(count * ENTRY_BYTES)?);
         let mut last = None;
         for _ in 0..count {
             let actor = Actor::from_raw(entries.u64()?);
-            let clock = entries.clock()?;
+            let clock = read_clock(&mut entries)?;
             if clock <= floor || last.is_some_and(|last| last >= actor) {
                 return Err(DecodeError::Order);
             }
@@ -275,14 +277,14 @@ pub struct ObjectView<'a> {
 impl<'a> ObjectView<'a> {
     /// Checks an object that fills `bytes`.
     pub fn check(bytes: &'a [u8]) -> Result<ObjectView<'a>, DecodeError> {
-        let mut reader = Reader { rest: bytes };
+        let mut reader = Reader::new(bytes);
         let format = reader.u8()?;
         if !matches!(format, FORMAT_PLAIN | FORMAT_VALUE_DOTS | FORMAT_ENDS) {
             return Err(DecodeError::Format(format));
         }
         let context = ContextView::read(&mut reader)?;
         let count = reader.u32()?;
-        if count as usize > reader.rest.len() / SIBLING_BYTES_MIN {
+        if count as usize > reader.rest().len() / SIBLING_BYTES_MIN {
             return Err(DecodeError::Truncated);
         }
         let (mut last, mut least_format) = (None, FORMAT_PLAIN);
@@ -297,7 +299,7 @@ impl<'a> ObjectView<'a> {
             }
             last = Some(sibling.dot);
         }
-        if !reader.rest.is_empty() {
+        if !reader.rest().is_empty() {
             return Err(DecodeError::Trailing);
         }
         if format != least_format {
@@ -310,7 +312,7 @@ impl<'a> ObjectView<'a> {
     #[must_use]
     pub fn checked_before(bytes: &'a [u8]) -> ObjectView<'a> {
         debug_assert!(ObjectView::check(bytes).is_ok());
-        let mut reader = Reader { rest: &bytes[1..] };
+        let mut reader = Reader::new(&bytes[1..]);
         let parts = ContextView::read(&mut reader).and_then(|context| Ok((context, reader.u32()?)));
         let (context, count) = parts.expect("the object was checked");
         ObjectView { bytes, context, count }
@@ -359,13 +361,13 @@ impl<'a> ObjectView<'a> {
     /// The live versions, sorted by dot.
     pub fn siblings(self) -> impl ExactSizeIterator<Item = SiblingRef<'a>> {
         let siblings = &self.bytes[1 + self.context.bytes.len() + 4..];
-        let mut reader = Reader { rest: siblings };
+        let mut reader = Reader::new(siblings);
         (0..self.count as usize).map(move |_| read_sibling(&mut reader).expect("siblings were checked"))
     }
 }
 
 fn read_sibling<'a>(reader: &mut Reader<'a>) -> Result<SiblingRef<'a>, DecodeError> {
-    let clock = reader.clock()?;
+    let clock = read_clock(reader)?;
     let dot = Dot::new(clock, Actor::from_raw(reader.u64()?));
     let expires_at_ms = reader.u64()?;
     let flags = reader.u8()?;
@@ -375,7 +377,7 @@ fn read_sibling<'a>(reader: &mut Reader<'a>) -> Result<SiblingRef<'a>, DecodeErr
     let value_bytes = reader.u32()? as usize;
     let value_dot = match flags & HAS_VALUE_DOT {
         0 => None,
-        _ => Some(Dot::new(reader.clock()?, Actor::from_raw(reader.u64()?))),
+        _ => Some(Dot::new(read_clock(reader)?, Actor::from_raw(reader.u64()?))),
     };
     let ends_at_ms = if flags & ENDS == 0 { 0 } else { reader.u64()? };
     let value = reader.take(value_bytes)?;

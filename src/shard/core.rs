@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
+use annulus_base::random;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::data_plane::event::{Now as ProtocolNow, Quorum};
 use annulus_net::ring::ConnectionId;
@@ -12,7 +13,7 @@ use annulus_object::keyspace::{Keyspace, Keyspaces, Policy};
 use crate::commands::Args;
 use crate::commands::acl::cache::{ScriptCaller, UserCache};
 use crate::commands::acl::login::Login;
-use crate::commands::call::{CollectionState, Scope, split_mix};
+use crate::commands::call::{CollectionState, Scope};
 use crate::commands::client_state::ClientState;
 use crate::commands::consistency::Consistency;
 use crate::commands::scripts::Scripts;
@@ -431,8 +432,8 @@ impl Core {
     /// The next pseudo-random number.
     pub fn next_random(&mut self) -> u64 {
         // SplitMix64: RANDOMKEY needs spread, not secrecy.
-        self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        split_mix(self.random ^ self.now.steady_ns)
+        self.random = self.random.wrapping_add(random::GAMMA);
+        random::mix(self.random ^ self.now.steady_ns)
     }
 
     /// Restarts the stopwatch, so that earlier time is not charged to the next command.

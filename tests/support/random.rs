@@ -1,12 +1,14 @@
 //! A small seeded generator (SplitMix64): a test's choices are a function of its seed, which it prints.
 
+use annulus_base::random::SplitMix64;
+
 /// A pseudorandom stream.
-pub struct Random(u64);
+pub struct Random(SplitMix64);
 
 impl Random {
     /// A stream that is a function of `seed`.
     pub fn new(seed: u64) -> Self {
-        Random(seed)
+        Random(SplitMix64::new(seed))
     }
 
     /// The seed from `ANNULUS_SEED`, else one from the clock and this process.
@@ -20,17 +22,12 @@ impl Random {
 
     /// 64 fresh bits.
     pub fn bits(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.bits()
     }
 
     /// A number in `0..bound`.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "an empty range has no member");
-        ((u128::from(self.bits()) * u128::from(bound)) >> 64) as u64
+        self.0.below(bound)
     }
 
     /// True once in `times`.

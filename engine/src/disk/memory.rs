@@ -25,6 +25,8 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+use annulus_base::random;
+
 use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{DiskError, OpenMode, OperationId};
 
@@ -117,12 +119,7 @@ pub struct MemoryFile {
 impl State {
     fn random(&mut self, below: u64) -> u64 {
         assert!(below > 0);
-        // SplitMix64.
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.random;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % below
+        random::next(&mut self.random) % below
     }
 
     fn call(&mut self, what: &'static str) -> Result<(), DiskError> {

@@ -1,21 +1,10 @@
 //! The index against a map, its order, and its memory per key.
 
 use super::*;
+use annulus_base::random::SplitMix64;
 use annulus_object::Clock;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
-
-/// A fixed sequence of 64 random bits each (splitmix64).
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ mixed >> 31
-    }
-}
 
 fn entry(hash: IndexHash, clock: u64, flags: Flags) -> Entry {
     Entry {
@@ -29,7 +18,7 @@ fn entry(hash: IndexHash, clock: u64, flags: Flags) -> Entry {
 }
 
 fn hash_of(random: u64) -> IndexHash {
-    IndexHash { high: Random(random).next(), low: random as u8 }
+    IndexHash { high: SplitMix64::new(random).bits(), low: random as u8 }
 }
 
 impl Index {
@@ -54,14 +43,20 @@ impl Index {
 }
 
 /// One random change, made to the index and to the map; `spread` squeezes the hashes together.
-fn change(index: &mut Index, truth: &mut BTreeMap<(u16, IndexHash), Entry>, random: &mut Random, keys: u64, grow: u64) {
+fn change(
+    index: &mut Index,
+    truth: &mut BTreeMap<(u16, IndexHash), Entry>,
+    random: &mut SplitMix64,
+    keys: u64,
+    grow: u64,
+) {
     let partitions = index.partitions();
-    let key = random.next() % keys;
+    let key = random.bits() % keys;
     let partition = partitions.start + (key % partitions.len() as u64) as u16;
     let hash = hash_of(key);
-    let tombstone = if random.next().is_multiple_of(5) { Flags::TOMBSTONE } else { Flags::NONE };
-    let fresh = entry(hash, (random.next() >> 8).max(1), tombstone.with(Flags::EXTRA));
-    match random.next() % 10 {
+    let tombstone = if random.bits().is_multiple_of(5) { Flags::TOMBSTONE } else { Flags::NONE };
+    let fresh = entry(hash, (random.bits() >> 8).max(1), tombstone.with(Flags::EXTRA));
+    match random.bits() % 10 {
         choice if choice < grow => {
             assert_eq!(index.insert(partition, fresh), truth.insert((partition, hash), fresh));
         }
@@ -81,7 +76,7 @@ fn change(index: &mut Index, truth: &mut BTreeMap<(u16, IndexHash), Entry>, rand
 #[test]
 fn long_histories_agree_with_a_map() {
     for seed in 0..6 {
-        let mut random = Random(seed);
+        let mut random = SplitMix64::new(seed);
         let mut index = Index::new(7..10);
         let mut truth = BTreeMap::new();
         for phase in 0..20 {
@@ -213,7 +208,7 @@ fn the_identity_is_the_top_of_the_hash() {
 
 #[test]
 fn a_scan_sees_what_stays_exactly_once_while_the_table_changes() {
-    let mut random = Random(1);
+    let mut random = SplitMix64::new(1);
     let mut index = Index::new(0..1);
     for key in 0..3_000 {
         index.insert(0, entry(hash_of(key), 1, Flags::NONE));
@@ -228,7 +223,7 @@ fn a_scan_sees_what_stays_exactly_once_while_the_table_changes() {
             index.insert(0, entry(hash_of(key), 1, Flags::NONE));
             if rounds > 150 {
                 for _ in 0..2 {
-                    index.remove(0, hash_of(1_000 + random.next() % key));
+                    index.remove(0, hash_of(1_000 + random.bits() % key));
                 }
             }
         }
@@ -260,10 +255,10 @@ fn random_entries_are_live_and_from_everywhere() {
         let flags = if key.is_multiple_of(2) { Flags::TOMBSTONE } else { Flags::NONE };
         index.insert(3 + (key % 3) as u16, entry(hash_of(key), key + 1, flags));
     }
-    let mut random = Random(2);
+    let mut random = SplitMix64::new(2);
     let mut seen = BTreeMap::new();
     for _ in 0..20_000 {
-        let (partition, entry) = index.random(random.next(), |of| index.live_in(of), |_, _| true).unwrap();
+        let (partition, entry) = index.random(random.bits(), |of| index.live_in(of), |_, _| true).unwrap();
         assert!(!entry.is_tombstone() && index.get(partition, entry.hash) == Some(entry));
         *seen.entry(entry.hash).or_insert(0) += 1;
     }
@@ -272,7 +267,7 @@ fn random_entries_are_live_and_from_everywhere() {
     for _ in 0..20_000 {
         let live_in = |partition| if partition == 4 { 0 } else { 25 };
         let is_wanted = |_, entry: &Entry| entry.hash.high.is_multiple_of(2);
-        let (partition, entry) = index.random(random.next(), live_in, is_wanted).unwrap();
+        let (partition, entry) = index.random(random.bits(), live_in, is_wanted).unwrap();
         assert!(partition != 4 && !entry.is_tombstone() && is_wanted(partition, &entry));
         *among.entry(entry.hash).or_insert(0) += 1;
     }
@@ -305,7 +300,7 @@ fn retain_and_clear_leave_what_they_should() {
 fn bytes_per_key_max(from: u64, step: u64, to: u64) -> f64 {
     let mut index = Index::new(0..1024);
     let mut worst = 0.0f64;
-    let partition = |key: u64| (Random(!key).next() % 1024) as u16;
+    let partition = |key: u64| (SplitMix64::new(!key).bits() % 1024) as u16;
     let mut look = |index: &Index, keys: u64, what: &str| {
         if keys >= from && keys.is_multiple_of(step) {
             let per_key = index.bytes() as f64 / keys as f64;

@@ -1,64 +1,58 @@
-//! A bounds-checked cursor over untrusted bytes: every read returns `None` if too few are left.
+//! A [`Reader`] for decoders that return an `Option`: every read returns `None` if too few bytes are left.
 //!
 //! Invariant: it never reads beyond the end, and each read consumes its bytes.
+
+use annulus_base::bytes::Reader;
 
 use crate::base::ids::NodeId;
 
 /// A cursor over the unread bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckedBytes<'a> {
-    rest: &'a [u8],
+    reader: Reader<'a>,
 }
 
 impl<'a> CheckedBytes<'a> {
     /// Begins at the first byte.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes }
+        Self { reader: Reader::new(bytes) }
     }
 
     /// The unread bytes.
     #[must_use]
     pub const fn rest(&self) -> &'a [u8] {
-        self.rest
+        self.reader.rest()
     }
 
     /// The next `count` bytes.
     pub fn take(&mut self, count: usize) -> Option<&'a [u8]> {
-        let (head, rest) = self.rest.split_at_checked(count)?;
-        self.rest = rest;
-        Some(head)
-    }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (head, rest) = self.rest.split_first_chunk::<N>()?;
-        self.rest = rest;
-        Some(*head)
+        self.reader.take(count).ok()
     }
 
     /// One byte.
     pub fn u8(&mut self) -> Option<u8> {
-        self.array::<1>().map(|[byte]| byte)
+        self.reader.u8().ok()
     }
 
     /// A little-endian `u16`.
     pub fn u16(&mut self) -> Option<u16> {
-        self.array().map(u16::from_le_bytes)
+        self.reader.u16().ok()
     }
 
     /// A little-endian `u32`.
     pub fn u32(&mut self) -> Option<u32> {
-        self.array().map(u32::from_le_bytes)
+        self.reader.u32().ok()
     }
 
     /// A little-endian `u64`.
     pub fn u64(&mut self) -> Option<u64> {
-        self.array().map(u64::from_le_bytes)
+        self.reader.u64().ok()
     }
 
     /// Sixteen raw bytes.
     pub fn octets(&mut self) -> Option<[u8; 16]> {
-        self.array()
+        self.reader.array().ok()
     }
 
     /// A node id in six bytes; `None` if it is 0.

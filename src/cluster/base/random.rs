@@ -7,6 +7,7 @@
 
 use std::convert::Infallible;
 
+use annulus_base::random::SplitMix64;
 use rand_core::TryRng;
 
 /// A stream of random numbers.
@@ -19,14 +20,8 @@ impl Random {
     /// The stream of a seed. Different seeds give unrelated streams.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        let mut mixed = seed;
-        let state = std::array::from_fn(|_| {
-            mixed = mixed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let word = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            let word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            word ^ (word >> 31)
-        });
-        Self { state }
+        let mut seeds = SplitMix64::new(seed);
+        Self { state: std::array::from_fn(|_| seeds.bits()) }
     }
 
     /// An independent stream for one consumer, unaffected by other consumers' draws.

@@ -21,6 +21,7 @@
 //! Invariant: a checked message needs no second check: its objects, versions and contexts decode, and no clock in it is
 //! beyond [`crate::base::limits::CLOCK_LAST`].
 
+use annulus_base::bytes::Truncated;
 use annulus_object::{Clock, DecodeError, Dot, ObjectView, SiblingRef, Write, encode_object};
 
 use crate::base::ids::{Fingerprint, NodeId, PartitionId, RequestId, Session};
@@ -380,6 +381,13 @@ pub enum MessageError {
     /// An object, a context or versions that do not decode.
     #[error("its payload does not decode: {0}")]
     Content(DecodeError),
+}
+
+impl From<Truncated> for MessageError {
+    #[inline]
+    fn from(Truncated: Truncated) -> Self {
+        Self::Truncated
+    }
 }
 
 impl From<DecodeError> for MessageError {

@@ -9,6 +9,7 @@
 
 use std::hash::Hasher;
 
+use annulus_base::random::{GAMMA, mix};
 use siphasher::sip128::{Hasher128, SipHasher13};
 
 use super::logarithm::negative_ln;
@@ -53,7 +54,7 @@ impl Score {
 
     /// The fraction u in 64 bits: on top the permuted partition, below it bits that break ties.
     fn draw(&self, partition: PartitionId) -> u64 {
-        let below = mix(self.below.wrapping_add(u64::from(partition).wrapping_mul(0x9e37_79b9_7f4a_7c15)));
+        let below = mix(self.below.wrapping_add(u64::from(partition).wrapping_mul(GAMMA)));
         if self.bits == 0 {
             return below;
         }
@@ -70,13 +71,6 @@ impl Score {
         };
         self.rounds.iter().fold(u64::from(partition), step)
     }
-}
-
-/// Spreads every bit over all: the finaliser of splitmix64.
-fn mix(mut number: u64) -> u64 {
-    number = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    number = (number ^ number >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    number ^ number >> 31
 }
 
 #[cfg(test)]

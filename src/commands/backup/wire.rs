@@ -13,68 +13,50 @@
 
 use std::hash::Hasher;
 
+use annulus_base::bytes::{Reader, put_bytes, put_varint};
 use annulus_object::Version;
 use annulus_object::value::tree::{PageId, TreeId, TreeVersion};
 
 pub(crate) const HASH_BYTES: usize = 9;
-
-pub(crate) fn put_number(out: &mut Vec<u8>, number: impl Into<u128>) {
-    let mut number = number.into();
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_number(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
 
 pub(crate) fn put_hash(out: &mut Vec<u8>, hash: u128) {
     out.extend_from_slice(&hash.to_be_bytes()[..HASH_BYTES]);
 }
 
 fn put_page(out: &mut Vec<u8>, id: PageId) {
-    put_number(out, id.number);
-    put_number(out, id.version);
+    put_varint(out, id.number);
+    put_varint(out, id.version);
 }
 
 /// Bytes that are not parsed yet. A method returns `None` if they are malformed.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
+pub(crate) struct Input<'a>(Reader<'a>);
 
 impl<'a> Input<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
+        Self(Reader::new(bytes))
+    }
+
     pub(crate) fn byte(&mut self) -> Option<u8> {
-        self.0.split_off_first().copied()
+        self.0.u8().ok()
     }
 
     pub(crate) fn number<T: TryFrom<u128>>(&mut self) -> Option<T> {
-        let mut number = 0;
-        for shift in (0..128).step_by(7) {
-            let byte = self.byte()?;
-            number |= u128::from(byte & 0x7F) << shift;
-            if byte < 0x80 {
-                return number.try_into().ok();
-            }
-        }
-        None
+        self.0.varint().ok()
     }
 
     pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
-        let length: usize = self.number()?;
-        self.0.split_off(..length)
+        self.0.bytes().ok()
     }
 
     pub(crate) fn hash(&mut self) -> Option<u128> {
         let mut bytes = [0; 16];
-        bytes[..HASH_BYTES].copy_from_slice(self.0.split_off(..HASH_BYTES)?);
+        bytes[..HASH_BYTES].copy_from_slice(self.0.take(HASH_BYTES).ok()?);
         Some(u128::from_be_bytes(bytes))
     }
 
     pub(crate) fn fingerprint(&mut self) -> Option<u64> {
-        Some(u64::from_le_bytes(self.0.split_off(..8)?.try_into().ok()?))
+        self.0.u64().ok()
     }
 
     fn page(&mut self) -> Option<PageId> {
@@ -84,7 +66,7 @@ impl<'a> Input<'a> {
     /// Parses items up to the end. Each must take at least one byte.
     pub(crate) fn all<T>(mut self, mut item: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         let mut items = Vec::new();
-        while !self.0.is_empty() {
+        while !self.0.rest().is_empty() {
             items.push(item(&mut self)?);
         }
         Some(items)
@@ -107,13 +89,13 @@ pub(crate) fn put_versions(out: &mut Vec<u8>, hash: u128, siblings: &[Version]) 
 
 pub(crate) fn encode_selection(since: TreeVersion, ascending: impl IntoIterator<Item = u64>) -> Vec<u8> {
     let mut out = Vec::new();
-    put_number(&mut out, since);
-    ascending.into_iter().for_each(|number| put_number(&mut out, number));
+    put_varint(&mut out, since);
+    ascending.into_iter().for_each(|number| put_varint(&mut out, number));
     out
 }
 
 pub(super) fn decode_selection(bytes: &[u8], numbers_max: usize) -> Option<(TreeVersion, Vec<u64>)> {
-    let mut input = (bytes.len() <= 10 * numbers_max).then_some(Input(bytes))?;
+    let mut input = (bytes.len() <= 10 * numbers_max).then_some(Input::new(bytes))?;
     let (since, numbers) = (input.number()?, input.all(Input::number)?);
     (numbers.len() <= numbers_max && numbers.is_sorted()).then_some((since, numbers))
 }
@@ -129,7 +111,7 @@ pub(crate) struct Sibling {
 
 impl Sibling {
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
-        put_number(out, self.expires_at_ms);
+        put_varint(out, self.expires_at_ms);
         put_bytes(out, &self.payload);
     }
 
@@ -165,8 +147,8 @@ impl Dump {
         match self {
             Self::Siblings(siblings) => siblings.iter().for_each(|sibling| sibling.put(&mut out)),
             Self::Tree { expires_at_ms, tree, nodes } => {
-                put_number(&mut out, *expires_at_ms);
-                put_number(&mut out, tree.0);
+                put_varint(&mut out, *expires_at_ms);
+                put_varint(&mut out, tree.0);
                 nodes.iter().for_each(|(id, node)| put_node(&mut out, *id, node));
             }
         }
@@ -174,7 +156,7 @@ impl Dump {
     }
 
     pub(crate) fn decode(reply: &[u8]) -> Option<Self> {
-        let mut input = Input(reply);
+        let mut input = Input::new(reply);
         match input.byte()? {
             0 => input.all(Sibling::take).filter(|siblings| !siblings.is_empty()).map(Self::Siblings),
             1 => Some(Self::Tree {
@@ -206,6 +188,6 @@ fn put_node(out: &mut Vec<u8>, id: PageId, node: &Node) {
 fn take_node(input: &mut Input<'_>) -> Option<(PageId, Node)> {
     Some(match (input.page()?, input.byte()?, input.bytes()?) {
         (id, 0, payload) => (id, Node::Leaf(payload.to_vec())),
-        (id, height, pages) => (id, Node::Inner(height, Input(pages).all(Input::page)?)),
+        (id, height, pages) => (id, Node::Inner(height, Input::new(pages).all(Input::page)?)),
     })
 }

@@ -18,9 +18,11 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 
+use annulus_base::bytes::Reader;
+
 use super::{Collection, CollectionType, DEFERRED, Element, FLAGS_AT, Section, collection_of, pack, set_only_removes};
 use crate::mutation::{Mutation, mutated};
-use crate::{Actor, DecodeError, Dot, Reader};
+use crate::{Actor, DecodeError, Dot, read_clock};
 
 /// A label that a command has added or set.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +56,7 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 
 fn read_bytes<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], DecodeError> {
     let bytes = reader.u32()?;
-    reader.take(bytes as usize)
+    Ok(reader.take(bytes as usize)?)
 }
 
 fn read_list<'a, T>(
@@ -82,7 +84,7 @@ impl<'a> ElementVersion<'a> {
     }
 
     fn read(reader: &mut Reader<'a>, shown: &'a [u8]) -> Result<Self, DecodeError> {
-        let tag = u128::from_le_bytes(reader.array()?);
+        let tag = reader.u128()?;
         let content = match reader.u8()? {
             0 => Content::Value(shown),
             1 => Content::Value(read_bytes(reader)?),
@@ -151,9 +153,9 @@ impl<'a> Changes<'a> {
                 2 => ExpiryEffect::Shortens,
                 _ => return Err(DecodeError::Field),
             },
-            required: read_list(reader, |it| Ok(Dot::new(it.clock()?, Actor::from_raw(it.u64()?))))?,
+            required: read_list(reader, |it| Ok(Dot::new(read_clock(it)?, Actor::from_raw(it.u64()?))))?,
             added: read_list(reader, |it| Ok((read_bytes(it)?, ElementVersion::read(it, &[])?)))?,
-            removed: read_list(reader, |it| Ok((read_bytes(it)?, u128::from_le_bytes(it.array()?))))?,
+            removed: read_list(reader, |it| Ok((read_bytes(it)?, it.u128()?)))?,
         })
     }
 

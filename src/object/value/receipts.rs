@@ -4,10 +4,12 @@
 //!
 //! Invariant: every write that has read a clock of at least `since` has its receipt here, or a later one of its node.
 
+use annulus_base::bytes::Reader;
+
 use super::collection::HEADER_BYTES;
 use super::{Collection, Section, collection_of, is_paged};
 use crate::mutation::{Mutation, mutated};
-use crate::{Clock, DecodeError, Reader};
+use crate::{Clock, DecodeError, read_clock};
 
 /// The most nodes whose receipts a collection keeps.
 const WRITERS_MAX: usize = 16;
@@ -63,9 +65,9 @@ impl Receipts {
     }
 
     fn read(mut section: Reader<'_>) -> Result<Self, DecodeError> {
-        let (since, mut receipts) = (section.clock()?, Vec::new());
-        while !section.rest.is_empty() {
-            receipts.push(Receipt { node: section.u64()?, token: section.u64()?, base: section.clock()? });
+        let (since, mut receipts) = (read_clock(&mut section)?, Vec::new());
+        while !section.rest().is_empty() {
+            receipts.push(Receipt { node: section.u64()?, token: section.u64()?, base: read_clock(&mut section)? });
         }
         Ok(Self { since, receipts })
     }

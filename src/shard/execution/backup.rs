@@ -3,6 +3,7 @@
 //! Invariant: only a complete replica answers, and never with fewer keys than it has. A backup takes a missing key for a
 //! deleted one.
 
+use annulus_base::bytes::put_varint;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
@@ -44,7 +45,7 @@ impl<D: Disk> Execution<D> {
         let (mut reply, mut keys) = (Vec::new(), Vec::new());
         let put = |hash, siblings: &_| wire::put_versions(&mut keys, hash, siblings);
         let next = self.engine().scan_versions(partition, from, STEP_KEYS, core.now.unix_ms, put);
-        wire::put_number(&mut reply, next.unwrap_or(0));
+        put_varint(&mut reply, next.unwrap_or(0));
         reply.append(&mut keys);
         writer::bulk(out, &reply);
     }

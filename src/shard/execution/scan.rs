@@ -12,6 +12,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use annulus_base::bytes::{put_bytes, put_varint};
 use annulus_engine::record::RecordRef;
 use annulus_engine::{Disk, KeyRange, RangeQuery, ReadPlan, Record, ScanEntry};
 use annulus_net::resp::{Protocol, writer};
@@ -221,8 +222,8 @@ impl Scan {
         for record in std::mem::take(&mut self.records).into_iter().flatten() {
             if self.kind == Kind::Names {
                 wire::put_hash(&mut self.found, record.view().hash());
-                wire::put_number(&mut self.found, record.view().total_bytes() as u64);
-                wire::put_bytes(&mut self.found, record.key());
+                put_varint(&mut self.found, record.view().total_bytes() as u64);
+                put_bytes(&mut self.found, record.key());
                 continue;
             }
             let (database, key) = Database::split(record.key());

@@ -5,6 +5,8 @@
 //!
 //! Invariant: consumers keep their numbers. New ones are appended, or saved seeds would produce different runs.
 
+use annulus_base::random::{self, SplitMix64};
+
 /// The consumer of a random stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u64)]
@@ -41,30 +43,27 @@ pub enum Consumer {
     Ranges = 21,
 }
 
-/// A pseudorandom stream (SplitMix64).
+/// A pseudorandom stream.
 #[derive(Debug, Clone)]
-pub struct Random(u64);
+pub struct Random(SplitMix64);
 
 impl Random {
     /// The stream of the `index`-th consumer of a kind.
     #[must_use]
     pub fn new(seed: u64, consumer: Consumer, index: u64) -> Self {
-        let mut mixed = Random(seed);
-        let first = mixed.bits() ^ (consumer as u64).wrapping_mul(0xd6e8_feb8_6659_fd93);
-        let mut mixed = Random(first);
-        Random(mixed.bits() ^ index.wrapping_mul(0xa076_1d64_78bd_642f))
+        let first = SplitMix64::new(seed).bits() ^ (consumer as u64).wrapping_mul(0xd6e8_feb8_6659_fd93);
+        let second = SplitMix64::new(first).bits() ^ index.wrapping_mul(0xa076_1d64_78bd_642f);
+        Random(SplitMix64::new(second))
     }
 
     /// 64 fresh bits.
     pub fn bits(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        mix(self.0)
+        self.0.bits()
     }
 
     /// A number in `0..bound`.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "an empty range has no member");
-        u64::try_from((u128::from(self.bits()) * u128::from(bound)) >> 64).expect("the upper half of a product")
+        self.0.below(bound)
     }
 
     /// An index of a list of `length`.
@@ -129,9 +128,7 @@ impl Random {
 /// Scrambles 64 bits.
 #[must_use]
 pub const fn mix(value: u64) -> u64 {
-    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    value ^ (value >> 31)
+    random::mix(value)
 }
 
 #[cfg(test)]

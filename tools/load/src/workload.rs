@@ -5,6 +5,7 @@
 //!
 //! Invariant: with one seed and one thread the sequence of operations and keys is always the same.
 
+use annulus_base::random::SplitMix64;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand_distr::{Distribution, Zipf};
@@ -210,10 +211,7 @@ impl KeyChoice {
 
 /// A bijective pseudo-random mix (SplitMix64).
 pub fn mix(number: u64) -> u64 {
-    let mut mixed = number.wrapping_add(0x9E37_79B9_7F4A_7C15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    mixed ^ (mixed >> 31)
+    SplitMix64::new(number).bits()
 }
 
 #[cfg(test)]

@@ -26,10 +26,10 @@
 //!
 //! Invariant: external bytes are an [`UnverifiedMembership`], whose only operation validates the whole map.
 
+use annulus_base::bytes::{Reader, Truncated};
 use annulus_object::Clock;
 
 use super::{Announced, Endpoint, Entry, Membership, Register, ReplicaSummary, Role, Settings, Stamp, Weight, Zone};
-use crate::base::checked_bytes::CheckedBytes;
 use crate::base::ids::NodeId;
 use crate::base::limits::{CLOCK_LAST, FORGOTTEN_MAX, MEMBERS_MAX};
 use crate::control_plane::flushall::Flush;
@@ -119,9 +119,9 @@ impl Membership {
 impl Entry {
     /// Validates and decodes the entry of `node` from untrusted bytes. Fails with the first error found.
     pub fn decode(node: NodeId, bytes: &[u8]) -> Result<Self, MapError> {
-        let mut reader = Reader { rest: CheckedBytes::new(bytes) };
-        let entry = reader.entry(node)?;
-        if reader.rest.rest().is_empty() { Ok(entry) } else { Err(MapError::Trailing) }
+        let mut reader = Reader::new(bytes);
+        let entry = read_entry(&mut reader, node)?;
+        if reader.rest().is_empty() { Ok(entry) } else { Err(MapError::Trailing) }
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -224,7 +224,7 @@ impl<'a> UnverifiedMembership<'a> {
 
     /// Validates and decodes the whole map. Fails with the first error found.
     pub fn check(self) -> Result<Membership, MapError> {
-        let mut reader = Reader { rest: CheckedBytes::new(self.bytes) };
+        let mut reader = Reader::new(self.bytes);
         let format = reader.u8()?;
         if format != FORMAT && format != FORMAT_WITH_SETTINGS {
             return Err(MapError::Format(format));
@@ -239,147 +239,131 @@ impl<'a> UnverifiedMembership<'a> {
             if last.replace(node) >= Some(node) {
                 return Err(MapError::Order);
             }
-            map.insert(node, reader.entry(node)?);
+            map.insert(node, read_entry(&mut reader, node)?);
             if map.len() > MEMBERS_MAX || map.forgotten > FORGOTTEN_MAX {
                 return Err(MapError::TooManyMembers);
             }
         }
         if format == FORMAT_WITH_SETTINGS {
-            map.merge_settings(&Settings::decode(reader.rest.rest())?);
+            map.merge_settings(&Settings::decode(reader.rest())?);
             return Ok(map);
         }
-        if reader.rest.rest().is_empty() { Ok(map) } else { Err(MapError::Trailing) }
+        if reader.rest().is_empty() { Ok(map) } else { Err(MapError::Trailing) }
     }
 }
 
-/// A bounds-checked parser.
-struct Reader<'a> {
-    rest: CheckedBytes<'a>,
+impl From<Truncated> for MapError {
+    #[inline]
+    fn from(Truncated: Truncated) -> Self {
+        Self::Truncated
+    }
 }
 
-impl Reader<'_> {
-    fn entry(&mut self, node: NodeId) -> Result<Entry, MapError> {
-        let flags = self.u8()?;
-        let mut entry = Entry::default();
-        if flags == FORGOTTEN {
-            entry.forgotten = Some(self.clock(node)?);
-            return Ok(entry);
+fn read_entry(reader: &mut Reader<'_>, node: NodeId) -> Result<Entry, MapError> {
+    let flags = reader.u8()?;
+    let mut entry = Entry::default();
+    if flags == FORGOTTEN {
+        entry.forgotten = Some(read_clock(reader, node)?);
+        return Ok(entry);
+    }
+    let founds_unannounced = flags & FOUNDING > 0 && flags & ANNOUNCED == 0;
+    if flags == 0 || flags & FORGOTTEN > 0 || founds_unannounced {
+        return Err(MapError::Value(node));
+    }
+    if flags & ANNOUNCED > 0 {
+        let mut register = Register { stamp: read_stamp(reader, node)?, value: read_announced(reader, node)? };
+        if register.stamp.author != node {
+            return Err(MapError::Author(node));
         }
-        let founds_unannounced = flags & FOUNDING > 0 && flags & ANNOUNCED == 0;
-        if flags == 0 || flags & FORGOTTEN > 0 || founds_unannounced {
+        entry.incarnation_most = reader.u16()?;
+        if entry.incarnation_most < register.value.incarnation {
             return Err(MapError::Value(node));
         }
-        if flags & ANNOUNCED > 0 {
-            let mut register = Register { stamp: self.stamp(node)?, value: self.announced(node)? };
-            if register.stamp.author != node {
-                return Err(MapError::Author(node));
-            }
-            entry.incarnation_most = self.u16()?;
-            if entry.incarnation_most < register.value.incarnation {
+        if flags & FOUNDING > 0 {
+            register.value.founding = reader.u8()?;
+            if register.value.founding == 0 {
                 return Err(MapError::Value(node));
             }
-            if flags & FOUNDING > 0 {
-                register.value.founding = self.u8()?;
-                if register.value.founding == 0 {
-                    return Err(MapError::Value(node));
-                }
-            }
-            entry.announced = Some(register);
         }
-        if flags & ROLE > 0 {
-            let stamp = self.stamp(node)?;
-            let value = Role::from_byte(self.u8()?).ok_or(MapError::Value(node))?;
-            entry.role = Some(Register { stamp, value });
+        entry.announced = Some(register);
+    }
+    if flags & ROLE > 0 {
+        let stamp = read_stamp(reader, node)?;
+        let value = Role::from_byte(reader.u8()?).ok_or(MapError::Value(node))?;
+        entry.role = Some(Register { stamp, value });
+    }
+    if flags & WEIGHT > 0 {
+        let stamp = read_stamp(reader, node)?;
+        let value = Weight::new(reader.u16()?).ok_or(MapError::Value(node))?;
+        entry.weight = Some(Register { stamp, value });
+    }
+    if flags & ZONE > 0 {
+        let stamp = read_stamp(reader, node)?;
+        let value = Zone::new(read_text(reader, node)?).ok_or(MapError::Value(node))?;
+        entry.zone = Some(Register { stamp, value });
+    }
+    if flags & REMOVAL > 0 {
+        entry.removal = Some(read_stamp(reader, node)?);
+    }
+    if flags & FLUSH > 0 {
+        let stamp = read_stamp(reader, node)?;
+        if stamp.author != node {
+            return Err(MapError::Author(node));
         }
-        if flags & WEIGHT > 0 {
-            let stamp = self.stamp(node)?;
-            let value = Weight::new(self.u16()?).ok_or(MapError::Value(node))?;
-            entry.weight = Some(Register { stamp, value });
-        }
-        if flags & ZONE > 0 {
-            let stamp = self.stamp(node)?;
-            let value = Zone::new(self.text(node)?).ok_or(MapError::Value(node))?;
-            entry.zone = Some(Register { stamp, value });
-        }
-        if flags & REMOVAL > 0 {
-            entry.removal = Some(self.stamp(node)?);
-        }
-        if flags & FLUSH > 0 {
-            let stamp = self.stamp(node)?;
-            if stamp.author != node {
-                return Err(MapError::Author(node));
-            }
-            entry.flush = Some(Register { stamp, value: self.flush(node)? });
-        }
-        Ok(entry)
+        entry.flush = Some(Register { stamp, value: read_flush(reader, node)? });
     }
+    Ok(entry)
+}
 
-    fn flush(&mut self, node: NodeId) -> Result<Flush, MapError> {
-        let (asks, heard, author) = (self.clock(node)?, self.clock(node)?, self.u64()?);
-        let heard = match (heard, author) {
-            (Clock::ZERO, 0) => None,
-            (clock, author) => Some(Stamp { clock, author: NodeId::checked(author).ok_or(MapError::Value(node))? }),
-        };
-        let stamped = self.u64()?;
-        Ok(Flush {
-            asks,
-            heard,
-            stamped: checked_clock(stamped & !HAS_DATABASES, node)?,
-            has_databases: stamped & HAS_DATABASES > 0,
-            dead: self.clock(node)?,
-            gone: self.clock(node)?,
-        })
-    }
+fn read_flush(reader: &mut Reader<'_>, node: NodeId) -> Result<Flush, MapError> {
+    let (asks, heard, author) = (read_clock(reader, node)?, read_clock(reader, node)?, reader.u64()?);
+    let heard = match (heard, author) {
+        (Clock::ZERO, 0) => None,
+        (clock, author) => Some(Stamp { clock, author: NodeId::checked(author).ok_or(MapError::Value(node))? }),
+    };
+    let stamped = reader.u64()?;
+    Ok(Flush {
+        asks,
+        heard,
+        stamped: checked_clock(stamped & !HAS_DATABASES, node)?,
+        has_databases: stamped & HAS_DATABASES > 0,
+        dead: read_clock(reader, node)?,
+        gone: read_clock(reader, node)?,
+    })
+}
 
-    fn stamp(&mut self, node: NodeId) -> Result<Stamp, MapError> {
-        let clock = self.clock(node)?;
-        let author = NodeId::checked(self.u64()?).ok_or(MapError::Value(node))?;
-        Ok(Stamp { clock, author })
-    }
+fn read_stamp(reader: &mut Reader<'_>, node: NodeId) -> Result<Stamp, MapError> {
+    let clock = read_clock(reader, node)?;
+    let author = NodeId::checked(reader.u64()?).ok_or(MapError::Value(node))?;
+    Ok(Stamp { clock, author })
+}
 
-    fn clock(&mut self, node: NodeId) -> Result<Clock, MapError> {
-        checked_clock(self.u64()?, node)
-    }
+fn read_clock(reader: &mut Reader<'_>, node: NodeId) -> Result<Clock, MapError> {
+    checked_clock(reader.u64()?, node)
+}
 
-    fn announced(&mut self, node: NodeId) -> Result<Announced, MapError> {
-        let announced = Announced {
-            peers: Endpoint { host: self.text(node)?.into(), port: self.u16()? },
-            clients: Endpoint { host: self.text(node)?.into(), port: self.u16()? },
-            cores: self.u16()?,
-            incarnation: self.u16()?,
-            version: self.u32()?,
-            founding: 0,
-            holdings: ReplicaSummary {
-                active: self.u16()?,
-                pending: self.u16()?,
-                draining: self.u16()?,
-                digest: self.u64()?,
-            },
-        };
-        if announced.is_valid() { Ok(announced) } else { Err(MapError::Value(node)) }
-    }
+fn read_announced(reader: &mut Reader<'_>, node: NodeId) -> Result<Announced, MapError> {
+    let announced = Announced {
+        peers: Endpoint { host: read_text(reader, node)?.into(), port: reader.u16()? },
+        clients: Endpoint { host: read_text(reader, node)?.into(), port: reader.u16()? },
+        cores: reader.u16()?,
+        incarnation: reader.u16()?,
+        version: reader.u32()?,
+        founding: 0,
+        holdings: ReplicaSummary {
+            active: reader.u16()?,
+            pending: reader.u16()?,
+            draining: reader.u16()?,
+            digest: reader.u64()?,
+        },
+    };
+    if announced.is_valid() { Ok(announced) } else { Err(MapError::Value(node)) }
+}
 
-    fn text(&mut self, node: NodeId) -> Result<&str, MapError> {
-        let bytes = usize::from(self.u8()?);
-        let text = self.rest.take(bytes).ok_or(MapError::Truncated)?;
-        std::str::from_utf8(text).map_err(|_| MapError::Value(node))
-    }
-
-    fn u8(&mut self) -> Result<u8, MapError> {
-        self.rest.u8().ok_or(MapError::Truncated)
-    }
-
-    fn u16(&mut self) -> Result<u16, MapError> {
-        self.rest.u16().ok_or(MapError::Truncated)
-    }
-
-    fn u32(&mut self) -> Result<u32, MapError> {
-        self.rest.u32().ok_or(MapError::Truncated)
-    }
-
-    fn u64(&mut self) -> Result<u64, MapError> {
-        self.rest.u64().ok_or(MapError::Truncated)
-    }
+fn read_text<'a>(reader: &mut Reader<'a>, node: NodeId) -> Result<&'a str, MapError> {
+    let bytes = usize::from(reader.u8()?);
+    let text = reader.take(bytes)?;
+    std::str::from_utf8(text).map_err(|_| MapError::Value(node))
 }
 
 fn checked_clock(raw: u64, node: NodeId) -> Result<Clock, MapError> {

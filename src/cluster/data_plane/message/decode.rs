@@ -1,5 +1,6 @@
 //! Decodes and validates untrusted bytes as a message.
 
+use annulus_base::bytes::Reader;
 use annulus_object::{Actor, Clock, ContextView, Dot, ObjectView, Write};
 
 use super::{
@@ -77,7 +78,7 @@ impl<'a> Unverified<'a> {
 
     /// Decodes the bytes as exactly one valid message of at most `bytes_max` bytes. Does not allocate.
     pub fn check(self, bytes_max: usize) -> Result<(Header, Message<'a>), MessageError> {
-        let mut reader = Reader { rest: self.bytes };
+        let mut reader = Reader::new(self.bytes);
         let version = reader.u8()?;
         if version != VERSION {
             return Err(MessageError::Version(version));
@@ -98,14 +99,14 @@ impl<'a> Unverified<'a> {
             return Err(MessageError::Clock);
         }
         let (key_bytes, flags, detail) = (usize::from(reader.u16()?), reader.u8()?, reader.u8()?);
-        assert!(reader.rest.len() + HEADER_BYTES == self.bytes.len(), "the header is as long as it is drawn");
+        assert!(reader.rest().len() + HEADER_BYTES == self.bytes.len(), "the header is as long as it is drawn");
         let mut parts = Parts { flags, detail, key_bytes, reader };
         let message = parts.message(kind)?;
         // Unused fields must be zero or empty, so that equal messages have equal bytes.
         if parts.flags != 0 || parts.detail != 0 || parts.key_bytes != 0 {
             return Err(MessageError::Field);
         }
-        if parts.reader.rest.is_empty() { Ok((header, message)) } else { Err(MessageError::Length) }
+        if parts.reader.rest().is_empty() { Ok((header, message)) } else { Err(MessageError::Length) }
     }
 }
 
@@ -142,16 +143,16 @@ impl<'a> Parts<'a> {
             kind::OBJECT_READ => Ok(Message::ObjectRead { hash: self.reader.u128()?, key: self.key()? }),
             kind::VERSION_REPLY => {
                 let is_owner = self.flag(flag::IS_OWNER);
-                let view = VersionsView::check(self.reader.rest())?;
+                let view = VersionsView::check(self.reader.take_rest())?;
                 check_clock(view.context().highest())?;
                 Ok(Message::VersionReply { is_owner, versions: view.bytes() })
             }
-            kind::DIGEST_READ => DigestRequests::check(self.reader.rest()).map(Message::BundleRead),
-            kind::DIGEST_REPLY => DigestReplies::check(self.reader.rest()).map(Message::BundleReply),
+            kind::DIGEST_READ => DigestRequests::check(self.reader.take_rest()).map(Message::BundleRead),
+            kind::DIGEST_REPLY => DigestReplies::check(self.reader.take_rest()).map(Message::BundleReply),
             kind::OBJECT_REPLY => {
                 let is_owner = self.flag(flag::IS_OWNER);
                 let is_present = self.flag(flag::IS_PRESENT);
-                let has_object = is_present && !self.reader.rest.is_empty();
+                let has_object = is_present && !self.reader.rest().is_empty();
                 let object = if has_object { self.object()? } else { &[] };
                 Ok(Message::ObjectReply { is_owner, object: is_present.then_some(object) })
             }
@@ -172,7 +173,7 @@ impl<'a> Parts<'a> {
             }
             kind::PREPARE => {
                 let hash = self.reader.u128()?;
-                let ballot = self.reader.dot()?.ok_or(MessageError::Field)?;
+                let ballot = read_dot(&mut self.reader)?.ok_or(MessageError::Field)?;
                 Ok(Message::Claim { ballot, hash, key: self.key()? })
             }
             kind::RELEASE => Ok(Message::Release { hash: self.reader.u128()? }),
@@ -183,7 +184,7 @@ impl<'a> Parts<'a> {
             }
             kind => {
                 let head = (std::mem::take(&mut self.flags), std::mem::take(&mut self.detail));
-                let message = ExchangeMessage::decode(kind, head, self.reader.rest());
+                let message = ExchangeMessage::decode(kind, head, self.reader.take_rest());
                 message.ok_or(MessageError::Kind(kind))?.map(Message::Exchange)
             }
         }
@@ -192,9 +193,10 @@ impl<'a> Parts<'a> {
     fn write_reply(&mut self) -> Result<Message<'a>, MessageError> {
         let is_durable = self.flag(flag::IS_DURABLE);
         let outcome = match std::mem::take(&mut self.detail) {
-            0 if self.flag(flag::HAS_CONFLICT) => {
-                WriteOutcome::StoredBeside { is_durable, newest: self.reader.dot()?.ok_or(MessageError::Field)? }
-            }
+            0 if self.flag(flag::HAS_CONFLICT) => WriteOutcome::StoredBeside {
+                is_durable,
+                newest: read_dot(&mut self.reader)?.ok_or(MessageError::Field)?,
+            },
             0 => WriteOutcome::Stored { is_durable },
             _ if is_durable => return Err(MessageError::Field),
             detail => WriteOutcome::Refused(numbered(&REFUSALS, detail - 1)?),
@@ -210,7 +212,7 @@ impl<'a> Parts<'a> {
         let quorum = self.quorum()?;
         let context_bytes = self.reader.u32()? as usize;
         let value_dot = match self.flag(flag::HAS_VALUE_DOT) {
-            true => Some(self.reader.dot()?.ok_or(MessageError::Field)?),
+            true => Some(read_dot(&mut self.reader)?.ok_or(MessageError::Field)?),
             false => None,
         };
         let is_claimed = self.flag(flag::IS_PREPARE);
@@ -224,7 +226,7 @@ impl<'a> Parts<'a> {
         } else {
             return Err(MessageError::Field);
         };
-        let value = self.flag(flag::HAS_VALUE).then(|| self.reader.rest());
+        let value = self.flag(flag::HAS_VALUE).then(|| self.reader.take_rest());
         Ok(Message::ForwardPut(ForwardPut {
             number,
             hash,
@@ -251,16 +253,16 @@ impl<'a> Parts<'a> {
     fn forward_reply(&mut self) -> Result<Message<'a>, MessageError> {
         let reply = match std::mem::take(&mut self.detail) {
             outcome::WRITTEN => {
-                let dot = self.reader.dot()?.ok_or(MessageError::Field)?;
+                let dot = read_dot(&mut self.reader)?.ok_or(MessageError::Field)?;
                 let is_alone = self.flag(flag::IS_ALONE);
-                let context = ContextView::check(self.reader.rest())?;
+                let context = ContextView::check(self.reader.take_rest())?;
                 check_clock(context.highest())?;
                 ForwardOutcome::Written { dot, is_alone, context: context.bytes() }
             }
             outcome::WRITTEN_BESIDE => {
-                let dot = self.reader.dot()?.ok_or(MessageError::Field)?;
-                let newest = self.reader.dot()?.ok_or(MessageError::Field)?;
-                let context = ContextView::check(self.reader.rest())?;
+                let dot = read_dot(&mut self.reader)?.ok_or(MessageError::Field)?;
+                let newest = read_dot(&mut self.reader)?.ok_or(MessageError::Field)?;
+                let context = ContextView::check(self.reader.take_rest())?;
                 check_clock(context.highest())?;
                 ForwardOutcome::WrittenBeside { dot, context: context.bytes(), newest }
             }
@@ -271,7 +273,7 @@ impl<'a> Parts<'a> {
                     (false, true) => Reach::Fewer,
                     (true, true) => return Err(MessageError::Field),
                 };
-                let object = if self.reader.rest.is_empty() { &[] } else { self.object()? };
+                let object = if self.reader.rest().is_empty() { &[] } else { self.object()? };
                 ForwardOutcome::Found { reach, object }
             }
             outcome::QUEUED => ForwardOutcome::Queued,
@@ -294,17 +296,17 @@ impl<'a> Parts<'a> {
     }
 
     fn key(&mut self) -> Result<&'a [u8], MessageError> {
-        self.reader.take(std::mem::take(&mut self.key_bytes))
+        Ok(self.reader.take(std::mem::take(&mut self.key_bytes))?)
     }
 
     fn object(&mut self) -> Result<&'a [u8], MessageError> {
-        let object = ObjectView::check(self.reader.rest())?;
+        let object = ObjectView::check(self.reader.take_rest())?;
         check_clock(object.context().highest())?;
         Ok(object.bytes())
     }
 
     fn own(&mut self) -> Result<Option<Dot>, MessageError> {
-        let dot = self.reader.dot()?;
+        let dot = read_dot(&mut self.reader)?;
         if self.flag(flag::HAS_OWN) == dot.is_some() { Ok(dot) } else { Err(MessageError::Field) }
     }
 
@@ -325,58 +327,14 @@ fn numbered<T: Copy>(all: &[T], number: u8) -> Result<T, MessageError> {
     all.get(usize::from(number)).copied().ok_or(MessageError::Field)
 }
 
-/// A bounds-checked reader.
-pub(super) struct Reader<'a> {
-    pub(super) rest: &'a [u8],
-}
-
-impl<'a> Reader<'a> {
-    pub(super) fn take(&mut self, bytes: usize) -> Result<&'a [u8], MessageError> {
-        let (head, rest) = self.rest.split_at_checked(bytes).ok_or(MessageError::Truncated)?;
-        self.rest = rest;
-        Ok(head)
-    }
-
-    /// Takes the remaining bytes.
-    fn rest(&mut self) -> &'a [u8] {
-        std::mem::take(&mut self.rest)
-    }
-
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], MessageError> {
-        let (head, rest) = self.rest.split_first_chunk::<N>().ok_or(MessageError::Truncated)?;
-        self.rest = rest;
-        Ok(*head)
-    }
-
-    pub(super) fn u8(&mut self) -> Result<u8, MessageError> {
-        self.array::<1>().map(|[byte]| byte)
-    }
-
-    pub(super) fn u16(&mut self) -> Result<u16, MessageError> {
-        self.array().map(u16::from_le_bytes)
-    }
-
-    pub(super) fn u32(&mut self) -> Result<u32, MessageError> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    pub(super) fn u64(&mut self) -> Result<u64, MessageError> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    pub(super) fn u128(&mut self) -> Result<u128, MessageError> {
-        self.array().map(u128::from_le_bytes)
-    }
-
-    /// A dot; two zeros are none.
-    pub(super) fn dot(&mut self) -> Result<Option<Dot>, MessageError> {
-        let clock = Clock::from_raw(self.u64()?).ok_or(MessageError::Clock)?;
-        let actor = Actor::from_raw(self.u64()?);
-        check_clock(clock)?;
-        match (clock, actor.raw()) {
-            (Clock::ZERO, 0) => Ok(None),
-            (Clock::ZERO, _) => Err(MessageError::Field),
-            _ => Ok(Some(Dot::new(clock, actor))),
-        }
+/// A dot; two zeros are none.
+pub(super) fn read_dot(reader: &mut Reader<'_>) -> Result<Option<Dot>, MessageError> {
+    let clock = Clock::from_raw(reader.u64()?).ok_or(MessageError::Clock)?;
+    let actor = Actor::from_raw(reader.u64()?);
+    check_clock(clock)?;
+    match (clock, actor.raw()) {
+        (Clock::ZERO, 0) => Ok(None),
+        (Clock::ZERO, _) => Err(MessageError::Field),
+        _ => Ok(Some(Dot::new(clock, actor))),
     }
 }

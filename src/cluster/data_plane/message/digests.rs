@@ -8,10 +8,11 @@
 //!
 //! Invariant: a list that was checked has between one and [`QUESTIONS_MAX`] entries, and all of them decode.
 
+use annulus_base::bytes::Reader;
 use annulus_object::Dot;
 
 use super::MessageError;
-use super::decode::{Reader, check_clock};
+use super::decode::{check_clock, read_dot};
 use super::encode::put_dot;
 use crate::base::ids::{Fingerprint, PartitionId};
 use crate::data_plane::versions::VersionsView;
@@ -72,7 +73,7 @@ impl DigestRequest {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, MessageError> {
-        Ok(Self { partition: reader.u16()?, hash: reader.u128()?, dot: reader.dot()? })
+        Ok(Self { partition: reader.u16()?, hash: reader.u128()?, dot: read_dot(reader)? })
     }
 }
 
@@ -150,10 +151,10 @@ fn check_all<'a, T>(
     bytes: &'a [u8],
     read: impl Fn(&mut Reader<'a>) -> Result<T, MessageError>,
 ) -> Result<(), MessageError> {
-    let mut reader = Reader { rest: bytes };
+    let mut reader = Reader::new(bytes);
     for _ in 0..QUESTIONS_MAX {
         read(&mut reader)?;
-        if reader.rest.is_empty() {
+        if reader.rest().is_empty() {
             return Ok(());
         }
     }
@@ -164,6 +165,6 @@ fn read_all<'a, T>(
     bytes: &'a [u8],
     read: impl Fn(&mut Reader<'a>) -> Result<T, MessageError>,
 ) -> impl Iterator<Item = T> {
-    let mut reader = Reader { rest: bytes };
-    std::iter::from_fn(move || (!reader.rest.is_empty()).then(|| read(&mut reader).expect("the list was checked")))
+    let mut reader = Reader::new(bytes);
+    std::iter::from_fn(move || (!reader.rest().is_empty()).then(|| read(&mut reader).expect("the list was checked")))
 }

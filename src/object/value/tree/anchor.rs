@@ -10,11 +10,11 @@
 //!
 //! Invariant: an anchor is stored before any page, and all pages have numbers below its ceiling (rule P5).
 
+use annulus_base::bytes::{Reader, put_bytes, put_varint};
 use smallvec::SmallVec;
 
 use super::TreeId;
-use super::root::{INTERNAL_FLAGS, put_bytes, put_number, read_bytes, read_number};
-use crate::Reader;
+use super::root::INTERNAL_FLAGS;
 use crate::database::MARK;
 use crate::value::{ANCHOR_TYPE, BODY_AT, MARKER, TYPE_AT, is_typed};
 
@@ -76,7 +76,7 @@ impl Anchor {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut stored = [&MARKER[..], &[ANCHOR_TYPE, INTERNAL_FLAGS]].concat();
-        put_number(&mut stored, self.ceiling);
+        put_varint(&mut stored, self.ceiling);
         put_bytes(&mut stored, &self.owner);
         stored
     }
@@ -85,8 +85,8 @@ impl Anchor {
     #[must_use]
     pub fn decode(stored: &[u8]) -> Option<Self> {
         let is_anchor = is_typed(stored) && stored.get(TYPE_AT..BODY_AT) == Some(&[ANCHOR_TYPE, INTERNAL_FLAGS]);
-        let reader = &mut Reader { rest: stored.get(BODY_AT..).filter(|_| is_anchor)? };
-        let anchor = Self { ceiling: read_number(reader).ok()?, owner: read_bytes(reader).ok()?.to_vec() };
-        reader.rest.is_empty().then_some(anchor)
+        let reader = &mut Reader::new(stored.get(BODY_AT..).filter(|_| is_anchor)?);
+        let anchor = Self { ceiling: reader.varint::<u64>().ok()?, owner: reader.bytes().ok()?.to_vec() };
+        reader.rest().is_empty().then_some(anchor)
     }
 }

@@ -14,13 +14,14 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use annulus_base::bytes::{Reader, put_bytes, put_varint};
 use smallvec::SmallVec;
 
 use super::node::Node;
-use super::root::{put_bytes, put_number, put_version, read_bytes, read_number, read_type, read_usize, read_version};
+use super::root::{put_version, read_type, read_version};
 use super::{PageError, PageId, TreeVersion};
+use crate::DecodeError;
 use crate::value::{CollectionMut, CollectionType, Element};
-use crate::{DecodeError, Reader};
 
 /// An estimate of a patch's bytes beside its splices.
 const PATCH_BYTES: usize = 24;
@@ -90,11 +91,11 @@ impl Patch {
     }
 
     fn apply(&self, node: &mut Node) -> Result<(), DecodeError> {
-        let mut reader = Reader { rest: &self.splices };
-        while !reader.rest.is_empty() {
+        let mut reader = Reader::new(&self.splices);
+        while !reader.rest().is_empty() {
             let (start, removed, added) =
-                (read_usize(&mut reader)?, read_usize(&mut reader)?, read_usize(&mut reader)?);
-            let read = |_| Ok(Element { label: read_bytes(&mut reader)?, value: read_bytes(&mut reader)? });
+                (reader.varint::<usize>()?, reader.varint::<usize>()?, reader.varint::<usize>()?);
+            let read = |_| Ok(Element { label: reader.bytes()?, value: reader.bytes()? });
             let new: SmallVec<[Element<'_>; 4]> = (0..added).map(read).collect::<Result<_, DecodeError>>()?;
             let view = node.view();
             let end = start.checked_add(removed).filter(|end| *end <= view.len());
@@ -141,7 +142,7 @@ impl RedoLog {
     pub(super) fn add_patch(&mut self, number: u64, before: Option<TreeVersion>, node: &Node, changed: &ChangedRanges) {
         let (view, mut splices) = (node.view(), Vec::with_capacity(64));
         for &ChangedRange { start, removed, added } in &changed.0 {
-            [start, removed, added].into_iter().for_each(|count| put_number(&mut splices, count as u64));
+            [start, removed, added].into_iter().for_each(|count| put_varint(&mut splices, count as u64));
             for Element { label, value } in view.range(start..start + added) {
                 put_bytes(&mut splices, label);
                 put_bytes(&mut splices, value);
@@ -195,8 +196,8 @@ impl RedoLog {
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         for (number, patches) in &self.pages {
-            put_number(out, *number);
-            put_number(out, patches.len() as u64);
+            put_varint(out, *number);
+            put_varint(out, patches.len() as u64);
             for patch in patches {
                 put_version(out, patch.version);
                 match patch.kind {
@@ -214,9 +215,9 @@ impl RedoLog {
 
     pub(super) fn decode(mut reader: Reader<'_>) -> Result<Self, DecodeError> {
         let (mut log, reader) = (Self::default(), &mut reader);
-        while !reader.rest.is_empty() {
-            let number = read_number(reader)?;
-            for _ in 0..read_number(reader)? {
+        while !reader.rest().is_empty() {
+            let number = reader.varint::<u64>()?;
+            for _ in 0..reader.varint::<u64>()? {
                 let version = read_version(reader)?;
                 let kind = match reader.u8()? {
                     0 => PatchKind::Freed,
@@ -224,7 +225,7 @@ impl RedoLog {
                     2 => PatchKind::Changed { before: read_version(reader)? },
                     _ => return Err(DecodeError::Field),
                 };
-                log.push(number, Patch { version, kind, splices: read_bytes(reader)?.to_vec() });
+                log.push(number, Patch { version, kind, splices: reader.bytes()?.to_vec() });
             }
         }
         Ok(log)

@@ -12,15 +12,17 @@
 
 use std::collections::BTreeMap;
 
+use annulus_base::bytes::{Reader, put_bytes, put_varint};
+
 use super::node::Node;
 use super::order::Order;
 use super::redo_log::RedoLog;
 use super::{FIRST_PAGE, Nodes, PageSizes, Tree, TreeId, TreeVersion};
+use crate::DecodeError;
 use crate::value::collection::{HEADER_BYTES, empty_header};
 use crate::value::{
     BODY_AT, CollectionType, FLAGS_AT, MARKER, ONLY_REMOVED, PAGE_TYPE, PAGED, STABLE, Section, TYPE_AT,
 };
-use crate::{DecodeError, Reader};
 
 /// The flags of pages and anchors. A full node takes them, or its queues could not be drained.
 pub(super) const INTERNAL_FLAGS: u8 = ONLY_REMOVED | STABLE;
@@ -40,7 +42,7 @@ impl RootId {
     pub fn of(stored: &[u8]) -> Option<Self> {
         type_of_root(stored)?;
         let reader = &mut Section::Tree.find_in(stored.get(HEADER_BYTES..)?)?;
-        Some(Self { tree: TreeId(u128::from_le_bytes(reader.array().ok()?)), version: read_version(reader).ok()? })
+        Some(Self { tree: TreeId(reader.u128().ok()?), version: read_version(reader).ok()? })
     }
 }
 
@@ -72,7 +74,7 @@ impl Tree {
         Section::Tree.append(&mut stored, |out| {
             out.extend(self.id.0.to_le_bytes());
             put_version(out, self.version);
-            put_number(out, self.next_page);
+            put_varint(out, self.next_page);
             for top in Order::all_of(self.of_type).iter().map(|order| self.top(*order)) {
                 out.push(top.height);
                 put_bytes(out, &top.packed[MARKER.len()..]);
@@ -88,16 +90,18 @@ impl Tree {
         let of_type = type_of_root(stored).ok_or(DecodeError::Field)?;
         let section = |section: Section| section.find_in(sections).ok_or(DecodeError::Truncated);
         let (reader, mut nodes) = (&mut section(Section::Tree)?, Nodes::default());
-        let id = TreeId(u128::from_le_bytes(reader.array()?));
-        let (version, next_page) = (read_version(reader)?, read_number(reader)?);
+        let id = TreeId(reader.u128()?);
+        let (version, next_page) = (read_version(reader)?, reader.varint::<u64>()?);
         for order in Order::all_of(of_type) {
-            let (height, packed) = (reader.u8()?, [&MARKER, read_bytes(reader)?].concat());
+            let (height, packed) = (reader.u8()?, [&MARKER, reader.bytes()?].concat());
             nodes.insert(order.top(), Node { version, height, packed }.checked()?);
         }
         // The next write would drop what this build does not know.
         let is_known =
             |tag| [Section::Receipts, Section::Tree, Section::RedoLog].iter().any(|known| *known as u8 == tag);
-        if next_page < FIRST_PAGE || !reader.rest.is_empty() || !Section::all_in(sections).all(|(tag, _)| is_known(tag))
+        if next_page < FIRST_PAGE
+            || !reader.rest().is_empty()
+            || !Section::all_in(sections).all(|(tag, _)| is_known(tag))
         {
             return Err(DecodeError::Field);
         }
@@ -148,7 +152,7 @@ pub(super) fn encode_page(of_type: CollectionType, node: &Node) -> Vec<u8> {
 fn split_page(stored: &[u8]) -> Result<(TreeVersion, Reader<'_>), DecodeError> {
     let is_page = stored.starts_with(&MARKER) && stored.get(TYPE_AT) == Some(&PAGE_TYPE);
     let is_known = is_page && stored.get(FLAGS_AT).is_some_and(|flags| flags & !INTERNAL_FLAGS == 0);
-    let mut reader = Reader { rest: stored.get(BODY_AT..).filter(|_| is_known).ok_or(DecodeError::Field)? };
+    let mut reader = Reader::new(stored.get(BODY_AT..).filter(|_| is_known).ok_or(DecodeError::Field)?);
     read_type(&mut reader)?;
     Ok((read_version(&mut reader)?, reader))
 }
@@ -167,51 +171,17 @@ pub fn describe_page(stored: &[u8]) -> Option<(TreeVersion, u8, usize)> {
 
 pub(super) fn decode_page(stored: &[u8]) -> Result<Node, DecodeError> {
     let (version, mut reader) = split_page(stored)?;
-    Node { version, height: reader.u8()?, packed: [&MARKER, reader.rest].concat() }.checked()
+    Node { version, height: reader.u8()?, packed: [&MARKER, reader.rest()].concat() }.checked()
 }
 
 pub(super) fn put_version(out: &mut Vec<u8>, version: TreeVersion) {
-    put_number(out, (version >> 32) as u64);
+    put_varint(out, (version >> 32) as u64);
     out.extend_from_slice(&(version as u32).to_le_bytes());
 }
 
 pub(super) fn read_version(reader: &mut Reader<'_>) -> Result<TreeVersion, DecodeError> {
-    let commits = Some(read_number(reader)?).filter(|commits| *commits < 1 << 63).ok_or(DecodeError::Field)?;
+    let commits = Some(reader.varint::<u64>()?).filter(|commits| *commits < 1 << 63).ok_or(DecodeError::Field)?;
     Ok(TreeVersion::from(commits) << 32 | TreeVersion::from(reader.u32()?))
-}
-
-pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_number(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
-
-pub(super) fn read_number(reader: &mut Reader<'_>) -> Result<u64, DecodeError> {
-    let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = reader.u8()?;
-        number |= u64::from(byte & 0x7F) << shift;
-        if byte < 0x80 {
-            return Ok(number);
-        }
-    }
-    Err(DecodeError::Field)
-}
-
-pub(super) fn read_usize(reader: &mut Reader<'_>) -> Result<usize, DecodeError> {
-    read_number(reader)?.try_into().map_err(|_| DecodeError::Field)
-}
-
-pub(super) fn read_bytes<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], DecodeError> {
-    let bytes = read_usize(reader)?;
-    reader.take(bytes)
 }
 
 pub(super) fn read_type(reader: &mut Reader<'_>) -> Result<CollectionType, DecodeError> {

@@ -3,9 +3,9 @@
 
 use std::collections::VecDeque;
 
+use annulus_base::random;
 use annulus_object::KeyMap;
 
-use crate::commands::call::split_mix;
 use crate::commands::paged::{Obstacle, OpenTree};
 
 /// A tree that was not used for this long is closed.
@@ -54,7 +54,7 @@ impl TreeCache {
 
     /// A random number for the id or the versions of a tree.
     pub(super) fn next_random(&mut self) -> u64 {
-        self.random = split_mix(self.random.wrapping_add(1));
+        self.random = random::mix(self.random.wrapping_add(1));
         self.random
     }
 

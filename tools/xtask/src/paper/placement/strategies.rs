@@ -11,6 +11,7 @@
 //!
 //! Invariant: the same seed gives the same figures.
 
+use annulus_base::random::SplitMix64;
 use serde::{Deserialize, Serialize};
 
 use super::COPIES;
@@ -76,7 +77,7 @@ impl Strategy {
 
     pub(super) fn layout(self, nodes: u64, tokens: u64, seed: u64) -> Layout {
         assert!(nodes >= u64::from(COPIES), "every replica has its own node");
-        let random = &mut Random(seed);
+        let random = &mut SplitMix64::new(seed);
         match self {
             Strategy::RandomTokens => by_token(nodes, tokens, random),
             Strategy::TokensAndPartitions => by_partition(nodes, tokens, random),
@@ -109,14 +110,14 @@ pub fn efficiency(strategy: Strategy, nodes: u64, tokens: u64, seeds: std::ops::
 }
 
 /// Tokens at random, by place: (place, node).
-fn draw_tokens(nodes: u64, tokens: u64, random: &mut Random) -> Vec<(u64, usize)> {
+fn draw_tokens(nodes: u64, tokens: u64, random: &mut SplitMix64) -> Vec<(u64, usize)> {
     let mut ring: Vec<(u64, usize)> =
-        (0..nodes * tokens).map(|token| (random.next(), (token % nodes) as usize)).collect();
+        (0..nodes * tokens).map(|token| (random.bits(), (token % nodes) as usize)).collect();
     ring.sort_unstable();
     ring
 }
 
-fn by_token(nodes: u64, tokens: u64, random: &mut Random) -> Layout {
+fn by_token(nodes: u64, tokens: u64, random: &mut SplitMix64) -> Layout {
     let ring = draw_tokens(nodes, tokens, random);
     let before = |at: usize| ring[(at + ring.len() - 1) % ring.len()].0;
     // A range ends at its token; the first one wraps around.
@@ -124,7 +125,7 @@ fn by_token(nodes: u64, tokens: u64, random: &mut Random) -> Layout {
     walk(&ring, &ranges, nodes)
 }
 
-fn by_partition(nodes: u64, tokens: u64, random: &mut Random) -> Layout {
+fn by_partition(nodes: u64, tokens: u64, random: &mut SplitMix64) -> Layout {
     let ring = draw_tokens(nodes, tokens, random);
     let partitions = PARTITIONS_PER_TOKEN * nodes * tokens;
     let end = |partition: u64| (u128::from(partition) * (1 << 64) / u128::from(partitions)) as u64;
@@ -136,10 +137,10 @@ fn by_partition(nodes: u64, tokens: u64, random: &mut Random) -> Layout {
     walk(&ring, &ranges, nodes)
 }
 
-fn by_equal_tokens(nodes: u64, tokens: u64, random: &mut Random) -> Layout {
+fn by_equal_tokens(nodes: u64, tokens: u64, random: &mut SplitMix64) -> Layout {
     let mut owners: Vec<usize> = (0..nodes * tokens).map(|token| (token % nodes) as usize).collect();
     for last in (1..owners.len()).rev() {
-        owners.swap(last, (random.next() % (last as u64 + 1)) as usize);
+        owners.swap(last, (random.bits() % (last as u64 + 1)) as usize);
     }
     let partitions = owners.len() as u128;
     let end = |at: u128| ((at % partitions) * (1 << 64) / partitions) as u64;
@@ -163,19 +164,6 @@ fn walk(ring: &[(u64, usize)], ranges: &[(usize, Range)], nodes: u64) -> Layout 
     };
     let tokens = ring.iter().map(|(position, node)| (share(*position), *node)).collect();
     Layout { nodes, tokens, partitions: ranges.iter().map(partition).collect() }
-}
-
-/// Splitmix64: enough for drawing tokens.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ z >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ z >> 31
-    }
 }
 
 #[cfg(test)]
