@@ -16,6 +16,7 @@
 //! | [`commands`] | command handlers; one row per command, one file per family |
 //! | [`node`] | per-node state: identity, cluster view, metrics, logging, snapshots |
 //! | [`peers`] | frames and links to the cores of other nodes; messages are opaque to it |
+//! | `client` | the client's side of RESP: pipelines and replies |
 //! | [`config`], [`limits`] | the typed configuration, and all fixed limits |
 //!
 //! Separate crates hold the storage engine (`annulus_engine`), the replication protocol (`annulus_cluster`), the
@@ -24,6 +25,7 @@
 
 mod backup;
 pub mod boot;
+mod client;
 pub mod command_line;
 pub mod commands;
 mod compat;

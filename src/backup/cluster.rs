@@ -4,37 +4,17 @@ use std::sync::Arc;
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::placement::route::Routes;
-use annulus_net::resp::writer;
 use annulus_object::Database;
 
 use super::BackupError;
+use crate::client::{Pipeline, Reply};
 use crate::commands::backup::wire::Dump;
 use crate::node::view::cluster_view::ClusterView;
-
-/// Encoded commands that change no data, so they may be repeated.
-#[derive(Debug, Default)]
-pub(crate) struct Pipeline {
-    pub(crate) bytes: Vec<u8>,
-    pub(crate) commands: usize,
-}
-
-impl Pipeline {
-    /// Adds a command, and returns the position of its reply.
-    pub(super) fn push(&mut self, words: &[&[u8]]) -> usize {
-        writer::array_header(&mut self.bytes, words.len());
-        words.iter().for_each(|word| writer::bulk(&mut self.bytes, word));
-        self.commands += 1;
-        self.commands - 1
-    }
-}
-
-/// A string, a null, or the text of an error.
-pub(crate) type Reply = Result<Option<Vec<u8>>, String>;
 
 pub(crate) trait Cluster {
     fn view(&self) -> Arc<ClusterView>;
 
-    /// Sends a pipeline, and returns all its replies.
+    /// Sends a pipeline, and returns all its replies. The commands change no data, so they may be repeated.
     fn ask(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError>;
 
     /// Waits until the rate allows so many more bytes.
@@ -85,8 +65,8 @@ impl KeyReads {
         if self.database.replace(database.number()) != Some(database.number()) {
             self.pipeline.push(&[b"SELECT", database.number().to_string().as_bytes()]);
         }
-        let position = self.pipeline.push(&[&[&b"DYN.BACKUP"[..], b"DUMP", key], selection.as_slice()].concat());
-        self.dumps.push((position, name.to_vec()));
+        self.dumps.push((self.pipeline.len(), name.to_vec()));
+        self.pipeline.push(&[&[&b"DYN.BACKUP"[..], b"DUMP", key], selection.as_slice()].concat());
     }
 
     /// Returns each key's content, and the bytes of all.
@@ -94,14 +74,15 @@ impl KeyReads {
         let (mut dumps, mut bytes, mut names) = (Vec::new(), 0, self.dumps.iter().peekable());
         for (position, reply) in cluster.ask(&self.pipeline)?.into_iter().enumerate() {
             match (reply, names.next_if(|(at, _)| *at == position)) {
-                (Err(why), Some((_, name))) => return Err(key_error(name, &why)),
-                (Err(why), None) => return Err(BackupError::Read(why)),
-                (Ok(reply), Some(_)) => {
-                    bytes += reply.as_ref().map_or(0, Vec::len);
-                    dumps
-                        .push(reply.map(|it| Dump::decode(&it).ok_or_else(BackupError::unexpected_reply)).transpose()?);
+                (Reply::Error(why), Some((_, name))) => return Err(key_error(name, &why)),
+                (Reply::Error(why), None) => return Err(BackupError::Read(why)),
+                (Reply::Null, Some(_)) => dumps.push(None),
+                (reply, Some(_)) => {
+                    let reply = reply.into_bytes().ok_or_else(BackupError::unexpected_reply)?;
+                    bytes += reply.len();
+                    dumps.push(Some(Dump::decode(&reply).ok_or_else(BackupError::unexpected_reply)?));
                 }
-                (Ok(_), None) => {}
+                (_, None) => {}
             }
         }
         Ok((dumps, bytes))

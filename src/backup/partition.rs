@@ -11,11 +11,12 @@ use std::collections::BTreeMap;
 use annulus_cluster::base::ids::NodeId;
 
 use super::BackupError;
-use super::cluster::{self, Cluster, KeyReads, Pipeline};
+use super::cluster::{self, Cluster, KeyReads};
 use super::collection::{self, CopiedKey};
 use super::layer::{EntryId, Index, Layer, LayerWriter, UNCERTAIN};
 use super::manifest::PartitionBackup;
 use super::store::Store;
+use crate::client::{Pipeline, Reply};
 use crate::commands::backup::wire::{self, Input};
 
 /// Each run reads the indexes of all layers. With more, the next layer takes the place of all above the base.
@@ -114,10 +115,12 @@ impl<'a> PartitionCopy<'a> {
     }
 
     fn ask_replica(&mut self, subcommand: &[u8], replica: NodeId, argument: &[u8]) -> Result<Vec<u8>, BackupError> {
-        let (mut pipeline, node, partition) =
-            (Pipeline::default(), replica.raw().to_string(), self.partition.to_string());
-        pipeline.push(&[b"DYN.BACKUP", subcommand, node.as_bytes(), partition.as_bytes(), argument]);
-        self.cluster.ask(&pipeline)?.remove(0).map_err(BackupError::Read)?.ok_or_else(BackupError::unexpected_reply)
+        let (node, partition) = (replica.raw().to_string(), self.partition.to_string());
+        let pipeline = Pipeline::of(&[b"DYN.BACKUP", subcommand, node.as_bytes(), partition.as_bytes(), argument]);
+        match self.cluster.ask(&pipeline)?.remove(0) {
+            Reply::Error(why) => Err(BackupError::Read(why)),
+            reply => reply.into_bytes().ok_or_else(BackupError::unexpected_reply),
+        }
     }
 
     fn list(&mut self) -> Result<BTreeMap<EntryId, Listed>, BackupError> {

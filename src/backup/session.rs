@@ -1,20 +1,21 @@
 //! A backup thread's connection to a core of its own node, over a socket pair.
 
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufReader};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use super::cluster::{Cluster, Pipeline, Reply};
+use super::cluster::Cluster;
 use super::manifest::RunId;
 use super::{BackupError, run, unix_ms};
+use crate::client::{Pipeline, Reply};
 use crate::node::view::cluster_view::ClusterView;
 use crate::node::{Node, Phase};
 use crate::peers::core_inbox::CoreEvent;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// A pipeline that meets one of these errors is sent again after each of the pauses, in milliseconds.
-const PASSING_ERRORS: [&str; 4] = ["BUSY", "NOQUORUM", "INDOUBT", "OOM"];
+const TRANSIENT_ERRORS: [&str; 4] = ["BUSY", "NOQUORUM", "INDOUBT", "OOM"];
 const PAUSES_MS: [u64; 3] = [10, 100, 500];
 const PARTITION_PAUSE: Duration = Duration::from_secs(1);
 /// Time in which nothing was read is saved up to this much.
@@ -30,26 +31,8 @@ pub(super) struct Session<'a> {
     socket: Option<BufReader<UnixStream>>,
 }
 
-fn read_reply(input: &mut impl BufRead) -> io::Result<Reply> {
-    let mut line = Vec::new();
-    input.read_until(b'\n', &mut line)?;
-    let line = String::from_utf8_lossy(line.strip_suffix(b"\r\n").ok_or(io::ErrorKind::UnexpectedEof)?);
-    Ok(match line.split_at_checked(1) {
-        Some(("-", text)) => Err(text.to_owned()),
-        Some(("+", _) | ("$", "-1")) => Ok(None),
-        Some(("$", length)) => {
-            let mut bytes = vec![0; length.parse().map_err(io::Error::other)?];
-            input.read_exact(&mut bytes)?;
-            input.read_exact(&mut [0; 2])?;
-            Ok(Some(bytes))
-        }
-        _ => return Err(io::ErrorKind::InvalidData.into()),
-    })
-}
-
-/// Parses the replies to a pipeline.
-pub(crate) fn read_replies(input: &mut impl BufRead, pipeline: &Pipeline) -> io::Result<Vec<Reply>> {
-    (0..pipeline.commands).map(|_| read_reply(input)).collect()
+fn is_transient(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if TRANSIENT_ERRORS.iter().any(|word| text.starts_with(word)))
 }
 
 impl<'a> Session<'a> {
@@ -74,8 +57,7 @@ impl<'a> Session<'a> {
         }
         let mut exchange = || -> io::Result<_> {
             let mut socket = self.socket.take().map_or_else(|| self.connect(), Ok)?;
-            socket.get_mut().write_all(&pipeline.bytes)?;
-            let replies = read_replies(&mut socket, pipeline)?;
+            let replies = pipeline.exchange(&mut socket)?;
             self.socket = Some(socket);
             Ok(replies)
         };
@@ -90,11 +72,9 @@ impl Cluster for Session<'_> {
     }
 
     fn ask(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError> {
-        let passes =
-            |reply: &Reply| reply.as_ref().is_err_and(|it| PASSING_ERRORS.iter().any(|word| it.starts_with(word)));
         for pause_ms in PAUSES_MS {
             match self.exchange(pipeline)? {
-                replies if replies.iter().any(passes) => std::thread::sleep(Duration::from_millis(pause_ms)),
+                replies if replies.iter().any(is_transient) => std::thread::sleep(Duration::from_millis(pause_ms)),
                 replies => return Ok(replies),
             }
         }

@@ -5,7 +5,7 @@
 use std::io;
 use std::sync::Arc;
 
-use annulus_net::resp::{reader, writer};
+use annulus_net::resp::reader;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
@@ -15,6 +15,7 @@ use super::query::{CommandReply, Query};
 use super::response::HttpError;
 use super::server::HttpConnection;
 use super::value::Value;
+use crate::client::Pipeline;
 use crate::node::Node;
 use crate::peers::core_inbox::CoreEvent;
 
@@ -80,11 +81,8 @@ impl ConsoleSession {
 
     async fn ask(&mut self, arguments: &[&[u8]]) -> io::Result<CommandReply> {
         let mut bytes = Vec::with_capacity(READ_BYTES);
-        writer::array_header(&mut bytes, arguments.len());
-        arguments.iter().for_each(|argument| writer::bulk(&mut bytes, argument));
         let exchange = async {
-            self.socket.write_all(&bytes).await?;
-            bytes.clear();
+            self.socket.write_all(Pipeline::of(arguments).bytes()).await?;
             while reader::reply_end(&bytes, REPLY_BYTES_MAX).map_err(io::Error::other)?.is_none() {
                 if self.socket.read_buf(&mut bytes).await? == 0 {
                     return Err(io::Error::other("it closed the session"));

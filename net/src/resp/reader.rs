@@ -1,7 +1,9 @@
-//! A minimal reply parser, with which a core merges other cores' replies: it finds a reply's end, integer value or
-//! elements. It parses only the output of [`super::writer`], so streamed replies of unknown length are malformed.
+//! A minimal reply parser, for clients and for a core that merges other cores' replies: it finds a reply's end, integer
+//! value or elements. RESP3's streamed replies of unknown length count as malformed.
 //!
 //! Invariant: no recursion; work and memory are bounded by the input size.
+
+use std::io::{self, BufRead, ErrorKind};
 
 use super::number::decimal;
 
@@ -10,6 +12,8 @@ mod tests;
 
 /// Maximum nesting depth of aggregates.
 pub const NESTING_MAX: usize = 32;
+/// How much of a stream's buffer [`read_reply`] examines first.
+const FIRST_PIECE_BYTES: usize = 256;
 
 /// The reason why the input is not a valid reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -36,35 +40,84 @@ pub enum ReplyError {
 /// reply that announces more than `limit` bytes is rejected at once. Each call rescans from the start, so it suits
 /// replies that arrive in few pieces.
 pub fn reply_end(bytes: &[u8], limit: usize) -> Result<Option<usize>, ReplyError> {
-    // Remaining elements of each enclosing aggregate; level 0 is the reply itself.
-    let mut missing = [0usize; NESTING_MAX + 1];
-    missing[0] = 1;
-    let mut level = 0;
-    let mut at = 0;
+    Scanner::new().resume(bytes, limit)
+}
+
+/// Reads the bytes of one reply from a blocking stream, and consumes nothing after them. Each element is scanned once.
+///
+/// A [`ReplyError`] is wrapped in an error of kind `InvalidData`. It also results when `line_limit` bytes of a line have
+/// arrived without its end. After any error, the stream is no longer at the start of a reply.
+pub fn read_reply(input: &mut impl BufRead, limit: usize, line_limit: usize) -> io::Result<Vec<u8>> {
+    let invalid = |error| io::Error::new(ErrorKind::InvalidData, error);
+    let mut scanner = Scanner::new();
+    let mut reply = Vec::new();
     loop {
-        let Some(element) = element(bytes, at, limit)? else {
-            return Ok(None);
+        let piece = match input.fill_buf() {
+            Ok([]) => return Err(io::Error::new(ErrorKind::UnexpectedEof, "it closed the connection")),
+            Ok(piece) => piece,
+            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            Err(error) => return Err(error),
         };
-        at = element.next;
-        if at > limit {
-            return Err(ReplyError::TooLarge { limit });
+        // The buffer may hold many short replies. Doubling avoids copying all of them for each.
+        let before = reply.len();
+        reply.extend_from_slice(&piece[..piece.len().min(before.max(FIRST_PIECE_BYTES))]);
+        if let Some(end) = scanner.resume(&reply, limit).map_err(invalid)? {
+            input.consume(end - before);
+            reply.truncate(end);
+            return Ok(reply);
         }
-        if !element.is_attribute {
-            missing[level] -= 1;
+        input.consume(reply.len() - before);
+        if reply[scanner.at..].get(..line_limit).is_some_and(|line| !line.contains(&b'\r')) {
+            return Err(invalid(ReplyError::Malformed { at: scanner.at }));
         }
-        if element.children > 0 {
-            // An element is at least its type byte and CR LF.
-            if element.children > (limit - at) / 3 {
+    }
+}
+
+/// The state of a search for the end of one reply.
+struct Scanner {
+    /// Remaining elements of each enclosing aggregate; level 0 is the reply itself.
+    missing: [usize; NESTING_MAX + 1],
+    level: usize,
+    /// The offset of the first incomplete element.
+    at: usize,
+}
+
+impl Scanner {
+    #[inline(always)]
+    fn new() -> Self {
+        let mut scanner = Self { missing: [0; NESTING_MAX + 1], level: 0, at: 0 };
+        scanner.missing[0] = 1;
+        scanner
+    }
+
+    /// `bytes` begins with the bytes of the last call.
+    #[inline(always)]
+    fn resume(&mut self, bytes: &[u8], limit: usize) -> Result<Option<usize>, ReplyError> {
+        loop {
+            let Some(element) = element(bytes, self.at, limit)? else {
+                return Ok(None);
+            };
+            self.at = element.next;
+            if self.at > limit {
                 return Err(ReplyError::TooLarge { limit });
             }
-            level += 1;
-            *missing.get_mut(level).ok_or(ReplyError::TooDeep)? = element.children;
-        }
-        while missing[level] == 0 {
-            if level == 0 {
-                return Ok(Some(at));
+            if !element.is_attribute {
+                self.missing[self.level] -= 1;
             }
-            level -= 1;
+            if element.children > 0 {
+                // An element is at least its type byte and CR LF.
+                if element.children > (limit - self.at) / 3 {
+                    return Err(ReplyError::TooLarge { limit });
+                }
+                self.level += 1;
+                *self.missing.get_mut(self.level).ok_or(ReplyError::TooDeep)? = element.children;
+            }
+            while self.missing[self.level] == 0 {
+                if self.level == 0 {
+                    return Ok(Some(self.at));
+                }
+                self.level -= 1;
+            }
         }
     }
 }

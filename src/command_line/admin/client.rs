@@ -2,15 +2,16 @@
 //!
 //! Invariant: a command is sent only when the reply to the one before has been read.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-use annulus_net::resp::{reader, writer};
+use annulus_net::resp::reader;
 use annulus_net::tls::{Connector, Stream};
 
 use super::AdminError;
 use super::value::Value;
+use crate::client::Pipeline;
 
 /// How long connecting may take, for each address of the host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,73 +29,62 @@ const REPLY_BYTES_MAX: usize = 64 << 20;
 /// A connection.
 pub(crate) struct Client {
     endpoint: String,
-    stream: Stream,
+    stream: BufReader<Stream>,
     timeout: Duration,
-    received: Vec<u8>,
 }
 
 impl Client {
     /// Connects to `HOST:PORT`, by whichever of the host's addresses answers. `timeout` applies to reads and writes.
     pub fn connect(endpoint: &str, tls: Option<&Connector>, timeout: Duration) -> Result<Self, AdminError> {
-        let stream = open_stream(endpoint, tls, timeout)?;
-        Ok(Self { endpoint: endpoint.to_owned(), stream, timeout, received: Vec::new() })
+        let stream = BufReader::with_capacity(64 << 10, open_stream(endpoint, tls, timeout)?);
+        Ok(Self { endpoint: endpoint.to_owned(), stream, timeout })
     }
 
     /// Switches to the long timeout.
     pub fn be_patient(&mut self) -> Result<(), AdminError> {
         self.timeout = LONG_TIMEOUT;
-        self.stream.socket().set_read_timeout(Some(self.timeout)).map_err(|error| self.broken(error))
+        self.set_read_timeout(self.timeout)
     }
 
     /// Sends a command and returns its reply. An error reply becomes an `Err`.
     pub fn ask(&mut self, arguments: &[&[u8]]) -> Result<Value, AdminError> {
         self.send(arguments)?;
-        let reply = self.read_reply(None)?;
-        Self::judge(&reply)
+        self.read_reply()
     }
 
     /// Like `ask`, but calls `watch` every few seconds until the reply comes.
     pub fn ask_and_watch(&mut self, arguments: &[&[u8]], watch: &mut dyn FnMut()) -> Result<Value, AdminError> {
         self.send(arguments)?;
-        self.stream.socket().set_read_timeout(Some(WATCH_EVERY)).map_err(|error| self.broken(error))?;
-        let reply = self.read_reply(Some(watch))?;
-        Self::judge(&reply)
+        self.set_read_timeout(WATCH_EVERY)?;
+        let began = Instant::now();
+        while let Err(error) = self.stream.fill_buf() {
+            match error.kind() {
+                ErrorKind::Interrupted => {}
+                ErrorKind::WouldBlock if began.elapsed() < self.timeout => watch(),
+                _ => return Err(self.broken(error)),
+            }
+        }
+        self.set_read_timeout(self.timeout)?;
+        self.read_reply()
+    }
+
+    fn set_read_timeout(&self, timeout: Duration) -> Result<(), AdminError> {
+        self.stream.get_ref().socket().set_read_timeout(Some(timeout)).map_err(|error| self.broken(error))
     }
 
     fn send(&mut self, arguments: &[&[u8]]) -> Result<(), AdminError> {
-        let mut command = Vec::new();
-        writer::array_header(&mut command, arguments.len());
-        arguments.iter().for_each(|argument| writer::bulk(&mut command, argument));
-        self.stream.write_all(&command).map_err(|error| self.broken(error))
+        self.stream.get_mut().write_all(Pipeline::of(arguments).bytes()).map_err(|error| self.broken(error))
     }
 
-    fn judge(reply: &[u8]) -> Result<Value, AdminError> {
-        match reader::read_error(reply) {
+    fn read_reply(&mut self) -> Result<Value, AdminError> {
+        let reply = reader::read_reply(&mut self.stream, REPLY_BYTES_MAX, usize::MAX);
+        let reply = reply.map_err(|error| match error.downcast() {
+            Ok(error) => AdminError::Protocol { endpoint: self.endpoint.clone(), error },
+            Err(error) => self.broken(error),
+        })?;
+        match reader::read_error(&reply) {
             Some(text) => Err(AdminError::of_reply(String::from_utf8_lossy(text).into_owned())),
-            None => Ok(Value::read(reply)),
-        }
-    }
-
-    fn read_reply(&mut self, mut watch: Option<&mut dyn FnMut()>) -> Result<Vec<u8>, AdminError> {
-        let (mut bytes, began) = (vec![0; 64 << 10], Instant::now());
-        loop {
-            let end = reader::reply_end(&self.received, REPLY_BYTES_MAX);
-            let end = end.map_err(|error| AdminError::Protocol { endpoint: self.endpoint.clone(), error })?;
-            if let Some(end) = end {
-                return Ok(self.received.drain(..end).collect());
-            }
-            match self.stream.read(&mut bytes) {
-                Ok(0) => return Err(self.broken(io::Error::other("it closed the connection"))),
-                Ok(count) => self.received.extend_from_slice(&bytes[..count]),
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock && began.elapsed() < self.timeout => {
-                    match &mut watch {
-                        Some(watch) => watch(),
-                        None => return Err(self.broken(error)),
-                    }
-                }
-                Err(error) => return Err(self.broken(error)),
-            }
+            None => Ok(Value::read(&reply)),
         }
     }
 

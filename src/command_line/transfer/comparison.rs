@@ -7,9 +7,10 @@ use std::ops::Range;
 
 use annulus_rdb::Value;
 
-use super::connection::{Connection, Pipeline, Reply};
+use super::connection::Connection;
 use super::loader::{self, BATCH_BYTES, Record};
 use super::{TransferError, now_ms};
+use crate::client::{Pipeline, Reply};
 
 const PIPELINE_COMMANDS_MAX: usize = 1024;
 /// The target may have dropped a key that expires within this time, because clocks differ.

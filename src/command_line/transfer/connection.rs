@@ -1,149 +1,31 @@
-//! A pipelining RESP2 connection that repeats commands after passing failures, and connects again.
+//! A pipelining RESP2 connection that repeats commands after transient failures, and connects again.
 //!
 //! Invariant: all replies to a pipeline are read before the next is sent, or the socket is dropped.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufReader};
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use annulus_net::resp::writer;
 use annulus_net::tls::{Connector, Stream};
 
 use super::{CommonFlags, TransferError};
+use crate::client::{Pipeline, Reply};
 use crate::command_line::admin::{self, AdminError};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Failures that may pass are retried for so long.
+/// Transient failures are retried for so long.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(300);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
-const PASSING_ERRORS: [&str; 8] =
+const TRANSIENT_ERRORS: [&str; 8] =
     ["INDOUBT", "NOQUORUM", "BUSY", "LOADING", "TRYAGAIN", "CLUSTERDOWN", "MASTERDOWN", "NOMASTERLINK"];
-const LINE_BYTES_MAX: u64 = 64 << 10;
-/// The reply to COMMAND has ten levels.
-const NESTING_MAX: usize = 16;
-
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Reply {
-    Error(String),
-    Integer(i64),
-    /// A simple or a bulk string.
-    Bytes(Vec<u8>),
-    Null,
-    Array(Vec<Reply>),
-}
 
 impl Reply {
     /// The text of an error after which the same command may succeed.
-    pub(super) fn passing_error(&self) -> Option<&str> {
+    pub(super) fn transient_error(&self) -> Option<&str> {
         let Self::Error(text) = self else { return None };
         let word = text.split(' ').next().unwrap_or_default();
-        (PASSING_ERRORS.contains(&word) || text.starts_with("OOM too many large")).then_some(text)
-    }
-
-    pub(super) fn into_bytes(self) -> Option<Vec<u8>> {
-        if let Self::Bytes(bytes) = self { Some(bytes) } else { None }
-    }
-
-    /// The strings of an array.
-    pub(super) fn into_strings(self) -> Option<Vec<Vec<u8>>> {
-        let Self::Array(items) = self else { return None };
-        items.into_iter().map(Self::into_bytes).collect()
-    }
-
-    /// A field of a map, which RESP2 sends as an array.
-    pub(super) fn field(&self, name: &str) -> Option<&Self> {
-        let Self::Array(items) = self else { return None };
-        let is_named = |pair: &&[Self; 2]| matches!(&pair[0], Self::Bytes(found) if found == name.as_bytes());
-        items.as_chunks().0.iter().find(is_named).map(|[_, value]| value)
-    }
-
-    /// The words with which an error names a reply that was not expected.
-    pub(super) fn describe(&self) -> &str {
-        if let Self::Error(text) = self { text } else { "the reply has an unexpected form" }
-    }
-
-    pub(super) fn read(input: &mut impl BufRead) -> io::Result<Self> {
-        Self::read_nested(input, 0)
-    }
-
-    fn read_nested(input: &mut impl BufRead, depth: usize) -> io::Result<Self> {
-        let malformed = || io::Error::new(io::ErrorKind::InvalidData, "its reply is not RESP");
-        let closed = || io::Error::other("it closed the connection");
-        let mut line = Vec::new();
-        input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
-        let (kind, text) = line.strip_suffix(b"\r\n").ok_or_else(closed)?.split_first().ok_or_else(malformed)?;
-        let number = str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok());
-        Ok(match (kind, number) {
-            (b'+', _) => Self::Bytes(text.to_vec()),
-            (b'-', _) => Self::Error(String::from_utf8_lossy(text).into_owned()),
-            (b':', Some(number)) => Self::Integer(number),
-            (b'$' | b'*', Some(-1)) => Self::Null,
-            (b'$', Some(length @ 0..)) => {
-                let mut bytes = Vec::new();
-                input.by_ref().take(length.unsigned_abs()).read_to_end(&mut bytes)?;
-                input.read_exact(&mut [0; 2]).map_err(|_| closed())?;
-                Self::Bytes(bytes)
-            }
-            (b'*', Some(count @ 0..)) if depth < NESTING_MAX => {
-                Self::Array((0..count).map(|_| Self::read_nested(input, depth + 1)).collect::<io::Result<_>>()?)
-            }
-            _ => return Err(malformed()),
-        })
-    }
-}
-
-/// Encoded commands.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Pipeline {
-    bytes: Vec<u8>,
-    ends: Vec<usize>,
-}
-
-impl Pipeline {
-    pub(super) fn of(words: &[&[u8]]) -> Self {
-        let mut pipeline = Self::default();
-        pipeline.push(words);
-        pipeline
-    }
-
-    pub(super) fn push(&mut self, words: &[&[u8]]) {
-        writer::array_header(&mut self.bytes, words.len());
-        words.iter().for_each(|word| writer::bulk(&mut self.bytes, word));
-        self.ends.push(self.bytes.len());
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.ends.len()
-    }
-
-    pub(super) fn size(&self) -> usize {
-        self.bytes.len()
-    }
-
-    pub(super) fn bytes(&self) -> &[u8] {
-        &self.bytes
-    }
-
-    fn command(&self, index: usize) -> &[u8] {
-        &self.bytes[index.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[index]]
-    }
-
-    /// The first argument of a command, which is its key.
-    pub(super) fn key(&self, index: usize) -> Vec<u8> {
-        match Reply::read(&mut self.command(index)) {
-            Ok(Reply::Array(mut words)) if words.len() > 1 => words.swap_remove(1).into_bytes().unwrap_or_default(),
-            _ => Vec::new(),
-        }
-    }
-
-    fn only(&self, indices: &[usize]) -> Self {
-        let mut part = Self::default();
-        for index in indices {
-            part.bytes.extend_from_slice(self.command(*index));
-            part.ends.push(part.bytes.len());
-        }
-        part
+        (TRANSIENT_ERRORS.contains(&word) || text.starts_with("OOM too many large")).then_some(text)
     }
 }
 
@@ -247,7 +129,7 @@ impl Connection {
     fn connect(&self) -> Result<Socket, AdminError> {
         let stream = admin::open_stream(&self.endpoint, self.login.connector.as_ref(), REPLY_TIMEOUT)?;
         let mut socket = Socket { stream: BufReader::with_capacity(64 << 10, stream), database: 0 };
-        match socket.exchange(&self.login.greeting).map_err(|error| self.broken(error))?.remove(0) {
+        match self.login.greeting.exchange(&mut socket.stream).map_err(|error| self.broken(error))?.remove(0) {
             // A server without AUTH quotes the password.
             Reply::Error(text) if !text.starts_with("NOPERM") => {
                 Err(AdminError::of_reply(text.split(", with args").next().unwrap_or_default().to_owned()))
@@ -267,13 +149,15 @@ impl Connection {
         if socket.database != database {
             // It has a round trip of its own: after a refusal, no command may run in the wrong database.
             let select = Pipeline::of(&[b"SELECT", database.to_string().as_bytes()]);
-            if let Reply::Error(text) = socket.exchange(&select).map_err(|error| self.broken(error))?.remove(0) {
+            if let Reply::Error(text) =
+                select.exchange(&mut socket.stream).map_err(|error| self.broken(error))?.remove(0)
+            {
                 self.socket = Some(socket);
                 return Ok((0..pipeline.len()).map(|_| Reply::Error(text.clone())).collect());
             }
             socket.database = database;
         }
-        let replies = socket.exchange(pipeline).map_err(|error| {
+        let replies = pipeline.exchange(&mut socket.stream).map_err(|error| {
             // A reset discards the unsent commands, which could otherwise arrive after later ones.
             let _ = rustix::net::sockopt::set_socket_linger(socket.stream.get_ref().socket(), Some(Duration::ZERO));
             self.doubts += 1;
@@ -289,9 +173,9 @@ impl Connection {
     pub(super) fn send(&mut self, database: u64, pipeline: &Pipeline) -> Result<Vec<Reply>, TransferError> {
         let mut backoff = Backoff::new();
         let mut replies = self.send_connected(database, pipeline, &mut backoff)?;
-        while let Some(failure) = replies.iter().find_map(Reply::passing_error) {
+        while let Some(failure) = replies.iter().find_map(Reply::transient_error) {
             backoff.wait(failure)?;
-            let failed: Vec<usize> = (0..replies.len()).filter(|at| replies[*at].passing_error().is_some()).collect();
+            let failed: Vec<usize> = (0..replies.len()).filter(|at| replies[*at].transient_error().is_some()).collect();
             let repeated = self.send_connected(database, &pipeline.only(&failed), &mut backoff)?;
             failed.into_iter().zip(repeated).for_each(|(at, reply)| replies[at] = reply);
         }
@@ -367,12 +251,5 @@ impl Connection {
             Reply::Integer(count) => Ok(count.unsigned_abs()),
             other => Err(TransferError::Failed(format!("DBSIZE of database {database}: {}", other.describe()))),
         }
-    }
-}
-
-impl Socket {
-    fn exchange(&mut self, pipeline: &Pipeline) -> io::Result<Vec<Reply>> {
-        self.stream.get_mut().write_all(&pipeline.bytes)?;
-        (0..pipeline.len()).map(|_| Reply::read(&mut self.stream)).collect()
     }
 }

@@ -14,9 +14,10 @@ use std::time::Instant;
 use annulus_rdb::{Value, Writer};
 use serde_json::json;
 
-use super::connection::{Connection, Pipeline, Reply, ScanPage};
+use super::connection::{Connection, ScanPage};
 use super::progress::Progress;
 use super::{CommonFlags, DATABASES, TransferError, fingerprint};
+use crate::client::{Pipeline, Reply};
 
 /// The number of values that are in memory at a time.
 const READ_KEYS_MAX: usize = 64;

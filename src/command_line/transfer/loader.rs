@@ -12,8 +12,9 @@ use std::thread::{self, JoinHandle};
 use annulus_object::value::Element;
 use annulus_rdb::Value;
 
-use super::connection::{Backoff, Connection, Pipeline, Reply};
+use super::connection::{Backoff, Connection};
 use super::{CommonFlags, TransferError};
+use crate::client::{Pipeline, Reply};
 
 const CONNECTIONS: usize = 4;
 /// The size at which a pipeline is sent, and of a part of a large collection.
@@ -168,7 +169,7 @@ fn try_large(connection: &mut Connection, record: &Record, part_bytes: usize) ->
     for command in std::iter::once(Pipeline::of(&[b"DEL", key])).chain(parts).chain([count]) {
         last = match connection.send_once(*database, &command).map(|mut replies| replies.remove(0)) {
             Ok(Reply::Integer(number)) => number,
-            Ok(reply) if reply.passing_error().is_some() => return Ok(Some(reply.describe().to_owned())),
+            Ok(reply) if reply.transient_error().is_some() => return Ok(Some(reply.describe().to_owned())),
             Ok(reply) => return Err(TransferError::of_key(key, reply.describe())),
             Err(error) if error.is_denial() => return Err(error.into()),
             Err(error) => return Ok(Some(error.to_string())),

@@ -14,7 +14,7 @@ use std::time::{Instant, SystemTime};
 use annulus_rdb::{Entry, Value};
 
 use super::TransferError;
-use super::connection::{Backoff, Connection, Pipeline, Reply};
+use super::connection::{Backoff, Connection};
 use super::import::Origin;
 use super::loader::{self, Loader, Record};
 use super::progress::Progress;
@@ -24,6 +24,7 @@ use crate::backup::contents::{self, BackedUpKey};
 use crate::backup::manifest::{Manifest, RunId};
 use crate::backup::store::Store;
 use crate::backup::{BackupError, unix_ms};
+use crate::client::{Pipeline, Reply};
 use crate::command_line::admin::AdminError;
 use crate::config::backup::{S3Access, Target};
 
@@ -263,7 +264,7 @@ fn write_siblings(target: &mut Connection, siblings: &[Record]) -> Result<(), Tr
         {
             Ok(None) => return Ok(()),
             Ok(Some(reply)) => {
-                backoff.wait(reply.passing_error().ok_or_else(|| TransferError::of_key(key, reply.describe()))?)?
+                backoff.wait(reply.transient_error().ok_or_else(|| TransferError::of_key(key, reply.describe()))?)?
             }
             Err(error) if error.is_denial() => return Err(error.into()),
             Err(error) => backoff.wait(&error.to_string())?,

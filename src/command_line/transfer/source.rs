@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, HashMap};
 
 use annulus_rdb::{Entry, Limits, PayloadError};
 
-use super::connection::{Backoff, Connection, Pipeline, Reply};
+use super::connection::{Backoff, Connection};
 use super::{TransferError, now_ms};
+use crate::client::{Pipeline, Reply};
 use crate::command_line::admin::AdminError;
 pub(super) use address::{Address, SourceFlags};
 pub(super) use inventory::RefusedCommand;
@@ -137,7 +138,7 @@ impl Source {
                             Some((next, is_asking)) if hop < HOPS_MAX => {
                                 routes.entry(next).or_default().push(Routed { at, is_asking })
                             }
-                            None if reply.passing_error().is_none() => replies[at] = Some(reply),
+                            None if reply.transient_error().is_none() => replies[at] = Some(reply),
                             _ => failure = Some(AdminError::Refused(reply.describe().to_owned())),
                         }
                     }

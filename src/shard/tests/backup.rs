@@ -9,11 +9,12 @@ use object_store::memory::InMemory;
 
 use super::nodes::{Fleet, context_in};
 use super::*;
-use crate::backup::cluster::{self, Pipeline, Reply};
+use crate::backup::cluster;
 use crate::backup::manifest::{Manifest, RunId};
 use crate::backup::run::Run;
 use crate::backup::store::Store;
-use crate::backup::{BackupError, contents, retention, schedule, session};
+use crate::backup::{BackupError, contents, retention, schedule};
+use crate::client::{Pipeline, Reply};
 use crate::config::backup::BackupConfig;
 use crate::node::view::cluster_view::ClusterView;
 
@@ -43,7 +44,7 @@ impl cluster::Cluster for Reader<'_> {
     }
 
     fn ask(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError> {
-        let ((node, client), mut bytes) = (self.at, pipeline.bytes.clone());
+        let ((node, client), mut bytes) = (self.at, pipeline.bytes().to_vec());
         let after =
             |bytes: &[u8], word: &[u8]| bytes.windows(word.len()).position(|it| it == word).map(|at| at + word.len());
         match (self.bug, after(&bytes, b"VERSIONS\r\n$1\r\n"), after(&bytes, b"\nR\r\n$1\r\n")) {
@@ -59,7 +60,7 @@ impl cluster::Cluster for Reader<'_> {
             }
             self.fleet.turn();
             let output = &mut self.fleet.nodes[node].clients[client].output;
-            if let Ok(replies) = session::read_replies(&mut &output[..], pipeline) {
+            if let Ok(replies) = pipeline.read_replies(&mut &output[..]) {
                 output.clear();
                 return Ok(replies);
             }

@@ -45,6 +45,29 @@ fn every_type_ends_where_it_ends_and_no_prefix_does() {
 }
 
 #[test]
+fn a_stream_yields_its_replies_whatever_its_pieces() {
+    let long = format!("*500\r\n{}", "$40\r\na string that is longer than a line can.\r\n".repeat(500));
+    let replies = [REPLIES, &[&long], REPLIES].concat();
+    let bytes = replies.concat() + "$5\r\ncut";
+    for piece_bytes in [1, 2, 7, 300, LIMIT] {
+        let mut stream = io::BufReader::with_capacity(piece_bytes, bytes.as_bytes());
+        for reply in &replies {
+            assert_eq!(read_reply(&mut stream, LIMIT, 35).unwrap(), reply.as_bytes());
+        }
+        assert_eq!(read_reply(&mut stream, LIMIT, 35).unwrap_err().kind(), ErrorKind::UnexpectedEof);
+    }
+}
+
+#[test]
+fn a_stream_is_refused_at_either_limit() {
+    let error = |limit, line_limit| {
+        read_reply(&mut &[b'+'; 5000][..], limit, line_limit).unwrap_err().downcast::<ReplyError>().unwrap()
+    };
+    assert_eq!(error(1000, usize::MAX), ReplyError::TooLarge { limit: 1000 });
+    assert_eq!(error(usize::MAX, 1000), ReplyError::Malformed { at: 0 });
+}
+
+#[test]
 fn what_is_no_reply_is_refused() {
     for reply in [
         "x\r\n",

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 
 use super::feed::Listener;
+use crate::client::Reply;
 use crate::command_line::admin::AdminError;
-use crate::command_line::transfer::connection::Reply;
 
 /// Where a command's keys stand. A negative `last` counts from the end.
 struct KeyRange {

@@ -7,9 +7,10 @@ use std::thread;
 use std::time::Instant;
 
 use super::Key;
+use crate::client::Pipeline;
 use crate::command_line::transfer::TransferError;
 use crate::command_line::transfer::comparison::{Difference, Wanted, compare};
-use crate::command_line::transfer::connection::{Backoff, Connection, Pipeline};
+use crate::command_line::transfer::connection::{Backoff, Connection};
 use crate::command_line::transfer::loader::{self, BATCH_BYTES};
 use crate::command_line::transfer::source::Source;
 use crate::command_line::transfer::summary::{Filter, Verdict, can_name};

@@ -11,8 +11,9 @@ use annulus_net::tls::Stream;
 
 use super::changes::{Change, SharedChanges};
 use super::{Key, notifications, replication};
+use crate::client::{Pipeline, Reply};
 use crate::command_line::admin::AdminError;
-use crate::command_line::transfer::connection::{Backoff, Connection, Pipeline, Reply};
+use crate::command_line::transfer::connection::{Backoff, Connection};
 use crate::command_line::transfer::source::{Source, wait_after};
 use crate::command_line::transfer::{CommonFlags, TransferError};
 

@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use super::changes::Change;
 use super::feed::{Listener, Position};
+use crate::client::{Pipeline, Reply};
 use crate::command_line::admin::AdminError;
-use crate::command_line::transfer::connection::{Pipeline, Reply};
 
 const SETTING: &str = "notify-keyspace-events";
 

@@ -9,8 +9,8 @@ use std::io::{self, BufRead, BufReader, Read};
 use super::changes::Change;
 use super::command_keys::CommandKeys;
 use super::feed::{Link, Listener, Position};
+use crate::client::{Pipeline, Reply};
 use crate::command_line::admin::AdminError;
-use crate::command_line::transfer::connection::{Pipeline, Reply};
 use crate::command_line::transfer::source::Info;
 
 /// A server that does not know one of these refuses it, and the feed works without.

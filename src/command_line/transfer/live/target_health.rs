@@ -3,8 +3,9 @@
 //! A node that has restarted may have lost acknowledged writes, unless its durability is `sync`. And SCAN asks one replica,
 //! so a comparison beside a missing or stale one can overlook a key that the source has deleted.
 
+use crate::client::Reply;
 use crate::command_line::transfer::TransferError;
-use crate::command_line::transfer::connection::{Connection, Reply};
+use crate::command_line::transfer::connection::Connection;
 
 #[derive(Default)]
 pub(super) struct TargetHealth {

@@ -95,7 +95,7 @@ fn scan_source(
         let failure =
             match server.source.connection(endpoint).send_once(database, &command).map(|mut replies| replies.remove(0))
             {
-                Ok(reply) if reply.passing_error().is_some() => AdminError::Refused(reply.describe().to_owned()),
+                Ok(reply) if reply.transient_error().is_some() => AdminError::Refused(reply.describe().to_owned()),
                 Ok(reply) => {
                     return ScanPage::of(reply).map_err(|error| TransferError::Failed(format!("the source: {error}")));
                 }

@@ -5,8 +5,9 @@
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
+use crate::client::Pipeline;
 use crate::command_line::admin::{self, AdminError, Credentials};
-use crate::command_line::transfer::connection::{Login, Pipeline};
+use crate::command_line::transfer::connection::Login;
 
 pub(super) const PASSWORD_VARIABLE: &str = "ANNULUS_SOURCE_PASSWORD";
 const DEFAULT_PORT: u16 = 6379;

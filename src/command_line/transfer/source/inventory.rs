@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Source;
-use crate::command_line::transfer::connection::Reply;
+use crate::client::Reply;
 use crate::command_line::transfer::{CommonFlags, TransferError};
 use crate::commands::table::{self, Service};
 

@@ -3,9 +3,10 @@
 use annulus_node_meta::slot::{self, SLOTS};
 
 use super::{Source, wait_after};
+use crate::client::Reply;
 use crate::command_line::admin::AdminError;
 use crate::command_line::transfer::TransferError;
-use crate::command_line::transfer::connection::{Backoff, Reply};
+use crate::command_line::transfer::connection::Backoff;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in super::super) struct Topology {
