@@ -2,9 +2,12 @@
 //!
 //! Invariant: the order of a map's fields is the node's.
 
-use std::fmt::Write as _;
+use std::io;
 
 use annulus_net::resp::reader;
+use serde::{Serialize, Serializer};
+use serde_json::ser::{CharEscape, CompactFormatter, Formatter};
+use serde_json::value::RawValue;
 
 use crate::commands::survey::printable;
 
@@ -78,54 +81,45 @@ impl Value {
 
     /// The value as JSON, in one line.
     pub fn to_json(&self) -> String {
-        let mut out = String::new();
-        self.write_json(&mut out);
-        out
+        let mut json = serde_json::Serializer::with_formatter(Vec::new(), UnicodeEscapes);
+        self.serialize(&mut json).expect("every key is a string");
+        String::from_utf8(json.into_inner()).expect("JSON is UTF-8")
     }
+}
 
-    fn write_json(&self, out: &mut String) {
+impl Serialize for Value {
+    fn serialize<S: Serializer>(&self, json: S) -> Result<S::Ok, S::Error> {
         match self {
-            Self::Null => out.push_str("null"),
-            Self::Flag(flag) => out.push_str(if *flag { "true" } else { "false" }),
-            Self::Integer(number) => write!(out, "{number}").expect("writing to a string"),
-            // JSON has neither infinities nor NaN.
-            Self::Number(text) if text.parse().is_ok_and(f64::is_finite) => out.push_str(text),
-            Self::Number(text) | Self::Text(text) => write_text(out, text),
-            Self::List(items) => {
-                write_all(out, ['[', ']'], items, |out, item| item.write_json(out));
-            }
-            Self::Map(fields) => write_all(out, ['{', '}'], fields, |out, (name, value)| {
-                write_text(out, name);
-                out.push(':');
-                value.write_json(out);
-            }),
+            Self::Null => json.serialize_none(),
+            Self::Flag(flag) => flag.serialize(json),
+            Self::Integer(number) => number.serialize(json),
+            // A number keeps its digits. JSON has neither infinities nor NaN.
+            Self::Number(text) => match serde_json::from_str::<&RawValue>(text) {
+                Ok(number) if text.parse().is_ok_and(f64::is_finite) => number.serialize(json),
+                _ => text.serialize(json),
+            },
+            Self::Text(text) => text.serialize(json),
+            Self::List(items) => items.serialize(json),
+            Self::Map(fields) => json.collect_map(fields.iter().map(|(name, value)| (name, value))),
         }
     }
 }
 
-fn write_all<T>(out: &mut String, [open, close]: [char; 2], items: &[T], mut write: impl FnMut(&mut String, &T)) {
-    out.push(open);
-    for (at, item) in items.iter().enumerate() {
-        if at > 0 {
-            out.push(',');
-        }
-        write(out, item);
-    }
-    out.push(close);
-}
+/// Writes every control character as `\u00XX`, as all releases do.
+struct UnicodeEscapes;
 
-fn write_text(out: &mut String, text: &str) {
-    out.push('"');
-    for character in text.chars() {
-        match character {
-            '"' | '\\' => out.extend(['\\', character]),
-            character if character < ' ' => {
-                write!(out, "\\u{:04x}", u32::from(character)).expect("writing to a string");
-            }
-            character => out.push(character),
-        }
+impl Formatter for UnicodeEscapes {
+    fn write_char_escape<W: ?Sized + io::Write>(&mut self, out: &mut W, escape: CharEscape) -> io::Result<()> {
+        let byte = match escape {
+            CharEscape::Backspace => 0x08,
+            CharEscape::Tab => b'\t',
+            CharEscape::LineFeed => b'\n',
+            CharEscape::FormFeed => 0x0c,
+            CharEscape::CarriageReturn => b'\r',
+            other => return CompactFormatter.write_char_escape(out, other),
+        };
+        CompactFormatter.write_char_escape(out, CharEscape::AsciiControl(byte))
     }
-    out.push('"');
 }
 
 #[cfg(test)]
@@ -143,6 +137,9 @@ mod tests {
             ("_\r\n", "null"),
             ("#t\r\n", "true"),
             (",1.5\r\n", "1.5"),
+            (",1e+20\r\n", "1e+20"),
+            (",0.10000000000000001\r\n", "0.10000000000000001"),
+            ("$4\r\n\x08\t\x0c\r\r\n", r#""\u0008\u0009\u000c\u000d""#),
             (",inf\r\n", r#""inf""#),
             ("*0\r\n", "[]"),
             ("~2\r\n:1\r\n*1\r\n+x\r\n", r#"[1,["x"]]"#),
