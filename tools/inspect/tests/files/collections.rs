@@ -1,6 +1,7 @@
 //! Typed values in `get`, `dump` and `verify`.
 
 use std::path::Path;
+use std::process::Command;
 
 use crate::support::*;
 use annulus_object::value::or_map::OrMap;
@@ -134,7 +135,10 @@ fn verify_reports_a_typed_value_that_does_not_parse() {
 
 #[test]
 fn verify_checks_that_a_tree_has_its_pages() {
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/trees-1");
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/trees-1.tar.gz");
+    let unpacked = TempDir::new().unwrap();
+    assert!(Command::new("tar").arg("-xzf").arg(archive).current_dir(&unpacked).status().unwrap().success());
+    let fixture = unpacked.path().join("trees-1");
     inspect(&["verify", text(&fixture)]).expect(0).expect_text(&["large collections checked: 4"]);
     // A root whose log was trimmed, although no page was stored.
     let list = packed(CollectionType::List, &[("0123456789", &b""[..]); 100]);
