@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Child, Command};
+use std::process::Command;
 
 use annulus::node::telemetry::metrics::{self, NodeMetrics};
 use serde_json::Value;
 use support::directory::Directory;
 use support::node::{Options, binary, free_ports};
+use support::process::Process;
 use support::{conda_program, wait_until};
 
 fn printed(what: &str) -> String {
@@ -40,7 +41,7 @@ fn every_metric_of_the_rules_and_the_dashboard_exists() {
 }
 
 struct Prometheus {
-    child: Child,
+    _process: Process,
     port: u16,
 }
 
@@ -69,13 +70,6 @@ impl Prometheus {
     }
 }
 
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 #[test]
 fn prometheus_runs_every_query_and_alerts_for_faults() {
     let Some(program) = conda_program("prometheus", "prometheus") else { return };
@@ -92,7 +86,7 @@ fn prometheus_runs_every_query_and_alerts_for_faults() {
     let mut command = Command::new(program);
     command.arg(format!("--web.listen-address=127.0.0.1:{port}")).arg("--storage.tsdb.path=samples").current_dir(path);
     let prometheus =
-        Prometheus { child: command.stderr(std::fs::File::create(path.join("log")).unwrap()).spawn().unwrap(), port };
+        Prometheus { _process: Process::spawn_logged(command, "Prometheus", &path.join("log")).unwrap(), port };
 
     wait_until("an alert for the missing backups", || prometheus.active().contains("AnnulusBackupOld"));
     let rules = prometheus.get("rules")["groups"][0]["rules"].as_array().unwrap().clone();

@@ -13,6 +13,7 @@ pub mod local_cluster;
 pub mod machine;
 pub mod mirror;
 pub mod node;
+pub mod process;
 pub mod random;
 pub mod resp;
 pub mod s3_server;

@@ -3,17 +3,14 @@
 //! Every node gets a block of ports of its own on 127.0.0.1 (base, one per core, HTTP). A node that is
 //! still running when its handle is dropped is killed: a failing test leaves no process behind.
 
+use super::process::{Process, Signal, or_panic};
 use super::resp::Client;
-use super::{TIMEOUT, tool, wait_until};
-use rustix::process::{Pid, Signal, kill_process};
-use std::io::{BufRead, BufReader, Read};
+use super::{TIMEOUT, tool};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Instant;
 
 /// Ports from a node's base to its last core's.
 const PORTS_PER_NODE: u16 = 64;
@@ -136,7 +133,7 @@ impl Options {
     /// Starts the process without waiting for it to serve.
     pub fn spawn(&self) -> Node {
         let port = if self.port == 0 { free_ports() } else { self.port };
-        Node::from_child(self.command(port).spawn().expect("the binary can be started"), port, self.cores)
+        Node { process: or_panic(Process::spawn(&mut self.command(port), "the node")), port, cores: self.cores }
     }
 
     /// Starts the process and waits for `ready`.
@@ -157,54 +154,27 @@ impl Options {
 
 /// A running node, or one that has ended.
 pub struct Node {
-    child: Child,
+    process: Process,
     /// the base port
     pub port: u16,
     /// how many cores it was started with
     pub cores: usize,
-    said: Arc<Mutex<String>>,
-    ready: std::sync::mpsc::Receiver<String>,
-    readers: Vec<std::thread::JoinHandle<()>>,
 }
 
 impl Node {
-    fn from_child(mut child: Child, port: u16, cores: usize) -> Self {
-        let said = Arc::new(Mutex::new(String::new()));
-        let (sender, ready) = channel();
-        let listen = |stream: Box<dyn Read + Send>| {
-            let (said, sender) = (said.clone(), sender.clone());
-            std::thread::spawn(move || {
-                for line in BufReader::new(stream).lines().map_while(Result::ok) {
-                    said.lock().expect("no reader panics").push_str(&format!("{line}\n"));
-                    if line.starts_with("ready ") {
-                        let _ = sender.send(line);
-                    }
-                }
-            })
-        };
-        let stdout = child.stdout.take().expect("stdout is piped");
-        let stderr = child.stderr.take().expect("stderr is piped");
-        let readers = vec![listen(Box::new(stdout)), listen(Box::new(stderr))];
-        Node { child, port, cores, said, ready, readers }
-    }
-
     /// Waits for the `ready` line and returns it.
     pub fn wait_ready(&mut self) -> String {
-        match self.ready.recv_timeout(TIMEOUT) {
-            Ok(line) => line,
-            Err(RecvTimeoutError::Timeout) => panic!("not ready within {TIMEOUT:?}:\n{}", self.said()),
-            Err(RecvTimeoutError::Disconnected) => panic!("ended before it was ready:\n{}", self.said()),
-        }
+        or_panic(self.process.wait_line("ready ", TIMEOUT))
     }
 
     /// Everything on stdout and stderr so far.
     pub fn said(&self) -> String {
-        self.said.lock().expect("no reader panics").clone()
+        self.process.output()
     }
 
     /// The process id.
     pub fn id(&self) -> u32 {
-        self.child.id()
+        self.process.id()
     }
 
     /// Core `core`'s own port.
@@ -219,28 +189,24 @@ impl Node {
 
     /// Panics unless the process runs and answers.
     pub fn expect_alive(&mut self) {
-        if let Some(status) = self.child.try_wait().expect("our own child") {
-            panic!("the node ended ({status}):\n{}", self.said());
-        }
+        or_panic(self.process.check_alive());
         assert_eq!(self.client().words("PING").to_string(), "+PONG");
         assert!(!self.said().contains("panicked"), "a panic:\n{}", self.said());
     }
 
     /// Whether the process has ended by itself.
     pub fn has_ended(&mut self) -> bool {
-        self.child.try_wait().expect("our own child").is_some()
+        self.process.exit_status().is_some()
     }
 
     /// `kill -9`, and the process is gone when this returns.
     pub fn kill(&mut self) {
-        self.child.kill().expect("our own child");
-        self.child.wait().expect("our own child");
+        self.process.kill();
     }
 
     /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
-        let id = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).expect("a process id");
-        kill_process(id, signal).expect("our own child");
+        or_panic(self.process.signal(signal));
     }
 
     /// SIGTERM; the exit status must be 0.
@@ -252,28 +218,13 @@ impl Node {
 
     /// Waits until the process has ended and all its output has been read.
     pub fn wait_exit(&mut self) -> ExitStatus {
-        let started = Instant::now();
-        let mut status = None;
-        wait_until(&format!("process {} to end", self.child.id()), || {
-            status = self.child.try_wait().expect("our own child");
-            if status.is_none() && started.elapsed() + std::time::Duration::from_secs(1) > TIMEOUT {
-                panic!("the process did not end:\n{}", self.said());
-            }
-            status.is_some()
-        });
-        for reader in self.readers.drain(..) {
-            let _ = reader.join();
-        }
-        status.expect("waited for it")
+        or_panic(self.process.wait(TIMEOUT))
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        if matches!(self.child.try_wait(), Ok(None)) {
-            let _ = self.child.kill();
-            let _ = self.child.wait();
-        }
+        self.process.kill();
         if std::thread::panicking() {
             eprintln!("what the node on port {} said:\n{}", self.port, self.said());
         }

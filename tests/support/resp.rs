@@ -247,11 +247,10 @@ impl Client {
     fn fill(&mut self) -> io::Result<usize> {
         let moved = std::mem::take(&mut self.start);
         self.buffer.drain(..moved);
-        let length = self.buffer.len();
-        self.buffer.resize(length + 64 * 1024, 0);
-        let read = self.stream.read(&mut self.buffer[length..]);
-        self.buffer.truncate(length + *read.as_ref().unwrap_or(&0));
-        match read? {
+        let mut piece = [0; 64 << 10];
+        let read = self.stream.read(&mut piece)?;
+        self.buffer.extend_from_slice(&piece[..read]);
+        match read {
             0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the node closed the connection")),
             _ => Ok(moved),
         }

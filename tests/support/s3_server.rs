@@ -3,10 +3,11 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use crate::node::free_ports;
+use crate::process::{Process, or_panic};
 use crate::{conda_program, wait_until};
 
 const IDENTITIES: &str =
@@ -18,7 +19,7 @@ pub struct S3Server {
     pub url: String,
     /// A file with its keys.
     pub credentials: PathBuf,
-    child: Child,
+    _process: Process,
 }
 
 /// Whether an HTTP request without a body succeeds, or an earlier attempt has created its directory (409).
@@ -59,16 +60,9 @@ impl S3Server {
             command.args([format!("-{service}.port={port}"), format!("-{service}.port.grpc={}", port + 1)]);
         }
         let log = std::fs::File::create(home.join("log")).expect("it can be written");
-        let child = command.current_dir(&home).stderr(log).spawn().expect("it starts");
-        let server = Self { url: format!("http://127.0.0.1:{base}"), credentials, child };
+        let _process = or_panic(Process::spawn(command.current_dir(&home).stderr(log), "the S3 server"));
+        let server = Self { url: format!("http://127.0.0.1:{base}"), credentials, _process };
         wait_until("the S3 server", || succeeds(base, "GET /status") && succeeds(base + 2, "POST /buckets/bucket/"));
         Some(server)
-    }
-}
-
-impl Drop for S3Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

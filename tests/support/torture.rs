@@ -4,17 +4,17 @@
 //!
 //! Invariant: a run that lost something, or compared nothing, fails the test that asked for it.
 
+use super::process::{Process, Signal, or_panic};
 use super::tool;
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
+use std::time::Duration;
 
 /// A running load. Dropping it kills the load.
 pub struct Torture {
-    /// `None` once it has been waited for
-    child: Option<Child>,
+    process: Process,
     json: PathBuf,
 }
 
@@ -42,16 +42,14 @@ impl Torture {
         let mut command = Command::new(binary());
         command.args(["torture", "--endpoints", &endpoints.join(","), "--json"]).arg(&json);
         command.args(options.split_whitespace()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        Self { child: Some(command.spawn().expect("the load can be started")), json }
+        Self { process: or_panic(Process::spawn(&mut command, "the load")), json }
     }
 
     /// Stops the load early; its work so far is still verified. Panics if it had already ended.
     pub fn end(mut self) -> Outcome {
-        let child = self.child.as_mut().expect("nobody has waited for it");
-        let has_ended = child.try_wait().expect("our own child").is_some();
+        let has_ended = self.process.exit_status().is_some();
         if !has_ended {
-            let id = i32::try_from(child.id()).ok().and_then(Pid::from_raw).expect("a process id");
-            kill_process(id, Signal::TERM).expect("our own child");
+            or_panic(self.process.signal(Signal::TERM));
         }
         let outcome = self.finish();
         assert!(!has_ended, "the load was over before its end was wanted");
@@ -60,23 +58,13 @@ impl Torture {
 
     /// Waits for its end; panics when anything was lost, or nothing was compared.
     pub fn finish(mut self) -> Outcome {
-        let child = self.child.take().expect("nobody has waited for it");
-        let output = child.wait_with_output().expect("our own child");
-        let said = [output.stdout, output.stderr].concat();
-        let said = String::from_utf8_lossy(&said);
+        // The load has its own time limits, which its options set.
+        let status = or_panic(self.process.wait(Duration::MAX));
+        let said = self.process.output();
         eprintln!("{said}");
-        assert!(output.status.success(), "the load found a fault:\n{said}");
+        assert!(status.success(), "the load found a fault:\n{said}");
         let text = std::fs::read(&self.json).expect("it wrote its report");
         Outcome { report: serde_json::from_slice(&text).expect("a report is JSON") }
-    }
-}
-
-impl Drop for Torture {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
     }
 }
 

@@ -1,14 +1,14 @@
 //! `annulus import` from a running Redis, Valkey and Redis Cluster.
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output};
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
 
 use annulus_net::tls::SelfSignedAuthority;
 use support::directory::Directory;
 use support::node::{Node, Options, binary};
+use support::process::Process;
 use support::resp::{Client, Reply};
-use support::wait_until;
+use support::{TIMEOUT, wait_until};
 
 use super::source_server::{SourceServer, Writers};
 use super::{Contents, command, exported, succeeds, values};
@@ -16,42 +16,31 @@ use crate::relayed_cluster::Cluster;
 
 /// A running `annulus import --follow`. Dropping it kills the process.
 struct Follower {
-    child: Child,
-    log: PathBuf,
+    process: Process,
 }
 
 impl Follower {
     fn start(directory: &Path, port: u16, source: &SourceServer, flags: &str) -> Self {
         let words = format!("import {} --follow --state state {flags}", source.url());
-        let log = directory.join("follower.log");
-        let output = File::create(&log).expect("it can be written");
         let mut command = command(directory, port, words.trim());
-        command.stdout(output.try_clone().expect("a descriptor is left")).stderr(output);
-        Self { child: command.spawn().expect("it starts"), log }
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        Self { process: Process::spawn(&mut command, "the import").expect("it starts") }
     }
 
     fn said(&self) -> String {
-        std::fs::read_to_string(&self.log).expect("it was created")
+        self.process.output()
     }
 
     fn wait_compared(&mut self) {
         wait_until("the comparison", || {
-            assert!(self.child.try_wait().expect("our own child").is_none(), "{}", self.said());
+            assert!(self.process.exit_status().is_none(), "{}", self.said());
             self.said().contains("all keys are copied and compared")
         });
     }
 
     fn expect_exit(mut self, code: i32, text: &str) {
-        wait_until("the import to end", || self.child.try_wait().expect("our own child").is_some());
-        let status = self.child.wait().expect("our own child");
+        let status = self.process.wait(TIMEOUT).expect("it ends");
         assert!(status.code() == Some(code) && self.said().contains(text), "{status}: {}", self.said());
-    }
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

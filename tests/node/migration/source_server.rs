@@ -1,7 +1,7 @@
 //! A real Redis or Valkey as the source of an import, and a client that writes to it.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use annulus_rdb::restore;
 use support::node::free_ports;
+use support::process::Process;
 use support::random::Random;
 use support::resp::{Client, Reply};
 use support::{conda_program, wait_until};
@@ -17,7 +18,7 @@ use super::{Contents, LIMITS, in_order};
 
 /// Dropping it kills the process.
 pub(super) struct SourceServer {
-    child: Child,
+    _process: Process,
     pub(super) port: u16,
 }
 
@@ -28,8 +29,8 @@ impl SourceServer {
         command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""]);
         command.args(["--repl-diskless-sync-delay", "0", "--cluster-config-file", &format!("{port}.conf")]);
         command.args(arguments.replace("$SPARE", &(port + 1).to_string()).split_whitespace());
-        let server =
-            Self { child: command.current_dir(directory).stdout(Stdio::null()).spawn().expect("it starts"), port };
+        command.current_dir(directory).stdout(Stdio::null());
+        let server = Self { _process: Process::spawn(&mut command, program).expect("it starts"), port };
         wait_until("the source to listen", || Client::try_connect(port).is_ok());
         Some(server)
     }
@@ -68,13 +69,6 @@ impl SourceServer {
             }
         }
         contents
-    }
-}
-
-impl Drop for SourceServer {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

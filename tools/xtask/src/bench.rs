@@ -39,7 +39,7 @@ pub(crate) mod table;
 mod torture;
 mod training;
 mod verdict;
-mod wire;
+pub mod wire;
 mod zones;
 
 use crate::{pgo, shell};

@@ -14,9 +14,9 @@ mod server;
 use crate::shell;
 use Servers::{Cluster, Standalone, TlsCluster};
 use install::Interpreter;
-use server::Server;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use support::process::Process;
 
 #[derive(clap::Args, Default)]
 pub struct Arguments {
@@ -164,9 +164,9 @@ pub fn run_for_results(arguments: &Arguments) -> Result<Vec<String>, String> {
 
 /// Runs a script against a fresh node.
 fn with_node(binary: &Path, data: &Path, mut script: Command) -> Result<String, String> {
-    let port = server::free_port()?;
+    let port = server::free_ports_of_cluster(1)?[0];
     script.env("ANNULUS_PORT", port.to_string()).env_remove("ANNULUS_PORTS");
-    checked(data, |_| Server::node(binary, data, port), script)
+    checked(data, |_| server::node(binary, data, port), script)
 }
 
 /// Runs a script against a fresh cluster, in which the script may inject faults.
@@ -176,7 +176,7 @@ fn with_cluster(binary: &Path, data: &Path, nodes: u16, mut script: Command) -> 
     script.env("ANNULUS_CORES", server::cores().to_string());
     script.env("ANNULUS_BINARY", binary).env("ANNULUS_DIR", data);
     let start = |script: &mut Command| {
-        let server = Server::cluster(binary, data, &ports, &[])?;
+        let server = server::cluster(binary, data, &ports, &[])?;
         script.env("ANNULUS_MASTER", server::sentinel_master(&ports)?.to_string());
         Ok(server)
     };
@@ -187,19 +187,19 @@ fn with_cluster(binary: &Path, data: &Path, nodes: u16, mut script: Command) -> 
 fn with_tls_cluster(binary: &Path, data: &Path, mut script: Command) -> Result<String, String> {
     let ports = server::free_ports_of_cluster(3)?;
     script.env("ANNULUS_PORT", ports[0].to_string()).env("ANNULUS_CACERT", data.join("ca.crt"));
-    checked(data, |_| Server::cluster(binary, data, &ports, &["--tls"]), script)
+    checked(data, |_| server::cluster(binary, data, &ports, &["--tls"]), script)
 }
 
 /// Starts a server on an empty directory, runs a script and stops the server; returns the script's line of counts.
 fn checked(
     data: &Path,
-    start: impl FnOnce(&mut Command) -> Result<Server, String>,
+    start: impl FnOnce(&mut Command) -> Result<Process, String>,
     mut script: Command,
 ) -> Result<String, String> {
     let _ = std::fs::remove_dir_all(data);
     let mut server = start(&mut script)?;
     let result = shell::run(&mut script);
-    let stopped = server.stop();
+    let stopped = server.stop(support::TIMEOUT);
     let lines = result?;
     stopped?;
     let _ = std::fs::remove_dir_all(data);

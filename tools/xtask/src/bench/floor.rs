@@ -4,13 +4,14 @@
 //!
 //! Invariant: a missing or failed bench is reported; no figure is invented.
 
-use super::process::{Process, pinned};
+use super::process::pinned;
 use super::results::FloorRow;
 use super::runner::Context;
 use crate::shell;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
+use support::process::Process;
 
 const DEADLINE: Duration = Duration::from_secs(300);
 
@@ -41,13 +42,12 @@ pub fn run(context: &Context, part: &str, bytes: u64) -> Result<Vec<FloorRow>, S
     command.args(["--bytes", &bytes.to_string()]).arg("--directory").arg(&directory);
     println!("\nfloor: {}", shell::shown(&command));
     let log = context.scratch.join("floor.log");
-    let mut process = Process::start(command, "floor", &log)?;
+    let mut process = Process::spawn_logged(command, "floor", &log)?;
     let status = process.wait(DEADLINE)?;
     if !status.success() {
         return Err(process.failure(&format!("ended with {status}")));
     }
-    let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
-    let rows = rows(&text);
+    let rows = rows(&process.output());
     if rows.is_empty() { Err(process.failure("printed no figures")) } else { Ok(rows) }
 }
 

@@ -3,14 +3,14 @@
 //! Only `Shard::on_received` counts. With memory durability that is all from parsing to the written reply, and nothing
 //! that depends on time. Each node hashes keys with a random secret, so runs differ by a few instructions.
 
-use super::process::{Process, Scratch};
+use super::process::Scratch;
 use super::{absolute, server, wire};
 use crate::shell;
 use std::collections::BTreeMap;
-use std::io::{BufReader, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use support::process::Process;
+use support::resp::{Client, encode};
 
 const STORED: &str = "benches/instructions.json";
 /// A count may exceed its stored value by this factor.
@@ -80,7 +80,7 @@ fn count(program: &Path) -> Result<BTreeMap<&'static str, u64>, String> {
     valgrind
         .args(format!("serve --cores 1 --durability memory --http off --listen 127.0.0.1:{port} --data").split(' '));
     valgrind.arg(scratch.path().join("data"));
-    let (mut node, began) = (Process::start(valgrind, "annulus", &scratch.path().join("log"))?, Instant::now());
+    let (mut node, began) = (Process::spawn_logged(valgrind, "annulus", &scratch.path().join("log"))?, Instant::now());
     while wire::ask(port, &["DBSIZE"], DEADLINE).is_err() {
         node.check_alive()?;
         if began.elapsed() > DEADLINE {
@@ -106,18 +106,24 @@ fn count(program: &Path) -> Result<BTreeMap<&'static str, u64>, String> {
             total.filter(|total| *total > 0).ok_or("nothing was counted: has the program no Shard::on_received?")?;
         counts.insert(name, total / KEYS as u64);
     }
-    node.kill().map(|()| counts)
+    node.check_alive().map(|()| counts)
 }
 
 /// Sends a case once for each key, and awaits each pipeline's replies.
 fn send(port: u16, case: &str) -> Result<(), Box<dyn std::error::Error>> {
-    let mut stream = BufReader::new(TcpStream::connect(("127.0.0.1", port))?);
-    stream.get_ref().set_read_timeout(Some(DEADLINE))?;
+    let mut client = Client::try_connect(port)?;
+    client.set_timeout(DEADLINE);
     let case = case.replace("VALUE", &"x".repeat(100));
-    let command = |key| wire::encode(&case.replace('#', &format!("{key:012}")).split(' ').collect::<Vec<_>>());
     for first in (0..KEYS).step_by(PIPELINE) {
-        stream.get_mut().write_all(&(first..first + PIPELINE).flat_map(command).collect::<Vec<u8>>())?;
-        (0..PIPELINE).try_for_each(|_| wire::read_reply(&mut stream).map(drop))?;
+        let mut pipeline = Vec::new();
+        for key in first..first + PIPELINE {
+            let command = case.replace('#', &format!("{key:012}"));
+            encode(&mut pipeline, &command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        }
+        client.send(&pipeline)?;
+        for _ in 0..PIPELINE {
+            wire::text(client.read_reply()?)?;
+        }
     }
     Ok(())
 }

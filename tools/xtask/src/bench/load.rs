@@ -2,13 +2,14 @@
 //!
 //! Invariant: a run without a single reply, or whose report cannot be read, is an error and never a row of zeros.
 
-use super::process::{Process, pinned};
+use super::process::pinned;
 use super::results::{Metric, Values};
 use super::server::{Programs, Server};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
+use support::process::Process;
 
 /// The connections of an open loop.
 const CONNECTIONS: u32 = 50;
@@ -137,9 +138,9 @@ fn start(
     let mut command = pinned(&[programs.client_cpu], &programs.load);
     let words = arguments(&report.to_string_lossy());
     command.args(&words);
-    let mut process = Process::start(command, "annulus-load", &log)?;
+    let mut process = Process::spawn_logged(command, "annulus-load", &log)?;
     // A server's death is a better error message than the client's symptoms.
-    let status = process.wait_beside(deadline, || server.check_alive())?;
+    let status = process.wait_beside(deadline, |_| server.check_alive())?;
     if !status.success() {
         return Err(process.failure(&format!("ended with {status} ({})", words.join(" "))));
     }

@@ -2,10 +2,11 @@
 //!
 //! Invariant: a process that was stopped on purpose is no error; one that exited by itself is.
 
-use super::process::{Process, pinned};
+use super::process::pinned;
 use super::wire;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use support::process::Process;
 
 /// The polling interval for a starting node.
 pub const LOOK: Duration = Duration::from_millis(5);
@@ -46,18 +47,19 @@ impl Node {
         let mut command = pinned(cpus, program);
         command.args(arguments);
         let log = PathBuf::from(format!("{}.log", data.display()));
-        self.process = Some(Process::start(command, name, &log)?);
+        self.process = Some(Process::spawn_logged(command, name, &log)?);
         Ok(())
     }
 
     /// Ends it as an operator would.
     pub fn stop(&mut self) -> Result<(), String> {
-        self.process.take().map_or(Ok(()), |process| process.stop(STOP))
+        self.process.take().map_or(Ok(()), |mut process| process.stop(STOP))
     }
 
     /// `kill -9`.
     pub fn kill(&mut self) -> Result<(), String> {
-        self.process.take().map_or(Ok(()), Process::kill)
+        // Dropping the process kills it.
+        self.process.take().map_or(Ok(()), |mut process| process.check_alive())
     }
 
     pub fn is_running(&self) -> bool {

@@ -1,20 +1,9 @@
-//! A child process: pinned to CPUs, logging to a file, and killed on drop.
-//!
-//! Invariant: the process is ended, by its id, no later than its guard is dropped; every wait for it has a timeout.
+//! Where the processes of a benchmark run: their CPUs, their priority and their directory.
 
 use crate::shell;
-use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
-
-/// How much of a log an error shows.
-const TAIL_BYTES: u64 = 2_000;
-const TAIL_LINES: usize = 12;
-/// The polling interval while waiting for a process.
-const LOOK: Duration = Duration::from_millis(5);
 
 /// A command that runs on some CPUs. It is killed with this tool where `setpriv` can arrange that; both programs replace
 /// themselves, so the id stays that of the program.
@@ -43,113 +32,6 @@ pub fn pinned_first(cpu: usize, program: &Path) -> Command {
     let may =
         || nice(Path::new("true")).output().is_ok_and(|output| output.status.success() && output.stderr.is_empty());
     if *MAY.get_or_init(may) { nice(program) } else { pinned(&[cpu], program) }
-}
-
-/// A running or finished process.
-pub struct Process {
-    child: Child,
-    name: String,
-    log: PathBuf,
-}
-
-impl Process {
-    /// Starts the process, appending its output to `log`.
-    pub fn start(mut command: Command, name: &str, log: &Path) -> Result<Process, String> {
-        let open = || File::options().create(true).append(true).open(log);
-        let (out, err) =
-            open().and_then(|out| Ok((out, open()?))).map_err(|error| format!("{name}: its log: {error}"))?;
-        command.stdout(out).stderr(err);
-        let child = command.spawn().map_err(|error| format!("{}: {error}", shell::shown(&command)))?;
-        Ok(Process { child, name: name.into(), log: log.into() })
-    }
-
-    pub fn id(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// Returns an error with the tail of the log if the process has exited.
-    pub fn check_alive(&mut self) -> Result<(), String> {
-        match self.child.try_wait() {
-            Ok(None) => Ok(()),
-            Ok(Some(status)) => Err(self.failure(&format!("ended with {status}"))),
-            Err(error) => Err(self.failure(&error.to_string())),
-        }
-    }
-
-    /// Waits for its end.
-    pub fn wait(&mut self, deadline: Duration) -> Result<ExitStatus, String> {
-        self.wait_beside(deadline, || Ok(()))
-    }
-
-    /// The same, but fails as soon as `check` does.
-    pub fn wait_beside(
-        &mut self,
-        deadline: Duration,
-        mut check: impl FnMut() -> Result<(), String>,
-    ) -> Result<ExitStatus, String> {
-        let started = Instant::now();
-        loop {
-            check()?;
-            if let Some(status) = self.child.try_wait().map_err(|error| self.failure(&error.to_string()))? {
-                return Ok(status);
-            }
-            if started.elapsed() > deadline {
-                return Err(self.failure(&format!("did not end within {deadline:?}")));
-            }
-            std::thread::sleep(LOOK);
-        }
-    }
-
-    /// Asks it to end, and waits.
-    pub fn stop(mut self, deadline: Duration) -> Result<(), String> {
-        self.check_alive()?;
-        terminate(self.id())?;
-        let status = self.wait(deadline)?;
-        if status.success() { Ok(()) } else { Err(self.failure(&format!("ended with {status} after SIGTERM"))) }
-    }
-
-    /// SIGKILL, and waits.
-    pub fn kill(mut self) -> Result<(), String> {
-        self.check_alive()?;
-        self.child.kill().and_then(|()| self.child.wait()).map_err(|error| self.failure(&error.to_string()))?;
-        Ok(())
-    }
-
-    /// A message about it with the end of its log.
-    pub fn failure(&self, what: &str) -> String {
-        match tail(&self.log) {
-            Some(tail) => format!("{} {what}; the end of its log:\n{tail}", self.name),
-            None => format!("{} {what}; it printed nothing", self.name),
-        }
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        if matches!(self.child.try_wait(), Ok(None)) {
-            let _ = self.child.kill();
-            let _ = self.child.wait();
-        }
-    }
-}
-
-/// Sends SIGTERM to a child that has not been reaped yet.
-pub fn terminate(id: u32) -> Result<(), String> {
-    // The shell's own `kill`: a small Debian has no program of that name.
-    shell::output(&mut shell::command("sh", &["-c", &format!("kill -TERM {id}")])).map(drop)
-}
-
-/// The last lines of a file, indented.
-fn tail(path: &Path) -> Option<String> {
-    let mut file = File::open(path).ok()?;
-    let length = file.metadata().ok()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES))).ok()?;
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes).ok()?;
-    let text = String::from_utf8_lossy(&bytes);
-    let lines: Vec<&str> = text.lines().collect();
-    let last = &lines[lines.len().saturating_sub(TAIL_LINES)..];
-    (!last.is_empty()).then(|| last.iter().map(|line| format!("    {line}")).collect::<Vec<_>>().join("\n"))
 }
 
 /// A temporary directory, removed on drop.
@@ -189,6 +71,8 @@ impl Drop for Scratch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
+    use support::process::Process;
 
     fn scratch(name: &str) -> Scratch {
         Scratch::create(&std::env::temp_dir(), &format!("xtask-process-{name}")).unwrap()
@@ -199,7 +83,7 @@ mod tests {
         let scratch = scratch("died");
         let mut command = Command::new("sh");
         command.args(["-c", "echo first; echo no such flag >&2; exit 3"]);
-        let mut process = Process::start(command, "server", &scratch.path().join("log")).unwrap();
+        let mut process = Process::spawn_logged(command, "server", &scratch.path().join("log")).unwrap();
         process.wait(Duration::from_secs(10)).unwrap();
         let error = process.check_alive().unwrap_err();
         assert!(error.contains("server") && error.contains("3") && error.contains("no such flag"), "{error}");
@@ -220,7 +104,7 @@ mod tests {
         let scratch = scratch("late");
         let mut command = Command::new("sleep");
         command.arg("100");
-        let mut process = Process::start(command, "sleeper", &scratch.path().join("log")).unwrap();
+        let mut process = Process::spawn_logged(command, "sleeper", &scratch.path().join("log")).unwrap();
         let id = process.id();
         assert!(process.wait(Duration::from_millis(20)).unwrap_err().contains("did not end within"));
         drop(process);

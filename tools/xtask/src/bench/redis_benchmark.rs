@@ -5,11 +5,12 @@
 //!
 //! Invariant: an error reply, which ends the tool with status 1, or an unreadable report is an error.
 
-use super::process::{Process, pinned};
+use super::process::pinned;
 use super::results::{Metric, Values};
 use super::runner::{self, Context};
 use super::server::Server;
 use std::time::{Duration, Instant};
+use support::process::Process;
 
 pub const PROGRAM: &str = "redis-benchmark";
 const CONNECTIONS: u64 = 50;
@@ -52,9 +53,9 @@ impl Benchmark<'_> {
         let load = format!("-c {CONNECTIONS} -P {pipeline} -n {requests} -r {keys} -d {value_bytes}");
         let mut command = pinned(&[programs.client_cpu], program);
         command.args(target.split(' ')).args(load.split(' ')).args(self.command);
-        let mut process = Process::start(command, PROGRAM, &log)?;
+        let mut process = Process::spawn_logged(command, PROGRAM, &log)?;
         let deadline = Duration::from_secs(options.seconds.into()) + GRACE;
-        let status = process.wait_beside(deadline, || server.check_alive())?;
+        let status = process.wait_beside(deadline, |_| server.check_alive())?;
         if !status.success() {
             return Err(process.failure(&format!("ended with {status}")));
         }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a run in which nothing was acknowledged, or whose report cannot be read, is an error and never a row of zeros.
 
-use super::process::{Process, pinned_first, terminate};
+use super::process::pinned_first;
 use super::results::{Contestant, Metric, Run, Table, Values};
 use super::runner::contestant;
 use super::server::{Programs, Server, Setup};
@@ -11,6 +11,7 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use support::process::{Process, Signal};
 
 /// Extra time for the verification, which waits for the nodes to converge.
 const GRACE: Duration = Duration::from_secs(240);
@@ -85,14 +86,14 @@ impl Torture {
         let ports: Vec<u16> = server.nodes().iter().map(super::node::Node::port).collect();
         let mut command = pinned_first(programs.client_cpu, &programs.load);
         command.args(self.arguments(&ports, &report.to_string_lossy()));
-        let (mut process, started) = (Process::start(command, "annulus-load", &log)?, Instant::now());
+        let (mut process, started) = (Process::spawn_logged(command, "annulus-load", &log)?, Instant::now());
         let deadline = Duration::from_secs(self.seconds.into()) + GRACE;
-        let (id, mut goes_on) = (process.id(), true);
-        let status = process.wait_beside(deadline, || {
+        let mut goes_on = true;
+        let status = process.wait_beside(deadline, |process| {
             server.check_alive()?;
             if goes_on && is_over(server, started.elapsed())? {
                 goes_on = false;
-                terminate(id)?;
+                process.signal(Signal::TERM)?;
             }
             Ok(())
         })?;

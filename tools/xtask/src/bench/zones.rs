@@ -3,7 +3,7 @@
 //! Invariant: the zone is cut off before it is killed, so that the relay delivers none of its copies afterwards.
 
 use super::node::{ANSWER, LOOK};
-use super::process::{Process, pinned};
+use super::process::pinned;
 use super::results::Metric::{self, Acknowledged, Errors, Hints, Lost, P50Us, P99Us};
 use super::results::{Contestant, Results, Run, Table, Values};
 use super::runner::{Context, remove};
@@ -13,6 +13,7 @@ use super::verdict::{at_most, median};
 use super::{table, wire};
 use crate::shell;
 use std::time::{Duration, Instant};
+use support::process::Process;
 
 const LAYOUTS: [Layout; 4] = [
     Layout { nodes: 3, round_trip_ms: 80 },
@@ -85,14 +86,8 @@ fn measure(context: &Context, layout: Layout) -> Result<Vec<(&'static str, Value
     let mut command = pinned(&[programs.server_cpu, programs.second_cpu], &programs.annulus);
     command.args(layout.arguments().split(' ')).arg(format!("--base-port={}", programs.first_port));
     command.arg("--dir").arg(&directory);
-    let (mut cluster, started) = (Process::start(command, "annulus dev", &log)?, Instant::now());
-    while !std::fs::read_to_string(&log).is_ok_and(|text| text.contains("ready nodes")) {
-        cluster.check_alive()?;
-        if started.elapsed() > START {
-            return Err(cluster.failure("did not become ready"));
-        }
-        std::thread::sleep(LOOK);
-    }
+    let mut cluster = Process::spawn_logged(command, "annulus dev", &log)?;
+    cluster.wait_line("ready ", START)?;
     let ports: Vec<u16> = (0..layout.nodes).map(|node| programs.first_port + node * PORT_STEP).collect();
     let mut cases = measure_healthy(&ports, Duration::from_secs(context.options.seconds.into()))?;
     let tell = |fault: &str| {
