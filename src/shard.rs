@@ -48,7 +48,7 @@ use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::data_plane::event::Event;
 use annulus_engine::{Completion, Disk, Engine, Work, WorkDone};
-use annulus_net::resp::{Parser, writer};
+use annulus_net::resp::writer;
 use annulus_net::ring::ConnectionId;
 use annulus_object::Actor;
 use smallvec::SmallVec;
@@ -78,7 +78,7 @@ use links::Links;
 use routing::Routing;
 use routing::dispatch::Dispatch;
 use routing::flow_control;
-use routing::forwarded::{self, Forwarded};
+use routing::forwarded::Forwarded;
 use routing::mesh::{self, Batch, Mesh};
 
 pub use core::{Now, Outbox, SteadyClock};
@@ -97,8 +97,6 @@ pub struct Shard<D: Disk> {
     routing: Routing,
     execution: Execution<D>,
     links: Links,
-    /// Parses requests from other cores.
-    mesh_parser: Parser,
     gathered: prefetch::Gathered,
     /// Flow-control probes that wait for this core's subscribers, each with its steady-clock arrival time.
     held_probes: Vec<(ReplyTo, u64)>,
@@ -133,7 +131,6 @@ impl<D: Disk> Shard<D> {
             routing: Routing::new(mesh),
             execution: Execution::new(&core, engine, life),
             links: Links::new(life.session, core.now_us()),
-            mesh_parser: forwarded::parser(),
             gathered: prefetch::Gathered::default(),
             held_probes: Vec::new(),
             last_tick_ns: 0,
@@ -399,7 +396,7 @@ impl<D: Disk> Shard<D> {
             while let (true, Some((request, next))) = (ahead.len() < AHEAD_MAX, batch.request(offset)) {
                 offset = next;
                 self.core.counts.add(Metric::MeshReceived, 1);
-                let mut forwarded = Forwarded::parse(&mut self.mesh_parser, asker, request);
+                let mut forwarded = Forwarded::parse(asker, request);
                 forwarded.key = forwarded.row.key_argument().map(|at| {
                     let (key, partition) = (forwarded.args[at], request.flags.partition());
                     self.execution.key(key, partition)

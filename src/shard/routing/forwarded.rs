@@ -1,15 +1,12 @@
 //! Parses commands that another core of this node forwarded through the mesh.
 
 use annulus_engine::Key;
-use annulus_net::limits::Limits as RespLimits;
-use annulus_net::resp::{Parsed, Parser};
 use annulus_object::keyspace::Policy;
 use smallvec::SmallVec;
 
 use super::mesh;
 use crate::commands::table::{self, Row};
 use crate::commands::{Args, blocking, survey};
-use crate::limits;
 use crate::shard::execution::request::{ReplyTo, Request};
 
 /// A command that another core of this node has checked and sent.
@@ -22,13 +19,8 @@ pub(in crate::shard) struct Forwarded<'a> {
 }
 
 impl<'a> Forwarded<'a> {
-    pub fn parse(parser: &mut Parser, core: u16, head: mesh::Request<'a>) -> Self {
-        let bytes = head.command;
-        let parsed = parser.parse(bytes, true);
-        let is_whole = matches!(parsed, Ok(Parsed::Command { consumed }) if consumed == bytes.len());
-        assert!(is_whole, "another core sends whole commands");
-        let args: SmallVec<[&[u8]; 6]> =
-            parser.arguments_in(bytes).expect("another core sends no inline command").collect();
+    pub fn parse(core: u16, head: mesh::Request<'a>) -> Self {
+        let args = split_arguments(head.command);
         let row = table::resolve(args[0], args.get(1).copied()).unwrap_or_else(|_| {
             let mut internal = [table::unit(), blocking::signal_row(), survey::report_row()].into_iter();
             internal.find(|row| row.name.as_bytes() == args[0]).expect("another core sends known commands")
@@ -61,13 +53,46 @@ impl<'a> Forwarded<'a> {
     }
 }
 
-/// A parser for commands from other cores, which have already validated them. A unit may be as large as its
-/// transaction.
-pub(in crate::shard) fn parser() -> Parser {
-    Parser::new(RespLimits {
-        bulk_bytes_max: annulus_net::limits::BULK_BYTES_CEILING,
-        arguments_max: 1 << 24,
-        command_bytes_max: 2 * limits::TRANSACTION_BYTES_MAX,
-        ..RespLimits::PRODUCTION
-    })
+/// The arguments of a RESP command that another core has validated or written. The limits of clients do not apply: a
+/// unit may hold a whole transaction, and one argument a whole collection.
+#[inline]
+fn split_arguments(command: &[u8]) -> SmallVec<[&[u8]; 6]> {
+    let (count, mut rest) = split_header(command);
+    let mut args = SmallVec::with_capacity(count);
+    for _ in 0..count {
+        let (length, body) = split_header(rest);
+        args.push(&body[..length]);
+        rest = &body[length + 2..];
+    }
+    assert!(rest.is_empty(), "another core sends one whole command");
+    args
+}
+
+/// The number in a line such as `*3` or `$10`, and the bytes behind that line.
+#[inline]
+fn split_header(bytes: &[u8]) -> (usize, &[u8]) {
+    let (mut number, mut at) = (0, 1);
+    while bytes[at] != b'\r' {
+        number = 10 * number + usize::from(bytes[at] - b'0');
+        at += 1;
+    }
+    (number, &bytes[at + 2..])
+}
+
+#[cfg(test)]
+mod tests {
+    use annulus_net::limits::BULK_BYTES_CEILING;
+    use annulus_net::resp::writer;
+
+    use super::split_arguments;
+
+    #[test]
+    fn an_argument_may_be_longer_than_any_that_a_client_sends() {
+        let long = vec![b'\r'; BULK_BYTES_CEILING + 1];
+        let args: [&[u8]; 4] = [b"attach", b"", &long, b"$1\r\n"];
+        let mut command = Vec::new();
+        writer::array_header(&mut command, args.len());
+        args.iter().for_each(|argument| writer::bulk(&mut command, argument));
+        assert!(split_arguments(&command)[..] == args);
+    }
 }
