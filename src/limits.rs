@@ -101,6 +101,9 @@ pub(crate) const SUBSCRIBER_SEND_TIMEOUT: Duration = Duration::from_secs(1);
 pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
 /// Bytes of the replies to a transaction's commands on one key.
 pub const UNIT_REPLY_BYTES_MAX: usize = 128 << 20;
+/// Bytes that a transaction adds to a large collection before it is ended. Only scripts can add so many, even to a sorted
+/// set, which has each member twice.
+pub(crate) const UNIT_ADDED_BYTES_MAX: usize = 2 * TRANSACTION_BYTES_MAX;
 /// Scripts of a transaction that may fail after editing a large collection. Each restarts the commands on that key.
 pub(crate) const UNIT_RESTARTS_MAX: usize = 64;
 /// Bytes of a reply that may repeat elements: HMGET, or SRANDMEMBER with a negative count.

@@ -207,6 +207,11 @@ impl OpenTree {
         Ok(())
     }
 
+    /// The bytes that the uncommitted edits have added, also if they have removed them again.
+    pub(super) fn added_bytes(&self) -> usize {
+        self.added_bytes
+    }
+
     /// Whether further commands should wait for the next write of the root.
     pub(crate) fn has_large_edits(&self) -> bool {
         self.added_bytes > self.paging.log_bytes_max() / 2

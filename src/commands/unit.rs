@@ -37,6 +37,8 @@ pub(crate) const ATTACH: &[u8] = b"attach";
 /// The argument `watch` is empty, or `TELL` to return the key's version, or `EXPECT` followed by the required version.
 const TELL: u8 = b'?';
 const EXPECT: u8 = b'=';
+/// The index of the first command's name among the arguments.
+const FIRST_COMMAND_AT: usize = 4;
 
 /// A unit being built on the client's core.
 #[derive(Debug, Clone)]
@@ -212,6 +214,8 @@ fn run(call: &mut Call<'_>) -> Result<(), Stop> {
 /// must be undone, and returns its index and its reply.
 fn run_commands(call: &mut Call<'_>, failed: &BTreeMap<usize, Vec<u8>>) -> Result<Option<(usize, Vec<u8>)>, Stop> {
     let mut result = Ok(None);
+    // The steps of a command on several keys have that command's limit.
+    let is_transaction = !matches!(call.args.get(FIRST_COMMAND_AT), Some(&(READ_STORED | ATTACH)));
     for (index, (row, args)) in commands(call.args).enumerate() {
         let start = call.reply.out.len();
         if let Some(error) = failed.get(&index) {
@@ -228,13 +232,24 @@ fn run_commands(call: &mut Call<'_>, failed: &BTreeMap<usize, Vec<u8>>) -> Resul
             return result.and(Ok(Some((index, reply))));
         }
         call.reply.bulk(&reply)?;
-        if call.reply.out.len() - call.reply_start > limits::UNIT_REPLY_BYTES_MAX {
-            let most = limits::UNIT_REPLY_BYTES_MAX >> 20;
-            let text = "the key was not changed: send smaller transactions";
-            return result.and(Err(format!("ERR the replies for this key exceed {most} MiB; {text}").into()));
+        if is_transaction && let Err(error) = check_transaction_size(call) {
+            return result.and(Err(error));
         }
     }
     result
+}
+
+/// Limits what a transaction has produced so far. Short commands can have long replies, and scripts make large edits.
+fn check_transaction_size(call: &mut Call<'_>) -> Result<(), Stop> {
+    let (what, most) = if call.reply.out.len() - call.reply_start > limits::UNIT_REPLY_BYTES_MAX {
+        ("replies", limits::UNIT_REPLY_BYTES_MAX)
+    } else if call.key.tree().is_some_and(|open| open.added_bytes() > limits::UNIT_ADDED_BYTES_MAX) {
+        ("new elements", limits::UNIT_ADDED_BYTES_MAX)
+    } else {
+        return Ok(());
+    };
+    let advice = "the key was not changed: send smaller transactions";
+    Err(format!("ERR the {what} for this key exceed {} MiB; {advice}", most >> 20).into())
 }
 
 #[cfg(test)]
