@@ -313,9 +313,9 @@ impl Caller<'_, '_> {
         let start = self.call.reply.out.len();
         writer::array_header(self.call.reply.out, times);
         for _ in 0..times {
-            if self.call.reply.out.len() - start > self.call.scope.value_bytes_max {
+            if self.call.reply.out.len() - start > crate::limits::REPEATING_REPLY_BYTES_MAX {
                 self.call.reply.out.truncate(start);
-                return Err("ERR the reply of MGET in a script exceeds proto-max-bulk-len");
+                return Err("ERR the reply of MGET in a script exceeds 64 MiB");
             }
             match self.call.key.string() {
                 Ok(Some(string)) => writer::bulk(self.call.reply.out, string),
