@@ -460,7 +460,8 @@ impl Clients {
             }
         }
         session.held_since_ns = None;
-        if replies.unread_bytes() as u64 > core.runtime.output_limit.hard_bytes {
+        // The largest limit is one byte more than the longest send.
+        if replies.unread_bytes() as u64 > core.runtime.output_limit.hard_bytes.min(u32::MAX.into()) {
             return self.close_slow(core, index);
         }
         if replies.has_output() {
