@@ -109,8 +109,14 @@ impl<'a, D: Disk> EngineKey<'a, D> {
                 self.put(value.bytes(args), *expires_at_ms)
             }
             Change::Expiry(expires_at_ms) => {
-                let value = self.bytes().map_err(Unwritten::Stopped)?.map(<[u8]>::to_vec);
-                value.map_or(Ok(()), |value| self.put(&value, *expires_at_ms))
+                let Some(mut stored) = self.bytes().map_err(Unwritten::Stopped)?.map(<[u8]>::to_vec) else {
+                    return Ok(());
+                };
+                if value::collection_of(&stored).is_some() {
+                    // It adds no element, so a full node takes it.
+                    value::set_only_removes(&mut stored, true);
+                }
+                self.put(&stored, *expires_at_ms)
             }
             Change::Delete => {
                 match self.engine.delete(self.key, self.now_ms).map_err(Unwritten::Refused)? {
