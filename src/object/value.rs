@@ -25,6 +25,7 @@ mod receipts;
 #[cfg(test)]
 mod tests;
 pub mod tree;
+pub mod work;
 
 pub use collection::{Collection, Element};
 pub use edit::{CollectionMut, MapEditor, pack};

@@ -61,7 +61,11 @@ impl<'a> CollectionMut<'a> {
         // In this order no move overwrites bytes that are yet to move.
         let leftward = moves.iter().filter(|(from, to)| *to < from.start);
         let rightward = moves.iter().rev().filter(|(from, to)| *to > from.start);
-        leftward.chain(rightward).for_each(|(from, to)| packed.copy_within(from.clone(), *to));
+        leftward.chain(rightward).for_each(|(from, to)| {
+            packed.copy_within(from.clone(), *to);
+            super::work::count_copy(from.len());
+        });
+        super::work::count_copy(added_bytes);
         packed.truncate(new_bytes);
         let to_u32 = |number: usize| u32::try_from(number).expect("a value is below 4 GiB");
         packed[BODY_AT..HEADER_BYTES].copy_from_slice(&to_u32(new_count).to_le_bytes());

@@ -348,6 +348,7 @@ impl Tree {
 
     #[inline]
     fn page(&self, id: PageId) -> Result<&Node, Missing> {
+        super::work::count_page_visit();
         let cached = self.nodes.get(id.number);
         let is_current = |node: &&Node| node.version == id.version || mutated(Mutation::CachedPageUnchecked);
         cached.filter(is_current).ok_or_else(|| Missing(vec![id]))
