@@ -1,0 +1,47 @@
+//! The refusals that the manual documents and Redis does not have. A refused command must change nothing.
+
+use annulus::commands::table::{Group, Route};
+use support::resp::Reply;
+
+use crate::cases::Check;
+use crate::cell::{Cell, Condition, Mode};
+use crate::sizes::Shape;
+use crate::wire::{Command, command, is_error};
+
+/// The error of a case that is not served in the cell's mode: see `transactions.md` and `collections.md`.
+pub(crate) fn unserved(cell: &Cell) -> Option<&'static str> {
+    let (row, has_several_keys) = (cell.case.row(), cell.case.keys().len() > 1);
+    match cell.mode {
+        Mode::Multi if row.name.starts_with("dyn.") => Some("EXECABORT"),
+        Mode::Multi if has_several_keys && !matches!(row.route, Route::Gather(_)) => Some("EXECABORT"),
+        Mode::Script if has_several_keys => Some("CROSSSLOT"),
+        Mode::Script if row.name.starts_with("dyn.") || row.route == Route::Script => Some("not allowed from script"),
+        _ => (cell.case.check == Check::Refused).then_some("is not served by Annulus"),
+    }
+}
+
+/// The error that a command must get.
+pub(crate) fn required_refusal(cell: &Cell, command: &Command) -> Option<&'static str> {
+    let is_too_long = command.iter().any(|argument| argument.len() > cell.settings.argument_bytes());
+    if is_too_long { Some("ERR string exceeds maximum allowed size") } else { unserved(cell) }
+}
+
+/// Whether a reply names a limit that the command reaches: see `large-collections.md` and `operations.md`.
+pub(crate) fn is_at_limit(cell: &Cell, shape: Shape, command: &Command, reply: &Reply) -> bool {
+    let sent_bytes: usize = command.iter().map(|argument| argument.len() + 16).sum();
+    let copies = if cell.case.row().group == Group::SortedSet { 2 } else { 1 };
+    let bytes_max = cell.settings.argument_bytes();
+    let limits = [
+        ("OOM command not allowed", cell.condition == Condition::Full),
+        ("one write adds at most", copies * sent_bytes > bytes_max),
+        ("ERR this write of the", cell.case.text.contains("STORE") && shape.bytes() > bytes_max),
+    ];
+    cell.case.may_grow() && limits.iter().any(|(text, is_reached)| *is_reached && is_error(reply, text))
+}
+
+/// MSET is atomic for each key. A full node overwrites the keys that it has, and refuses the others. If the reply says so,
+/// this returns commands with the same effect.
+pub(crate) fn partial_effect(cell: &Cell, command: &Command, reply: &Reply) -> Option<Vec<Command>> {
+    let is_partial = cell.condition == Condition::Full && command[0] == b"MSET" && is_error(reply, "Refused with: OOM");
+    is_partial.then(|| command[1..].chunks(2).map(|pair| command!["SET", pair[0], pair[1], "XX"]).collect())
+}

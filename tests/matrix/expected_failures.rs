@@ -1,0 +1,64 @@
+//! Known faults whose fix needs a new design of the executor. Remove an entry together with its fault.
+
+use annulus::commands::table::Promise;
+
+use crate::cell::{Cell, Condition, Mode, Topology};
+use crate::sizes::Size;
+
+pub(crate) struct ExpectedFailure {
+    pub(crate) reason: &'static str,
+    /// The cells that may have the fault.
+    pub(crate) cells: fn(&Cell) -> bool,
+    /// The failure contains one of these texts.
+    symptoms: &'static [&'static str],
+    /// A cell that is part of every run. The test fails if it does not show the fault. Only a fault that depends on
+    /// the machine's speed has none.
+    pub(crate) example: Option<&'static str>,
+}
+
+impl ExpectedFailure {
+    pub(crate) fn explains(&self, cell: &Cell, failure: &str) -> bool {
+        (self.cells)(cell) && self.symptoms.iter().any(|symptom| failure.contains(symptom))
+    }
+}
+
+fn is_full_cluster(cell: &Cell) -> bool {
+    cell.topology == Topology::ThreeNodes && cell.condition == Condition::Full
+}
+
+pub(crate) static EXPECTED_FAILURES: &[ExpectedFailure] = &[
+    ExpectedFailure {
+        reason: "a full cluster does not refuse growth with OOM: it sends the write, which no replica confirms",
+        cells: |cell| is_full_cluster(cell) && cell.case.may_grow(),
+        symptoms: &["-INDOUBT", "-NOQUORUM"],
+        example: Some("SETNX @none $new, Small, Above(Packed), ThreeNodes, Alone, Full, Resp2"),
+    },
+    ExpectedFailure {
+        reason: "a Paxos round rewrites a packed collection for a new expiry, which full replicas take for growth",
+        cells: |cell| is_full_cluster(cell) && cell.case.row().promise == Some(Promise::Expiry),
+        symptoms: &["-INDOUBT"],
+        example: Some("PERSIST @set, Small, Below(Packed), ThreeNodes, Alone, Full, Resp2"),
+    },
+    ExpectedFailure {
+        reason: "a command on several keys copies each collection whole, however few elements it needs",
+        cells: |cell| {
+            cell.size == Size::TenfoldValues
+                && ["INTER", "ZRANGESTORE @none"].iter().any(|it| cell.case.text.contains(it))
+                && !cell.case.is_linear
+        },
+        symptoms: &["work: "],
+        example: Some("SINTER @small-set @set, Small, TenfoldValues, OneCore, Alone, Warm, Resp2"),
+    },
+    ExpectedFailure {
+        reason: "a collection gets pages only when its commands are committed, so filling it at once is quadratic",
+        cells: |cell| cell.size == Size::TenfoldCommands && cell.mode != Mode::Alone && cell.case.text.contains("$new"),
+        symptoms: &["work: core_collection_copied_bytes"],
+        example: Some("HSET @hash $new 1, Small, TenfoldCommands, OneCore, Multi, Warm, Resp2"),
+    },
+    ExpectedFailure {
+        reason: "a command on many MiB can outlast its Paxos round, or the time limit of a script",
+        cells: |cell| cell.size.bytes(cell.settings) > 8 << 20,
+        symptoms: &["-INDOUBT", "-NOQUORUM", "-BUSY The script ran longer"],
+        example: None,
+    },
+];

@@ -1,0 +1,89 @@
+//! Counted work, and the check that it grows no faster than the input.
+
+use support::figures::Figures;
+use support::resp::Client;
+
+use crate::cell::Cell;
+use crate::deployment::Deployment;
+use crate::sizes::Size;
+
+/// Fields of INFO. Each has the amount that one command may take whatever its input, as for a checkpoint that is due.
+const COUNTERS: [(&str, u64); 8] = [
+    ("core_collection_copied_bytes", 512),
+    ("core_collection_visited_pages", 16),
+    ("pages_fetched", 8),
+    ("pages_written", 8),
+    ("paxos_rounds", 16),
+    ("record_reads", 16),
+    ("log_written_bytes", 64 << 10),
+    ("link_sent_bytes", 16 << 10),
+];
+/// The sweeper and heartbeats raise the counters from this one on, also on idle nodes.
+const FIRST_RESTLESS_COUNTER: usize = 5;
+const READINGS_MAX: usize = 100;
+/// The factor for deeper trees and for pages that are filled differently. A wrong complexity has a factor of ten.
+const TOLERANCE: u64 = 3;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Work([u64; COUNTERS.len()]);
+
+impl Work {
+    pub(crate) fn since(self, before: Self) -> Self {
+        Self(std::array::from_fn(|at| self.0[at] - before.0[at]))
+    }
+
+    pub(crate) fn get(self, name: &str) -> u64 {
+        self.0[COUNTERS.iter().position(|(known, _)| *known == name).expect("a known counter")]
+    }
+}
+
+/// A connection to each core of each node.
+pub(crate) struct Meter(Vec<Vec<Client>>);
+
+impl Meter {
+    pub(crate) fn of(deployment: &Deployment) -> Self {
+        let nodes = deployment.nodes.iter();
+        Self(nodes.map(|node| (0..node.cores).map(|core| Client::connect(node.core_port(core))).collect()).collect())
+    }
+
+    /// The work so far, once checkpoints have stopped adding to it. Background work that goes on is counted.
+    pub(crate) fn read_when_idle(&mut self) -> Work {
+        let mut last = self.read();
+        for _ in 0..READINGS_MAX {
+            let before = std::mem::replace(&mut last, self.read());
+            if before.0[..FIRST_RESTLESS_COUNTER] == last.0[..FIRST_RESTLESS_COUNTER] {
+                break;
+            }
+        }
+        last
+    }
+
+    fn read(&mut self) -> Work {
+        let mut work = Work::default();
+        for cores in &mut self.0 {
+            // INFO publishes the counters of its core, so the last reply has the node's current sums.
+            let figures: Vec<Figures> = cores.iter_mut().map(Figures::of).collect();
+            for (sum, (name, _)) in work.0.iter_mut().zip(COUNTERS) {
+                let counted = if name.starts_with("core_") { figures.len() } else { 1 };
+                *sum += figures.iter().rev().take(counted).map(|figures| figures.get(name)).sum::<u64>();
+            }
+        }
+        work
+    }
+}
+
+/// Compares the work of a cell's two trials.
+pub(crate) fn check_growth(cell: &Cell, small: Work, large: Work) -> Result<(), String> {
+    let growth = if cell.case.is_linear || cell.size == Size::TenfoldCommands { 10 } else { 1 };
+    let commands = cell.size.shapes(cell.settings)[0].commands as u64;
+    for (name, mut fixed) in COUNTERS {
+        if name == "core_collection_copied_bytes" {
+            fixed = fixed.max(cell.settings.packed_bytes() as u64);
+        }
+        let (small, large) = (small.get(name), large.get(name));
+        if large > TOLERANCE * growth * small.max(commands * fixed) {
+            return Err(format!("work: {name} grows from {small} to {large}, and should grow about {growth}-fold"));
+        }
+    }
+    Ok(())
+}
