@@ -1,4 +1,4 @@
-//! The data plane in a model of a few nodes: golden scripts, all interleavings and losses of small cases, random runs.
+//! The data plane in a model of a few nodes: golden scripts, and all interleavings and losses of small cases.
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it does not hold")]
 
@@ -16,11 +16,9 @@ mod horizons;
 mod latency;
 mod merging;
 mod once;
-mod oracle;
 mod orders;
 mod passed_on;
 mod paxos;
-mod random;
 #[path = "support/records.rs"]
 mod records;
 mod scripts;

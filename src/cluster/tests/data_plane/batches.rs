@@ -8,7 +8,7 @@ use annulus_cluster::data_plane::message::{ExchangeMessage, Message, Unverified}
 use annulus_object::Clock;
 
 use crate::data_plane::exchanges::{ROUND_MS, counters, keep, limits, single};
-use crate::data_plane::world::{BEGIN_MS, Heard, NEVER_US, World, values};
+use crate::data_plane::world::{BEGIN_MS, NEVER_US, World, values};
 
 const KEYS: [&[u8]; 5] = [b"a", b"b", b"c", b"d", b"e"];
 
@@ -32,9 +32,8 @@ fn has_all(world: &World) -> bool {
 /// How many questions of the trees' roots were heard, and for records.
 fn asked(world: &World) -> (usize, usize) {
     let mut count = (0, 0);
-    for heard in &world.heard {
-        let Heard::Sent { bytes, .. } = heard else { continue };
-        match Unverified::new(bytes).check(usize::MAX).unwrap().1 {
+    for packet in &world.sent {
+        match Unverified::new(&packet.bytes).check(usize::MAX).unwrap().1 {
             Message::Exchange(ExchangeMessage::RootRead { cut: u64::MAX, .. }) => count.0 += 1,
             Message::Exchange(ExchangeMessage::RecordsRead { .. }) => count.1 += 1,
             _ => {}
@@ -186,9 +185,9 @@ fn nothing_is_read_for_a_node_that_has_gone() {
     let mut world = one_is_empty();
     until_asked(&mut world);
     world.set_up(1, false);
-    let sent = world.heard.len();
+    let sent = world.sent.len();
     world.finish_batch_read(0, true);
-    assert_eq!((world.heard.len(), counters(&world, 0).batches_sent), (sent, 0));
+    assert_eq!((world.sent.len(), counters(&world, 0).batches_sent), (sent, 0));
 }
 
 /// A write that the batches leave out, because it has not come to that part of the other side's disk: whether it is

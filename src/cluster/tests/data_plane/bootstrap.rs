@@ -11,7 +11,7 @@ use annulus_cluster::rebalance::replica_states::Finding;
 use annulus_object::Object;
 
 use crate::data_plane::exchanges::{ROUND_MS, counters, keep, limits, single};
-use crate::data_plane::world::{ClientReply, Heard, Node, PARTITION, World, WriteOptions, quiet_limits, values};
+use crate::data_plane::world::{ClientReply, Node, PARTITION, Packet, World, WriteOptions, quiet_limits, values};
 
 /// Time in which an owner that can be compared with all others is whole again.
 const REFILL_MS: u64 = 2 * ROUND_MS;
@@ -236,12 +236,12 @@ fn a_partition_that_is_begun_is_finished_before_the_next_one_begins() {
     world.nodes.iter_mut().for_each(|node| node.store.last_partition = PARTITION + 1);
     world.begin_bootstrap(1);
     world.wait(REFILL_MS);
-    let asked_for_root = |heard: &Heard| {
-        let Heard::Sent { from: 1, bytes, .. } = heard else { return None };
+    let asked_for_root = |packet: &Packet| {
+        let Packet { from: 1, bytes, .. } = packet else { return None };
         let (header, message) = Unverified::new(bytes).check(usize::MAX).unwrap();
         matches!(message, Message::Exchange(ExchangeMessage::RootRead { .. })).then_some(header.partition)
     };
-    let catch_ups: Vec<_> = world.heard.iter().filter_map(asked_for_root).take(3).collect();
+    let catch_ups: Vec<_> = world.sent.iter().filter_map(asked_for_root).take(3).collect();
     assert_eq!(catch_ups, [PARTITION, PARTITION, PARTITION + 1]);
 }
 

@@ -71,8 +71,6 @@ pub struct Node {
 
 #[derive(Debug, Clone)]
 pub struct Packet {
-    /// There is another one like it, or was.
-    pub is_copied: bool,
     pub from: usize,
     pub to: usize,
     pub bytes: Vec<u8>,
@@ -86,17 +84,6 @@ pub enum ClientReply {
     Failed(Failure),
 }
 
-/// An event, recorded for observers.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Heard {
-    Sent { from: usize, to: usize, bytes: Vec<u8> },
-    Stores { node: usize, home: Home, key: Vec<u8>, object: Object },
-    Forgets { node: usize, home: Home },
-    Told { client: u64, told: ClientReply },
-    NeedsIncarnation { node: usize },
-    Dirty { node: usize, target: NodeId },
-}
-
 pub struct World {
     pub nodes: Vec<Node>,
     pub packets: VecDeque<Packet>,
@@ -106,13 +93,14 @@ pub struct World {
     pub told: BTreeMap<u64, ClientReply>,
     /// Clients whose write met a conflict, and the newest version that it did not cover.
     pub conflicts: Vec<(u64, Dot)>,
-    pub heard: Vec<Heard>,
+    /// Every packet so far, whether it has arrived or not.
+    pub sent: Vec<Packet>,
     pub quorum: Quorum,
     pub limits: Limits,
     next_client: u64,
     effects: Effects,
     /// Prints what happens.
-    pub is_loud: bool,
+    is_loud: bool,
     /// The event log, for scripts.
     pub story: Option<Vec<String>>,
 }
@@ -162,7 +150,7 @@ impl World {
             steady_us: BEGIN_US,
             told: BTreeMap::new(),
             conflicts: Vec::new(),
-            heard: Vec::new(),
+            sent: Vec::new(),
             quorum: Quorum { n: 3, r: 2, w: 2, pr: 0, pw: 0, dw: 2 },
             limits,
             next_client: 0,
@@ -455,26 +443,18 @@ impl World {
         match effect {
             Effect::Send { to, partition, message } => {
                 assert!((PARTITION..=store.last_partition).contains(partition), "{partition}");
-                let packet =
-                    Packet { is_copied: false, from: index, to: place(*to), bytes: effects.bytes(message).to_vec() };
-                self.heard.push(Heard::Sent { from: index, to: packet.to, bytes: packet.bytes.clone() });
+                let packet = Packet { from: index, to: place(*to), bytes: effects.bytes(message).to_vec() };
+                self.sent.push(packet.clone());
                 // A packet sent over a cut link, or to a stopped node, is lost.
                 if self.nodes[packet.to].shard.is_some() && !self.cuts.contains(&(index, packet.to)) {
                     self.packets.push_back(packet);
                 }
             }
             Effect::Store { token, home, key, hash, object } => {
-                let bytes = effects.bytes(object);
-                store.start_store(*token, *home, *hash, effects.bytes(key), bytes);
-                let object = Object::decode(bytes).expect("what is stored decodes");
-                let key = effects.bytes(key).to_vec();
-                self.heard.push(Heard::Stores { node: index, home: *home, key, object });
+                store.start_store(*token, *home, *hash, effects.bytes(key), effects.bytes(object));
             }
             Effect::Load { token, home, key, hash } => store.start_load(*token, *home, *hash, effects.bytes(key)),
-            Effect::Forget { home, hash, dot, .. } => {
-                store.forget(*home, *hash, *dot);
-                self.heard.push(Heard::Forgets { node: index, home: *home });
-            }
+            Effect::Forget { home, hash, dot, .. } => store.forget(*home, *hash, *dot),
             Effect::Answer { client, answer } => {
                 let told = match answer {
                     Answer::Written { dot, is_alone, context } => {
@@ -498,22 +478,15 @@ impl World {
                 };
                 let before = self.told.insert(client.0, told.clone());
                 assert!(before.is_none(), "client {} is answered twice: {before:?}, {told:?}", client.0);
-                self.heard.push(Heard::Told { client: client.0, told });
             }
-            Effect::Dirty { node: target, .. } => {
-                self.nodes[index].dirty.push(*target);
-                self.heard.push(Heard::Dirty { node: index, target: *target });
-            }
+            Effect::Dirty { node: target, .. } => self.nodes[index].dirty.push(*target),
             Effect::Report { number, .. } => self.nodes[index].decided = self.nodes[index].decided.max(*number),
             Effect::Drop { .. } => assert!(!self.nodes[index].ring.heirs.is_empty(), "owners do not change here"),
             Effect::ReadRecords { token, from, .. } => store.batch_reads.push_back((*token, *from)),
             Effect::TakeRecords { token, records, .. } => {
                 store.start_batch(*token, effects.bytes(records));
             }
-            Effect::NeedIncarnation => {
-                self.nodes[index].incarnations_needed += 1;
-                self.heard.push(Heard::NeedsIncarnation { node: index });
-            }
+            Effect::NeedIncarnation => self.nodes[index].incarnations_needed += 1,
         }
     }
 
