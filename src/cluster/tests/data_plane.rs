@@ -15,6 +15,8 @@ mod facts;
 mod horizons;
 mod latency;
 mod merging;
+#[path = "support/objects.rs"]
+mod objects;
 mod once;
 mod orders;
 mod passed_on;

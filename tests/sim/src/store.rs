@@ -13,14 +13,15 @@ use std::rc::Rc;
 use annulus_cluster::base::ids::{Home, NodeId, PartitionId, StoreToken};
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::event::{Key, Now, StoreFailure};
-use annulus_cluster::data_plane::store::Versions;
-use annulus_object::{Actor, Clock, Dot, HybridClock, Object, Version};
+use annulus_object::{Actor, Clock, Dot, HybridClock, Object};
 
 use crate::clock::Instant;
 use crate::node::{CoreStore, Disk, DiskCounts, Done, Opening, Troubles};
 use crate::seeds::Random;
 use crate::timing::distributions::LogNormal;
 
+#[path = "../../../src/cluster/tests/support/objects.rs"]
+mod objects;
 #[path = "../../../src/cluster/tests/support/records.rs"]
 mod records;
 #[path = "../../../src/cluster/tests/support/trees.rs"]
@@ -31,14 +32,8 @@ mod lookup;
 mod purge;
 
 use batches::Batch;
-use trees::{PlainTrees, hashes_told_as};
-
-/// Sorted by key first, so that all of a node's entries for a key are adjacent.
-type Place = (u128, Home);
-
-/// The least and the largest of all homes.
-const FIRST_HOME: Home = Home::Owned(0);
-const LAST_HOME: Home = Home::Hinted { partition: PartitionId::MAX, target: NodeId::new((1 << 48) - 1) };
+use objects::{Kept, Objects, Place, Write};
+use trees::PlainTrees;
 
 /// An instant counts as passed everywhere this long after a majority of clocks reach it. Engines use the same value.
 pub(crate) const PASSED_AFTER_MS: u64 = 1_000;
@@ -49,15 +44,9 @@ const APPEND_US: u64 = 150;
 /// How long a read takes.
 const READ_US: u64 = 80;
 
-#[derive(Debug, Clone, Default)]
-struct Kept {
-    key: Vec<u8>,
-    object: Object,
-}
-
 #[derive(Debug)]
 struct State {
-    objects: BTreeMap<Place, Kept>,
+    objects: Objects,
     /// Failed writes that reached the disk anyway, and dropped hints. A restart may recover them.
     ghosts: Vec<(Place, Kept)>,
     /// After a start clocks are at or above this.
@@ -238,19 +227,6 @@ pub fn core_of(partition: PartitionId, partitions: u16, cores: u16) -> u16 {
     annulus_object::core_among(partition, partitions.into(), cores)
 }
 
-fn tell_versions(object: &Object, versions: &mut Versions) {
-    let siblings = object.siblings().iter();
-    versions.siblings.extend(siblings.map(|sibling| Version::of(&sibling.borrowed())));
-    versions.context.clone_from(object.context());
-}
-
-#[derive(Debug)]
-struct Write {
-    token: StoreToken,
-    place: Place,
-    kept: Kept,
-}
-
 #[derive(Debug)]
 struct Reading {
     due: Instant,
@@ -268,7 +244,7 @@ pub struct PlainStore {
     /// `None` until a new one is durable.
     actor: Option<Actor>,
     clock: HybridClock,
-    visible: BTreeMap<Place, Kept>,
+    visible: Objects,
     trees: PlainTrees,
     /// The cutoff epoch that the trees have open.
     epoch: Option<u64>,
@@ -374,13 +350,6 @@ impl PlainStore {
         all.into_iter().for_each(|kept| self.show(place, kept));
     }
 
-    /// Finds the entry of a key that may be known only by a truncated hash.
-    fn find(&self, (hash, home): Place) -> Place {
-        let hashes = hashes_told_as(hash);
-        let mut found = self.visible.range((*hashes.start(), FIRST_HOME)..=(*hashes.end(), LAST_HOME));
-        found.find(|(place, _)| place.1 == home).map_or((hash, home), |(place, _)| *place)
-    }
-
     fn finish_write(&mut self) {
         let writes = std::mem::take(&mut self.writing);
         let mut state = self.disk.borrow_mut();
@@ -451,7 +420,8 @@ impl CoreStore for PlainStore {
 
     fn start_load(&mut self, token: StoreToken, home: Home, key: &Key<'_>, _now: Now) {
         // The completion is scheduled at the end of the event-loop iteration.
-        let place = if key.bytes.is_empty() { self.find((key.hash, home)) } else { (key.hash, home) };
+        let place =
+            if key.bytes.is_empty() { objects::find(&self.visible, (key.hash, home)) } else { (key.hash, home) };
         self.loads.push_back(Reading { due: Instant::MAX, token, place });
     }
 

@@ -7,11 +7,10 @@ use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 use annulus_cluster::base::ids::PartitionId;
-use annulus_cluster::data_plane::store::Versions;
-use annulus_object::{Dot, Object, Version};
+use annulus_object::{Dot, Object};
 
 /// The bits of a hash that are reported.
-const TOLD: u128 = !0 << 56;
+pub const TOLD: u128 = !0 << 56;
 
 #[derive(Debug)]
 struct Change {
@@ -103,34 +102,4 @@ fn item(hash: u128, dot: Dot, salt: u64) -> u64 {
         let mixed = (mixed ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         (mixed ^ mixed >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9) ^ mixed >> 32
     })
-}
-
-/// Shows `visit` the versions of objects, which are in the order of their hashes: see
-/// [`annulus_cluster::data_plane::store::Store::visit_versions`].
-pub fn visit_versions<'a>(
-    objects: impl Iterator<Item = (u128, &'a Object)>,
-    max: usize,
-    visit: &mut dyn FnMut(u128, &Versions),
-) -> Option<u64> {
-    let mut last = None;
-    for (visited, (hash, object)) in objects.filter(|(_, object)| !object.is_empty()).enumerate() {
-        let high = (hash >> 64) as u64;
-        if visited >= max && last != Some(high) {
-            return Some(high);
-        }
-        last = Some(high);
-        let siblings = object.siblings().iter().map(|sibling| Version::of(&sibling.borrowed()));
-        visit(hash & TOLD, &Versions { siblings: siblings.collect(), context: object.context().clone() });
-    }
-    None
-}
-
-/// All hashes whose upper 64 bits are in a range.
-pub fn whole_hashes(hashes: &RangeInclusive<u64>) -> RangeInclusive<u128> {
-    u128::from(*hashes.start()) << 64..=u128::from(*hashes.end()) << 64 | u128::from(u64::MAX)
-}
-
-/// All hashes that are told as this one.
-pub fn hashes_told_as(hash: u128) -> RangeInclusive<u128> {
-    hash & TOLD..=hash | !TOLD
 }

@@ -7,8 +7,9 @@
 use annulus_cluster::base::ids::{Home, PartitionId, StoreToken};
 use annulus_cluster::base::mutation::{Mutation, mutated};
 
+use super::objects::{Kept, Place, places};
 use super::records::{BatchRecord, read_records, write_record};
-use super::{FIRST_HOME, Kept, LAST_HOME, Place, PlainStore, State};
+use super::{PlainStore, State};
 use crate::clock::Instant;
 use crate::node::Done;
 
@@ -86,7 +87,7 @@ impl PlainStore {
         }
         let (mut records, mut next) = (Vec::new(), None);
         let mut left = state.random.between(1, RECORDS_MAX);
-        let objects = state.objects.range((u128::from(from) << 64, FIRST_HOME)..=(u128::MAX, LAST_HOME));
+        let objects = state.objects.range(places(u128::from(from) << 64..=u128::MAX));
         for (place, kept) in objects.filter(|(place, _)| place.1 == Home::Owned(batch.partition)) {
             if left == 0 {
                 next = Some((place.0 >> 64) as u64);

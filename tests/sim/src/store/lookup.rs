@@ -10,19 +10,14 @@ use annulus_cluster::data_plane::event::Key;
 use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
 use annulus_object::{Clock, Dot};
 
-use super::trees::{visit_versions, whole_hashes};
-use super::{FIRST_HOME, HINT_AGE_MS, LAST_HOME, PASSED_AFTER_MS, PlainStore, core_of, tell_versions};
+use super::{HINT_AGE_MS, PASSED_AFTER_MS, PlainStore, core_of, objects};
 use crate::node::Done;
 
 impl Store for PlainStore {
     fn versions(&self, home: Home, key: &Key<'_>, versions: &mut Versions) {
-        *versions = Versions::default();
-        let place = (key.hash, home);
-        if mutated(Mutation::StampIgnoresInFlight) {
-            let state = self.disk.borrow();
-            return state.objects.get(&place).into_iter().for_each(|kept| tell_versions(&kept.object, versions));
-        }
-        self.visible.get(&place).into_iter().for_each(|kept| tell_versions(&kept.object, versions));
+        let state = self.disk.borrow();
+        let seen = if mutated(Mutation::StampIgnoresInFlight) { &state.objects } else { &self.visible };
+        *versions = seen.get(&(key.hash, home)).map(|kept| objects::versions_of(&kept.object)).unwrap_or_default();
     }
 
     /// Reports three in four objects as in memory, so that reads cover both the fast path and the disk path.
@@ -37,13 +32,7 @@ impl Store for PlainStore {
     }
 
     fn hinted_for(&self, key: &Key<'_>, targets: &mut Targets) {
-        targets.clear();
-        let places = self.visible.range((key.hash, FIRST_HOME)..=(key.hash, LAST_HOME));
-        targets.extend(places.filter_map(|(place, _)| match place.1 {
-            Home::Hinted { target, .. } => Some(target),
-            Home::Owned(_) => None,
-        }));
-        targets.sort_unstable();
+        *targets = objects::hinted_for(&self.visible, key.hash);
     }
 
     fn hint_targets(&self, visit: &mut dyn FnMut(NodeId)) {
@@ -104,10 +93,7 @@ impl Store for PlainStore {
         max: usize,
         visit: &mut dyn FnMut(u128, &Versions),
     ) -> Option<u64> {
-        let whole = whole_hashes(&hashes);
-        let kept = self.visible.range((*whole.start(), FIRST_HOME)..=(*whole.end(), LAST_HOME));
-        let owned = kept.filter(|(place, _)| place.1 == Home::Owned(partition));
-        visit_versions(owned.map(|(place, kept)| (place.0, &kept.object)), max, visit)
+        objects::visit_versions(&self.visible, partition, hashes, max, visit)
     }
 
     fn is_stable(&self, _: &Key<'_>) -> bool {
@@ -159,7 +145,7 @@ impl Store for PlainStore {
     }
 
     fn bury(&mut self, partition: PartitionId, hash: u128, floor: Clock, left: &Versions) {
-        let place = self.find((hash, Home::Owned(partition)));
+        let place = objects::find(&self.visible, (hash, Home::Owned(partition)));
         self.drop_from(place, |sibling| sibling.dot.clock <= floor && !left.context.covers(sibling.dot));
     }
 

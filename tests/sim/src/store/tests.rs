@@ -4,7 +4,7 @@
 
 use super::*;
 use crate::seeds::Consumer;
-use annulus_cluster::data_plane::store::{Store, Targets};
+use annulus_cluster::data_plane::store::{Store, Targets, Versions};
 use annulus_object::{Context, Sibling};
 
 const KEY: Key<'static> = Key { bytes: b"k", partition: 3, hash: 99 };

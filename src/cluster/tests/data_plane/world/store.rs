@@ -2,7 +2,7 @@
 //!
 //! Invariant: what is visible is the merge of what is durable and of every write under way (rule S2).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Range, RangeInclusive};
 
 use annulus_cluster::base::ids::{Home, NodeId, PartitionId, StoreToken};
@@ -12,34 +12,14 @@ use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
 use annulus_object::{Actor, Clock, Dot, HybridClock, Object};
 
 use super::PARTITION;
+use crate::data_plane::objects::{self, Kept, Objects, Place, Write};
 use crate::data_plane::records::{BatchRecord, read_records, write_record};
-use crate::data_plane::trees::{PlainTrees, hashes_told_as, visit_versions, whole_hashes};
-
-/// The least and the largest of all homes.
-const FIRST_HOME: Home = Home::Owned(0);
-const LAST_HOME: Home = Home::Hinted { partition: PartitionId::MAX, target: NodeId::new((1 << 48) - 1) };
-
-/// Where an object is: sorted by hash, so that all of a key lies together.
-pub type Place = (u128, Home);
-
-#[derive(Debug, Clone, Default)]
-pub struct Kept {
-    pub key: Vec<u8>,
-    pub object: Object,
-}
-
-/// A write that is not durable yet.
-#[derive(Debug, Clone)]
-pub struct Write {
-    pub token: StoreToken,
-    pub place: Place,
-    pub kept: Kept,
-}
+use crate::data_plane::trees::PlainTrees;
 
 #[derive(Debug)]
 pub struct ModelStore {
-    pub durable: BTreeMap<Place, Kept>,
-    visible: BTreeMap<Place, Kept>,
+    pub durable: Objects,
+    visible: Objects,
     trees: PlainTrees,
     pub writes: VecDeque<Write>,
     pub loads: VecDeque<(StoreToken, Place)>,
@@ -80,8 +60,8 @@ pub fn name_of(hash: u128) -> u128 {
 impl ModelStore {
     pub fn new(actor: Actor) -> ModelStore {
         ModelStore {
-            durable: BTreeMap::new(),
-            visible: BTreeMap::new(),
+            durable: Objects::new(),
+            visible: Objects::new(),
             trees: PlainTrees::new(6),
             writes: VecDeque::new(),
             loads: VecDeque::new(),
@@ -105,7 +85,7 @@ impl ModelStore {
         }
     }
 
-    fn keep(map: &mut BTreeMap<Place, Kept>, place: Place, kept: &Kept) {
+    fn keep(map: &mut Objects, place: Place, kept: &Kept) {
         let there = map.entry(place).or_default();
         there.key.clone_from(&kept.key);
         there.object.merge(kept.object.clone());
@@ -138,7 +118,7 @@ impl ModelStore {
         self.visible.remove(&place);
         let open = self.writes.iter().filter(|write| write.place == place).map(|write| write.kept.clone());
         let all: Vec<Kept> = self.durable.get(&place).cloned().into_iter().chain(open).collect();
-        all.iter().for_each(|kept| Self::keep(&mut self.visible, place, kept));
+        all.iter().filter(|kept| !kept.object.is_empty()).for_each(|kept| Self::keep(&mut self.visible, place, kept));
         self.follow(place);
     }
 
@@ -159,12 +139,8 @@ impl ModelStore {
     /// A read begins; of a hint that is known by its name, and of an own key that is known by a part of its hash, the
     /// key is found now.
     pub fn start_load(&mut self, token: StoreToken, home: Home, hash: u128, key: &[u8]) {
-        let is_it = |place: &&Place| match home {
-            Home::Owned(_) => place.1 == home && hashes_told_as(hash).contains(&place.0),
-            Home::Hinted { .. } => place.1 == home && name_of(place.0) == hash,
-        };
-        let place = self.visible.keys().find(is_it).filter(|_| key.is_empty()).copied();
-        self.loads.push_back((token, place.unwrap_or((hash, home))));
+        let place = if key.is_empty() { objects::find(&self.visible, (hash, home)) } else { (hash, home) };
+        self.loads.push_back((token, place));
     }
 
     pub fn finish_load(&mut self, index: usize) -> (StoreToken, Place, Kept) {
@@ -272,13 +248,8 @@ impl ModelStore {
 
 impl Store for ModelStore {
     fn versions(&self, home: Home, key: &Key<'_>, versions: &mut Versions) {
-        versions.clear();
         let hash = self.damaged_place(home, key.hash).map_or(key.hash, |place| place.0);
-        if let Some(object) = self.object(home, hash) {
-            let siblings = object.siblings().iter();
-            versions.siblings.extend(siblings.map(|sibling| annulus_object::Version::of(&sibling.borrowed())));
-            versions.context.clone_from(object.context());
-        }
+        *versions = self.object(home, hash).map(objects::versions_of).unwrap_or_default();
     }
 
     fn object_at_once(&mut self, home: Home, key: &Key<'_>, out: &mut Vec<u8>) -> bool {
@@ -287,9 +258,7 @@ impl Store for ModelStore {
     }
 
     fn hinted_for(&self, key: &Key<'_>, targets: &mut Targets) {
-        targets.clear();
-        targets.extend(self.hinted().filter(|hint| hint.1 == key.hash).map(|hint| hint.0));
-        targets.sort_unstable();
+        *targets = objects::hinted_for(&self.visible, key.hash);
     }
 
     fn stamp(&mut self, unix_ms: u64, above: Clock) -> Option<Dot> {
@@ -346,10 +315,7 @@ impl Store for ModelStore {
         max: usize,
         visit: &mut dyn FnMut(u128, &Versions),
     ) -> Option<u64> {
-        let whole = whole_hashes(&hashes);
-        let kept = self.visible.range((*whole.start(), FIRST_HOME)..=(*whole.end(), LAST_HOME));
-        let owned = kept.filter(|(place, _)| place.1 == Home::Owned(partition));
-        visit_versions(owned.map(|(place, kept)| (place.0, &kept.object)), max, visit)
+        objects::visit_versions(&self.visible, partition, hashes, max, visit)
     }
 
     fn key_count(&self, partition: PartitionId) -> u64 {
