@@ -5,6 +5,8 @@
 
 mod absent;
 mod bugs;
+#[path = "support/control_planes.rs"]
+mod control_planes;
 mod noise;
 mod scripts;
 mod stories;

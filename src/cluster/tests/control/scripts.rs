@@ -95,7 +95,7 @@ impl Story {
             ["wipe", who] => *self.world.disk(node(who)) = Disk::default(),
             ["skew", who, skew] => {
                 let ms = skew.strip_suffix('s').unwrap().parse::<i64>().unwrap() * 1000;
-                self.world.skews_ms.insert(node(who), ms);
+                self.world.planes.skews_ms.insert(node(who), ms);
             }
             ["host", who, name] => self.world.disk(node(who)).host = Some(name.to_owned()),
             ["resolve", who, to] => {

@@ -44,7 +44,7 @@ impl World {
 
 /// So many nodes that own their share.
 fn cluster(nodes: u64) -> World {
-    cluster_of_version(nodes, 1)
+    cluster_of_version(nodes, World::new().version)
 }
 
 fn cluster_of_version(nodes: u64, version: u32) -> World {
@@ -111,7 +111,7 @@ pub fn two_removals_at_once_remove_one() -> bool {
 /// by a clock that is behind.
 pub fn a_removal_that_was_carried_out_ends_another() -> bool {
     let mut world = cluster(5);
-    world.skews_ms.insert(node(1), 600_000);
+    world.planes.skews_ms.insert(node(1), 600_000);
     for (left, right) in [(1, 2), (1, 5), (3, 2), (3, 5), (4, 2), (4, 5)] {
         world.cut(node(left), node(right));
         world.cut(node(right), node(left));
@@ -143,7 +143,7 @@ pub fn a_clock_that_is_behind_silences_nobody() -> bool {
     world.operate_at(1, 3, MapChange::Leave);
     world.run_s(3);
     world.kill(node(2));
-    world.skews_ms.insert(node(2), -3_600_000);
+    world.planes.skews_ms.insert(node(2), -3_600_000);
     world.start(node(2), &[node(1)]);
     world.run_s(3);
     world.operate_at(2, 3, MapChange::Join);
@@ -322,7 +322,7 @@ fn an_operator_soon_hears_that_others_know_of_a_change_at_a_node_that_has_missed
 
 /// Operators change keyspaces on both sides of a network partition: the same one, and one other each.
 pub fn the_later_policy_of_a_keyspace_replaces_the_earlier_whole() -> bool {
-    let mut world = cluster_of_version(4, SETTINGS_SINCE_VERSION.into());
+    let mut world = cluster(4);
     for (left, right) in [(1, 3), (1, 4), (2, 3), (2, 4)] {
         world.cut(node(left), node(right));
         world.cut(node(right), node(left));
@@ -345,7 +345,7 @@ pub fn the_later_policy_of_a_keyspace_replaces_the_earlier_whole() -> bool {
 
 #[test]
 fn a_keyspace_is_refused_until_the_last_member_is_upgraded() {
-    let mut world = cluster(3);
+    let mut world = cluster_of_version(3, u32::from(SETTINGS_SINCE_VERSION) - 1);
     world.version = SETTINGS_SINCE_VERSION.into();
     let name = KeyspaceName::new(Database::ZERO, b"a:").unwrap();
     let is_made = [1, 2, 3].map(|number| {

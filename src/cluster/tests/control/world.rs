@@ -1,10 +1,6 @@
-//! Control planes in virtual time: an event queue, a network that can be partitioned, and nodes that stall or crash.
-//!
-//! Events of the same instant run in the order in which they were scheduled. A stalled node gets no input and no ticks
-//! until it resumes; it then first reads the input that arrived meanwhile, unless that was lost.
+//! The surroundings of scripted control planes: disks, and a network with fixed delays that can be partitioned.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use annulus_cluster::base::ids::NodeId;
@@ -16,14 +12,14 @@ use annulus_cluster::control_plane::membership::{
     Announced, Endpoint, Membership, ReplicaSummary, UnverifiedMembership,
 };
 use annulus_cluster::control_plane::node::{ControlNode, MapChange, NodeEffect, NodeEffects, NodeEvent, NodeSetup};
-use annulus_cluster::data_plane::event::Now;
 use annulus_cluster::placement::ring::Ring;
-use annulus_cluster::rebalance::replica_states::{Finding, State};
+use annulus_cluster::rebalance::replica_states::{Finding, ReplicaStates, State};
+
+use super::control_planes::{Arrival, ControlPlanes, Stall};
 
 const MS: u64 = 1_000;
-/// Wall clock of the beginning.
-const BEGIN_MS: u64 = 1_800_000_000_000;
 const PARTITIONS: u16 = 64;
+const NEWEST: u32 = *annulus_net::handshake::VERSIONS.end() as u32;
 
 /// Where the node of this number listens.
 pub fn address(node: NodeId) -> SocketAddr {
@@ -38,7 +34,7 @@ pub fn announced(node: NodeId, incarnation: u16) -> Announced {
         clients: Endpoint { host: "".into(), port: 7379 },
         cores: 4,
         incarnation,
-        version: 1,
+        version: NEWEST,
         founding: 0,
         holdings: ReplicaSummary::default(),
     }
@@ -46,7 +42,7 @@ pub fn announced(node: NodeId, incarnation: u16) -> Announced {
 
 pub fn setup(node: NodeId, generation: u32, incarnation: u16, seed: u64) -> NodeSetup {
     NodeSetup {
-        holdings: annulus_cluster::rebalance::replica_states::ReplicaStates::new(node, 0, 3),
+        holdings: ReplicaStates::new(node, 0, 3),
         identity: Identity::new(node, generation, address(node)),
         announced: announced(node, incarnation),
         secrets: Secrets::new(&[[7; 16]]),
@@ -55,26 +51,12 @@ pub fn setup(node: NodeId, generation: u32, incarnation: u16, seed: u64) -> Node
     }
 }
 
-/// Something on its way to a node.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Arrival {
-    Datagram(Vec<u8>),
-    Message { from: NodeId, bytes: Vec<u8> },
-    Unreachable { peer: NodeId },
-    Wake,
-}
-
-/// A process.
+/// The state of a process beside its control plane.
 struct Process {
-    control: ControlNode,
     /// The node's own announcement.
     announced: Announced,
     /// The owner table that it made last.
     ring: u64,
-    stalled_until_us: u64,
-    /// Whether input that arrives during a stall is lost.
-    is_deaf: bool,
-    wakes_us: u64,
     /// The number of reports from its cores so far.
     reports: u64,
 }
@@ -107,12 +89,9 @@ pub struct World {
     pub loss_per_mille: u64,
     processes: BTreeMap<NodeId, Process>,
     disks: BTreeMap<NodeId, Disk>,
-    /// How far a node's wall clock is off.
-    pub skews_ms: BTreeMap<NodeId, i64>,
     /// Names that are known.
     pub names: BTreeMap<NodeId, SocketAddr>,
-    queue: BinaryHeap<Reverse<(u64, u64, NodeId, Arrival)>>,
-    sequence: u64,
+    pub planes: ControlPlanes,
     /// From whom to whom nothing gets through.
     cuts: BTreeSet<(NodeId, NodeId)>,
     random: Random,
@@ -133,14 +112,12 @@ impl World {
             loss_per_mille: 0,
             processes: BTreeMap::new(),
             disks: BTreeMap::new(),
-            skews_ms: BTreeMap::new(),
             names: BTreeMap::new(),
-            queue: BinaryHeap::new(),
-            sequence: 0,
+            planes: ControlPlanes::default(),
             cuts: BTreeSet::new(),
             random: Random::new(1),
             data: None,
-            version: 1,
+            version: NEWEST,
             said: Vec::new(),
             sent: (Vec::new(), Vec::new()),
         }
@@ -155,7 +132,7 @@ impl World {
     }
 
     pub fn control(&self, node: NodeId) -> &ControlNode {
-        &self.processes[&node].control
+        self.planes.get(node).expect("it runs")
     }
 
     /// A process begins with the map that it has stored, in a new generation and incarnation.
@@ -175,21 +152,13 @@ impl World {
         if let Some(data) = self.data {
             setup.limits.replace_after_us = data.replace_after_us;
             if node.raw() < data.old_from {
-                setup.announced.version = 2;
-                setup.holdings = annulus_cluster::rebalance::replica_states::ReplicaStates::new(node, PARTITIONS, 3);
+                setup.holdings = ReplicaStates::new(node, PARTITIONS, 3);
+            } else {
+                setup.announced.version = 1;
             }
         }
-        let announced = setup.announced.clone();
-        let control = ControlNode::new(setup, map);
-        let process = Process {
-            control,
-            announced,
-            ring: 0,
-            stalled_until_us: 0,
-            is_deaf: false,
-            wakes_us: u64::MAX,
-            reports: 0,
-        };
+        let process = Process { announced: setup.announced.clone(), ring: 0, reports: 0 };
+        self.planes.start(node, ControlNode::new(setup, map));
         assert!(self.processes.insert(node, process).is_none(), "started once");
         let seeds: Vec<_> = seeds.iter().map(|seed| address(*seed)).collect();
         self.event(node, NodeEvent::Join { seeds: &seeds });
@@ -202,6 +171,7 @@ impl World {
 
     pub fn kill(&mut self, node: NodeId) {
         self.processes.remove(&node).expect("it runs");
+        self.planes.kill(node);
     }
 
     /// Nothing gets from one to the other.
@@ -214,8 +184,7 @@ impl World {
     }
 
     pub fn stall(&mut self, node: NodeId, us: u64, is_deaf: bool) {
-        let process = self.processes.get_mut(&node).unwrap();
-        (process.stalled_until_us, process.is_deaf) = (self.now_us + us, is_deaf);
+        self.planes.stalls.insert(node, Stall { until_us: self.now_us + us, is_deaf });
     }
 
     /// An operator at `at` wants a node changed.
@@ -237,58 +206,26 @@ impl World {
 
     pub fn event(&mut self, node: NodeId, event: NodeEvent<'_>) {
         let mut effects = NodeEffects::default();
-        let skew_ms = self.skews_ms.get(&node).copied().unwrap_or_default();
-        let unix_ms = (BEGIN_MS + self.now_us / MS).saturating_add_signed(skew_ms);
-        let process = self.processes.get_mut(&node).unwrap();
-        process.control.on_event(Now { unix_ms, steady_us: self.now_us }, event, &mut effects);
+        self.planes.handle(self.now_us, node, event, &mut effects);
         self.carry_out(node, &effects);
+        self.planes.schedule_tick(self.now_us, node);
     }
 
     pub fn run_until(&mut self, until_us: u64) {
-        while let Some(Reverse((at_us, ..))) = self.queue.peek()
-            && *at_us <= until_us
-        {
-            let Reverse((at_us, _, node, arrival)) = self.queue.pop().unwrap();
+        while let Some((at_us, node, arrival)) = self.planes.next_arrival(until_us) {
             self.now_us = at_us;
-            self.arrive(node, arrival);
+            self.event(node, arrival.event());
+            if arrival == Arrival::Tick && self.data.is_some_and(|data| data.is_copied) {
+                self.copy(node);
+            }
         }
         self.now_us = until_us;
     }
 
-    fn arrive(&mut self, node: NodeId, arrival: Arrival) {
-        let now_us = self.now_us;
-        let Some(process) = self.processes.get_mut(&node) else { return };
-        if process.stalled_until_us > now_us {
-            // The time is heard after what has arrived.
-            let at_us = process.stalled_until_us + u64::from(arrival == Arrival::Wake);
-            if arrival == Arrival::Wake {
-                process.wakes_us = at_us;
-            }
-            if !process.is_deaf || arrival == Arrival::Wake {
-                self.later(at_us - now_us, node, arrival);
-            }
-            return;
-        }
-        match arrival {
-            Arrival::Datagram(bytes) => self.event(node, NodeEvent::Datagram(&bytes)),
-            Arrival::Message { from, bytes } => self.event(node, NodeEvent::Message { from, bytes: &bytes }),
-            Arrival::Unreachable { peer } => self.event(node, NodeEvent::Unreachable { peer }),
-            Arrival::Wake if process.wakes_us == now_us => {
-                process.wakes_us = u64::MAX;
-                self.event(node, NodeEvent::Tick);
-                if self.data.is_some_and(|data| data.is_copied) {
-                    self.copy(node);
-                }
-            }
-            Arrival::Wake => {}
-        }
-    }
-
     /// The node's cores have got what it lacks, and others what it hands over.
     fn copy(&mut self, node: NodeId) {
-        for partition in 0..self.processes[&node].control.holdings().partitions() {
-            let process = self.processes.get_mut(&node).unwrap();
-            let holdings = process.control.holdings();
+        for partition in 0..self.control(node).holdings().partitions() {
+            let holdings = self.control(node).holdings();
             let (state, partition_state) = (holdings.own_state(partition), holdings.row(partition).standing);
             let finding = match state {
                 State::Part if holdings.heirs(partition).contains(&node) && partition_state.whole > 0 => Finding::Whole,
@@ -299,6 +236,7 @@ impl World {
                 }
                 _ => continue,
             };
+            let process = self.processes.get_mut(&node).unwrap();
             process.reports += 1;
             let (number, mark) = (process.reports, partition_state.mark);
             self.event(node, NodeEvent::Report { core: 0, number, incarnation: 1, partition, mark, finding });
@@ -306,8 +244,7 @@ impl World {
     }
 
     fn later(&mut self, delay_us: u64, node: NodeId, arrival: Arrival) {
-        self.sequence += 1;
-        self.queue.push(Reverse((self.now_us + delay_us, self.sequence, node, arrival)));
+        self.planes.schedule(self.now_us + delay_us, node, arrival);
     }
 
     fn carry_out(&mut self, node: NodeId, effects: &NodeEffects) {
@@ -318,7 +255,7 @@ impl World {
                     self.sent.0.push(effects.bytes(bytes).to_vec());
                     let is_lost = self.random.below(1000) < self.loss_per_mille || self.cuts.contains(&(node, to));
                     if !is_lost {
-                        self.later(MS, to, Arrival::Datagram(effects.bytes(bytes).to_vec()));
+                        self.later(MS, to, Arrival::Datagram(effects.bytes(bytes).into()));
                     }
                 }
                 NodeEffect::Message { to, bytes, .. } => self.send(node, *to, effects.bytes(bytes).to_vec()),
@@ -326,7 +263,7 @@ impl World {
                 NodeEffect::MapChanged => {
                     let disk = self.disks.get_mut(&node).unwrap();
                     disk.map.clear();
-                    self.processes[&node].control.map().encode(&mut disk.map);
+                    self.planes.get(node).unwrap().map().encode(&mut disk.map);
                 }
                 NodeEffect::RingChanged => self.on_ring(node),
                 NodeEffect::Operated { result: Ok(()), .. } => {}
@@ -363,13 +300,12 @@ impl World {
                 NodeEffect::Left => self.say(&format!("{node:?}: left")),
             }
         }
-        self.schedule(node);
     }
 
     /// Tells the owners' number of a new owner table.
     fn on_ring(&mut self, node: NodeId) {
+        let ring = Ring::of(self.control(node).map(), PARTITIONS, 3);
         let process = self.processes.get_mut(&node).unwrap();
-        let ring = Ring::of(process.control.map(), PARTITIONS, 3);
         let before = std::mem::replace(&mut process.ring, ring.fingerprint().0);
         if before != process.ring && ring.copies() > 0 {
             let members: Vec<String> = ring.loads().map(|load| format!("{:?}", load.0.node)).collect();
@@ -377,7 +313,7 @@ impl World {
                 if ring.is_capped() { format!(", {} instead of 3 times", ring.copies()) } else { String::new() };
             self.say(&format!("{node:?}: ring of {}{capped}", members.join(" ")));
             let is_alone = ring.loads().all(|(member, _)| member.node == node);
-            if self.processes[&node].control.holdings().partitions() > 0 {
+            if self.control(node).holdings().partitions() > 0 {
                 self.event(node, if is_alone { NodeEvent::Founded(&ring) } else { NodeEvent::Ring(&ring) });
             }
         }
@@ -390,29 +326,17 @@ impl World {
         if is_cut {
             self.later(1000 * MS, from, Arrival::Unreachable { peer: to });
         } else if self.processes.contains_key(&to) {
-            self.later(2 * MS, to, Arrival::Message { from, bytes });
+            self.later(2 * MS, to, Arrival::Message { from, bytes: bytes.into() });
         } else {
             self.later(MS, from, Arrival::Unreachable { peer: to });
-        }
-    }
-
-    fn schedule(&mut self, node: NodeId) {
-        let process = self.processes.get_mut(&node).unwrap();
-        if let Some(due_us) = process.control.next_due_us() {
-            let due_us = due_us.max(self.now_us);
-            if due_us < process.wakes_us {
-                process.wakes_us = due_us;
-                let delay_us = due_us - self.now_us;
-                self.later(delay_us, node, Arrival::Wake);
-            }
         }
     }
 
     /// Nodes whose maps are the same, in groups.
     pub fn maps(&self) -> Vec<Vec<NodeId>> {
         let mut groups: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
-        for (node, process) in &self.processes {
-            groups.entry(process.control.map().digest().0).or_default().push(*node);
+        for (node, control) in self.planes.running() {
+            groups.entry(control.map().digest().0).or_default().push(node);
         }
         let mut groups: Vec<_> = groups.into_values().collect();
         groups.sort();

@@ -61,7 +61,7 @@ fn a_tombstone_has_a_purge_time_only_if_the_value_had_expired() {
 #[test]
 fn a_tombstone_that_arrives_drops_the_rewrite_of_its_value() {
     let mut world = World::new(3);
-    world.nodes.iter_mut().for_each(|node| (node.ring.knows_conflicts, node.store.is_in_memory) = (true, true));
+    world.nodes.iter_mut().for_each(|node| node.store.is_in_memory = true);
     let set = world.put(0, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
     world.settle();
     let ClientReply::Written { dot, .. } = world.told[&set] else { panic!("all replicas answer") };

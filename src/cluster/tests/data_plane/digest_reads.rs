@@ -9,7 +9,7 @@ use crate::data_plane::world::{ClientReply, World, WriteOptions, node, values};
 fn world_with(keys: usize) -> World {
     let mut world = World::new(3);
     for one in &mut world.nodes {
-        (one.ring.has_bundles, one.store.is_in_memory) = (true, true);
+        one.store.is_in_memory = true;
     }
     (0..keys).for_each(|key| set(&mut world, 0, &key.to_string(), "old"));
     world.settle();

@@ -12,7 +12,7 @@ const FORWARDER: usize = 3;
 fn world_with(count: usize, change: impl Fn(&mut Ring)) -> World {
     let mut world = World::new(count);
     for one in &mut world.nodes {
-        (one.ring.has_bundles, one.ring.knows_conflicts, one.store.is_in_memory) = (true, true, true);
+        one.store.is_in_memory = true;
         change(&mut one.ring);
     }
     world.wait(300);

@@ -126,7 +126,8 @@ fn a_key_is_prepared_for_a_delete_while_all_disks_are_full() {
     for (through, has_reserve) in [(0, true), (2, true), (3, true), (0, false)] {
         let mut world = World::new(4);
         for node in &mut world.nodes {
-            (node.ring.knows_conflicts, node.store.takes_writes, node.store.has_reserve) = (true, false, has_reserve);
+            node.store.takes_writes = false;
+            node.store.has_reserve = has_reserve;
         }
         let (delete, other) = (world.prepare_to_delete(through, b"k"), world.prepare(through, b"n"));
         world.wait(1_100);
