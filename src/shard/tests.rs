@@ -6,6 +6,7 @@
 
 mod admin;
 mod backup;
+mod batching;
 mod cache;
 mod clients;
 mod cluster;

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use annulus_cluster::control_plane::node::Refusal;
 use annulus_object::Database;
 
-use super::nodes::{Fleet, node_id};
+use super::nodes::Fleet;
 use super::*;
-use crate::node::shared::admin_request::{AdminMode, Fulfilled};
 
 /// The keys that KEYS has told, ascending.
 fn keys(reply: &str) -> Vec<String> {
@@ -161,44 +159,6 @@ fn a_key_may_look_like_a_stored_name() {
     assert_eq!(say(&mut cluster, &[b"MSET", &long, b"x"]), ["-ERR a key has 65527 bytes; a key has at most 65526|"]);
     assert_eq!(say(&mut cluster, &[b"SET", &long[1..], b"x"]), ["+OK|"]);
     assert_eq!(say(&mut cluster, &[b"STRLEN", &long[1..]]), [":1|"]);
-}
-
-#[test]
-fn every_node_of_a_cluster_serves_every_database() {
-    let mut fleet = Fleet::new(4, 2);
-    let clients: Vec<usize> = (0..4).map(|node| fleet.nodes[node].connect(1)).collect();
-    let mut expected = Vec::new();
-    for number in 0..120 {
-        let node = number % 4;
-        let commands = format!("SELECT 5; SET key:{number} five; SELECT 0; SET only:{number} zero");
-        assert_eq!(fleet.ask((node, clients[node]), &commands), ["+OK|"; 4]);
-        expected.push(format!("key:{number}"));
-    }
-    expected.sort();
-    for at in clients.iter().copied().enumerate() {
-        let said = fleet.ask(
-            at,
-            "SELECT 5; DBSIZE; KEYS *; GET key:7; GET only:7; RANDOMKEY; SELECT 0; DBSIZE; GET key:7; SELECT 5",
-        );
-        assert_eq!((said[1].as_str(), keys(&said[2])), (":120|", expected.clone()));
-        assert_eq!(
-            (said[3].as_str(), said[4].as_str(), said[7].as_str(), said[8].as_str()),
-            ("$4|five|", "$-1|", ":120|", "$-1|")
-        );
-        assert!(said[5].contains("|key:"), "{said:?}");
-    }
-    // Key by key, also where the members have agreed that others have keys.
-    assert_eq!(fleet.ask((1, clients[1]), "FLUSHDB; DBSIZE; SELECT 0; DBSIZE"), ["+OK|", ":0|", "+OK|", ":120|"]);
-    assert_eq!(fleet.ask((2, clients[2]), "DBSIZE; SET last five; SELECT 0; FLUSHDB")[..2], [":0|", "+OK|"]);
-    let wanted = std::mem::take(&mut fleet.nodes[2].operations);
-    assert!(wanted.len() == 1 && wanted[0].1.wish.manner == AdminMode::FlushAlone, "{wanted:?}");
-    fleet.nodes[2].cores[1].shard.on_operated(wanted[0].1.token, Ok(Fulfilled::Shared));
-    assert_eq!(fleet.ask((2, clients[2]), "DBSIZE; SELECT 5; DBSIZE"), ["+OK|", ":0|", "+OK|", ":1|"]);
-    assert_eq!(fleet.ask((3, clients[3]), "SELECT 0; FLUSHDB; PING"), ["+OK|"], "nothing runs beside it");
-    let wanted = std::mem::take(&mut fleet.nodes[3].operations);
-    fleet.nodes[3].cores[1].shard.on_operated(wanted[0].1.token, Err(Refusal::FlushUnheard(node_id(0)).into()));
-    let said = fleet.ask((3, clients[3]), "");
-    assert!(said[0].starts_with("-ERR FLUSHALL needs every member") && said[1] == "+PONG|", "{said:?}");
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Pub/Sub: the recipients, format and order of messages, and when a subscriber is disconnected.
 
-use super::nodes::Fleet;
 use super::*;
 use crate::limits;
 use crate::node::shared::subscriptions::Kind;
@@ -191,41 +190,4 @@ fn too_many_and_too_long_names_are_refused() {
     let said = cluster.ask(client, "PSUBSCRIBE one-more");
     assert_eq!(said, ["-ERR one connection subscribes to at most 1024 patterns; this would make 1025|"]);
     cluster.expect(client, "SUBSCRIBE a", &[&confirmed("subscribe", "a", limits::PATTERNS_MAX + 1)]);
-}
-
-#[test]
-fn a_message_reaches_every_node_that_answers() {
-    let mut fleet = Fleet::new(3, 2);
-    let subscribers: Vec<(usize, usize)> =
-        [(0, 1), (1, 0), (1, 1), (2, 1)].map(|(node, core)| (node, fleet.nodes[node].connect(core))).to_vec();
-    for at in &subscribers {
-        assert_eq!(fleet.ask(*at, "SUBSCRIBE a"), [confirmed("subscribe", "a", 1)]);
-    }
-    let publisher = (0, fleet.nodes[0].connect(0));
-    let long = "x".repeat(200_000);
-    assert_eq!(fleet.ask(publisher, &format!("PUBLISH a {long}; PUBLISH a 1; PUBLISH a 2")), [":1|"; 3]);
-    let expected = [&long, "1", "2"].map(|text| message('*', &["message", "a", text]));
-    for (node, client) in &subscribers {
-        assert_eq!(fleet.nodes[*node].replies(*client), expected, "node {node}");
-    }
-    // One node goes, misses what is said meanwhile, and comes back.
-    fleet.cut_off(2);
-    fleet.publish();
-    assert_eq!(fleet.ask(publisher, "PUBLISH a 3"), [":1|"]);
-    fleet.heal();
-    assert_eq!(fleet.ask(publisher, "PUBLISH a 4"), [":1|"]);
-    for (node, client) in &subscribers {
-        let texts: &[&str] = if *node == 2 { &["4"] } else { &["3", "4"] };
-        let expected: Vec<String> = texts.iter().map(|text| message('*', &["message", "a", text])).collect();
-        assert_eq!(fleet.nodes[*node].replies(*client), expected, "node {node}");
-    }
-}
-
-#[test]
-fn cluster_clients_name_sharded_channels_of_one_slot() {
-    let mut fleet = Fleet::announcing(crate::config::Announce::Node, 1, 1);
-    let client = (0, fleet.nodes[0].connect(0));
-    assert_eq!(fleet.ask(client, "SSUBSCRIBE a b"), ["-CROSSSLOT Keys in request don't hash to the same slot|"]);
-    assert_eq!(fleet.ask(client, "SSUBSCRIBE {a}1 {a}2").len(), 2);
-    assert_eq!(fleet.ask(client, "SUBSCRIBE a b").len(), 2);
 }

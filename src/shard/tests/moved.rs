@@ -7,6 +7,18 @@ use super::nodes::{Fleet, node_id};
 use crate::node::slot;
 use crate::node::view::coverage;
 
+impl Fleet {
+    /// A client of a core's own port.
+    fn connect_to_core(&mut self, node: usize, core: usize) -> usize {
+        let client = self.nodes[node].connect(core);
+        let connection = self.nodes[node].clients[client].connection;
+        let sessions = &mut self.nodes[node].cores[core].shard.clients.sessions;
+        let index = sessions.of(connection);
+        sessions.get_mut(index).requester.client.on_core_port = true;
+        client
+    }
+}
+
 /// Some key of which a node is an owner, or is not; its slot, and where CLUSTER SLOTS sends clients for it.
 fn key(fleet: &Fleet, node: usize, is_owned: bool) -> (String, u16, String) {
     let of = &fleet.nodes[node].node;

@@ -1,4 +1,4 @@
-//! DYN.RANGE, and SCAN and KEYS with an ordered index: on two cores, and in a cluster.
+//! DYN.RANGE, and SCAN and KEYS with an ordered index: on two cores, and beside an older member.
 
 use super::nodes::Fleet;
 use super::two_cores::{filled, scan};
@@ -121,25 +121,10 @@ fn a_partition_with_many_matches_is_walked_between_indexed_ones() {
 }
 
 #[test]
-fn a_cluster_lists_each_key_once_on_any_port_or_says_why_not() {
+fn a_range_names_the_member_that_is_too_old_for_it() {
     let mut fleet = Fleet::new(4, 2);
-    let (base, core) = ((0, fleet.nodes[0].connect(0)), (1, fleet.connect_to_core(1, 1)));
-    let keys: Vec<String> = (0..60).map(|number| format!("k:{number:02}")).collect();
-    fleet.ask(base, &format!("MSET other v {} v", keys.join(" v ")));
-    for client in [base, core] {
-        assert_eq!(once_built(|| fleet.ask(client, "DYN.RANGE [k: [k:99").remove(0)), array(&keys));
-    }
-    assert_eq!(fleet.ask(core, "DYN.RANGE [k: (k:50 COUNT 7 REV"), [array(keys[43..50].iter().rev())]);
-    let mut scanned = fleet.scan(base, "MATCH k:* COUNT 1000").0.unwrap();
-    scanned.sort();
-    assert_eq!(scanned, keys);
-    assert!(fleet.ask(base, "KEYS k:*")[0].starts_with("*60|"));
-    fleet.cut_off(3);
-    fleet.publish();
-    assert_eq!(once_built(|| fleet.ask(base, "DYN.RANGE [k: [k:99").remove(0)), array(&keys));
-    let alone = (3, fleet.nodes[3].connect(0));
-    assert!(fleet.ask(alone, "DYN.RANGE [k: [k:99")[0].starts_with("-NOQUORUM no complete replica of partition"));
     fleet.old = Some(2);
     fleet.publish();
-    assert!(fleet.ask(base, "DYN.RANGE [k: [k:99")[0].starts_with("-ERR DYN.RANGE needs a newer version on node"));
+    let at = (0, fleet.nodes[0].connect(0));
+    assert!(fleet.ask(at, "DYN.RANGE [k: [k:99")[0].starts_with("-ERR DYN.RANGE needs a newer version on node"));
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use annulus_history::{ConnectionId, History, Request, Workload, WorkloadOptions};
 use annulus_net::resp::reader;
 
+use super::machine::client_address;
 use super::network::{Owner, Segment, SocketId};
 use super::shape::Shape;
 use super::{Event, World};
@@ -142,7 +143,7 @@ impl World {
         let cores = self.machines[node].serving().expect("the node serves").map.cores();
         let core = u16::try_from(self.clients.random.below(cores.into())).expect("below the number of cores");
         let socket = self.network.connect(Owner::Client(client), Owner::Core(self.machines[node].core_id(core)));
-        self.transmit(socket.other_end(), Segment::ClientOpened, 0);
+        self.transmit(socket.other_end(), Segment::ClientOpened(client_address(node)), 0);
         let recorded = self.clients.history.connect(client);
         let label = format!("c{}@n{node}.{core}", self.clients.connections_made);
         self.clients.connections_made += 1;

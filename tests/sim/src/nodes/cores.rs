@@ -19,7 +19,6 @@ use annulus_engine::{OperationId, Work};
 use annulus_net::ring::ConnectionId;
 use annulus_object::Actor;
 
-use super::machine::client_address;
 use super::network::{Segment, SocketId};
 use super::{Event, World};
 use crate::clock::{Instant, MILLISECOND};
@@ -203,12 +202,12 @@ impl World {
         let connection = state.connection;
         let adopted = || connection.expect("a connection begins with its opening");
         match segment {
-            Segment::ClientOpened if !shard.may_connect(id.core) => self.close(socket),
-            Segment::ClientOpened => {
+            Segment::ClientOpened(_) if !shard.may_connect(id.core) => self.close(socket),
+            Segment::ClientOpened(address) => {
                 let connection = self.running(id).adopt(socket);
                 self.network.socket(socket).connection = Some(connection);
                 let client = SocketAddr::from(([127, 0, 0, 100], 20_000));
-                shard.on_connected(connection, (client, client_address(id.node)));
+                shard.on_connected(connection, (client, address));
             }
             Segment::PeerOpened(connected) => {
                 let connection = self.running(id).adopt(socket);

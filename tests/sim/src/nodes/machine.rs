@@ -62,6 +62,8 @@ pub(super) struct Machine {
     pub clock: NodeClock,
     pub disk: MemoryDisk,
     pub sizes: Sizes,
+    /// Settings of a script, beside those of the shape.
+    pub flags: Vec<(&'static str, String)>,
     /// `None` while the disk is empty.
     meta: Option<NodeMeta>,
     files: ControlFiles,
@@ -111,6 +113,7 @@ impl Machine {
             clock: NodeClock::new(0),
             disk: MemoryDisk::new(random.bits()),
             sizes: engine_sizes(&mut random),
+            flags: Vec::new(),
             meta: None,
             files: ControlFiles::default(),
             is_rotten: false,
@@ -342,6 +345,7 @@ fn config(shape: &Shape, cluster_name: &str, machine: &Machine) -> Config {
     if shape.has_small_pages {
         flags.push(("page-size", trees::PAGE_BYTES.to_string()));
     }
+    flags.extend(machine.flags.iter().cloned());
     let mut sources = Sources::none();
     flags.into_iter().for_each(|(key, value)| sources.flag(key, Raw::Text(value)));
     let environment = Environment { affinity: (0..cores.into()).collect(), cpu_quota: None, memory_bytes: 1 << 30 };

@@ -41,12 +41,16 @@ impl SocketId {
 pub(super) enum Owner {
     Core(CoreId),
     Client(usize),
+    /// A script, which reads the socket's backlog.
+    #[cfg(test)]
+    Script,
 }
 
 /// The unit in which a socket receives.
 #[derive(Debug)]
 pub(super) enum Segment {
-    ClientOpened,
+    /// A client has connected to this address.
+    ClientOpened(SocketAddr),
     PeerOpened(Connected),
     Bytes(Vec<u8>),
     Finished,
@@ -245,6 +249,8 @@ impl World {
                 _ if socket.is_closed => {}
                 Owner::Core(core) => self.give(core, Input::Segment(id, segment)),
                 Owner::Client(client) => self.on_client_segment(client, segment),
+                #[cfg(test)]
+                Owner::Script => socket.backlog.get_or_insert_default().push(segment),
             }
         }
     }

@@ -1,9 +1,16 @@
 //! A whole-node run depends on its seed alone, and its verdict is reported.
 
 mod carts;
+mod connections;
 mod founding;
+mod keyspaces;
+mod listings;
+mod messages;
+mod paxos;
+mod replication;
 mod scripted;
 mod surveys;
+mod transactions;
 mod trees;
 mod users;
 

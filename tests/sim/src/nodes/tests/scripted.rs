@@ -1,15 +1,20 @@
 //! The steps of scripted executions: a test chooses the cluster, each command and each fault.
 //!
-//! A step waits for a condition, so an execution does not depend on the seed's timing.
+//! A step waits for a condition, so an execution does not depend on the seed's timing. `World::script` sends commands
+//! through a new client; `connections` has clients that stay connected.
 
+use annulus::node::Node;
 use annulus::node::telemetry::metrics::Metric;
+use annulus_cluster::placement::route::Routes;
 use annulus_engine::Limits;
 
+use super::connections::Client;
 use crate::Options;
 use crate::checkers::{Promise, Violation};
 use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::faults::Kinds;
 use crate::nodes::clients::Purpose;
+use crate::nodes::machine::node_id;
 use crate::nodes::shape::Shape;
 use crate::nodes::trees::TreeMode;
 use crate::nodes::{Event, World};
@@ -34,6 +39,25 @@ pub(super) fn three_nodes() -> Shape {
         has_small_pages: true,
         ..Shape::draw(1, Kinds(0))
     }
+}
+
+/// A healthy cluster with the default settings, and a client of each node.
+pub(super) fn cluster<const NODES: usize>(cores: u16) -> (World, [Client; NODES]) {
+    cluster_with(cores, &[])
+}
+
+/// The same with these flags on every node.
+pub(super) fn cluster_with<const NODES: usize>(cores: u16, flags: &[(&'static str, &str)]) -> (World, [Client; NODES]) {
+    let shape = Shape { founders: NODES, machines: NODES, partitions: 64, has_small_pages: false, ..three_nodes() };
+    let mut world = World::scripted(shape);
+    for machine in &mut world.machines {
+        machine.cores = cores;
+        machine.sizes.cache_bytes = 1 << 20;
+        machine.flags = flags.iter().map(|(name, value)| (*name, value.to_string())).collect();
+    }
+    world.found().unwrap();
+    let clients = std::array::from_fn(|node| world.client(node, node as u16 % cores));
+    (world, clients)
 }
 
 impl World {
@@ -109,14 +133,58 @@ impl World {
         }
     }
 
+    /// Cuts a node off, and waits until both sides know.
+    pub(super) fn isolate(&mut self, node: usize) {
+        let others: Vec<usize> = (0..self.machines.len()).filter(|other| *other != node).collect();
+        self.cut(node, &others);
+        self.run_to_true_liveness();
+    }
+
+    /// Ends the faults of links and disks, and waits until the nodes know. Replicas may still differ.
+    pub(super) fn reconnect(&mut self) {
+        self.end_faults();
+        self.run_to_true_liveness();
+    }
+
     /// Ends the faults of links and disks, and waits for a healthy cluster.
     pub(super) fn mend(&mut self) -> Outcome {
+        self.end_faults();
+        self.heal()
+    }
+
+    fn end_faults(&mut self) {
         self.network.links.iter_mut().flatten().for_each(|link| *link = Default::default());
         for node in 0..self.machines.len() {
             self.machines[node].slow_disk = (0, 0);
             self.network.open_sockets_of(node).into_iter().for_each(|socket| self.after(0, Event::Arrival(socket)));
         }
-        self.heal()
+    }
+
+    /// Runs until each node takes exactly the nodes that it reaches for up.
+    fn run_to_true_liveness(&mut self) {
+        let is_mistaken = |world: &Self, node: usize| {
+            let routes = &world.node(node).view.get().routes;
+            let reaches = |other: usize| world.network.connects(node, other, world.now);
+            (0..world.machines.len()).any(|other| routes.is_up(node_id(other)) != reaches(other))
+        };
+        let obstacle = |world: &Self| {
+            let node = world.serving_nodes().into_iter().find(|node| is_mistaken(world, *node))?;
+            Some(format!("the failure detector of n{node} is wrong"))
+        };
+        self.wait(Promise::Convergence, obstacle).unwrap();
+    }
+
+    /// Holds back all that a node sends over its connections. Gossip passes, so the node stays up.
+    pub(super) fn silence(&mut self, node: usize) {
+        self.network.links[node].iter_mut().for_each(|link| link.clogged_until = self.now + LASTING);
+    }
+
+    pub(super) fn run_for(&mut self, time: Instant) {
+        self.run_until(self.now + time).unwrap();
+    }
+
+    pub(super) fn node(&self, node: usize) -> &Node {
+        self.machines[node].serving().expect("the node serves")
     }
 
     pub(super) fn lose_power(&mut self, node: usize) {

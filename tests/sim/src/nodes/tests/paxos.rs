@@ -1,0 +1,128 @@
+//! CASPaxos commands on one key: concurrent with each other, and across a network partition.
+
+use super::connections::{bulk, integer};
+use super::scripted::{cluster, cluster_with};
+
+#[test]
+fn locks_and_counters_are_exact_whichever_node_is_asked() {
+    // Each key has three replicas among the four nodes.
+    let (mut world, clients) = cluster::<4>(1);
+    for (node, client) in clients.into_iter().enumerate() {
+        let said =
+            world.ask(client, "INCR n; INCRBY n 9; GET n; SET n 5; INCR n; GET n; EXPIRE n 100; TTL n; GETDEL n");
+        assert_eq!(said, [":1", ":10", &bulk("10"), "+OK", ":6", &bulk("6"), ":1", ":100", &bulk("6")], "{node}");
+        let lock = format!("SET lock {node} NX PX 5000; SETNX lock x; GET lock; APPEND s {node}; GETSET old {node}");
+        let said = world.ask(client, &lock);
+        let is_first = node == 0;
+        assert_eq!(said[..3], [if is_first { "+OK" } else { "$-1" }, ":0", &bulk("0")], "{node}");
+        assert_eq!(said[3], format!(":{}", node + 1));
+        assert_eq!(said[4], if is_first { "$-1".to_owned() } else { bulk(&(node - 1).to_string()) });
+    }
+    // All at once: each gets another number, and none is left out.
+    for client in clients {
+        world.say(client, &["INCR all"; 25].join("; "));
+    }
+    let replies = clients.map(|client| world.receive(client, 25));
+    let mut numbers: Vec<usize> = replies.iter().flatten().map(|reply| integer(reply)).collect();
+    numbers.sort_unstable();
+    assert!(numbers.into_iter().eq(1..=100));
+    // A node that is cut off has no majority.
+    world.isolate(3);
+    let said = world.ask(clients[3], "INCR all; SET all 7; GET all");
+    assert!(said[0].starts_with("-NOQUORUM "), "{said:?}");
+}
+
+#[test]
+fn a_long_pipeline_on_one_key_is_carried_out_whole() {
+    let (mut world, clients) = cluster::<4>(2);
+    let said = world.race(&clients, |_| ["GET n; EXPIRE n 999; INCR n"; 1000].join(";"));
+    assert!(said.contains(&":4000".to_owned()), "{said:?}");
+}
+
+#[test]
+fn a_session_is_prolonged_where_most_copies_are_away() {
+    let (mut world, [client, ..]) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
+    assert_eq!(world.ask(client, "SET session 1 NX EX 50"), ["+OK"]);
+    world.isolate(0);
+    assert_eq!(world.ask(client, "EXPIRE session 500; TTL session; DEL session"), [":1", ":500", ":1"]);
+}
+
+#[test]
+fn an_expire_does_not_undo_a_delete_on_the_other_side_of_a_split() {
+    let sides = (0..3).flat_map(|reader| [(reader, (0, 1)), (reader, (1, 0))]);
+    let histories: [&[&str]; 3] = [&[], &["APPEND session a"], &["SET session bob XX EX 100", "EXPIRE session 200"]];
+    for ((reader, (deletes, expires)), history) in sides.flat_map(|sides| histories.map(|history| (sides, history))) {
+        let (mut world, clients) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
+        assert_eq!(world.ask(clients[0], "SET session ann EX 100"), ["+OK"]);
+        history.iter().for_each(|command| drop(world.ask(clients[0], command)));
+        world.isolate(0);
+        assert_eq!(world.ask(clients[deletes], "DEL session"), [":1"]);
+        assert_eq!(world.ask(clients[expires], "EXPIRE session 500"), [":1"]);
+        world.reconnect();
+        for node in (0..6).map(|step| (reader + step) % 3) {
+            let client = world.client(node, 0);
+            assert_eq!(world.ask(client, "DYN.CONSISTENCY R 3; GET session")[1], "$-1", "node {node}, {history:?}");
+        }
+        assert_eq!(world.ask(clients[reader], "SET session bob NX"), ["+OK"]);
+    }
+}
+
+#[test]
+fn an_expire_on_the_other_side_of_a_split_hides_no_increment() {
+    let (mut world, clients) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
+    assert_eq!(world.ask(clients[0], "SET n 1"), ["+OK"]);
+    world.isolate(0);
+    assert_eq!(world.ask(clients[1], "INCR n"), [":2"]);
+    assert_eq!(world.ask(clients[0], "EXPIRE n 500"), [":1"]);
+    world.reconnect();
+    assert_eq!(world.ask(clients[2], "DYN.CONSISTENCY R 3; GET n")[1], bulk("2"));
+}
+
+#[test]
+fn an_increment_outlives_a_delete_on_the_other_side_of_a_split() {
+    let (mut world, clients) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
+    assert_eq!(world.ask(clients[0], "SET n 1"), ["+OK"]);
+    world.isolate(0);
+    assert_eq!(world.ask(clients[0], "DEL n"), [":1"]);
+    assert_eq!(world.ask(clients[1], "INCR n"), [":2"]);
+    assert_eq!(world.ask(clients[1], "EXPIRE n 500"), [":1"]);
+    world.reconnect();
+    assert_eq!(world.ask(clients[2], "DYN.CONSISTENCY R 3; GET n")[1], bulk("2"));
+}
+
+#[test]
+fn a_set_that_fails_in_a_transaction_leaves_the_value_to_the_next_command() {
+    let (mut world, clients) = cluster::<3>(2);
+    for failing in ["SETEX k 0 v", "SET k v EX x", "SET k v EX", "SET k v EX 9223372036854775807", "SET k v WHAT 1"] {
+        let said = world.ask(clients[0], &format!("SET k 41; MULTI; {failing}; SET k 7 NX; INCR k; EXEC"));
+        assert!(said[5].starts_with("*3 -ERR") && said[5].ends_with(" $-1 :42"), "{failing}: {said:?}");
+    }
+}
+
+#[test]
+fn a_plain_write_does_not_wait_out_a_paxos_round_that_cannot_succeed() {
+    let (mut world, clients) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
+    world.isolate(0);
+    let mut time_of = |commands: &str| {
+        let began = world.now;
+        world.say(clients[0], commands);
+        world.receive(clients[0], 1);
+        world.now - began
+    };
+    let (alone, before_a_write) = (time_of("INCR k"), time_of("INCR k; SET k 1"));
+    assert!(before_a_write * 10 < alone, "{before_a_write} µs, and {alone} where nobody waits");
+}
+
+#[test]
+fn of_concurrent_restores_of_a_new_key_exactly_one_succeeds() {
+    let (mut world, clients) = cluster::<3>(1);
+    let payloads = [b"a", b"b", b"c"].map(|element| annulus_rdb::dump(&annulus_rdb::Value::List(vec![element.into()])));
+    for (node, payload) in payloads.iter().enumerate() {
+        world.say_bytes(clients[node], &[b"RESTORE", b"k", b"0", payload]);
+    }
+    let replies: Vec<String> = (0..3).flat_map(|node| world.receive(clients[node], 1)).collect();
+    assert_eq!(replies.iter().filter(|reply| reply.starts_with("-BUSYKEY")).count(), 2, "{replies:?}");
+    let winner = replies.iter().position(|reply| reply == "+OK").unwrap();
+    let payload = format!("${} {}", payloads[winner].len(), String::from_utf8_lossy(&payloads[winner]));
+    assert_eq!(world.ask(clients[0], "DUMP k"), [payload]);
+}
