@@ -5,7 +5,7 @@
 //!
 //! A dial comes about at once; a buffer that a core hands to its ring arrives with the other core's next turn.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use annulus_cluster::base::ids::NodeId;
@@ -39,6 +39,8 @@ pub(super) struct Fleet {
     /// A node that has demoted itself.
     pub(super) demoted: Option<usize>,
     views: u64,
+    /// The ring and the replica states, by the digest of their map. They are slow to compute.
+    placements: BTreeMap<u64, (Ring, Vec<ReplicaStates>)>,
 }
 
 pub(super) fn node_id(node: usize) -> NodeId {
@@ -91,6 +93,7 @@ impl Fleet {
             old: None,
             demoted: None,
             views: 1,
+            placements: BTreeMap::new(),
         };
         fleet.publish();
         fleet
@@ -116,18 +119,21 @@ impl Fleet {
             map.announce(node, clock, announced).unwrap();
             map.set_role(node, clock, node, role(at)).unwrap();
         }
-        let ring = Ring::of(&map, 1024, 3);
-        let states = founded_states(&map, &ring);
+        let (ring, states) = self.placements.entry(map.digest().0).or_insert_with(|| {
+            let ring = Ring::of(&map, 1024, 3);
+            let states = founded_states(&map, &ring);
+            (ring, states)
+        });
         for (at, cluster) in self.nodes.iter().enumerate() {
             let reaches = |other: &usize| *other == at || !self.cut.contains(other) && !self.cut.contains(&at);
             let up: BTreeSet<NodeId> = (0..self.nodes.len()).filter(reaches).map(node_id).collect();
             let demoted = self.demoted.map(node_id);
             let routes =
-                RouteTable::with_holdings(node_id(at), &ring, &states[at], &up).with_demoted(demoted.as_slice());
+                RouteTable::with_holdings(node_id(at), ring, &states[at], &up).with_demoted(demoted.as_slice());
             let routes = Arc::new(
                 routes.with_keyspaces(Arc::new(map.settings().keyspaces_in_force(cluster.node.config.is_cache()))),
             );
-            cluster.node.view.publish(ClusterView::of(self.views, node_id(at), &map, routes, &ring, |_| None));
+            cluster.node.view.publish(ClusterView::of(self.views, node_id(at), &map, routes, ring, |_| None));
         }
     }
 
