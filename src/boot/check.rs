@@ -19,7 +19,7 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 
 use crate::config::{ClusterConfig, Config};
-use crate::node::files::secrets::ClusterSecrets;
+use crate::node::files::secrets::{Ambiguity, ClusterSecrets};
 
 pub use data_lock::{DataLock, LockError};
 pub use system::raise_descriptor_limit;
@@ -75,7 +75,7 @@ pub fn run(config: &Config, ports: Ports) -> Report {
         findings.extend(config.ports().gossip().map(|address| port("peers, UDP", address, bind)));
     }
     findings.extend(lent_ports(config, Path::new("/proc/sys/net/ipv4")));
-    findings.extend(config.cluster.as_ref().map(secret));
+    findings.extend(config.cluster.iter().flat_map(secret));
     findings.extend(certificate::findings(config));
     findings.push(safety(config));
     assert!(findings.iter().all(|finding| finding.verdict == Verdict::Ok || !finding.remedy.is_empty()));
@@ -212,19 +212,33 @@ fn lent_ports(config: &Config, settings: &Path) -> Option<Finding> {
 }
 
 /// Checks the cluster's secret, without showing it.
-fn secret(cluster: &ClusterConfig) -> Finding {
+fn secret(cluster: &ClusterConfig) -> Vec<Finding> {
     let (name, path) = ("secret", cluster.secret_file.display());
-    match ClusterSecrets::read(&cluster.secret_file, &cluster.name) {
-        Ok(secrets) if secrets.is_readable_by_others() => {
-            Finding::warn(name, format!("other users can read {path}"), format!("`chmod 600 {path}`"))
+    let secrets = match ClusterSecrets::read(&cluster.secret_file, &cluster.name) {
+        Ok(secrets) => secrets,
+        Err(error) => {
+            let remedy = "write one secret into it, the same on every node: `openssl rand -hex 32`, and `chmod 600` it";
+            return vec![Finding::fail(name, error.to_string(), remedy)];
         }
-        Ok(secrets) => Finding::ok(name, format!("{path} holds {secrets:?}")),
-        Err(error) => Finding::fail(
+    };
+    let access = if secrets.is_readable_by_others() {
+        Finding::warn(name, format!("other users can read {path}"), format!("`chmod 600 {path}`"))
+    } else {
+        Finding::ok(name, format!("{path} holds {secrets:?}"))
+    };
+    let ambiguity = secrets.ambiguity().map(|ambiguity| match ambiguity {
+        Ambiguity::TakenAsSecret(line) => Finding::warn(
             name,
-            error.to_string(),
-            "write one secret into it, the same on every node: `openssl rand -hex 32`, and `chmod 600` it",
+            format!("line {line} of {path} begins like a comment, but counts as the secret: the file has no other"),
+            "if it is a comment, change the secret (`annulus help security`); otherwise write a backslash before it",
         ),
-    }
+        Ambiguity::TakenAsComment(line) => Finding::warn(
+            name,
+            format!("line {line} of {path} looks like a secret, but counts as a comment"),
+            "if it is a secret, write a backslash before it; otherwise remove it",
+        ),
+    });
+    std::iter::once(access).chain(ambiguity).collect()
 }
 
 fn safety(config: &Config) -> Finding {

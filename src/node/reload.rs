@@ -47,7 +47,8 @@ impl SharedSecrets {
         }
         if !old.iter().any(|key| new.handshake().contains(key)) {
             return Err(
-                "secret-file: it has none of the secrets in use: write the new secret above the old one".to_owned()
+                "secret-file: it has none of the secrets in use: write the new secret above the old one, and a backslash before \
+                 a secret that begins with #".to_owned()
             );
         }
         *secrets = Some(new);

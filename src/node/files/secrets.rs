@@ -8,6 +8,8 @@
 //!
 //! Invariant: no debug form and no error shows a secret, or anything derived from one.
 
+mod lines;
+
 use std::fmt;
 use std::fs::File;
 use std::io::Read;
@@ -17,6 +19,8 @@ use std::path::{Path, PathBuf};
 use annulus_cluster::control_plane::datagram;
 
 use crate::config::text_file::{self, NoText};
+
+pub(crate) use lines::Ambiguity;
 
 /// Minimum length of a secret.
 const SECRET_BYTES_MIN: usize = 16;
@@ -56,15 +60,16 @@ pub enum SecretError {
     /// The file is too large.
     #[error("secret-file: {path} has more than {FILE_BYTES_MAX} bytes; it holds one secret, or two", path = .0.display())]
     Large(PathBuf),
-    /// The file must have one or two lines.
+    /// The file must have one or two lines besides comments.
     #[error(
-        "secret-file: {path} has {lines} lines; it holds one secret, or two while the first replaces the second",
+        "secret-file: {path} has {lines} lines besides comments; it holds one secret, or two while the first replaces the \
+         second. A secret that begins with # needs a backslash before it",
         path = path.display()
     )]
     Lines {
         /// The file.
         path: PathBuf,
-        /// Lines that are not empty.
+        /// Lines that are neither empty nor comments.
         lines: usize,
     },
     /// A secret is short enough to be guessed.
@@ -90,6 +95,7 @@ pub struct ClusterSecrets {
     handshake: Vec<[u8; 32]>,
     founding: Founding,
     is_readable_by_others: bool,
+    ambiguity: Option<Ambiguity>,
 }
 
 /// Initial values of a cluster that several nodes found together, derived from its name and first secret.
@@ -118,23 +124,23 @@ impl ClusterSecrets {
         Ok(Self { is_readable_by_others: mode & OTHERS != 0, ..secrets })
     }
 
-    /// `is_marked`: the file began with a byte-order mark. Older builds treat it as part of the secret, so this node
-    /// accepts the secret both with and without it.
+    /// `is_marked`: the file began with a byte-order mark. Older builds treat the mark and an escaping backslash as part
+    /// of the secret, so this node accepts a single secret in their reading too.
     fn parse(path: &Path, text: &str, is_marked: bool, cluster: &str) -> Result<Self, SecretError> {
-        let lines = text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty());
-        let lines: Vec<(usize, &str)> = lines.collect();
+        let (lines, ambiguity) = lines::secret_lines(text);
         if lines.is_empty() || lines.len() > 2 {
             return Err(SecretError::Lines { path: path.to_owned(), lines: lines.len() });
         }
-        if let Some((at, line)) = lines.iter().find(|(_, line)| line.len() < SECRET_BYTES_MIN) {
-            return Err(SecretError::Short { path: path.to_owned(), line: at + 1, bytes: line.len() });
+        if let Some(line) = lines.iter().find(|line| line.text.len() < SECRET_BYTES_MIN) {
+            return Err(SecretError::Short { path: path.to_owned(), line: line.number, bytes: line.text.len() });
         }
-        let mut secrets: Vec<&[u8]> = lines.iter().map(|(_, line)| line.as_bytes()).collect();
-        let marked = format!("{}{}", text_file::MARK, lines[0].1);
-        if is_marked && secrets.len() == 1 {
-            secrets.push(marked.as_bytes());
+        let mut secrets: Vec<&[u8]> = lines.iter().map(|line| line.secret().as_bytes()).collect();
+        let mark = if is_marked && lines[0].number == 1 { text_file::MARK } else { "" };
+        let verbatim = format!("{mark}{}", lines[0].text);
+        if secrets.len() == 1 && secrets[0] != verbatim.as_bytes() {
+            secrets.push(verbatim.as_bytes());
         }
-        Ok(Self::new(&secrets, cluster))
+        Ok(Self { ambiguity, ..Self::new(&secrets, cluster) })
     }
 
     /// Derives the keys of the named cluster. Panics unless there are one or two secrets.
@@ -154,12 +160,18 @@ impl ClusterSecrets {
                 hash_key: half(blake3::derive_key(HASH_KEY, &first)),
             },
             is_readable_by_others: false,
+            ambiguity: None,
         }
     }
 
     /// Whether other users of the machine can read the file.
     pub fn is_readable_by_others(&self) -> bool {
         self.is_readable_by_others
+    }
+
+    /// A line of the file that may be meant as a secret or as a comment.
+    pub(crate) fn ambiguity(&self) -> Option<Ambiguity> {
+        self.ambiguity
     }
 
     /// Keys that authenticate gossip datagrams. They depend on the cluster's name.
@@ -254,6 +266,36 @@ mod tests {
         let now = ClusterSecrets::read(file.path(), "c").unwrap();
         assert!(now.founding() == parse(FIRST, "c").unwrap().founding());
         assert_eq!(now.gossip, [parse(FIRST, "c").unwrap().gossip[0], older.gossip[0]]);
+    }
+
+    fn assert_secrets(text: &str, expected: &[&str], ambiguity: Option<Ambiguity>) {
+        let expected: Vec<&[u8]> = expected.iter().map(|secret| secret.as_bytes()).collect();
+        let expected = ClusterSecrets { ambiguity, ..ClusterSecrets::new(&expected, "c") };
+        assert_eq!(parse(text, "c").unwrap(), expected, "{text}");
+    }
+
+    #[test]
+    fn a_comment_is_no_secret() {
+        let rule = "#".repeat(40);
+        for comment in ["# Ansible managed", " #Ansible managed", "#", &rule, "; Ansible managed", "// Ansible managed"] {
+            assert_secrets(&format!("{comment}\n{FIRST}\n"), &[FIRST], None);
+            assert_secrets(&format!("{FIRST}\r\n{comment}\r\n{SECOND}\r\n{comment}"), &[FIRST, SECOND], None);
+            assert!(matches!(parse(&format!("{comment}\n{comment}"), "c"), Err(SecretError::Lines { lines: 0, .. })));
+        }
+        assert_secrets(&format!("{FIRST}\n#{SECOND}"), &[FIRST], Some(Ambiguity::TakenAsComment(2)));
+    }
+
+    #[test]
+    fn a_secret_that_begins_like_a_comment_works_and_can_be_rotated() {
+        let (secret, phrase) = (format!("#{FIRST}"), "# correct horse battery");
+        assert_secrets(&secret, &[&secret], Some(Ambiguity::TakenAsSecret(1)));
+        assert_secrets(phrase, &[phrase], Some(Ambiguity::TakenAsSecret(1)));
+        assert_secrets(&format!("# Ansible managed\n{secret}"), &[&secret], Some(Ambiguity::TakenAsSecret(2)));
+        let escaped = format!("\\{secret}");
+        assert_secrets(&escaped, &[&secret, &escaped], None);
+        assert_secrets(&format!("{SECOND}\n{escaped}"), &[SECOND, &secret], None);
+        let refusal = parse(&format!("#Managed-by-Ansible\n{secret}"), "c").unwrap_err().to_string();
+        assert!(refusal.contains("backslash"), "{refusal}");
     }
 
     #[test]
