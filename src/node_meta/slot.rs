@@ -16,7 +16,13 @@ static CRC16: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
 /// The slot of a key, below [`SLOTS`].
 #[inline]
 pub fn of_key(key: &[u8]) -> u16 {
-    CRC16.checksum(hash_tag(key)) % SLOTS
+    crc16(hash_tag(key)) % SLOTS
+}
+
+/// Stays in this crate, where the compiler sees the algorithm's parameters as constants.
+#[inline(never)]
+fn crc16(bytes: &[u8]) -> u16 {
+    CRC16.checksum(bytes)
 }
 
 /// The bytes that determine a key's slot: those between the first `{` and the next `}`, or the whole key if there are

@@ -261,7 +261,7 @@ pub fn refuse_long(core: &mut Core, requester: &mut Requester, text: &str) {
 }
 
 /// Why the client may not have its next command run now, if so.
-#[inline]
+#[inline(always)]
 fn stops<D: Disk>(dispatch: &Dispatch<'_, D>) -> Option<Ran> {
     if dispatch.requester.closing {
         return Some(Ran::Stopped);

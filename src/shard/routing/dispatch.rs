@@ -198,7 +198,7 @@ impl<D: Disk> Dispatch<'_, D> {
     fn route_script(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
         let (command, core) = (row.command().expect("refused rows were answered"), &mut *self.core);
         let mut out = Vec::new();
-        if row.route == Route::Scripts {
+        if matches!(row.route, Route::Scripts) {
             core.scripts.manage(command, args, &mut out);
         } else {
             // The client's next command may name the script by its digest, on any core.

@@ -62,8 +62,8 @@ fn programs(arguments: &Arguments, target: &Path) -> Result<[PathBuf; 2], String
     if let Some(directory) = &arguments.binaries {
         return Ok(both(directory));
     }
-    let [server, inspector] = both(&target.join("release"));
-    let mut build = shell::cargo(&["build", "--release", "--locked", "-p", "annulus-inspect"]);
+    let [server, inspector] = both(&target.join("dist"));
+    let mut build = shell::cargo(&["build", "--profile=dist", "--locked", "-p", "annulus-inspect"]);
     let missing = |what: &String| println!("MISSING {what}. Without it the server is not optimised by a profile");
     if arguments.no_pgo || pgo::merger().inspect_err(missing).is_err() {
         shell::run(build.args(["-p", "annulus"]))?;

@@ -21,7 +21,7 @@ const SEPARATOR: &str = "\x1f";
 
 /// Where the optimised server is, once it is built.
 pub fn program() -> Result<PathBuf, String> {
-    Ok(directory().join(host()?).join("release/annulus"))
+    Ok(directory().join(host()?).join("dist/annulus"))
 }
 
 /// Builds, trains and builds again.
@@ -72,7 +72,8 @@ fn host() -> Result<String, String> {
 
 /// With a target named, build scripts and macros do not get the flag.
 fn build(step: &str, path: &Path) -> Result<(), String> {
-    let mut build = shell::cargo(&["build", "--release", "--locked", "--package", "annulus", "--target", &host()?]);
+    let mut build =
+        shell::cargo(&["build", "--profile=dist", "--locked", "--package", "annulus", "--target", &host()?]);
     build.arg("--target-dir").arg(directory());
     // This variable overrides both that a user may have set, so it includes their flags.
     let plain =
