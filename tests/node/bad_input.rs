@@ -59,7 +59,7 @@ fn malformed() -> Vec<(Vec<u8>, &'static str)> {
         (text(b"ECHO \"a b\\x41\"\r\n"), "\"a bA\" +PONG"),
         (text(b"  ECHO   spaced  \r\n"), "\"spaced\" +PONG"),
         (text(b"*2\r\n$4\r\nECHO\r\n$0\r\n\r\n"), "\"\" +PONG"),
-        (text(b"*1\r\n$0\r\n\r\n"), "-ERR unknown command '', with args beginning with:  +PONG"),
+        (text(b"*2\r\n$0\r\n\r\n$1\r\na\r\n"), "-ERR unknown command '', with args beginning with: 'a'  +PONG"),
         (text(b"ECHO a\r\n*1\r\n?"), "\"a\" -ERR Protocol error: expected '$', got '?' closed"),
     ]
 }
@@ -73,7 +73,8 @@ fn malformed_requests_get_redis_errors() {
         // Ours also says how long the argument was and what the limit is.
         let ours = answer(node.port, &bytes).replace(" (99999999999 bytes; proto-max-bulk-len is 16777216)", "");
         assert_eq!(ours, expected, "after {what}");
-        if let Some(mirror) = &mirror {
+        // Redis 8.8 keeps waiting for the end of that line.
+        if let Some(mirror) = mirror.as_ref().filter(|_| !expected.contains("too big bulk count")) {
             assert_eq!(answer(mirror.port, &bytes), expected, "Redis, after {what}");
         }
     }

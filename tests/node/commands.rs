@@ -1,13 +1,13 @@
-//! Replies, byte for byte: golden conversations run against our node and, if it is installed, `redis-server`.
+//! Replies, byte for byte: golden conversations run against our node and the pinned Redis.
 //!
 //! `tests/commands/*.txt` are the conversations; a deliberate difference says why beside it. The rest asks both
-//! servers about every command that either knows. Redis 7.0 serves as the mirror where 7.2 is not packaged:
-//! nothing that is compared here changed between them.
+//! servers about every command that either knows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use support::conversation::{Conversation, Server, matches_pattern};
 use support::directory::Directory;
+use support::figures::fields;
 use support::mirror::Mirror;
 use support::node::{Node, Options};
 use support::resp::{Client, Reply};
@@ -89,13 +89,17 @@ const NOT_ASKED: [&str; 12] = [
     "debug",
 ];
 
-/// Commands whose arity 7.2 corrected.
-const ARITY_OF_7_2: [&str; 4] = ["command|getkeys", "command|getkeysandflags", "zrank", "zrevrank"];
+/// Whether the command came after Redis 7.2, whose version a node announces, or belongs to a module.
+fn is_later_addition(redis: &mut Client, name: &str) -> bool {
+    let docs = fields(&redis.words(&format!("COMMAND DOCS {name}")).items()[1]);
+    if docs["group"].bytes() == b"module" {
+        return true;
+    }
+    let since = String::from_utf8_lossy(docs["since"].bytes());
+    since.split('.').take(2).map(|part| part.parse::<u32>().expect("a version")).gt([7, 2])
+}
 
-/// Served commands that a mirror older than 7.2 does not know.
-const SINCE_7_2: [&str; 4] = ["client|setinfo", "client|no-touch", "cluster|myshardid", "waitaof"];
-
-/// Every command of Redis is served or refused with a reason: none is unknown; and arity errors are Redis's.
+/// Every command of Redis 7.2 is served or refused with a reason: none is unknown; and arity errors are Redis's.
 #[test]
 fn every_redis_command_is_known() {
     let Some((_directory, node, mirror)) = both("commands-all") else {
@@ -108,6 +112,9 @@ fn every_redis_command_is_known() {
     let mut wrong = Vec::new();
     let asked = |name: &&String| !NOT_ASKED.contains(&name.split('|').next().unwrap_or_default());
     for name in all.iter().filter(asked) {
+        if !served.contains(name) && is_later_addition(&mut theirs, name) {
+            continue;
+        }
         // A subcommand is listed as `config|get`.
         let words: Vec<&[u8]> = name.split('|').map(str::as_bytes).collect();
         let (found, expected) = (ours.command(&words), theirs.command(&words));
@@ -123,7 +130,7 @@ fn every_redis_command_is_known() {
         }
     }
     for name in served.iter().filter(|name| !all.contains(*name)) {
-        if !is_own(name) && !SINCE_7_2.contains(&name.as_str()) {
+        if !is_own(name) {
             wrong.push(format!("{name} is listed, and Redis does not know it"));
         }
     }
@@ -142,15 +149,12 @@ fn command_info_agrees_with_redis() {
     for name in names(&ours.words("COMMAND LIST")).iter().filter(|name| !is_own(name)) {
         let question: [&[u8]; 3] = [b"COMMAND", b"INFO", name.as_bytes()];
         let (found, expected) = (ours.command(&question), theirs.command(&question));
-        if expected.items()[0].is_null() && SINCE_7_2.contains(&name.as_str()) {
-            continue;
-        }
         // Name, arity, first key, last key, step.
         let part = |reply: &Reply| -> Vec<String> {
             let items = reply.items()[0].items();
             [0, 1, 3, 4, 5].iter().map(|&index| items[index].to_string()).collect()
         };
-        if part(&found) != part(&expected) && !ARITY_OF_7_2.contains(&name.as_str()) {
+        if part(&found) != part(&expected) {
             wrong.push(format!("{name}: {:?}, Redis: {:?}", part(&found), part(&expected)));
         }
         compared += 1;

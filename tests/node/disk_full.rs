@@ -84,11 +84,7 @@ fn a_full_disk_refuses_writes_and_loses_nothing() {
     let _alone = machine::alone();
     let mounted = match Mounted::new() {
         Ok(mounted) => mounted,
-        Err(why) => {
-            assert!(std::env::var_os("ANNULUS_CI").is_none(), "CI must run this: {why}");
-            eprintln!("SKIPPED: no loop-mounted file system here: {why}");
-            return;
-        }
+        Err(why) => return support::skip(&format!("no loop-mounted file system here: {why}")),
     };
     let data = mounted.point.join("data");
     let mut node = options(&data).start();

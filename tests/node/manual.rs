@@ -177,7 +177,9 @@ fn a_terminal_gets_a_pager() {
         // `script` of util-linux runs a command on a new terminal.
         let mut script = Command::new("script");
         script.args(["-qec", "\"$PROGRAM\" help backup", "/dev/null"]).env("PROGRAM", binary()).env("PAGER", pager);
-        let output = script.stdin(Stdio::null()).output().expect("`script` is installed");
+        let Ok(output) = script.stdin(Stdio::null()).output() else {
+            return support::skip("`script` of util-linux is not installed");
+        };
         assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{pager}: {output:?}");
     }
 }

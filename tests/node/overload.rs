@@ -45,7 +45,7 @@ fn ten_thousand_idle_connections() {
     let directory = Directory::new("overload-idle");
     let count = connections_possible().min(9_990);
     if count < 9_990 {
-        eprintln!("SCALED DOWN to {count} connections: the descriptor limit allows no more");
+        support::skip(&format!("connections beyond {count}: the limit of open files allows no more"));
     }
     let mut node = Options::new(directory.path()).start();
     let mut control = node.client();

@@ -1,49 +1,86 @@
-//! Other projects' programs that tests run, from conda-forge.
+//! Other projects' programs that tests run, in pinned versions from conda-forge.
 
 use super::directory::target_tmp;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 
-/// The version of each package.
-const VERSIONS: [(&str, &str); 4] =
-    [("prometheus", "2.34.0"), ("redis-server", "8.8.0"), ("seaweedfs", "4.18"), ("valkey-server", "9.1.0")];
+/// An installation that takes longer has no working network.
+const INSTALL_SECONDS: &str = "300";
 
-/// The path of a package's program. `micromamba` installs the package once, below cargo's target directory. Without
-/// `micromamba`, the program on `PATH` is used. Without either, the caller skips its test, and CI fails.
+struct Package {
+    name: &'static str,
+    version: &'static str,
+    /// The argument that makes the package's program print its version.
+    version_argument: &'static str,
+    /// Where it is installed. A process tries only once, because a failure can take long.
+    prefix: OnceLock<Result<PathBuf, String>>,
+}
+
+static PACKAGES: [Package; 4] = [
+    Package::new("prometheus", "2.34.0", "--version"),
+    Package::new("redis-server", "8.8.0", "--version"),
+    Package::new("seaweedfs", "4.18", "version"),
+    Package::new("valkey-server", "9.1.0", "--version"),
+];
+
+/// The path of a package's program: the one on `PATH` if it has the pinned version. Otherwise `micromamba` installs the
+/// package once, below cargo's target directory. If that fails too, the calling test is [skipped](crate::skip).
 pub fn conda_program(package: &str, program: &str) -> Option<PathBuf> {
-    let (_, version) = VERSIONS.iter().find(|(name, _)| *name == package).expect("the package has a pinned version");
-    if let Some(micromamba) = on_path("micromamba") {
-        return Some(install(&micromamba, package, version).join("bin").join(program));
+    let pinned = PACKAGES.iter().find(|pinned| pinned.name == package).expect("the package has a pinned version");
+    if let Some(path) = on_path(program).filter(|path| pinned.has_version(path)) {
+        return Some(path);
     }
-    let found = on_path(program);
-    if found.is_none() {
-        let why = format!("install micromamba, or put {program} of {package} {version} on PATH");
-        assert!(std::env::var_os("ANNULUS_CI").is_none(), "CI must run this: {why}");
-        eprintln!("SKIPPED: {why}");
+    match pinned.prefix.get_or_init(|| pinned.install()) {
+        Ok(prefix) => Some(prefix.join("bin").join(program)),
+        Err(why) => {
+            crate::skip(&format!("PATH has no {program} {}, and {why}", pinned.version));
+            None
+        }
     }
-    found
 }
 
 fn on_path(program: &str) -> Option<PathBuf> {
     std::env::split_paths(&std::env::var_os("PATH")?).map(|path| path.join(program)).find(|path| path.is_file())
 }
 
-/// Returns the package's prefix. One lock covers all packages, because they share `micromamba`'s cache.
-fn install(micromamba: &Path, package: &str, version: &str) -> PathBuf {
-    let root = target_tmp().with_file_name("conda");
-    std::fs::create_dir_all(&root).expect("the target directory can be written");
-    let lock = File::create(root.join("lock")).expect("the target directory can be written");
-    lock.lock().expect("a file can be locked");
-    let prefix = root.join(format!("{package}-{version}"));
-    let marker = prefix.join("installed");
-    if !marker.exists() {
-        let _ = std::fs::remove_dir_all(&prefix);
-        let mut command = Command::new(micromamba);
-        command.args(["create", "-y", "-p"]).arg(&prefix).args(["-c", "conda-forge", &format!("{package}={version}")]);
-        let output = command.output().expect("micromamba can be started");
-        assert!(output.status.success(), "{package} is not installed:\n{}", String::from_utf8_lossy(&output.stderr));
-        File::create(marker).expect("the prefix can be written");
+impl Package {
+    const fn new(name: &'static str, version: &'static str, version_argument: &'static str) -> Self {
+        Self { name, version, version_argument, prefix: OnceLock::new() }
     }
-    prefix
+
+    fn has_version(&self, program: &Path) -> bool {
+        Command::new(program).arg(self.version_argument).output().is_ok_and(|output| {
+            let text = [output.stdout, output.stderr].concat();
+            String::from_utf8_lossy(&text).split([' ', '=', '\n']).any(|word| word == self.version)
+        })
+    }
+
+    /// One lock covers all packages, because they share `micromamba`'s cache.
+    fn install(&self) -> Result<PathBuf, String> {
+        let Self { name, version, .. } = self;
+        let root = target_tmp().with_file_name("conda");
+        std::fs::create_dir_all(&root).expect("the target directory can be written");
+        let lock = File::create(root.join("lock")).expect("the target directory can be written");
+        lock.lock().expect("a file can be locked");
+        let prefix = root.join(format!("{name}-{version}"));
+        let marker = prefix.join("installed");
+        if marker.exists() {
+            return Ok(prefix);
+        }
+        let micromamba = on_path("micromamba").ok_or("no micromamba to install it")?;
+        let _ = std::fs::remove_dir_all(&prefix);
+        let mut command = Command::new("timeout");
+        command.arg(INSTALL_SECONDS).arg(micromamba).args(["create", "-y", "-p"]).arg(&prefix);
+        command.args(["-c", "conda-forge", &format!("{name}={version}")]);
+        let output = command.output().map_err(|error| format!("micromamba does not start: {error}"))?;
+        if !output.status.success() {
+            let log = root.join(format!("{name}.log"));
+            std::fs::write(&log, [output.stdout, output.stderr].concat()).expect("the target directory can be written");
+            return Err(format!("micromamba could not install it ({}): see {}", output.status, log.display()));
+        }
+        File::create(marker).expect("the prefix can be written");
+        Ok(prefix)
+    }
 }

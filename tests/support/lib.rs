@@ -15,6 +15,7 @@ pub mod mirror;
 pub mod node;
 pub mod process;
 pub mod random;
+pub mod release;
 pub mod resp;
 pub mod s3_server;
 pub mod shifted_clock;
@@ -22,6 +23,7 @@ pub mod tool;
 pub mod torture;
 pub mod writers;
 
+use std::io::Write;
 use std::time::{Duration, Instant};
 
 pub use conda::conda_program;
@@ -31,14 +33,29 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls `condition` until it holds; panics with `what` when it has not within `TIMEOUT`.
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
+    let started = Instant::now();
     while !condition() {
-        assert!(Instant::now() < deadline, "gave up waiting: {what}");
-        std::thread::sleep(Duration::from_millis(2));
+        let waited = started.elapsed();
+        assert!(waited < TIMEOUT, "gave up waiting: {what}");
+        // A condition often queries a node, so a long wait backs off and leaves the CPUs to other tests.
+        std::thread::sleep((waited / 8).clamp(Duration::from_millis(2), Duration::from_millis(50)));
     }
 }
 
 /// The processors that this process may run on.
 pub fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZeroUsize::get)
+}
+
+/// Whether this is a run of CI, in which no test may be skipped and randomized tests run more rounds.
+pub fn is_ci() -> bool {
+    std::env::var_os("ANNULUS_CI").is_some()
+}
+
+/// Reports that the calling test, or a part of it, cannot run on this machine. Panics in CI.
+pub fn skip(why: &str) {
+    assert!(!is_ci(), "CI must run this test: {why}");
+    let line = format!("SKIPPED {}: {why}\n", std::thread::current().name().unwrap_or("a test"));
+    // The test harness discards what a passing test prints with `eprintln!`.
+    std::io::stderr().write_all(line.as_bytes()).expect("stderr can be written");
 }
