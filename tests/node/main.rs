@@ -41,4 +41,5 @@ mod snapshot;
 mod strangers;
 mod system_limits;
 mod tls;
+mod upgrade;
 mod users;

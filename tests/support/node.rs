@@ -108,9 +108,15 @@ impl Options {
         self
     }
 
+    /// With another server than [`binary`], as `ANNULUS_BINARY` selects one for all nodes.
+    pub fn program(self, program: &Path) -> Self {
+        self.environment("ANNULUS_BINARY", &program.to_string_lossy())
+    }
+
     /// The command that a shell would run, not started yet.
     pub fn command(&self, port: u16) -> Command {
-        let mut command = Command::new(binary());
+        let program = self.environment.iter().rfind(|(name, _)| name == "ANNULUS_BINARY");
+        let mut command = Command::new(program.map_or(binary(), |(_, path)| Path::new(path)));
         command.arg("serve").arg("--data").arg(&self.data);
         command.args(["--listen", &format!("127.0.0.1:{port}")]);
         let is_given = |flag: &str| self.arguments.iter().any(|argument| argument == flag);

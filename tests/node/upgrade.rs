@@ -1,0 +1,94 @@
+//! A cluster of the last release's real server is upgraded to this build, node by node, under a verifying load.
+
+use crate::relayed_cluster::{Cluster, write_secret};
+use support::resp::Client;
+use support::{release, wait_until};
+
+const NODES: usize = 3;
+/// The test ends the load earlier.
+const LOAD: &str = "--seconds 400 --clients 6 --keys 4 --rate 300 --settle 60 --patience 20000";
+/// The last release takes both lines for secrets, and derives the cluster's id from the first.
+const SECRET_FILE: &str = "# Managed by a configuration tool\n#a-secret-that-begins-like-a-comment";
+/// Each round adds so many elements of 100 bytes to each collection, which makes it a tree.
+const ELEMENTS: usize = 200;
+
+fn element(number: usize) -> String {
+    format!("{number:0100}")
+}
+
+/// Repeats an idempotent write until it is acknowledged.
+fn write(client: &mut Client, command: &str) {
+    wait_until(&format!("{command:.60}"), || client.words(command).error().is_none());
+}
+
+fn write_round(client: &mut Client, round: usize) {
+    let numbers = round * ELEMENTS..(round + 1) * ELEMENTS;
+    let pairs: String = numbers.map(|number| format!(" {number} {}", element(number))).collect();
+    write(client, &format!("ZADD board{pairs}"));
+    write(client, &format!("HSET hash{pairs}"));
+    write(client, &format!("SET round {round} EX 100000"));
+    write(client, &format!("ACL SETUSER user{round} on >password +@read ~*"));
+}
+
+/// Checks that a node serves the writes of all rounds up to `round`.
+fn check_rounds(client: &mut Client, round: usize) {
+    let mut read = |command: &str| {
+        let mut reply = None;
+        wait_until(command, || reply.insert(client.words(command)).error().is_none());
+        reply.expect("a reply has come")
+    };
+    let expected: Vec<String> = (0..(round + 1) * ELEMENTS).map(element).collect();
+    for command in ["ZRANGE board 0 -1", "HVALS hash"] {
+        let reply = read(command);
+        let mut found: Vec<_> = reply.items().iter().map(|item| String::from_utf8_lossy(item.bytes())).collect();
+        found.sort();
+        assert!(found == expected, "{command} has {} elements after round {round}", found.len());
+    }
+    assert_eq!(read("GET round").bytes(), round.to_string().as_bytes());
+    assert!(read("TTL round").integer() > 90_000);
+    for user in 0..=round {
+        read(&format!("AUTH user{user} password")).expect_ok();
+    }
+}
+
+#[test]
+#[ignore = "builds the last release: `cargo xtask ci --full` runs it"]
+fn a_cluster_of_the_last_release_is_upgraded_under_load() {
+    let released = match release::server() {
+        Ok(released) => released,
+        Err(why) => return support::skip(&why),
+    };
+    let mut cluster = Cluster::start_with("upgrade", NODES, |options, cluster| {
+        if options.port == cluster.places[0].port {
+            write_secret(cluster.secret(), SECRET_FILE);
+        }
+        options.program(&released)
+    });
+    cluster.wait_members(&[0, 1, 2], NODES, NODES);
+    write_round(&mut cluster.client(0), 0);
+    let load = cluster.torture(LOAD);
+    cluster.expect_load();
+    // Node 0 is rolled back once.
+    let current = support::node::binary();
+    let steps = [(0, current), (0, &released), (0, current), (1, current), (2, current)];
+    for (round, (number, program)) in (1..).zip(steps) {
+        // The last node crashes, so that this build recovers the release's write-ahead log.
+        if number == NODES - 1 {
+            cluster.kill(number)
+        } else {
+            cluster.stop(number)
+        }
+        cluster.restart_with(number, |options| options.program(program));
+        let running = std::fs::read_link(format!("/proc/{}/exe", cluster.node(number).id())).unwrap();
+        assert_eq!(running, program.canonicalize().unwrap());
+        cluster.wait_members(&[0, 1, 2], NODES, NODES);
+        write_round(&mut cluster.client(round % NODES), round);
+        for node in 0..NODES {
+            check_rounds(&mut cluster.client(node), round);
+        }
+        cluster.expect_load();
+    }
+    assert!(load.end().acknowledged() > 300, "too few writes to show anything");
+    cluster.wait_converged();
+    (0..NODES).for_each(|number| cluster.node(number).expect_alive());
+}
