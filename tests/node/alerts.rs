@@ -71,6 +71,7 @@ impl Prometheus {
 }
 
 #[test]
+#[ignore = "needs Prometheus: `cargo xtask ci --full` runs it"]
 fn prometheus_runs_every_query_and_alerts_for_faults() {
     let Some(program) = conda_program("prometheus", "prometheus") else { return };
     let (directory, port) = (Directory::new("alerts"), free_ports());

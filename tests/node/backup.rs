@@ -117,6 +117,7 @@ fn assert_both_parts(client: &mut Client) {
 }
 
 #[test]
+#[ignore = "needs an S3 server: `cargo xtask ci --full` runs it"]
 fn a_backup_of_three_nodes_in_s3_restores_into_one_and_into_five() {
     let directory = Directory::new("backup-s3");
     let Some(server) = S3Server::start(directory.path()) else { return };

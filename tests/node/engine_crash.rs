@@ -77,8 +77,9 @@ struct Rounds {
 #[test]
 fn acknowledged_writes_survive_kill_9() {
     let _alone = machine::alone();
-    let rounds: usize =
-        std::env::var("ANNULUS_KILL_ROUNDS").map_or(4, |text| text.parse().expect("ANNULUS_KILL_ROUNDS is a number"));
+    let usual = if support::is_ci() { 36 } else { 4 };
+    let rounds: usize = std::env::var("ANNULUS_KILL_ROUNDS")
+        .map_or(usual, |text| text.parse().expect("ANNULUS_KILL_ROUNDS is a number"));
     let seed = Random::seed_from_environment();
     let mut set = Rounds::new(seed);
     eprintln!("kill rounds: {rounds}, partitions: {}, ANNULUS_SEED={seed}", set.partitions);

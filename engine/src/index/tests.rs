@@ -326,7 +326,7 @@ fn a_key_costs_at_most_33_bytes_at_any_count() {
 }
 
 #[test]
-#[ignore = "large: run by hand in release"]
+#[ignore = "large: `cargo xtask ci --full` runs it"]
 fn a_key_costs_at_most_33_bytes_among_many() {
     let worst = bytes_per_key_max(8_000_000, 500_000, 12_000_000);
     assert!(worst <= 33.0, "{worst}");

@@ -277,7 +277,8 @@ mod tests {
     #[test]
     fn a_comment_is_no_secret() {
         let rule = "#".repeat(40);
-        for comment in ["# Ansible managed", " #Ansible managed", "#", &rule, "; Ansible managed", "// Ansible managed"] {
+        for comment in ["# Ansible managed", " #Ansible managed", "#", &rule, "; Ansible managed", "// Ansible managed"]
+        {
             assert_secrets(&format!("{comment}\n{FIRST}\n"), &[FIRST], None);
             assert_secrets(&format!("{FIRST}\r\n{comment}\r\n{SECOND}\r\n{comment}"), &[FIRST, SECOND], None);
             assert!(matches!(parse(&format!("{comment}\n{comment}"), "c"), Err(SecretError::Lines { lines: 0, .. })));

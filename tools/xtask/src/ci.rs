@@ -1,25 +1,27 @@
-//! `cargo xtask ci`: the checks that the CI server runs on every change, in a clean clone, non-interactively.
+//! `cargo xtask ci`: the checks of every change: tests, simulator seeds and lints. `--full` adds the slow ones.
 //!
 //! Every step runs even when an earlier one failed, so that one run shows all that is wrong; the last lines are the
 //! test runners' own results, and the status is 0 only when every step's is.
 
-use crate::{clients, console, shell, tidy};
-use std::ffi::OsStr;
+use crate::{clients, console, semver, shell, tidy};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Seeds of the simulator that every change runs, beside the known ones of deliberate bugs. The test adds a share of them
-/// for each other mode: members that move, expiry, CASPaxos and whole nodes.
-const SEEDS: &str = "600";
-/// The test that runs them.
-const SEEDS_TEST: &str = "campaign::tests::seeds_keep_every_promise";
-/// Kill rounds of every change, beside those of the tests; `cargo xtask soak` does more.
-const KILL_ROUNDS: &str = "32";
+/// Selects the simulator's campaigns among the tests.
+const SEEDS_TESTS: &str = "campaign::tests::seeds_";
+
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    /// Also the slow checks: S3, Prometheus, an upgrade from the last release, the full matrix, clients, the browser,
+    /// rustdoc, fuzz targets, release builds, public Rust items
+    #[arg(long)]
+    full: bool,
+    /// Only the slow checks, after the others have passed
+    #[arg(long, conflicts_with = "full")]
+    slow_only: bool,
+}
 
 type Outcome = Result<Vec<String>, String>;
-type Lint = fn() -> Result<String, String>;
-
-const LINTS: [(&str, Lint); 3] = [("clippy", clippy), ("documentation", documentation), ("fuzz targets", fuzz)];
 
 /// The steps' results so far.
 #[derive(Default)]
@@ -65,95 +67,103 @@ impl Report {
     }
 }
 
-/// Runs every step. Real nodes mostly wait, so the simulator and the lints run beside them, and the kill rounds beside the
-/// clients. The time reported for those is only the wait for them after the other steps.
-pub fn run() -> Result<(), String> {
+/// Runs every step.
+pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     let mut report = Report::default();
-    report.step("format", format);
+    report.step("format", || shell::run(&mut shell::cargo(&["fmt", "--all", "--check"])));
     report.step("tidy", || tidy::run().map(|()| Vec::new()));
-    let page_lints = std::thread::spawn(|| console::install().and_then(|()| console::lint()));
-    report.step("tests' build", || shell::run(&mut shell::cargo(&["test", "--workspace", "--no-run"])));
-    report.step("console's lints", || page_lints.join().expect("what goes wrong is returned"));
-    let simulator = std::thread::spawn(|| shell::output(&mut simulator()));
-    let lints = std::thread::spawn(|| LINTS.map(|(name, lint)| (name, lint())));
-    report.step("tests", tests);
-    let kill_rounds = std::thread::spawn(kills);
-    report.step("clients", || clients::run_for_results(&clients::Arguments::of_tests()));
-    report.step("kill rounds", || kill_rounds.join().expect("what goes wrong is returned"));
-    report.step("console", || console::test(&console::debug_binary()));
-    report.step("simulator", || {
-        let said = simulator.join().expect("what goes wrong is returned")?;
-        println!("{said}");
-        let passed = said.lines().filter(|line| line.starts_with("test result:") && line.contains(" 1 passed"));
-        let results: Vec<String> = passed.map(str::to_owned).collect();
-        if results.is_empty() { Err(format!("no test is called {SEEDS_TEST}")) } else { Ok(results) }
-    });
-    let mut outcomes = Vec::new();
-    report.step("wait for lints", || {
-        outcomes.extend(lints.join().expect("what goes wrong is returned"));
-        Ok(Vec::new())
-    });
-    for (name, outcome) in outcomes {
-        report.step(name, || outcome.map(|_| Vec::new()));
+    report.step("tests' build", || shell::run(&mut tests(&["--no-run"])));
+    if !arguments.slow_only {
+        usual_steps(&mut report);
+    }
+    if arguments.full || arguments.slow_only {
+        slow_steps(&mut report);
     }
     report.end()
 }
 
-/// `cargo` at idle priority, for CPU-bound work beside the tests.
-fn idle_cargo(arguments: &[&str]) -> Command {
-    let (cargo, mut idle) = (shell::cargo(arguments), shell::command("chrt", &["--idle", "0"]));
-    idle.arg(cargo.get_program()).args(cargo.get_args());
+/// Real nodes mostly wait, so the seeds and Clippy run beside the tests, at idle priority. The time reported for those
+/// is only the wait for them after the tests.
+fn usual_steps(report: &mut Report) {
+    let seeds = std::thread::spawn(|| shell::output(&mut idle(&tests(&["--lib", "--", "--nocapture", SEEDS_TESTS]))));
+    let clippy = std::thread::spawn(|| {
+        let clippy = lint(&["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]);
+        shell::output(&mut idle(&clippy))
+    });
+    report.step("tests", || run_tests(&mut tests(&["--", "--skip", SEEDS_TESTS])));
+    report.step("console's lints", || console::install_packages().and_then(|()| console::lint()));
+    report.step("seeds", || {
+        let output = seeds.join().expect("what goes wrong is returned")?;
+        println!("{output}");
+        nonempty_results(output.lines().map(str::to_owned).collect())
+    });
+    report.step("clippy", || clippy.join().expect("what goes wrong is returned").map(|_| Vec::new()));
+}
+
+fn slow_steps(report: &mut Report) {
+    report.step("slow tests", || run_tests(&mut tests(&["--", "--ignored"])));
+    report.step("full matrix", || run_tests(tests(&["--", "matrix"]).env("ANNULUS_FULL", "1")));
+    report.step("clients", || clients::run_for_results(&clients::Arguments::of_tests()));
+    report.step("console", || console::install().and_then(|()| console::test(&console::debug_binary())));
+    report.step("documentation", || {
+        shell::run(lint(&["doc", "--workspace", "--no-deps", "--locked"]).env("RUSTDOCFLAGS", "-D warnings"))
+    });
+    report.step("fuzz targets", fuzz);
+    report.step("shipped builds", shipped_builds);
+    report.step("public items", || semver::run(support::release::LAST).map(|()| Vec::new()));
+}
+
+/// The README's test command, with CI's numbers of seeds and kill rounds, and without skips. Every step keeps
+/// `--workspace`, because fewer packages would be built again with other features.
+fn tests(arguments: &[&str]) -> Command {
+    let mut cargo = shell::cargo(&["test", "--workspace", "--no-fail-fast"]);
+    cargo.args(arguments).env("ANNULUS_CI", "1");
+    cargo
+}
+
+fn run_tests(command: &mut Command) -> Outcome {
+    shell::run(command).and_then(nonempty_results)
+}
+
+/// The result lines of the programs that ran a test. A filter that matches no test is an error.
+fn nonempty_results(mut lines: Vec<String>) -> Outcome {
+    lines.retain(|line| line.starts_with("test result:") && !line.contains(" 0 passed"));
+    if lines.is_empty() { Err("no test ran".into()) } else { Ok(lines) }
+}
+
+/// The same command at idle priority.
+fn idle(command: &Command) -> Command {
+    let mut idle = shell::command("chrt", &["--idle", "0"]);
+    idle.arg(command.get_program()).args(command.get_args());
+    idle.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
     idle
 }
 
-/// Runs a lint in a build directory of its own, so that no test waits for cargo's lock.
-fn lint(arguments: &[&str], variables: &[(&str, &OsStr)]) -> Result<String, String> {
-    let mut cargo = idle_cargo(arguments);
-    shell::output(cargo.env("CARGO_TARGET_DIR", shell::target().join("lints")).envs(variables.iter().copied()))
+/// `cargo` in a build directory of its own, so that no test waits for cargo's lock.
+fn lint(arguments: &[&str]) -> Command {
+    let mut cargo = shell::cargo(arguments);
+    cargo.env("CARGO_TARGET_DIR", shell::target().join("lints"));
+    cargo
 }
 
-fn format() -> Outcome {
-    shell::run(&mut shell::cargo(&["fmt", "--all", "--check"]))
-}
-
-/// Lints with the deliberate bugs compiled in, as in any build that includes the simulator.
-fn clippy() -> Result<String, String> {
-    lint(&["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"], &[])
-}
-
-fn documentation() -> Result<String, String> {
-    lint(&["doc", "--workspace", "--no-deps", "--locked"], &[("RUSTDOCFLAGS", "-D warnings".as_ref())])
+/// No server that a user builds has the simulator's deliberate bugs. `cargo run` and `cargo install` must not enable
+/// their feature. A build of the workspace does, so `src/main.rs` asserts at compile time that a release has none.
+fn shipped_builds() -> Outcome {
+    let tree = ["tree", "--locked", "--package", "annulus", "--edges", "normal", "--format", "{f}"];
+    if shell::output(&mut shell::cargo(&tree))?.contains("mutations") {
+        return Err("a dependency of the server enables the feature `mutations`".into());
+    }
+    shell::run(&mut lint(&["check", "--release", "--workspace", "--locked", "--bin", "annulus"]))
 }
 
 /// The fuzz targets are a workspace of their own, whose runtime needs a nightly compiler to link: they are formatted and
 /// type-checked, with the versions that the product is built with, and run by hand (tests/fuzz).
-fn fuzz() -> Result<String, String> {
+fn fuzz() -> Outcome {
     let root = shell::root();
-    let (lock, manifest) = (root.join("tests/fuzz/Cargo.lock"), root.join("tests/fuzz/Cargo.toml"));
+    let (lock, manifest) = (root.join("tests/fuzz/Cargo.lock"), "tests/fuzz/Cargo.toml");
     std::fs::copy(root.join("Cargo.lock"), &lock).map_err(|error| format!("{}: {error}", lock.display()))?;
-    let path = manifest.to_str().ok_or("the path of tests/fuzz is no text")?;
-    lint(&["fmt", "--check", "--manifest-path", path], &[]).map_err(|error| format!("not formatted: {error}"))?;
+    shell::run(&mut lint(&["fmt", "--check", "--manifest-path", manifest]))?;
     // Nothing is linked, so the fuzzer's own runtime need not be there: it takes a minute to compile.
     let runtime = shell::target().join("none/libfuzzer.a");
-    lint(&["check", "--manifest-path", path], &[("CUSTOM_LIBFUZZER_PATH", runtime.as_os_str())])
-}
-
-/// The README's test command; one failing test program does not hide the others' results.
-fn tests() -> Outcome {
-    shell::run(&mut shell::cargo(&["test", "--workspace", "--no-fail-fast"]))
-}
-
-/// Seeds that must keep every guarantee. The tests show that each deliberate bug breaks one, in its known seed or in a
-/// narrow test.
-fn simulator() -> Command {
-    // Uses `--workspace` like the tests; otherwise the simulator's packages would be rebuilt.
-    let mut cargo = idle_cargo(&["test", "--workspace", "--lib", "--", "--nocapture", "--exact", SEEDS_TEST]);
-    cargo.env("ANNULUS_SEEDS", SEEDS);
-    cargo
-}
-
-fn kills() -> Outcome {
-    // Uses `--workspace` like the tests; otherwise the package would be rebuilt with different features.
-    let test = ["test", "--workspace", "--test", "node", "--", "--nocapture", "acknowledged_writes"];
-    shell::run(shell::cargo(&test).env("ANNULUS_KILL_ROUNDS", KILL_ROUNDS))
+    shell::run(lint(&["check", "--manifest-path", manifest]).env("CUSTOM_LIBFUZZER_PATH", runtime))
 }

@@ -60,6 +60,11 @@ pub fn install() -> Result<(), String> {
     if std::env::var_os("ANNULUS_CHROMIUM").is_none() && !shell::exists("chromium") {
         shell::apt("chromium")?;
     }
+    install_packages()
+}
+
+/// Installs the packages of the scripts and the lints.
+pub(crate) fn install_packages() -> Result<(), String> {
     if !shell::exists("npm") {
         shell::apt("nodejs npm")?;
     }

@@ -1,5 +1,5 @@
 //! The project's own chores, run as `cargo xtask NAME`: ci, tidy, soak, clients, console, bench, instructions, paper,
-//! placement, pgo, package.
+//! placement, pgo, package, semver.
 //!
 //! Not part of the product. A chore prints what it does and ends with a status other than 0 when anything failed.
 
@@ -12,6 +12,7 @@ mod console;
 mod package;
 mod paper;
 mod pgo;
+mod semver;
 mod shell;
 mod soak;
 mod tidy;
@@ -28,8 +29,10 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Chore {
-    /// Everything that the server runs: format, lints, documentation, tidy, tests, kill rounds, clients, console
-    Ci,
+    /// The checks of every change: format, lints, tidy, tests, kill rounds and simulator seeds
+    Ci(ci::Arguments),
+    /// Whether every library keeps the public Rust items of a release
+    Semver(semver::Arguments),
     /// What rustc and clippy do not check: layout, places of unsafe code, links, licences
     Tidy,
     /// Kill rounds for a long time
@@ -55,7 +58,8 @@ enum Chore {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let result = match arguments.chore {
-        Chore::Ci => ci::run(),
+        Chore::Ci(arguments) => ci::run(&arguments),
+        Chore::Semver(arguments) => semver::run(&arguments.commit),
         Chore::Tidy => tidy::run(),
         Chore::Soak(arguments) => soak::run(&arguments),
         Chore::Clients(arguments) => clients::run(&arguments),
