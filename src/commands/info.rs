@@ -329,11 +329,6 @@ fn annulus(lines: &mut Lines, context: &SessionCommand<'_>) {
         ("scrub_cycles", Metric::ScrubCycles),
         ("scrub_damage", Metric::ScrubDamage),
         ("records_repaired", Metric::RecordsRepaired),
-        ("record_reads", Metric::RecordReads),
-        ("pages_fetched", Metric::PagesFetched),
-        ("pages_written", Metric::PagesWritten),
-        ("paxos_rounds", Metric::Claims),
-        ("link_sent_bytes", Metric::LinkSentBytes),
     ] {
         lines.add(name, metrics.sum(metric));
     }
@@ -344,6 +339,11 @@ fn annulus(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("backup_age_seconds", metrics.sum(Metric::BackupAgeSeconds));
     lines.add("backups_failed", metrics.sum(Metric::BackupsFailed));
     lines.add("backup_uploaded_bytes", metrics.sum(Metric::BackupUploadedBytes));
+    lines.add("record_reads", metrics.sum(Metric::RecordReads));
+    lines.add("pages_fetched", metrics.sum(Metric::PagesFetched));
+    lines.add("pages_written", metrics.sum(Metric::PagesWritten));
+    lines.add("paxos_rounds", metrics.sum(Metric::Claims));
+    lines.add("link_sent_bytes", metrics.sum(Metric::LinkSentBytes));
     lines.add("core_collection_copied_bytes", annulus_object::value::work::copied_bytes());
     lines.add("core_collection_visited_pages", annulus_object::value::work::visited_pages());
 }
