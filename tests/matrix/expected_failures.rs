@@ -34,6 +34,14 @@ pub(crate) static EXPECTED_FAILURES: &[ExpectedFailure] = &[
         example: Some("SETNX @none $new, Small, Above(Packed), ThreeNodes, Alone, Full, Resp2"),
     },
     ExpectedFailure {
+        reason: "a standalone node runs a Paxos round to wait for pages, so when it is full it replies INDOUBT, not OOM",
+        cells: |cell| {
+            cell.condition == Condition::Full && cell.topology != Topology::ThreeNodes && cell.case.may_grow()
+        },
+        symptoms: &["-INDOUBT"],
+        example: Some("ZUNIONSTORE @zset 1 @zset WEIGHTS 2, Small, TenfoldValues, OneCore, Pipeline, Full, Resp2"),
+    },
+    ExpectedFailure {
         reason: "a Paxos round rewrites a packed collection for a new expiry, which full replicas take for growth",
         cells: |cell| is_full_cluster(cell) && cell.case.row().promise == Some(Promise::Expiry),
         symptoms: &["-INDOUBT"],

@@ -86,11 +86,10 @@ fn draw(random: &mut Random, case: &'static Case, settings: Settings, size: Size
             condition: pick(random, &Condition::ALL),
             protocol: pick(random, &Protocol::ALL),
         };
-        // A cell that is expected to fail shows little, and may take a whole timeout.
-        let may_fail = EXPECTED_FAILURES.iter().any(|expected| expected.example.is_some() && (expected.cells)(&cell));
-        // Three replicas of the largest values take most of the time.
-        let is_slow = cell.topology == Topology::ThreeNodes && size.bytes(settings) > FULL_BATCH_BYTES;
-        if is_worth_running(&cell) && (!(may_fail || is_slow) || random.one_in(8)) {
+        // In a cluster the expected failures take most of the time, and show little.
+        let may_fail = EXPECTED_FAILURES.iter().any(|expected| (expected.cells)(&cell));
+        let is_slow = may_fail && cell.topology == Topology::ThreeNodes;
+        if is_worth_running(&cell) && (!is_slow || random.one_in(8)) {
             return cell;
         }
     }

@@ -4,12 +4,12 @@ use support::figures::Figures;
 use support::resp::Client;
 
 use crate::cell::Cell;
-use crate::deployment::Deployment;
+use crate::deployment::{CORE_TAGS, Deployment};
 use crate::sizes::Size;
 
 /// Fields of INFO. Each has the amount that one command may take whatever its input, as for a checkpoint that is due.
 const COUNTERS: [(&str, u64); 8] = [
-    ("core_collection_copied_bytes", 512),
+    ("core_collection_copied_bytes", 256),
     ("core_collection_visited_pages", 16),
     ("pages_fetched", 8),
     ("pages_written", 8),
@@ -21,8 +21,13 @@ const COUNTERS: [(&str, u64); 8] = [
 /// The sweeper and heartbeats raise the counters from this one on, also on idle nodes.
 const FIRST_RESTLESS_COUNTER: usize = 5;
 const READINGS_MAX: usize = 100;
-/// The factor for deeper trees and for pages that are filled differently. A wrong complexity has a factor of ten.
-const TOLERANCE: u64 = 3;
+/// The nodes count as idle after so many equal readings.
+const EQUAL_READINGS: usize = 4;
+/// The most growth of linear work. Trees get deeper too; quadratic work grows up to 100-fold.
+const LINEAR_GROWTH_MAX: u64 = 30;
+/// The most growth of logarithmic work. A tree of small pages gets twice as deep, and a cold command runs again for each
+/// level. Linear work grows 10-fold.
+const LOGARITHMIC_GROWTH_MAX: u64 = 6;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Work([u64; COUNTERS.len()]);
@@ -48,10 +53,15 @@ impl Meter {
 
     /// The work so far, once checkpoints have stopped adding to it. Background work that goes on is counted.
     pub(crate) fn read_when_idle(&mut self) -> Work {
-        let mut last = self.read();
+        let (mut last, mut equal) = (self.read(), 0);
+        // A checkpoint's messages that are under way arrive before this read ends.
+        let round_trip = format!("DYN.GET {}absent R {}", CORE_TAGS[1], self.0.len());
         for _ in 0..READINGS_MAX {
+            self.0[0][0].words(&round_trip);
             let before = std::mem::replace(&mut last, self.read());
-            if before.0[..FIRST_RESTLESS_COUNTER] == last.0[..FIRST_RESTLESS_COUNTER] {
+            let is_equal = before.0[..FIRST_RESTLESS_COUNTER] == last.0[..FIRST_RESTLESS_COUNTER];
+            equal = if is_equal { equal + 1 } else { 0 };
+            if equal == EQUAL_READINGS {
                 break;
             }
         }
@@ -74,15 +84,16 @@ impl Meter {
 
 /// Compares the work of a cell's two trials.
 pub(crate) fn check_growth(cell: &Cell, small: Work, large: Work) -> Result<(), String> {
-    let growth = if cell.case.is_linear || cell.size == Size::TenfoldCommands { 10 } else { 1 };
+    let is_linear = cell.case.is_linear || cell.size == Size::TenfoldCommands;
+    let growth_max = if is_linear { LINEAR_GROWTH_MAX } else { LOGARITHMIC_GROWTH_MAX };
     let commands = cell.size.shapes(cell.settings)[0].commands as u64;
     for (name, mut fixed) in COUNTERS {
         if name == "core_collection_copied_bytes" {
-            fixed = fixed.max(cell.settings.packed_bytes() as u64);
+            fixed = fixed.max(8 * cell.settings.page_bytes() as u64);
         }
         let (small, large) = (small.get(name), large.get(name));
-        if large > TOLERANCE * growth * small.max(commands * fixed) {
-            return Err(format!("work: {name} grows from {small} to {large}, and should grow about {growth}-fold"));
+        if large > growth_max * small.max(commands * fixed) {
+            return Err(format!("work: {name} grows from {small} to {large}, more than {growth_max}-fold"));
         }
     }
     Ok(())
