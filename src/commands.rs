@@ -57,6 +57,9 @@ pub mod table;
 pub mod transactions;
 pub mod unit;
 
+#[doc(hidden)]
+pub use crate::compat::in_commands::*;
+
 /// A command's arguments, its name first.
 pub type Args<'a> = &'a [&'a [u8]];
 

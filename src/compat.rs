@@ -1,5 +1,5 @@
 //! The paths under which version 0.1.0 had this crate's modules and types, for programs that were written against them.
-//! `manual/upgrade.md` names the changes that no alias can undo.
+//! `manual/upgrade-crates.md` names the changes that no alias can undo.
 
 pub use crate::boot::check;
 pub use crate::command_line as cli;
@@ -125,5 +125,124 @@ pub(crate) mod in_env {
     pub mod pulse {
         pub use crate::env::watchdog::Watchdog as Pulse;
         pub use crate::env::watchdog::*;
+    }
+}
+
+pub(crate) mod in_commands {
+    /// Now the access class of a command's row.
+    pub mod claims {
+        use crate::commands::table::{self, Access, Command};
+        use crate::commands::{Args, unit};
+
+        /// Whether a command on one key writes depending on what it reads, and so runs in a CASPaxos round.
+        pub fn claims_key(command: Command, args: Args<'_>) -> bool {
+            matches!(access_class(command, args), Some(Access::Exact | Access::Merge | Access::Expiry))
+        }
+
+        /// Whether it is refused without a majority. A command that only sets or keeps an expiry is not.
+        pub fn needs_claim(command: Command, args: Args<'_>) -> bool {
+            matches!(access_class(command, args), Some(Access::Exact | Access::Merge))
+        }
+
+        /// Whether a command can run on a draft that others have changed. A draft has no version to watch.
+        pub fn may_share(command: Command, args: Args<'_>) -> bool {
+            command != Command::Exec || !unit::watches(args)
+        }
+
+        fn access_class(command: Command, args: Args<'_>) -> Option<Access> {
+            let row = match command {
+                Command::Exec => table::unit(),
+                // Only its units run on a key.
+                Command::MSetNx => return None,
+                Command::Data => table::resolve(args.first()?, args.get(1).copied()).ok()?,
+                _ => table::served().find(|row| row.command() == Some(command))?,
+            };
+            row.access_class(args)
+        }
+    }
+}
+
+pub(crate) mod in_unit {
+    use crate::commands::Args;
+    use crate::commands::table::Command;
+
+    /// Whether a unit watches its key, or writes depending on what it reads.
+    pub fn claims(args: Args<'_>) -> bool {
+        super::in_commands::claims::claims_key(Command::Exec, args)
+    }
+}
+
+pub(crate) mod in_data {
+    /// A value that a command has computed.
+    pub type Made = smallvec::SmallVec<[u8; 24]>;
+}
+
+#[cfg(test)]
+mod tests {
+    use annulus_cluster::ids::{Fingerprint, NodeId, PartitionId};
+    use annulus_cluster::route::Routes;
+
+    use crate::commands::claims::{claims_key, may_share, needs_claim};
+    use crate::commands::table::Command;
+    use crate::commands::unit::{self, Unit};
+
+    #[test]
+    fn old_functions_classify_commands_as_they_did() {
+        for (command, line, expected) in [
+            (Command::Ping, "PING", (false, false)),
+            (Command::Del, "DEL k", (false, false)),
+            (Command::MSetNx, "MSETNX k v", (false, false)),
+            (Command::Set, "SET k NX", (false, false)),
+            (Command::Set, "SET k v keepttl", (true, false)),
+            (Command::Set, "SET k v KEEPTTL XX", (true, true)),
+            (Command::GetEx, "GETEX k", (false, false)),
+            (Command::GetEx, "GETEX k PERSIST", (true, false)),
+            (Command::Incr, "INCR k", (true, true)),
+            (Command::Eval, "EVAL return 1 k", (true, true)),
+            (Command::EvalRo, "EVAL_RO return 1 k", (false, false)),
+        ] {
+            let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+            assert_eq!((claims_key(command, &args), needs_claim(command, &args)), expected, "{line}");
+        }
+
+        let mut transaction = Unit::new(b"k".to_vec());
+        transaction.push(&[b"GET", b"k"]);
+        assert!(!unit::claims(&transaction.arguments()));
+        transaction.push(&[b"INCR", b"k"]);
+        assert!(unit::claims(&transaction.arguments()));
+        assert!(may_share(Command::Exec, &transaction.arguments()));
+        transaction.tell_version();
+        assert!(!may_share(Command::Exec, &transaction.arguments()));
+    }
+
+    struct OldRoutes([NodeId; 1]);
+
+    impl Routes for OldRoutes {
+        fn owners(&self, _: PartitionId) -> &[NodeId] {
+            &self.0
+        }
+        fn fallbacks(&self, _: PartitionId) -> &[NodeId] {
+            &[]
+        }
+        fn is_up(&self, _: NodeId) -> bool {
+            true
+        }
+        fn fingerprint(&self) -> Fingerprint {
+            Fingerprint(1)
+        }
+        fn is_whole_owner(&self, _: PartitionId, _: NodeId) -> bool {
+            false
+        }
+        fn core_for_bundles(&self, _: NodeId, _: PartitionId) -> Option<u16> {
+            Some(3)
+        }
+    }
+
+    #[test]
+    fn overrides_under_old_names_take_effect() {
+        let node = NodeId::new(1);
+        let routes = OldRoutes([node]);
+        assert!(!routes.is_complete_replica(0, node));
+        assert_eq!(routes.core_for_digests(node, 0), Some(3));
     }
 }

@@ -8,6 +8,9 @@ use annulus_object::value::tree::RootId;
 use annulus_object::{ObjectView, SiblingRef};
 use smallvec::SmallVec;
 
+#[doc(hidden)]
+pub use crate::compat::in_data::*;
+
 /// How one core's part of a command on the node ended.
 #[derive(Debug)]
 pub enum Outcome {

@@ -23,6 +23,9 @@ use super::packed::Packed;
 use super::table::{self, Access, Command, Row, rows};
 use crate::limits;
 
+#[doc(hidden)]
+pub use crate::compat::in_unit::*;
+
 pub(super) static ROWS: &[Row] = rows! { Transactions:
     "exec-on-key" -3 (1 1 1) [WRITE] "1.2.0" => data(run, Access::Exact, "", "", "").nests(Command::Exec, access);
     "read-stored" 1 () [READONLY] "1.2.0" => data(read_stored, Access::Read, "", "", "");

@@ -311,6 +311,10 @@ impl Routes for RouteTable {
         self.place(partition).standing
     }
 
+    fn is_whole_owner(&self, partition: PartitionId, node: NodeId) -> bool {
+        self.is_complete_replica(partition, node)
+    }
+
     fn is_complete_replica(&self, partition: PartitionId, node: NodeId) -> bool {
         if node == self.own {
             self.is_own_complete[usize::from(partition)]
@@ -333,6 +337,10 @@ impl Routes for RouteTable {
 
     fn knows_conflicts(&self) -> bool {
         self.knows_conflicts
+    }
+
+    fn core_for_bundles(&self, node: NodeId, partition: PartitionId) -> Option<u16> {
+        self.core_for_digests(node, partition)
     }
 
     fn core_for_digests(&self, node: NodeId, partition: PartitionId) -> Option<u16> {

@@ -78,6 +78,12 @@ pub trait Routes {
 
     /// Whether a node is a complete serving replica of a partition.
     fn is_complete_replica(&self, partition: PartitionId, node: NodeId) -> bool {
+        self.is_whole_owner(partition, node)
+    }
+
+    /// The name of `is_complete_replica` in 0.1.0. It holds the default, so that an old override still takes effect.
+    #[doc(hidden)]
+    fn is_whole_owner(&self, partition: PartitionId, node: NodeId) -> bool {
         serves_complete(self, partition, node)
     }
 
@@ -102,7 +108,13 @@ pub trait Routes {
     }
 
     /// The core that serves a partition on a peer, if the peer supports batched digest reads: since protocol version 6.
-    fn core_for_digests(&self, _node: NodeId, _partition: PartitionId) -> Option<u16> {
+    fn core_for_digests(&self, node: NodeId, partition: PartitionId) -> Option<u16> {
+        self.core_for_bundles(node, partition)
+    }
+
+    /// The name of `core_for_digests` in 0.1.0. It holds the default, so that an old override still takes effect.
+    #[doc(hidden)]
+    fn core_for_bundles(&self, _node: NodeId, _partition: PartitionId) -> Option<u16> {
         None
     }
 

@@ -38,6 +38,8 @@ refusals! {
     /// Redis' serialised values.
     MIGRATION: "a node does not move single keys to another server"; "use DUMP and RESTORE, or annulus export and annulus import";
     #[doc(hidden)]
+    OWN_FORMAT: "Redis' serialised values are neither written nor read"; "copy keys with SCAN, GET, PTTL and SET";
+    #[doc(hidden)]
     SORTING: "only strings are stored, and there is no list or set to sort"; "sort in the client";
     /// OBJECT.
     STATISTICS_OF_KEYS: "values have no record of their use"; "use OBJECT ENCODING, MEMORY USAGE or DYN.ADMIN HOTKEYS";
