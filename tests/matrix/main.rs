@@ -91,7 +91,7 @@ fn matrix_agrees_with_redis() {
     let directory = Directory::new("matrix-redis");
     let Some(mirrors) = (0..WORKERS).map(|_| Mirror::start(&directory)).collect::<Option<Vec<_>>>() else { return };
     if support::processors() < 2 {
-        eprintln!("SKIPPED: this machine has one CPU, so no node of the matrix has two cores");
+        support::skip("this machine has one CPU, so no node of the matrix has two cores");
     }
     let cells = match std::env::var("ANNULUS_CELL") {
         Ok(cells) => cells.lines().map(Cell::parse).collect(),

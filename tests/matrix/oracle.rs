@@ -68,7 +68,7 @@ impl Oracle<'_> {
             }
             Check::NullIfAbsent => require(ours.is_null() != is_present, ours),
             Check::WithContext(name) => {
-                let theirs = ask(self.redis, [&command![name], &command[1..]].concat())?;
+                let theirs = ask(self.redis, [command![name], command[1..].to_vec()].concat())?;
                 let values = if let Reply::Bulk(value) = &theirs { vec![&value[..]] } else { vec![] };
                 require(strings(ours).get(1..) == Some(&values), ours)
             }
@@ -95,7 +95,7 @@ impl Oracle<'_> {
         }
         // Redis would pop other members, so it pops from a copy.
         wire::pipeline(self.redis, &[command!["DEL", "copy"], command!["COPY", key, "copy"]])?;
-        let on_copy = [&command![command[0], "copy"], &command[2..]].concat();
+        let on_copy = [command![command[0], "copy"], command[2..].to_vec()].concat();
         same(&outline(ours), &outline(&self.run_on_redis(&on_copy)?))?;
         wire::pipeline(self.redis, &chosen.iter().map(|member| command!["SREM", key, member]).collect::<Vec<_>>())?;
         Ok(())
