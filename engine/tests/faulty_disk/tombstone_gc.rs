@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::support::objects::encoded;
 use crate::support::{AFTER_MS, Node, Random, limits, partition_of, tiny};
-use annulus_engine::Durability;
+use annulus_engine::{Durability, Versions};
 use annulus_object::{Actor, Clock, Dot, Object, ObjectView, Sibling};
 
 /// A version that another node has stamped, with what that one had seen.
@@ -145,6 +146,114 @@ fn a_partition_that_was_given_up_leaves_the_disk() {
     node.restart(false, 1);
     assert!(!node.cores[0].has_any(partition));
     assert_eq!(node.cores[0].statistics().index_entries, left.index_entries);
+}
+
+/// A store that has published a hint watermark, and then gives up a partition.
+fn with_dropped_partition() -> Node {
+    let mut node = Node::among_others(Durability::Sync, tiny());
+    for number in 0..20 {
+        let value = version(&node, 1, Some(b"value"), (0, 0), &Object::default());
+        merge(&mut node, format!("key-{number}").as_bytes(), &value);
+    }
+    node.tick();
+    node.cores[0].note_low(None);
+    node.settle_all();
+    assert!(node.cores[0].low() > Clock::ZERO);
+    node.cores[0].drop_partition(partition_of(b"key-0"));
+    node
+}
+
+/// A start would find the records, and offer them to replicas that have purged their tombstones.
+#[test]
+fn the_gc_horizon_waits_until_a_dropped_partition_has_left_the_disk() {
+    let mut node = with_dropped_partition();
+    node.settle_all();
+    assert_eq!(node.cores[0].low(), Clock::ZERO);
+    node.now_us += node.limits.leftovers_kept_us;
+    (0..80).for_each(|_| node.settle_all());
+    assert!(node.cores[0].low() > Clock::ZERO);
+}
+
+#[test]
+fn the_gc_horizon_does_not_wait_for_a_core_that_cannot_compact() {
+    let mut stopped = 0;
+    for call in 0..40 {
+        let mut node = with_dropped_partition();
+        node.disk.fail_call(Some(node.disk.calls() + call), false);
+        for _ in 0..20 {
+            node.now_us += node.limits.leftovers_kept_us;
+            node.settle_all();
+        }
+        if node.cores[0].statistics().is_read_only && node.cores[0].statistics().counts.compactions_failed > 0 {
+            stopped += 1;
+            assert!(node.cores[0].low() > Clock::ZERO, "call {call}");
+        }
+    }
+    assert!(stopped > 0, "no failed sync has stopped compaction");
+}
+
+fn sibling_count(node: &Node, name: &[u8]) -> usize {
+    node.cores[0].versions(&node.cores[0].key(name, partition_of(name))).siblings.len()
+}
+
+#[test]
+fn replicas_agree_after_each_has_purged_the_sibling_of_the_other() {
+    let mut node = Node::among_others(Durability::Sync, tiny());
+    let empty = node.roots();
+    let mut ours = version(&node, 1, None, (0, 0), &Object::default());
+    ours.merge(version(&node, 2, None, (0, 0), &Object::default()));
+    merge(&mut node, b"key", &ours);
+    let first = ours.siblings()[0].dot;
+    node.cores[0].raise_floor(partition_of(b"key"), first.clock);
+    assert_eq!(sibling_count(&node, b"key"), 1);
+    let mut theirs = ours;
+    theirs.drop_ended(|sibling| sibling.dot != first);
+    merge(&mut node, b"key", &theirs);
+    assert_eq!(node.roots(), empty);
+}
+
+/// After a restart the index lacks the expiry times of siblings in partition files.
+#[test]
+fn an_expired_sibling_in_a_partition_file_is_purged_once_another_replica_lacks_it() {
+    let mut node = Node::among_others(Durability::Sync, limits());
+    let lasting = version(&node, 2, Some(b"lasts"), (0, 0), &Object::default());
+    let mut both = version(&node, 1, Some(b"expires"), (node.now_ms + 1_000, 0), &Object::default());
+    both.merge(lasting.clone());
+    merge(&mut node, b"key", &both);
+    for number in 0..600 {
+        let value = version(&node, 1, Some(&[1; 400]), (0, 0), &Object::default());
+        merge(&mut node, format!("key-{number}").as_bytes(), &value);
+    }
+    node.restart(true, 1);
+    node.pass(2_000 + AFTER_MS);
+    raise_horizons(&mut node);
+    assert_eq!(sibling_count(&node, b"key"), 2);
+    let left = Versions::of_object(&ObjectView::check(&encoded(&lasting)).unwrap());
+    let key = node.cores[0].key(b"key", partition_of(b"key"));
+    let horizon = node.cores[0].floor(key.partition);
+    for _ in 0..2 {
+        node.cores[0].bury(key.partition, key.hash, horizon, &left);
+        (0..80).for_each(|_| node.settle_all());
+    }
+    assert_eq!(sibling_count(&node, b"key"), 1);
+}
+
+/// An empty hint could never be handed off, and would hold back every GC horizon.
+#[test]
+fn a_flush_all_that_deletes_the_last_sibling_of_a_hint_removes_the_hint() {
+    let mut node = Node::among_others(Durability::Sync, tiny());
+    let now_ms = node.now_ms;
+    let mut both = version(&node, 1, Some(b"older"), (0, 0), &Object::default());
+    both.merge(version(&node, 2, Some(b"newer"), (now_ms + 1, now_ms + 1), &Object::default()));
+    let core = &mut node.cores[0];
+    core.add_hint_partition(9).unwrap();
+    let hint = core.hint_key(&core.key(b"key", partition_of(b"key")), 9).unwrap();
+    core.merge(&hint, &ObjectView::check(&encoded(&both)).unwrap(), now_ms).unwrap();
+    node.settle_all();
+    node.pass(1_000 + AFTER_MS);
+    assert_eq!(node.cores[0].versions(&hint).siblings.len(), 1);
+    node.cores[0].flush_to(both.siblings()[0].dot.clock);
+    assert_eq!(node.cores[0].hint_count(9), 0);
 }
 
 /// Five nodes have written each key in turn. Once all owners have its last value, nobody needs to know that.

@@ -358,6 +358,34 @@ fn who_has_not_heard_what_others_have_is_not_complete() {
     assert_eq!(complete_before_and_after_hearing(), (false, true));
 }
 
+/// The removed node may start again with its old map, and then both would act as the only acceptor.
+#[test]
+fn without_a_complete_replica_a_bootstrap_waits_for_the_states_of_a_removed_node() {
+    let mut nodes = Nodes::new(2);
+    nodes.give(1, Role::Active);
+    nodes.settle();
+    nodes.become_complete();
+    nodes.holdings[0] = ReplicaStates::new(node(0), PARTITIONS, 3);
+    nodes.give(1, Role::Removed);
+    nodes.give(0, Role::Active);
+    nodes.hear(0);
+    assert_eq!(nodes.holdings[0].own_state(5), State::Part);
+    assert!(!nodes.find(0, 5, Finding::Whole));
+    nodes.settle();
+    assert!(nodes.find(0, 5, Finding::Whole));
+}
+
+/// It may be cut off, take a client's write, and keep that as a hint.
+#[test]
+fn the_gc_horizon_waits_for_a_removed_node_that_holds_nothing() {
+    let mut nodes = Nodes::new(2);
+    nodes.give(0, Role::Active);
+    nodes.give(1, Role::Removed);
+    nodes.settle();
+    assert!(!nodes.holdings[1].summary().is_any());
+    assert!(nodes.holdings[0].keepers().any(|keeper| keeper == node(1)));
+}
+
 #[test]
 fn who_has_lost_something_says_so_to_all() {
     let mut nodes = Nodes::new(3);

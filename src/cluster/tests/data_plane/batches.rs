@@ -63,6 +63,21 @@ fn no_batch_brings_back_what_is_below_the_horizon() {
 }
 
 #[test]
+fn a_catch_up_ends_although_each_side_has_purged_the_sibling_of_the_other() {
+    let mut world = one_is_empty();
+    for index in 0..2 {
+        let mut object = single(20, 1, None);
+        object.merge(single(21, 2, None));
+        let purged = object.siblings()[index].dot;
+        object.drop_ended(|sibling| sibling.dot == purged);
+        keep(&mut world, index, b"k", &object);
+    }
+    assert!(!world.is_whole(1));
+    world.wait(ROUND_MS);
+    assert!(world.is_whole(1) && has_all(&world));
+}
+
+#[test]
 fn who_has_most_keys_gets_the_rest_by_the_walk() {
     let mut world = World::with_limits(2, Limits { batches_read_max: 1, ..limits() });
     for number in 0..16_u8 {

@@ -91,3 +91,31 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use annulus_cluster::base::ids::{Home, StoreToken};
+    use annulus_cluster::data_plane::event::Key;
+
+    use super::*;
+    use crate::Options;
+    use crate::engine_store::EngineDisk;
+    use crate::production::Production;
+
+    #[test]
+    fn a_long_queue_of_completions_needs_no_deep_stack() {
+        let mut world: World<EngineDisk, Production> = World::new(1, &Options::default());
+        let machine = &mut world.machines[0];
+        let (now, life) = (machine.clock.read(0), machine.life);
+        let core = &mut machine.cores[0];
+        // A read of an absent key completes at once.
+        let key = Key { bytes: b"absent", partition: 0, hash: 1 };
+        for _ in 0..20_000 {
+            let token = core.name();
+            core.loads.insert(token, (StoreToken(0), None));
+            core.store.inner.start_load(token, Home::Owned(0), &key, now);
+        }
+        assert_eq!(world.finish_disk((0, 0), life), Ok(()));
+        assert!(world.machines[0].cores[0].loads.is_empty());
+    }
+}
