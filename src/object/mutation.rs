@@ -545,6 +545,7 @@ pub use switch::{Switched, switch};
 
 /// Whether a deliberate bug is on, on this thread.
 #[cfg(all(feature = "mutations", debug_assertions))]
+#[inline]
 #[must_use]
 pub fn mutated(mutation: Mutation) -> bool {
     switch::ON.get() == Some(mutation)

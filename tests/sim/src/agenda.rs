@@ -10,7 +10,8 @@ use crate::clock::Instant;
 struct Entry<T> {
     at: Instant,
     number: u64,
-    what: T,
+    /// Events are large, and the heap moves its entries often.
+    what: Box<T>,
 }
 
 impl<T> PartialEq for Entry<T> {
@@ -50,7 +51,7 @@ impl<T> Agenda<T> {
     pub fn add(&mut self, at: Instant, what: T) {
         let number = self.next_number;
         self.next_number += 1;
-        self.entries.push(Reverse(Entry { at, number, what }));
+        self.entries.push(Reverse(Entry { at, number, what: Box::new(what) }));
     }
 
     /// The time of the next event.
@@ -61,7 +62,7 @@ impl<T> Agenda<T> {
 
     /// Removes and returns the next event.
     pub fn take(&mut self) -> Option<(Instant, T)> {
-        self.entries.pop().map(|Reverse(entry)| (entry.at, entry.what))
+        self.entries.pop().map(|Reverse(entry)| (entry.at, *entry.what))
     }
 }
 
