@@ -232,7 +232,8 @@ impl<H: Host> Control<H> {
         };
         let seed = host.random_seed()?;
         let config = &node.config;
-        let announced = Announced { founding, ..announced(config, node.incarnation(), node.map.cores()) };
+        let version = host.protocol_version();
+        let announced = Announced { founding, version, ..announced(config, node.incarnation(), node.map.cores()) };
         let has_others = map.stamps().any(|(other, _)| other != own);
         let identity = Identity::new(own, generation, address);
         let partitions = u16::try_from(node.map.partitions()).expect("at most 16384 partitions");
@@ -322,6 +323,11 @@ impl<H: Host> Control<H> {
 
     fn now(&self) -> annulus_cluster::data_plane::event::Now {
         self.host.now()
+    }
+
+    /// The newest protocol version that both this node and a member speak; `None` until the member has announced its own.
+    fn common_version(&self, node: NodeId) -> Option<u32> {
+        Some(self.control.map().get(node)?.announced()?.version.min(self.joiner.announced().version))
     }
 
     fn is_draining(&self) -> bool {

@@ -177,8 +177,7 @@ impl<H: Host> Control<H> {
     }
 
     fn sends_reports(&self, node: NodeId) -> bool {
-        let announced = self.control.map().get(node).and_then(|entry| entry.announced());
-        announced.is_some_and(|announced| announced.version >= HEALTH_SINCE_VERSION)
+        self.common_version(node).is_some_and(|version| version >= HEALTH_SINCE_VERSION)
             || self.reports.peers.get(&node).is_some_and(|peer| peer.has_reported)
     }
 

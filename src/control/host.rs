@@ -21,12 +21,17 @@ use crate::node::files::replica_states_file::{self, HoldingsError};
 use crate::node::files::users_file::{self, StoredUsers};
 use crate::node::files::watermarks_file;
 use crate::node::{Node, Phase};
+use crate::peers::Offered;
 use crate::peers::core_inbox::CoreEvent;
 
 /// The machine below a control plane. Only the file operations may block.
 pub trait Host {
     /// The wall clock and the monotonic clock.
     fn now(&self) -> Now;
+    /// The protocol version that the node announces. The simulator's nodes also act as older releases.
+    fn protocol_version(&self) -> u32 {
+        (*Offered::here().versions.end()).into()
+    }
     /// A seed for the protocol's random numbers.
     fn random_seed(&mut self) -> io::Result<u64>;
     /// Reads one datagram and returns its length. Fails with `WouldBlock` when none has arrived.

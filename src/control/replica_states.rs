@@ -45,6 +45,8 @@ pub(super) fn stored(
     };
     let (is_known, mut holdings) =
         (known.is_some(), known.unwrap_or_else(|| ReplicaStates::new(own, partitions, wanted)));
+    #[cfg(feature = "testing")]
+    holdings.limit_version(host.protocol_version());
     if is_newcomer {
         // The node may learn its own role before it learns of any other member, and must not consider itself the only
         // replica.

@@ -66,7 +66,7 @@ impl<H: Host> Control<H> {
         for (node, entry) in self.control.map().iter() {
             members.voters.extend((entry.role() == Role::Active && !self.awaits_map).then_some(node));
             if node != self.own {
-                let version = entry.announced().map(|announced| announced.version);
+                let version = self.common_version(node);
                 let knows_users = version >= Some(USERS_SINCE_VERSION.into());
                 members.has_older |= entry.role() == Role::Active && version.is_some() && !knows_users;
                 members.others.push(node);

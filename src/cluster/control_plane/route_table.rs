@@ -148,8 +148,7 @@ impl RouteTable {
         table
     }
 
-    /// This table with batched digest reads enabled for exactly these nodes, each with its number of cores. For the
-    /// simulator, whose nodes announce older versions so that nothing is purged.
+    /// This table with batched digest reads enabled for exactly these nodes, each with its number of cores. For tests.
     #[must_use]
     pub fn with_bundles_for(mut self, cores: &[(NodeId, u16)]) -> Self {
         assert!(cores.is_sorted(), "nodes are searched for");

@@ -161,6 +161,8 @@ impl Member {
 #[derive(Debug, Clone)]
 pub struct ReplicaStates {
     own: NodeId,
+    /// No member counts as newer than this protocol version. Only the simulator lowers it.
+    version_max: u32,
     /// The replication factor.
     wanted: usize,
     /// The ring's target replicas: `copies` nodes per partition.
@@ -183,6 +185,7 @@ impl ReplicaStates {
     pub fn new(own: NodeId, partitions: u16, wanted: u8) -> Self {
         Self {
             own,
+            version_max: u32::MAX,
             wanted: usize::from(wanted),
             targets: Vec::new(),
             copies: 0,
@@ -268,7 +271,8 @@ impl ReplicaStates {
     fn members_of(&self, map: &Membership) -> BTreeMap<NodeId, Member> {
         let member = |node: NodeId, entry: &membership::Entry| {
             let announced = entry.announced();
-            let is_silent = announced.is_some_and(|announced| announced.version < SAYS_SINCE_VERSION);
+            let version = announced.map(|announced| announced.version.min(self.version_max));
+            let is_silent = version.is_some_and(|version| version < SAYS_SINCE_VERSION);
             let is_bootstrapping = announced.is_some_and(|announced| announced.holdings.pending > 0);
             Member {
                 is_removed: entry.role() == Role::Removed,
@@ -277,7 +281,7 @@ impl ReplicaStates {
                 digest: announced.map_or(0, |announced| announced.holdings.digest),
                 announced: entry.announced_at().map_or(Clock::ZERO, |stamp| stamp.clock),
                 incarnation: entry.incarnation_most(),
-                version: announced.map_or(0, |announced| announced.version),
+                version: version.unwrap_or(0),
                 cores: announced.map_or(0, |announced| announced.cores),
             }
         };
@@ -285,7 +289,7 @@ impl ReplicaStates {
             map.iter().map(|(node, entry)| (node, member(node, entry))).collect();
         // The map may still have this node's announcement from before an upgrade.
         members.entry(self.own).and_modify(|member| {
-            (member.silent, member.version) = (None, u32::MAX);
+            (member.silent, member.version) = (None, self.version_max);
         });
         members
     }

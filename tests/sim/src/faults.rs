@@ -13,6 +13,7 @@ use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::network::{Cut, Weather};
 use crate::node::Troubles;
 use crate::seeds::{Consumer, Random};
+use crate::versions::UpgradeCounts;
 
 macro_rules! kinds {
     ($($(#[doc = $text:literal])+ $name:ident = $word:literal,)+) => {
@@ -454,37 +455,41 @@ impl Faults {
     }
 }
 
-/// How often each kind had an effect.
+/// How often each kind had an effect, and how many nodes were upgraded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Injected([u64; Kind::ALL.len()]);
+pub struct Injected {
+    effects: [u64; Kind::ALL.len()],
+    pub(crate) upgrades: UpgradeCounts,
+}
 
 impl Default for Injected {
     fn default() -> Self {
-        Self([0; Kind::ALL.len()])
+        Self { effects: [0; Kind::ALL.len()], upgrades: UpgradeCounts::default() }
     }
 }
 
 impl Injected {
     /// Counts effects.
     pub fn add(&mut self, kind: Kind, count: u64) {
-        self.0[kind as usize] += count;
+        self.effects[kind as usize] += count;
     }
 
     /// Effects of a kind.
     #[must_use]
     pub fn of(&self, kind: Kind) -> u64 {
-        self.0[kind as usize]
+        self.effects[kind as usize]
     }
 
     /// The sum over all kinds.
     #[must_use]
     pub fn total(&self) -> u64 {
-        self.0.iter().sum()
+        self.effects.iter().sum()
     }
 
     /// Adds the counts of another run.
     pub fn merge(&mut self, other: &Injected) {
-        self.0.iter_mut().zip(other.0).for_each(|(count, other)| *count += other);
+        self.effects.iter_mut().zip(other.effects).for_each(|(count, other)| *count += other);
+        self.upgrades.merge(&other.upgrades);
     }
 }
 

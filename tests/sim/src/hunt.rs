@@ -13,7 +13,7 @@ use annulus_cluster::base::mutation::Mutation;
 
 use crate::checkers::Violation;
 use crate::faults::{Kind, Kinds};
-use crate::{Options, StoreKind, run};
+use crate::{Options, StoreKind, VersionChoice, run, run_with};
 
 /// The default number of seeds tried per bug.
 pub const SEEDS: u64 = 1_500;
@@ -64,10 +64,10 @@ pub fn hunt(mutation: Mutation, first: u64, count: u64, options: &Options) -> Hu
     Hunted { mutation, caught, seeds }
 }
 
-/// Whether the same run, on the same store, passes without the bug.
+/// Whether the same run, on the same store and version, passes without the bug.
 fn is_clean(seed: u64, options: &Options) -> bool {
     let store = Some(options.store_of(seed));
-    run(seed, &Options { mutation: None, store, ..options.clone() }).violation.is_none()
+    run_with(seed, &Options { mutation: None, store, ..options.clone() }, VersionChoice::Newest).violation.is_none()
 }
 
 /// The bugs that need a keyspace, a cache, collections or another replication factor. These settings would often hide the others.

@@ -41,12 +41,14 @@ pub mod shape;
 pub mod store;
 pub mod timing;
 pub mod trace;
+mod versions;
 pub mod watched;
 pub mod workload;
 pub mod world;
 
 pub use options::{Options, StoreKind};
 pub use report::{Report, Summary};
+pub use versions::VersionChoice;
 
 use checkers::{Promise, Violation};
 use engine_store::EngineDisk;
@@ -55,22 +57,32 @@ use production::Production;
 use store::PlainDisk;
 use world::World;
 
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Runs a seed. If panics unwind, a panic is reported as a violation.
 #[must_use]
 pub fn run(seed: u64, options: &Options) -> Report {
+    run_with(seed, options, VersionChoice::BySeed)
+}
+
+/// Like [`run`], with a choice of protocol versions.
+#[must_use]
+pub fn run_with(seed: u64, options: &Options, versions: VersionChoice) -> Report {
     #[cfg(feature = "mutations")]
     let _switched = annulus_cluster::base::mutation::switch(options.mutation);
     if options.whole_nodes {
-        return nodes::run(seed, options);
+        return nodes::run(seed, options, versions);
     }
     match options.store_of(seed) {
-        StoreKind::Plain => run_on::<PlainDisk>(seed, options),
-        StoreKind::Engine => run_on::<EngineDisk>(seed, options),
+        StoreKind::Plain => run_on::<PlainDisk>(seed, options, versions),
+        StoreKind::Engine => run_on::<EngineDisk>(seed, options, versions),
     }
 }
 
-fn run_on<D: Disk>(seed: u64, options: &Options) -> Report {
-    let mut world: World<D, Production> = World::new(seed, options);
+fn run_on<D: Disk>(seed: u64, options: &Options, versions: VersionChoice) -> Report {
+    let mut world: World<D, Production> = World::with_versions(seed, options, versions);
     let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.run()));
     let violation = match ended {
         Ok(result) => result.err(),

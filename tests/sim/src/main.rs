@@ -11,10 +11,13 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use sim::campaign::campaign;
+use sim::campaign::campaign_with;
 use sim::faults::Kinds;
 use sim::shape::Work;
-use sim::{Options, Report, StoreKind, scale};
+use sim::{Options, Report, StoreKind, VersionChoice, scale};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Simulates clusters under seeded faults.
 #[derive(Debug, Parser)]
@@ -44,6 +47,12 @@ struct Arguments {
     /// All writes claim their keys, as those of locks and counters do.
     #[arg(long)]
     claiming: bool,
+    /// In every run, nodes start on released protocol versions and are upgraded one by one; otherwise in some runs
+    #[arg(long, conflicts_with_all = ["newest_version", "set", "scale", "experiment"])]
+    mixed_versions: bool,
+    /// In every run, all nodes speak the newest protocol version
+    #[arg(long)]
+    newest_version: bool,
     /// The set test: clients add so many elements to one set while the network splits, siblings taken together and dropped
     #[arg(long, num_args = 0..=1, default_missing_value = "2000")]
     set: Option<u32>,
@@ -70,13 +79,13 @@ struct Arguments {
     mutation: Option<String>,
     /// Switches every deliberate bug on, one at a time (or the one of `--mutation`, or those of `--nodes`), until a seed catches it
     #[cfg(feature = "mutations")]
-    #[arg(long)]
+    #[arg(long, conflicts_with = "mixed_versions")]
     hunt: bool,
     /// With --hunt: each bug with the seed that caught it once, and no other
     #[cfg(feature = "mutations")]
     #[arg(long, requires = "hunt")]
     known: bool,
-    /// With --hunt: the seeds that catch them become the known ones
+    /// With --hunt: replaces the known seeds that no longer catch their bugs
     #[cfg(feature = "mutations")]
     #[arg(long, requires = "hunt", conflicts_with_all = ["known", "mutation", "nodes"])]
     remember: bool,
@@ -127,6 +136,14 @@ impl ScaleArguments {
 }
 
 impl Arguments {
+    fn versions(&self) -> VersionChoice {
+        match (self.mixed_versions, self.newest_version) {
+            (true, _) => VersionChoice::Mixed,
+            (_, true) => VersionChoice::Newest,
+            _ => VersionChoice::BySeed,
+        }
+    }
+
     fn options(&self) -> Options {
         let kinds = self.faults.iter().fold(0, |kinds, kind| kinds | 1 << kind);
         let (usual, possible) =
@@ -171,7 +188,7 @@ fn main() -> ExitCode {
     if let Some(adds) = arguments.set {
         return set(&arguments, adds);
     }
-    if arguments.seeds == 1 { one(arguments.seed, &options) } else { many(&arguments, &options) }
+    if arguments.seeds == 1 { one(&arguments, &options) } else { many(&arguments, &options) }
 }
 
 fn set(arguments: &Arguments, adds: u32) -> ExitCode {
@@ -188,8 +205,8 @@ fn set(arguments: &Arguments, adds: u32) -> ExitCode {
     if broken.is_none() && is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn one(seed: u64, options: &Options) -> ExitCode {
-    let report = sim::run(seed, options);
+fn one(arguments: &Arguments, options: &Options) -> ExitCode {
+    let report = sim::run_with(arguments.seed, options, arguments.versions());
     print!("{}", report.story);
     let mut summary = sim::Summary::default();
     summary.add(&report);
@@ -213,7 +230,7 @@ fn many(arguments: &Arguments, options: &Options) -> ExitCode {
         println!("in this build a panic ends everything; with --profile sim it is a finding with a seed");
     }
     let begun = std::time::Instant::now();
-    let summary = campaign(arguments.seed, arguments.seeds, options, |report| {
+    let summary = campaign_with(arguments.seed, arguments.seeds, options, arguments.versions(), |report| {
         if let (true, Some(why)) = (arguments.verbose, report.verdict()) {
             println!("seed {}: {why}", report.seed);
         }
@@ -222,11 +239,11 @@ fn many(arguments: &Arguments, options: &Options) -> ExitCode {
     println!("{} seeds in {:.1} s, hash of all: {:016x}", summary.runs, begun.elapsed().as_secs_f64(), summary.hash);
     if let Some((seed, _)) = summary.failures.first() {
         println!("{} of {} seeds failed; the first again, with its story:", summary.failures.len(), summary.runs);
-        let report = sim::run(*seed, &Options { keeps_story: true, ..options.clone() });
+        let report = sim::run_with(*seed, &Options { keeps_story: true, ..options.clone() }, arguments.versions());
         print!("{}", report.story);
         return conclude(&report);
     }
-    match summary.gates(options) {
+    match summary.gates_with(options, arguments.versions()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(gate) => {
             println!("the campaign proves nothing: {gate}");
@@ -255,7 +272,8 @@ fn hunt(arguments: &Arguments, options: &Options) -> ExitCode {
         let hunted = if arguments.known {
             known::replay(*mutation, options).map_err(|unknown| println!("{unknown}"))
         } else {
-            Ok(sim::hunt::hunt(*mutation, arguments.seed, seeds, options))
+            let kept = arguments.remember.then(|| known::replay(*mutation, options).ok()).flatten();
+            Ok(kept.unwrap_or_else(|| sim::hunt::hunt(*mutation, arguments.seed, seeds, options)))
         };
         let Ok(hunted) = hunted else { continue };
         println!("{}", hunted.row());

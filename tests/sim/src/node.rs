@@ -226,7 +226,8 @@ pub struct Setup {
     pub cores: u16,
     /// The ring and the replica states.
     pub known: Rc<Known>,
-    /// The nodes that support batched digest reads, with their core counts as known to this node.
+    /// The nodes that support batched digest reads, with their core counts as known to this node. If it is empty, the
+    /// members' announcements decide.
     pub bundles_for: Vec<(NodeId, u16)>,
     /// Its limits.
     pub limits: Limits,

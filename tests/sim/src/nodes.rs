@@ -34,6 +34,7 @@ mod tally;
 #[cfg(test)]
 mod tests;
 mod trees;
+mod upgrade;
 mod wiretap;
 mod zones;
 
@@ -46,6 +47,7 @@ use crate::faults::{Injected, Kind};
 use crate::report::Tally;
 use crate::seeds::{Consumer, Random};
 use crate::trace::Trace;
+use crate::versions::{RollingUpgrade, VersionChoice};
 use crate::{Options, Report, StoreKind};
 use cache::CacheClients;
 use clients::Clients;
@@ -61,6 +63,7 @@ use wiretap::Wiretap;
 
 pub use faults::KINDS;
 pub use tally::NodeTally;
+pub(crate) use upgrade::mixed_kinds;
 
 /// A run with more events than this has a loop that never sleeps.
 const EVENTS_MAX: u64 = 3_000_000;
@@ -85,6 +88,10 @@ enum Event {
     DiskFreed(usize),
     /// A fault of this kind strikes.
     Fault(Kind),
+    /// The operator upgrades the next node.
+    Upgrade,
+    /// A client asks for a feature that older releases lack.
+    NewerFeature,
     /// All clients become busy.
     Burst,
     /// A client sends its next pipeline.
@@ -122,6 +129,7 @@ struct World {
     policies: Policies,
     ranges: Option<ranges::Ranges>,
     faults: Faults,
+    upgrade: RollingUpgrade,
     /// Draws the durations of turns and disk operations.
     timing: Random,
     trace: Trace,
@@ -130,8 +138,9 @@ struct World {
 }
 
 /// Runs a seed. A panic counts as a violation.
-pub(crate) fn run(seed: u64, options: &Options) -> Report {
-    let mut world = World::new(seed, options);
+pub(crate) fn run(seed: u64, options: &Options, versions: VersionChoice) -> Report {
+    let mut world =
+        if versions.is_mixed(seed, options) { World::mixed(seed, options) } else { World::new(seed, options) };
     let violation = match catch_unwind(AssertUnwindSafe(|| world.run())) {
         Ok(result) => result.err(),
         Err(panic) => Some(Violation::new(Promise::Assertions, None, crate::panic_text(panic.as_ref()))),
@@ -164,6 +173,13 @@ impl World {
         Self::with_shape(seed, shape, options)
     }
 
+    fn mixed(seed: u64, options: &Options) -> Self {
+        let mut world = Self::with_shape(seed, Shape::draw_mixed(seed, options.kinds), options);
+        world.upgrade = RollingUpgrade::draw(seed, world.shape.machines, 0);
+        world.injected.upgrades.mixed_runs = 1;
+        world
+    }
+
     fn with_shape(seed: u64, shape: Shape, options: &Options) -> Self {
         Self {
             seed,
@@ -182,6 +198,7 @@ impl World {
             policies: Policies::new(seed, &shape),
             ranges: None,
             faults: Faults::new(seed),
+            upgrade: RollingUpgrade::none(seed, shape.machines),
             timing: Random::new(seed, Consumer::Turns, 0),
             trace: Trace::new(options.keeps_story),
             injected: Injected::default(),
@@ -220,6 +237,8 @@ impl World {
             Event::Start(node) => self.start(node),
             Event::DiskFreed(node) => self.free_disk(node),
             Event::Fault(kind) => self.inject(kind),
+            Event::Upgrade => self.on_upgrade(),
+            Event::NewerFeature => self.request_newer_feature(),
             Event::Burst => self.burst(),
             Event::Send(client) => self.send_pipeline(client),
             Event::Probe => self.probe(),

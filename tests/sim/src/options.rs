@@ -39,7 +39,7 @@ pub struct Options {
     pub keeps_defaults: bool,
     /// The clients' workload.
     pub work: Work,
-    /// Values expire, and every node supports purge times.
+    /// Values expire, and stores purge versions.
     pub expires: bool,
     /// Clients write with CASPaxos.
     pub claims: bool,

@@ -32,8 +32,7 @@ impl View {
     /// Creates a view in which all nodes are up.
     fn new(own: NodeId, known: Rc<Known>, bundles_for: Vec<(NodeId, u16)>) -> Self {
         let up = known.ring.nodes().collect();
-        let table =
-            RouteTable::with_holdings(own, known.ring.placed(), &known.holdings, &up).with_bundles_for(&bundles_for);
+        let table = route_table(own, &known, &up, &bundles_for);
         Self { own, known, up, bundles_for, table }
     }
 
@@ -47,10 +46,13 @@ impl View {
     }
 
     fn make(&mut self) {
-        let Known { ring, holdings } = &*self.known;
-        self.table =
-            RouteTable::with_holdings(self.own, ring.placed(), holdings, &self.up).with_bundles_for(&self.bundles_for);
+        self.table = route_table(self.own, &self.known, &self.up, &self.bundles_for);
     }
+}
+
+fn route_table(own: NodeId, known: &Known, up: &BTreeSet<NodeId>, bundles_for: &[(NodeId, u16)]) -> RouteTable {
+    let table = RouteTable::with_holdings(own, known.ring.placed(), &known.holdings, up);
+    if bundles_for.is_empty() { table } else { table.with_bundles_for(bundles_for) }
 }
 
 /// One core's protocol.

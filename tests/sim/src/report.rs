@@ -9,8 +9,9 @@ use annulus_cluster::data_plane::effect::Failure;
 use crate::checkers::{Compared, Promise, Violation};
 use crate::faults::{Injected, Kind, Kinds};
 use crate::node::{DiskCounts, ExchangeCounts, RefillCounts};
-use crate::nodes::NodeTally;
+use crate::nodes::{NodeTally, mixed_kinds};
 use crate::options::{Options, StoreKind};
+use crate::versions::VersionChoice;
 
 /// The names of failures, indexed by `place_of`.
 pub const FAILURES: [&str; 7] =
@@ -180,15 +181,16 @@ impl Report {
     /// The command line that reproduces the run.
     #[must_use]
     pub fn repeat(&self) -> String {
+        let versions = if self.injected.upgrades.mixed_runs > 0 { "--mixed-versions" } else { "--newest-version" };
         if self.nodes.is_some() {
-            return format!("cargo run -p sim -- --nodes --seed {} --story", self.seed);
+            return format!("cargo run -p sim -- --nodes --seed {} {versions} --story", self.seed);
         }
         let (store, is_asked) = self.store;
         let store = if is_asked { format!(" --store {}", store.name()) } else { String::new() };
         let moving = if self.is_moving { " --moving" } else { "" };
         let expiring = if self.expires { " --expiring" } else { "" };
         let claiming = if self.claims { " --claiming" } else { "" };
-        format!("cargo run -p sim -- --seed {}{store}{moving}{expiring}{claiming} --story", self.seed)
+        format!("cargo run -p sim -- --seed {}{store}{moving}{expiring}{claiming} {versions} --story", self.seed)
     }
 
     /// Why the run failed; `None` if it passed.
@@ -241,14 +243,29 @@ impl Summary {
     }
 
     /// Returns an error if the campaign's coverage is insufficient. With a hundred runs or more, every kind of fault
-    /// must have had an effect and every guarantee must have been checked.
+    /// must have had an effect, every guarantee must have been checked, and nodes must have been upgraded under faults.
     pub fn gates(&self, options: &Options) -> Result<(), String> {
+        self.gates_with(options, VersionChoice::BySeed)
+    }
+
+    /// Like [`Summary::gates`], for a campaign with this choice of protocol versions.
+    pub fn gates_with(&self, options: &Options, versions: VersionChoice) -> Result<(), String> {
         if self.runs < 100 {
             return Ok(());
         }
-        if let Some(nodes) = &self.nodes {
-            return nodes.campaign_gates(options.kinds, &self.injected);
+        if versions.may_mix(options) {
+            self.injected.upgrades.gates()?;
         }
+        match &self.nodes {
+            Some(nodes) if versions == VersionChoice::Mixed => {
+                nodes.workload_gates(mixed_kinds(options.kinds), &self.injected)
+            }
+            Some(nodes) => nodes.campaign_gates(options.kinds, &self.injected),
+            None => self.protocol_gates(options),
+        }
+    }
+
+    fn protocol_gates(&self, options: &Options) -> Result<(), String> {
         let kinds = options.kinds_on(options.store != Some(StoreKind::Plain));
         // Expiry needs a majority of correct clocks, so few such runs have clock faults.
         let is_rare = |kind: Kind| options.expires && matches!(kind, Kind::Jump | Kind::Drift);
@@ -303,7 +320,12 @@ impl Summary {
     /// The summary as text.
     #[must_use]
     pub fn text(&self) -> String {
-        self.nodes.map_or_else(|| self.protocol_text(), |nodes| nodes.text(&self.injected))
+        let mut out = self.nodes.map_or_else(|| self.protocol_text(), |nodes| nodes.text(&self.injected));
+        out.push_str("rolling upgrades\n");
+        for (count, name) in self.injected.upgrades.lines() {
+            writeln!(out, "  {count:>12}  {name}").expect("a string takes everything");
+        }
+        out
     }
 
     fn protocol_text(&self) -> String {

@@ -21,7 +21,7 @@ pub struct Ring {
     /// The members, one bit each.
     members: u64,
     copies: u8,
-    /// The protocol version that every node announces.
+    /// The protocol version with which a node is introduced to the map.
     version: u32,
     /// The membership map as operators have written it.
     map: Membership,
@@ -110,10 +110,16 @@ impl Ring {
     /// The membership map plus the nodes' announcements: clock, incarnation and replica summary.
     #[must_use]
     pub fn map_with(&self, holdings: impl Iterator<Item = (usize, (Clock, u16), ReplicaSummary)>) -> Membership {
+        self.map_announcing(holdings.map(|(node, (clock, incarnation), holdings)| {
+            (node, clock, announced(incarnation, self.version, holdings))
+        }))
+    }
+
+    /// The membership map plus these announcements, which replace the ones that introduced the nodes.
+    pub(crate) fn map_announcing(&self, announcements: impl Iterator<Item = (usize, Clock, Announced)>) -> Membership {
         let mut map = self.map.clone();
-        for (node, (clock, incarnation), holdings) in holdings {
-            let announced = announced(incarnation, self.version, holdings);
-            map.announce(node_id(node), clock.max(FIRST), announced).expect("it is in the map");
+        for (node, clock, announced) in announcements {
+            map.announce(node_id(node), clock.max(FIRST.next()), announced).expect("it is in the map");
         }
         map
     }

@@ -29,7 +29,7 @@ pub enum Consumer {
     Placement = 8,
     /// How long a core takes for what it does.
     Turns = 9,
-    /// The number of initial non-members, and when each node learns of membership changes.
+    /// The number of initial non-members, when each node learns of membership changes, and the nodes' versions.
     Members = 10,
     /// How long a client's values live; one stream per client.
     Lifetimes = 11,

@@ -13,12 +13,18 @@ pub struct Watched<S> {
     /// The store itself.
     pub inner: S,
     stamps: Vec<Dot>,
+    purges: bool,
 }
 
 impl<S> Watched<S> {
     /// Watches a store.
     pub fn new(inner: S) -> Self {
-        Self { inner, stamps: Vec::new() }
+        Self { inner, stamps: Vec::new(), purges: true }
+    }
+
+    /// Unless `purges`, the store never learns the cluster time, and so keeps versions beyond their purge time.
+    pub(crate) fn purging(self, purges: bool) -> Self {
+        Self { purges, ..self }
     }
 
     /// Returns the dots assigned since the last call.
@@ -117,7 +123,7 @@ impl<S: Store> Store for Watched<S> {
     }
 
     fn settle(&mut self, unix_ms: u64) {
-        self.inner.settle(unix_ms);
+        self.inner.settle(if self.purges { unix_ms } else { 0 });
     }
 
     fn floor(&self, partition: PartitionId) -> Clock {

@@ -18,6 +18,7 @@ mod members;
 mod paxos;
 mod replica_states;
 mod rot;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -26,7 +27,7 @@ use annulus_cluster::base::ids::Home;
 use annulus_cluster::control_plane::flushall::Flush;
 use annulus_cluster::data_plane::effect::Effects;
 use annulus_cluster::data_plane::store::Versions;
-use annulus_cluster::rebalance::replica_states::{ENDS_SINCE_VERSION, SAYS_SINCE_VERSION};
+use annulus_cluster::rebalance::replica_states::CLAIMS_SINCE_VERSION;
 use annulus_object::{Context, Object};
 
 use crate::agenda::Agenda;
@@ -42,6 +43,7 @@ use crate::ring::Ring;
 use crate::seeds::{Consumer, Random};
 use crate::shape::Shape;
 use crate::trace::Trace;
+use crate::versions::{NEWEST, RollingUpgrade, VersionChoice};
 use crate::watched::Watched;
 use crate::workload::{Client, Own};
 use clients::Answered;
@@ -84,6 +86,8 @@ enum Happening {
     Overdue { client: usize, op: OpId },
     /// The next fault.
     Fault,
+    /// The operator upgrades the next node.
+    Upgrade,
     /// A cut ends.
     Mend { links: Vec<(usize, usize)> },
     /// A disk's faults end, unless later ones have replaced them.
@@ -102,8 +106,8 @@ enum Happening {
     Unsent(Packet),
     /// A node learns of a membership change.
     Ring { node: usize, ring: Rc<Ring> },
-    /// A node learns another node's replica states.
-    Saying { from: usize, node: usize, saying: Rc<Vec<u8>> },
+    /// A node learns another node's announcement, and its replica states if it has sent any.
+    Saying { from: usize, node: usize, saying: Option<Rc<Vec<u8>>> },
     /// A client sends FLUSHALL.
     Everything,
     /// A node learns another node's FLUSHALL state.
@@ -139,6 +143,7 @@ pub struct World<D: Disk, P> {
     /// The newest ring. Nodes learn of it one after another.
     ring: Rc<Ring>,
     members: Random,
+    upgrade: RollingUpgrade,
     now: Instant,
     agenda: Agenda<Happening>,
     network: Network,
@@ -174,6 +179,10 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
     /// The world of a seed.
     #[must_use]
     pub fn new(seed: u64, options: &Options) -> Self {
+        Self::with_versions(seed, options, VersionChoice::BySeed)
+    }
+
+    pub(crate) fn with_versions(seed: u64, options: &Options, versions: VersionChoice) -> Self {
         let mut shape = Shape::of(seed, options.work);
         if options.kinds.has_moves() {
             shape = shape.with_spares(seed);
@@ -183,18 +192,22 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             // Only anti-entropy finds versions that just some replicas have purged.
             shape.limits.exchange_interval_us = shape.limits.exchange_interval_us.min(2_000_000);
         } else {
-            // Disable GC: a sole remaining member would purge anyway, since no older member is left to prevent it.
+            // Without GC the checkers can account for every tombstone, and any number of clocks may be wrong.
             shape.limits.floor_step_ms = FLOOR_STEP_NEVER_MS;
         }
         let nodes = (shape.nodes, shape.spares);
-        let version = if options.expires { ENDS_SINCE_VERSION } else { SAYS_SINCE_VERSION };
-        let ring = Rc::new(Ring::new(seed, shape.partitions, nodes, usize::from(shape.quorum.n), version));
+        let upgrade = match versions.is_mixed(seed, options) {
+            true => RollingUpgrade::draw(seed, shape.nodes, if shape.claims { CLAIMS_SINCE_VERSION } else { 0 }),
+            false => RollingUpgrade::none(seed, shape.nodes),
+        };
+        let ring = Rc::new(Ring::new(seed, shape.partitions, nodes, usize::from(shape.quorum.n), NEWEST));
         let (least, mean) = shape.latency;
         let network = Network::new(shape.nodes, least, mean, Random::new(seed, Consumer::Network, 0));
         let machines = (0..shape.nodes).map(|node| Machine::new(seed, node, &shape, &ring)).collect();
         let mut world = Self {
             ring,
             members: Random::new(seed, Consumer::Members, 1),
+            upgrade,
             now: 0,
             agenda: Agenda::default(),
             network,
@@ -246,6 +259,8 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         }
         let gap = self.fault_gap();
         self.agenda.add(gap, Happening::Fault);
+        self.injected.upgrades.mixed_runs = u64::from(self.upgrade.is_mixed());
+        self.schedule_upgrade();
     }
 
     /// Processes all events that are due by `end`.
@@ -280,59 +295,34 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             }
         }
         match happening {
-            Happening::Tick { node, core, life } => self.on_tick(node, core, life),
-            Happening::TurnEnds { node, core, life } => self.on_turn_end((node, core), life),
-            Happening::Disk { node, core, life } => self.on_disk(node, core, life),
-            Happening::Packet(packet) => self.on_packet(packet),
-            Happening::Probe { node } => self.on_probe(node),
-            Happening::Unreachable { node, life, peer } => self.on_unreachable(node, life, peer),
-            Happening::Unsent(packet) => self.on_unsent(&packet),
-            Happening::Wake { client } => {
-                self.on_wake(client);
-                Ok(())
-            }
-            Happening::Request { op } => self.on_request(op),
-            Happening::Answer { client, op, answered } => {
-                self.on_answered(client, op, *answered);
-                Ok(())
-            }
-            Happening::Lost { client, op } => {
-                self.on_lost(client, op);
-                Ok(())
-            }
-            Happening::Overdue { client, op } => self.on_overdue(client, op),
-            Happening::Fault => self.on_fault(),
-            Happening::Mend { links } => {
-                self.on_mend(&links);
-                Ok(())
-            }
-            Happening::Mended { node, trouble } => {
-                self.on_mended(node, trouble);
-                Ok(())
-            }
-            Happening::Replace { node } => {
-                self.on_replace(node);
-                Ok(())
-            }
-            Happening::Start { node, life } => {
-                self.on_start(node, life);
-                Ok(())
-            }
-            Happening::Stopping { node, life, since } => self.on_stopping(node, life, since),
-            Happening::Ring { node, ring } => self.on_ring(node, ring),
-            Happening::Saying { from, node, saying } => self.on_saying(from, node, saying),
-            Happening::Everything => {
-                self.on_everything();
-                Ok(())
-            }
-            Happening::Flush { from, node, flush } => self.on_flush(from, node, flush),
-            Happening::Report { node, core, life, report } => self.on_report((node, core), life, report),
-            Happening::Claimed { node, life, op, context } => self.on_decided((node, life), op, &context),
-            Happening::Incarnation { node, life } => {
-                self.on_incarnation(node, life);
-                Ok(())
-            }
+            Happening::Tick { node, core, life } => self.on_tick(node, core, life)?,
+            Happening::TurnEnds { node, core, life } => self.on_turn_end((node, core), life)?,
+            Happening::Disk { node, core, life } => self.on_disk(node, core, life)?,
+            Happening::Packet(packet) => self.on_packet(packet)?,
+            Happening::Probe { node } => self.on_probe(node)?,
+            Happening::Unreachable { node, life, peer } => self.on_unreachable(node, life, peer)?,
+            Happening::Unsent(packet) => self.on_unsent(&packet)?,
+            Happening::Wake { client } => self.on_wake(client),
+            Happening::Request { op } => self.on_request(op)?,
+            Happening::Answer { client, op, answered } => self.on_answered(client, op, *answered),
+            Happening::Lost { client, op } => self.on_lost(client, op),
+            Happening::Overdue { client, op } => self.on_overdue(client, op)?,
+            Happening::Fault => self.on_fault()?,
+            Happening::Upgrade => self.on_upgrade(),
+            Happening::Mend { links } => self.on_mend(&links),
+            Happening::Mended { node, trouble } => self.on_mended(node, trouble),
+            Happening::Replace { node } => self.on_replace(node),
+            Happening::Start { node, life } => self.on_start(node, life),
+            Happening::Stopping { node, life, since } => self.on_stopping(node, life, since)?,
+            Happening::Ring { node, ring } => self.on_ring(node, ring)?,
+            Happening::Saying { from, node, saying } => self.on_saying(from, node, saying)?,
+            Happening::Everything => self.on_everything(),
+            Happening::Flush { from, node, flush } => self.on_flush(from, node, flush)?,
+            Happening::Report { node, core, life, report } => self.on_report((node, core), life, report)?,
+            Happening::Claimed { node, life, op, context } => self.on_decided((node, life), op, &context)?,
+            Happening::Incarnation { node, life } => self.on_incarnation(node, life),
         }
+        Ok(())
     }
 
     /// Builds the run's report.

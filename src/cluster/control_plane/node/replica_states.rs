@@ -196,7 +196,7 @@ impl ControlNode {
     fn tellers(&self) -> Vec<NodeId> {
         let says = |node: &NodeId| {
             let announced = self.map.get(*node).and_then(Entry::announced);
-            announced.is_some_and(|announced| announced.version >= SAYS_SINCE_VERSION)
+            announced.is_some_and(|announced| self.holdings.are_shared_with(announced.version))
         };
         self.detector.members().map(|member| member.node()).filter(says).collect()
     }

@@ -93,8 +93,20 @@ impl ReplicaStates {
     /// Returns a predicate: whether [`ReplicaStates::row`] has the same inputs for a partition here as in `earlier`.
     pub(crate) fn has_rows_of<'a>(&'a self, earlier: &'a Self) -> impl Fn(PartitionId) -> bool {
         // Every field is named, so that a new one is not overlooked.
-        let Self { own, wanted, targets, copies, ring, members, said, partitions, unknown, is_mixed, awaits_others: _ } =
-            self;
+        let Self {
+            own,
+            wanted,
+            targets,
+            copies,
+            ring,
+            members,
+            said,
+            partitions,
+            unknown,
+            is_mixed,
+            awaits_others: _,
+            version_max: _,
+        } = self;
         let epoch = |(node, said): (&NodeId, &Said)| (*node, said.epoch);
         let is_rest_same = (own, wanted, copies, ring)
             == (&earlier.own, &earlier.wanted, &earlier.copies, &earlier.ring)

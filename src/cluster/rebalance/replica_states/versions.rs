@@ -23,6 +23,17 @@ pub const CONFLICTS_SINCE_VERSION: u32 = 7;
 pub const HEALTH_SINCE_VERSION: u32 = 7;
 
 impl ReplicaStates {
+    /// Lets this node act as a release with this protocol version, from the next membership map on.
+    #[cfg(feature = "testing")]
+    pub fn limit_version(&mut self, version: u32) {
+        self.version_max = version;
+    }
+
+    /// Whether this node exchanges replica states with a member of this version.
+    pub(crate) fn are_shared_with(&self, version: u32) -> bool {
+        version.min(self.version_max) >= SAYS_SINCE_VERSION
+    }
+
     /// Whether some member speaks version 1.
     #[must_use]
     pub fn is_mixed(&self) -> bool {

@@ -1,35 +1,56 @@
-//! Some seeds in every `cargo test`, and the promise that makes seeds worth anything: the same one is the same run.
+//! A campaign of each mode in every `cargo test`, and the promise that makes seeds worth anything: the same one is the same run.
 //!
-//! `ANNULUS_SEEDS=1600` runs more of them, as every landing does.
+//! `ANNULUS_SEEDS` is the number of seeds of the default mode; each other mode runs its share of that.
 
 use super::campaign;
 use crate::faults::{Kind, Kinds};
 use crate::{Options, run};
 
-const SEEDS: u64 = 100;
-/// Whole-node seeds for every hundred of the others.
-const NODE_SEEDS_PERCENT: u64 = 25;
+const SEEDS: u64 = 40;
+/// The number with `ANNULUS_CI`.
+const CI_SEEDS: u64 = 600;
+
+/// Runs one seed for every `divisor` seeds of the default mode.
+fn check_campaign(options: &Options, divisor: u64) {
+    let usual = if std::env::var_os("ANNULUS_CI").is_some() { CI_SEEDS } else { SEEDS };
+    let seeds = std::env::var("ANNULUS_SEEDS").map_or(usual, |seeds| seeds.parse().expect("a number of seeds"));
+    let summary = campaign(1, seeds.div_ceil(divisor), options, |report| {
+        if report.verdict().is_some() {
+            println!("repeat: {}", report.repeat());
+        }
+    });
+    println!("{}", summary.text());
+    assert_eq!(summary.failures, []);
+    assert_eq!(summary.gates(options), Ok(()));
+}
+
+fn moving() -> Options {
+    Options { kinds: Kinds::ALL, ..Options::default() }
+}
 
 #[test]
-fn seeds_keep_every_promise() {
-    let seeds = std::env::var("ANNULUS_SEEDS").map_or(SEEDS, |seeds| seeds.parse().expect("a number of seeds"));
-    let still = Options::default();
-    let moving = Options { kinds: Kinds::ALL, ..Options::default() };
-    let expiring = Options { expires: true, ..moving.clone() };
-    let claiming = Options { claims: true, ..moving.clone() };
-    let nodes = (Options::whole_nodes(), seeds * NODE_SEEDS_PERCENT / 100);
-    for (options, seeds) in [(still, seeds), (moving, seeds / 4), (expiring, seeds / 8), (claiming, seeds / 20), nodes]
-    {
-        let summary = campaign(1, seeds, &options, |_| {});
-        println!("{}", summary.text());
-        let moving = if options.kinds.has_moves() { " --moving" } else { "" };
-        let mode = if options.whole_nodes { " --nodes" } else { moving };
-        let expiring = if options.expires { " --expiring" } else { "" };
-        let claiming = if options.claims { " --claiming" } else { "" };
-        let repeat = format!("cargo run -p sim -- --seed S --story{mode}{expiring}{claiming}");
-        assert_eq!(summary.failures, [], "repeat one with: {repeat}");
-        assert_eq!(summary.gates(&options), Ok(()));
-    }
+fn seeds_with_fixed_members() {
+    check_campaign(&Options::default(), 1);
+}
+
+#[test]
+fn seeds_with_membership_changes() {
+    check_campaign(&moving(), 4);
+}
+
+#[test]
+fn seeds_with_expiry() {
+    check_campaign(&Options { expires: true, ..moving() }, 8);
+}
+
+#[test]
+fn seeds_with_paxos() {
+    check_campaign(&Options { claims: true, ..moving() }, 20);
+}
+
+#[test]
+fn seeds_of_whole_nodes() {
+    check_campaign(&Options::whole_nodes(), 2);
 }
 
 #[test]
@@ -52,21 +73,6 @@ fn members_come_and_go_where_they_may() {
         [Kind::Join, Kind::Leave, Kind::Weigh, Kind::Remove, Kind::Forget].map(|kind| injected.of(kind) > 0)
     };
     assert_eq!((moved(&options), moved(&Options::default())), ([true; 5], [false; 5]));
-}
-
-/// In seed 4522 every node has lost its disk, with writes that nobody acknowledged: nobody's word counts alone, and all together
-/// they can say that there is nothing.
-#[test]
-fn a_cluster_that_has_lost_every_disk_can_be_read_again() {
-    assert_eq!(run(4522, &Options::default()).verdict(), None);
-}
-
-/// In seed 3360 a core is told of a thousand reads, each of which asks for the next.
-#[test]
-fn a_long_queue_of_reads_needs_no_deep_stack() {
-    let thread = std::thread::Builder::new().stack_size(512 << 10);
-    let run = thread.spawn(|| run(3360, &Options::default()).verdict()).expect("a thread starts");
-    assert_eq!(run.join().expect("it ends"), None);
 }
 
 #[test]

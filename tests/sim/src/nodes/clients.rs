@@ -261,6 +261,10 @@ impl World {
         let Some(connection) = self.connection_of(client) else { return };
         let mut requests = self.clients.workload.next_pipeline(&self.clients.history, connection);
         self.policies.adapt(&mut requests);
+        self.keep_supported(&mut requests);
+        if requests.is_empty() {
+            return self.think(client);
+        }
         if self.shape.awaits_replies {
             let connection = self.clients.all[client].connection.as_mut().expect("the client is connected");
             connection.unsent = requests.split_off(1).into();
@@ -387,7 +391,8 @@ impl World {
         let follower = self.clients.all.iter().position(|client| client.role == Role::Follower);
         let follower = follower.expect("every run has a follower");
         if let Some(connection) = self.connection_of(follower) {
-            let requests = self.clients.workload.reads_after(&self.clients.history, connection, message);
+            let mut requests = self.clients.workload.reads_after(&self.clients.history, connection, message);
+            self.keep_supported(&mut requests);
             self.send_requests(follower, requests, Purpose::History);
         }
     }

@@ -31,6 +31,7 @@ pub(super) struct ControlFiles {
 pub(super) struct SimulatedHost {
     now: Now,
     seed: u64,
+    version: u32,
     pub files: ControlFiles,
     is_disk_full: bool,
     watermarks_written: Option<io::Result<()>>,
@@ -41,11 +42,12 @@ pub(super) struct SimulatedHost {
 }
 
 impl SimulatedHost {
-    pub fn new(now: Now, seed: u64, files: ControlFiles) -> Self {
+    pub fn new(now: Now, seed: u64, version: u32, files: ControlFiles) -> Self {
         let (received, sent, for_cores) = Default::default();
         Self {
             now,
             seed,
+            version,
             files,
             is_disk_full: false,
             watermarks_written: None,
@@ -64,6 +66,10 @@ impl SimulatedHost {
 impl Host for SimulatedHost {
     fn now(&self) -> Now {
         self.now
+    }
+
+    fn protocol_version(&self) -> u32 {
+        self.version
     }
 
     fn random_seed(&mut self) -> io::Result<u64> {

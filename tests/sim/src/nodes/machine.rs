@@ -358,6 +358,7 @@ impl World {
         let Some(mut meta) = self.identify(index) else { return self.after(INTRODUCTION_RETRY, Event::Start(index)) };
         // A start on a full disk is another test's.
         self.free_disk(index);
+        let version = self.start_installed_version(index);
         let machine = &mut self.machines[index];
         assert!(machine.process.is_none(), "a machine runs one process");
         (machine.life, machine.started, machine.paused_until) = (machine.life + 1, self.now, 0);
@@ -375,7 +376,9 @@ impl World {
             let actor = Actor::new(meta.node_id, meta.incarnation);
             loading.iter_mut().for_each(|(engine, _)| engine.adopt_incarnation(actor));
         }
-        self.trace.tell(self.now, None, || format!("n{index} starts: {cores} cores, incarnation {}", meta.incarnation));
+        self.trace.tell(self.now, None, || {
+            format!("n{index} starts: version {version}, {cores} cores, incarnation {}", meta.incarnation)
+        });
 
         let (config, identity) =
             (config(&self.shape, self.cluster_name, machine), (meta.cluster_id, meta.node_id, meta.incarnation));
@@ -398,7 +401,7 @@ impl World {
                 limits: control_limits(&self.shape),
                 on_fatal: Box::new(move |fatal| assert!(is_clone, "n{index} gives up: {fatal}")),
             };
-            let host = SimulatedHost::new(now, machine.random.bits(), machine.files.clone());
+            let host = SimulatedHost::new(now, machine.random.bits(), version, machine.files.clone());
             Control::start(start, host).expect("the simulated host has a seed")
         });
         let cores = (0..cores).map(|core| Core::new(machine.disk.for_core(core))).collect();

@@ -293,11 +293,12 @@ impl World {
 
     fn link(&mut self, dialler: CoreId, acceptor: CoreId) {
         let near = self.network.connect(Owner::Core(dialler), Owner::Core(acceptor));
+        let version = self.upgrade.version(dialler.node).min(self.upgrade.version(acceptor.node));
         for (socket, own, other) in [(near, dialler, acceptor), (near.other_end(), acceptor, dialler)] {
             let error_ms = |core: CoreId| self.machines[core.node].clock.error_ms(self.now);
             let connected = Connected {
                 peer: PeerCore { node: self.machines[other.node].id, core: other.core },
-                version: *self.network.offered.versions.end(),
+                version: u16::try_from(version).expect("versions are few"),
                 capabilities: self.network.offered.capabilities,
                 is_dialled: own == dialler,
                 skew_ms: error_ms(other) - error_ms(own),

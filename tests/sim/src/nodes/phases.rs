@@ -28,6 +28,9 @@ impl World {
         let shape = self.shape.clone();
         self.tell(|| format!("{shape:?}"));
         self.found()?;
+        if self.upgrade.is_mixed() {
+            return self.run_upgrade();
+        }
         if let Some(mode) = shape.trees {
             self.prepare_rollback()?;
             return self.run_trees(mode);
@@ -204,7 +207,7 @@ impl World {
     }
 
     /// Reads every key through every node. Afterwards no core may have anything in flight.
-    fn read_everywhere(&mut self) -> Result<(), Violation> {
+    pub(super) fn read_everywhere(&mut self) -> Result<(), Violation> {
         self.tell(|| "the cluster has healed".to_owned());
         (0..self.shape.machines).try_for_each(|node| self.read_through(node))?;
         let since = self.now;
@@ -230,7 +233,7 @@ impl World {
 
     /// The contract that the run has to keep.
     fn level(&self) -> Level {
-        let is_sloppy = self.wiretap.has_seen_fallback || self.has_written_without_majority;
+        let is_sloppy = self.wiretap.has_seen_fallback || self.has_written_without_majority || self.upgrade.is_mixed();
         self.level_of_policies().max(if is_sloppy { Level::Sloppy } else { Level::Strict })
     }
 

@@ -24,7 +24,7 @@ struct Probe {
     /// One bit for each zone that has coordinated it, and for each that has stored it.
     coordinated_in: u8,
     stored_in: u8,
-    /// It was acknowledged while two zones answered in time.
+    /// It was acknowledged while two zones answered in time, or during a rolling upgrade.
     must_last: bool,
 }
 
@@ -98,6 +98,7 @@ impl World {
 
     pub(super) fn on_probe_reply(&mut self, number: usize, is_error: bool) {
         self.probes.failed += u64::from(is_error);
+        self.probes.all[number].must_last = !is_error && self.upgrade.is_mixed();
         if is_error || !self.have_two_zones_answered(&self.probes.all[number]) {
             return;
         }
@@ -113,7 +114,7 @@ impl World {
         }
     }
 
-    /// Reads the probes that were in two zones, through a healed cluster.
+    /// Reads the probes that must last, through a healed cluster.
     pub(super) fn read_probes(&mut self) -> Result<(), Violation> {
         let lasting: Vec<usize> = (0..self.probes.all.len()).filter(|it| self.probes.all[*it].must_last).collect();
         let (client, _) = self.add_visitor(0);

@@ -105,11 +105,21 @@ impl NodeTally {
         if self.acknowledged == 0 { Err("no operation was acknowledged".to_owned()) } else { Ok(()) }
     }
 
-    /// The reason why a campaign with these kinds of faults proves nothing.
-    pub(crate) fn campaign_gates(&self, kinds: Kinds, injected: &Injected) -> Result<(), String> {
+    /// The reason why the clients and the faults of a campaign prove nothing, whatever its scenarios.
+    pub(crate) fn workload_gates(&self, kinds: Kinds, injected: &Injected) -> Result<(), String> {
         if let Some(kind) = super::KINDS.iter().find(|kind| kinds.has(*kind) && injected.of(*kind) == 0) {
             return Err(format!("no effect of: {}", kind.name()));
         }
+        first_unmet(&[
+            (self.acknowledged > self.refused + self.in_doubt, "most operations failed"),
+            (self.messages > 0, "no subscriber received a message"),
+            (self.undecided * 20 <= self.keys, "the checker left more than one key in twenty undecided"),
+        ])
+    }
+
+    /// The reason why a campaign with these kinds of faults proves nothing.
+    pub(crate) fn campaign_gates(&self, kinds: Kinds, injected: &Injected) -> Result<(), String> {
+        self.workload_gates(kinds, injected)?;
         let gates = [
             (
                 self.strict_runs >= 2 * (self.sloppy_runs + self.lossy_runs),
@@ -119,7 +129,6 @@ impl NodeTally {
             (self.standalone_runs > 0, "no node was standalone"),
             (self.primary_quorum_runs > 0, "no client asked for PR 2 and PW 2"),
             (self.default_quorum_runs > 0, "no large cluster was checked as strict at the default quorums"),
-            (self.acknowledged > self.refused + self.in_doubt, "most operations failed"),
             (self.two_zone_writes > 0 || kinds != super::KINDS, "no write had to be in two zones"),
             (self.hedges > 0 || kinds != super::KINDS, "no read was hedged"),
             (self.demotions > 0 || kinds != super::KINDS, "no node demoted itself"),
@@ -127,10 +136,8 @@ impl NodeTally {
             (self.lww_checks > 0 || kinds != super::KINDS, "no writes met under last-writer-wins"),
             (self.power_losses > 0 || kinds != super::KINDS, "no interval keyspace lost power"),
             (self.evictions.min(self.cache_hits) > 0 || kinds != super::KINDS, "no cache evicted and served keys"),
-            (self.messages > 0, "no subscriber received a message"),
-            (self.undecided * 20 <= self.keys, "the checker left more than one key in twenty undecided"),
         ];
-        gates.iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, text)| Err((*text).to_owned()))
+        first_unmet(&gates)
     }
 
     /// The counts and the faults, one on each line.
@@ -145,4 +152,8 @@ impl NodeTally {
         }
         out
     }
+}
+
+fn first_unmet(gates: &[(bool, &str)]) -> Result<(), String> {
+    gates.iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, text)| Err((*text).to_owned()))
 }

@@ -93,6 +93,7 @@ impl World {
     /// Looks at the bytes that a core is about to send. A link's buffer holds whole frames.
     pub(super) fn tap_sent(&mut self, from: CoreId, socket: SocketId, bytes: &[u8]) {
         let Some((_, to)) = self.network.cores_towards(socket.other_end()) else { return };
+        self.check_version(from.node, to.node, bytes);
         if self.shape.may_use_fallbacks() && !self.wiretap.has_seen_fallback {
             self.look_for_fallback(from, to, bytes);
         }

@@ -8,13 +8,13 @@ use annulus_cluster::control_plane::membership::{Membership, ReplicaSummary, Rol
 use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_cluster::placement::ring::Ring;
 use annulus_cluster::rebalance::replica_states::{Clocks, ReplicaStates, UncheckedHoldings};
-use annulus_net::handshake::VERSIONS;
 use annulus_object::{Clock, HybridClock};
 
 use super::node::QUORUM;
 use super::{NODES, PARTITIONS};
 use crate::clock::START_UNIX_MS;
 use crate::ring::{announced, node_id, place_of};
+use crate::versions::NEWEST;
 
 pub(super) static FOUNDED: LazyLock<Founded> = LazyLock::new(Founded::new);
 
@@ -26,7 +26,7 @@ pub(super) struct Founded {
 
 impl Founded {
     fn new() -> Self {
-        let (version, first) = (u32::from(*VERSIONS.end()), Clock::ZERO.next());
+        let (version, first) = (NEWEST, Clock::ZERO.next());
         let mut map = Membership::default();
         for id in (0..NODES).map(node_id) {
             map.set_role(id, first, id, Role::Active).expect("few nodes");

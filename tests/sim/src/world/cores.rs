@@ -178,7 +178,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         match effect {
             Effect::Send { to, partition, message } => {
                 self.send(place.0, *to, *partition, effects.bytes(message), cause);
-                Ok(())
+                self.check_version(place.0, place_of(*to), effects.bytes(message))
             }
             Effect::Store { token, home, key, hash, object } => {
                 let known = Key { bytes: effects.bytes(key), partition: home.partition(), hash: *hash };

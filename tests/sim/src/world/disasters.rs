@@ -7,6 +7,7 @@
 
 use annulus_cluster::base::ids::Home;
 use annulus_cluster::data_plane::effect::{Effect, Effects};
+use annulus_cluster::rebalance::replica_states::SAYS_SINCE_VERSION;
 
 use super::machine::State;
 use super::{Happening, World};
@@ -83,6 +84,9 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
                 self.injected.add(Kind::Drift, 1);
             }
             Action::FalseAlarm(node, peer, length) => self.machines[node].alarms[peer] = self.now + length,
+            // The control plane refuses these beside a node of version 1.
+            Action::Join(_) | Action::Leave(_) | Action::Weigh(..) | Action::Remove(..) | Action::Forget(_)
+                if !self.upgrade.all_speak(SAYS_SINCE_VERSION) => {}
             Action::Join(_) | Action::Leave(_) | Action::Weigh(..) | Action::Remove(..) => self.move_member(&action),
             Action::Forget(node) => self.burn(node),
             process_or_disk => self.apply_to_process(process_or_disk),

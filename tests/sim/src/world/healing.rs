@@ -38,6 +38,10 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.misbehave()?;
         self.heal();
         self.settle()?;
+        if self.upgrade.next_node().is_some() {
+            self.finish_upgrade()?;
+            self.settle()?;
+        }
         self.await_ends()?;
         self.write_again()?;
         self.settle()?;

@@ -115,7 +115,7 @@ pub(super) struct Machine<D: Disk, P> {
     pub(super) state: State,
     pub(super) life: u32,
     pub(super) cores: Vec<Core<D::Core, P>>,
-    cores_wanted: u16,
+    pub(super) cores_wanted: u16,
     /// Its view of the ring and the replica states. Survives restarts.
     pub(super) known: Rc<Known>,
     /// The hybrid logical clock of its announcements.
@@ -221,11 +221,8 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         if std::mem::take(&mut self.machines[node].meta.has_lost) {
             self.lose_replica_states(node);
         }
+        self.start_installed_version(node);
         let (now, limits) = (self.now, &self.shape.limits);
-        // One node in four acts as an older version. This life's view of peers' core counts goes stale when they
-        // change.
-        let peers = self.machines.iter().enumerate().filter(|(peer, _)| !(self.shape.clients + peer).is_multiple_of(4));
-        let bundles_for: Vec<_> = peers.map(|(peer, machine)| (node_id(peer), machine.cores_wanted)).collect();
         let machine = &mut self.machines[node];
         let known = Rc::clone(&machine.known);
         assert_eq!(machine.state, State::Down, "a process starts once");
@@ -254,11 +251,11 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         let (actor, clock) = (machine.actor(node), machine.meta.clock);
         let stores = machine.disk.open(Opening { cores, actor, interrupted, clock, now: machine.clock.read(now) });
         let protocol = |core| {
-            let (known, bundles_for, limits) = (Rc::clone(&known), bundles_for.clone(), limits.clone());
+            let (known, bundles_for, limits) = (Rc::clone(&known), Vec::new(), limits.clone());
             P::new(Setup { node: node_id(node), core, cores, known, bundles_for, limits, life, earlier_actor })
         };
         let cores = stores.into_iter().zip(0..).map(|(store, core)| Core {
-            store: Watched::new(store),
+            store: Watched::new(store).purging(self.shape.expires),
             protocol: protocol(core),
             stores: BTreeMap::new(),
             loads: BTreeMap::new(),
@@ -280,7 +277,8 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         self.flush_at_start(node);
         let (incarnation, cores) = (self.machines[node].incarnation, self.machines[node].cores.len());
         self.trace.note(1, (node as u64) << 32 | u64::from(incarnation));
-        self.tell(None, || format!("n{node} starts, incarnation {incarnation}, {cores} cores"));
+        let version = self.upgrade.version(node);
+        self.tell(None, || format!("n{node} starts, version {version}, incarnation {incarnation}, {cores} cores"));
         self.note_found(node);
     }
 

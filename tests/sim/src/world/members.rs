@@ -38,7 +38,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             Action::Remove(node, _) => (Kind::Remove, node, ring(node, Some(Role::Removed), None)),
             ref other => unreachable!("no change of members: {other:?}"),
         };
-        let Some(ring) = ring.filter(|ring| self.may_be(ring) && !self.machines[node].is_burnt) else { return };
+        let Some(ring) = ring.filter(|_| !self.machines[node].is_burnt) else { return };
         if let Action::Remove(_, length) = *action {
             if !self.machines[node].may_end() {
                 return;
@@ -47,12 +47,6 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             self.restart_later(node, length, None);
         }
         self.change_ring(kind, node, ring);
-    }
-
-    /// A sole member purges versions regardless of other nodes' protocol versions. So runs without purging keep at
-    /// least two members.
-    fn may_be(&self, ring: &Ring) -> bool {
-        self.shape.expires || !ring.has_one_member()
     }
 
     fn change_ring(&mut self, kind: Kind, node: usize, ring: Ring) {
@@ -75,12 +69,13 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         if burnt >= BURNT_MAX || machine.is_burnt || machine.is_rotten || self.needed_on(node).is_some() {
             return;
         }
-        let Some(ring) = self.ring.without(node, clock).filter(|ring| self.may_be(ring)) else { return };
+        let Some(ring) = self.ring.without(node, clock) else { return };
         if self.machines[node].is_up() {
             self.crash(node);
         }
         self.wipe(node);
         self.machines[node].is_burnt = true;
+        self.upgrade.skip(node);
         self.change_ring(Kind::Forget, node, ring);
     }
 

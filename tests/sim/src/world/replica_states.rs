@@ -8,8 +8,8 @@
 use std::rc::Rc;
 
 use annulus_cluster::base::ids::{Fingerprint, PartitionId};
-use annulus_cluster::control_plane::membership::Membership;
-use annulus_cluster::rebalance::replica_states::{Clocks, Finding, Row, UncheckedHoldings};
+use annulus_cluster::control_plane::membership::{Announced, Membership};
+use annulus_cluster::rebalance::replica_states::{Clocks, Finding, Row, SAYS_SINCE_VERSION, UncheckedHoldings};
 use annulus_object::Clock;
 
 use super::cores::Place;
@@ -17,7 +17,7 @@ use super::{Happening, World};
 use crate::checkers::{Promise, Violation, acknowledged};
 use crate::clock::{Instant, MILLISECOND};
 use crate::node::{CoreStore, Disk, Known, Protocol};
-use crate::ring::{Ring, node_id};
+use crate::ring::{self, Ring, node_id};
 use crate::watched::Watched;
 
 /// The maximum delay until a node learns another's replica states.
@@ -39,14 +39,19 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
     pub(super) fn found(&mut self) {
         let ring = Rc::clone(&self.ring);
         for node in 0..self.machines.len() {
+            let version = self.upgrade.version(node);
             self.change(node, |known, clocks| {
+                known.holdings.limit_version(version);
                 known.holdings.take_up(ring.map(), ring.placed());
                 known.holdings.found(ring.placed(), clocks);
             });
         }
-        let sayings: Vec<Rc<Vec<u8>>> = (0..self.machines.len()).filter_map(|node| self.saying(node)).collect();
         for node in 0..self.machines.len() {
-            sayings.iter().for_each(|saying| self.change(node, |known, clocks| hear(saying, known, clocks)));
+            for from in 0..self.machines.len() {
+                if let Some(saying) = self.saying(from).filter(|_| self.share_states(from, node)) {
+                    self.change(node, |known, clocks| hear(&saying, known, clocks));
+                }
+            }
             let map = self.announced(&ring);
             self.change(node, |known, clocks| {
                 known.holdings.on_map(&map, clocks);
@@ -60,9 +65,10 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         let announced = |node: usize| {
             let machine = &self.machines[node];
             let holdings = &machine.known.holdings;
-            (node, (holdings.newest(), machine.incarnation()), holdings.summary())
+            let announced = ring::announced(machine.incarnation(), self.upgrade.version(node), holdings.summary());
+            (node, holdings.newest(), Announced { cores: machine.cores_wanted, ..announced })
         };
-        ring.map_with(self.left().into_iter().map(announced))
+        ring.map_announcing(self.left().into_iter().map(announced))
     }
 
     /// Changes a node's view of the ring or the replica states.
@@ -132,16 +138,40 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         holdings.write_saying(node_id(node), (Clock::ZERO, Clock::ZERO), &mut bytes).then(|| Rc::new(bytes))
     }
 
-    /// Gossips a node's replica states to the others.
-    fn spread(&mut self, node: usize) {
-        let Some(saying) = self.saying(node) else { return };
-        for hears in (0..self.machines.len()).filter(|other| *other != node) {
-            let at = self.now + self.members.between(1, HEARD_AFTER_MAX);
-            self.agenda.add(at, Happening::Saying { from: node, node: hears, saying: Rc::clone(&saying) });
+    /// Whether the versions of both nodes have replica states.
+    fn share_states(&self, one: usize, other: usize) -> bool {
+        self.upgrade.version(one).min(self.upgrade.version(other)) >= SAYS_SINCE_VERSION
+    }
+
+    /// Gossips a node's announcement and replica states to the others.
+    fn spread(&mut self, from: usize) {
+        let saying = self.saying(from);
+        for node in (0..self.machines.len()).filter(|other| *other != from) {
+            self.gossip(from, node, saying.clone());
         }
     }
 
-    pub(super) fn on_saying(&mut self, from: usize, node: usize, saying: Rc<Vec<u8>>) -> Result<(), Violation> {
+    fn gossip(&mut self, from: usize, node: usize, saying: Option<Rc<Vec<u8>>>) {
+        let at = self.now + self.members.between(1, HEARD_AFTER_MAX);
+        let saying = saying.filter(|_| self.share_states(from, node));
+        self.agenda.add(at, Happening::Saying { from, node, saying });
+    }
+
+    /// A node that starts with a new version announces it, and asks for the replica states that it could not read before.
+    pub(super) fn announce_upgrade(&mut self, node: usize) {
+        let version = self.upgrade.version(node);
+        let map = self.announced(&self.machines[node].known.ring);
+        self.change(node, |known, clocks| {
+            known.holdings.limit_version(version);
+            known.holdings.on_map(&map, clocks);
+        });
+        self.spread(node);
+        for from in self.left().into_iter().filter(|other| *other != node) {
+            self.gossip(from, node, self.saying(from));
+        }
+    }
+
+    pub(super) fn on_saying(&mut self, from: usize, node: usize, saying: Option<Rc<Vec<u8>>>) -> Result<(), Violation> {
         if self.machines[node].is_burnt {
             return Ok(());
         }
@@ -152,7 +182,9 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
         let map = self.announced(&self.machines[node].known.ring);
         self.learn_of(node, |known, clocks| {
             known.holdings.on_map(&map, clocks);
-            hear(&saying, known, clocks);
+            if let Some(saying) = saying {
+                hear(&saying, known, clocks);
+            }
         })
     }
 
