@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::support::objects::encoded;
 use crate::support::{AFTER_MS, Node, Random, limits, partition_of, tiny};
-use annulus_engine::{Durability, Versions};
+use annulus_engine::{Durability, Limits, Versions};
 use annulus_object::{Actor, Clock, Dot, Object, ObjectView, Sibling};
 
 /// A version that another node has stamped, with what that one had seen.
@@ -215,7 +215,8 @@ fn replicas_agree_after_each_has_purged_the_sibling_of_the_other() {
 /// After a restart the index lacks the expiry times of siblings in partition files.
 #[test]
 fn an_expired_sibling_in_a_partition_file_is_purged_once_another_replica_lacks_it() {
-    let mut node = Node::among_others(Durability::Sync, limits());
+    // The overhead of these tiny files must cause no other compaction.
+    let mut node = Node::among_others(Durability::Sync, Limits { space_per_mille: 10_000, ..limits() });
     let lasting = version(&node, 2, Some(b"lasts"), (0, 0), &Object::default());
     let mut both = version(&node, 1, Some(b"expires"), (node.now_ms + 1_000, 0), &Object::default());
     both.merge(lasting.clone());
