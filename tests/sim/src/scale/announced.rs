@@ -7,6 +7,8 @@ use std::net::SocketAddr;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Announced, Endpoint, ReplicaSummary};
 
+use crate::versions::NEWEST;
+
 const PORT: u16 = 17_379;
 
 /// The address of a node.
@@ -34,7 +36,7 @@ pub(super) fn announced(node: NodeId, incarnation: u32, version: u64) -> Announc
         clients: Endpoint { host: host.into(), port: 7_379 },
         cores: 4,
         incarnation: u16::try_from(incarnation).expect("few starts"),
-        version: 1,
+        version: NEWEST,
         founding: 0,
         holdings: ReplicaSummary { active: 3, pending: 0, draining: 0, digest: version },
     }
