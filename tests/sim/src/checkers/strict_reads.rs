@@ -4,6 +4,7 @@
 //! This is guaranteed for stable rings. A node that has lost its disk does not count until it has caught up (rule S11).
 //! Writes that were on more than one lost disk are exempt.
 
+use annulus_cluster::data_plane::effect::Reach;
 use annulus_object::Object;
 
 use super::acknowledged::may_be_gone;
@@ -30,4 +31,15 @@ pub fn check(model: &Model, op: OpId, object: &Object) -> Result<u64, Violation>
         }
     }
     Ok(compared)
+}
+
+/// Checks that no fallback's "not found" has counted for R. Of a key that was never written, fallbacks can report
+/// nothing else.
+pub(crate) fn check_reach(model: &Model, op: OpId, reach: Reach) -> Result<(), Violation> {
+    let key = model.op(op).key;
+    if reach != Reach::Nodes || !model.key(key).writes.is_empty() {
+        return Ok(());
+    }
+    let text = format!("#{op} counts a fallback for R that has nothing of {}", model.key_name(key));
+    Err(Violation::new(Promise::StrictReads, Some(key), text))
 }

@@ -14,7 +14,7 @@ use super::disasters::moment_of;
 use super::machine::Outstanding;
 use super::replica_states::Reported;
 use super::{Happening, TICK, World};
-use crate::checkers::{Promise, Violation, bounded, rot};
+use crate::checkers::{Promise, Violation, bounded, rot, strict_reads};
 use crate::clock::MILLISECOND;
 use crate::faults::Kind;
 use crate::model::{KeyIndex, OpId, Storing};
@@ -403,6 +403,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
                 if self.checkers.model.op(op).kind != crate::model::Kind::Get {
                     return self.on_prepared(node, op, &object);
                 }
+                strict_reads::check_reach(&self.checkers.model, op, *reach)?;
                 self.answer_found(node, op, object, reach.is_stale_possible())
             }
             Answer::Failed(failure) => self.answer_failed(node, op, *failure),
