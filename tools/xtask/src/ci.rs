@@ -73,6 +73,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     report.step("format", || shell::run(&mut shell::cargo(&["fmt", "--all", "--check"])));
     report.step("tidy", || tidy::run().map(|()| Vec::new()));
     report.step("tests' build", || shell::run(&mut tests(&["--no-run"])));
+    report.step("lints' build", seed_lints);
     if !arguments.slow_only {
         usual_steps(&mut report);
     }
@@ -144,6 +145,17 @@ fn lint(arguments: &[&str]) -> Command {
     let mut cargo = shell::cargo(arguments);
     cargo.env("CARGO_TARGET_DIR", shell::target().join("lints"));
     cargo
+}
+
+/// Begins the lints' build directory as a copy of the tests', which has the macros and C libraries that lints need too.
+fn seed_lints() -> Outcome {
+    let lints = shell::target().join("lints/debug");
+    if lints.exists() {
+        return Ok(Vec::new());
+    }
+    std::fs::create_dir_all(&lints).map_err(|error| format!("{}: {error}", lints.display()))?;
+    let parts = [".fingerprint", "build", "deps"].map(|part| shell::target().join("debug").join(part));
+    shell::run(shell::command("cp", &["--archive"]).args(parts).arg(lints))
 }
 
 /// No server that a user builds has the simulator's deliberate bugs. `cargo run` and `cargo install` must not enable

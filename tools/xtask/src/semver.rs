@@ -2,10 +2,9 @@
 //!
 //! This file makes the rustdoc JSON itself, for two reasons. One `cargo doc` serves the whole workspace, with its lock
 //! file. And the checker ignores `#[doc(hidden)]` items, but ours are aliases that released programs use, so the
-//! attribute is removed from both sides.
+//! attribute is replaced on both sides.
 
 use crate::shell;
-use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use support::release;
@@ -97,11 +96,6 @@ fn json_files(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn unhide(path: &Path) -> Result<(), Box<dyn std::error::Error>> {
-    let mut library: Value = serde_json::from_slice(&std::fs::read(path)?)?;
-    for item in library["index"].as_object_mut().ok_or("it has no index")?.values_mut() {
-        let attributes = item["attrs"].as_array_mut().ok_or("an item has no attributes")?;
-        attributes.retain(|attribute| attribute["other"] != "#[doc(hidden)]");
-    }
-    Ok(std::fs::write(path, library.to_string())?)
+fn unhide(path: &Path) -> std::io::Result<()> {
+    std::fs::write(path, std::fs::read_to_string(path)?.replace("#[doc(hidden)]", "#[doc(inline)]"))
 }
