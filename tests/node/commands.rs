@@ -74,7 +74,8 @@ fn is_own(name: &str) -> bool {
 }
 
 /// What ends the conversation, blocks, or changes what comes after.
-const NOT_ASKED: [&str; 12] = [
+const NOT_ASKED: [&str; 13] = [
+    "multi",
     "shutdown",
     "quit",
     "monitor",
