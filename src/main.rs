@@ -21,7 +21,7 @@ const COMMIT: &str = git_version::git_version!(
 
 // A release build has no deliberate bugs: `mutated` is a `const fn` only where they are left out, so this fails to
 // compile otherwise.
-#[cfg(any(panic = "abort", not(debug_assertions)))]
+#[cfg(panic = "abort")]
 const _: () = assert!(!annulus_cluster::base::mutation::mutated(annulus_cluster::base::mutation::Mutation::AckBeforeW));
 
 fn main() -> ExitCode {

@@ -173,8 +173,8 @@ mod tests {
 
     #[test]
     fn the_first_format_opens() {
-        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/watermarks-1");
-        let bytes = watermarks_file::read(directory.as_ref()).unwrap().unwrap();
+        let directory = support::directory::workspace().join("tests/fixtures/watermarks-1");
+        let bytes = watermarks_file::read(&directory).unwrap().unwrap();
         let mut expected = running(9_000, 2, &running(1_000, 5, &Watermarks::default()));
         expected.members.insert(NodeId::new(7), Watermark { run: 3_000, sequence: 40 });
         assert_eq!(Watermarks::decode(&bytes), Some(expected));

@@ -1,9 +1,9 @@
 //! The protocol versions and capabilities that this process offers in handshakes.
 //!
-//! With an environment variable, a build with debug assertions impersonates the next version: it offers one more
+//! With an environment variable, a development build impersonates the next version: it offers one more
 //! version and one more capability, neither of which changes behaviour. Tests can thus run a rolling upgrade of real
-//! processes before a next version exists. Release builds lack this switch, so that no production node can offer what
-//! it does not support.
+//! processes before a next version exists. Release builds, which abort at a panic, lack this switch, so that no
+//! production node can offer what it does not support.
 //!
 //! Invariant: all handshakes of a process, and its entry in the membership map, offer the same.
 
@@ -14,10 +14,10 @@ use annulus_net::handshake::{ENCRYPTS, EVICTS, VERSIONS};
 /// This build's capability flags, beyond the protocol version. A cache adds [`EVICTS`].
 pub const CAPABILITIES: u64 = ENCRYPTS;
 /// The capability of the simulated next version: the top bit, which no real version will use.
-#[cfg(debug_assertions)]
+#[cfg(panic = "unwind")]
 const CAPABILITY_OF_NEXT: u64 = 1 << 63;
-/// If this variable is `1`, a build with debug assertions impersonates the next version.
-#[cfg(debug_assertions)]
+/// If this variable is `1`, a development build impersonates the next version.
+#[cfg(panic = "unwind")]
 const NEXT_VARIABLE: &str = "ANNULUS_NEXT_VERSION";
 
 /// A node's offer in version negotiation.
@@ -32,7 +32,7 @@ pub struct Offered {
 impl Offered {
     /// The offer of this process.
     pub fn here() -> Self {
-        #[cfg(debug_assertions)]
+        #[cfg(panic = "unwind")]
         if std::env::var_os(NEXT_VARIABLE).is_some_and(|value| value == "1") {
             return Self::this_version().next();
         }
@@ -53,7 +53,7 @@ impl Offered {
         Self { versions: VERSIONS, capabilities: CAPABILITIES }
     }
 
-    #[cfg(debug_assertions)]
+    #[cfg(panic = "unwind")]
     fn next(self) -> Self {
         let newest = self.versions.end().checked_add(1).expect("versions are few");
         Self { versions: *self.versions.start()..=newest, capabilities: self.capabilities | CAPABILITY_OF_NEXT }

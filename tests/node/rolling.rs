@@ -4,7 +4,7 @@
 //!
 //! The cluster's secret is replaced the same way, and a node gets another number of cores.
 //!
-//! The next version is this one with a switch that only builds with debug assertions have: `src/peers/offered.rs`.
+//! The next version is this one with a switch that only development builds have: `src/peers/offered.rs`.
 
 use crate::relayed_cluster::{Cluster, write_secret};
 use annulus_net::handshake::ENCRYPTS;

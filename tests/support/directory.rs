@@ -29,6 +29,11 @@ fn is_memory_fit() -> bool {
     room >= MEMORY_BYTES_MIN && opened.is_ok()
 }
 
+/// The root of the checkout.
+pub fn workspace() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("tests/support is two below the root")
+}
+
 /// A temporary directory on the disk that holds the checkout.
 pub(crate) fn target_tmp() -> PathBuf {
     tool::built_beside().with_file_name("tmp")

@@ -1,7 +1,7 @@
 //! The last release, from this repository's history: the baseline of the upgrade test and of `cargo xtask semver`.
 
-use super::directory::target_tmp;
-use std::path::{Path, PathBuf};
+use super::directory::{target_tmp, workspace};
+use std::path::PathBuf;
 use std::process::Command;
 
 /// The commit of the last release.
@@ -13,9 +13,8 @@ pub fn sources(commit: &str) -> Result<PathBuf, String> {
     let (archive, marker) = (directory.join("sources.tar"), directory.join("unpacked"));
     if !marker.exists() {
         let failed = |error| format!("{}: {error}", directory.display());
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         std::fs::create_dir_all(&directory).map_err(failed)?;
-        run(Command::new("git").current_dir(root).args(["archive", "--output"]).arg(&archive).arg(commit))
+        run(Command::new("git").current_dir(workspace()).args(["archive", "--output"]).arg(&archive).arg(commit))
             .map_err(|error| format!("commit {commit} needs a clone with the whole history: {error}"))?;
         run(Command::new("tar").current_dir(&directory).arg("-xf").arg(&archive))?;
         std::fs::remove_file(archive).and_then(|()| std::fs::write(marker, "")).map_err(failed)?;

@@ -86,7 +86,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
 /// Real nodes mostly wait, so the seeds and Clippy run beside the tests, at idle priority. The time reported for those
 /// is only the wait for them after the tests.
 fn usual_steps(report: &mut Report) {
-    let seeds = std::thread::spawn(|| shell::output(&mut idle(&tests(&["--lib", "--", "--nocapture", SEEDS_TESTS]))));
+    let seeds = std::thread::spawn(|| shell::output(&mut idle(&tests(&["--", "--nocapture", SEEDS_TESTS]))));
     let clippy = std::thread::spawn(|| {
         let clippy = lint(&["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]);
         shell::output(&mut idle(&clippy))
