@@ -11,16 +11,16 @@
 mod random;
 
 mod floor {
-    pub mod append;
-    pub mod direct_file;
-    pub mod echo;
-    pub mod echo_side;
-    pub mod error;
-    pub mod meter;
-    pub mod options;
-    pub mod reads;
-    pub mod report;
-    pub mod ring;
+    pub(crate) mod append;
+    pub(crate) mod direct_file;
+    pub(crate) mod echo;
+    pub(crate) mod echo_side;
+    pub(crate) mod error;
+    pub(crate) mod meter;
+    pub(crate) mod options;
+    pub(crate) mod reads;
+    pub(crate) mod report;
+    pub(crate) mod ring;
 }
 
 use clap::Parser;

@@ -10,13 +10,13 @@
 mod random;
 
 mod hot_paths {
-    pub mod fixture;
-    pub mod frame;
-    pub mod hash;
-    pub mod index;
-    pub mod object;
-    pub mod record;
-    pub mod resp;
+    pub(crate) mod fixture;
+    pub(crate) mod frame;
+    pub(crate) mod hash;
+    pub(crate) mod index;
+    pub(crate) mod object;
+    pub(crate) mod record;
+    pub(crate) mod resp;
 }
 
 use criterion::Criterion;

@@ -15,7 +15,7 @@ use std::time::Instant;
 const SIZES: [usize; 2] = [4096, 65_536];
 
 /// Measures both sizes.
-pub fn run(options: &Options, report: &mut Report) -> Result<(), FloorError> {
+pub(crate) fn run(options: &Options, report: &mut Report) -> Result<(), FloorError> {
     let file = direct_file::zeroed(&options.directory, options.append_bytes)?;
     for bytes in SIZES {
         let mut ring = Ring::new(1)?;

@@ -10,19 +10,19 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The block size: the unit of reads and of file sizes.
-pub const BLOCK_BYTES: usize = 4096;
+pub(crate) const BLOCK_BYTES: usize = 4096;
 /// Bytes that are written at a time when a file is filled.
 const PIECE_BYTES: usize = 1 << 20;
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
 /// A new O_DSYNC file, filled with zeros so that later writes change no metadata.
-pub fn zeroed(directory: &Path, bytes: u64) -> Result<File, FloorError> {
+pub(crate) fn zeroed(directory: &Path, bytes: u64) -> Result<File, FloorError> {
     filled(create(directory, libc::O_DSYNC)?, bytes, |_, _| {})
 }
 
 /// A new file of random bytes, each block beginning with its number.
-pub fn numbered(directory: &Path, bytes: u64) -> Result<File, FloorError> {
+pub(crate) fn numbered(directory: &Path, bytes: u64) -> Result<File, FloorError> {
     let mut random = Random::new(8);
     filled(create(directory, 0)?, bytes, |offset, piece| {
         for (word, number) in piece.as_chunks_mut::<8>().0.iter_mut().zip(offset / 8..) {

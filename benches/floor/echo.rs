@@ -17,7 +17,7 @@ const PIPELINES: [usize; 2] = [1, 16];
 const GRACE: Duration = Duration::from_secs(5);
 
 /// Measures both pipelines.
-pub fn run(options: &Options, report: &mut Report) -> Result<(), FloorError> {
+pub(crate) fn run(options: &Options, report: &mut Report) -> Result<(), FloorError> {
     for pipeline in PIPELINES {
         let (server, client) = of_pipeline(options, pipeline)?;
         let parameters = [

@@ -12,13 +12,13 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 /// Bytes of a message.
-pub const MESSAGE_BYTES: usize = 100;
+pub(crate) const MESSAGE_BYTES: usize = 100;
 /// Messages of one measurement at most.
 const MESSAGES_MAX: u64 = 1 << 40;
 
 /// The schedule of a measurement.
 #[derive(Clone, Copy)]
-pub struct Window {
+pub(crate) struct Window {
     /// The warm-up is over.
     pub from: Instant,
     /// The measurement is over.
@@ -31,7 +31,7 @@ pub struct Window {
 
 /// One side's results within the window.
 #[derive(Clone, Copy, Debug)]
-pub struct Measured {
+pub(crate) struct Measured {
     /// Messages received.
     pub messages: f64,
     /// Elapsed time.
@@ -52,7 +52,7 @@ struct Peer {
 }
 
 /// The state of one side.
-pub struct Side {
+pub(crate) struct Side {
     ring: Ring,
     window: Window,
     peers: Vec<Peer>,
@@ -73,7 +73,7 @@ type Mark = (Instant, Duration, u64);
 
 impl Side {
     /// A server for `connections` clients.
-    pub fn server(listener: TcpListener, connections: usize, window: Window) -> Result<Side, FloorError> {
+    pub(crate) fn server(listener: TcpListener, connections: usize, window: Window) -> Result<Side, FloorError> {
         let mut side = Side::new(connections, window)?;
         side.ring.accept(&listener);
         side.listener = Some(listener);
@@ -81,7 +81,7 @@ impl Side {
     }
 
     /// A client that sends the first `pipeline` messages on each of the connected sockets.
-    pub fn client(sockets: Vec<OwnedFd>, pipeline: usize, window: Window) -> Result<Side, FloorError> {
+    pub(crate) fn client(sockets: Vec<OwnedFd>, pipeline: usize, window: Window) -> Result<Side, FloorError> {
         let mut side = Side::new(sockets.len(), window)?;
         let message: Vec<u8> = (0..MESSAGE_BYTES).map(|index| (index * 7 + 3) as u8).collect();
         for socket in sockets {
@@ -111,7 +111,7 @@ impl Side {
     }
 
     /// Echoes until every connection has ended.
-    pub fn run(mut self) -> Result<Measured, FloorError> {
+    pub(crate) fn run(mut self) -> Result<Measured, FloorError> {
         while self.ended < self.expected {
             self.send_out();
             self.ring.turn()?;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 /// An error; a part that fails reports no figures.
 #[derive(Debug, thiserror::Error)]
-pub enum FloorError {
+pub(crate) enum FloorError {
     /// The kernel refuses io_uring to this process.
     #[error("io_uring is refused: {0}")]
     Ring(ProbeError),
@@ -28,12 +28,12 @@ pub enum FloorError {
 
 impl FloorError {
     /// For `map_err`: adds the name of the operation to a system error.
-    pub fn at(what: &'static str) -> impl Fn(io::Error) -> FloorError {
+    pub(crate) fn at(what: &'static str) -> impl Fn(io::Error) -> FloorError {
         move |source| FloorError::System { what, source }
     }
 
     /// The error of building a ring, with its cause where that can be found out.
-    pub fn of_ring(source: io::Error) -> FloorError {
+    pub(crate) fn of_ring(source: io::Error) -> FloorError {
         match probe::ring() {
             Err(cause) => FloorError::Ring(cause),
             Ok(()) => FloorError::System { what: "building a ring", source },
@@ -41,7 +41,7 @@ impl FloorError {
     }
 
     /// Whether the machine lacks support, as opposed to a failed operation.
-    pub fn is_refusal(&self) -> bool {
+    pub(crate) fn is_refusal(&self) -> bool {
         matches!(self, FloorError::Ring(_) | FloorError::NoDirect(_))
     }
 }

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 const OPERATIONS_MAX: usize = 50_000_000;
 
 /// CPU time that the calling thread has used.
-pub fn thread_cpu() -> Duration {
+pub(crate) fn thread_cpu() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     let seconds = u64::try_from(time.tv_sec).expect("CPU time is not negative");
     Duration::from_secs(seconds) + Duration::from_nanos(time.tv_nsec.unsigned_abs())
 }
 
 /// Collects the operations that one thread completes after the warm-up.
-pub struct Meter {
+pub(crate) struct Meter {
     from: Instant,
     until: Instant,
     /// When the first operation after the warm-up ended, and the CPU time then.
@@ -26,13 +26,13 @@ pub struct Meter {
 
 impl Meter {
     /// A measurement that begins now.
-    pub fn start(options: &Options) -> Meter {
+    pub(crate) fn start(options: &Options) -> Meter {
         let from = Instant::now() + options.warm_up;
         Meter { from, until: from + options.duration, began: None, latencies: Vec::with_capacity(1 << 20) }
     }
 
     /// Records an operation that ran from `started` to `now`. Returns false when the measurement is over.
-    pub fn ended(&mut self, started: Instant, now: Instant) -> bool {
+    pub(crate) fn ended(&mut self, started: Instant, now: Instant) -> bool {
         if self.began.is_some() {
             let ns = now.duration_since(started).as_nanos();
             self.latencies.push(u32::try_from(ns).unwrap_or(u32::MAX));
@@ -43,7 +43,7 @@ impl Meter {
     }
 
     /// The figures: rate, percentiles and CPU time per operation.
-    pub fn figures(mut self, now: Instant) -> Vec<(&'static str, f64)> {
+    pub(crate) fn figures(mut self, now: Instant) -> Vec<(&'static str, f64)> {
         let Some((began, cpu)) = self.began.filter(|_| !self.latencies.is_empty()) else {
             return vec![("operations_per_second", 0.0)];
         };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// What can be measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Part {
+pub(crate) enum Part {
     /// Messages over loopback sockets.
     Echo,
     /// Durable appends.
@@ -19,7 +19,7 @@ pub enum Part {
 
 impl Part {
     /// Whether `part` is asked for.
-    pub fn includes(self, part: Part) -> bool {
+    pub(crate) fn includes(self, part: Part) -> bool {
         self == Part::All || self == part
     }
 }
@@ -27,7 +27,7 @@ impl Part {
 /// Measures what the raw machine does.
 #[derive(Debug, Parser)]
 #[command(name = "floor")]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// What to measure.
     #[arg(value_enum, default_value = "all")]
     pub part: Part,
@@ -53,7 +53,7 @@ pub struct Arguments {
 
 /// The sizes of a run.
 #[derive(Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// Whether this is only a smoke test.
     pub is_trial: bool,
     /// How long each measurement takes.
@@ -77,7 +77,7 @@ const UNIT_BYTES: u64 = 1 << 20;
 
 impl Options {
     /// Derives the sizes from the arguments.
-    pub fn new(arguments: &Arguments) -> Options {
+    pub(crate) fn new(arguments: &Arguments) -> Options {
         let is_trial = !arguments.bench;
         let bytes = if is_trial { UNIT_BYTES } else { arguments.bytes.next_multiple_of(UNIT_BYTES) };
         let duration = if is_trial { Duration::from_millis(5) } else { Duration::from_secs(arguments.seconds) };

@@ -25,7 +25,7 @@ struct Wanted {
 }
 
 /// Measures blocks and records at every depth.
-pub fn run(options: &Options, report: &mut Report) -> Result<(), FloorError> {
+pub(crate) fn run(options: &Options, report: &mut Report) -> Result<(), FloorError> {
     let file = direct_file::numbered(&options.directory, options.read_bytes)?;
     let block = Wanted { bytes: BLOCK, align: BLOCK };
     let record = Wanted { bytes: RECORD_BYTES, align: RECORD_ALIGN };

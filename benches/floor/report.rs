@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use std::io::Write as _;
 
 /// The measurements so far.
-pub struct Report {
+pub(crate) struct Report {
     as_json: bool,
     rows: Vec<Value>,
     notes: Vec<Value>,
@@ -13,12 +13,12 @@ pub struct Report {
 
 impl Report {
     /// An empty report.
-    pub fn new(as_json: bool) -> Report {
+    pub(crate) fn new(as_json: bool) -> Report {
         Report { as_json, rows: Vec::new(), notes: Vec::new() }
     }
 
     /// Adds one measurement.
-    pub fn row(&mut self, name: &str, parameters: &[(&str, u64)], figures: &[(&str, f64)]) {
+    pub(crate) fn row(&mut self, name: &str, parameters: &[(&str, u64)], figures: &[(&str, f64)]) {
         if self.as_json {
             let mut row = Map::new();
             row.insert("name".to_owned(), Value::from(name));
@@ -33,12 +33,12 @@ impl Report {
     }
 
     /// Adds a note.
-    pub fn note(&mut self, text: &str) {
+    pub(crate) fn note(&mut self, text: &str) {
         if self.as_json { self.notes.push(Value::from(text)) } else { print(text) }
     }
 
     /// Prints the object.
-    pub fn finish(self) {
+    pub(crate) fn finish(self) {
         if self.as_json {
             print(&serde_json::json!({ "floor": self.rows, "notes": self.notes }).to_string());
         }

@@ -36,7 +36,7 @@ const CANCEL: u32 = 5;
 
 /// The result of an operation, or one result of a multishot operation.
 #[derive(Debug)]
-pub enum Completion {
+pub(crate) enum Completion {
     /// A client connected, or accepting failed.
     Accepted(io::Result<OwnedFd>),
     /// Bytes arrived on a socket: the lent buffer and how many bytes; none at the end of the stream.
@@ -65,7 +65,7 @@ pub enum Completion {
 }
 
 /// One thread's ring.
-pub struct Ring {
+pub(crate) struct Ring {
     // Declared first, so that the ring is dropped before the memory that the kernel may write to.
     io: IoUring,
     memory: Memory,
@@ -100,7 +100,7 @@ struct Provided {
 
 impl Ring {
     /// A ring of the calling thread with so many slots.
-    pub fn new(slots: usize) -> Result<Ring, FloorError> {
+    pub(crate) fn new(slots: usize) -> Result<Ring, FloorError> {
         let io = IoUring::builder()
             .setup_single_issuer()
             .setup_defer_taskrun()
@@ -115,7 +115,7 @@ impl Ring {
     }
 
     /// Gives the kernel buffers to receive into.
-    pub fn provide_buffers(&mut self) -> Result<(), FloorError> {
+    pub(crate) fn provide_buffers(&mut self) -> Result<(), FloorError> {
         assert!(self.memory.provided.is_none(), "buffers are provided once");
         let mut provided = Provided {
             entries: AlignedBuffer::default(),
@@ -136,28 +136,28 @@ impl Ring {
     }
 
     /// The buffer of a slot with nothing in flight (asserted).
-    pub fn buffer(&mut self, slot: usize) -> &mut AlignedBuffer {
+    pub(crate) fn buffer(&mut self, slot: usize) -> &mut AlignedBuffer {
         let slot = &mut self.memory.slots[slot];
         assert!(!slot.is_busy, "the kernel has the buffer");
         &mut slot.buffer
     }
 
     /// Fills the slot's buffer from a file.
-    pub fn read(&mut self, slot: usize, file: impl AsFd, offset: u64) {
+    pub(crate) fn read(&mut self, slot: usize, file: impl AsFd, offset: u64) {
         let (pointer, bytes) = self.lend(slot);
         let entry = opcode::Read::new(Fd(file.as_fd().as_raw_fd()), pointer, bytes).offset(offset).build();
         self.push(entry, FILE, slot);
     }
 
     /// Writes the slot's buffer to a file.
-    pub fn write(&mut self, slot: usize, file: impl AsFd, offset: u64) {
+    pub(crate) fn write(&mut self, slot: usize, file: impl AsFd, offset: u64) {
         let (pointer, bytes) = self.lend(slot);
         let entry = opcode::Write::new(Fd(file.as_fd().as_raw_fd()), pointer, bytes).offset(offset).build();
         self.push(entry, FILE, slot);
     }
 
     /// Sends as much of the slot's buffer as the socket takes at once; on success the kernel posts no completion.
-    pub fn attempt_send(&mut self, slot: usize, socket: impl AsFd) {
+    pub(crate) fn attempt_send(&mut self, slot: usize, socket: impl AsFd) {
         let (pointer, bytes) = self.lend(slot);
         let entry = opcode::Send::new(Fd(socket.as_fd().as_raw_fd()), pointer, bytes)
             .flags(libc::MSG_WAITALL | libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT)
@@ -170,7 +170,7 @@ impl Ring {
     }
 
     /// Sends the slot's whole buffer, waiting until the socket has taken it.
-    pub fn send(&mut self, slot: usize, socket: impl AsFd) {
+    pub(crate) fn send(&mut self, slot: usize, socket: impl AsFd) {
         let (pointer, bytes) = self.lend(slot);
         let flags = libc::MSG_WAITALL | libc::MSG_NOSIGNAL;
         let entry = opcode::Send::new(Fd(socket.as_fd().as_raw_fd()), pointer, bytes).flags(flags).build();
@@ -178,31 +178,31 @@ impl Ring {
     }
 
     /// Starts a multishot receive into provided buffers; completions carry `slot`, which need not exist.
-    pub fn receive(&mut self, slot: usize, socket: impl AsFd) {
+    pub(crate) fn receive(&mut self, slot: usize, socket: impl AsFd) {
         let entry = opcode::RecvMulti::new(Fd(socket.as_fd().as_raw_fd()), GROUP).build();
         self.push(entry, RECEIVE, slot);
     }
 
     /// Starts a multishot accept.
-    pub fn accept(&mut self, listener: impl AsFd) {
+    pub(crate) fn accept(&mut self, listener: impl AsFd) {
         let accept = opcode::AcceptMulti::new(Fd(listener.as_fd().as_raw_fd()));
         self.push(accept.flags(libc::SOCK_CLOEXEC).build(), ACCEPT, 0);
     }
 
     /// The bytes in a lent buffer (asserted).
-    pub fn received(&self, buffer: u16, bytes: usize) -> &[u8] {
+    pub(crate) fn received(&self, buffer: u16, bytes: usize) -> &[u8] {
         let provided = self.memory.provided.as_ref().expect("received bytes lie in provided buffers");
         assert!(provided.is_lent[usize::from(buffer)] && bytes <= PROVIDED_BYTES, "the buffer is lent");
         &provided.bytes.as_slice()[usize::from(buffer) * PROVIDED_BYTES..][..bytes]
     }
 
     /// Gives a lent buffer (asserted) to the kernel again.
-    pub fn give_back(&mut self, buffer: u16) {
+    pub(crate) fn give_back(&mut self, buffer: u16) {
         self.memory.provided.as_mut().expect("received bytes lie in provided buffers").give_back(buffer);
     }
 
     /// Submits the queue, waits up to ten seconds for a completion, and collects all completions.
-    pub fn turn(&mut self) -> Result<(), FloorError> {
+    pub(crate) fn turn(&mut self) -> Result<(), FloorError> {
         let timespec = Timespec::from(TURN_TIME_MAX);
         let arguments = SubmitArgs::new().timespec(&timespec);
         let mut want = usize::from(self.completions.is_empty());
@@ -234,7 +234,7 @@ impl Ring {
     }
 
     /// The next completion that was collected.
-    pub fn next_completion(&mut self) -> Option<Completion> {
+    pub(crate) fn next_completion(&mut self) -> Option<Completion> {
         self.completions.pop_front()
     }
 

@@ -8,42 +8,42 @@ use std::io::Write as _;
 use std::sync::OnceLock;
 
 /// Whether this run measures (`cargo bench`) and does not only try (`cargo test`).
-pub fn is_full() -> bool {
+pub(crate) fn is_full() -> bool {
     static IS_FULL: OnceLock<bool> = OnceLock::new();
     *IS_FULL.get_or_init(|| std::env::args().any(|argument| argument == "--bench"))
 }
 
 /// A hash over what a benchmark computed.
 #[derive(Default)]
-pub struct Digest(SipHasher13);
+pub(crate) struct Digest(SipHasher13);
 
 impl Digest {
     /// Hashes bytes, with their length.
-    pub fn bytes(&mut self, bytes: &[u8]) -> &mut Digest {
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> &mut Digest {
         self.0.write_u64(bytes.len() as u64);
         self.0.write(bytes);
         self
     }
 
     /// Hashes a number.
-    pub fn number(&mut self, number: u64) -> &mut Digest {
+    pub(crate) fn number(&mut self, number: u64) -> &mut Digest {
         self.0.write_u64(number);
         self
     }
 
     /// Hashes a value's `Debug` form, which must show all of it.
-    pub fn shown(&mut self, value: &impl std::fmt::Debug) -> &mut Digest {
+    pub(crate) fn shown(&mut self, value: &impl std::fmt::Debug) -> &mut Digest {
         self.bytes(format!("{value:?}").as_bytes())
     }
 
     /// Prints the hash as the result of the benchmark `name`.
-    pub fn print(&self, name: &str) {
+    pub(crate) fn print(&self, name: &str) {
         let mut out = std::io::stdout().lock();
         writeln!(out, "result {name} {:016x}", self.0.finish()).expect("stdout takes a line");
     }
 }
 
 /// Prints the hash of one byte string.
-pub fn print_bytes(name: &str, bytes: &[u8]) {
+pub(crate) fn print_bytes(name: &str, bytes: &[u8]) {
     Digest::default().bytes(bytes).print(name);
 }

@@ -15,7 +15,7 @@ const NUMBER: u32 = 345;
 const PREVIOUS_CRC: u32 = 0x89ab_cdef;
 
 /// All benchmarks of frames: a lone write, and a commit of many.
-pub fn all(criterion: &mut Criterion) {
+pub(crate) fn all(criterion: &mut Criterion) {
     for records in [1, 32, 256] {
         let mut random = Random::new(2);
         let inputs: Vec<Input> = (0..records).map(|_| Input::plain(&mut random, 100)).collect();

@@ -10,7 +10,7 @@ use criterion::{Criterion, Throughput};
 use std::hint::black_box;
 
 /// All benchmarks of the hash.
-pub fn all(criterion: &mut Criterion) {
+pub(crate) fn all(criterion: &mut Criterion) {
     let engine = engine();
     let mut random = Random::new(7);
     let mut group = criterion.benchmark_group("hash");

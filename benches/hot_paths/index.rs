@@ -19,7 +19,7 @@ const PARTITIONS: u16 = 512;
 type Located = (u16, Entry);
 
 /// All benchmarks of the index.
-pub fn all(criterion: &mut Criterion) {
+pub(crate) fn all(criterion: &mut Criterion) {
     let counts: &[(usize, &str)] = if is_full() { &[(100_000, "100k"), (1_000_000, "1M")] } else { &[(1_000, "1k")] };
     for &(count, name) in counts {
         let mut group = criterion.benchmark_group("index");

@@ -11,7 +11,7 @@ use criterion::{BatchSize, Criterion};
 use std::hint::black_box;
 
 /// All benchmarks of objects.
-pub fn all(criterion: &mut Criterion) {
+pub(crate) fn all(criterion: &mut Criterion) {
     let mut random = Random::new(4);
     let (older, newer) = single(&mut random);
     assert_eq!(newer.compare(&older), Comparison::Newer);

@@ -9,10 +9,10 @@ use criterion::{Criterion, Throughput};
 use std::hint::black_box;
 
 /// 2024-07-03, after which all clocks here lie.
-pub const NOW_UNIX_MS: u64 = 1_720_000_000_000;
+pub(crate) const NOW_UNIX_MS: u64 = 1_720_000_000_000;
 
 /// Owns what [`RecordFields`] borrows.
-pub struct Input {
+pub(crate) struct Input {
     dot: Dot,
     hash: u128,
     expires_at_ms: u64,
@@ -23,7 +23,7 @@ pub struct Input {
 
 impl Input {
     /// A live value under a key of 16 bytes.
-    pub fn plain(random: &mut Random, value_bytes: usize) -> Input {
+    pub(crate) fn plain(random: &mut Random, value_bytes: usize) -> Input {
         let logical = (random.next() & 0x3fff) as u16;
         Input {
             dot: Dot::new(Clock::from_unix_ms(NOW_UNIX_MS, logical), Actor::new(7, 1)),
@@ -42,7 +42,7 @@ impl Input {
     }
 
     /// The fields.
-    pub fn fields(&self) -> RecordFields<'_> {
+    pub(crate) fn fields(&self) -> RecordFields<'_> {
         RecordFields {
             dot: self.dot,
             hash: self.hash,
@@ -61,7 +61,7 @@ impl Input {
 }
 
 /// All benchmarks of records.
-pub fn all(criterion: &mut Criterion) {
+pub(crate) fn all(criterion: &mut Criterion) {
     let mut random = Random::new(1);
     one(criterion, "100B", &Input::plain(&mut random, 100));
     one(criterion, "100B_options", &Input::with_options(&mut random, 100));

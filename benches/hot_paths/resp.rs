@@ -11,7 +11,7 @@ use std::hint::black_box;
 const RECEIVE_BYTES: usize = 16 * 1024;
 
 /// All benchmarks of the protocol.
-pub fn all(criterion: &mut Criterion) {
+pub(crate) fn all(criterion: &mut Criterion) {
     parse(criterion);
     reply(criterion);
 }

@@ -3,24 +3,24 @@
 use annulus_base::random::SplitMix64;
 
 /// Where every sequence begins.
-pub const SEED: u64 = 0x616e_6e75_6c75_7300;
+pub(crate) const SEED: u64 = 0x616e_6e75_6c75_7300;
 
 /// A fixed sequence of 64 random bits each.
-pub struct Random(SplitMix64);
+pub(crate) struct Random(SplitMix64);
 
 impl Random {
     /// The sequence of a stream; streams differ by a small number.
-    pub fn new(stream: u64) -> Random {
+    pub(crate) fn new(stream: u64) -> Random {
         Random(SplitMix64::new(SEED.wrapping_add(stream << 40)))
     }
 
     /// The next number.
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0.bits()
     }
 
     /// Returns `count` random bytes.
-    pub fn bytes(&mut self, count: usize) -> Vec<u8> {
+    pub(crate) fn bytes(&mut self, count: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(count + 8);
         while bytes.len() < count {
             bytes.extend_from_slice(&self.next().to_le_bytes());

@@ -256,7 +256,7 @@ impl MemoryStore {
 /// power of two up to 16 KiB, and beyond that to pages, since the rest is never touched.
 #[must_use]
 #[inline]
-pub fn allocation_bytes(bytes: usize) -> usize {
+pub(crate) fn allocation_bytes(bytes: usize) -> usize {
     if bytes <= 128 {
         return bytes.next_multiple_of(16).max(16);
     }

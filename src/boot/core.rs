@@ -56,7 +56,7 @@ pub(super) struct CoreStart {
 
 impl CoreStart {
     /// The core's thread, from its start to its end.
-    pub fn run(self) {
+    pub(crate) fn run(self) {
         let core = self.mesh.core();
         let sender = self.start.sender.clone();
         panics::enter_core(core);

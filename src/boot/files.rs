@@ -29,7 +29,7 @@ pub(super) struct Files {
 
 impl Files {
     /// Lists the existing files. Fails if the data directory cannot be read.
-    pub fn begin(config: &Config, meta: &SharedMeta) -> Result<Self, BootError> {
+    pub(crate) fn begin(config: &Config, meta: &SharedMeta) -> Result<Self, BootError> {
         let begin = || Inventory::begin(&config.data, &meta.lock().expect("a panic ends the process").1);
         let failed = |error: std::io::Error| BootError::Data(format!("{}: {error}", config.data.display()));
         let inventory = (config.durability != Durability::Memory).then(begin).transpose().map_err(failed)?;
@@ -43,7 +43,7 @@ impl Files {
     }
 
     /// Drops the logs of all layouts but one from the inventory, before they are deleted.
-    pub fn remove_layouts_but(&self, kept: u32) {
+    pub(crate) fn remove_layouts_but(&self, kept: u32) {
         self.with(|inventory| inventory.remove_layouts_but(kept));
     }
 
@@ -55,13 +55,13 @@ impl Files {
     }
 
     /// The shared inventory, for the cores' disks.
-    pub fn inventory(&self) -> Option<SharedInventory> {
+    pub(crate) fn inventory(&self) -> Option<SharedInventory> {
         self.inventory.clone()
     }
 
     /// Waits for the next report of a core, and meanwhile checks that the files still exist. If one is missing, all
     /// cores refuse writes, because those might be lost.
-    pub fn watch(&mut self, node: &Node, reports: &Receiver<Report>) -> Option<Report> {
+    pub(crate) fn watch(&mut self, node: &Node, reports: &Receiver<Report>) -> Option<Report> {
         loop {
             match reports.recv_timeout(LOOK_EVERY) {
                 Ok(report) => return Some(report),
@@ -85,7 +85,7 @@ impl Files {
     }
 
     /// Completes the inventory, after all cores have stopped.
-    pub fn end(self) {
+    pub(crate) fn end(self) {
         self.follow_generation();
         self.with(Inventory::end);
     }

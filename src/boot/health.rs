@@ -25,13 +25,13 @@ pub(super) struct Health {
 
 impl Health {
     /// The initial health of a node with `cores` cores.
-    pub fn new(cores: u16) -> Arc<Self> {
+    pub(crate) fn new(cores: u16) -> Arc<Self> {
         let metrics = NodeMetrics::new(cores);
         Arc::new(Self { node: Arc::default(), metrics, startup: Arc::default() })
     }
 
     /// Opens the HTTP port, unless it is off.
-    pub fn serve(self: &Arc<Self>, config: &Config, security: &Security) -> std::io::Result<Option<HttpServer>> {
+    pub(crate) fn serve(self: &Arc<Self>, config: &Config, security: &Security) -> std::io::Result<Option<HttpServer>> {
         NodeSite::new(config, security.tls.clone(), self.clone(), Arc::clone(&self.node)).start()
     }
 }

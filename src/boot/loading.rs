@@ -50,7 +50,7 @@ pub(super) struct Loading {
 
 impl Loading {
     /// Starts accepting on duplicates of these sockets. Fails if a system call does.
-    pub fn start<'a>(
+    pub(crate) fn start<'a>(
         listeners: impl IntoIterator<Item = &'a OwnedFd>,
         config: &Config,
         startup: &Arc<Startup>,
@@ -73,7 +73,7 @@ impl Loading {
 
     /// Shuts the placeholder down. When this returns, it accepts nothing any more and every client is disconnected,
     /// also for concurrent callers.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         let mut thread = self.thread.lock().expect("a panic ends the process");
         let Some(thread) = thread.take() else { return };
         self.placeholder.enter(Phase::Draining);

@@ -18,7 +18,7 @@ pub struct Ports {
 
 /// An invalid port layout: the key to change, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PortConflict {
+pub(crate) struct PortConflict {
     pub(super) key: &'static str,
     pub(super) text: String,
 }

@@ -32,7 +32,7 @@ pub(crate) enum Value {
 
 impl Value {
     /// Parses a complete reply. [`reader::reply_end`] has found its end, and has bounded its nesting.
-    pub fn read(reply: &[u8]) -> Self {
+    pub(crate) fn read(reply: &[u8]) -> Self {
         Self::read_with(reply, |bytes| String::from_utf8_lossy(bytes).into_owned())
     }
 
@@ -63,13 +63,13 @@ impl Value {
     }
 
     /// The value of a map's field.
-    pub fn field(&self, name: &str) -> Option<&Self> {
+    pub(crate) fn field(&self, name: &str) -> Option<&Self> {
         let Self::Map(fields) = self else { return None };
         fields.iter().find(|(other, _)| other == name).map(|(_, value)| value)
     }
 
     /// The value as a table cell. Lists and maps are shown as JSON.
-    pub fn shown(&self) -> String {
+    pub(crate) fn shown(&self) -> String {
         match self {
             Self::Null => "-".to_owned(),
             Self::Flag(flag) => if *flag { "yes" } else { "no" }.to_owned(),
@@ -80,7 +80,7 @@ impl Value {
     }
 
     /// The value as JSON, in one line.
-    pub fn to_json(&self) -> String {
+    pub(crate) fn to_json(&self) -> String {
         let mut json = serde_json::Serializer::with_formatter(Vec::new(), UnicodeEscapes);
         self.serialize(&mut json).expect("every key is a string");
         String::from_utf8(json.into_inner()).expect("JSON is UTF-8")

@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 use annulus_net::handshake::{ENCRYPTS, EVICTS, VERSIONS};
 
 /// This build's capability flags, beyond the protocol version. A cache adds [`EVICTS`].
-pub const CAPABILITIES: u64 = ENCRYPTS;
+pub(crate) const CAPABILITIES: u64 = ENCRYPTS;
 /// The capability of the simulated next version: the top bit, which no real version will use.
 #[cfg(panic = "unwind")]
 const CAPABILITY_OF_NEXT: u64 = 1 << 63;

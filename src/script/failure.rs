@@ -16,12 +16,12 @@ const FRAMES_MAX: usize = 8;
 struct ErrorReply(String);
 
 /// An error whose text begins with its own prefix, such as `ERR` or `WRONGTYPE`.
-pub fn error_reply(text: impl AsRef<[u8]>) -> Error {
+pub(crate) fn error_reply(text: impl AsRef<[u8]>) -> Error {
     Error::external(ErrorReply(shortened(text.as_ref())))
 }
 
 /// The line of the script that runs now.
-pub fn current_line(lua: &Lua) -> Option<usize> {
+pub(crate) fn current_line(lua: &Lua) -> Option<usize> {
     let line_at = |level| {
         lua.inspect_stack(level, |frame| {
             frame.current_line().filter(|_| frame.source().source.as_deref() == Some(SCRIPT_NAME))
@@ -31,7 +31,7 @@ pub fn current_line(lua: &Lua) -> Option<usize> {
 }
 
 /// A message that begins with the current line of the script, as the messages of Lua's own functions do.
-pub fn located(lua: &Lua, message: impl std::fmt::Display) -> Error {
+pub(crate) fn located(lua: &Lua, message: impl std::fmt::Display) -> Error {
     match current_line(lua) {
         Some(line) => Error::runtime(format!("user_script:{line}: {message}")),
         None => Error::runtime(message),
@@ -39,7 +39,7 @@ pub fn located(lua: &Lua, message: impl std::fmt::Display) -> Error {
 }
 
 /// Rewrites a message that cites a line of this crate's Lua code to cite the script's current line.
-pub fn relocated(lua: &Lua, raised: &Value) -> Value {
+pub(crate) fn relocated(lua: &Lua, raised: &Value) -> Value {
     let moved = raised.as_string().and_then(|text| {
         let text = shortened(&text.as_bytes());
         let (_line, message) = text.strip_prefix(&OWN_NAME[1..])?.strip_prefix(':')?.split_once(": ")?;
@@ -49,7 +49,7 @@ pub fn relocated(lua: &Lua, raised: &Value) -> Value {
 }
 
 /// The value that a script sees when it catches `raised`.
-pub fn caught(lua: &Lua, raised: Value) -> Result<Value> {
+pub(crate) fn caught(lua: &Lua, raised: Value) -> Result<Value> {
     match relocated(lua, &raised) {
         Value::Error(error) if is_reply(&error) => lua.create_table_from([("err", message(&error))]).map(Value::Table),
         Value::Error(error) => message(&error).into_lua(lua),
@@ -58,7 +58,7 @@ pub fn caught(lua: &Lua, raised: Value) -> Result<Value> {
 }
 
 /// The error for a value that a script has raised and not caught.
-pub fn uncaught(lua: &Lua, raised: Value) -> Error {
+pub(crate) fn uncaught(lua: &Lua, raised: Value) -> Error {
     match raised {
         Value::Error(error) => *error,
         Value::Table(table) => match table.raw_get("err") {
@@ -74,12 +74,12 @@ pub fn uncaught(lua: &Lua, raised: Value) -> Error {
 }
 
 /// The text for the client, with a prefix.
-pub fn reply_text(error: &Error) -> String {
+pub(crate) fn reply_text(error: &Error) -> String {
     if is_reply(error) { message(error) } else { format!("ERR {}", message(error)) }
 }
 
 /// The error's message, without `mlua`'s additions.
-pub fn message(error: &Error) -> String {
+pub(crate) fn message(error: &Error) -> String {
     match cause(error) {
         Error::RuntimeError(message) | Error::MemoryError(message) | Error::SyntaxError { message, .. } => {
             shortened(message.split("\nstack traceback:").next().unwrap_or_default().as_bytes())

@@ -22,7 +22,7 @@ use std::rc::Rc;
 const DEPTH_MAX: usize = 1000;
 
 /// Adds the functions to the real globals. A function replaces Lua's own function of the same name.
-pub fn install(lua: &Lua, run: &Rc<Run>) -> Result<()> {
+pub(crate) fn install(lua: &Lua, run: &Rc<Run>) -> Result<()> {
     let library = |name: &str| -> Result<Library<'_>> {
         let table = lua.globals().raw_get::<Option<Table>>(name)?.map_or_else(|| lua.create_table(), Ok)?;
         lua.globals().raw_set(name, &table)?;

@@ -10,14 +10,14 @@ use std::rc::Rc;
 const RESULTS_MAX: usize = 8000;
 
 /// A table that is being filled with functions.
-pub struct Library<'a> {
+pub(crate) struct Library<'a> {
     pub lua: &'a Lua,
     pub run: &'a Rc<Run>,
     pub table: Table,
 }
 
 impl Library<'_> {
-    pub fn define<R: IntoLuaMulti>(
+    pub(crate) fn define<R: IntoLuaMulti>(
         &self,
         name: &'static str,
         body: impl Fn(&Native<'_>) -> Result<R> + 'static,
@@ -32,7 +32,7 @@ impl Library<'_> {
 }
 
 /// One call of a function. Positions of arguments count from 1, as in Lua's messages.
-pub struct Native<'a> {
+pub(crate) struct Native<'a> {
     pub lua: &'a Lua,
     pub run: &'a Run,
     pub arguments: MultiValue,
@@ -40,33 +40,33 @@ pub struct Native<'a> {
 }
 
 impl Native<'_> {
-    pub fn value(&self, position: usize) -> &Value {
+    pub(crate) fn value(&self, position: usize) -> &Value {
         self.arguments.get(position - 1).unwrap_or(&Value::Nil)
     }
 
-    pub fn bytes(&self, position: usize) -> Result<BorrowedBytes> {
+    pub(crate) fn bytes(&self, position: usize) -> Result<BorrowedBytes> {
         let string = self.lua.coerce_string(self.value(position).clone())?;
         string.map(|string| string.as_bytes()).ok_or_else(|| self.expected(position, "string"))
     }
 
-    pub fn number(&self, position: usize) -> Result<f64> {
+    pub(crate) fn number(&self, position: usize) -> Result<f64> {
         self.lua.coerce_number(self.value(position).clone())?.ok_or_else(|| self.expected(position, "number"))
     }
 
     /// Saturates at 32 bits, so that sums of arguments cannot overflow.
-    pub fn integer(&self, position: usize) -> Result<i64> {
+    pub(crate) fn integer(&self, position: usize) -> Result<i64> {
         Ok(i64::from(self.number(position)? as i32))
     }
 
-    pub fn integer_or(&self, position: usize, default: i64) -> Result<i64> {
+    pub(crate) fn integer_or(&self, position: usize, default: i64) -> Result<i64> {
         if self.value(position).is_nil() { Ok(default) } else { self.integer(position) }
     }
 
-    pub fn error(&self, message: impl Display) -> Error {
+    pub(crate) fn error(&self, message: impl Display) -> Error {
         failure::located(self.lua, message)
     }
 
-    pub fn bad_argument(&self, position: usize, why: impl Display) -> Error {
+    pub(crate) fn bad_argument(&self, position: usize, why: impl Display) -> Error {
         self.error(format!("bad argument #{position} to '{}' ({why})", self.name))
     }
 
@@ -76,7 +76,7 @@ impl Native<'_> {
     }
 
     /// Checks size and time before a buffer of `length` bytes grows by `more`.
-    pub fn check_growth(&self, length: usize, more: usize) -> Result<()> {
+    pub(crate) fn check_growth(&self, length: usize, more: usize) -> Result<()> {
         let bytes_max = self.run.buffer_bytes_max;
         if length.saturating_add(more) > bytes_max {
             return Err(self.error(format!("'{}' needs more than {bytes_max} bytes", self.name)));
@@ -84,20 +84,20 @@ impl Native<'_> {
         self.run.spend_bytes(more)
     }
 
-    pub fn append(&self, buffer: &mut Vec<u8>, bytes: &[u8]) -> Result<()> {
+    pub(crate) fn append(&self, buffer: &mut Vec<u8>, bytes: &[u8]) -> Result<()> {
         self.check_growth(buffer.len(), bytes.len())?;
         buffer.extend_from_slice(bytes);
         Ok(())
     }
 
-    pub fn string(&self, bytes: impl AsRef<[u8]>) -> Result<Value> {
+    pub(crate) fn string(&self, bytes: impl AsRef<[u8]>) -> Result<Value> {
         self.run.spend_bytes(bytes.as_ref().len())?;
         self.lua.create_string(bytes).map(Value::String)
     }
 }
 
 /// The name that Lua's `type` returns.
-pub fn type_name(value: &Value) -> &'static str {
+pub(crate) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) => "number",
         Value::LightUserData(_) => "userdata",
@@ -106,12 +106,12 @@ pub fn type_name(value: &Value) -> &'static str {
 }
 
 /// Lua 5.1 has one type of number, which `mlua` shows as two.
-pub fn as_number(value: &Value) -> Option<f64> {
+pub(crate) fn as_number(value: &Value) -> Option<f64> {
     value.as_number().or(value.as_integer().map(|integer| integer as f64))
 }
 
 /// Appends a result, for functions whose result count depends on the input. Fails beyond `RESULTS_MAX`.
-pub fn push_result(native: &Native<'_>, results: &mut MultiValue, value: Value) -> Result<()> {
+pub(crate) fn push_result(native: &Native<'_>, results: &mut MultiValue, value: Value) -> Result<()> {
     if results.len() >= RESULTS_MAX {
         return Err(native.error("too many results"));
     }
@@ -120,14 +120,14 @@ pub fn push_result(native: &Native<'_>, results: &mut MultiValue, value: Value) 
 }
 
 /// The keys of a table, as far as they decide between an array and a map.
-pub struct Shape {
+pub(crate) struct Shape {
     pub pairs: usize,
     /// The highest key, if all keys are positive integers. 0 for an empty table.
     pub last_index: Option<usize>,
 }
 
 impl Shape {
-    pub fn of(run: &Run, table: &Table) -> Result<Self> {
+    pub(crate) fn of(run: &Run, table: &Table) -> Result<Self> {
         let mut shape = Self { pairs: 0, last_index: Some(0) };
         table.for_each(|key: Value, _: bool| {
             let index = key.as_usize().filter(|index| *index > 0);

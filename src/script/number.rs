@@ -7,7 +7,7 @@
 const INTEGER_MAX: f64 = (1u64 << 62) as f64;
 
 /// The text of a number that is an argument of a command.
-pub fn argument_text(number: f64) -> String {
+pub(crate) fn argument_text(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() <= INTEGER_MAX {
         return (number as i64).to_string();
     }
@@ -23,6 +23,6 @@ pub fn argument_text(number: f64) -> String {
 }
 
 /// The text of `{double = number}` in a reply.
-pub fn reply_text(number: f64) -> String {
+pub(crate) fn reply_text(number: f64) -> String {
     if number.is_nan() || number == 0.0 { number.to_string().to_lowercase() } else { argument_text(number) }
 }

@@ -12,11 +12,11 @@ use std::ptr::NonNull;
 
 /// Lends a run's host to Lua functions, which outlive the run.
 #[derive(Default)]
-pub struct HostSlot(Cell<Option<NonNull<dyn Host>>>);
+pub(crate) struct HostSlot(Cell<Option<NonNull<dyn Host>>>);
 
 impl HostSlot {
     /// Lends `host` until `body` returns or unwinds.
-    pub fn lend<T>(&self, host: &mut dyn Host, body: impl FnOnce() -> T) -> T {
+    pub(crate) fn lend<T>(&self, host: &mut dyn Host, body: impl FnOnce() -> T) -> T {
         struct Reclaim<'a>(&'a HostSlot);
         impl Drop for Reclaim<'_> {
             fn drop(&mut self) {
@@ -31,7 +31,7 @@ impl HostSlot {
     }
 
     /// Calls `ask` with the host; `None` if none is lent, or it is in use.
-    pub fn with<T>(&self, ask: impl FnOnce(&mut dyn Host) -> T) -> Option<T> {
+    pub(crate) fn with<T>(&self, ask: impl FnOnce(&mut dyn Host) -> T) -> Option<T> {
         let mut host = self.0.take()?;
         // SAFETY: the pointer is in the slot only within `lend`, which holds the exclusive borrow, and this call ends
         // before that one. The slot is empty meanwhile, so there is no second reference.
@@ -42,7 +42,7 @@ impl HostSlot {
 }
 
 /// Calls `enter(script, KEYS, ARGV)`, and returns its two results.
-pub fn enter(lua: &Lua, enter: &RegistryKey, script: &RegistryKey, call: Call<'_>) -> Result<(bool, Value)> {
+pub(crate) fn enter(lua: &Lua, enter: &RegistryKey, script: &RegistryKey, call: Call<'_>) -> Result<(bool, Value)> {
     // SAFETY: `exec_raw` runs the closure as a protected C function, which has 20 free stack slots, with the two
     // functions on its stack. The closure uses three slots, and holds only slices and numbers.
     unsafe {

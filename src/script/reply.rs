@@ -11,12 +11,12 @@ const DEPTH_MAX: usize = reader::NESTING_MAX - 2;
 const STEPS_PER_ELEMENT: usize = 10;
 
 /// A table with one field, such as `{ok = "OK"}`.
-pub fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Result<Value> {
+pub(crate) fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Result<Value> {
     lua.create_table_from([(tag, value)]).map(Value::Table)
 }
 
 /// Converts the reply of a command. `reader` limits the depth of the recursion.
-pub fn read(native: &Native<'_>, reply: &[u8]) -> Result<Value> {
+pub(crate) fn read(native: &Native<'_>, reply: &[u8]) -> Result<Value> {
     let lua = native.lua;
     native.run.spend(STEPS_PER_ELEMENT)?;
     let (kind, line) = well_formed(reply.strip_suffix(b"\r\n").and_then(<[u8]>::split_first))?;
@@ -66,7 +66,7 @@ fn well_formed<T>(part: Option<T>) -> Result<T> {
 }
 
 /// Appends the value that a script has returned. After an error `out` may end with a part of the reply.
-pub fn write(run: &Run, value: &Value, protocol: Protocol, out: &mut Vec<u8>) -> Result<()> {
+pub(crate) fn write(run: &Run, value: &Value, protocol: Protocol, out: &mut Vec<u8>) -> Result<()> {
     Writer { run, protocol, end_max: out.len() + run.buffer_bytes_max, out }.value(value, 0)
 }
 

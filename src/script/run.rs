@@ -22,7 +22,7 @@ const KEPT_REPLY_BYTES_MAX: usize = 16 << 10;
 
 /// A script's request to its host.
 #[derive(Clone, Copy)]
-pub enum Request {
+pub(crate) enum Request {
     /// `redis.call` or `redis.pcall`.
     Call,
     /// `redis.acl_check_cmd`. The reply is 1, 0 or an error.
@@ -31,7 +31,7 @@ pub enum Request {
 
 /// The state of the current run. [`Run::with_host`] resets it.
 #[derive(Default)]
-pub struct Run {
+pub(crate) struct Run {
     /// The protocol that the script chose with `redis.setresp`.
     pub protocol: Cell<Protocol>,
     /// The state of `math.random`, once the script has used it.
@@ -49,12 +49,12 @@ pub struct Run {
 }
 
 impl Run {
-    pub fn new(buffer_bytes_max: usize) -> Self {
+    pub(crate) fn new(buffer_bytes_max: usize) -> Self {
         Self { buffer_bytes_max, ..Self::default() }
     }
 
     /// Lets Lua count its instructions. Coroutines inherit only a global hook.
-    pub fn install_hook(self: &Rc<Self>, lua: &Lua) -> Result<()> {
+    pub(crate) fn install_hook(self: &Rc<Self>, lua: &Lua) -> Result<()> {
         let run = Rc::clone(self);
         lua.set_global_hook(HookTriggers::new().every_nth_instruction(STEPS_PER_HOOK.into()), move |_, _| {
             let steps = run.steps_per_hook.get();
@@ -64,7 +64,7 @@ impl Run {
     }
 
     /// Begins a run on the main `thread` of `lua`, and lends it `host` until `body` returns.
-    pub fn with_host(
+    pub(crate) fn with_host(
         &self,
         lua: &Lua,
         thread: &Thread,
@@ -82,7 +82,7 @@ impl Run {
 
     /// Lets the hook run at every instruction for the rest of this run. New coroutines inherit that, and need it: each
     /// has a count of its own, which the watchdog does not reach.
-    pub fn hook_every_instruction(&self) {
+    pub(crate) fn hook_every_instruction(&self) {
         self.steps_per_hook.set(1);
         watchdog::set_hook_period(1);
     }
@@ -93,7 +93,7 @@ impl Run {
     }
 
     /// Lets the host serve a request about a command, and gives the reply to `read`.
-    pub fn call<T>(&self, request: Request, args: &[&[u8]], read: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
+    pub(crate) fn call<T>(&self, request: Request, args: &[&[u8]], read: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
         self.spend(STEPS_PER_COMMAND)?;
         let mut reply = self.reply.take();
         self.use_host(|host| match request {
@@ -113,13 +113,13 @@ impl Run {
 
     /// Counts work that Lua's hook does not see. Fails if the script is overdue.
     #[inline]
-    pub fn spend(&self, steps: usize) -> Result<()> {
+    pub(crate) fn spend(&self, steps: usize) -> Result<()> {
         self.steps.set(self.steps.get().saturating_add(steps));
         if watchdog::take_tick() || self.steps.get() >= STEPS_PER_CHECK { self.check_time() } else { Ok(()) }
     }
 
     /// Counts one step that copies or reads `bytes`.
-    pub fn spend_bytes(&self, bytes: usize) -> Result<()> {
+    pub(crate) fn spend_bytes(&self, bytes: usize) -> Result<()> {
         self.spend(1 + bytes / BYTES_PER_STEP)
     }
 
@@ -130,11 +130,11 @@ impl Run {
         self.raise_stop()
     }
 
-    pub fn is_overdue(&self) -> bool {
+    pub(crate) fn is_overdue(&self) -> bool {
         self.is_overdue.get()
     }
 
-    pub fn raise_stop(&self) -> Result<()> {
+    pub(crate) fn raise_stop(&self) -> Result<()> {
         if self.is_overdue() { Err(Error::runtime("the script was ended")) } else { Ok(()) }
     }
 }

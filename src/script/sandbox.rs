@@ -9,15 +9,15 @@ use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, RegistryKe
 use std::rc::Rc;
 
 /// The name of every script in messages.
-pub const SCRIPT_NAME: &str = "@user_script";
+pub(crate) const SCRIPT_NAME: &str = "@user_script";
 /// The name of this crate's Lua code in messages.
-pub const OWN_NAME: &str = "@sandbox";
+pub(crate) const OWN_NAME: &str = "@sandbox";
 
 /// The compiler's time is quadratic in the length of a chain of these words, and the time limit cannot interrupt it.
 const JUMP_WORDS: [&[u8]; 4] = [b"and", b"or", b"elseif", b"break"];
 const JUMP_WORDS_MAX: usize = 5000;
 
-pub struct Sandbox {
+pub(crate) struct Sandbox {
     globals: Table,
     enter: RegistryKey,
     /// The parser of Lua 5.1 does not protect the name from the garbage collector (CVE-2025-49844). This handle does.
@@ -25,7 +25,7 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
-    pub fn new(lua: &Lua, run: &Rc<Run>) -> Result<Self> {
+    pub(crate) fn new(lua: &Lua, run: &Rc<Run>) -> Result<Self> {
         library::install(lua, run)?;
         let helpers = Library { lua, run, table: lua.create_table()? };
         helpers.define("loadstring", load_string)?;
@@ -45,19 +45,19 @@ impl Sandbox {
         Ok(Self { globals, enter, _script_name: lua.create_string(SCRIPT_NAME)? })
     }
 
-    pub fn globals(&self) -> &Table {
+    pub(crate) fn globals(&self) -> &Table {
         &self.globals
     }
 
     /// Calls a compiled script and returns its first result.
-    pub fn enter(&self, lua: &Lua, script: &RegistryKey, call: Call<'_>) -> Result<Value> {
+    pub(crate) fn enter(&self, lua: &Lua, script: &RegistryKey, call: Call<'_>) -> Result<Value> {
         let (has_returned, value) = raw::enter(lua, &self.enter, script, call)?;
         if has_returned { Ok(value) } else { Err(failure::uncaught(lua, value)) }
     }
 }
 
 /// Compiles source text. Bytecode is refused, because Lua does not verify it.
-pub fn compile(lua: &Lua, code: &[u8], globals: &Table) -> Result<Function> {
+pub(crate) fn compile(lua: &Lua, code: &[u8], globals: &Table) -> Result<Function> {
     let words = code.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
     if words.filter(|word| JUMP_WORDS.contains(word)).count() > JUMP_WORDS_MAX {
         return Err(Error::runtime(format!("more than {JUMP_WORDS_MAX} of the words and, or, elseif and break")));

@@ -11,7 +11,7 @@ use crate::node::telemetry::metrics::{Metric, replication};
 use crate::node::view::health::CoreCondition;
 
 /// Publishes this core's metrics and health to the rest of the node.
-pub fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links: &Links) {
+pub(crate) fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links: &Links) {
     core.unpublished = false;
     let engine = execution.engine();
     let (bootstrapping, draining) = execution.custody();

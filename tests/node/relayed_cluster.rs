@@ -21,7 +21,7 @@ const REAL_OFFSET: u16 = 10_000;
 
 /// Where a node is, whether it runs or not.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub(crate) struct Place {
     /// of clients
     pub port: u16,
     /// of peers
@@ -32,13 +32,13 @@ pub struct Place {
 
 impl Place {
     /// Its entry in `--seeds`.
-    pub fn as_seed(&self) -> String {
+    pub(crate) fn as_seed(&self) -> String {
         SocketAddr::new(self.peers.front.ip(), self.peers.front.port() - FRONT_OFFSET).to_string()
     }
 }
 
 /// The nodes.
-pub struct Cluster {
+pub(crate) struct Cluster {
     /// between the nodes
     pub relay: Relay,
     /// by number
@@ -50,14 +50,14 @@ pub struct Cluster {
 
 impl Cluster {
     /// Founds a cluster and waits until every node sees all others as Active.
-    pub fn start(name: &str, count: usize) -> Self {
+    pub(crate) fn start(name: &str, count: usize) -> Self {
         let cluster = Self::start_with(name, count, |options, _| options);
         cluster.wait_members(&(0..count).collect::<Vec<_>>(), count, count);
         cluster
     }
 
     /// Starts nodes whose options `change` makes of the usual ones; waits only until each serves.
-    pub fn start_with(name: &str, count: usize, change: impl Fn(Options, &Self) -> Options) -> Self {
+    pub(crate) fn start_with(name: &str, count: usize, change: impl Fn(Options, &Self) -> Options) -> Self {
         Torture::prepare();
         let directory = Directory::new(name);
         let secret = directory.path().join("secret");
@@ -73,12 +73,12 @@ impl Cluster {
     }
 
     /// What node `number` is started with.
-    pub fn options(&self, number: usize) -> Options {
+    pub(crate) fn options(&self, number: usize) -> Options {
         self.options_at(&self.places[number], "test", &self.secret)
     }
 
     /// What a node of another place, another cluster or with another secret is started with.
-    pub fn options_at(&self, place: &Place, cluster: &str, secret: &Path) -> Options {
+    pub(crate) fn options_at(&self, place: &Place, cluster: &str, secret: &Path) -> Options {
         let processors = support::processors();
         let seeds: Vec<String> =
             self.places.iter().filter(|other| other.port != place.port).map(Place::as_seed).collect();
@@ -103,65 +103,65 @@ impl Cluster {
     }
 
     /// A place beside the cluster's, without a relay: it announces where it listens.
-    pub fn place_beside(&self) -> Place {
+    pub(crate) fn place_beside(&self) -> Place {
         self.place_apart(self.places.len())
     }
 
     /// One of several such places.
-    pub fn place_apart(&self, number: usize) -> Place {
+    pub(crate) fn place_apart(&self, number: usize) -> Place {
         let mut place = place(&self.directory, number + 20);
         place.peers.front = place.peers.real;
         place
     }
 
     /// The file with the cluster's secret.
-    pub fn secret(&self) -> &Path {
+    pub(crate) fn secret(&self) -> &Path {
         &self.secret
     }
 
     /// Where files of a test may be.
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.directory.path()
     }
 
     /// The ports of all nodes' clients.
-    pub fn ports(&self) -> Vec<u16> {
+    pub(crate) fn ports(&self) -> Vec<u16> {
         self.places.iter().map(|place| place.port).collect()
     }
 
     /// A running node.
-    pub fn node(&mut self, number: usize) -> &mut Node {
+    pub(crate) fn node(&mut self, number: usize) -> &mut Node {
         self.nodes[number].as_mut().expect("the node runs")
     }
 
     /// A connection to a node.
-    pub fn client(&self, number: usize) -> Client {
+    pub(crate) fn client(&self, number: usize) -> Client {
         Client::connect(self.places[number].port)
     }
 
     /// `kill -9`.
-    pub fn kill(&mut self, number: usize) {
+    pub(crate) fn kill(&mut self, number: usize) {
         self.nodes[number].take().expect("the node runs").kill();
     }
 
     /// SIGTERM, and the process ends as it should.
-    pub fn stop(&mut self, number: usize) {
+    pub(crate) fn stop(&mut self, number: usize) {
         self.nodes[number].take().expect("the node runs").stop();
     }
 
     /// Starts a node that was killed or stopped; it serves when this returns.
-    pub fn restart(&mut self, number: usize) {
+    pub(crate) fn restart(&mut self, number: usize) {
         self.restart_with(number, |options| options);
     }
 
     /// The same, with options that `change` makes of the usual ones.
-    pub fn restart_with(&mut self, number: usize, change: impl FnOnce(Options) -> Options) {
+    pub(crate) fn restart_with(&mut self, number: usize, change: impl FnOnce(Options) -> Options) {
         assert!(self.nodes[number].is_none(), "the node does not run");
         self.nodes[number] = Some(change(self.options(number)).start());
     }
 
     /// Removes everything that a node that does not run had stored, but not what says who it is.
-    pub fn lose_data(&mut self, number: usize) {
+    pub(crate) fn lose_data(&mut self, number: usize) {
         for entry in std::fs::read_dir(&self.places[number].data).expect("a data directory").flatten() {
             if entry.path().is_dir() {
                 std::fs::remove_dir_all(entry.path()).expect("our own directory");
@@ -170,7 +170,7 @@ impl Cluster {
     }
 
     /// Gives all nodes, none of which runs, other addresses: without relays between them, they announce where they listen.
-    pub fn move_to_other_addresses(&mut self) {
+    pub(crate) fn move_to_other_addresses(&mut self) {
         assert!(self.nodes.iter().all(Option::is_none), "no node runs");
         for number in 0..self.places.len() {
             let elsewhere = place(&self.directory, number + 40);
@@ -181,13 +181,13 @@ impl Cluster {
     }
 
     /// Takes a node's disk away.
-    pub fn wipe(&mut self, number: usize) {
+    pub(crate) fn wipe(&mut self, number: usize) {
         assert!(self.nodes[number].is_none(), "the node does not run");
         std::fs::remove_dir_all(&self.places[number].data).expect("the node had a directory");
     }
 
     /// Waits until each of `who` counts so many members, and so many that are up.
-    pub fn wait_members(&self, who: &[usize], members: usize, up: usize) {
+    pub(crate) fn wait_members(&self, who: &[usize], members: usize, up: usize) {
         for number in who {
             let what = format!("node {number} to see {members} members, {up} of them up");
             wait_until(&what, || {
@@ -202,7 +202,7 @@ impl Cluster {
 
     /// Waits until no node keeps a hint and all have the same roots, which they do when each owns all partitions; gives how
     /// long that took.
-    pub fn wait_converged(&self) -> Duration {
+    pub(crate) fn wait_converged(&self) -> Duration {
         let began = Instant::now();
         wait_until("hints to be handed over and roots to be equal", || {
             let mut clients: Vec<Client> = (0..self.places.len()).map(|number| self.client(number)).collect();
@@ -219,13 +219,13 @@ impl Cluster {
     }
 
     /// Starts verified load on every node.
-    pub fn torture(&self, options: &str) -> Torture {
+    pub(crate) fn torture(&self, options: &str) -> Torture {
         Torture::start(&self.ports(), self.path(), options)
     }
 
     /// Waits until the first three nodes have served enough commands of a load to show what is lost. Its clients may be at
     /// any of them: they leave a node that is gone.
-    pub fn expect_load(&self) {
+    pub(crate) fn expect_load(&self) {
         const COMMANDS: u64 = 300;
         let mut clients = [0, 1, 2].map(|node| self.client(node));
         let mut commands = || -> u64 {
@@ -241,7 +241,7 @@ impl Cluster {
 }
 
 /// Writes a file with a secret as nodes want it: readable by its owner alone.
-pub fn write_secret(path: &Path, secret: &str) {
+pub(crate) fn write_secret(path: &Path, secret: &str) {
     use std::os::unix::fs::PermissionsExt;
     std::fs::write(path, format!("{secret}\n")).expect("a file");
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).expect("our own file");
@@ -256,7 +256,7 @@ fn place(directory: &Directory, number: usize) -> Place {
 }
 
 /// How many hints a node keeps for others.
-pub fn hints(client: &mut Client) -> i64 {
+pub(crate) fn hints(client: &mut Client) -> i64 {
     let reply = client.words("DYN.ADMIN HINTS");
     reply.items().iter().map(|target| fields(target)["hints"].integer()).sum()
 }

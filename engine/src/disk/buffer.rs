@@ -5,7 +5,7 @@ use bytemuck::{Pod, Zeroable};
 use crate::base::prefetch::prefetch_bytes;
 
 /// Alignment, and unit of the capacity.
-pub const ALIGNMENT: usize = 4096;
+pub(crate) const ALIGNMENT: usize = 4096;
 
 #[derive(Clone, Copy, Pod, Zeroable)]
 #[repr(C, align(4096))]

@@ -41,7 +41,7 @@ use crate::partitions::Partitions;
 mod tests;
 
 /// The latest time that the table can hold, in the year 10889; later times are clamped to it.
-pub const EXPIRY_MS_MAX: u64 = (1 << 48) - 1;
+pub(crate) const EXPIRY_MS_MAX: u64 = (1 << 48) - 1;
 
 /// Rows examined in one call per due row requested.
 const LOOKS_PER_DUE: usize = 16;
@@ -57,7 +57,7 @@ const _: () = assert!(Database::COUNT <= 1 << (16 - DATABASE_SHIFT), "a row has 
 
 /// The row of one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Extra<'a> {
+pub(crate) struct Extra<'a> {
     /// When the value expires, in Unix milliseconds; 0 is never.
     pub expires_at_ms: u64,
     /// The value has been marked as expired.
@@ -78,7 +78,7 @@ pub struct Extra<'a> {
 impl Extra<'_> {
     /// Whether there is nothing to store.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         *self == Extra::default()
     }
 }
@@ -208,7 +208,7 @@ impl Slot for Packed {
 }
 
 /// One core's side table over its partitions. All methods panic for one that it does not have.
-pub struct SideTable {
+pub(crate) struct SideTable {
     partitions: Partitions,
     tables: Vec<Table<Packed>>,
     details: Slab<Details>,
@@ -267,7 +267,7 @@ impl SideTable {
 
     /// Rows of a partition.
     #[must_use]
-    pub fn len_in(&self, partition: u16) -> usize {
+    pub(crate) fn len_in(&self, partition: u16) -> usize {
         self.table(partition).len()
     }
 
@@ -286,7 +286,7 @@ impl SideTable {
     /// The key's row.
     #[must_use]
     #[inline]
-    pub fn get(&self, partition: u16, hash: IndexHash) -> Option<Extra<'_>> {
+    pub(crate) fn get(&self, partition: u16, hash: IndexHash) -> Option<Extra<'_>> {
         let slot = *self.table(partition).get(hash)?;
         let mut extra = Extra {
             expires_at_ms: slot.expires_at_ms(),
@@ -354,7 +354,7 @@ impl SideTable {
     }
 
     /// Replaces the key's row by `extra`; an empty one removes the row. Times are clamped to [`EXPIRY_MS_MAX`].
-    pub fn set(&mut self, partition: u16, hash: IndexHash, extra: Extra<'_>) {
+    pub(crate) fn set(&mut self, partition: u16, hash: IndexHash, extra: Extra<'_>) {
         if self.prolong(partition, hash, &extra) {
             return;
         }
@@ -386,7 +386,7 @@ impl SideTable {
     }
 
     /// Marks a key as expired. It must have an unprocessed expiry time (asserted).
-    pub fn note_expired(&mut self, partition: u16, hash: IndexHash) {
+    pub(crate) fn note_expired(&mut self, partition: u16, hash: IndexHash) {
         let before = *self.table(partition).get(hash).expect("expiring keys have rows");
         assert!(before.is_expiring(), "a value expires once");
         let mut now = before;
@@ -399,7 +399,7 @@ impl SideTable {
     }
 
     /// Removes the key's row; returns whether there was one.
-    pub fn remove(&mut self, partition: u16, hash: IndexHash) -> bool {
+    pub(crate) fn remove(&mut self, partition: u16, hash: IndexHash) -> bool {
         let Some(old) = self.change_table(partition, |table| table.remove(hash)) else {
             return false;
         };
@@ -474,13 +474,13 @@ impl SideTable {
 
     /// Appends to `due` up to about `max` keys whose expiry is at or before `now_ms` and not yet marked. A key that the
     /// caller leaves unchanged is found again.
-    pub fn due(&mut self, now_ms: u64, max: usize, due: &mut Vec<(u16, IndexHash)>) {
+    pub(crate) fn due(&mut self, now_ms: u64, max: usize, due: &mut Vec<(u16, IndexHash)>) {
         self.find_due(Awaited::Expiry(now_ms), max, due);
     }
 
     /// Likewise for keys whose processed expiry or purge time is at or before `passed_ms`, a time that has passed on
     /// all nodes.
-    pub fn passed(&mut self, passed_ms: u64, max: usize, due: &mut Vec<(u16, IndexHash)>) {
+    pub(crate) fn passed(&mut self, passed_ms: u64, max: usize, due: &mut Vec<(u16, IndexHash)>) {
         self.find_due(Awaited::Passed(passed_ms), max, due);
     }
 
@@ -527,7 +527,7 @@ impl SideTable {
     }
 
     /// Removes everything.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.tables.iter_mut().for_each(Table::clear);
         self.details.clear();
         self.earliest.iter_mut().flatten().for_each(|earliest| *earliest = Earliest::default());
@@ -554,19 +554,19 @@ impl SideTable {
 
     /// Rows with context entries.
     #[must_use]
-    pub fn with_context(&self) -> u64 {
+    pub(crate) fn with_context(&self) -> u64 {
         self.with_context.iter().map(|rows| u64::from(*rows)).sum()
     }
 
     /// Keys whose expiry is still to come.
     #[must_use]
-    pub fn expiring(&self) -> usize {
+    pub(crate) fn expiring(&self) -> usize {
         self.expiring
     }
 
     /// Bytes of memory in use.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let tables = self.tables.capacity() * size_of::<Table<Packed>>();
         tables + self.slot_bytes + self.details.bytes() + self.heap_bytes + self.earliest_bytes + self.databases.bytes()
     }

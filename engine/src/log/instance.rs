@@ -24,9 +24,9 @@ use crate::limits::Limits;
 use crate::log::segments::{SegmentState, Segments};
 
 /// The instance of records up to `Limits::small_record_bytes_max`.
-pub const SMALL: u8 = 0;
+pub(crate) const SMALL: u8 = 0;
 /// The instance of longer records, each in a frame of its own.
-pub const LARGE: u8 = 1;
+pub(crate) const LARGE: u8 = 1;
 
 #[derive(Debug, Clone, Copy)]
 struct Active {

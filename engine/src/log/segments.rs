@@ -10,7 +10,7 @@ use crate::read::log_cache::CachedBlocks;
 
 /// The state of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SegmentState {
+pub(crate) enum SegmentState {
     /// Zero-filled or recycled, waiting to be activated.
     Spare,
     /// Being written.
@@ -65,7 +65,7 @@ pub(crate) struct Segment<F> {
 
 impl<F> Segment<F> {
     /// A segment that holds nothing yet.
-    pub fn new(file: F, path: String, bytes: u64, state: SegmentState) -> Self {
+    pub(crate) fn new(file: F, path: String, bytes: u64, state: SegmentState) -> Self {
         Self {
             file,
             path,
@@ -88,13 +88,13 @@ impl<F> Segment<F> {
     }
 
     /// Resets the counts of the previous use.
-    pub fn begin_use(&mut self) {
+    pub(crate) fn begin_use(&mut self) {
         (self.class_bytes, self.record_bytes, self.min_clock) = ((0, 0), 0, Clock::MAX);
         self.damaged = false;
     }
 
     /// Approximate bytes of its records that the index points to.
-    pub fn live_bytes(&self) -> u64 {
+    pub(crate) fn live_bytes(&self) -> u64 {
         share(self.record_bytes, self.class_bytes)
     }
 }
@@ -116,12 +116,12 @@ pub(crate) struct Segments<F> {
 
 impl<F> Segments<F> {
     /// An empty table.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { by_file: Vec::new() }
     }
 
     /// Adds a segment and numbers it; `None` when no number is left.
-    pub fn add(&mut self, segment: Segment<F>) -> Option<u16> {
+    pub(crate) fn add(&mut self, segment: Segment<F>) -> Option<u16> {
         let file = match self.by_file.iter().position(Option::is_none) {
             Some(free) => free,
             None if self.by_file.len() < usize::from(Place::LOG_FILES) => {
@@ -135,22 +135,22 @@ impl<F> Segments<F> {
     }
 
     /// A segment.
-    pub fn get(&self, file: u16) -> &Segment<F> {
+    pub(crate) fn get(&self, file: u16) -> &Segment<F> {
         self.by_file[usize::from(file)].as_ref().expect("places name segments that are there")
     }
 
     /// A segment's sequence number; `None` if the file number is unused.
-    pub fn sequence(&self, file: u16) -> Option<u64> {
+    pub(crate) fn sequence(&self, file: u16) -> Option<u64> {
         self.by_file.get(usize::from(file))?.as_ref().map(|segment| segment.sequence)
     }
 
     /// A segment.
-    pub fn get_mut(&mut self, file: u16) -> &mut Segment<F> {
+    pub(crate) fn get_mut(&mut self, file: u16) -> &mut Segment<F> {
         self.by_file[usize::from(file)].as_mut().expect("places name segments that are there")
     }
 
     /// Removes a segment that is no longer needed.
-    pub fn remove(&mut self, file: u16) -> Segment<F> {
+    pub(crate) fn remove(&mut self, file: u16) -> Segment<F> {
         let segment = self.by_file[usize::from(file)].take().expect("a segment is removed once");
         assert!(segment.live == 0 && segment.pins == 0, "nothing points at a segment that goes");
         assert!(!segment.held, "a segment stays while it is flushed");
@@ -158,14 +158,14 @@ impl<F> Segments<F> {
     }
 
     /// All, with their numbers.
-    pub fn iter(&self) -> impl Iterator<Item = (u16, &Segment<F>)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u16, &Segment<F>)> {
         self.by_file.iter().enumerate().filter_map(|(file, segment)| {
             Some((u16::try_from(file).expect("below Place::LOG_FILES"), segment.as_ref()?))
         })
     }
 
     /// Accounts for a record written to `file`.
-    pub fn wrote(&mut self, file: u16, record_bytes: usize, class: u8) {
+    pub(crate) fn wrote(&mut self, file: u16, record_bytes: usize, class: u8) {
         assert!(record_bytes <= class_bytes(class), "a read of the size class brings the whole record");
         let segment = self.get_mut(file);
         segment.record_bytes += record_bytes as u64;
@@ -173,7 +173,7 @@ impl<F> Segments<F> {
     }
 
     /// Accounts for an index entry that now points into `file`.
-    pub fn gained(&mut self, file: u16, class: u8) {
+    pub(crate) fn gained(&mut self, file: u16, class: u8) {
         let segment = self.get_mut(file);
         assert!(
             matches!(segment.state, SegmentState::Active | SegmentState::Sealed),
@@ -185,7 +185,7 @@ impl<F> Segments<F> {
     }
 
     /// Accounts for an index entry that no longer points into `file`.
-    pub fn lost(&mut self, file: u16, class: u8) {
+    pub(crate) fn lost(&mut self, file: u16, class: u8) {
         let segment = self.get_mut(file);
         assert!(segment.live > 0, "an entry is counted once");
         segment.live -= 1;
@@ -196,7 +196,7 @@ impl<F> Segments<F> {
     }
 
     /// Records that `file` holds the newest flush marker.
-    pub fn add_flush_marker(&mut self, file: u16) {
+    pub(crate) fn add_flush_marker(&mut self, file: u16) {
         let segment = self.get_mut(file);
         assert!(!std::mem::replace(&mut segment.has_flush_marker, true), "one newest flush marker");
         assert!(
@@ -207,24 +207,24 @@ impl<F> Segments<F> {
     }
 
     /// Records that `file` no longer holds the newest flush marker.
-    pub fn remove_flush_marker(&mut self, file: u16) {
+    pub(crate) fn remove_flush_marker(&mut self, file: u16) {
         let segment = self.get_mut(file);
         assert!(std::mem::replace(&mut segment.has_flush_marker, false), "the marker is counted");
         segment.live -= 1;
     }
 
     /// Approximate bytes of the records that the index points to.
-    pub fn live_bytes(&self) -> u64 {
+    pub(crate) fn live_bytes(&self) -> u64 {
         self.iter().map(|(_, segment)| segment.live_bytes()).sum()
     }
 
     /// Length of all files.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.iter().map(|(_, segment)| segment.bytes).sum()
     }
 
     /// Number of segments.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.iter().count()
     }
 }

@@ -19,7 +19,7 @@ use quick_cache::{OptionsBuilder, Weighter};
 use std::rc::Rc;
 
 /// Measured overhead of one cached record: 56 bytes of slab, and up to 12 of hash table (more while that grows).
-pub const CACHE_ENTRY_BYTES: usize = 80;
+pub(crate) const CACHE_ENTRY_BYTES: usize = 80;
 
 /// Counters in front of the bytes of an `Rc<[u8]>`.
 const RC_HEADER_BYTES: usize = 2 * size_of::<usize>();
@@ -47,7 +47,7 @@ impl Weighter<KeyedHash, Rc<[u8]>> for Weigh {
 }
 
 /// A byte-bounded cache of encoded records, by keyed hash.
-pub struct Cache {
+pub(crate) struct Cache {
     /// Empty when the capacity is too small for anything: the cache is off.
     parts: Vec<CacheShard>,
     capacity_bytes: usize,
@@ -89,14 +89,14 @@ impl CacheShard {
 impl Cache {
     /// A cache that takes at most `capacity_bytes` of memory; 0 switches it off.
     #[must_use]
-    pub fn new(capacity_bytes: usize) -> Cache {
+    pub(crate) fn new(capacity_bytes: usize) -> Cache {
         Cache { parts: Cache::build(capacity_bytes), capacity_bytes, hits: 0, misses: 0 }
     }
 
     /// The record of the key, if it is cached; counts as a hit or a miss.
     #[must_use]
     #[inline]
-    pub fn get(&mut self, hash: u128) -> Option<&Rc<[u8]>> {
+    pub(crate) fn get(&mut self, hash: u128) -> Option<&Rc<[u8]>> {
         let found = self.parts.get(self.part_of(hash))?.records.get(&KeyedHash::new(hash));
         match found {
             Some(_) => self.hits += 1,
@@ -106,7 +106,7 @@ impl Cache {
     }
 
     /// Caches a copy of `record`, unless it is cached already. Counts neither as a hit nor as a miss.
-    pub fn keep(&mut self, hash: u128, record: &RecordRef<'_>) {
+    pub(crate) fn keep(&mut self, hash: u128, record: &RecordRef<'_>) {
         let Some(part) = self.parts.get(self.part_of(hash)) else { return };
         let cached = part.records.get(&KeyedHash::new(hash));
         if cached.is_none_or(|cached| RecordRef::checked_before(cached).dot() != record.dot()) {
@@ -117,7 +117,7 @@ impl Cache {
     /// Caches `record` for the key in place of an older one. A record larger than the cache is not kept, but still
     /// evicts the older one.
     #[inline]
-    pub fn insert(&mut self, hash: u128, record: Rc<[u8]>) {
+    pub(crate) fn insert(&mut self, hash: u128, record: Rc<[u8]>) {
         let number = self.part_of(hash);
         if let Some(part) = self.parts.get_mut(number) {
             part.insert(hash, record);
@@ -125,31 +125,31 @@ impl Cache {
     }
 
     /// Drops everything and frees the memory; the counters are kept.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.parts = Cache::build(self.capacity_bytes);
     }
 
     /// Bytes of memory in use, including the share reserved for ghost entries.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.parts.iter().map(|part| part.records.weight() as usize + ghost_bytes(part.capacity_bytes)).sum()
     }
 
     /// The upper bound of [`Cache::bytes`].
     #[must_use]
-    pub fn capacity_bytes(&self) -> usize {
+    pub(crate) fn capacity_bytes(&self) -> usize {
         self.capacity_bytes
     }
 
     /// Calls of [`Cache::get`] that found a record.
     #[must_use]
-    pub fn hits(&self) -> u64 {
+    pub(crate) fn hits(&self) -> u64 {
         self.hits
     }
 
     /// Calls of [`Cache::get`] that found none, while the cache was on.
     #[must_use]
-    pub fn misses(&self) -> u64 {
+    pub(crate) fn misses(&self) -> u64 {
         self.misses
     }
 
@@ -172,7 +172,7 @@ impl Cache {
 /// The cache weight of a record of `bytes`.
 #[must_use]
 #[inline]
-pub fn record_weight(bytes: usize) -> usize {
+pub(crate) fn record_weight(bytes: usize) -> usize {
     // Allocators ask for up to 7 bytes more for the alignment, and leave some of each page unused.
     let allocation = allocation_bytes(bytes + RC_HEADER_BYTES + 7);
     allocation + allocation / 16 + CACHE_ENTRY_BYTES

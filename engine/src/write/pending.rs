@@ -13,7 +13,7 @@ use std::collections::HashMap;
 
 /// Limits of the pending table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PendingLimits {
+pub(crate) struct PendingLimits {
     /// Maximum number of entries.
     pub entries_max: usize,
     /// Maximum sum of the entries' bytes.
@@ -21,7 +21,7 @@ pub struct PendingLimits {
 }
 
 /// Newest writes in flight, by keyed hash.
-pub struct Pending<T> {
+pub(crate) struct Pending<T> {
     entries: HashMap<KeyedHash, (T, usize), BuildPassThrough>,
     bytes: usize,
     limits: PendingLimits,
@@ -30,7 +30,7 @@ pub struct Pending<T> {
 impl<T> Pending<T> {
     /// An empty table. Asserts that `limits` allow at least one entry.
     #[must_use]
-    pub fn new(limits: PendingLimits) -> Pending<T> {
+    pub(crate) fn new(limits: PendingLimits) -> Pending<T> {
         assert!(limits.entries_max > 0 && limits.bytes_max > 0);
         Pending { entries: HashMap::default(), bytes: 0, limits }
     }
@@ -38,7 +38,7 @@ impl<T> Pending<T> {
     /// Whether one more entry of `bytes` is within the limits. An empty table has room for any.
     #[must_use]
     #[inline]
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
         let fits =
             self.entries.len() < self.limits.entries_max && bytes <= self.limits.bytes_max.saturating_sub(self.bytes);
         self.entries.is_empty() || fits
@@ -46,7 +46,7 @@ impl<T> Pending<T> {
 
     /// Makes `value`, of `bytes`, the newest write of the key, and returns the one that it replaced.
     /// Asserts that there [was room](Pending::has_room).
-    pub fn insert(&mut self, hash: u128, value: T, bytes: usize) -> Option<T> {
+    pub(crate) fn insert(&mut self, hash: u128, value: T, bytes: usize) -> Option<T> {
         assert!(self.has_room(bytes), "pending writes are bounded");
         self.bytes += bytes;
         let (old, old_bytes) = self.entries.insert(KeyedHash::new(hash), (value, bytes))?;
@@ -57,7 +57,7 @@ impl<T> Pending<T> {
     /// The newest pending write of the key.
     #[must_use]
     #[inline]
-    pub fn get(&self, hash: u128) -> Option<&T> {
+    pub(crate) fn get(&self, hash: u128) -> Option<&T> {
         if self.entries.is_empty() {
             return None;
         }
@@ -66,13 +66,13 @@ impl<T> Pending<T> {
 
     /// The newest pending write of the key, to be changed.
     #[must_use]
-    pub fn get_mut(&mut self, hash: u128) -> Option<&mut T> {
+    pub(crate) fn get_mut(&mut self, hash: u128) -> Option<&mut T> {
         self.entries.get_mut(&KeyedHash::new(hash)).map(|(value, _)| value)
     }
 
     /// Removes the key's entry if `condition` holds for it (that it belongs to the commit that
     /// ended), and returns it.
-    pub fn remove_if(&mut self, hash: u128, condition: impl FnOnce(&T) -> bool) -> Option<T> {
+    pub(crate) fn remove_if(&mut self, hash: u128, condition: impl FnOnce(&T) -> bool) -> Option<T> {
         let std::collections::hash_map::Entry::Occupied(entry) = self.entries.entry(KeyedHash::new(hash)) else {
             return None;
         };
@@ -86,25 +86,25 @@ impl<T> Pending<T> {
     }
 
     /// All entries with their keyed hashes, in no order.
-    pub fn iter(&self) -> impl Iterator<Item = (u128, &T)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u128, &T)> {
         self.entries.iter().map(|(hash, (value, _))| (hash.get(), value))
     }
 
     /// How many entries there are.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// Whether there are none.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
     /// Sum of the entries' declared sizes.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 }

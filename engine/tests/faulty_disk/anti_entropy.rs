@@ -13,7 +13,7 @@ use annulus_object::Object;
 const TOLD: u128 = !0 << 56;
 
 /// All keys of a partition, so many at a time.
-pub fn told(engine: &Engine<MemoryDisk>, partition: u16, max: usize) -> BTreeMap<u128, Versions> {
+pub(crate) fn told(engine: &Engine<MemoryDisk>, partition: u16, max: usize) -> BTreeMap<u128, Versions> {
     let (mut told, mut next) = (BTreeMap::new(), Some(0));
     while let Some(from) = next {
         next = engine.visit_versions(partition, from..=u64::MAX, max, |hash, versions| {
@@ -24,7 +24,7 @@ pub fn told(engine: &Engine<MemoryDisk>, partition: u16, max: usize) -> BTreeMap
 }
 
 /// The object of a key that is known by what was told of its hash.
-pub fn object(objects: &mut Objects, core: usize, partition: u16, hash: u128) -> (Vec<u8>, Object) {
+pub(crate) fn object(objects: &mut Objects, core: usize, partition: u16, hash: u128) -> (Vec<u8>, Object) {
     let mut fetched: Option<Rc<Record>> = None;
     for _ in 0..10 {
         let (mut key, mut bytes) = (Vec::new(), Vec::new());

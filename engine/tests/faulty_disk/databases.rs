@@ -9,7 +9,7 @@ const KEYS: u64 = 40;
 const DATABASES: u8 = 3;
 
 /// The stored name of a key.
-pub fn name(database: Database, key: u64) -> Vec<u8> {
+pub(crate) fn name(database: Database, key: u64) -> Vec<u8> {
     let key = format!("key-{key}");
     let mut name = Vec::new();
     match database {
@@ -20,7 +20,7 @@ pub fn name(database: Database, key: u64) -> Vec<u8> {
 }
 
 /// Whatever siblings keys have: each key that counts is of one database, and is found there. No write is on its way.
-pub fn check_counts(node: &mut Node) {
+pub(crate) fn check_counts(node: &mut Node) {
     let (now_ms, cores) = (node.now_ms, node.cores.len() as u16);
     for (number, core) in (0..cores).zip(&mut node.cores) {
         for partition in owned(number, cores) {

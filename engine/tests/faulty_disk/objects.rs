@@ -11,7 +11,7 @@ use annulus_engine::Durability;
 use annulus_engine::disk::memory::MemoryDisk;
 use annulus_object::Database;
 
-pub struct Mix {
+pub(crate) struct Mix {
     pub steps: u64,
     pub keys: u64,
     pub crashes: bool,
@@ -24,7 +24,7 @@ pub struct Mix {
 /// Nodes that something is kept for.
 const TARGETS: u8 = 3;
 
-pub const BASE: Mix = Mix {
+pub(crate) const BASE: Mix = Mix {
     steps: 2000,
     keys: 30,
     crashes: false,
@@ -50,7 +50,7 @@ fn value(random: &mut Random, step: u64) -> Option<Vec<u8>> {
     Some(value)
 }
 
-pub fn operate(objects: &mut Objects, random: &mut Random, mix: &Mix, step: u64) {
+pub(crate) fn operate(objects: &mut Objects, random: &mut Random, mix: &Mix, step: u64) {
     let key = random.below(mix.keys);
     let key = name(Database::new(key as u8 % 3).expect("there are more"), key);
     let expires = mix.expiry && random.one_in(5);

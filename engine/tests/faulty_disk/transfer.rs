@@ -15,7 +15,7 @@ use annulus_engine::disk::memory::MemoryDisk;
 use annulus_object::Object;
 
 /// A store among others that holds nothing yet. Both stores of a run have the same limits.
-pub fn store(seed: u64, durability: Durability) -> Objects {
+pub(crate) fn store(seed: u64, durability: Durability) -> Objects {
     store_of(seed, durability, 1)
 }
 
@@ -35,7 +35,7 @@ fn store_of(seed: u64, durability: Durability, incarnation: u16) -> Objects {
 }
 
 /// Reads a partition of one store and gives it to the other, until there is nothing more.
-pub fn move_partition(from: &mut Objects, to: &mut Objects, partition: u16, bytes_max: usize) {
+pub(crate) fn move_partition(from: &mut Objects, to: &mut Objects, partition: u16, bytes_max: usize) {
     let mut next = Some(0);
     while let Some(at) = next {
         let records = from.read_records(partition, at, bytes_max).unwrap();
@@ -46,7 +46,7 @@ pub fn move_partition(from: &mut Objects, to: &mut Objects, partition: u16, byte
 }
 
 /// Both hold the same, and say so.
-pub fn assert_same(from: &mut Objects, to: &mut Objects) -> usize {
+pub(crate) fn assert_same(from: &mut Objects, to: &mut Objects) -> usize {
     let mut compared = 0;
     // What has expired is noted.
     from.tick();
@@ -65,7 +65,7 @@ pub fn assert_same(from: &mut Objects, to: &mut Objects) -> usize {
     compared
 }
 
-pub fn seeds(count: u64) -> std::ops::Range<u64> {
+pub(crate) fn seeds(count: u64) -> std::ops::Range<u64> {
     let number = |name| std::env::var(name).ok().and_then(|number| number.parse::<u64>().ok());
     let first = number("ANNULUS_SEED").unwrap_or(1);
     first..first + number("ANNULUS_SEEDS").unwrap_or(count)
@@ -175,7 +175,7 @@ fn both_stores_live_on_meanwhile() {
 }
 
 /// Names of keys of one partition.
-pub fn names(partition: u16, prefix: &str, count: usize) -> Vec<Vec<u8>> {
+pub(crate) fn names(partition: u16, prefix: &str, count: usize) -> Vec<Vec<u8>> {
     let names = (0..).map(|number| format!("{prefix}-{number}").into_bytes());
     names.filter(|name| partition_of(name) == partition).take(count).collect()
 }

@@ -104,7 +104,7 @@ impl Versions {
 }
 
 /// Appends the encoding of an object's versions.
-pub fn encode_of_object(object: ObjectView<'_>, out: &mut Vec<u8>) {
+pub(crate) fn encode_of_object(object: ObjectView<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(object.context().bytes());
     encode_siblings(object.siblings().map(|sibling| Version::of(&sibling)), out);
 }

@@ -35,25 +35,25 @@ pub(crate) struct Client {
 
 impl Client {
     /// Connects to `HOST:PORT`, by whichever of the host's addresses answers. `timeout` applies to reads and writes.
-    pub fn connect(endpoint: &str, tls: Option<&Connector>, timeout: Duration) -> Result<Self, AdminError> {
+    pub(crate) fn connect(endpoint: &str, tls: Option<&Connector>, timeout: Duration) -> Result<Self, AdminError> {
         let stream = BufReader::with_capacity(64 << 10, open_stream(endpoint, tls, timeout)?);
         Ok(Self { endpoint: endpoint.to_owned(), stream, timeout })
     }
 
     /// Switches to the long timeout.
-    pub fn be_patient(&mut self) -> Result<(), AdminError> {
+    pub(crate) fn be_patient(&mut self) -> Result<(), AdminError> {
         self.timeout = LONG_TIMEOUT;
         self.set_read_timeout(self.timeout)
     }
 
     /// Sends a command and returns its reply. An error reply becomes an `Err`.
-    pub fn ask(&mut self, arguments: &[&[u8]]) -> Result<Value, AdminError> {
+    pub(crate) fn ask(&mut self, arguments: &[&[u8]]) -> Result<Value, AdminError> {
         self.send(arguments)?;
         self.read_reply()
     }
 
     /// Like `ask`, but calls `watch` every few seconds until the reply comes.
-    pub fn ask_and_watch(&mut self, arguments: &[&[u8]], watch: &mut dyn FnMut()) -> Result<Value, AdminError> {
+    pub(crate) fn ask_and_watch(&mut self, arguments: &[&[u8]], watch: &mut dyn FnMut()) -> Result<Value, AdminError> {
         self.send(arguments)?;
         self.set_read_timeout(WATCH_EVERY)?;
         let began = Instant::now();

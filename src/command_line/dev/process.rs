@@ -30,7 +30,7 @@ pub(super) struct NodeProcess {
 
 impl NodeProcess {
     /// Starts this binary with these arguments, and appends its output to `log`.
-    pub fn start(arguments: &[String], log: &Path) -> io::Result<Self> {
+    pub(crate) fn start(arguments: &[String], log: &Path) -> io::Result<Self> {
         let output = OpenOptions::new().create(true).append(true).open(log)?;
         let mut command = Command::new(std::env::current_exe()?);
         // This process keeps the other end: the node ends when it is closed.
@@ -44,12 +44,12 @@ impl NodeProcess {
     }
 
     /// Its pid and start time, while it runs.
-    pub fn mark(&mut self) -> Option<ProcessMark> {
+    pub(crate) fn mark(&mut self) -> Option<ProcessMark> {
         if self.ended().is_some() { None } else { self.mark }
     }
 
     /// How it ended, if it has.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
         if self.ended.is_none() {
             self.ended = self.child.try_wait().ok().flatten();
         }
@@ -57,7 +57,7 @@ impl NodeProcess {
     }
 
     /// Sends a signal, unless it has ended.
-    pub fn signal(&mut self, signal: Signal) -> io::Result<()> {
+    pub(crate) fn signal(&mut self, signal: Signal) -> io::Result<()> {
         if self.ended().is_some() {
             return Ok(());
         }
@@ -66,7 +66,7 @@ impl NodeProcess {
     }
 
     /// Waits until it has ended; after `timeout` it is killed.
-    pub fn wait(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
+    pub(crate) fn wait(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
         let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
             if let Some(status) = self.ended() {
@@ -81,7 +81,7 @@ impl NodeProcess {
     }
 
     /// The last lines that it printed.
-    pub fn tail(&self) -> String {
+    pub(crate) fn tail(&self) -> String {
         let read = || -> io::Result<String> {
             let mut file = File::open(&self.log)?;
             let length = file.metadata()?.len();

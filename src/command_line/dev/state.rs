@@ -17,7 +17,7 @@ const FILE_NAME: &str = "dev.json";
 
 /// A process of this machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ProcessMark {
+pub(crate) struct ProcessMark {
     /// Its id.
     pub id: u32,
     /// Its start time, in clock ticks since boot.
@@ -26,7 +26,7 @@ pub struct ProcessMark {
 
 /// One node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeState {
+pub(crate) struct NodeState {
     /// For clients.
     pub listen: SocketAddr,
     /// Announced to peers.
@@ -37,7 +37,7 @@ pub struct NodeState {
 
 /// The contents of the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct State {
+pub(crate) struct State {
     /// The supervisor process.
     pub parent: ProcessMark,
     /// The address that accepts commands.
@@ -50,7 +50,7 @@ pub struct State {
 
 impl ProcessMark {
     /// The process with this id, if there is one.
-    pub fn of(id: u32) -> Option<Self> {
+    pub(crate) fn of(id: u32) -> Option<Self> {
         let text = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
         // The name is in parentheses and may hold anything. The state follows, and 19 fields later the start time.
         let (_, rest) = text.rsplit_once(')')?;
@@ -61,7 +61,7 @@ impl ProcessMark {
     }
 
     /// Whether it still runs.
-    pub fn is_alive(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         Self::of(self.id) == Some(*self)
     }
 
@@ -75,13 +75,13 @@ impl ProcessMark {
 }
 
 /// Where the file is.
-pub fn path(directory: &Path) -> PathBuf {
+pub(crate) fn path(directory: &Path) -> PathBuf {
     directory.join(FILE_NAME)
 }
 
 impl State {
     /// Reads the file; `None` when there is none. Errors name it.
-    pub fn read(directory: &Path) -> io::Result<Option<Self>> {
+    pub(crate) fn read(directory: &Path) -> io::Result<Option<Self>> {
         let path = path(directory);
         let named = |error: &dyn std::fmt::Display| io::Error::other(format!("{}: {error}", path.display()));
         let bytes = match fs::read(&path) {
@@ -94,7 +94,7 @@ impl State {
     }
 
     /// Replaces the file atomically. Only its owner can read it.
-    pub fn write(&self, directory: &Path) -> io::Result<()> {
+    pub(crate) fn write(&self, directory: &Path) -> io::Result<()> {
         let path = path(directory);
         let fresh = path.with_extension("json.new");
         let _ = fs::remove_file(&fresh);

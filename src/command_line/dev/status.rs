@@ -60,7 +60,7 @@ impl Standing {
     }
 
     /// Queries the node now; `None` if it is loading or does not reply.
-    pub fn ask(endpoint: SocketAddr, credentials: &Credentials) -> Option<Self> {
+    pub(crate) fn ask(endpoint: SocketAddr, credentials: &Credentials) -> Option<Self> {
         let words = vec!["status".to_owned()];
         let question = Question { endpoint: endpoint.to_string(), password_file: None, json: true, words };
         match admin::run_as(&question, credentials) {
@@ -73,19 +73,19 @@ impl Standing {
     }
 
     /// Whether it serves, but does not show its status to `default`. Its numbers are unknown.
-    pub fn is_locked(&self) -> bool {
+    pub(crate) fn is_locked(&self) -> bool {
         self.phase == LOCKED
     }
 
     /// Whether it serves in a cluster of `nodes`, all of which it sees as far as is known.
-    pub fn is_complete(&self, nodes: usize) -> bool {
+    pub(crate) fn is_complete(&self, nodes: usize) -> bool {
         self.is_locked() || self.phase == "ready" && [self.members, self.members_up] == [nodes as u64; 2]
     }
 }
 
 impl Watch {
     /// Starts polling. The threads end with the process.
-    pub fn start(endpoints: &[SocketAddr], credentials: &Credentials) -> std::io::Result<Self> {
+    pub(crate) fn start(endpoints: &[SocketAddr], credentials: &Credentials) -> std::io::Result<Self> {
         let answers: Arc<Vec<Mutex<Answer>>> = Arc::new(endpoints.iter().map(|_| Mutex::new(None)).collect());
         for (number, endpoint) in endpoints.iter().enumerate() {
             let (endpoint, answers, credentials) = (*endpoint, Arc::clone(&answers), credentials.clone());
@@ -103,12 +103,12 @@ impl Watch {
     }
 
     /// The id that a node has reported last, however long ago.
-    pub fn id_of(&self, node: usize) -> Option<String> {
+    pub(crate) fn id_of(&self, node: usize) -> Option<String> {
         self.answers[node].lock().expect("no thread panics with it").as_ref()?.1.id.clone()
     }
 
     /// A node's status, if it is current.
-    pub fn of(&self, node: usize) -> Option<Standing> {
+    pub(crate) fn of(&self, node: usize) -> Option<Standing> {
         let answer = self.answers[node].lock().expect("no thread panics with it");
         answer.as_ref().filter(|(at, _)| at.elapsed() < FRESH).map(|(_, standing)| standing.clone())
     }

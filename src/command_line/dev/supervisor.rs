@@ -67,7 +67,7 @@ struct Member {
 }
 
 /// Runs a local cluster until Ctrl-C or SIGTERM.
-pub fn run(options: &Options, zones: Option<&Zones>) -> Result<(), DevError> {
+pub(crate) fn run(options: &Options, zones: Option<&Zones>) -> Result<(), DevError> {
     let plan = plan::nodes(options)?;
     zones.map_or(Ok(()), |zones| zones.check(options))?;
     let environment = Environment::detect().map_err(DevError::Failed)?;

@@ -36,7 +36,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const SECRET: &[u8] = b"the secret of the tests";
 
 /// How a node is started.
-pub struct Options {
+pub(crate) struct Options {
     pub found: u8,
     /// The seeds, as node indexes.
     pub seeds: &'static [usize],
@@ -46,7 +46,7 @@ pub struct Options {
 }
 
 impl Options {
-    pub const NONE: Self = Self { found: 0, seeds: &[0, 1, 2], zone: None, secret: SECRET, name: "test" };
+    pub(crate) const NONE: Self = Self { found: 0, seeds: &[0, 1, 2], zone: None, secret: SECRET, name: "test" };
 }
 
 /// A running node.
@@ -71,7 +71,7 @@ struct Cores {
 }
 
 /// A test cluster, whose nodes are addressed by index.
-pub struct World {
+pub(crate) struct World {
     directory: tempfile::TempDir,
     /// Indexed by node.
     addresses: Vec<SocketAddr>,
@@ -94,7 +94,7 @@ fn port() -> u16 {
 }
 
 impl World {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let cores = Arc::new(Mutex::new(Cores::default()));
         let (is_over, is_paused) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
         let carrier = {
@@ -124,7 +124,7 @@ impl World {
         }
     }
 
-    pub fn data(&self, at: usize) -> PathBuf {
+    pub(crate) fn data(&self, at: usize) -> PathBuf {
         self.directory.path().join(at.to_string())
     }
 
@@ -148,7 +148,7 @@ impl World {
     }
 
     /// Starts a node as the server does, but without cores.
-    pub fn start(&mut self, at: usize, options: &Options) {
+    pub(crate) fn start(&mut self, at: usize, options: &Options) {
         let config = self.config(at, options);
         std::fs::create_dir_all(&config.data).unwrap();
         let (mut file, mut meta, founded) = MetaFile::open_or_found(&config.data, || {
@@ -192,13 +192,13 @@ impl World {
         self.processes.insert(at, Process { node, meta, thread, fatal, _ring: ring });
     }
 
-    pub fn stop(&mut self, at: usize) {
+    pub(crate) fn stop(&mut self, at: usize) {
         self.cores.lock().unwrap().nodes.remove(&self.addresses[at]);
         self.processes.remove(&at).unwrap().thread.leave();
     }
 
     /// Waits until a condition holds, and panics on a timeout.
-    pub fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
+    pub(crate) fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + TIMEOUT;
         while !holds(self) {
             assert!(Instant::now() < deadline, "never: {what}");
@@ -206,58 +206,58 @@ impl World {
         }
     }
 
-    pub fn node(&self, at: usize) -> &Arc<Node> {
+    pub(crate) fn node(&self, at: usize) -> &Arc<Node> {
         &self.processes[&at].node
     }
 
-    pub fn id(&self, at: usize) -> NodeId {
+    pub(crate) fn id(&self, at: usize) -> NodeId {
         self.ids[&at]
     }
 
-    pub fn address(&self, at: usize) -> SocketAddr {
+    pub(crate) fn address(&self, at: usize) -> SocketAddr {
         self.addresses[at]
     }
 
-    pub fn roles(&self, at: usize) -> Vec<Role> {
+    pub(crate) fn roles(&self, at: usize) -> Vec<Role> {
         self.node(at).view.get().members.iter().map(|member| member.role).collect()
     }
 
     /// The role of node `of` as node `at` sees it.
-    pub fn role(&self, at: usize, of: usize) -> Role {
+    pub(crate) fn role(&self, at: usize, of: usize) -> Role {
         self.node(at).view.get().member(self.id(of)).unwrap().role
     }
 
-    pub fn is_up(&self, at: usize, node: NodeId) -> bool {
+    pub(crate) fn is_up(&self, at: usize, node: NodeId) -> bool {
         self.node(at).view.get().member(node).is_some_and(|member| member.is_up)
     }
 
-    pub fn fingerprint(&self, at: usize) -> Fingerprint {
+    pub(crate) fn fingerprint(&self, at: usize) -> Fingerprint {
         self.node(at).view.get().routes.fingerprint()
     }
 
     /// The incarnation of `node` as node `at` sees it.
-    pub fn incarnation(&self, at: usize, node: NodeId) -> u16 {
+    pub(crate) fn incarnation(&self, at: usize, node: NodeId) -> u16 {
         let view = self.node(at).view.get();
         view.member(node).and_then(|member| member.announced.as_ref()).map_or(0, |announced| announced.incarnation)
     }
 
     /// The node's persisted metadata.
-    pub fn meta(&self, at: usize) -> NodeMeta {
+    pub(crate) fn meta(&self, at: usize) -> NodeMeta {
         node_meta::read(&self.data(at)).unwrap().unwrap()
     }
 
-    pub fn shared_meta(&self, at: usize) -> SharedMeta {
+    pub(crate) fn shared_meta(&self, at: usize) -> SharedMeta {
         Arc::clone(&self.processes[&at].meta)
     }
 
-    pub fn take_incarnation(&self, at: usize) -> Actor {
+    pub(crate) fn take_incarnation(&self, at: usize) -> Actor {
         node_meta::save(&self.shared_meta(at), |meta| meta.take_incarnation().unwrap()).unwrap();
         let meta = self.meta(at);
         Actor::new(meta.node_id, meta.incarnation)
     }
 
     /// Rolls the directory back to the first incarnation: only the node id is kept.
-    pub fn put_back(&self, at: usize) {
+    pub(crate) fn put_back(&self, at: usize) {
         let mut meta = self.meta(at);
         (meta.incarnation, meta.cluster.generation) = (1, 1);
         std::fs::remove_dir_all(self.data(at)).unwrap();
@@ -265,11 +265,11 @@ impl World {
         node_meta::write_new(&self.data(at), &meta).unwrap();
     }
 
-    pub fn wipe(&self, at: usize) {
+    pub(crate) fn wipe(&self, at: usize) {
         std::fs::remove_dir_all(self.data(at)).unwrap();
     }
 
-    pub fn copy_directory(&self, from: usize, to: usize) {
+    pub(crate) fn copy_directory(&self, from: usize, to: usize) {
         std::fs::create_dir_all(self.data(to)).unwrap();
         for entry in std::fs::read_dir(self.data(from)).unwrap() {
             let entry = entry.unwrap();
@@ -277,32 +277,32 @@ impl World {
         }
     }
 
-    pub fn hide_directory(&self, at: usize) {
+    pub(crate) fn hide_directory(&self, at: usize) {
         std::fs::rename(self.data(at), self.data(at).with_extension("hidden")).unwrap();
     }
 
-    pub fn bring_directory_back(&self, at: usize) {
+    pub(crate) fn bring_directory_back(&self, at: usize) {
         std::fs::rename(self.data(at).with_extension("hidden"), self.data(at)).unwrap();
     }
 
-    pub fn fatal(&self, at: usize) -> Option<Fatal> {
+    pub(crate) fn fatal(&self, at: usize) -> Option<Fatal> {
         self.processes[&at].fatal.get().cloned()
     }
 
-    pub fn counts(&self, at: usize) -> ControlCounts {
+    pub(crate) fn counts(&self, at: usize) -> ControlCounts {
         self.node(at).control.as_ref().unwrap().counts()
     }
 
-    pub fn refused(&self, at: usize) -> u64 {
+    pub(crate) fn refused(&self, at: usize) -> u64 {
         self.counts(at).node.refused_datagrams
     }
 
-    pub fn tell(&self, at: usize, what: ToControl) {
+    pub(crate) fn tell(&self, at: usize, what: ToControl) {
         self.node(at).control.as_ref().unwrap().send(what).unwrap();
     }
 
     /// Sends an admin request to node `at` to change node `of`.
-    pub fn request_change(&mut self, at: usize, of: usize, change: MapChange) {
+    pub(crate) fn request_change(&mut self, at: usize, of: usize, change: MapChange) {
         self.admin_request_of(at, self.id(of), change);
     }
 
@@ -320,24 +320,24 @@ impl World {
         self.tell(at, ToControl::Operate { core: 0, operation: Operation { token: self.next_token, wish: request } });
     }
 
-    pub fn configure(&mut self, at: usize, change: SettingChange) -> Result<(), Refusal> {
+    pub(crate) fn configure(&mut self, at: usize, change: SettingChange) -> Result<(), Refusal> {
         self.send_admin_request(at, AdminRequest { changes: Vec::new(), manner: AdminMode::Configure(change) });
         self.until("an operator is answered", |world| world.answer(at).is_some());
         self.answer(at).unwrap()
     }
 
     /// Requests a change whose reply comes when it has ended.
-    pub fn configure_and_wait(&mut self, at: usize, change: SettingChange) {
+    pub(crate) fn configure_and_wait(&mut self, at: usize, change: SettingChange) {
         self.send_admin_request(at, AdminRequest { changes: Vec::new(), manner: AdminMode::ConfigureAndWait(change) });
     }
 
     /// Requests a FLUSHALL at a node.
-    pub fn flush(&mut self, at: usize) {
+    pub(crate) fn flush(&mut self, at: usize) {
         self.send_admin_request(at, AdminRequest { changes: Vec::new(), manner: AdminMode::Flush });
     }
 
     /// Simulates a node's cores carrying out the FLUSHALL in the view. `stamped` is the clock of their newest dot.
-    pub fn flush_cores(&self, at: usize, stamped: Clock) {
+    pub(crate) fn flush_cores(&self, at: usize, stamped: Clock) {
         let (node, view) = (self.node(at), self.node(at).view.get());
         (0..node.map.cores()).for_each(|core| {
             node.flushes.note(core, CoreFlush { heard: view.question, stamped, has_databases: false, gone: view.dead });
@@ -345,29 +345,29 @@ impl World {
     }
 
     /// The reply to a node's last admin request.
-    pub fn answer(&self, at: usize) -> Option<Result<(), Refusal>> {
+    pub(crate) fn answer(&self, at: usize) -> Option<Result<(), Refusal>> {
         self.cores.lock().unwrap().answers.get(&self.tokens[&at]).copied()
     }
 
-    pub fn operate(&mut self, at: usize, of: usize, change: MapChange) -> Result<(), Refusal> {
+    pub(crate) fn operate(&mut self, at: usize, of: usize, change: MapChange) -> Result<(), Refusal> {
         self.operate_on(at, self.id(of), change)
     }
 
-    pub fn operate_on(&mut self, at: usize, node: NodeId, change: MapChange) -> Result<(), Refusal> {
+    pub(crate) fn operate_on(&mut self, at: usize, node: NodeId, change: MapChange) -> Result<(), Refusal> {
         self.admin_request_of(at, node, change);
         self.until("an operator is answered", |world| world.answer(at).is_some());
         self.answer(at).unwrap()
     }
 
     /// Forgets a node, giving up the data that only it has.
-    pub fn give_up(&mut self, at: usize, node: NodeId) -> Result<(), Refusal> {
+    pub(crate) fn give_up(&mut self, at: usize, node: NodeId) -> Result<(), Refusal> {
         self.admin_request_in(at, (node, MapChange::Forget), AdminMode::GivesUp);
         self.until("an operator is answered", |world| world.answer(at).is_some());
         self.answer(at).unwrap()
     }
 
     /// Requests a plan, then applies it by its fingerprint.
-    pub fn plan_and_apply(&mut self, at: usize, changes: &[(NodeId, MapChange)]) {
+    pub(crate) fn plan_and_apply(&mut self, at: usize, changes: &[(NodeId, MapChange)]) {
         let request = |mode| AdminRequest { changes: changes.to_vec(), manner: mode };
         self.send_admin_request(at, request(AdminMode::Plan));
         self.until("there is a plan", |world| world.cores.lock().unwrap().plan.is_some());
@@ -376,18 +376,18 @@ impl World {
     }
 
     /// The actors under which a node's core was ordered to assign dots.
-    pub fn adopted(&self, at: usize) -> Vec<Actor> {
+    pub(crate) fn adopted(&self, at: usize) -> Vec<Actor> {
         let adopted = self.cores.lock().unwrap();
         adopted.adopted.iter().filter(|(place, _)| *place == self.addresses[at]).map(|(_, actor)| *actor).collect()
     }
 
-    pub fn pause_cores(&self) {
+    pub(crate) fn pause_cores(&self) {
         self.is_paused.store(true, Ordering::Relaxed);
         // A delivery round may be in progress.
         std::thread::sleep(Duration::from_millis(20));
     }
 
-    pub fn resume_cores(&self) {
+    pub(crate) fn resume_cores(&self) {
         self.is_paused.store(false, Ordering::Relaxed);
     }
 }

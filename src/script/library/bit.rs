@@ -14,7 +14,7 @@ const SHIFTS: [(&str, Operation); 5] = [
     ("ror", |bits, by| bits.rotate_right(by as u32)),
 ];
 
-pub fn install(library: &Library<'_>) -> Result<()> {
+pub(crate) fn install(library: &Library<'_>) -> Result<()> {
     for (name, fold) in FOLDS {
         library.define(name, move |native| {
             (2..=native.arguments.len()).try_fold(bits(native, 1)?, |all, at| Ok(fold(all, bits(native, at)?)))

@@ -13,7 +13,7 @@ const SPARSE_INDEX_MAX: usize = 10;
 const ESCAPES: [(u8, u8); 8] =
     [(b'"', b'"'), (b'\\', b'\\'), (b'/', b'/'), (8, b'b'), (12, b'f'), (b'\n', b'n'), (b'\r', b'r'), (b'\t', b't')];
 
-pub fn install(library: &Library<'_>) -> Result<()> {
+pub(crate) fn install(library: &Library<'_>) -> Result<()> {
     library.table.raw_set("null", Value::NULL)?;
     library.define("encode", |native| {
         check_one_argument(native)?;

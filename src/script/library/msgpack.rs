@@ -8,7 +8,7 @@ use rmp::{Marker, decode, encode};
 /// Redis packs a table that is nested deeper as nil.
 const PACKED_DEPTH_MAX: usize = 16;
 
-pub fn install(library: &Library<'_>) -> Result<()> {
+pub(crate) fn install(library: &Library<'_>) -> Result<()> {
     library.define("pack", |native| {
         if native.arguments.is_empty() {
             return Err(native.bad_argument(0, "MessagePack pack needs input."));

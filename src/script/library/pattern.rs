@@ -37,7 +37,7 @@ enum Choice<'a> {
     More(&'a [u8]),
 }
 
-pub struct Matcher<'a> {
+pub(crate) struct Matcher<'a> {
     native: &'a Native<'a>,
     subject: &'a [u8],
     pattern: &'a [u8],
@@ -48,12 +48,12 @@ pub struct Matcher<'a> {
 
 impl<'a> Matcher<'a> {
     /// The caller removes a leading `^` from `pattern`.
-    pub fn new(native: &'a Native<'a>, subject: &'a [u8], pattern: &'a [u8]) -> Self {
+    pub(crate) fn new(native: &'a Native<'a>, subject: &'a [u8], pattern: &'a [u8]) -> Self {
         Self { native, subject, pattern, captures: SmallVec::new(), choices: SmallVec::new() }
     }
 
     /// The first match that begins at `from`, or later unless `is_anchored`.
-    pub fn find(&mut self, from: usize, is_anchored: bool) -> Result<Option<Range<usize>>> {
+    pub(crate) fn find(&mut self, from: usize, is_anchored: bool) -> Result<Option<Range<usize>>> {
         for start in (from..=self.subject.len()).take(if is_anchored { 1 } else { usize::MAX }) {
             if let Some(end) = self.match_at(start)? {
                 return Ok(Some(start..end));
@@ -63,7 +63,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// A capture of the last match. Without captures in the pattern, the first one is the `whole` match.
-    pub fn capture(&self, index: usize, whole: &Range<usize>) -> Result<Value> {
+    pub(crate) fn capture(&self, index: usize, whole: &Range<usize>) -> Result<Value> {
         match self.captures.get(index) {
             Some(capture) if capture.is_position => Ok(Value::Integer(capture.start as i64 + 1)),
             Some(capture) => self.native.string(&self.subject[capture.start..capture.end]),
@@ -72,11 +72,11 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    pub fn captures(&self, whole: &Range<usize>) -> Result<MultiValue> {
+    pub(crate) fn captures(&self, whole: &Range<usize>) -> Result<MultiValue> {
         (0..self.captures.len().max(1)).map(|index| self.capture(index, whole)).collect()
     }
 
-    pub fn has_captures(&self) -> bool {
+    pub(crate) fn has_captures(&self) -> bool {
         !self.captures.is_empty()
     }
 

@@ -11,7 +11,7 @@ const INCREMENT: u64 = 0xB;
 const SEED_LOW_BITS: u64 = 0x330E;
 const RANGE: u64 = i32::MAX as u64;
 
-pub fn install(library: &Library<'_>) -> Result<()> {
+pub(crate) fn install(library: &Library<'_>) -> Result<()> {
     library.define("random", random)?;
     library.define("randomseed", |native| {
         native.run.random.set(Some((native.number(1)? as i64 as u64) << 16 | SEED_LOW_BITS));

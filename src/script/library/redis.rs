@@ -27,7 +27,7 @@ const CONSTANTS: &[(&str, i64)] = &[
 const LOG_BYTES_MAX: usize = 1024;
 const WRONG_ARGUMENTS: &str = "ERR wrong number or type of arguments";
 
-pub fn install(library: &Library<'_>) -> Result<()> {
+pub(crate) fn install(library: &Library<'_>) -> Result<()> {
     library.table.raw_set("REDIS_VERSION", VERSION)?;
     CONSTANTS.iter().try_for_each(|(name, value)| library.table.raw_set(*name, *value))?;
     library.define("call", |native| ask(native, Request::Call, |text| Err(error_reply(text))))?;

@@ -7,7 +7,7 @@ use mlua::{IntoLuaMulti, LuaString, MultiValue, Result, Value};
 use std::ops::Range;
 
 /// `string.lua` makes `gmatch` from `next_match`, and completes `gsub`.
-pub fn install(library: &Library<'_>) -> Result<()> {
+pub(crate) fn install(library: &Library<'_>) -> Result<()> {
     library.define("find", find)?;
     library.define("match", first_match)?;
     library.define("gmatch", next_match)?;

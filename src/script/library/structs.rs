@@ -5,7 +5,7 @@ use mlua::{MultiValue, Result, Value};
 
 const WORD_BYTES: usize = 8;
 
-pub fn install(library: &Library<'_>) -> Result<()> {
+pub(crate) fn install(library: &Library<'_>) -> Result<()> {
     library.define("pack", pack)?;
     library.define("unpack", unpack)?;
     library.define("size", size)

@@ -19,7 +19,7 @@ pub(in crate::shard) struct Forwarded<'a> {
 }
 
 impl<'a> Forwarded<'a> {
-    pub fn parse(core: u16, head: mesh::Request<'a>) -> Self {
+    pub(crate) fn parse(core: u16, head: mesh::Request<'a>) -> Self {
         let args = split_arguments(head.command);
         let row = table::resolve(args[0], args.get(1).copied()).unwrap_or_else(|_| {
             let mut internal = [table::unit(), blocking::signal_row(), survey::report_row()].into_iter();
@@ -37,7 +37,7 @@ impl<'a> Forwarded<'a> {
         Self { row, head, to, args, key: None }
     }
 
-    pub fn request(&self) -> Request<'_> {
+    pub(crate) fn request(&self) -> Request<'_> {
         let flags = self.head.flags;
         let args: Args<'_> = &self.args;
         Request {

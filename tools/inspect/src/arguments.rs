@@ -12,7 +12,7 @@ use clap::{Args, Parser, Subcommand};
     after_help = "Exit codes: 0 all is well; 1 it could not be done, or `get` found no value; 2 damage or differences were found.\n\
                   Keys are printed, and given, with \\xNN for what is not printable and \\\\ for a backslash."
 )]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// What to do.
     #[command(subcommand)]
     pub command: Command,
@@ -20,7 +20,7 @@ pub struct Arguments {
 
 /// What to do.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub(crate) enum Command {
     /// List partitions and the log: files, keys, live and dead bytes, times, hash tree roots
     Ls {
         /// A data directory, a directory of partition files, or a file
@@ -114,7 +114,7 @@ pub enum Command {
 
 /// Which records to print.
 #[derive(Debug, Default, Args)]
-pub struct FilterArguments {
+pub(crate) struct FilterArguments {
     /// Only this key
     #[arg(long, conflicts_with = "prefix")]
     pub key: Option<String>,

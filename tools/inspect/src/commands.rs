@@ -2,14 +2,14 @@
 //!
 //! Invariant: every command reports the damage that it finds, on stderr if its output is meant for programs.
 
-pub mod diff;
-pub mod dump;
-pub mod get;
-pub mod ls;
-pub mod merkle;
-pub mod salvage;
-pub mod stats;
-pub mod verify;
+pub(crate) mod diff;
+pub(crate) mod dump;
+pub(crate) mod get;
+pub(crate) mod ls;
+pub(crate) mod merkle;
+pub(crate) mod salvage;
+pub(crate) mod stats;
+pub(crate) mod verify;
 
 use std::io::Write;
 
@@ -20,7 +20,7 @@ use crate::text;
 
 /// The outcome of a command, which determines the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// No damage or differences were found.
     Fine,
     /// There is no such key.
@@ -30,7 +30,7 @@ pub enum Verdict {
 }
 
 /// Prints the findings to stderr and returns the verdict.
-pub fn tell(findings: &Findings) -> Verdict {
+pub(crate) fn tell(findings: &Findings) -> Verdict {
     let mut error = std::io::stderr().lock();
     for finding in findings.iter() {
         // Stderr may be closed.
@@ -40,7 +40,7 @@ pub fn tell(findings: &Findings) -> Verdict {
 }
 
 /// Formats a dot for people: the clock's time and counter, then the actor's node id and incarnation.
-pub fn dot_text(dot: Dot) -> String {
+pub(crate) fn dot_text(dot: Dot) -> String {
     format!(
         "{}+{} by {:012x}.{}",
         text::time(dot.clock.unix_ms()),
@@ -51,29 +51,29 @@ pub fn dot_text(dot: Dot) -> String {
 }
 
 /// Formats a dot for programs: the raw clock and actor in hexadecimal.
-pub fn dot_json(dot: Dot) -> String {
+pub(crate) fn dot_json(dot: Dot) -> String {
     format!("{:014x}.{:016x}", dot.clock.raw(), dot.actor.raw())
 }
 
 /// A text table with right-aligned columns.
 #[derive(Default)]
-pub struct Table {
+pub(crate) struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
     /// Creates a table with a header row.
-    pub fn new(head: &[&str]) -> Self {
+    pub(crate) fn new(head: &[&str]) -> Self {
         Self { rows: vec![head.iter().map(ToString::to_string).collect()] }
     }
 
     /// Adds a row.
-    pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
+    pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         self.rows.push(cells.into_iter().collect());
     }
 
     /// Writes it, every column as wide as its widest cell.
-    pub fn write(&self, out: &mut dyn Write) -> std::io::Result<()> {
+    pub(crate) fn write(&self, out: &mut dyn Write) -> std::io::Result<()> {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
         let width =
             |column: usize| self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();

@@ -7,7 +7,7 @@ use annulus_node_meta::MetaError;
 
 /// An error that prevents a trustworthy result.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub(crate) enum Failure {
     /// The file system failed.
     #[error("cannot {action} {}: {error}", path.display())]
     Io {
@@ -73,7 +73,7 @@ pub enum Failure {
 
 impl Failure {
     /// Wraps a file system error. A missing file becomes `Vanished`, so that the caller can list the directory again.
-    pub fn io(action: &'static str, path: &Path, error: io::Error) -> Self {
+    pub(crate) fn io(action: &'static str, path: &Path, error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::NotFound => Self::Vanished(path.to_owned()),
             _ => Self::Io { action, path: path.to_owned(), error },

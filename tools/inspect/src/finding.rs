@@ -11,7 +11,7 @@ use crate::version::UNKNOWN_BITS;
 
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Weight {
+pub(crate) enum Weight {
     /// Acknowledged data is unreadable or cannot be trusted.
     Damage,
     /// A harmless state that a crash or an earlier version may leave.
@@ -22,7 +22,7 @@ pub enum Weight {
 
 /// The location of a finding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Site {
+pub(crate) struct Site {
     /// The file or directory.
     pub path: String,
     /// Byte in the file.
@@ -35,22 +35,22 @@ pub struct Site {
 
 impl Site {
     /// A file as a whole.
-    pub fn file(path: &Path) -> Self {
+    pub(crate) fn file(path: &Path) -> Self {
         Self { path: path.display().to_string(), ..Self::default() }
     }
 
     /// A byte of a file.
-    pub fn at(path: &Path, offset: u64) -> Self {
+    pub(crate) fn at(path: &Path, offset: u64) -> Self {
         Self { offset: Some(offset), ..Self::file(path) }
     }
 
     /// With the partition.
-    pub fn of(self, partition: u16) -> Self {
+    pub(crate) fn of(self, partition: u16) -> Self {
         Self { partition: Some(partition), ..self }
     }
 
     /// With the hashes of the keys, if there are any.
-    pub fn keys(self, hashes: impl IntoIterator<Item = u128>) -> Self {
+    pub(crate) fn keys(self, hashes: impl IntoIterator<Item = u128>) -> Self {
         let range = hashes.into_iter().fold(None, |range: Option<(u128, u128)>, hash| match range {
             None => Some((hash, hash)),
             Some((low, high)) => Some((low.min(hash), high.max(hash))),
@@ -61,7 +61,7 @@ impl Site {
 
 /// One finding.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub(crate) struct Finding {
     /// Its severity.
     pub weight: Weight,
     /// Its location.
@@ -92,27 +92,27 @@ impl fmt::Display for Finding {
 
 /// A list of findings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Findings(Vec<Finding>);
+pub(crate) struct Findings(Vec<Finding>);
 
 impl Findings {
     /// Notes damage.
-    pub fn damage(&mut self, site: Site, what: impl Into<String>) {
+    pub(crate) fn damage(&mut self, site: Site, what: impl Into<String>) {
         self.add(Finding { weight: Weight::Damage, site, what: what.into() });
     }
 
     /// Notes something harmless.
-    pub fn notice(&mut self, site: Site, what: impl Into<String>) {
+    pub(crate) fn notice(&mut self, site: Site, what: impl Into<String>) {
         self.add(Finding { weight: Weight::Notice, site, what: what.into() });
     }
 
     /// Notes that a live node has overwritten a record.
-    pub fn stale(&mut self, site: Site) {
+    pub(crate) fn stale(&mut self, site: Site) {
         let what = "the log has gone on since it was read, and the record with it; run this again".to_owned();
         self.add(Finding { weight: Weight::Stale, site, what });
     }
 
     /// Whether a retry may find a record that was missed.
-    pub fn has_stale(&self) -> bool {
+    pub(crate) fn has_stale(&self) -> bool {
         self.0.iter().any(|finding| finding.weight == Weight::Stale)
     }
 
@@ -124,22 +124,22 @@ impl Findings {
     }
 
     /// Appends other findings.
-    pub fn extend(&mut self, others: Findings) {
+    pub(crate) fn extend(&mut self, others: Findings) {
         others.0.into_iter().for_each(|finding| self.add(finding));
     }
 
     /// All of them, in the order in which they were made.
-    pub fn iter(&self) -> impl Iterator<Item = &Finding> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Finding> {
         self.0.iter()
     }
 
     /// How many are damage.
-    pub fn damaged(&self) -> usize {
+    pub(crate) fn damaged(&self) -> usize {
         self.0.iter().filter(|finding| finding.weight == Weight::Damage).count()
     }
 
     /// As JSON.
-    pub fn to_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         let hex = |hash: u128| format!("{hash:032x}");
         let one = |finding: &Finding| {
             let Site { path, offset, partition, hashes } = &finding.site;

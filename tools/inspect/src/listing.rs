@@ -19,11 +19,11 @@ use crate::partition_file::PartitionFile;
 use crate::source::Source;
 
 /// Directory of partition files in a data directory.
-pub const PARTITIONS: &str = "partitions";
+pub(crate) const PARTITIONS: &str = "partitions";
 
 /// A parsed partition file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PartName {
+pub(crate) struct PartName {
     /// Its partition.
     pub partition: u16,
     /// Its number in the partition.
@@ -32,7 +32,7 @@ pub struct PartName {
 
 impl PartName {
     /// `pPPPPP-NNNNNNNN.part`
-    pub fn parse(name: &str) -> Option<Self> {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
         let (partition, number) = name.strip_prefix('p')?.strip_suffix(".part")?.split_once('-')?;
         let is_number = |text: &str, digits| text.len() >= digits && text.bytes().all(|byte| byte.is_ascii_digit());
         let are_numbers = is_number(partition, 5) && is_number(number, 8);
@@ -49,7 +49,7 @@ impl std::fmt::Display for PartName {
 
 /// A segment file, as identified by its path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogFile {
+pub(crate) struct LogFile {
     /// The core that writes it; `None` for a single file.
     pub core: Option<u16>,
     /// Path of the file.
@@ -57,11 +57,11 @@ pub struct LogFile {
 }
 
 /// A partition's files. A single file has no parsed name.
-pub type PartFiles = Vec<(PathBuf, Option<PartName>)>;
+pub(crate) type PartFiles = Vec<(PathBuf, Option<PartName>)>;
 
 /// The files found under a path.
 #[derive(Debug, Default)]
-pub struct Listing {
+pub(crate) struct Listing {
     /// The path given on the command line.
     pub root: PathBuf,
     /// The node's identity, if `node.meta` is readable.
@@ -78,7 +78,7 @@ pub struct Listing {
 
 impl Listing {
     /// Lists `root`.
-    pub fn read(root: &Path, findings: &mut Findings) -> Result<Self, Failure> {
+    pub(crate) fn read(root: &Path, findings: &mut Findings) -> Result<Self, Failure> {
         let metadata = fs::metadata(root).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => Failure::Usage(format!("{} does not exist", root.display())),
             _ => Failure::io("open", root, error),
@@ -150,13 +150,13 @@ impl Listing {
     }
 
     /// Lists the partition files again, as a live node makes and removes them.
-    pub fn refresh_parts(&mut self) -> Result<(), Failure> {
+    pub(crate) fn refresh_parts(&mut self) -> Result<(), Failure> {
         let directory = self.parts_directory.clone();
         directory.map_or(Ok(()), |directory| self.list_parts(&directory, &mut Findings::default()))
     }
 
     /// Whether all files of a node may be here, rather than a single one.
-    pub fn is_directory(&self) -> bool {
+    pub(crate) fn is_directory(&self) -> bool {
         self.parts_directory.is_some()
     }
 

@@ -32,7 +32,7 @@ use crate::source::Source;
 use crate::version::Version;
 
 use chain::Chain;
-pub use files::Segment;
+pub(crate) use files::Segment;
 use records::Records;
 
 /// Segments that are kept open for reading single records.
@@ -42,7 +42,7 @@ const TRIES: usize = 4;
 
 /// One instance of a core's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Instance {
+pub(crate) struct Instance {
     /// The sequence number at which the log begins, according to its newest frame; `None` without a frame.
     pub tail: Option<u64>,
     /// Sequence numbers of the segments present, oldest first.
@@ -59,7 +59,7 @@ pub struct Instance {
 
 /// A core's log.
 #[derive(Debug, Default)]
-pub struct CoreLog {
+pub(crate) struct CoreLog {
     /// Small records, large ones.
     pub instances: [Instance; 2],
     /// The newest FLUSHALL: versions up to it are deleted.
@@ -69,7 +69,7 @@ pub struct CoreLog {
 
 /// Options for reading the log.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Scope {
+pub(crate) struct Scope {
     /// Read only this core's log.
     pub core: Option<u16>,
     /// Also keep intact records of damaged frames.
@@ -88,7 +88,7 @@ struct Owner<'a> {
 
 /// The logs of all cores.
 #[derive(Debug, Default)]
-pub struct Log {
+pub(crate) struct Log {
     /// The current layout.
     pub layout: Option<u32>,
     /// Every segment file that was looked at.
@@ -100,7 +100,7 @@ pub struct Log {
 
 impl Log {
     /// Reads all segments that the scope asks for.
-    pub fn read(listing: &Listing, scope: Scope, findings: &mut Findings) -> Result<Log, Failure> {
+    pub(crate) fn read(listing: &Listing, scope: Scope, findings: &mut Findings) -> Result<Log, Failure> {
         let mut log = Log { layout: listing.layout, ..Log::default() };
         let mut cores: BTreeMap<Option<u16>, Vec<&LogFile>> = BTreeMap::new();
         for file in &listing.logs {
@@ -120,7 +120,7 @@ impl Log {
     }
 
     /// Whether recovery would replay the part of the log that a run was flushed from. If so, the run is redundant.
-    pub fn replays(&self, drained: &Replayed) -> bool {
+    pub(crate) fn replays(&self, drained: &Replayed) -> bool {
         let instance = self.cores.get(&drained.core).and_then(|core| core.instances.get(usize::from(drained.instance)));
         instance.filter(|_| Some(drained.layout) == self.layout).is_some_and(|instance| {
             instance.tail.unwrap_or(0) <= drained.through && instance.sequences.contains(&drained.through)
@@ -128,19 +128,19 @@ impl Log {
     }
 
     /// The newest FLUSHALL of a partition's core, using the node's mapping of partitions to cores.
-    pub fn mark(&self, partition: u16, meta: Option<&NodeMeta>) -> Option<Clock> {
+    pub(crate) fn mark(&self, partition: u16, meta: Option<&NodeMeta>) -> Option<Clock> {
         let meta = meta.filter(|meta| u32::from(partition) < meta.partitions)?;
         let core = CoreMap::new(meta.partitions, meta.cores).core_of(partition);
         self.cores.get(&core)?.mark
     }
 
     /// The partitions that have records in the log.
-    pub fn partitions(&self) -> impl Iterator<Item = u16> {
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = u16> {
         self.cores.values().flat_map(|core| core.records.partitions())
     }
 
     /// A partition's versions, each with whether its core's FLUSHALL marker deletes it.
-    pub fn versions(&self, partition: u16) -> impl Iterator<Item = (Version, bool)> {
+    pub(crate) fn versions(&self, partition: u16) -> impl Iterator<Item = (Version, bool)> {
         self.cores.values().flat_map(move |core| {
             let is_flushed = |version: &Version| core.mark.is_some_and(|mark| version.dot.clock <= mark);
             core.records.versions(partition).map(move |version| {
@@ -151,7 +151,7 @@ impl Log {
     }
 
     /// Reads bytes of a segment. They may have changed since the log was scanned.
-    pub fn read_at(&self, segment: u32, offset: u64, bytes: usize) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn read_at(&self, segment: u32, offset: u64, bytes: usize) -> Result<Vec<u8>, Failure> {
         let mut open = self.open.borrow_mut();
         let slot = segment % OPEN_SEGMENTS as u32;
         if open.get(&slot).is_none_or(|(of, _)| *of != segment) {

@@ -10,12 +10,12 @@ use memmap2::{Mmap, MmapOptions};
 
 /// The first bytes of a file.
 #[derive(Debug)]
-pub struct Map(Option<Mmap>);
+pub(crate) struct Map(Option<Mmap>);
 
 impl Map {
     /// Maps the first `length` bytes, which must exist.
     #[allow(unsafe_code, reason = "mapping a file is unsafe, since others may change it; see below why they do not")]
-    pub fn new(file: &File, length: u64) -> io::Result<Map> {
+    pub(crate) fn new(file: &File, length: u64) -> io::Result<Map> {
         if length == 0 {
             // `mmap` rejects a length of zero.
             return Ok(Map(None));

@@ -26,7 +26,7 @@ const SEARCH_BYTES: u64 = 1 << 20;
 
 /// One run, from its first record to the end of its trailer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Run {
+pub(crate) struct Run {
     /// Its byte range in the file.
     pub range: Range<u64>,
     /// `None` when it is damaged.
@@ -35,7 +35,7 @@ pub struct Run {
 
 /// A file whose runs are known.
 #[derive(Debug)]
-pub struct PartitionFile {
+pub(crate) struct PartitionFile {
     /// Path of the file.
     pub path: PathBuf,
     /// The cluster, node, partition and file number.
@@ -51,7 +51,7 @@ pub struct PartitionFile {
 impl PartitionFile {
     /// Opens the file. If the header is damaged, a trailer that matches `name` identifies it. Returns `None` if there
     /// is neither.
-    pub fn open(path: &Path, name: Option<PartName>, findings: &mut Findings) -> Result<Option<Self>, Failure> {
+    pub(crate) fn open(path: &Path, name: Option<PartName>, findings: &mut Findings) -> Result<Option<Self>, Failure> {
         let source = Source::open(path)?;
         let block = source.read(0, RUN_BLOCK_BYTES)?;
         let blocks = source.length() / BLOCK * BLOCK;
@@ -77,7 +77,7 @@ impl PartitionFile {
     }
 
     /// Number of bytes after the last run.
-    pub fn behind(&self) -> u64 {
+    pub(crate) fn behind(&self) -> u64 {
         self.length - self.bytes.len() as u64
     }
 }
@@ -228,6 +228,6 @@ fn search<T>(
 }
 
 /// Converts an offset in a mapped file to `usize`.
-pub fn to_usize(offset: u64) -> usize {
+pub(crate) fn to_usize(offset: u64) -> usize {
     usize::try_from(offset).expect("what is mapped has an address")
 }

@@ -18,7 +18,7 @@ use crate::walk::{Walked, walk};
 
 /// A run in its file.
 #[derive(Clone, Copy)]
-pub struct RunRef<'a> {
+pub(crate) struct RunRef<'a> {
     /// The file.
     pub file: &'a PartitionFile,
     /// The run.
@@ -29,13 +29,13 @@ pub struct RunRef<'a> {
 
 impl<'a> RunRef<'a> {
     /// The checked footer; `None` if there is no trailer to locate it.
-    pub fn footer(&self) -> Option<Result<FooterRef<'a>, RunError>> {
+    pub(crate) fn footer(&self) -> Option<Result<FooterRef<'a>, RunError>> {
         let trailer = self.run.trailer.as_ref()?;
         Some(FooterRef::check(&self.file.bytes[to_usize(trailer.footer_start())..], trailer))
     }
 
     /// The byte range of its records: exact with a trailer, an upper bound without.
-    pub fn records(&self) -> Range<usize> {
+    pub(crate) fn records(&self) -> Range<usize> {
         let Range { start, end } = self.run.range;
         let end = match &self.run.trailer {
             Some(trailer) => start + trailer.records_bytes,
@@ -45,13 +45,13 @@ impl<'a> RunRef<'a> {
     }
 
     /// Bytes of its records; where that is unknown, of the run.
-    pub fn records_bytes(&self) -> u64 {
+    pub(crate) fn records_bytes(&self) -> u64 {
         let records = self.records();
         (records.end - records.start) as u64
     }
 
     /// Its versions, in no order. Footers and trailers that cannot be read are damage.
-    pub fn versions(&self, findings: &mut Findings) -> Vec<Version> {
+    pub(crate) fn versions(&self, findings: &mut Findings) -> Vec<Version> {
         match (self.footer(), &self.run.trailer) {
             (Some(Ok(footer)), Some(trailer)) => self.by_footer(&footer, trailer),
             (Some(Err(RunError::SiblingsUnknown)), Some(_)) => self.of_sound_records(&self.walk(), findings),
@@ -111,7 +111,7 @@ impl<'a> RunRef<'a> {
     }
 
     /// Scans the records sequentially.
-    pub fn walk(&self) -> Walked {
+    pub(crate) fn walk(&self) -> Walked {
         let records = self.records();
         let bytes = &self.file.bytes[..records.end];
         let mut walked = walk(bytes, records, Some(self.file.identity.partition));
@@ -126,7 +126,7 @@ impl<'a> RunRef<'a> {
     }
 
     /// Reports every damaged record.
-    pub fn report_bad(&self, walked: &Walked, findings: &mut Findings) {
+    pub(crate) fn report_bad(&self, walked: &Walked, findings: &mut Findings) {
         for bad in &walked.bad {
             let start = bad.record.unwrap_or(bad.range.start);
             let hash = self.header_at(start).map(|header| u128::from_le_bytes(header.hash));
@@ -145,7 +145,7 @@ impl<'a> RunRef<'a> {
     }
 
     /// The site of a byte offset in the file.
-    pub fn site(&self, at: u64) -> Site {
+    pub(crate) fn site(&self, at: u64) -> Site {
         Site::at(&self.file.path, at).of(self.file.identity.partition)
     }
 
@@ -155,12 +155,16 @@ impl<'a> RunRef<'a> {
 }
 
 /// The causal context from a footer entry.
-pub fn seen_by(floor: Clock, context: Vec<(Actor, Clock)>, siblings: Option<Vec<annulus_object::Version>>) -> Seen {
+pub(crate) fn seen_by(
+    floor: Clock,
+    context: Vec<(Actor, Clock)>,
+    siblings: Option<Vec<annulus_object::Version>>,
+) -> Seen {
     Seen { floor, context: context.into(), siblings: siblings.map(Into::into) }
 }
 
 /// The record kind that a footer's flags encode.
-pub fn kind_of(flags: Flags) -> Kind {
+pub(crate) fn kind_of(flags: Flags) -> Kind {
     if flags.contains(Flags::SIBLINGS) {
         Kind::Siblings
     } else if flags.contains(Flags::TOMBSTONE) {

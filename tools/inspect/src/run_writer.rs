@@ -21,7 +21,7 @@ const _: () = assert!(RECORDS_BYTES_MAX < Place::FILE_BYTES_MAX / 2 + 1);
 
 /// The identity written to the file headers.
 #[derive(Clone, Copy, Debug)]
-pub struct Owner {
+pub(crate) struct Owner {
     /// Id of the cluster.
     pub cluster_id: [u8; 16],
     /// Id of the node.
@@ -31,7 +31,7 @@ pub struct Owner {
 }
 
 /// A partition's files while they are written.
-pub struct RunWriter {
+pub(crate) struct RunWriter {
     directory: PathBuf,
     owner: Owner,
     records_bytes_max: u64,
@@ -51,13 +51,13 @@ struct OpenRun {
 
 impl RunWriter {
     /// Writes into a directory that has no files of the partition yet.
-    pub fn new(directory: &Path, owner: Owner) -> Self {
+    pub(crate) fn new(directory: &Path, owner: Owner) -> Self {
         let records_bytes_max = RECORDS_BYTES_MAX;
         Self { directory: directory.to_owned(), owner, records_bytes_max, number: 0, open: None }
     }
 
     /// Appends a record of the partition.
-    pub fn write(&mut self, record: &RecordRef<'_>) -> Result<(), Failure> {
+    pub(crate) fn write(&mut self, record: &RecordRef<'_>) -> Result<(), Failure> {
         if self.open.as_ref().is_some_and(|open| open.records_bytes >= self.records_bytes_max) {
             self.seal()?;
         }
@@ -72,7 +72,7 @@ impl RunWriter {
     }
 
     /// Ends the last file.
-    pub fn finish(mut self) -> Result<(), Failure> {
+    pub(crate) fn finish(mut self) -> Result<(), Failure> {
         self.seal()
     }
 

@@ -12,7 +12,7 @@ use crate::map::Map;
 
 /// An open file.
 #[derive(Debug)]
-pub struct Source {
+pub(crate) struct Source {
     path: PathBuf,
     file: File,
     length: u64,
@@ -20,7 +20,7 @@ pub struct Source {
 
 impl Source {
     /// Opens it for reading.
-    pub fn open(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let open = || -> io::Result<(File, u64)> {
             let file = File::open(path)?;
             let length = file.metadata()?.len();
@@ -31,17 +31,17 @@ impl Source {
     }
 
     /// Its path.
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Bytes when it was opened.
-    pub fn length(&self) -> u64 {
+    pub(crate) fn length(&self) -> u64 {
         self.length
     }
 
     /// Reads `bytes` bytes at `offset`, or fewer at the end of the file.
-    pub fn read(&self, offset: u64, bytes: usize) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn read(&self, offset: u64, bytes: usize) -> Result<Vec<u8>, Failure> {
         let mut buffer = vec![0; bytes];
         let mut filled = 0;
         while filled < bytes {
@@ -57,7 +57,7 @@ impl Source {
     }
 
     /// Maps the first `length` bytes. See [`Map::new`] for the bytes that are safe to map.
-    pub fn map(&self, length: u64) -> Result<Map, Failure> {
+    pub(crate) fn map(&self, length: u64) -> Result<Map, Failure> {
         assert!(length <= self.length, "no more is mapped than there is");
         Map::new(&self.file, length).map_err(|error| Failure::io("map", &self.path, error))
     }

@@ -31,7 +31,7 @@ use crate::version::{Place, Version, counting, joined};
 
 /// Whether a version or a whole run is current, and if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fate {
+pub(crate) enum Fate {
     /// It is current.
     Current,
     /// A newer version of its key supersedes it.
@@ -46,7 +46,7 @@ pub enum Fate {
 
 impl Fate {
     /// The name shown in listings.
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Current => "current",
             Self::Older => "older",
@@ -59,7 +59,7 @@ impl Fate {
 
 /// Inputs to the rules, besides the files.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
+pub(crate) struct Options {
     /// The newest FLUSHALL of the partition's core.
     pub mark: Option<Clock>,
     /// All of the partition's files are present, not just a single file.
@@ -70,7 +70,7 @@ pub struct Options {
 
 /// Sums over a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
+pub(crate) struct Totals {
     /// Keys with a value, or several.
     pub keys: u64,
     /// Keys that are deleted.
@@ -88,7 +88,7 @@ pub struct Totals {
 
 /// A partition.
 #[derive(Debug)]
-pub struct Partition {
+pub(crate) struct Partition {
     /// Its number.
     pub number: u16,
     /// Its files, in the order of their numbers.
@@ -105,7 +105,7 @@ pub struct Partition {
 
 impl Partition {
     /// Applies the rules.
-    pub fn new(number: u16, files: Vec<PartitionFile>, log: &Log, options: Options) -> Self {
+    pub(crate) fn new(number: u16, files: Vec<PartitionFile>, log: &Log, options: Options) -> Self {
         let findings = Findings::default();
         let mut partition = Self { number, files, fates: Vec::new(), current: Vec::new(), dead: Vec::new(), findings };
         partition.fates = partition.judge_runs(log, options.is_whole);
@@ -137,7 +137,7 @@ impl Partition {
     }
 
     /// All runs, in the order of the files.
-    pub fn runs(&self) -> impl Iterator<Item = RunRef<'_>> {
+    pub(crate) fn runs(&self) -> impl Iterator<Item = RunRef<'_>> {
         self.files.iter().enumerate().flat_map(|(number, file)| {
             let number = u16::try_from(number).expect("a partition has few files");
             file.runs.iter().enumerate().map(move |(run_number, run)| {
@@ -148,7 +148,7 @@ impl Partition {
     }
 
     /// The fate of a run.
-    pub fn fate(&self, (file, run): (u16, u16)) -> Fate {
+    pub(crate) fn fate(&self, (file, run): (u16, u16)) -> Fate {
         self.fates[usize::from(file)][usize::from(run)]
     }
 
@@ -243,7 +243,7 @@ impl Partition {
     }
 
     /// The location of a version's record.
-    pub fn site_of(&self, log: &Log, version: &Version) -> Site {
+    pub(crate) fn site_of(&self, log: &Log, version: &Version) -> Site {
         let site = match version.place {
             Place::Run { file, offset, .. } => Site::at(&self.files[usize::from(file)].path, offset),
             Place::Log { segment, offset } => Site::at(&log.segments[segment as usize].path, offset),
@@ -252,19 +252,19 @@ impl Partition {
     }
 
     /// The current versions of a key.
-    pub fn current_of(&self, hash: IndexHash) -> &[Version] {
+    pub(crate) fn current_of(&self, hash: IndexHash) -> &[Version] {
         let from = self.current.partition_point(|version| version.hash < hash);
         let of_key = self.current[from..].partition_point(|version| version.hash == hash);
         &self.current[from..from + of_key]
     }
 
     /// The current versions, grouped by key.
-    pub fn keys(&self) -> impl Iterator<Item = &[Version]> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[Version]> {
         self.current.chunk_by(|one, other| one.hash == other.hash)
     }
 
     /// The Merkle tree over the current versions.
-    pub fn tree(&self) -> MerkleTree {
+    pub(crate) fn tree(&self) -> MerkleTree {
         let mut tree = MerkleTree::build(leaves_for(self.keys().count()), []);
         for versions in self.keys() {
             joined(versions).siblings.iter().for_each(|version| tree.add(versions[0].hash, version.dot));
@@ -273,7 +273,7 @@ impl Partition {
     }
 
     /// Counts keys, tombstones and bytes.
-    pub fn totals(&self) -> Totals {
+    pub(crate) fn totals(&self) -> Totals {
         let mut totals = Totals::default();
         for versions in self.keys() {
             let latest = joined(versions).latest();

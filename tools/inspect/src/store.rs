@@ -30,7 +30,7 @@ const TRIES: usize = 5;
 
 /// An open path.
 #[derive(Debug)]
-pub struct Store {
+pub(crate) struct Store {
     listing: Listing,
     /// Its log.
     pub log: Log,
@@ -40,7 +40,7 @@ pub struct Store {
 
 /// Where a key belongs.
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted {
+pub(crate) struct Wanted {
     /// Its keyed hash.
     pub hash: u128,
     /// Its partition.
@@ -49,12 +49,12 @@ pub struct Wanted {
 
 impl Store {
     /// Opens a path with its whole log.
-    pub fn open(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         Self::open_with(path, |_| Scope::default())
     }
 
     /// Opens a path with as much of its log as `scope` says.
-    pub fn open_with(path: &Path, scope: impl Fn(&Listing) -> Scope) -> Result<Self, Failure> {
+    pub(crate) fn open_with(path: &Path, scope: impl Fn(&Listing) -> Scope) -> Result<Self, Failure> {
         let mut last = None;
         for _ in 0..TRIES {
             let mut findings = Findings::default();
@@ -73,17 +73,17 @@ impl Store {
     }
 
     /// The path given on the command line.
-    pub fn root(&self) -> &Path {
+    pub(crate) fn root(&self) -> &Path {
         &self.listing.root
     }
 
     /// The node's identity, if known.
-    pub fn meta(&self) -> Option<&NodeMeta> {
+    pub(crate) fn meta(&self) -> Option<&NodeMeta> {
         self.listing.meta.as_ref()
     }
 
     /// The hash and partition of a stored name; `None` without the hash key from `node.meta`.
-    pub fn locate(meta: Option<&NodeMeta>, name: &[u8]) -> Option<Wanted> {
+    pub(crate) fn locate(meta: Option<&NodeMeta>, name: &[u8]) -> Option<Wanted> {
         let (_, key) = Database::split(name);
         meta.map(|meta| Wanted {
             hash: keyed_hash(&meta.hash_key, name),
@@ -92,13 +92,13 @@ impl Store {
     }
 
     /// The partitions that have files or log records.
-    pub fn partitions(&self) -> Vec<u16> {
+    pub(crate) fn partitions(&self) -> Vec<u16> {
         let all: BTreeSet<u16> = self.listing.parts.keys().copied().chain(self.log.partitions()).collect();
         all.into_iter().collect()
     }
 
     /// Loads a partition as recovery would see it, retrying until two passes agree on any damage.
-    pub fn partition(&mut self, number: u16, keep_dead: bool) -> Result<Partition, Failure> {
+    pub(crate) fn partition(&mut self, number: u16, keep_dead: bool) -> Result<Partition, Failure> {
         let mut last: Option<Findings> = None;
         let mut failure = None;
         for _ in 0..TRIES {
@@ -149,7 +149,7 @@ impl Store {
 
     /// Records that a version's record is unreadable. In the log this is not damage: the frame was intact when scanned,
     /// so a live node has overwritten it.
-    pub fn note_unreadable(
+    pub(crate) fn note_unreadable(
         &self,
         partition: &Partition,
         version: &Version,
@@ -164,7 +164,7 @@ impl Store {
     }
 
     /// The bytes of a version's record, not yet checked.
-    pub fn bytes_of<'a>(&self, partition: &'a Partition, version: &Version) -> Result<Cow<'a, [u8]>, Failure> {
+    pub(crate) fn bytes_of<'a>(&self, partition: &'a Partition, version: &Version) -> Result<Cow<'a, [u8]>, Failure> {
         let bytes = version.bytes as usize;
         match version.place {
             Place::Log { segment, offset } => self.log.read_at(segment, offset, bytes).map(Cow::Owned),
@@ -177,7 +177,7 @@ impl Store {
 }
 
 /// Parses a version's record, checking that it is intact and matches the version.
-pub fn record_of<'a>(bytes: &'a [u8], partition: u16, version: &Version) -> Result<RecordRef<'a>, RecordError> {
+pub(crate) fn record_of<'a>(bytes: &'a [u8], partition: u16, version: &Version) -> Result<RecordRef<'a>, RecordError> {
     let record = RecordRef::check(bytes)?;
     // An expired value may become a tombstone with the same dot, but never at the same location.
     let is_expected = record.partition() == partition

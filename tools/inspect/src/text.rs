@@ -9,12 +9,12 @@ use annulus_object::value::tree::InternalName;
 use crate::failure::Failure;
 
 /// Escapes bytes: non-printable ones as `\xNN`, backslashes and quotes with a backslash.
-pub fn escape(bytes: &[u8]) -> String {
+pub(crate) fn escape(bytes: &[u8]) -> String {
     bytes.escape_ascii().to_string()
 }
 
 /// The inverse of [`escape`]; text without a backslash is its own bytes.
-pub fn unescape(text: &str) -> Result<Vec<u8>, Failure> {
+pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, Failure> {
     let wrong =
         || Failure::Usage(format!("{text:?} is not a key: after a backslash comes one of n r t ' \" \\ or xNN"));
     let mut bytes = Vec::with_capacity(text.len());
@@ -45,7 +45,7 @@ pub fn unescape(text: &str) -> Result<Vec<u8>, Failure> {
 }
 
 /// Quotes at most `most` bytes, adding the total length if it truncates.
-pub fn excerpt(bytes: &[u8], most: usize) -> Cow<'static, str> {
+pub(crate) fn excerpt(bytes: &[u8], most: usize) -> Cow<'static, str> {
     match bytes.get(..most) {
         Some(start) if bytes.len() > most => format!("\"{}\"… ({} bytes)", escape(start), bytes.len()).into(),
         _ => format!("\"{}\"", escape(bytes)).into(),
@@ -53,7 +53,7 @@ pub fn excerpt(bytes: &[u8], most: usize) -> Cow<'static, str> {
 }
 
 /// Formats a stored name as its key, plus its database unless that is 0.
-pub fn key(name: &[u8], most: usize) -> Cow<'static, str> {
+pub(crate) fn key(name: &[u8], most: usize) -> Cow<'static, str> {
     match InternalName::parse(name) {
         Some(InternalName::Page(tree, number)) => return format!("page {number} of tree {:032x}", tree.0).into(),
         Some(InternalName::Anchor(tree)) => return format!("anchor of tree {:032x}", tree.0).into(),
@@ -67,7 +67,7 @@ pub fn key(name: &[u8], most: usize) -> Cow<'static, str> {
 }
 
 /// Parses a hexadecimal hash prefix into the smallest and largest hash with that prefix.
-pub fn hash_range(text: &str) -> Result<(u128, u128), Failure> {
+pub(crate) fn hash_range(text: &str) -> Result<(u128, u128), Failure> {
     let digits = text.len();
     let number = u128::from_str_radix(text, 16).ok().filter(|_| digits <= 32 && !text.starts_with('+'));
     let number =
@@ -78,13 +78,13 @@ pub fn hash_range(text: &str) -> Result<(u128, u128), Failure> {
 }
 
 /// The time now, Unix milliseconds.
-pub fn now_unix_ms() -> u64 {
+pub(crate) fn now_unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Unix milliseconds as an RFC 3339 time in UTC; as a number after the year 9999, where that format ends.
-pub fn time(unix_ms: u64) -> String {
+pub(crate) fn time(unix_ms: u64) -> String {
     const YEAR_10000_MS: u64 = 253_402_300_800_000;
     if unix_ms >= YEAR_10000_MS {
         return format!("{unix_ms}ms");
@@ -94,7 +94,7 @@ pub fn time(unix_ms: u64) -> String {
 
 /// A number of bytes in three digits and a unit.
 #[allow(clippy::cast_precision_loss, reason = "a figure to read")]
-pub fn bytes(count: u64) -> String {
+pub(crate) fn bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     if count < 1024 {
         return format!("{count} B");

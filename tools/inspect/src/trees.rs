@@ -16,13 +16,13 @@ use crate::text;
 const STEP: usize = 10_000;
 
 /// Opens a stored root.
-pub fn open(stored: &[u8]) -> Option<Tree> {
+pub(crate) fn open(stored: &[u8]) -> Option<Tree> {
     // The sizes matter only to edits.
     value::is_paged(stored).then(|| Tree::open(stored, |of_type| PageSizes::of(of_type, 1024)).ok()).flatten()
 }
 
 /// Checks the trees of a partition's current roots, and returns their number.
-pub fn verify(store: &Store, partition: &Partition, findings: &mut Findings) -> Result<u64, Failure> {
+pub(crate) fn verify(store: &Store, partition: &Partition, findings: &mut Findings) -> Result<u64, Failure> {
     let Some(meta) = store.meta() else { return Ok(0) };
     let mut count = 0;
     for version in &partition.current {

@@ -57,7 +57,7 @@ fn is_well_formed(collection: Collection<'_>) -> bool {
 }
 
 /// Reports a record with a typed value that does not parse.
-pub fn verify(record: &RecordRef<'_>, site: impl FnOnce() -> Site, findings: &mut Findings) {
+pub(crate) fn verify(record: &RecordRef<'_>, site: impl FnOnce() -> Site, findings: &mut Findings) {
     let mut values = record.siblings().filter_map(|sibling| sibling.value);
     if values.any(|stored| matches!(Contents::of(stored), Contents::Unreadable)) {
         let key = text::key(record.key(), 200);
@@ -67,12 +67,12 @@ pub fn verify(record: &RecordRef<'_>, site: impl FnOnce() -> Site, findings: &mu
 }
 
 /// The client's string if the value is one, else the stored bytes.
-pub fn raw(stored: &[u8]) -> &[u8] {
+pub(crate) fn raw(stored: &[u8]) -> &[u8] {
     if let TypedValue::String(string) = TypedValue::of(stored) { string } else { stored }
 }
 
 /// Prints a value, cut off after about `bytes_max` of its bytes.
-pub fn write(stored: &[u8], bytes_max: usize, out: &mut dyn Write) -> io::Result<()> {
+pub(crate) fn write(stored: &[u8], bytes_max: usize, out: &mut dyn Write) -> io::Result<()> {
     match Contents::of(stored) {
         Contents::String(string) => writeln!(out, "  value {}", text::excerpt(string, bytes_max)),
         Contents::Unreadable => writeln!(out, "  typed value that does not parse {}", text::excerpt(stored, bytes_max)),
@@ -122,7 +122,7 @@ fn write_elements(collection: Collection<'_>, bytes_max: usize, out: &mut dyn Wr
 
 /// Adds a value to the JSON object of its version. Objects are printed in the order of their field names, so the field
 /// `value_typed` comes last.
-pub fn add_json(stored: &[u8], version: &mut Value) {
+pub(crate) fn add_json(stored: &[u8], version: &mut Value) {
     let (string, typed) = match Contents::of(stored) {
         Contents::String(string) => (Some(string), None),
         Contents::Unreadable => (Some(stored), Some(json!({ "type": "unknown" }))),

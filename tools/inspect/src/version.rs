@@ -15,11 +15,11 @@ use annulus_engine::record::{Kind, RecordRef};
 use annulus_object::{Actor, Clock, Context, Dot};
 
 /// The bits of a hash that the index does not store.
-pub const UNKNOWN_BITS: u128 = (1 << 56) - 1;
+pub(crate) const UNKNOWN_BITS: u128 = (1 << 56) - 1;
 
 /// The location of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub(crate) enum Place {
     /// In a segment of the log.
     Log {
         /// Segment index, in the order of reading.
@@ -40,7 +40,7 @@ pub enum Place {
 
 /// A version's causal context.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
-pub struct Seen {
+pub(crate) struct Seen {
     /// The context covers every dot with a clock up to this one.
     pub floor: Clock,
     /// It also covers each listed actor's dots up to the given clock.
@@ -51,7 +51,7 @@ pub struct Seen {
 
 /// One version, or several that one record holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Version {
+pub(crate) struct Version {
     /// The part of the key's hash that the index stores.
     pub hash: IndexHash,
     /// The dot of the write; for siblings, the latest dot.
@@ -68,7 +68,7 @@ pub struct Version {
 
 impl Version {
     /// Extracts the version from a record.
-    pub fn of_record(record: &RecordRef<'_>, place: Place) -> Self {
+    pub(crate) fn of_record(record: &RecordRef<'_>, place: Place) -> Self {
         Self {
             hash: IndexHash::of(record.hash()),
             dot: record.dot(),
@@ -80,17 +80,17 @@ impl Version {
     }
 
     /// Whether it is a tombstone.
-    pub fn is_tombstone(&self) -> bool {
+    pub(crate) fn is_tombstone(&self) -> bool {
         self.kind == Kind::Tombstone
     }
 
     /// The smallest and largest possible hash of the key: the index stores only 72 bits.
-    pub fn hashes(&self) -> [u128; 2] {
+    pub(crate) fn hashes(&self) -> [u128; 2] {
         hashes_of(self.hash)
     }
 
     /// The siblings and context, without values.
-    pub fn state(&self) -> Versions {
+    pub(crate) fn state(&self) -> Versions {
         let mut context = Context::from_parts(self.seen.floor, self.seen.context.iter().copied());
         match &self.seen.siblings {
             Some(siblings) => Versions { siblings: siblings.iter().copied().collect(), context },
@@ -104,7 +104,7 @@ impl Version {
 
     /// Causal order: `Greater` if this version supersedes `other`, `Less` for the reverse, `None` if they are
     /// concurrent.
-    pub fn compare(&self, other: &Version) -> Option<Ordering> {
+    pub(crate) fn compare(&self, other: &Version) -> Option<Ordering> {
         let (ours, theirs) = (self.state(), other.state());
         match (ours.includes(&theirs), theirs.includes(&ours)) {
             // Same state. An expired value becomes a tombstone with the same dot, and the tombstone wins.
@@ -117,14 +117,14 @@ impl Version {
 }
 
 /// The smallest and largest full hash that match an index hash.
-pub fn hashes_of(hash: IndexHash) -> [u128; 2] {
+pub(crate) fn hashes_of(hash: IndexHash) -> [u128; 2] {
     let first = u128::from(hash.high) << 64 | u128::from(hash.low) << 56;
     [first, first | UNKNOWN_BITS]
 }
 
 impl Seen {
     /// A record's causal context, excluding its own dot.
-    pub fn of_record(record: &RecordRef<'_>) -> Self {
+    pub(crate) fn of_record(record: &RecordRef<'_>) -> Self {
         let dots = || record.siblings().map(|sibling| annulus_object::Version::of(&sibling)).collect();
         let siblings = (record.kind() == Kind::Siblings).then(dots);
         Self { floor: record.floor(), context: record.context_entries().collect(), siblings }
@@ -132,7 +132,7 @@ impl Seen {
 }
 
 /// The indices of a key's current versions, newest first. There are several only if they are concurrent.
-pub fn counting(versions: &[Version]) -> Vec<usize> {
+pub(crate) fn counting(versions: &[Version]) -> Vec<usize> {
     let mut kept: Vec<usize> = Vec::new();
     for (index, version) in versions.iter().enumerate() {
         let order = |other: &usize| version.compare(&versions[*other]);
@@ -147,7 +147,7 @@ pub fn counting(versions: &[Version]) -> Vec<usize> {
 }
 
 /// Merges several versions of a key into one state.
-pub fn joined(versions: &[Version]) -> Versions {
+pub(crate) fn joined(versions: &[Version]) -> Versions {
     versions.iter().fold(Versions::default(), |mut joined, version| {
         joined.merge(&version.state());
         joined

@@ -13,7 +13,7 @@ use annulus_engine::record::{RECORD_ALIGNMENT, RecordRef, peek_total_bytes};
 
 /// The result of a scan.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Walked {
+pub(crate) struct Walked {
     /// Offset of every intact record.
     pub sound: Vec<usize>,
     /// Ranges between them that are neither zeros nor records.
@@ -22,7 +22,7 @@ pub struct Walked {
 
 /// Bytes that are not an intact record.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Bad {
+pub(crate) struct Bad {
     /// The byte range.
     pub range: Range<usize>,
     /// The start of a damaged record, if the length in its header still leads to the next record.
@@ -30,7 +30,7 @@ pub struct Bad {
 }
 
 /// Scans `within`, which must start at a record boundary, for the records of one partition or of all.
-pub fn walk(bytes: &[u8], within: Range<usize>, partition: Option<u16>) -> Walked {
+pub(crate) fn walk(bytes: &[u8], within: Range<usize>, partition: Option<u16>) -> Walked {
     let bytes = &bytes[..within.end.min(bytes.len())];
     let mut walked = Walked::default();
     let mut offset = within.start;

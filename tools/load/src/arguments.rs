@@ -40,7 +40,7 @@ const FIRST_RATE: f64 = 1000.0;
 /// Load generator over the Redis protocol
 #[derive(Debug, Parser)]
 #[command(name = "annulus-load", version)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// What to do.
     #[command(subcommand)]
     pub chore: Chore,
@@ -51,7 +51,7 @@ pub struct Arguments {
 
 /// What to do.
 #[derive(Debug, Subcommand)]
-pub enum Chore {
+pub(crate) enum Chore {
     /// Make load and report what came of it
     Run(Box<RunArguments>),
     /// Write while nodes of a cluster are hurt, and check that nothing which was acknowledged is lost
@@ -67,7 +67,7 @@ pub enum Chore {
 
 /// Options of a run.
 #[derive(Debug, Clone, Args)]
-pub struct RunArguments {
+pub(crate) struct RunArguments {
     /// Where the server listens
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7379")]
     pub endpoint: String,
@@ -154,7 +154,7 @@ pub struct RunArguments {
 /// An invalid option.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("--{option}: {why}")]
-pub struct BadOption {
+pub(crate) struct BadOption {
     option: &'static str,
     why: String,
 }
@@ -180,7 +180,7 @@ fn within_times(option: &'static str, time: Duration) -> Result<Duration, BadOpt
 
 impl RunArguments {
     /// Validates the options and builds the settings.
-    pub fn settings(&self) -> Result<Settings, BadOption> {
+    pub(crate) fn settings(&self) -> Result<Settings, BadOption> {
         let mode = match (self.closed, self.rate, self.slo) {
             (true, ..) => Mode::Closed,
             (false, Some(rate), _) => Mode::Open { rate: within("rate", rate, 0.1, 1e9)?, arrivals: self.arrivals },
@@ -225,18 +225,18 @@ impl RunArguments {
     }
 
     /// The starting rate of a search.
-    pub fn first_rate(&self) -> f64 {
+    pub(crate) fn first_rate(&self) -> f64 {
         self.rate.unwrap_or(FIRST_RATE)
     }
 
     /// The settings of one step of a search.
-    pub fn at_rate(&self, settings: &Settings, rate: f64, first: bool) -> Settings {
+    pub(crate) fn at_rate(&self, settings: &Settings, rate: f64, first: bool) -> Settings {
         let mode = Mode::Open { rate, arrivals: self.arrivals };
         Settings { mode, preload: settings.verify || (settings.preload && first), ..settings.clone() }
     }
 
     /// The workload's name in reports.
-    pub fn workload_name(&self) -> String {
+    pub(crate) fn workload_name(&self) -> String {
         let name = |value: &dyn std::fmt::Debug| format!("{value:?}").to_lowercase();
         let mix = match self.workload {
             Named::Mixed => format!("mixed, {} % reads", self.gets),

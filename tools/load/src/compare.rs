@@ -33,7 +33,7 @@ const SAME_LENGTH: f64 = 0.05;
 
 /// Why two reports were not compared.
 #[derive(Debug, thiserror::Error)]
-pub enum CompareError {
+pub(crate) enum CompareError {
     /// A file is missing or unreadable.
     #[error("{}: cannot be read: {error}", path.display())]
     Unreadable {
@@ -64,7 +64,7 @@ pub enum CompareError {
 }
 
 /// Compares the reports in two files.
-pub fn run(a: &Path, b: &Path, out: &mut impl Write) -> Result<(), CompareError> {
+pub(crate) fn run(a: &Path, b: &Path, out: &mut impl Write) -> Result<(), CompareError> {
     let (report_a, report_b) = (read(a)?, read(b)?);
     let head = |side, path: &Path, report: &Report| {
         let path = printable(&path.to_string_lossy());

@@ -11,7 +11,7 @@ use crate::workload::Operation;
 
 /// A request that was sent.
 #[derive(Debug, Clone, Copy)]
-pub struct Outstanding {
+pub(crate) struct Outstanding {
     /// When it was due, on the monotonic clock.
     pub due_ns: u64,
     /// Its key, within the thread.
@@ -26,7 +26,7 @@ pub struct Outstanding {
 
 /// The last command sent for an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// A GET, which must find at least this write.
     Get {
         /// 0 accepts any result.
@@ -45,7 +45,7 @@ pub enum Step {
 
 /// One connection, or the place of one that was lost.
 #[derive(Debug)]
-pub struct Connection {
+pub(crate) struct Connection {
     /// `None` while it is lost.
     pub id: Option<ConnectionId>,
     /// Which endpoint it leads to.
@@ -63,7 +63,7 @@ pub struct Connection {
 
 impl Connection {
     /// Creates an unconnected entry.
-    pub fn new(endpoint: usize) -> Self {
+    pub(crate) fn new(endpoint: usize) -> Self {
         Self {
             id: None,
             endpoint,
@@ -76,7 +76,7 @@ impl Connection {
     }
 
     /// Marks the connection as lost and returns its requests in flight.
-    pub fn lose(&mut self) -> VecDeque<Outstanding> {
+    pub(crate) fn lose(&mut self) -> VecDeque<Outstanding> {
         self.id = None;
         self.out.clear();
         self.sending = false;
@@ -86,7 +86,7 @@ impl Connection {
 
     /// Calls `on_reply` for every complete reply in the received bytes. Parses in place unless a partial reply is
     /// buffered.
-    pub fn receive(
+    pub(crate) fn receive(
         &mut self,
         bytes: &[u8],
         mut on_reply: impl FnMut(&mut Self, Outstanding, Reply<'_>),

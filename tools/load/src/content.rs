@@ -11,16 +11,16 @@
 use crate::workload::{Sizes, mix};
 
 /// Size of a value's header.
-pub const VALUE_HEADER_BYTES: usize = 20;
+pub(crate) const VALUE_HEADER_BYTES: usize = 20;
 /// Shortest key.
-pub const KEY_BYTES_MIN: usize = 16;
+pub(crate) const KEY_BYTES_MIN: usize = 16;
 
 /// Size of the precomputed filler, so that padding costs only a copy.
 const FILLING_BYTES: usize = 4096;
 
 /// Generates keys and values.
 #[derive(Debug)]
-pub struct Content {
+pub(crate) struct Content {
     key_sizes: Sizes,
     value_sizes: Sizes,
     filling: Vec<u8>,
@@ -28,7 +28,7 @@ pub struct Content {
 
 /// Why a value is not what was written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Wrong {
+pub(crate) enum Wrong {
     /// Too short for its header.
     #[error("{0} bytes are too short for a value of ours")]
     Short(usize),
@@ -42,14 +42,14 @@ pub enum Wrong {
 
 impl Content {
     /// Creates a generator for these size ranges.
-    pub fn new(key_sizes: Sizes, value_sizes: Sizes) -> Self {
+    pub(crate) fn new(key_sizes: Sizes, value_sizes: Sizes) -> Self {
         let filling =
             (0..FILLING_BYTES as u64).map(|at| b'a' + u8::try_from(mix(at) % 26).expect("a letter")).collect();
         Self { key_sizes, value_sizes, filling }
     }
 
     /// Appends a key, as an argument of a command.
-    pub fn key(&self, number: u64, out: &mut Vec<u8>) {
+    pub(crate) fn key(&self, number: u64, out: &mut Vec<u8>) {
         let size = self.key_sizes.pick(mix(number)).max(KEY_BYTES_MIN);
         head(b'$', size, out);
         let mut digits = *b"key:000000000000";
@@ -68,7 +68,7 @@ impl Content {
     }
 
     /// Appends a value as a command argument, with a verifiable header if `checked`.
-    pub fn value(&self, key: u64, sequence: u32, draw: u64, checked: bool, out: &mut Vec<u8>) {
+    pub(crate) fn value(&self, key: u64, sequence: u32, draw: u64, checked: bool, out: &mut Vec<u8>) {
         let size = self.value_sizes.pick(draw);
         head(b'$', size, out);
         if checked {
@@ -97,7 +97,7 @@ impl Content {
 }
 
 /// Verifies a value read from `key`, and returns its sequence number.
-pub fn check(key: u64, value: &[u8]) -> Result<u32, Wrong> {
+pub(crate) fn check(key: u64, value: &[u8]) -> Result<u32, Wrong> {
     let Some((header, _)) = value.split_at_checked(VALUE_HEADER_BYTES) else { return Err(Wrong::Short(value.len())) };
     let word = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("four bytes"));
     if word(12) as usize != value.len() || word(16) != checksum(value) {
@@ -117,7 +117,7 @@ fn checksum(value: &[u8]) -> u32 {
 }
 
 /// Appends `*N` or `$N` and the end of the line.
-pub fn head(kind: u8, number: usize, out: &mut Vec<u8>) {
+pub(crate) fn head(kind: u8, number: usize, out: &mut Vec<u8>) {
     use std::io::Write as _;
     out.push(kind);
     match number {

@@ -13,7 +13,7 @@ const REPLY_BYTES_MAX: usize = 1024;
 
 /// The flags that all subcommands share.
 #[derive(Debug, Clone, clap::Args)]
-pub struct Credentials {
+pub(crate) struct Credentials {
     /// Log in as this user; the password is in the variable ANNULUS_PASSWORD [default: default, if that is set]
     #[arg(long, global = true, value_name = "NAME")]
     user: Option<String>,
@@ -51,7 +51,7 @@ fn read(path: &Path) -> Result<String, String> {
 
 impl Credentials {
     /// Reads the files, and makes [`open`] use them. The error names the file.
-    pub fn install(self) -> Result<(), String> {
+    pub(crate) fn install(self) -> Result<(), String> {
         let has_tls = self.tls || self.cacert.is_some() || self.cert.is_some() || self.sni.is_some();
         let connector = has_tls.then(|| self.connector()).transpose()?;
         let password = std::env::var(PASSWORD_VARIABLE).ok().or(self.user.as_ref().map(|_| String::new()));
@@ -81,7 +81,7 @@ impl Credentials {
 }
 
 /// Runs the TLS handshake and logs in, as far as the flags ask for it, within the socket's timeouts.
-pub fn open(socket: TcpStream) -> io::Result<Stream> {
+pub(crate) fn open(socket: TcpStream) -> io::Result<Stream> {
     let Prepared { connector, server_name, login } = PREPARED.get_or_init(Prepared::default);
     let host = server_name.clone().map_or_else(|| socket.peer_addr().map(|address| address.ip().to_string()), Ok)?;
     let mut stream = match connector {

@@ -14,7 +14,7 @@ use crate::reply::{self, Reply};
 
 const SLOTS: usize = 16_384;
 /// Timeout for connecting, and for replies before a run.
-pub const TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a CLUSTER SLOTS reply.
 const REPLY_BYTES_MAX: usize = 16 << 20;
 
@@ -22,7 +22,7 @@ static CRC16: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
 
 /// A failure to reach the server.
 #[derive(Debug, thiserror::Error)]
-pub enum EndpointError {
+pub(crate) enum EndpointError {
     /// The name does not resolve.
     #[error("{endpoint:?} is no HOST:PORT that can be resolved: {error}")]
     Unresolved {
@@ -53,7 +53,7 @@ pub enum EndpointError {
 
 /// The addresses, and which slot belongs to which.
 #[derive(Debug, Clone)]
-pub struct Endpoints {
+pub(crate) struct Endpoints {
     addresses: Vec<SocketAddr>,
     /// Empty for a single endpoint.
     of_slot: Vec<u16>,
@@ -61,14 +61,14 @@ pub struct Endpoints {
 
 impl Endpoints {
     /// One address for everything.
-    pub fn single(endpoint: &str) -> Result<Self, EndpointError> {
+    pub(crate) fn single(endpoint: &str) -> Result<Self, EndpointError> {
         let address = resolve(endpoint)?;
         connect(address)?;
         Ok(Self { addresses: vec![address], of_slot: Vec::new() })
     }
 
     /// Asks a node of a cluster for the others.
-    pub fn cluster(endpoint: &str) -> Result<Self, EndpointError> {
+    pub(crate) fn cluster(endpoint: &str) -> Result<Self, EndpointError> {
         let address = resolve(endpoint)?;
         let stream = connect(address)?;
         let answer = ask(stream, b"*2\r\n$7\r\nCLUSTER\r\n$5\r\nSLOTS\r\n")
@@ -105,17 +105,17 @@ impl Endpoints {
     }
 
     /// Every address.
-    pub fn addresses(&self) -> &[SocketAddr] {
+    pub(crate) fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
     /// True if keys are routed by slot.
-    pub fn is_cluster(&self) -> bool {
+    pub(crate) fn is_cluster(&self) -> bool {
         !self.of_slot.is_empty()
     }
 
     /// The number of the endpoint of a key, which has no hash tag.
-    pub fn of_key(&self, key: &[u8]) -> usize {
+    pub(crate) fn of_key(&self, key: &[u8]) -> usize {
         if self.of_slot.is_empty() {
             return 0;
         }
@@ -124,19 +124,19 @@ impl Endpoints {
 }
 
 /// The first address of a name.
-pub fn resolve(endpoint: &str) -> Result<SocketAddr, EndpointError> {
+pub(crate) fn resolve(endpoint: &str) -> Result<SocketAddr, EndpointError> {
     let unresolved = |error| EndpointError::Unresolved { endpoint: endpoint.to_owned(), error };
     let mut addresses = endpoint.to_socket_addrs().map_err(unresolved)?;
     addresses.next().ok_or_else(|| unresolved(io::Error::other("the name has no address")))
 }
 
 /// Connects with `TCP_NODELAY` and the default timeout.
-pub fn connect(address: SocketAddr) -> Result<Stream, EndpointError> {
+pub(crate) fn connect(address: SocketAddr) -> Result<Stream, EndpointError> {
     connect_within(address, TIMEOUT).map_err(|error| EndpointError::Absent { address, error })
 }
 
 /// Like [`connect`], with the given timeout.
-pub fn connect_within(address: SocketAddr, patience: Duration) -> io::Result<Stream> {
+pub(crate) fn connect_within(address: SocketAddr, patience: Duration) -> io::Result<Stream> {
     let stream = TcpStream::connect_timeout(&address, patience)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(TIMEOUT))?;

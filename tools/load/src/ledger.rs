@@ -22,7 +22,7 @@ struct KeyState {
 
 /// The keys of one thread, by their number within the thread.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     keys: Vec<KeyState>,
     /// Reads whose value was checked.
     pub checked: u64,
@@ -44,21 +44,21 @@ impl Ledger {
     }
 
     /// The sequence of the next write of a key.
-    pub fn start_write(&mut self, local: u64) -> u32 {
+    pub(crate) fn start_write(&mut self, local: u64) -> u32 {
         let state = self.state(local);
         state.sent = state.sent.checked_add(1).expect("a key is written less than 4 billion times");
         state.sent
     }
 
     /// A write was acknowledged.
-    pub fn finish_write(&mut self, local: u64, sequence: u32) {
+    pub(crate) fn finish_write(&mut self, local: u64, sequence: u32) {
         let state = self.state(local);
         assert!(sequence <= state.sent, "what was not sent is not acknowledged");
         state.acknowledged = state.acknowledged.max(sequence);
     }
 
     /// Records a write that got no reply.
-    pub fn doubt_write(&mut self, local: u64, sequence: u32) {
+    pub(crate) fn doubt_write(&mut self, local: u64, sequence: u32) {
         let state = self.state(local);
         if state.doubtful == 0 || sequence < state.doubtful {
             state.doubtful = sequence;
@@ -66,7 +66,7 @@ impl Ledger {
     }
 
     /// The lowest sequence number that a read sent now may return.
-    pub fn start_read(&mut self, local: u64) -> u32 {
+    pub(crate) fn start_read(&mut self, local: u64) -> u32 {
         let state = self.state(local);
         match state.doubtful {
             0 => state.acknowledged,
@@ -75,7 +75,7 @@ impl Ledger {
     }
 
     /// Checks a read that had to return at least write `at_least`. `key` is the global key number.
-    pub fn finish_read(&mut self, local: u64, key: u64, at_least: u32, found: Option<&[u8]>) {
+    pub(crate) fn finish_read(&mut self, local: u64, key: u64, at_least: u32, found: Option<&[u8]>) {
         self.checked += 1;
         let sent = self.state(local).sent;
         match found.map(|value| content::check(key, value)) {
@@ -95,7 +95,7 @@ impl Ledger {
     }
 
     /// The number of keys that were written.
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.keys.len() as u64
     }
 

@@ -52,7 +52,7 @@ enum Placed {
 }
 
 /// One thread's load.
-pub struct Load {
+pub(crate) struct Load {
     thread: u64,
     threads: u64,
     endpoints: Endpoints,
@@ -93,7 +93,7 @@ pub struct Load {
 
 impl Load {
     /// The load of one thread; its connections are not there yet.
-    pub fn new(settings: &Settings, endpoints: &Endpoints, thread: u32) -> Self {
+    pub(crate) fn new(settings: &Settings, endpoints: &Endpoints, thread: u32) -> Self {
         let count = usize::try_from(settings.part(u64::from(settings.connections), thread)).expect("a u32");
         let spread = endpoints.addresses().len();
         let connections: Vec<Connection> =
@@ -133,12 +133,12 @@ impl Load {
     }
 
     /// Sets the time range in which due requests are measured.
-    pub fn measure(&mut self, measured: std::ops::Range<u64>) {
+    pub(crate) fn measure(&mut self, measured: std::ops::Range<u64>) {
         self.measured = measured;
     }
 
     /// The request source for the configured mode, starting at `start_ns`.
-    pub fn source(&mut self, start_ns: u64) -> Source {
+    pub(crate) fn source(&mut self, start_ns: u64) -> Source {
         match self.settings.mode {
             Mode::Open { rate, arrivals } => {
                 let rate = rate / self.threads as f64;
@@ -149,27 +149,27 @@ impl Load {
     }
 
     /// Keys of this thread when it began.
-    pub fn keys(&self) -> u64 {
+    pub(crate) fn keys(&self) -> u64 {
         self.settings.part(self.settings.keys, u32::try_from(self.thread).expect("made from a u32"))
     }
 
     /// Requests in flight or waiting for room.
-    pub fn pending(&self) -> usize {
+    pub(crate) fn pending(&self) -> usize {
         self.outstanding + self.backlog.len()
     }
 
     /// True when the count of requests is reached.
-    pub fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.remaining == 0
     }
 
     /// All connections.
-    pub fn connections(&mut self) -> &mut [Connection] {
+    pub(crate) fn connections(&mut self) -> &mut [Connection] {
         &mut self.connections
     }
 
     /// Registers a new or re-established connection.
-    pub fn on_connected(&mut self, index: usize, id: ConnectionId) {
+    pub(crate) fn on_connected(&mut self, index: usize, id: ConnectionId) {
         self.connections[index].id = Some(id);
         if self.by_id.len() <= id.index() {
             self.by_id.resize(id.index() + 1, usize::MAX);
@@ -185,13 +185,13 @@ impl Load {
     }
 
     /// The index of the connection with this ring id, unless it was lost.
-    pub fn of_id(&self, id: ConnectionId) -> Option<usize> {
+    pub(crate) fn of_id(&self, id: ConnectionId) -> Option<usize> {
         let index = *self.by_id.get(id.index())?;
         (self.connections.get(index)?.id == Some(id)).then_some(index)
     }
 
     /// Handles a lost connection: its requests in flight count as errors of this kind.
-    pub fn on_lost(&mut self, index: usize, kind: &str) {
+    pub(crate) fn on_lost(&mut self, index: usize, kind: &str) {
         let lost = self.connections[index].lose();
         self.outstanding -= lost.len();
         for one in lost.into_iter().filter(|one| one.step != Step::Refused) {
@@ -204,7 +204,7 @@ impl Load {
     }
 
     /// Fails all pending requests with an error of this kind.
-    pub fn abandon(&mut self, kind: &str) {
+    pub(crate) fn abandon(&mut self, kind: &str) {
         for index in 0..self.connections.len() {
             self.on_lost(index, kind);
         }
@@ -214,7 +214,7 @@ impl Load {
     }
 
     /// Bytes came for a connection.
-    pub fn on_received(&mut self, index: usize, bytes: &[u8], now_ns: u64) -> Result<(), Malformed> {
+    pub(crate) fn on_received(&mut self, index: usize, bytes: &[u8], now_ns: u64) -> Result<(), Malformed> {
         // Take the connection out, so that the reply handler can borrow the rest of `self`.
         let endpoint = self.connections[index].endpoint;
         let mut connection = std::mem::replace(&mut self.connections[index], Connection::new(endpoint));
@@ -277,7 +277,7 @@ impl Load {
     }
 
     /// Makes the requests that are due now.
-    pub fn offer(&mut self, source: &mut Source, now_ns: u64) {
+    pub(crate) fn offer(&mut self, source: &mut Source, now_ns: u64) {
         while let Some(wanted) = self.backlog.pop_front() {
             if self.place(wanted, now_ns, true) == Placed::Later {
                 break;

@@ -10,7 +10,7 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 
 /// A parsed reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reply<'a> {
+pub(crate) enum Reply<'a> {
     /// `+…`.
     Status(&'a [u8]),
     /// `-…`, without the dash.
@@ -28,13 +28,13 @@ pub enum Reply<'a> {
 /// A protocol error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the server sent bytes that are no reply: {0}")]
-pub struct Malformed(&'static str);
+pub(crate) struct Malformed(&'static str);
 
 /// A reply without a request in flight.
-pub const UNASKED: Malformed = Malformed("a reply that was not asked for");
+pub(crate) const UNASKED: Malformed = Malformed("a reply that was not asked for");
 
 /// Parses the first reply in `bytes` and returns it with its length; `None` if it is incomplete.
-pub fn parse(bytes: &[u8]) -> Result<Option<(Reply<'_>, usize)>, Malformed> {
+pub(crate) fn parse(bytes: &[u8]) -> Result<Option<(Reply<'_>, usize)>, Malformed> {
     parse_nested(bytes, 0)
 }
 
@@ -80,7 +80,7 @@ fn parse_nested(bytes: &[u8], depth: usize) -> Result<Option<(Reply<'_>, usize)>
 }
 
 /// The elements of an array that was parsed.
-pub fn elements(count: usize, mut bytes: &[u8]) -> Vec<Reply<'_>> {
+pub(crate) fn elements(count: usize, mut bytes: &[u8]) -> Vec<Reply<'_>> {
     let mut elements = Vec::new();
     for _ in 0..count {
         let (reply, length) =

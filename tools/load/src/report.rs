@@ -3,8 +3,8 @@
 //! Invariant: a field that was stored once keeps its name and its unit; new ones have a default, so that older files still
 //! compare.
 
-pub mod page;
-pub mod text;
+pub(crate) mod page;
+pub(crate) mod text;
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,11 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 /// Version of the stored format.
-pub const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 1;
 
 /// One run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Report {
+pub(crate) struct Report {
     /// [`FORMAT`].
     pub format: u32,
     /// When it began, Unix milliseconds.
@@ -69,7 +69,7 @@ pub struct Report {
 
 /// A distribution of latencies; all zero when nothing was counted.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Latency {
+pub(crate) struct Latency {
     /// How many.
     pub count: u64,
     /// Mean.
@@ -92,7 +92,7 @@ pub struct Latency {
 
 /// One second of the run.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Second {
+pub(crate) struct Second {
     /// Which, from 0 when measuring began.
     pub at: u64,
     /// Answers that came in it.
@@ -111,7 +111,7 @@ pub struct Second {
 
 /// The load generator's own performance.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Generator {
+pub(crate) struct Generator {
     /// CPU time of its busiest thread over the elapsed time, 0 to 1.
     pub cpu_share: f64,
     /// 99th percentile of the send delay caused by the generator itself.
@@ -122,7 +122,7 @@ pub struct Generator {
 
 /// The results of value verification.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Verification {
+pub(crate) struct Verification {
     /// Reads whose value was checked.
     pub checked: u64,
     /// Values that were never written to their key.
@@ -137,7 +137,7 @@ pub struct Verification {
 
 /// One rate that was tried.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Step {
+pub(crate) struct Step {
     /// Wanted, requests a second.
     pub rate: f64,
     /// Answered, requests a second.
@@ -158,7 +158,7 @@ pub struct Step {
 
 impl Latency {
     /// Summarises a histogram of nanoseconds.
-    pub fn of(histogram: &Histogram<u64>) -> Self {
+    pub(crate) fn of(histogram: &Histogram<u64>) -> Self {
         if histogram.is_empty() {
             return Self::default();
         }

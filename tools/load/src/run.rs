@@ -23,7 +23,7 @@ const LATENESS_PART: f64 = 0.5;
 const LATENESS_LEAST_US: f64 = 200.0;
 
 /// Runs the load, printing progress every second unless `quiet`.
-pub fn run(settings: &Settings, endpoints: &Endpoints, quiet: bool) -> Result<Report, WorkerError> {
+pub(crate) fn run(settings: &Settings, endpoints: &Endpoints, quiet: bool) -> Result<Report, WorkerError> {
     let started_unix_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let (sender, seconds) = channel();
     let threads = settings.threads;

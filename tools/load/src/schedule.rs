@@ -11,7 +11,7 @@ use crate::workload::Operation;
 
 /// How the gaps between requests are spread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Arrivals {
+pub(crate) enum Arrivals {
     /// All the same.
     Constant,
     /// Exponential, as of many clients that know nothing of each other.
@@ -20,7 +20,7 @@ pub enum Arrivals {
 
 /// Due times, in nanoseconds on the monotonic clock.
 #[derive(Debug)]
-pub struct Schedule {
+pub(crate) struct Schedule {
     arrivals: Arrivals,
     gap_ns: f64,
     next_ns: f64,
@@ -29,20 +29,20 @@ pub struct Schedule {
 impl Schedule {
     /// `rate` requests per second from `start_ns`. The first is offset by a random fraction of a gap, to desynchronise
     /// threads.
-    pub fn new(arrivals: Arrivals, rate: f64, start_ns: u64, random: &mut StdRng) -> Self {
+    pub(crate) fn new(arrivals: Arrivals, rate: f64, start_ns: u64, random: &mut StdRng) -> Self {
         assert!(rate > 0.0 && rate.is_finite(), "a rate is positive");
         let gap_ns = 1e9 / rate;
         Self { arrivals, gap_ns, next_ns: start_ns as f64 + gap_ns * random.random::<f64>() }
     }
 
     /// When the next request is due.
-    pub fn next_ns(&self) -> u64 {
+    pub(crate) fn next_ns(&self) -> u64 {
         // Exact to a microsecond for the first hundred days of the clock.
         self.next_ns as u64
     }
 
     /// Advances to the next request.
-    pub fn advance(&mut self, random: &mut StdRng) {
+    pub(crate) fn advance(&mut self, random: &mut StdRng) {
         let factor: f64 = match self.arrivals {
             Arrivals::Constant => 1.0,
             Arrivals::Poisson => Exp1.sample(random),
@@ -53,7 +53,7 @@ impl Schedule {
 
 /// Where requests come from.
 #[derive(Debug)]
-pub enum Source {
+pub(crate) enum Source {
     /// No new requests; those in flight complete.
     Nothing,
     /// Every key once, starting at `next`, with `window` requests in flight.

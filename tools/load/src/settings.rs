@@ -7,7 +7,7 @@ use crate::workload::{Sizes, Workload, Write};
 
 /// The trigger for the next request.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Mode {
+pub(crate) enum Mode {
     /// Open loop: `rate` requests per second over all threads, regardless of replies.
     Open {
         /// Requests a second.
@@ -21,7 +21,7 @@ pub enum Mode {
 
 /// One run.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// Open or closed loop.
     pub mode: Mode,
     /// Connections over all threads.
@@ -62,13 +62,13 @@ pub struct Settings {
 
 impl Settings {
     /// This thread's share of a total that is split over all threads.
-    pub fn part(&self, whole: u64, thread: u32) -> u64 {
+    pub(crate) fn part(&self, whole: u64, thread: u32) -> u64 {
         let threads = u64::from(self.threads);
         whole / threads + u64::from(u64::from(thread) < whole % threads)
     }
 
     /// The WAIT that follows every SET, encoded; nothing where none is wanted.
-    pub fn wait_behind_a_write(&self) -> Vec<u8> {
+    pub(crate) fn wait_behind_a_write(&self) -> Vec<u8> {
         if self.wait == 0 {
             return Vec::new();
         }

@@ -14,7 +14,7 @@ const HALVINGS: u32 = 5;
 const ANSWERED_PART: f64 = 0.99;
 
 /// Searches from the rate `first`. Returns the steps, and the report of the best passing step or else of the first.
-pub fn search<E>(
+pub(crate) fn search<E>(
     first: f64,
     slo_us: f64,
     mut run_at: impl FnMut(f64) -> Result<Report, E>,

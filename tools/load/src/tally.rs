@@ -17,13 +17,13 @@ const LEAST_NS: u64 = 100;
 const MOST_NS: u64 = 600_000_000_000;
 
 /// An empty histogram of latencies.
-pub fn histogram(digits: u8) -> Histogram<u64> {
+pub(crate) fn histogram(digits: u8) -> Histogram<u64> {
     Histogram::new_with_bounds(LEAST_NS, MOST_NS, digits).expect("the bounds and digits are constants that fit")
 }
 
 /// One second of one thread.
 #[derive(Debug)]
-pub struct SecondTally {
+pub(crate) struct SecondTally {
     /// Index of the second.
     pub at: u64,
     replies: u64,
@@ -33,12 +33,12 @@ pub struct SecondTally {
 
 impl SecondTally {
     /// An empty one.
-    pub fn new(at: u64) -> Self {
+    pub(crate) fn new(at: u64) -> Self {
         Self { at, replies: 0, errors: 0, latency: histogram(2) }
     }
 
     /// Adds another thread's.
-    pub fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         assert_eq!(self.at, other.at, "seconds are added to themselves");
         self.replies += other.replies;
         self.errors += other.errors;
@@ -46,7 +46,7 @@ impl SecondTally {
     }
 
     /// Converts it for the report.
-    pub fn report(&self) -> Second {
+    pub(crate) fn report(&self) -> Second {
         let latency = Latency::of(&self.latency);
         Second {
             at: self.at,
@@ -62,7 +62,7 @@ impl SecondTally {
 
 /// One thread's counters.
 #[derive(Debug)]
-pub struct Tally {
+pub(crate) struct Tally {
     /// Requests due.
     pub due: u64,
     /// Errors by kind.
@@ -94,7 +94,7 @@ impl Default for Tally {
 
 impl Tally {
     /// A request was answered.
-    pub fn reply(&mut self, operation: Operation, latency_ns: u64) {
+    pub(crate) fn reply(&mut self, operation: Operation, latency_ns: u64) {
         let index = Operation::ALL.iter().position(|other| *other == operation).expect("all are there");
         self.latencies[index].saturating_record(latency_ns);
         self.second.replies += 1;
@@ -102,24 +102,24 @@ impl Tally {
     }
 
     /// Counts a failed request. `kind` is one word.
-    pub fn error(&mut self, kind: &str) {
+    pub(crate) fn error(&mut self, kind: &str) {
         self.second.errors += 1;
         let known = self.errors.len() < ERROR_KINDS_MAX || self.errors.contains_key(kind);
         *self.errors.entry(if known { kind } else { "other" }.to_owned()).or_default() += 1;
     }
 
     /// Requests that were answered.
-    pub fn replies(&self) -> u64 {
+    pub(crate) fn replies(&self) -> u64 {
         self.latencies.iter().map(Histogram::len).sum()
     }
 
     /// Requests that failed.
-    pub fn error_count(&self) -> u64 {
+    pub(crate) fn error_count(&self) -> u64 {
         self.errors.values().sum()
     }
 
     /// Passes every second before `at` to `ended`, including empty ones.
-    pub fn roll(&mut self, at: u64, mut ended: impl FnMut(SecondTally)) {
+    pub(crate) fn roll(&mut self, at: u64, mut ended: impl FnMut(SecondTally)) {
         while self.second.at < at {
             let next = SecondTally::new(self.second.at + 1);
             ended(std::mem::replace(&mut self.second, next));
@@ -127,7 +127,7 @@ impl Tally {
     }
 
     /// Adds another thread's tally. Busy and elapsed time take the maximum.
-    pub fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         self.due += other.due;
         other.errors.iter().for_each(|(kind, count)| *self.errors.entry(kind.clone()).or_default() += count);
         for (mine, theirs) in self.latencies.iter_mut().zip(&other.latencies) {
@@ -139,13 +139,13 @@ impl Tally {
     }
 
     /// Latencies of each operation that occurred.
-    pub fn operations(&self) -> BTreeMap<String, Latency> {
+    pub(crate) fn operations(&self) -> BTreeMap<String, Latency> {
         let each = Operation::ALL.iter().zip(&self.latencies).filter(|(_, latencies)| !latencies.is_empty());
         each.map(|(operation, latencies)| (operation.name().to_owned(), Latency::of(latencies))).collect()
     }
 
     /// Latencies of all operations.
-    pub fn latency(&self) -> Latency {
+    pub(crate) fn latency(&self) -> Latency {
         let mut all = histogram(3);
         self.latencies.iter().for_each(|latencies| all.add(latencies).expect("the same bounds"));
         Latency::of(&all)

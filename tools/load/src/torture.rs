@@ -12,7 +12,7 @@ mod conversation;
 mod faults;
 mod history;
 mod hook;
-pub mod options;
+pub(crate) mod options;
 mod reach;
 mod report;
 mod verdict;
@@ -43,7 +43,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 const PRESENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the test and prints the report. The exit code shows whether it passed.
-pub fn run(options: &Options) -> Result<ExitCode, Box<dyn std::error::Error>> {
+pub(crate) fn run(options: &Options) -> Result<ExitCode, Box<dyn std::error::Error>> {
     let unix_ns = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_nanos());
     let unix_ns = u64::try_from(unix_ns)?;
     let settings = options.settings(unix_ns)?;

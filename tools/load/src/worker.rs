@@ -36,7 +36,7 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A failure of a worker thread.
 #[derive(Debug, thiserror::Error)]
-pub enum WorkerError {
+pub(crate) enum WorkerError {
     /// The server is unreachable.
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
@@ -58,7 +58,7 @@ pub enum WorkerError {
 
 /// State shared by all threads.
 #[derive(Clone)]
-pub struct Shared {
+pub(crate) struct Shared {
     /// Origin of the monotonic clock.
     pub origin: Instant,
     /// Starts all threads together after the preload.
@@ -68,7 +68,7 @@ pub struct Shared {
 }
 
 /// One thread.
-pub struct Worker {
+pub(crate) struct Worker {
     ring: Ring<Infallible>,
     transport: Transport,
     load: Load,
@@ -82,7 +82,7 @@ pub struct Worker {
 
 impl Worker {
     /// Connects everything. Must run on the thread that will run the worker.
-    pub fn connect(
+    pub(crate) fn connect(
         settings: &Settings,
         endpoints: &Endpoints,
         thread: u32,
@@ -109,7 +109,7 @@ impl Worker {
     }
 
     /// Runs all phases and returns the load with its counters.
-    pub fn run(mut self) -> Result<Load, WorkerError> {
+    pub(crate) fn run(mut self) -> Result<Load, WorkerError> {
         let preloaded = if self.settings.preload { self.preload() } else { Ok(()) };
         // The others wait for this thread even if it failed.
         self.shared.barrier.wait();

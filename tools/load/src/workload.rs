@@ -18,7 +18,7 @@ const HOT_OPERATIONS: f64 = 0.9;
 
 /// The kind of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operation {
+pub(crate) enum Operation {
     /// GET.
     Read,
     /// SET of a key that exists.
@@ -31,10 +31,10 @@ pub enum Operation {
 
 impl Operation {
     /// All operations.
-    pub const ALL: [Self; 4] = [Self::Read, Self::Update, Self::Insert, Self::ReadThenWrite];
+    pub(crate) const ALL: [Self; 4] = [Self::Read, Self::Update, Self::Insert, Self::ReadThenWrite];
 
     /// The name in reports.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
             Self::Update => "update",
@@ -46,7 +46,7 @@ impl Operation {
 
 /// A named mix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Named {
+pub(crate) enum Named {
     /// Writes only.
     Set,
     /// Reads only.
@@ -69,7 +69,7 @@ pub enum Named {
 
 /// The command that writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Write {
+pub(crate) enum Write {
     /// SET.
     Set,
     /// SET with EX of an hour.
@@ -82,7 +82,7 @@ pub enum Write {
 
 /// Which keys are chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Spread {
+pub(crate) enum Spread {
     /// Every key alike.
     Uniform,
     /// Few keys often, spread over the key space.
@@ -95,7 +95,7 @@ pub enum Spread {
 
 /// An inclusive range of sizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sizes {
+pub(crate) struct Sizes {
     /// Minimum.
     pub least: usize,
     /// Maximum.
@@ -115,7 +115,7 @@ impl std::str::FromStr for Sizes {
 
 impl Sizes {
     /// Maps an arbitrary number to a size in the range.
-    pub fn pick(self, number: u64) -> usize {
+    pub(crate) fn pick(self, number: u64) -> usize {
         let span = (self.most - self.least) as u64 + 1;
         self.least + usize::try_from(number % span).expect("no larger than a size")
     }
@@ -123,7 +123,7 @@ impl Sizes {
 
 /// The shares of the operations, in percent, and the choice of keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Workload {
+pub(crate) struct Workload {
     reads: u32,
     inserts: u32,
     read_then_writes: u32,
@@ -132,7 +132,7 @@ pub struct Workload {
 
 impl Workload {
     /// A named mix. `gets` is the read percentage of [`Named::Mixed`]; `spread` overrides the mix's key distribution.
-    pub fn new(named: Named, gets: u32, spread: Option<Spread>) -> Self {
+    pub(crate) fn new(named: Named, gets: u32, spread: Option<Spread>) -> Self {
         assert!(gets <= 100, "a share is a percentage");
         let (reads, inserts, read_then_writes, own) = match named {
             Named::Set => (0, 0, 0, Spread::Uniform),
@@ -149,7 +149,7 @@ impl Workload {
     }
 
     /// Draws an operation.
-    pub fn operation(&self, random: &mut StdRng) -> Operation {
+    pub(crate) fn operation(&self, random: &mut StdRng) -> Operation {
         let draw = random.random_range(0..100);
         if draw < self.reads {
             Operation::Read
@@ -165,7 +165,7 @@ impl Workload {
 
 /// Chooses keys, as numbers from 0.
 #[derive(Debug)]
-pub struct KeyChoice {
+pub(crate) struct KeyChoice {
     spread: Spread,
     keys: u64,
     zipf: Zipf<f64>,
@@ -173,14 +173,14 @@ pub struct KeyChoice {
 
 impl KeyChoice {
     /// Starts with `keys` keys.
-    pub fn new(workload: &Workload, keys: u64) -> Self {
+    pub(crate) fn new(workload: &Workload, keys: u64) -> Self {
         assert!(keys > 0, "there is a key");
         let zipf = Zipf::new(keys as f64, ZIPF_EXPONENT).expect("at least one key, and a positive exponent");
         Self { spread: workload.spread, keys, zipf }
     }
 
     /// A key that exists.
-    pub fn existing(&self, random: &mut StdRng) -> u64 {
+    pub(crate) fn existing(&self, random: &mut StdRng) -> u64 {
         match self.spread {
             Spread::Uniform => random.random_range(0..self.keys),
             // Scramble the rank, or adjacent keys would be hot together.
@@ -198,7 +198,7 @@ impl KeyChoice {
     }
 
     /// The next new key.
-    pub fn insert(&mut self) -> u64 {
+    pub(crate) fn insert(&mut self) -> u64 {
         self.keys += 1;
         self.keys - 1
     }
@@ -210,7 +210,7 @@ impl KeyChoice {
 }
 
 /// A bijective pseudo-random mix (SplitMix64).
-pub fn mix(number: u64) -> u64 {
+pub(crate) fn mix(number: u64) -> u64 {
     SplitMix64::new(number).bits()
 }
 

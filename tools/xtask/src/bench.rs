@@ -39,7 +39,7 @@ pub(crate) mod table;
 mod torture;
 mod training;
 mod verdict;
-pub mod wire;
+pub(crate) mod wire;
 mod zones;
 
 use crate::{pgo, shell};
@@ -66,7 +66,7 @@ const MOVING_SECONDS: u32 = 45;
 const MOVING_SECONDS_QUICK: u32 = 10;
 
 #[derive(clap::Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Which comparisons; all when none is named
     #[arg(value_name = "SUITE", value_parser = clap::builder::PossibleValuesParser::new(SUITES.iter().map(|suite| suite.name)))]
     suites: Vec<String>,
@@ -159,7 +159,7 @@ impl Arguments {
 }
 
 /// Builds, runs every wanted suite, stores.
-pub fn run(arguments: &Arguments) -> Result<(), String> {
+pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     let programs = arguments.programs()?;
     if arguments.update_docs {
         if !SUITES.iter().any(|suite| suite.name == peers::SUITE && arguments.is_wanted(suite)) {
@@ -210,7 +210,7 @@ pub(crate) fn build() -> Result<(), String> {
 }
 
 /// Runs the PGO training workloads against an instrumented server.
-pub fn train(server: PathBuf) -> Result<(), String> {
+pub(crate) fn train(server: PathBuf) -> Result<(), String> {
     let scratch = Scratch::create(&absolute(shell::target())?, "bench-data")?;
     training::run(&programs(server)?, scratch.path())
 }

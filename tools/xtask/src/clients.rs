@@ -19,7 +19,7 @@ use std::process::Command;
 use support::process::Process;
 
 #[derive(clap::Args, Default)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Groups (libraries, frameworks, exact) or single checks, such as redis-py, django or locks; the libraries unless told
     names: Vec<String>,
     /// Against the binary that the tests were built with, instead of a release build
@@ -32,7 +32,7 @@ pub struct Arguments {
 
 impl Arguments {
     /// The libraries, against the binary that the tests were built with.
-    pub fn of_tests() -> Self {
+    pub(crate) fn of_tests() -> Self {
         Self { of_tests: true, ..Self::default() }
     }
 
@@ -122,12 +122,12 @@ const fn one_and_three(script: &str) -> [(Servers, &str); 2] {
 }
 
 /// Builds, installs, runs.
-pub fn run(arguments: &Arguments) -> Result<(), String> {
+pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     run_for_results(arguments).map(|results| println!("{}", results.join("\n")))
 }
 
 /// The same, with the scripts' result lines. A script that fails does not stop the others.
-pub fn run_for_results(arguments: &Arguments) -> Result<Vec<String>, String> {
+pub(crate) fn run_for_results(arguments: &Arguments) -> Result<Vec<String>, String> {
     let (wanted, binary) = (arguments.wanted()?, arguments.built_binary()?);
     // The scripts run in other directories, and the path of the target directory may be relative.
     let place = shell::root().join(shell::target()).join("clients");

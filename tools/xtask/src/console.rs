@@ -10,7 +10,7 @@ use std::process::Command;
 const RUN_SECONDS: &str = "600";
 
 #[derive(clap::Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The suites to run; all unless told
     #[arg(value_parser = ["cluster", "standalone", "large"])]
     suites: Vec<String>,
@@ -23,7 +23,7 @@ pub struct Arguments {
 }
 
 /// Installs, builds, runs.
-pub fn run(arguments: &Arguments) -> Result<(), String> {
+pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     install()?;
     lint()?;
     if arguments.binary.is_none() {
@@ -45,7 +45,7 @@ fn picture(binary: &Path) -> Result<(), String> {
 }
 
 /// The binary that the tests were built with.
-pub fn debug_binary() -> PathBuf {
+pub(crate) fn debug_binary() -> PathBuf {
     shell::target().join("debug/annulus")
 }
 
@@ -56,7 +56,7 @@ fn beside_scripts(program: &str, arguments: &[&str]) -> Command {
 }
 
 /// Installs the browser if it is missing, and the scripts' packages.
-pub fn install() -> Result<(), String> {
+pub(crate) fn install() -> Result<(), String> {
     if std::env::var_os("ANNULUS_CHROMIUM").is_none() && !shell::exists("chromium") {
         shell::apt("chromium")?;
     }
@@ -73,12 +73,12 @@ pub(crate) fn install_packages() -> Result<(), String> {
 }
 
 /// Checks the types, lints and format of the page and of its tests.
-pub fn lint() -> Result<Vec<String>, String> {
+pub(crate) fn lint() -> Result<Vec<String>, String> {
     shell::run(&mut beside_scripts("npm", &["run", "--silent", "check"]))
 }
 
 /// Runs all suites; returns their lines of counts. The cluster's mostly waits, so the others run beside it.
-pub fn test(binary: &Path) -> Result<Vec<String>, String> {
+pub(crate) fn test(binary: &Path) -> Result<Vec<String>, String> {
     std::thread::scope(|scope| {
         let cluster = scope.spawn(|| run_suites(binary, &["cluster".into()]));
         let others = run_suites(binary, &["standalone".into(), "large".into()]);

@@ -11,7 +11,7 @@ use std::{fs, io};
 const CARGO_DEB_VERSION: &str = "3.8.0";
 
 #[derive(clap::Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Pack annulus and annulus-inspect from this directory instead of making a release build
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
@@ -30,7 +30,7 @@ pub struct Arguments {
 }
 
 /// Builds the package, and tries it if asked.
-pub fn run(arguments: &Arguments) -> Result<(), String> {
+pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     // Without dpkg-shlibdeps, cargo-deb only warns and makes a package that does not name the C library that it needs.
     if !shell::exists("dpkg-shlibdeps") {
         return Err("dpkg-shlibdeps is missing: apt install dpkg-dev".into());

@@ -20,12 +20,12 @@ const FLAGS: &str = "CARGO_ENCODED_RUSTFLAGS";
 const SEPARATOR: &str = "\x1f";
 
 /// Where the optimised server is, once it is built.
-pub fn program() -> Result<PathBuf, String> {
+pub(crate) fn program() -> Result<PathBuf, String> {
     Ok(directory().join(host()?).join("dist/annulus"))
 }
 
 /// Builds, trains and builds again.
-pub fn run() -> Result<(), String> {
+pub(crate) fn run() -> Result<(), String> {
     let merger = merger().map_err(|what| format!("missing {what}"))?;
     let profiles = directory().join("profiles");
     // Counts of an earlier training would be added to those of this one.
@@ -43,7 +43,7 @@ pub fn run() -> Result<(), String> {
 }
 
 /// Finds `llvm-profdata`, in the toolchain or on the path. One from another LLVM version may not read the profiles.
-pub fn merger() -> Result<PathBuf, String> {
+pub(crate) fn merger() -> Result<PathBuf, String> {
     let rustc = |arguments| shell::output(&mut shell::command("rustc", arguments));
     let own = Path::new(rustc(&["--print", "target-libdir"])?.trim()).with_file_name("bin").join(MERGER);
     let compiler = rustc(&["--version", "--verbose"])?;

@@ -10,31 +10,31 @@ const PANICS_MAX: usize = 10;
 const PANIC_LINES: usize = 4;
 
 /// The workspace's directory.
-pub fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     here.ancestors().nth(2).expect("tools/xtask is two below the root").to_path_buf()
 }
 
 /// Where cargo builds.
-pub fn target() -> PathBuf {
+pub(crate) fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 
 /// A program with arguments, to be run in the workspace's directory.
-pub fn command(program: &str, arguments: &[&str]) -> Command {
+pub(crate) fn command(program: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments).current_dir(root()).stdin(Stdio::null());
     command
 }
 
 /// `cargo`, as the one that runs this tool.
-pub fn cargo(arguments: &[&str]) -> Command {
+pub(crate) fn cargo(arguments: &[&str]) -> Command {
     let program = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
     command(&program, arguments)
 }
 
 /// The command as a shell line.
-pub fn shown(command: &Command) -> String {
+pub(crate) fn shown(command: &Command) -> String {
     let mut words: Vec<String> = Vec::new();
     for (name, value) in command.get_envs() {
         if let Some(value) = value {
@@ -48,7 +48,7 @@ pub fn shown(command: &Command) -> String {
 }
 
 /// Runs the command; returns the test runners' result lines. An error repeats the last panics, which a long log buries.
-pub fn run(command: &mut Command) -> Result<Vec<String>, String> {
+pub(crate) fn run(command: &mut Command) -> Result<Vec<String>, String> {
     let text = shown(command);
     println!("$ {text}");
     command.stdout(Stdio::piped());
@@ -75,7 +75,7 @@ pub fn run(command: &mut Command) -> Result<Vec<String>, String> {
 }
 
 /// Runs it silently and returns what it printed.
-pub fn output(command: &mut Command) -> Result<String, String> {
+pub(crate) fn output(command: &mut Command) -> Result<String, String> {
     let text = shown(command);
     let output = command.output().map_err(|error| format!("{text}: {error}"))?;
     if !output.status.success() {
@@ -85,17 +85,17 @@ pub fn output(command: &mut Command) -> Result<String, String> {
 }
 
 /// Whether a program of that name can be started.
-pub fn exists(program: &str) -> bool {
+pub(crate) fn exists(program: &str) -> bool {
     Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
 }
 
 /// Whether this is an automatic run, in which nothing may be skipped.
-pub fn is_ci() -> bool {
+pub(crate) fn is_ci() -> bool {
     std::env::var_os("ANNULUS_CI").is_some()
 }
 
 /// Installs Debian's packages as root. Any other user is told the command.
-pub fn apt(packages: &str) -> Result<(), String> {
+pub(crate) fn apt(packages: &str) -> Result<(), String> {
     if output(&mut command("id", &["-u"]))?.trim() != "0" {
         return Err(format!("run first: sudo apt-get install --no-install-recommends {packages}"));
     }

@@ -8,7 +8,7 @@ use crate::shell;
 use std::time::{Duration, Instant};
 
 #[derive(clap::Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Kill rounds of one run
     #[arg(long, default_value_t = 200)]
     kills: u32,
@@ -21,11 +21,11 @@ pub struct Arguments {
 }
 
 /// Builds the programs for kill rounds: the node, and the tool that reads its files.
-pub const RELEASE: [&str; 7] =
+pub(crate) const RELEASE: [&str; 7] =
     ["build", "--release", "--locked", "--package", "annulus", "--package", "annulus-inspect"];
 
 /// Runs until the time is over.
-pub fn run(arguments: &Arguments) -> Result<(), String> {
+pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     shell::run(&mut shell::cargo(&RELEASE))?;
     let release = shell::target().join("release");
     let clock = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("the clock is past 1970");

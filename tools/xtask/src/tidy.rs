@@ -38,7 +38,7 @@ const FOREIGN: &[&str] = &[
 
 /// One violation, with its location.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Finding {
+pub(crate) struct Finding {
     /// path relative to the workspace
     path: String,
     /// line, from 1; 0 for the file as a whole
@@ -53,14 +53,14 @@ impl Finding {
 }
 
 /// One file that git knows or would add.
-pub struct Source {
+pub(crate) struct Source {
     /// relative to the workspace, with `/`
     path: String,
     text: String,
 }
 
 /// Runs every rule.
-pub fn run() -> Result<(), String> {
+pub(crate) fn run() -> Result<(), String> {
     let root = shell::root();
     let sources = collect(&root)?;
     let mut findings = Vec::new();

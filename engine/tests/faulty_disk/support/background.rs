@@ -10,14 +10,14 @@ use annulus_engine::disk::memory::{MemoryDisk, block_on};
 use super::Node;
 
 /// A piece of work under way, and of which core.
-pub struct Running {
+pub(crate) struct Running {
     core: usize,
     future: Pin<Box<dyn Future<Output = WorkDone<MemoryDisk>>>>,
 }
 
 impl Node {
     /// Takes a core's work, and does as much of it as one turn does.
-    pub fn run_work(&mut self, core: usize) {
+    pub(crate) fn run_work(&mut self, core: usize) {
         self.disk.set_pauses(self.work_steps.is_some());
         // Some at a time, so that everything else comes in between.
         let mut steps = self.work_steps.unwrap_or(self.works_per_turn);
@@ -48,7 +48,7 @@ impl Node {
     }
 
     /// Whatever was under way never ends.
-    pub fn abandon_work(&mut self) {
+    pub(crate) fn abandon_work(&mut self) {
         self.running.clear();
         self.held_work.clear();
     }

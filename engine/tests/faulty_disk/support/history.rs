@@ -27,7 +27,7 @@ impl Noted {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct History {
+pub(crate) struct History {
     keys: BTreeMap<Vec<u8>, Vec<Noted>>,
     /// Where a write is in `keys`, by its number.
     numbers: Vec<(Vec<u8>, usize)>,
@@ -46,7 +46,7 @@ fn show(state: &State) -> String {
 
 impl History {
     /// A write was taken; gives its number.
-    pub fn began(&mut self, key: &[u8], state: &State, point: usize, now_ms: u64) -> usize {
+    pub(crate) fn began(&mut self, key: &[u8], state: &State, point: usize, now_ms: u64) -> usize {
         let number = self.note(key, Noted { state: state.clone(), from: point + 1, acknowledged: None });
         self.tell(point, format!("#{number} {} = {}", String::from_utf8_lossy(key), show(state)));
         self.time_is(now_ms, point);
@@ -54,25 +54,25 @@ impl History {
     }
 
     /// A write's commit is durable.
-    pub fn acknowledged(&mut self, number: usize, point: usize) {
+    pub(crate) fn acknowledged(&mut self, number: usize, point: usize) {
         let (key, index) = &self.numbers[number];
         self.keys.get_mut(key).unwrap()[*index].acknowledged = Some(point);
         self.tell(point, format!("#{number} acknowledged"));
     }
 
     /// After a start a key was found to hold this.
-    pub fn observed(&mut self, key: &[u8], state: &State, point: usize, now_ms: u64) -> usize {
+    pub(crate) fn observed(&mut self, key: &[u8], state: &State, point: usize, now_ms: u64) -> usize {
         let number = self.note(key, Noted { state: state.clone(), from: point, acknowledged: Some(point) });
         self.tell(point, format!("#{number} {} found: {}", String::from_utf8_lossy(key), show(state)));
         self.time_is(now_ms, point);
         number
     }
 
-    pub fn time_is(&mut self, now_ms: u64, point: usize) {
+    pub(crate) fn time_is(&mut self, now_ms: u64, point: usize) {
         self.times.push((point, now_ms));
     }
 
-    pub fn tell(&mut self, point: usize, line: String) {
+    pub(crate) fn tell(&mut self, point: usize, line: String) {
         self.story.push((point, line));
     }
 
@@ -84,7 +84,7 @@ impl History {
     }
 
     /// The latest time at a point.
-    pub fn time_at(&self, point: usize) -> u64 {
+    pub(crate) fn time_at(&self, point: usize) -> u64 {
         let times = self.times.iter().filter(|(at, _)| *at <= point);
         times.map(|(_, now_ms)| *now_ms).max().unwrap_or(START_MS)
     }
@@ -98,7 +98,7 @@ impl History {
     }
 
     /// What happened up to a point: the writes between the changes of the disk.
-    pub fn story(&self, recording: &Recording, point: usize) -> String {
+    pub(crate) fn story(&self, recording: &Recording, point: usize) -> String {
         let mut out = String::new();
         let mut lines = self.story.iter().filter(|(at, _)| *at <= point).peekable();
         for number in 0..=point {
@@ -115,13 +115,13 @@ impl History {
 
 impl Node {
     /// A node that was not started yet, so much later, on what a crash has left; it knows what may be there.
-    pub fn after_crash(image: MemoryDisk, history: &History, point: usize, later_ms: u64) -> Node {
+    pub(crate) fn after_crash(image: MemoryDisk, history: &History, point: usize, later_ms: u64) -> Node {
         Node::on_image(image, history, (point, point), later_ms)
     }
 
     /// As [`Node::after_crash`], where what was acknowledged by the first point is there, and what had begun by the
     /// second may be.
-    pub fn on_image(
+    pub(crate) fn on_image(
         image: MemoryDisk,
         history: &History,
         (acknowledged_by, point): (usize, usize),

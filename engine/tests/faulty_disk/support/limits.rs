@@ -3,7 +3,7 @@
 use annulus_engine::Limits;
 
 /// Small sizes, so that segments fill and are reused within a few hundred writes.
-pub fn limits() -> Limits {
+pub(crate) fn limits() -> Limits {
     Limits {
         segment_bytes_min: 32 << 10,
         segment_bytes_max: 32 << 10,
@@ -33,7 +33,7 @@ pub fn limits() -> Limits {
 }
 
 /// Smaller still: a segment holds a few frames.
-pub fn tiny() -> Limits {
+pub(crate) fn tiny() -> Limits {
     Limits {
         segment_bytes_min: 20 << 10,
         segment_bytes_max: 20 << 10,

@@ -6,12 +6,12 @@
 mod background;
 mod history;
 mod limits;
-pub mod objects;
+pub(crate) mod objects;
 mod others;
 mod restart;
 mod told;
 
-pub use told::Told;
+pub(crate) use told::Told;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -25,31 +25,31 @@ use annulus_engine::{
 use annulus_object::{Actor, Clock};
 use background::Running;
 
-pub use history::History;
-pub use limits::{limits, tiny};
-pub use others::AFTER_MS;
+pub(crate) use history::History;
+pub(crate) use limits::{limits, tiny};
+pub(crate) use others::AFTER_MS;
 
-pub const NODE: u64 = 77;
+pub(crate) const NODE: u64 = 77;
 /// Trees are kept at cuts, in epochs of 64 ms.
-pub const EPOCH_BITS: u32 = 6;
-pub const PARTITIONS: u16 = 8;
-pub const START_MS: u64 = 1_800_000_000_000;
+pub(crate) const EPOCH_BITS: u32 = 6;
+pub(crate) const PARTITIONS: u16 = 8;
+pub(crate) const START_MS: u64 = 1_800_000_000_000;
 
 /// A random stream (SplitMix64).
-pub struct Random(pub u64);
+pub(crate) struct Random(pub u64);
 
 impl Random {
-    pub fn below(&mut self, end: u64) -> u64 {
+    pub(crate) fn below(&mut self, end: u64) -> u64 {
         annulus_base::random::next(&mut self.0) % end
     }
 
-    pub fn one_in(&mut self, n: u64) -> bool {
+    pub(crate) fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0
     }
 }
 
 /// What a write left: a value and when it expires, or nothing.
-pub type State = Option<(Vec<u8>, u64)>;
+pub(crate) type State = Option<(Vec<u8>, u64)>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
@@ -78,7 +78,7 @@ fn trim(writes: &mut Vec<Write>) {
     }
 }
 
-pub struct Node {
+pub(crate) struct Node {
     pub disk: MemoryDisk,
     pub cores: Vec<Engine<MemoryDisk>>,
     pub layout: u32,
@@ -118,22 +118,22 @@ pub struct Node {
     next_token: u64,
 }
 
-pub fn partition_of(key: &[u8]) -> u16 {
+pub(crate) fn partition_of(key: &[u8]) -> u16 {
     key.iter().fold(0u16, |sum, byte| sum.wrapping_mul(31).wrapping_add(u16::from(*byte))) % PARTITIONS
 }
 
-pub fn owned(core: u16, cores: u16) -> std::ops::Range<u16> {
+pub(crate) fn owned(core: u16, cores: u16) -> std::ops::Range<u16> {
     PARTITIONS * core / cores..PARTITIONS * (core + 1) / cores
 }
 
 impl Node {
-    pub fn new(disk: MemoryDisk, cores: u16, durability: Durability) -> Node {
+    pub(crate) fn new(disk: MemoryDisk, cores: u16, durability: Durability) -> Node {
         let mut node = Node::closed(disk, durability);
         node.open(cores, None).unwrap();
         node
     }
 
-    pub fn closed(disk: MemoryDisk, durability: Durability) -> Node {
+    pub(crate) fn closed(disk: MemoryDisk, durability: Durability) -> Node {
         Node {
             disk,
             cores: Vec::new(),
@@ -165,7 +165,7 @@ impl Node {
         }
     }
 
-    pub fn config(&self, core: u16, cores: u16, migrate_from: Option<(u32, u16)>) -> Config {
+    pub(crate) fn config(&self, core: u16, cores: u16, migrate_from: Option<(u32, u16)>) -> Config {
         Config {
             core,
             cores,
@@ -190,7 +190,7 @@ impl Node {
         }
     }
 
-    pub fn open(&mut self, cores: u16, migrate_from: Option<(u32, u16)>) -> Result<(), Error> {
+    pub(crate) fn open(&mut self, cores: u16, migrate_from: Option<(u32, u16)>) -> Result<(), Error> {
         assert!(self.cores.is_empty());
         for core in 0..cores {
             let config = self.config(core, cores, migrate_from);
@@ -209,14 +209,14 @@ impl Node {
         Ok(())
     }
 
-    pub fn core_of(&self, key: &[u8]) -> u16 {
+    pub(crate) fn core_of(&self, key: &[u8]) -> u16 {
         let partition = partition_of(key);
         let cores = self.cores.len() as u16;
         (0..cores).find(|core| owned(*core, cores).contains(&partition)).unwrap()
     }
 
     /// Writes, unless the store refuses; a stalled write is tried again after some turns.
-    pub fn write(&mut self, key: &[u8], state: State) {
+    pub(crate) fn write(&mut self, key: &[u8], state: State) {
         let core = self.core_of(key);
         for _ in 0..1000 {
             let now_ms = self.now_ms;
@@ -255,7 +255,7 @@ impl Node {
     }
 
     /// Deletes everything of a core.
-    pub fn flush_all(&mut self, core: u16) {
+    pub(crate) fn flush_all(&mut self, core: u16) {
         let now_ms = self.now_ms;
         let Ok(written) = self.cores[usize::from(core)].flush_all(now_ms) else {
             self.told.stalls += 1;
@@ -283,14 +283,14 @@ impl Node {
     }
 
     /// What a reader must see.
-    pub fn visible(&self, key: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn visible(&self, key: &[u8]) -> Option<Vec<u8>> {
         let writes = self.model.get(key)?;
         let newest = writes.iter().rev().find(|write| write.fate != Fate::Failed)?;
         at(&newest.state, self.now_ms)
     }
 
     /// Reads through memory or disk.
-    pub fn read(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
+    pub(crate) fn read(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
         let core = self.core_of(key);
         let mut fetched: Option<Rc<Record>> = None;
         for _ in 0..100 {
@@ -320,7 +320,7 @@ impl Node {
         panic!("a read is lost");
     }
 
-    pub fn check(&mut self, key: &[u8]) {
+    pub(crate) fn check(&mut self, key: &[u8]) {
         let expected = self.visible(key);
         let found = match self.read(key) {
             Ok(found) => found,
@@ -332,7 +332,7 @@ impl Node {
     }
 
     /// One turn of every core: work is done, up to `completions` operations end.
-    pub fn turn(&mut self, completions: usize) -> Vec<(u64, Result<Rc<Record>, ReadError>)> {
+    pub(crate) fn turn(&mut self, completions: usize) -> Vec<(u64, Result<Rc<Record>, ReadError>)> {
         self.now_us += 1000;
         let mut reads = Vec::new();
         // The cores share the disk, so operations are told apart by letting one core at a time have any.
@@ -395,7 +395,7 @@ impl Node {
     }
 
     /// Lets everything become durable.
-    pub fn settle_all(&mut self) {
+    pub(crate) fn settle_all(&mut self) {
         for _ in 0..2_000 {
             self.turn(8);
             self.now_ms += 20;
@@ -409,7 +409,7 @@ impl Node {
     }
 
     /// Every Merkle tree is what its index makes it.
-    pub fn check_trees(&self) {
+    pub(crate) fn check_trees(&self) {
         let cores = self.cores.len() as u16;
         for (core, engine) in (0..cores).zip(&self.cores) {
             for partition in owned(core, cores) {
@@ -423,7 +423,7 @@ impl Node {
         }
     }
 
-    pub fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         let (now_ms, point) = (self.now_ms, self.disk.recorded());
         self.history.iter_mut().for_each(|history| history.time_is(now_ms, point));
         self.cores.iter_mut().for_each(|core| {
@@ -433,21 +433,21 @@ impl Node {
     }
 
     /// Takes what a key was found to hold for certain.
-    pub fn believe(&mut self, key: &[u8], found: Option<Vec<u8>>) {
+    pub(crate) fn believe(&mut self, key: &[u8], found: Option<Vec<u8>>) {
         let write = Write { state: found.map(|value| (value, 0)), fate: Fate::Durable, number: 0 };
         self.model.insert(key.to_vec(), vec![write]);
     }
 
     /// The keys that are there, sorted.
-    pub fn expected_keys(&self) -> Vec<Vec<u8>> {
+    pub(crate) fn expected_keys(&self) -> Vec<Vec<u8>> {
         self.model.keys().filter(|key| self.visible(key).is_some()).cloned().collect()
     }
 
-    pub fn counted_keys(&self) -> u64 {
+    pub(crate) fn counted_keys(&self) -> u64 {
         self.cores.iter().map(Engine::keys).sum()
     }
 
-    pub fn known_keys(&self) -> Vec<Vec<u8>> {
+    pub(crate) fn known_keys(&self) -> Vec<Vec<u8>> {
         self.model.keys().cloned().collect()
     }
 }

@@ -12,10 +12,10 @@
 mod checks;
 mod foreign;
 mod life;
-pub mod moving;
+pub(crate) mod moving;
 
 use checks::shown;
-pub use checks::versions_of;
+pub(crate) use checks::versions_of;
 use foreign::some_context;
 use std::rc::Rc;
 
@@ -81,7 +81,7 @@ struct Foreign {
 
 /// What happened, so that a test can insist that something did.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Met {
+pub(crate) struct Met {
     pub merges: u64,
     pub unchanged: u64,
     pub stamps: u64,
@@ -108,7 +108,7 @@ pub struct Met {
 }
 
 impl Met {
-    pub fn add(&mut self, other: &Met) {
+    pub(crate) fn add(&mut self, other: &Met) {
         self.merges += other.merges;
         self.unchanged += other.unchanged;
         self.stamps += other.stamps;
@@ -135,7 +135,7 @@ impl Met {
     }
 }
 
-pub struct Objects {
+pub(crate) struct Objects {
     pub node: Node,
     pub met: Met,
     /// Steps are kept for [`Objects::after_crash`].
@@ -147,14 +147,14 @@ pub struct Objects {
     read: BTreeMap<u64, Result<Rc<Record>, ReadError>>,
 }
 
-pub fn encoded(object: &Object) -> Vec<u8> {
+pub(crate) fn encoded(object: &Object) -> Vec<u8> {
     let mut bytes = Vec::new();
     object.encode(&mut bytes);
     bytes
 }
 
 /// The name of a hint in the model. No key begins with a zero.
-pub fn hint(target: u8, key: &[u8]) -> Vec<u8> {
+pub(crate) fn hint(target: u8, key: &[u8]) -> Vec<u8> {
     [&[0, target], key].concat()
 }
 
@@ -183,7 +183,7 @@ fn merged(one: &Object, other: &Object) -> Object {
 }
 
 impl Objects {
-    pub fn new(node: Node) -> Objects {
+    pub(crate) fn new(node: Node) -> Objects {
         let foreign = (1..=3).map(|number| Foreign {
             actor: Actor::new(1000 + number, 1),
             clock: HybridClock::new(Clock::ZERO),
@@ -201,7 +201,7 @@ impl Objects {
     }
 
     /// What must be seen of a key.
-    pub fn visible(&self, key: &[u8]) -> Object {
+    pub(crate) fn visible(&self, key: &[u8]) -> Object {
         let steps = self.model.get(key).into_iter().flatten();
         steps.rev().find(|step| !step.is_gone()).map(|step| step.object.clone()).unwrap_or_default()
     }
@@ -226,7 +226,7 @@ impl Objects {
     }
 
     /// Merges an object into the node's, as a message or its coordinator brings it.
-    pub fn merge(&mut self, key: &[u8], object: &Object) {
+    pub(crate) fn merge(&mut self, key: &[u8], object: &Object) {
         let core = self.core_of(key) as u16;
         for _ in 0..1000 {
             let (before, now_ms) = (self.visible(key), self.node.now_ms);
@@ -289,12 +289,12 @@ impl Objects {
         }
     }
 
-    pub fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.node.tick();
     }
 
     /// One turn of every core; what has been read is merged.
-    pub fn turn(&mut self, completions: usize) {
+    pub(crate) fn turn(&mut self, completions: usize) {
         let reads = self.node.turn(completions);
         self.settle();
         self.note_taken();
@@ -378,7 +378,7 @@ impl Objects {
     }
 
     /// What is kept of a key for another node was handed over.
-    pub fn forget(&mut self, target: u8, key: &[u8]) {
+    pub(crate) fn forget(&mut self, target: u8, key: &[u8]) {
         let name = hint(target, key);
         let (core, Some(latest)) = (self.core_of(&name), self.visible(&name).latest().map(|latest| latest.dot)) else {
             return;
@@ -398,7 +398,7 @@ impl Objects {
     }
 
     /// The node's coordinator writes: its stamp is above all that it has, and its object is whole.
-    pub fn coordinate(&mut self, random: &mut Random, key: &[u8], value: Option<Vec<u8>>, expires_at_ms: u64) {
+    pub(crate) fn coordinate(&mut self, random: &mut Random, key: &[u8], value: Option<Vec<u8>>, expires_at_ms: u64) {
         let core = self.core_of(key);
         let mut object = self.with_waiting(key);
         let now_ms = self.node.now_ms;
@@ -417,7 +417,7 @@ impl Objects {
     }
 
     /// A plain write, or delete, which replaces all that the node has.
-    pub fn write(&mut self, key: &[u8], value: Option<(Vec<u8>, u64)>) {
+    pub(crate) fn write(&mut self, key: &[u8], value: Option<(Vec<u8>, u64)>) {
         let core = self.core_of(key);
         for _ in 0..1000 {
             let (seen, mut object) = (self.with_waiting(key).context().clone(), self.visible(key));
@@ -455,7 +455,7 @@ impl Objects {
         panic!("a write stalls for ever");
     }
 
-    pub fn known_keys(&self) -> Vec<Vec<u8>> {
+    pub(crate) fn known_keys(&self) -> Vec<Vec<u8>> {
         self.model.keys().cloned().collect()
     }
 }

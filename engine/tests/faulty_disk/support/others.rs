@@ -8,11 +8,11 @@ use super::objects::encoded;
 use super::{Node, partition_of};
 
 /// An instant has passed everywhere so long after the clocks came to it.
-pub const AFTER_MS: u64 = 10_000;
+pub(crate) const AFTER_MS: u64 = 10_000;
 
 impl Node {
     /// One core that is not alone.
-    pub fn among_others(durability: Durability, limits: Limits) -> Node {
+    pub(crate) fn among_others(durability: Durability, limits: Limits) -> Node {
         let mut node = Node::closed(MemoryDisk::new(5), durability);
         (node.is_alone, node.limits) = (false, limits);
         node.open(1, None).unwrap();
@@ -20,7 +20,7 @@ impl Node {
     }
 
     /// Merges what another node sends, of which no stored value is needed. Whether anything was written.
-    pub fn take(&mut self, key: &[u8], object: &Object) -> bool {
+    pub(crate) fn take(&mut self, key: &[u8], object: &Object) -> bool {
         let (bytes, now_ms) = (encoded(object), self.now_ms);
         let key = self.cores[0].key(key, partition_of(key));
         match self.cores[0].merge(&key, &ObjectView::check(&bytes).unwrap(), now_ms).unwrap() {
@@ -30,7 +30,7 @@ impl Node {
     }
 
     /// The clocks of all members come to an instant, and the engine looks after itself.
-    pub fn pass(&mut self, by_ms: u64) {
+    pub(crate) fn pass(&mut self, by_ms: u64) {
         self.now_ms += by_ms;
         let now_ms = self.now_ms;
         self.cores[0].settle(now_ms);
@@ -40,7 +40,7 @@ impl Node {
     }
 
     /// The sum over all trees.
-    pub fn roots(&self) -> u128 {
+    pub(crate) fn roots(&self) -> u128 {
         let roots = self.cores[0].partitions().map(|partition| self.cores[0].merkle_tree(partition).root());
         roots.fold(0, u128::wrapping_add)
     }

@@ -7,7 +7,7 @@ use super::{Fate, Node, PARTITIONS, Write, at, owned};
 
 impl Node {
     /// Stops cleanly or by a crash, and opens again, with another number of cores if that differs.
-    pub fn restart(&mut self, clean: bool, cores: u16) {
+    pub(crate) fn restart(&mut self, clean: bool, cores: u16) {
         let before = self.cores.len() as u16;
         if clean {
             self.cores.iter_mut().for_each(Engine::begin_close);
@@ -32,7 +32,7 @@ impl Node {
     }
 
     /// The process is killed and starts again; the machine goes on.
-    pub fn kill_and_start(&mut self) {
+    pub(crate) fn kill_and_start(&mut self) {
         self.end();
         self.disk.stop();
         self.incarnation += 1;
@@ -41,13 +41,13 @@ impl Node {
     }
 
     /// The process is no more.
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.note_counts();
         self.cores.clear();
         self.abandon_work();
     }
 
-    pub fn note_counts(&mut self) {
+    pub(crate) fn note_counts(&mut self) {
         for counts in self.cores.iter().map(|core| core.statistics().counts) {
             self.told.recycled += counts.segments_recycled;
             self.told.drains += counts.drains;
@@ -69,7 +69,7 @@ impl Node {
     }
 
     /// Every key holds its last acknowledged write or a later one; from now on what it holds is certain.
-    pub fn adopt_observed(&mut self) {
+    pub(crate) fn adopt_observed(&mut self) {
         let keys: Vec<Vec<u8>> = self.model.keys().cloned().collect();
         for key in keys {
             let found = self.read(&key).unwrap();
@@ -95,7 +95,7 @@ impl Node {
     }
 
     /// The keys that scans of all partitions tell of, sorted.
-    pub fn scan_keys(&mut self, max: usize) -> Vec<Vec<u8>> {
+    pub(crate) fn scan_keys(&mut self, max: usize) -> Vec<Vec<u8>> {
         let mut keys = Vec::new();
         for partition in 0..PARTITIONS {
             let cores = self.cores.len() as u16;

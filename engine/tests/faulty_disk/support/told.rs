@@ -2,7 +2,7 @@
 
 /// What happened, so that a test can insist that something did.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Told {
+pub(crate) struct Told {
     pub acknowledged: u64,
     pub failed: u64,
     pub stalls: u64,
@@ -21,7 +21,7 @@ pub struct Told {
 }
 
 impl Told {
-    pub fn add(&mut self, other: &Told) {
+    pub(crate) fn add(&mut self, other: &Told) {
         self.acknowledged += other.acknowledged;
         self.failed += other.failed;
         self.stalls += other.stalls;

@@ -4,7 +4,7 @@
 use super::stories::{self, Story};
 
 /// Stories by name; with the feature, each finds the bug that [`caught`] names.
-pub const STORIES: &[(&str, Story)] = &[
+pub(crate) const STORIES: &[(&str, Story)] = &[
     ("what a node says", stories::what_a_node_says_does_not_undo_what_operators_say),
     ("restart", stories::a_restart_does_not_undo_a_removal),
     ("two removals", stories::two_removals_at_once_remove_one),

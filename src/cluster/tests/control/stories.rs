@@ -62,11 +62,11 @@ fn removed(world: &World, at: u64) -> usize {
 }
 
 /// A story; true when it ends as it should.
-pub type Story = fn() -> bool;
+pub(crate) type Story = fn() -> bool;
 
 /// A node changes what it says of itself on one side of a split, while an operator has it leave on the other side, and
 /// another one gives it a weight.
-pub fn what_a_node_says_does_not_undo_what_operators_say() -> bool {
+pub(crate) fn what_a_node_says_does_not_undo_what_operators_say() -> bool {
     let mut world = cluster(4);
     for (left, right) in [(1, 3), (1, 4), (2, 3), (2, 4)] {
         world.cut(node(left), node(right));
@@ -86,7 +86,7 @@ pub fn what_a_node_says_does_not_undo_what_operators_say() -> bool {
 }
 
 /// A removed node starts again, in a new generation and a new incarnation.
-pub fn a_restart_does_not_undo_a_removal() -> bool {
+pub(crate) fn a_restart_does_not_undo_a_removal() -> bool {
     let mut world = cluster(3);
     world.kill(node(3));
     world.operate_at(1, 3, MapChange::Remove);
@@ -99,7 +99,7 @@ pub fn a_restart_does_not_undo_a_removal() -> bool {
 }
 
 /// Two operators remove different nodes before they can have heard of each other.
-pub fn two_removals_at_once_remove_one() -> bool {
+pub(crate) fn two_removals_at_once_remove_one() -> bool {
     let mut world = cluster(5);
     world.operate_at(1, 4, MapChange::Remove);
     world.operate_at(2, 5, MapChange::Remove);
@@ -109,7 +109,7 @@ pub fn two_removals_at_once_remove_one() -> bool {
 
 /// The second operator does not hear of the first one's removal until that was carried out; its own is the lower one,
 /// by a clock that is behind.
-pub fn a_removal_that_was_carried_out_ends_another() -> bool {
+pub(crate) fn a_removal_that_was_carried_out_ends_another() -> bool {
     let mut world = cluster(5);
     world.planes.skews_ms.insert(node(1), 600_000);
     for (left, right) in [(1, 2), (1, 5), (3, 2), (3, 5), (4, 2), (4, 5)] {
@@ -127,7 +127,7 @@ pub fn a_removal_that_was_carried_out_ends_another() -> bool {
 }
 
 /// Neither a node's announcements nor renamed zones move data.
-pub fn what_moves_no_data_is_the_same_ring() -> bool {
+pub(crate) fn what_moves_no_data_is_the_same_ring() -> bool {
     let mut world = cluster(3);
     let ring = |world: &World| Ring::of(world.map(2), 64, 3).fingerprint();
     let before = ring(&world);
@@ -138,7 +138,7 @@ pub fn what_moves_no_data_is_the_same_ring() -> bool {
 }
 
 /// An operator speaks at a node whose clock is an hour behind.
-pub fn a_clock_that_is_behind_silences_nobody() -> bool {
+pub(crate) fn a_clock_that_is_behind_silences_nobody() -> bool {
     let mut world = cluster(3);
     world.operate_at(1, 3, MapChange::Leave);
     world.run_s(3);
@@ -152,7 +152,7 @@ pub fn a_clock_that_is_behind_silences_nobody() -> bool {
 }
 
 /// A node is away with an old map in which a forgotten one is Active, and has written to that entry since.
-pub fn what_was_forgotten_does_not_come_back_with_who_was_away() -> bool {
+pub(crate) fn what_was_forgotten_does_not_come_back_with_who_was_away() -> bool {
     let mut world = cluster(4);
     for other in 1..4 {
         world.cut(node(4), node(other));
@@ -171,7 +171,7 @@ pub fn what_was_forgotten_does_not_come_back_with_who_was_away() -> bool {
 }
 
 /// A node that has lost its disk hears from the others what it said before, and says what it says now.
-pub fn the_map_says_of_a_node_what_it_says_itself() -> bool {
+pub(crate) fn the_map_says_of_a_node_what_it_says_itself() -> bool {
     let mut world = cluster(3);
     world.hold(node(3), 9);
     world.run_s(5);
@@ -184,7 +184,7 @@ pub fn the_map_says_of_a_node_what_it_says_itself() -> bool {
 }
 
 /// A node's disk is put back, and it meets the others only after it has spoken.
-pub fn a_used_incarnation_is_not_used_again() -> bool {
+pub(crate) fn a_used_incarnation_is_not_used_again() -> bool {
     let mut world = cluster(3);
     let saved = world.disk(node(3)).clone();
     for _ in 0..3 {
@@ -219,7 +219,7 @@ fn stories() {
 }
 
 /// Five nodes of which one leaves: others may be changed at once. One that does not answer may go as long as enough do.
-pub fn members_are_changed_together() -> bool {
+pub(crate) fn members_are_changed_together() -> bool {
     let mut world = cluster(5);
     let may = |world: &World, of: u64, change| world.control(node(1)).may_change(node(of), change, 3);
     world.operate_at(2, 4, MapChange::Leave);
@@ -236,7 +236,7 @@ pub fn members_are_changed_together() -> bool {
 }
 
 /// The two that remain have everything already. Of two, none may go because the other one is dead.
-pub fn a_dead_one_of_three_may_leave() -> bool {
+pub(crate) fn a_dead_one_of_three_may_leave() -> bool {
     let mut world = cluster(3);
     let may = |world: &World, of: u64, change| world.control(node(1)).may_change(node(of), change, 3);
     world.kill(node(3));
@@ -321,7 +321,7 @@ fn an_operator_soon_hears_that_others_know_of_a_change_at_a_node_that_has_missed
 }
 
 /// Operators change keyspaces on both sides of a network partition: the same one, and one other each.
-pub fn the_later_policy_of_a_keyspace_replaces_the_earlier_whole() -> bool {
+pub(crate) fn the_later_policy_of_a_keyspace_replaces_the_earlier_whole() -> bool {
     let mut world = cluster(4);
     for (left, right) in [(1, 3), (1, 4), (2, 3), (2, 4)] {
         world.cut(node(left), node(right));

@@ -22,13 +22,13 @@ const PARTITIONS: u16 = 64;
 const NEWEST: u32 = *annulus_net::handshake::VERSIONS.end() as u32;
 
 /// Where the node of this number listens.
-pub fn address(node: NodeId) -> SocketAddr {
+pub(crate) fn address(node: NodeId) -> SocketAddr {
     let number = u16::try_from(node.raw() & 0xffff).unwrap();
     SocketAddr::new([10, 0, 0, 1].into(), number)
 }
 
 /// A node's announcement in the given incarnation.
-pub fn announced(node: NodeId, incarnation: u16) -> Announced {
+pub(crate) fn announced(node: NodeId, incarnation: u16) -> Announced {
     Announced {
         peers: Endpoint { host: "10.0.0.1".into(), port: address(node).port() },
         clients: Endpoint { host: "".into(), port: 7379 },
@@ -40,7 +40,7 @@ pub fn announced(node: NodeId, incarnation: u16) -> Announced {
     }
 }
 
-pub fn setup(node: NodeId, generation: u32, incarnation: u16, seed: u64) -> NodeSetup {
+pub(crate) fn setup(node: NodeId, generation: u32, incarnation: u16, seed: u64) -> NodeSetup {
     NodeSetup {
         holdings: ReplicaStates::new(node, 0, 3),
         identity: Identity::new(node, generation, address(node)),
@@ -63,7 +63,7 @@ struct Process {
 
 /// A node's persistent state.
 #[derive(Debug, Clone, Default)]
-pub struct Disk {
+pub(crate) struct Disk {
     pub generation: u32,
     pub incarnation: u16,
     /// Where it is reached, if not where it always is.
@@ -73,7 +73,7 @@ pub struct Disk {
 
 /// How nodes deal with data, where they have any.
 #[derive(Debug, Clone, Copy)]
-pub struct Data {
+pub(crate) struct Data {
     /// Whether a replica that lacks data receives it.
     pub is_copied: bool,
     /// See [`ControlLimits::replace_after_us`].
@@ -83,7 +83,7 @@ pub struct Data {
 }
 
 /// A simulated cluster of control planes, with their network, clocks and disks.
-pub struct World {
+pub(crate) struct World {
     pub now_us: u64,
     /// Datagrams lost per thousand.
     pub loss_per_mille: u64,
@@ -106,7 +106,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             now_us: 0,
             loss_per_mille: 0,
@@ -127,16 +127,16 @@ impl World {
         self.said.push(format!("{}.{:03} {text}", self.now_us / MS / MS, self.now_us / MS % 1000));
     }
 
-    pub fn nodes(&self) -> Vec<NodeId> {
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
         self.processes.keys().copied().collect()
     }
 
-    pub fn control(&self, node: NodeId) -> &ControlNode {
+    pub(crate) fn control(&self, node: NodeId) -> &ControlNode {
         self.planes.get(node).expect("it runs")
     }
 
     /// A process begins with the map that it has stored, in a new generation and incarnation.
-    pub fn start(&mut self, node: NodeId, seeds: &[NodeId]) {
+    pub(crate) fn start(&mut self, node: NodeId, seeds: &[NodeId]) {
         let disk = self.disks.entry(node).or_default();
         disk.generation += 1;
         disk.incarnation += 1;
@@ -165,53 +165,53 @@ impl World {
     }
 
     /// A node's disk, for a test to change or restore.
-    pub fn disk(&mut self, node: NodeId) -> &mut Disk {
+    pub(crate) fn disk(&mut self, node: NodeId) -> &mut Disk {
         self.disks.get_mut(&node).unwrap()
     }
 
-    pub fn kill(&mut self, node: NodeId) {
+    pub(crate) fn kill(&mut self, node: NodeId) {
         self.processes.remove(&node).expect("it runs");
         self.planes.kill(node);
     }
 
     /// Nothing gets from one to the other.
-    pub fn cut(&mut self, from: NodeId, to: NodeId) {
+    pub(crate) fn cut(&mut self, from: NodeId, to: NodeId) {
         self.cuts.insert((from, to));
     }
 
-    pub fn mend(&mut self) {
+    pub(crate) fn mend(&mut self) {
         self.cuts.clear();
     }
 
-    pub fn stall(&mut self, node: NodeId, us: u64, is_deaf: bool) {
+    pub(crate) fn stall(&mut self, node: NodeId, us: u64, is_deaf: bool) {
         self.planes.stalls.insert(node, Stall { until_us: self.now_us + us, is_deaf });
     }
 
     /// An operator at `at` wants a node changed.
-    pub fn operate(&mut self, at: NodeId, node: NodeId, change: MapChange) {
+    pub(crate) fn operate(&mut self, at: NodeId, node: NodeId, change: MapChange) {
         self.event(at, NodeEvent::Operate { node, change });
     }
 
     /// A node holds something else.
-    pub fn hold(&mut self, node: NodeId, digest: u64) {
+    pub(crate) fn hold(&mut self, node: NodeId, digest: u64) {
         let mut announced = self.processes[&node].announced.clone();
         announced.holdings.digest = digest;
         self.announce(node, announced);
     }
 
-    pub fn announce(&mut self, node: NodeId, announced: Announced) {
+    pub(crate) fn announce(&mut self, node: NodeId, announced: Announced) {
         self.processes.get_mut(&node).unwrap().announced = announced.clone();
         self.event(node, NodeEvent::Announce(&announced));
     }
 
-    pub fn event(&mut self, node: NodeId, event: NodeEvent<'_>) {
+    pub(crate) fn event(&mut self, node: NodeId, event: NodeEvent<'_>) {
         let mut effects = NodeEffects::default();
         self.planes.handle(self.now_us, node, event, &mut effects);
         self.carry_out(node, &effects);
         self.planes.schedule_tick(self.now_us, node);
     }
 
-    pub fn run_until(&mut self, until_us: u64) {
+    pub(crate) fn run_until(&mut self, until_us: u64) {
         while let Some((at_us, node, arrival)) = self.planes.next_arrival(until_us) {
             self.now_us = at_us;
             self.event(node, arrival.event());
@@ -333,7 +333,7 @@ impl World {
     }
 
     /// Nodes whose maps are the same, in groups.
-    pub fn maps(&self) -> Vec<Vec<NodeId>> {
+    pub(crate) fn maps(&self) -> Vec<Vec<NodeId>> {
         let mut groups: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
         for (node, control) in self.planes.running() {
             groups.entry(control.map().digest().0).or_default().push(node);

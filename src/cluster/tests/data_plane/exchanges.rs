@@ -16,7 +16,7 @@ mod failures;
 mod mutations;
 
 /// Everything soon: epochs of 64 ms, an exchange of every pair in 100.
-pub fn limits() -> Limits {
+pub(crate) fn limits() -> Limits {
     Limits {
         exchange_interval_us: 100_000,
         exchange_epoch_bits: 6,
@@ -28,10 +28,10 @@ pub fn limits() -> Limits {
 }
 
 /// Time for a cut to pass, and for every pair to be compared.
-pub const ROUND_MS: u64 = 600;
+pub(crate) const ROUND_MS: u64 = 600;
 
 /// A node has an object, as if it had been there always.
-pub fn keep(world: &mut World, index: usize, key: &[u8], object: &Object) {
+pub(crate) fn keep(world: &mut World, index: usize, key: &[u8], object: &Object) {
     let mut bytes = Vec::new();
     object.encode(&mut bytes);
     let store = &mut world.nodes[index].store;
@@ -39,29 +39,29 @@ pub fn keep(world: &mut World, index: usize, key: &[u8], object: &Object) {
     world.settle();
 }
 
-pub fn counters(world: &World, index: usize) -> Counters {
+pub(crate) fn counters(world: &World, index: usize) -> Counters {
     world.nodes[index].shard.as_ref().expect("it runs").counters()
 }
 
 /// A sum over all nodes.
-pub fn sum(world: &World, count: impl Fn(&Counters) -> u64) -> u64 {
+pub(crate) fn sum(world: &World, count: impl Fn(&Counters) -> u64) -> u64 {
     (0..world.nodes.len()).map(|index| count(&counters(world, index))).sum()
 }
 
 /// Long before the world began.
-pub fn dot(clock: u64, actor: u64) -> Dot {
+pub(crate) fn dot(clock: u64, actor: u64) -> Dot {
     Dot::new(Clock::from_unix_ms(BEGIN_MS - 1_000_000 + clock, 0), Actor::new(actor, 1))
 }
 
 /// One version, old enough to be seen at every cut.
-pub fn single(clock: u64, actor: u64, value: Option<&[u8]>) -> Object {
+pub(crate) fn single(clock: u64, actor: u64, value: Option<&[u8]>) -> Object {
     let mut object = Object::default();
     object.write(dot(clock, actor), &Context::default(), value.map(<[u8]>::to_vec), 0);
     object
 }
 
 /// Each owner lacks something of the other two.
-pub fn everybody_lacks_something() -> World {
+pub(crate) fn everybody_lacks_something() -> World {
     let mut world = World::with_limits(3, limits());
     keep(&mut world, 0, b"a", &single(10, 1, Some(b"a")));
     keep(&mut world, 1, b"b", &single(11, 2, Some(b"b")));
@@ -72,7 +72,7 @@ pub fn everybody_lacks_something() -> World {
 }
 
 /// Whether all owners have the same of these keys, and what.
-pub fn agreed(world: &World, keys: &[&str]) -> Option<Vec<Vec<String>>> {
+pub(crate) fn agreed(world: &World, keys: &[&str]) -> Option<Vec<Vec<String>>> {
     let of = |index: usize| -> Vec<Object> { keys.iter().map(|key| world.owned(index, key.as_bytes())).collect() };
     let first = of(0);
     let owners = world.nodes.len().min(3);
@@ -80,7 +80,7 @@ pub fn agreed(world: &World, keys: &[&str]) -> Option<Vec<Vec<String>>> {
 }
 
 /// One owner has not seen a delete.
-pub fn a_missed_delete() -> World {
+pub(crate) fn a_missed_delete() -> World {
     let mut world = World::with_limits(3, limits());
     let mut object = single(10, 1, Some(b"v"));
     (0..3).for_each(|index| keep(&mut world, index, b"k", &object));
@@ -92,7 +92,7 @@ pub fn a_missed_delete() -> World {
 }
 
 /// Two siblings of one actor, of which an owner has none (pitfall 3).
-pub fn two_siblings_of_one_actor() -> World {
+pub(crate) fn two_siblings_of_one_actor() -> World {
     let mut world = World::with_limits(3, limits());
     let mut object = single(10, 2, Some(b"v"));
     object.write(dot(11, 2), &Context::default(), Some(b"w".to_vec()), 0);
@@ -102,7 +102,7 @@ pub fn two_siblings_of_one_actor() -> World {
 }
 
 /// Forty keys in one leaf, two a message.
-pub fn many_keys_in_a_leaf() -> (World, Vec<String>) {
+pub(crate) fn many_keys_in_a_leaf() -> (World, Vec<String>) {
     let mut world = World::with_limits(3, limits());
     (0..3).for_each(|index| world.nodes[index].store.set_leaf_bits(0));
     let keys: Vec<String> = (0..40).map(|number| format!("k{number}")).collect();
@@ -114,7 +114,7 @@ pub fn many_keys_in_a_leaf() -> (World, Vec<String>) {
 }
 
 /// Healthy owners that are written to all the time, one of which gets everything a little later.
-pub fn healthy_under_load() -> World {
+pub(crate) fn healthy_under_load() -> World {
     let mut world = World::with_limits(3, limits());
     // Changes before the first tick are not tracked.
     world.wait(ROUND_MS);
@@ -158,7 +158,7 @@ fn finish_stores(world: &mut World) {
 
 /// An owner was down while a key was written, nobody was to keep hints, and regular exchanges are far away: the first
 /// round is over, and this owner begins none.
-pub fn a_copy_that_nobody_keeps() -> World {
+pub(crate) fn a_copy_that_nobody_keeps() -> World {
     let limits = Limits { hints_per_target_max: 0, exchange_interval_us: 1 << 40, ..limits() };
     let mut world = World::with_limits(3, limits);
     world.wait(ROUND_MS);

@@ -11,14 +11,14 @@ use crate::data_plane::world::{ClientReply, PARTITION, World, WriteOptions, hash
 
 /// A walk through a tree of choices, and the next one after it.
 #[derive(Default)]
-pub struct Choices {
+pub(crate) struct Choices {
     path: Vec<(usize, usize)>,
     at: usize,
 }
 
 impl Choices {
     /// One of so many.
-    pub fn choose(&mut self, options: usize) -> usize {
+    pub(crate) fn choose(&mut self, options: usize) -> usize {
         if self.at == self.path.len() {
             self.path.push((0, options));
         }
@@ -42,7 +42,7 @@ impl Choices {
 }
 
 /// Runs every walk; how many there were.
-pub fn explore(mut run: impl FnMut(&mut Choices)) -> usize {
+pub(crate) fn explore(mut run: impl FnMut(&mut Choices)) -> usize {
     let mut choices = Choices::default();
     let mut walks = 0;
     loop {

@@ -13,7 +13,7 @@ use annulus_object::{Clock, ContextView, Dot, ObjectView};
 
 use crate::data_plane::world::{BEGIN_MS, place};
 
-pub fn name(index: usize) -> char {
+pub(crate) fn name(index: usize) -> char {
     char::from(b'A' + u8::try_from(index).expect("few nodes"))
 }
 
@@ -21,7 +21,7 @@ fn name_of(node: NodeId) -> char {
     name(place(node))
 }
 
-pub fn dot(dot: Dot) -> String {
+pub(crate) fn dot(dot: Dot) -> String {
     let node = name(dot.actor.node() as usize - 1);
     let incarnation = match dot.actor.incarnation() {
         1 => String::new(),
@@ -35,14 +35,14 @@ fn clock(clock: Clock) -> String {
     if clock.logical() == 0 { ms.to_string() } else { format!("{ms}.{}", clock.logical()) }
 }
 
-pub fn context(context: ContextView<'_>) -> String {
+pub(crate) fn context(context: ContextView<'_>) -> String {
     let entry = |(actor, clock)| dot(Dot::new(clock, actor));
     let entries: Vec<String> = context.entries().map(entry).collect();
     format!("[{}]", entries.join(" "))
 }
 
 /// Its siblings, and its context where that says more.
-pub fn object(bytes: &[u8]) -> String {
+pub(crate) fn object(bytes: &[u8]) -> String {
     if bytes.is_empty() {
         return "nothing".to_owned();
     }
@@ -64,14 +64,14 @@ fn versions(bytes: &[u8]) -> String {
     if count == 0 && seen.is_empty() { "nothing".to_owned() } else { format!("{count} of {}", context(seen)) }
 }
 
-pub fn home(home: Home) -> String {
+pub(crate) fn home(home: Home) -> String {
     match home {
         Home::Owned(_) => "own".to_owned(),
         Home::Hinted { target, .. } => format!("for {}", name_of(target)),
     }
 }
 
-pub fn message(bytes: &[u8]) -> String {
+pub(crate) fn message(bytes: &[u8]) -> String {
     let (_, message) = Unverified::new(bytes).check(usize::MAX).expect("a message");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match message {
@@ -155,7 +155,7 @@ fn exchange(message: &ExchangeMessage<'_>) -> String {
     }
 }
 
-pub fn line(index: usize, effect: &Effect, effects: &Effects) -> String {
+pub(crate) fn line(index: usize, effect: &Effect, effects: &Effects) -> String {
     let at = name(index);
     match effect {
         Effect::Send { to, message: span, .. } => format!("{at} > {}: {}", name_of(*to), message(effects.bytes(span))),

@@ -13,49 +13,49 @@ use annulus_cluster::rebalance::replica_states::Finding;
 use annulus_cluster::shard::{Shard, Start};
 use annulus_object::{Actor, Context, ContextView, Dot, Object, Write};
 
-pub mod ring;
-pub mod store;
+pub(crate) mod ring;
+pub(crate) mod store;
 
-pub use ring::Ring;
+pub(crate) use ring::Ring;
 use store::ModelStore;
 
 /// The one partition that all keys are in.
-pub const PARTITION: PartitionId = 7;
-pub const START_MS: u64 = 1_800_000_000_000;
+pub(crate) const PARTITION: PartitionId = 7;
+pub(crate) const START_MS: u64 = 1_800_000_000_000;
 /// When the world begins.
 const BEGIN_US: u64 = 5_000_000;
-pub const BEGIN_MS: u64 = START_MS + BEGIN_US / 1000;
+pub(crate) const BEGIN_MS: u64 = START_MS + BEGIN_US / 1000;
 /// Between two exchanges, where there are to be none: longer than any test.
-pub const NEVER_US: u64 = 1 << 40;
+pub(crate) const NEVER_US: u64 = 1 << 40;
 /// The timeout of every command.
-pub const DEADLINE_US: u64 = 1_000_000;
+pub(crate) const DEADLINE_US: u64 = 1_000_000;
 
 /// Nobody compares anything, and nobody moves records in batches.
-pub fn quiet_limits() -> Limits {
+pub(crate) fn quiet_limits() -> Limits {
     Limits { exchange_interval_us: NEVER_US, exchange_epoch_bits: 31, batches_read_max: 0, ..Limits::default() }
 }
 
-pub fn node(index: usize) -> NodeId {
+pub(crate) fn node(index: usize) -> NodeId {
     NodeId::new(index as u64 + 1)
 }
 
 /// A node's place in the world.
-pub fn place(node: NodeId) -> usize {
+pub(crate) fn place(node: NodeId) -> usize {
     node.raw() as usize - 1
 }
 
 /// A key's hash: its first bytes, so that they can be told in a debugger, behind one that spreads keys over a tree.
-pub fn hash(key: &[u8]) -> u128 {
+pub(crate) fn hash(key: &[u8]) -> u128 {
     let mixed = key.iter().fold(0x51_u8, |mixed, byte| (mixed ^ byte).wrapping_mul(0xa7).rotate_left(3));
     let bytes = key.iter().take(14).fold(u128::from(mixed) << 8 | 0x51, |hash, byte| hash << 8 | u128::from(*byte));
     bytes << (8 * (14 - key.len().min(14)))
 }
 
-pub fn key(bytes: &[u8]) -> Key<'_> {
+pub(crate) fn key(bytes: &[u8]) -> Key<'_> {
     Key { bytes, partition: PARTITION, hash: hash(bytes) }
 }
 
-pub struct Node {
+pub(crate) struct Node {
     /// `None` while its process does not run.
     pub shard: Option<Shard>,
     pub store: ModelStore,
@@ -70,7 +70,7 @@ pub struct Node {
 }
 
 #[derive(Debug, Clone)]
-pub struct Packet {
+pub(crate) struct Packet {
     pub from: usize,
     pub to: usize,
     pub bytes: Vec<u8>,
@@ -78,13 +78,13 @@ pub struct Packet {
 
 /// A reply to a client, with owned data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ClientReply {
+pub(crate) enum ClientReply {
     Written { dot: Dot, is_alone: bool, context: Context },
     Found { object: Object, is_stale_possible: bool },
     Failed(Failure),
 }
 
-pub struct World {
+pub(crate) struct World {
     pub nodes: Vec<Node>,
     pub packets: VecDeque<Packet>,
     /// From whom nothing comes to whom.
@@ -107,7 +107,7 @@ pub struct World {
 
 /// The value and the options of a client's write.
 #[derive(Debug, Clone, Default)]
-pub struct WriteOptions<'a> {
+pub(crate) struct WriteOptions<'a> {
     pub value: Option<&'a [u8]>,
     pub expires_at_ms: u64,
     pub value_dot: Option<Dot>,
@@ -120,11 +120,11 @@ impl World {
     /// `count` nodes, the first three of them owners.
     ///
     /// Nobody compares anything before the end of all days: tests of exchanges have limits of their own.
-    pub fn new(count: usize) -> World {
+    pub(crate) fn new(count: usize) -> World {
         Self::with_limits(count, quiet_limits())
     }
 
-    pub fn with_limits(count: usize, limits: Limits) -> World {
+    pub(crate) fn with_limits(count: usize, limits: Limits) -> World {
         let owners = count.min(3);
         let ring = Ring {
             owners: (0..owners).map(node).collect(),
@@ -176,7 +176,7 @@ impl World {
         world
     }
 
-    pub fn now(&self, node: usize) -> Now {
+    pub(crate) fn now(&self, node: usize) -> Now {
         let unix_ms = (START_MS + self.steady_us / 1000).wrapping_add_signed(self.nodes[node].skew_ms);
         Now { unix_ms, steady_us: self.steady_us }
     }
@@ -190,7 +190,7 @@ impl World {
     }
 
     /// Starts a node that does not run; as the actor that it was, or as a new one.
-    pub fn restart(&mut self, index: usize, is_new_actor: bool) {
+    pub(crate) fn restart(&mut self, index: usize, is_new_actor: bool) {
         assert!(self.nodes[index].shard.is_none(), "it does not run");
         if is_new_actor {
             self.renew(index);
@@ -200,21 +200,21 @@ impl World {
     }
 
     /// Gives a node a new incarnation.
-    pub fn renew(&mut self, index: usize) {
+    pub(crate) fn renew(&mut self, index: usize) {
         let node = &mut self.nodes[index];
         node.incarnation += 1;
         node.store.actor = Some(Actor::new(index as u64 + 1, node.incarnation));
     }
 
     /// Kills a node: what was not durable is lost, and so is what is on its way to it.
-    pub fn crash(&mut self, index: usize) {
+    pub(crate) fn crash(&mut self, index: usize) {
         self.nodes[index].shard = None;
         self.nodes[index].store.crash();
         self.packets.retain(|packet| packet.to != index);
     }
 
     /// Kills a node, replaces its disk by an empty one, and starts it again.
-    pub fn replace_disk(&mut self, index: usize) {
+    pub(crate) fn replace_disk(&mut self, index: usize) {
         self.crash(index);
         self.nodes[index].store.wipe();
         self.restart(index, true);
@@ -222,7 +222,7 @@ impl World {
     }
 
     /// An owner may lack something from now on, and everybody knows it.
-    pub fn begin_bootstrap(&mut self, index: usize) {
+    pub(crate) fn begin_bootstrap(&mut self, index: usize) {
         for other in &mut self.nodes {
             other.ring.lacking.insert(node(index));
         }
@@ -235,7 +235,7 @@ impl World {
     }
 
     /// Every core hears of who lacks what now.
-    pub fn follow_all(&mut self) {
+    pub(crate) fn follow_all(&mut self) {
         for index in 0..self.nodes.len() {
             let now = self.now(index);
             let Node { shard, store, ring, decided, .. } = &mut self.nodes[index];
@@ -246,12 +246,12 @@ impl World {
     }
 
     /// Whether an owner has everything, as it says.
-    pub fn is_whole(&self, index: usize) -> bool {
+    pub(crate) fn is_whole(&self, index: usize) -> bool {
         !self.nodes[index].ring.is_part
     }
 
     /// Every node's failure detector says so.
-    pub fn set_up(&mut self, index: usize, is_up: bool) {
+    pub(crate) fn set_up(&mut self, index: usize, is_up: bool) {
         for other in 0..self.nodes.len() {
             let down = &mut self.nodes[other].ring.down;
             let is_news = if is_up { down.remove(&node(index)) } else { down.insert(node(index)) };
@@ -261,12 +261,18 @@ impl World {
         }
     }
 
-    pub fn put(&mut self, index: usize, key_bytes: &[u8], options: &WriteOptions<'_>) -> u64 {
+    pub(crate) fn put(&mut self, index: usize, key_bytes: &[u8], options: &WriteOptions<'_>) -> u64 {
         self.write(index, key_bytes, options, None)
     }
 
     /// A write, in a Paxos round or outside one.
-    pub fn write(&mut self, index: usize, key_bytes: &[u8], options: &WriteOptions<'_>, round: Option<u64>) -> u64 {
+    pub(crate) fn write(
+        &mut self,
+        index: usize,
+        key_bytes: &[u8],
+        options: &WriteOptions<'_>,
+        round: Option<u64>,
+    ) -> u64 {
         self.next_client += 1;
         let client = self.next_client;
         let put = Put {
@@ -284,19 +290,19 @@ impl World {
         client
     }
 
-    pub fn get(&mut self, index: usize, key_bytes: &[u8], own_last: Option<Dot>) -> u64 {
+    pub(crate) fn get(&mut self, index: usize, key_bytes: &[u8], own_last: Option<Dot>) -> u64 {
         self.read(index, key_bytes, own_last, Event::Get)
     }
 
-    pub fn prepare(&mut self, index: usize, key_bytes: &[u8]) -> u64 {
+    pub(crate) fn prepare(&mut self, index: usize, key_bytes: &[u8]) -> u64 {
         self.read(index, key_bytes, None, Event::Claim)
     }
 
-    pub fn prepare_to_delete(&mut self, index: usize, key_bytes: &[u8]) -> u64 {
+    pub(crate) fn prepare_to_delete(&mut self, index: usize, key_bytes: &[u8]) -> u64 {
         self.read(index, key_bytes, None, Event::PrepareToDelete)
     }
 
-    pub fn read<'a>(
+    pub(crate) fn read<'a>(
         &mut self,
         index: usize,
         key_bytes: &'a [u8],
@@ -317,11 +323,11 @@ impl World {
     }
 
     /// The number of the next client's command.
-    pub fn next_client(&self) -> u64 {
+    pub(crate) fn next_client(&self) -> u64 {
         self.next_client + 1
     }
 
-    pub fn tick(&mut self, ms: u64) {
+    pub(crate) fn tick(&mut self, ms: u64) {
         self.steady_us += ms * 1000;
         for index in 0..self.nodes.len() {
             self.handle(index, Event::Tick);
@@ -329,12 +335,12 @@ impl World {
     }
 
     /// Time passes in small steps, and everything that moves arrives.
-    pub fn wait(&mut self, ms: u64) {
+    pub(crate) fn wait(&mut self, ms: u64) {
         self.wait_in_steps(ms, 20);
     }
 
     /// The same in steps of so many milliseconds.
-    pub fn wait_in_steps(&mut self, ms: u64, step_ms: u64) {
+    pub(crate) fn wait_in_steps(&mut self, ms: u64, step_ms: u64) {
         for _ in 0..ms.div_ceil(step_ms) {
             self.tick(step_ms);
             self.settle();
@@ -342,19 +348,19 @@ impl World {
     }
 
     /// Delivers the packet at `index`.
-    pub fn deliver(&mut self, index: usize) {
+    pub(crate) fn deliver(&mut self, index: usize) {
         let packet = self.packets.remove(index).expect("it is on its way");
         self.handle(packet.to, Event::Message { from: node(packet.from), bytes: &packet.bytes });
     }
 
     /// Ends a write of a node's store.
-    pub fn finish_store(&mut self, index: usize, write: usize, result: Result<(), StoreFailure>) {
+    pub(crate) fn finish_store(&mut self, index: usize, write: usize, result: Result<(), StoreFailure>) {
         let token = self.nodes[index].store.finish_store(write, result.is_ok());
         self.handle(index, Event::Stored { token, result });
     }
 
     /// Ends a read of a node's store.
-    pub fn finish_load(&mut self, index: usize, load: usize, tells: bool) {
+    pub(crate) fn finish_load(&mut self, index: usize, load: usize, tells: bool) {
         let (token, (hash, home), kept) = self.nodes[index].store.finish_load(load);
         let tells = tells && !self.nodes[index].store.damaged.contains(&(hash, home));
         let mut object = Vec::new();
@@ -365,25 +371,25 @@ impl World {
     }
 
     /// Ends the oldest read of records.
-    pub fn finish_batch_read(&mut self, index: usize, tells: bool) {
+    pub(crate) fn finish_batch_read(&mut self, index: usize, tells: bool) {
         let (token, batch, next) = self.nodes[index].store.finish_batch_read();
         let next = next.filter(|_| tells);
         self.handle(index, Event::RecordsRead { token, records: tells.then_some(&batch), next });
     }
 
     /// Ends the oldest batch that a node takes.
-    pub fn finish_batch(&mut self, index: usize, is_taken: bool) {
+    pub(crate) fn finish_batch(&mut self, index: usize, is_taken: bool) {
         let token = self.nodes[index].store.finish_batch(is_taken);
         self.handle(index, Event::RecordsTaken { token, is_taken });
     }
 
     /// Until nothing moves any more: everything arrives, in the order in which it was sent.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         while self.step() {}
     }
 
     /// Every disk ends what it was asked for, and one packet arrives; false when nothing moved.
-    pub fn step(&mut self) -> bool {
+    pub(crate) fn step(&mut self) -> bool {
         let mut has_moved = false;
         for index in 0..self.nodes.len() {
             while !self.nodes[index].store.writes.is_empty() {
@@ -411,7 +417,7 @@ impl World {
     }
 
     /// Hands a node an event, and carries out what it asks for.
-    pub fn handle(&mut self, index: usize, event: Event<'_>) {
+    pub(crate) fn handle(&mut self, index: usize, event: Event<'_>) {
         let now = self.now(index);
         let at = &mut self.nodes[index];
         let Some(shard) = at.shard.as_mut() else { return };
@@ -491,14 +497,14 @@ impl World {
     }
 
     /// The object that a node has as an owner.
-    pub fn owned(&self, index: usize, key_bytes: &[u8]) -> Object {
+    pub(crate) fn owned(&self, index: usize, key_bytes: &[u8]) -> Object {
         let object = self.nodes[index].store.object(Home::Owned(PARTITION), hash(key_bytes));
         object.cloned().unwrap_or_default()
     }
 }
 
 /// The live values of an object, tombstones as `(del)`.
-pub fn values(object: &Object) -> Vec<String> {
+pub(crate) fn values(object: &Object) -> Vec<String> {
     let value = |value: &Option<Vec<u8>>| match value {
         Some(value) => String::from_utf8_lossy(value).into_owned(),
         None => "(del)".to_owned(),

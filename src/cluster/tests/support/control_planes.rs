@@ -15,7 +15,7 @@ const BEGIN_MS: u64 = 1_800_000_000_000;
 
 /// An input on its way to a node.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Arrival {
+pub(crate) enum Arrival {
     Datagram(Box<[u8]>),
     Message { from: NodeId, bytes: Box<[u8]> },
     Unreachable { peer: NodeId },
@@ -23,7 +23,7 @@ pub enum Arrival {
 }
 
 impl Arrival {
-    pub fn event(&self) -> NodeEvent<'_> {
+    pub(crate) fn event(&self) -> NodeEvent<'_> {
         match self {
             Self::Datagram(bytes) => NodeEvent::Datagram(bytes),
             Self::Message { from, bytes } => NodeEvent::Message { from: *from, bytes },
@@ -39,7 +39,7 @@ struct Process {
 }
 
 #[derive(Clone, Copy)]
-pub struct Stall {
+pub(crate) struct Stall {
     pub until_us: u64,
     /// Input that arrives meanwhile is lost.
     pub is_deaf: bool,
@@ -47,7 +47,7 @@ pub struct Stall {
 
 /// The running nodes, and their event queue.
 #[derive(Default)]
-pub struct ControlPlanes {
+pub(crate) struct ControlPlanes {
     pub stalls: BTreeMap<NodeId, Stall>,
     /// How far a node's wall clock is off.
     pub skews_ms: BTreeMap<NodeId, i64>,
@@ -58,30 +58,30 @@ pub struct ControlPlanes {
 }
 
 impl ControlPlanes {
-    pub fn start(&mut self, node: NodeId, control: ControlNode) {
+    pub(crate) fn start(&mut self, node: NodeId, control: ControlNode) {
         self.processes.insert(node, Process { control: Box::new(control), tick_us: u64::MAX });
     }
 
-    pub fn kill(&mut self, node: NodeId) {
+    pub(crate) fn kill(&mut self, node: NodeId) {
         self.processes.remove(&node);
     }
 
     /// A node's control plane, while it runs.
-    pub fn get(&self, node: NodeId) -> Option<&ControlNode> {
+    pub(crate) fn get(&self, node: NodeId) -> Option<&ControlNode> {
         self.processes.get(&node).map(|process| &*process.control)
     }
 
-    pub fn running(&self) -> impl Iterator<Item = (NodeId, &ControlNode)> {
+    pub(crate) fn running(&self) -> impl Iterator<Item = (NodeId, &ControlNode)> {
         self.processes.iter().map(|(node, process)| (*node, &*process.control))
     }
 
-    pub fn schedule(&mut self, at_us: u64, to: NodeId, arrival: Arrival) {
+    pub(crate) fn schedule(&mut self, at_us: u64, to: NodeId, arrival: Arrival) {
         self.sequence += 1;
         self.queue.insert((at_us, self.sequence), (to, arrival));
     }
 
     /// Removes the next input that a node reads up to `until_us`, and returns it with its time.
-    pub fn next_arrival(&mut self, until_us: u64) -> Option<(u64, NodeId, Arrival)> {
+    pub(crate) fn next_arrival(&mut self, until_us: u64) -> Option<(u64, NodeId, Arrival)> {
         loop {
             let first = self.queue.first_entry().filter(|first| first.key().0 <= until_us)?;
             let ((at_us, _), (node, arrival)) = first.remove_entry();
@@ -104,13 +104,13 @@ impl ControlPlanes {
     }
 
     /// The caller carries out the effects, and then calls [`Self::schedule_tick`].
-    pub fn handle(&mut self, now_us: u64, node: NodeId, event: NodeEvent<'_>, effects: &mut NodeEffects) {
+    pub(crate) fn handle(&mut self, now_us: u64, node: NodeId, event: NodeEvent<'_>, effects: &mut NodeEffects) {
         let skew_ms = self.skews_ms.get(&node).copied().unwrap_or_default();
         let now = Now { unix_ms: (BEGIN_MS + now_us / 1000).saturating_add_signed(skew_ms), steady_us: now_us };
         self.processes.get_mut(&node).expect("the node runs").control.on_event(now, event, effects);
     }
 
-    pub fn schedule_tick(&mut self, now_us: u64, node: NodeId) {
+    pub(crate) fn schedule_tick(&mut self, now_us: u64, node: NodeId) {
         let process = self.processes.get_mut(&node).expect("the node runs");
         let due_us = process.control.next_due_us().map_or(u64::MAX, |due_us| due_us.max(now_us));
         if due_us < process.tick_us {

@@ -143,7 +143,7 @@ impl Store for OneValue {
 }
 
 /// The core, and what it is told again and again.
-pub struct Coordinator {
+pub(crate) struct Coordinator {
     shard: Shard,
     store: OneValue,
     effects: Effects,
@@ -158,12 +158,12 @@ pub struct Coordinator {
 
 impl Coordinator {
     /// The key has one value, which all three owners have written before.
-    pub fn new() -> Coordinator {
+    pub(crate) fn new() -> Coordinator {
         Self::of_owner(0)
     }
 
     /// The same core of any of the three.
-    pub fn of_owner(owner: usize) -> Coordinator {
+    pub(crate) fn of_owner(owner: usize) -> Coordinator {
         let dot = |node: u64| Dot::new(Clock::from_unix_ms(UNIX_MS - 10 + node, 0), Actor::new(node, 1));
         let context = Context::from_parts(Clock::ZERO, (1..=3).map(|node| (dot(node).actor, dot(node).clock)));
         let value = vec![b'v'; 100];
@@ -193,7 +193,7 @@ impl Coordinator {
     }
 
     /// One blind write: the event, the own copy, and two replicas' answers.
-    pub fn put(&mut self) {
+    pub(crate) fn put(&mut self) {
         self.steady_us += 3;
         let put = Put {
             client: ClientToken(1),
@@ -220,7 +220,7 @@ impl Coordinator {
     }
 
     /// One read: the event, the own copy, and two replicas' versions.
-    pub fn get(&mut self) {
+    pub(crate) fn get(&mut self) {
         self.steady_us += 3;
         let get = Get {
             client: ClientToken(1),
@@ -252,7 +252,7 @@ impl Coordinator {
 
     /// Reads of an object in memory: their events, the end of the turn, and the answer of the owner that is asked.
     /// `owner` is that one.
-    pub fn get_bundled(&mut self, owner: &mut Coordinator, reads: u64) {
+    pub(crate) fn get_bundled(&mut self, owner: &mut Coordinator, reads: u64) {
         self.steady_us += 3;
         self.store.at_once = Some(std::mem::take(&mut self.object));
         for client in (1..=reads).map(ClientToken) {
@@ -273,7 +273,7 @@ impl Coordinator {
     }
 
     /// Commands under way.
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.shard.in_flight().0
     }
 

@@ -10,42 +10,42 @@ use annulus_object::{Object, Version};
 use super::trees::TOLD;
 
 /// Sorted by the key's hash first, so that all of a node's entries for a key are adjacent.
-pub type Place = (u128, Home);
-pub type Objects = BTreeMap<Place, Kept>;
+pub(crate) type Place = (u128, Home);
+pub(crate) type Objects = BTreeMap<Place, Kept>;
 
 #[derive(Debug, Clone, Default)]
-pub struct Kept {
+pub(crate) struct Kept {
     pub key: Vec<u8>,
     pub object: Object,
 }
 
 /// A write that is not durable yet.
 #[derive(Debug, Clone)]
-pub struct Write {
+pub(crate) struct Write {
     pub token: StoreToken,
     pub place: Place,
     pub kept: Kept,
 }
 
 /// All homes of a range of hashes.
-pub fn places(hashes: RangeInclusive<u128>) -> RangeInclusive<Place> {
+pub(crate) fn places(hashes: RangeInclusive<u128>) -> RangeInclusive<Place> {
     let last_home = Home::Hinted { partition: PartitionId::MAX, target: NodeId::new((1 << 48) - 1) };
     (*hashes.start(), Home::Owned(0))..=(*hashes.end(), last_home)
 }
 
 /// Finds the entry of a key that is known only by a truncated hash.
-pub fn find(objects: &Objects, (hash, home): Place) -> Place {
+pub(crate) fn find(objects: &Objects, (hash, home): Place) -> Place {
     let mut candidates = objects.range(places(hash & TOLD..=hash | !TOLD)).map(|(place, _)| *place);
     candidates.find(|place| place.1 == home).unwrap_or((hash, home))
 }
 
-pub fn versions_of(object: &Object) -> Versions {
+pub(crate) fn versions_of(object: &Object) -> Versions {
     let siblings = object.siblings().iter().map(|sibling| Version::of(&sibling.borrowed()));
     Versions { siblings: siblings.collect(), context: object.context().clone() }
 }
 
 /// The nodes for which there is a hint of a key, ascending.
-pub fn hinted_for(objects: &Objects, hash: u128) -> Targets {
+pub(crate) fn hinted_for(objects: &Objects, hash: u128) -> Targets {
     let targets = objects.range(places(hash..=hash)).filter_map(|(place, _)| match place.1 {
         Home::Hinted { target, .. } => Some(target),
         Home::Owned(_) => None,
@@ -56,7 +56,7 @@ pub fn hinted_for(objects: &Objects, hash: u128) -> Targets {
 }
 
 /// See [`annulus_cluster::data_plane::store::Store::visit_versions`].
-pub fn visit_versions(
+pub(crate) fn visit_versions(
     objects: &Objects,
     partition: PartitionId,
     hashes: RangeInclusive<u64>,

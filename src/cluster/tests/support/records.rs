@@ -8,14 +8,14 @@ use annulus_object::Object;
 
 /// One key, as an owner has it.
 #[derive(Debug, Clone)]
-pub struct BatchRecord {
+pub(crate) struct BatchRecord {
     pub hash: u128,
     pub key: Vec<u8>,
     pub object: Object,
 }
 
 /// Appends a record.
-pub fn write_record(hash: u128, key: &[u8], object: &Object, out: &mut Vec<u8>) {
+pub(crate) fn write_record(hash: u128, key: &[u8], object: &Object, out: &mut Vec<u8>) {
     let mut bytes = Vec::new();
     object.encode(&mut bytes);
     out.extend_from_slice(&hash.to_le_bytes());
@@ -27,7 +27,7 @@ pub fn write_record(hash: u128, key: &[u8], object: &Object, out: &mut Vec<u8>) 
 }
 
 /// All records of a batch.
-pub fn read_records(mut batch: &[u8]) -> Vec<BatchRecord> {
+pub(crate) fn read_records(mut batch: &[u8]) -> Vec<BatchRecord> {
     let mut records = Vec::new();
     while !batch.is_empty() {
         let mut take = |count: usize| batch.split_off(..count).expect("a batch is whole");

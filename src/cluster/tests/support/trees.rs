@@ -10,7 +10,7 @@ use annulus_cluster::base::ids::PartitionId;
 use annulus_object::{Dot, Object};
 
 /// The bits of a hash that are reported.
-pub const TOLD: u128 = !0 << 56;
+pub(crate) const TOLD: u128 = !0 << 56;
 
 #[derive(Debug)]
 struct Change {
@@ -23,7 +23,7 @@ struct Change {
 
 /// The siblings of a store's own keys, and what was changed lately.
 #[derive(Debug)]
-pub struct PlainTrees {
+pub(crate) struct PlainTrees {
     leaf_bits: u32,
     items: BTreeMap<(PartitionId, u128), Vec<Dot>>,
     epoch: Option<(u64, u32)>,
@@ -32,12 +32,12 @@ pub struct PlainTrees {
 
 impl PlainTrees {
     /// Trees of 2^`leaf_bits` leaves.
-    pub fn new(leaf_bits: u32) -> PlainTrees {
+    pub(crate) fn new(leaf_bits: u32) -> PlainTrees {
         PlainTrees { leaf_bits, items: BTreeMap::new(), epoch: None, changes: Vec::new() }
     }
 
     /// A key has these siblings now; `gone_ms`: others have left by themselves at that instant.
-    pub fn set(&mut self, partition: PartitionId, hash: u128, object: Option<&Object>, gone_ms: Option<u64>) {
+    pub(crate) fn set(&mut self, partition: PartitionId, hash: u128, object: Option<&Object>, gone_ms: Option<u64>) {
         let hash = hash & TOLD;
         let siblings = object.into_iter().flat_map(|object| object.siblings());
         let new: Vec<Dot> = siblings.map(|sibling| sibling.dot).collect();
@@ -56,23 +56,23 @@ impl PlainTrees {
     }
 
     /// Time has passed.
-    pub fn open_epoch(&mut self, now: u64, bits: u32) {
+    pub(crate) fn open_epoch(&mut self, now: u64, bits: u32) {
         self.epoch = Some((now, bits));
         self.changes.retain(|change| change.epoch + 2 >= now && change.epoch <= now + 1);
     }
 
-    pub fn leaf_bits(&self) -> u32 {
+    pub(crate) fn leaf_bits(&self) -> u32 {
         self.leaf_bits
     }
 
     /// See [`annulus_cluster::data_plane::store::Store::root_at`].
-    pub fn root_at(&self, partition: PartitionId, cut: u64) -> u128 {
+    pub(crate) fn root_at(&self, partition: PartitionId, cut: u64) -> u128 {
         let halves = [1, 2].map(|salt| self.sum(partition, cut, 0..=u128::MAX, salt));
         u128::from(halves[0]) << 64 | u128::from(halves[1])
     }
 
     /// See [`annulus_cluster::data_plane::store::Store::sums_at`].
-    pub fn sums_at(&self, partition: PartitionId, cut: u64, bits: u32, nodes: Range<u32>, out: &mut Vec<u64>) {
+    pub(crate) fn sums_at(&self, partition: PartitionId, cut: u64, bits: u32, nodes: Range<u32>, out: &mut Vec<u64>) {
         assert!(bits <= self.leaf_bits, "there is such a level");
         for node in nodes {
             assert!(u64::from(node) < 1 << bits, "there is such a node");

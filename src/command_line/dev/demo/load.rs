@@ -21,7 +21,7 @@ const HANDOFF_TIMEOUT: Duration = Duration::from_secs(20);
 const AUDIT_READERS: usize = 32;
 
 #[derive(Debug, Clone, Copy, Default, Serialize)]
-pub struct WriteCounts {
+pub(crate) struct WriteCounts {
     pub acknowledged: usize,
     pub refused: usize,
     pub in_doubt: usize,

@@ -21,23 +21,23 @@ pub(super) struct DelayQueue {
 }
 
 impl DelayQueue {
-    pub fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.bytes < BYTES_MAX
     }
 
-    pub fn push(&mut self, now: Instant, packet: &[u8]) {
+    pub(crate) fn push(&mut self, now: Instant, packet: &[u8]) {
         self.bytes += packet.len() + PACKET_OVERHEAD;
         self.packets.push_back((now, packet.to_vec()));
     }
 
-    pub fn pop_due(&mut self, now: Instant, delay: Duration) -> Option<Vec<u8>> {
+    pub(crate) fn pop_due(&mut self, now: Instant, delay: Duration) -> Option<Vec<u8>> {
         let (_, packet) = self.packets.pop_front_if(|(arrived, _)| *arrived + delay <= now)?;
         self.bytes -= packet.len() + PACKET_OVERHEAD;
         Some(packet)
     }
 
     /// The time until the next packet is due, but at most the interval in which a thread looks for changes.
-    pub fn wait(&self, now: Instant, delay: Duration) -> Duration {
+    pub(crate) fn wait(&self, now: Instant, delay: Duration) -> Duration {
         let next = self.packets.front().map(|(arrived, _)| (*arrived + delay).saturating_duration_since(now));
         next.unwrap_or(super::LOOK).min(super::LOOK)
     }

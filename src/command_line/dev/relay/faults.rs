@@ -18,16 +18,16 @@ pub(in crate::command_line::dev) struct Boundary {
 }
 
 impl Boundary {
-    pub fn cut(&self, outwards: bool, inwards: bool) {
+    pub(crate) fn cut(&self, outwards: bool, inwards: bool) {
         self.outwards.store(outwards, Ordering::Release);
         self.inwards.store(inwards, Ordering::Release);
     }
 
-    pub fn slow(&self, delay: Duration) {
+    pub(crate) fn slow(&self, delay: Duration) {
         self.delay_us.store(u64::try_from(delay.as_micros()).expect("a delay is short"), Ordering::Release);
     }
 
-    pub fn heal(&self) {
+    pub(crate) fn heal(&self) {
         self.cut(false, false);
         self.slow(Duration::ZERO);
     }
@@ -45,7 +45,7 @@ pub(in crate::command_line::dev) struct Faults {
 
 impl Faults {
     /// No faults.
-    pub fn none(nodes: usize, layout: Zones) -> Self {
+    pub(crate) fn none(nodes: usize, layout: Zones) -> Self {
         Self {
             nodes: (0..nodes).map(|_| Boundary::default()).collect(),
             zones: (0..layout.count()).map(|_| Boundary::default()).collect(),
@@ -54,7 +54,7 @@ impl Faults {
         }
     }
 
-    pub fn of(&self, scope: Scope, number: usize) -> &Boundary {
+    pub(crate) fn of(&self, scope: Scope, number: usize) -> &Boundary {
         match scope {
             Scope::Node => &self.nodes[number],
             Scope::Zone => &self.zones[number],
@@ -67,11 +67,11 @@ impl Faults {
         &self.links[from * nodes + to]
     }
 
-    pub fn cut_link(&self, from: usize, to: usize, is_cut: bool) {
+    pub(crate) fn cut_link(&self, from: usize, to: usize, is_cut: bool) {
         self.link(from, to).store(is_cut, Ordering::Release);
     }
 
-    pub fn heal_node(&self, node: usize) {
+    pub(crate) fn heal_node(&self, node: usize) {
         self.nodes[node].heal();
         for other in 0..self.nodes.len() {
             self.cut_link(node, other, false);
@@ -87,7 +87,7 @@ impl Faults {
     }
 
     /// Whether bytes get from one to the other.
-    pub fn passes(&self, from: Option<usize>, to: Option<usize>) -> bool {
+    pub(crate) fn passes(&self, from: Option<usize>, to: Option<usize>) -> bool {
         let is_cut = |flag: &AtomicBool| flag.load(Ordering::Acquire);
         let out = self.crossed(from, to).any(|boundary| is_cut(&boundary.outwards));
         let into = self.crossed(to, from).any(|boundary| is_cut(&boundary.inwards));
@@ -96,7 +96,7 @@ impl Faults {
     }
 
     /// The added latency from one to the other: the distance between their zones, and the longest injected delay.
-    pub fn delay(&self, from: Option<usize>, to: Option<usize>) -> Duration {
+    pub(crate) fn delay(&self, from: Option<usize>, to: Option<usize>) -> Duration {
         let crossed = self.crossed(from, to).chain(self.crossed(to, from));
         let injected_us = crossed.map(|boundary| boundary.delay_us.load(Ordering::Acquire)).max().unwrap_or(0);
         let distance = from.zip(to).map_or(Duration::ZERO, |(from, to)| self.layout.one_way(from, to));

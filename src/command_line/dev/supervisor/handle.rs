@@ -18,7 +18,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 /// A node's worst fault, from the mildest on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum NodeCondition {
+pub(crate) enum NodeCondition {
     Up,
     Slow,
     Cut,
@@ -28,7 +28,7 @@ pub enum NodeCondition {
 }
 
 #[derive(Debug, Clone, Serialize)]
-pub struct NodeView {
+pub(crate) struct NodeView {
     pub index: usize,
     pub id: Option<String>,
     port: u16,
@@ -62,12 +62,12 @@ impl ClusterHandle {
         }
     }
 
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.endpoints.len()
     }
 
     /// Never waits for a fault command.
-    pub fn nodes(&self) -> Vec<NodeView> {
+    pub(crate) fn nodes(&self) -> Vec<NodeView> {
         if let Ok(mut cluster) = self.cluster.try_lock() {
             *self.last_views() = cluster.views(&self.watch);
         }
@@ -79,20 +79,20 @@ impl ClusterHandle {
     }
 
     /// Connects as `default`, with the password that `annulus admin` would use.
-    pub fn connect(&self, node: usize) -> Result<Client, AdminError> {
+    pub(crate) fn connect(&self, node: usize) -> Result<Client, AdminError> {
         admin::log_in(&self.endpoints[node].to_string(), &self.credentials, REPLY_TIMEOUT)
     }
 
-    pub fn tell(&self, command: Command) -> Result<(), String> {
+    pub(crate) fn tell(&self, command: Command) -> Result<(), String> {
         self.change(|cluster| cluster.carry_out(Order { scope: Scope::Node, command }))
     }
 
-    pub fn split(&self, sides: &[Vec<usize>; 2]) -> Result<(), String> {
+    pub(crate) fn split(&self, sides: &[Vec<usize>; 2]) -> Result<(), String> {
         command::split(sides)?.into_iter().try_for_each(|command| self.tell(command))
     }
 
     /// Ends every fault of every node and zone.
-    pub fn heal_all(&self) -> Result<(), String> {
+    pub(crate) fn heal_all(&self) -> Result<(), String> {
         self.change(|cluster| {
             for node in 0..cluster.nodes.len() {
                 if let Some(of_zone) = cluster.nodes[node].links.iter().find(|link| link.scope == Scope::Zone) {

@@ -9,7 +9,7 @@ use super::{KeyIndex, Model, Outcome, Write, WriteIndex};
 use crate::bits::Bits;
 
 /// A set of nodes, one bit per index in the world.
-pub type Nodes = u64;
+pub(crate) type Nodes = u64;
 
 /// The nodes that have a write durably.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -113,7 +113,7 @@ impl Model {
 
 /// Whether the reply guaranteed that the operation had no effect.
 #[must_use]
-pub fn is_refused(outcome: Outcome) -> bool {
+pub(crate) fn is_refused(outcome: Outcome) -> bool {
     use annulus_cluster::data_plane::effect::Failure;
     matches!(outcome, Outcome::Failed(failure) if failure != Failure::InDoubt)
 }

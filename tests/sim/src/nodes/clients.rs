@@ -100,7 +100,7 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub fn new(seed: u64, shape: &Shape) -> Self {
+    pub(crate) fn new(seed: u64, shape: &Shape) -> Self {
         let mut random = Random::new(seed, Consumer::Workload, 0);
         let short_expiry = Duration::from_micros(shape.duration / *random.pick(&[5, 20]));
         let keys = *random.pick(&[None, None, Some(2)]);
@@ -113,16 +113,16 @@ impl Clients {
     }
 
     /// A request that waits for its reply, in words.
-    pub fn unanswered(&self) -> Option<String> {
+    pub(crate) fn unanswered(&self) -> Option<String> {
         let mut connections = self.all.iter().filter_map(|client| client.connection.as_ref());
         connections.find_map(|connection| Some(format!("{} {}", connection.label, connection.pending.front()?.text)))
     }
 
-    pub fn is_connected(&self, client: usize) -> bool {
+    pub(crate) fn is_connected(&self, client: usize) -> bool {
         self.all[client].connection.is_some()
     }
 
-    pub fn failures(&self, client: usize) -> u64 {
+    pub(crate) fn failures(&self, client: usize) -> u64 {
         self.all[client].failures
     }
 }

@@ -84,7 +84,7 @@ pub(super) struct Core {
 }
 
 impl Core {
-    pub fn new(disk: MemoryDisk) -> Self {
+    pub(crate) fn new(disk: MemoryDisk) -> Self {
         Self {
             shard: None,
             disk,

@@ -64,7 +64,7 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         let random = Random::new(seed, Consumer::Faults, 0);
         Self {
             random,

@@ -42,7 +42,7 @@ pub(super) struct SimulatedHost {
 }
 
 impl SimulatedHost {
-    pub fn new(now: Now, seed: u64, version: u32, files: ControlFiles) -> Self {
+    pub(crate) fn new(now: Now, seed: u64, version: u32, files: ControlFiles) -> Self {
         let (received, sent, for_cores) = Default::default();
         Self {
             now,

@@ -105,7 +105,7 @@ pub(super) struct Process {
 }
 
 impl Machine {
-    pub fn new(seed: u64, index: usize) -> Self {
+    pub(crate) fn new(seed: u64, index: usize) -> Self {
         let mut random = Random::new(seed, Consumer::Disk, index as u64);
         Self {
             index,
@@ -133,7 +133,7 @@ impl Machine {
     }
 
     /// A tree has all its pages in one partition. In tiny files their overhead counts as garbage, and compaction never ends.
-    pub fn for_shape(mut self, shape: &Shape) -> Self {
+    pub(crate) fn for_shape(mut self, shape: &Shape) -> Self {
         if shape.trees.is_some() {
             self.sizes.limits.partition_file_bytes_max = Limits::PRODUCTION.partition_file_bytes_max;
         }
@@ -141,7 +141,7 @@ impl Machine {
     }
 
     /// A machine with the image of another one.
-    pub fn clone_of(original: &mut Self, seed: u64, index: usize) -> Self {
+    pub(crate) fn clone_of(original: &mut Self, seed: u64, index: usize) -> Self {
         let Self { id, is_rotten, .. } = *original;
         let (sizes, image) = (original.sizes.clone(), original.image.take());
         let mut clone = Self { id, is_rotten, sizes, image, ..Self::new(seed, index) };
@@ -149,35 +149,35 @@ impl Machine {
         clone
     }
 
-    pub fn is_clone(&self) -> bool {
+    pub(crate) fn is_clone(&self) -> bool {
         self.id != node_id(self.index)
     }
 
     /// The clocks as the process reads them. Its steady clock begins at its start.
-    pub fn read_clock(&self, now: Instant) -> Now {
+    pub(crate) fn read_clock(&self, now: Instant) -> Now {
         Now { unix_ms: self.clock.read(now).unix_ms, steady_us: now - self.started }
     }
 
-    pub fn core_id(&self, core: u16) -> CoreId {
+    pub(crate) fn core_id(&self, core: u16) -> CoreId {
         CoreId { node: self.index, life: self.life, core }
     }
 
     /// The core, if its process still runs.
-    pub fn core(&mut self, id: CoreId) -> Option<&mut Core> {
+    pub(crate) fn core(&mut self, id: CoreId) -> Option<&mut Core> {
         self.process.as_mut().filter(|_| self.life == id.life)?.cores.get_mut(usize::from(id.core))
     }
 
-    pub fn control(&mut self) -> Option<&mut Control<SimulatedHost>> {
+    pub(crate) fn control(&mut self) -> Option<&mut Control<SimulatedHost>> {
         self.process.as_mut()?.control.as_mut()
     }
 
     /// The node, while it serves clients.
-    pub fn serving(&self) -> Option<&Arc<Node>> {
+    pub(crate) fn serving(&self) -> Option<&Arc<Node>> {
         self.process.as_ref().map(|process| &process.node).filter(|node| node.phase() == Phase::Ready)
     }
 
     /// The reason why the node does not serve.
-    pub fn outage(&self) -> Option<String> {
+    pub(crate) fn outage(&self) -> Option<String> {
         let Some(process) = &self.process else { return Some("is down".to_owned()) };
         let progress =
             || process.cores.iter().map(|core| core.shard.as_ref().map(|shard| shard.progress())).collect::<Vec<_>>();
@@ -189,51 +189,51 @@ impl Machine {
     }
 
     /// A counter, summed over all processes that the machine has run.
-    pub fn count(&self, metric: Metric) -> u64 {
+    pub(crate) fn count(&self, metric: Metric) -> u64 {
         let nodes = self.ended.iter().chain(self.process.as_ref().map(|process| &process.node));
         nodes.map(|node| node.metrics.sum(metric)).sum()
     }
 
-    pub fn used_bytes(&self) -> u64 {
+    pub(crate) fn used_bytes(&self) -> u64 {
         self.disk.set_total_bytes(AMPLE_BYTES);
         AMPLE_BYTES - self.disk.space().expect("no call of the disk is set to fail").available_bytes
     }
 
     /// Replaces the disk of a stopped machine by an empty one.
-    pub fn replace_disk(&mut self) {
+    pub(crate) fn replace_disk(&mut self) {
         assert!(self.process.is_none(), "the process has ended");
         (self.disk, self.meta, self.files) = (MemoryDisk::new(self.random.bits()), None, ControlFiles::default());
     }
 
     /// Flips bits on the disk, and returns how many.
-    pub fn rot(&mut self) -> u64 {
+    pub(crate) fn rot(&mut self) -> u64 {
         self.is_rotten = true;
         flip_bits(&self.disk, &mut self.random)
     }
 
     /// Takes an image of a running member.
-    pub fn take_image(&mut self) {
+    pub(crate) fn take_image(&mut self) {
         let files = self.control().expect("a member has a control plane").host().files.clone();
         let meta = self.process.as_ref().expect("it runs").meta.lock().expect("a panic ends the run").1.clone();
         self.image = Some((self.disk.copy(self.random.bits()), meta, files));
     }
 
     /// Sets a stopped machine back to its image.
-    pub fn roll_back(&mut self) {
+    pub(crate) fn roll_back(&mut self) {
         assert!(self.process.is_none(), "the process has ended");
         let (disk, meta, files) = self.image.take().expect("an image was taken");
         (self.disk, self.cores, self.meta, self.files) = (disk, meta.cores, Some(meta), files);
     }
 
     /// Restores a stopped machine from its image, as `annulus admin restore` does from a snapshot.
-    pub fn restore(&mut self) {
+    pub(crate) fn restore(&mut self) {
         self.roll_back();
         self.files.watermarks = None;
         self.meta.iter_mut().for_each(|meta| meta.note_restore(0));
     }
 
     /// The same with `--cluster`.
-    pub fn restore_into(&mut self, cluster_name: &str) {
+    pub(crate) fn restore_into(&mut self, cluster_name: &str) {
         self.restore();
         self.files.members.forget_addresses();
         self.meta.iter_mut().for_each(|meta| meta.cluster.name_hash = name_hash(cluster_name));
@@ -293,7 +293,7 @@ impl Machine {
     }
 
     /// Ends the control plane, and keeps its files. Its inbox takes nothing from now on, as when its thread has ended.
-    pub fn end_control(&mut self) {
+    pub(crate) fn end_control(&mut self) {
         if let Some(mut control) = self.process.as_mut().and_then(|process| process.control.take()) {
             self.files = std::mem::take(&mut control.host().files);
         }

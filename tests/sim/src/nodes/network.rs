@@ -32,7 +32,7 @@ const RETRANSMIT_TIME: Instant = 30 * MILLISECOND;
 pub(super) struct SocketId(usize);
 
 impl SocketId {
-    pub fn other_end(self) -> Self {
+    pub(crate) fn other_end(self) -> Self {
         Self(self.0 ^ 1)
     }
 }
@@ -109,7 +109,7 @@ pub(super) struct Network {
 }
 
 impl Network {
-    pub fn new(seed: u64, shape: &Shape) -> Self {
+    pub(crate) fn new(seed: u64, shape: &Shape) -> Self {
         Self {
             random: Random::new(seed, Consumer::Network, 0),
             shape: shape.clone(),
@@ -120,23 +120,23 @@ impl Network {
         }
     }
 
-    pub fn socket(&mut self, id: SocketId) -> &mut Socket {
+    pub(crate) fn socket(&mut self, id: SocketId) -> &mut Socket {
         &mut self.sockets[id.0]
     }
 
     /// The sockets of a node's cores that are not closed.
-    pub fn open_sockets_of(&self, node: usize) -> Vec<SocketId> {
+    pub(crate) fn open_sockets_of(&self, node: usize) -> Vec<SocketId> {
         let is_open = |socket: &Socket| !socket.is_closed && matches!(socket.owner, Owner::Core(id) if id.node == node);
         self.sockets.iter().enumerate().filter(|(_, socket)| is_open(socket)).map(|(at, _)| SocketId(at)).collect()
     }
 
     /// Whether packets pass in both directions.
-    pub fn connects(&self, one: usize, other: usize, now: Instant) -> bool {
+    pub(crate) fn connects(&self, one: usize, other: usize, now: Instant) -> bool {
         self.links[one][other].cut_until <= now && self.links[other][one].cut_until <= now
     }
 
     /// The sending and the receiving core of the stream towards a socket, if it runs between two nodes.
-    pub fn cores_towards(&self, id: SocketId) -> Option<(CoreId, CoreId)> {
+    pub(crate) fn cores_towards(&self, id: SocketId) -> Option<(CoreId, CoreId)> {
         match (self.sockets[id.other_end().0].owner, self.sockets[id.0].owner) {
             (Owner::Core(from), Owner::Core(to)) => Some((from, to)),
             _ => None,
@@ -144,7 +144,7 @@ impl Network {
     }
 
     /// Makes a connection, and returns the end of `near`.
-    pub fn connect(&mut self, near: Owner, far: Owner) -> SocketId {
+    pub(crate) fn connect(&mut self, near: Owner, far: Owner) -> SocketId {
         for owner in [near, far] {
             let inbound = VecDeque::new();
             self.sockets.push(Socket {

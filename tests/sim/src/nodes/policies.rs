@@ -80,7 +80,7 @@ pub(super) struct Policies {
 }
 
 impl Policies {
-    pub fn new(seed: u64, shape: &Shape) -> Self {
+    pub(crate) fn new(seed: u64, shape: &Shape) -> Self {
         let mut random = Random::new(seed, Consumer::Policies, 0);
         // The other runs expect service without one node, which a quorum of N does not give.
         let is_possible = matches!(shape.scenario, Scenario::Local | Scenario::Stretched)
@@ -105,7 +105,7 @@ impl Policies {
     }
 
     /// The checker's model has no default time to live, which the reply of PERSIST would show.
-    pub fn adapt(&self, requests: &mut [Request]) {
+    pub(crate) fn adapt(&self, requests: &mut [Request]) {
         let commands = requests.iter_mut().flat_map(|request| &mut request.commands);
         for command in commands.filter(|command| self.family.is_some() && command[0] == b"PERSIST") {
             *command = vec![b"GETEX".to_vec(), command[1].clone(), b"PERSIST".to_vec()];

@@ -47,7 +47,7 @@ pub(super) struct Probes {
 
 impl Probes {
     /// Follows a message that a node sends. A coordinator stores its write before it replies (rule S4).
-    pub fn on_sent(&mut self, node: usize, header: &Header, message: &Message<'_>) {
+    pub(crate) fn on_sent(&mut self, node: usize, header: &Header, message: &Message<'_>) {
         let (request, zone) = ((header.session.0, header.request.0), 1 << zone_of(node));
         match *message {
             Message::Write { key, .. } => {

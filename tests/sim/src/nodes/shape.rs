@@ -102,7 +102,7 @@ impl Scenario {
         kind == Kind::Stretch || kind == Kind::Copies || ZONAL.contains(&kind) || LASTING.contains(&kind)
     }
 
-    pub fn is_stretched(self) -> bool {
+    pub(crate) fn is_stretched(self) -> bool {
         !matches!(self, Self::Local | Self::SlowNode(_))
     }
 }
@@ -157,7 +157,7 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    pub fn draw(seed: u64, allowed: Kinds) -> Self {
+    pub(crate) fn draw(seed: u64, allowed: Kinds) -> Self {
         let mut random = Random::new(seed, Consumer::Shape, 0);
         let mut placement = Random::new(seed, Consumer::Placement, 0);
         let scenario = Scenario::draw(&mut placement, allowed);
@@ -232,22 +232,22 @@ impl Shape {
     }
 
     /// The one-way delay between two nodes that their zones add.
-    pub fn distance(&self, from: usize, to: usize) -> Instant {
+    pub(crate) fn distance(&self, from: usize, to: usize) -> Instant {
         let (from, to) = (zone_of(from), zone_of(to));
         if from == to { 0 } else { self.distances[ZONES - from - to] }
     }
 
     /// The longest round trip that zones add.
-    pub fn round_trip(&self) -> Instant {
+    pub(crate) fn round_trip(&self) -> Instant {
         2 * self.distances.into_iter().fold(0, Instant::max)
     }
 
-    pub fn is_standalone(&self) -> bool {
+    pub(crate) fn is_standalone(&self) -> bool {
         self.machines == 1
     }
 
     /// Whether a node that is no replica of a key can count towards a client's quorum.
-    pub fn may_use_fallbacks(&self) -> bool {
+    pub(crate) fn may_use_fallbacks(&self) -> bool {
         self.machines > self.copies && !self.uses_primary_quorums
     }
 }

@@ -35,7 +35,7 @@ pub(super) struct Wiretap {
 
 impl Wiretap {
     /// The number under which the story files the lines about a key. Keys of one name in different databases share it.
-    pub fn key_index(&mut self, name: &[u8]) -> KeyIndex {
+    pub(crate) fn key_index(&mut self, name: &[u8]) -> KeyIndex {
         let index = self.names.iter().position(|known| known == name).unwrap_or_else(|| {
             self.names.push(name.to_vec());
             self.names.len() - 1
@@ -44,7 +44,7 @@ impl Wiretap {
     }
 
     /// The key with the longest name that occurs in `text`.
-    pub fn key_named_in(&self, text: &str) -> Option<KeyIndex> {
+    pub(crate) fn key_named_in(&self, text: &str) -> Option<KeyIndex> {
         let named = (0..).zip(&self.names).filter(|(_, name)| text.contains(&*String::from_utf8_lossy(name)));
         named.max_by_key(|(_, name)| name.len()).map(|(index, _)| index)
     }

@@ -5,37 +5,37 @@ use std::collections::BTreeMap;
 use crate::resp::{COMPARE_AND_SET, Command};
 
 #[derive(Clone, PartialEq)]
-pub struct Stored {
+pub(crate) struct Stored {
     value: String,
     pub expires_ms: Option<u64>,
     revision: u64,
 }
 
 #[derive(Default, Clone)]
-pub struct Session {
+pub(crate) struct Session {
     pub database: usize,
     /// The watched key's name and revision.
     watch: Option<(String, Option<u64>)>,
 }
 
 impl Session {
-    pub fn is_watching(&self) -> bool {
+    pub(crate) fn is_watching(&self) -> bool {
         self.watch.is_some()
     }
 
-    pub fn unwatch(&mut self) {
+    pub(crate) fn unwatch(&mut self) {
         self.watch = None;
     }
 }
 
 #[derive(Default, Clone)]
-pub struct Server {
+pub(crate) struct Server {
     pub databases: [BTreeMap<String, Stored>; 2],
     revision: u64,
     now_ms: u64,
 }
 
-pub fn bulk(value: Option<&str>) -> String {
+pub(crate) fn bulk(value: Option<&str>) -> String {
     value.map_or("$-1\r\n".to_owned(), |value| format!("${}\r\n{value}\r\n", value.len()))
 }
 
@@ -51,7 +51,7 @@ const OK: &str = "+OK\r\n";
 
 impl Server {
     /// Runs a request, and returns the reply of its last command.
-    pub fn run(&mut self, session: &mut Session, commands: &[Command], now_ms: u64) -> String {
+    pub(crate) fn run(&mut self, session: &mut Session, commands: &[Command], now_ms: u64) -> String {
         self.now_ms = now_ms;
         for database in &mut self.databases {
             database.retain(|_, stored| stored.expires_ms.is_none_or(|expiry| now_ms < expiry));

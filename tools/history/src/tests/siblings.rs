@@ -19,7 +19,7 @@ struct Version {
 }
 
 #[derive(Default, Clone)]
-pub struct Write {
+pub(crate) struct Write {
     changes: Vec<(Key, Option<Stored>)>,
     /// The write replaces the versions up to this id.
     context: u64,
@@ -29,13 +29,13 @@ pub struct Write {
 }
 
 impl Write {
-    pub fn blocks(&self, session: &Session, request: &Request) -> bool {
+    pub(crate) fn blocks(&self, session: &Session, request: &Request) -> bool {
         self.lock.is_some() && self.lock == lock(session, request)
     }
 }
 
 #[derive(Default)]
-pub struct SiblingStore {
+pub(crate) struct SiblingStore {
     server: Server,
     versions: BTreeMap<Key, Vec<Version>>,
     latest_id: u64,
@@ -43,7 +43,7 @@ pub struct SiblingStore {
 
 impl SiblingStore {
     /// Returns the reply and the write, which has no effect before [`Self::commit`].
-    pub fn run(&mut self, session: &mut Session, request: &Request, now: Duration) -> (String, Write) {
+    pub(crate) fn run(&mut self, session: &mut Session, request: &Request, now: Duration) -> (String, Write) {
         let now_ms = now.as_millis() as u64;
         let is_alive = |stored: &&Stored| stored.expires_ms.is_none_or(|expiry| now_ms < expiry);
         self.server.databases = Default::default();
@@ -64,7 +64,7 @@ impl SiblingStore {
         (reply, Write { changes: changes.into_iter().collect(), context: self.latest_id, lock, is_second: false })
     }
 
-    pub fn commit(&mut self, write: &Write, random: &mut Random) {
+    pub(crate) fn commit(&mut self, write: &Write, random: &mut Random) {
         for (key, stored) in &write.changes {
             self.latest_id += 1;
             let versions = self.versions.entry(key.clone()).or_default();
@@ -74,7 +74,7 @@ impl SiblingStore {
     }
 
     /// The coordinator's second write of a blind write, for the keys that have got siblings.
-    pub fn second_write(&self, first: &Write) -> Option<Write> {
+    pub(crate) fn second_write(&self, first: &Write) -> Option<Write> {
         let changes = first.changes.iter().filter(|(key, _)| self.versions[key].len() > 1).cloned().collect();
         let second = Write { changes, context: self.latest_id, lock: None, is_second: true };
         (first.lock.is_none() && !first.is_second).then_some(second)

@@ -21,7 +21,7 @@ use crate::text;
 use crate::version::{Version, joined};
 
 /// How to compare, and what to print.
-pub struct Options {
+pub(crate) struct Options {
     /// Maximum number of keys to print.
     pub max: usize,
     /// Also compare the values.
@@ -71,7 +71,7 @@ struct Comparison<'o> {
 }
 
 /// Compares two paths.
-pub fn run(a: &Path, b: &Path, options: &Options, out: &mut dyn Write) -> Result<Verdict, Failure> {
+pub(crate) fn run(a: &Path, b: &Path, options: &Options, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let (a, b) = (Store::open(a)?, Store::open(b)?);
     if let (Some(one), Some(other)) = (a.meta(), b.meta())
         && (one.hash_key, one.partitions) != (other.hash_key, other.partitions)

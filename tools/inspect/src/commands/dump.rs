@@ -59,7 +59,7 @@ impl Filter {
 }
 
 /// Prints the records of a path.
-pub fn run(
+pub(crate) fn run(
     path: &Path,
     arguments: &FilterArguments,
     all: bool,
@@ -106,7 +106,7 @@ fn dump_one(
 }
 
 /// A record as a few lines.
-pub fn write_record(
+pub(crate) fn write_record(
     site: &Site,
     record: &RecordRef<'_>,
     fate: Fate,
@@ -186,7 +186,7 @@ fn write_siblings(record: &RecordRef<'_>, value_bytes: usize, out: &mut dyn Writ
 }
 
 /// A record as JSON.
-pub fn record_json(site: &Site, record: &RecordRef<'_>, fate: Fate) -> Value {
+pub(crate) fn record_json(site: &Site, record: &RecordRef<'_>, fate: Fate) -> Value {
     let (dot, (database, key)) = (record.dot(), Database::split(record.key()));
     let mut value = json!({
         "key": text::escape(key),
@@ -243,7 +243,7 @@ fn note_value_dot(version: Option<SiblingRef<'_>>, value: &mut Value) {
 }
 
 /// The display name of a record kind.
-pub fn kind_word(kind: Kind) -> &'static str {
+pub(crate) fn kind_word(kind: Kind) -> &'static str {
     match kind {
         Kind::Value => "value",
         Kind::Tombstone => "tombstone",

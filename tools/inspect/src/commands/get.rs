@@ -23,7 +23,7 @@ use crate::version::Version;
 const TRIES: usize = 5;
 
 /// Prints the record of a key of a database.
-pub fn run(
+pub(crate) fn run(
     path: &Path,
     (database, key): (u8, &str),
     raw: bool,

@@ -23,7 +23,7 @@ struct Line {
 }
 
 /// Lists a path.
-pub fn run(path: &Path, json: bool, out: &mut dyn Write) -> Result<Verdict, Failure> {
+pub(crate) fn run(path: &Path, json: bool, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let mut store = Store::open(path)?;
     let mut lines = Vec::new();
     let mut findings = store.findings.clone();

@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::store::Store;
 
 /// Prints every root, or the leaves of one partition that are not zero.
-pub fn run(path: &Path, leaves: Option<u16>, json: bool, out: &mut dyn Write) -> Result<Verdict, Failure> {
+pub(crate) fn run(path: &Path, leaves: Option<u16>, json: bool, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let mut store = Store::open(path)?;
     let mut findings = store.findings.clone();
     let mut table = Table::new(&["partition", "versions", "leaves", "root"]);

@@ -39,7 +39,7 @@ struct Counts {
 }
 
 /// Copies `source` into `destination`.
-pub fn run(source: &Path, destination: &Path, out: &mut dyn Write) -> Result<Verdict, Failure> {
+pub(crate) fn run(source: &Path, destination: &Path, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let mut store = Store::open_with(source, |_| Scope { rescue: true, ..Scope::default() })?;
     create(source, destination)?;
     let mut findings = store.findings.clone();

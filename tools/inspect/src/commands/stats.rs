@@ -63,7 +63,7 @@ struct Stats {
 }
 
 /// Prints statistics of the current records.
-pub fn run(path: &Path, json: bool, out: &mut dyn Write) -> Result<Verdict, Failure> {
+pub(crate) fn run(path: &Path, json: bool, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let mut store = Store::open(path)?;
     let mut stats = Stats::default();
     let mut findings = store.findings.clone();

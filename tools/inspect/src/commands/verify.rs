@@ -36,7 +36,7 @@ struct Counts {
 }
 
 /// Verifies every path.
-pub fn run(paths: &[PathBuf], json: bool, out: &mut dyn Write) -> Result<Verdict, Failure> {
+pub(crate) fn run(paths: &[PathBuf], json: bool, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let mut verdict = Verdict::Fine;
     for path in paths {
         let mut store = Store::open_with(path, |_| Scope { checked: true, ..Scope::default() })?;

@@ -21,7 +21,7 @@ use crate::version::{Place, Version};
 use crate::walk::walk;
 
 /// A core's log while it is read.
-pub struct Chain<'a> {
+pub(crate) struct Chain<'a> {
     pub segments: Vec<Segment>,
     pub log: CoreLog,
     /// Index of this core's first segment among the segments of all cores.
@@ -32,13 +32,13 @@ pub struct Chain<'a> {
 }
 
 impl<'a> Chain<'a> {
-    pub fn new(segments: Vec<Segment>, first: usize, scope: Scope, owner: Owner<'a>) -> Self {
+    pub(crate) fn new(segments: Vec<Segment>, first: usize, scope: Scope, owner: Owner<'a>) -> Self {
         let map = owner.meta.map(|meta| CoreMap::new(meta.partitions, meta.cores));
         Self { segments, log: CoreLog::default(), first, scope, owner, map }
     }
 
     /// Reads both instances.
-    pub fn read(&mut self, findings: &mut Findings) -> Result<(), Failure> {
+    pub(crate) fn read(&mut self, findings: &mut Findings) -> Result<(), Failure> {
         for instance in 0..2 {
             // The segments are sorted by sequence number.
             let of_instance = |segment: &Segment| segment.sequence > 0 && usize::from(segment.instance) == instance;

@@ -17,7 +17,7 @@ use crate::source::Source;
 
 /// How recovery treats a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub(crate) enum Standing {
     /// Its frames are replayed.
     Log,
     /// Free: none of its frames are needed any more, or it has none.
@@ -28,7 +28,7 @@ pub enum Standing {
 
 impl Standing {
     /// The name shown in listings.
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Log => "log",
             Self::Spare => "spare",
@@ -39,7 +39,7 @@ impl Standing {
 
 /// One segment file.
 #[derive(Clone, Debug)]
-pub struct Segment {
+pub(crate) struct Segment {
     /// Path of the file.
     pub path: PathBuf,
     /// The core that writes it.
@@ -65,7 +65,7 @@ pub struct Segment {
 }
 
 /// Reads every file's header. Skips files that have vanished, since the node no longer needed them.
-pub fn open(files: &[&LogFile], owner: Owner<'_>, findings: &mut Findings) -> Result<Vec<Segment>, Failure> {
+pub(crate) fn open(files: &[&LogFile], owner: Owner<'_>, findings: &mut Findings) -> Result<Vec<Segment>, Failure> {
     let mut segments = Vec::new();
     for file in files {
         match open_one(file, owner, findings) {
@@ -171,7 +171,7 @@ fn take_frames(
 }
 
 /// Reads a file, dropping a partial last block.
-pub fn whole_blocks(source: &Source) -> Result<Vec<u8>, Failure> {
+pub(crate) fn whole_blocks(source: &Source) -> Result<Vec<u8>, Failure> {
     let length = usize::try_from(source.length()).expect("segments fit memory");
     let mut bytes = source.read(0, length)?;
     bytes.truncate(bytes.len() / BLOCK_BYTES * BLOCK_BYTES);

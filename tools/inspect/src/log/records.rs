@@ -32,7 +32,7 @@ const _: () = assert!(size_of::<LogRecord>() == 32);
 
 /// All records of a core's log.
 #[derive(Debug, Default)]
-pub struct Records {
+pub(crate) struct Records {
     partitions: BTreeMap<u16, Vec<LogRecord>>,
     stamps: Vec<(Actor, Seen)>,
     numbers: HashMap<(Actor, Seen), u32>,
@@ -40,7 +40,7 @@ pub struct Records {
 
 impl Records {
     /// Adds a version to a partition. Panics unless the version is in the log.
-    pub fn add(&mut self, partition: u16, version: Version) {
+    pub(crate) fn add(&mut self, partition: u16, version: Version) {
         let Place::Log { segment, offset } = version.place else { panic!("the place is in the log") };
         let stamp = (version.dot.actor, version.seen);
         let number = match self.numbers.get(&stamp) {
@@ -64,12 +64,12 @@ impl Records {
     }
 
     /// The partitions that have records.
-    pub fn partitions(&self) -> impl Iterator<Item = u16> {
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = u16> {
         self.partitions.keys().copied()
     }
 
     /// A partition's versions, in log order.
-    pub fn versions(&self, partition: u16) -> impl Iterator<Item = Version> {
+    pub(crate) fn versions(&self, partition: u16) -> impl Iterator<Item = Version> {
         self.partitions.get(&partition).into_iter().flatten().map(|record| {
             let (actor, seen) = self.stamps[record.stamp as usize].clone();
             let clock = Clock::from_raw(record.clock_and_low >> 8).expect("56 bits are a clock");

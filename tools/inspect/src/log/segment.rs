@@ -10,7 +10,7 @@ use annulus_engine::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameHeader, FrameR
 use annulus_engine::segment::SEGMENT_HEADER_BYTES;
 
 /// A segment that was read.
-pub struct Scanned {
+pub(crate) struct Scanned {
     /// Index among the core's segments.
     pub segment: usize,
     /// Sequence number of the segment's current use.
@@ -27,7 +27,7 @@ pub struct Scanned {
 
 impl Scanned {
     /// Finds the frames.
-    pub fn new(segment: usize, sequence: u64, bytes: Vec<u8>) -> Self {
+    pub(crate) fn new(segment: usize, sequence: u64, bytes: Vec<u8>) -> Self {
         let mut scanned =
             Self { segment, sequence, bytes, frames: Vec::new(), gaps: Vec::new(), end: SEGMENT_HEADER_BYTES };
         scanned.find_frames();
@@ -58,18 +58,18 @@ impl Scanned {
     }
 
     /// The checksum of the frame that precedes the first valid frame.
-    pub fn previous_crc(&self) -> Option<u32> {
+    pub(crate) fn previous_crc(&self) -> Option<u32> {
         self.frames.first().map(|(_, header)| header.previous_crc)
     }
 
     /// Whether a torn frame with this sequence number follows the last valid frame.
-    pub fn is_torn(&self) -> bool {
+    pub(crate) fn is_torn(&self) -> bool {
         let behind = &self.bytes[self.end.min(self.bytes.len())..];
         FrameHeader::peek(behind).is_ok_and(|header| header.sequence == self.sequence)
     }
 
     /// Keeps only the first `frames` frames.
-    pub fn truncate(&mut self, frames: usize) {
+    pub(crate) fn truncate(&mut self, frames: usize) {
         if let Some((offset, _)) = self.frames.get(frames) {
             self.end = *offset;
             self.frames.truncate(frames);
@@ -80,7 +80,7 @@ impl Scanned {
 
 /// Recovers a segment's sequence number from its first intact frame, following frame lengths from the start. An intact
 /// frame found any other way proves nothing, because a value may contain a copy of a log.
-pub fn sequence_of_frames(bytes: &[u8]) -> Option<u64> {
+pub(crate) fn sequence_of_frames(bytes: &[u8]) -> Option<u64> {
     let (mut offset, mut sequence) = (SEGMENT_HEADER_BYTES, None);
     for number in 0.. {
         let frame = bytes.get(offset..)?;

@@ -67,7 +67,7 @@ fn write(root: &Path, in_file: &[Vec<u8>], in_log: &[Vec<u8>]) {
 }
 
 /// The directory that is kept as the fixture `format-7`.
-pub fn every_type(root: &Path) {
+pub(crate) fn every_type(root: &Path) {
     write(root, &records("{file}"), &records("{log}"));
 }
 

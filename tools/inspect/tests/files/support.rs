@@ -19,43 +19,43 @@ use annulus_node_meta::{ClusterMeta, MetaFile, NodeMeta};
 use annulus_object::{Actor, Clock, Context, Database, Dot, Object, Sibling};
 use serde_json::Value;
 
-pub const PARTITIONS: u32 = 8;
-pub const CORES: u16 = 2;
-pub const LAYOUT: u32 = 3;
-pub const NODE: u64 = 0x00c0_ffee_0001;
-pub const CLUSTER: [u8; 16] = *b"a cluster's name";
-pub const HASH_KEY: [u8; 16] = *b"a key for hashes";
-pub const SEGMENT_BYTES: u64 = 32 << 10;
+pub(crate) const PARTITIONS: u32 = 8;
+pub(crate) const CORES: u16 = 2;
+pub(crate) const LAYOUT: u32 = 3;
+pub(crate) const NODE: u64 = 0x00c0_ffee_0001;
+pub(crate) const CLUSTER: [u8; 16] = *b"a cluster's name";
+pub(crate) const HASH_KEY: [u8; 16] = *b"a key for hashes";
+pub(crate) const SEGMENT_BYTES: u64 = 32 << 10;
 /// 2024-01-01T00:00:00Z.
-pub const START_MS: u64 = 1_704_067_200_000;
+pub(crate) const START_MS: u64 = 1_704_067_200_000;
 /// In the year 2100.
-pub const FAR_MS: u64 = 4_102_444_800_000;
+pub(crate) const FAR_MS: u64 = 4_102_444_800_000;
 
 /// So many seconds after the start.
-pub fn at(second: u64) -> Clock {
+pub(crate) fn at(second: u64) -> Clock {
     Clock::from_unix_ms(START_MS + second * 1000, 0)
 }
 
-pub fn dot(second: u64) -> Dot {
+pub(crate) fn dot(second: u64) -> Dot {
     Dot::new(at(second), Actor::new(NODE, 1))
 }
 
 /// The `n`-th key of a partition.
-pub fn key(partition: u16, n: usize) -> Vec<u8> {
+pub(crate) fn key(partition: u16, n: usize) -> Vec<u8> {
     let names = (0..).map(|number| format!("key-{number}").into_bytes());
     names.filter(|name| partition_of(name) == partition).nth(n).unwrap()
 }
 
-pub fn partition_of(key: &[u8]) -> u16 {
+pub(crate) fn partition_of(key: &[u8]) -> u16 {
     slot::partition(slot::of_key(Database::split(key).1), PARTITIONS)
 }
 
-pub fn hash_of(key: &[u8]) -> u128 {
+pub(crate) fn hash_of(key: &[u8]) -> u128 {
     keyed_hash(&HASH_KEY, key)
 }
 
 /// The name of a key of a database other than 0.
-pub fn name_in(database: u8, key: &[u8]) -> Vec<u8> {
+pub(crate) fn name_in(database: u8, key: &[u8]) -> Vec<u8> {
     let mut name = Vec::new();
     Database::new(database).unwrap().push_name(key, &mut name);
     name
@@ -63,7 +63,7 @@ pub fn name_in(database: u8, key: &[u8]) -> Vec<u8> {
 
 /// What a record says of its key.
 #[derive(Clone, Debug)]
-pub enum Says<'a> {
+pub(crate) enum Says<'a> {
     Value(&'a [u8]),
     /// A value that ends when it expires.
     Expires(&'a [u8], u64),
@@ -74,11 +74,11 @@ pub enum Says<'a> {
 }
 
 /// A record of a node that stamps with a floor of one second.
-pub fn record(key: &[u8], second: u64, says: &Says<'_>) -> Vec<u8> {
+pub(crate) fn record(key: &[u8], second: u64, says: &Says<'_>) -> Vec<u8> {
     record_with(key, dot(second), at(1), &[], says)
 }
 
-pub fn record_with(key: &[u8], dot: Dot, floor: Clock, context: &[(Actor, Clock)], says: &Says<'_>) -> Vec<u8> {
+pub(crate) fn record_with(key: &[u8], dot: Dot, floor: Clock, context: &[(Actor, Clock)], says: &Says<'_>) -> Vec<u8> {
     let (kind, value, expires_at_ms) = match says {
         Says::Value(value) => (Kind::Value, value.to_vec(), 0),
         Says::Expires(value, at_ms) => (Kind::Value, value.to_vec(), *at_ms),
@@ -116,7 +116,7 @@ fn siblings(newest: Dot, values: &[&[u8]]) -> Vec<u8> {
 }
 
 /// FLUSHALL at that second.
-pub fn mark(second: u64) -> Vec<u8> {
+pub(crate) fn mark(second: u64) -> Vec<u8> {
     encode(&RecordFields {
         dot: dot(second),
         hash: 0,
@@ -140,13 +140,13 @@ fn encode(fields: &RecordFields<'_>) -> Vec<u8> {
 }
 
 /// A partition file while it grows.
-pub struct PartFile {
+pub(crate) struct PartFile {
     pub header: PartitionFileHeader,
     pub bytes: Vec<u8>,
 }
 
 impl PartFile {
-    pub fn new(partition: u16, number: u64) -> Self {
+    pub(crate) fn new(partition: u16, number: u64) -> Self {
         let header = PartitionFileHeader { cluster_id: CLUSTER, node: NODE, number, partition };
         let mut bytes = vec![0; RUN_BLOCK_BYTES];
         header.encode(&mut bytes);
@@ -154,7 +154,7 @@ impl PartFile {
     }
 
     /// Appends a run.
-    pub fn run(
+    pub(crate) fn run(
         &mut self,
         sequence: u64,
         replaces_below: u64,
@@ -177,11 +177,11 @@ impl PartFile {
         trailer
     }
 
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("p{:05}-{:08}.part", self.header.partition, self.header.number)
     }
 
-    pub fn write(&self, root: &Path) -> PathBuf {
+    pub(crate) fn write(&self, root: &Path) -> PathBuf {
         let directory = root.join("partitions");
         fs::create_dir_all(&directory).unwrap();
         let path = directory.join(self.name());
@@ -191,7 +191,7 @@ impl PartFile {
 }
 
 /// One instance of a core's log while it grows.
-pub struct LogFile {
+pub(crate) struct LogFile {
     core: u16,
     instance: u8,
     sequence: u64,
@@ -206,7 +206,7 @@ pub struct LogFile {
 }
 
 impl LogFile {
-    pub fn new(core: u16, instance: u8, sequence: u64) -> Self {
+    pub(crate) fn new(core: u16, instance: u8, sequence: u64) -> Self {
         let mut log = Self {
             core,
             instance,
@@ -224,7 +224,7 @@ impl LogFile {
     }
 
     /// Goes on in another segment.
-    pub fn next_segment(&mut self, sequence: u64) {
+    pub(crate) fn next_segment(&mut self, sequence: u64) {
         let header = SegmentHeader {
             sequence,
             layout: LAYOUT,
@@ -242,7 +242,7 @@ impl LogFile {
     }
 
     /// Appends a frame; returns where it begins.
-    pub fn frame(&mut self, records: &[Vec<u8>]) -> usize {
+    pub(crate) fn frame(&mut self, records: &[Vec<u8>]) -> usize {
         let payload = records.concat();
         let mut frame = vec![0; frame_bytes(payload.len())];
         frame[64..64 + payload.len()].copy_from_slice(&payload);
@@ -266,7 +266,7 @@ impl LogFile {
     }
 
     /// Writes the segment as it is.
-    pub fn write(&self, root: &Path, number: u32) -> PathBuf {
+    pub(crate) fn write(&self, root: &Path, number: u32) -> PathBuf {
         let directory = root.join(format!("log-{LAYOUT:04}/core-{:02}", self.core));
         fs::create_dir_all(&directory).unwrap();
         let name = if self.instance == 0 { "small" } else { "large" };
@@ -277,11 +277,11 @@ impl LogFile {
 }
 
 /// A directory with a `node.meta`.
-pub fn found(root: &Path) {
+pub(crate) fn found(root: &Path) {
     found_with(root, HASH_KEY);
 }
 
-pub fn found_with(root: &Path, hash_key: [u8; 16]) {
+pub(crate) fn found_with(root: &Path, hash_key: [u8; 16]) {
     fs::create_dir_all(root).unwrap();
     let meta = NodeMeta {
         cluster_id: CLUSTER,
@@ -299,13 +299,13 @@ pub fn found_with(root: &Path, hash_key: [u8; 16]) {
     MetaFile::open_or_found(root, || Ok(meta)).unwrap();
 }
 
-pub fn core_of(partition: u16) -> u16 {
+pub(crate) fn core_of(partition: u16) -> u16 {
     CoreMap::new(PARTITIONS, CORES).core_of(partition)
 }
 
 /// The directory that most tests start from, and that is kept as a fixture: 2 cores, 8 partitions; what is in which is told in
 /// the comments.
-pub fn standard(root: &Path) {
+pub(crate) fn standard(root: &Path) {
     found(root);
     // Partition 0: a file of two runs, the first with a touched value, the second of which overwrites and deletes.
     let mut file = PartFile::new(0, 1);
@@ -341,7 +341,7 @@ pub fn standard(root: &Path) {
 }
 
 /// A key that is in two databases, in partition 4.
-pub fn databases(root: &Path) {
+pub(crate) fn databases(root: &Path) {
     let mut file = PartFile::new(4, 1);
     let names = [key(4, 0), name_in(7, &key(4, 0))];
     let records = names.map(|name| record(&name, 70, &Says::Value(b"of one database")));
@@ -375,13 +375,13 @@ fn write_logs(root: &Path) {
 }
 
 /// The value of the `n`-th key of partition 0.
-pub fn value(n: usize) -> String {
+pub(crate) fn value(n: usize) -> String {
     format!("value {n} ").repeat(1 + n % 7)
 }
 
 /// What the tool answered.
 #[derive(Debug)]
-pub struct Answer {
+pub(crate) struct Answer {
     pub code: i32,
     pub text: String,
     pub error: String,
@@ -389,28 +389,28 @@ pub struct Answer {
 
 impl Answer {
     /// The output, which is one JSON value.
-    pub fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
     /// The output as one JSON value a line.
-    pub fn lines(&self) -> Vec<Value> {
+    pub(crate) fn lines(&self) -> Vec<Value> {
         self.text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
-    pub fn expect(self, code: i32) -> Self {
+    pub(crate) fn expect(self, code: i32) -> Self {
         assert_eq!(self.code, code, "{}\n{}", self.text, self.error);
         self
     }
 
-    pub fn expect_text(self, parts: &[&str]) -> Self {
+    pub(crate) fn expect_text(self, parts: &[&str]) -> Self {
         for part in parts {
             assert!(self.text.contains(part), "{part:?} is not in:\n{}\n{}", self.text, self.error);
         }
         self
     }
 
-    pub fn expect_error(self, parts: &[&str]) -> Self {
+    pub(crate) fn expect_error(self, parts: &[&str]) -> Self {
         for part in parts {
             assert!(self.error.contains(part), "{part:?} is not in:\n{}", self.error);
         }
@@ -419,31 +419,31 @@ impl Answer {
 }
 
 /// Runs the tool.
-pub fn inspect(arguments: &[&str]) -> Answer {
+pub(crate) fn inspect(arguments: &[&str]) -> Answer {
     inspect_in(".".as_ref(), arguments)
 }
 
 /// Runs the tool in a directory.
-pub fn inspect_in(directory: &Path, arguments: &[&str]) -> Answer {
+pub(crate) fn inspect_in(directory: &Path, arguments: &[&str]) -> Answer {
     let mut command = Command::new(env!("CARGO_BIN_EXE_annulus-inspect"));
     let output = command.current_dir(directory).args(arguments).output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     Answer { code: output.status.code().unwrap_or(-1), text: text(output.stdout), error: text(output.stderr) }
 }
 
-pub fn text(path: &Path) -> &str {
+pub(crate) fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
 /// Flips a bit of a file.
-pub fn flip(path: &Path, at: usize) {
+pub(crate) fn flip(path: &Path, at: usize) {
     let mut bytes = fs::read(path).unwrap();
     bytes[at] ^= 1 << (at % 8);
     fs::write(path, bytes).unwrap();
 }
 
 /// Every file below a directory, with its contents, by relative path.
-pub fn contents(root: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+pub(crate) fn contents(root: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
     let mut open = vec![root.to_owned()];
     while let Some(directory) = open.pop() {

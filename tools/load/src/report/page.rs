@@ -43,7 +43,7 @@ const MOST: f64 = 1e12;
 
 /// A failure to render the page.
 #[derive(Debug, thiserror::Error)]
-pub enum PageError {
+pub(crate) enum PageError {
     /// The drawing library refused: a fault of this program.
     #[error("the chart \"{chart}\" cannot be drawn: {error}")]
     Drawing {
@@ -55,7 +55,7 @@ pub enum PageError {
 }
 
 /// The whole page.
-pub fn render(report: &Report) -> Result<String, PageError> {
+pub(crate) fn render(report: &Report) -> Result<String, PageError> {
     let title = escape(&format!("annulus-load: {} at {}", report.workload, report.endpoint));
     let body = [
         format!("<h1>{title}</h1>\n"),

@@ -9,18 +9,18 @@ use std::time::{Duration, UNIX_EPOCH};
 use super::{Latency, Report, Step, Verification};
 
 /// Placeholder for a missing value.
-pub const NOTHING: &str = "–";
+pub(crate) const NOTHING: &str = "–";
 /// Heads of the columns of [`latency_cells`].
-pub const LATENCY_HEADS: [&str; 7] = ["count", "p50", "p90", "p99", "p99.9", "p99.99", "max"];
+pub(crate) const LATENCY_HEADS: [&str; 7] = ["count", "p50", "p90", "p99", "p99.9", "p99.99", "max"];
 /// Heads of the columns of [`step_cells`].
-pub const STEP_HEADS: [&str; 7] = ["rate", "throughput", "p50", "p99", "p99.9", "errors", "result"];
+pub(crate) const STEP_HEADS: [&str; 7] = ["rate", "throughput", "p50", "p99", "p99.9", "errors", "result"];
 /// Label of the row that covers all operations.
-pub const ALL: &str = "all";
+pub(crate) const ALL: &str = "all";
 /// Columns before a value: the longest label and two spaces.
 const LABEL_WIDTH: usize = 14;
 
 /// Writes the whole report.
-pub fn write(report: &Report, out: &mut impl Write) -> io::Result<()> {
+pub(crate) fn write(report: &Report, out: &mut impl Write) -> io::Result<()> {
     for (label, value) in settings(report).into_iter().chain(results(report)) {
         writeln!(out, "{label:<LABEL_WIDTH$}{value}")?;
     }
@@ -43,7 +43,7 @@ pub fn write(report: &Report, out: &mut impl Write) -> io::Result<()> {
 }
 
 /// The run's settings, as labels and values.
-pub fn settings(report: &Report) -> Vec<(&'static str, String)> {
+pub(crate) fn settings(report: &Report) -> Vec<(&'static str, String)> {
     let rate = report.rate.map(|rate| format!(" at {}", per_second(rate))).unwrap_or_default();
     let load = format!(
         "{} loop{rate}, {}, pipeline {}, {}",
@@ -63,7 +63,7 @@ pub fn settings(report: &Report) -> Vec<(&'static str, String)> {
 }
 
 /// The run's results, as labels and values. Latencies have their own table.
-pub fn results(report: &Report) -> Vec<(&'static str, String)> {
+pub(crate) fn results(report: &Report) -> Vec<(&'static str, String)> {
     let answered = match report.due {
         0 => String::new(),
         due => format!(" ({:.2} % of those due)", 100.0 * report.replies as f64 / due as f64),
@@ -84,7 +84,7 @@ pub fn results(report: &Report) -> Vec<(&'static str, String)> {
 }
 
 /// Sum of all errors.
-pub fn errors_total(report: &Report) -> u64 {
+pub(crate) fn errors_total(report: &Report) -> u64 {
     report.errors.values().fold(0, |sum, errors| sum.saturating_add(*errors))
 }
 
@@ -96,12 +96,12 @@ fn errors(report: &Report) -> String {
 }
 
 /// Whether verification found mismatches or lost writes.
-pub fn failed(found: &Verification) -> bool {
+pub(crate) fn failed(found: &Verification) -> bool {
     found.mismatches > 0 || found.lost > 0
 }
 
 /// The result of the checks in one line.
-pub fn verification(found: &Verification) -> String {
+pub(crate) fn verification(found: &Verification) -> String {
     let counts = format!(
         "{} checked, {}, {}, {} read at the end",
         counted(found.checked, "read"),
@@ -117,7 +117,7 @@ pub fn verification(found: &Verification) -> String {
 }
 
 /// The table of latencies, its head first: all operations, then each.
-pub fn latency_rows(report: &Report) -> Vec<Vec<String>> {
+pub(crate) fn latency_rows(report: &Report) -> Vec<Vec<String>> {
     let row = |name: &str, latency: &Latency| [printable(name)].into_iter().chain(latency_cells(latency)).collect();
     let mut rows = vec![["latency"].into_iter().chain(LATENCY_HEADS).map(str::to_owned).collect()];
     rows.push(row(ALL, &report.latency));
@@ -133,7 +133,7 @@ fn latency_cells(of: &Latency) -> Vec<String> {
 }
 
 /// One step of a sweep, in the order of [`STEP_HEADS`].
-pub fn step_cells(step: &Step) -> Vec<String> {
+pub(crate) fn step_cells(step: &Step) -> Vec<String> {
     let result = match step {
         Step { generator_limited: true, .. } => "generator limited",
         Step { met: true, .. } => "met",
@@ -151,13 +151,13 @@ pub fn step_cells(step: &Step) -> Vec<String> {
 }
 
 /// The step with the highest rate that met the target, excluding generator-limited steps.
-pub fn highest_met(report: &Report) -> Option<&Step> {
+pub(crate) fn highest_met(report: &Report) -> Option<&Step> {
     let met = report.sweep.iter().filter(|step| step.met && !step.generator_limited);
     met.max_by(|a, b| a.rate.total_cmp(&b.rate))
 }
 
 /// The result of the sweep, if there was one with a target.
-pub fn sweep_result(report: &Report) -> Option<String> {
+pub(crate) fn sweep_result(report: &Report) -> Option<String> {
     let slo = latency(report.slo_us.filter(|_| !report.sweep.is_empty())?);
     Some(match highest_met(report) {
         Some(step) => format!("highest rate that meets p99.9 ≤ {slo}: {}", per_second(step.rate)),
@@ -166,7 +166,7 @@ pub fn sweep_result(report: &Report) -> Option<String> {
 }
 
 /// Writes a table with the first column left-aligned and the others right-aligned.
-pub fn write_table(out: &mut impl Write, rows: &[Vec<String>]) -> io::Result<()> {
+pub(crate) fn write_table(out: &mut impl Write, rows: &[Vec<String>]) -> io::Result<()> {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
     let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
@@ -181,7 +181,7 @@ pub fn write_table(out: &mut impl Write, rows: &[Vec<String>]) -> io::Result<()>
 }
 
 /// Formats a latency given in microseconds: as µs below 10 ms, else as ms.
-pub fn latency(us: f64) -> String {
+pub(crate) fn latency(us: f64) -> String {
     match us {
         _ if !us.is_finite() => NOTHING.to_owned(),
         _ if us < 100.0 => format!("{us:.1} µs"),
@@ -192,7 +192,7 @@ pub fn latency(us: f64) -> String {
 }
 
 /// Formats a number with thousands separators.
-pub fn count(number: u64) -> String {
+pub(crate) fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
     for (index, digit) in digits.chars().enumerate() {
@@ -210,7 +210,7 @@ fn counted(number: u64, noun: &str) -> String {
 }
 
 /// A rate: whole numbers, but two digits after the point where it is small.
-pub fn per_second(rate: f64) -> String {
+pub(crate) fn per_second(rate: f64) -> String {
     match rate {
         _ if !rate.is_finite() => NOTHING.to_owned(),
         _ if rate < 100.0 && rate.fract() != 0.0 => format!("{rate:.2}/s"),
@@ -220,12 +220,12 @@ pub fn per_second(rate: f64) -> String {
 }
 
 /// Formats a fraction as a percentage.
-pub fn percent(share: f64) -> String {
+pub(crate) fn percent(share: f64) -> String {
     format!("{:.0} %", share * 100.0)
 }
 
 /// Escapes control characters, so that a server's text cannot control the terminal.
-pub fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
     for letter in text.chars() {
         if letter.is_control() { clean.extend(letter.escape_default()) } else { clean.push(letter) }
@@ -234,7 +234,7 @@ pub fn printable(text: &str) -> String {
 }
 
 /// Formats a UTC time to the second. Times after the year 9999, which only damaged reports have, are clamped.
-pub fn utc(unix_ms: u64) -> String {
+pub(crate) fn utc(unix_ms: u64) -> String {
     const LAST_SECOND: u64 = 253_402_300_799;
     let time = UNIX_EPOCH + Duration::from_secs((unix_ms / 1000).min(LAST_SECOND));
     humantime::format_rfc3339_seconds(time).to_string().replace('T', " ").replace('Z', " UTC")

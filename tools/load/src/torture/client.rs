@@ -26,7 +26,7 @@ const BACK_OFF_MOST: Duration = Duration::from_secs(1);
 
 /// State shared by all clients.
 #[derive(Debug)]
-pub struct Shared {
+pub(crate) struct Shared {
     /// The nodes.
     pub endpoints: Vec<SocketAddr>,
     /// The workloads to run.
@@ -55,7 +55,7 @@ pub struct Shared {
 
 impl Shared {
     /// Whether a signal, the time or the count has ended the load.
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.stopped.load(Ordering::Relaxed)
             || Instant::now() >= self.end
             || self.attempts.load(Ordering::Relaxed) >= self.attempts_max
@@ -64,7 +64,7 @@ impl Shared {
 
 /// One request, in nanoseconds since the run began.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Made {
+pub(crate) struct Made {
     /// Its workload.
     pub kind: Kind,
     /// Read or write.
@@ -81,14 +81,14 @@ pub struct Made {
 
 impl Made {
     /// Whether it succeeded.
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.failure.is_none()
     }
 }
 
 /// One client's record of the run.
 #[derive(Debug, Default)]
-pub struct Log {
+pub(crate) struct Log {
     /// Writes by key.
     pub history: History,
     /// Its own keys, and what it read.
@@ -117,7 +117,7 @@ struct Client {
 }
 
 /// Runs client `number` until the run is over.
-pub fn run(shared: Arc<Shared>, number: u32) -> Log {
+pub(crate) fn run(shared: Arc<Shared>, number: u32) -> Log {
     let nodes = shared.endpoints.len();
     let home = number as usize % nodes;
     let seed = shared.seed ^ (u64::from(number) << 32);

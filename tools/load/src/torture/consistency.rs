@@ -12,7 +12,7 @@ use annulus_history::{Level, Violation, WorkloadOptions, check};
 
 use super::client::Shared;
 use super::conversation::Conversation;
-pub use report::Report;
+pub(crate) use report::Report;
 
 /// Short enough to pass several times within a round.
 const SHORT_EXPIRY: Duration = Duration::from_millis(40);
@@ -21,7 +21,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The options that only this workload has, or that it reads differently.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// The contract to check.
     pub level: Level,
     /// Whether some rounds send FLUSHALL and FLUSHDB.
@@ -35,7 +35,7 @@ pub struct Settings {
 }
 
 /// Runs and checks rounds until the run is over.
-pub fn run(settings: &Settings, shared: &Shared, clock_slack: Duration) -> Report {
+pub(crate) fn run(settings: &Settings, shared: &Shared, clock_slack: Duration) -> Report {
     let mut report = Report::new(shared, settings.level);
     let mut number = 0;
     while !shared.is_over() {

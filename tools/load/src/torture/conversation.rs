@@ -32,14 +32,14 @@ const REFUSALS: [&str; 12] = [
 
 /// A connection.
 #[derive(Debug)]
-pub struct Conversation {
+pub(crate) struct Conversation {
     stream: Stream,
     received: Vec<u8>,
 }
 
 /// A successful reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub(crate) enum Answer {
     /// `+OK` and its like.
     Status,
     /// A number.
@@ -54,7 +54,7 @@ pub enum Answer {
 
 /// The ways in which a command can fail.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub(crate) enum Failure {
     /// The command had no effect. Holds the error code.
     #[error("{0}")]
     Refused(String),
@@ -77,12 +77,12 @@ pub enum Failure {
 
 impl Failure {
     /// True if the connection must be closed.
-    pub fn ends_conversation(&self) -> bool {
+    pub(crate) fn ends_conversation(&self) -> bool {
         !matches!(self, Self::Refused(_) | Self::InDoubt(_))
     }
 
     /// True if the command certainly had no effect.
-    pub fn is_refusal(&self) -> bool {
+    pub(crate) fn is_refusal(&self) -> bool {
         matches!(self, Self::Refused(_) | Self::NotConnected)
     }
 
@@ -102,12 +102,12 @@ impl Failure {
 
 impl Conversation {
     /// Connects with a timeout.
-    pub fn open(address: SocketAddr, patience: Duration) -> io::Result<Self> {
+    pub(crate) fn open(address: SocketAddr, patience: Duration) -> io::Result<Self> {
         Ok(Self { stream: connect_within(address, patience)?, received: Vec::new() })
     }
 
     /// Sends a command and waits for its answer until `deadline`.
-    pub fn ask(&mut self, arguments: &[&[u8]], deadline: Instant) -> Result<Answer, Failure> {
+    pub(crate) fn ask(&mut self, arguments: &[&[u8]], deadline: Instant) -> Result<Answer, Failure> {
         let mut command = Vec::new();
         head(b'*', arguments.len(), &mut command);
         for argument in arguments {

@@ -60,7 +60,7 @@ impl Fault {
 
 /// The fault driver's result.
 #[derive(Debug, Default)]
-pub struct Done {
+pub(crate) struct Done {
     /// How often each fault was injected.
     pub counts: BTreeMap<&'static str, u64>,
     /// Why it ended early, if it did.
@@ -68,7 +68,7 @@ pub struct Done {
 }
 
 /// The driver; one thread.
-pub struct Driver {
+pub(crate) struct Driver {
     hook: Hook,
     shared: Arc<Shared>,
     reach: Arc<Mutex<Reach>>,
@@ -82,13 +82,19 @@ pub struct Driver {
 
 impl Driver {
     /// At most `at_once` nodes are faulty at a time.
-    pub fn new(hook: Hook, shared: Arc<Shared>, reach: Arc<Mutex<Reach>>, interval: Duration, at_once: usize) -> Self {
+    pub(crate) fn new(
+        hook: Hook,
+        shared: Arc<Shared>,
+        reach: Arc<Mutex<Reach>>,
+        interval: Duration,
+        at_once: usize,
+    ) -> Self {
         let random = StdRng::seed_from_u64(shared.seed.rotate_left(17) ^ 0xFA);
         Self { hook, shared, reach, interval, at_once, random, active: Vec::new(), done: Done::default() }
     }
 
     /// Injects and heals faults until the run is over, then heals the remaining ones.
-    pub fn run(mut self) -> Done {
+    pub(crate) fn run(mut self) -> Done {
         let result = self.drive();
         let healed = self.heal_all();
         let failure = result.and(healed).err().map(|error| error.to_string());
@@ -165,7 +171,7 @@ impl Driver {
 }
 
 /// Waits until a node serves keys: before its cluster is founded, or while it loads, everything would count as an error.
-pub fn serves(address: SocketAddr, patience: Duration) -> bool {
+pub(crate) fn serves(address: SocketAddr, patience: Duration) -> bool {
     let deadline = Instant::now() + patience;
     while Instant::now() < deadline {
         let soon = Duration::from_secs(2);
@@ -183,7 +189,7 @@ pub fn serves(address: SocketAddr, patience: Duration) -> bool {
 }
 
 /// Waits until a node answers PING; false when it does not in time.
-pub fn answers(address: SocketAddr, patience: Duration) -> bool {
+pub(crate) fn answers(address: SocketAddr, patience: Duration) -> bool {
     let deadline = Instant::now() + patience;
     while Instant::now() < deadline {
         let soon = Duration::from_millis(500);

@@ -7,11 +7,11 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The end of a write that may still take effect.
-pub const NEVER: u64 = u64::MAX;
+pub(crate) const NEVER: u64 = u64::MAX;
 
 /// A promise that is tried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Riak's set test: read all siblings, add an element to their union, write it with the context
     Set,
     /// Writes that have seen nothing, and now and then one that replaces all siblings
@@ -24,10 +24,10 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 4] = [Self::Set, Self::Siblings, Self::Register, Self::Delete];
+    pub(crate) const ALL: [Self; 4] = [Self::Set, Self::Siblings, Self::Register, Self::Delete];
 
     /// The name in reports and keys.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Set => "set",
             Self::Siblings => "siblings",
@@ -39,7 +39,7 @@ impl Kind {
 
 /// One key. Only a key's final state is checked, so the next generation replaces it after a few writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Key {
+pub(crate) struct Key {
     /// The workload that uses it.
     pub kind: Kind,
     /// Index among the keys in use at one time.
@@ -50,14 +50,14 @@ pub struct Key {
 
 impl Key {
     /// Its name in the store; `run` keeps runs apart.
-    pub fn name(self, run: &str) -> Vec<u8> {
+    pub(crate) fn name(self, run: &str) -> Vec<u8> {
         format!("torture:{run}:{}:{}:{}", self.kind.name(), self.slot, self.generation).into_bytes()
     }
 }
 
 /// Identifies a write by its client and number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Id {
+pub(crate) struct Id {
     /// The client's number.
     pub client: u32,
     /// Counts the client's writes, from 1.
@@ -81,7 +81,7 @@ impl FromStr for Id {
 
 /// A sibling as read: the identifiers in it, or bytes that no client wrote.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Sibling {
+pub(crate) enum Sibling {
     /// The identifiers, in stored order.
     Ids(Vec<Id>),
     /// A truncated, corrupted or foreign value.
@@ -90,7 +90,7 @@ pub enum Sibling {
 
 impl Sibling {
     /// Reads a value of `key`.
-    pub fn read(key: Key, value: &[u8]) -> Self {
+    pub(crate) fn read(key: Key, value: &[u8]) -> Self {
         let foreign = || Self::Foreign(value[..value.len().min(80)].to_vec());
         let Ok(text) = str::from_utf8(value) else { return foreign() };
         let Some(ids) = text.strip_prefix(&prefix(key)) else { return foreign() };
@@ -99,7 +99,7 @@ impl Sibling {
     }
 
     /// The identifiers; none in foreign bytes.
-    pub fn ids(&self) -> &[Id] {
+    pub(crate) fn ids(&self) -> &[Id] {
         match self {
             Self::Ids(ids) => ids,
             Self::Foreign(_) => &[],
@@ -108,7 +108,7 @@ impl Sibling {
 }
 
 /// Encodes a value that holds `ids`. It names its key, so that a misplaced value is detected.
-pub fn value<'a>(key: Key, ids: impl IntoIterator<Item = &'a Id>) -> Vec<u8> {
+pub(crate) fn value<'a>(key: Key, ids: impl IntoIterator<Item = &'a Id>) -> Vec<u8> {
     let mut text = prefix(key);
     ids.into_iter().for_each(|id| text.push_str(&format!(" {id}")));
     text.into_bytes()
@@ -120,7 +120,7 @@ fn prefix(key: Key) -> String {
 
 /// How a write ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The store acknowledged it.
     Acknowledged,
     /// The store reported that it had no effect.
@@ -131,7 +131,7 @@ pub enum Outcome {
 
 /// One write or delete of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Write {
+pub(crate) struct Write {
     /// The identifier written; `None` for a delete.
     pub id: Option<Id>,
     /// The writes that it must supersede: those in its context, or the previous write on the same connection.
@@ -150,37 +150,37 @@ pub struct Write {
 
 /// Every write by key.
 #[derive(Debug, Default)]
-pub struct History {
+pub(crate) struct History {
     writes: BTreeMap<Key, Vec<Write>>,
 }
 
 impl History {
     /// Adds a write.
-    pub fn push(&mut self, key: Key, write: Write) {
+    pub(crate) fn push(&mut self, key: Key, write: Write) {
         assert_eq!(write.ended_ns == NEVER, write.outcome == Outcome::InDoubt, "only a doubt has no end");
         self.writes.entry(key).or_default().push(write);
     }
 
     /// Merges another client's history.
-    pub fn absorb(&mut self, other: Self) {
+    pub(crate) fn absorb(&mut self, other: Self) {
         for (key, writes) in other.writes {
             self.writes.entry(key).or_default().extend(writes);
         }
     }
 
     /// Every key that was written, or may have been.
-    pub fn keys(&self) -> impl Iterator<Item = Key> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = Key> {
         self.writes.keys().copied()
     }
 
     /// The writes of a key. Each client's writes are in order.
-    pub fn of(&self, key: Key) -> &[Write] {
+    pub(crate) fn of(&self, key: Key) -> &[Write] {
         self.writes.get(&key).map_or(&[], Vec::as_slice)
     }
 }
 
 /// Identifiers in several siblings, each once.
-pub fn union(siblings: &[Sibling]) -> BTreeSet<Id> {
+pub(crate) fn union(siblings: &[Sibling]) -> BTreeSet<Id> {
     siblings.iter().flat_map(Sibling::ids).copied().collect()
 }
 

@@ -27,13 +27,13 @@ struct Node {
 
 /// A local cluster that accepts fault injection.
 #[derive(Debug, Clone)]
-pub struct Hook {
+pub(crate) struct Hook {
     state: State,
 }
 
 /// A failure to control the cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum HookError {
+pub(crate) enum HookError {
     /// No such directory, or no cluster in it.
     #[error("{}: {error}; is `annulus dev` running with this --dir?", path.display())]
     State {
@@ -62,19 +62,19 @@ pub enum HookError {
 
 impl Hook {
     /// Reads the state file of `annulus dev --dir DIR`.
-    pub fn read(directory: &Path) -> Result<Self, HookError> {
+    pub(crate) fn read(directory: &Path) -> Result<Self, HookError> {
         let path = directory.join("dev.json");
         let text = std::fs::read(&path).and_then(|text| serde_json::from_slice(&text).map_err(io::Error::from));
         text.map(|state| Self { state }).map_err(|error| HookError::State { path, error })
     }
 
     /// Where clients of each node connect.
-    pub fn endpoints(&self) -> Vec<SocketAddr> {
+    pub(crate) fn endpoints(&self) -> Vec<SocketAddr> {
         self.state.nodes.iter().map(|node| node.listen).collect()
     }
 
     /// Sends one command, such as `kill 2`, and waits until it is done.
-    pub fn ask(&self, command: &str) -> Result<(), HookError> {
+    pub(crate) fn ask(&self, command: &str) -> Result<(), HookError> {
         let control = self.state.control;
         let answer = self.exchange(command).map_err(|error| HookError::Silent { control, error })?;
         match answer.strip_prefix("ok") {

@@ -71,7 +71,7 @@ enum LevelName {
 
 /// Options of a torture.
 #[derive(Debug, Clone, Args)]
-pub struct Options {
+pub(crate) struct Options {
     /// Nodes, each by an address for clients; those of --dev unless told
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     endpoints: Vec<String>,
@@ -136,7 +136,7 @@ pub struct Options {
 
 /// The validated options.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// Every node.
     pub endpoints: Vec<SocketAddr>,
     /// The fault injection hook, the mean time between changes, and the maximum number of concurrent faults.
@@ -180,7 +180,7 @@ fn within<T: PartialOrd + std::fmt::Display>(option: &str, value: T, least: T, m
 
 impl Options {
     /// Validates the options and resolves the nodes.
-    pub fn settings(&self, unix_ns: u64) -> Result<Settings, Box<dyn std::error::Error>> {
+    pub(crate) fn settings(&self, unix_ns: u64) -> Result<Settings, Box<dyn std::error::Error>> {
         let hook = self.dev.as_deref().map(Hook::read).transpose()?;
         let mut endpoints = Vec::new();
         for endpoint in &self.endpoints {

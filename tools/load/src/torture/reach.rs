@@ -8,7 +8,7 @@ const NOBODY_HURT: &str = "no node is hurt";
 
 /// How each node is connected at one instant.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Links {
+pub(crate) struct Links {
     up: Vec<bool>,
     /// `cut[from][to]`: nothing passes that way.
     cut: Vec<Vec<bool>>,
@@ -16,17 +16,17 @@ pub struct Links {
 
 impl Links {
     /// All up, nothing cut.
-    pub fn sound(nodes: usize) -> Self {
+    pub(crate) fn sound(nodes: usize) -> Self {
         Self { up: vec![true; nodes], cut: vec![vec![false; nodes]; nodes] }
     }
 
     /// Marks a node as up or down.
-    pub fn set_up(&mut self, node: usize, is_up: bool) {
+    pub(crate) fn set_up(&mut self, node: usize, is_up: bool) {
         self.up[node] = is_up;
     }
 
     /// Cuts or restores a node's outbound links, inbound links, or both.
-    pub fn set_cut(&mut self, node: usize, outwards: bool, inwards: bool, is_cut: bool) {
+    pub(crate) fn set_cut(&mut self, node: usize, outwards: bool, inwards: bool, is_cut: bool) {
         for other in (0..self.up.len()).filter(|other| *other != node) {
             if outwards {
                 self.cut[node][other] = is_cut;
@@ -38,7 +38,7 @@ impl Links {
     }
 
     /// Whether `node` is up and has two-way links to `wanted` running nodes, including itself.
-    pub fn reaches(&self, node: usize, wanted: usize) -> bool {
+    pub(crate) fn reaches(&self, node: usize, wanted: usize) -> bool {
         let talks = |other: usize| self.up[other] && !self.cut[node][other] && !self.cut[other][node];
         self.up[node] && (0..self.up.len()).filter(|other| *other == node || talks(*other)).count() >= wanted
     }
@@ -46,7 +46,7 @@ impl Links {
 
 /// The links over time.
 #[derive(Debug, Clone)]
-pub struct Reach {
+pub(crate) struct Reach {
     /// Each change of the links with its time, in nanoseconds since the run began; ascending.
     spans: Vec<(u64, Links)>,
     /// A similar timeline of fault descriptions.
@@ -56,35 +56,35 @@ pub struct Reach {
 
 impl Reach {
     /// Starts without faults. A write needs `wanted` nodes.
-    pub fn new(nodes: usize, wanted: usize) -> Self {
+    pub(crate) fn new(nodes: usize, wanted: usize) -> Self {
         Self { spans: vec![(0, Links::sound(nodes))], hurt: vec![(0, NOBODY_HURT.to_owned())], wanted }
     }
 
     /// The links as they are now.
-    pub fn last(&self) -> &Links {
+    pub(crate) fn last(&self) -> &Links {
         &self.spans.last().expect("it has a beginning").1
     }
 
     /// From `at_ns` on the links are like this.
-    pub fn change(&mut self, at_ns: u64, links: Links) {
+    pub(crate) fn change(&mut self, at_ns: u64, links: Links) {
         assert!(self.spans.last().is_some_and(|(last, _)| *last <= at_ns), "time goes on");
         self.spans.push((at_ns, links));
     }
 
     /// Records the descriptions of the faults active from `at_ns` on.
-    pub fn tell(&mut self, at_ns: u64, hurt: &[String]) {
+    pub(crate) fn tell(&mut self, at_ns: u64, hurt: &[String]) {
         self.hurt.push((at_ns, if hurt.is_empty() { NOBODY_HURT.to_owned() } else { hurt.join(", ") }));
     }
 
     /// The faults active at `at_ns`, and since when, in nanoseconds since the run began.
-    pub fn hurt_at(&self, at_ns: u64) -> (u64, &str) {
+    pub(crate) fn hurt_at(&self, at_ns: u64) -> (u64, &str) {
         let (since, hurt) = &self.hurt[self.hurt.partition_point(|(since, _)| *since <= at_ns).max(1) - 1];
         (*since, hurt)
     }
 
     /// Whether a client's node could reach a write quorum throughout `from..=to`. `nodes` lists when the client moved
     /// to which node.
-    pub fn holds(&self, nodes: &[(u64, usize)], from: u64, to: u64) -> bool {
+    pub(crate) fn holds(&self, nodes: &[(u64, usize)], from: u64, to: u64) -> bool {
         let node_at = |at: u64| nodes[nodes.partition_point(|(since, _)| *since <= at).saturating_sub(1)].1;
         let links_at = |at: u64| &self.spans[self.spans.partition_point(|(since, _)| *since <= at).max(1) - 1].1;
         let inner = |since: &u64| from < *since && *since <= to;
@@ -94,7 +94,7 @@ impl Reach {
     }
 
     /// The fraction of the time in which a node could reach a write quorum, averaged over all nodes.
-    pub fn share(&self, until_ns: u64) -> f64 {
+    pub(crate) fn share(&self, until_ns: u64) -> f64 {
         let nodes = self.last().up.len();
         let mut covered = 0;
         for (index, (since, links)) in self.spans.iter().enumerate() {

@@ -27,7 +27,7 @@ const PAPER_PERCENT: f64 = 99.9995;
 
 /// One run.
 #[derive(Debug, Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     /// Name in the keys of this run.
     pub run: String,
     /// Random seed.
@@ -70,7 +70,7 @@ pub struct Report {
 
 /// How often a write, or a read, was answered in time.
 #[derive(Debug, Default, Serialize)]
-pub struct Availability {
+pub(crate) struct Availability {
     /// Attempts made while the client's node could reach a write quorum.
     pub attempts: u64,
     /// The attempts that succeeded within a second.
@@ -92,12 +92,12 @@ pub struct Availability {
 
 impl Report {
     /// Whether nothing was lost, and something was compared.
-    pub fn passed(&self) -> bool {
+    pub(crate) fn passed(&self) -> bool {
         self.failures().is_empty()
     }
 
     /// Why it did not pass.
-    pub fn failures(&self) -> Vec<String> {
+    pub(crate) fn failures(&self) -> Vec<String> {
         let mut failures = Vec::new();
         for (name, verdict) in &self.verdicts {
             if !verdict.is_clean() {
@@ -118,7 +118,7 @@ impl Report {
     }
 
     /// Writes the text report.
-    pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
+    pub(crate) fn write(&self, out: &mut impl Write) -> io::Result<()> {
         writeln!(
             out,
             "run {}, seed {}, {:.1} s, {} clients, {} nodes",
@@ -206,7 +206,12 @@ fn listed(counts: &BTreeMap<impl std::fmt::Display, u64>) -> String {
 /// Computes the availability of writes or reads.
 ///
 /// Failures count only from `grace_ns` after the client's node has regained a write quorum.
-pub fn availability(wanted: Attempt, logs: &[Log], reach: &Reach, (until_ns, grace_ns): (u64, u64)) -> Availability {
+pub(crate) fn availability(
+    wanted: Attempt,
+    logs: &[Log],
+    reach: &Reach,
+    (until_ns, grace_ns): (u64, u64),
+) -> Availability {
     let mut sum = Availability { reaching_percent: 100.0 * reach.share(until_ns), ..Availability::default() };
     for log in logs {
         let mut busy_since_ns = 0;
@@ -254,7 +259,7 @@ fn told(made: &Made, kind: &str, log: &Log, reach: &Reach) -> String {
 }
 
 /// The longest time without a successful write, in milliseconds, including the run's start and end.
-pub fn longest_gap_ms(log: &Log, until_ns: u64) -> f64 {
+pub(crate) fn longest_gap_ms(log: &Log, until_ns: u64) -> f64 {
     let mut last = 0;
     let mut longest = 0;
     let is_done = |made: &&Made| made.attempt == Attempt::Write && made.is_done();
@@ -267,7 +272,7 @@ pub fn longest_gap_ms(log: &Log, until_ns: u64) -> f64 {
 }
 
 /// Latencies of the successful attempts of one kind.
-pub fn latency(logs: &[Log], wanted: Attempt) -> Latency {
+pub(crate) fn latency(logs: &[Log], wanted: Attempt) -> Latency {
     let mut histogram = Histogram::<u64>::new_with_bounds(1, 3_600_000_000_000, 3).expect("sound bounds");
     for made in logs.iter().flat_map(|log| &log.made).filter(|made| made.attempt == wanted && made.is_done()) {
         histogram.saturating_record((made.done_ns - made.due_ns).max(1));
@@ -276,7 +281,7 @@ pub fn latency(logs: &[Log], wanted: Attempt) -> Latency {
 }
 
 /// Verdicts by workload name, including workloads without results.
-pub fn verdicts(kinds: &[Kind], mut found: BTreeMap<Kind, Verdict>) -> BTreeMap<&'static str, Verdict> {
+pub(crate) fn verdicts(kinds: &[Kind], mut found: BTreeMap<Kind, Verdict>) -> BTreeMap<&'static str, Verdict> {
     kinds.iter().map(|kind| (kind.name(), found.remove(kind).unwrap_or_default())).collect()
 }
 

@@ -21,7 +21,7 @@ const EXAMPLES_MAX: usize = 20;
 
 /// Counts of writes and anomalies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Verdict {
+pub(crate) struct Verdict {
     /// Keys that were compared.
     pub keys: u64,
     /// Acknowledged writes and deletes.
@@ -44,12 +44,12 @@ pub struct Verdict {
 
 impl Verdict {
     /// Whether no anomaly was found.
-    pub fn is_clean(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         self.lost + self.resurrected + self.duplicated + self.invented + self.diverged == 0
     }
 
     /// Adds another key's.
-    pub fn absorb(&mut self, other: Self) {
+    pub(crate) fn absorb(&mut self, other: Self) {
         self.keys += other.keys;
         self.acknowledged += other.acknowledged;
         self.survived += other.survived;
@@ -63,7 +63,7 @@ impl Verdict {
     }
 
     /// The verdict for a key on which nodes disagree.
-    pub fn of_diverged(key: Key, writes: &[Write], why: &str) -> Self {
+    pub(crate) fn of_diverged(key: Key, writes: &[Write], why: &str) -> Self {
         let acknowledged = acknowledged(writes).count() as u64;
         let examples = vec![format!("{}/{}/{}: {why}", key.kind.name(), key.slot, key.generation)];
         Self { keys: 1, acknowledged, diverged: 1, examples, ..Self::default() }
@@ -84,7 +84,7 @@ impl Verdict {
 }
 
 /// Checks a key's writes against the final siblings on which all nodes agree. `skew_ns` is the maximum clock skew.
-pub fn judge(key: Key, writes: &[Write], found: &[Sibling], skew_ns: u64) -> Verdict {
+pub(crate) fn judge(key: Key, writes: &[Write], found: &[Sibling], skew_ns: u64) -> Verdict {
     let mut verdict = Verdict { keys: 1, acknowledged: acknowledged(writes).count() as u64, ..Verdict::default() };
     match key.kind {
         Kind::Set => set::judge(key, writes, found, &mut verdict),

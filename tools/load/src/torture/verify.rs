@@ -24,7 +24,7 @@ const FAILURES_MAX: u32 = 3;
 
 /// How to verify.
 #[derive(Debug, Clone, Copy)]
-pub struct Plan<'a> {
+pub(crate) struct Plan<'a> {
     /// Every node.
     pub endpoints: &'a [SocketAddr],
     /// The run's name, which is part of every key.
@@ -37,7 +37,7 @@ pub struct Plan<'a> {
 
 /// The result of the final check.
 #[derive(Debug, Default)]
-pub struct Found {
+pub(crate) struct Found {
     /// By workload.
     pub verdicts: BTreeMap<Kind, Verdict>,
     /// Seconds until all nodes agreed and nothing was missing; `None` when they never did.
@@ -50,7 +50,7 @@ pub struct Found {
 type Shown = Vec<Result<Vec<Sibling>, Failure>>;
 
 /// Verifies all keys of a history.
-pub fn run(plan: Plan<'_>, history: &History) -> Found {
+pub(crate) fn run(plan: Plan<'_>, history: &History) -> Found {
     let began = Instant::now();
     let mut pending: Vec<Key> = history.keys().collect();
     let all = pending.clone();

@@ -16,7 +16,7 @@ use rand::rngs::StdRng;
 use super::conversation::{Answer, Conversation, Failure};
 use super::history::{History, Id, Key, Kind, NEVER, Outcome, Sibling, Write};
 
-pub use delete::Own;
+pub(crate) use delete::Own;
 
 /// Writes per key before the next generation replaces it. A set grows with every write. A register shows only its last
 /// value, so fewer writes per key mean more final states to check.
@@ -31,7 +31,7 @@ fn writes_per_key(kind: Kind) -> u64 {
 
 /// The keys that are in use, shared by all clients.
 #[derive(Debug)]
-pub struct Keys {
+pub(crate) struct Keys {
     /// Attempts so far, by kind and slot.
     counts: Vec<Vec<AtomicU64>>,
     /// The run's name, which keeps its keys apart from those of other runs.
@@ -40,7 +40,7 @@ pub struct Keys {
 
 impl Keys {
     /// `slots` keys of each kind.
-    pub fn new(run: String, slots: u32) -> Self {
+    pub(crate) fn new(run: String, slots: u32) -> Self {
         assert!(slots > 0, "there is a key");
         let counts = |_| (0..slots).map(|_| AtomicU64::new(0)).collect();
         Self { counts: Kind::ALL.iter().map(counts).collect(), run }
@@ -62,7 +62,7 @@ impl Keys {
 
 /// The kind of an attempt, or its current phase: a read-modify-write begins as a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Attempt {
+pub(crate) enum Attempt {
     /// A read.
     Read,
     /// A write or delete.
@@ -70,7 +70,7 @@ pub enum Attempt {
 }
 
 /// The context of one attempt.
-pub struct Turn<'a> {
+pub(crate) struct Turn<'a> {
     /// The connection.
     pub conversation: &'a mut Conversation,
     /// The connection's unique id.
@@ -107,7 +107,7 @@ struct Draft {
 
 impl Turn<'_> {
     /// Makes one attempt. Afterwards `doing` holds its last phase.
-    pub fn attempt(&mut self, kind: Kind) -> Result<(), Failure> {
+    pub(crate) fn attempt(&mut self, kind: Kind) -> Result<(), Failure> {
         match kind {
             Kind::Set => set::attempt(self),
             Kind::Siblings => siblings::attempt(self),
@@ -170,7 +170,7 @@ impl Turn<'_> {
 }
 
 /// Sends DYN.GET with these options. Returns the context and the siblings.
-pub fn versions(
+pub(crate) fn versions(
     conversation: &mut Conversation,
     (key, options): (Key, &[&[u8]]),
     run: &str,
@@ -187,7 +187,12 @@ pub fn versions(
 }
 
 /// Reads a key with GET.
-pub fn shown(conversation: &mut Conversation, key: Key, run: &str, deadline: Instant) -> Result<Vec<Sibling>, Failure> {
+pub(crate) fn shown(
+    conversation: &mut Conversation,
+    key: Key,
+    run: &str,
+    deadline: Instant,
+) -> Result<Vec<Sibling>, Failure> {
     match conversation.ask(&[b"GET", &key.name(run)], deadline)? {
         Answer::Bulk(value) => Ok(vec![Sibling::read(key, &value)]),
         Answer::Null => Ok(Vec::new()),

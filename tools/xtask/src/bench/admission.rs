@@ -47,7 +47,7 @@ pub(crate) const FULL: SlicePlan =
     SlicePlan { keys: 60_000, hinted_keys: 30_000, busy_max: BUSY_SLICES_MAX, first_seed: 0 };
 
 /// Runs it. The background work must end.
-pub fn run(context: &Context) -> (Table, Result<(), String>) {
+pub(crate) fn run(context: &Context) -> (Table, Result<(), String>) {
     let (table, result) = run_slices(context, FULL);
     let ended =
         ended_after_s(&table).ok_or(format!("the background work has not ended after {BUSY_SLICES_MAX} slices"));
@@ -199,7 +199,7 @@ fn total(server: &Server, name: &str) -> Result<u64, String> {
 }
 
 /// Judges the results against the targets.
-pub fn verdict(results: &Results) -> Vec<String> {
+pub(crate) fn verdict(results: &Results) -> Vec<String> {
     judged(&results.tables)
 }
 

@@ -12,37 +12,43 @@ const NODE: &str = "annulus";
 const REDIS: &[&str] = &["redis"];
 
 /// A contestant's median ratio to the best of the others, in the first table that has the case.
-pub fn worst_ratio(tables: &[Table], case: &str, (own, others): (&str, &[&str]), metric: Metric) -> Option<f64> {
+pub(crate) fn worst_ratio(tables: &[Table], case: &str, (own, others): (&str, &[&str]), metric: Metric) -> Option<f64> {
     let over = |other: &&str| Some(tables.iter().find_map(|table| ratio(table, case, (own, other), metric))?.median);
     let ratios = others.iter().map(over).collect::<Option<Vec<f64>>>()?.into_iter();
     if metric == Throughput { ratios.min_by(f64::total_cmp) } else { ratios.max_by(f64::total_cmp) }
 }
 
 /// Judges that ratio. The bound is a minimum for throughput, and a maximum for every other metric.
-pub fn beside(tables: &[Table], case: &str, (own, others): (&str, &[&str]), metric: Metric, bound: f64) -> String {
+pub(crate) fn beside(
+    tables: &[Table],
+    case: &str,
+    (own, others): (&str, &[&str]),
+    metric: Metric,
+    bound: f64,
+) -> String {
     let ratio = worst_ratio(tables, case, (own, others), metric);
     let what = format!("{case}: {} of {own} over that of {}", metric.title(), others.join(" or "));
     if metric == Throughput { at_least(&what, ratio, bound) } else { at_most(&what, ratio, bound) }
 }
 
-pub fn memory(results: &Results) -> Vec<String> {
+pub(crate) fn memory(results: &Results) -> Vec<String> {
     let cases = ["SET", "GET"].map(|command| format!("{command} open at 10 % of Redis' best P1"));
     cases.map(|case| beside(&results.tables, &case, (NODE, REDIS), CpuUs, 1.0)).into()
 }
 
-pub fn values(results: &Results) -> Vec<String> {
+pub(crate) fn values(results: &Results) -> Vec<String> {
     ["SET 128 KiB", "SET 1 MiB"].map(|case| beside(&results.tables, case, (NODE, REDIS), CpuUs, 1.0)).into()
 }
 
-pub fn growth(results: &Results) -> Vec<String> {
+pub(crate) fn growth(results: &Results) -> Vec<String> {
     vec![beside(&results.tables, "GET P16", (NODE, REDIS), ResidentMib, 1.0)]
 }
 
-pub fn cores(results: &Results) -> Vec<String> {
+pub(crate) fn cores(results: &Results) -> Vec<String> {
     ["SET P1", "GET P1"].map(|case| beside(&results.tables, case, ("2 cores", &["1 core"]), CpuUs, 1.3)).into()
 }
 
-pub fn tails(results: &Results) -> Vec<String> {
+pub(crate) fn tails(results: &Results) -> Vec<String> {
     let meanwhile = |metric: Metric| {
         at_least(&format!("{} meanwhile", metric.title()), median(&results.tables, TAILS, NODE, metric), 1.0)
     };
@@ -50,7 +56,7 @@ pub fn tails(results: &Results) -> Vec<String> {
     vec![tail("SET P1"), tail(TAILS), meanwhile(Drains), meanwhile(Compactions)]
 }
 
-pub fn keys(results: &Results) -> Vec<String> {
+pub(crate) fn keys(results: &Results) -> Vec<String> {
     vec![at_most(BytesPerKey.title(), median(&results.tables, "GET P1", NODE, BytesPerKey), 30.0)]
 }
 

@@ -17,7 +17,7 @@ const CLUSTER: &str = "cluster client";
 const COLUMNS: [Metric; 7] = [Throughput, CpuUs, MeanUs, P50Us, P99Us, P999Us, ClientShare];
 
 /// The two comparisons.
-pub fn parts(_: &Options) -> Vec<Part> {
+pub(crate) fn parts(_: &Options) -> Vec<Part> {
     vec![Part::Loads(reads()), Part::Loads(clients())]
 }
 
@@ -59,7 +59,7 @@ fn clients() -> Block {
 }
 
 /// Judges the targets, and states the ratios that have none.
-pub fn verdict(results: &Results) -> Vec<String> {
+pub(crate) fn verdict(results: &Results) -> Vec<String> {
     let of = |case: &str, pair: (&str, &str), metric| {
         let mut found = results.tables.iter().filter_map(|table| ratio(table, case, pair, metric));
         found.next().map(|spread| spread.median)

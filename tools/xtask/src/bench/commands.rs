@@ -26,7 +26,7 @@ const CONDITION_MAX: f64 = 1.1;
 const CONDITION_IN_CLUSTER_MAX: f64 = 1.8;
 
 /// The parts of the suite.
-pub fn parts(_: &Options) -> Vec<Part> {
+pub(crate) fn parts(_: &Options) -> Vec<Part> {
     let one = Setup::new(SET, Product::Annulus, &["--durability", "sync"]);
     let mut parts = Vec::new();
     for (title, setup) in [("One node", one.clone()), (THREE_NODES, one.replicated().under(&["--cluster"]))] {
@@ -51,7 +51,7 @@ fn part(title: &str, set: &Setup, workload: &'static str, others: &[(&'static st
 }
 
 /// Judges the results against the targets.
-pub fn verdict(results: &Results) -> Vec<String> {
+pub(crate) fn verdict(results: &Results) -> Vec<String> {
     let mut lines = Vec::new();
     for table in &results.tables {
         for (name, _) in &table.pairs {

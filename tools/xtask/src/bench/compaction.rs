@@ -13,13 +13,13 @@ use super::server::{Server, Setup};
 use std::time::Duration;
 
 /// The two sides, which are the same node.
-pub const COMPACTING: &str = "compacting";
-pub const PAUSED: &str = "paused";
+pub(crate) const COMPACTING: &str = "compacting";
+pub(crate) const PAUSED: &str = "paused";
 /// The case that measures capacity, and the case of the turns.
 const CAPACITY: &str = "SET and GET, closed loop";
-pub const TURNS: &str = "SET and GET, open at half of it";
+pub(crate) const TURNS: &str = "SET and GET, open at half of it";
 /// The maximum ratio of p99.9 with compaction to p99.9 without.
-pub const RATIO_MAX: f64 = 2.5;
+pub(crate) const RATIO_MAX: f64 = 2.5;
 const CONNECTIONS: u32 = 50;
 /// The part of the capacity at which the turns run.
 const SHARE: f64 = 0.5;
@@ -27,7 +27,7 @@ const SHARE: f64 = 0.5;
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// One comparison.
-pub struct Compaction {
+pub(crate) struct Compaction {
     pub setup: Setup,
     pub keys: u64,
     pub value_bytes: u64,
@@ -38,7 +38,7 @@ pub struct Compaction {
 }
 
 /// Runs it.
-pub fn run(context: &Context, plan: &Compaction) -> (Table, Result<(), String>) {
+pub(crate) fn run(context: &Context, plan: &Compaction) -> (Table, Result<(), String>) {
     let side = |name: &str| super::results::Contestant { name: name.into(), ..contestant(&plan.setup) };
     let mut table = Table {
         title: format!("{} keys of {} bytes, {} turns of {} s each", plan.keys, plan.value_bytes, plan.rounds, plan.seconds),

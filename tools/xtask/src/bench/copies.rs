@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 /// The polling interval while waiting for convergence.
 const LOOK: Duration = Duration::from_millis(100);
 /// The timeout for convergence without writes: several full anti-entropy rounds.
-pub const SETTLE: Duration = Duration::from_secs(300);
+pub(crate) const SETTLE: Duration = Duration::from_secs(300);
 
 /// A pair of replicas of one partition, as one of them reports it in `DYN.ADMIN SYNC`.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
-pub struct Pair {
+pub(crate) struct Pair {
     /// Both have all writes up to this time; `None` if they were never seen to be equal.
     pub in_sync_unix_ms: Option<u64>,
     pub objects_received: u64,
@@ -26,13 +26,13 @@ pub struct Pair {
 }
 
 /// A field of `INFO replication`.
-pub fn figure(node: &Node, name: &str) -> Result<u64, String> {
+pub(crate) fn figure(node: &Node, name: &str) -> Result<u64, String> {
     let info = node.ask(&["INFO", "replication"], ANSWER)?;
     wire::field(&info, name).ok_or_else(|| format!("INFO replication has no {name}"))
 }
 
 /// The total number of hints on all running nodes.
-pub fn hints(server: &Server) -> Result<u64, String> {
+pub(crate) fn hints(server: &Server) -> Result<u64, String> {
     let kept = |node: &Node| {
         let reply = node.ask(&["DYN.ADMIN", "HINTS"], ANSWER)?;
         let counts = values(&reply, "hints").map(|count| count.parse::<u64>());
@@ -42,12 +42,12 @@ pub fn hints(server: &Server) -> Result<u64, String> {
 }
 
 /// The values of `name` in a reply of names and values, one per line; lists of names may come between them.
-pub fn values<'a>(reply: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
+pub(crate) fn values<'a>(reply: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
     reply.split('\n').zip(reply.split('\n').skip(1)).filter(move |pair| pair.0 == name).map(|pair| pair.1)
 }
 
 /// Roots of all partitions of a node, in their order.
-pub fn roots(node: &Node) -> Result<Vec<String>, String> {
+pub(crate) fn roots(node: &Node) -> Result<Vec<String>, String> {
     let reply = node.ask(&["DYN.ADMIN", "MERKLE"], ANSWER)?;
     // Equal trees may differ in their leaves.
     let roots: Vec<String> = values(&reply, "root").map(str::to_string).collect();
@@ -55,7 +55,7 @@ pub fn roots(node: &Node) -> Result<Vec<String>, String> {
 }
 
 /// Whether all nodes run, no hint waits, and all trees have the same root.
-pub fn are_equal(server: &Server) -> Result<bool, String> {
+pub(crate) fn are_equal(server: &Server) -> Result<bool, String> {
     if server.nodes().iter().any(|node| !node.is_running()) || hints(server)? > 0 {
         return Ok(false);
     }
@@ -64,7 +64,7 @@ pub fn are_equal(server: &Server) -> Result<bool, String> {
 }
 
 /// Waits, without writes, until the replicas are equal; returns the time taken.
-pub fn wait_equal(server: &mut Server) -> Result<Duration, String> {
+pub(crate) fn wait_equal(server: &mut Server) -> Result<Duration, String> {
     let started = Instant::now();
     loop {
         server.check_alive()?;
@@ -84,7 +84,7 @@ pub fn wait_equal(server: &mut Server) -> Result<Duration, String> {
 }
 
 /// All replica pairs that include the node.
-pub fn pairs(programs: &Programs, node: &Node) -> Result<Vec<Pair>, String> {
+pub(crate) fn pairs(programs: &Programs, node: &Node) -> Result<Vec<Pair>, String> {
     let endpoint = format!("127.0.0.1:{}", node.port());
     let mut command = pinned(&[programs.client_cpu], &programs.annulus);
     command.args(["admin", "--endpoint", &endpoint, "sync", "--json"]);
@@ -96,7 +96,7 @@ fn parse_pairs(text: &str) -> Result<Vec<Pair>, String> {
 }
 
 /// Whether anti-entropy has shown each pair to be equal for writes up to `unix_ms`.
-pub fn are_shown_equal(pairs: &[Pair], unix_ms: u64) -> bool {
+pub(crate) fn are_shown_equal(pairs: &[Pair], unix_ms: u64) -> bool {
     !pairs.is_empty() && pairs.iter().all(|pair| pair.in_sync_unix_ms.is_some_and(|shown| shown >= unix_ms))
 }
 

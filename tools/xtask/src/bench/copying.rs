@@ -27,7 +27,7 @@ const FILLED: Duration = Duration::from_secs(600);
 const RATE_MIN: f64 = 0.7;
 
 /// Runs it.
-pub fn run(context: &Context) -> (Table, Result<(), String>) {
+pub(crate) fn run(context: &Context) -> (Table, Result<(), String>) {
     // With a short log nearly everything lies in the files that `cp` copies.
     let setup = Setup::new(NODE, Product::Annulus, &["--hot-log-bytes", "64mb"]).with_spares(1).with_metrics();
     let keys = if context.options.quick { KEYS_QUICK } else { KEYS };
@@ -90,7 +90,7 @@ fn fill(server: &mut Server) -> Result<Values, String> {
 }
 
 /// Judges the results against the target.
-pub fn verdict(results: &Results) -> Vec<String> {
+pub(crate) fn verdict(results: &Results) -> Vec<String> {
     let share = results.tables.first().and_then(|table| ratio(table, CASE, (NODE, CP), Metric::CopyRate));
     vec![at_least("rate over that of cp, median of the rounds", share.map(|spread| spread.median), RATE_MIN)]
 }

@@ -24,7 +24,7 @@ type Times = BTreeMap<u32, u64>;
 
 /// CPU time of one process at one instant.
 #[derive(Debug, Clone, Default)]
-pub struct Cpu {
+pub(crate) struct Cpu {
     tasks: Times,
     /// Time spent runnable but waiting for a CPU.
     waits: Times,
@@ -33,7 +33,7 @@ pub struct Cpu {
 }
 
 impl Cpu {
-    pub fn of(id: u32) -> Result<Cpu, String> {
+    pub(crate) fn of(id: u32) -> Result<Cpu, String> {
         let directory = format!("/proc/{id}/task");
         let entries = fs::read_dir(&directory).map_err(|error| format!("{directory}: {error}"))?;
         let ids: Vec<u32> = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
@@ -46,13 +46,13 @@ impl Cpu {
     }
 
     /// Nanoseconds since an earlier sample of the same process.
-    pub fn since(&self, earlier: &Cpu) -> u64 {
+    pub(crate) fn since(&self, earlier: &Cpu) -> u64 {
         let whole = self.ticks.saturating_sub(earlier.ticks);
         grown(&earlier.tasks, &self.tasks).max(whole.saturating_sub(TICKS_UNSURE) * TICK_NS)
     }
 
     /// The longest run-queue wait of any thread since an earlier sample, in nanoseconds.
-    pub fn waited_since(&self, earlier: &Cpu) -> u64 {
+    pub(crate) fn waited_since(&self, earlier: &Cpu) -> u64 {
         let of = |(id, now): (&u32, &u64)| now.saturating_sub(earlier.waits.get(id).copied().unwrap_or(0));
         self.waits.iter().map(of).max().unwrap_or(0)
     }
@@ -60,12 +60,12 @@ impl Cpu {
 
 /// CPU time of all threads of the kernel.
 #[derive(Debug, Clone, Default)]
-pub struct Kernel {
+pub(crate) struct Kernel {
     threads: Times,
 }
 
 impl Kernel {
-    pub fn now() -> Kernel {
+    pub(crate) fn now() -> Kernel {
         let Ok(entries) = fs::read_dir("/proc") else { return Kernel::default() };
         let ids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
         let ours = ids.filter(|id| {
@@ -76,26 +76,26 @@ impl Kernel {
     }
 
     /// Nanoseconds since an earlier sample. The time of a worker that ended in between is lost.
-    pub fn since(&self, earlier: &Kernel) -> u64 {
+    pub(crate) fn since(&self, earlier: &Kernel) -> u64 {
         grown(&earlier.threads, &self.threads)
     }
 }
 
 /// Time of all CPUs of this machine.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Machine {
+pub(crate) struct Machine {
     all: u64,
     /// Steal time.
     stolen: u64,
 }
 
 impl Machine {
-    pub fn now() -> Machine {
+    pub(crate) fn now() -> Machine {
         fs::read_to_string("/proc/stat").ok().and_then(|text| parse_cpu(&text)).unwrap_or_default()
     }
 
     /// Steal time since an earlier sample, in percent.
-    pub fn stolen_since(&self, earlier: &Machine) -> f64 {
+    pub(crate) fn stolen_since(&self, earlier: &Machine) -> f64 {
         let all = self.all.saturating_sub(earlier.all).max(1);
         self.stolen.saturating_sub(earlier.stolen) as f64 * 100.0 / all as f64
     }
@@ -109,7 +109,7 @@ fn parse_cpu(text: &str) -> Option<Machine> {
 }
 
 /// Bytes that a process has had written to storage.
-pub fn written_bytes(id: u32) -> Result<u64, String> {
+pub(crate) fn written_bytes(id: u32) -> Result<u64, String> {
     let path = format!("/proc/{id}/io");
     let text = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
     let value = text.lines().find_map(|line| line.strip_prefix("write_bytes:")?.trim().parse().ok());
@@ -117,7 +117,7 @@ pub fn written_bytes(id: u32) -> Result<u64, String> {
 }
 
 /// Bytes of memory that a process holds.
-pub fn resident_bytes(id: u32) -> Result<u64, String> {
+pub(crate) fn resident_bytes(id: u32) -> Result<u64, String> {
     let path = format!("/proc/{id}/status");
     let text = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
     let kib = text.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<u64>().ok());
@@ -125,7 +125,7 @@ pub fn resident_bytes(id: u32) -> Result<u64, String> {
 }
 
 /// Disk usage of the files below a directory. Files deleted meanwhile are skipped.
-pub fn disk_usage(directory: &Path) -> u64 {
+pub(crate) fn disk_usage(directory: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let Ok(entries) = fs::read_dir(directory) else { return 0 };
     let of = |entry: fs::DirEntry| match entry.metadata() {
@@ -172,7 +172,7 @@ fn parse_stat(text: &str) -> Option<Stat> {
 
 /// A block device's counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Disk {
+pub(crate) struct Disk {
     reads: u64,
     /// Milliseconds, weighted by the number of requests in flight.
     weighted_ms: u64,
@@ -180,26 +180,26 @@ pub struct Disk {
 
 impl Disk {
     /// The counters of the device that holds a path; `None` if the kernel has none, as for an overlay.
-    pub fn of(path: &Path) -> Option<Disk> {
+    pub(crate) fn of(path: &Path) -> Option<Disk> {
         use std::os::unix::fs::MetadataExt;
         let (major, minor) = split_device(fs::metadata(path).ok()?.dev());
         parse_diskstats(&fs::read_to_string("/proc/diskstats").ok()?, major, minor).map(|(_, disk)| disk)
     }
 
     /// The device's name.
-    pub fn name(path: &Path) -> Option<String> {
+    pub(crate) fn name(path: &Path) -> Option<String> {
         use std::os::unix::fs::MetadataExt;
         let (major, minor) = split_device(fs::metadata(path).ok()?.dev());
         parse_diskstats(&fs::read_to_string("/proc/diskstats").ok()?, major, minor).map(|(name, _)| name)
     }
 
     /// Read requests since an earlier sample.
-    pub fn reads_since(&self, earlier: &Disk) -> f64 {
+    pub(crate) fn reads_since(&self, earlier: &Disk) -> f64 {
         self.reads.saturating_sub(earlier.reads) as f64
     }
 
     /// The mean queue depth over `seconds`.
-    pub fn depth_since(&self, earlier: &Disk, seconds: f64) -> f64 {
+    pub(crate) fn depth_since(&self, earlier: &Disk, seconds: f64) -> f64 {
         self.weighted_ms.saturating_sub(earlier.weighted_ms) as f64 / 1000.0 / seconds
     }
 }

@@ -49,7 +49,7 @@ const LOOKS_OF_ROOTS: usize = 5;
 const QUIET: Duration = Duration::from_secs(3);
 
 /// One comparison.
-pub struct Exchange {
+pub(crate) struct Exchange {
     pub setup: Setup,
     pub keys: u64,
     /// How long idle traffic is measured.
@@ -64,14 +64,14 @@ impl Exchange {
 }
 
 /// The parts of the suite.
-pub fn parts(options: &Options) -> Vec<Part> {
+pub(crate) fn parts(options: &Options) -> Vec<Part> {
     let setup = Setup::new("annulus ×3", Product::Annulus, &["--durability", "sync"]).replicated().with_metrics();
     let (keys, rest) = if options.quick { (KEYS_QUICK, REST_QUICK) } else { (KEYS, REST) };
     vec![Part::Exchange(Exchange { setup, keys, rest, rounds: options.rounds })]
 }
 
 /// Runs it.
-pub fn run(context: &Context, plan: &Exchange) -> (Table, Result<(), String>) {
+pub(crate) fn run(context: &Context, plan: &Exchange) -> (Table, Result<(), String>) {
     let mut table = Table {
         title: format!("{} keys of {VALUE_BYTES} bytes on three nodes, {} rounds", plan.keys, plan.rounds),
         contestants: vec![contestant(&plan.setup)],
@@ -275,7 +275,7 @@ fn start(server: &mut Server) -> Result<(), String> {
 }
 
 /// Judges the results against the targets, which apply to the key count of the design's table.
-pub fn verdict(results: &Results) -> Vec<String> {
+pub(crate) fn verdict(results: &Results) -> Vec<String> {
     results.tables.first().map_or_else(|| vec!["nothing was measured".into()], judged)
 }
 

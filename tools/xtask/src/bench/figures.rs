@@ -15,7 +15,7 @@ const REST: Duration = Duration::from_secs(900);
 
 /// Counters since the node started, and current sizes.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Figures {
+pub(crate) struct Figures {
     pub log_written: u64,
     pub compaction_read: u64,
     pub compaction_written: u64,
@@ -29,12 +29,12 @@ pub struct Figures {
 
 impl Figures {
     /// Asks a node.
-    pub fn of(server: &Server) -> Result<Figures, String> {
+    pub(crate) fn of(server: &Server) -> Result<Figures, String> {
         Figures::parse(&server.ask(&["INFO", "annulus"])?)
     }
 
     /// Parses INFO's section `annulus`.
-    pub fn parse(info: &str) -> Result<Figures, String> {
+    pub(crate) fn parse(info: &str) -> Result<Figures, String> {
         let field = |name: &str| wire::field(info, name).ok_or_else(|| format!("INFO annulus has no {name}"));
         Ok(Figures {
             log_written: field("log_written_bytes")?,
@@ -50,18 +50,18 @@ impl Figures {
     }
 
     /// Bytes written to the log and to partition files.
-    pub fn written(&self) -> u64 {
+    pub(crate) fn written(&self) -> u64 {
         self.log_written + self.compaction_written
     }
 
     /// Bytes that log flushes and compactions have moved: read and written.
-    pub fn compacted(&self) -> u64 {
+    pub(crate) fn compacted(&self) -> u64 {
         self.compaction_read + self.compaction_written
     }
 }
 
 /// Waits until neither clients nor compactions write.
-pub fn rest(server: &mut Server) -> Result<Figures, String> {
+pub(crate) fn rest(server: &mut Server) -> Result<Figures, String> {
     let started = Instant::now();
     let (mut before, mut agreed) = (Figures::of(server)?, 0);
     while agreed < LOOKS {

@@ -16,7 +16,7 @@ use support::process::Process;
 const DEADLINE: Duration = Duration::from_secs(300);
 
 /// Builds it, where there is one.
-pub fn build() -> Result<(), String> {
+pub(crate) fn build() -> Result<(), String> {
     if exists() {
         shell::run(&mut shell::cargo(&["bench", "--locked", "--package", "benches", "--bench", "floor", "--no-run"]))?;
     }
@@ -28,7 +28,7 @@ fn exists() -> bool {
 }
 
 /// Runs one part on the data disk, with a file of `bytes` bytes; returns its rows.
-pub fn run(context: &Context, part: &str, bytes: u64) -> Result<Vec<FloorRow>, String> {
+pub(crate) fn run(context: &Context, part: &str, bytes: u64) -> Result<Vec<FloorRow>, String> {
     if !exists() {
         return Err("there is no floor bench".into());
     }

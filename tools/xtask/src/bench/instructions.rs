@@ -29,7 +29,7 @@ const CASES: [&str; 6] = [
 ];
 
 #[derive(clap::Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// Count in this `annulus` program instead of making a release build
     #[arg(long, value_name = "FILE")]
     server: Option<PathBuf>,
@@ -39,7 +39,7 @@ pub struct Arguments {
 }
 
 /// Fails if a request has become dearer.
-pub fn run(arguments: &Arguments) -> Result<(), String> {
+pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     // Under 3.19, a thread that sleeps in io_uring stops all others, and the node never starts.
     let version = shell::output(&mut shell::command("valgrind", &["--version"])).unwrap_or_default();
     let numbers = version.split(['-', '.']).filter_map(|part| part.trim().parse::<u32>().ok());

@@ -14,7 +14,7 @@ use support::process::Process;
 /// The connections of an open loop.
 const CONNECTIONS: u32 = 50;
 /// The warm-up before a run is measured.
-pub const WARM_UP_MS: u32 = 300;
+pub(crate) const WARM_UP_MS: u32 = 300;
 /// Added to a run's expected length to give its timeout.
 const GRACE: Duration = Duration::from_secs(60);
 /// The preload's minimum timeout, and the rate assumed for longer ones.
@@ -30,14 +30,14 @@ const PRELOAD_CONNECTIONS: u32 = 16;
 
 /// The pacing of requests, with all parameters resolved.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Paced {
+pub(crate) enum Paced {
     Closed { connections: u32, pipeline: u32 },
     Open { rate: f64 },
 }
 
 /// How long a run is.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Length {
+pub(crate) enum Length {
     /// Seconds after a warm-up.
     Seconds(u32),
     /// A number of requests, all measured.
@@ -46,7 +46,7 @@ pub enum Length {
 
 /// One run.
 #[derive(Debug, Clone)]
-pub struct Load {
+pub(crate) struct Load {
     pub workload: &'static str,
     pub distribution: &'static str,
     pub paced: Paced,
@@ -81,7 +81,7 @@ impl Load {
     }
 
     /// Runs it against a server.
-    pub fn run(&self, programs: &Programs, server: &mut Server, directory: &Path) -> Result<Report, String> {
+    pub(crate) fn run(&self, programs: &Programs, server: &mut Server, directory: &Path) -> Result<Report, String> {
         let length = match self.length {
             Length::Seconds(seconds) => Duration::from_millis(u64::from(seconds) * 1000 + u64::from(self.warm_up_ms)),
             Length::Requests(count) => Duration::from_secs(count / REQUESTS_PER_SECOND),
@@ -92,7 +92,7 @@ impl Load {
 }
 
 /// Stores every key once.
-pub fn preload(
+pub(crate) fn preload(
     programs: &Programs,
     server: &mut Server,
     keys: u64,
@@ -103,7 +103,7 @@ pub fn preload(
 }
 
 /// The same with further arguments of the load, so that the keys are of the kind that is measured.
-pub fn preload_with(
+pub(crate) fn preload_with(
     programs: &Programs,
     server: &mut Server,
     (keys, value_bytes): (u64, u64),
@@ -169,7 +169,7 @@ fn number(value: u32) -> String {
 
 /// The fields that we use of the `annulus-load` report.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Report {
+pub(crate) struct Report {
     pub replies: u64,
     pub throughput: f64,
     pub elapsed_s: f64,
@@ -211,7 +211,7 @@ impl Report {
     }
 
     /// The report's metrics.
-    pub fn values(&self) -> Values {
+    pub(crate) fn values(&self) -> Values {
         Values::from([
             (Metric::Throughput, self.throughput),
             (Metric::MeanUs, self.latency.mean),
@@ -232,7 +232,7 @@ impl Report {
     }
 
     /// Reasons to doubt the values.
-    pub fn remarks(&self) -> Vec<String> {
+    pub(crate) fn remarks(&self) -> Vec<String> {
         let limited = self.generator.limited.iter().map(|why| format!("load generator limited: {why}"));
         let errors = self.errors.iter().filter(|(_, count)| **count > 0);
         limited.chain(errors.map(|(kind, count)| format!("{count} errors of kind {kind}"))).collect()

@@ -16,7 +16,7 @@ const UNKNOWN: &str = "unknown";
 
 /// The environment of a run.
 #[derive(Debug, Clone, Serialize)]
-pub struct Machine {
+pub(crate) struct Machine {
     pub cpu: String,
     pub cpus: usize,
     pub server_cpu: usize,
@@ -35,7 +35,7 @@ pub struct Machine {
 
 impl Machine {
     /// Describes this machine and the disk that holds `data`.
-    pub fn here(programs: &Programs, data: &Path) -> Machine {
+    pub(crate) fn here(programs: &Programs, data: &Path) -> Machine {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         Machine {
             cpu: field(&read("/proc/cpuinfo"), "model name").unwrap_or(UNKNOWN.into()),
@@ -53,7 +53,7 @@ impl Machine {
     }
 
     /// One line each for hardware, system and versions.
-    pub fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         let cpus = if self.server_cpu == self.client_cpu {
             format!("server AND load generator share CPU {}: their figures disturb each other", self.server_cpu)
         } else {
@@ -68,7 +68,7 @@ impl Machine {
 }
 
 /// The CPUs that this process may use.
-pub fn cpus() -> Vec<usize> {
+pub(crate) fn cpus() -> Vec<usize> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     field(&status, "Cpus_allowed_list").map(|list| parse_list(&list)).unwrap_or_default()
 }

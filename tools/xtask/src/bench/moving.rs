@@ -42,7 +42,7 @@ const P999_RATIO_MAX: f64 = 2.0;
 const COPIED_MAX: f64 = 1.3;
 
 /// One comparison.
-pub struct Moving {
+pub(crate) struct Moving {
     pub setup: Setup,
     /// The length of a run with stable membership.
     pub seconds: u32,
@@ -51,14 +51,14 @@ pub struct Moving {
 }
 
 /// The parts of the suite.
-pub fn parts(options: &Options) -> Vec<Part> {
+pub(crate) fn parts(options: &Options) -> Vec<Part> {
     let setup = Setup::new("annulus ×3, ×6, ×3", Product::Annulus, &["--durability", "sync"]);
     let setup = setup.replicated().with_spares(COPIES).with_metrics();
     vec![Part::Moving(Moving { setup, seconds: options.moving_seconds, rounds: options.rounds })]
 }
 
 /// Runs it.
-pub fn run(context: &Context, plan: &Moving) -> (Table, Result<(), String>) {
+pub(crate) fn run(context: &Context, plan: &Moving) -> (Table, Result<(), String>) {
     let columns = vec![
         Metric::P50Us,
         Metric::P99Us,
@@ -167,7 +167,7 @@ fn spares(server: &Server) -> impl Iterator<Item = &Node> {
 }
 
 /// Joins or removes the spare nodes; returns the bytes that must move.
-pub fn change(server: &Server, word: &str) -> Result<u64, String> {
+pub(crate) fn change(server: &Server, word: &str) -> Result<u64, String> {
     let names: Vec<String> = spares(server).map(|node| format!("127.0.0.1:{}", node.port())).collect();
     let words: Vec<&str> = ["DYN.ADMIN", "PLAN", word].into_iter().chain(names.iter().map(String::as_str)).collect();
     let plan = server.ask(&words)?;
@@ -189,12 +189,12 @@ fn status(server: &Server) -> Result<String, String> {
 }
 
 /// Whether the status says that all is safe and nothing moves.
-pub fn is_safe(server: &Server) -> Result<bool, String> {
+pub(crate) fn is_safe(server: &Server) -> Result<bool, String> {
     Ok(status(server)?.starts_with("SAFE."))
 }
 
 /// Polls `is_so` until it holds, up to the rebalance timeout.
-pub fn wait_until(
+pub(crate) fn wait_until(
     server: &mut Server,
     mut is_so: impl FnMut(&mut Server) -> Result<bool, String>,
 ) -> Result<(), String> {
@@ -219,7 +219,7 @@ fn sent(server: &Server) -> Result<u64, String> {
 }
 
 /// Judges the results against the targets.
-pub fn verdict(results: &Results) -> Vec<String> {
+pub(crate) fn verdict(results: &Results) -> Vec<String> {
     results.tables.first().map_or_else(|| vec!["nothing was measured".into()], judged)
 }
 

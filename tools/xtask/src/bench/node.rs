@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use support::process::Process;
 
 /// The polling interval for a starting node.
-pub const LOOK: Duration = Duration::from_millis(5);
+pub(crate) const LOOK: Duration = Duration::from_millis(5);
 /// The timeout of one request.
-pub const ANSWER: Duration = Duration::from_secs(5);
+pub(crate) const ANSWER: Duration = Duration::from_secs(5);
 /// The timeout of a shutdown.
 const STOP: Duration = Duration::from_secs(60);
 
 /// The parameters for starting a node.
-pub struct Launch {
+pub(crate) struct Launch {
     pub program: PathBuf,
     pub arguments: Vec<String>,
     pub cpus: Vec<usize>,
@@ -27,21 +27,21 @@ pub struct Launch {
 }
 
 /// A running or stopped node.
-pub struct Node {
+pub(crate) struct Node {
     launch: Launch,
     process: Option<Process>,
 }
 
 impl Node {
     /// Starts the process without waiting for it to serve.
-    pub fn spawn(launch: Launch) -> Result<Node, String> {
+    pub(crate) fn spawn(launch: Launch) -> Result<Node, String> {
         let mut node = Node { launch, process: None };
         node.start()?;
         Ok(node)
     }
 
     /// Starts it, or starts it again.
-    pub fn start(&mut self) -> Result<(), String> {
+    pub(crate) fn start(&mut self) -> Result<(), String> {
         assert!(self.process.is_none(), "{} runs already", self.launch.name);
         let Launch { program, arguments, cpus, name, data, .. } = &self.launch;
         let mut command = pinned(cpus, program);
@@ -52,42 +52,46 @@ impl Node {
     }
 
     /// Ends it as an operator would.
-    pub fn stop(&mut self) -> Result<(), String> {
+    pub(crate) fn stop(&mut self) -> Result<(), String> {
         self.process.take().map_or(Ok(()), |mut process| process.stop(STOP))
     }
 
     /// `kill -9`.
-    pub fn kill(&mut self) -> Result<(), String> {
+    pub(crate) fn kill(&mut self) -> Result<(), String> {
         // Dropping the process kills it.
         self.process.take().map_or(Ok(()), |mut process| process.check_alive())
     }
 
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.process.is_some()
     }
 
     /// The process id; `None` if the node is stopped.
-    pub fn id(&self) -> Option<u32> {
+    pub(crate) fn id(&self) -> Option<u32> {
         self.process.as_ref().map(Process::id)
     }
 
     /// The client port.
-    pub fn port(&self) -> u16 {
+    pub(crate) fn port(&self) -> u16 {
         self.launch.port
     }
 
     /// Its directory.
-    pub fn data(&self) -> &Path {
+    pub(crate) fn data(&self) -> &Path {
         &self.launch.data
     }
 
     /// Sends one command and returns the reply.
-    pub fn ask(&self, words: &[&str], deadline: Duration) -> Result<String, String> {
+    pub(crate) fn ask(&self, words: &[&str], deadline: Duration) -> Result<String, String> {
         wire::ask(self.launch.port, words, deadline).map_err(|error| self.failure(&error))
     }
 
     /// Waits until `wanted` holds; returns the time taken.
-    pub fn wait_until(&mut self, deadline: Duration, wanted: impl Fn(&Node) -> bool) -> Result<Duration, String> {
+    pub(crate) fn wait_until(
+        &mut self,
+        deadline: Duration,
+        wanted: impl Fn(&Node) -> bool,
+    ) -> Result<Duration, String> {
         let started = Instant::now();
         while !wanted(self) {
             self.check_alive()?;
@@ -100,12 +104,12 @@ impl Node {
     }
 
     /// An error when it has ended by itself.
-    pub fn check_alive(&mut self) -> Result<(), String> {
+    pub(crate) fn check_alive(&mut self) -> Result<(), String> {
         self.process.as_mut().map_or(Ok(()), Process::check_alive)
     }
 
     /// A message about it, with the end of its log while it runs.
-    pub fn failure(&self, what: &str) -> String {
+    pub(crate) fn failure(&self, what: &str) -> String {
         let ended = || format!("{}, which was ended, {what}", self.launch.name);
         self.process.as_ref().map_or_else(ended, |process| process.failure(what))
     }

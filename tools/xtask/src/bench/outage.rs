@@ -43,7 +43,7 @@ const P999_RATIO_MAX: f64 = 3.0;
 const SETTLED_S_MAX: f64 = 60.0;
 
 /// One comparison.
-pub struct Outage {
+pub(crate) struct Outage {
     pub setup: Setup,
     /// The length of one run.
     pub seconds: u32,
@@ -52,13 +52,13 @@ pub struct Outage {
 }
 
 /// The parts of the suite.
-pub fn parts(options: &Options) -> Vec<Part> {
+pub(crate) fn parts(options: &Options) -> Vec<Part> {
     let setup = Setup::new("annulus ×3", Product::Annulus, &["--durability", "sync"]).replicated();
     vec![Part::Outage(Outage { setup, seconds: options.outage_seconds, rounds: options.rounds })]
 }
 
 /// Runs it.
-pub fn run(context: &Context, plan: &Outage) -> (Table, Result<(), String>) {
+pub(crate) fn run(context: &Context, plan: &Outage) -> (Table, Result<(), String>) {
     let columns = vec![
         Metric::P50Us,
         Metric::P99Us,
@@ -219,7 +219,7 @@ impl Returned {
 }
 
 /// Judges the results against the targets.
-pub fn verdict(results: &Results) -> Vec<String> {
+pub(crate) fn verdict(results: &Results) -> Vec<String> {
     results.tables.first().map_or_else(|| vec!["nothing was measured".into()], judged)
 }
 

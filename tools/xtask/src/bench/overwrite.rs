@@ -31,10 +31,10 @@ const PIPELINE: u32 = 16;
 const LOOK: Duration = Duration::from_secs(1);
 const ANSWER: Duration = Duration::from_secs(5);
 /// The target: bytes of disk per live byte.
-pub const SPACE_MAX: f64 = 1.55;
+pub(crate) const SPACE_MAX: f64 = 1.55;
 
 /// One data set, overwritten with one key distribution.
-pub struct Overwrite {
+pub(crate) struct Overwrite {
     pub setup: Setup,
     pub distribution: &'static str,
     pub keys: u64,
@@ -44,7 +44,7 @@ pub struct Overwrite {
 
 impl Overwrite {
     /// The name of the case that totals all passes.
-    pub fn all_passes(distribution: &str) -> String {
+    pub(crate) fn all_passes(distribution: &str) -> String {
         format!("{distribution}, all passes until at rest")
     }
 
@@ -75,7 +75,7 @@ impl Written {
 }
 
 /// Runs it.
-pub fn run(context: &Context, plan: &Overwrite) -> (Table, Result<(), String>) {
+pub(crate) fn run(context: &Context, plan: &Overwrite) -> (Table, Result<(), String>) {
     let mib = (plan.keys * plan.record_bytes()) >> 20;
     let mut table = Table {
         title: format!("{}: {} keys of {} bytes, {mib} MiB of records", plan.distribution, plan.keys, plan.value_bytes),
@@ -155,7 +155,7 @@ fn summary(space: &[f64]) -> Values {
 }
 
 /// The directory to measure, and the port of the node that reports its live bytes.
-pub struct Space<'a> {
+pub(crate) struct Space<'a> {
     pub port: u16,
     pub data: &'a Path,
 }

@@ -13,16 +13,16 @@ use super::security::with_tls;
 use super::server::{Product, Setup};
 use super::suite::{Block, CONNECTIONS, Case, KEYS, Options, Pace, Part, VALUE_BYTES, Work, in_memory};
 
-pub const SUITE: &str = "peers";
+pub(crate) const SUITE: &str = "peers";
 /// The contestants' names.
-pub const NODE: &str = "annulus";
-pub const PEERS: [&str; 2] = ["valkey", "redis"];
+pub(crate) const NODE: &str = "annulus";
+pub(crate) const PEERS: [&str; 2] = ["valkey", "redis"];
 /// The load tools.
-pub const BENCHMARK: &str = redis_benchmark::PROGRAM;
-pub const LOAD: &str = "annulus-load";
+pub(crate) const BENCHMARK: &str = redis_benchmark::PROGRAM;
+pub(crate) const LOAD: &str = "annulus-load";
 
 /// The cases that the front page shows, with their load tools.
-pub const HEADLINE: [(&str, &str); 5] = [
+pub(crate) const HEADLINE: [(&str, &str); 5] = [
     ("GET P1", BENCHMARK),
     ("SET P16", BENCHMARK),
     ("durable SET P1", BENCHMARK),
@@ -39,11 +39,11 @@ const EVAL: &[&str] = &["EVAL", "return redis.call('INCR', KEYS[1])", "1", "coun
 const HSET: &[&str] = &["HSET", "hash:__rand_int__", "field", "__rand_int__"];
 const AOF: &[&str] = &["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"];
 
-pub fn parts(_: &Options) -> Vec<Part> {
+pub(crate) fn parts(_: &Options) -> Vec<Part> {
     blocks().map(Part::Loads).into()
 }
 
-pub fn blocks() -> [Block; 4] {
+pub(crate) fn blocks() -> [Block; 4] {
     // The SETs come first: they store the keys that `redis-benchmark` reads afterwards.
     let memory = [
         both("SET P1", "set", 1),
@@ -91,12 +91,12 @@ fn on_disk(title: &str, contestants: [Setup; 3], cases: Vec<Case>) -> Block {
 }
 
 /// A case's name in the results.
-pub fn name(case: &str, tool: &str) -> String {
+pub(crate) fn name(case: &str, tool: &str) -> String {
     format!("{case}, {tool}")
 }
 
 /// The inverse of [`name`].
-pub fn case_and_tool(name: &str) -> (&str, &str) {
+pub(crate) fn case_and_tool(name: &str) -> (&str, &str) {
     name.rsplit_once(", ").unwrap_or((name, ""))
 }
 
@@ -118,7 +118,7 @@ fn saturated(pipeline: u32) -> Pace {
 }
 
 /// The project's aims, which are stated for `annulus-load`.
-pub fn verdict(results: &Results) -> Vec<String> {
+pub(crate) fn verdict(results: &Results) -> Vec<String> {
     let aims = [
         ("SET P1", CpuUs, 0.7),
         ("GET P1", CpuUs, 0.7),

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 /// A command that runs on some CPUs. It is killed with this tool where `setpriv` can arrange that; both programs replace
 /// themselves, so the id stays that of the program.
-pub fn pinned(cpus: &[usize], program: &Path) -> Command {
+pub(crate) fn pinned(cpus: &[usize], program: &Path) -> Command {
     static HAS_SETPRIV: OnceLock<bool> = OnceLock::new();
     let list: Vec<String> = cpus.iter().map(ToString::to_string).collect();
     let mut command = Command::new("taskset");
@@ -21,7 +21,7 @@ pub fn pinned(cpus: &[usize], program: &Path) -> Command {
 
 /// The same for a load generator that shares its CPU with nodes. It gets a higher priority if permitted; otherwise its
 /// scheduling delay would count as their latency.
-pub fn pinned_first(cpu: usize, program: &Path) -> Command {
+pub(crate) fn pinned_first(cpu: usize, program: &Path) -> Command {
     static MAY: OnceLock<bool> = OnceLock::new();
     let nice = |program: &Path| {
         let mut command = pinned(&[cpu], Path::new("nice"));
@@ -35,13 +35,13 @@ pub fn pinned_first(cpu: usize, program: &Path) -> Command {
 }
 
 /// A temporary directory, removed on drop.
-pub struct Scratch {
+pub(crate) struct Scratch {
     path: PathBuf,
 }
 
 impl Scratch {
     /// Creates a directory below `parent`, named after this process, and removes those of dead processes.
-    pub fn create(parent: &Path, name: &str) -> Result<Scratch, String> {
+    pub(crate) fn create(parent: &Path, name: &str) -> Result<Scratch, String> {
         let fail = |error: std::io::Error| format!("{}: {error}", parent.display());
         std::fs::create_dir_all(parent).map_err(fail)?;
         for entry in std::fs::read_dir(parent).map_err(fail)?.flatten() {
@@ -57,7 +57,7 @@ impl Scratch {
         Ok(Scratch { path })
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 }

@@ -20,7 +20,7 @@ const COLUMNS: [(Metric, &str); 3] = [(Throughput, "requests/s"), (CpuUs, "CPU Â
 const TIE_PERCENT: f64 = 5.0;
 
 /// Checks that the results can be written, before anything is measured.
-pub fn check(programs: &Programs, root: &Path) -> Result<(), String> {
+pub(crate) fn check(programs: &Programs, root: &Path) -> Result<(), String> {
     if [&programs.redis, &programs.valkey, &programs.benchmark].iter().any(|program| program.is_none()) {
         let needed = "valkey-server, redis-server and redis-benchmark on the path";
         return Err(format!("--update-docs needs {needed}; {DETAILS_PAGE} says how to install them"));
@@ -29,7 +29,7 @@ pub fn check(programs: &Programs, root: &Path) -> Result<(), String> {
 }
 
 /// Updates both pages below `root`.
-pub fn write(results: &Results, root: &Path) -> Result<(), String> {
+pub(crate) fn write(results: &Results, root: &Path) -> Result<(), String> {
     let rows = rows(results)?;
     for (page, text) in [(DETAILS_PAGE, details(results, &rows)), (FRONT_PAGE, headline(results, &rows))] {
         let path = root.join(page);

@@ -12,7 +12,7 @@ use super::server::Server;
 use std::time::{Duration, Instant};
 use support::process::Process;
 
-pub const PROGRAM: &str = "redis-benchmark";
+pub(crate) const PROGRAM: &str = "redis-benchmark";
 const CONNECTIONS: u64 = 50;
 /// Pipelines that each connection sends in the warm-up.
 const WARM_UP_PIPELINES: u64 = 100;
@@ -20,7 +20,7 @@ const WARM_UP_PIPELINES: u64 = 100;
 const GRACE: Duration = Duration::from_secs(60);
 
 /// One load.
-pub struct Benchmark<'a> {
+pub(crate) struct Benchmark<'a> {
     /// A built-in test (`-t get`), or a command with its arguments.
     pub command: &'a [&'static str],
     pub pipeline: u32,
@@ -30,7 +30,7 @@ pub struct Benchmark<'a> {
 
 impl Benchmark<'_> {
     /// Warms the server up and measures it. Returns the values, and remarks that make them doubtful.
-    pub fn measure(&self, context: &Context, server: &mut Server) -> Result<(Values, Vec<String>), String> {
+    pub(crate) fn measure(&self, context: &Context, server: &mut Server) -> Result<(Values, Vec<String>), String> {
         let in_flight = CONNECTIONS * u64::from(self.pipeline);
         let rate = self.run(context, server, in_flight * WARM_UP_PIPELINES)?[&Metric::Throughput];
         let requests = ((rate * f64::from(context.options.seconds)) as u64).max(1).next_multiple_of(in_flight);

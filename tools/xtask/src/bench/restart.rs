@@ -54,7 +54,7 @@ struct Stopped<'a> {
 }
 
 /// Runs it with that many keys.
-pub fn run(context: &Context, keys: u64, rounds: u32) -> (Table, Result<(), String>) {
+pub(crate) fn run(context: &Context, keys: u64, rounds: u32) -> (Table, Result<(), String>) {
     let all = restart_contestants();
     let present = |(setup, _): &&(Setup, Option<&str>)| context.programs.of(setup.product).is_some();
     let all: Vec<&(Setup, Option<&str>)> = all.iter().filter(present).collect();

@@ -8,12 +8,12 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// The version of the stored format.
-pub const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 1;
 
 /// A quantity measured in a run; columns are in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Metric {
+pub(crate) enum Metric {
     Throughput,
     CpuUs,
     KernelCpuUs,
@@ -61,7 +61,7 @@ pub enum Metric {
 
 impl Metric {
     /// The column heading.
-    pub fn title(self) -> &'static str {
+    pub(crate) fn title(self) -> &'static str {
         match self {
             Metric::Throughput => "throughput",
             Metric::CpuUs => "CPU/request",
@@ -110,7 +110,7 @@ impl Metric {
     }
 
     /// The unit of its absolute values.
-    pub fn unit(self) -> &'static str {
+    pub(crate) fn unit(self) -> &'static str {
         match self {
             Metric::Throughput => "1/s",
             Metric::CpuUs | Metric::KernelCpuUs | Metric::MeanUs | Metric::P50Us | Metric::P99Us | Metric::P999Us => {
@@ -147,11 +147,11 @@ impl Metric {
 }
 
 /// The values of one run.
-pub type Values = BTreeMap<Metric, f64>;
+pub(crate) type Values = BTreeMap<Metric, f64>;
 
 /// One contestant's run of one case in one round.
 #[derive(Debug, Clone, Serialize)]
-pub struct Run {
+pub(crate) struct Run {
     pub case: String,
     pub contestant: String,
     /// from 1
@@ -163,7 +163,7 @@ pub struct Run {
 
 /// One of the compared servers.
 #[derive(Debug, Clone, Serialize)]
-pub struct Contestant {
+pub(crate) struct Contestant {
     pub name: String,
     /// The command line, with the placeholders `DIR` and `PORT`.
     pub command: String,
@@ -171,7 +171,7 @@ pub struct Contestant {
 
 /// Runs that belong together: the same contestants and columns.
 #[derive(Debug, Clone, Serialize)]
-pub struct Table {
+pub(crate) struct Table {
     pub title: String,
     pub contestants: Vec<Contestant>,
     /// The numerator and denominator of each ratio.
@@ -183,7 +183,7 @@ pub struct Table {
 
 impl Table {
     /// The cases in the order in which they were run.
-    pub fn cases(&self) -> Vec<&str> {
+    pub(crate) fn cases(&self) -> Vec<&str> {
         let mut cases: Vec<&str> = Vec::new();
         for run in &self.runs {
             if !cases.contains(&run.case.as_str()) {
@@ -194,13 +194,13 @@ impl Table {
     }
 
     /// One contestant's values of one case, with their rounds.
-    pub fn values(&self, case: &str, contestant: &str, metric: Metric) -> Vec<(u32, f64)> {
+    pub(crate) fn values(&self, case: &str, contestant: &str, metric: Metric) -> Vec<(u32, f64)> {
         let runs = self.runs.iter().filter(|run| run.case == case && run.contestant == contestant);
         runs.filter_map(|run| Some((run.round, *run.values.get(&metric)?))).collect()
     }
 
     /// The best throughput of any round.
-    pub fn peak(&self, case: &str, contestant: &str) -> Option<f64> {
+    pub(crate) fn peak(&self, case: &str, contestant: &str) -> Option<f64> {
         let values = self.values(case, contestant, Metric::Throughput);
         values.into_iter().map(|(_, value)| value).max_by(f64::total_cmp)
     }
@@ -208,14 +208,14 @@ impl Table {
 
 /// One measurement of the raw machine: its parameters and figures under the names that the bench gave them.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct FloorRow {
+pub(crate) struct FloorRow {
     pub name: String,
     pub figures: Vec<(String, f64)>,
 }
 
 /// One suite, complete.
 #[derive(Debug, Clone, Serialize)]
-pub struct Results {
+pub(crate) struct Results {
     pub format: u32,
     pub suite: String,
     pub about: String,

@@ -27,7 +27,7 @@ const WAITED_MAX: f64 = 0.1;
 const DISTURBED: &str = "disturbed";
 
 /// The context shared by all parts.
-pub struct Context<'a> {
+pub(crate) struct Context<'a> {
     pub programs: &'a Programs,
     pub options: &'a Options,
     /// data and logs; each part removes what it put there
@@ -35,7 +35,7 @@ pub struct Context<'a> {
 }
 
 /// Runs a block. The table keeps the results from before a failure.
-pub fn run(context: &Context, block: &Block) -> (Table, Result<(), String>) {
+pub(crate) fn run(context: &Context, block: &Block) -> (Table, Result<(), String>) {
     let present = |setup: &&Setup| context.programs.of(setup.product).is_some();
     let setups: Vec<&Setup> = block.contestants.iter().filter(present).collect();
     let known = |name: &str| setups.iter().any(|setup| setup.name == name);
@@ -58,12 +58,12 @@ pub fn run(context: &Context, block: &Block) -> (Table, Result<(), String>) {
 }
 
 /// A setup's description in the results.
-pub fn contestant(setup: &Setup) -> Contestant {
+pub(crate) fn contestant(setup: &Setup) -> Contestant {
     Contestant { name: setup.name.into(), command: setup.shown() }
 }
 
 /// Empties the directory of data.
-pub fn remove(scratch: &Path) -> Result<(), String> {
+pub(crate) fn remove(scratch: &Path) -> Result<(), String> {
     let fail = |error: std::io::Error| format!("removing data: {error}");
     for entry in std::fs::read_dir(scratch).map_err(fail)?.flatten() {
         let path = entry.path();
@@ -227,7 +227,7 @@ fn best(table: &Table, case: &str, whose: Whose) -> Option<f64> {
 }
 
 /// Runs the load, sampling the server, the kernel and the device before and after.
-pub fn under_load(context: &Context, server: &mut Server, load: &Load) -> Result<(Values, Vec<String>), String> {
+pub(crate) fn under_load(context: &Context, server: &mut Server, load: &Load) -> Result<(Values, Vec<String>), String> {
     let (commands, reads, machine) = (server.commands()?, server.record_reads()?, Machine::now());
     let (disk, kernel, cpu) = (Disk::of(context.scratch), Kernel::now(), server.cpu()?);
     let report = load.run(context.programs, server, context.scratch)?;
@@ -256,7 +256,7 @@ pub fn under_load(context: &Context, server: &mut Server, load: &Load) -> Result
 }
 
 /// A warning if another process took the server's CPU during a run.
-pub fn disturbance(before: &[Cpu], after: &[Cpu], seconds: f64) -> Option<String> {
+pub(crate) fn disturbance(before: &[Cpu], after: &[Cpu], seconds: f64) -> Option<String> {
     // Replicas share their CPU on purpose.
     let ([before], [after]) = (before, after) else { return None };
     let waited = after.waited_since(before) as f64 / 1e9 / seconds;
@@ -265,7 +265,7 @@ pub fn disturbance(before: &[Cpu], after: &[Cpu], seconds: f64) -> Option<String
 }
 
 /// CPU time of all processes between two samples, in nanoseconds.
-pub fn spent(before: &[Cpu], after: &[Cpu]) -> u64 {
+pub(crate) fn spent(before: &[Cpu], after: &[Cpu]) -> u64 {
     after.iter().zip(before).map(|(after, before)| after.since(before)).sum()
 }
 
@@ -278,7 +278,7 @@ fn idle(server: &Server, length: Duration) -> Result<Values, String> {
 }
 
 /// A one-line progress summary.
-pub fn summary(values: &Values) -> String {
+pub(crate) fn summary(values: &Values) -> String {
     let shown = [Metric::Throughput, Metric::CpuUs, Metric::P50Us, Metric::P99Us, Metric::P999Us, Metric::IdleCpuMs];
     let of = |metric: &Metric| {
         let value = super::table::absolute(*values.get(metric)?);

@@ -14,11 +14,11 @@ const PREFIX: &str = "annulus_";
 
 /// All values, each summed over the cores, by their names without prefix and without `_total`.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Page(BTreeMap<String, f64>);
+pub(crate) struct Page(BTreeMap<String, f64>);
 
 impl Page {
     /// Scrapes the metrics on `port`.
-    pub fn of(port: u16, deadline: Duration) -> Result<Page, String> {
+    pub(crate) fn of(port: u16, deadline: Duration) -> Result<Page, String> {
         let text = fetch(port, deadline).map_err(|error| format!("metrics on port {port}: {error}"))?;
         let (head, body) = text.split_once("\r\n\r\n").ok_or("the page of metrics has no end of its head")?;
         let status = head.lines().next().unwrap_or_default();
@@ -42,7 +42,7 @@ impl Page {
     }
 
     /// The value of an integer metric.
-    pub fn count(&self, name: &str) -> Result<u64, String> {
+    pub(crate) fn count(&self, name: &str) -> Result<u64, String> {
         self.0.get(name).map(|value| *value as u64).ok_or_else(|| format!("the page of metrics has no {name}"))
     }
 }

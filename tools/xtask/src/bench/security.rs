@@ -21,14 +21,14 @@ const CLIENT_THROUGHPUT_MIN: f64 = 0.8;
 const LINK_CPU_MAX: f64 = 1.1;
 
 /// The same server with TLS, under a load that uses it.
-pub fn with_tls(mut setup: Setup) -> Setup {
+pub(crate) fn with_tls(mut setup: Setup) -> Setup {
     let mode = if setup.product == Product::Annulus { ["--tls", "allowed"] } else { ["--tls-auth-clients", "no"] };
     setup.flags.extend(mode.into_iter().chain(["--tls-cert-file", CERTIFICATE, "--tls-key-file", KEY]));
     setup.under(&["--cacert", AUTHORITY])
 }
 
 /// The parts of the suite.
-pub fn parts(_: &Options) -> Vec<Part> {
+pub(crate) fn parts(_: &Options) -> Vec<Part> {
     let node = |name, flags: &[_]| Setup::new(name, Product::Annulus, &[&["--durability", "memory"], flags].concat());
     let tls = with_tls(node(CLIENTS.0, &[]));
     let cluster = |name, mode| node(name, &["--peer-encryption", mode]).replicated().under(&["--cluster"]);
@@ -49,7 +49,7 @@ pub fn parts(_: &Options) -> Vec<Part> {
 }
 
 /// Judges the results against the targets.
-pub fn verdict(results: &Results) -> Vec<String> {
+pub(crate) fn verdict(results: &Results) -> Vec<String> {
     let mut lines = Vec::new();
     for table in &results.tables {
         for case in table.cases() {

@@ -14,15 +14,15 @@ use std::time::{Duration, Instant};
 /// The timeout of SAVE.
 const SAVE: Duration = Duration::from_secs(180);
 /// The startup timeout of a server with data.
-pub const START: Duration = Duration::from_secs(300);
+pub(crate) const START: Duration = Duration::from_secs(300);
 /// Between two base ports: a node also listens on the ports next to its own.
 const PORT_STEP: u16 = 100;
 /// The port distance between two replicas.
 const COPY_STEP: u16 = 10;
 /// The number of servers in a replicated setup.
-pub const COPIES: u16 = 3;
+pub(crate) const COPIES: u16 = 3;
 /// From a node's port for clients to that of its metrics.
-pub const METRICS_OFFSET: u16 = 2_000;
+pub(crate) const METRICS_OFFSET: u16 = 2_000;
 /// The cluster secret; it guards nothing that outlives the run.
 const SECRET: &str = "known to every node of this bench";
 /// Below the kernel's ephemeral port range.
@@ -30,7 +30,7 @@ pub(super) const PORTS: std::ops::Range<u16> = 20_000..32_000;
 
 /// A product under comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Product {
+pub(crate) enum Product {
     Annulus,
     Redis,
     Valkey,
@@ -38,7 +38,7 @@ pub enum Product {
 
 /// How one contestant is started.
 #[derive(Debug, Clone)]
-pub struct Setup {
+pub(crate) struct Setup {
     pub name: &'static str,
     pub product: Product,
     pub flags: Vec<&'static str>,
@@ -55,7 +55,7 @@ pub struct Setup {
 }
 
 impl Setup {
-    pub fn new(name: &'static str, product: Product, flags: &[&'static str]) -> Setup {
+    pub(crate) fn new(name: &'static str, product: Product, flags: &[&'static str]) -> Setup {
         Setup {
             name,
             product,
@@ -69,27 +69,27 @@ impl Setup {
     }
 
     /// Three replicas: nodes of a cluster, or a primary and its replicas.
-    pub fn replicated(self) -> Setup {
+    pub(crate) fn replicated(self) -> Setup {
         Setup { copies: COPIES, ..self }
     }
 
     /// Adds spare nodes that can join.
-    pub fn with_spares(self, spares: u16) -> Setup {
+    pub(crate) fn with_spares(self, spares: u16) -> Setup {
         Setup { spares, ..self }
     }
 
     /// The same under a load with these options.
-    pub fn under(self, load: &[&'static str]) -> Setup {
+    pub(crate) fn under(self, load: &[&'static str]) -> Setup {
         Setup { load: load.to_vec(), ..self }
     }
 
     /// The same with its metrics on the port that is [`METRICS_OFFSET`] above the clients'.
-    pub fn with_metrics(self) -> Setup {
+    pub(crate) fn with_metrics(self) -> Setup {
         Setup { tells_metrics: true, ..self }
     }
 
     /// The same on so many cores.
-    pub fn with_cores(self, cores: &'static str) -> Setup {
+    pub(crate) fn with_cores(self, cores: &'static str) -> Setup {
         Setup { cores, ..self }
     }
 
@@ -132,7 +132,7 @@ impl Setup {
     }
 
     /// The command line, with placeholders for the directory and ports.
-    pub fn shown(&self) -> String {
+    pub(crate) fn shown(&self) -> String {
         let program = match self.product {
             Product::Annulus => "annulus",
             Product::Redis => "redis-server",
@@ -153,7 +153,7 @@ impl Setup {
 
 /// The programs that were found, and the CPUs that they get.
 #[derive(Debug, Clone)]
-pub struct Programs {
+pub(crate) struct Programs {
     pub annulus: PathBuf,
     pub load: PathBuf,
     pub redis: Option<PathBuf>,
@@ -169,7 +169,7 @@ pub struct Programs {
 
 impl Programs {
     /// The program of a product, if there is one.
-    pub fn of(&self, product: Product) -> Option<&Path> {
+    pub(crate) fn of(&self, product: Product) -> Option<&Path> {
         match product {
             Product::Annulus => Some(&self.annulus),
             Product::Redis => self.redis.as_deref(),
@@ -178,7 +178,7 @@ impl Programs {
     }
 
     /// Annulus alone, on these CPUs.
-    pub fn new(annulus: PathBuf, load: PathBuf, cpus: &[usize]) -> Result<Programs, String> {
+    pub(crate) fn new(annulus: PathBuf, load: PathBuf, cpus: &[usize]) -> Result<Programs, String> {
         if !shell::exists("taskset") {
             return Err("taskset is missing (package util-linux): servers and clients could not be pinned".into());
         }
@@ -201,7 +201,7 @@ impl Programs {
     }
 
     /// Looks for the other products on the path, and says which are missing.
-    pub fn with_others(self) -> Programs {
+    pub(crate) fn with_others(self) -> Programs {
         let on_path = |name: &str| {
             let problem = match shell::output(&mut shell::command(name, &["--version"])) {
                 Err(_) => "not on the path",
@@ -220,7 +220,7 @@ impl Programs {
 }
 
 /// A running server, with its replicas.
-pub struct Server {
+pub(crate) struct Server {
     /// Commands go to the first node.
     nodes: Vec<Node>,
     /// The port to which `annulus-load` connects.
@@ -229,7 +229,7 @@ pub struct Server {
 
 impl Server {
     /// Starts the server on a data directory, and waits until it replies to PING and writes reach all replicas.
-    pub fn start(programs: &Programs, setup: &Setup, data: &Path) -> Result<Server, String> {
+    pub(crate) fn start(programs: &Programs, setup: &Setup, data: &Path) -> Result<Server, String> {
         let mut server = Server::spawn(programs, setup, data)?;
         let is_ok = |port, words: &[&str], wanted| wire::ask(port, words, ANSWER).is_ok_and(|reply| reply == wanted);
         server.wait_until(START, |port| is_ok(port, &["PING"], "PONG"))?;
@@ -247,7 +247,7 @@ impl Server {
     }
 
     /// Starts the processes without waiting for them to serve.
-    pub fn spawn(programs: &Programs, setup: &Setup, data: &Path) -> Result<Server, String> {
+    pub(crate) fn spawn(programs: &Programs, setup: &Setup, data: &Path) -> Result<Server, String> {
         let program = programs.of(setup.product).ok_or_else(|| format!("{} is not there", setup.name))?;
         let port = free_port(programs.first_port)?;
         let names: Vec<String> = ports(port, setup.copies + setup.spares).map(|port| port.to_string()).collect();
@@ -276,7 +276,7 @@ impl Server {
     }
 
     /// Waits until `wanted` holds; returns the time taken.
-    pub fn wait_until(&mut self, deadline: Duration, wanted: impl Fn(u16) -> bool) -> Result<Duration, String> {
+    pub(crate) fn wait_until(&mut self, deadline: Duration, wanted: impl Fn(u16) -> bool) -> Result<Duration, String> {
         let started = Instant::now();
         while !wanted(self.port()) {
             self.check_alive()?;
@@ -292,17 +292,17 @@ impl Server {
         self.nodes.first().expect("spawned with at least one")
     }
 
-    pub fn port(&self) -> u16 {
+    pub(crate) fn port(&self) -> u16 {
         self.first().port()
     }
 
     /// All nodes, including stopped ones.
-    pub fn nodes(&self) -> &[Node] {
+    pub(crate) fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
     /// Node `number`, counted from 0, for stopping or starting it.
-    pub fn node(&mut self, number: usize) -> &mut Node {
+    pub(crate) fn node(&mut self, number: usize) -> &mut Node {
         &mut self.nodes[number]
     }
 
@@ -312,27 +312,27 @@ impl Server {
     }
 
     /// CPU time so far, of each process.
-    pub fn cpu(&self) -> Result<Vec<Cpu>, String> {
+    pub(crate) fn cpu(&self) -> Result<Vec<Cpu>, String> {
         self.ids().map(Cpu::of).collect()
     }
 
     /// Bytes that it has had written to storage, as the kernel counts.
-    pub fn written_bytes(&self) -> Result<u64, String> {
+    pub(crate) fn written_bytes(&self) -> Result<u64, String> {
         self.ids().map(counters::written_bytes).sum()
     }
 
     /// Bytes of memory that its processes hold.
-    pub fn resident_bytes(&self) -> Result<u64, String> {
+    pub(crate) fn resident_bytes(&self) -> Result<u64, String> {
         self.ids().map(counters::resident_bytes).sum()
     }
 
     /// Records read from disk so far; `None` if the server does not count them.
-    pub fn record_reads(&self) -> Result<Option<u64>, String> {
+    pub(crate) fn record_reads(&self) -> Result<Option<u64>, String> {
         Ok(wire::field(&self.ask(&["INFO", "stats"])?, "record_reads"))
     }
 
     /// The server's count of commands so far; `None` for several nodes, which also count forwarded commands.
-    pub fn commands(&self) -> Result<Option<u64>, String> {
+    pub(crate) fn commands(&self) -> Result<Option<u64>, String> {
         if self.nodes.len() > 1 {
             return Ok(None);
         }
@@ -341,23 +341,23 @@ impl Server {
     }
 
     /// Sends one command to the first node and returns the reply.
-    pub fn ask(&self, words: &[&str]) -> Result<String, String> {
+    pub(crate) fn ask(&self, words: &[&str]) -> Result<String, String> {
         let deadline = if words == ["SAVE"] { SAVE } else { ANSWER };
         self.first().ask(words, deadline)
     }
 
     /// Returns an error if a node has exited unexpectedly.
-    pub fn check_alive(&mut self) -> Result<(), String> {
+    pub(crate) fn check_alive(&mut self) -> Result<(), String> {
         self.nodes.iter_mut().try_for_each(Node::check_alive)
     }
 
     /// Ends it as an operator would.
-    pub fn stop(mut self) -> Result<(), String> {
+    pub(crate) fn stop(mut self) -> Result<(), String> {
         self.nodes.iter_mut().try_for_each(Node::stop)
     }
 
     /// `kill -9`.
-    pub fn kill(mut self) -> Result<(), String> {
+    pub(crate) fn kill(mut self) -> Result<(), String> {
         self.nodes.iter_mut().try_for_each(Node::kill)
     }
 }

@@ -24,9 +24,9 @@ use super::verdict;
 use super::zones;
 
 /// The default workload.
-pub const VALUE_BYTES: u64 = 100;
-pub const KEYS: u64 = 100_000;
-pub const CONNECTIONS: u32 = 50;
+pub(crate) const VALUE_BYTES: u64 = 100;
+pub(crate) const KEYS: u64 = 100_000;
+pub(crate) const CONNECTIONS: u32 = 50;
 /// The maximum total size of one contestant's values in the suite `values`.
 const VALUES_BYTES_MAX: u64 = 256 << 20;
 /// The data size of the suite `larger-than-memory`, without and with `--quick`.
@@ -39,11 +39,11 @@ const OVERWRITTEN_BYTES_QUICK: u64 = 128 << 20;
 const PASSES: u32 = 5;
 const PASSES_QUICK: u32 = 2;
 /// The case in which tails are compared.
-pub const TAILS: &str = "SET open at 40 % of Redis' best P1";
+pub(crate) const TAILS: &str = "SET open at 40 % of Redis' best P1";
 
 /// Chosen on the command line.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Options {
+pub(crate) struct Options {
     pub rounds: u32,
     pub seconds: u32,
     /// The length of one turn with or without compaction.
@@ -60,7 +60,7 @@ pub struct Options {
 }
 
 /// One comparison that can be run alone.
-pub struct Suite {
+pub(crate) struct Suite {
     pub name: &'static str,
     pub about: &'static str,
     pub parts: fn(&Options) -> Vec<Part>,
@@ -69,7 +69,7 @@ pub struct Suite {
 }
 
 /// One part of a suite.
-pub enum Part {
+pub(crate) enum Part {
     Loads(Block),
     /// time to the first answer with that many keys
     Restart {
@@ -93,7 +93,7 @@ pub enum Part {
 
 impl Part {
     /// Whether the part runs in rounds, and the seconds per run; `None` if runs end when their work is done.
-    pub fn pace(&self, options: &Options) -> (bool, Option<u32>) {
+    pub(crate) fn pace(&self, options: &Options) -> (bool, Option<u32>) {
         match self {
             Part::Loads(_) | Part::Restart { .. } | Part::Floor { .. } | Part::Zones => (true, Some(options.seconds)),
             Part::Overwrite(_) | Part::Admission => (false, None),
@@ -106,7 +106,7 @@ impl Part {
 }
 
 /// Contestants and the cases that each of them runs.
-pub struct Block {
+pub(crate) struct Block {
     pub title: String,
     pub contestants: Vec<Setup>,
     /// The numerator and denominator of each ratio.
@@ -123,7 +123,7 @@ pub struct Block {
 
 /// The state of the other contestants while one is measured.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Company {
+pub(crate) enum Company {
     /// They do not run.
     None,
     Idle,
@@ -132,14 +132,14 @@ pub enum Company {
     Loaded,
 }
 
-pub struct Case {
+pub(crate) struct Case {
     pub name: String,
     pub work: Work,
     /// run by this contestant only; by all if its program is missing
     pub only: Option<&'static str>,
 }
 
-pub enum Work {
+pub(crate) enum Work {
     /// by `annulus-load`, with further options
     Load {
         workload: &'static str,
@@ -155,7 +155,7 @@ pub enum Work {
 }
 
 /// The pacing of requests.
-pub enum Pace {
+pub(crate) enum Pace {
     Closed {
         connections: u32,
         pipeline: u32,
@@ -173,14 +173,14 @@ pub enum Pace {
 }
 
 #[derive(Clone, Copy)]
-pub enum Whose {
+pub(crate) enum Whose {
     /// This contestant's throughput, or the slowest's if it is missing.
     One(&'static str),
     Slowest,
 }
 
 /// All, in the order in which they are run.
-pub const SUITES: &[Suite] = &[
+pub(crate) const SUITES: &[Suite] = &[
     Suite {
         verdict: peers::verdict,
         ..suite(peers::SUITE, "Beside Valkey and Redis, under two load tools", peers::parts)
@@ -421,7 +421,7 @@ fn restart(options: &Options) -> Vec<Part> {
 }
 
 /// The restart suite's contestants, each with the command that saves its data, if it needs one.
-pub fn restart_contestants() -> Vec<(Setup, Option<&'static str>)> {
+pub(crate) fn restart_contestants() -> Vec<(Setup, Option<&'static str>)> {
     let aof = ["--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"];
     vec![
         (Setup::new("annulus", Product::Annulus, &["--durability", "sync"]), None),
@@ -516,7 +516,7 @@ fn floor(options: &Options) -> Vec<Part> {
 const LOAD: &[Metric] = &[Throughput, CpuUs, P50Us, P99Us, P999Us, ClientShare];
 
 /// A block of the three products without persistence; others are made from it.
-pub fn in_memory(title: &str, value_bytes: u64, keys: u64, cases: Vec<Case>) -> Block {
+pub(crate) fn in_memory(title: &str, value_bytes: u64, keys: u64, cases: Vec<Case>) -> Block {
     Block {
         title: title.into(),
         contestants: vec![
@@ -536,13 +536,13 @@ pub fn in_memory(title: &str, value_bytes: u64, keys: u64, cases: Vec<Case>) -> 
 }
 
 /// A closed loop: as many requests in flight as connections and pipeline allow.
-pub fn closed(name: &str, workload: &'static str, connections: u32, pipeline: u32) -> Case {
+pub(crate) fn closed(name: &str, workload: &'static str, connections: u32, pipeline: u32) -> Case {
     let work = Work::Load { workload, options: &[], pace: Pace::Closed { connections, pipeline } };
     Case { name: name.into(), work, only: None }
 }
 
 /// An open loop at a fraction of an earlier case's rate.
-pub fn open(name: &str, workload: &'static str, share: f64, of: &str, whose: Whose) -> Case {
+pub(crate) fn open(name: &str, workload: &'static str, share: f64, of: &str, whose: Whose) -> Case {
     let work = Work::Load { workload, options: &[], pace: Pace::Open { share, of: of.into(), whose } };
     Case { name: name.into(), work, only: None }
 }

@@ -9,7 +9,7 @@ use std::fmt::Write;
 
 /// Median, smallest and largest.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Spread {
+pub(crate) struct Spread {
     pub median: f64,
     min: f64,
     max: f64,
@@ -17,7 +17,7 @@ pub struct Spread {
 
 impl Spread {
     /// The spread of the values; `None` if there are none.
-    pub fn of(mut values: Vec<f64>) -> Option<Spread> {
+    pub(crate) fn of(mut values: Vec<f64>) -> Option<Spread> {
         values.sort_by(f64::total_cmp);
         let (min, max) = (*values.first()?, *values.last()?);
         let middle = values.len() / 2;
@@ -31,7 +31,7 @@ impl Spread {
 }
 
 /// Renders a suite's results.
-pub fn markdown(results: &Results) -> String {
+pub(crate) fn markdown(results: &Results) -> String {
     let mut lines = vec![format!("## {}", results.suite), String::new(), format!("{}.", results.about), String::new()];
     lines.extend([format!("    {}", results.command), String::new()]);
     lines.extend(results.machine.lines().into_iter().map(|line| format!("* {line}")));
@@ -130,7 +130,7 @@ fn cell(spread: Option<Spread>, number: fn(f64) -> String) -> String {
 }
 
 /// One contestant's values divided by another's, round by round.
-pub fn ratio(table: &Table, case: &str, (left, right): (&str, &str), metric: Metric) -> Option<Spread> {
+pub(crate) fn ratio(table: &Table, case: &str, (left, right): (&str, &str), metric: Metric) -> Option<Spread> {
     let below = table.values(case, right, metric);
     let of = |(round, value): (u32, f64)| {
         let (_, other) = below.iter().find(|(other, _)| *other == round)?;
@@ -186,7 +186,7 @@ fn hundredths(value: f64) -> String {
 }
 
 /// Formats a value with about three significant digits, or all its integer digits.
-pub fn absolute(value: f64) -> String {
+pub(crate) fn absolute(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 => grouped(value),
         size if size >= 10.0 => format!("{value:.1}"),
@@ -196,7 +196,7 @@ pub fn absolute(value: f64) -> String {
 }
 
 /// The values of a run that a table has columns for, in one line.
-pub fn line(columns: &[Metric], values: &Values) -> String {
+pub(crate) fn line(columns: &[Metric], values: &Values) -> String {
     let shown = columns.iter().filter_map(|metric| {
         let text = format!("{} {} {}", metric.title(), absolute(*values.get(metric)?), metric.unit());
         Some(text.trim_end().to_owned())

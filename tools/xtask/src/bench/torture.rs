@@ -19,11 +19,11 @@ const GRACE: Duration = Duration::from_secs(240);
 const WORKLOADS: &str = "register,siblings";
 
 /// The case that both sides run, and the name of the undisturbed side.
-pub const CASE: &str = "reads and writes, open loop";
-pub const QUIET: &str = "quiet";
+pub(crate) const CASE: &str = "reads and writes, open loop";
+pub(crate) const QUIET: &str = "quiet";
 
 /// One run.
-pub struct Torture {
+pub(crate) struct Torture {
     pub seconds: u32,
     /// Attempts a second over all clients; `None` for no limit.
     pub rate: Option<u32>,
@@ -46,7 +46,13 @@ impl Torture {
     }
 
     /// An empty table that compares disturbed runs with quiet ones.
-    pub fn table(&self, setup: &Setup, side: &str, rounds: u32, (columns, note): (Vec<Metric>, String)) -> Table {
+    pub(crate) fn table(
+        &self,
+        setup: &Setup,
+        side: &str,
+        rounds: u32,
+        (columns, note): (Vec<Metric>, String),
+    ) -> Table {
         let Torture { seconds, rate, clients, .. } = self;
         let load = rate.map_or("Reads and writes".into(), |rate| format!("{rate} reads and writes a second"));
         let named = |name: &str| Contestant { name: name.into(), ..contestant(setup) };
@@ -61,7 +67,7 @@ impl Torture {
     }
 
     /// Runs against all nodes, calling `beside` repeatedly with the elapsed time.
-    pub fn run(
+    pub(crate) fn run(
         &self,
         programs: &Programs,
         server: &mut Server,
@@ -72,7 +78,7 @@ impl Torture {
     }
 
     /// The same, and the load ends early when `is_over` says so.
-    pub fn run_until(
+    pub(crate) fn run_until(
         &self,
         programs: &Programs,
         server: &mut Server,
@@ -106,7 +112,7 @@ impl Torture {
 
 /// The fields that we use of the torture report.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Report {
+pub(crate) struct Report {
     verdicts: BTreeMap<String, Verdict>,
     longest_gap_ms: Vec<f64>,
     writes: Latency,
@@ -146,7 +152,7 @@ impl Report {
     }
 
     /// Writes that were acknowledged.
-    pub fn acknowledged(&self) -> u64 {
+    pub(crate) fn acknowledged(&self) -> u64 {
         self.verdicts.values().map(|verdict| verdict.acknowledged).sum()
     }
 
@@ -167,7 +173,7 @@ impl Report {
     }
 
     /// Adds the run to a table, with the values in `found`. A failed run is added too.
-    pub fn enter(&self, table: &mut Table, side: &str, round: u32, found: Values) -> Result<(), String> {
+    pub(crate) fn enter(&self, table: &mut Table, side: &str, round: u32, found: Values) -> Result<(), String> {
         let (mut values, remarks) = (self.values(), self.remarks());
         values.extend(found);
         println!("  {side} · round {round}: {}", line(&table.columns, &values));
@@ -191,7 +197,7 @@ type Found<'a> = (&'a str, u32, &'a [(Metric, f64)]);
 
 /// A table for tests of verdicts.
 #[cfg(test)]
-pub fn table_of(runs: &[Found<'_>]) -> Table {
+pub(crate) fn table_of(runs: &[Found<'_>]) -> Table {
     let run = |(side, round, values): &Found<'_>| Run {
         case: CASE.into(),
         contestant: (*side).into(),

@@ -28,7 +28,7 @@ const WORK: [(&str, &[&str]); 6] = [
 ];
 
 /// Runs the whole training, with data below `scratch`.
-pub fn run(programs: &Programs, scratch: &Path) -> Result<(), String> {
+pub(crate) fn run(programs: &Programs, scratch: &Path) -> Result<(), String> {
     let node = |name, flags| Setup::new(name, Product::Annulus, flags);
     let memory = ["--durability", "memory"];
     // A short log and a small cache, so that log flushes, compactions and disk reads come soon.

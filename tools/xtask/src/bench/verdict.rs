@@ -21,7 +21,7 @@ const RECORD_BYTES: f64 = 1104.0;
 const RATE_MIN: f64 = 0.8;
 
 /// The verdict of the suite `overwrite`.
-pub fn overwrite(results: &Results) -> Vec<String> {
+pub(crate) fn overwrite(results: &Results) -> Vec<String> {
     let mut lines = Vec::new();
     for (distribution, most) in WRITTEN_MAX {
         let case = Overwrite::all_passes(distribution);
@@ -43,7 +43,7 @@ pub fn overwrite(results: &Results) -> Vec<String> {
 }
 
 /// The verdict of the suite `compaction`.
-pub fn compaction(results: &Results) -> Vec<String> {
+pub(crate) fn compaction(results: &Results) -> Vec<String> {
     let ratio = results.tables.first().and_then(|table| ratio(table, TURNS, (COMPACTING, PAUSED), Metric::P999Us));
     let what = format!("p99.9 {COMPACTING} over p99.9 {PAUSED}, median of the rounds");
     let mut lines = vec![at_most(&what, ratio.map(|spread| spread.median), compaction::RATIO_MAX)];
@@ -54,7 +54,7 @@ pub fn compaction(results: &Results) -> Vec<String> {
 }
 
 /// The verdict of the suite `cold-reads`.
-pub fn cold_reads(results: &Results) -> Vec<String> {
+pub(crate) fn cold_reads(results: &Results) -> Vec<String> {
     let raw = raw_rate(&results.floor);
     let Some(table) = results.tables.first() else { return vec!["nothing was measured".into()] };
     let median = |case: &str, metric| median(&results.tables, case, "annulus", metric);
@@ -83,18 +83,18 @@ fn raw_rate(rows: &[FloorRow]) -> Option<f64> {
 }
 
 /// The median of one contestant's rounds.
-pub fn median(tables: &[Table], case: &str, contestant: &str, metric: Metric) -> Option<f64> {
+pub(crate) fn median(tables: &[Table], case: &str, contestant: &str, metric: Metric) -> Option<f64> {
     let values = tables.iter().flat_map(|table| table.values(case, contestant, metric));
     Spread::of(values.map(|(_, value)| value).collect()).map(|spread| spread.median)
 }
 
 /// Judges a value against an upper bound.
-pub fn at_most(what: &str, value: Option<f64>, most: f64) -> String {
+pub(crate) fn at_most(what: &str, value: Option<f64>, most: f64) -> String {
     judged(what, value, "at most", most, |value| value <= most)
 }
 
 /// Judges a value against a lower bound.
-pub fn at_least(what: &str, value: Option<f64>, least: f64) -> String {
+pub(crate) fn at_least(what: &str, value: Option<f64>, least: f64) -> String {
     judged(what, value, "at least", least, |value| value >= least)
 }
 

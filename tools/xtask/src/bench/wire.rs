@@ -6,11 +6,11 @@ use std::time::Duration;
 use support::resp::{Client, Reply};
 
 /// The end of the error for a null reply.
-pub const NO_VALUE: &str = "there is no value";
+pub(crate) const NO_VALUE: &str = "there is no value";
 
 /// Sends a command and returns the reply's text: a simple or bulk string, a number, or an array's items, one per line.
 /// A null item is an empty line.
-pub fn ask(port: u16, words: &[&str], deadline: Duration) -> Result<String, String> {
+pub(crate) fn ask(port: u16, words: &[&str], deadline: Duration) -> Result<String, String> {
     let what = || words.first().copied().unwrap_or_default();
     exchange(port, words, deadline).map_err(|error| format!("{} on port {port}: {error}", what()))
 }
@@ -36,7 +36,7 @@ pub(super) fn text(reply: Reply) -> Result<String, String> {
 }
 
 /// A field of INFO.
-pub fn field(info: &str, name: &str) -> Option<u64> {
+pub(crate) fn field(info: &str, name: &str) -> Option<u64> {
     let value = |line: &str| line.strip_prefix(name)?.strip_prefix(':')?.trim().parse().ok();
     info.lines().find_map(value)
 }

@@ -59,7 +59,7 @@ struct Outcome {
 }
 
 /// Runs it.
-pub fn run(context: &Context) -> (Table, Result<(), String>) {
+pub(crate) fn run(context: &Context) -> (Table, Result<(), String>) {
     let contestant =
         |layout: Layout| Contestant { name: layout.name(), command: format!("annulus {}", layout.arguments()) };
     let mut table = Table {
@@ -162,7 +162,7 @@ fn count_missing(port: u16, keys: &[&str]) -> Result<usize, String> {
 }
 
 /// Judges the results against the targets. Counts are summed over the rounds.
-pub fn verdict(results: &Results) -> Vec<String> {
+pub(crate) fn verdict(results: &Results) -> Vec<String> {
     let mut lines = Vec::new();
     for layout in LAYOUTS {
         let name = layout.name();

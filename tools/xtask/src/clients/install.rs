@@ -17,7 +17,7 @@ fn scripts() -> PathBuf {
 }
 
 /// A program that has the packages for the scripts of its language.
-pub struct Interpreter {
+pub(crate) struct Interpreter {
     program: String,
     directory: PathBuf,
     seconds: &'static str,
@@ -29,7 +29,7 @@ impl Interpreter {
     }
 
     /// `script` is a file's name and its arguments, with spaces between them.
-    pub fn command(&self, script: &str) -> Command {
+    pub(crate) fn command(&self, script: &str) -> Command {
         let mut command = shell::command("timeout", &[self.seconds, &self.program]);
         command.args(script.split(' ')).current_dir(&self.directory);
         // Python would leave compiled modules beside the scripts, and print progress only at the end.
@@ -38,15 +38,15 @@ impl Interpreter {
     }
 }
 
-pub fn python(place: &Path) -> Result<Interpreter, String> {
+pub(crate) fn python(place: &Path) -> Result<Interpreter, String> {
     python_with(place, "requirements.txt")
 }
 
-pub fn python_web(place: &Path) -> Result<Interpreter, String> {
+pub(crate) fn python_web(place: &Path) -> Result<Interpreter, String> {
     python_with(place, "requirements-frameworks.txt")
 }
 
-pub fn python_for_campaign(place: &Path) -> Result<Interpreter, String> {
+pub(crate) fn python_for_campaign(place: &Path) -> Result<Interpreter, String> {
     Ok(Interpreter { seconds: CAMPAIGN_SECONDS, ..python(place)? })
 }
 
@@ -70,7 +70,7 @@ fn python_with(place: &Path, requirements: &str) -> Result<Interpreter, String> 
 }
 
 /// `node_modules` beside copies of the scripts and their manifest, since node looks for modules beside the script.
-pub fn node(place: &Path) -> Result<Interpreter, String> {
+pub(crate) fn node(place: &Path) -> Result<Interpreter, String> {
     let directory = place.join("node");
     std::fs::create_dir_all(&directory).map_err(|error| error.to_string())?;
     for file in std::fs::read_dir(scripts()).map_err(|error| error.to_string())?.flatten() {
@@ -86,14 +86,14 @@ pub fn node(place: &Path) -> Result<Interpreter, String> {
     Ok(Interpreter { directory, ..Interpreter::new("node") })
 }
 
-pub fn cli(_place: &Path) -> Result<Interpreter, String> {
+pub(crate) fn cli(_place: &Path) -> Result<Interpreter, String> {
     if !shell::exists("redis-cli") {
         apt("redis-tools")?;
     }
     Ok(Interpreter::new("bash"))
 }
 
-pub fn php(_place: &Path) -> Result<Interpreter, String> {
+pub(crate) fn php(_place: &Path) -> Result<Interpreter, String> {
     let probe = "require 'Illuminate/autoload.php'; require 'Predis/autoload.php'; new Redis();";
     if shell::output(&mut shell::command("php", &["-r", probe])).is_err() {
         apt("php-cli php-redis php-predis php-laravel-framework")?;
@@ -101,7 +101,7 @@ pub fn php(_place: &Path) -> Result<Interpreter, String> {
     Ok(Interpreter::new("php"))
 }
 
-pub fn ruby(_place: &Path) -> Result<Interpreter, String> {
+pub(crate) fn ruby(_place: &Path) -> Result<Interpreter, String> {
     let probe = "%w[redis activesupport rack-attack connection_pool].each { |name| gem name }";
     if shell::output(&mut shell::command("ruby", &["-e", probe])).is_err() {
         apt("ruby ruby-redis ruby-activesupport ruby-rack-attack ruby-connection-pool")?;

@@ -17,7 +17,7 @@ const NODE_STEP: u16 = 100;
 const PEERS_STEP: u16 = 10_000;
 
 /// Cores of each node.
-pub fn cores() -> usize {
+pub(crate) fn cores() -> usize {
     support::processors().min(2)
 }
 
@@ -26,7 +26,7 @@ fn is_free(address: &str, port: u16) -> bool {
 }
 
 /// The base ports of a cluster's nodes. All their ports are free and below the ephemeral range.
-pub fn free_ports_of_cluster(nodes: u16) -> Result<Vec<u16>, String> {
+pub(crate) fn free_ports_of_cluster(nodes: u16) -> Result<Vec<u16>, String> {
     const PLACES: u16 = 36;
     let blocks = PLACES / nodes;
     let first = (std::process::id() % u32::from(blocks)) as u16;
@@ -44,21 +44,21 @@ pub fn free_ports_of_cluster(nodes: u16) -> Result<Vec<u16>, String> {
 }
 
 /// The number of the node that Sentinel clients on this machine use. The scripts kill that one.
-pub fn sentinel_master(ports: &[u16]) -> Result<usize, String> {
+pub(crate) fn sentinel_master(ports: &[u16]) -> Result<usize, String> {
     let reply = wire::ask(ports[0], &["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"], TIMEOUT)?;
     let is_named = |port: &u16| reply.lines().any(|line| line == port.to_string());
     ports.iter().position(is_named).ok_or_else(|| format!("SENTINEL names no node: {reply:?}"))
 }
 
 /// Starts a standalone node; it serves when this returns.
-pub fn node(binary: &Path, data: &Path, port: u16) -> Result<Process, String> {
+pub(crate) fn node(binary: &Path, data: &Path, port: u16) -> Result<Process, String> {
     let (listen, cores) = (format!("127.0.0.1:{port}"), cores().to_string());
     let flags = ["--listen", &listen, "--cores", &cores, "--http", "off"];
     start(Command::new(binary).args(["serve", "--data"]).arg(data).args(flags))
 }
 
 /// One node for each base port, as one cluster; each is Active and sees the others when this returns.
-pub fn cluster(binary: &Path, directory: &Path, ports: &[u16], more_flags: &[&str]) -> Result<Process, String> {
+pub(crate) fn cluster(binary: &Path, directory: &Path, ports: &[u16], more_flags: &[&str]) -> Result<Process, String> {
     let (nodes, port, cores) = (ports.len().to_string(), ports[0].to_string(), cores().to_string());
     let flags = ["--nodes", &nodes, "--base-port", &port, "--cores", &cores];
     let mut command = Command::new(binary);

@@ -7,7 +7,7 @@ use std::path::{Component, Path, PathBuf};
 const FILE_ENDINGS: &[&str] = &[".rs", ".md", ".toml", ".sh", ".py", ".mjs"];
 
 /// Every Markdown file.
-pub fn check(sources: &[Source], root: &Path) -> Vec<Finding> {
+pub(crate) fn check(sources: &[Source], root: &Path) -> Vec<Finding> {
     let exists = |path: &Path| root.join(path).exists();
     let documents = sources.iter().filter(|source| source.path.ends_with(".md"));
     let mut findings: Vec<Finding> = documents.flat_map(|source| check_document(source, &exists)).collect();
@@ -18,7 +18,7 @@ pub fn check(sources: &[Source], root: &Path) -> Vec<Finding> {
 }
 
 /// One document; `exists` answers for paths relative to the workspace.
-pub fn check_document(source: &Source, exists: &dyn Fn(&Path) -> bool) -> Vec<Finding> {
+pub(crate) fn check_document(source: &Source, exists: &dyn Fn(&Path) -> bool) -> Vec<Finding> {
     let directory = Path::new(&source.path).parent().unwrap_or(Path::new("")).to_path_buf();
     let mut findings = Vec::new();
     let mut fenced = false;

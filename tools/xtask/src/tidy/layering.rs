@@ -13,7 +13,7 @@ const EXCEPTION: (&str, &[&str]) =
     ("shard/routing", &["shard/clients/pending_acks", "shard/clients/replies", "shard/clients/session"]);
 
 /// Checks every source file that belongs to a layer.
-pub fn check(sources: &[Source]) -> Vec<Finding> {
+pub(crate) fn check(sources: &[Source]) -> Vec<Finding> {
     let layers = sources.iter().find(|source| source.path == README).map(|readme| layers(&readme.text));
     let Some(layers) = layers.filter(|layers| !layers.is_empty()) else {
         return vec![Finding::new(README, 0, "there is no table of layers")];

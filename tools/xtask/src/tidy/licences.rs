@@ -31,7 +31,7 @@ const ACCEPTED: &[(&str, &str)] = &[
 ];
 
 /// The licence of every crate in the tree, as cargo knows it.
-pub fn check() -> Result<Vec<Finding>, String> {
+pub(crate) fn check() -> Result<Vec<Finding>, String> {
     let arguments =
         ["tree", "--workspace", "--edges", "all", "--target", "all", "--prefix", "none", "--format", "{p}|{l}"];
     let tree = shell::output(&mut shell::cargo(&arguments))?;
@@ -56,7 +56,7 @@ fn is_accepted(name: &str, licence: &str) -> bool {
 }
 
 /// Whether an SPDX expression can be met with the list: one side of every `OR`, all of every `AND`.
-pub fn is_allowed(expression: &str) -> bool {
+pub(crate) fn is_allowed(expression: &str) -> bool {
     let expression = expression.replace('/', " OR ");
     let expression = expression.trim();
     if let Some(inner) = expression.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'))

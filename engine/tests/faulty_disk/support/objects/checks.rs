@@ -6,7 +6,7 @@ use super::*;
 
 impl Objects {
     /// Compares the lists of hints with the model. To be called when no merge waits.
-    pub fn check_hints(&mut self, targets: std::ops::RangeInclusive<u8>) {
+    pub(crate) fn check_hints(&mut self, targets: std::ops::RangeInclusive<u8>) {
         for (core, target) in
             (0..self.node.cores.len()).flat_map(|core| targets.clone().map(move |target| (core, target)))
         {
@@ -101,7 +101,7 @@ impl Objects {
         panic!("a read never ends");
     }
 
-    pub fn fetch(&mut self, core: usize, plan: &ReadPlan) -> Result<Rc<Record>, ReadError> {
+    pub(crate) fn fetch(&mut self, core: usize, plan: &ReadPlan) -> Result<Rc<Record>, ReadError> {
         for _ in 0..1000 {
             let token = self.node.next_token;
             if !self.node.cores[core].start_read(plan, token) {
@@ -121,7 +121,7 @@ impl Objects {
     }
 
     /// Compares what the node says of a key with the model; turns go by while it is read.
-    pub fn check(&mut self, key: &[u8]) {
+    pub(crate) fn check(&mut self, key: &[u8]) {
         let name = key.escape_ascii().to_string();
         let core = self.core_of(key);
         let engine = &mut self.node.cores[core];
@@ -156,7 +156,7 @@ impl Objects {
     }
 
     /// What is durable is what the trees, the counts and the scans say. To be called when everything is.
-    pub fn check_sums(&mut self) {
+    pub(crate) fn check_sums(&mut self) {
         self.node.check_trees();
         let keys: Vec<Vec<u8>> = self.model.keys().filter(|name| parse(name).0 == 0).cloned().collect();
         let cores = self.node.cores.len() as u16;
@@ -184,7 +184,7 @@ impl Objects {
     }
 }
 
-pub fn versions_of(object: &Object) -> Versions {
+pub(crate) fn versions_of(object: &Object) -> Versions {
     let siblings = object.siblings().iter().map(|sibling| annulus_object::Version::of(&sibling.borrowed()));
     Versions { siblings: siblings.collect(), context: object.context().clone() }
 }

@@ -4,7 +4,13 @@ use super::*;
 
 impl Objects {
     /// A foreign actor writes: it has seen all of its copy, or only some siblings.
-    pub fn foreign_writes(&mut self, random: &mut Random, key: &[u8], value: Option<Vec<u8>>, expires_at_ms: u64) {
+    pub(crate) fn foreign_writes(
+        &mut self,
+        random: &mut Random,
+        key: &[u8],
+        value: Option<Vec<u8>>,
+        expires_at_ms: u64,
+    ) {
         let number = random.below(3) as usize;
         let now_ms = self.node.now_ms;
         let foreign = &mut self.foreign[number];
@@ -20,7 +26,7 @@ impl Objects {
     }
 
     /// A foreign actor learns from another, or from the node.
-    pub fn foreign_learns(&mut self, random: &mut Random, key: &[u8]) {
+    pub(crate) fn foreign_learns(&mut self, random: &mut Random, key: &[u8]) {
         let (to, from) = (random.below(3) as usize, random.below(4) as usize);
         let object = match self.foreign.get(from) {
             Some(foreign) => foreign.copies.get(key).cloned().unwrap_or_default(),
@@ -30,7 +36,7 @@ impl Objects {
     }
 
     /// A foreign actor sends the node its copy, to be kept for another.
-    pub fn foreign_leaves(&mut self, random: &mut Random, target: u8, key: &[u8]) {
+    pub(crate) fn foreign_leaves(&mut self, random: &mut Random, target: u8, key: &[u8]) {
         let number = random.below(3) as usize;
         if let Some(object) = self.foreign[number].copies.get(key).cloned() {
             self.met.hints += 1;
@@ -39,7 +45,7 @@ impl Objects {
     }
 
     /// A foreign actor sends the node its copy.
-    pub fn foreign_sends(&mut self, random: &mut Random, key: &[u8]) {
+    pub(crate) fn foreign_sends(&mut self, random: &mut Random, key: &[u8]) {
         let number = random.below(3) as usize;
         if let Some(object) = self.foreign[number].copies.get(key).cloned() {
             self.merge(key, &object);

@@ -5,7 +5,7 @@ use super::*;
 
 impl Objects {
     /// Lets everything become durable, and every merge end.
-    pub fn settle_all(&mut self) {
+    pub(crate) fn settle_all(&mut self) {
         for _ in 0..1000 {
             self.turn(8);
             self.node.now_ms += 5;
@@ -20,7 +20,7 @@ impl Objects {
     }
 
     /// Stops cleanly or by a crash, and opens again.
-    pub fn restart(&mut self, clean: bool, cores: u16) {
+    pub(crate) fn restart(&mut self, clean: bool, cores: u16) {
         if clean {
             self.settle_all();
         }
@@ -51,7 +51,7 @@ impl Objects {
     }
 
     /// A node that was not started yet, on what a crash at a point has left of this one; it knows what may be there.
-    pub fn after_crash(&self, node: Node, point: usize) -> Objects {
+    pub(crate) fn after_crash(&self, node: Node, point: usize) -> Objects {
         let mut objects = Objects::new(node);
         for (key, steps) in &self.model {
             let durable = |step: &Step| step.durable_at.is_some_and(|at| at <= point);
@@ -70,13 +70,13 @@ impl Objects {
     }
 
     /// Starts on what a crash has left, and compares it with what may be there; from now on that is certain.
-    pub fn start(&mut self) {
+    pub(crate) fn start(&mut self) {
         self.node.open(1, None).unwrap();
         self.check_recovered(false);
         self.node.check_trees();
     }
 
-    pub fn note_counts(&mut self) {
+    pub(crate) fn note_counts(&mut self) {
         for counts in self.node.cores.iter().map(|core| core.statistics().counts) {
             self.met.siblings_written += counts.siblings_written;
             self.met.siblings_moved += counts.siblings_moved;

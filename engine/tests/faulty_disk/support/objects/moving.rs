@@ -14,7 +14,7 @@ pub(super) struct Batch {
 }
 
 /// The records of a batch.
-pub fn records_of(mut bytes: &[u8]) -> Vec<RecordRef<'_>> {
+pub(crate) fn records_of(mut bytes: &[u8]) -> Vec<RecordRef<'_>> {
     let mut records = Vec::new();
     while !bytes.is_empty() {
         let record = RecordRef::check(bytes).expect("what was sent is whole");
@@ -26,7 +26,7 @@ pub fn records_of(mut bytes: &[u8]) -> Vec<RecordRef<'_>> {
 
 impl Objects {
     /// Reads records for another node; turns go by.
-    pub fn read_records(&mut self, partition: u16, from: u64, bytes_max: usize) -> Result<Records, ReadError> {
+    pub(crate) fn read_records(&mut self, partition: u16, from: u64, bytes_max: usize) -> Result<Records, ReadError> {
         let core = (0..self.node.cores.len()).find(|core| self.node.cores[*core].partitions().contains(&partition));
         let token = self.node.next_token;
         self.node.next_token += 1;
@@ -46,7 +46,7 @@ impl Objects {
     }
 
     /// Gives the node records of another one; the number of the batch.
-    pub fn take_records(&mut self, partition: u16, bytes: &[u8]) -> Result<u64, Refusal> {
+    pub(crate) fn take_records(&mut self, partition: u16, bytes: &[u8]) -> Result<u64, Refusal> {
         let core = (0..self.node.cores.len()).find(|core| self.node.cores[*core].partitions().contains(&partition));
         let token = self.node.next_token;
         self.node.next_token += 1;
@@ -65,7 +65,7 @@ impl Objects {
     }
 
     /// As [`Objects::take_records`], until there is room; turns go by until the batch has ended.
-    pub fn take_all(&mut self, partition: u16, bytes: &[u8]) -> Result<(), TakeError> {
+    pub(crate) fn take_all(&mut self, partition: u16, bytes: &[u8]) -> Result<(), TakeError> {
         for _ in 0..10_000 {
             match self.take_records(partition, bytes) {
                 Ok(token) => return self.taken(token),
@@ -77,7 +77,7 @@ impl Objects {
     }
 
     /// Waits for the end of a batch.
-    pub fn taken(&mut self, token: u64) -> Result<(), TakeError> {
+    pub(crate) fn taken(&mut self, token: u64) -> Result<(), TakeError> {
         for step in 0..10_000 {
             if let Some(at) = self.node.taken.iter().position(|(ended, _)| *ended == token) {
                 return self.node.taken.swap_remove(at).1;

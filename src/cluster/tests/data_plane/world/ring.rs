@@ -9,7 +9,7 @@ use annulus_cluster::placement::route::{PartitionState, Routes};
 
 /// One node's view of the ring.
 #[derive(Debug, Clone)]
-pub struct Ring {
+pub(crate) struct Ring {
     pub owners: Vec<NodeId>,
     pub fallbacks: Vec<NodeId>,
     pub down: BTreeSet<NodeId>,

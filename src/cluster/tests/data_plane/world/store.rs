@@ -17,7 +17,7 @@ use crate::data_plane::records::{BatchRecord, read_records, write_record};
 use crate::data_plane::trees::PlainTrees;
 
 #[derive(Debug)]
-pub struct ModelStore {
+pub(crate) struct ModelStore {
     pub durable: Objects,
     visible: Objects,
     trees: PlainTrees,
@@ -53,12 +53,12 @@ pub struct ModelStore {
 }
 
 /// The name of a hint: not the key's hash, but in the same order.
-pub fn name_of(hash: u128) -> u128 {
+pub(crate) fn name_of(hash: u128) -> u128 {
     hash & !0xff | 0x5a
 }
 
 impl ModelStore {
-    pub fn new(actor: Actor) -> ModelStore {
+    pub(crate) fn new(actor: Actor) -> ModelStore {
         ModelStore {
             durable: Objects::new(),
             visible: Objects::new(),
@@ -92,7 +92,7 @@ impl ModelStore {
     }
 
     /// A write begins: visible at once.
-    pub fn start_store(&mut self, token: StoreToken, home: Home, hash: u128, key: &[u8], object: &[u8]) {
+    pub(crate) fn start_store(&mut self, token: StoreToken, home: Home, hash: u128, key: &[u8], object: &[u8]) {
         let kept = Kept { key: key.to_vec(), object: Object::decode(object).expect("what is stored decodes") };
         self.clock.observe(kept.object.context().highest());
         Self::keep(&mut self.visible, (hash, home), &kept);
@@ -101,7 +101,7 @@ impl ModelStore {
     }
 
     /// A write ends.
-    pub fn finish_store(&mut self, index: usize, is_stored: bool) -> StoreToken {
+    pub(crate) fn finish_store(&mut self, index: usize, is_stored: bool) -> StoreToken {
         let write = self.writes.remove(index).expect("it is under way");
         if is_stored {
             Self::keep(&mut self.durable, write.place, &write.kept);
@@ -130,7 +130,7 @@ impl ModelStore {
     }
 
     /// Trees of another number of leaves: 2^this.
-    pub fn set_leaf_bits(&mut self, leaf_bits: u32) {
+    pub(crate) fn set_leaf_bits(&mut self, leaf_bits: u32) {
         self.trees = PlainTrees::new(leaf_bits);
         let places: Vec<Place> = self.visible.keys().copied().collect();
         places.into_iter().for_each(|place| self.follow(place));
@@ -138,18 +138,18 @@ impl ModelStore {
 
     /// A read begins; of a hint that is known by its name, and of an own key that is known by a part of its hash, the
     /// key is found now.
-    pub fn start_load(&mut self, token: StoreToken, home: Home, hash: u128, key: &[u8]) {
+    pub(crate) fn start_load(&mut self, token: StoreToken, home: Home, hash: u128, key: &[u8]) {
         let place = if key.is_empty() { objects::find(&self.visible, (hash, home)) } else { (hash, home) };
         self.loads.push_back((token, place));
     }
 
-    pub fn finish_load(&mut self, index: usize) -> (StoreToken, Place, Kept) {
+    pub(crate) fn finish_load(&mut self, index: usize) -> (StoreToken, Place, Kept) {
         let (token, place) = self.loads.remove(index).expect("it is under way");
         (token, place, self.visible.get(&place).cloned().unwrap_or_default())
     }
 
     /// A read of records ends: two at a time, in the order of their hashes, from the one on whose number is the place.
-    pub fn finish_batch_read(&mut self) -> (StoreToken, Vec<u8>, Option<u64>) {
+    pub(crate) fn finish_batch_read(&mut self) -> (StoreToken, Vec<u8>, Option<u64>) {
         let (token, from) = self.batch_reads.pop_front().expect("it is under way");
         let (mut batch, end) = (Vec::new(), from + 2);
         let owned =
@@ -162,7 +162,7 @@ impl ModelStore {
     }
 
     /// A batch is on its way to the disk, and no part of any answer.
-    pub fn start_batch(&mut self, token: StoreToken, batch: &[u8]) {
+    pub(crate) fn start_batch(&mut self, token: StoreToken, batch: &[u8]) {
         if mutated(Mutation::BatchCountsBeforeTaken) {
             for BatchRecord { hash, key, object } in read_records(batch) {
                 let place = (hash, Home::Owned(PARTITION));
@@ -174,7 +174,7 @@ impl ModelStore {
     }
 
     /// A batch is on the disk: of what was there already nothing is changed.
-    pub fn finish_batch(&mut self, is_taken: bool) -> StoreToken {
+    pub(crate) fn finish_batch(&mut self, is_taken: bool) -> StoreToken {
         let (token, batch) = self.batches.pop_front().expect("it is under way");
         if mutated(Mutation::BatchCountsBeforeTaken) {
             read_records(&batch).iter().for_each(|record| self.look_again((record.hash, Home::Owned(PARTITION))));
@@ -197,7 +197,7 @@ impl ModelStore {
         self.damaged.iter().copied().find(|place| place.1 == home && name_of(place.0) == name_of(hash))
     }
 
-    pub fn forget(&mut self, home: Home, hash: u128, dot: Dot) {
+    pub(crate) fn forget(&mut self, home: Home, hash: u128, dot: Dot) {
         let place = self.damaged_place(home, hash).unwrap_or((hash, home));
         self.damaged.remove(&place);
         let latest = self.visible.get(&place).and_then(|kept| kept.object.latest()).map(|sibling| sibling.dot);
@@ -209,7 +209,7 @@ impl ModelStore {
     }
 
     /// The process is gone, and with it what was not durable.
-    pub fn crash(&mut self) {
+    pub(crate) fn crash(&mut self) {
         self.writes.clear();
         self.loads.clear();
         self.batch_reads.clear();
@@ -220,18 +220,18 @@ impl ModelStore {
         self.durable.retain(|_, kept| !kept.object.is_empty());
     }
 
-    pub fn wipe(&mut self) {
+    pub(crate) fn wipe(&mut self) {
         self.durable.clear();
         self.crash();
     }
 
     /// The object there, as commands see it.
-    pub fn object(&self, home: Home, hash: u128) -> Option<&Object> {
+    pub(crate) fn object(&self, home: Home, hash: u128) -> Option<&Object> {
         self.visible.get(&(hash, home)).map(|kept| &kept.object).filter(|object| !object.is_empty())
     }
 
     /// All homes of a key.
-    pub fn homes(&self, hash: u128) -> Vec<(Home, Object)> {
+    pub(crate) fn homes(&self, hash: u128) -> Vec<(Home, Object)> {
         let of_key = self.visible.iter().filter(|((other, _), kept)| *other == hash && !kept.object.is_empty());
         of_key.map(|((_, home), kept)| (*home, kept.object.clone())).collect()
     }

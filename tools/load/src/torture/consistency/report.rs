@@ -14,7 +14,7 @@ const LISTED_MAX: usize = 100;
 
 /// The totals over all rounds. The counts of operations and keys cover the rounds without a violation.
 #[derive(Debug, Default, Serialize)]
-pub struct Report {
+pub(crate) struct Report {
     run: String,
     seed: u64,
     level: &'static str,
@@ -48,7 +48,7 @@ struct Finding {
 
 impl Report {
     /// A report without rounds.
-    pub fn new(shared: &Shared, level: Level) -> Self {
+    pub(crate) fn new(shared: &Shared, level: Level) -> Self {
         let level = match level {
             Level::Strict => "strict",
             Level::LastWriterWins => "last-writer-wins",
@@ -65,7 +65,7 @@ impl Report {
     }
 
     /// Adds the checker's result for one round.
-    pub fn add_round(&mut self, seed: u64, result: Result<Statistics, Violation>) {
+    pub(crate) fn add_round(&mut self, seed: u64, result: Result<Statistics, Violation>) {
         self.rounds += 1;
         match result {
             Ok(statistics) => {
@@ -87,12 +87,12 @@ impl Report {
     }
 
     /// Adds the fault driver's result.
-    pub fn with_faults(self, done: faults::Done) -> Self {
+    pub(crate) fn with_faults(self, done: faults::Done) -> Self {
         Self { faults: done.counts, fault_driver: done.failure, ..self }
     }
 
     /// Whether the run shows that the contract held.
-    pub fn passed(&self) -> bool {
+    pub(crate) fn passed(&self) -> bool {
         self.failure().is_none()
     }
 
@@ -108,7 +108,7 @@ impl Report {
     }
 
     /// Prints the first violation of each guarantee, then the totals.
-    pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
+    pub(crate) fn write(&self, out: &mut impl Write) -> io::Result<()> {
         for (guarantee, count) in &self.violated {
             if let Some(first) = self.violations.iter().find(|finding| finding.guarantee == *guarantee) {
                 writeln!(out, "{guarantee}: {count} rounds, first with seed {} at {}", first.seed, first.key)?;

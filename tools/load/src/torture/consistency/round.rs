@@ -44,7 +44,7 @@ struct Connection {
 }
 
 /// Runs the clients, then reads every key through every node that answers.
-pub fn run(shared: &Shared, seed: u64, options: &WorkloadOptions, rate: Option<f64>) -> History {
+pub(crate) fn run(shared: &Shared, seed: u64, options: &WorkloadOptions, rate: Option<f64>) -> History {
     let workload = Workload::new(seed, options);
     let clients = workload.clients();
     let round = &Round {

@@ -9,7 +9,7 @@ use super::{Verdict, acknowledged, present};
 use crate::torture::history::{Key, Outcome, Sibling, Write};
 
 /// Checks one key. `found` is the result of a GET, so at most one value.
-pub fn judge(key: Key, writes: &[Write], found: &[Sibling], skew_ns: u64, verdict: &mut Verdict) {
+pub(crate) fn judge(key: Key, writes: &[Write], found: &[Sibling], skew_ns: u64, verdict: &mut Verdict) {
     let there = present(key, writes, found, verdict);
     let shown = there.keys().next().and_then(|id| writes.iter().find(|write| write.id == Some(*id)));
     for write in acknowledged(writes) {

@@ -6,7 +6,7 @@ use super::{Verdict, acknowledged, present};
 use crate::torture::history::{Key, Sibling, Write};
 
 /// Judges one set.
-pub fn judge(key: Key, writes: &[Write], found: &[Sibling], verdict: &mut Verdict) {
+pub(crate) fn judge(key: Key, writes: &[Write], found: &[Sibling], verdict: &mut Verdict) {
     let there = present(key, writes, found, verdict);
     for sibling in found {
         let mut ids = sibling.ids().to_vec();

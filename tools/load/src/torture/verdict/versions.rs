@@ -9,7 +9,7 @@ use super::{Verdict, acknowledged, present};
 use crate::torture::history::{Id, Key, Outcome, Sibling, Write};
 
 /// Judges one key.
-pub fn judge(key: Key, writes: &[Write], found: &[Sibling], verdict: &mut Verdict) {
+pub(crate) fn judge(key: Key, writes: &[Write], found: &[Sibling], verdict: &mut Verdict) {
     let there = present(key, writes, found, verdict);
     for (id, count) in &there {
         if *count > 1 {

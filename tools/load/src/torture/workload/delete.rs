@@ -15,7 +15,7 @@ const READS_MAX: usize = 2_000_000;
 
 /// One client's private keys and recorded reads.
 #[derive(Debug, Default)]
-pub struct Own {
+pub(crate) struct Own {
     /// By slot: the generation, its writes, and the last one with its connection.
     keys: BTreeMap<u32, State>,
     /// Values returned by register reads, checked later against the writes.
@@ -35,7 +35,7 @@ struct State {
 
 impl Own {
     /// Records the result of a read.
-    pub fn note_read(&mut self, key: Key, found: Vec<Sibling>) {
+    pub(crate) fn note_read(&mut self, key: Key, found: Vec<Sibling>) {
         self.reads_made += 1;
         for sibling in found {
             match sibling {
@@ -48,7 +48,7 @@ impl Own {
     }
 }
 
-pub fn attempt(turn: &mut Turn<'_>) -> Result<(), Failure> {
+pub(crate) fn attempt(turn: &mut Turn<'_>) -> Result<(), Failure> {
     let slots = turn.keys.slots();
     let slot = turn.client * slots + turn.random.random_range(0..slots);
     let mut state = *turn.own.keys.entry(slot).or_default();

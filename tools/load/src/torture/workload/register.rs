@@ -7,7 +7,7 @@ use rand::Rng;
 use super::{Attempt, Draft, Failure, Kind, Turn, shown};
 use crate::torture::history::value;
 
-pub fn attempt(turn: &mut Turn<'_>) -> Result<(), Failure> {
+pub(crate) fn attempt(turn: &mut Turn<'_>) -> Result<(), Failure> {
     let key = turn.keys.pick(Kind::Register, turn.random);
     if turn.random.random_bool(0.5) {
         turn.doing = Attempt::Read;

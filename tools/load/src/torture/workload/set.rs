@@ -5,7 +5,7 @@
 use super::{Draft, Failure, Kind, Turn};
 use crate::torture::history::{union, value};
 
-pub fn attempt(turn: &mut Turn<'_>) -> Result<(), Failure> {
+pub(crate) fn attempt(turn: &mut Turn<'_>) -> Result<(), Failure> {
     let key = turn.keys.pick(Kind::Set, turn.random);
     let (context, siblings) = turn.versions_of_any(key)?;
     let id = turn.next_id();

@@ -8,7 +8,7 @@ use crate::torture::history::{union, value};
 /// One attempt in so many merges.
 const MERGE_ONE_IN: u32 = 4;
 
-pub fn attempt(turn: &mut Turn<'_>) -> Result<(), Failure> {
+pub(crate) fn attempt(turn: &mut Turn<'_>) -> Result<(), Failure> {
     let key = turn.keys.pick(Kind::Siblings, turn.random);
     let merges = turn.random.random_ratio(1, MERGE_ONE_IN);
     // An empty context has seen nothing.

@@ -13,7 +13,7 @@ use super::command;
 
 /// What the cluster does wrong, each at every n-th write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wrong {
+pub(crate) enum Wrong {
     /// Nothing.
     Nothing,
     /// Acknowledges and forgets.
@@ -54,13 +54,13 @@ struct Change<'a> {
 }
 
 /// The nodes' ports; their threads end with the process.
-pub struct Cluster {
+pub(crate) struct Cluster {
     ports: Vec<u16>,
 }
 
 impl Cluster {
     /// Nodes that share a store.
-    pub fn start(nodes: usize, wrong: Wrong) -> Self {
+    pub(crate) fn start(nodes: usize, wrong: Wrong) -> Self {
         let store = Arc::new(Mutex::new(Store::default()));
         let start = |node: usize| {
             let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
@@ -79,7 +79,7 @@ impl Cluster {
     }
 
     /// Runs `annulus-load torture` against it; gives what it said and the JSON report.
-    pub fn torture(&self, options: &str) -> (Output, serde_json::Value) {
+    pub(crate) fn torture(&self, options: &str) -> (Output, serde_json::Value) {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let json = directory.path().join("report.json");
         let endpoints: Vec<String> = self.ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();

@@ -1,6 +1,6 @@
 //! A small server of GET and SET on 127.0.0.1 that misbehaves as told, and a way to run the binary against it.
 
-pub mod cluster;
+pub(crate) mod cluster;
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// What the server does wrong; every number counts requests of its kind, from 1.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Faults {
+pub(crate) struct Faults {
     /// Acknowledges every n-th SET and forgets it.
     pub forgets: Option<u64>,
     /// Flips a bit of every n-th value that is read.
@@ -40,7 +40,7 @@ struct State {
 }
 
 /// The server; its threads end with the process.
-pub struct Server {
+pub(crate) struct Server {
     pub port: u16,
     state: Arc<State>,
 }
@@ -51,7 +51,7 @@ fn nth(counter: &AtomicU64, every: Option<u64>) -> bool {
 }
 
 impl Server {
-    pub fn start(faults: Faults) -> Self {
+    pub(crate) fn start(faults: Faults) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
         let port = listener.local_addr().expect("it is bound").port();
         let state = Arc::new(State {
@@ -77,12 +77,12 @@ impl Server {
     }
 
     /// WAITs among them.
-    pub fn waits(&self) -> u64 {
+    pub(crate) fn waits(&self) -> u64 {
         self.state.waits.load(Ordering::SeqCst)
     }
 
     /// Requests that came.
-    pub fn requests(&self) -> u64 {
+    pub(crate) fn requests(&self) -> u64 {
         self.state.requests.load(Ordering::SeqCst)
     }
 }
@@ -152,7 +152,7 @@ fn serve(stream: TcpStream, state: &State) -> std::io::Result<()> {
     }
 }
 
-pub fn command(input: &mut impl BufRead) -> std::io::Result<Option<Vec<Vec<u8>>>> {
+pub(crate) fn command(input: &mut impl BufRead) -> std::io::Result<Option<Vec<Vec<u8>>>> {
     let Some(count) = header(input)? else { return Ok(None) };
     let mut arguments = Vec::new();
     for _ in 0..count {
@@ -174,7 +174,7 @@ fn header(input: &mut impl BufRead) -> std::io::Result<Option<usize>> {
 }
 
 /// Runs `annulus-load run` against a port; gives what it said and the JSON report.
-pub fn run(port: u16, options: &str) -> (Output, serde_json::Value) {
+pub(crate) fn run(port: u16, options: &str) -> (Output, serde_json::Value) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let json = directory.path().join("report.json");
     let output = Command::new(env!("CARGO_BIN_EXE_annulus-load"))

@@ -21,7 +21,7 @@ const RATES_APART: f64 = 1.2;
 
 /// The nodes' counters.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Counts {
+pub(crate) struct Counts {
     pub link_bytes: u64,
     /// comparisons that found nothing
     pub equal: u64,
@@ -33,7 +33,7 @@ pub struct Counts {
 
 impl Counts {
     /// The sum over all running nodes; a restarted node counts from zero.
-    pub fn of(server: &Server) -> Result<Counts, String> {
+    pub(crate) fn of(server: &Server) -> Result<Counts, String> {
         let mut sum = Counts::default();
         for node in server.nodes().iter().filter(|node| node.is_running()) {
             let page = Page::of(node.port() + METRICS_OFFSET, ANSWER)?;
@@ -47,7 +47,7 @@ impl Counts {
         Ok(sum)
     }
 
-    pub fn since(&self, earlier: &Counts) -> Counts {
+    pub(crate) fn since(&self, earlier: &Counts) -> Counts {
         let grown = |of: fn(&Counts) -> u64| of(self).saturating_sub(of(earlier));
         Counts {
             link_bytes: grown(|counts| counts.link_bytes),
@@ -60,21 +60,21 @@ impl Counts {
     }
 
     /// Whether any difference was found or repaired.
-    pub fn has_mended(&self) -> bool {
+    pub(crate) fn has_mended(&self) -> bool {
         self.differing + self.keys + self.objects_sent + self.objects_received > 0
     }
 }
 
 /// One sample of the counters.
 #[derive(Debug, Clone, Copy)]
-pub struct Look {
+pub(crate) struct Look {
     pub at: Duration,
     pub counts: Counts,
 }
 
 /// Bytes and comparisons in a period.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Span {
+pub(crate) struct Span {
     pub bytes: u64,
     pub equal: u64,
     pub seconds: f64,
@@ -82,14 +82,14 @@ pub struct Span {
 
 impl Span {
     /// The period between two samples.
-    pub fn between(earlier: &Look, later: &Look) -> Span {
+    pub(crate) fn between(earlier: &Look, later: &Look) -> Span {
         let grown = later.counts.since(&earlier.counts);
         let seconds = later.at.saturating_sub(earlier.at).as_secs_f64();
         Span { bytes: grown.link_bytes, equal: grown.equal, seconds }
     }
 
     /// The sum of all periods near a repair.
-    pub fn of_mending(looks: &[Look]) -> Span {
+    pub(crate) fn of_mending(looks: &[Look]) -> Span {
         let has_mended = |pair: &&[Look]| pair[1].counts.since(&pair[0].counts).has_mended();
         let mended: Vec<&[Look]> = looks.windows(2).filter(has_mended).collect();
         let is_near = |pair: &&[Look]| {
@@ -102,14 +102,14 @@ impl Span {
     }
 
     /// Comparisons per second that found no difference.
-    pub fn rate(&self) -> f64 {
+    pub(crate) fn rate(&self) -> f64 {
         self.equal as f64 / self.seconds
     }
 }
 
 /// The model of idle link traffic.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Rest {
+pub(crate) struct Rest {
     /// Bytes per comparison.
     pub comparison_bytes: f64,
     /// Bytes per second.
@@ -118,7 +118,7 @@ pub struct Rest {
 
 impl Rest {
     /// Fits the model to two periods without repairs and with different comparison rates.
-    pub fn of(usual: &Span, returned: &Span) -> Result<Rest, String> {
+    pub(crate) fn of(usual: &Span, returned: &Span) -> Result<Rest, String> {
         if usual.equal == 0 || usual.seconds <= 0.0 {
             return Err("nothing was compared at rest".into());
         }
@@ -138,7 +138,7 @@ impl Rest {
     }
 
     /// The estimated idle bytes in a period.
-    pub fn bytes(&self, span: &Span) -> f64 {
+    pub(crate) fn bytes(&self, span: &Span) -> f64 {
         self.comparison_bytes * span.equal as f64 + self.second_bytes * span.seconds
     }
 }

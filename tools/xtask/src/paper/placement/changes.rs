@@ -14,7 +14,7 @@ use super::ours;
 
 /// Weights of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Weights {
+pub(crate) enum Weights {
     Equal,
     /// Every third node has twice the weight of the others.
     Mixed,
@@ -22,7 +22,7 @@ pub enum Weights {
 
 /// Partitions, nodes, zones, weights, and whether the bound on moves is guaranteed. It is for equal nodes, spread
 /// evenly over zones, with about a hundred partitions each and 4096 for clusters of more than 24 nodes.
-pub const CASES: [(u16, u64, u64, Weights, bool); 15] = [
+pub(crate) const CASES: [(u16, u64, u64, Weights, bool); 15] = [
     (1024, 5, 1, Weights::Equal, true),
     (1024, 6, 3, Weights::Equal, true),
     (1024, 12, 3, Weights::Equal, true),
@@ -42,14 +42,14 @@ pub const CASES: [(u16, u64, u64, Weights, bool); 15] = [
 
 /// The mean and the worst ratio over several clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Ratio {
+pub(crate) struct Ratio {
     pub mean: f64,
     pub worst: f64,
 }
 
 /// One case.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Changes {
+pub(crate) struct Changes {
     pub join: Ratio,
     pub leave: Ratio,
     /// The greatest load, relative to its fair share, of any node in any of the rings.
@@ -59,7 +59,7 @@ pub struct Changes {
 }
 
 impl Weights {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Weights::Equal => "equal",
             Weights::Mixed => "1 and 2",
@@ -80,7 +80,7 @@ impl Ratio {
 
 impl Changes {
     /// For each seed's cluster, measures one node joining and, separately, one original node leaving.
-    pub fn measure(
+    pub(crate) fn measure(
         partitions: u16,
         nodes: u64,
         zones: u64,

@@ -21,17 +21,17 @@ fn id(seed: u64, at: u64) -> NodeId {
 }
 
 /// Node `at` of a cluster.
-pub fn member(seed: u64, at: u64, zones: u64, weight: u16) -> Member {
+pub(crate) fn member(seed: u64, at: u64, zones: u64, weight: u16) -> Member {
     let zone = Zone::new(&format!("zone-{}", at % zones)).expect("a short name");
     Member { node: id(seed, at), weight: Weight::new(weight).expect("a weight in range"), zone }
 }
 
 /// Nodes assigned to zones round-robin.
-pub fn members(seed: u64, nodes: u64, zones: u64, weight: impl Fn(u64) -> u16) -> Vec<Member> {
+pub(crate) fn members(seed: u64, nodes: u64, zones: u64, weight: impl Fn(u64) -> u16) -> Vec<Member> {
     (0..nodes).map(|at| member(seed, at, zones, weight(at))).collect()
 }
 
-pub fn ring(members: &[Member], partitions: u16, copies: u8) -> Ring {
+pub(crate) fn ring(members: &[Member], partitions: u16, copies: u8) -> Ring {
     Ring::new(Clock::ZERO, members, partitions, copies)
 }
 
@@ -48,7 +48,7 @@ pub(super) fn layout(nodes: u64, partitions: u16, seed: u64) -> Layout {
 }
 
 /// The load-balancing efficiency of clusters of equal nodes, with the size of their full membership map.
-pub fn efficiency(nodes: u64, zones: u64, partitions: u16, copies: u8, seeds: Range<u64>) -> Point {
+pub(crate) fn efficiency(nodes: u64, zones: u64, partitions: u16, copies: u8, seeds: Range<u64>) -> Point {
     let one = |seed| {
         let members = members(seed, nodes, zones, |_| 100);
         let ring = ring(&members, partitions, copies);

@@ -18,7 +18,7 @@ use super::COPIES;
 
 /// One of the paper's strategies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Strategy {
+pub(crate) enum Strategy {
     RandomTokens,
     TokensAndPartitions,
     EqualTokens,
@@ -29,7 +29,7 @@ const PARTITIONS_PER_TOKEN: u64 = 8;
 
 /// One setting and its efficiency.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Point {
+pub(crate) struct Point {
     pub parameter: String,
     /// The metadata size per node.
     pub units: f64,
@@ -87,7 +87,7 @@ impl Strategy {
 }
 
 impl Point {
-    pub fn of(parameter: String, units: f64, efficiencies: &[f64]) -> Point {
+    pub(crate) fn of(parameter: String, units: f64, efficiencies: &[f64]) -> Point {
         let mean = efficiencies.iter().sum::<f64>() / efficiencies.len() as f64;
         let worst = efficiencies.iter().copied().fold(f64::INFINITY, f64::min);
         Point { parameter, units, mean, worst }
@@ -95,7 +95,7 @@ impl Point {
 }
 
 /// `tokens` per node, T or Q/S.
-pub fn efficiency(strategy: Strategy, nodes: u64, tokens: u64, seeds: std::ops::Range<u64>) -> Point {
+pub(crate) fn efficiency(strategy: Strategy, nodes: u64, tokens: u64, seeds: std::ops::Range<u64>) -> Point {
     let all = nodes * tokens;
     let (parameter, units) = match strategy {
         Strategy::RandomTokens => (format!("T = {tokens}"), all),
