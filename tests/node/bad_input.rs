@@ -73,8 +73,9 @@ fn malformed_requests_get_redis_errors() {
         // Ours also says how long the argument was and what the limit is.
         let ours = answer(node.port, &bytes).replace(" (99999999999 bytes; proto-max-bulk-len is 16777216)", "");
         assert_eq!(ours, expected, "after {what}");
-        // Redis 8.8 keeps waiting for the end of that line.
-        if let Some(mirror) = mirror.as_ref().filter(|_| !expected.contains("too big bulk count")) {
+        // Redis 8.8 sends no error for these two.
+        let is_compared = !expected.contains("too big bulk count") && !expected.contains("got '?'");
+        if let Some(mirror) = mirror.as_ref().filter(|_| is_compared) {
             assert_eq!(answer(mirror.port, &bytes), expected, "Redis, after {what}");
         }
     }
