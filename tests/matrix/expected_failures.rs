@@ -69,4 +69,24 @@ pub(crate) static EXPECTED_FAILURES: &[ExpectedFailure] = &[
         symptoms: &["-INDOUBT", "-NOQUORUM", "-BUSY The script ran longer"],
         example: None,
     },
+    ExpectedFailure {
+        reason: "a script in a cluster is ended after 50 ms, which a command on ten thousand elements can take",
+        cells: |cell| {
+            cell.topology == Topology::ThreeNodes
+                && cell.mode == Mode::Script
+                && cell.size == Size::TenfoldValues
+                && cell.case.is_linear
+        },
+        symptoms: &["-BUSY The script ran longer"],
+        example: None,
+    },
+    ExpectedFailure {
+        reason: "a reply that is written in steps visits its pages twice: the command first checks that all are loaded",
+        cells: |cell| {
+            cell.size == Size::TenfoldValues
+                && ["HVALS @hash", "HKEYS @hash", "HGETALL @hash"].contains(&cell.case.text)
+        },
+        symptoms: &["work: core_collection_visited_pages"],
+        example: Some("HVALS @hash, Default, TenfoldValues, TwoCores, Pipeline, Warm, Resp2"),
+    },
 ];

@@ -63,7 +63,10 @@ impl Oracle<'_> {
                 same(&value(self.redis, "restored")?, &value(self.redis, key)?)
             }
             Check::Encoding(paged) => {
-                let is_packed = self.fixture.shape.bytes() <= self.cell.settings.packed_bytes();
+                // A sorted set's tree has each member twice. With one of about 16 MiB, its root would not fit a record.
+                let shape = self.fixture.shape;
+                let has_no_tree = paged == "skiplist" && shape.long_bytes > Some(15 << 20);
+                let is_packed = has_no_tree || shape.bytes() <= self.cell.settings.packed_bytes();
                 same(ours, &Reply::Bulk(if is_packed { "listpack" } else { paged }.into()))
             }
             Check::NullIfAbsent => require(ours.is_null() != is_present, ours),
