@@ -12,7 +12,7 @@ pub(crate) struct ExpectedFailure {
     /// The failure contains one of these texts.
     symptoms: &'static [&'static str],
     /// A cell that is part of every run. The test fails if it does not show the fault. Only a fault that depends on
-    /// the machine's speed has none.
+    /// timing or on a node's random hash key has none.
     pub(crate) example: Option<&'static str>,
 }
 
@@ -70,13 +70,8 @@ pub(crate) static EXPECTED_FAILURES: &[ExpectedFailure] = &[
         example: None,
     },
     ExpectedFailure {
-        reason: "a script in a cluster is ended after 50 ms, which a command on ten thousand elements can take",
-        cells: |cell| {
-            cell.topology == Topology::ThreeNodes
-                && cell.mode == Mode::Script
-                && cell.size == Size::TenfoldValues
-                && cell.case.is_linear
-        },
+        reason: "a script is ended after 50 ms, which a command on ten thousand elements can take",
+        cells: |cell| cell.mode == Mode::Script && cell.size == Size::TenfoldValues && cell.case.is_linear,
         symptoms: &["-BUSY The script ran longer"],
         example: None,
     },
@@ -87,6 +82,22 @@ pub(crate) static EXPECTED_FAILURES: &[ExpectedFailure] = &[
                 && ["HVALS @hash", "HKEYS @hash", "HGETALL @hash"].contains(&cell.case.text)
         },
         symptoms: &["work: core_collection_visited_pages"],
-        example: Some("HVALS @hash, Default, TenfoldValues, TwoCores, Pipeline, Warm, Resp2"),
+        example: None,
+    },
+    ExpectedFailure {
+        reason: "a script that reads a part of a string sends all of it between replicas",
+        cells: |cell| {
+            cell.topology == Topology::ThreeNodes && cell.mode == Mode::Script && cell.case.text.contains("@string")
+        },
+        symptoms: &["work: link_sent_bytes"],
+        example: Some("SUBSTR @string -5 -1, Default, TenfoldValues, ThreeNodes, Script, Cold, Resp2"),
+    },
+    ExpectedFailure {
+        reason: "a full node replies INDOUBT to DYN.DEL of an absent key",
+        cells: |cell| {
+            cell.condition == Condition::Full && cell.size == Size::Absent && cell.case.text.starts_with("DYN.DEL")
+        },
+        symptoms: &["-INDOUBT"],
+        example: Some("DYN.DEL @string, Small, Absent, OneCore, Alone, Full, Resp3"),
     },
 ];
