@@ -28,6 +28,11 @@ pub(crate) fn required_refusal(cell: &Cell, command: &Command) -> Option<&'stati
 
 /// Whether a reply names a limit that the command reaches: see `large-collections.md` and `operations.md`.
 pub(crate) fn is_at_limit(cell: &Cell, shape: Shape, command: &Command, reply: &Reply) -> bool {
+    if is_error(reply, "The reply of the script is larger") {
+        // A script returns the replies of all its commands. With their framing, 60 MiB of values can exceed 64 MiB.
+        let keys = cell.case.text.matches('@').count();
+        return cell.mode == Mode::Script && shape.commands * keys * shape.bytes() > 60 << 20;
+    }
     let sent_bytes: usize = command.iter().map(|argument| argument.len() + 16).sum();
     let copies = if cell.case.row().group == Group::SortedSet { 2 } else { 1 };
     let bytes_max = cell.settings.argument_bytes();
