@@ -15,7 +15,7 @@ pub fn binary(name: &str, variable: &str) -> PathBuf {
 /// Where cargo puts programs; the tests themselves are in `deps` below it.
 pub(crate) fn built_beside() -> PathBuf {
     let own = std::env::current_exe().expect("the system knows what runs");
-    own.ancestors().nth(2).expect("cargo puts tests into a directory of their own").to_owned()
+    own.ancestors().skip(1).find(|path| !path.ends_with("deps")).expect("a program is in a directory").to_owned()
 }
 
 /// Builds it as `cargo test --workspace` does. With fewer packages, or without a test among the targets, crates would
