@@ -136,8 +136,8 @@ pub(crate) fn connect(address: SocketAddr) -> Result<Stream, EndpointError> {
 }
 
 /// Like [`connect`], with the given timeout.
-pub(crate) fn connect_within(address: SocketAddr, patience: Duration) -> io::Result<Stream> {
-    let stream = TcpStream::connect_timeout(&address, patience)?;
+pub(crate) fn connect_within(address: SocketAddr, timeout: Duration) -> io::Result<Stream> {
+    let stream = TcpStream::connect_timeout(&address, timeout)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     crate::credentials::open(stream)

@@ -102,8 +102,8 @@ impl Failure {
 
 impl Conversation {
     /// Connects with a timeout.
-    pub(crate) fn open(address: SocketAddr, patience: Duration) -> io::Result<Self> {
-        Ok(Self { stream: connect_within(address, patience)?, received: Vec::new() })
+    pub(crate) fn open(address: SocketAddr, timeout: Duration) -> io::Result<Self> {
+        Ok(Self { stream: connect_within(address, timeout)?, received: Vec::new() })
     }
 
     /// Sends a command and waits for its answer until `deadline`.

@@ -171,8 +171,8 @@ impl Driver {
 }
 
 /// Waits until a node serves keys: before its cluster is founded, or while it loads, everything would count as an error.
-pub(crate) fn serves(address: SocketAddr, patience: Duration) -> bool {
-    let deadline = Instant::now() + patience;
+pub(crate) fn serves(address: SocketAddr, timeout: Duration) -> bool {
+    let deadline = Instant::now() + timeout;
     while Instant::now() < deadline {
         let soon = Duration::from_secs(2);
         let answer = Conversation::open(address, soon)
@@ -189,8 +189,8 @@ pub(crate) fn serves(address: SocketAddr, patience: Duration) -> bool {
 }
 
 /// Waits until a node answers PING; false when it does not in time.
-pub(crate) fn answers(address: SocketAddr, patience: Duration) -> bool {
-    let deadline = Instant::now() + patience;
+pub(crate) fn answers(address: SocketAddr, timeout: Duration) -> bool {
+    let deadline = Instant::now() + timeout;
     while Instant::now() < deadline {
         let soon = Duration::from_millis(500);
         let answer = Conversation::open(address, soon)
