@@ -284,7 +284,7 @@ impl<D: Disk> Execution<D> {
 
     #[inline]
     fn has_room_for(&self, requests: usize) -> bool {
-        self.operations.has_room_for(requests) && self.replication.shard().has_room()
+        self.operations.has_room_for(requests) && self.replication.has_room()
     }
 
     /// Handles a record that was read from disk.

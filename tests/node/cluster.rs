@@ -66,6 +66,23 @@ fn large_values_are_written_by_many_at_once() {
     (0..3).for_each(|number| cluster.node(number).expect_alive());
 }
 
+/// With R = 1 the local replica answers each read at once, so one packet of requests reads more than 4 GiB.
+#[test]
+fn pipelined_reads_of_a_large_value_are_all_answered() {
+    const READS: usize = 270;
+    let long_deadline = |options: Options, _: &Cluster| options.cores(1).argument("--deadline").argument("30s");
+    let cluster = Cluster::start_with("cluster-large-reads", 2, long_deadline);
+    cluster.wait_members(&[0, 1], 2, 2);
+    let mut client = cluster.client(0);
+    client.set_timeout(Duration::from_secs(60));
+    client.command(&[b"SET", b"large", &vec![b'v'; 16 << 20]]).expect_ok();
+    client.words("DYN.CONSISTENCY R 1").expect_ok();
+    client.send(&b"STRLEN large\r\n".repeat(READS)).expect("the node reads");
+    for _ in 0..READS {
+        assert_eq!(client.read_reply().expect("the node lives").integer(), 16 << 20);
+    }
+}
+
 #[test]
 fn killed_with_9_and_started_again() {
     let mut cluster = Cluster::start("cluster-kill", 3);

@@ -206,11 +206,16 @@ impl Requests {
         self.queue.moving()
     }
 
-    /// Advances the first `lines` key queues, each by at most one write.
+    /// Advances the first `lines` key queues, each by at most one write, and within the byte limit for one event.
     pub(crate) fn move_up(&mut self, turn: &mut EventContext<'_>, lines: usize) {
         for _ in 0..lines {
             let hash = self.queue.take_moving().expect("counted just now");
-            while let Some(id) = self.queue.next(hash) {
+            while self.queue.has_behind(hash) {
+                if turn.effects.byte_count() >= turn.common.limits.turn_bytes_max {
+                    self.queue.hold(hash);
+                    break;
+                }
+                let id = self.queue.next(hash).expect("a command waits");
                 assert!(
                     !self.queue.is_taken(hash) || mutated(Mutation::LineMovesAtOnce),
                     "a command proceeds only when no write of its key awaits its dot (rule S2)"

@@ -9,6 +9,7 @@
 //! Invariant: effects on the store are carried out before the next event goes in, and all effects before the core
 //! sleeps.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use annulus_cluster::base::counters::Counters;
@@ -35,6 +36,9 @@ use crate::shard::core::Core;
 const TICK_US: u64 = 10_000;
 /// Maximum bytes of effects that wait for the end of an iteration.
 const EFFECT_BYTES_MAX: usize = 1 << 20;
+/// An effect buffer of this size takes no further event. Its offsets have 32 bits, and one packet of pipelined reads can
+/// produce more than 4 GiB of replies.
+const BUFFER_BYTES_MAX: usize = 8 << 20;
 
 /// Identifies this run of a core, so that peers can distinguish it from earlier runs.
 #[derive(Debug, Clone, Copy)]
@@ -66,6 +70,8 @@ impl Life {
 /// The protocol state machine and its pending effects.
 pub(super) struct Replication {
     shard: Shard,
+    /// Full buffers that precede `effects`, the oldest first. Their store part has been carried out.
+    full: VecDeque<Effects>,
     effects: Effects,
     /// The number of effects whose store part has been carried out.
     carried: usize,
@@ -79,6 +85,7 @@ impl Replication {
     pub(super) fn new(start: Start) -> Self {
         Self {
             shard: Shard::new(start),
+            full: VecDeque::new(),
             effects: Effects::default(),
             carried: 0,
             spare: Effects::default(),
@@ -97,14 +104,28 @@ impl Replication {
         self.shard.set_background_share(per_mille);
     }
 
+    /// Whether the protocol takes a new command.
+    #[inline]
+    pub(super) fn has_room(&self) -> bool {
+        self.full.is_empty() && self.shard.has_room()
+    }
+
     /// Whether all effects have been carried out.
     pub(super) fn is_carried_out(&self) -> bool {
-        self.carried == 0 && self.effects.list().is_empty()
+        self.full.is_empty() && self.effects.list().is_empty()
     }
 
     /// Whether nothing is in flight, for clients or for other nodes.
     pub(super) fn is_idle(&self) -> bool {
-        self.shard.in_flight() == (0, 0, 0) && self.effects.list().is_empty()
+        self.shard.in_flight() == (0, 0, 0) && self.is_carried_out()
+    }
+
+    /// Takes the current effect buffer, and continues with an empty one.
+    fn take_buffer(&mut self) -> Effects {
+        assert_eq!(self.carried, self.effects.list().len(), "the store's part is carried out at once");
+        assert!(self.spare.list().is_empty(), "the spare buffer was carried out whole");
+        self.carried = 0;
+        std::mem::replace(&mut self.effects, std::mem::take(&mut self.spare))
     }
 }
 
@@ -181,6 +202,10 @@ impl<D: Disk> Execution<D> {
             }
         }
         *carried = effects.list().len();
+        if effects.byte_count() > BUFFER_BYTES_MAX {
+            let full = self.replication.take_buffer();
+            self.replication.full.push_back(full);
+        }
     }
 
     /// Passes the store's completed operations to the protocol, or to the standalone commands that wait for them.
@@ -257,7 +282,7 @@ impl<D: Disk> Execution<D> {
 
     /// Carries out the pending effects early if they have grown large.
     pub fn maybe_carry_out(&mut self, core: &mut Core, answers: &mut impl Answers) {
-        if self.replication.effects.byte_count() > EFFECT_BYTES_MAX {
+        if self.replication.effects.byte_count() > EFFECT_BYTES_MAX || !self.replication.full.is_empty() {
             self.carry_out(core, answers);
         }
     }
@@ -272,16 +297,11 @@ impl<D: Disk> Execution<D> {
             if self.replication.shard.gathers_questions() {
                 self.tell(core, Event::TurnEnds);
             }
-            if self.replication.effects.list().is_empty() {
+            if self.replication.is_carried_out() {
                 return;
             }
-            let Replication { effects, spare, carried, .. } = &mut self.replication;
-            assert_eq!(*carried, effects.list().len(), "the store's part is carried out at once");
-            *carried = 0;
             // Answers let further commands start, which adds new effects.
-            std::mem::swap(effects, spare);
-            assert!(effects.list().is_empty(), "the other list was carried out whole");
-            let mut done = std::mem::take(spare);
+            let mut done = self.replication.full.pop_front().unwrap_or_else(|| self.replication.take_buffer());
             for effect in done.list() {
                 match effect {
                     Effect::Send { to, partition, message } => {

@@ -66,6 +66,23 @@ fn nothing_is_found_of_a_key_that_was_never_written_and_a_deleted_one_is_a_tombs
     assert_eq!(found(&world, get), ["(del)"]);
 }
 
+#[test]
+fn reads_behind_a_write_start_within_the_byte_limit_of_an_event() {
+    let mut world = World::with_limits(3, Limits { turn_bytes_max: 1, ..quiet_limits() });
+    world.put(0, b"k", &set("old"));
+    world.settle();
+    // This write keeps a sibling, so it holds the key while it reads the disk.
+    world.put(0, b"k", &WriteOptions { context: Some(Context::default()), ..set("new") });
+    let reads: Vec<u64> = (0..5).map(|_| world.get(0, b"k", None)).collect();
+    world.finish_load(0, 0, true);
+    for started in 1..=reads.len() {
+        world.handle(0, Event::TurnEnds);
+        assert_eq!(world.nodes[0].store.loads.len(), started);
+    }
+    world.settle();
+    reads.into_iter().for_each(|read| assert_eq!(found(&world, read).len(), 2));
+}
+
 /// One of three nodes is silent and no fallback exists: writes that wait for it must not use up the request slots.
 #[test]
 fn writes_go_on_while_the_third_owner_is_silent() {
