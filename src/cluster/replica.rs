@@ -112,7 +112,7 @@ impl Replica {
             Some(_) => Left::Object(object),
             None => self.admit(turn, key, object, &mut rest),
         };
-        let is_checked = target.is_none() && turn.routes.knows_conflicts();
+        let is_checked = target.is_none() && turn.routes.reports_conflicts_to(from);
         let beside = if is_checked { self.newest_beside(turn, key, object) } else { None };
         self.keep(turn, (from, asked), mode, beside, key, left);
         self.encoded = rest;

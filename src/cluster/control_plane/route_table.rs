@@ -46,6 +46,8 @@ pub struct RouteTable {
     knows_ends: bool,
     knows_claims: bool,
     knows_conflicts: bool,
+    /// The members, removed ones included, whose version has no conflict reports.
+    without_conflict_reports: Vec<NodeId>,
     /// The nodes that support batched digest reads, ascending, each with its number of cores.
     cores: Vec<(NodeId, u16)>,
     members: Vec<NodeId>,
@@ -121,6 +123,7 @@ impl RouteTable {
             knows_ends: holdings.knows_ends(),
             knows_claims: holdings.knows_claims(),
             knows_conflicts: holdings.knows_conflicts(),
+            without_conflict_reports: holdings.without_conflict_reports().collect(),
             cores: holdings.cores_for_digests().collect(),
             members: ring.loads().map(|(member, _)| member.node).collect(),
             keepers: holdings.keepers().collect(),
@@ -336,6 +339,10 @@ impl Routes for RouteTable {
 
     fn knows_conflicts(&self) -> bool {
         self.knows_conflicts
+    }
+
+    fn reports_conflicts_to(&self, node: NodeId) -> bool {
+        self.knows_conflicts && !self.without_conflict_reports.contains(&node)
     }
 
     fn core_for_bundles(&self, node: NodeId, partition: PartitionId) -> Option<u16> {

@@ -482,7 +482,8 @@ impl Put {
             let object = ObjectView::check(&self.copies.object).expect("composed here");
             assert!(object.context().covers(dot), "the client's next write replaces this one");
             // A write with a client's context is meant to leave siblings, and a tombstone hides nothing.
-            let is_checked = self.has_value && (self.is_blind || self.grant.is_some()) && turn.routes.knows_conflicts();
+            let is_checked =
+                self.has_value && (self.is_blind || self.grant.is_some()) && turn.reports_conflicts_to(asker.0);
             match self.beside.max(beside).filter(|_| is_checked) {
                 None => turn.answer_written(asker, dot, true, object.context().bytes()),
                 Some(newest) => turn.answer_written_beside(asker, dot, object.context().bytes(), newest),

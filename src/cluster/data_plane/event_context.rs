@@ -355,6 +355,14 @@ impl<'a> EventContext<'a> {
         self.effects.push(Effect::Load { token, home, key: span, hash: key.hash });
     }
 
+    /// As [`Routes::reports_conflicts_to`], for a command's origin.
+    pub(crate) fn reports_conflicts_to(&self, origin: Origin) -> bool {
+        match origin {
+            Origin::Client(_) => self.routes.knows_conflicts(),
+            Origin::Forward { from, .. } => self.routes.reports_conflicts_to(from),
+        }
+    }
+
     /// Replies that a write has met its quorum.
     pub(crate) fn answer_written(
         &mut self,

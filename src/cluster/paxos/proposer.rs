@@ -135,7 +135,7 @@ impl Proposer {
     pub(crate) fn queue(&mut self, turn: &mut EventContext<'_>, prepared: u32) {
         let has_advanced = self.phase == Phase::Queued && prepared != self.prepared_seen;
         (self.phase, self.wake_us, self.prepared_seen) = (Phase::Queued, self.deadline_us, prepared);
-        if self.origin.is_forward() && turn.routes.knows_conflicts() {
+        if self.origin.is_forward() && turn.reports_conflicts_to(self.origin) {
             self.wake_us = self.deadline_us.min(turn.now.steady_us + turn.common.limits.reroute_after_us);
             if has_advanced {
                 turn.answer_forward(self.origin, self.partition, ForwardOutcome::Queued);

@@ -107,6 +107,12 @@ pub trait Routes {
         false
     }
 
+    /// Whether a node may get the replies `StoredBeside`, `WrittenBeside` and `Queued`. A removed member holds back no
+    /// feature, but it may still run an older version, and hand off its hints or serve its last clients.
+    fn reports_conflicts_to(&self, _node: NodeId) -> bool {
+        self.knows_conflicts()
+    }
+
     /// The core that serves a partition on a peer, if the peer supports batched digest reads: since protocol version 6.
     fn core_for_digests(&self, node: NodeId, partition: PartitionId) -> Option<u16> {
         self.core_for_bundles(node, partition)

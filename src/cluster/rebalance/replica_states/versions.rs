@@ -58,6 +58,12 @@ impl ReplicaStates {
         self.all_speak(CONFLICTS_SINCE_VERSION)
     }
 
+    /// The members, removed ones included, that have announced no version with conflict reports.
+    pub(crate) fn without_conflict_reports(&self) -> impl Iterator<Item = NodeId> {
+        let older = self.members.iter().filter(|(_, member)| member.version < CONFLICTS_SINCE_VERSION);
+        older.map(|(node, _)| *node)
+    }
+
     /// The members that support batched digest reads, ascending, each with its number of cores.
     pub(crate) fn cores_for_digests(&self) -> impl Iterator<Item = (NodeId, u16)> {
         let answers = |(_, member): &(&NodeId, &Member)| member.version >= BUNDLES_SINCE_VERSION && member.cores > 0;

@@ -2,7 +2,7 @@
 
 use annulus_object::Dot;
 
-use crate::data_plane::world::{ClientReply, START_MS, World, WriteOptions};
+use crate::data_plane::world::{ClientReply, START_MS, World, WriteOptions, node};
 
 /// Node 0 misses a write; then a client of node `through` overwrites the key. Returns the dot of the first write and
 /// the conflicts that were reported.
@@ -29,6 +29,16 @@ fn a_replica_reports_a_version_that_the_coordinator_lacks() {
 fn the_report_reaches_a_node_that_has_forwarded_the_write() {
     let (missed, conflicts) = overwrite_after_missed_write(World::new(4), 3, true);
     assert_eq!(conflicts, [missed]);
+}
+
+#[test]
+fn a_removed_member_of_an_older_version_gets_no_report() {
+    // Node 0 coordinates its write, and node 3 forwards it.
+    for through in [0, 3] {
+        let mut world = World::new(4);
+        world.nodes.iter_mut().for_each(|member| member.ring.outdated = Some(node(through)));
+        assert_eq!(overwrite_after_missed_write(world, through, true).1, []);
+    }
 }
 
 #[test]

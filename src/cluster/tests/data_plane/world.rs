@@ -139,6 +139,7 @@ impl World {
             successors: 0,
             has_bundles: true,
             knows_conflicts: true,
+            outdated: None,
             members: Vec::new(),
             zones: Vec::new(),
             demoted: None,

@@ -27,6 +27,8 @@ pub(crate) struct Ring {
     pub has_bundles: bool,
     /// Whether replicas report conflicts.
     pub knows_conflicts: bool,
+    /// A removed member that still runs a version without those reports.
+    pub outdated: Option<NodeId>,
     /// The members whose round trips are measured.
     pub members: Vec<NodeId>,
     /// The zone of each node; empty for one zone.
@@ -80,6 +82,10 @@ impl Routes for Ring {
 
     fn knows_conflicts(&self) -> bool {
         self.knows_conflicts
+    }
+
+    fn reports_conflicts_to(&self, node: NodeId) -> bool {
+        self.knows_conflicts && self.outdated != Some(node)
     }
 
     fn changed_copies(&self) -> Option<u8> {
