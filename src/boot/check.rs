@@ -75,7 +75,7 @@ pub fn run(config: &Config, ports: Ports) -> Report {
         findings.extend(config.ports().gossip().map(|address| port("peers, UDP", address, bind)));
     }
     findings.extend(lent_ports(config, Path::new("/proc/sys/net/ipv4")));
-    findings.extend(config.cluster.iter().flat_map(secret));
+    findings.extend(config.cluster.iter().flat_map(|cluster| secret(cluster, &config.data)));
     findings.extend(certificate::findings(config));
     findings.push(safety(config));
     assert!(findings.iter().all(|finding| finding.verdict == Verdict::Ok || !finding.remedy.is_empty()));
@@ -212,7 +212,7 @@ fn lent_ports(config: &Config, settings: &Path) -> Option<Finding> {
 }
 
 /// Checks the cluster's secret, without showing it.
-fn secret(cluster: &ClusterConfig) -> Vec<Finding> {
+fn secret(cluster: &ClusterConfig, data: &Path) -> Vec<Finding> {
     let (name, path) = ("secret", cluster.secret_file.display());
     let secrets = match ClusterSecrets::read(&cluster.secret_file, &cluster.name) {
         Ok(secrets) => secrets,
@@ -227,7 +227,18 @@ fn secret(cluster: &ClusterConfig) -> Vec<Finding> {
         Finding::ok(name, format!("{path} holds {secrets:?}"))
     };
     let ambiguity = secrets.ambiguity().map(|ambiguity| match ambiguity {
-        Ambiguity::TakenAsSecret(line) => Finding::warn(
+        // A node that has run with this file must start after an upgrade. A new one must not accept a public text.
+        Ambiguity::GuessedSecret(line) if matches!(crate::node_meta::read(data), Ok(None)) => Finding::fail(
+            name,
+            format!("{path} has only comments"),
+            format!("add a secret: `openssl rand -hex 32`. If line {line} is the secret, write a backslash before it"),
+        ),
+        Ambiguity::ProseBesideSecret(line) => Finding::warn(
+            name,
+            format!("line {line} of {path} has several words, and counts as one of two secrets"),
+            "if it is a comment, write # before it",
+        ),
+        Ambiguity::TakenAsSecret(line) | Ambiguity::GuessedSecret(line) => Finding::warn(
             name,
             format!("line {line} of {path} begins like a comment, but counts as the secret: the file has no other"),
             "if it is a comment, change the secret (`annulus help security`); otherwise write a backslash before it",

@@ -205,3 +205,21 @@ fn health_and_metrics() {
     }
     node.stop();
 }
+
+#[test]
+fn a_new_node_takes_no_comment_for_its_secret() {
+    let directory = Directory::new("refused-secret");
+    let (secret, data) = (directory.path().join("secret"), directory.path().join("data"));
+    let options = Options::new(&data).cores(1).argument("--cluster").argument("test").argument("--found").argument("1");
+    let options = options.argument("--secret-file").argument(secret.to_str().expect("plain names"));
+    for text in ["# Ansible managed\n\n", "# Ansible managed\n#secret=CHANGE_ME_PLEASE\n"] {
+        crate::relayed_cluster::write_secret(&secret, text);
+        let (status, said) = options.start_refused();
+        assert!(!status.success() && said.contains("has only comments"), "{said}");
+    }
+    // An older release has started this node with the unescaped line.
+    for text in ["\\# correct horse battery", "# correct horse battery"] {
+        crate::relayed_cluster::write_secret(&secret, text);
+        options.start().stop();
+    }
+}

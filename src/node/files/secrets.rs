@@ -63,7 +63,7 @@ pub enum SecretError {
     /// The file must have one or two lines besides comments.
     #[error(
         "secret-file: {path} has {lines} lines besides comments; it holds one secret, or two while the first replaces the \
-         second. A secret that begins with # needs a backslash before it",
+         second. A secret that begins like a comment needs a backslash before it",
         path = path.display()
     )]
     Lines {
@@ -276,22 +276,25 @@ mod tests {
 
     #[test]
     fn a_comment_is_no_secret() {
-        let rule = "#".repeat(40);
-        for comment in ["# Ansible managed", " #Ansible managed", "#", &rule, "; Ansible managed", "// Ansible managed"]
-        {
+        let markers = ["# ", " #", ";", "; ", "//", "-- ", "/* ", "<!-- ", "\u{feff}# "];
+        let rules = ["#".to_owned(), "#".repeat(40), ";".repeat(40), "=".repeat(40)];
+        for comment in markers.map(|marker| format!("{marker}Ansible managed")).into_iter().chain(rules) {
             assert_secrets(&format!("{comment}\n{FIRST}\n"), &[FIRST], None);
             assert_secrets(&format!("{FIRST}\r\n{comment}\r\n{SECOND}\r\n{comment}"), &[FIRST, SECOND], None);
             assert!(matches!(parse(&format!("{comment}\n{comment}"), "c"), Err(SecretError::Lines { lines: 0, .. })));
         }
         assert_secrets(&format!("{FIRST}\n#{SECOND}"), &[FIRST], Some(Ambiguity::TakenAsComment(2)));
+        let (prose, base64) = ("Managed by Ansible", format!("//{SECOND}"));
+        assert_secrets(&format!("{FIRST}\n{prose}"), &[FIRST, prose], Some(Ambiguity::ProseBesideSecret(2)));
+        assert_secrets(&format!("{FIRST}\n{base64}"), &[FIRST, &base64], None);
     }
 
     #[test]
     fn a_secret_that_begins_like_a_comment_works_and_can_be_rotated() {
         let (secret, phrase) = (format!("#{FIRST}"), "# correct horse battery");
         assert_secrets(&secret, &[&secret], Some(Ambiguity::TakenAsSecret(1)));
-        assert_secrets(phrase, &[phrase], Some(Ambiguity::TakenAsSecret(1)));
-        assert_secrets(&format!("# Ansible managed\n{secret}"), &[&secret], Some(Ambiguity::TakenAsSecret(2)));
+        assert_secrets(phrase, &[phrase], Some(Ambiguity::GuessedSecret(1)));
+        assert_secrets(&format!("# Ansible managed\n{secret}"), &[&secret], Some(Ambiguity::GuessedSecret(2)));
         let escaped = format!("\\{secret}");
         assert_secrets(&escaped, &[&secret, &escaped], None);
         assert_secrets(&format!("{SECOND}\n{escaped}"), &[SECOND, &secret], None);
