@@ -237,3 +237,15 @@ fn client_kill_and_timeout_end_connections() {
     assert!(idle.read_to_end().expect("closed by the node").is_empty(), "an idle client is closed");
     control.try_command(&[b"PING"]).ok();
 }
+
+/// Work that is quadratic in the keys takes minutes here, so the client times out.
+#[test]
+fn a_pop_tries_300_000_keys() {
+    let directory = Directory::new("overload-pop");
+    let node = Options::new(directory.path()).cores(1).start();
+    let mut client = node.client();
+    let keys: Vec<String> = (1..=300_000).map(|number| format!("k{number}")).collect();
+    assert_eq!(client.words("RPUSH k300000 job").integer(), 1);
+    let reply = client.words(&format!("BLPOP {} 0", keys.join(" ")));
+    assert_eq!(reply.items().iter().map(Reply::bytes).collect::<Vec<_>>(), [&b"k300000"[..], b"job"]);
+}

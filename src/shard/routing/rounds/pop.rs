@@ -19,6 +19,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
 use annulus_object::Database;
+use smallvec::SmallVec;
 
 use super::{Job, Next};
 use crate::commands::packed::Packed;
@@ -42,18 +43,44 @@ pub(in crate::shard) enum Unblock {
     Error,
 }
 
+/// The keys that a pop has yet to try, by index, each once.
+#[derive(Default)]
+struct UntriedKeys {
+    order: VecDeque<usize>,
+    members: BTreeSet<usize>,
+}
+
+impl UntriedKeys {
+    fn extend(&mut self, indexes: impl IntoIterator<Item = usize>) {
+        self.order.extend(indexes.into_iter().filter(|index| self.members.insert(*index)));
+    }
+
+    fn pop_front(&mut self) -> Option<usize> {
+        let index = self.order.pop_front()?;
+        self.members.remove(&index);
+        Some(index)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.order.is_empty()
+    }
+}
+
 /// Such a pop in flight.
 pub(super) struct Pop {
     row: &'static Row,
     command: Packed,
-    positions: KeyPositions,
-    /// The distinct stored names of its keys.
+    /// The command with only its first key, and that key's index among the arguments.
+    on_first_key: Packed,
+    key_at: usize,
+    /// The distinct stored names of its keys, and their indexes in the order of the names.
     names: Vec<Vec<u8>>,
-    /// The keys to try, by their index in `names`. The attempt in flight is of `trying`.
-    untried: VecDeque<usize>,
+    by_name: Vec<usize>,
+    untried: UntriedKeys,
+    /// The key of the attempt in flight.
     trying: Option<usize>,
     /// The keys whose elements it has left to clients that waited before it.
-    reserved: Vec<usize>,
+    reserved: BTreeSet<usize>,
     /// Its deadline has come, and it makes its last attempts at those keys.
     has_expired: bool,
     /// On the steady clock; `None` for a command that does not block.
@@ -80,18 +107,30 @@ impl BlockedClients {
     }
 }
 
+/// A pop's arguments with only its first key.
+fn on_first_key(row: &Row, args: Args<'_>, positions: &[usize]) -> Packed {
+    let several = row.several_keys().expect("its route says so");
+    let mut args = args.to_vec();
+    if several.usage == KeyUsage::FirstNonEmpty {
+        args.drain(positions[0] + 1..positions[0] + positions.len());
+    }
+    if let KeyLayout::Counted(at) = several.layout {
+        args[usize::from(at)] = b"1";
+    }
+    Packed::of(&args)
+}
+
 impl Pop {
     /// The command with one of its keys.
+    fn on_key(&self, index: usize) -> SmallVec<[&[u8]; 4]> {
+        let mut args = self.on_first_key.arguments();
+        args[self.key_at] = Database::split(&self.names[index]).1;
+        args
+    }
+
     fn attempt(&self, index: usize) -> Unit {
-        let (args, name) = (self.command.arguments(), &self.names[index]);
+        let (args, name) = (self.on_key(index), &self.names[index]);
         let several = self.row.several_keys().expect("its route says so");
-        let mut args = args.to_vec();
-        if several.usage == KeyUsage::FirstNonEmpty {
-            args.splice(self.positions[0]..=self.positions[self.positions.len() - 1], [Database::split(name).1]);
-        }
-        if let KeyLayout::Counted(at) = several.layout {
-            args[usize::from(at)] = b"1";
-        }
         if self.deadline_us.is_some() && !self.is_blocked && several.usage == KeyUsage::FirstNonEmpty {
             return blocking::first_attempt(name.clone(), &args);
         }
@@ -121,8 +160,8 @@ impl Routing {
     /// Lets a blocked client try a key.
     pub(in crate::shard) fn wake(&mut self, client: u64, name: &[u8]) {
         self.resume_pop(client, |pop| {
-            let index = pop.names.iter().position(|other| other == name);
-            pop.untried.extend(index.filter(|index| !pop.has_expired && !pop.untried.contains(index)));
+            let found = pop.by_name.binary_search_by(|index| pop.names[*index][..].cmp(name));
+            pop.untried.extend(found.ok().map(|at| pop.by_name[at]).filter(|_| !pop.has_expired));
         });
     }
 
@@ -140,7 +179,7 @@ impl Routing {
                 if pop.reserved.is_empty() {
                     pop.unblock = pop.unblock.or(Some(Unblock::Timeout));
                 }
-                pop.untried.extend(pop.reserved.drain(..));
+                pop.untried.extend(std::mem::take(&mut pop.reserved));
                 pop.has_expired = true;
             });
         }
@@ -162,15 +201,20 @@ impl<D: Disk> Dispatch<'_, D> {
             0 => u64::MAX,
             ms => self.core.now_us().saturating_add(ms.saturating_mul(1000)),
         });
-        let (command, untried, trying) = (Packed::of(args), (1..names.len()).collect(), Some(0));
+        let mut by_name: Vec<usize> = (0..names.len()).collect();
+        by_name.sort_unstable_by_key(|index| &names[*index]);
+        let mut untried = UntriedKeys::default();
+        untried.extend(1..names.len());
         let pop = Pop {
             row,
-            command,
-            positions,
+            command: Packed::of(args),
+            on_first_key: on_first_key(row, args, &positions),
+            key_at: positions[0],
             names,
+            by_name,
             untried,
-            trying,
-            reserved: Vec::new(),
+            trying: Some(0),
+            reserved: BTreeSet::new(),
             has_expired: false,
             deadline_us,
             is_blocked: false,
@@ -190,7 +234,7 @@ impl<D: Disk> Dispatch<'_, D> {
             let is_null = matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
             let is_reserved =
                 reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(blocking::RESERVED.as_bytes()));
-            pop.reserved.retain(|index| *index != tried);
+            pop.reserved.remove(&tried);
             pop.reserved.extend(is_reserved.then_some(tried));
             // A client that waits goes on waiting if the key gets another type.
             let is_empty = is_null || is_reserved || pop.is_blocked && reply.starts_with(b"-WRONGTYPE ");
@@ -211,12 +255,13 @@ impl<D: Disk> Dispatch<'_, D> {
             None => pop.trying = pop.untried.pop_front(),
         }
         if let Some(index) = pop.trying {
-            // The user may have lost its rights while the client waited.
+            // The user may have lost its rights while the client waited. Checking all keys for each would be quadratic.
+            let checked = || if replies.is_empty() { pop.command.arguments() } else { pop.on_key(index) };
             let user = self.requester.client.restricted_user();
-            let Some(denial) = user.and_then(|user| user.check(pop.row, &pop.command.arguments()).err()) else {
+            let Some(denial) = user.and_then(|user| user.check(pop.row, &checked()).err()) else {
                 return Next::Round(vec![pop.attempt(index)]);
             };
-            let (row, command, mut reply) = (pop.row, pop.command.clone(), Vec::new());
+            let (row, command, mut reply) = (pop.row, Packed::of(&checked()), Vec::new());
             writer::error(&mut reply, &self.log_denial(denial, "toplevel", row, &command.arguments()));
             return self.end_pop(number, &reply);
         }
