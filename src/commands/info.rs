@@ -342,6 +342,7 @@ fn annulus(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("record_reads", metrics.sum(Metric::RecordReads));
     lines.add("pages_fetched", metrics.sum(Metric::PagesFetched));
     lines.add("pages_written", metrics.sum(Metric::PagesWritten));
+    lines.add("pages_freed", metrics.sum(Metric::PagesFreed));
     lines.add("paxos_rounds", metrics.sum(Metric::Claims));
     lines.add("link_sent_bytes", metrics.sum(Metric::LinkSentBytes));
     lines.add("core_collection_copied_bytes", annulus_object::value::work::copied_bytes());

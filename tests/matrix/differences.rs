@@ -30,8 +30,9 @@ pub(crate) fn required_refusal(cell: &Cell, command: &Command) -> Option<&'stati
 pub(crate) fn is_at_limit(cell: &Cell, shape: Shape, command: &Command, reply: &Reply) -> bool {
     if is_error(reply, "The reply of the script is larger") {
         // A script returns the replies of all its commands. With their framing, 60 MiB of values can exceed 64 MiB.
-        let keys = cell.case.text.matches('@').count();
-        return cell.mode == Mode::Script && shape.commands * keys * shape.bytes() > 60 << 20;
+        let is_large_key = |word: &&str| word.starts_with('@') && *word != "@none" && !word.starts_with("@small");
+        let keys = cell.case.text.split(' ').filter(is_large_key).count();
+        return cell.mode == Mode::Script && cell.case.is_linear && shape.commands * keys * shape.bytes() > 60 << 20;
     }
     let sent_bytes: usize = command.iter().map(|argument| argument.len() + 16).sum();
     let copies = if cell.case.row().group == Group::SortedSet { 2 } else { 1 };

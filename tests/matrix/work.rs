@@ -5,10 +5,10 @@ use support::resp::Client;
 
 use crate::cell::Cell;
 use crate::deployment::{CORE_TAGS, Deployment};
-use crate::sizes::Size;
+use crate::sizes::{Settings, Size};
 
 /// Fields of INFO. Each has the amount that one command may take whatever its input, as for a checkpoint that is due.
-const COUNTERS: [(&str, u64); 8] = [
+const COUNTERS: [(&str, u64); 9] = [
     ("core_collection_copied_bytes", 256),
     ("core_collection_visited_pages", 16),
     ("pages_fetched", 8),
@@ -17,6 +17,7 @@ const COUNTERS: [(&str, u64); 8] = [
     ("record_reads", 16),
     ("log_written_bytes", 64 << 10),
     ("link_sent_bytes", 16 << 10),
+    ("pages_freed", 0),
 ];
 /// The sweeper and heartbeats raise the counters from this one on, also on idle nodes.
 const FIRST_RESTLESS_COUNTER: usize = 5;
@@ -25,9 +26,15 @@ const READINGS_MAX: usize = 100;
 const EQUAL_READINGS: usize = 4;
 /// The most growth of linear work. Trees get deeper too; quadratic work grows up to 100-fold.
 const LINEAR_GROWTH_MAX: u64 = 30;
-/// The most growth of logarithmic work. A tree of small pages gets twice as deep, and a cold command runs again for each
-/// level. Linear work grows 10-fold.
-const LOGARITHMIC_GROWTH_MAX: u64 = 6;
+
+/// The most growth of logarithmic work. Linear work grows 10-fold.
+fn logarithmic_growth_max(settings: Settings) -> u64 {
+    match settings {
+        // A tree of small pages gets twice as deep, and a cold command runs again for each level.
+        Settings::Small => 6,
+        Settings::Default => 3,
+    }
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Work([u64; COUNTERS.len()]);
@@ -85,14 +92,24 @@ impl Meter {
 /// Compares the work of a cell's two trials.
 pub(crate) fn check_growth(cell: &Cell, small: Work, large: Work) -> Result<(), String> {
     let is_linear = cell.case.is_linear || cell.size == Size::TenfoldCommands;
-    let growth_max = if is_linear { LINEAR_GROWTH_MAX } else { LOGARITHMIC_GROWTH_MAX };
+    let growth_max = if is_linear { LINEAR_GROWTH_MAX } else { logarithmic_growth_max(cell.settings) };
     let commands = cell.size.shapes(cell.settings)[0].commands as u64;
-    for (name, mut fixed) in COUNTERS {
-        if name == "core_collection_copied_bytes" {
-            fixed = fixed.max(8 * cell.settings.page_bytes() as u64);
-        }
+    let page_bytes = cell.settings.page_bytes() as u64;
+    // Only a checkpoint frees pages, and the small trial may end before one is due. The large one then gets a fixed
+    // amount of work for each page that it frees.
+    let pages_max = 4 * cell.size.shapes(cell.settings)[1].bytes() as u64 / page_bytes;
+    let freed = if is_linear && small.get("pages_freed") == 0 { large.get("pages_freed").min(pages_max) } else { 0 };
+    for (name, fixed) in COUNTERS {
+        let (fixed, per_freed_page) = match name {
+            // The sweeper frees the pages of earlier cells too.
+            "pages_freed" => continue,
+            "core_collection_copied_bytes" => (fixed.max(8 * page_bytes), 0),
+            "paxos_rounds" => (fixed, 1),
+            "link_sent_bytes" => (fixed, 2 * page_bytes + 1024),
+            _ => (fixed, 0),
+        };
         let (small, large) = (small.get(name), large.get(name));
-        if large > growth_max * small.max(commands * fixed) {
+        if large > growth_max * small.max(commands * fixed) + freed * per_freed_page {
             return Err(format!("work: {name} grows from {small} to {large}, more than {growth_max}-fold"));
         }
     }
