@@ -96,13 +96,13 @@ pub fn check_forgotten(model: &Model, key: KeyIndex, node: usize, object: &Objec
     }
 }
 
-/// Checks that the replica that advances the GC horizon has no context entries for superseded versions, unless the
-/// newest version was dated by a clock that was ahead. Other replicas may keep more until the next horizon. Returns the
-/// number of entries checked.
+/// Checks that the replica that advances the GC horizon has no context entries for superseded versions, unless a
+/// version, which may have expired since, was dated by a clock that was ahead. Other replicas may keep more until the
+/// next horizon. Returns the number of entries checked.
 pub fn check_short(model: &Model, key: KeyIndex, node: usize, object: &Object) -> Result<u64, Violation> {
     let entries = object.context().entries();
     let is_here = |actor: Actor| object.siblings().iter().any(|sibling| sibling.dot.actor == actor);
-    let is_old = object.latest().is_some_and(|latest| model.has_expired(latest.dot.clock.unix_ms()));
+    let is_old = object.latest().is_some() && entries.iter().all(|(_, clock)| model.has_expired(clock.unix_ms()));
     match entries.iter().find(|(actor, _)| is_old && !is_here(*actor)) {
         None => Ok(entries.len() as u64),
         Some((actor, clock)) => {

@@ -15,7 +15,8 @@ fn is_settled(sibling: &Sibling, floor: Clock, passed_ms: u64) -> bool {
     sibling.dot.clock <= floor && (sibling.value.is_none() || has_expired)
 }
 
-/// Whether an object last written at or below the GC horizon has context entries for superseded versions.
+/// Whether an object last written at or below the GC horizon has context entries for superseded versions. The
+/// engine may prune later: it also waits for the clock of a sibling that has expired.
 fn is_long(object: &Object, floor: Clock) -> bool {
     let is_here = |actor: Actor| object.siblings().iter().any(|sibling| sibling.dot.actor == actor);
     object.latest().is_some_and(|latest| latest.dot.clock <= floor)
