@@ -298,7 +298,7 @@ impl Cluster {
         if !at.receives || at.fin_seen || at.closed {
             return false;
         }
-        let arrived: Vec<u8> = at.wire.drain(..self.bytes_max.min(at.wire.len())).collect();
+        let arrived = at.wire.drain(..self.bytes_max.min(at.wire.len())).as_slice().to_vec();
         let shard = &mut self.cores[at.core].shard;
         arrived.chunks(RECEIVE_BYTES).for_each(|bytes| shard.on_received(at.connection, bytes));
         let ends = at.fin && at.wire.is_empty();

@@ -34,3 +34,6 @@ mod tombstone_gc;
 mod touched;
 mod transfer;
 mod transfer_faults;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

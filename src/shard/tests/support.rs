@@ -9,7 +9,9 @@ use crate::node::slot;
 pub(super) fn encode(commands: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     for command in commands.split(';').map(str::trim).filter(|command| !command.is_empty()) {
-        let args: Vec<&str> = command.split_whitespace().collect();
+        // Unlike `split_whitespace`, these scan a large value fast in an unoptimised build.
+        let args: Vec<&str> =
+            command.lines().flat_map(|line| line.split(' ')).filter(|word| !word.is_empty()).collect();
         encode_command(&mut bytes, &args);
     }
     bytes
