@@ -149,7 +149,7 @@ pub(crate) fn run_for_results(arguments: &Arguments) -> Result<Vec<String>, Stri
                     }
                 }
             }
-            Err(why) if shell::is_ci() || !arguments.names.is_empty() => {
+            Err(why) if support::is_ci() || !arguments.names.is_empty() => {
                 failures.push(format!("{name} could not be installed: {why}"));
             }
             Err(why) => println!("SKIPPED {name}: {why}"),

@@ -11,8 +11,7 @@ const PANIC_LINES: usize = 4;
 
 /// The workspace's directory.
 pub(crate) fn root() -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.ancestors().nth(2).expect("tools/xtask is two below the root").to_path_buf()
+    support::directory::workspace().to_path_buf()
 }
 
 /// Where cargo builds.
@@ -87,11 +86,6 @@ pub(crate) fn output(command: &mut Command) -> Result<String, String> {
 /// Whether a program of that name can be started.
 pub(crate) fn exists(program: &str) -> bool {
     Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
-}
-
-/// Whether this is an automatic run, in which nothing may be skipped.
-pub(crate) fn is_ci() -> bool {
-    std::env::var_os("ANNULUS_CI").is_some()
 }
 
 /// Installs Debian's packages as root. Any other user is told the command.
