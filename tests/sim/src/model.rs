@@ -28,7 +28,7 @@ use crate::store::HINT_AGE_MS;
 pub use copies::Copies;
 pub use learn::Storing;
 
-/// Tombstones are kept at least this long.
+/// Tombstones are kept at least this long after their write or their dot's time, whichever is earlier.
 const FORGOTTEN_AFTER: Instant = HINT_AGE_MS * MILLISECOND / 2;
 
 /// The id of a client operation, in order of invocation.
@@ -355,7 +355,9 @@ impl Model {
         let is_settled = |(index, new): &(WriteIndex, &Write)| {
             let is_stored =
                 new.acknowledged.is_some() || new.copies.any() | new.copies.wiped | new.copies.given_up != 0;
-            is_stored && new.at + FORGOTTEN_AFTER <= self.now && self.is_over(key, *index)
+            // The GC horizon goes by the dot, which a slow clock dates earlier than the write.
+            let dated_at = new.dot.clock.unix_ms().saturating_sub(START_UNIX_MS) * MILLISECOND;
+            is_stored && new.at.min(dated_at) + FORGOTTEN_AFTER <= self.now && self.is_over(key, *index)
         };
         // Only a later write can supersede it, and writes are numbered as they are first seen.
         let mut later = (write..).zip(&self.key(key).writes[write as usize..]);
