@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::support::objects::encoded;
 use crate::support::{AFTER_MS, Node, Random, limits, partition_of, tiny};
-use annulus_engine::{Durability, Limits, Versions};
+use annulus_engine::{DiskError, Durability, Limits, Versions};
 use annulus_object::{Actor, Clock, Dot, Object, ObjectView, Sibling};
 
 /// A version that another node has stamped, with what that one had seen.
@@ -539,4 +539,87 @@ fn no_purged_key_is_back_after_any_restart() {
     }
     println!("{forgotten} keys forgotten, {starts} starts, {hidden} entries that went later");
     assert!(forgotten > 300 && starts > 300);
+}
+
+/// A store whose log write of a value has reached the disk whole, but was reported as failed.
+fn with_failed_write(bytes: usize, is_first_frame: bool) -> (Node, Object) {
+    let mut node = Node::among_others(Durability::Sync, limits());
+    if !is_first_frame {
+        // Its dot is later, so only the failed frame holds back pruning.
+        node.now_ms += 2_000;
+        let other = version(&node, 4, Some(&vec![4; bytes]), (0, 0), &Object::default());
+        node.now_ms -= 2_000;
+        merge(&mut node, b"other", &other);
+    }
+    let failed = version(&node, 1, Some(&vec![1; bytes]), (0, 0), &Object::default());
+    assert!(node.take(b"key", &failed));
+    let written = (0..100).find_map(|_| {
+        node.turn(0);
+        node.disk.poll()
+    });
+    let mut written = written.expect("the frame is written");
+    written.result = Err(DiskError::Io { errno: 5, what: "write" });
+    node.cores[0].on_completion(written, node.now_ms);
+    assert_eq!((node.cores[0].statistics().counts.write_failures, sibling_count(&node, b"key")), (1, 0));
+    (node, failed)
+}
+
+/// Recovery may replay a failed frame, so its successor's context or tombstone must stay on disk for as long.
+#[test]
+fn a_failed_write_is_not_back_after_its_successor_was_pruned_or_purged() {
+    let (mut pruned, mut purged) = (0, 0);
+    for (bytes, is_first_frame) in [(50, false), (50, true), (5_000, false), (5_000, true)] {
+        let (mut node, _) = with_failed_write(bytes, is_first_frame);
+        node.restart(false, 1);
+        assert_eq!(sibling_count(&node, b"key"), 1, "without a successor the failed frame is replayed");
+        for variant in 0..32 {
+            let [is_resent, deletes, compacts, is_rewritten, is_busy] = [1, 2, 4, 8, 16].map(|bit| variant & bit != 0);
+            let case = format!("{bytes} bytes, first frame: {is_first_frame}, variant {variant}");
+            let (mut node, failed) = with_failed_write(bytes, is_first_frame);
+            node.settle_all();
+            if is_resent {
+                merge(&mut node, b"key", &failed);
+            }
+            let mut newest = version(&node, 2, (!deletes).then_some(b"successor"), (0, 0), &failed);
+            merge(&mut node, b"key", &newest);
+            raise_horizons(&mut node);
+            if is_rewritten {
+                newest.forget_replaced();
+                node.now_ms += 1;
+                let seen = if deletes { Object::default() } else { newest };
+                newest = version(&node, 3, Some(b"later"), (0, 0), &seen);
+                merge(&mut node, b"key", &newest);
+                raise_horizons(&mut node);
+            }
+            if is_busy {
+                // Only the small instance is flushed: a failed frame of the large one outlasts the successor's segment.
+                for number in 0..120 {
+                    let value = version(&node, 4, Some(&[4; 900]), (0, 0), &Object::default());
+                    merge(&mut node, format!("busy-{number}").as_bytes(), &value);
+                }
+                let left = node.cores[0].statistics();
+                assert!(left.counts.drains > 0, "{case}");
+                if bytes > node.limits.small_record_bytes_max && !is_first_frame && !is_resent {
+                    assert!(left.keys_with_context > 0, "{case}: the failed frame holds back pruning");
+                }
+            }
+            if compacts {
+                for _ in 0..4 {
+                    node.now_us += node.limits.log_emptied_every_us;
+                    (0..40).for_each(|_| node.settle_all());
+                }
+                let left = node.cores[0].statistics();
+                assert!(left.counts.drains > 0, "{case}");
+                pruned += u64::from(!deletes && left.keys_with_context == 0);
+                purged += left.counts.tombstones_reaped;
+            }
+            for is_clean in [false, true] {
+                node.restart(is_clean, 1);
+                let versions = node.cores[0].versions(&node.cores[0].key(b"key", partition_of(b"key")));
+                assert!(versions.siblings.iter().all(|it| it.dot == newest.siblings()[0].dot), "{case}: {versions:?}");
+                assert_eq!(node.read(b"key").unwrap(), newest.siblings()[0].value, "{case}");
+            }
+        }
+    }
+    assert!(pruned > 0 && purged > 0, "{pruned} contexts pruned, {purged} tombstones purged");
 }

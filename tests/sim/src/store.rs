@@ -80,6 +80,13 @@ impl State {
         }
         there.key = kept.key;
         take_in(&mut there.object, kept.object);
+        if let Home::Owned(_) = place.1 {
+            // The engine prunes a context or drops a tombstone on disk only when recovery can replay no older record,
+            // failed frames included. This store does both at once, so a failed write must not outlast the record that
+            // covers it.
+            let is_covered = |ghost: &Kept| there.object.context().includes(ghost.object.context());
+            self.ghosts.retain(|(other, ghost)| *other != place || !is_covered(ghost));
+        }
         if mutated(Mutation::TombstoneDropped) && is_deleted(&there.object) {
             self.objects.remove(&place);
         }
