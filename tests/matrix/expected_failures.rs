@@ -85,11 +85,11 @@ pub(crate) static EXPECTED_FAILURES: &[ExpectedFailure] = &[
         example: None,
     },
     ExpectedFailure {
-        reason: "a script that reads a part of a string sends all of it between replicas",
+        reason: "a script that reads a part of a string commits all of it again",
         cells: |cell| {
             cell.topology == Topology::ThreeNodes && cell.mode == Mode::Script && cell.case.text.contains("@string")
         },
-        symptoms: &["work: link_sent_bytes"],
+        symptoms: &["work: link_sent_bytes", "work: log_written_bytes"],
         example: Some("SUBSTR @string -5 -1, Default, TenfoldValues, ThreeNodes, Script, Cold, Resp2"),
     },
     ExpectedFailure {
