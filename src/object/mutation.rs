@@ -12,56 +12,66 @@
 //!
 //! Invariant: a mutation is enabled only by a test, on its own thread, and only until that test ends.
 
+/// The tests that find a bug.
+#[derive(Clone, Copy)]
+enum Group {
+    Replication,
+    Expiry,
+    Rebalance,
+    Paxos,
+    Nodes,
+    Narrow,
+    Membership,
+    Users,
+}
+
+/// The bugs of some groups, as a constant.
+macro_rules! in_groups {
+    ($($group:ident)|+) => {{
+        const FOUND: ([Mutation; GROUPS.len()], usize) = {
+            let (mut found, mut count, mut at) = ([GROUPS[0].0; GROUPS.len()], 0, 0);
+            while at < GROUPS.len() {
+                if let (mutation, $(Group::$group)|+) = GROUPS[at] {
+                    found[count] = mutation;
+                    count += 1;
+                }
+                at += 1;
+            }
+            (found, count)
+        };
+        FOUND.0.split_at(FOUND.1).0
+    }};
+}
+
+/// A group may have several sections. New bugs go at the end of the list, so that released variants keep their numbers.
 macro_rules! mutations {
-    (
-        $($(#[doc = $text:literal])+ $name:ident = $word:literal,)+
-        ends:
-        $($(#[doc = $ends_text:literal])+ $ends_name:ident = $ends_word:literal,)+
-        moves:
-        $($(#[doc = $moves_text:literal])+ $moves_name:ident = $moves_word:literal,)+
-        claims:
-        $($(#[doc = $claims_text:literal])+ $claims_name:ident = $claims_word:literal,)+
-        nodes:
-        $($(#[doc = $nodes_text:literal])+ $nodes_name:ident = $nodes_word:literal,)+
-        narrow:
-        $($(#[doc = $narrow_text:literal])+ $narrow_name:ident = $narrow_word:literal,)+
-        map:
-        $($(#[doc = $map_text:literal])+ $map_name:ident = $map_word:literal,)+
-        users:
-        $($(#[doc = $users_text:literal])+ $users_name:ident = $users_word:literal,)+
-    ) => {
+    ($($group:ident: $($(#[doc = $text:literal])+ $name:ident = $word:literal,)+)+) => {
         /// A deliberate bug.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Mutation {
-            $($(#[doc = $text])+ $name,)+
-            $($(#[doc = $ends_text])+ $ends_name,)+
-            $($(#[doc = $moves_text])+ $moves_name,)+
-            $($(#[doc = $claims_text])+ $claims_name,)+
-            $($(#[doc = $nodes_text])+ $nodes_name,)+
-            $($(#[doc = $narrow_text])+ $narrow_name,)+
-            $($(#[doc = $map_text])+ $map_name,)+
-            $($(#[doc = $users_text])+ $users_name,)+
+            $($($(#[doc = $text])+ $name,)+)+
         }
+
+        const GROUPS: &[(Mutation, Group)] = &[$($((Mutation::$name, Group::$group),)+)+];
 
         impl Mutation {
             /// The data plane's bugs, which the simulator has to find.
-            pub const ALL: &'static [Mutation] = &[$(Mutation::$name,)+ $(Mutation::$ends_name,)+ $(Mutation::$moves_name,)+
-                $(Mutation::$claims_name,)+ $(Mutation::$nodes_name,)+];
+            pub const ALL: &'static [Mutation] = in_groups!(Replication | Expiry | Rebalance | Paxos | Nodes);
             /// The subset that concerns expiry, purge times and GC horizons.
-            pub const OF_ENDS: &'static [Mutation] = &[$(Mutation::$ends_name,)+];
+            pub const OF_ENDS: &'static [Mutation] = in_groups!(Expiry);
             /// The subset that concerns rebalancing.
-            pub const OF_MOVES: &'static [Mutation] = &[$(Mutation::$moves_name,)+];
+            pub const OF_MOVES: &'static [Mutation] = in_groups!(Rebalance);
             /// The subset that concerns CASPaxos.
-            pub const OF_CLAIMS: &'static [Mutation] = &[$(Mutation::$claims_name,)+];
+            pub const OF_CLAIMS: &'static [Mutation] = in_groups!(Paxos);
             /// The subset between a client's connection and the protocol. Only simulations of entire nodes find them.
-            pub const OF_NODES: &'static [Mutation] = &[$(Mutation::$nodes_name,)+];
+            pub const OF_NODES: &'static [Mutation] = in_groups!(Nodes);
             /// Data plane bugs that only cost work, or break a guarantee too rarely for the simulator to find.
             /// `tests/data_plane`, the tests in `rebalance` or a scripted execution of whole nodes find each.
-            pub const NARROW: &'static [Mutation] = &[$(Mutation::$narrow_name,)+];
+            pub const NARROW: &'static [Mutation] = in_groups!(Narrow);
             /// Bugs in the membership map and the ring: `tests/control/bugs.rs` names the scenario that finds each.
-            pub const MAP: &'static [Mutation] = &[$(Mutation::$map_name,)+];
+            pub const MAP: &'static [Mutation] = in_groups!(Membership);
             /// Those of the replication of users, which the cluster crate's seeded model finds.
-            pub const OF_USERS: &'static [Mutation] = &[$(Mutation::$users_name,)+];
+            pub const OF_USERS: &'static [Mutation] = in_groups!(Users);
 
             /// Whether it does harm only in runs with FLUSHALL.
             #[must_use]
@@ -73,14 +83,7 @@ macro_rules! mutations {
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
-                    $(Mutation::$name => $word,)+
-                    $(Mutation::$ends_name => $ends_word,)+
-                    $(Mutation::$moves_name => $moves_word,)+
-                    $(Mutation::$claims_name => $claims_word,)+
-                    $(Mutation::$nodes_name => $nodes_word,)+
-                    $(Mutation::$narrow_name => $narrow_word,)+
-                    $(Mutation::$map_name => $map_word,)+
-                    $(Mutation::$users_name => $users_word,)+
+                    $($(Mutation::$name => $word,)+)+
                 }
             }
 
@@ -88,14 +91,7 @@ macro_rules! mutations {
             #[must_use]
             pub const fn text(self) -> &'static str {
                 match self {
-                    $(Mutation::$name => concat!($($text),+),)+
-                    $(Mutation::$ends_name => concat!($($ends_text),+),)+
-                    $(Mutation::$moves_name => concat!($($moves_text),+),)+
-                    $(Mutation::$claims_name => concat!($($claims_text),+),)+
-                    $(Mutation::$nodes_name => concat!($($nodes_text),+),)+
-                    $(Mutation::$narrow_name => concat!($($narrow_text),+),)+
-                    $(Mutation::$map_name => concat!($($map_text),+),)+
-                    $(Mutation::$users_name => concat!($($users_text),+),)+
+                    $($(Mutation::$name => concat!($($text),+),)+)+
                 }
             }
         }
@@ -103,6 +99,7 @@ macro_rules! mutations {
 }
 
 mutations! {
+    Replication:
     // Dots and incarnations.
     /// A node that was killed keeps assigning dots as the same actor (S1).
     SameActorAfterCrash = "same-actor-after-crash",
@@ -257,7 +254,7 @@ mutations! {
     /// A replica answers a digest read with "same" if it has ever seen the version, whatever it holds now.
     SameIfSeen = "same-if-seen",
 
-    ends:
+    Expiry:
     /// FLUSHALL deletes up to the leader's clock, without asking for the other members' clocks.
     FlushWithoutLifting = "flush-without-lifting",
     /// A version's purge time is its own expiry, ignoring the versions that it replaced (E1).
@@ -277,7 +274,7 @@ mutations! {
     /// Replaced versions are pruned from a context by age, although other replicas may still hold them.
     ReplacedForgottenByAge = "replaced-forgotten-by-age",
 
-    moves:
+    Rebalance:
     /// A node that has lost its disk keeps declaring its old replica states (C5).
     LossForgotten = "loss-forgotten",
     /// A target replica counts as complete after catching up with any one holder (C1).
@@ -295,7 +292,7 @@ mutations! {
     /// Records from a batch overwrite the stored versions.
     BatchReplaces = "batch-replaces",
 
-    claims:
+    Paxos:
     /// A proposer prepares with fewer than a majority of the acceptors.
     PromisesOfFewer = "promises-of-fewer",
     /// An acceptor promises a lower ballot than one that it has promised before.
@@ -307,7 +304,7 @@ mutations! {
     /// An acceptor accepts a write although it has promised a higher ballot.
     PromisedWriteTaken = "promised-write-taken",
 
-    nodes:
+    Nodes:
     /// A command that reads a key starts before its connection's earlier write of that key has ended.
     ReadOvertakesWrite = "read-overtakes-write",
     /// A write starts before its connection's earlier commands on its key have ended.
@@ -397,7 +394,7 @@ mutations! {
     /// A blocking pop times out while its attempt is in flight (B2).
     TimeoutDuringPop = "timeout-during-pop",
 
-    narrow:
+    Narrow:
     /// A node with a new disk learns its own role before any other member, and takes its empty replicas for complete.
     EmptyNodeIsOnlyReplica = "empty-node-is-only-replica",
     /// An acceptor loses its promises in a restart, and then promises lower ballots.
@@ -473,7 +470,7 @@ mutations! {
     /// A plain delete that waited for an actor does not read again, although a handoff may have happened (S7).
     DeleteForgetsOwn = "delete-forgets-own",
 
-    map:
+    Membership:
     /// Merging maps keeps a node's later entry as a whole, instead of merging its fields (S13).
     WholeEntryLastWriterWins = "whole-entry-last-writer-wins",
     /// A node that announces a new incarnation is Active again (S13).
@@ -495,7 +492,7 @@ mutations! {
     /// Two policies of a keyspace are merged field by field, so two operators' R and W mix.
     PolicyMergedByField = "policy-merged-by-field",
 
-    users:
+    Users:
     /// A change of a user does not read a majority first.
     UsersReadLocally = "users-read-locally",
     /// A change of a user is reported as done before a majority has stored it.
