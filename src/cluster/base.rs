@@ -3,6 +3,7 @@
 pub(crate) mod budget;
 pub mod checked_bytes;
 pub mod counters;
+pub mod feature;
 pub mod ids;
 pub mod limits;
 pub mod random;

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use annulus_object::keyspace::Keyspaces;
 use smallvec::SmallVec;
 
+use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 use crate::control_plane::membership::{EntryStamp, Membership, Role, Settings, Zone};
 use crate::control_plane::node::NodeEffect;
@@ -43,11 +44,10 @@ pub struct RouteTable {
     copies: usize,
     changed_copies: Option<u8>,
     is_mixed: bool,
-    knows_ends: bool,
-    knows_claims: bool,
-    knows_conflicts: bool,
-    /// The members, removed ones included, whose version has no conflict reports.
-    without_conflict_reports: Vec<NodeId>,
+    /// The newest protocol version that all members speak.
+    common_version: u32,
+    /// The removed members that speak only an older one.
+    older_removed: Vec<(NodeId, u32)>,
     /// The nodes that support batched digest reads, ascending, each with its number of cores.
     cores: Vec<(NodeId, u16)>,
     members: Vec<NodeId>,
@@ -113,6 +113,7 @@ impl RouteTable {
         holdings: &ReplicaStates,
     ) -> Self {
         let partitions = usize::from(ring.partitions());
+        let common_version = holdings.common_version();
         let mut table = Self {
             own,
             fingerprint: ring.fingerprint(),
@@ -120,10 +121,8 @@ impl RouteTable {
             copies: ring.copies(),
             changed_copies: ring.changed_copies(),
             is_mixed: holdings.is_mixed(),
-            knows_ends: holdings.knows_ends(),
-            knows_claims: holdings.knows_claims(),
-            knows_conflicts: holdings.knows_conflicts(),
-            without_conflict_reports: holdings.without_conflict_reports().collect(),
+            common_version,
+            older_removed: holdings.versions().filter(|(_, version)| *version < common_version).collect(),
             cores: holdings.cores_for_digests().collect(),
             members: ring.loads().map(|(member, _)| member.node).collect(),
             keepers: holdings.keepers().collect(),
@@ -257,6 +256,12 @@ impl RouteTable {
         let row = self.place(partition);
         &self.nodes[row.start as usize..row.end as usize]
     }
+
+    /// The protocol version of the messages to a node.
+    fn version_with(&self, node: NodeId) -> u32 {
+        let removed = self.older_removed.iter().find(|(removed, _)| *removed == node);
+        removed.map_or(self.common_version, |(_, version)| *version)
+    }
 }
 
 /// The members that serve partitions, ascending, each with a number for its zone. Empty if there is only one zone.
@@ -330,19 +335,27 @@ impl Routes for RouteTable {
     }
 
     fn knows_ends(&self) -> bool {
-        self.knows_ends
+        self.common_version >= replica_states::ENDS_SINCE_VERSION
     }
 
     fn knows_claims(&self) -> bool {
-        self.knows_claims
+        self.supports(Feature::Paxos)
     }
 
     fn knows_conflicts(&self) -> bool {
-        self.knows_conflicts
+        self.common_version >= replica_states::CONFLICTS_SINCE_VERSION
     }
 
     fn reports_conflicts_to(&self, node: NodeId) -> bool {
-        self.knows_conflicts && !self.without_conflict_reports.contains(&node)
+        self.version_with(node) >= replica_states::CONFLICTS_SINCE_VERSION
+    }
+
+    fn supports(&self, feature: Feature) -> bool {
+        self.common_version >= feature.since_version()
+    }
+
+    fn supports_with(&self, node: NodeId, feature: Feature) -> bool {
+        self.version_with(node) >= feature.since_version()
     }
 
     fn core_for_bundles(&self, node: NodeId, partition: PartitionId) -> Option<u16> {

@@ -8,6 +8,7 @@
 
 use annulus_object::keyspace::{Keyspaces, NO_KEYSPACES};
 
+use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 
 /// The replication state of a partition, as this node sees it.
@@ -111,6 +112,16 @@ pub trait Routes {
     /// feature, but it may still run an older version, and hand off its hints or serve its last clients.
     fn reports_conflicts_to(&self, _node: NodeId) -> bool {
         self.knows_conflicts()
+    }
+
+    /// Whether every member supports a feature.
+    fn supports(&self, feature: Feature) -> bool {
+        if feature == Feature::Paxos { self.knows_claims() } else { self.knows_conflicts() }
+    }
+
+    /// Whether a node may get the messages of a feature. A removed member may lack a feature that all others support.
+    fn supports_with(&self, _node: NodeId, feature: Feature) -> bool {
+        self.supports(feature)
     }
 
     /// The core that serves a partition on a peer, if the peer supports batched digest reads: since protocol version 6.

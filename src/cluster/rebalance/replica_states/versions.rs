@@ -1,6 +1,7 @@
 //! The protocol version that each feature needs, and whether all members speak it: the gates of a rolling upgrade.
 
 use super::{Member, ReplicaStates};
+use crate::base::feature::Feature;
 use crate::base::ids::NodeId;
 
 /// The first protocol version whose nodes declare replica states.
@@ -10,7 +11,7 @@ pub const ENDS_SINCE_VERSION: u32 = 3;
 /// The first protocol version in which nodes agree on what a FLUSHALL deletes.
 pub const FLUSHES_SINCE_VERSION: u32 = 4;
 /// The first protocol version with CASPaxos rounds for read-modify-write commands.
-pub const CLAIMS_SINCE_VERSION: u32 = 5;
+pub const CLAIMS_SINCE_VERSION: u32 = Feature::Paxos.since_version();
 /// The first protocol version that forwards published messages.
 pub const MESSAGES_SINCE_VERSION: u32 = 5;
 /// The first protocol version that recognises keys of databases other than 0.
@@ -58,10 +59,14 @@ impl ReplicaStates {
         self.all_speak(CONFLICTS_SINCE_VERSION)
     }
 
-    /// The members, removed ones included, that have announced no version with conflict reports.
-    pub(crate) fn without_conflict_reports(&self) -> impl Iterator<Item = NodeId> {
-        let older = self.members.iter().filter(|(_, member)| member.version < CONFLICTS_SINCE_VERSION);
-        older.map(|(node, _)| *node)
+    /// The version of each member, removed ones included, ascending by node.
+    pub(crate) fn versions(&self) -> impl Iterator<Item = (NodeId, u32)> {
+        self.members.iter().map(|(node, member)| (*node, member.version))
+    }
+
+    /// The newest version that all members speak. Removed members do not count.
+    pub(crate) fn common_version(&self) -> u32 {
+        self.members.values().filter(|member| !member.is_removed).map(|member| member.version).min().unwrap_or(u32::MAX)
     }
 
     /// The members that support batched digest reads, ascending, each with its number of cores.
@@ -71,7 +76,7 @@ impl ReplicaStates {
     }
 
     fn all_speak(&self, version: u32) -> bool {
-        self.members.values().all(|member| member.version >= version || member.is_removed)
+        self.common_version() >= version
     }
 
     /// Some member that speaks protocol version 1, if there is one.

@@ -1,0 +1,31 @@
+//! The features that a node uses only when every member supports them: the gates of a rolling upgrade.
+
+/// A part of the protocol that an older member lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Feature {
+    /// CASPaxos rounds for read-modify-write commands.
+    Paxos,
+    /// Hashes, lists, sets and sorted sets.
+    Collections,
+    /// A value dot tells a change of a value from a copy, and a rewritten tombstone keeps its birth.
+    ValueDots,
+    /// Partial replicas count for Paxos if all serving replicas take part.
+    UnanimousQuorum,
+    /// A proposer can extend the lease of a prepared round.
+    LeaseRenewal,
+    /// Acceptors report at the prepare that they are full.
+    FullnessReports,
+}
+
+impl Feature {
+    /// The first protocol version that has it.
+    #[must_use]
+    pub const fn since_version(self) -> u32 {
+        match self {
+            Self::Paxos => 5,
+            Self::Collections | Self::ValueDots => 7,
+            Self::UnanimousQuorum | Self::LeaseRenewal | Self::FullnessReports => 10,
+        }
+    }
+}
