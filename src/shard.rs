@@ -176,6 +176,8 @@ impl<D: Disk> Shard<D> {
 
     /// Adopts a new cluster view, and reports liveness changes to the protocol.
     fn follow(&mut self, view: Arc<ClusterView>) {
+        // A node that joins others may then write only through them.
+        self.commit_open_batches(true);
         let before = self.core.see(Arc::clone(&view));
         assert!(!self.core.cluster.is_alone || before.is_alone, "a cluster node never becomes standalone");
         if before.is_alone && !self.core.cluster.is_alone {
@@ -540,9 +542,9 @@ impl<D: Disk> Shard<D> {
         execution.carry_out(core, &mut way);
     }
 
-    fn write_open_keys(&mut self) {
+    fn commit_open_batches(&mut self, is_urgent: bool) {
         let (core, execution, mut way) = self.layers();
-        execution.write_open_keys(core, &mut way);
+        execution.commit_open(core, &mut way, is_urgent);
     }
 
     fn step_trees(&mut self) {
@@ -568,7 +570,7 @@ impl<D: Disk> Shard<D> {
         }
         self.begin_flushdbs();
         self.routing.expire_pops(self.core.now_us());
-        self.write_open_keys();
+        self.commit_open_batches(false);
         self.step_trees();
         self.wake_waiters();
         self.run_due();
@@ -580,7 +582,7 @@ impl<D: Disk> Shard<D> {
         self.pace_publishers();
         self.resume_sessions();
         self.settle_protocol();
-        self.write_open_keys();
+        self.commit_open_batches(false);
         match more_comes || self.execution.gathers_repairs(&self.core) {
             true => self.execution.engine_mut().go_on_expiring(),
             false => self.execution.write_log(&self.core),
@@ -607,10 +609,13 @@ impl<D: Disk> Shard<D> {
     }
 
     fn sleep_until_housekeeping(&self) -> Duration {
-        let is_flushed = !self.awaits_more && self.routing.mesh.is_flushed() && !self.links.has_more();
+        let is_flushed = !self.awaits_more
+            && !self.execution.local.has_unlogged
+            && self.routing.mesh.is_flushed()
+            && !self.links.has_more();
         let is_flushed = is_flushed && !self.clients.awaits_sends() && !self.routing.parts.windows.needs_work();
         let is_due = self.routing.has_due() || self.routing.has_ended_round() || !self.core.emptyings.is_empty();
-        let is_due = is_due || self.execution.waiters.has_due() || self.execution.trees.has_due();
+        let is_due = is_due || self.execution.observers.waiters.has_due() || self.execution.trees.has_due();
         if !is_flushed || self.clients.has_ready() || is_due || self.execution.engine().is_expiring() {
             return Duration::ZERO;
         }

@@ -8,10 +8,10 @@ use super::data::parse_integer;
 use super::elements::is;
 use super::several_keys::KeyLayout;
 use super::table::{self, Access, Command, Route, Row, flag, rows};
-use super::unit::Unit;
+use super::unit::{FIRST_COMMAND_AT, Unit};
 use super::{Args, float};
 
-/// A command of units only. Its arguments are the number of clients that wait for the key, and a blocking pop.
+/// A command of units only. Its arguments are a blocking pop, for which the batch counts the key's waiting clients.
 pub(super) static BEHIND_WAITERS: &[Row] = rows! { List:
     "pop-behind-waiters" -3 () [WRITE] "1.2.0" => data(pop_behind_waiters, Access::Exact, "", "", "");
 };
@@ -48,28 +48,24 @@ pub(crate) fn timeout_ms(row: &Row, args: Args<'_>) -> Result<Option<u64>, Stop>
     }
 }
 
-/// The unit for a blocking pop's first attempt at a key. The key's core fills in the number of waiting clients.
+/// The unit for a blocking pop's first attempt at a key.
 pub(crate) fn first_attempt(name: Vec<u8>, pop: Args<'_>) -> Unit {
     let mut unit = Unit::new(name);
-    unit.push(&[&[BEHIND_WAITERS[0].name.as_bytes(), b"0"], pop].concat());
+    unit.push(&[&[BEHIND_WAITERS[0].name.as_bytes()], pop].concat());
     unit
 }
 
-/// The index of that number among the arguments of the unit.
-pub(crate) const WAITERS_AT: usize = 5;
-
 /// The row of the pop, if these are the arguments of a [`first_attempt`].
 pub(crate) fn pop_of_first_attempt(unit: Args<'_>) -> Option<&'static Row> {
-    match unit.get(WAITERS_AT - 1..)? {
-        [name, _, pop, ..] if *name == BEHIND_WAITERS[0].name.as_bytes() => table::resolve(pop, None).ok(),
+    match unit.get(FIRST_COMMAND_AT..)? {
+        [name, pop, ..] if *name == BEHIND_WAITERS[0].name.as_bytes() => table::resolve(pop, None).ok(),
         _ => None,
     }
 }
 
 fn pop_behind_waiters(call: &mut Call<'_>) -> Result<(), Stop> {
-    let (waiters, pop) = call.args[1..].split_at(1);
+    let pop = &call.args[1..];
     let Ok(row) = table::resolve(pop[0], None) else { unreachable!("a unit has checked commands") };
-    call.scope.attached = waiters;
     Ok(call.run_nested(row, pop)?)
 }
 
@@ -78,7 +74,6 @@ pub(crate) const RESERVED: &str = "ERR the elements are reserved for waiting cli
 
 /// Whether a pop finds its key empty. A first attempt leaves one element for each waiting client.
 pub(super) fn finds_nothing(call: &mut Call<'_>, of_type: CollectionType) -> Result<bool, Stop> {
-    let waiters = call.scope.attached.first().and_then(|count| parse_integer(count)).unwrap_or(0);
-    let length = call.key.collection(of_type)?.len() as i64;
-    if (1..=waiters).contains(&length) { Err(RESERVED.into()) } else { Ok(length == 0) }
+    let length = call.key.collection(of_type)?.len();
+    if (1..=call.scope.waiters).contains(&length) { Err(RESERVED.into()) } else { Ok(length == 0) }
 }

@@ -118,6 +118,8 @@ pub(crate) struct Scope<'a> {
     pub(crate) attached: Args<'a>,
     /// The command is part of a transaction or a script.
     pub(crate) is_nested: bool,
+    /// The first attempt of a blocking pop leaves this many elements to clients that wait for the key.
+    pub(crate) waiters: usize,
 }
 
 impl Scope<'_> {
@@ -137,6 +139,7 @@ impl Scope<'_> {
             collections,
             attached,
             is_nested: true,
+            waiters: self.waiters,
         }
     }
 

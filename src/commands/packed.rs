@@ -34,6 +34,11 @@ impl Packed {
         self.bytes.len()
     }
 
+    #[inline]
+    pub(crate) fn get(&self, index: usize) -> &[u8] {
+        &self.bytes[index.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[index]]
+    }
+
     /// The arguments.
     pub fn arguments(&self) -> SmallVec<[&[u8]; 4]> {
         let mut start = 0;

@@ -41,7 +41,7 @@ pub(crate) const ATTACH: &[u8] = b"attach";
 const TELL: u8 = b'?';
 const EXPECT: u8 = b'=';
 /// The index of the first command's name among the arguments.
-const FIRST_COMMAND_AT: usize = 4;
+pub(super) const FIRST_COMMAND_AT: usize = 4;
 
 /// A unit being built on the client's core.
 #[derive(Debug, Clone)]

@@ -60,8 +60,8 @@ impl<D: Disk> Shard<D> {
         }
         let key = self.execution.key(signal.name, signal.partition(&self.core));
         if signal.kind != SignalKind::Wait {
-            self.execution.waiters.end_attempt(key.hash, signal.waiter, signal.kind == SignalKind::Leaves);
-        } else if self.execution.waiters.add(&key, signal.waiter) {
+            self.execution.observers.waiters.end_attempt(key.hash, signal.waiter, signal.kind == SignalKind::Leaves);
+        } else if self.execution.observers.waiters.add(&key, signal.waiter) {
             watch_at_replica(&self.core, &mut self.links, &key);
         }
     }
@@ -72,8 +72,8 @@ impl<D: Disk> Shard<D> {
         let Some(signal) = Signal::decode(bytes).filter(is_here) else { return };
         let key = self.execution.key(signal.name, signal.partition(&self.core));
         match signal.kind {
-            SignalKind::Watch => self.execution.waiters.watch(&key, peer, self.core.now_us()),
-            SignalKind::Changed => self.execution.waiters.on_remote_write(key.hash),
+            SignalKind::Watch => self.execution.observers.waiters.watch(&key, peer, self.core.now_us()),
+            SignalKind::Changed => self.execution.observers.waiters.on_remote_write(key.hash),
             _ => {}
         }
     }
@@ -82,7 +82,7 @@ impl<D: Disk> Shard<D> {
     #[inline]
     pub(super) fn wake_waiters(&mut self) {
         let Self { core, routing, execution, links, .. } = self;
-        if !execution.waiters.has_due() {
+        if !execution.observers.waiters.has_due() {
             return;
         }
         let (engine, now_ms) = (execution.store.engine(), core.now.unix_ms);
@@ -91,13 +91,13 @@ impl<D: Disk> Shard<D> {
             Notice::Wake(waiter) => routing.signal(core, &Signal { kind: SignalKind::Wake, waiter, name: key.bytes }),
             Notice::Changed(peer) => send(core, links, peer, SignalKind::Changed, key),
         };
-        execution.waiters.take_due(now_us, |key| engine.may_exist(key, now_ms), notify);
+        execution.observers.waiters.take_due(now_us, |key| engine.may_exist(key, now_ms), notify);
     }
 
     /// Runs each second.
     pub(super) fn tick_waiters(&mut self) {
         let Self { core, execution, links, .. } = self;
-        execution.waiters.tick(!core.cluster.is_alone, |key| watch_at_replica(core, links, key));
+        execution.observers.waiters.tick(!core.cluster.is_alone, |key| watch_at_replica(core, links, key));
         self.unblock_closed();
     }
 

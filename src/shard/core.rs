@@ -288,6 +288,7 @@ impl Core {
             collections,
             attached,
             is_nested: false,
+            waiters: 0,
         }
     }
 

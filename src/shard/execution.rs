@@ -12,26 +12,27 @@
 
 mod admission;
 mod backup;
+mod batch;
 mod conflict;
 mod deferred;
 mod executor;
 mod inspection;
 mod key_queue;
 mod object;
-mod open_keys;
 pub mod own_writes;
 mod paxos;
-mod proposers;
 mod purge;
 mod quorum;
 mod range;
 mod receipts;
 pub mod replication;
 pub mod request;
-mod round_tasks;
 pub mod scan;
 mod snapshot;
 pub(crate) mod standalone;
+mod suspension;
+mod task;
+mod task_queues;
 mod trees;
 pub(in crate::shard) mod waiters;
 pub mod waiting;
@@ -43,13 +44,12 @@ use std::rc::Rc;
 
 use annulus_cluster::data_plane::event::Now as ProtocolNow;
 use annulus_engine as engine;
-use annulus_engine::{Commit, Completion, Disk, Engine, Key, Need, ReadError, Record};
+use annulus_engine::{Commit, Completion, Disk, Engine, Key, Need, ReadError, ReadPlan, Record};
 use annulus_net::resp::writer;
 use annulus_replica_store::ReplicaStore;
 
 use super::core::{Core, Now};
 use super::slab::Slab;
-use crate::commands::blocking;
 use crate::commands::table::Route;
 use crate::limits;
 use crate::node::telemetry::core_facts::{CoreFacts, LinkFact};
@@ -58,14 +58,14 @@ use crate::peers::core_inbox::PeerCore;
 use admission::Iterations;
 use deferred::Unfolded;
 use key_queue::KeyQueues;
-use open_keys::OpenKeys;
 use own_writes::OwnWrites;
-use proposers::Proposers;
 use purge::Purge;
 use quorum::Operations;
 use replication::{Life, Replication};
 use request::{Parked, Reply, ReplyTo, Request};
 use scan::Scans;
+use standalone::LocalBatches;
+use task_queues::TaskQueues;
 use trees::Trees;
 use waiters::Waiters;
 use waiting::CommitWaiters;
@@ -114,6 +114,8 @@ pub trait Answers {
 pub(super) enum Reading {
     /// To be run again with the record.
     Command(Parked),
+    /// The tasks of the key with this hash.
+    Batch(u128),
     /// One of the records of a scan.
     Scan { scan: u32, place: usize },
     /// The sweeper reads an anchor.
@@ -122,19 +124,37 @@ pub(super) enum Reading {
     Inspection(inspection::Inspection),
 }
 
+/// The parts of a core that follow its writes.
+#[derive(Default)]
+pub(super) struct Observers {
+    purge: Purge,
+    unfolded: Unfolded,
+    pub(super) waiters: Waiters,
+}
+
+impl Observers {
+    /// Runs on each replica that stores a write. Only a write of the replication protocol has an object.
+    #[inline]
+    fn on_applied(&mut self, key: &Key<'_>, object: Option<&[u8]>) {
+        if let Some(object) = object {
+            self.purge.on_store(key, object);
+            self.unfolded.on_store(key, object);
+        }
+        self.waiters.on_write(key.hash);
+    }
+}
+
 /// The command execution state of one core.
 pub struct Execution<D: Disk> {
     pub(super) store: ReplicaStore<D>,
     replication: Replication,
     pub(super) queues: KeyQueues,
     operations: Operations,
-    proposers: Proposers,
+    tasks: TaskQueues,
     own_writes: OwnWrites,
-    purge: Purge,
-    unfolded: Unfolded,
-    pub(super) open: OpenKeys,
+    pub(super) local: LocalBatches,
     pub(super) trees: Trees,
-    pub(super) waiters: Waiters,
+    pub(super) observers: Observers,
     pub(super) commits: CommitWaiters,
     pub(super) readings: Slab<Reading>,
     pub(super) scans: Scans,
@@ -157,13 +177,11 @@ impl<D: Disk> Execution<D> {
             replication: Replication::new(start),
             queues: KeyQueues::default(),
             operations: Operations::default(),
-            proposers: Proposers::default(),
+            tasks: TaskQueues::default(),
             own_writes: OwnWrites::default(),
-            purge: Purge::default(),
-            unfolded: Unfolded::default(),
-            open: OpenKeys::default(),
+            local: LocalBatches::default(),
             trees: Trees::new(core, life.session),
-            waiters: Waiters::default(),
+            observers: Observers::default(),
             commits: CommitWaiters::default(),
             readings: Slab::default(),
             scans: Scans::default(),
@@ -186,11 +204,7 @@ impl<D: Disk> Execution<D> {
 
     /// Whether the protocol has nothing in flight, for clients or for other nodes.
     pub fn is_idle(&self) -> bool {
-        self.replication.is_idle()
-            && self.queues.is_empty()
-            && self.proposers.is_empty()
-            && self.open.is_empty()
-            && self.trees.is_idle()
+        self.replication.is_idle() && self.queues.is_empty() && self.tasks.is_empty() && self.trees.is_idle()
     }
 
     /// The current time: the wall clock, unless that is far from the time on which a majority of members agrees.
@@ -252,14 +266,7 @@ impl<D: Disk> Execution<D> {
             return self.stall(request.park(to));
         }
         match request.key {
-            Some(_) => match self.waiters.ahead_of(request) {
-                None => self.run_on_key(core, request, to, out),
-                Some(waiters) => {
-                    let (waiters, mut args) = (waiters.to_string(), request.args.to_vec());
-                    args[blocking::WAITERS_AT] = waiters.as_bytes();
-                    self.run_on_key(core, &Request { args: &args, ..*request }, to, out)
-                }
-            },
+            Some(_) => self.run_on_key(core, request, to, out),
             None if request.row.route == Route::Range => {
                 self.list_range(core, request, out);
                 Reply::Ready
@@ -279,12 +286,22 @@ impl<D: Disk> Execution<D> {
     /// Whether the protocol accepts one more command, in addition to the rounds that are about to begin.
     #[inline]
     fn has_room(&self) -> bool {
-        self.has_room_for(1 + self.proposers.due_count())
+        self.has_room_for(1 + self.tasks.due.len())
     }
 
     #[inline]
     fn has_room_for(&self, requests: usize) -> bool {
         self.operations.has_room_for(requests) && self.replication.has_room()
+    }
+
+    /// Starts a disk read. Returns false if too many are in flight.
+    fn start_read(&mut self, plan: &ReadPlan, reading: Reading) -> bool {
+        let number = self.readings.insert(reading);
+        let has_started = self.store.engine_mut().start_read(plan, u64::from(number));
+        if !has_started {
+            self.readings.remove(number);
+        }
+        has_started
     }
 
     /// Handles a record that was read from disk.
@@ -298,6 +315,8 @@ impl<D: Disk> Execution<D> {
                     self.continue_inspection(core, inspection, Some(result), out)
                 });
             }
+            Reading::Batch(hash) if core.cluster.is_alone => self.run_local_tasks(core, answers, hash, Some(result)),
+            Reading::Batch(hash) => self.tasks.retry(hash, VecDeque::new()),
             Reading::Command(command) => self.on_fetched(core, answers, command, result),
         }
     }
@@ -341,7 +360,7 @@ impl<D: Disk> Execution<D> {
     /// including those that wait for a record. In a cluster, where they may wait for another node, it sees the current
     /// state.
     pub fn must_wait_for_keys(&self, core: &Core) -> bool {
-        core.cluster.is_alone && !(self.queues.is_empty() && self.open.is_empty())
+        core.cluster.is_alone && !(self.queues.is_empty() && self.local.open.is_empty())
     }
 
     /// Holds back a reply until the commit that it depends on is durable.
@@ -380,6 +399,7 @@ impl<D: Disk> Execution<D> {
 
     /// Starts the log write. All writes of this iteration share one group commit.
     pub fn write_log(&mut self, core: &Core) {
+        self.local.has_unlogged = false;
         self.store.end_turn(core.protocol_now());
     }
 

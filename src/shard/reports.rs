@@ -57,11 +57,11 @@ impl<D: Disk> Shard<D> {
             return way.fail(core, to, "BUSY too many traces are running: send it again later");
         };
         let (to, mut reply) = (ReplyTo::Trace { number }, Vec::new());
-        let (commits, readings) = (execution.commits.len() + execution.open.commands, execution.readings.len());
+        let (commits, readings) = (execution.commits.len() + execution.local.commands, execution.readings.len());
         if execution.run(core, &command, to, &mut reply) == Reply::Ready {
             return way.reply(core, to, &reply);
         }
-        let commit = (execution.commits.len() + execution.open.commands > commits).then_some("commit");
+        let commit = (execution.commits.len() + execution.local.commands > commits).then_some("commit");
         let awaited = commit.or((execution.readings.len() > readings).then_some("read"));
         way.routing.traces.get_mut(number).disk_wait = awaited.map(|awaited| (awaited, core.precise_ns() / 1000));
     }

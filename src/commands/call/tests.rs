@@ -76,6 +76,7 @@ impl Client {
             collections: &mut Default::default(),
             attached: &[],
             is_nested: false,
+            waiters: 0,
             key_name: Some(key.bytes),
             now_ms,
             default_expiry_ms: 0,

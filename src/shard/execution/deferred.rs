@@ -17,8 +17,8 @@ use annulus_object::{Dot, ObjectView, SiblingRef};
 
 use super::Execution;
 use super::object::ReadObject;
-use super::proposers::Job;
 use super::receipts::kept_until_ms;
+use super::task::Job;
 use crate::commands::call::Stop;
 use crate::commands::data::has_expired;
 use crate::commands::draft::{Change, Draft, NewValue};
@@ -180,8 +180,8 @@ impl<D: Disk> Execution<D> {
         let copies = u8::try_from(view.copies).expect("replicas are few");
         let has_majority =
             |_: &u128, (partition, _): &mut (u16, _)| are_enough(&*view.routes, view.own, *partition, copies);
-        let room = FOLDS_MAX.saturating_sub(self.proposers.purge_count());
-        let due: Vec<_> = self.unfolded.0.extract_if(.., has_majority).take(room).collect();
+        let room = FOLDS_MAX.saturating_sub(self.tasks.purges);
+        let due: Vec<_> = self.observers.unfolded.0.extract_if(.., has_majority).take(room).collect();
         for (hash, (partition, name)) in due {
             self.propose_job(core, Key { bytes: &name, partition, hash }, Job::Purge);
         }

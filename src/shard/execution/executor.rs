@@ -6,22 +6,24 @@
 //!                       └─ exact, delete, expiry ───▶ paxos: a CASPaxos round
 //! ```
 //!
-//! Every back end loads the key, runs the command's handler, writes its change and then replies.
+//! A back end loads the key, lets a batch run the commands, and commits their change.
 
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
 
+use super::batch::{CommitMode, Missing, run_handler};
 use super::key_queue::{Mode, Position, QueueId, Waiting};
 use super::request::{Parked, Reply, ReplyTo, Request};
+use super::task::Task;
+use super::task_queues::BatchState;
+use super::trees::UnfinishedReply;
 use super::{Answers, Execution, Fetched};
-use crate::commands::call::{self, NotLoaded, ReplyWriter, Scope};
-use crate::commands::draft::{Change, Source, Unloaded};
+use crate::commands::draft::{Change, Unloaded};
 use crate::commands::failures;
 use crate::commands::table::{Access, Command, Route};
 use crate::limits;
 use crate::node::telemetry::keyspaces::KeyspaceUsage;
-use crate::node::telemetry::logging::panics;
 use crate::shard::core::Core;
 
 /// Why a command cannot start now. It has had no effect.
@@ -31,20 +33,6 @@ pub(super) enum Blocked {
     Behind,
     /// The engine's buffers are full, or too many requests are in flight.
     NoRoom,
-}
-
-/// Runs a command's handler on a source, and appends its reply.
-#[inline]
-pub(super) fn run_handler(
-    core: &mut Core,
-    request: &Request<'_>,
-    source: &mut dyn Source,
-    out: &mut Vec<u8>,
-) -> Result<Change, NotLoaded> {
-    panics::enter_command(request.row.name);
-    let default_expiry_ms = request.policy.default_expiry_ms(core.now.unix_ms);
-    let scope = Scope { default_expiry_ms, caller: request.asker.into(), ..core.scope(Some(request.the_key().bytes)) };
-    call::run(request.row, request.args, source, scope, ReplyWriter { out, protocol: request.protocol })
 }
 
 #[inline]
@@ -96,7 +84,7 @@ impl<D: Disk> Execution<D> {
     }
 
     pub(super) fn has_room_to_wait(&self) -> bool {
-        self.queues.waiting_bytes() + self.proposers.waiting_bytes() < limits::QUEUED_COMMAND_BYTES_MAX
+        self.queues.waiting_bytes() + self.tasks.bytes < limits::QUEUED_COMMAND_BYTES_MAX
     }
 
     /// Starts a command on its back end. `fetched` is the record that its last run had to wait for.
@@ -110,30 +98,47 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Result<Reply, Blocked> {
-        if self.open.has(request.the_key().hash) {
-            let is_free = self.queues.is_free(request.queue(), position);
-            return if is_free { self.run_on_open(core, request, to, out) } else { Err(Blocked::Behind) };
-        }
-        if !self.is_standalone(core, request) {
+        let (id, hash) = (request.queue(), request.the_key().hash);
+        // The engine knows nothing of other nodes or contexts.
+        if !core.cluster.is_alone || matches!(request.row.route, Route::Protocol) || request.carries_context() {
+            if !self.local.open.is_empty() && matches!(self.tasks.state(hash), Some(BatchState::Open(_))) {
+                return Err(if self.queues.is_free(id, position) { Blocked::NoRoom } else { Blocked::Behind });
+            }
             return self.start_replicated(core, request, position, to, out);
         }
-        if !self.queues.is_free(request.queue(), position) {
-            return Err(Blocked::Behind);
+        let is_free = self.queues.is_free(id, position);
+        match self.tasks.state(hash) {
+            None | Some(BatchState::Open(_)) if !is_free => Err(Blocked::Behind),
+            Some(BatchState::Open(_)) => self.join_local(core, request, to, out),
+            // A read need not wait for the tasks of other connections.
+            Some(_) if !is_free || request.access() != Access::Read => {
+                if position == Position::Last && !self.has_room_to_wait() {
+                    return Err(Blocked::NoRoom);
+                }
+                self.queues.start(id, Mode::Round, position).ok_or(Blocked::Behind)?;
+                Ok(self.propose(core, request, to, out))
+            }
+            _ => self.begin_local(core, request, fetched, to, out),
         }
-        self.run_standalone(core, request, fetched, to, out)
     }
 
-    /// Whether the engine can run the command directly. It knows nothing of other nodes, contexts, or a round that a
-    /// client with contexts has begun.
-    #[inline]
-    fn is_standalone(&self, core: &Core, request: &Request<'_>) -> bool {
-        core.cluster.is_alone
-            && !matches!(request.row.route, Route::Protocol)
-            && !request.carries_context()
-            && !self.proposers.has(request.the_key().hash)
+    /// Goes on with a running command that could not end at once: as a reply in steps, or as a task of its key.
+    pub(super) fn postpone(&mut self, core: &mut Core, request: &Request<'_>, missing: Missing, to: ReplyTo) -> Reply {
+        match UnfinishedReply::of(core, request, to, missing) {
+            Ok(reply) => {
+                self.queues.end(request.queue());
+                self.finish_in_steps(*reply);
+                return Reply::Later;
+            }
+            Err(Missing::Tree(open, _)) => self.trees.cache.put(request.the_key().hash, open),
+            Err(_) => {}
+        }
+        let least_mode = if request.access() == Access::Read { CommitMode::QuorumRead } else { CommitMode::Paxos };
+        self.tasks.push(Task { is_on_collection: true, ..Task::of(request, least_mode, to) });
+        Reply::Later
     }
 
-    pub(super) fn start_replicated(
+    fn start_replicated(
         &mut self,
         core: &mut Core,
         request: &Request<'_>,
@@ -157,7 +162,11 @@ impl<D: Disk> Execution<D> {
             Some(Access::Read) if mode != Mode::Round && request.command() == Command::Get => {
                 self.get(core, request, to)
             }
-            Some(access) => self.run_unloaded(core, request, (access, mode), to, out),
+            Some(access) => match self.try_blind(core, request, access, to, out) {
+                Some(reply) => reply,
+                None if access == Access::Read && mode != Mode::Round => self.read(core, request, to),
+                None => self.propose(core, request, to, out),
+            },
         };
         if reply == Reply::Ready {
             let superseded = self.queues.end(request.queue());
@@ -167,34 +176,29 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Runs a command without loading its key. That is enough for a blind write, and for an error in the arguments.
-    fn run_unloaded(
+    fn try_blind(
         &mut self,
         core: &mut Core,
         request: &Request<'_>,
-        (access, mode): (Access, Mode),
+        access: Access,
         to: ReplyTo,
         out: &mut Vec<u8>,
-    ) -> Reply {
+    ) -> Option<Reply> {
         let reply_start = out.len();
         // Only a Paxos round writes a collection (rule G1).
         let is_blind =
             |change: &Change| *change == Change::None || access == Access::Overwrite && change.collection().is_none();
-        let Some(change) = run_handler(core, request, &mut Unloaded, out).ok().filter(is_blind) else {
+        let Some(change) = run_handler(core, request, &mut Unloaded, 0, out).ok().filter(is_blind) else {
             out.truncate(reply_start);
             core.start_timing();
-            return match access {
-                Access::Read if mode != Mode::Round => self.read(core, request, to),
-                // A transaction whose first SET is refused goes on with the stored value.
-                Access::Overwrite => self.propose(core, request, Access::Exact, to, out),
-                _ => self.propose(core, request, access, to, out),
-            };
+            return None;
         };
         core.count_call(request.row, request.args, &out[reply_start..]);
         if change == Change::None {
-            return Reply::Ready;
+            return Some(Reply::Ready);
         }
         self.write_blind(core, request, &change, &out[reply_start..], to);
-        Reply::Later
+        Some(Reply::Later)
     }
 
     /// Ends a running command with a reply. The blind writes that it superseded get the same reply.
@@ -295,7 +299,7 @@ fn is_plain_set(core: &mut Core, command: &Parked, out: &mut Vec<u8>) -> bool {
         request.row.access_class(request.args) == Some(Access::Overwrite)
             && request.command() != Command::Exec
             && !request.carries_context()
-            && run_handler(core, request, &mut Unloaded, out).is_ok_and(|change| change != Change::None)
+            && run_handler(core, request, &mut Unloaded, 0, out).is_ok_and(|change| change != Change::None)
             && out == writer::OK
     })
 }

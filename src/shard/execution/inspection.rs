@@ -61,11 +61,9 @@ impl<D: Disk> Execution<D> {
             if let Some(ObjectFound::OnDisk(plan)) =
                 key.map(|key| self.engine_mut().object_with(&key, record, &mut bytes))
             {
-                let reading = self.readings.insert(Reading::Inspection(inspection));
-                if self.engine_mut().start_read(&plan, reading.into()) {
+                if self.start_read(&plan, Reading::Inspection(inspection)) {
                     return Reply::Later;
                 }
-                self.readings.remove(reading);
                 return fail(out, "BUSY too many disk reads are in flight");
             }
             if !bytes.is_empty() {

@@ -4,7 +4,7 @@
 //! below the executor can reorder them. Three cases need not wait, because they keep the order by themselves:
 //!
 //! * A read starts beside other reads.
-//! * A command joins the CASPaxos rounds of the commands before it, which run their commands in order.
+//! * A command joins the batches of the commands before it, which run their commands in order.
 //! * Of consecutive blind writes only the last is sent. The others get its reply.
 //!
 //! Other connections have their own queues, so a command that waits for a slow replica delays only its own client.
@@ -38,7 +38,7 @@ pub(super) enum Mode {
     Read,
     /// Exclusively.
     Write,
-    /// In the key's CASPaxos rounds.
+    /// In the key's batches.
     Round,
 }
 

@@ -67,6 +67,11 @@ impl<'a> ReadObject<'a> {
         self.shown.and_then(|shown| shown.value).is_some_and(value::is_paged)
     }
 
+    /// Whether deferred writes stand beside a root. Only a Paxos round applies those.
+    pub(super) fn needs_fold(&self) -> bool {
+        self.is_folded && self.is_paged()
+    }
+
     /// Whether it has several values between which only a client can choose.
     pub(super) fn has_rivals(&self) -> bool {
         let is_string = |sibling: &SiblingRef<'_>| sibling.value.is_some_and(|value| !value::is_paged(value));

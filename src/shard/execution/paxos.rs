@@ -1,4 +1,4 @@
-//! The CASPaxos back end (Rystsov, "CASPaxos: Replicated State Machines without logs", 2018): the commands of a round.
+//! The CASPaxos back end (Rystsov, "CASPaxos: Replicated State Machines without logs", 2018): loads and commits a batch.
 //! The protocol's side, with ballots and acceptors, is [`annulus_cluster::paxos::acceptor`].
 //!
 //! ```text
@@ -17,6 +17,7 @@
 
 use std::collections::VecDeque;
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::{Failure, Reach};
@@ -24,22 +25,25 @@ use annulus_cluster::data_plane::event::{Event, Get, Put};
 use annulus_cluster::paxos::acceptor::{can_prepare, read_reaches_acceptors};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{AnchorId, Disk, Key};
-use annulus_object::keyspace::Conflicts;
-use annulus_object::value::{Outcome, Receipt, or_map};
+use annulus_object::keyspace::{Conflicts, Policy};
+use annulus_object::value::{self, Outcome, Receipt, or_map};
 use annulus_object::{Actor, Context, Dot, Write};
 
+use super::batch::{Batch, CommitMode, Missing};
 use super::conflict::Conflict;
 use super::deferred::{defer, new_tag};
 use super::object::ReadObject;
 use super::own_writes::OwnWrite;
-use super::proposers::{Job, Task, take_batch};
 use super::quorum::{WriteFacts, Written, get_request, misses_own_write, put_request, read_quorum};
 use super::receipts::{Doubt, history_clock};
-use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
+use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
+use super::standalone::EngineKey;
+use super::task::{Job, Origin, Task, take_batch};
+use super::task_queues::BatchState;
 use super::trees::{PendingCheckpoint, UnfinishedReply};
 use super::{Answers, Execution};
+use crate::commands::consistency::Asker;
 use crate::commands::draft::{Change, NewValue};
-use crate::commands::paged::OpenTree;
 use crate::commands::table::refusals::{OLD_MEMBER, OLD_MEMBER_OR_RELAXED};
 use crate::commands::table::{self, Access, Command};
 use crate::commands::unit;
@@ -55,18 +59,22 @@ const TRY_WITHOUT_MAJORITY_US: u64 = 20_000;
 
 const TOO_MANY_DEFERRED: &[u8] = b"-NOQUORUM the key has taken as many writes as it may without a majority of its replicas; nothing was changed: check which nodes are down\r\n";
 
-/// A read and a write for some tasks of one key.
+/// The tasks of a batch, from the load of their key to its commit.
 #[derive(Debug)]
 pub(super) struct Round {
     pub(super) hash: u128,
     pub(super) tasks: VecDeque<Task>,
-    pub(super) is_paxos: bool,
+    pub(super) mode: CommitMode,
+    /// The request that has prepared its ballot, in the mode `Paxos`.
+    prepare: Option<ClientToken>,
     /// The last write of the first task's connection, which the read has to show.
     own: Option<OwnWrite>,
     /// Its only task has reported the key's version, which the round's own write replaces.
     tells_old_version: bool,
     /// Earlier writes of its tasks that ended in doubt.
     pub(super) doubt: Option<Box<Doubt>>,
+    /// One of those writes has taken effect, so the tasks do not run again.
+    pub(super) has_applied: bool,
     sent: Sent,
     /// The tag of the elements that it adds to a hash or a set with versions.
     tag: u128,
@@ -74,8 +82,15 @@ pub(super) struct Round {
     pub(super) checkpoint: Option<Box<(PendingCheckpoint, Option<Dot>)>>,
     /// The reply of its only task.
     pub(super) long_reply: Option<Box<UnfinishedReply>>,
-    /// It commits a state without the tree of this anchor.
+    /// The round confirms that the key has dropped the tree of this anchor, so its pages may be freed.
     fence: Option<Box<AnchorId>>,
+}
+
+/// The result of a batch, with a tree as its encoded root.
+struct WriteSet {
+    change: Change,
+    /// The birth of a value that it sets; `None` if the value is born now.
+    value_dot: Option<Dot>,
 }
 
 /// The write of a round, as far as it matters after a doubt.
@@ -90,11 +105,13 @@ enum Sent {
 }
 
 impl Round {
-    fn new(hash: u128, tasks: VecDeque<Task>, is_paxos: bool) -> Self {
+    pub(super) fn new(hash: u128, tasks: VecDeque<Task>, mode: CommitMode) -> Self {
         Self {
             hash,
             tasks,
-            is_paxos,
+            mode,
+            prepare: None,
+            has_applied: false,
             own: None,
             tells_old_version: false,
             doubt: None,
@@ -106,24 +123,23 @@ impl Round {
         }
     }
 
-    /// Whether the key's hashes and sets are written without a majority too.
-    pub(super) fn merges(&self) -> bool {
-        self.tasks[0].command.policy.conflicts == Conflicts::Merge
+    #[inline]
+    fn target(&self) -> Target<'_> {
+        self.tasks[0].target()
     }
 }
 
 /// Whether a task only removes, so that a full disk takes its write.
 fn only_removes(task: &Task) -> bool {
-    let is_on_collection = || task.command.with(|request| unit::only_removes_elements(request.row, request.args));
+    let removes = |command: &Parked| unit::only_removes_elements(command.row, &command.arguments());
     matches!(task.job, Job::Run(Access::Delete) | Job::Checkpoint | Job::Fence(..))
-        || matches!(task.job, Job::Run(_)) && task.is_on_collection && is_on_collection()
+        || task.is_on_collection && task.command().is_some_and(removes)
 }
 
 /// Whether a majority of the key's acceptors is reachable, and as many as the command's R and W require.
-fn has_majority(core: &Core, command: &Parked) -> bool {
-    let view = &core.cluster.view;
-    let quorum = read_quorum(core, command.asker, &command.policy, command.partition);
-    view.routes.knows_claims() && can_prepare(&*view.routes, view.own, command.partition, quorum)
+fn has_majority(core: &Core, target: Target<'_>) -> bool {
+    let (view, quorum) = (&core.cluster.view, read_quorum(core, target));
+    view.routes.supports(Feature::Paxos) && can_prepare(&*view.routes, view.own, target.key.partition, quorum)
 }
 
 /// Whether a command replies with the value that it replaces.
@@ -135,7 +151,7 @@ fn is_swap(request: &Request<'_>) -> bool {
 /// Whether an exact command may run without CASPaxos. Versions before CASPaxos allowed swaps on a key with one replica.
 fn may_relax(core: &Core, request: &Request<'_>) -> bool {
     let view = &core.cluster.view;
-    core.runtime.relaxed_commands || !view.routes.knows_claims() && view.wanted == 1 && is_swap(request)
+    core.runtime.relaxed_commands || !view.routes.supports(Feature::Paxos) && view.wanted == 1 && is_swap(request)
 }
 
 /// Refuses an exact command because a member's version has no CASPaxos.
@@ -150,264 +166,281 @@ fn refuse_beside_old_member(request: &Request<'_>, out: &mut Vec<u8>) {
 }
 
 impl<D: Disk> Execution<D> {
-    /// Queues a command for a round of its key.
-    pub(super) fn propose(
-        &mut self,
-        core: &mut Core,
-        request: &Request<'_>,
-        access: Access,
-        to: ReplyTo,
-        out: &mut Vec<u8>,
-    ) -> Reply {
+    /// Queues a command for a batch of its key.
+    pub(super) fn propose(&mut self, core: &mut Core, request: &Request<'_>, to: ReplyTo, out: &mut Vec<u8>) -> Reply {
         let is_on_collection = unit::is_on_collection(request.row, request.args);
-        let needs_majority = match access {
+        let needs_majority = match request.access() {
             Access::Merge => request.policy.conflicts != Conflicts::Merge,
-            Access::Exact => {
+            // A transaction whose first SET is refused goes on with the stored value.
+            Access::Exact | Access::Overwrite => {
                 is_on_collection && !mutated(Mutation::CollectionWithoutPaxos)
                     || !is_on_collection && !may_relax(core, request)
             }
             _ => false,
         };
-        if needs_majority && !core.cluster.view.routes.knows_claims() {
+        if needs_majority && !core.cluster.view.routes.supports(Feature::Paxos) {
             let reply_start = out.len();
             refuse_beside_old_member(request, out);
             core.count_call(request.row, request.args, &out[reply_start..]);
             return Reply::Ready;
         }
-        let is_solo = request.carries_context() || request.command() == Command::Exec && unit::watches(request.args);
-        let task = Task::new(request.park(to), Job::Run(access));
-        self.proposers.push(Task { is_solo, needs_majority, is_on_collection, ..task });
-        Reply::Later
-    }
-
-    /// Queues a read that lacks pages of its key's tree, or needs its deferred writes folded.
-    pub(super) fn propose_read(&mut self, request: &Request<'_>, to: ReplyTo, needs_fold: bool) -> Reply {
-        let task = Task::new(request.park(to), Job::Run(Access::Read));
-        let is_solo = request.carries_context();
-        self.proposers.push(Task { is_solo, is_on_collection: true, is_quorum_read: !needs_fold, ..task });
+        let least_mode = if needs_majority { CommitMode::Paxos } else { CommitMode::Quorum };
+        self.tasks.push(Task { is_on_collection, ..Task::of(request, least_mode, to) });
         Reply::Later
     }
 
     /// Holds back the reply of a blind write until a round has made it replace the versions that were there before it.
     pub(super) fn resolve_conflict(&mut self, command: Parked, reply: ReplyBytes, conflict: Conflict) {
-        self.proposers.push(Task { reply, ..Task::new(command, Job::Resolve(conflict)) });
+        self.tasks.push(Task { reply, ..Task::new(Origin::Client(command), Job::Resolve(conflict)) });
     }
 
     /// Queues a round for which no client waits.
     pub(super) fn propose_job(&mut self, core: &Core, key: Key<'_>, job: Job) {
-        self.proposers.push(Task::internal(core, key, job));
+        let policy =
+            if matches!(job, Job::Purge) { &Policy::DEFAULT } else { core.cluster.keyspaces.policy(key.bytes) };
+        self.tasks.push(Task::internal(Target { key, asker: Asker::internal(), policy }, job));
     }
 
     /// Queues a purge after a round's write met a concurrent SET. If that SET expires, the older value must not remain.
     pub(super) fn clean_after(&mut self, round: &mut Round) {
         round.fence = None;
         if !mutated(Mutation::ReplacedValueStays) {
-            let command = round.tasks[0].command.with(|request| request.park(ReplyTo::Nobody));
-            self.proposers.push(Task::new(command, Job::Purge));
+            self.tasks.push(Task::internal(round.target(), Job::Purge));
         }
     }
 
-    /// Begins the rounds that are due, up to the in-flight limit.
-    pub(super) fn begin_rounds(&mut self, core: &mut Core, answers: &mut impl Answers) {
-        if self.proposers.due_count() > 1 && self.has_room_for(1) {
-            self.prefetch_promises(self.proposers.due().take(PREFETCHED_MAX));
+    /// Begins the batches that are due, up to the in-flight limit.
+    pub(super) fn begin_batches(&mut self, core: &mut Core, answers: &mut impl Answers) {
+        if self.tasks.due.len() > 1 && self.has_room_for(1) {
+            self.prefetch_promises(self.tasks.due.iter().copied().take(PREFETCHED_MAX));
         }
-        while self.proposers.due_count() > 0 && self.has_room_for(1) {
-            let hash = self.proposers.next_due().expect("it was counted");
-            self.begin_round(core, answers, hash);
+        while !self.tasks.due.is_empty() && self.has_room_for(1) {
+            let hash = self.tasks.due.pop_front().expect("a key is due");
+            self.begin_batch(core, answers, hash);
         }
     }
 
-    fn begin_round(&mut self, core: &mut Core, answers: &mut impl Answers, hash: u128) {
-        let proposer = self.proposers.of(hash);
-        if let Some((tasks, doubt)) = proposer.in_doubt.take().map(|boxed| *boxed) {
-            if proposer.tries == 0 {
-                proposer.deadline_us = core.now_us() + core.timeout_us();
-            }
-            proposer.tries += 1;
-            let deadline_us = proposer.deadline_us;
-            return self.read_round(
-                core,
-                Round { doubt: Some(Box::new(doubt)), ..Round::new(hash, tasks, true) },
-                deadline_us,
-            );
+    /// Chooses the mode of a key's next batch, and loads the key.
+    fn begin_batch(&mut self, core: &mut Core, answers: &mut impl Answers, hash: u128) {
+        let queue = self.tasks.of(hash);
+        queue.enter(BatchState::Loading);
+        if core.cluster.is_alone && queue.in_doubt.is_none() && queue.waiting[0].is_local {
+            return self.run_local_tasks(core, answers, hash, None);
         }
-        let first = proposer.waiting.front().expect("a key is due while a task waits");
-        let has_majority = proposer.has_heard_majority || has_majority(core, &first.command);
+        if queue.tries == 0 {
+            queue.deadline_us = core.now_us() + core.timeout_us();
+        }
+        queue.tries = queue.tries.saturating_add(1);
+        let deadline_us = queue.deadline_us;
+        if let Some((tasks, doubt)) = queue.in_doubt.take().map(|boxed| *boxed) {
+            let round = Round { doubt: Some(Box::new(doubt)), ..Round::new(hash, tasks, CommitMode::Paxos) };
+            return self.read_round(core, round, deadline_us);
+        }
+        let first = &queue.waiting[0];
+        let has_majority = queue.has_heard_majority || has_majority(core, first.target());
         let in_the_way = || {
-            let last_with_waiting =
-                || proposer.waiting.iter().rposition(|task| self.queues.has_waiting(task.command.queue()));
-            proposer.waiting.iter().position(|task| !task.needs_majority).or_else(|| Some(last_with_waiting()? + 1))
+            let is_awaited = |task: &Task| task.command().is_some_and(|it| self.queues.has_waiting(it.queue()));
+            let last_awaited = || Some(queue.waiting.iter().rposition(is_awaited)? + 1);
+            queue.waiting.iter().position(|task| !task.needs_majority()).or_else(last_awaited)
         };
         if !has_majority && let Some(count @ 1..) = in_the_way() {
             // These tasks would block a command that can be served without a majority.
-            for task in proposer.waiting.drain(..count).collect::<Vec<_>>() {
+            for task in queue.waiting.drain(..count).collect::<Vec<_>>() {
                 self.fail_task(core, answers, &task, Failure::NoReplicas);
             }
-            return self.proposers.go_on(hash);
+            return self.tasks.end_batch(hash);
         }
-        let deletes = matches!(first.job, Job::Run(Access::Delete));
-        let is_bypass = deletes && mutated(Mutation::DeleteWithoutPaxos);
-        let is_paxos = (has_majority || first.needs_majority) && !is_bypass && !first.is_quorum_read;
-        if proposer.tries == 0 {
-            proposer.deadline_us = core.now_us() + core.timeout_us();
-        }
-        proposer.tries += 1;
-        let deadline_us = match (is_paxos, has_majority) {
-            (true, true) => proposer.deadline_us,
-            (true, false) => proposer.deadline_us.min(core.now_us() + TRY_WITHOUT_MAJORITY_US),
-            (false, _) => core.now_us() + core.timeout_us(),
+        let is_bypass = matches!(first.job, Job::Run(Access::Delete)) && mutated(Mutation::DeleteWithoutPaxos);
+        let mode = match first.least_mode {
+            CommitMode::Quorum if has_majority && !is_bypass => CommitMode::Paxos,
+            CommitMode::Quorum if first.target().policy.conflicts == Conflicts::Merge => CommitMode::Deferred,
+            least => least,
         };
-        let tasks = take_batch(&mut proposer.waiting, is_paxos);
-        self.read_round(core, Round::new(hash, tasks, is_paxos), deadline_us);
+        let deadline_us = match mode {
+            CommitMode::Paxos if has_majority => deadline_us,
+            CommitMode::Paxos => deadline_us.min(core.now_us() + TRY_WITHOUT_MAJORITY_US),
+            _ => core.now_us() + core.timeout_us(),
+        };
+        let tasks = take_batch(&mut queue.waiting, mode);
+        self.read_round(core, Round::new(hash, tasks, mode), deadline_us);
     }
 
     fn read_round(&mut self, core: &Core, mut round: Round, deadline_us: u64) {
-        round.own = self.own_write(core, round.tasks[0].command.asker.client, round.hash);
-        let (own, is_paxos, deletes) = (round.own, round.is_paxos, only_removes(&round.tasks[0]));
-        let token = round.tasks[0].command.with(|request| {
-            let token = self.operations.begin_round(core, request, WriteFacts::default());
-            let get = Get { deadline_us, ..get_request(core, token, request, own) };
-            let prepare = if deletes { Event::PrepareToDelete } else { Event::Claim };
-            self.tell(core, if is_paxos { prepare(get) } else { Event::Get(get) });
-            token
-        });
+        let target = round.tasks[0].target();
+        let token = self.operations.begin_round(core, target, WriteFacts::default());
+        round.own = self.own_write(core, target.asker.client, round.hash);
+        round.prepare = (round.mode == CommitMode::Paxos).then_some(token);
+        let get = Get { deadline_us, ..get_request(core, token, target, round.own) };
+        let prepare = if only_removes(&round.tasks[0]) { Event::PrepareToDelete } else { Event::Claim };
+        self.tell(core, if round.mode == CommitMode::Paxos { prepare(get) } else { Event::Get(get) });
         self.operations.keep_round(token, round);
     }
 
-    /// Handles a round's read: runs its commands, and writes their change.
+    /// Handles a round's read: runs its batch, and writes the change.
     pub(super) fn on_round_read(
         &mut self,
         core: &mut Core,
         answers: &mut impl Answers,
-        (proposer, mut round): (ClientToken, Round),
+        mut round: Round,
         object: ReadObject<'_>,
         reach: Reach,
     ) {
-        if round.tasks[0].is_quorum_read && !round.is_paxos && object.is_folded() && object.is_paged() {
-            round.tasks[0].is_quorum_read = false;
-            return self.proposers.retry(round.hash, round.tasks);
+        let (hash, partition) = (round.hash, round.target().key.partition);
+        if round.mode == CommitMode::QuorumRead && object.needs_fold() {
+            round.tasks[0].least_mode = CommitMode::Quorum;
+            return self.tasks.retry(hash, round.tasks);
         }
-        let (hash, first) = (round.hash, &round.tasks[0].command);
-        if !round.is_paxos && !round.tasks[0].is_quorum_read && !mutated(Mutation::DeleteWithoutPaxos) {
-            let routes = &*core.cluster.view.routes;
-            let quorum = read_quorum(core, first.asker, &first.policy, first.partition);
-            let is_heard = reach == Reach::Owners && read_reaches_acceptors(routes, first.partition, quorum);
-            if is_heard || has_majority(core, first) {
+        if matches!(round.mode, CommitMode::Quorum | CommitMode::Deferred) && !mutated(Mutation::DeleteWithoutPaxos) {
+            let (routes, quorum) = (&*core.cluster.view.routes, read_quorum(core, round.target()));
+            let is_heard = reach == Reach::Owners && read_reaches_acceptors(routes, partition, quorum);
+            if is_heard || has_majority(core, round.target()) {
                 // A majority answers after all, so other nodes may run Paxos rounds on the key.
-                self.proposers.of(hash).has_heard_majority = is_heard;
-                return self.proposers.retry(round.hash, round.tasks);
+                self.tasks.of(hash).has_heard_majority = is_heard;
+                return self.tasks.retry(hash, round.tasks);
             }
         }
         // A FLUSHALL or an eviction may have removed that write since.
-        let own =
-            round.own.filter(|own| own.dot.clock > core.cluster.view.dead && !self.is_evicted(first.partition, *own));
+        let own = round.own.filter(|own| own.dot.clock > core.cluster.view.dead && !self.is_evicted(partition, *own));
         if own.is_some_and(|own| misses_own_write(core, &object, reach, own)) {
-            self.release(core, proposer, &round);
+            self.release(core, &round);
             if round.doubt.is_some() {
                 return self.give_up_in_doubt(core, answers, &round);
             }
-            self.proposers.put_back(hash, round.tasks.split_off(1));
+            self.tasks.put_back(hash, round.tasks.split_off(1));
             self.fail_task(core, answers, &round.tasks[0], Failure::ReadTimeout);
-            return self.proposers.go_on(hash);
+            return self.tasks.end_batch(hash);
         }
         if mutated(Mutation::LateCommandsShareRead) && !round.tasks[0].is_solo {
-            let waiting = &mut self.proposers.of(hash).waiting;
+            let waiting = &mut self.tasks.of(hash).waiting;
             round.tasks.extend(std::iter::from_fn(|| waiting.pop_front_if(|task| !task.is_solo)));
         }
-        let partition = round.tasks[0].command.partition;
-        let settle =
-            |doubt: &Doubt| doubt.settle(&self.receipts_of(core, partition, &object), &mut round.tasks, core.now_us());
-        let outcome = round.doubt.as_deref().map(settle);
-        if outcome == Some(Outcome::Unknown) {
-            self.release(core, proposer, &round);
-            return self.give_up_in_doubt(core, answers, &round);
+        if let Some(doubt) = &round.doubt {
+            let outcome = doubt.settle(&self.receipts_of(core, partition, &object), &mut round.tasks, core.now_us());
+            if outcome == Outcome::Unknown {
+                self.release(core, &round);
+                return self.give_up_in_doubt(core, answers, &round);
+            }
+            round.has_applied = outcome == Outcome::Applied;
         }
-        match self.change_of(core, &mut round, object, outcome == Some(Outcome::Applied)) {
-            Ok(change) => self.write_change(core, answers, (proposer, round), (&object, reach), change),
-            Err(tree) => {
-                self.release(core, proposer, &round);
-                self.wait_for_tree(core, answers, round, tree);
+        let merges = round.target().policy.conflicts == Conflicts::Merge;
+        let has_versions = merges || object.collection().is_some_and(|old| or_map::has_versions(&old));
+        core.collections.additions = has_versions.then(Vec::new);
+        let ran = self.run_batch(core, &mut round, object);
+        let additions = core.collections.additions.take();
+        match ran {
+            Ok(mut write_set) => {
+                self.encode(core, &mut round, &object, &mut write_set, additions);
+                self.commit(core, answers, round, &object, reach, write_set);
+            }
+            Err(missing) => {
+                self.release(core, &round);
+                self.suspend(core, answers, round, missing);
             }
         }
     }
 
-    /// Runs a round's commands, unless an earlier write `has_applied` them. Returns the change to write, and the value dot
-    /// of a value that it sets. The error is the key's tree, which lacks pages or a checkpoint.
-    fn change_of(
-        &mut self,
+    fn run_batch(&mut self, core: &mut Core, round: &mut Round, object: ReadObject<'_>) -> Result<WriteSet, Missing> {
+        // Only the pages of a tree need the engine, and they have names of their own.
+        let key = Key { bytes: &[], partition: round.target().key.partition, hash: round.hash };
+        let stored = EngineKey::new(self.store.engine_mut(), &key, core.now.unix_ms);
+        let mut batch = Batch::new(core, round.mode, stored, &mut self.trees, &mut self.observers);
+        batch.source.object = Some(object);
+        batch.source.is_copy = matches!(round.tasks[0].job, Job::Checkpoint) && !object.is_folded();
+        batch.run_tasks(core, round, &mut self.tasks, &self.own_writes)?;
+        // Without Paxos the read may be stale, so a value that is not derived from it counts as new.
+        let keeps_birth =
+            round.mode == CommitMode::Paxos || matches!(batch.change, Change::Set { value: NewValue::Derived(_), .. });
+        let value_dot = batch.birth.filter(|_| keeps_birth).map(|birth| match object.shown() {
+            Some(root) if batch.source.is_copy => root.value_dot_of_copy(),
+            // An older build would sort the value dot of a change below that of a copy.
+            _ if !core.cluster.view.routes.supports(Feature::ValueDots) => birth,
+            _ => Dot::of_change(birth.clock, core.now.unix_ms),
+        });
+        let merges = core.collections.additions.is_some();
+        if let Some(mut root) = batch.source.encode_root(core, &batch.change, merges, value_dot)
+            && let Change::Set { value: new, .. } = &mut batch.change
+        {
+            if let Some(checkpoint) = root.checkpoint {
+                value::set_stable(&mut root.stored);
+                round.checkpoint = Some(Box::new((*checkpoint, value_dot)));
+            }
+            *new = NewValue::Collection(root.stored);
+        }
+        Ok(WriteSet { change: batch.change, value_dot })
+    }
+
+    /// Gives a collection its stored form: with versions and a receipt, or as a deferred write.
+    fn encode(
+        &self,
         core: &mut Core,
         round: &mut Round,
-        object: ReadObject<'_>,
-        has_applied: bool,
-    ) -> Result<(Change, Option<Dot>), Box<OpenTree>> {
-        let has_versions = round.merges() || object.collection().is_some_and(|old| or_map::has_versions(&old));
-        core.collections.additions = has_versions.then(Vec::new);
-        let ran = self.run_tasks(core, round, object, has_applied);
-        let additions = core.collections.additions.take();
-        let (mut change, value_dot) = ran?;
-        if has_applied {
+        object: &ReadObject<'_>,
+        write_set: &mut WriteSet,
+        additions: Option<Vec<or_map::Addition>>,
+    ) {
+        let (target, change) = (round.tasks[0].target(), &mut write_set.change);
+        if round.has_applied {
             // Only deferred writes have changed the tree. The receipt of the earlier write stays.
-            if let Change::Set { value: NewValue::Collection(stored), .. } = &mut change {
-                self.receipts_of(core, round.tasks[0].command.partition, &object).append_to(stored);
+            if let Change::Set { value: NewValue::Collection(stored), .. } = change {
+                self.receipts_of(core, target.key.partition, object).append_to(stored);
             }
-            return Ok((change, value_dot));
+            return;
         }
-        round.sent = if change == Change::None { Sent::NoChange } else { Sent::Other };
-        if round.is_paxos {
+        round.sent = if *change == Change::None { Sent::NoChange } else { Sent::Other };
+        if round.mode == CommitMode::Paxos {
             round.tag = round.doubt.as_ref().map_or(0, |doubt| doubt.tag);
             if additions.is_some() && round.tag == 0 {
                 round.tag = new_tag(core);
             }
             let additions = additions.map(|additions| (additions, round.tag));
-            let receipt = self.seal(core, round.tasks[0].command.partition, &object, &mut change, additions);
+            let receipt = self.seal(core, target.key.partition, object, change, additions);
             round.sent = receipt.map_or(round.sent, |receipt| Sent::Collection(receipt, core.now_us()));
-        } else if round.merges()
-            && let Some(deferred) =
-                defer(core, &round.tasks[0].command.policy, &object, &change, &additions.unwrap_or_default())
+        } else if round.mode == CommitMode::Deferred
+            && let Some(deferred) = defer(core, target.policy, object, change, &additions.unwrap_or_default())
         {
             round.sent = Sent::Deferred;
             core.counts.add(Metric::WritesDeferred, u64::from(deferred != Change::None));
-            return Ok((deferred, None));
+            *write_set = WriteSet { change: deferred, value_dot: None };
         }
-        Ok((change, value_dot))
     }
 
     /// Sends a round's write, or ends the round if it needs none.
-    fn write_change(
+    fn commit(
         &mut self,
         core: &mut Core,
         answers: &mut impl Answers,
-        (proposer, mut round): (ClientToken, Round),
-        (object, reach): (&ReadObject<'_>, Reach),
-        (change, value_dot): (Change, Option<Dot>),
+        mut round: Round,
+        object: &ReadObject<'_>,
+        reach: Reach,
+        WriteSet { change, value_dot }: WriteSet,
     ) {
         let has = |is_job: fn(Job) -> bool| round.tasks.iter().any(|task| is_job(task.job));
         let is_cleanup = has(|job| matches!(job, Job::Resolve(_)))
             || has(|job| matches!(job, Job::Purge)) && !object.is_persistent();
         let must_clean = is_cleanup && object.has_hidden_values() && !mutated(Mutation::ReplacedValueStays);
         // Only a Paxos round rewrites a collection (rule G1). It also fences a write in doubt, and folds deferred ones.
-        let must_clean = match round.is_paxos {
+        let must_clean = match round.mode == CommitMode::Paxos {
             true => must_clean || round.doubt.is_some() || object.is_folded(),
             false => must_clean && object.collection_type().is_none() && !object.is_folded(),
         };
         // Only a write of this round proves that the state which its commands saw is committed.
         let is_observed = has(|job| matches!(job, Job::Run(_)));
-        let must_commit = round.is_paxos && is_observed && reach != Reach::Owners && object.latest().is_some();
+        let must_commit =
+            round.mode == CommitMode::Paxos && is_observed && reach != Reach::Owners && object.latest().is_some();
         round.fence = match round.tasks[0].job {
             Job::Fence(anchor, tree) => Self::is_fence(tree, object).then(|| Box::new(anchor)),
             _ => None,
         };
         let must_fence = round.fence.is_some() && !(reach == Reach::Owners && object.is_lasting_paxos_write());
         // Under last-writer-wins a delete must also discard an older write that no acceptor has seen (rule L3).
-        let is_lww = round.tasks[0].command.policy.is_lww();
+        let is_lww = round.target().policy.is_lww();
         let always_deletes = is_lww && change == Change::Delete && !mutated(Mutation::AbsentDeleteSkipped);
         let changed = object.write_of(&change, value_dot).or(always_deletes.then_some(Write::DELETE));
-        let knows_births = core.cluster.view.routes.knows_conflicts();
+        let knows_births = core.cluster.view.routes.supports(Feature::ValueDots);
         let rewrite = || if knows_births { object.rewrite_with_birth() } else { object.rewrite() };
         let Some(write) = changed.or_else(|| (must_clean || must_commit || must_fence).then(rewrite)) else {
-            self.release(core, proposer, &round);
-            return self.end_round(core, answers, round, None);
+            self.release(core, &round);
+            return self.on_committed(core, answers, round, None);
         };
         // Under last-writer-wins the fence of an absent key must not count as a new delete.
         let write = match round.tasks[0].job {
@@ -416,20 +449,21 @@ impl<D: Disk> Execution<D> {
             }
             _ => write,
         };
-        let token = round.tasks[0].command.with(|request| {
-            let is_unit = request.command() == Command::Exec;
-            round.tells_old_version = changed.is_none() && is_unit && unit::tells_version(request.args);
-            let replaces = !matches!(round.sent, Sent::Deferred) || mutated(Mutation::DeferredWriteReplaces);
-            let mut context = if replaces { object.context() } else { Context::default() };
-            if must_fence {
-                // A write that covers more than it has read is not purged before the GC horizon passes it.
-                context.insert(Dot::new(
-                    history_clock(self.engine(), core, request.partition, object).next(),
-                    Actor::CLAIMS,
-                ));
-            }
-            self.write_round(core, request, (write, &context), round.is_paxos.then_some(proposer))
-        });
+        assert!(round.mode >= CommitMode::Quorum, "a batch of reads writes nothing");
+        let tells_version =
+            |it: &Parked| it.row.command() == Some(Command::Exec) && unit::tells_version(&it.arguments());
+        round.tells_old_version = changed.is_none() && round.tasks[0].command().is_some_and(tells_version);
+        let replaces = !matches!(round.sent, Sent::Deferred) || mutated(Mutation::DeferredWriteReplaces);
+        let (target, mut context) = (round.target(), if replaces { object.context() } else { Context::default() });
+        if must_fence {
+            // A write that covers more than it has read is not purged before the GC horizon passes it.
+            let past = history_clock(self.engine(), core, target.key.partition, object);
+            context.insert(Dot::new(past.next(), Actor::CLAIMS));
+        }
+        self.tasks.of(round.hash).enter(BatchState::Committing);
+        let token = self.operations.begin_round(core, target, WriteFacts::of(&write));
+        let put = Put { context: Some(&context), ..put_request(core, token, target, write) };
+        self.tell(core, round.prepare.map_or(Event::Put(put), |claim| Event::ClaimedPut { claim, put }));
         if mutated(Mutation::CheckpointBeforeCommit) {
             self.checkpoint_after(core, &mut round, Dot::new(object.highest(), Actor::CLAIMS));
         }
@@ -439,68 +473,67 @@ impl<D: Disk> Execution<D> {
     /// Starts the checkpoint of a round's root, whose write has this dot.
     fn checkpoint_after(&mut self, core: &Core, round: &mut Round, dot: Dot) {
         if let Some((checkpoint, birth)) = round.checkpoint.take().map(|boxed| *boxed) {
-            let version = (dot, birth.unwrap_or(dot));
-            round.tasks[0]
-                .command
-                .with(|first| self.trees.begin_checkpoint(core, first.the_key(), checkpoint, version));
+            self.trees.begin_checkpoint(core, &round.target().key, checkpoint, (dot, birth.unwrap_or(dot)));
         }
     }
 
-    fn write_round(
-        &mut self,
-        core: &Core,
-        first: &Request<'_>,
-        (write, context): (Write<'_>, &Context),
-        proposer: Option<ClientToken>,
-    ) -> ClientToken {
-        let token = self.operations.begin_round(core, first, WriteFacts::of(&write));
-        let put = Put { context: Some(context), ..put_request(core, token, first, write) };
-        self.tell(core, proposer.map_or(Event::Put(put), |proposer| Event::ClaimedPut { claim: proposer, put }));
-        token
-    }
-
     /// Ends a Paxos round that writes nothing.
-    fn release(&mut self, core: &Core, proposer: ClientToken, round: &Round) {
-        if round.is_paxos {
-            self.tell(core, Event::Release { claim: proposer, hash: round.hash });
+    fn release(&mut self, core: &Core, round: &Round) {
+        if let Some(claim) = round.prepare {
+            self.tell(core, Event::Release { claim, hash: round.hash });
         }
     }
 
     fn may_retry(&mut self, core: &Core, hash: u128) -> bool {
-        let proposer = self.proposers.of(hash);
-        proposer.tries < TRIES_MAX && core.now_us() < proposer.deadline_us
+        let queue = self.tasks.of(hash);
+        queue.tries < TRIES_MAX && core.now_us() < queue.deadline_us
     }
 
     /// Ends a successful round, with or without a write.
-    pub(super) fn end_round(
+    pub(super) fn on_committed(
         &mut self,
         core: &mut Core,
         answers: &mut impl Answers,
         mut round: Round,
         written: Option<Written<'_>>,
     ) {
-        written.into_iter().for_each(|written| self.checkpoint_after(core, &mut round, written.own.dot));
-        round.fence.iter().for_each(|anchor| self.on_fenced(core, **anchor));
+        if let Some(written) = written {
+            self.checkpoint_after(core, &mut round, written.own.dot);
+        }
+        if let Some(anchor) = &round.fence {
+            self.on_fenced(core, **anchor);
+        }
         if round.tells_old_version && self.may_retry(core, round.hash) {
-            return self.proposers.retry(round.hash, round.tasks);
+            return self.tasks.retry(round.hash, round.tasks);
         }
-        for mut task in round.tasks {
-            if let Some(written) = written.filter(|_| task.job.has_client()) {
-                self.own_writes.note(task.command.asker.client, round.hash, written.own);
-                if matches!(task.job, Job::Run(_)) && task.command.carries_context() {
-                    task.reply = written.with_attribute(round.hash, &task.reply);
-                }
-            }
-            match (self.proposers.end_task(&task), round.long_reply.take()) {
-                (false, _) => {}
-                (true, None) => self.finish(core, answers, task.command.queue(), task.command.to, &task.reply),
-                (true, Some(reply)) => {
-                    self.queues.end(task.command.queue());
-                    self.finish_in_steps(*reply);
-                }
+        for task in &mut round.tasks {
+            let Some((written, command)) = written.zip(task.command()) else { continue };
+            self.own_writes.note(command.asker.client, round.hash, written.own);
+            if matches!(task.job, Job::Run(_)) && command.carries_context() {
+                task.reply = written.with_attribute(round.hash, &task.reply);
             }
         }
-        self.proposers.go_on(round.hash);
+        self.end_tasks(round, |_, to, reply| answers.reply(core, to, reply));
+    }
+
+    /// Ends a batch, and lets `send` deliver the reply of each command.
+    #[inline]
+    pub(super) fn end_tasks(&mut self, mut round: Round, mut send: impl FnMut(&mut Self, ReplyTo, &[u8])) {
+        for task in &round.tasks {
+            let Some(command) = self.tasks.end_task(task) else { continue };
+            let superseded = self.queues.end(command.queue());
+            match round.long_reply.take() {
+                None => superseded.into_iter().chain([command.to]).for_each(|to| send(self, to, &task.reply)),
+                Some(reply) => self.finish_in_steps(*reply),
+            }
+        }
+        self.tasks.end_batch(round.hash);
+    }
+
+    /// Repeats a batch that was refused and has had no effect, so that only the commands at fault get the error.
+    pub(super) fn retry_one_by_one(&mut self, mut round: Round) {
+        round.tasks.iter_mut().for_each(|task| task.is_solo = true);
+        self.tasks.retry(round.hash, round.tasks);
     }
 
     /// Handles a failed read or write of a round.
@@ -511,67 +544,63 @@ impl<D: Disk> Execution<D> {
         mut round: Round,
         failure: Failure,
     ) {
-        let is_on_collection = round.is_paxos && round.tasks.iter().any(|task| task.is_on_collection);
+        let is_on_collection = round.mode == CommitMode::Paxos && round.tasks.iter().any(|task| task.is_on_collection);
         let can_settle =
             matches!(round.sent, Sent::Collection(..)) || is_on_collection && matches!(round.sent, Sent::NoChange);
         if round.doubt.is_some() || failure == Failure::InDoubt && can_settle {
             return self.settle_later(core, answers, round, failure);
         }
         if matches!((round.sent, failure), (Sent::Deferred, Failure::TooManySiblings)) {
-            for task in &round.tasks {
-                if self.proposers.end_task(task) {
-                    self.finish(core, answers, task.command.queue(), task.command.to, TOO_MANY_DEFERRED);
-                }
-            }
-            return self.proposers.go_on(round.hash);
+            return self.end_tasks(round, |_, to, _| answers.reply(core, to, TOO_MANY_DEFERRED));
         }
         let (hash, first) = (round.hash, &round.tasks[0]);
         let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy);
-        let is_heard = self.proposers.of(hash).has_heard_majority;
-        let is_relaxed = || !first.needs_majority && !is_heard && !has_majority(core, &first.command);
-        if round.is_paxos && may_pass && (self.may_retry(core, hash) || is_relaxed()) {
+        let is_heard = self.tasks.of(hash).has_heard_majority;
+        let is_relaxed = || !first.needs_majority() && !is_heard && !has_majority(core, first.target());
+        if round.mode == CommitMode::Paxos && may_pass && (self.may_retry(core, hash) || is_relaxed()) {
             // A full disk accepts a delete, but not the value that the commands behind it produce.
             let is_delete = only_removes(&round.tasks[0]);
             round.tasks[0].is_solo |= is_delete && failure == Failure::NotCoordinating;
-            return self.proposers.retry(round.hash, round.tasks);
+            return self.tasks.retry(round.hash, round.tasks);
         }
-        let consistency = first.command.asker.consistency;
+        let consistency = first.target().asker.consistency;
         if failure == Failure::TooLarge && round.tasks.len() > 1 {
-            // Nothing was sent, and only one of the commands is at fault.
-            round.tasks.iter_mut().for_each(|task| task.is_solo = true);
-            return self.proposers.retry(round.hash, round.tasks);
+            return self.retry_one_by_one(round);
         }
         // A read that has only shared the round may succeed alone.
-        let (reads, mut failed): (VecDeque<_>, VecDeque<_>) =
-            round.tasks.into_iter().partition(|task| round.is_paxos && task.is_quorum_read);
-        self.proposers.put_back(hash, reads);
+        let (reads, mut failed): (VecDeque<_>, VecDeque<_>) = round
+            .tasks
+            .into_iter()
+            .partition(|task| round.mode == CommitMode::Paxos && task.least_mode == CommitMode::QuorumRead);
+        self.tasks.put_back(hash, reads);
         let first_delete = failed.iter().position(|task| matches!(task.job, Job::Run(Access::Delete)));
         if let (Failure::NoReplicas, Some(place @ 1..)) = (failure, first_delete) {
             // A delete may succeed where the commands before it have failed: on full disks, or without a majority.
-            self.proposers.put_back(hash, failed.split_off(place));
+            self.tasks.put_back(hash, failed.split_off(place));
         }
-        if round.is_paxos && failure == Failure::NoReplicas {
+        if round.mode == CommitMode::Paxos && failure == Failure::NoReplicas {
             // Each would wait for the same acceptors until its own deadline.
-            let waiting = &mut self.proposers.of(hash).waiting;
-            let is_alike = |task: &mut Task| task.needs_majority && task.command.asker.consistency == consistency;
+            let waiting = &mut self.tasks.of(hash).waiting;
+            let is_alike = |task: &mut Task| task.needs_majority() && task.target().asker.consistency == consistency;
             failed.extend(std::iter::from_fn(|| waiting.pop_front_if(is_alike)));
         }
         failed.iter().for_each(|task| self.fail_task(core, answers, task, failure));
-        self.proposers.go_on(hash);
+        self.tasks.end_batch(hash);
     }
 
     /// Schedules a round that settles a write in doubt, if there is time and a majority.
     fn settle_later(&mut self, core: &mut Core, answers: &mut impl Answers, mut round: Round, failure: Failure) {
         let sent_us = if let Sent::Collection(_, sent_us) = round.sent { sent_us } else { core.now_us() };
         if round.doubt.is_none() {
-            let proposer = self.proposers.of(round.hash);
-            (proposer.tries, proposer.deadline_us) = (0, core.now_us() + core.timeout_us());
+            let queue = self.tasks.of(round.hash);
+            (queue.tries, queue.deadline_us) = (0, core.now_us() + core.timeout_us());
         }
-        if mutated(Mutation::DeferAfterDoubt) && round.merges() && !has_majority(core, &round.tasks[0].command) {
-            return self.proposers.retry(round.hash, round.tasks);
+        let merges = round.target().policy.conflicts == Conflicts::Merge;
+        if mutated(Mutation::DeferAfterDoubt) && merges && !has_majority(core, round.target()) {
+            return self.tasks.retry(round.hash, round.tasks);
         }
         let is_lost = failure == Failure::TooLarge || failure == Failure::InDoubt && matches!(round.sent, Sent::Other);
-        if is_lost || !self.may_retry(core, round.hash) || !has_majority(core, &round.tasks[0].command) {
+        if is_lost || !self.may_retry(core, round.hash) || !has_majority(core, round.target()) {
             return self.give_up_in_doubt(core, answers, &round);
         }
         let mut doubt = round.doubt.take().map_or(Doubt::new(sent_us), |doubt| *doubt);
@@ -580,20 +609,18 @@ impl<D: Disk> Execution<D> {
             core.counts.add(Metric::WritesRechecked, 1);
             doubt.add(receipt, &round.tasks);
         }
-        self.proposers.of(round.hash).in_doubt = Some(Box::new((round.tasks, doubt)));
-        self.proposers.retry(round.hash, VecDeque::new());
+        self.tasks.of(round.hash).in_doubt = Some(Box::new((round.tasks, doubt)));
+        self.tasks.retry(round.hash, VecDeque::new());
     }
 
     pub(super) fn give_up_in_doubt(&mut self, core: &mut Core, answers: &mut impl Answers, round: &Round) {
         round.tasks.iter().for_each(|task| self.fail_task(core, answers, task, Failure::InDoubt));
-        self.proposers.go_on(round.hash);
+        self.tasks.end_batch(round.hash);
     }
 
     fn fail_task(&mut self, core: &mut Core, answers: &mut impl Answers, task: &Task, failure: Failure) {
-        if !self.proposers.end_task(task) {
-            return;
-        }
-        let (id, to) = (task.command.queue(), task.command.to);
+        let Some(command) = self.tasks.end_task(task) else { return };
+        let (id, to) = (command.queue(), command.to);
         match (task.job, failure) {
             (Job::Resolve(conflict), _) if conflict.is_harmless() => self.finish(core, answers, id, to, &task.reply),
             (Job::Resolve(_), _) => self.fail(core, answers, id, to, Failure::InDoubt),

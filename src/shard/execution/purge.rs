@@ -16,7 +16,7 @@ use annulus_object::value::tree::InternalName;
 use annulus_object::{Clock, ObjectView};
 
 use super::Execution;
-use super::proposers::Job;
+use super::task::Job;
 use crate::shard::core::Core;
 
 /// How long rewrites are recorded after a FLUSHALL is announced: longer than the FLUSHALL or a write can be in flight.
@@ -85,7 +85,7 @@ impl Purge {
 impl<D: Disk> Execution<D> {
     /// Starts recording rewrites, because a FLUSHALL has begun.
     pub(in crate::shard) fn on_flush_begun(&mut self, core: &Core) {
-        (self.purge.watches_to, self.purge.since_us) = (Clock::MAX, core.now_us());
+        (self.observers.purge.watches_to, self.observers.purge.since_us) = (Clock::MAX, core.now_us());
     }
 
     /// Whether this core has a key of a database other than 0, or has issued a ballot for one.
@@ -95,37 +95,38 @@ impl<D: Disk> Execution<D> {
 
     /// Removes all values that were born up to a flush marker. Returns whether that is done; call it again until then.
     pub(in crate::shard) fn flush_to(&mut self, core: &Core, marker: Clock) -> bool {
-        if marker > self.purge.flushed_to {
+        if marker > self.observers.purge.flushed_to {
             self.engine_mut().flush_to(marker);
             let is_newest = core.cluster.view.question.is_none_or(|proposal| proposal.clock <= marker);
             let watches_to = if is_newest { marker } else { Clock::MAX };
-            (self.purge.watches_to, self.purge.flushed_to, self.purge.since_us) = (watches_to, marker, core.now_us());
+            (self.observers.purge.watches_to, self.observers.purge.flushed_to, self.observers.purge.since_us) =
+                (watches_to, marker, core.now_us());
         }
         self.continue_purge(core);
-        let is_done = self.purge.keys.is_empty() && self.proposers.purge_count() == 0;
-        is_done || core.now_us() >= self.purge.since_us + WAIT_US
+        let is_done = self.observers.purge.keys.is_empty() && self.tasks.purges == 0;
+        is_done || core.now_us() >= self.observers.purge.since_us + WAIT_US
     }
 
     /// Begins the next purges, and stops recording keys when the FLUSHALL is long over or has failed.
     #[inline]
     pub(super) fn continue_purge(&mut self, core: &Core) {
-        if self.purge.watches_to == Clock::ZERO && self.purge.keys.is_empty() {
+        if self.observers.purge.watches_to == Clock::ZERO && self.observers.purge.keys.is_empty() {
             return;
         }
         let (is_decided, is_over) =
-            (self.purge.watches_to != Clock::MAX, core.now_us() >= self.purge.since_us + WATCH_US);
-        while (is_decided || is_over) && self.proposers.purge_count() < IN_FLIGHT_MAX {
-            let Some((hash, noted)) = self.purge.keys.pop_first() else { break };
-            self.purge.bytes -= ENTRY_BYTES + noted.name.len();
+            (self.observers.purge.watches_to != Clock::MAX, core.now_us() >= self.observers.purge.since_us + WATCH_US);
+        while (is_decided || is_over) && self.tasks.purges < IN_FLIGHT_MAX {
+            let Some((hash, noted)) = self.observers.purge.keys.pop_first() else { break };
+            self.observers.purge.bytes -= ENTRY_BYTES + noted.name.len();
             // One replica is enough for a key. All have taken part in the FLUSHALL.
             let view = &core.cluster.view;
             let is_first = view.routes.owners(noted.partition).first() == Some(&view.own);
-            if noted.birth <= self.purge.flushed_to && (is_first || is_internal(&noted.name)) {
+            if noted.birth <= self.observers.purge.flushed_to && (is_first || is_internal(&noted.name)) {
                 self.propose_job(core, Key { bytes: &noted.name, partition: noted.partition, hash }, Job::Purge);
             }
         }
-        if is_over && self.purge.keys.is_empty() {
-            self.purge.watches_to = Clock::ZERO;
+        if is_over && self.observers.purge.keys.is_empty() {
+            self.observers.purge.watches_to = Clock::ZERO;
         }
     }
 }

@@ -19,16 +19,16 @@ use annulus_net::resp::{Protocol, writer};
 use annulus_object::keyspace::Policy;
 use annulus_object::{Dot, Write, lww, value};
 
+use super::batch::{Batch, CommitMode, Missing};
 use super::conflict::Conflict;
 use super::deferred::Folded;
-use super::executor::run_handler;
 use super::key_queue::QueueId;
 use super::object::{ReadObject, blind_write, without_evicted, without_flushed};
 use super::own_writes::OwnWrite;
 use super::paxos::Round;
-use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
+use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::standalone::EngineKey;
-use super::trees::{RecordOperation, TreeSource, UnfinishedReply, paging};
+use super::trees::RecordOperation;
 use super::window::{AdmissionWindow, RequestClass};
 use super::{Answers, Execution};
 use crate::commands::call::{self, ReplyWriter};
@@ -157,14 +157,14 @@ impl Operations {
     fn insert(
         &mut self,
         core: &Core,
-        request: &Request<'_>,
+        target: Target<'_>,
         to: ReplyTo,
         written: WriteFacts,
         purpose: Purpose,
     ) -> ClientToken {
         self.value_bytes += written.value_bytes;
-        let (client, hash) = (request.asker.client, request.the_key().hash);
-        let class = match (&purpose, quorum(core, request.asker, &request.policy)) {
+        let (client, Key { partition, hash, .. }) = (target.asker.client, target.key);
+        let class = match (&purpose, quorum(core, target.asker, target.policy)) {
             (Purpose::Read(..), Quorum { r: 1, .. }) => RequestClass::ReadOne,
             (Purpose::Read(..), _) => RequestClass::Read,
             (Purpose::Write(_), Quorum { w: 1, .. }) => RequestClass::WriteOne,
@@ -174,15 +174,14 @@ impl Operations {
         let is_reserved = self.uses_reserve;
         self.reserved += usize::from(is_reserved);
         self.window.on_begun(self.all.len() + 1 - self.reserved - self.records);
-        let (began_us, is_lww) = (core.now_us(), request.policy.is_lww());
-        let partition = request.the_key().partition;
+        let (began_us, is_lww) = (core.now_us(), target.policy.is_lww());
         let operation =
             Operation { to, client, partition, hash, written, purpose, class, began_us, is_reserved, is_lww };
         ClientToken(self.all.insert(operation).into())
     }
 
     /// Begins the read or the write of a round, for its first command. [`Operations::keep_round`] follows.
-    pub(super) fn begin_round(&mut self, core: &Core, first: &Request<'_>, written: WriteFacts) -> ClientToken {
+    pub(super) fn begin_round(&mut self, core: &Core, first: Target<'_>, written: WriteFacts) -> ClientToken {
         self.insert(core, first, ReplyTo::Nobody, written, Purpose::Round(None))
     }
 
@@ -255,8 +254,9 @@ impl<D: Disk> Execution<D> {
     #[inline]
     fn begin_read(&mut self, core: &Core, request: &Request<'_>, reader: Reader, to: ReplyTo) -> Reply {
         let own = self.own_write(core, request.asker.client, request.the_key().hash);
-        let token = self.operations.insert(core, request, to, WriteFacts::default(), Purpose::Read(reader, own));
-        let get = get_request(core, token, request, own);
+        let token =
+            self.operations.insert(core, request.target(), to, WriteFacts::default(), Purpose::Read(reader, own));
+        let get = get_request(core, token, request.target(), own);
         self.tell(core, if core.hot_keys.is_hot(get.key.hash) { Event::HotGet(get) } else { Event::Get(get) });
         Reply::Later
     }
@@ -273,18 +273,19 @@ impl<D: Disk> Execution<D> {
     ) {
         let write = blind_write(change, request.args);
         let blind = Box::new(BlindWrite { command: request.park(to), reply: ReplyBytes::from_slice(reply) });
-        let token = self.operations.insert(core, request, to, WriteFacts::of(&write), Purpose::Write(Some(blind)));
+        let token =
+            self.operations.insert(core, request.target(), to, WriteFacts::of(&write), Purpose::Write(Some(blind)));
         self.tell(core, Event::Put(self.blind_put(core, token, request, write)));
     }
 
     #[inline]
-    fn blind_put<'a>(&self, core: &Core, token: ClientToken, request: &Request<'a>, write: Write<'a>) -> Put<'a> {
+    fn blind_put<'a>(&self, core: &Core, token: ClientToken, request: &'a Request<'a>, write: Write<'a>) -> Put<'a> {
         let own = self.own_write(core, request.asker.client, request.the_key().hash);
         let own = own.filter(|own| !own.has_expired(core.now.unix_ms));
         Put {
             own_last: own.map(|own| own.dot),
             own_is_alone: own.is_some_and(|own| own.is_alone),
-            ..put_request(core, token, request, write)
+            ..put_request(core, token, request.target(), write)
         }
     }
 
@@ -325,7 +326,7 @@ impl<D: Disk> Execution<D> {
         let write = &if has_default_expiry { Write { expires_at_ms: default_expiry_ms, ..*write } } else { *write };
         let escaped = write.value.and_then(value::escaped);
         let write = &Write { value: escaped.as_deref().or(write.value), ..*write };
-        let token = self.operations.insert(core, request, to, WriteFacts::of(write), Purpose::Write(None));
+        let token = self.operations.insert(core, request.target(), to, WriteFacts::of(write), Purpose::Write(None));
         let put = match seen {
             None => self.blind_put(core, token, request, *write),
             // A write with a context replaces only the versions that came with it.
@@ -333,7 +334,7 @@ impl<D: Disk> Execution<D> {
                 context: Some(&seen.context),
                 own_last: seen.own,
                 is_repeatable: *is_repeatable,
-                ..put_request(core, token, request, *write)
+                ..put_request(core, token, request.target(), *write)
             },
         };
         self.tell(core, Event::Put(put));
@@ -411,7 +412,7 @@ impl<D: Disk> Execution<D> {
             }
             Purpose::Read(reader, _) => reader,
             Purpose::Round(round) => {
-                return self.on_round_read(core, answers, (token, round.expect("it was kept")), object, reach);
+                return self.on_round_read(core, answers, round.expect("it was kept"), object, reach);
             }
             Purpose::Record(record) => {
                 return self.on_record_found(core, (token, *record.expect("it was kept")), bytes, reach);
@@ -419,7 +420,7 @@ impl<D: Disk> Execution<D> {
             Purpose::Write(_) => unreachable!("a write is answered with its dot"),
         };
         if let Reader::Command(command) = reader {
-            return self.answer_read(core, answers, &command, object);
+            return answers.answer(core, to, |core, out| self.on_command_read(core, &command, object, out));
         }
         self.queues.end(id);
         answers.answer(core, to, |core, out| {
@@ -441,40 +442,29 @@ impl<D: Disk> Execution<D> {
         });
     }
 
-    /// Runs a command that only reads. If it lacks pages of its key's tree, it joins the key's rounds, which fetch them.
-    fn answer_read(&mut self, core: &mut Core, answers: &mut impl Answers, command: &Parked, object: ReadObject<'_>) {
-        answers.answer(core, command.to, |core, out| {
-            command.with(|request| {
-                core.start_timing();
-                let key = EngineKey::new(self.store.engine_mut(), request.the_key(), core.now.unix_ms);
-                let (mut source, reply_start) = (TreeSource::new(key, &mut self.trees, paging(core)), out.len());
-                source.show(object, None);
-                let needs_fold = object.is_folded() && object.is_paged();
-                let change = (!needs_fold).then(|| run_handler(core, request, &mut source, out).ok()).flatten();
-                let stopped = change.is_none().then(|| source.take_tree()).flatten();
-                drop(source);
-                let reply = match (change, stopped.map(|open| UnfinishedReply::of(command, open))) {
-                    (Some(change), _) => {
-                        assert_eq!(change, Change::None, "{} only reads", request.row.name);
-                        Reply::Ready
-                    }
-                    (None, Some(Ok(reply))) => {
-                        self.finish_in_steps(reply);
-                        Reply::Later
-                    }
-                    (None, stopped) => {
-                        stopped
-                            .and_then(Result::err)
-                            .into_iter()
-                            .for_each(|open| self.trees.cache.put(request.the_key().hash, open));
-                        return self.propose_read(request, command.to, needs_fold);
-                    }
-                };
-                core.count_call(request.row, request.args, &out[reply_start..]);
-                self.queues.end(request.queue());
-                reply
-            })
-        });
+    /// Runs a command that only reads, as a batch of its own.
+    fn on_command_read(
+        &mut self,
+        core: &mut Core,
+        command: &Parked,
+        object: ReadObject<'_>,
+        out: &mut Vec<u8>,
+    ) -> Reply {
+        let (args, reply_start) = (command.arguments(), out.len());
+        let request = &Request::of(command, &args);
+        core.start_timing();
+        let key = EngineKey::new(self.store.engine_mut(), request.the_key(), core.now.unix_ms);
+        let mut batch = Batch::new(core, CommitMode::QuorumRead, key, &mut self.trees, &mut self.observers);
+        batch.source.object = Some(object);
+        let ran = if object.needs_fold() { Err(Missing::Fold) } else { batch.run_first(core, request, out) };
+        assert_eq!(batch.change, Change::None, "{} only reads", request.row.name);
+        drop(batch);
+        if let Err(missing) = ran {
+            return self.postpone(core, request, missing, command.to);
+        }
+        core.count_call(request.row, request.args, &out[reply_start..]);
+        self.queues.end(request.queue());
+        Reply::Ready
     }
 
     /// Handles an acknowledged write. `beside` is the newest version that a replica had and the write did not cover.
@@ -495,7 +485,7 @@ impl<D: Disk> Execution<D> {
                 if beside.is_some() {
                     self.clean_after(&mut round);
                 }
-                return self.end_round(core, answers, round, Some(written));
+                return self.on_committed(core, answers, round, Some(written));
             }
             Purpose::Record(record) => {
                 return self.on_record_ended(core, *record.expect("it was kept"), Some(written.own.dot.clock));
@@ -535,22 +525,18 @@ pub(super) fn misses_own_write(core: &Core, object: &ReadObject<'_>, reach: Reac
 
 /// A read of a command's key.
 #[inline]
-pub(super) fn get_request<'a>(
-    core: &Core,
-    token: ClientToken,
-    request: &Request<'a>,
-    own: Option<OwnWrite>,
-) -> Get<'a> {
+pub(super) fn get_request<'a>(core: &Core, token: ClientToken, target: Target<'a>, own: Option<OwnWrite>) -> Get<'a> {
     // Replicas drop a value that has expired, so the read would wait in vain for one that has it.
     let own_last = own.filter(|own| !own.has_expired(core.now.unix_ms)).map(|own| own.dot);
-    let quorum = read_quorum(core, request.asker, &request.policy, request.the_key().partition);
-    Get { client: token, key: *request.the_key(), own_last, quorum, deadline_us: core.now_us() + core.timeout_us() }
+    let quorum = read_quorum(core, target);
+    Get { client: token, key: target.key, own_last, quorum, deadline_us: core.now_us() + core.timeout_us() }
 }
 
 /// The quorum of a read. A fallback without the key does not count for R. So under `when-cut-off serve`, an R that the
 /// client has not set shrinks to the partition's reachable replicas.
 #[inline]
-pub(super) fn read_quorum(core: &Core, asker: Asker, policy: &Policy, partition: u16) -> Quorum {
+pub(super) fn read_quorum(core: &Core, target: Target<'_>) -> Quorum {
+    let Target { key: Key { partition, .. }, asker, policy } = target;
     let quorum = quorum(core, asker, policy);
     if !core.serves_cut_off(policy) || asker.consistency.sets_r() || mutated(Mutation::CutOffReadNeedsR) {
         return quorum;
@@ -569,16 +555,16 @@ pub(super) fn reachable_replicas(core: &Core, partition: u16) -> impl Iterator<I
 
 /// A write request with no causal context.
 #[inline]
-pub(super) fn put_request<'a>(core: &Core, token: ClientToken, request: &Request<'a>, write: Write<'a>) -> Put<'a> {
+pub(super) fn put_request<'a>(core: &Core, token: ClientToken, target: Target<'a>, write: Write<'a>) -> Put<'a> {
     Put {
         client: token,
-        key: *request.the_key(),
+        key: target.key,
         write,
         context: None,
         own_last: None,
         own_is_alone: false,
         is_repeatable: false,
-        quorum: quorum(core, request.asker, &request.policy),
+        quorum: quorum(core, target.asker, target.policy),
         deadline_us: core.now_us() + core.timeout_us() + carrying_us(write.value_bytes()),
     }
 }

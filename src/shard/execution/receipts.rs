@@ -22,8 +22,8 @@ use annulus_object::value::{self, Collection, Outcome, Receipt, Receipts};
 
 use super::Execution;
 use super::object::ReadObject;
-use super::proposers::Task;
 use super::request::ReplyBytes;
+use super::task::Task;
 use crate::commands::draft::{Change, NewValue};
 use crate::shard::core::Core;
 

@@ -174,9 +174,7 @@ impl<D: Disk> Execution<D> {
                 Effect::Store { token, home, key, hash, object } => {
                     let key = Key { bytes: effects.bytes(key), partition: home.partition(), hash: *hash };
                     if let Home::Owned(_) = home {
-                        self.purge.on_store(&key, effects.bytes(object));
-                        self.unfolded.on_store(&key, effects.bytes(object));
-                        self.waiters.on_write(*hash);
+                        self.observers.on_applied(&key, Some(effects.bytes(object)));
                     }
                     store.store(*token, *home, &key, effects.bytes(object), now);
                 }
@@ -293,7 +291,7 @@ impl<D: Disk> Execution<D> {
             self.resume_queues(core, answers);
             self.continue_purge(core);
             self.run_records(core);
-            self.begin_rounds(core, answers);
+            self.begin_batches(core, answers);
             if self.replication.shard.gathers_questions() {
                 self.tell(core, Event::TurnEnds);
             }

@@ -11,8 +11,8 @@ use smallvec::SmallVec;
 use super::key_queue::QueueId;
 use crate::commands::consistency::Asker;
 use crate::commands::packed::Packed;
-use crate::commands::table::{Command, Row};
-use crate::commands::{Args, dynamo};
+use crate::commands::table::{Access, Command, Row};
+use crate::commands::{Args, dynamo, unit};
 
 /// A reply's bytes; short ones need no allocation.
 pub type ReplyBytes = SmallVec<[u8; 40]>;
@@ -131,6 +131,14 @@ impl ReplyTo {
     }
 }
 
+/// A key, and the options that decide the quorums of a request for it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Target<'a> {
+    pub(super) key: Key<'a>,
+    pub(super) asker: Asker,
+    pub(super) policy: &'a Policy,
+}
+
 /// A command to run.
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
@@ -183,6 +191,22 @@ impl<'a> Request<'a> {
     #[inline]
     pub fn carries_context(&self) -> bool {
         carries_context(self.row, self.asker)
+    }
+
+    /// Whether it reports or compares the stored key's version, for WATCH.
+    #[inline]
+    pub(super) fn needs_version(&self) -> bool {
+        self.command() == Command::Exec && unit::watches(self.args)
+    }
+
+    #[inline]
+    pub(super) fn access(&self) -> Access {
+        self.row.access_class(self.args).expect("a data command has an access class")
+    }
+
+    #[inline]
+    pub(super) fn target(&self) -> Target<'_> {
+        Target { key: *self.the_key(), asker: self.asker, policy: &self.policy }
     }
 
     /// The queue of its connection and key.
@@ -252,6 +276,13 @@ impl Parked {
     #[inline]
     pub(super) fn carries_context(&self) -> bool {
         carries_context(self.row, self.asker)
+    }
+
+    #[inline]
+    pub(super) fn target(&self) -> Target<'_> {
+        let (argument, hash) = self.key.expect("the command has a key");
+        let key = Key { bytes: self.args.get(argument), partition: self.partition, hash };
+        Target { key, asker: self.asker, policy: &self.policy }
     }
 
     /// As [`Request::queue`].

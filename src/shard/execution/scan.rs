@@ -452,25 +452,16 @@ impl<D: Disk> Execution<D> {
         let walk = self.scans.walks.get_mut(scan);
         assert!(walk.records[place].is_none(), "a record is read once");
         walk.missing += 1;
-        if !self.start_scan_read(scan, place, plan) {
+        if !self.start_read(plan, Reading::Scan { scan, place }) {
             // More reads are in flight than the engine allows: the walk waits, so that no key is left out.
             self.scans.waiting_reads.push_back((scan, place, plan.clone()));
         }
     }
 
-    fn start_scan_read(&mut self, scan: u32, place: usize, plan: &ReadPlan) -> bool {
-        let reading = self.readings.insert(Reading::Scan { scan, place });
-        let has_begun = self.store.engine_mut().start_read(plan, u64::from(reading));
-        if !has_begun {
-            self.readings.remove(reading);
-        }
-        has_begun
-    }
-
     /// Starts the reads that waited because too many were in flight.
     pub fn retry_scan_reads(&mut self) {
         while let Some((scan, place, plan)) = self.scans.waiting_reads.pop_front() {
-            if !self.start_scan_read(scan, place, &plan) {
+            if !self.start_read(&plan, Reading::Scan { scan, place }) {
                 return self.scans.waiting_reads.push_front((scan, place, plan));
             }
         }

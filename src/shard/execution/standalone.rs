@@ -2,29 +2,43 @@
 //!
 //! A command loads, runs and writes without yielding, so no other command comes in between. If its record is on disk,
 //! it runs again after the read. A write then sees the key's state at that time. A read of a string answers from the
-//! record that it requested, so later commands need not wait for it. A command that needs pages or a checkpoint of a large
-//! collection takes the path of a cluster, where only that key's commands wait.
+//! record that it requested, so later commands need not wait for it.
+//!
+//! The record of a collection holds all its elements, so a busy key would be written whole for each command. So the batch
+//! of a tree, or of a collection's second write in an event-loop iteration, stays *open* (write combining): later commands
+//! join it, and the end of the iteration commits it. It stays open longer while the disk writes the key's previous record.
 //!
 //! Invariant: a reply is sent only when the writes that it depends on are durable, unless the key's policy says otherwise.
 
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_engine::record::{Kind, RecordRef};
 use annulus_engine::{Commit, Disk, Durability, Engine, Found, Key, ReadPlan, Refusal};
-
 use annulus_object::keyspace::Conflicts;
 use annulus_object::value;
 
-use super::executor::{Blocked, run_handler};
+use super::batch::{Batch, CommitMode, Missing};
+use super::executor::Blocked;
 use super::key_queue::{Mode, Position, Waiting};
-use super::request::{Parked, Reply, ReplyTo, Request};
-use super::trees::{TreeSource, paging};
+use super::paxos::Round;
+use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
+use super::task::{Job, take_batch};
+use super::task_queues::BatchState;
+use super::trees::OwnedKey;
 use super::{Answers, Execution, Fetched, Reading};
-use crate::commands::call::{self, NotLoaded, Stop};
+use crate::commands::call::{self, Stop};
 use crate::commands::data::{self, Outcome, Version, version_of};
 use crate::commands::draft::{Change, Metadata, NewValue, Rivals, Source, Value, rivals_among};
+use crate::commands::paged::OpenTree;
 use crate::commands::table::{Access, Group};
 use crate::commands::{Args, failures};
 use crate::shard::core::Core;
+
+/// The number of recently written keys that are remembered.
+const RECENT: usize = 64;
+/// With memory durability, writing a collection of at most these bytes costs less than keeping its batch open.
+const COPIED_BYTES_MAX: usize = 1024;
+/// Bytes of drafts and replies beyond which no batch stays open. Beyond twice as many no command joins one.
+const OPEN_BYTES_MAX: usize = 64 << 20;
 
 /// A key in the engine.
 pub(crate) struct EngineKey<'a, D: Disk> {
@@ -36,9 +50,9 @@ pub(crate) struct EngineKey<'a, D: Disk> {
     /// The command answers from `fetched`, even if the key was written since.
     is_pinned: bool,
     /// The commit that the reply depends on, while that is not durable.
-    after: Option<Commit>,
+    pub(super) after: Option<Commit>,
     /// Where the record is, after [`Stop::NotLoaded`]; `None` if it has a deferred write.
-    plan: Option<ReadPlan>,
+    pub(super) plan: Option<ReadPlan>,
 }
 
 /// Why a change was not written.
@@ -75,11 +89,6 @@ impl<'a, D: Disk> EngineKey<'a, D> {
         };
         self.after = after;
         without_deferred(record)
-    }
-
-    /// The commit that a reply depends on, while that is not durable.
-    pub(super) fn awaited(&self) -> Option<Commit> {
-        self.after
     }
 
     /// Records the commit that a "key is absent" reply depends on.
@@ -208,10 +217,91 @@ fn is_acknowledged_early(request: &Request<'_>) -> bool {
         && matches!(request.row.access_class(request.args), Some(Access::Read | Access::Overwrite))
 }
 
-impl<D: Disk> Execution<D> {
-    /// Runs a command on the engine. `fetched` is the record that its last run had to wait for.
+/// A batch that takes further commands before its commit.
+#[derive(Debug)]
+pub(super) struct OpenBatch {
+    key: OwnedKey,
+    /// It sets or deletes the key, so the stored value is not needed.
+    change: Change,
+    /// The tree with the edits, if the change is of one.
+    tree: Option<Box<OpenTree>>,
+    conflicts: Conflicts,
+    replies: Vec<(ReplyTo, ReplyBytes)>,
+}
+
+/// The batches that wait for the end of an event-loop iteration, by the hashes of their keys.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct LocalBatches {
+    pub(super) open: Vec<u128>,
+    /// These have found no room in the engine.
+    pub(super) stalled: Vec<u128>,
+    /// The collections that this iteration has written, direct-mapped.
+    recent: Vec<u128>,
+    bytes: usize,
+    /// Counts the commands that have run in open batches.
+    pub(in crate::shard) commands: usize,
+    /// Tasks have ended since the last log write began, so the core must not sleep.
+    pub(in crate::shard) has_unlogged: bool,
+}
+
+impl LocalBatches {
+    /// Notes a write, and returns whether its batch should stay open.
     #[inline]
-    pub(super) fn run_standalone(
+    fn is_busy(&mut self, hash: u128, change: &Change, durability: Durability) -> bool {
+        let Some(bytes) = change.collection().map(|new| new.packed().len()) else { return change.is_of_tree() };
+        if durability == Durability::Memory && bytes <= COPIED_BYTES_MAX {
+            return false;
+        }
+        self.recent.resize(RECENT, 0);
+        std::mem::replace(&mut self.recent[hash as usize % RECENT], hash) == hash
+    }
+
+    fn keep_reply(&mut self, open: &mut OpenBatch, to: ReplyTo, reply: &[u8]) {
+        open.replies.push((to, ReplyBytes::from_slice(reply)));
+        self.bytes += reply.len();
+        self.commands += 1;
+    }
+}
+
+/// The end of a batch on the engine.
+enum Committed {
+    /// The replies may be sent when this commit is durable.
+    After(Option<Commit>),
+    /// Nothing was written, and this error is the reply.
+    Refused(Vec<u8>),
+}
+
+impl<D: Disk> Batch<'_, D> {
+    /// Writes the change to the engine. `args` are those of the first command.
+    #[inline]
+    fn commit(&mut self, core: &Core, args: Args<'_>, conflicts: Conflicts) -> Result<Committed, Missing> {
+        if !matches!(self.change, Change::None) {
+            if let Err(unwritten) = self.source.write(core, &self.change, args, conflicts == Conflicts::Merge) {
+                return self.refuse(unwritten);
+            }
+            self.observers.on_applied(self.source.key.key, None);
+        }
+        Ok(Committed::After(self.source.key.after))
+    }
+
+    #[cold]
+    fn refuse(&mut self, unwritten: Unwritten) -> Result<Committed, Missing> {
+        let mut error = Vec::new();
+        match unwritten {
+            Unwritten::Refused(why) if matches!(data::refused(&mut error, &why), Outcome::Stall) => {
+                return Err(Missing::Room);
+            }
+            Unwritten::Refused(_) => {}
+            Unwritten::Stopped(stop) => drop(call::stopped(stop, &mut error, 0).map_err(|_| self.missing())?),
+        }
+        Ok(Committed::Refused(error))
+    }
+}
+
+impl<D: Disk> Execution<D> {
+    /// Begins a batch with a command that need not wait. `fetched` is the record that its last run has lacked.
+    #[inline]
+    pub(super) fn begin_local(
         &mut self,
         core: &mut Core,
         request: &Request<'_>,
@@ -219,49 +309,36 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Result<Reply, Blocked> {
-        let reply_start = out.len();
-        let mut key = EngineKey::new(self.store.engine_mut(), request.the_key(), core.now.unix_ms);
-        (key.fetched, key.is_pinned) = (fetched, fetched.is_some() && reads_string(request));
-        let mut source = TreeSource::new(key, &mut self.trees, paging(core));
-        let written = match run_handler(core, request, &mut source, out) {
-            Ok(Change::None) => Ok(()),
-            Ok(change) => {
-                let (hash, engine) = (source.key.key.hash, &*source.key.engine);
-                // On a full node each command gets its own verdict: pops are taken, and pushes are not.
-                if self.open.is_busy(hash, &change, engine.durability()) && engine.takes_new_keys() {
-                    core.count_call(request.row, request.args, &out[reply_start..]);
-                    self.open.open(request, (change, source.take_tree()), to, &out[reply_start..]);
-                    return Ok(Reply::Later);
-                }
-                self.waiters.on_write(hash);
-                source.write(core, &change, request.args, request.policy.conflicts == Conflicts::Merge)
-            }
-            Err(NotLoaded) => Err(Unwritten::Stopped(Stop::NotLoaded)),
-        };
-        let mut after = source.key.after;
-        match written {
-            Ok(()) => {}
-            Err(Unwritten::Refused(refusal)) => {
-                out.truncate(reply_start);
-                if let Outcome::Stall = data::refused(out, &refusal) {
-                    core.start_timing();
-                    return Err(Blocked::NoRoom);
-                }
-                after = None;
-            }
-            Err(Unwritten::Stopped(stop)) => {
-                if call::stopped(stop, out, reply_start).is_err() {
-                    core.start_timing();
-                    let plan = source.key.plan.take();
-                    drop(source);
-                    return match plan {
-                        Some(plan) => self.read_from_disk(&plan, request, to),
-                        None => self.start_replicated(core, request, Position::First, to, out),
-                    };
-                }
-            }
+        let (key, conflicts, reply_start) = (request.the_key(), request.policy.conflicts, out.len());
+        let is_pinned = fetched.is_some() && reads_string(request);
+        let stored = EngineKey { fetched, is_pinned, ..EngineKey::new(self.store.engine_mut(), key, core.now.unix_ms) };
+        let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
+        let ran = batch.run_first(core, request, out);
+        let (engine, local) = (&*batch.source.key.engine, &mut self.local);
+        // On a full node each command gets its own verdict: pops are taken, and pushes are not.
+        if local.is_busy(key.hash, &batch.change, engine.durability())
+            && local.bytes < OPEN_BYTES_MAX
+            && engine.takes_new_keys()
+        {
+            let (change, tree) = (batch.change, batch.source.take_tree());
+            local.bytes += change.collection().map_or(0, |collection| collection.packed().len());
+            let mut open = OpenBatch { key: OwnedKey::of(key), change, tree, conflicts, replies: Vec::new() };
+            local.keep_reply(&mut open, to, &out[reply_start..]);
+            local.open.push(key.hash);
+            self.tasks.open(key.hash, open);
+            core.count_call(request.row, request.args, &out[reply_start..]);
+            return Ok(Reply::Later);
         }
-        drop(source);
+        let committed = ran.and_then(|()| batch.commit(core, request.args, conflicts));
+        drop(batch);
+        let after = match committed {
+            Ok(Committed::After(after)) => after,
+            Ok(Committed::Refused(error)) => {
+                out.splice(reply_start.., error);
+                None
+            }
+            Err(missing) => return self.wait_for(core, request, missing, to),
+        };
         core.count_call(request.row, request.args, &out[reply_start..]);
         let Some(commit) = after else { return Ok(Reply::Ready) };
         if is_acknowledged_early(request) {
@@ -272,16 +349,150 @@ impl<D: Disk> Execution<D> {
         Ok(Reply::Later)
     }
 
-    fn read_from_disk(&mut self, plan: &ReadPlan, request: &Request<'_>, to: ReplyTo) -> Result<Reply, Blocked> {
-        let reading = self.readings.insert(Reading::Command(request.park(to)));
-        if !self.store.engine_mut().start_read(plan, u64::from(reading)) {
-            self.readings.remove(reading);
+    #[cold]
+    fn wait_for(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        missing: Missing,
+        to: ReplyTo,
+    ) -> Result<Reply, Blocked> {
+        core.start_timing();
+        match missing {
+            Missing::Record(plan) if self.start_read(&plan, Reading::Command(request.park(to))) => {
+                if !reads_string(request) {
+                    self.queues.start(request.queue(), Mode::Write, Position::First).expect("no earlier command runs");
+                }
+                Ok(Reply::Later)
+            }
+            Missing::Fold | Missing::Tree(..) if self.has_room() => {
+                self.queues.start(request.queue(), Mode::Round, Position::First).ok_or(Blocked::Behind)?;
+                Ok(self.postpone(core, request, missing, to))
+            }
+            Missing::Tree(open, _) => {
+                self.trees.cache.put(request.the_key().hash, open);
+                Err(Blocked::NoRoom)
+            }
+            Missing::Record(_) | Missing::Room | Missing::Fold => Err(Blocked::NoRoom),
+        }
+    }
+
+    /// Adds a command to its key's open batch. The command waits for the commit instead if it needs the stored key or
+    /// further pages, or if the key has expired meanwhile.
+    pub(super) fn join_local(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        to: ReplyTo,
+        out: &mut Vec<u8>,
+    ) -> Result<Reply, Blocked> {
+        let (key, now_ms, reply_start) = (request.the_key(), core.now.unix_ms, out.len());
+        let BatchState::Open(open) = &mut self.tasks.of(key.hash).state else { unreachable!("the batch is open") };
+        if request.needs_version()
+            || self.local.bytes >= 2 * OPEN_BYTES_MAX
+            || matches!(open.change, Change::Set { expires_at_ms, .. } if data::has_expired(expires_at_ms, now_ms))
+            || open.tree.as_ref().is_some_and(|tree| tree.has_large_edits())
+        {
             return Err(Blocked::NoRoom);
         }
-        if !reads_string(request) {
-            self.queues.start(request.queue(), Mode::Write, Position::First).expect("no earlier command runs");
+        let stored = EngineKey::new(self.store.engine_mut(), key, now_ms);
+        let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
+        batch.change = std::mem::take(&mut open.change);
+        batch.source.resume(open.tree.take());
+        let ran = batch.run(core, request, out);
+        open.change = batch.change;
+        open.tree = batch.source.take_tree();
+        if ran.is_err() {
+            open.tree.as_mut().expect("a packed value is in the draft").obstacle = Default::default();
+            return Err(Blocked::NoRoom);
         }
+        core.count_call(request.row, request.args, &out[reply_start..]);
+        self.local.keep_reply(open, to, &out[reply_start..]);
         Ok(Reply::Later)
+    }
+
+    /// Commits the open batches. Unless it `is_urgent`, a batch waits while the disk writes its key's previous record.
+    #[inline]
+    pub(in crate::shard) fn commit_open(&mut self, core: &mut Core, answers: &mut impl Answers, is_urgent: bool) {
+        self.local.recent.clear();
+        while let Some(hash) = self.local.stalled.pop() {
+            self.tasks.retry(hash, Default::default());
+        }
+        if !self.local.open.is_empty() {
+            let is_urgent = is_urgent || self.is_stalled() || !self.queues.is_empty();
+            let mut open = std::mem::take(&mut self.local.open);
+            open.retain(|hash| !self.try_commit(core, answers, *hash, is_urgent));
+            self.local.bytes = if open.is_empty() { 0 } else { self.local.bytes };
+            self.local.open = open;
+        }
+    }
+
+    /// Returns whether the batch has ended. It stays open while the engine's buffers are full.
+    fn try_commit(&mut self, core: &mut Core, answers: &mut impl Answers, hash: u128, is_urgent: bool) -> bool {
+        let BatchState::Open(open) = &mut self.tasks.of(hash).state else { unreachable!("the batch is open") };
+        let (key, engine) = (open.key.borrow(), self.store.engine_mut());
+        if !is_urgent && engine.durability() == Durability::Sync && engine.is_last_in_log(&key) {
+            return false;
+        }
+        let stored = EngineKey::new(engine, &key, core.now.unix_ms);
+        let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
+        batch.change = std::mem::take(&mut open.change);
+        batch.source.resume(open.tree.take());
+        // A node that has joined others since may write only through them.
+        let committed = match core.cluster.is_alone.then(|| batch.commit(core, &[], open.conflicts)) {
+            None => Committed::Refused(failures::reply(Failure::Busy)),
+            Some(Ok(committed)) => committed,
+            Some(Err(missing)) => {
+                assert!(matches!(missing, Missing::Room), "the change needs no stored value");
+                open.tree = batch.source.take_tree().filter(|_| batch.change.is_of_tree());
+                open.change = batch.change;
+                return false;
+            }
+        };
+        drop(batch);
+        for (to, reply) in std::mem::take(&mut open.replies) {
+            self.reply_after(core, answers, &committed, to, &reply);
+        }
+        self.tasks.end_batch(hash);
+        true
+    }
+
+    fn reply_after(&mut self, core: &mut Core, answers: &mut impl Answers, end: &Committed, to: ReplyTo, reply: &[u8]) {
+        match end {
+            Committed::After(Some(commit)) => self.commits.push(*commit, to, reply),
+            Committed::After(None) => answers.reply(core, to, reply),
+            Committed::Refused(error) => answers.reply(core, to, error),
+        }
+    }
+
+    /// Runs and commits the next tasks of a key. `fetched` is the record that they have waited for.
+    pub(super) fn run_local_tasks(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        hash: u128,
+        fetched: Option<&Fetched>,
+    ) {
+        assert!(core.cluster.is_alone, "a member writes only through its replicas");
+        let mut round =
+            Round::new(hash, take_batch(&mut self.tasks.of(hash).waiting, CommitMode::Local), CommitMode::Local);
+        let target = round.tasks[0].target();
+        let (name, conflicts) = (OwnedKey::of(&target.key), target.policy.conflicts);
+        let key = name.borrow();
+        let stored = EngineKey { fetched, ..EngineKey::new(self.store.engine_mut(), &key, core.now.unix_ms) };
+        let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
+        batch.source.is_copy = matches!(round.tasks[0].job, Job::Checkpoint);
+        let ran = batch.run_tasks(core, &mut round, &mut self.tasks, &self.own_writes);
+        let committed = ran.and_then(|()| batch.commit(core, &[], conflicts));
+        drop(batch);
+        match committed {
+            Err(missing) => self.suspend(core, answers, round, missing),
+            Ok(Committed::Refused(_)) if round.tasks.len() > 1 => self.retry_one_by_one(round),
+            Ok(committed) => {
+                self.local.has_unlogged = true;
+                self.end_tasks(round, |this, to, reply| this.reply_after(core, answers, &committed, to, reply));
+            }
+        }
     }
 
     /// Resumes a command whose record was read from disk.
@@ -295,7 +506,7 @@ impl<D: Disk> Execution<D> {
         if command.with(reads_string) {
             core.start_timing();
             return answers.answer(core, command.to, |core, out| {
-                let reply = command.with(|request| self.run_standalone(core, request, Some(record), command.to, out));
+                let reply = command.with(|request| self.begin_local(core, request, Some(record), command.to, out));
                 reply.unwrap_or_else(|_| {
                     failures::write(out, Failure::Busy);
                     Reply::Ready

@@ -53,18 +53,18 @@ const CACHE_SHARE: usize = 8;
 
 /// A key with its own copy of its name.
 #[derive(Debug, Clone)]
-struct OwnedKey {
+pub(super) struct OwnedKey {
     name: smallvec::SmallVec<[u8; 40]>,
     partition: u16,
     hash: u128,
 }
 
 impl OwnedKey {
-    fn of(key: &Key<'_>) -> Self {
+    pub(super) fn of(key: &Key<'_>) -> Self {
         Self { name: key.bytes.into(), partition: key.partition, hash: key.hash }
     }
 
-    fn borrow(&self) -> Key<'_> {
+    pub(super) fn borrow(&self) -> Key<'_> {
         Key { bytes: &self.name, partition: self.partition, hash: self.hash }
     }
 }
@@ -121,7 +121,7 @@ impl Trees {
     pub(in crate::shard) fn has_due(&self) -> bool {
         self.has_written_much
             || !self.range_checks.is_empty()
-            || !self.long_replies.is_empty()
+            || self.long_replies.front().is_some_and(|first| first.after.is_none())
             || self.records.has_due()
             || self.sweeper.has_due()
             || self.cache.is_over_budget()
@@ -166,6 +166,7 @@ impl<D: Disk> Execution<D> {
     #[inline]
     pub(super) fn on_commit_of_trees(&mut self, commit: Commit, is_durable: bool) {
         self.trees.records.on_commit(commit, is_durable);
+        self.trees.long_replies.iter_mut().for_each(|reply| reply.on_commit(commit, is_durable));
         if !is_durable {
             self.trees.sweeper.distrust_reads();
         }

@@ -87,13 +87,12 @@ impl Waiters {
 
     /// The number of clients that wait before the request, if it is the first attempt of a blocking pop.
     #[inline]
-    pub(super) fn ahead_of(&self, request: &Request<'_>) -> Option<usize> {
+    pub(super) fn ahead_of(&self, request: &Request<'_>) -> usize {
         if self.keys.is_empty() || request.row.command() != Some(Command::Exec) {
-            return None;
+            return 0;
         }
-        let key = self.keys.get(&request.the_key().hash)?;
-        let is_sorted = blocking::pop_of_first_attempt(request.args)?.group == Group::SortedSet;
-        Some(key.queues[usize::from(is_sorted)].waiters.len())
+        let awaited = self.keys.get(&request.the_key().hash).zip(blocking::pop_of_first_attempt(request.args));
+        awaited.map_or(0, |(key, pop)| key.queues[usize::from(pop.group == Group::SortedSet)].waiters.len())
     }
 
     /// Observes a write that this core stores.

@@ -125,7 +125,7 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         let before = Before {
             outstanding: self.requester.replies.outstanding(),
-            commit_waiters: self.execution.commits.len() + self.execution.open.commands,
+            commit_waiters: self.execution.commits.len() + self.execution.local.commands,
             mesh_sent: self.core.counts.get(Metric::MeshSent),
         };
         self.run(args, known);
@@ -173,7 +173,7 @@ impl<D: Disk> Dispatch<'_, D> {
     #[inline]
     fn has_run_at_once(&self, row: &Row, before: Before) -> bool {
         matches!(row.route, Route::OneKey | Route::Script)
-            && self.execution.commits.len() + self.execution.open.commands > before.commit_waiters
+            && self.execution.commits.len() + self.execution.local.commands > before.commit_waiters
     }
 
     /// Whether all earlier commands of the client have run on this core's engine. This covers commands of several

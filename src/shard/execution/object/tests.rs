@@ -22,6 +22,7 @@ fn run(text: &str, object: Option<&[u8]>) -> String {
         collections: &mut Default::default(),
         attached: &[],
         is_nested: false,
+        waiters: 0,
         key_name: Some(b"k"),
         now_ms: NOW,
         default_expiry_ms: 0,

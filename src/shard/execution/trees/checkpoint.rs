@@ -24,7 +24,7 @@ use crate::commands::paged::{OpenTree, Paging};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
-use crate::shard::execution::proposers::Job;
+use crate::shard::execution::task::Job;
 
 /// The most page writes of one checkpoint that are queued or in flight.
 const WINDOW: usize = 1024;
@@ -298,7 +298,7 @@ impl<D: Disk> Execution<D> {
         state.is_owed |= running.has_failed;
         (state.running, state.used_us) = (None, core.now_us());
         if std::mem::take(&mut state.is_awaited) {
-            self.proposers.retry(state.owner.hash, Default::default());
+            self.tasks.retry(state.owner.hash, Default::default());
         }
     }
 
@@ -316,7 +316,7 @@ impl<D: Disk> Execution<D> {
             }
             idle_us < KEPT_US
         });
-        for owner in idle.iter().filter(|owner| !self.open.has(owner.hash)).collect::<Vec<_>>() {
+        for owner in idle {
             self.propose_job(core, owner.borrow(), Job::Checkpoint);
         }
         self.renew_anchors(core);

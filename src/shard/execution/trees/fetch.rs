@@ -1,5 +1,5 @@
-//! Fetches the pages that the first command of a key's CASPaxos round lacks, from the disk or from other replicas. The
-//! key's rounds wait meanwhile, and hold no promise. Then the round begins again.
+//! Fetches the pages that the first command of a key's batch lacks, from the disk or from other replicas. The
+//! key's tasks wait meanwhile, and hold no promise. Then the batch begins again.
 //!
 //! Any copy of the right version will do (rule P3). So one replica is asked first, then a majority, then all. For a
 //! prefetched page only one is asked.
@@ -88,7 +88,7 @@ impl<D: Disk> Execution<D> {
         (self.trees.cache.budget_bytes() * super::CACHE_SHARE / 2).clamp(*LOADED_BYTES.start(), *LOADED_BYTES.end())
     }
 
-    /// Fetches the pages that a tree lacks, gives it to the key's proposer, and schedules the next round.
+    /// Fetches the pages that a tree lacks, gives it to the key's task queue, and schedules the next batch.
     pub(in crate::shard::execution) fn fetch(&mut self, hash: u128, partition: u16, mut open: Box<OpenTree>) {
         let Obstacle { mut missing, mut prefetched, unchecked, dump, .. } = std::mem::take(&mut open.obstacle);
         missing.sort_unstable_by(|one, other| other.cmp(one));
@@ -147,8 +147,8 @@ impl<D: Disk> Execution<D> {
         if !ranks.is_empty() {
             open.checked = Some((open.tree.root_id(), ranks.start..next_rank));
         }
-        self.proposers.of(hash).tree = Some(open);
-        self.proposers.retry(hash, Default::default());
+        self.tasks.of(hash).tree = Some(open);
+        self.tasks.retry(hash, Default::default());
     }
 
     /// Handles a page's object from some replicas; `None` if too few have answered.

@@ -3,15 +3,16 @@
 
 use std::collections::VecDeque;
 
-use annulus_engine::Disk;
+use annulus_engine::{Commit, Disk};
 use annulus_net::resp::Protocol;
 
 use crate::commands::call::ReplyWriter;
 use crate::commands::elements::End;
 use crate::commands::paged::{LongReply, OpenTree};
 use crate::shard::core::Core;
-use crate::shard::execution::request::{Parked, Reply, ReplyTo};
-use crate::shard::execution::{Answers, Execution};
+use crate::shard::execution::batch::Missing;
+use crate::shard::execution::request::{Reply, ReplyTo, Request};
+use crate::shard::execution::{Answers, Execution, FAILED_WRITE};
 
 /// The most bytes by which an element is longer in a reply than in its page.
 const FRAMING_BYTES_MAX: usize = 48;
@@ -24,16 +25,31 @@ pub(in crate::shard::execution) struct UnfinishedReply {
     hash: u128,
     protocol: Protocol,
     to: ReplyTo,
+    /// The commit of its root, while that is not durable.
+    pub(super) after: Option<Commit>,
 }
 
 pub(super) type LongReplies = VecDeque<UnfinishedReply>;
 
 impl UnfinishedReply {
-    /// The reply that a command has begun on a tree. The error is the tree, if the command has another obstacle.
-    pub(in crate::shard::execution) fn of(command: &Parked, mut open: Box<OpenTree>) -> Result<Self, Box<OpenTree>> {
-        let Some(rest) = open.obstacle.long_reply.take() else { return Err(open) };
-        let hash = command.key_hash().expect("the command has a key");
-        Ok(Self { rest, open, hash, protocol: command.protocol, to: command.to })
+    /// The reply that a command has begun on a tree, unless the command has stopped for another reason.
+    pub(in crate::shard::execution) fn of(
+        core: &mut Core,
+        request: &Request<'_>,
+        to: ReplyTo,
+        missing: Missing,
+    ) -> Result<Box<Self>, Missing> {
+        let Missing::Tree(mut open, after) = missing else { return Err(missing) };
+        let Some(rest) = open.obstacle.long_reply.take() else { return Err(Missing::Tree(open, after)) };
+        core.count_call(request.row, request.args, &[]);
+        Ok(Box::new(Self { rest, open, hash: request.the_key().hash, protocol: request.protocol, to, after }))
+    }
+
+    pub(super) fn on_commit(&mut self, commit: Commit, is_durable: bool) {
+        if self.after.take_if(|own| own.instance == commit.instance && *own <= commit).is_some() && !is_durable {
+            self.rest.reply = FAILED_WRITE.to_vec();
+            self.rest.ranks = 0..0;
+        }
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -65,7 +81,7 @@ impl<D: Disk> Execution<D> {
     }
 
     pub(super) fn continue_long_replies(&mut self, core: &mut Core, answers: &mut impl Answers) {
-        let Some(mut first) = self.trees.long_replies.pop_front() else { return };
+        let Some(mut first) = self.trees.long_replies.pop_front_if(|first| first.after.is_none()) else { return };
         first.step();
         if !first.rest.ranks.is_empty() {
             return self.trees.long_replies.push_front(first);

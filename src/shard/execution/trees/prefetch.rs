@@ -11,30 +11,31 @@ use crate::commands::paged::Obstacle;
 use crate::commands::table::flag;
 use crate::limits;
 use crate::shard::core::Core;
-use crate::shard::execution::executor::run_handler;
-use crate::shard::execution::proposers::{Job, Task};
+use crate::shard::execution::batch::run_handler;
+use crate::shard::execution::request::Parked;
+use crate::shard::execution::task::Task;
 
 /// The most commands that run speculatively for one fetch.
 const COMMANDS_MAX: usize = 256;
 /// A command that lacks more pages has a fetch of its own.
 const PAGES_PER_COMMAND_MAX: usize = 4;
 
-/// Whether a task reads or edits a few elements, and has no other effect.
-fn is_short(task: &Task) -> bool {
-    matches!(task.job, Job::Run(_)) && task.command.row.is_on_collection() && task.command.row.has(flag::FAST)
+/// The command of a task that reads or edits a few elements, and has no other effect.
+fn short_command(task: &Task) -> Option<&Parked> {
+    task.command().filter(|command| command.row.is_on_collection() && command.row.has(flag::FAST))
 }
 
 impl<D: Disk> TreeSource<'_, D> {
     /// Notes the pages that the other tasks lack, if the first one has stopped for pages.
     pub(in crate::shard::execution) fn prefetch_for(&mut self, core: &mut Core, tasks: &[Task]) {
         let Some(open) = self.tree().filter(|open| !open.obstacle.missing.is_empty()) else { return };
-        if open.never_waits || open.has_large_pages || !is_short(&tasks[0]) {
+        if open.never_waits || open.has_large_pages || short_command(&tasks[0]).is_none() {
             return;
         }
         let mut obstacle = std::mem::take(&mut open.obstacle);
         let (hits, began_ns, mut reply) = (core.hits, core.stopwatch_ns(), Vec::new());
-        for task in tasks[1..].iter().take(COMMANDS_MAX).filter(|task| is_short(task)) {
-            task.command.with(|request| drop(run_handler(core, request, self, &mut reply)));
+        for command in tasks[1..].iter().take(COMMANDS_MAX).filter_map(short_command) {
+            command.with(|request| drop(run_handler(core, request, self, 0, &mut reply)));
             reply.clear();
             // A command that removes the last element closes the tree.
             self.close_tree();

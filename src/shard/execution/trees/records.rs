@@ -99,6 +99,13 @@ enum Decision {
     Fail,
 }
 
+/// Why a standalone node has not made an update.
+enum NotWritten {
+    OnDisk,
+    Stalled,
+    Failed,
+}
+
 impl Update {
     fn decide(&mut self, stored: Option<SiblingRef<'_>>, is_deleted: bool) -> Decision {
         let value = stored.and_then(|stored| stored.value);
@@ -163,6 +170,8 @@ pub(in crate::shard::execution) struct RecordOperation {
     action: Action,
     requester: Requester,
     tries: u8,
+    /// The object that a standalone write has read from the disk. It is empty while the read is in flight.
+    loaded: Option<Vec<u8>>,
 }
 
 /// The operations of a core.
@@ -198,12 +207,12 @@ impl Records {
     /// Reads go before writes, because a client waits for them.
     pub(super) fn read(&mut self, key: &Key<'_>, readers: Readers, requester: Requester) {
         let action = Action::Read(readers);
-        self.queue.push_front(RecordOperation { key: OwnedKey::of(key), action, requester, tries: 0 });
+        self.queue.push_front(RecordOperation { key: OwnedKey::of(key), action, requester, tries: 0, loaded: None });
     }
 
     pub(super) fn write(&mut self, key: &Key<'_>, update: Update, requester: Requester) {
         let action = Action::Write(update);
-        self.queue_write(RecordOperation { key: OwnedKey::of(key), action, requester, tries: 0 });
+        self.queue_write(RecordOperation { key: OwnedKey::of(key), action, requester, tries: 0, loaded: None });
     }
 
     /// The renewal of an anchor goes before the pages that it protects.
@@ -297,21 +306,25 @@ impl<D: Disk> Execution<D> {
                 }
                 Some(*readers)
             }
-            Action::Write(update) => match core.cluster.is_alone.then(|| self.write_alone(core, &key, update)) {
-                Some(Some(Ok(()))) => {
-                    let commit = self.store.engine_mut().hurry_commit(&key);
-                    return self.trees.records.await_commit(commit, requester);
+            Action::Write(update) if core.cluster.is_alone => {
+                match self.write_local(core, &key, update, operation.loaded.take()) {
+                    Ok(commit) => return self.trees.records.await_commit(commit, requester),
+                    Err(NotWritten::Stalled) => {
+                        self.trees.records.begun = usize::MAX;
+                        return self.trees.records.queue.push_front(operation);
+                    }
+                    Err(NotWritten::Failed) => return self.trees.records.ended.push_back((requester, None)),
+                    Err(NotWritten::OnDisk) => operation.loaded = Some(Vec::new()),
                 }
-                Some(Some(Err(Refusal::Stall))) => {
-                    self.trees.records.begun = usize::MAX;
-                    return self.trees.records.queue.push_front(operation);
-                }
-                Some(Some(Err(_))) => return self.trees.records.ended.push_back((requester, None)),
-                _ if !self.trees.records.in_round.insert(key.hash) => {
-                    return self.trees.records.ended.push_back((requester, None));
-                }
-                _ => None,
-            },
+                Some(Readers::One)
+            }
+            Action::Write(_) if !self.trees.records.in_round.insert(key.hash) => {
+                return self.trees.records.ended.push_back((requester, None));
+            }
+            Action::Write(_) => {
+                operation.loaded = None;
+                None
+            }
         };
         let (owned, quorum) =
             (operation.key.clone(), quorum(core, key.partition, readers.unwrap_or(Readers::Majority)));
@@ -324,9 +337,14 @@ impl<D: Disk> Execution<D> {
         self.tell(core, if readers.is_some() { Event::Get(get) } else { Event::PrepareToDelete(get) });
     }
 
-    /// Writes to the engine of a standalone node. `None` if the update needs a record that is on the disk, or cannot be
-    /// made: a CASPaxos round then decides.
-    fn write_alone(&mut self, core: &Core, key: &Key<'_>, update: &mut Update) -> Option<Result<(), Refusal>> {
+    /// Writes to the engine of a standalone node, and returns the commit to wait for.
+    fn write_local(
+        &mut self,
+        core: &Core,
+        key: &Key<'_>,
+        update: &mut Update,
+        loaded: Option<Vec<u8>>,
+    ) -> Result<Option<Commit>, NotWritten> {
         let (engine, now_ms) = (self.store.engine_mut(), core.now.unix_ms);
         // No other checkpoint of the tree is in flight, so no page is newer.
         let decision = match update {
@@ -336,18 +354,22 @@ impl<D: Disk> Execution<D> {
             _ => match engine.find(key, now_ms) {
                 Found::Here { record, .. } => update.decide(record.shown(now_ms), false),
                 Found::Absent { .. } => update.decide(None, false),
-                Found::OnDisk(_) => return None,
+                Found::OnDisk(_) => {
+                    update.decide(ReadObject::new(&loaded.ok_or(NotWritten::OnDisk)?, now_ms).shown(), false)
+                }
             },
         };
-        match decision {
-            Decision::Keep => Some(Ok(())),
-            Decision::Delete => Some(engine.delete(key, now_ms).map(drop)),
+        let written = match decision {
+            Decision::Keep => Ok(()),
+            Decision::Delete => engine.delete(key, now_ms).map(drop),
             Decision::Store => {
                 let (value, expires_at_ms) = update.value();
-                Some(engine.put(key, &value, expires_at_ms, now_ms).map(drop))
+                engine.put(key, &value, expires_at_ms, now_ms).map(drop)
             }
-            Decision::Fail => None,
-        }
+            Decision::Fail => return Err(NotWritten::Failed),
+        };
+        written.map_err(|why| if matches!(why, Refusal::Stall) { NotWritten::Stalled } else { NotWritten::Failed })?;
+        Ok(engine.hurry_commit(key))
     }
 
     fn on_record_read(&mut self, core: &mut Core, operation: &RecordOperation, object: Option<&[u8]>) {
@@ -373,6 +395,11 @@ impl<D: Disk> Execution<D> {
             self.trees.records.in_flight -= 1;
             return self.on_record_read(core, &operation, Some(bytes));
         };
+        if let Some(loaded) = &mut operation.loaded {
+            loaded.extend_from_slice(bytes);
+            self.trees.records.in_flight -= 1;
+            return self.trees.records.queue.push_front(operation);
+        }
         let (object, key) = (ReadObject::new(bytes, core.now.unix_ms), operation.key.borrow());
         let is_deleted = object.latest().is_some() && object.shown().is_none();
         let (decision, root) = (update.decide(object.shown(), is_deleted), update.root());
@@ -422,6 +449,7 @@ impl<D: Disk> Execution<D> {
         clock: Option<Clock>,
     ) {
         operation.tries += 1;
+        operation.loaded = None;
         let records = &mut self.trees.records;
         if let Action::Read(_) = operation.action {
             records.in_flight -= 1;

@@ -5,6 +5,7 @@ use annulus_object::value::tree::{InternalName, Missing, RootId, Tree};
 use annulus_object::{Clock, Dot, value};
 
 use super::Trees;
+use super::checkpoint::RootWrite;
 use super::fetch::{WINDOW_BYTES, supply_from_memory};
 use crate::commands::Args;
 use crate::commands::call::Stop;
@@ -26,26 +27,28 @@ pub(in crate::shard::execution) const UNREADABLE: &str =
 pub(in crate::shard::execution) struct TreeSource<'a, D: Disk> {
     pub(in crate::shard::execution) key: EngineKey<'a, D>,
     /// Takes the place of the engine's copy.
-    object: Option<ReadObject<'a>>,
-    pub(in crate::shard::execution) trees: &'a mut Trees,
+    pub(in crate::shard::execution) object: Option<ReadObject<'a>>,
+    trees: &'a mut Trees,
     paging: Paging,
     open: Option<Box<OpenTree>>,
     /// `open` is known to be of the key's root.
     is_current: bool,
     /// See [`OpenTree::never_waits`].
-    never_waits: bool,
+    pub(in crate::shard::execution) never_waits: bool,
+    /// No client writes the root: the batch only shortens its redo log.
+    pub(in crate::shard::execution) is_copy: bool,
 }
 
 impl<'a, D: Disk> TreeSource<'a, D> {
     #[inline]
     pub(in crate::shard::execution) fn new(key: EngineKey<'a, D>, trees: &'a mut Trees, paging: Paging) -> Self {
-        Self { key, object: None, trees, paging, open: None, is_current: false, never_waits: false }
+        Self { key, object: None, trees, paging, open: None, is_current: false, never_waits: false, is_copy: false }
     }
 
-    /// Shows an object from the replicas. `earlier` has the pages that were fetched for an earlier run.
+    /// Uses the pages that were fetched for an earlier run.
     #[inline]
-    pub(in crate::shard::execution) fn show(&mut self, object: ReadObject<'a>, earlier: Option<Box<OpenTree>>) {
-        (self.object, self.open) = (Some(object), earlier);
+    pub(in crate::shard::execution) fn reuse_pages(&mut self, earlier: Option<Box<OpenTree>>) {
+        self.open = earlier;
     }
 
     /// Goes on with a tree that has edits which are not written yet.
@@ -54,42 +57,38 @@ impl<'a, D: Disk> TreeSource<'a, D> {
         (self.is_current, self.open) = (edited.is_some(), edited);
     }
 
-    pub(in crate::shard::execution) fn set_never_waits(&mut self, never_waits: bool) {
-        self.never_waits = never_waits;
-    }
-
     /// Takes the tree that commands have used, instead of leaving it to the cache.
     #[inline]
     pub(in crate::shard::execution) fn take_tree(&mut self) -> Option<Box<OpenTree>> {
         if std::mem::take(&mut self.is_current) { self.open.take() } else { None }
     }
 
-    /// The tree whose root a change writes: the open one, or a new one for a packed collection that has outgrown its
+    /// The root that a change writes: of the open tree, or of a new one for a packed collection that has outgrown its
     /// record. A new one is as old as `value_dot`, or is born now. A hash or a set that `merges` has versions, and stays packed.
     #[inline]
-    pub(in crate::shard::execution) fn tree_to_write(
+    pub(in crate::shard::execution) fn encode_root(
         &mut self,
         core: &Core,
         change: &Change,
         merges: bool,
         value_dot: Option<Dot>,
-    ) -> Option<(&mut OpenTree, &mut Trees)> {
-        match change {
-            Change::Set { value: NewValue::Tree(_), .. } => assert!(self.is_current, "a command has edited the tree"),
-            Change::Set { value: NewValue::Collection(packed), .. }
+    ) -> Option<RootWrite> {
+        let Change::Set { value: new, .. } = change else { return None };
+        match new {
+            NewValue::Tree(_) => assert!(self.is_current, "a command has edited the tree"),
+            NewValue::Collection(packed)
                 if packed.len() > self.paging.packed_bytes_max() && !value::only_removes(packed) =>
             {
                 let packed = change.collection().filter(|new| !(merges && new.of_type().is_mergeable()))?;
-                let (birth, bytes_max) = (
-                    value_dot.map_or_else(|| self.new_birth(core), |dot| dot.clock),
-                    self.key.engine.value_bytes_max(),
-                );
-                self.open = Some(self.trees.paginate(packed, self.paging, birth, bytes_max)?);
+                let birth = value_dot.map_or_else(|| self.new_birth(core), |dot| dot.clock);
+                self.open = Some(self.trees.paginate(packed, self.paging, birth, self.key.engine.value_bytes_max())?);
                 self.is_current = true;
             }
             _ => return None,
         }
-        Some((self.open.as_deref_mut()?, self.trees))
+        let mut root = self.trees.encode_root(core, self.open.as_deref_mut()?, self.is_copy);
+        value::set_only_removes(&mut root.stored, value::only_removes(new.bytes(&[])));
+        Some(root)
     }
 
     /// A clock that no FLUSHALL and no eviction has passed.
@@ -109,13 +108,10 @@ impl<'a, D: Disk> TreeSource<'a, D> {
         args: Args<'_>,
         merges: bool,
     ) -> Result<(), Unwritten> {
-        let (Some((open, trees)), Change::Set { value, expires_at_ms }) =
-            (self.tree_to_write(core, change, merges, None), change)
+        let (Some(root), Change::Set { expires_at_ms, .. }) = (self.encode_root(core, change, merges, None), change)
         else {
             return self.key.write(change, args);
         };
-        let mut root = trees.encode_root(core, open, false);
-        value::set_only_removes(&mut root.stored, value::only_removes(value.bytes(args)));
         self.key.put(&root.stored, *expires_at_ms)?;
         if let Some(checkpoint) = root.checkpoint {
             let commit = self.key.engine.hurry_commit(self.key.key);

@@ -29,8 +29,8 @@ use super::records::{Readers, Requester, Update};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::object::ReadObject;
-use crate::shard::execution::proposers::Job;
 use crate::shard::execution::quorum::reachable_replicas;
+use crate::shard::execution::task::Job;
 use crate::shard::execution::{Execution, Fetched, Reading};
 
 /// The least time between two visits of an anchor.
@@ -199,11 +199,7 @@ impl<D: Disk> Execution<D> {
             None => {}
             Some(ScanEntry::InMemory(record)) => self.add_sweep(id, &record.view()),
             Some(ScanEntry::OnDisk(plan)) => {
-                let reading = self.readings.insert(Reading::Anchor(id));
-                match self.store.engine_mut().start_read(&plan, u64::from(reading)) {
-                    true => self.trees.sweeper.busy += 1,
-                    false => drop(self.readings.remove(reading)),
-                }
+                self.trees.sweeper.busy += usize::from(self.start_read(&plan, Reading::Anchor(id)))
             }
         }
     }

@@ -1,0 +1,301 @@
+//! A batch: commands that run on one draft of a loaded key, and share one commit. A back end only loads and commits.
+//!
+//! ```text
+//! load ─▶ run ─▶ commit ─▶ on_committed ─▶ reply        each replica: on_applied
+//!  ▲       └─▶ Missing: a record, pages, a checkpoint
+//!  └───────────────┘
+//! ```
+//!
+//! Most standalone commands and quorum reads run at once, without a copy of their arguments. The others become tasks.
+//!
+//! Invariant: a batch runs a prefix of its tasks, and the others wait for the next. Tasks in doubt run all or none.
+
+use annulus_cluster::base::feature::Feature;
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::effect::Failure;
+use annulus_cluster::placement::route::Routes;
+use annulus_engine::{Commit, Disk, ReadPlan};
+use annulus_object::Dot;
+
+use super::Observers;
+use super::deferred::fold_into_tree;
+use super::object::ReadObject;
+use super::own_writes::OwnWrites;
+use super::paxos::Round;
+use super::request::{ReplyBytes, Request};
+use super::standalone::EngineKey;
+use super::task::{Job, Task};
+use super::task_queues::TaskQueues;
+use super::trees::{TreeSource, Trees, UnfinishedReply, paging};
+use crate::commands::call::{self, NotLoaded, ReplyWriter, Scope, Stop};
+use crate::commands::draft::{Change, Draft, Source};
+use crate::commands::failures;
+use crate::commands::paged::OpenTree;
+use crate::commands::table::refusals::OLD_FORMAT;
+use crate::commands::table::{self, Command};
+use crate::limits;
+use crate::node::telemetry::logging::panics;
+use crate::shard::core::Core;
+
+/// How a batch loads and commits its key. Each mode of a cluster also serves the tasks of those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum CommitMode {
+    /// The engine of a standalone node.
+    Local,
+    /// R replicas. The batch only reads.
+    QuorumRead,
+    /// R and W replicas, while no majority is reachable.
+    Quorum,
+    /// The same in a keyspace that merges: a hash or a set gets a deferred write.
+    Deferred,
+    Paxos,
+}
+
+/// What a batch waits for. Its first command has had no effect.
+pub(super) enum Missing {
+    /// The key's record, which is on the disk.
+    Record(ReadPlan),
+    /// Room in the engine's buffers.
+    Room,
+    /// A round that folds the key's deferred writes.
+    Fold,
+    /// The obstacle of this tree, whose root depends on this commit.
+    Tree(Box<OpenTree>, Option<Commit>),
+}
+
+pub(super) struct Batch<'a, D: Disk> {
+    mode: CommitMode,
+    pub(super) source: TreeSource<'a, D>,
+    /// The effect of the commands so far. The commit chooses its encoding.
+    pub(super) change: Change,
+    /// The birth of the key's value after the tasks so far.
+    pub(super) birth: Option<Dot>,
+    pub(super) observers: &'a mut Observers,
+}
+
+/// Runs a command's handler on a source, and appends its reply. A blocking pop leaves an element for each of `waiters`.
+#[inline]
+pub(super) fn run_handler(
+    core: &mut Core,
+    request: &Request<'_>,
+    source: &mut dyn Source,
+    waiters: usize,
+    out: &mut Vec<u8>,
+) -> Result<Change, NotLoaded> {
+    panics::enter_command(request.row.name);
+    let (default_expiry_ms, caller) = (request.policy.default_expiry_ms(core.now.unix_ms), request.asker.into());
+    let scope = Scope { default_expiry_ms, caller, waiters, ..core.scope(Some(request.the_key().bytes)) };
+    call::run(request.row, request.args, source, scope, ReplyWriter { out, protocol: request.protocol })
+}
+
+impl<'a, D: Disk> Batch<'a, D> {
+    /// A batch on the engine's copy of a key, unless its source is then shown the replicas' object.
+    #[inline]
+    pub(super) fn new(
+        core: &Core,
+        mode: CommitMode,
+        key: EngineKey<'a, D>,
+        trees: &'a mut Trees,
+        observers: &'a mut Observers,
+    ) -> Self {
+        Self { mode, source: TreeSource::new(key, trees, paging(core)), change: Change::None, birth: None, observers }
+    }
+
+    /// Runs the first command. Its change may refer to its arguments, which saves SET a copy.
+    #[inline]
+    pub(super) fn run_first(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Missing> {
+        let waiters = self.observers.waiters.ahead_of(request);
+        self.change = run_handler(core, request, &mut self.source, waiters, out).map_err(|NotLoaded| self.missing())?;
+        Ok(())
+    }
+
+    /// Runs a command on the changes of those before it.
+    #[inline]
+    pub(super) fn run(&mut self, core: &mut Core, request: &Request<'_>, out: &mut Vec<u8>) -> Result<(), NotLoaded> {
+        let (mode, object, waiters) = (self.mode, self.source.object, self.observers.waiters.ahead_of(request));
+        self.edit(core.now.unix_ms, |draft| {
+            let change = run_handler(core, request, draft, waiters, out)?;
+            match object.and_then(|object| refusal(core, mode, request, &object, &change)) {
+                None => draft.apply(change, request.args),
+                Some(error) => {
+                    *out = error;
+                    // Such a batch refuses every change of a tree, so none has to stay.
+                    draft.close_tree();
+                }
+            }
+            Ok(())
+        })
+    }
+
+    #[inline]
+    fn edit<T>(&mut self, now_ms: u64, edit: impl FnOnce(&mut Draft<'_>) -> T) -> T {
+        let mut draft = Draft::new(&mut self.source, &[], now_ms).resume(std::mem::take(&mut self.change));
+        let result = edit(&mut draft);
+        self.change = draft.into_change();
+        result
+    }
+
+    /// What has stopped the last command.
+    #[cold]
+    pub(super) fn missing(&mut self) -> Missing {
+        match (self.source.key.plan.take(), self.source.take_tree()) {
+            (Some(plan), _) => Missing::Record(plan),
+            (None, Some(open)) => Missing::Tree(open, self.source.key.after),
+            (None, None) => Missing::Fold,
+        }
+    }
+
+    /// Runs as many tasks as can share the commit, and returns the others to their queue.
+    pub(super) fn run_tasks(
+        &mut self,
+        core: &mut Core,
+        round: &mut Round,
+        queues: &mut TaskQueues,
+        own_writes: &OwnWrites,
+    ) -> Result<(), Missing> {
+        core.start_timing();
+        let is_folded = self.source.object.is_some_and(|object| object.is_folded());
+        self.birth = self.source.object.and_then(|object| object.visible()).map(|shown| shown.made_by());
+        self.source.reuse_pages(queues.of(round.hash).tree.take());
+        self.source.never_waits = round.doubt.is_some() || is_folded || round.tasks[0].stops.has_waited;
+        let count = match self.fold(core).and_then(|()| self.run_prefix(core, round, own_writes)) {
+            Ok(count) => count,
+            Err(NotLoaded) => {
+                self.source.prefetch_for(core, round.tasks.make_contiguous());
+                let missing = self.missing();
+                let Some(command) = round.tasks[0].command() else { return Err(missing) };
+                round.long_reply =
+                    Some(command.with(|request| UnfinishedReply::of(core, request, command.to, missing))?);
+                1
+            }
+        };
+        if count < round.tasks.len() {
+            assert!(round.doubt.is_none(), "tasks in doubt stay together");
+            queues.put_back(round.hash, round.tasks.split_off(count));
+        }
+        Ok(())
+    }
+
+    /// Applies the deferred writes that stand beside a root.
+    fn fold(&mut self, core: &Core) -> Result<(), NotLoaded> {
+        if let Some(object) = self.source.object.filter(|object| self.mode == CommitMode::Paxos && object.needs_fold())
+            && let Err(Stop::Missing(missing)) = self.edit(core.now.unix_ms, |draft| fold_into_tree(&object, draft))
+        {
+            self.source.load_pages(missing);
+            return Err(NotLoaded);
+        }
+        Ok(())
+    }
+
+    /// Returns the number of tasks that have run.
+    fn run_prefix(&mut self, core: &mut Core, round: &mut Round, own_writes: &OwnWrites) -> Result<usize, NotLoaded> {
+        let began_ns = core.timing_started_ns();
+        for (at, task) in round.tasks.iter_mut().enumerate().filter(|_| !round.has_applied) {
+            let may_end = at > 0 && round.doubt.is_none();
+            if may_end && self.ends_before(core, task, began_ns, own_writes) {
+                return Ok(at);
+            }
+            if self.run_task(core, task).is_err() {
+                return if may_end { Ok(at) } else { Err(NotLoaded) };
+            }
+        }
+        Ok(round.tasks.len())
+    }
+
+    fn ends_before(&mut self, core: &Core, task: &Task, began_ns: u64, own_writes: &OwnWrites) -> bool {
+        let has_large_edits = self.source.tree().is_some_and(|open| open.has_large_edits());
+        let Some(object) = &self.source.object else { return has_large_edits };
+        // The read has looked for the last write of the first task's connection only.
+        let own = own_writes.last(task.target().asker.client, self.source.key.key.hash);
+        let own = own.filter(|own| own.dot.clock > core.cluster.view.dead && !own.has_expired(core.now.unix_ms));
+        has_large_edits
+            || own.is_some_and(|own| !object.covers(own.dot))
+            || u128::from(core.stopwatch_ns().saturating_sub(began_ns)) > limits::SHARED_CLAIM_RUNS.as_nanos()
+    }
+
+    fn run_task(&mut self, core: &mut Core, task: &mut Task) -> Result<(), NotLoaded> {
+        match task.job {
+            Job::Run(_) => self.run_command(core, task),
+            Job::Resolve(conflict) => {
+                let exists = self.edit(core.now.unix_ms, |draft| matches!(draft.metadata(), Ok(Some(_))));
+                let object = self.source.object.expect("only replicas report conflicts");
+                if !conflict.is_lost(&object, self.birth.filter(|_| exists)) {
+                    return Ok(());
+                }
+                self.birth = None;
+                task.command().expect("a client has written").with(|request| self.run(core, request, &mut Vec::new()))
+            }
+            Job::Checkpoint => match self.edit(core.now.unix_ms, |draft| draft.rewrite_tree().map(drop)) {
+                Err(Stop::NotLoaded) => Err(NotLoaded),
+                // A root that cannot be opened stays as it is.
+                _ => Ok(()),
+            },
+            Job::Purge | Job::Fence(..) => Ok(()),
+        }
+    }
+
+    /// Runs a client's command, and keeps its reply.
+    fn run_command(&mut self, core: &mut Core, task: &mut Task) -> Result<(), NotLoaded> {
+        let mut out = std::mem::take(&mut core.collections.reply);
+        out.clear();
+        if task.stops.fetches > 0 {
+            core.collections.random = task.stops.seed;
+        }
+        let result = task.command().expect("the task has a client").with(|request| {
+            self.run(core, request, &mut out)?;
+            // A command whose batch is repeated has a reply already, and was counted.
+            if task.reply.is_empty() {
+                core.count_call(request.row, request.args, &out);
+            }
+            Ok::<_, NotLoaded>(())
+        });
+        if task.stops.fetches > 0 {
+            core.collections.random = core.next_random();
+        }
+        result?;
+        task.reply = ReplyBytes::from_slice(&out);
+        if out.capacity() <= 4096 {
+            core.collections.reply = out;
+        }
+        Ok(())
+    }
+}
+
+/// The reason why a batch may not make a command's change, as an error reply.
+fn refusal(
+    core: &Core,
+    mode: CommitMode,
+    request: &Request<'_>,
+    object: &ReadObject<'_>,
+    change: &Change,
+) -> Option<Vec<u8>> {
+    // A key that deferred writes have emptied keeps its type until they are folded.
+    let typed = if object.is_folded() { object.shown() } else { object.visible() };
+    let stored = typed.map(|_| object.collection_type());
+    let of_type = match change {
+        Change::Expiry(_) => stored.flatten(),
+        _ => change.collection_type(),
+    }?;
+    if !core.cluster.view.routes.supports(Feature::Collections) {
+        let (title, mut error) = (request.row.title(), Vec::new());
+        let subject = if request.command() == Command::Exec { "A collection" } else { &title };
+        table::refuse(&mut error, subject, &OLD_FORMAT);
+        return Some(error);
+    }
+    // The stored collection would expire before the deferred write that extends it is folded.
+    let (Change::Expiry(new_ms) | Change::Set { expires_at_ms: new_ms, .. }) = *change else { return None };
+    let old_ms = object.visible().map_or(0, |old| old.expires_at_ms);
+    let extends = old_ms != 0 && !(1..=old_ms).contains(&new_ms);
+    let may_defer = !extends
+        && !object.is_paged()
+        && mode == CommitMode::Deferred
+        && of_type.is_mergeable()
+        && stored.is_none_or(|stored| stored == Some(of_type));
+    (mode != CommitMode::Paxos && !may_defer && !mutated(Mutation::CollectionWithoutPaxos))
+        .then(|| failures::reply(Failure::NoReplicas))
+}

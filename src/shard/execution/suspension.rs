@@ -1,0 +1,143 @@
+//! Suspends the tasks of a key while its batch lacks something, or fails the first task if that cannot be had.
+
+use annulus_engine::Disk;
+use annulus_net::resp::writer;
+
+use super::batch::{CommitMode, Missing};
+use super::paxos::Round;
+use super::request::Target;
+use super::task::{Job, Task};
+use super::task_queues::BatchState;
+use super::trees::{Trees, UNREADABLE};
+use super::{Answers, Execution, Reading};
+use crate::commands::consistency::Asker;
+use crate::commands::paged::{OpenTree, Unavailable};
+use crate::shard::core::Core;
+
+/// The most fetches of one command. A script may need a few for each element that it reads.
+const FETCHES_MAX: u16 = 10_000;
+/// The most checkpoints that one command asks for.
+const CHECKPOINTS_MAX: u8 = 3;
+
+const TORN: &str = "ERR the collection has lost pages on all replicas; nothing was changed: `annulus admin salvage KEY` \
+                    keeps the rest of it, or DEL it";
+const PAGES_UNREACHABLE: &str =
+    "NOQUORUM no node that answers has the pages of this collection; nothing was changed: check which nodes are down";
+const NO_CHECKPOINT: &str = "NOQUORUM the pages of this collection cannot be written now; nothing was changed: check \
+                             which nodes are down or full";
+const NO_ROOM: &str =
+    "BUSY other commands hold too many pages of large collections; nothing was changed: send it again later";
+const TOO_MANY_FETCHES: &str =
+    "BUSY the command needs more pages than this node can fetch for it; nothing was changed: ask for fewer elements";
+
+impl<D: Disk> Execution<D> {
+    pub(super) fn suspend(&mut self, core: &mut Core, answers: &mut impl Answers, mut round: Round, missing: Missing) {
+        let hash = round.hash;
+        match missing {
+            Missing::Record(plan) if self.start_read(&plan, Reading::Batch(hash)) => {}
+            Missing::Record(_) | Missing::Room => {
+                self.tasks.of(hash).enter(BatchState::Suspended);
+                self.local.stalled.push(hash);
+            }
+            Missing::Fold => {
+                assert_eq!(round.mode, CommitMode::Local, "the other modes load the deferred writes");
+                round.tasks[0].is_local = false;
+                return self.tasks.retry(hash, round.tasks);
+            }
+            Missing::Tree(open, _) => return self.wait_for_tree(core, answers, round, open),
+        }
+        self.tasks.put_back(hash, round.tasks);
+    }
+
+    fn wait_for_tree(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        mut round: Round,
+        mut open: Box<OpenTree>,
+    ) {
+        let (hash, tree, is_log_full) = (round.hash, open.tree.id(), open.obstacle.is_log_full);
+        self.tasks.of(hash).enter(BatchState::Suspended);
+        open.roll_back();
+        let is_unavailable = open.obstacle.missing.iter().any(|id| open.unavailable.contains_key(id));
+        if is_unavailable && round.mode == CommitMode::QuorumRead {
+            // A quorum read may show a root that is older than its pages. Only a Paxos round proves that they are lost.
+            let is_lost = open.unavailable.values().any(|why| *why == Unavailable::Lost);
+            round.tasks[0].least_mode = if is_lost { CommitMode::Paxos } else { CommitMode::Quorum };
+            open.obstacle = Default::default();
+            self.tasks.of(hash).tree = Some(open);
+            return self.tasks.retry(hash, round.tasks);
+        }
+        if round.tasks[0].stops.fetches == 0 {
+            // The pages of earlier commands must not count against this one.
+            open.distrust_check();
+            open.tree.unload_pages(open.tree.memory_bytes().saturating_sub(self.loaded_bytes_max() / 2));
+        }
+        if let Some(text) = self.reason_to_give_up(&round.tasks[0], &open) {
+            self.trees.cache.put(hash, open);
+            if round.doubt.is_some() {
+                return self.give_up_in_doubt(core, answers, &round);
+            }
+            self.tasks.put_back(hash, round.tasks.split_off(1));
+            let (task, mut error) = (&round.tasks[0], Vec::new());
+            writer::error(&mut error, &text);
+            if let Some(command) = self.tasks.end_task(task) {
+                core.count_call(command.row, &command.arguments(), &error);
+                self.finish(core, answers, command.queue(), command.to, &error);
+            }
+            return self.tasks.end_batch(hash);
+        }
+        let together = if round.doubt.is_some() { round.tasks.len() } else { 1 };
+        for task in round.tasks.iter_mut().take(together).filter(|_| !is_log_full) {
+            task.stops.seed = if task.stops.fetches == 0 { core.next_random() } else { task.stops.seed };
+            task.stops.fetches = task.stops.fetches.saturating_add(1);
+        }
+        let (first, mut checkpoint) = (&mut round.tasks[0], None);
+        let partition = first.target().key.partition;
+        if is_log_full && self.trees.is_checkpointing(tree) {
+            first.stops.has_waited = true;
+        } else if is_log_full {
+            first.stops.checkpoints += 1;
+            checkpoint = Some(Task::internal(Target { asker: Asker::internal(), ..first.target() }, Job::Checkpoint));
+        }
+        // The time for the round begins anew.
+        self.tasks.of(hash).tries = 0;
+        match round.doubt {
+            Some(doubt) => self.tasks.of(hash).in_doubt = Some(Box::new((round.tasks, *doubt))),
+            None => self.tasks.put_back(hash, round.tasks),
+        }
+        if !is_log_full {
+            return self.fetch(hash, partition, open);
+        }
+        self.trees.cache.put(hash, open);
+        let Some(checkpoint) = checkpoint else { return self.trees.await_checkpoint(tree) };
+        self.tasks.retry(hash, [checkpoint].into());
+    }
+
+    /// The error of a task that cannot get past its tree's obstacle.
+    fn reason_to_give_up(&self, task: &Task, open: &OpenTree) -> Option<String> {
+        let bytes_max = self.loaded_bytes_max();
+        let text = match open.obstacle.missing.iter().find_map(|id| open.unavailable.get(id)) {
+            Some(Unavailable::Lost) => TORN,
+            Some(Unavailable::Unreachable) => PAGES_UNREACHABLE,
+            Some(Unavailable::Unreadable) => UNREADABLE,
+            None if open.obstacle.is_log_full => {
+                (task.stops.checkpoints == CHECKPOINTS_MAX).then_some(NO_CHECKPOINT)?
+            }
+            None if open.tree.memory_bytes() > bytes_max => {
+                let advice = "nothing was changed: ask for fewer elements at once, by ranges, counts or a scan";
+                return Some(format!(
+                    "ERR the command needs more than {} MiB of the collection; {advice}",
+                    bytes_max >> 20
+                ));
+            }
+            None if task.stops.fetches > 0
+                && Trees::lacks_room(open.tree.memory_bytes(), self.trees.held_bytes(), bytes_max) =>
+            {
+                NO_ROOM
+            }
+            None => (task.stops.fetches == FETCHES_MAX).then_some(TOO_MANY_FETCHES)?,
+        };
+        Some(text.to_owned())
+    }
+}

@@ -1,0 +1,122 @@
+//! A task: a client's command or a job of the node, which waits for a batch of its key.
+
+use std::collections::VecDeque;
+
+use annulus_engine::AnchorId;
+use annulus_object::keyspace::Policy;
+use annulus_object::value::tree::TreeId;
+
+use super::batch::CommitMode;
+use super::conflict::Conflict;
+use super::request::{Parked, ReplyBytes, ReplyTo, Request, Target};
+use super::trees::OwnedKey;
+use crate::commands::consistency::Asker;
+use crate::commands::table::Access;
+use crate::limits;
+
+/// The job of a task. Only the first two have a client.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Job {
+    /// Run a client's command.
+    Run(Access),
+    /// Replace the siblings of a blind write, which has its reply already.
+    Resolve(Conflict),
+    /// Delete hidden values: those that a FLUSHALL has removed, or a SET has replaced.
+    Purge,
+    /// Write the key's root with a shorter redo log, or start the checkpoint for that.
+    Checkpoint,
+    /// Commit the key's state, if that lacks the tree of this anchor.
+    Fence(AnchorId, TreeId),
+}
+
+#[derive(Debug)]
+pub(super) enum Origin {
+    Client(Parked),
+    Node(OwnedKey, Asker, Policy),
+}
+
+/// How often a task has stopped for its key's tree.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Stops {
+    pub(super) fetches: u16,
+    /// The checkpoints that it has asked for.
+    pub(super) checkpoints: u8,
+    /// It has waited for a checkpoint, and now runs however long the redo log is.
+    pub(super) has_waited: bool,
+    /// The seed of its random elements, so that each run needs the same pages.
+    pub(super) seed: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Task {
+    pub(super) origin: Origin,
+    pub(super) job: Job,
+    /// The weakest mode that serves it in a cluster. With `Paxos` it is refused if no majority is reachable.
+    pub(super) least_mode: CommitMode,
+    /// A standalone node runs it on the engine, which knows neither contexts nor deferred writes.
+    pub(super) is_local: bool,
+    /// It shares no batch, as when it needs the stored key's version or context.
+    pub(super) is_solo: bool,
+    /// Its command works on the elements of a collection.
+    pub(super) is_on_collection: bool,
+    pub(super) reply: ReplyBytes,
+    pub(super) stops: Stops,
+}
+
+impl Task {
+    #[inline]
+    pub(super) fn new(origin: Origin, job: Job) -> Self {
+        let is_on_tree = matches!(job, Job::Checkpoint | Job::Fence(..));
+        Self {
+            origin,
+            job,
+            least_mode: if is_on_tree { CommitMode::Paxos } else { CommitMode::Quorum },
+            is_local: matches!(job, Job::Checkpoint),
+            is_solo: is_on_tree,
+            is_on_collection: false,
+            reply: ReplyBytes::new(),
+            stops: Stops::default(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn of(request: &Request<'_>, least_mode: CommitMode, to: ReplyTo) -> Self {
+        let is_local = !request.carries_context();
+        let task = Self::new(Origin::Client(request.park(to)), Job::Run(request.access()));
+        Self { least_mode, is_local, is_solo: !is_local || request.needs_version(), ..task }
+    }
+
+    /// A task without a client.
+    pub(super) fn internal(target: Target<'_>, job: Job) -> Self {
+        Self::new(Origin::Node(OwnedKey::of(&target.key), target.asker, *target.policy), job)
+    }
+
+    #[inline]
+    pub(super) fn command(&self) -> Option<&Parked> {
+        if let Origin::Client(command) = &self.origin { Some(command) } else { None }
+    }
+
+    #[inline]
+    pub(super) fn target(&self) -> Target<'_> {
+        match &self.origin {
+            Origin::Client(command) => command.target(),
+            Origin::Node(key, asker, policy) => Target { key: key.borrow(), asker: *asker, policy },
+        }
+    }
+
+    pub(super) fn needs_majority(&self) -> bool {
+        self.least_mode == CommitMode::Paxos
+    }
+}
+
+/// Takes the first tasks of a key, as many as can share a batch.
+pub(super) fn take_batch(waiting: &mut VecDeque<Task>, mode: CommitMode) -> VecDeque<Task> {
+    let first = &waiting[0];
+    let can_share = |task: &&Task| match mode {
+        _ if task.is_solo || first.is_solo => false,
+        CommitMode::Local => task.is_local,
+        _ => task.least_mode <= mode && task.target().asker.consistency == first.target().asker.consistency,
+    };
+    let count = 1 + waiting.iter().take(limits::SHARED_CLAIM_COMMANDS_MAX).skip(1).take_while(can_share).count();
+    if count == waiting.len() { std::mem::take(waiting) } else { waiting.drain(..count).collect() }
+}

@@ -1,0 +1,139 @@
+//! The tasks that wait for a batch, in one queue for each key, and the state of the key's current batch.
+//!
+//! ```text
+//! a task ─▶ Due ─▶ Loading ─┬─▶ Committing ─┬─▶ Due while tasks wait; otherwise the queue is removed
+//!                           ├─▶ Suspended ──┤
+//!                           └───────────────┤
+//! a standalone write of a busy key ─▶ Open ─┘
+//! ```
+//!
+//! Invariant: a key has one batch at a time.
+
+use std::collections::VecDeque;
+
+use annulus_object::KeyMap;
+
+use super::receipts::Doubt;
+use super::request::Parked;
+use super::standalone::OpenBatch;
+use super::task::{Job, Task};
+use crate::commands::paged::OpenTree;
+
+#[derive(Debug, Default)]
+pub(super) enum BatchState {
+    /// The batch begins at the end of the event-loop iteration, so that the iteration's commands share it.
+    #[default]
+    Due,
+    Loading,
+    /// The first task waits for pages, a checkpoint or room in the engine. The batch holds no promise meanwhile.
+    Suspended,
+    /// Commands join the batch as they arrive.
+    Open(Box<OpenBatch>),
+    Committing,
+}
+
+/// The tasks of one key that are in no batch yet.
+#[derive(Debug, Default)]
+pub(super) struct TaskQueue {
+    pub(super) state: BatchState,
+    pub(super) waiting: VecDeque<Task>,
+    /// The number of rounds that the first task has attempted. It retries until `deadline_us`.
+    pub(super) tries: u8,
+    pub(super) deadline_us: u64,
+    /// A majority answered the first task's read through another node, although this node considers that majority down.
+    pub(super) has_heard_majority: bool,
+    /// Tasks whose write ended in doubt. The next round is theirs.
+    pub(super) in_doubt: Option<Box<(VecDeque<Task>, Doubt)>>,
+    /// The key's tree, with the pages that were fetched for the first task.
+    pub(super) tree: Option<Box<OpenTree>>,
+}
+
+impl TaskQueue {
+    #[inline]
+    pub(super) fn enter(&mut self, next: BatchState) {
+        use BatchState::{Committing, Due, Loading, Open, Suspended};
+        let is_legal = matches!(
+            (&self.state, &next),
+            (Due, Loading) | (Loading, Suspended | Committing) | (Loading | Suspended | Committing | Open(_), Due)
+        );
+        assert!(is_legal, "a batch cannot go from {:?} to {next:?}", self.state);
+        self.state = next;
+    }
+}
+
+/// The keys of a core that have a batch.
+#[derive(Debug, Default)]
+pub(super) struct TaskQueues {
+    keys: KeyMap<TaskQueue>,
+    /// The keys in the state `Due`, in order.
+    pub(super) due: VecDeque<u128>,
+    /// Bytes of the commands of all tasks.
+    pub(super) bytes: usize,
+    /// Purges that have not ended.
+    pub(super) purges: usize,
+}
+
+impl TaskQueues {
+    #[inline]
+    pub(super) fn state(&self, hash: u128) -> Option<&BatchState> {
+        if self.is_empty() { None } else { self.keys.get(&hash).map(|queue| &queue.state) }
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    pub(super) fn of(&mut self, hash: u128) -> &mut TaskQueue {
+        self.keys.get_mut(&hash).expect("a key has its queue until its last batch has ended")
+    }
+
+    pub(super) fn open(&mut self, hash: u128, batch: OpenBatch) {
+        let queue = TaskQueue { state: BatchState::Open(Box::new(batch)), ..TaskQueue::default() };
+        assert!(self.keys.insert(hash, queue).is_none(), "a key has one batch at a time");
+    }
+
+    pub(super) fn push(&mut self, task: Task) {
+        let hash = task.target().key.hash;
+        self.bytes += task.command().map_or(0, Parked::bytes);
+        self.purges += usize::from(matches!(task.job, Job::Purge));
+        let queue = self.keys.entry(hash).or_insert_with(|| {
+            self.due.push_back(hash);
+            TaskQueue { waiting: VecDeque::with_capacity(1), ..TaskQueue::default() }
+        });
+        queue.waiting.push_back(task);
+    }
+
+    /// Schedules another batch for the tasks of one that had no effect.
+    pub(super) fn retry(&mut self, hash: u128, tasks: VecDeque<Task>) {
+        self.put_back(hash, tasks);
+        self.of(hash).enter(BatchState::Due);
+        self.due.push_back(hash);
+    }
+
+    /// Removes a task from the accounting. Returns its command, if a client waits for it.
+    pub(super) fn end_task<'t>(&mut self, task: &'t Task) -> Option<&'t Parked> {
+        self.bytes -= task.command().map_or(0, Parked::bytes);
+        self.purges -= usize::from(matches!(task.job, Job::Purge));
+        task.command()
+    }
+
+    /// Puts tasks back at the front of their key's queue.
+    pub(super) fn put_back(&mut self, hash: u128, tasks: VecDeque<Task>) {
+        let waiting = &mut self.of(hash).waiting;
+        tasks.into_iter().rev().for_each(|task| waiting.push_front(task));
+    }
+
+    /// Ends a batch whose tasks were answered, and schedules the next one if a task waits.
+    pub(super) fn end_batch(&mut self, hash: u128) {
+        let queue = self.of(hash);
+        assert!(queue.in_doubt.is_none(), "tasks in doubt are answered or retried");
+        queue.enter(BatchState::Due);
+        queue.tries = 0;
+        queue.has_heard_majority = false;
+        match queue.waiting.is_empty() {
+            true => drop(self.keys.remove(&hash)),
+            false => self.due.push_back(hash),
+        }
+    }
+}
