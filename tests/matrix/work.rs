@@ -3,7 +3,7 @@
 use support::figures::Figures;
 use support::resp::Client;
 
-use crate::cell::Cell;
+use crate::cell::{Cell, Condition};
 use crate::deployment::{CORE_TAGS, Deployment};
 use crate::sizes::{Settings, Size};
 
@@ -28,12 +28,9 @@ const EQUAL_READINGS: usize = 4;
 const LINEAR_GROWTH_MAX: u64 = 30;
 
 /// The most growth of logarithmic work. Linear work grows 10-fold.
-fn logarithmic_growth_max(settings: Settings) -> u64 {
-    match settings {
-        // A tree of small pages gets twice as deep, and a cold command runs again for each level.
-        Settings::Small => 6,
-        Settings::Default => 3,
-    }
+fn logarithmic_growth_max(cell: &Cell) -> u64 {
+    // A tree of small pages gets twice as deep, and a cold command runs again for each level.
+    if cell.settings == Settings::Small || cell.condition == Condition::Cold { 6 } else { 3 }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -92,7 +89,7 @@ impl Meter {
 /// Compares the work of a cell's two trials.
 pub(crate) fn check_growth(cell: &Cell, small: Work, large: Work) -> Result<(), String> {
     let is_linear = cell.case.is_linear || cell.size == Size::TenfoldCommands;
-    let growth_max = if is_linear { LINEAR_GROWTH_MAX } else { logarithmic_growth_max(cell.settings) };
+    let growth_max = if is_linear { LINEAR_GROWTH_MAX } else { logarithmic_growth_max(cell) };
     let commands = cell.size.shapes(cell.settings)[0].commands as u64;
     let page_bytes = cell.settings.page_bytes() as u64;
     // Only a checkpoint frees pages, and the small trial may end before one is due. The large one then gets a fixed
