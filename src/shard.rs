@@ -324,6 +324,8 @@ impl<D: Disk> Shard<D> {
             {
                 let (core, _, mut way) = self.layers();
                 way.reply(core, to, &reply);
+            } else {
+                self.check_blocked_session(session);
             }
             self.run_due();
         }

@@ -503,6 +503,12 @@ mutations! {
     LaterUserChangeBeatsDelete = "later-user-change-beats-delete",
     /// The tombstone of a user is purged before every member has it.
     UserTombstonesPurgedEarly = "user-tombstones-purged-early",
+
+    Narrow:
+    /// The commands behind a blocked pop run after their client has gone (B3).
+    ClosedWaiterRunsOn = "closed-waiter-runs-on",
+    /// A woken pop tries only the key that has woken it (B4).
+    WokenPopSkipsKeys = "woken-pop-skips-keys",
 }
 
 /// Whether this build has the deliberate bugs.

@@ -3,6 +3,7 @@
 //!
 //! Invariant: a signal has no reply, and a stale one has no effect beyond one more attempt.
 
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Disk, Key};
 use annulus_net::resp::writer;
@@ -101,18 +102,31 @@ impl<D: Disk> Shard<D> {
         self.unblock_closed();
     }
 
-    /// Ends the wait of a client that sends no more.
+    /// Makes sure that the close of a blocked client is noticed. It may have come before the pop began to wait.
+    pub(super) fn check_blocked_session(&mut self, index: u32) {
+        let session = self.clients.session(index);
+        match (session.requester.client.is_blocked, session.ended) {
+            (false, _) => {}
+            (true, true) => self.unblock_session(index),
+            (true, false) => self.clients.pace_receiving(&mut self.core, index),
+        }
+    }
+
+    /// Ends the wait of a client that sends no more, and discards its commands behind the pop (rule B3).
     pub(super) fn unblock_session(&mut self, index: u32) {
         let client = self.clients.session(index).requester.client.id;
-        self.routing.unblock(client, Unblock::Timeout);
+        if self.routing.unblock(client, Unblock::Timeout) && !mutated(Mutation::ClosedWaiterRunsOn) {
+            self.clients.close_after_replies(index);
+        }
     }
 
     /// Ends the waits of all clients that are being closed.
     pub(super) fn unblock_closed(&mut self) {
         for index in self.routing.blocked_sessions() {
-            let session = self.clients.session(index);
-            if session.is_over() || session.ended {
+            if self.clients.session(index).is_over() {
                 self.unblock_session(index);
+            } else {
+                self.check_blocked_session(index);
             }
         }
     }

@@ -136,9 +136,7 @@ impl Clients {
         if input.len() + needed <= limits::SESSION_INPUT_FREE_BYTES || input.capacity() - input.len() >= needed {
             return true;
         }
-        let share = core.node.config.memory_limit_bytes / u64::from(core.map.cores()) / 4;
-        let most = usize::try_from(share.max(core.runtime.bulk_bytes_max + (1 << 20))).unwrap_or(usize::MAX);
-        self.input_bytes + needed <= most
+        self.input_bytes + needed <= input_bytes_max(core)
     }
 
     /// Updates the memory accounting for a session's incomplete request.
@@ -224,12 +222,22 @@ impl Clients {
                 self.publishers.extend((blocked == Blocked::Window).then_some(index));
             }
             session.blocked = blocked;
-        }
-        let pauses = blocked != Blocked::No && session.unparsed_bytes() > BLOCKED_INPUT_BYTES;
-        if std::mem::replace(&mut session.paused, pauses) != pauses {
-            core.outbox.receives.extend(session.connection.map(|connection| (connection, !pauses)));
+            self.pace_receiving(core, index);
+        } else if std::mem::take(&mut session.paused) {
+            core.outbox.receives.extend(session.connection.map(|connection| (connection, true)));
         }
         self.mark_dirty(index);
+    }
+
+    /// Pauses receiving while a blocked session has much input. The close of a connection arrives behind its input, so a
+    /// client that waits in a pop is read on, up to a quarter of the memory for input.
+    pub(super) fn pace_receiving(&mut self, core: &mut Core, index: u32) {
+        let session = self.sessions.get_mut(index);
+        let reads_on = session.requester.client.is_blocked && self.input_bytes < input_bytes_max(core) / 4;
+        let pauses = session.blocked != Blocked::No && session.unparsed_bytes() > BLOCKED_INPUT_BYTES && !reads_on;
+        if !session.closed && std::mem::replace(&mut session.paused, pauses) != pauses {
+            core.outbox.receives.extend(session.connection.map(|connection| (connection, !pauses)));
+        }
     }
 
     /// Lets `receive` append directly to a long incomplete request, which saves a copy, and returns whether it did.
@@ -519,6 +527,12 @@ impl Clients {
         idle.into_iter().chain(stranded).for_each(|index| self.close_after_replies(index));
         slow.into_iter().for_each(|index| self.close_slow(core, index));
     }
+}
+
+/// The memory for the buffered input of all clients of a core.
+fn input_bytes_max(core: &Core) -> usize {
+    let share = core.node.config.memory_limit_bytes / u64::from(core.map.cores()) / 4;
+    usize::try_from(share.max(core.runtime.bulk_bytes_max + (1 << 20))).unwrap_or(usize::MAX)
 }
 
 /// The output buffer limit of a client.

@@ -92,7 +92,9 @@ impl Waiters {
             return 0;
         }
         let awaited = self.keys.get(&request.the_key().hash).zip(blocking::pop_of_first_attempt(request.args));
-        awaited.map_or(0, |(key, pop)| key.queues[usize::from(pop.group == Group::SortedSet)].waiters.len())
+        let Some((key, pop)) = awaited else { return 0 };
+        let waiters = &key.queues[usize::from(pop.group == Group::SortedSet)].waiters;
+        waiters.iter().take_while(|waiter| waiter.client != request.asker.client).count()
     }
 
     /// Observes a write that this core stores.

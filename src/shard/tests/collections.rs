@@ -77,3 +77,29 @@ fn a_blocked_client_times_out() {
     node.settle();
     assert_eq!(node.replies(client), ["*-1|"]);
 }
+
+#[test]
+fn a_woken_pop_leaves_its_other_keys_to_earlier_waiters() {
+    let mut node = Cluster::new(1, 1 << 20);
+    let [first, second, third, producer] = [0; 4].map(|core| node.connect(core));
+    for (client, pop) in [(first, "BLPOP high 0"), (second, "BLPOP high 0"), (third, "BLPOP high low 0")] {
+        node.expect(client, pop, &[]);
+    }
+    node.ask(producer, "MULTI; RPUSH high a b; RPUSH low c; EXEC");
+    let expected = [["high", "a"], ["high", "b"], ["low", "c"]].map(|reply| [array(&reply)]);
+    assert_eq!([first, second, third].map(|client| node.replies(client)), expected);
+}
+
+#[test]
+fn the_close_of_a_blocked_client_is_noticed_behind_a_long_pipeline() {
+    let mut node = Cluster::new(2, 1 << 20);
+    let [worker, producer] = [0, 1].map(|core| node.connect(core));
+    node.bytes_max = 100_000;
+    node.expect(producer, "RPUSH jobs a b", &[":2|"]);
+    node.say(worker, &format!("BLPOP jobs 0; BLPOP empty 0; {}", "BLPOP jobs 0;".repeat(20_000)));
+    node.clients[worker].fin = true;
+    node.settle();
+    assert_eq!(node.replies(worker), [array(&["jobs", "a"]), "*-1|".into()]);
+    assert!(node.clients[worker].closed);
+    node.expect(producer, "LLEN jobs", &[":1|"]);
+}

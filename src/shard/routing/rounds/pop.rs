@@ -1,7 +1,7 @@
 //! Pops from the first of several keys, and blocking pops.
 //!
 //! ```text
-//! try each key in turn ─▶ wait at every key's core ─▶ woken: try that key ─▶ reply
+//! try each key in turn ─▶ wait at every key's core ─▶ woken: try the keys up to that one ─▶ reply
 //!                                   ▲──────────────── nothing there ──┘
 //! ```
 //!
@@ -9,6 +9,9 @@
 //!
 //! The first attempt of a blocking pop leaves an element for each client that waits already. If it has left them all,
 //! the pop tries that key once more at its deadline, so it never times out without having seen the key empty.
+//!
+//! A woken pop starts at its first key, because the order of the keys is their priority. It does so once until it waits
+//! again, so wake-ups for all keys cost linear time.
 //!
 //! Invariant: a timeout, CLIENT UNBLOCK or a lost connection takes effect only between two attempts, and no attempt
 //! begins afterwards (rule B2). So a popped element always becomes the reply.
@@ -43,22 +46,49 @@ pub(in crate::shard) enum Unblock {
     Error,
 }
 
+/// Why a pop tries a key. The greater of two reasons holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reason {
+    /// The key is the next in the command. A blocking pop leaves an element for each client that has waited longer.
+    KeyOrder,
+    /// The pop has left the key's elements to other clients, and its deadline has come.
+    Deadline,
+    /// The key's core has woken the client, and waits for the result.
+    Woken,
+}
+
 /// The keys that a pop has yet to try, by index, each once.
 #[derive(Default)]
 struct UntriedKeys {
     order: VecDeque<usize>,
-    members: BTreeSet<usize>,
+    reasons: BTreeMap<usize, Reason>,
+    /// The number of leading keys that were queued since the pop last waited.
+    queued_prefix: usize,
 }
 
 impl UntriedKeys {
-    fn extend(&mut self, indexes: impl IntoIterator<Item = usize>) {
-        self.order.extend(indexes.into_iter().filter(|index| self.members.insert(*index)));
+    fn push(&mut self, index: usize, reason: Reason) {
+        let known = self.reasons.entry(index).or_insert_with(|| {
+            self.order.push_back(index);
+            reason
+        });
+        *known = reason.max(*known);
     }
 
-    fn pop_front(&mut self) -> Option<usize> {
-        let index = self.order.pop_front()?;
-        self.members.remove(&index);
-        Some(index)
+    /// Queues the first `count` keys, except those that were queued since the pop last waited.
+    fn push_prefix(&mut self, count: usize) {
+        for index in self.queued_prefix..count {
+            self.push(index, Reason::KeyOrder);
+        }
+        self.queued_prefix = self.queued_prefix.max(count);
+    }
+
+    fn pop_front(&mut self) -> Option<(usize, Reason)> {
+        let next = self.order.pop_front();
+        if next.is_none() {
+            self.queued_prefix = 0;
+        }
+        self.reasons.remove_entry(&next?)
     }
 
     fn is_empty(&self) -> bool {
@@ -78,7 +108,7 @@ pub(super) struct Pop {
     by_name: Vec<usize>,
     untried: UntriedKeys,
     /// The key of the attempt in flight.
-    trying: Option<usize>,
+    trying: Option<(usize, Reason)>,
     /// The keys whose elements it has left to clients that waited before it.
     reserved: BTreeSet<usize>,
     /// Its deadline has come, and it makes its last attempts at those keys.
@@ -128,10 +158,10 @@ impl Pop {
         args
     }
 
-    fn attempt(&self, index: usize) -> Unit {
+    fn attempt(&self, index: usize, reason: Reason) -> Unit {
         let (args, name) = (self.on_key(index), &self.names[index]);
         let several = self.row.several_keys().expect("its route says so");
-        if self.deadline_us.is_some() && !self.is_blocked && several.usage == KeyUsage::FirstNonEmpty {
+        if self.deadline_us.is_some() && reason == Reason::KeyOrder && several.usage == KeyUsage::FirstNonEmpty {
             return blocking::first_attempt(name.clone(), &args);
         }
         let mut unit = Unit::new(name.clone());
@@ -157,11 +187,15 @@ impl Routing {
         pop
     }
 
-    /// Lets a blocked client try a key.
+    /// Lets a blocked client try a key, after the keys before it.
     pub(in crate::shard) fn wake(&mut self, client: u64, name: &[u8]) {
         self.resume_pop(client, |pop| {
             let found = pop.by_name.binary_search_by(|index| pop.names[*index][..].cmp(name));
-            pop.untried.extend(found.ok().map(|at| pop.by_name[at]).filter(|_| !pop.has_expired));
+            let Some(index) = found.ok().map(|at| pop.by_name[at]).filter(|_| !pop.has_expired) else { return };
+            if !mutated(Mutation::WokenPopSkipsKeys) {
+                pop.untried.push_prefix(index + 1);
+            }
+            pop.untried.push(index, Reason::Woken);
         });
     }
 
@@ -179,7 +213,9 @@ impl Routing {
                 if pop.reserved.is_empty() {
                     pop.unblock = pop.unblock.or(Some(Unblock::Timeout));
                 }
-                pop.untried.extend(std::mem::take(&mut pop.reserved));
+                for index in std::mem::take(&mut pop.reserved) {
+                    pop.untried.push(index, Reason::Deadline);
+                }
                 pop.has_expired = true;
             });
         }
@@ -204,7 +240,8 @@ impl<D: Disk> Dispatch<'_, D> {
         let mut by_name: Vec<usize> = (0..names.len()).collect();
         by_name.sort_unstable_by_key(|index| &names[*index]);
         let mut untried = UntriedKeys::default();
-        untried.extend(1..names.len());
+        untried.push_prefix(names.len());
+        let trying = untried.pop_front();
         let pop = Pop {
             row,
             command: Packed::of(args),
@@ -213,7 +250,7 @@ impl<D: Disk> Dispatch<'_, D> {
             names,
             by_name,
             untried,
-            trying: Some(0),
+            trying,
             reserved: BTreeSet::new(),
             has_expired: false,
             deadline_us,
@@ -221,7 +258,7 @@ impl<D: Disk> Dispatch<'_, D> {
             is_busy: true,
             unblock: None,
         };
-        let first = pop.attempt(0);
+        let first = pop.attempt(0, Reason::KeyOrder);
         self.begin_rounds(Job::Pop(pop), &[first], true);
     }
 
@@ -229,7 +266,7 @@ impl<D: Disk> Dispatch<'_, D> {
     pub(super) fn continue_pop(&mut self, number: u32, replies: &[ReplyBytes]) -> Next {
         let (pop, mut null) = (self.routing.pop(number), Vec::new());
         writer::null_array(&mut null, self.requester.client.protocol);
-        if let Some(tried) = pop.trying.take() {
+        if let Some((tried, reason)) = pop.trying.take() {
             let reply = Ran::of(&replies[0]).last_reply();
             let is_null = matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
             let is_reserved =
@@ -242,7 +279,7 @@ impl<D: Disk> Dispatch<'_, D> {
             if !is_empty && !has_timed_out {
                 return self.end_pop(number, reply);
             }
-            if pop.is_blocked {
+            if reason == Reason::Woken {
                 self.signal_keys(number, SignalKind::StillWaits, tried..tried + 1);
             }
         }
@@ -254,12 +291,12 @@ impl<D: Disk> Dispatch<'_, D> {
             Some(Unblock::Error) => return self.end_pop(number, b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"),
             None => pop.trying = pop.untried.pop_front(),
         }
-        if let Some(index) = pop.trying {
+        if let Some((index, reason)) = pop.trying {
             // The user may have lost its rights while the client waited. Checking all keys for each would be quadratic.
             let checked = || if replies.is_empty() { pop.command.arguments() } else { pop.on_key(index) };
             let user = self.requester.client.restricted_user();
             let Some(denial) = user.and_then(|user| user.check(pop.row, &checked()).err()) else {
-                return Next::Round(vec![pop.attempt(index)]);
+                return Next::Round(vec![pop.attempt(index, reason)]);
             };
             let (row, command, mut reply) = (pop.row, Packed::of(&checked()), Vec::new());
             writer::error(&mut reply, &self.log_denial(denial, "toplevel", row, &command.arguments()));
@@ -308,5 +345,28 @@ impl<D: Disk> Dispatch<'_, D> {
             self.core.unpublished = true;
         }
         Next::reply(reply)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wake_ups_for_all_keys_cost_two_attempts_each_at_most() {
+        let mut untried = UntriedKeys::default();
+        let mut tried = Vec::new();
+        for woken in (0..100).rev() {
+            untried.push_prefix(woken + 1);
+            untried.push(woken, Reason::Woken);
+            tried.extend(untried.pop_front());
+        }
+        tried.extend(std::iter::from_fn(|| untried.pop_front()));
+        assert!(tried.iter().map(|(index, _)| *index).take(100).eq(0..100));
+        assert_eq!(tried.iter().filter(|(_, reason)| *reason == Reason::Woken).count(), 100);
+        assert!(tried.len() <= 200);
+
+        untried.push_prefix(2);
+        assert_eq!(untried.pop_front(), Some((0, Reason::KeyOrder)), "after a wait it starts again");
     }
 }

@@ -1,5 +1,6 @@
 //! A whole-node run depends on its seed alone, and its verdict is reported.
 
+mod blocking;
 mod carts;
 mod connections;
 mod founding;

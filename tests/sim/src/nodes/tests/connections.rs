@@ -52,6 +52,11 @@ impl World {
         Client(socket)
     }
 
+    /// Closes a connection. The node still receives what was sent.
+    pub(super) fn close_client(&mut self, client: Client) {
+        self.close(client.0);
+    }
+
     /// Sends a pipeline, and does not wait.
     pub(super) fn say(&mut self, client: Client, commands: &str) {
         self.send(client.0, &Request::parse(commands).encode());
