@@ -142,6 +142,11 @@ pub fn check(history: &History, level: Level, clock_slack: Duration) -> Result<S
 
 fn check_key(operations: &[Operation], flushes: &[Flush], rules: Rules, steps: &mut u64) -> Verdict {
     let key = KeyHistory::new(operations, flushes, rules);
+    if rules.staleness == Staleness::None
+        && let Some(culprit) = key.indices().find(|operation| key.has_missed_write(*operation))
+    {
+        return Verdict::Illegal { culprit };
+    }
     let Some(flow) = DataFlow::new(&key) else { return Verdict::Undecided };
     if let Some(culprit) = flow.first_unexplained() {
         return Verdict::Illegal { culprit };

@@ -116,6 +116,21 @@ impl<'a> KeyHistory<'a> {
         self.flushes.iter().any(|flush| flush.start < until && self.start(operation) < flush.end)
     }
 
+    /// The WATCH that guards a transaction.
+    pub(crate) fn watch_of(&self, transaction: usize) -> Option<usize> {
+        let record = self.operations[transaction].watch?;
+        self.operations.iter().position(|operation| operation.record == record)
+    }
+
+    /// Whether a transaction has succeeded although a write came after its WATCH and before it.
+    pub(crate) fn has_missed_write(&self, transaction: usize) -> bool {
+        let Some(watch) = self.watch_of(transaction) else { return false };
+        let is_certain = |operation| !self.is_in_doubt(operation) && !self.overlaps_flush(operation, Timestamp::NEVER);
+        let is_between = |write: &usize| self.precedes(watch, *write) && self.precedes(*write, transaction);
+        let has_written = |write: usize| self.operations[write].has_written() && is_certain(write);
+        is_certain(transaction) && self.indices().filter(is_between).any(has_written)
+    }
+
     /// Whether `reader` may find the entry alive (rules 5 and 6).
     pub(crate) fn may_be_alive(&self, entry: &Entry, reader: usize) -> bool {
         let start = self.start(reader);

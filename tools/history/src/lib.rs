@@ -55,7 +55,8 @@
 //!    bounds the completion of its publisher's earlier commands. The first observation of a plain SET's value bounds
 //!    the completion of its connection's earlier exact commands, except the expiry commands.
 //!
-//! A transaction under WATCH succeeds only on a value that its WATCH can have read. It may always answer null.
+//! A transaction under WATCH succeeds only on a value that its WATCH can have read, and only if no acknowledged write
+//! lies between the two, apart from rule 6. That holds for an absent key too. It may always answer null.
 //!
 //! [`Level::LastWriterWins`]: the same, but DEL, UNLINK and GETDEL count as writes also when they find no value.
 //!

@@ -150,11 +150,7 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     fn new(key: &'a KeyHistory<'a>, flow: &'a DataFlow<'a>, ordered: BitSet) -> Self {
-        let watch = |index: usize| {
-            let record = key.operations[index].watch?;
-            key.operations.iter().position(|operation| operation.record == record)
-        };
-        let watches: Vec<_> = key.indices().map(watch).collect();
+        let watches: Vec<_> = key.indices().map(|operation| key.watch_of(operation)).collect();
         let in_doubt: Vec<usize> = key.indices().filter(|index| key.is_in_doubt(*index)).collect();
         let is_interchangeable = |a: usize, b: usize| {
             key.instructions[a] == key.instructions[b]

@@ -11,11 +11,14 @@ pub(crate) struct Stored {
     revision: u64,
 }
 
+/// The revision of a key's value, and the key's last commit.
+type Revision = (Option<u64>, Option<u64>);
+
 #[derive(Default, Clone)]
 pub(crate) struct Session {
     pub database: usize,
     /// The watched key's name and revision.
-    watch: Option<(String, Option<u64>)>,
+    watch: Option<(String, Revision)>,
 }
 
 impl Session {
@@ -31,6 +34,8 @@ impl Session {
 #[derive(Default, Clone)]
 pub(crate) struct Server {
     pub databases: [BTreeMap<String, Stored>; 2],
+    /// The number of the last committed write, by database and name.
+    pub last_commits: BTreeMap<(usize, String), u64>,
     revision: u64,
     now_ms: u64,
 }
@@ -63,8 +68,9 @@ impl Server {
         array(&queued.iter().map(|command| self.command(session, command)).collect::<Vec<_>>())
     }
 
-    fn revision_of(&self, session: &Session, name: &str) -> Option<u64> {
-        self.databases[session.database].get(name).map(|stored| stored.revision)
+    fn revision_of(&self, session: &Session, name: &str) -> Revision {
+        let of_value = self.databases[session.database].get(name).map(|stored| stored.revision);
+        (of_value, self.last_commits.get(&(session.database, name.to_owned())).copied())
     }
 
     fn command(&mut self, session: &mut Session, command: &Command) -> String {

@@ -67,6 +67,7 @@ impl SiblingStore {
     pub(crate) fn commit(&mut self, write: &Write, random: &mut Random) {
         for (key, stored) in &write.changes {
             self.latest_id += 1;
+            self.server.last_commits.insert(key.clone(), self.latest_id);
             let versions = self.versions.entry(key.clone()).or_default();
             versions.retain(|version| version.id > write.context);
             versions.push(Version { id: self.latest_id, rank: random.below(1 << 30), stored: stored.clone() });

@@ -204,6 +204,20 @@ fn a_transaction_fails_after_a_write_of_its_watched_key() {
 }
 
 #[test]
+fn a_transaction_fails_after_its_watched_key_was_created_and_removed() {
+    let deleted = "1 0 {1|7} WATCH k -> OK
+                   2 2 3 SET k a -> OK
+                   2 4 5 DEL k -> :1
+                   2 8 9 DEL k -> :0
+                   1 10 11 MULTI; SET k b; EXEC -> [OK]";
+    twins(Linearizability, deleted);
+    let expired = "1 0 1 WATCH k -> OK
+                   2 2 3 SET k a PX 5 -> OK
+                   1 50 51 MULTI; SET k b; EXEC -> {[OK]|nil}";
+    twins(Linearizability, expired);
+}
+
+#[test]
 fn a_message_follows_the_earlier_commands_of_its_publisher() {
     let text = "1 0 20 INCRBY k 3 -> :3
                 1 0 20 PUBLISH events m -> :1
