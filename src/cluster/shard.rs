@@ -108,6 +108,7 @@ impl Shard {
             dots: DotAssigner::new(start.node, start.earlier_actor),
             acceptor: Acceptor::default(),
             awaits_clocks: false,
+            earliest_now_ms: 0,
             silent_acceptors: Nodes::new(),
             repairs: Budget::new(limits.read_repairs_per_second),
             background_share: FULL_SHARE,

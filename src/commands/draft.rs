@@ -6,6 +6,7 @@
 //! Invariant: no other client sees a change before the executor writes it.
 
 use annulus_object::SiblingRef;
+use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::tree::{Missing, RootHeader, Tree, header_of_root};
 use annulus_object::value::{self, Collection, CollectionMut, CollectionType, Elements, TypedValue};
 use smallvec::SmallVec;
@@ -70,7 +71,7 @@ pub(crate) trait Source {
 
     fn metadata(&mut self) -> Result<Option<Metadata>, Stop>;
 
-    /// The version that WATCH compares; empty if the key does not exist.
+    /// The version that WATCH compares.
     fn version(&mut self) -> Result<Version, Stop>;
 
     /// The strings that are concurrent with the key's string.
@@ -160,6 +161,8 @@ pub(crate) enum Change {
         expires_at_ms: u64,
     },
     Delete,
+    /// A delete after a new value. WATCH must see it, even if the stored key is absent.
+    SetAndDelete,
 }
 
 impl Change {
@@ -252,7 +255,7 @@ impl<'a> Draft<'a> {
         let bytes = match &self.change {
             Change::None | Change::Expiry(_) => self.source.bytes()?,
             Change::Set { value, .. } => Some(value.bytes(self.args)).filter(|bytes| !value::is_hidden(bytes)),
-            Change::Delete => None,
+            Change::Delete | Change::SetAndDelete => None,
         };
         self.was_found = Some(bytes.is_some());
         Ok(bytes)
@@ -430,12 +433,16 @@ impl<'a> Draft<'a> {
             _ if has_expired(expires_at_ms, self.now_ms) => self.delete(),
             Change::None | Change::Expiry(_) => self.change = Change::Expiry(expires_at_ms),
             Change::Set { expires_at_ms: expiry, .. } => *expiry = expires_at_ms,
-            Change::Delete => unreachable!("a deleted key gets no expiry"),
+            Change::Delete | Change::SetAndDelete => unreachable!("a deleted key gets no expiry"),
         }
     }
 
     pub(crate) fn delete(&mut self) {
-        self.change = Change::Delete;
+        self.change = match self.change {
+            _ if mutated(Mutation::SetAndDeleteLeavesNoTrace) => Change::Delete,
+            Change::Set { .. } | Change::SetAndDelete => Change::SetAndDelete,
+            Change::None | Change::Expiry(_) | Change::Delete => Change::Delete,
+        };
     }
 
     /// Drops the pending change.
@@ -452,6 +459,7 @@ impl<'a> Draft<'a> {
             Change::None => {}
             Change::Expiry(expires_at_ms) => self.set_expiry(expires_at_ms),
             Change::Delete => self.delete(),
+            Change::SetAndDelete => self.change = Change::SetAndDelete,
             Change::Set { value, expires_at_ms } => {
                 let value = match value {
                     NewValue::Argument(index) => NewValue::Copied(Computed::from_slice(args[index])),
@@ -491,7 +499,7 @@ impl Source for Draft<'_> {
             Change::Set { ref value, expires_at_ms } => {
                 Some(Value { bytes: value.bytes(self.args), expires_at_ms }).filter(|new| !value::is_hidden(new.bytes))
             }
-            Change::Delete => None,
+            Change::Delete | Change::SetAndDelete => None,
         })
     }
 
@@ -503,7 +511,7 @@ impl Source for Draft<'_> {
             Change::Set { expires_at_ms, .. } => {
                 self.bytes()?.map(|new| Metadata { expires_at_ms, record_bytes: new.len() })
             }
-            Change::Delete => None,
+            Change::Delete | Change::SetAndDelete => None,
         })
     }
 
@@ -556,7 +564,7 @@ fn content_after<'v>(
         Change::Set { value, .. } => {
             Ok(Some(value.bytes(args)).filter(|bytes| !value::is_hidden(bytes)).map(Content::Stored))
         }
-        Change::Delete => Ok(None),
+        Change::Delete | Change::SetAndDelete => Ok(None),
     }
 }
 

@@ -5,8 +5,8 @@
 //! Invariant: if any command of a transaction was refused, none of them runs.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use annulus_net::resp::writer;
 
@@ -26,12 +26,19 @@ const OVERHEAD_BYTES: usize = 64;
 pub struct Budget {
     most: usize,
     taken: AtomicUsize,
+    /// The watched keys of ended transactions, until their cores are told.
+    unwatched: Mutex<Vec<Vec<u8>>>,
 }
 
 impl Budget {
     /// A budget of `most` bytes.
     pub fn new(most: usize) -> Arc<Self> {
-        Arc::new(Self { most, taken: AtomicUsize::new(0) })
+        Arc::new(Self { most, taken: AtomicUsize::new(0), unwatched: Mutex::default() })
+    }
+
+    /// Takes the stored names that ended transactions have watched.
+    pub(crate) fn take_unwatched(&self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.unwatched.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -40,6 +47,8 @@ impl Budget {
 pub struct Share {
     of: Option<Arc<Budget>>,
     bytes: usize,
+    /// The stored names of the keys that their cores retain for this transaction.
+    retained: Vec<Vec<u8>>,
 }
 
 impl Share {
@@ -61,6 +70,14 @@ impl Share {
         Ok(())
     }
 
+    /// Reserves memory for a watched key: in the transaction, in this share, and on the key's core, which must retain the key.
+    /// The error is the reply.
+    pub(crate) fn retain(&mut self, budget: &Arc<Budget>, name: &[u8]) -> Result<(), String> {
+        self.grow(budget, &[name; 3])?;
+        self.retained.push(name.to_vec());
+        Ok(())
+    }
+
     /// Its size.
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -71,6 +88,9 @@ impl Drop for Share {
     fn drop(&mut self) {
         if let Some(budget) = &self.of {
             budget.taken.fetch_sub(self.bytes, Ordering::Relaxed);
+            if !self.retained.is_empty() {
+                budget.unwatched.lock().unwrap_or_else(PoisonError::into_inner).append(&mut self.retained);
+            }
         }
     }
 }

@@ -509,6 +509,18 @@ mutations! {
     ClosedWaiterRunsOn = "closed-waiter-runs-on",
     /// A woken pop tries only the key that has woken it (B4).
     WokenPopSkipsKeys = "woken-pop-skips-keys",
+
+    Narrow:
+    /// WATCH takes a key that is absent again for unchanged (X1).
+    WatchComparesLiveVersions = "watch-compares-live-versions",
+    /// WATCH trusts two reads between which a dead version may have been purged (X1).
+    WatchIgnoresGap = "watch-ignores-gap",
+    /// WATCH trusts two reads between which a version may have been flushed or evicted (X1).
+    WatchIgnoresHorizons = "watch-ignores-horizons",
+    /// A batch that creates a key and deletes it writes nothing (X2).
+    SetAndDeleteLeavesNoTrace = "set-and-delete-leaves-no-trace",
+    /// A tombstone's purge time comes from its node's clock, however slow that is (X2).
+    TombstoneEndsByOwnClock = "tombstone-ends-by-own-clock",
 }
 
 /// Whether this build has the deliberate bugs.

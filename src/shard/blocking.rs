@@ -1,5 +1,5 @@
 //! Connects the two ends of blocking pops: the client's core (`routing::rounds::pop`) and the key's core
-//! (`execution::waiters`).
+//! (`execution::waiters`). The same signals tell that core which keys are watched (`execution::watches`).
 //!
 //! Invariant: a signal has no reply, and a stale one has no effect beyond one more attempt.
 
@@ -21,7 +21,7 @@ use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 
 fn send(core: &Core, links: &mut Links, peer: PeerCore, kind: SignalKind, key: &Key<'_>) {
-    links.send(core, peer, core.cluster.address(peer.node), Channel::Signal, &Signal::remote(kind, key.bytes).encode());
+    links.send(core, peer, core.cluster.address(peer.node), Channel::Signal, &Signal::about(kind, key.bytes).encode());
 }
 
 /// Asks a replica to report a key's writes, unless this node stores them itself.
@@ -60,10 +60,24 @@ impl<D: Disk> Shard<D> {
             return self.routing.wake(signal.waiter.client, signal.name);
         }
         let key = self.execution.key(signal.name, signal.partition(&self.core));
-        if signal.kind != SignalKind::Wait {
-            self.execution.observers.waiters.end_attempt(key.hash, signal.waiter, signal.kind == SignalKind::Leaves);
-        } else if self.execution.observers.waiters.add(&key, signal.waiter) {
-            watch_at_replica(&self.core, &mut self.links, &key);
+        let observers = &mut self.execution.observers;
+        match signal.kind {
+            SignalKind::Retain => observers.watches.retain(&key),
+            SignalKind::Release => observers.watches.release(key.hash),
+            SignalKind::Wait => {
+                if observers.waiters.add(&key, signal.waiter) {
+                    watch_at_replica(&self.core, &mut self.links, &key);
+                }
+            }
+            kind => observers.waiters.end_attempt(key.hash, signal.waiter, kind == SignalKind::Leaves),
+        }
+        observers.update_interest();
+    }
+
+    /// Releases the watched keys of the transactions that have ended.
+    pub(super) fn release_watches(&mut self) {
+        for name in self.core.transactions.take_unwatched() {
+            self.routing.signal(&mut self.core, &Signal::about(SignalKind::Release, &name));
         }
     }
 
@@ -77,6 +91,7 @@ impl<D: Disk> Shard<D> {
             SignalKind::Changed => self.execution.observers.waiters.on_remote_write(key.hash),
             _ => {}
         }
+        self.execution.observers.update_interest();
     }
 
     /// Wakes the clients, and tells the nodes, that wait for keys which were written.
@@ -93,6 +108,7 @@ impl<D: Disk> Shard<D> {
             Notice::Changed(peer) => send(core, links, peer, SignalKind::Changed, key),
         };
         execution.observers.waiters.take_due(now_us, |key| engine.may_exist(key, now_ms), notify);
+        execution.observers.update_interest();
     }
 
     /// Runs each second.

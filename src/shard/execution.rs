@@ -36,6 +36,7 @@ mod task_queues;
 mod trees;
 pub(in crate::shard) mod waiters;
 pub mod waiting;
+mod watches;
 mod window;
 
 use std::collections::VecDeque;
@@ -50,6 +51,7 @@ use annulus_replica_store::ReplicaStore;
 
 use super::core::{Core, Now};
 use super::slab::Slab;
+use crate::commands::draft::Change;
 use crate::commands::table::Route;
 use crate::limits;
 use crate::node::telemetry::core_facts::{CoreFacts, LinkFact};
@@ -69,6 +71,7 @@ use task_queues::TaskQueues;
 use trees::Trees;
 use waiters::Waiters;
 use waiting::CommitWaiters;
+use watches::Watches;
 
 /// The result of reading a command's record from disk.
 pub type Fetched = Result<Rc<Record>, ReadError>;
@@ -130,17 +133,40 @@ pub(super) struct Observers {
     purge: Purge,
     unfolded: Unfolded,
     pub(super) waiters: Waiters,
+    pub(super) watches: Watches,
+    /// Some key is awaited or watched. Commands test this instead of both tables.
+    has_interest: bool,
+}
+
+/// A write that a core stores.
+#[derive(Clone, Copy)]
+enum Applied<'a> {
+    /// The change of a standalone batch.
+    Local(&'a Change),
+    /// An object from the replication protocol.
+    Replicated(&'a [u8]),
 }
 
 impl Observers {
-    /// Runs on each replica that stores a write. Only a write of the replication protocol has an object.
+    /// Runs on each replica that stores a write.
     #[inline]
-    fn on_applied(&mut self, key: &Key<'_>, object: Option<&[u8]>) {
-        if let Some(object) = object {
+    fn on_applied(&mut self, key: &Key<'_>, write: Applied<'_>) {
+        if let Applied::Replicated(object) = write {
             self.purge.on_store(key, object);
             self.unfolded.on_store(key, object);
         }
-        self.waiters.on_write(key.hash);
+        if self.has_interest {
+            self.waiters.on_write(key.hash);
+            // A delete changes nothing about a key that was absent.
+            if !matches!(write, Applied::Local(Change::Delete)) {
+                self.watches.on_write(key.hash);
+            }
+        }
+    }
+
+    /// Call this after adding or removing a waiter or a watch.
+    pub(super) fn update_interest(&mut self) {
+        self.has_interest = !self.waiters.is_empty() || !self.watches.is_empty();
     }
 }
 
@@ -393,6 +419,7 @@ impl<D: Disk> Execution<D> {
         self.store.tick(core.store_now());
         self.follow_admission();
         self.fold_deferred(core);
+        self.reread_watched(core);
         self.tick_trees(core);
         self.take_ended(core, answers);
     }

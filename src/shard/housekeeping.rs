@@ -72,6 +72,8 @@ impl<D: Disk> Shard<D> {
             self.continue_drain();
         } else if self.core.node.phase() == Phase::Draining {
             self.start_drain();
+        } else {
+            self.release_watches();
         }
         if now - self.last_slow_tick_ns >= 1_000_000_000 {
             self.last_slow_tick_ns = now;

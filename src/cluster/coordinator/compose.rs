@@ -231,7 +231,7 @@ pub(crate) fn compose(
     let value_dot = value_dot.filter(|made| value.is_some() && dot.may_touch(*made));
     // The policy may become last-writer-wins later, where a rewrite outside Paxos looks like a new write (rule L4).
     let records_birth = is_lww || ballot.is_none() && write.wanted.value_dot.is_some() && turn.routes.knows_conflicts();
-    let ends_at_ms = match replaced.end_with(write, dot) {
+    let ends_at_ms = match replaced.end_with(write, dot, common.earliest_now_ms) {
         0 if records_birth => lww::purge_time_of(&write.wanted, dot),
         ends_at_ms => ends_at_ms,
     };
@@ -322,14 +322,17 @@ fn end_of_replaced(versions: &Versions, write: &WriteRef<'_>, seen: &Context, st
 
 impl Replaced {
     /// The new version's purge time: see [`annulus_object::Sibling::ends_at_ms`].
-    fn end_with(self, write: &WriteRef<'_>, dot: Dot) -> u64 {
+    fn end_with(self, write: &WriteRef<'_>, dot: Dot, now_ms: u64) -> u64 {
         let ends_at_ms = match self {
             Self::Stays => return 0,
             Self::EndsIfOwn(_, own) if own.actor != dot.actor => return 0,
             Self::Ends(ends_at_ms) | Self::EndsIfOwn(ends_at_ms, _) => ends_at_ms,
         };
         // A tombstone has no expiry, so its own timestamp is used: it exists briefly even if it replaces nothing.
-        let own_ms = if write.wanted.value.is_some() { write.wanted.expires_at_ms } else { dot.clock.unix_ms() };
+        // A slow clock must not shorten that time (rule X2).
+        let now_ms = if mutated(Mutation::TombstoneEndsByOwnClock) { 0 } else { now_ms };
+        let own_ms =
+            if write.wanted.value.is_some() { write.wanted.expires_at_ms } else { dot.clock.unix_ms().max(now_ms) };
         let ends_at_ms = ends_at_ms.max(own_ms);
         // Beyond the clock's range: treat as never.
         if ends_at_ms <= CLOCK_LAST.unix_ms() { ends_at_ms } else { 0 }

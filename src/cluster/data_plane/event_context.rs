@@ -38,6 +38,8 @@ pub(crate) struct Common {
     pub(crate) acceptor: Acceptor,
     /// The core has just started, and a majority of members have not reported their clocks yet.
     pub(crate) awaits_clocks: bool,
+    /// The earliest wall-clock time that agrees with the cluster time; 0 while that is unknown.
+    pub(crate) earliest_now_ms: u64,
     /// Acceptors that have left a forwarded round unanswered, until they are heard from again. Rounds do not use
     /// `silent`: an acceptor that is merely slow would lose some nodes' rounds and keep others', and two proposers of a
     /// key put each other's writes in doubt.

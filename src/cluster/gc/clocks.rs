@@ -57,6 +57,7 @@ impl MemberClocks {
         }
         let steady_ms = turn.now.steady_us / 1000;
         let common_ms = self.middle_ms.map_or(0, |middle_ms| steady_ms.saturating_add_signed(middle_ms));
+        turn.common.earliest_now_ms = common_ms.saturating_sub(APART_MS);
         turn.store.settle(if mutated(Mutation::OwnClockExpires) { turn.now.unix_ms } else { common_ms });
         if self.began_us.is_none()
             && turn.routes.members().iter().any(|node| *node != turn.common.node && turn.routes.is_up(*node))

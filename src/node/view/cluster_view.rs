@@ -133,6 +133,8 @@ pub struct ClusterView {
     pub question: Option<Stamp>,
     /// FLUSHALL has deleted all versions up to this clock.
     pub dead: Clock,
+    /// The marker of an undecided FLUSHALL that a reachable member has not acknowledged.
+    pub(crate) unheard_flush: Option<Clock>,
     /// Faults of members that gossip still hears.
     pub(crate) health: Health,
     /// The oldest protocol version whose nodes understand the map.
@@ -264,6 +266,8 @@ impl ClusterView {
         let (epoch, copies, wanted) = (map.epoch().raw(), ring.copies(), ring.wanted());
         let members = map.iter().map(member).collect();
         let safety = Safety::of_routes(&*routes, ring.partitions(), |node| routes.is_up(node));
+        let (question, dead) = (question(map.flushes()), dead_to(map.flushes()));
+        let is_unheard = map.flushes().any(|(node, flush)| routes.is_up(node) && flush.heard < question);
         Self {
             number,
             own,
@@ -277,8 +281,9 @@ impl ClusterView {
             progress: None,
             held_back: None,
             decided: Box::default(),
-            question: question(map.flushes()),
-            dead: dead_to(map.flushes()),
+            question,
+            dead,
+            unheard_flush: question.map(|request| request.clock).filter(|marker| is_unheard && *marker > dead),
             health: Health::default(),
             oldest_version: if map.settings().is_empty() { 0 } else { SETTINGS_SINCE_VERSION },
             copies_change: None,

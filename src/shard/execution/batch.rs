@@ -101,6 +101,18 @@ impl<'a, D: Disk> Batch<'a, D> {
         Self { mode, source: TreeSource::new(key, trees, paging(core)), change: Change::None, birth: None, observers }
     }
 
+    /// Gives the source its key's generation for WATCH, and returns the number of blocked clients ahead of a command.
+    #[inline]
+    fn consult_observers(&mut self, request: &Request<'_>) -> usize {
+        if !self.observers.has_interest {
+            return 0;
+        }
+        if request.needs_version() {
+            self.source.generation = self.observers.watches.generation(request.the_key().hash);
+        }
+        self.observers.waiters.ahead_of(request)
+    }
+
     /// Runs the first command. Its change may refer to its arguments, which saves SET a copy.
     #[inline]
     pub(super) fn run_first(
@@ -109,7 +121,7 @@ impl<'a, D: Disk> Batch<'a, D> {
         request: &Request<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Missing> {
-        let waiters = self.observers.waiters.ahead_of(request);
+        let waiters = self.consult_observers(request);
         self.change = run_handler(core, request, &mut self.source, waiters, out).map_err(|NotLoaded| self.missing())?;
         Ok(())
     }
@@ -117,7 +129,7 @@ impl<'a, D: Disk> Batch<'a, D> {
     /// Runs a command on the changes of those before it.
     #[inline]
     pub(super) fn run(&mut self, core: &mut Core, request: &Request<'_>, out: &mut Vec<u8>) -> Result<(), NotLoaded> {
-        let (mode, object, waiters) = (self.mode, self.source.object, self.observers.waiters.ahead_of(request));
+        let (mode, object, waiters) = (self.mode, self.source.object, self.consult_observers(request));
         self.edit(core.now.unix_ms, |draft| {
             let change = run_handler(core, request, draft, waiters, out)?;
             match object.and_then(|object| refusal(core, mode, request, &object, &change)) {

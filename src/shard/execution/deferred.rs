@@ -131,10 +131,12 @@ pub(super) fn defer(
     let old_expiry_ms = object.visible().map_or(0, |visible| visible.expires_at_ms);
     let (new, expires_at_ms) = match *change {
         Change::None => return None,
-        Change::Delete if mutated(Mutation::DeferredDeleteIsTombstone) => return None,
+        Change::Delete | Change::SetAndDelete if mutated(Mutation::DeferredDeleteIsTombstone) => return None,
         // A tombstone would replace the deferred removals that have emptied the key.
-        Change::Delete if object.is_folded() && object.visible().is_none() => return Some(Change::None),
-        Change::Delete => (Collection::empty(old?.of_type()), old_expiry_ms),
+        Change::Delete | Change::SetAndDelete if object.is_folded() && object.visible().is_none() => {
+            return Some(Change::None);
+        }
+        Change::Delete | Change::SetAndDelete => (Collection::empty(old?.of_type()), old_expiry_ms),
         Change::Expiry(expires_at_ms) => (old?, expires_at_ms),
         Change::Set { expires_at_ms, .. } => (change.collection()?, expires_at_ms),
     };

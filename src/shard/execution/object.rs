@@ -118,6 +118,16 @@ impl<'a> ReadObject<'a> {
         self.view.is_some_and(|view| view.context().covers(dot))
     }
 
+    /// Whether a context covers all its siblings, tombstones included.
+    pub(super) fn is_covered_by(&self, context: &Context) -> bool {
+        self.siblings().all(|sibling| context.covers(sibling.dot))
+    }
+
+    /// Whether a delete needs a tombstone. A value that has expired by this node's clock may be alive by another's.
+    pub(super) fn has_value_to_delete(&self) -> bool {
+        self.siblings().any(|sibling| sibling.value.is_some_and(|stored| !value::is_hidden(stored)))
+    }
+
     /// The dot of the latest sibling, tombstones included.
     pub(super) fn latest(&self) -> Option<Dot> {
         self.view?.latest().map(|latest| latest.dot)
@@ -164,8 +174,8 @@ impl<'a> ReadObject<'a> {
             Change::None => None,
             Change::Expiry(expires_at_ms) => Some(Write { expires_at_ms: *expires_at_ms, ..self.rewrite() }),
             Change::Set { .. } => Some(Write { value_dot, ..blind_write(change, &[]) }),
-            // A value that has expired by this node's clock may be alive by another's.
-            Change::Delete => self.siblings().any(|sibling| sibling.value.is_some()).then_some(Write::DELETE),
+            Change::Delete => self.has_value_to_delete().then_some(Write::DELETE),
+            Change::SetAndDelete => Some(Write::DELETE),
         }
     }
 }
@@ -193,7 +203,7 @@ fn shown_of(view: ObjectView<'_>, now_ms: u64) -> Option<SiblingRef<'_>> {
 pub(super) fn blind_write<'a>(change: &'a Change, args: Args<'a>) -> Write<'a> {
     match change {
         Change::Set { value, expires_at_ms } => Write::value(value.bytes(args), *expires_at_ms),
-        Change::Delete => Write::DELETE,
+        Change::Delete | Change::SetAndDelete => Write::DELETE,
         Change::None | Change::Expiry(_) => unreachable!("a blind write replaces the value"),
     }
 }

@@ -136,6 +136,11 @@ fn only_removes(task: &Task) -> bool {
         || task.is_on_collection && task.command().is_some_and(removes)
 }
 
+/// Whether a WATCH finds an expired value. Its round writes the tombstone, which a later DEL would write under a new dot.
+fn watches_expired(round: &Round, object: &ReadObject<'_>) -> bool {
+    round.tasks[0].tells_version() && object.visible().is_none() && object.has_value_to_delete()
+}
+
 /// Whether a majority of the key's acceptors is reachable, and as many as the command's R and W require.
 fn has_majority(core: &Core, target: Target<'_>) -> bool {
     let (view, quorum) = (&core.cluster.view, read_quorum(core, target));
@@ -420,7 +425,7 @@ impl<D: Disk> Execution<D> {
         let must_clean = is_cleanup && object.has_hidden_values() && !mutated(Mutation::ReplacedValueStays);
         // Only a Paxos round rewrites a collection (rule G1). It also fences a write in doubt, and folds deferred ones.
         let must_clean = match round.mode == CommitMode::Paxos {
-            true => must_clean || round.doubt.is_some() || object.is_folded(),
+            true => must_clean || round.doubt.is_some() || object.is_folded() || watches_expired(&round, object),
             false => must_clean && object.collection_type().is_none() && !object.is_folded(),
         };
         // Only a write of this round proves that the state which its commands saw is committed.
@@ -450,9 +455,7 @@ impl<D: Disk> Execution<D> {
             _ => write,
         };
         assert!(round.mode >= CommitMode::Quorum, "a batch of reads writes nothing");
-        let tells_version =
-            |it: &Parked| it.row.command() == Some(Command::Exec) && unit::tells_version(&it.arguments());
-        round.tells_old_version = changed.is_none() && round.tasks[0].command().is_some_and(tells_version);
+        round.tells_old_version = changed.is_none() && round.tasks[0].tells_version();
         let replaces = !matches!(round.sent, Sent::Deferred) || mutated(Mutation::DeferredWriteReplaces);
         let (target, mut context) = (round.target(), if replaces { object.context() } else { Context::default() });
         if must_fence {
@@ -499,6 +502,9 @@ impl<D: Disk> Execution<D> {
     ) {
         if let Some(written) = written {
             self.checkpoint_after(core, &mut round, written.own.dot);
+            if round.tells_old_version && round.mode == CommitMode::Paxos {
+                self.observers.watches.on_rewrite(round.hash, written.own.dot);
+            }
         }
         if let Some(anchor) = &round.fence {
             self.on_fenced(core, **anchor);

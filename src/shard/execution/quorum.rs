@@ -68,6 +68,8 @@ enum Purpose {
     Round(Option<Round>),
     /// A page or an anchor. It is filled in like a round.
     Record(Option<Box<RecordOperation>>),
+    /// A read of a watched key that is absent.
+    Reread,
 }
 
 /// A request in flight in the protocol.
@@ -166,7 +168,7 @@ impl Operations {
         let (client, Key { partition, hash, .. }) = (target.asker.client, target.key);
         let class = match (&purpose, quorum(core, target.asker, target.policy)) {
             (Purpose::Read(..), Quorum { r: 1, .. }) => RequestClass::ReadOne,
-            (Purpose::Read(..), _) => RequestClass::Read,
+            (Purpose::Read(..) | Purpose::Reread, _) => RequestClass::Read,
             (Purpose::Write(_), Quorum { w: 1, .. }) => RequestClass::WriteOne,
             (Purpose::Write(_), _) => RequestClass::Write,
             (Purpose::Round(_) | Purpose::Record(_), _) => RequestClass::Round,
@@ -183,6 +185,10 @@ impl Operations {
     /// Begins the read or the write of a round, for its first command. [`Operations::keep_round`] follows.
     pub(super) fn begin_round(&mut self, core: &Core, first: Target<'_>, written: WriteFacts) -> ClientToken {
         self.insert(core, first, ReplyTo::Nobody, written, Purpose::Round(None))
+    }
+
+    pub(super) fn begin_reread(&mut self, core: &Core, target: Target<'_>) -> ClientToken {
+        self.insert(core, target, ReplyTo::Nobody, WriteFacts::default(), Purpose::Reread)
     }
 
     pub(super) fn keep_round(&mut self, token: ClientToken, round: Round) {
@@ -387,6 +393,7 @@ impl<D: Disk> Execution<D> {
         match purpose {
             Purpose::Round(round) => self.on_round_failed(core, answers, round.expect("it was kept"), failure),
             Purpose::Record(record) => self.on_record_ended(core, *record.expect("it was kept"), None),
+            Purpose::Reread => self.observers.watches.on_reread_failed(),
             Purpose::Read(..) | Purpose::Write(_) => self.fail(core, answers, QueueId::new(client, hash), to, failure),
         }
     }
@@ -400,7 +407,7 @@ impl<D: Disk> Execution<D> {
         bytes: &[u8],
         reach: Reach,
     ) {
-        let Operation { to, client, partition, hash, purpose, .. } = operation;
+        let Operation { to, client, partition, hash, purpose, began_us, .. } = operation;
         let (id, object) = (QueueId::new(client, hash), ReadObject::new(bytes, core.now.unix_ms));
         let folded = Folded::of(&object, core.now.unix_ms);
         let mut object = object.with(folded.as_ref());
@@ -412,7 +419,17 @@ impl<D: Disk> Execution<D> {
             }
             Purpose::Read(reader, _) => reader,
             Purpose::Round(round) => {
-                return self.on_round_read(core, answers, round.expect("it was kept"), object, reach);
+                let round = round.expect("it was kept");
+                if round.tasks[0].needs_version() && !core.cluster.is_alone {
+                    let read = self.read_point(core, partition, began_us);
+                    self.observers.watches.on_read(core, hash, &object, read);
+                }
+                return self.on_round_read(core, answers, round, object, reach);
+            }
+            Purpose::Reread if reach != Reach::Owners => return self.observers.watches.on_reread_failed(),
+            Purpose::Reread => {
+                let read = self.read_point(core, partition, began_us);
+                return self.observers.watches.on_reread(core, hash, &object, read);
             }
             Purpose::Record(record) => {
                 return self.on_record_found(core, (token, *record.expect("it was kept")), bytes, reach);
@@ -490,7 +507,7 @@ impl<D: Disk> Execution<D> {
             Purpose::Record(record) => {
                 return self.on_record_ended(core, *record.expect("it was kept"), Some(written.own.dot.clock));
             }
-            Purpose::Read(..) => unreachable!("a read is answered with an object"),
+            Purpose::Read(..) | Purpose::Reread => unreachable!("a read is answered with an object"),
         };
         let (id, own) = (QueueId::new(client, hash), written.own);
         self.own_writes.note(client, hash, own);

@@ -22,7 +22,7 @@ use annulus_engine::Disk;
 use annulus_object::Actor;
 use annulus_replica_store::{Ended, LoadedBytes};
 
-use super::{Answers, Execution};
+use super::{Answers, Applied, Execution};
 use crate::config::WhenCutOff;
 use crate::limits;
 use crate::node::Node;
@@ -174,7 +174,7 @@ impl<D: Disk> Execution<D> {
                 Effect::Store { token, home, key, hash, object } => {
                     let key = Key { bytes: effects.bytes(key), partition: home.partition(), hash: *hash };
                     if let Home::Owned(_) = home {
-                        self.observers.on_applied(&key, Some(effects.bytes(object)));
+                        self.observers.on_applied(&key, Applied::Replicated(effects.bytes(object)));
                     }
                     store.store(*token, *home, &key, effects.bytes(object), now);
                 }

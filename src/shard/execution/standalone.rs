@@ -24,7 +24,7 @@ use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
 use super::task::{Job, take_batch};
 use super::task_queues::BatchState;
 use super::trees::OwnedKey;
-use super::{Answers, Execution, Fetched, Reading};
+use super::{Answers, Applied, Execution, Fetched, Reading};
 use crate::commands::call::{self, Stop};
 use crate::commands::data::{self, Outcome, Version, version_of};
 use crate::commands::draft::{Change, Metadata, NewValue, Rivals, Source, Value, rivals_among};
@@ -127,7 +127,7 @@ impl<'a, D: Disk> EngineKey<'a, D> {
                 }
                 self.put(&stored, *expires_at_ms)
             }
-            Change::Delete => {
+            Change::Delete | Change::SetAndDelete => {
                 match self.engine.delete(self.key, self.now_ms).map_err(Unwritten::Refused)? {
                     Some(written) => self.after = written.after,
                     None => self.note_absent(),
@@ -279,7 +279,7 @@ impl<D: Disk> Batch<'_, D> {
             if let Err(unwritten) = self.source.write(core, &self.change, args, conflicts == Conflicts::Merge) {
                 return self.refuse(unwritten);
             }
-            self.observers.on_applied(self.source.key.key, None);
+            self.observers.on_applied(self.source.key.key, Applied::Local(&self.change));
         }
         Ok(Committed::After(self.source.key.after))
     }

@@ -12,6 +12,7 @@ use super::request::{Parked, ReplyBytes, ReplyTo, Request, Target};
 use super::trees::OwnedKey;
 use crate::commands::consistency::Asker;
 use crate::commands::table::Access;
+use crate::commands::unit;
 use crate::limits;
 
 /// The job of a task. Only the first two have a client.
@@ -102,6 +103,17 @@ impl Task {
             Origin::Client(command) => command.target(),
             Origin::Node(key, asker, policy) => Target { key: key.borrow(), asker: *asker, policy },
         }
+    }
+
+    /// Whether it reports or checks its key's version.
+    #[inline]
+    pub(super) fn needs_version(&self) -> bool {
+        self.is_solo && self.command().is_some_and(|command| command.with(|request| request.needs_version()))
+    }
+
+    #[inline]
+    pub(super) fn tells_version(&self) -> bool {
+        self.needs_version() && self.command().is_some_and(|command| unit::tells_version(&command.arguments()))
     }
 
     pub(super) fn needs_majority(&self) -> bool {

@@ -80,6 +80,10 @@ pub(in crate::shard) struct Waiters {
 }
 
 impl Waiters {
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
     #[inline]
     pub(in crate::shard) fn has_due(&self) -> bool {
         !self.due.is_empty()
@@ -100,7 +104,7 @@ impl Waiters {
     /// Observes a write that this core stores.
     #[inline]
     pub(super) fn on_write(&mut self, hash: u128) {
-        if !self.keys.is_empty() && !mutated(Mutation::WakeIsLost) {
+        if !mutated(Mutation::WakeIsLost) {
             self.note(hash, Cause::Local);
         }
     }

@@ -1,4 +1,4 @@
-//! The one-way messages of blocking pops, between the cores of a node and between nodes.
+//! The one-way messages of blocking pops and of WATCH, between the cores of a node and between nodes.
 //!
 //! ```text
 //! kind u8 │ is of a sorted set u8 │ core u16 │ client u64 │ the key's stored name            little-endian
@@ -16,7 +16,7 @@ use crate::shard::core::Core;
 use crate::shard::execution::request::{ReplyTo, Request};
 use crate::shard::execution::waiters::Waiter;
 
-/// The meaning of a signal. The numbers of the last two are on the wire.
+/// The meaning of a signal. The numbers of `Watch` and `Changed` are on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::shard) enum SignalKind {
     /// To the key's core: the client begins to wait.
@@ -31,6 +31,10 @@ pub(in crate::shard) enum SignalKind {
     Watch,
     /// From that replica: the key has a value.
     Changed,
+    /// To the key's core: a WATCH of the key follows.
+    Retain,
+    /// To the key's core: the transaction of that WATCH has ended.
+    Release,
 }
 
 /// A message about one key.
@@ -42,8 +46,8 @@ pub(in crate::shard) struct Signal<'a> {
 }
 
 impl<'a> Signal<'a> {
-    /// A signal to another node.
-    pub(in crate::shard) fn remote(kind: SignalKind, name: &'a [u8]) -> Self {
+    /// A signal that concerns no blocked client.
+    pub(in crate::shard) fn about(kind: SignalKind, name: &'a [u8]) -> Self {
         Self { kind, waiter: Waiter { core: 0, client: 0, is_sorted: false }, name }
     }
 
@@ -61,7 +65,11 @@ impl<'a> Signal<'a> {
             client: u64::from_le_bytes(*client),
             is_sorted: is_sorted == 1,
         };
-        Some(Self { kind: *[Wait, StillWaits, Leaves, Wake, Watch, Changed].get(usize::from(kind))?, waiter, name })
+        Some(Self {
+            kind: *[Wait, StillWaits, Leaves, Wake, Watch, Changed, Retain, Release].get(usize::from(kind))?,
+            waiter,
+            name,
+        })
     }
 
     /// The partition of its key.

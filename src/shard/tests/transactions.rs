@@ -58,3 +58,20 @@ fn a_message_of_a_transaction_follows_its_writes_and_its_reply() {
     let said = cluster.ask(client, "MULTI; PUBLISH news 1; SET a 1; DBSIZE; EXEC");
     assert_eq!(said[4..], ["*3|:1|+OK|:1|", ">3|$7|message|$4|news|$1|1|"]);
 }
+
+#[test]
+fn every_end_of_a_transaction_releases_its_watched_keys() {
+    let mut cluster = Cluster::new(2, 0);
+    let watching_cores = |cluster: &Cluster| {
+        cluster.cores.iter().filter(|core| !core.shard.execution.observers.watches.is_empty()).count()
+    };
+    for end in ["UNWATCH", "MULTI; EXEC", "MULTI; DISCARD", "MULTI; UNKNOWN; EXEC", "RESET", "QUIT"] {
+        let client = cluster.connect(0);
+        cluster.expect(client, &format!("WATCH {0} {1} {1}", key_of(0, 0), key_of(1, 0)), &["+OK|"]);
+        assert_eq!(watching_cores(&cluster), 2);
+        cluster.ask(client, end);
+        cluster.now.steady_ns += 1_000_000_000;
+        cluster.settle();
+        assert_eq!(watching_cores(&cluster), 0, "{end}");
+    }
+}

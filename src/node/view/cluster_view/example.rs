@@ -61,6 +61,7 @@ pub(crate) fn view(own: u8, number: u64, partitions: u16, copies: u8, members: &
         decided: Box::default(),
         question: None,
         dead: Clock::ZERO,
+        unheard_flush: None,
         health: crate::node::view::health::Health::default(),
         oldest_version: 0,
         copies_change: None,

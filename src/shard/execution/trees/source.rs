@@ -37,12 +37,24 @@ pub(in crate::shard::execution) struct TreeSource<'a, D: Disk> {
     pub(in crate::shard::execution) never_waits: bool,
     /// No client writes the root: the batch only shortens its redo log.
     pub(in crate::shard::execution) is_copy: bool,
+    /// The version of the key while it is absent: see `execution::watches`.
+    pub(in crate::shard::execution) generation: u32,
 }
 
 impl<'a, D: Disk> TreeSource<'a, D> {
     #[inline]
     pub(in crate::shard::execution) fn new(key: EngineKey<'a, D>, trees: &'a mut Trees, paging: Paging) -> Self {
-        Self { key, object: None, trees, paging, open: None, is_current: false, never_waits: false, is_copy: false }
+        Self {
+            key,
+            object: None,
+            trees,
+            paging,
+            open: None,
+            is_current: false,
+            never_waits: false,
+            is_copy: false,
+            generation: 0,
+        }
     }
 
     /// Uses the pages that were fetched for an earlier run.
@@ -173,6 +185,10 @@ impl<D: Disk> Source for TreeSource<'_, D> {
     }
 
     fn version(&mut self) -> Result<Version, Stop> {
+        if self.metadata()?.is_none() {
+            // It is shorter than the version of any value.
+            return Ok(Version::from_slice(&self.generation.to_be_bytes()));
+        }
         self.object.as_mut().map_or_else(|| self.key.version(), Source::version)
     }
 

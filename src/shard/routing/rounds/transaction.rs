@@ -31,6 +31,7 @@ use crate::shard::clients::replies::Says;
 use crate::shard::execution::request::{ReplyBytes, ReplyTo};
 use crate::shard::routing::dispatch::{Dispatch, check_keys, part_of};
 use crate::shard::routing::gather::Gather;
+use crate::shard::routing::signal::{Signal, SignalKind};
 
 const TWO_WATCHED: &str = "CROSSSLOT the transaction writes several keys that it watches, and two keys do not change as one; nothing was \
                            changed: keep both values in one key, or watch one key that every such transaction writes";
@@ -93,7 +94,7 @@ struct Round {
 
 /// The command that the units belong to.
 enum Purpose {
-    /// EXEC. The transaction's memory is counted until its end.
+    /// EXEC. The transaction's memory is counted, and its keys are watched, until its end.
     Exec { _share: Share },
     /// WATCH, or one read of watched keys: the versions of these units' keys are recorded.
     Watch(Vec<(usize, Vec<u8>)>),
@@ -148,7 +149,8 @@ impl<D: Disk> Dispatch<'_, D> {
             let mut names =
                 args[1..].iter().map(|key| database.name(key)).filter(|name| !transaction.watched.contains_key(name));
             names.try_for_each(|name| {
-                transaction.share.grow(&self.core.transactions, &[&name])?;
+                transaction.share.retain(&self.core.transactions, &name)?;
+                self.routing.signal(self.core, &Signal::about(SignalKind::Retain, &name));
                 units.of(name);
                 Ok(())
             })

@@ -14,6 +14,7 @@ mod surveys;
 mod transactions;
 mod trees;
 mod users;
+mod watch;
 
 use crate::{Options, run};
 

@@ -1,0 +1,163 @@
+//! WATCH of an absent key, on a standalone node and through the nodes of a cluster.
+
+use annulus_cluster::base::mutation::{Mutation, switch};
+
+use super::connections::Client;
+use super::scripted::{cluster, three_nodes};
+use crate::clock::{Instant, SECOND};
+use crate::nodes::World;
+use crate::nodes::shape::Shape;
+
+/// A version is purged within this time after its expiry.
+const PURGED: Instant = 12 * SECOND;
+
+/// Pipelines that create the key `@`, and leave it absent.
+const CHANGES: &[&str] = &[
+    "SET @ 1; DEL @",
+    "SET @ 1 PX 5",
+    "INCR @; DEL @; DEL @",
+    "INCR @; EXPIRE @ 0",
+    "RPUSH @ a; LPOP @",
+    "SADD @ a; SADD @ b; DEL @",
+    "MULTI; SET @ 1; DEL @; EXEC",
+    "MULTI; INCR @; GETDEL @; EXEC",
+    "MULTI; HSET @ a 1; HDEL @ a; EXEC",
+    "EVAL redis.call('set',KEYS[1],1)redis.call('del',KEYS[1]) 1 @",
+    "SET @ 1; FLUSHALL",
+];
+
+/// Commands that change nothing about an absent key.
+const NO_CHANGES: &str = "DEL @; UNLINK @; GETDEL @; EXPIRE @ 0; SET @ 1 XX; LPOP @; LTRIM @ 1 0; RPUSHX @ a; SREM @ a; \
+                          HDEL @ a; ZADD @ XX 1 a; SINTERSTORE @ none; WATCH @; GET @; MULTI; DEL @; EXEC; SET other 1";
+
+impl World {
+    /// Whether a client's transaction runs.
+    fn commits(&mut self, client: Client) -> bool {
+        match self.ask_last(client, "MULTI; PING; EXEC").as_str() {
+            "*1 +PONG" => true,
+            "*-1" => false,
+            other => panic!("EXEC replies {other}"),
+        }
+    }
+
+    /// Sends a pipeline with a key in place of `@`. No command may fail.
+    fn ask_on(&mut self, client: Client, commands: &str, key: &str) {
+        let replies = self.ask(client, &commands.replace('@', key));
+        assert!(!replies.iter().any(|reply| reply.starts_with('-')), "{commands}: {replies:?}");
+    }
+}
+
+/// The changes that a watcher misses, although a later watcher has come and gone.
+fn missed_changes<const NODES: usize>() -> Vec<&'static str> {
+    let (mut world, _) = cluster::<NODES>(2);
+    let [watcher, later, writer] = [(0, 0), (0, 1), (NODES - 1, 1)].map(|(node, core)| world.client(node, core));
+    let mut missed = Vec::new();
+    for (number, change) in CHANGES.iter().enumerate() {
+        let key = &format!("k{number}");
+        world.ask_on(watcher, "WATCH @", key);
+        world.ask_on(writer, change, key);
+        world.ask_on(later, "WATCH @", key);
+        assert!(world.commits(later), "{change}");
+        if world.commits(watcher) {
+            missed.push(*change);
+        }
+    }
+    missed
+}
+
+#[test]
+fn a_key_that_is_created_and_removed_fails_the_transaction() {
+    for script in [missed_changes::<1>, missed_changes::<4>] {
+        assert_eq!(script(), [""; 0]);
+        let switched = switch(Some(Mutation::WatchComparesLiveVersions));
+        assert_eq!(script(), CHANGES);
+        drop(switched);
+        let _switched = switch(Some(Mutation::SetAndDeleteLeavesNoTrace));
+        assert!(script().contains(&"MULTI; INCR @; GETDEL @; EXEC"));
+    }
+}
+
+/// Whatever has removed a key before WATCH, it stays unchanged while that version is purged.
+fn commit_on_untouched_keys<const NODES: usize>() {
+    let (mut world, clients) = cluster::<NODES>(2);
+    let mut watchers = Vec::new();
+    for (number, past) in CHANGES.iter().rev().enumerate() {
+        let (watcher, key) = (world.client(number % NODES, 1), format!("k{number}"));
+        world.ask_on(clients[0], past, &key);
+        world.ask_on(watcher, "WATCH @; GET @", &key);
+        world.ask_on(clients[NODES - 1], NO_CHANGES, &key);
+        watchers.push((watcher, key, past));
+    }
+    world.run_for(PURGED);
+    for (watcher, key, past) in watchers {
+        world.ask_on(clients[0], NO_CHANGES, &key);
+        assert!(world.commits(watcher), "{NODES} nodes, after {past}");
+    }
+}
+
+#[test]
+fn an_untouched_absent_key_fails_no_transaction() {
+    commit_on_untouched_keys::<1>();
+    commit_on_untouched_keys::<4>();
+}
+
+/// Whether a transaction of node 0 runs, if these events follow its WATCH of `k`. They get a client of node 1.
+fn commits_after(shape: Shape, events: fn(&mut World, Client)) -> bool {
+    let (mut world, _) = World::founded(shape, "k").unwrap();
+    let [watcher, writer] = [0, 1].map(|node| world.client(node, 0));
+    world.ask_on(watcher, "WATCH @", "k");
+    events(&mut world, writer);
+    world.commits(watcher)
+}
+
+#[test]
+fn a_value_is_noticed_before_it_is_purged() {
+    assert!(!commits_after(three_nodes(), |world, writer| {
+        world.ask_on(writer, "SET @ 1 PX 5", "k");
+        world.run_for(PURGED);
+    }));
+}
+
+#[test]
+fn a_watcher_that_was_cut_off_for_long_fails() {
+    let events = |world: &mut World, writer| {
+        world.isolate(0);
+        world.ask_on(writer, "SET @ 1 PX 5", "k");
+        world.run_for(PURGED);
+        world.mend().unwrap();
+    };
+    assert!(!commits_after(three_nodes(), events));
+    let _switched = switch(Some(Mutation::WatchIgnoresGap));
+    assert!(commits_after(three_nodes(), events));
+}
+
+#[test]
+fn a_slow_clock_does_not_shorten_the_life_of_a_tombstone() {
+    let events = |world: &mut World, writer| {
+        world.machines[1].clock.jump(world.now, -30_000);
+        world.run_for(PURGED);
+        world.ask_on(writer, "MULTI; SET @ 1; DEL @; EXEC", "k");
+    };
+    assert!(!commits_after(three_nodes(), events));
+    let _switched = switch(Some(Mutation::TombstoneEndsByOwnClock));
+    assert!(commits_after(three_nodes(), events));
+}
+
+#[test]
+fn a_flush_or_an_eviction_hides_no_change() {
+    let cache = || Shape { is_cache: true, ..three_nodes() };
+    let flush = |world: &mut World, writer| world.ask_on(writer, "SET @ 1; FLUSHALL", "k");
+    let evict = |world: &mut World, writer| {
+        world.ask_on(writer, "SET @ 1", "k");
+        let core = &mut world.machines[1].process.as_mut().unwrap().cores[0];
+        let engine = core.shard.as_mut().unwrap().engine();
+        let horizon = engine.clock();
+        for partition in 0..world.shape.partitions as u16 {
+            engine.raise_eviction_horizon(partition, horizon);
+        }
+        world.run_for(SECOND);
+    };
+    assert!(!commits_after(three_nodes(), flush) && !commits_after(cache(), evict));
+    let _switched = switch(Some(Mutation::WatchIgnoresHorizons));
+    assert!(commits_after(three_nodes(), flush) && commits_after(cache(), evict));
+}
