@@ -21,6 +21,7 @@ pub mod consistency;
 pub mod data;
 pub mod describe;
 pub(crate) mod draft;
+mod draft_tree;
 mod dump;
 pub mod dynamo;
 pub(crate) mod elements;

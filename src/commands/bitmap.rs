@@ -6,7 +6,6 @@ mod search;
 use super::call::{Call, SYNTAX_ERROR, Stop};
 use super::changes::padded;
 use super::data::parse_integer;
-use super::draft::string_of;
 use super::several_keys::{self, KeyLayout::Fixed, KeyUsage::Combine};
 use super::table::Access::{Exact, Read};
 use super::table::access::{ACCESS, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
@@ -93,8 +92,8 @@ fn bitop(call: &mut Call<'_>) -> Result<(), Stop> {
         b"NOT" => return Err("ERR BITOP NOT must be called with a single source key.".into()),
         _ => return Err(SYNTAX_ERROR.into()),
     };
-    let stored = several_keys::values(&mut call.key, call.scope.attached, 1..1 + source_count)?;
-    let sources = stored.into_iter().map(|stored| stored.map_or(Ok(&[][..]), string_of));
+    let stored = several_keys::inputs::read(&mut call.key, call.others, &call.args[3..])?;
+    let sources = stored.into_iter().map(|input| input.string().map(Option::unwrap_or_default));
     let sources = sources.collect::<Result<Vec<_>, _>>()?;
     let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
     if length > call.scope.value_bytes_max {

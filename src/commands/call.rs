@@ -1,7 +1,8 @@
 //! The interface between a data command and the executor.
 //!
 //! A data command is one row of the table and one [`Handler`]. The handler gets a [`Call`]: its arguments, a [`Draft`]
-//! of its key and a place for its reply. It does not know whether the key is in this core's engine or on other nodes.
+//! of its key, a [`Source`] for each other key that it reads, and a place for its reply. It does not know whether a key is
+//! in this core's engine or on other nodes.
 //!
 //! ```text
 //! executor: Source ──▶ run ──▶ handler ──▶ Change ──▶ executor writes, then replies
@@ -27,6 +28,7 @@ use super::data::parse_integer;
 use super::draft::{Change, Draft, Source};
 use super::paged::{Editor, LabelEditor};
 use super::scripts::Scripts;
+use super::several_keys::inputs::OtherKey;
 use super::table::{Access, Row};
 
 /// The code of a data command.
@@ -50,6 +52,8 @@ pub(crate) enum Stop {
     NotLoaded,
     /// The key's tree lacks these pages: see [`super::paged`].
     Missing(Missing),
+    /// The same for the key with this index in [`Call::others`].
+    MissingInOther(Box<(usize, Missing)>),
     /// This error is the reply.
     Error(Cow<'static, str>),
 }
@@ -114,8 +118,6 @@ pub(crate) struct Scope<'a> {
     /// `None` inside a script.
     pub(crate) scripts: Option<&'a mut Scripts>,
     pub(crate) collections: &'a mut CollectionState,
-    /// The values of a command on several keys, in the order of its keys: see [`super::several_keys`].
-    pub(crate) attached: Args<'a>,
     /// The command is part of a transaction or a script.
     pub(crate) is_nested: bool,
     /// The first attempt of a blocking pop leaves this many elements to clients that wait for the key.
@@ -124,7 +126,7 @@ pub(crate) struct Scope<'a> {
 
 impl Scope<'_> {
     fn reborrow(&mut self) -> Scope<'_> {
-        let Self { key_name, now_ms, default_expiry_ms, value_bytes_max, attached, caller, .. } = *self;
+        let Self { key_name, now_ms, default_expiry_ms, value_bytes_max, caller, .. } = *self;
         let (hits, misses, collections) = (&mut *self.hits, &mut *self.misses, &mut *self.collections);
         let scripts = self.scripts.as_deref_mut();
         Scope {
@@ -137,7 +139,6 @@ impl Scope<'_> {
             caller,
             scripts,
             collections,
-            attached,
             is_nested: true,
             waiters: self.waiters,
         }
@@ -228,6 +229,8 @@ pub(crate) struct Call<'a> {
     /// The command's name comes first. Routing has checked their number against the row's arity.
     pub(crate) args: Args<'a>,
     pub(crate) key: Draft<'a>,
+    /// The other keys that it reads, ordered by name: see [`super::several_keys::inputs`].
+    pub(crate) others: &'a mut [OtherKey<'a>],
     pub(crate) reply: ReplyWriter<'a>,
     pub(crate) scope: Scope<'a>,
     /// The position of its reply in `reply.out`.
@@ -308,8 +311,19 @@ impl<'a> Call<'a> {
 
     /// Runs another command on the same key and appends its reply, as MULTI and EVAL do.
     pub(crate) fn run_nested(&mut self, row: &'static Row, args: Args<'_>) -> Result<(), NotLoaded> {
+        self.run_nested_with(row, args, &mut [])
+    }
+
+    /// As [`Call::run_nested`], for a command that also reads other keys.
+    pub(crate) fn run_nested_with(
+        &mut self,
+        row: &'static Row,
+        args: Args<'_>,
+        others: &mut [OtherKey<'_>],
+    ) -> Result<(), NotLoaded> {
+        let mut others: Vec<_> = others.iter_mut().map(OtherKey::reborrow).collect();
         let reply = ReplyWriter { out: self.reply.out, protocol: self.reply.protocol };
-        let change = run(row, args, &mut self.key, self.scope.reborrow(), reply)?;
+        let change = run_on_keys(row, args, &mut self.key, &mut others, self.scope.reborrow(), reply)?;
         self.key.apply(change, args);
         Ok(())
     }
@@ -324,10 +338,23 @@ pub(crate) fn run<'a>(
     scope: Scope<'a>,
     reply: ReplyWriter<'a>,
 ) -> Result<Change, NotLoaded> {
+    run_on_keys(row, args, source, &mut [], scope, reply)
+}
+
+/// As [`run`], with sources for the command's other keys.
+#[inline(always)]
+pub(crate) fn run_on_keys<'a>(
+    row: &'static Row,
+    args: Args<'a>,
+    source: &'a mut dyn Source,
+    others: &'a mut [OtherKey<'a>],
+    scope: Scope<'a>,
+    reply: ReplyWriter<'a>,
+) -> Result<Change, NotLoaded> {
     let command = row.data.as_ref().expect("only data commands are run on a key");
     let (reply_start, random) = (reply.out.len(), scope.collections.random);
     let key = Draft::new(source, args, scope.now_ms).with_default_expiry(scope.default_expiry_ms);
-    let mut call = Call { row, args, key, reply, scope, reply_start, edits_in_steps: false };
+    let mut call = Call { row, args, key, others, reply, scope, reply_start, edits_in_steps: false };
     if let Err(stop) = (command.handler)(&mut call).and_then(|()| call.key.commit_expiry_of_tree())
         && let Err(stop) = run_again(&mut call, stop, random)
     {
@@ -348,14 +375,18 @@ fn run_again(call: &mut Call<'_>, mut stop: Stop, random: u64) -> Result<(), Sto
     let handler = call.row.data.as_ref().expect("it has run").handler;
     for _ in 0..RUNS_MAX {
         call.roll_back();
-        match stop {
+        let (source, missing): (&mut dyn Source, _) = match stop {
             Stop::Error(_) => return Err(stop),
-            Stop::Missing(missing) => call.key.load_pages(missing),
-            Stop::NotLoaded => {}
+            Stop::Missing(missing) => (&mut call.key, Some(missing)),
+            Stop::MissingInOther(other) => (&mut *call.others[other.0].source, Some(other.1)),
+            Stop::NotLoaded => (&mut call.key, None),
+        };
+        if let Some(missing) = missing {
+            source.load_pages(missing);
         }
         // Only the transaction or the script can undo the first edits of a nested command.
         let is_undone = !(call.scope.is_nested && call.edits_in_steps);
-        if !is_undone || !call.key.tree().is_some_and(|open| open.obstacle.is_none()) {
+        if !is_undone || !source.tree().is_some_and(|open| open.obstacle.is_none()) {
             return Err(Stop::NotLoaded);
         }
         call.reply.out.truncate(call.reply_start);

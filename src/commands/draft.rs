@@ -5,6 +5,8 @@
 //!
 //! Invariant: no other client sees a change before the executor writes it.
 
+use std::borrow::Cow;
+
 use annulus_object::SiblingRef;
 use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::tree::{Missing, RootHeader, Tree, header_of_root};
@@ -14,8 +16,9 @@ use smallvec::SmallVec;
 use super::Args;
 use super::call::{Stop, WRONG_TYPE};
 use super::data::{Version, has_expired};
-use super::paged::{Editor, OpenTree};
-use crate::limits;
+use super::draft_tree::DraftTree;
+use super::paged::{Editor, OpenTree, Pagination};
+use super::several_keys::inputs::bounded_range;
 
 /// A value that a command has computed. Numbers need no allocation.
 pub(crate) type Computed = SmallVec<[u8; 24]>;
@@ -42,6 +45,18 @@ pub(crate) struct Metadata {
 pub(crate) enum Content<'a> {
     Stored(&'a [u8]),
     Tree(&'a Tree),
+}
+
+impl<'a> Content<'a> {
+    /// The value, with a large collection as one packed value.
+    pub(super) fn whole(self) -> Result<Cow<'a, [u8]>, Stop> {
+        Ok(match self {
+            Self::Stored(stored) => stored.into(),
+            Self::Tree(tree) => {
+                value::pack(tree.of_type(), bounded_range(Elements::Paged(tree), 0..tree.len())?).into()
+            }
+        })
+    }
 }
 
 /// Strings in their stored form, each with its expiry. The newest comes first.
@@ -81,6 +96,16 @@ pub(crate) trait Source {
 
     /// A collection that an earlier command has copied and that is not written yet. It is edited in place.
     fn pending_collection(&mut self) -> Option<&mut Vec<u8>> {
+        None
+    }
+
+    /// The same, once its transaction or script has made it a tree.
+    fn draft_tree(&mut self) -> Option<&mut DraftTree> {
+        None
+    }
+
+    /// `None` if the source stores no trees.
+    fn pagination(&self) -> Option<Pagination> {
         None
     }
 
@@ -134,9 +159,21 @@ pub(crate) enum NewValue {
     Collection(Vec<u8>),
     /// The source's open tree, which is not empty. The executor encodes its root; these are the first bytes.
     Tree(RootHeader),
+    /// A large collection within a transaction or a script. The executor never gets one.
+    DraftTree(Box<DraftTree>),
 }
 
 impl NewValue {
+    /// Records that a collection has gained elements, unless it has lost them all again.
+    fn note_growth(&mut self) {
+        match self {
+            Self::Collection(packed) if !value::is_hidden(packed) => value::set_only_removes(packed, false),
+            Self::Tree(header) => value::set_only_removes(header, false),
+            Self::DraftTree(draft) if !draft.tree.is_empty() => draft.note_growth(),
+            _ => {}
+        }
+    }
+
     /// `args` are those of the command that made the change.
     #[inline]
     pub(crate) fn bytes<'a>(&'a self, args: Args<'a>) -> &'a [u8] {
@@ -145,6 +182,7 @@ impl NewValue {
             Self::Copied(bytes) | Self::Derived(bytes) => bytes,
             Self::Collection(packed) => packed,
             Self::Tree(header) => header,
+            Self::DraftTree(draft) => draft.header(),
         }
     }
 }
@@ -212,6 +250,17 @@ pub(crate) fn collection_of(stored: Option<&[u8]>, of_type: CollectionType) -> R
     }
 }
 
+/// As [`collection_of`], for a packed or a paged collection.
+#[inline]
+pub(super) fn elements_of(content: Option<Content<'_>>, of_type: CollectionType) -> Result<Elements<'_>, Stop> {
+    match content {
+        None => Ok(Elements::Packed(Collection::empty(of_type))),
+        Some(Content::Stored(stored)) => collection_of(Some(stored), of_type).map(Elements::Packed),
+        Some(Content::Tree(tree)) if tree.of_type() == of_type => Ok(Elements::Paged(tree)),
+        Some(Content::Tree(_)) => Err(WRONG_TYPE.into()),
+    }
+}
+
 #[cold]
 fn wrong_type(found: TypedValue<'_>) -> Stop {
     match found {
@@ -228,14 +277,12 @@ pub(crate) struct Draft<'a> {
     default_expiry_ms: u64,
     change: Change,
     was_found: Option<bool>,
-    /// The elements of the key's tree as one value.
-    packed: Vec<u8>,
 }
 
 impl<'a> Draft<'a> {
     #[inline]
     pub(crate) fn new(source: &'a mut dyn Source, args: Args<'a>, now_ms: u64) -> Self {
-        Self { source, args, now_ms, default_expiry_ms: 0, change: Change::None, was_found: None, packed: Vec::new() }
+        Self { source, args, now_ms, default_expiry_ms: 0, change: Change::None, was_found: None }
     }
 
     /// This draft with an expiry for the values that are created without one.
@@ -267,33 +314,18 @@ impl<'a> Draft<'a> {
         self.stored()?.map(string_of).transpose()
     }
 
-    /// The key's value, with a large collection as one packed value.
-    pub(super) fn whole(&mut self) -> Result<Option<&[u8]>, Stop> {
-        let Some(Content::Tree(tree)) = self.content()? else { return self.stored() };
-        let check = |bytes: usize| {
-            let most = limits::COMBINED_BYTES_MAX;
-            let advice = "read it in parts, with the SCAN commands or with ranges";
-            (bytes <= most)
-                .then_some(())
-                .ok_or_else(|| format!("ERR the collection exceeds {} MiB: {advice}", most >> 20))
-        };
-        check(tree.len() * size_of::<u32>())?;
-        check(tree.range(0..tree.len())?.map(|element| element.label.len() + element.value.len()).sum())?;
-        (self.packed, self.was_found) = (Elements::Paged(tree).to_packed()?, Some(true));
-        Ok(Some(&self.packed))
+    /// The key's value, or its tree.
+    #[inline]
+    pub(super) fn read(&mut self) -> Result<Option<Content<'_>>, Stop> {
+        let content = content_after(&self.change, self.args, self.source)?;
+        self.was_found = Some(content.is_some());
+        Ok(content)
     }
 
     /// The key's collection; an empty one if the key does not exist.
     #[inline]
     pub(crate) fn collection(&mut self, of_type: CollectionType) -> Result<Elements<'_>, Stop> {
-        let content = content_after(&self.change, self.args, self.source)?;
-        self.was_found = Some(content.is_some());
-        match content {
-            None => Ok(Elements::Packed(Collection::empty(of_type))),
-            Some(Content::Stored(stored)) => collection_of(Some(stored), of_type).map(Elements::Packed),
-            Some(Content::Tree(tree)) if tree.of_type() == of_type => Ok(Elements::Paged(tree)),
-            Some(Content::Tree(_)) => Err(WRONG_TYPE.into()),
-        }
+        elements_of(self.read()?, of_type)
     }
 
     /// The key's collection, to be changed and written. `growth` bounds the bytes that the command adds, and the result
@@ -308,12 +340,13 @@ impl<'a> Draft<'a> {
         let is_own = self.pending_collection().is_some();
         let is_shared = !is_own && self.change == Change::None && self.source.pending_collection().is_some();
         let default_expiry_ms = self.default_expiry_ms;
+        let packed_bytes_max = self.packed_bytes_max(of_type, growth, bytes_max);
         let old = self.value()?;
         if let Some(Value { expires_at_ms, .. }) = old.filter(|old| value::is_paged(old.bytes)) {
             return self.edit_tree(of_type, growth, bytes_max, expires_at_ms);
         }
         let packed = collection_of(old.map(|old| old.bytes), of_type)?.packed();
-        if growth > 0 && packed.len() + growth > bytes_max {
+        if growth > 0 && packed.len() + growth > packed_bytes_max {
             return Err(too_large(of_type, bytes_max));
         }
         if !is_own && !is_shared {
@@ -333,6 +366,28 @@ impl<'a> Draft<'a> {
         Ok(Editor::Packed(CollectionMut::new(packed)))
     }
 
+    /// The size that a packed collection may have after an edit. If it will get pages, `bytes_max` limits only the edit.
+    fn packed_bytes_max(&self, of_type: CollectionType, growth: usize, bytes_max: usize) -> usize {
+        let pagination = self.pagination().filter(|_| growth <= bytes_max);
+        pagination.map_or(0, |pagination| pagination.pageable_bytes_max(of_type)).max(bytes_max)
+    }
+
+    /// Replaces a pending packed collection by a draft tree.
+    pub(super) fn unpack(&mut self, build: impl FnOnce(&[u8]) -> DraftTree) {
+        if let Change::Set { value: value @ NewValue::Collection(_), .. } = &mut self.change {
+            *value = NewValue::DraftTree(Box::new(build(value.bytes(&[]))));
+        }
+    }
+
+    /// Packs a draft tree, at the end of its transaction or script.
+    pub(super) fn pack(&mut self) {
+        if let Change::Set { value, .. } = &mut self.change
+            && let NewValue::DraftTree(draft) = value
+        {
+            *value = NewValue::Collection(draft.pack());
+        }
+    }
+
     fn edit_tree(
         &mut self,
         of_type: CollectionType,
@@ -341,6 +396,11 @@ impl<'a> Draft<'a> {
         expires_at_ms: u64,
     ) -> Result<Editor<'_>, Stop> {
         self.collection(of_type)?;
+        if self.draft_tree().is_some() {
+            let packed_bytes_max = self.packed_bytes_max(of_type, growth, bytes_max);
+            let tree = self.draft_tree().and_then(|draft| draft.edit(growth, packed_bytes_max));
+            return tree.map(Editor::Paged).ok_or_else(|| too_large(of_type, bytes_max));
+        }
         if growth > 0 {
             self.tree().expect("it was just opened").reserve(growth, bytes_max)?;
         }
@@ -464,12 +524,13 @@ impl<'a> Draft<'a> {
                 let value = match value {
                     NewValue::Argument(index) => NewValue::Copied(Computed::from_slice(args[index])),
                     NewValue::Derived(bytes) if is_replaced => NewValue::Copied(bytes),
-                    NewValue::Tree(mut header) => {
-                        if let Change::Set { value: NewValue::Tree(before), .. } = &self.change {
-                            let only_removes = value::only_removes(before) && value::only_removes(&header);
-                            value::set_only_removes(&mut header, only_removes);
+                    mut new @ (NewValue::Collection(_) | NewValue::Tree(_) | NewValue::DraftTree(_)) => {
+                        // A script edits a copy, which does not know that earlier commands have added elements.
+                        if matches!(&self.change, Change::Set { value: old, .. } if !value::only_removes(old.bytes(self.args)))
+                        {
+                            new.note_growth();
                         }
-                        NewValue::Tree(header)
+                        new
                     }
                     owned => owned,
                 };
@@ -533,6 +594,18 @@ impl Source for Draft<'_> {
         }
     }
 
+    fn draft_tree(&mut self) -> Option<&mut DraftTree> {
+        match &mut self.change {
+            Change::Set { value: NewValue::DraftTree(draft), .. } => Some(draft),
+            Change::None | Change::Expiry(_) => self.source.draft_tree(),
+            _ => None,
+        }
+    }
+
+    fn pagination(&self) -> Option<Pagination> {
+        self.source.pagination()
+    }
+
     #[inline]
     fn content(&mut self) -> Result<Option<Content<'_>>, Stop> {
         content_after(&self.change, self.args, self.source)
@@ -561,6 +634,9 @@ fn content_after<'v>(
 ) -> Result<Option<Content<'v>>, Stop> {
     match change {
         Change::None | Change::Expiry(_) | Change::Set { value: NewValue::Tree(_), .. } => source.content(),
+        Change::Set { value: NewValue::DraftTree(draft), .. } => {
+            Ok((!draft.tree.is_empty()).then_some(Content::Tree(&draft.tree)))
+        }
         Change::Set { value, .. } => {
             Ok(Some(value.bytes(args)).filter(|bytes| !value::is_hidden(bytes)).map(Content::Stored))
         }

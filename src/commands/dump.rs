@@ -32,8 +32,8 @@ pub(super) static ROWS: &[Row] = rows! { Generic:
 };
 
 fn dump(call: &mut Call<'_>) -> Result<(), Stop> {
-    let Some(stored) = call.key.whole()? else { return call.reply.null() };
-    let payload = annulus_rdb::dump(&value_of(stored)?);
+    let Some(content) = call.key.read()? else { return call.reply.null() };
+    let payload = annulus_rdb::dump(&value_of(&content.whole()?)?);
     call.reply.bulk(&payload)
 }
 

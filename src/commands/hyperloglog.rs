@@ -7,8 +7,9 @@ mod encoding;
 mod estimate;
 
 use super::call::{Call, Stop};
-use super::draft::{Computed, string_of};
-use super::several_keys::{self, KeyLayout::Fixed, KeyUsage::Combine};
+use super::draft::Computed;
+use super::several_keys::inputs::{self, Input};
+use super::several_keys::{KeyLayout::Fixed, KeyUsage::Combine};
 use super::table::Access::{Exact, Read};
 use super::table::access::{ACCESS, INSERT, RO, RW};
 use super::table::refusals::HYPERLOGLOG_TESTS;
@@ -46,10 +47,9 @@ fn pfadd(call: &mut Call<'_>) -> Result<(), Stop> {
 }
 
 fn pfcount(call: &mut Call<'_>) -> Result<(), Stop> {
-    let stored = several_keys::values(&mut call.key, call.scope.attached, 0..call.args.len() - 1)?;
+    let stored = inputs::read(&mut call.key, call.others, &call.args[1..])?;
     let cached = match stored[..] {
-        [None] => Some(0),
-        [Some(only)] => Sketch::parse(string_of(only)?)?.cached_cardinality(),
+        [only] => only.string()?.map(Sketch::parse).transpose()?.map_or(Some(0), |only| only.cached_cardinality()),
         _ => None,
     };
     match cached {
@@ -59,9 +59,9 @@ fn pfcount(call: &mut Call<'_>) -> Result<(), Stop> {
 }
 
 fn pfmerge(call: &mut Call<'_>) -> Result<(), Stop> {
-    let stored = several_keys::values(&mut call.key, call.scope.attached, 0..call.args.len() - 1)?;
+    let stored = inputs::read(&mut call.key, call.others, &call.args[1..])?;
     let union = SketchUnion::of(&stored)?;
-    let old = stored[0].map(string_of).transpose()?;
+    let old = stored[0].string()?;
     let sketch = old.map_or(Ok(Sketch::EMPTY), Sketch::parse)?;
     let registers = union.ranks.iter().enumerate().filter(|(_, rank)| **rank > 0);
     let registers: Vec<_> = registers.map(|(index, &rank)| Register { index, rank }).collect();
@@ -86,10 +86,11 @@ struct SketchUnion {
 }
 
 impl SketchUnion {
-    fn of(stored: &[Option<&[u8]>]) -> Result<Self, Stop> {
+    fn of(inputs: &[Input<'_>]) -> Result<Self, Stop> {
         let (mut ranks, mut has_dense_input) = (vec![0; REGISTERS], false);
-        for stored in stored.iter().flatten() {
-            let sketch = Sketch::parse(string_of(stored)?)?;
+        for input in inputs {
+            let Some(string) = input.string()? else { continue };
+            let sketch = Sketch::parse(string)?;
             has_dense_input |= sketch.is_dense();
             sketch.for_each_register(|Register { index, rank }| ranks[index] = rank.max(ranks[index]))?;
         }

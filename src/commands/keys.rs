@@ -53,11 +53,15 @@ pub(super) static SAME_KEY_ROWS: &[Row] = rows! { Generic:
 
 pub(super) fn del(call: &mut Call<'_>) -> Result<(), Stop> {
     exists(call)?;
-    if call.scope.collections.additions.is_some()
-        && let Some(old) = call.key.stored()?.and_then(value::collection_of)
-    {
-        // An increment that follows in the same round starts from nothing.
-        call.scope.note_added(old.iter().map(|element| element.label), false);
+    if call.scope.collections.additions.is_some() {
+        let old = match call.key.draft_tree() {
+            Some(draft) => Some(Elements::Paged(&draft.tree)),
+            None => call.key.stored()?.and_then(value::collection_of).map(Elements::Packed),
+        };
+        if let Some(old) = old {
+            // An increment that follows in the same round starts from nothing.
+            call.scope.note_added(old.range(0..old.len())?.map(|element| element.label), false);
+        }
     }
     call.key.delete();
     Ok(())

@@ -15,10 +15,11 @@ use std::ops::Range;
 
 use annulus_base::random::SplitMix64;
 use annulus_object::value::tree::{Missing, PageId, PageSizes, RootId, Tree};
-use annulus_object::value::{CollectionMut, CollectionType, Element, MapEditor};
+use annulus_object::value::{self, CollectionMut, CollectionType, Element, MapEditor};
 
 use super::backup::PageDump;
 use super::call::{ReplyWriter, Stop};
+use super::draft::Change;
 use super::elements::End;
 
 /// The pages of a reply with up to this many steps are checked at once.
@@ -40,6 +41,11 @@ impl Paging {
         16 * self.page_bytes
     }
 
+    /// A transaction runs commands with so many arguments on a larger packed collection before it builds a tree.
+    pub(super) fn packed_arguments_max(self) -> usize {
+        self.page_bytes / 4
+    }
+
     /// A redo log of this size is due for a checkpoint.
     pub(crate) fn checkpoint_bytes(self) -> usize {
         2 * self.page_bytes
@@ -53,6 +59,37 @@ impl Paging {
     /// A reply with more elements of a tree is written in steps of this many.
     pub(crate) fn reply_step(self) -> usize {
         (4 * self.page_bytes).min(4096)
+    }
+}
+
+/// Decides which of a key's packed collections get pages when they are committed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pagination {
+    pub(crate) paging: Paging,
+    /// The longest value that a record holds.
+    pub(crate) root_bytes_max: usize,
+    /// Hashes and sets have versions of their elements, and stay packed.
+    pub(crate) merges: bool,
+}
+
+impl Pagination {
+    /// The packed size up to which a collection is sure to get pages. Its first root has all elements in the redo log,
+    /// those of a sorted set twice.
+    pub(crate) fn pageable_bytes_max(self, of_type: CollectionType) -> usize {
+        match of_type {
+            _ if self.merges && of_type.is_mergeable() => 0,
+            CollectionType::SortedSet => self.root_bytes_max / 5 * 2,
+            _ => self.root_bytes_max / 5 * 4,
+        }
+    }
+
+    /// Whether further commands should wait until the commit has given a packed collection its pages. A batch may grow as
+    /// much as on a tree, so that a queue which is emptied at once needs none.
+    pub(crate) fn is_due(self, change: &Change) -> bool {
+        change.collection().is_some_and(|new| {
+            let sizes = self.paging.log_bytes_max() / 2..=self.pageable_bytes_max(new.of_type());
+            sizes.contains(&new.packed().len()) && !value::only_removes(new.packed())
+        })
     }
 }
 

@@ -22,8 +22,10 @@ pub(super) static ROWS: &[Row] = rows! { Generic:
 /// A page counts as lost only after a fetch has asked all its replicas.
 fn salvage(call: &mut Call<'_>) -> Result<(), Stop> {
     let (mut pages, mut lost_elements) = (0, 0);
+    let is_draft = call.key.draft_tree().is_some();
     let kept = match call.key.content()?.ok_or(NO_SUCH_KEY)? {
         Content::Stored(stored) => annulus_object::value::collection_of(stored).ok_or(WRONG_TYPE)?.len(),
+        Content::Tree(tree) if is_draft => tree.len(),
         Content::Tree(_) => {
             call.set_savepoint();
             let open = call.key.tree().expect("it was just opened");

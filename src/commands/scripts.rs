@@ -19,6 +19,7 @@ use super::acl::cache::UserCache;
 use super::call::{Call, Scope, Stop};
 use super::data::parse_integer;
 use super::draft::Source;
+use super::draft_tree::PackedWork;
 use super::table::{self, Command, Row, flag};
 use super::{Args, server, session};
 use crate::node::shared::scripts::{Came, KnownScripts};
@@ -159,10 +160,16 @@ pub(super) fn eval(call: &mut Call<'_>) -> Result<(), Stop> {
         // The interpreter cannot wait for the key in the middle of a script.
         call.key.bytes()?;
         call.set_savepoint();
+        if let Some(draft) = call.key.draft_tree() {
+            draft.set_savepoint();
+        }
     }
     let scripts = call.scope.scripts.take().expect("no script calls a script");
     let result = run_script(call, scripts);
     call.scope.scripts = Some(scripts);
+    if !call.scope.is_nested {
+        call.key.pack();
+    }
     result
 }
 
@@ -179,8 +186,17 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
         (script.may_write() && call.row.writes(), Duration::from_millis(scripts.time_max_ms.into()));
     let mut out = std::mem::take(call.reply.out);
     let users = &mut scripts.users;
-    let mut host =
-        Caller { call, users, key, may_write, time_max, began: None, lacks_pages: false, has_written: false };
+    let mut host = Caller {
+        call,
+        users,
+        key,
+        may_write,
+        time_max,
+        began: None,
+        lacks_pages: false,
+        has_written: false,
+        packed_work: PackedWork::default(),
+    };
     let ended = scripts.interpreter.run(script, input, &mut host, &mut out);
     let Caller { lacks_pages, has_written, .. } = host;
     (*call.reply.out, call.reply.protocol) = (out, input.protocol);
@@ -189,6 +205,10 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     }
     if !matches!(ended, Ended::Returned) {
         call.roll_back();
+        if let Some(draft) = call.key.draft_tree() {
+            draft.roll_back();
+            return Ok(());
+        }
         call.scope.collections.has_failed_edits =
             has_written && call.scope.is_nested && call.key.tree().is_some_and(|open| open.tree.is_dirty());
     }
@@ -208,6 +228,7 @@ struct Caller<'c, 'a> {
     lacks_pages: bool,
     /// The script has called a command that may write.
     has_written: bool,
+    packed_work: PackedWork,
 }
 
 impl Host for Caller<'_, '_> {
@@ -326,6 +347,7 @@ impl Caller<'_, '_> {
     }
 
     fn run_once(&mut self, row: &'static Row, args: Args<'_>) {
+        self.packed_work.before_command(&mut self.call.key, args);
         if self.call.run_nested(row.on_one_key(), args).is_err() {
             self.lacks_pages = true;
             writer::null(self.call.reply.out, self.call.reply.protocol);

@@ -4,20 +4,22 @@ use std::collections::HashSet;
 
 use annulus_net::resp::writer;
 use annulus_object::value::CollectionType::Set;
-use annulus_object::value::{Collection, Element, pack};
+use annulus_object::value::{Element, pack};
 
 use super::call::{Call, ReplyWriter, SYNTAX_ERROR, Stop};
-use super::draft::{Draft, collection_of};
-use super::elements::End;
+use super::elements::{self, End};
 use super::several_keys::KeyLayout::{Counted, Fixed};
 use super::several_keys::KeyUsage::{Combine, SameOnly};
+use super::several_keys::ReadPattern::{Difference, Intersection};
+use super::several_keys::inputs::{self, InputCollection};
 use super::table::Access::{Exact, Merge, Read};
 use super::table::access::{ACCESS, DELETE, INSERT, OW, RO, RW, UPDATE};
 use super::table::{Row, rows};
-use super::{Args, elements, several_keys};
 
 const SEARCH: &str = "O(log N) for each member, in a set of N";
 const ALL: &str = "O(N) for N bytes of all sets";
+pub(super) const INTERSECTION: &str = "O(M log N) for each key of N members, and M members of the smallest";
+pub(super) const DIFFERENCE: &str = "O(M log N) for each key of N members, and M members of the first";
 const UNORDERED: &[&str] = &["nondeterministic_output_order"];
 const RANDOM: &[&str] = &["nondeterministic_output"];
 
@@ -55,26 +57,26 @@ pub(super) static ROWS: &[Row] = rows! { Set:
             "Returns whether a set has a member; refused unless both keys are the same.")
         .access(RW | ACCESS | DELETE).several(SameOnly, Fixed);
     "sinter" -2 (1 -1 1) [READONLY] "1.0.0"
-        => data(sinter, Read, "key [key ...]", ALL, "Returns the intersection of sets, each read on its own.")
-        .access(RO | ACCESS).tips(UNORDERED).several(Combine, Fixed);
+        => data(sinter, Read, "key [key ...]", INTERSECTION, "Returns the intersection of sets, each read on its own.")
+        .access(RO | ACCESS).tips(UNORDERED).several(Combine, Fixed).reads(Intersection);
     "sintercard" -3 () [READONLY MOVABLEKEYS] "7.0.0"
-        => data(sintercard, Read, "numkeys key [key ...] [LIMIT limit]", ALL, "Counts the members of an intersection.")
-        .access(RO | ACCESS).several(Combine, Counted(1));
+        => data(sintercard, Read, "numkeys key [key ...] [LIMIT limit]", INTERSECTION, "Counts the members of an intersection.")
+        .access(RO | ACCESS).several(Combine, Counted(1)).reads(Intersection);
     "sunion" -2 (1 -1 1) [READONLY] "1.0.0"
         => data(sunion, Read, "key [key ...]", ALL, "Returns the union of sets, each read on its own.")
         .access(RO | ACCESS).tips(UNORDERED).several(Combine, Fixed);
     "sdiff" -2 (1 -1 1) [READONLY] "1.0.0"
-        => data(sdiff, Read, "key [key ...]", ALL, "Returns the members of the first set that no other has.")
-        .access(RO | ACCESS).tips(UNORDERED).several(Combine, Fixed);
+        => data(sdiff, Read, "key [key ...]", DIFFERENCE, "Returns the members of the first set that no other has.")
+        .access(RO | ACCESS).tips(UNORDERED).several(Combine, Fixed).reads(Difference);
     "sinterstore" -3 (1 -1 1) [WRITE DENYOOM] "1.0.0"
-        => data(sinter, Exact, "destination key [key ...]", ALL, "Stores the result of SINTER.")
-        .access(OW | UPDATE).several(Combine, Fixed);
+        => data(sinter, Exact, "destination key [key ...]", INTERSECTION, "Stores the result of SINTER.")
+        .access(OW | UPDATE).several(Combine, Fixed).reads(Intersection);
     "sunionstore" -3 (1 -1 1) [WRITE DENYOOM] "1.0.0"
         => data(sunion, Exact, "destination key [key ...]", ALL, "Stores the result of SUNION.")
         .access(OW | UPDATE).several(Combine, Fixed);
     "sdiffstore" -3 (1 -1 1) [WRITE DENYOOM] "1.0.0"
-        => data(sdiff, Exact, "destination key [key ...]", ALL, "Stores the result of SDIFF.")
-        .access(OW | UPDATE).several(Combine, Fixed);
+        => data(sdiff, Exact, "destination key [key ...]", DIFFERENCE, "Stores the result of SDIFF.")
+        .access(OW | UPDATE).several(Combine, Fixed).reads(Difference);
 };
 
 fn write_set<'e>(
@@ -147,34 +149,12 @@ fn sscan(call: &mut Call<'_>) -> Result<(), Stop> {
     elements::scan(call, Set, None)
 }
 
-/// The sets of some of the command's keys.
-fn inputs<'v>(
-    key: &'v mut Draft<'_>,
-    attached: Args<'v>,
-    keys: std::ops::Range<usize>,
-) -> Result<Vec<Collection<'v>>, Stop> {
-    several_keys::values(key, attached, keys)?.into_iter().map(|stored| collection_of(stored, Set)).collect()
-}
-
-/// The members of the first set whose membership in every other one is `is_member`.
-fn filtered<'v>(sets: &[Collection<'v>], is_member: bool) -> Vec<Element<'v>> {
-    let mut members: Vec<_> = sets[0].iter().collect();
-    for other in &sets[1..] {
-        let other = other.lookup(members.len());
-        members.retain(|member| matches!(other.get(member.label), Ok(Some(_))) == is_member);
-    }
-    members
-}
-
-fn intersection(mut sets: Vec<Collection<'_>>) -> Vec<Element<'_>> {
-    sets.sort_by_key(Collection::len);
-    filtered(&sets, true)
-}
+type SetOperation = fn(Vec<InputCollection<'_>>) -> Result<Vec<Element<'_>>, Stop>;
 
 /// Replies with the result of an operation on sets, or stores it if the command writes.
-fn combine(call: &mut Call<'_>, operation: fn(Vec<Collection<'_>>) -> Vec<Element<'_>>) -> Result<(), Stop> {
-    let keys = usize::from(call.row.writes())..call.args.len() - 1;
-    let members = operation(inputs(&mut call.key, call.scope.attached, keys)?);
+fn combine(call: &mut Call<'_>, operation: SetOperation) -> Result<(), Stop> {
+    let names = &call.args[1 + usize::from(call.row.writes())..];
+    let members = operation(inputs::collections(&mut call.key, call.others, names, &[Set])?)?;
     if !call.row.writes() {
         return write_set(&mut call.reply, members.into_iter());
     }
@@ -184,22 +164,26 @@ fn combine(call: &mut Call<'_>, operation: fn(Vec<Collection<'_>>) -> Vec<Elemen
 }
 
 fn sinter(call: &mut Call<'_>) -> Result<(), Stop> {
-    combine(call, intersection)
+    combine(call, inputs::intersection)
 }
 
 fn sunion(call: &mut Call<'_>) -> Result<(), Stop> {
     combine(call, |sets| {
-        let mut seen = HashSet::new();
-        sets.into_iter().flat_map(Collection::iter).filter(|member| seen.insert(member.label)).collect()
+        let (mut members, mut seen) = (Vec::new(), HashSet::new());
+        for set in sets {
+            members.extend(set.all()?.filter(|member| seen.insert(member.label)));
+        }
+        Ok(members)
     })
 }
 
 fn sdiff(call: &mut Call<'_>) -> Result<(), Stop> {
-    combine(call, |sets| filtered(&sets, false))
+    combine(call, inputs::difference)
 }
 
 fn sintercard(call: &mut Call<'_>) -> Result<(), Stop> {
     let count = call.key_positions()?.len();
     let limit = elements::cardinality_limit(&call.args[2 + count..])?;
-    call.reply.integer(intersection(inputs(&mut call.key, call.scope.attached, 0..count)?).len().min(limit))
+    let sets = inputs::collections(&mut call.key, call.others, &call.args[2..2 + count], &[Set])?;
+    call.reply.integer(inputs::intersection(sets)?.len().min(limit))
 }

@@ -1,19 +1,22 @@
 //! Data commands that may name several keys: where the keys are, and how a handler gets their values.
 //!
 //! Such a command runs on one key like any other: on its destination, or else on its first key. Routing reads the other
-//! keys before, one by one as MGET does, and attaches their values. So the command is atomic on its own key only.
+//! keys before, one by one as MGET does. So the command is atomic on its own key only.
+//!
+//! * `inputs`: how a handler reads all its keys, whatever their sources are.
+//! * `plan`: which parts of the other keys routing reads.
+//! * `excerpt`: those parts, and the commands that read and carry them.
+
+pub(super) mod excerpt;
+pub(crate) mod inputs;
+pub(crate) mod plan;
 
 use smallvec::SmallVec;
 
 use super::Args;
 use super::call::{Call, NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
 use super::data::parse_integer;
-use super::draft::Draft;
 use super::table::Row;
-
-/// An attached value is this for the command's own key, empty for a missing key, or else [`PRESENT`] and its bytes.
-pub(crate) const OWN_KEY: &[u8] = b"=";
-pub(crate) const PRESENT: &[u8] = b"+";
 
 /// The indexes of a command's keys among its arguments. The command runs on the first.
 pub(crate) type KeyPositions = SmallVec<[usize; 4]>;
@@ -27,6 +30,18 @@ pub(crate) enum KeyUsage {
     FirstNonEmpty,
     /// It would change two keys at once, and is refused.
     SameOnly,
+}
+
+/// The elements that a command needs of the keys that it combines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReadPattern {
+    Whole,
+    /// The members that all keys have.
+    Intersection,
+    /// The members that the first input has.
+    Difference,
+    /// The range of ZRANGESTORE.
+    Range,
 }
 
 /// Where a command's keys are.
@@ -45,6 +60,7 @@ pub(crate) enum KeyLayout {
 pub(crate) struct SeveralKeys {
     pub(crate) usage: KeyUsage,
     pub(crate) layout: KeyLayout,
+    pub(crate) pattern: ReadPattern,
 }
 
 impl SeveralKeys {
@@ -109,16 +125,4 @@ impl Call<'_> {
     pub(crate) fn key_positions(&self) -> Result<KeyPositions, Stop> {
         Ok(self.row.several_keys().expect("the row has several keys").positions(self.row, self.args)?)
     }
-}
-
-/// The packed values of a command's keys, by their index in [`Call::key_positions`]; `None` for a missing key. Pass
-/// `call.scope.attached`. Without attached values, all keys are the command's own.
-pub(crate) fn values<'v>(
-    key: &'v mut Draft<'_>,
-    attached: Args<'v>,
-    indexes: std::ops::Range<usize>,
-) -> Result<Vec<Option<&'v [u8]>>, Stop> {
-    let attached = indexes.map(|index| attached.get(index).copied().unwrap_or(OWN_KEY));
-    let own = if attached.clone().any(|value| value == OWN_KEY) { key.whole()? } else { None };
-    Ok(attached.map(|value| if value == OWN_KEY { own } else { value.strip_prefix(PRESENT) }).collect())
 }

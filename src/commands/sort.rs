@@ -1,14 +1,13 @@
 //! SORT and SORT_RO. Patterns that name other keys are refused, and ALPHA compares bytes whatever the locale.
 
 use annulus_object::value::CollectionType::{List, Set, SortedSet};
-use annulus_object::value::{Collection, Element, pack};
+use annulus_object::value::{Element, ElementRange, pack};
 
 use super::call::{Call, SYNTAX_ERROR, Stop};
-use super::draft::collection_of;
 use super::elements::is;
-use super::several_keys;
 use super::several_keys::KeyLayout::StoreOption;
 use super::several_keys::KeyUsage::Combine;
+use super::several_keys::inputs;
 use super::sorted_set::score;
 use super::table::Access::{Exact, Read};
 use super::table::access::{ACCESS, RO};
@@ -84,11 +83,7 @@ fn sort(call: &mut Call<'_>) -> Result<(), Stop> {
         table::refuse(call.reply.out, "SORT with a pattern", &refusals::SORT_PATTERNS);
         return Ok(());
     }
-    let index = usize::from(options.stores);
-    let stored = several_keys::values(&mut call.key, call.scope.attached, index..index + 1)?[0];
-    let source = collection_of(stored, List)
-        .or_else(|_| collection_of(stored, Set))
-        .or_else(|_| collection_of(stored, SortedSet))?;
+    let source = inputs::collections(&mut call.key, call.others, &call.args[1..2], &[List, Set, SortedSet])?[0];
     if options.keeps_order && source.of_type() == Set {
         // A set has no order to keep or reverse. As in Redis, STORE and scripts get a deterministic one.
         if options.stores || call.scope.scripts.is_none() {
@@ -97,7 +92,7 @@ fn sort(call: &mut Call<'_>) -> Result<(), Stop> {
             options.is_descending = false;
         }
     }
-    let sorted = ordered(source, &options)?;
+    let sorted = ordered(source.all()?, &options)?;
     let selected = sorted.iter().skip(options.offset).take(options.count.unwrap_or(usize::MAX));
     let copies = options.gets.max(1);
     let bytes: usize = selected.clone().map(|(_, label)| label.len() + Element::OVERHEAD_BYTES).sum();
@@ -118,10 +113,10 @@ fn sort(call: &mut Call<'_>) -> Result<(), Stop> {
 }
 
 /// The labels in the requested order, each with its number, or 0 if the order is not numeric.
-fn ordered<'a>(source: Collection<'a>, options: &SortOptions) -> Result<Vec<(f64, &'a [u8])>, Stop> {
+fn ordered<'a>(source: ElementRange<'a>, options: &SortOptions) -> Result<Vec<(f64, &'a [u8])>, Stop> {
     let is_numeric = !options.keeps_order && !options.is_alphabetic;
     let mut labels = Vec::with_capacity(source.len());
-    for Element { label, .. } in source.iter() {
+    for Element { label, .. } in source {
         let number = if is_numeric { score::parse(label) } else { Some(0.0) };
         labels.push((number.ok_or("ERR One or more scores can't be converted into double")?, label));
     }

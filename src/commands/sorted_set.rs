@@ -3,11 +3,13 @@
 mod algebra;
 mod members;
 mod pop;
-mod range;
+pub(super) mod range;
 pub(super) mod score;
 
+use super::set::{DIFFERENCE, INTERSECTION};
 use super::several_keys::KeyLayout::{Counted, Fixed};
 use super::several_keys::KeyUsage::{Combine, FirstNonEmpty};
+use super::several_keys::ReadPattern::{Difference, Intersection, Range};
 use super::table::Access::{Exact, Read};
 use super::table::access::{ACCESS, DELETE, OW, RO, RW, UPDATE};
 use super::table::{Row, rows};
@@ -39,30 +41,30 @@ pub(super) static ROWS: &[Row] = rows! { SortedSet:
             "Counts the members in a range of scores.")
         .access(RO | ACCESS);
     "zdiff" -3 () [READONLY MOVABLEKEYS] "6.2.0"
-        => data(algebra::zdiff, Read, "numkeys key [key ...] [WITHSCORES]", "O(N log N) for N members of all keys",
+        => data(algebra::zdiff, Read, "numkeys key [key ...] [WITHSCORES]", DIFFERENCE,
             "Returns the members of the first sorted set that no other has.")
-        .access(RO | ACCESS).several(Combine, Counted(1));
+        .access(RO | ACCESS).several(Combine, Counted(1)).reads(Difference);
     "zdiffstore" -4 (1 1 1) [WRITE DENYOOM MOVABLEKEYS] "6.2.0"
-        => data(algebra::zdiff, Exact, "destination numkeys key [key ...]", "O(N log N) for N members of all keys",
+        => data(algebra::zdiff, Exact, "destination numkeys key [key ...]", DIFFERENCE,
             "Stores the difference of sorted sets.")
-        .access(OW | UPDATE).several(Combine, Counted(2));
+        .access(OW | UPDATE).several(Combine, Counted(2)).reads(Difference);
     "zincrby" 4 (1 1 1) [WRITE DENYOOM FAST] "1.2.0"
         => data(members::zincrby, Exact, "key increment member", SEARCH, "Adds to the score of a member.")
         .access(RW | ACCESS | UPDATE);
     "zinter" -3 () [READONLY MOVABLEKEYS] "6.2.0"
         => data(algebra::zinter, Read,
             "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]",
-            "O(N log N) for N members of all keys", "Returns the intersection of sorted sets.")
-        .access(RO | ACCESS).several(Combine, Counted(1));
+            INTERSECTION, "Returns the intersection of sorted sets.")
+        .access(RO | ACCESS).several(Combine, Counted(1)).reads(Intersection);
     "zintercard" -3 () [READONLY MOVABLEKEYS] "7.0.0"
         => data(algebra::zintercard, Read, "numkeys key [key ...] [LIMIT limit]",
-            "O(N log N) for N members of all keys", "Counts the members of the intersection of sorted sets.")
-        .access(RO | ACCESS).several(Combine, Counted(1));
+            INTERSECTION, "Counts the members of the intersection of sorted sets.")
+        .access(RO | ACCESS).several(Combine, Counted(1)).reads(Intersection);
     "zinterstore" -4 (1 1 1) [WRITE DENYOOM MOVABLEKEYS] "2.0.0"
         => data(algebra::zinter, Exact,
             "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]",
-            "O(N log N) for N members of all keys", "Stores the intersection of sorted sets.")
-        .access(OW | UPDATE).several(Combine, Counted(2));
+            INTERSECTION, "Stores the intersection of sorted sets.")
+        .access(OW | UPDATE).several(Combine, Counted(2)).reads(Intersection);
     "zlexcount" 4 (1 1 1) [READONLY FAST] "2.8.9"
         => data(range::zlexcount, Read, "key min max", "O(log N) for N members",
             "Counts the members in a lexicographical range.")
@@ -99,8 +101,8 @@ pub(super) static ROWS: &[Row] = rows! { SortedSet:
         .access(RO | ACCESS).deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument");
     "zrangestore" -5 (1 2 1) [WRITE DENYOOM] "6.2.0"
         => data(range::zrangestore, Exact, "dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
-            "O(N) for N members", "Stores the members in a range.")
-        .access(OW | UPDATE).several(Combine, Fixed);
+            "O(log N + M) for M of N members", "Stores the members in a range.")
+        .access(OW | UPDATE).several(Combine, Fixed).reads(Range);
     "zrank" -3 (1 1 1) [READONLY FAST] "2.0.0"
         => data(members::zrank, Read, "key member [WITHSCORE]", SEARCH,
             "Returns the rank of a member, by ascending score.")

@@ -19,7 +19,9 @@ use super::blocking::BEHIND_WAITERS;
 use super::call::{Call, Stop};
 use super::data::{Version, parse_integer};
 use super::draft::Source;
+use super::draft_tree::PackedWork;
 use super::packed::Packed;
+use super::several_keys::excerpt::{self, READ_EXCERPT, WITH_EXCERPTS};
 use super::table::{self, Access, Command, Row, rows};
 use crate::limits;
 
@@ -28,14 +30,7 @@ pub use crate::compat::in_unit::*;
 
 pub(super) static ROWS: &[Row] = rows! { Transactions:
     "exec-on-key" -3 (1 1 1) [WRITE] "1.2.0" => data(run, Access::Exact, "", "", "").nests(Command::Exec, access);
-    "read-stored" 1 () [READONLY] "1.2.0" => data(read_stored, Access::Read, "", "", "");
-    "attach" -1 () [READONLY] "1.2.0" => data(attach, Access::Read, "", "", "");
 };
-
-/// A command of units only: replies with the key's stored value.
-pub(crate) const READ_STORED: &[u8] = b"read-stored";
-/// A command of units only: its arguments are the attached values of the next command.
-pub(crate) const ATTACH: &[u8] = b"attach";
 
 /// The argument `watch` is empty, or `TELL` to return the key's version, or `EXPECT` followed by the required version.
 const TELL: u8 = b'?';
@@ -128,16 +123,8 @@ impl<'a> Ran<'a> {
 }
 
 fn row_of(args: Args<'_>) -> &'static Row {
-    let internal = || ROWS.iter().chain(BEHIND_WAITERS).find(|row| row.name.as_bytes() == args[0]);
+    let internal = || excerpt::ROWS.iter().chain(BEHIND_WAITERS).find(|row| row.name.as_bytes() == args[0]);
     table::resolve(args[0], args.get(1).copied()).ok().or_else(internal).expect("a unit has checked commands")
-}
-
-fn read_stored(call: &mut Call<'_>) -> Result<(), Stop> {
-    call.reply.bulk_or_null(call.key.whole()?)
-}
-
-fn attach(call: &mut Call<'_>) -> Result<(), Stop> {
-    call.reply.ok()
 }
 
 /// Whether a command on a collection, or each one in a unit, adds nothing.
@@ -190,6 +177,9 @@ fn access(args: Args<'_>) -> Access {
 
 fn run(call: &mut Call<'_>) -> Result<(), Stop> {
     let args = call.args;
+    if matches!(args.get(FIRST_COMMAND_AT), Some(&(READ_EXCERPT | WITH_EXCERPTS))) {
+        return run_step(call);
+    }
     let version = if watches(args) { call.key.version()? } else { Version::new() };
     if args[2].strip_prefix(&[EXPECT]).is_some_and(|expected| *expected != *version) {
         return call.reply.null();
@@ -207,19 +197,38 @@ fn run(call: &mut Call<'_>) -> Result<(), Stop> {
         }
         call.roll_back();
         call.reply.out.truncate(start);
-        (call.scope.collections.random, call.scope.attached) = (random, &[]);
+        call.scope.collections.random = random;
         failed.insert(index, error);
     }
+    call.key.pack();
     Ok(())
+}
+
+/// Runs a step of a command on several keys: a read, or the command itself. The limits of a transaction do not apply.
+fn run_step(call: &mut Call<'_>) -> Result<(), Stop> {
+    let mut commands = commands(call.args);
+    let (row, first) = commands.next().expect("a step has a command");
+    call.run_nested(row, first)?;
+    if let Some((row, args)) = commands.next() {
+        let has_destination_changed = call.reply.out.len() > call.reply_start;
+        if has_destination_changed {
+            return Ok(());
+        }
+        excerpt::run_with(call, first, row, args)?;
+    }
+    let reply = call.reply.out.split_off(call.reply_start);
+    call.reply.array(2)?;
+    call.reply.bulk(&[])?;
+    call.reply.bulk(&reply)
 }
 
 /// Runs a unit's commands, but for those that have `failed` with these replies. It ends at a script whose edits of a tree
 /// must be undone, and returns its index and its reply.
 fn run_commands(call: &mut Call<'_>, failed: &BTreeMap<usize, Vec<u8>>) -> Result<Option<(usize, Vec<u8>)>, Stop> {
     let mut result = Ok(None);
-    // The steps of a command on several keys have that command's limit.
-    let is_transaction = !matches!(call.args.get(FIRST_COMMAND_AT), Some(&(READ_STORED | ATTACH)));
+    let mut packed_work = PackedWork::default();
     for (index, (row, args)) in commands(call.args).enumerate() {
+        packed_work.before_command(&mut call.key, args);
         let start = call.reply.out.len();
         if let Some(error) = failed.get(&index) {
             call.reply.out.extend_from_slice(error);
@@ -228,14 +237,13 @@ fn run_commands(call: &mut Call<'_>, failed: &BTreeMap<usize, Vec<u8>>) -> Resul
             call.key.tree().ok_or(Stop::NotLoaded)?;
             result = Err(Stop::NotLoaded);
         }
-        call.scope.attached = if args[0] == ATTACH { &args[1..] } else { &[] };
         // As a string, so that routing need not parse a reply to find its end.
         let reply = call.reply.out.split_off(start);
         if std::mem::take(&mut call.scope.collections.has_failed_edits) {
             return result.and(Ok(Some((index, reply))));
         }
         call.reply.bulk(&reply)?;
-        if is_transaction && let Err(error) = check_transaction_size(call) {
+        if let Err(error) = check_transaction_size(call) {
             return result.and(Err(error));
         }
     }

@@ -275,7 +275,6 @@ impl Core {
     pub(crate) fn scope<'a>(&'a mut self, key_name: Option<&'a [u8]>) -> Scope<'a> {
         let (now_ms, value_bytes_max) = (self.now.unix_ms, self.value_bytes_max());
         let Self { hits, misses, scripts, collections, .. } = self;
-        let (scripts, attached) = (Some(scripts), &[][..]);
         Scope {
             key_name,
             now_ms,
@@ -284,9 +283,8 @@ impl Core {
             hits,
             misses,
             caller: ScriptCaller::default(),
-            scripts,
+            scripts: Some(scripts),
             collections,
-            attached,
             is_nested: false,
             waiters: 0,
         }

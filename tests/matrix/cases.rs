@@ -229,6 +229,7 @@ pub(crate) static CASES: &[Case] = &[
     linear("SUNION @small-set @set @none @small-set").check(Unordered(1)),
     linear("SUNIONSTORE @none @small-set @set @small-set"),
     linear("SUNIONSTORE @set @set"),
+    logarithmic("SDIFF @small-set @set").check(Unordered(1)),
     linear("SDIFF @set @small-set").check(Unordered(1)),
     linear("SDIFFSTORE @small-set @set @small-set"),
     // Sorted sets
@@ -271,6 +272,7 @@ pub(crate) static CASES: &[Case] = &[
     linear("ZUNIONSTORE @none 2 @zset @small-zset"),
     linear("ZUNIONSTORE @zset 1 @zset WEIGHTS 2"),
     linear("ZDIFF 2 @zset @small-zset"),
+    logarithmic("ZDIFFSTORE @small-zset 2 @small-zset @zset"),
     linear("ZDIFFSTORE @small-zset 2 @zset @small-zset"),
     // Scripts
     logarithmic("EVAL $script 1 @list RPUSH $new"),

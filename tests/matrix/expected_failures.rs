@@ -48,22 +48,6 @@ pub(crate) static EXPECTED_FAILURES: &[ExpectedFailure] = &[
         example: Some("PERSIST @set, Small, Below(Packed), ThreeNodes, Alone, Full, Resp2"),
     },
     ExpectedFailure {
-        reason: "a command on several keys copies each collection whole, however few elements it needs",
-        cells: |cell| {
-            cell.size == Size::TenfoldValues
-                && ["INTER", "ZRANGESTORE @none"].iter().any(|it| cell.case.text.contains(it))
-                && !cell.case.is_linear
-        },
-        symptoms: &["work: "],
-        example: Some("SINTER @small-set @set, Small, TenfoldValues, OneCore, Alone, Warm, Resp2"),
-    },
-    ExpectedFailure {
-        reason: "a collection gets pages only when its commands are committed, so filling it at once is quadratic",
-        cells: |cell| cell.size == Size::TenfoldCommands && cell.mode != Mode::Alone && cell.case.text.contains("$new"),
-        symptoms: &["work: core_collection_copied_bytes"],
-        example: Some("HSET @hash $new 1, Small, TenfoldCommands, OneCore, Multi, Warm, Resp2"),
-    },
-    ExpectedFailure {
         reason: "a command on many MiB can outlast its Paxos round, or the time limit of a script",
         cells: |cell| cell.size.bytes(cell.settings) > 8 << 20,
         symptoms: &["-INDOUBT", "-NOQUORUM", "-BUSY The script ran longer"],

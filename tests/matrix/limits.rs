@@ -125,9 +125,11 @@ fn largest_combination(nodes: &Deployment) {
     };
     expect(nodes, command!["SADD", "{a}small", text(7, MIB)], ":1");
     add(0..255);
-    expect(nodes, command!["SINTERCARD", "2", "{a}small", KEY], ":1");
+    expect(nodes, command!["SINTERCARD", "2", KEY, KEY], ":255");
     add(255..257);
-    expect(nodes, command!["SINTERCARD", "2", "{a}small", KEY], "exceeds 256 MiB");
+    expect(nodes, command!["SINTERCARD", "2", "{a}small", KEY], ":1");
+    expect(nodes, command!["SINTERCARD", "2", KEY, "{a}small"], ":1");
+    expect(nodes, command!["SUNION", "{a}small", KEY], "exceeds 256 MiB");
 }
 
 /// Runs checks on new nodes, and again after a timeout.

@@ -64,9 +64,9 @@ impl Oracle<'_> {
                 same(&value(self.redis, "restored")?, &value(self.redis, key)?)
             }
             Check::Encoding(paged) => {
-                // A sorted set's tree has each member twice. With one of over 12.8 MiB, its root would not fit a record.
+                // A sorted set's tree has each member twice. With one of over 15.5 MiB, its root would not fit a record.
                 let shape = self.fixture.shape;
-                let has_no_tree = paged == "skiplist" && shape.long_bytes > Some(BULK_BYTES_CEILING * 2 / 5);
+                let has_no_tree = paged == "skiplist" && shape.long_bytes > Some(BULK_BYTES_CEILING * 31 / 64);
                 let is_packed = has_no_tree || shape.bytes() <= self.cell.settings.packed_bytes();
                 same(ours, &Reply::Bulk(if is_packed { "listpack" } else { paged }.into()))
             }

@@ -74,7 +74,6 @@ impl Client {
         let scope = Scope {
             caller: Default::default(),
             collections: &mut Default::default(),
-            attached: &[],
             is_nested: false,
             waiters: 0,
             key_name: Some(key.bytes),

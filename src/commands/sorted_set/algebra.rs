@@ -3,13 +3,12 @@
 use std::collections::HashMap;
 
 use annulus_object::value::CollectionType::{Set, SortedSet};
-use annulus_object::value::{Collection, Element, pack};
+use annulus_object::value::{Element, pack};
 
 use super::score;
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
-use crate::commands::draft::{Draft, collection_of};
 use crate::commands::elements::{cardinality_limit, is};
-use crate::commands::{Args, several_keys};
+use crate::commands::several_keys::inputs::{self, InputCollection};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SetOperation {
@@ -47,13 +46,13 @@ fn zero_if_nan(score: f64) -> f64 {
 
 #[derive(Debug, Clone, Copy)]
 struct WeightedSet<'a> {
-    members: Collection<'a>,
+    members: InputCollection<'a>,
     weight: f64,
 }
 
 impl<'a> WeightedSet<'a> {
-    fn scored(self) -> impl Iterator<Item = ScoredMember<'a>> {
-        self.members.iter().map(move |member| (zero_if_nan(member.score() * self.weight), member.label))
+    fn scored(self) -> Result<impl ExactSizeIterator<Item = ScoredMember<'a>>, Stop> {
+        Ok(self.members.all()?.map(move |member| (zero_if_nan(member.score() * self.weight), member.label)))
     }
 }
 
@@ -73,15 +72,17 @@ pub(super) fn zdiff(call: &mut Call<'_>) -> Result<(), Stop> {
 
 pub(super) fn zintercard(call: &mut Call<'_>) -> Result<(), Stop> {
     let keys = call.key_positions()?.len();
-    let mut inputs = inputs(&mut call.key, call.scope.attached, 0..keys)?;
+    let sets = inputs::collections(&mut call.key, call.others, &call.args[2..2 + keys], &[SortedSet, Set])?;
     let limit = cardinality_limit(&call.args[2 + keys..])?;
-    call.reply.integer(intersection(&mut inputs, Aggregate::Sum).len().min(limit))
+    call.reply.integer(inputs::intersection(sets)?.len().min(limit))
 }
 
 /// Replies with the result, or stores it if the command writes.
 fn combine(call: &mut Call<'_>, operation: SetOperation) -> Result<(), Stop> {
     let (keys, stores) = (call.key_positions()?.len(), call.row.writes());
-    let mut inputs = inputs(&mut call.key, call.scope.attached, usize::from(stores)..keys)?;
+    let names = &call.args[2 + usize::from(stores)..2 + keys];
+    let sets = inputs::collections(&mut call.key, call.others, names, &[SortedSet, Set])?;
+    let mut inputs: Vec<_> = sets.iter().map(|&members| WeightedSet { members, weight: 1.0 }).collect();
     let (mut options, mut aggregate, mut with_scores) = (&call.args[2 + keys..], Aggregate::Sum, false);
     let is_weighted = operation != SetOperation::Difference;
     while let [option, rest @ ..] = options {
@@ -102,9 +103,11 @@ fn combine(call: &mut Call<'_>, operation: SetOperation) -> Result<(), Stop> {
         options = &rest[consumed..];
     }
     let mut result = match operation {
-        SetOperation::Union => union(&mut inputs, aggregate),
-        SetOperation::Intersection => intersection(&mut inputs, aggregate),
-        SetOperation::Difference => difference(&inputs),
+        SetOperation::Union => union(&mut inputs, aggregate)?,
+        SetOperation::Intersection => intersection(&mut inputs, aggregate)?,
+        SetOperation::Difference => {
+            inputs::difference(sets)?.iter().map(|member| (member.score(), member.label)).collect()
+        }
     };
     result.sort_unstable_by(|one, other| one.partial_cmp(other).expect("no score is NaN"));
     let encode = if stores { score::encode } else { f64::to_le_bytes };
@@ -118,46 +121,30 @@ fn combine(call: &mut Call<'_>, operation: SetOperation) -> Result<(), Stop> {
     call.store(packed)
 }
 
-fn inputs<'v>(
-    key: &'v mut Draft<'_>,
-    attached: Args<'v>,
-    indexes: std::ops::Range<usize>,
-) -> Result<Vec<WeightedSet<'v>>, Stop> {
-    let input = |stored| {
-        let members = collection_of(stored, SortedSet).or_else(|_| collection_of(stored, Set))?;
-        Ok(WeightedSet { members, weight: 1.0 })
-    };
-    several_keys::values(key, attached, indexes)?.into_iter().map(input).collect()
-}
-
 /// Aggregates the smallest input first, as Redis does: a floating-point sum depends on the order.
-fn union<'a>(inputs: &mut [WeightedSet<'a>], aggregate: Aggregate) -> Vec<ScoredMember<'a>> {
-    inputs.sort_by_key(|input| input.members.len());
-    let mut totals = HashMap::with_capacity(inputs.last().map_or(0, |largest| largest.members.len()));
-    for (score, label) in inputs.iter().flat_map(|input| input.scored()) {
-        totals.entry(label).and_modify(|total| *total = aggregate.apply(*total, score)).or_insert(score);
+fn union<'a>(inputs: &mut [WeightedSet<'a>], aggregate: Aggregate) -> Result<Vec<ScoredMember<'a>>, Stop> {
+    inputs.sort_by_key(|input| input.members.cardinality());
+    let mut totals = HashMap::new();
+    for input in inputs {
+        let members = input.scored()?;
+        totals.reserve(members.len().saturating_sub(totals.len()));
+        for (score, label) in members {
+            totals.entry(label).and_modify(|total| *total = aggregate.apply(*total, score)).or_insert(score);
+        }
     }
-    totals.into_iter().map(|(label, total)| (total, label)).collect()
+    Ok(totals.into_iter().map(|(label, total)| (total, label)).collect())
 }
 
-fn intersection<'a>(inputs: &mut [WeightedSet<'a>], aggregate: Aggregate) -> Vec<ScoredMember<'a>> {
-    inputs.sort_by_key(|input| input.members.len());
-    let mut result: Vec<_> = inputs[0].scored().collect();
+fn intersection<'a>(inputs: &mut [WeightedSet<'a>], aggregate: Aggregate) -> Result<Vec<ScoredMember<'a>>, Stop> {
+    inputs.sort_by_key(|input| input.members.cardinality());
+    let mut result: Vec<_> = inputs[0].scored()?.collect();
     for input in &inputs[1..] {
-        let lookup = input.members.lookup(result.len());
-        result.retain_mut(|(total, label)| {
-            let Ok(Some(member)) = lookup.get(label) else { return false };
+        let mut found = input.members.find(result.iter().map(|(_, label)| *label))?.into_iter();
+        result.retain_mut(|(total, _)| {
+            let Some(member) = found.next().flatten() else { return false };
             *total = aggregate.apply(*total, member.score() * input.weight);
             true
         });
     }
-    result
-}
-
-fn difference<'a>(inputs: &[WeightedSet<'a>]) -> Vec<ScoredMember<'a>> {
-    let mut left: HashMap<_, _> = inputs[0].scored().map(|(score, label)| (label, score)).collect();
-    for member in inputs[1..].iter().flat_map(|input| input.members.iter()) {
-        left.remove(member.label);
-    }
-    left.into_iter().map(|(label, score)| (score, label)).collect()
+    Ok(result)
 }

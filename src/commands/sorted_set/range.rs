@@ -3,15 +3,15 @@
 use std::ops::Range;
 
 use annulus_object::value::CollectionType::SortedSet;
-use annulus_object::value::{Elements, pack};
+use annulus_object::value::{self, Elements, pack};
 
 use super::score;
+use crate::commands::Args;
 use crate::commands::call::{Call, NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
 use crate::commands::data::parse_integer;
-use crate::commands::draft::collection_of;
 use crate::commands::elements::{self, End, is};
 use crate::commands::paged::WriteElement;
-use crate::commands::several_keys;
+use crate::commands::several_keys::inputs::{self, Input};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RangeKind {
@@ -112,15 +112,15 @@ struct RangeQuery<'a> {
 
 impl<'a> RangeQuery<'a> {
     /// Options may choose the kind and the direction, unless the command has done so.
-    fn parse(call: &Call<'a>, mut kind: Option<RangeKind>, mut from: Option<End>) -> Result<Self, Stop> {
-        let stores = call.row.writes();
+    fn parse(args: Args<'a>, stores: bool, mut kind: Option<RangeKind>, mut from: Option<End>) -> Result<Self, Stop> {
+        let integer = |at: usize| parse_integer(args[at]).ok_or(NOT_AN_INTEGER);
         let first = 2 + usize::from(stores);
         let (mut at, mut offset, mut count, mut with_scores) = (first + 2, 0, -1, false);
-        while let Some(option) = call.args.get(at) {
+        while let Some(option) = args.get(at) {
             match option {
                 _ if is(option, "WITHSCORES") && !stores => with_scores = true,
-                _ if is(option, "LIMIT") && at + 2 < call.args.len() => {
-                    (offset, count) = (call.integer(at + 1)?, call.integer(at + 2)?);
+                _ if is(option, "LIMIT") && at + 2 < args.len() => {
+                    (offset, count) = (integer(at + 1)?, integer(at + 2)?);
                     at += 2;
                 }
                 _ if is(option, "REV") && from.is_none() => from = Some(End::Back),
@@ -138,7 +138,7 @@ impl<'a> RangeQuery<'a> {
             return Err("ERR syntax error, WITHSCORES not supported in combination with BYLEX".into());
         }
         let swapped = usize::from(from == End::Back && kind != RangeKind::Rank);
-        let bounds = Bounds::parse(kind, call.args[first + swapped], call.args[first + 1 - swapped])?;
+        let bounds = Bounds::parse(kind, args[first + swapped], args[first + 1 - swapped])?;
         Ok(Self { bounds, from, offset, count, with_scores })
     }
 
@@ -157,7 +157,7 @@ impl<'a> RangeQuery<'a> {
 }
 
 fn read(call: &mut Call<'_>, kind: Option<RangeKind>, from: Option<End>) -> Result<(), Stop> {
-    let query = RangeQuery::parse(call, kind, from)?;
+    let query = RangeQuery::parse(call.args, false, kind, from)?;
     let ranks = query.positions(call.key.collection(SortedSet)?)?;
     if !query.with_scores {
         call.reply.array(ranks.len())?;
@@ -187,12 +187,15 @@ fn remove(call: &mut Call<'_>, kind: RangeKind) -> Result<(), Stop> {
     call.reply.integer(positions.len())
 }
 
+/// The sorted set that ZRANGESTORE with these arguments makes of its source.
+pub(in crate::commands) fn pack_range(args: Args<'_>, source: Input<'_>) -> Result<Vec<u8>, Stop> {
+    let query = RangeQuery::parse(args, true, None, None)?;
+    source.collection(&[SortedSet])?.read(|set| Ok(pack(SortedSet, inputs::bounded_range(set, query.positions(set)?)?)))
+}
+
 pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), Stop> {
-    let query = RangeQuery::parse(call, None, None)?;
-    let source = collection_of(several_keys::values(&mut call.key, call.scope.attached, 1..2)?[0], SortedSet)?;
-    let members = source.range(query.positions(Elements::Packed(source))?);
-    call.reply.integer(members.len())?;
-    let packed = pack(SortedSet, members);
+    let packed = pack_range(call.args, inputs::read(&mut call.key, call.others, &call.args[2..3])?[0])?;
+    call.reply.integer(value::collection_of(&packed).expect("it was just packed").len())?;
     call.store(packed)
 }
 

@@ -7,7 +7,7 @@ use super::refusals::Refusal;
 use super::{Command, Group, Keys, Promise, Route, Row, Service, category};
 use crate::commands::Args;
 use crate::commands::call::Handler;
-use crate::commands::several_keys::{KeyLayout, KeyUsage, SeveralKeys};
+use crate::commands::several_keys::{KeyLayout, KeyUsage, ReadPattern, SeveralKeys};
 
 /// An array of rows of one group. An empty `()` means no keys at fixed positions.
 macro_rules! rows {
@@ -141,8 +141,15 @@ impl Row {
 
     /// A data command that may name several keys.
     pub(in crate::commands) const fn several(mut self, usage: KeyUsage, layout: KeyLayout) -> Self {
-        self.data.as_mut().expect("a data command").several = Some(SeveralKeys { usage, layout });
+        self.data.as_mut().expect("a data command").several =
+            Some(SeveralKeys { usage, layout, pattern: ReadPattern::Whole });
         self.route(Route::SeveralKeys)
+    }
+
+    /// A command on several keys that needs only some of their elements.
+    pub(in crate::commands) const fn reads(mut self, pattern: ReadPattern) -> Self {
+        self.data.as_mut().expect("a data command").several.as_mut().expect("it has several keys").pattern = pattern;
+        self
     }
 
     /// The HELP of a container.

@@ -219,8 +219,15 @@ impl<'a, D: Disk> Batch<'a, D> {
         Ok(round.tasks.len())
     }
 
+    /// Whether further commands should wait for the commit.
+    #[inline]
+    pub(super) fn has_large_edits(&mut self) -> bool {
+        self.source.tree().is_some_and(|open| open.has_large_edits())
+            || self.source.pagination().is_some_and(|pagination| pagination.is_due(&self.change))
+    }
+
     fn ends_before(&mut self, core: &Core, task: &Task, began_ns: u64, own_writes: &OwnWrites) -> bool {
-        let has_large_edits = self.source.tree().is_some_and(|open| open.has_large_edits());
+        let has_large_edits = self.has_large_edits();
         let Some(object) = &self.source.object else { return has_large_edits };
         // The read has looked for the last write of the first task's connection only.
         let own = own_writes.last(task.target().asker.client, self.source.key.key.hash);

@@ -349,6 +349,7 @@ impl<D: Disk> Execution<D> {
         let key = Key { bytes: &[], partition: round.target().key.partition, hash: round.hash };
         let stored = EngineKey::new(self.store.engine_mut(), &key, core.now.unix_ms);
         let mut batch = Batch::new(core, round.mode, stored, &mut self.trees, &mut self.observers);
+        batch.source.merges = core.collections.additions.is_some();
         batch.source.object = Some(object);
         batch.source.is_copy = matches!(round.tasks[0].job, Job::Checkpoint) && !object.is_folded();
         batch.run_tasks(core, round, &mut self.tasks, &self.own_writes)?;
@@ -361,8 +362,7 @@ impl<D: Disk> Execution<D> {
             _ if !core.cluster.view.routes.supports(Feature::ValueDots) => birth,
             _ => Dot::of_change(birth.clock, core.now.unix_ms),
         });
-        let merges = core.collections.additions.is_some();
-        if let Some(mut root) = batch.source.encode_root(core, &batch.change, merges, value_dot)
+        if let Some(mut root) = batch.source.encode_root(core, &batch.change, value_dot)
             && let Change::Set { value: new, .. } = &mut batch.change
         {
             if let Some(checkpoint) = root.checkpoint {

@@ -274,9 +274,9 @@ enum Committed {
 impl<D: Disk> Batch<'_, D> {
     /// Writes the change to the engine. `args` are those of the first command.
     #[inline]
-    fn commit(&mut self, core: &Core, args: Args<'_>, conflicts: Conflicts) -> Result<Committed, Missing> {
+    fn commit(&mut self, core: &Core, args: Args<'_>) -> Result<Committed, Missing> {
         if !matches!(self.change, Change::None) {
-            if let Err(unwritten) = self.source.write(core, &self.change, args, conflicts == Conflicts::Merge) {
+            if let Err(unwritten) = self.source.write(core, &self.change, args) {
                 return self.refuse(unwritten);
             }
             self.observers.on_applied(self.source.key.key, Applied::Local(&self.change));
@@ -313,6 +313,7 @@ impl<D: Disk> Execution<D> {
         let is_pinned = fetched.is_some() && reads_string(request);
         let stored = EngineKey { fetched, is_pinned, ..EngineKey::new(self.store.engine_mut(), key, core.now.unix_ms) };
         let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
+        batch.source.merges = conflicts == Conflicts::Merge;
         let ran = batch.run_first(core, request, out);
         let (engine, local) = (&*batch.source.key.engine, &mut self.local);
         // On a full node each command gets its own verdict: pops are taken, and pushes are not.
@@ -329,7 +330,7 @@ impl<D: Disk> Execution<D> {
             core.count_call(request.row, request.args, &out[reply_start..]);
             return Ok(Reply::Later);
         }
-        let committed = ran.and_then(|()| batch.commit(core, request.args, conflicts));
+        let committed = ran.and_then(|()| batch.commit(core, request.args));
         drop(batch);
         let after = match committed {
             Ok(Committed::After(after)) => after,
@@ -391,19 +392,21 @@ impl<D: Disk> Execution<D> {
         if request.needs_version()
             || self.local.bytes >= 2 * OPEN_BYTES_MAX
             || matches!(open.change, Change::Set { expires_at_ms, .. } if data::has_expired(expires_at_ms, now_ms))
-            || open.tree.as_ref().is_some_and(|tree| tree.has_large_edits())
         {
             return Err(Blocked::NoRoom);
         }
         let stored = EngineKey::new(self.store.engine_mut(), key, now_ms);
         let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
         batch.change = std::mem::take(&mut open.change);
+        batch.source.merges = open.conflicts == Conflicts::Merge;
         batch.source.resume(open.tree.take());
-        let ran = batch.run(core, request, out);
+        let has_run = !batch.has_large_edits() && batch.run(core, request, out).is_ok();
         open.change = batch.change;
         open.tree = batch.source.take_tree();
-        if ran.is_err() {
-            open.tree.as_mut().expect("a packed value is in the draft").obstacle = Default::default();
+        if !has_run {
+            if let Some(tree) = &mut open.tree {
+                tree.obstacle = Default::default();
+            }
             return Err(Blocked::NoRoom);
         }
         core.count_call(request.row, request.args, &out[reply_start..]);
@@ -437,9 +440,10 @@ impl<D: Disk> Execution<D> {
         let stored = EngineKey::new(engine, &key, core.now.unix_ms);
         let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
         batch.change = std::mem::take(&mut open.change);
+        batch.source.merges = open.conflicts == Conflicts::Merge;
         batch.source.resume(open.tree.take());
         // A node that has joined others since may write only through them.
-        let committed = match core.cluster.is_alone.then(|| batch.commit(core, &[], open.conflicts)) {
+        let committed = match core.cluster.is_alone.then(|| batch.commit(core, &[])) {
             None => Committed::Refused(failures::reply(Failure::Busy)),
             Some(Ok(committed)) => committed,
             Some(Err(missing)) => {
@@ -481,9 +485,10 @@ impl<D: Disk> Execution<D> {
         let key = name.borrow();
         let stored = EngineKey { fetched, ..EngineKey::new(self.store.engine_mut(), &key, core.now.unix_ms) };
         let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
+        batch.source.merges = conflicts == Conflicts::Merge;
         batch.source.is_copy = matches!(round.tasks[0].job, Job::Checkpoint);
         let ran = batch.run_tasks(core, &mut round, &mut self.tasks, &self.own_writes);
-        let committed = ran.and_then(|()| batch.commit(core, &[], conflicts));
+        let committed = ran.and_then(|()| batch.commit(core, &[]));
         drop(batch);
         match committed {
             Err(missing) => self.suspend(core, answers, round, missing),

@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn an_argument_may_be_longer_than_any_that_a_client_sends() {
         let long = vec![b'\r'; BULK_BYTES_CEILING + 1];
-        let args: [&[u8]; 4] = [b"attach", b"", &long, b"$1\r\n"];
+        let args: [&[u8]; 4] = [b"with-excerpts", b"", &long, b"$1\r\n"];
         let mut command = Vec::new();
         writer::array_header(&mut command, args.len());
         args.iter().for_each(|argument| writer::bulk(&mut command, argument));

@@ -14,7 +14,7 @@ fn flat(reply: &str) -> String {
 }
 
 /// Runs DYN.ADMIN KEYSPACE on core 0, and does the control plane's part of it in `map`. Returns the reply.
-fn configure(node: &mut Cluster, map: &mut Membership, words: &str) -> String {
+pub(super) fn configure(node: &mut Cluster, map: &mut Membership, words: &str) -> String {
     let client = node.connect(0);
     node.say(client, &format!("DYN.ADMIN KEYSPACE {words}"));
     node.turns(0, 3);

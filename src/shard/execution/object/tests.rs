@@ -20,7 +20,6 @@ fn run(text: &str, object: Option<&[u8]>) -> String {
     let scope = Scope {
         caller: Default::default(),
         collections: &mut Default::default(),
-        attached: &[],
         is_nested: false,
         waiters: 0,
         key_name: Some(b"k"),

@@ -149,12 +149,18 @@ impl Trees {
     ) -> Option<Box<OpenTree>> {
         // The first root has all elements in its log, those of a sorted set twice.
         let copies = 1 + usize::from(packed.of_type() == value::CollectionType::SortedSet);
-        if (copies * packed.packed().len()).saturating_mul(5) / 4 > bytes_max {
+        let element_bytes: usize = packed.iter().map(|element| element.label.len() + element.value.len()).sum();
+        // The root needs room for receipts, and for removals until the first checkpoint.
+        let log_bytes_max = bytes_max - bytes_max / 32;
+        self.has_written_much = true;
+        if copies * element_bytes > log_bytes_max {
             return None;
         }
         let id = TreeId::new(birth, self.cache.next_random());
         let tree = Tree::from_packed(id, packed, paging.sizes(packed.of_type()));
-        Some(Box::new(OpenTree::new(tree, paging, self.cache.next_random())))
+        let mut open = Box::new(OpenTree::new(tree, paging, self.cache.next_random()));
+        open.commit();
+        (open.tree.log_bytes() <= log_bytes_max).then_some(open)
     }
 
     /// Commits a tree's edits and encodes its root. With `is_forced` no client has written it, and a checkpoint follows if

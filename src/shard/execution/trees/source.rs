@@ -11,7 +11,7 @@ use crate::commands::Args;
 use crate::commands::call::Stop;
 use crate::commands::data::Version;
 use crate::commands::draft::{Change, Content, Metadata, NewValue, Rivals, Source, Value};
-use crate::commands::paged::{OpenTree, Paging};
+use crate::commands::paged::{OpenTree, Pagination, Paging};
 use crate::shard::core::Core;
 use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::receipts::history_clock;
@@ -39,6 +39,8 @@ pub(in crate::shard::execution) struct TreeSource<'a, D: Disk> {
     pub(in crate::shard::execution) is_copy: bool,
     /// The version of the key while it is absent: see `execution::watches`.
     pub(in crate::shard::execution) generation: u32,
+    /// See [`Pagination::merges`].
+    pub(in crate::shard::execution) merges: bool,
 }
 
 impl<'a, D: Disk> TreeSource<'a, D> {
@@ -54,6 +56,7 @@ impl<'a, D: Disk> TreeSource<'a, D> {
             never_waits: false,
             is_copy: false,
             generation: 0,
+            merges: false,
         }
     }
 
@@ -76,13 +79,12 @@ impl<'a, D: Disk> TreeSource<'a, D> {
     }
 
     /// The root that a change writes: of the open tree, or of a new one for a packed collection that has outgrown its
-    /// record. A new one is as old as `value_dot`, or is born now. A hash or a set that `merges` has versions, and stays packed.
+    /// record. A new one is as old as `value_dot`, or is born now.
     #[inline]
     pub(in crate::shard::execution) fn encode_root(
         &mut self,
         core: &Core,
         change: &Change,
-        merges: bool,
         value_dot: Option<Dot>,
     ) -> Option<RootWrite> {
         let Change::Set { value: new, .. } = change else { return None };
@@ -91,7 +93,7 @@ impl<'a, D: Disk> TreeSource<'a, D> {
             NewValue::Collection(packed)
                 if packed.len() > self.paging.packed_bytes_max() && !value::only_removes(packed) =>
             {
-                let packed = change.collection().filter(|new| !(merges && new.of_type().is_mergeable()))?;
+                let packed = change.collection().filter(|new| !(self.merges && new.of_type().is_mergeable()))?;
                 let birth = value_dot.map_or_else(|| self.new_birth(core), |dot| dot.clock);
                 self.open = Some(self.trees.paginate(packed, self.paging, birth, self.key.engine.value_bytes_max())?);
                 self.is_current = true;
@@ -118,10 +120,8 @@ impl<'a, D: Disk> TreeSource<'a, D> {
         core: &Core,
         change: &Change,
         args: Args<'_>,
-        merges: bool,
     ) -> Result<(), Unwritten> {
-        let (Some(root), Change::Set { expires_at_ms, .. }) = (self.encode_root(core, change, merges, None), change)
-        else {
+        let (Some(root), Change::Set { expires_at_ms, .. }) = (self.encode_root(core, change, None), change) else {
             return self.key.write(change, args);
         };
         self.key.put(&root.stored, *expires_at_ms)?;
@@ -216,6 +216,10 @@ impl<D: Disk> Source for TreeSource<'_, D> {
     #[inline]
     fn tree(&mut self) -> Option<&mut OpenTree> {
         self.open.as_deref_mut().filter(|_| self.is_current)
+    }
+
+    fn pagination(&self) -> Option<Pagination> {
+        Some(Pagination { paging: self.paging, root_bytes_max: self.key.engine.value_bytes_max(), merges: self.merges })
     }
 
     fn close_tree(&mut self) {
