@@ -1,4 +1,5 @@
 //! CASPaxos (Rystsov, 2018): linearizable read-modify-write of one key, without a leader or a log.
 
 pub mod acceptor;
+pub(crate) mod lease;
 pub(crate) mod proposer;

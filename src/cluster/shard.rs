@@ -5,13 +5,15 @@
 //!
 //! Invariant: all state is bounded. Beyond its limits the shard refuses requests; it never drops an acknowledged write.
 
-use annulus_object::{Actor, Context, ContextView, Database};
+mod forwarded;
+
+use annulus_object::{Actor, Context, Database};
 
 use crate::anti_entropy::exchange::{DirtyPairs, Exchanges, Taking};
 use crate::anti_entropy::pair_status::{PairFact, PairFacts};
 use crate::base::budget::{Budget, FULL_SHARE};
 use crate::base::counters::Counters;
-use crate::base::ids::{NodeId, RequestId, Session, StoreToken};
+use crate::base::ids::{ClientToken, NodeId, RequestId, Session, StoreToken};
 use crate::base::limits::{CLOCK_LAST, Limits};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind};
@@ -23,13 +25,13 @@ use crate::coordinator::read_resolver::Nodes;
 use crate::coordinator::requests::Requests;
 use crate::data_plane::avoided_nodes::AvoidedNodes;
 use crate::data_plane::dot_assignment::DotAssigner;
-use crate::data_plane::effect::{Effect, Effects, Failure};
+use crate::data_plane::effect::{Effect, Effects};
 use crate::data_plane::event::{Event, Get, Key, Now, Put, Quorum, StoreFailure};
 use crate::data_plane::event_context::{Common, EventContext, HybridTime, Origin};
 use crate::data_plane::latency::{Latencies, Timing};
 use crate::data_plane::local_versions::LocalVersions;
 use crate::data_plane::message::{
-    ForwardOutcome, ForwardPut, Header, Message, NotCarriedOut, Refusal, Unverified, WriteOutcome, asked_by,
+    ForwardOutcome, Header, Message, NotCarriedOut, Refusal, Unverified, WriteOutcome, asked_by,
 };
 use crate::data_plane::retry_budget::RetryBudget;
 use crate::data_plane::store::Store;
@@ -38,13 +40,11 @@ use crate::gc::clocks::MemberClocks;
 use crate::gc::eviction::HorizonAnnouncer;
 use crate::gc::horizon::{Horizons, mark_of};
 use crate::paxos::acceptor::{Acceptor, majority_of, promises_needed};
+use crate::paxos::lease::Leases;
 use crate::placement::route::Routes;
 use crate::rebalance::handoff::Rebalancer;
 use crate::replica::hinted_handoff::Hints;
-use crate::replica::{Replica, WriteMode, is_owner};
-
-/// Upper bound on the timeout of a forwarded command, in milliseconds.
-const FORWARD_MS_MAX: u64 = 600_000;
+use crate::replica::{Replica, WriteMode};
 
 /// How long a node leaves Paxos proposals to others after its demotion has ended. All nodes know of the end by then,
 /// so they return to it at the same moment, and a key never has two proposers.
@@ -107,6 +107,7 @@ impl Shard {
             counters: Counters::default(),
             dots: DotAssigner::new(start.node, start.earlier_actor),
             acceptor: Acceptor::default(),
+            leases: Leases::default(),
             awaits_clocks: false,
             earliest_now_ms: 0,
             silent_acceptors: Nodes::new(),
@@ -293,6 +294,22 @@ impl Shard {
         self.parts.requests.hurry();
     }
 
+    /// Renews the lease of the CASPaxos round that the client `claim` has prepared, and extends the deadlines of the
+    /// rounds that wait for its key. Call it about every 100 ms. It does nothing for a round that has ended: that
+    /// round's write fails with `NotCoordinating`. The effects are only messages.
+    pub fn renew_lease(
+        &mut self,
+        now: Now,
+        claim: ClientToken,
+        hash: u128,
+        store: &mut dyn Store,
+        routes: &dyn Routes,
+        effects: &mut Effects,
+    ) {
+        let context = &mut EventContext { now, store, routes, effects, common: &mut self.common };
+        self.parts.requests.renew_lease(context, Origin::Client(claim), hash, 0);
+    }
+
     /// Rebalance progress: the numbers of partitions that this core is bootstrapping, and handing off.
     #[must_use]
     pub fn custody(&self) -> (usize, usize) {
@@ -323,6 +340,7 @@ impl Parts {
         self.requests.send_digest_batches(turn);
         // The log write that was to persist the clock may have failed.
         self.resume_promises(turn);
+        self.requests.prune_leases(turn);
         self.clocks.on_tick(turn);
         probe_peers(turn);
         if turn.routes.is_demoted(turn.common.node) {
@@ -374,6 +392,7 @@ impl Parts {
     fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         turn.avoid(node);
         turn.common.latencies.on_unreachable(node);
+        turn.common.leases.on_unreachable(node, turn.now.steady_us);
         self.requests.on_unreachable(turn, node);
         self.hints.on_unreachable(turn, node);
         self.exchanges.on_unreachable(turn, node);
@@ -477,11 +496,7 @@ impl Parts {
             }
             Message::Repair { hash, key, object } => {
                 if header.request != RequestId::NONE {
-                    turn.common.counters.exchange_objects_received += 1;
-                    turn.note_pair((partition, from), |fact| {
-                        fact.objects_received += 1;
-                        fact.bytes_received += (key.len() + object.len()) as u64;
-                    });
+                    count_exchanged_object(turn, partition, from, key.len() + object.len());
                 }
                 self.replica.on_repair(turn, &Key { bytes: key, partition, hash }, object);
             }
@@ -499,6 +514,12 @@ impl Parts {
                 self.on_forward_get(turn, command, deadline_ms, (claims, is_last_resort));
             }
             Message::Release { hash } => self.requests.on_release(turn, origin(from, &header), hash),
+            Message::RenewLease { hash, transfer_us } => {
+                self.requests.renew_lease(turn, origin(from, &header), hash, transfer_us);
+            }
+            Message::LeaseExtended { hash, transfer_us } => {
+                turn.common.leases.extend(hash, turn.now.steady_us + u64::from(transfer_us), from);
+            }
             Message::LowRead => {
                 let (low, keepers) = (turn.store.low(), mark_of(turn.routes));
                 turn.reply(from, &header, &Message::LowReply { low, keepers });
@@ -508,13 +529,17 @@ impl Parts {
                 turn.reply(from, &header, &Message::ClockReply { unix_ms });
             }
             Message::ClockReply { unix_ms } if header.session == turn.common.session => {
-                let latencies = &mut turn.common.latencies;
-                self.clocks.on_told(turn.now, from, header.request, unix_ms, latencies.distance_us(from));
-                latencies.on_probe_reply(from, header.request.0, turn.now.steady_us);
+                self.on_clock_reply(turn, from, header.request, unix_ms);
             }
             reply => self.on_reply(turn, from, &header, &reply),
         }
         is_release
+    }
+
+    fn on_clock_reply(&mut self, context: &mut EventContext<'_>, from: NodeId, request: RequestId, unix_ms: u64) {
+        let latencies = &mut context.common.latencies;
+        self.clocks.on_told(context.now, from, request, unix_ms, latencies.distance_us(from));
+        latencies.on_probe_reply(from, request.0, context.now.steady_us);
     }
 
     /// Dispatches a reply to one of this core's requests.
@@ -566,87 +591,15 @@ impl Parts {
             _ => turn.common.counters.bad_messages += 1,
         }
     }
+}
 
-    /// Handles a write forwarded by a node that takes this one for a replica.
-    fn on_forward_put(&mut self, turn: &mut EventContext<'_>, from: NodeId, header: &Header, put: &ForwardPut<'_>) {
-        let (origin, partition, quorum) = (origin(from, header), header.partition, turn.current_quorum(put.quorum));
-        // A duplicate gets no second reply: the two replies might differ.
-        if !self.once.is_new(header.session, put.number) && !mutated(Mutation::ForwardExecutedTwice) {
-            turn.common.counters.forwards_dropped += 1;
-            return;
-        }
-        let Some(deadline_us) = self.deadline_us(turn, (origin, partition), put.deadline_ms) else { return };
-        let mut context = std::mem::take(&mut self.context);
-        if let Some(bytes) = put.context {
-            context = ContextView::check(bytes).expect("checked with the message").to_context();
-        }
-        let write = WriteRef {
-            key: Key { bytes: put.key, partition, hash: put.hash },
-            wanted: put.write,
-            context: put.context.map(|_| &context),
-            own: put.own_last,
-            own_is_alone: put.own_is_alone,
-        };
-        let command = PutCommand { origin, write, quorum, deadline_us, repetition: Repetition::Forbidden };
-        let bytes = put.key.len() + put.write.value_bytes();
-        if put.is_claimed && put.context.is_some() {
-            self.on_accept(turn, origin, &command);
-        } else if !self.requests.has_room(turn, bytes) {
-            turn.answer_failed((origin, partition), Failure::Busy);
-        } else if !Requests::is_put_coordinator(turn, &command) {
-            let is_owner = is_owner(turn, partition);
-            let why = if is_owner { NotCarriedOut::NotCoordinating } else { NotCarriedOut::NotOwner };
-            turn.answer_forward(origin, partition, ForwardOutcome::NotCarriedOut(why));
-        } else {
-            turn.common.counters.forwarded += 1;
-            self.requests.coordinate_put(turn, &command);
-        }
-        self.context = context;
-    }
-
-    /// Handles a read or Paxos prepare forwarded by a node that takes this one for a replica.
-    fn on_forward_get(
-        &mut self,
-        turn: &mut EventContext<'_>,
-        mut command: GetCommand<'_>,
-        deadline_ms: u64,
-        (claims, is_last_resort): (bool, bool),
-    ) {
-        let (origin, partition) = (command.origin, command.key.partition);
-        let Some(deadline_us) = self.deadline_us(turn, (origin, partition), deadline_ms) else { return };
-        (command.deadline_us, command.quorum) = (deadline_us, turn.current_quorum(command.quorum));
-        if claims {
-            return self.requests.on_prepare(turn, &command, is_last_resort);
-        }
-        if !self.requests.has_room(turn, 0) {
-            turn.answer_failed((origin, partition), Failure::Busy);
-        } else if !is_owner(turn, partition) {
-            turn.answer_forward(origin, partition, ForwardOutcome::NotCarriedOut(NotCarriedOut::NotOwner));
-        } else {
-            turn.common.counters.forwarded += 1;
-            self.requests.coordinate_get(turn, &command);
-        }
-    }
-
-    /// Converts a hybrid-clock deadline to this core's steady clock. If it has passed, replies `Expired` and returns
-    /// `None`.
-    fn deadline_us(
-        &self,
-        turn: &mut EventContext<'_>,
-        (origin, partition): (Origin, u16),
-        deadline_ms: u64,
-    ) -> Option<u64> {
-        let now_ms = turn.common.clock.read(turn.now);
-        if mutated(Mutation::ForwardIgnoresDeadline) {
-            return Some(turn.now.steady_us + FORWARD_MS_MAX * 1000);
-        }
-        if deadline_ms <= now_ms {
-            turn.common.counters.forwards_dropped += 1;
-            turn.answer_forward(origin, partition, ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired));
-            return None;
-        }
-        Some(turn.now.steady_us + (deadline_ms - now_ms).min(FORWARD_MS_MAX) * 1000)
-    }
+/// Counts an object that anti-entropy has brought.
+fn count_exchanged_object(context: &mut EventContext<'_>, partition: u16, from: NodeId, bytes: usize) {
+    context.common.counters.exchange_objects_received += 1;
+    context.note_pair((partition, from), |fact| {
+        fact.objects_received += 1;
+        fact.bytes_received += bytes as u64;
+    });
 }
 
 /// Sends the latency probes that are due. Their replies also carry the peers' clocks.

@@ -521,6 +521,14 @@ mutations! {
     SetAndDeleteLeavesNoTrace = "set-and-delete-leaves-no-trace",
     /// A tombstone's purge time comes from its node's clock, however slow that is (X2).
     TombstoneEndsByOwnClock = "tombstone-ends-by-own-clock",
+
+    Narrow:
+    /// The rounds that wait behind an extended lease keep their timeouts.
+    WaitersIgnoreLease = "waiters-ignore-lease",
+    /// The renewal of a lease does not repeat the prepare, so busy acceptors evict the promise.
+    RenewalSkipsPromises = "renewal-skips-promises",
+    /// A round writes with a ballot that the hint watermark has passed (F1).
+    BallotBelowWatermark = "ballot-below-watermark",
 }
 
 /// Whether this build has the deliberate bugs.

@@ -102,8 +102,8 @@ pub struct Limits {
     pub batch_bytes_max: usize,
     /// Pairs of partition and replica that are known to differ; more are left to the periodic exchanges.
     pub dirty_pairs_max: usize,
-    /// How long a client may hold a key between CASPaxos prepare and accept, in microseconds. Much less than the time
-    /// until tombstones are purged.
+    /// How long a client may hold a key between CASPaxos prepare and accept, in microseconds, unless it renews the
+    /// lease. Much less than the time until tombstones are purged.
     pub claim_us: u64,
     /// The interval in which a core checks each of its partitions for tombstones to purge, in microseconds.
     pub floor_interval_us: u64,

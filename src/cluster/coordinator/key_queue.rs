@@ -82,6 +82,11 @@ impl KeyQueue {
         self.keys.get(&hash).is_some_and(|row| !row.waiting.is_empty())
     }
 
+    /// The key's waiting commands.
+    pub(crate) fn behind(&self, hash: u128) -> impl Iterator<Item = Handle> {
+        self.keys.get(&hash).into_iter().flat_map(|row| row.waiting.iter().copied())
+    }
+
     /// Appends a command to its key's queue.
     pub(crate) fn wait(&mut self, hash: u128, command: Handle) {
         let row = self.keys.entry(hash).or_default();

@@ -442,7 +442,7 @@ impl Requests {
             }
             Kind::DigestBatch => self.lose_digest_batch(turn, id),
             Kind::Claim => {
-                if self.proposers.get(id).is_some_and(|proposer| proposer.on_unreachable(node)) {
+                if self.proposers.get(id).is_some_and(|proposer| proposer.on_unsent(turn, id, node)) {
                     self.proposer_timers.set(id.slot(), 0);
                 }
             }

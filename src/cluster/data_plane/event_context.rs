@@ -24,6 +24,7 @@ use crate::data_plane::message::{ForwardOutcome, Header, Message, NotCarriedOut,
 use crate::data_plane::retry_budget::RetryBudget;
 use crate::data_plane::store::Store;
 use crate::paxos::acceptor::Acceptor;
+use crate::paxos::lease::Leases;
 use crate::placement::route::{PreferenceList, Routes};
 use crate::rebalance::handoff::Rebalancer;
 
@@ -36,6 +37,7 @@ pub(crate) struct Common {
     pub(crate) counters: Counters,
     pub(crate) dots: DotAssigner,
     pub(crate) acceptor: Acceptor,
+    pub(crate) leases: Leases,
     /// The core has just started, and a majority of members have not reported their clocks yet.
     pub(crate) awaits_clocks: bool,
     /// The earliest wall-clock time that agrees with the cluster time; 0 while that is unknown.

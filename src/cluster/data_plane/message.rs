@@ -208,6 +208,21 @@ pub enum Message<'a> {
     },
     /// Only carries the eviction horizons that follow it, and gets no reply. Since version 7.
     EvictionHorizons,
+    /// Renew the lease of the Paxos round that the receiver runs for the sender. No reply. Since version 10.
+    RenewLease {
+        /// The key's keyed hash.
+        hash: u128,
+        /// The transfer time of the large write that follows, in microseconds; otherwise 0.
+        transfer_us: u32,
+    },
+    /// The sender has extended a key's lease, so the receiver's rounds of that key wait longer. No reply. Since version
+    /// 10.
+    LeaseExtended {
+        /// The key's keyed hash.
+        hash: u128,
+        /// The remaining transfer time of a large object, in microseconds; otherwise 0.
+        transfer_us: u32,
+    },
 }
 
 impl<'a> Message<'a> {
@@ -419,6 +434,8 @@ mod kind {
     pub(super) const DIGEST_READ: u8 = 32;
     pub(super) const DIGEST_REPLY: u8 = 33;
     pub(super) const EVICTION_HORIZONS: u8 = 34;
+    pub(super) const RENEW_LEASE: u8 = 35;
+    pub(super) const LEASE_EXTENDED: u8 = 36;
 }
 
 /// Bits of the flags; each kind uses some.

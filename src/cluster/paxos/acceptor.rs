@@ -119,7 +119,8 @@ pub(crate) struct Grant {
 }
 
 impl Grant {
-    /// Whether this node's promise and the routes still hold, and `needed` acceptors are up.
+    /// Whether this node's promise and the routes still hold, and `needed` acceptors are up. After a long lease the ballot may be
+    /// below the hint watermark: a GC horizon could then pass the write before all replicas have it (rule F1).
     pub(crate) fn holds(
         &self,
         turn: &mut EventContext<'_>,
@@ -127,6 +128,7 @@ impl Grant {
         (n, needed): (u8, u8),
     ) -> bool {
         is_acceptor(turn, partition, self.mark)
+            && (turn.store.takes_hint(self.ballot) || mutated(Mutation::BallotBelowWatermark))
             && acceptors(turn, partition, n).len() >= usize::from(needed)
             && turn.common.acceptor.give((&*turn.store, turn.now.unix_ms), hash, self.ballot).is_ok()
     }

@@ -18,6 +18,8 @@
 //! Invariant: the result includes everything that a majority of acceptors had when they promised, and all of that is
 //! older than the ballot.
 
+mod held;
+
 use annulus_object::{Actor, Clock, Dot, ObjectView, SiblingRef};
 use smallvec::SmallVec;
 
@@ -26,7 +28,7 @@ use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::coordinator::compose::shrink;
 use crate::coordinator::get::GetCommand;
-use crate::coordinator::put::{NODES_RETRY_US, PutCommand, merge_into, next_retry_us};
+use crate::coordinator::put::{NODES_RETRY_US, merge_into, next_retry_us};
 use crate::coordinator::read_repair::repair_now;
 use crate::coordinator::read_resolver::{Nodes, ReadResolver};
 use crate::data_plane::dot_assignment::NotNow;
@@ -34,9 +36,9 @@ use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::latency::Timing;
-use crate::data_plane::message::{ForwardOutcome, ForwardPut, Message, NotCarriedOut};
+use crate::data_plane::message::{ForwardOutcome, Message, NotCarriedOut};
 use crate::data_plane::versions::VersionsView;
-use crate::paxos::acceptor::{Grant, acceptors, is_acceptor};
+use crate::paxos::acceptor::{acceptors, is_acceptor};
 
 /// The number of ballots tried back to back before the round backs off.
 const TRIES_MAX: u8 = 8;
@@ -92,6 +94,8 @@ pub(crate) struct Proposer {
     deadline_us: u64,
     /// When a silent acceptor times out.
     late_us: u64,
+    /// The timeouts include the extensions of the key's lease up to this time.
+    extended_to_us: u64,
     ballot: Option<Dot>,
     /// The ballot has to be above this.
     above: Clock,
@@ -100,6 +104,8 @@ pub(crate) struct Proposer {
     /// The acceptors that have promised, and those that have not replied.
     promised: Nodes,
     waiting: Nodes,
+    /// The acceptors that have promised a higher ballot while the round is held.
+    preempted_at: Nodes,
     resolver: ReadResolver,
     /// Whether the resolver has the local copy. If not: the number of local reads in flight, and their merged result,
     /// which is `None` once one has failed.
@@ -119,8 +125,9 @@ pub(crate) struct Proposer {
 
 impl Proposer {
     /// Initializes the round. The quorum's `pr` is the number of promises needed.
-    pub(crate) fn begin(&mut self, command: &GetCommand<'_>, deletes: bool) {
+    pub(crate) fn begin(&mut self, command: &GetCommand<'_>, deletes: bool, now_us: u64) {
         let key = command.key;
+        self.extended_to_us = now_us;
         (self.deletes, self.is_last_resort) = (deletes, deletes && command.origin.is_forward());
         (self.origin, self.partition, self.hash) = (command.origin, key.partition, key.hash);
         self.refused_by.clear();
@@ -133,6 +140,9 @@ impl Proposer {
 
     /// Waits, or goes on waiting, behind other rounds of the key. `prepared` counts those that have got their promises.
     pub(crate) fn queue(&mut self, turn: &mut EventContext<'_>, prepared: u32) {
+        if self.phase != Phase::Queued {
+            self.follow_lease(turn);
+        }
         let has_advanced = self.phase == Phase::Queued && prepared != self.prepared_seen;
         (self.phase, self.wake_us, self.prepared_seen) = (Phase::Queued, self.deadline_us, prepared);
         if self.origin.is_forward() && turn.reports_conflicts_to(self.origin) {
@@ -147,6 +157,7 @@ impl Proposer {
     pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let is_new = matches!(self.phase, Phase::Done | Phase::Queued | Phase::Again);
         assert!(is_new, "a round starts when it waits");
+        self.follow_lease(turn);
         self.quorum = turn.current_quorum(self.quorum);
         let node = turn.common.node;
         if turn.common.awaits_clocks && !self.origin.is_forward() {
@@ -264,7 +275,7 @@ impl Proposer {
         match (self.phase, *outcome) {
             (Phase::Asking, ForwardOutcome::Found { reach, object }) => {
                 turn.answer_found(asker, object, reach);
-                self.hold(turn);
+                self.hold(turn, object.len());
             }
             // The reply carried that acceptor's clock, so the retry's deadline will be valid there.
             (Phase::Asking, ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired)) => self.begin_anew(Clock::ZERO),
@@ -362,6 +373,8 @@ impl Proposer {
         if self.is_answered_by(from) {
             turn.common.counters.claims_again += 1;
             self.begin_anew(clock);
+        } else if self.phase == Phase::Held {
+            self.on_preempted(turn, from);
         }
     }
 
@@ -414,6 +427,11 @@ impl Proposer {
 
     /// A node will not reply. Returns true if the round's timer should fire now.
     pub(crate) fn on_unreachable(&mut self, node: NodeId) -> bool {
+        if self.phase == Phase::Held && self.through == Some(node) {
+            // A write that is sent to that acceptor would end in doubt.
+            self.phase = Phase::Done;
+            return true;
+        }
         let was_written = self.phase == Phase::Writing && self.waiting.contains(&node);
         let was_waiting = self.is_answered_by(node) || was_written;
         let was_fetched = self.phase == Phase::Asking && self.resolver.is_fetched(node);
@@ -468,9 +486,9 @@ impl Proposer {
                 return self.begin_anew(Clock::ZERO);
             }
             let reach = if has_own && self.is_committed(turn) { Reach::Owners } else { Reach::Nodes };
+            self.hold(turn, object.len());
             turn.answer_found((self.origin, self.partition), &self.resolver.answer(turn.routes), reach);
             turn.common.counters.claims += 1;
-            self.hold(turn);
         } else if self.waiting.is_empty() {
             self.wait();
         }
@@ -521,11 +539,6 @@ impl Proposer {
         true
     }
 
-    fn hold(&mut self, turn: &EventContext<'_>) {
-        let held_us = turn.common.limits.claim_us + 2 * turn.round_trip_us();
-        (self.phase, self.wake_us) = (Phase::Held, turn.now.steady_us + held_us);
-    }
-
     /// Backs off until more or other acceptors may respond.
     fn wait(&mut self) {
         (self.phase, self.awaits_store) = (Phase::Waiting, false);
@@ -566,6 +579,7 @@ impl Proposer {
     /// Handles the round's timer, which also fires when a node becomes unreachable.
     pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let now_us = turn.now.steady_us;
+        self.follow_lease(turn);
         match self.phase {
             Phase::Done | Phase::Again => {}
             Phase::Held if now_us >= self.wake_us => {
@@ -606,68 +620,6 @@ impl Proposer {
                 from == node && session == other
             }
             _ => false,
-        }
-    }
-
-    /// Ends the round and returns the ballot for the client's write; `None` if the round was forwarded to another
-    /// acceptor.
-    pub(crate) fn hand_over(&mut self) -> Option<Grant> {
-        assert!(self.phase == Phase::Held, "accept follows a successful prepare");
-        if self.through.is_some() {
-            return None;
-        }
-        self.phase = Phase::Done;
-        Some(Grant { ballot: self.ballot.expect("it was prepared"), mark: self.mark })
-    }
-
-    /// Forwards the write to the acceptor that holds the round. It is never resent: a silent acceptor may have executed
-    /// it.
-    pub(crate) fn write_through(
-        &mut self,
-        turn: &mut EventContext<'_>,
-        id: Handle,
-        command: &PutCommand<'_>,
-        number: u64,
-    ) {
-        let acceptor = self.through.expect("the round was forwarded");
-        assert!(self.phase == Phase::Held, "a round is written once");
-        (self.phase, self.origin, self.deadline_us) = (Phase::Writing, command.origin, command.deadline_us);
-        self.wake_us = self.deadline_us;
-        self.waiting.clear();
-        self.waiting.push(acceptor);
-        let mut context = Vec::new();
-        command.write.context.expect("a client writes what it has read").encode(&mut context);
-        let put = Message::ForwardPut(ForwardPut {
-            number,
-            hash: self.hash,
-            key: &self.key,
-            write: command.write.wanted,
-            context: Some(&context),
-            own_last: None,
-            own_is_alone: false,
-            quorum: command.quorum,
-            deadline_ms: deadline_ms(turn, self.deadline_us),
-            is_claimed: true,
-        });
-        let message = turn.write_message(self.partition, id.request(), &put);
-        turn.wait_for(acceptor, id.request(), None);
-        turn.send(acceptor, self.partition, &message);
-    }
-
-    /// Ends the round because the client writes nothing, or the forwarding node has abandoned it.
-    pub(crate) fn release(&mut self, turn: &mut EventContext<'_>, id: Handle) {
-        if self.phase == Phase::Held {
-            self.phase = Phase::Done;
-            self.send_release(turn, id);
-        } else if self.origin.is_forward() {
-            self.fail(turn, Failure::NotCoordinating);
-        }
-    }
-
-    fn send_release(&self, turn: &mut EventContext<'_>, id: Handle) {
-        if let Some(acceptor) = self.through {
-            let message = turn.write_message(self.partition, id.request(), &Message::Release { hash: self.hash });
-            turn.send(acceptor, self.partition, &message);
         }
     }
 

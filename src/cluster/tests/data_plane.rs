@@ -14,6 +14,7 @@ mod exchanges;
 mod facts;
 mod horizons;
 mod latency;
+mod leases;
 mod merging;
 #[path = "support/objects.rs"]
 mod objects;

@@ -33,7 +33,7 @@ impl Requests {
         }
         let proposer = self.proposers.get(id).expect("just allocated");
         assert!(proposer.phase == Phase::Done, "a free slot holds no Paxos round in flight");
-        proposer.begin(command, deletes);
+        proposer.begin(command, deletes, turn.now.steady_us);
         if self.queue.is_taken(queue_of(hash)) {
             proposer.queue(turn, self.queue.prepared(queue_of(hash)));
             self.queue.wait(queue_of(hash), id);
@@ -46,10 +46,7 @@ impl Requests {
     /// Starts the accept phase with the client's write.
     pub(crate) fn on_accept(&mut self, turn: &mut EventContext<'_>, requester: Origin, command: &PutCommand<'_>) {
         let (hash, asker) = (command.write.key.hash, (command.origin, command.write.key.partition));
-        let proposer = self.head_of_queue(hash, requester);
-        let Some(round_id) =
-            proposer.filter(|id| self.proposers.get(*id).is_some_and(|proposer| proposer.phase == Phase::Held))
-        else {
+        let Some(round_id) = self.lease_holder(turn, hash, requester) else {
             return turn.answer_failed(asker, Failure::NotCoordinating);
         };
         let bytes = command.write.key.bytes.len() + command.write.wanted.value.map_or(0, <[u8]>::len);
@@ -59,6 +56,7 @@ impl Requests {
         }
         turn.common.retry_budget.note_write(hash);
         let proposer = self.proposers.get(round_id).expect("it is held");
+        proposer.announce_write(turn, round_id, bytes);
         let Some(grant) = proposer.hand_over() else {
             // Use a new request id, so that a reply to the prepare is not taken for a reply to the write.
             let id = self.renew_round(round_id);
@@ -92,6 +90,31 @@ impl Requests {
             self.proposers.get(id).expect("it is ahead").release(turn, id);
             self.after_round(turn, id);
         }
+    }
+
+    /// Renews the lease of the requester's round, if it still has one. A transfer of up to `transfer_us` follows.
+    pub(crate) fn renew_lease(
+        &mut self,
+        context: &mut EventContext<'_>,
+        requester: Origin,
+        hash: u128,
+        transfer_us: u32,
+    ) {
+        let Some(id) = self.lease_holder(context, hash, requester) else { return };
+        self.proposers.get(id).expect("it is held").renew_lease(context, id, transfer_us);
+        for waiter in self.queue.behind(queue_of(hash)) {
+            self.proposer_timers.set(waiter.slot(), 0);
+        }
+    }
+
+    /// Drops the extensions of leases that no round needs any more.
+    pub(crate) fn prune_leases(&self, context: &mut EventContext<'_>) {
+        context.common.leases.prune(context.now.steady_us, |hash| self.queue.is_taken(queue_of(hash)));
+    }
+
+    fn lease_holder(&mut self, context: &mut EventContext<'_>, hash: u128, requester: Origin) -> Option<Handle> {
+        let id = self.head_of_queue(hash, requester)?;
+        self.proposers.get(id)?.has_lease(context).then_some(id)
     }
 
     fn head_of_queue(&mut self, hash: u128, requester: Origin) -> Option<Handle> {

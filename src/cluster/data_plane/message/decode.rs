@@ -113,27 +113,7 @@ impl<'a> Unverified<'a> {
 impl<'a> Parts<'a> {
     fn message(&mut self, kind: u8) -> Result<Message<'a>, MessageError> {
         match kind {
-            kind::WRITE => {
-                let (hash, target, remaining_us) = (self.reader.u128()?, self.reader.u64()?, self.reader.u64()?);
-                let target = match target {
-                    0 => None,
-                    number => Some(NodeId::checked(number).ok_or(MessageError::Field)?),
-                };
-                let is_claimed = self.flag(flag::IS_ACCEPT);
-                if is_claimed && target.is_some() {
-                    return Err(MessageError::Field);
-                }
-                let (key, object) = (self.key()?, self.object()?);
-                Ok(Message::Write {
-                    target,
-                    hash,
-                    remaining_us,
-                    key,
-                    object,
-                    is_claimed,
-                    is_early: self.flag(flag::IS_EARLY),
-                })
-            }
+            kind::WRITE => self.write(),
             kind::REPAIR => {
                 let hash = self.reader.u128()?;
                 Ok(Message::Repair { hash, key: self.key()?, object: self.object()? })
@@ -177,6 +157,10 @@ impl<'a> Parts<'a> {
                 Ok(Message::Claim { ballot, hash, key: self.key()? })
             }
             kind::RELEASE => Ok(Message::Release { hash: self.reader.u128()? }),
+            kind::RENEW_LEASE => Ok(Message::RenewLease { hash: self.reader.u128()?, transfer_us: self.reader.u32()? }),
+            kind::LEASE_EXTENDED => {
+                Ok(Message::LeaseExtended { hash: self.reader.u128()?, transfer_us: self.reader.u32()? })
+            }
             kind::AHEAD => {
                 let clock = Clock::from_raw(self.reader.u64()?).ok_or(MessageError::Clock)?;
                 check_clock(clock)?;
@@ -188,6 +172,20 @@ impl<'a> Parts<'a> {
                 message.ok_or(MessageError::Kind(kind))?.map(Message::Exchange)
             }
         }
+    }
+
+    fn write(&mut self) -> Result<Message<'a>, MessageError> {
+        let (hash, target, remaining_us) = (self.reader.u128()?, self.reader.u64()?, self.reader.u64()?);
+        let target = match target {
+            0 => None,
+            number => Some(NodeId::checked(number).ok_or(MessageError::Field)?),
+        };
+        let is_claimed = self.flag(flag::IS_ACCEPT);
+        if is_claimed && target.is_some() {
+            return Err(MessageError::Field);
+        }
+        let (key, object) = (self.key()?, self.object()?);
+        Ok(Message::Write { target, hash, remaining_us, key, object, is_claimed, is_early: self.flag(flag::IS_EARLY) })
     }
 
     fn write_reply(&mut self) -> Result<Message<'a>, MessageError> {

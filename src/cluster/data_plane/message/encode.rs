@@ -20,6 +20,7 @@
 //! prepare         hash u128 │ ballot 16                                         no rest
 //! ahead           clock u64                                                     no rest
 //! release         hash u128                                                     no rest
+//! renew lease, lease extended   hash u128 │ transfer time u32                   no rest
 //! eviction horizons           nothing                                           no rest
 //! digest read, digest reply   nothing                                           rest: see `digests.rs`
 //! ```
@@ -118,6 +119,8 @@ impl Message<'_> {
             Message::Claim { .. } => (kind::PREPARE, 0, 0),
             Message::Ahead { .. } => (kind::AHEAD, 0, 0),
             Message::Release { .. } => (kind::RELEASE, 0, 0),
+            Message::RenewLease { .. } => (kind::RENEW_LEASE, 0, 0),
+            Message::LeaseExtended { .. } => (kind::LEASE_EXTENDED, 0, 0),
         }
     }
 
@@ -136,6 +139,8 @@ impl Message<'_> {
             | Message::LowRead
             | Message::LowReply { .. }
             | Message::Ahead { .. }
+            | Message::RenewLease { .. }
+            | Message::LeaseExtended { .. }
             | Message::Release { .. } => (&[], &[]),
             Message::VersionReply { versions, .. } => (&[], versions),
             Message::BundleRead(digest_requests) => (&[], digest_requests.0),
@@ -181,6 +186,10 @@ impl Message<'_> {
             }
             Message::Ahead { clock } => out.extend_from_slice(&clock.raw().to_le_bytes()),
             Message::Release { hash } => out.extend_from_slice(&hash.to_le_bytes()),
+            Message::RenewLease { hash, transfer_us } | Message::LeaseExtended { hash, transfer_us } => {
+                out.extend_from_slice(&hash.to_le_bytes());
+                out.extend_from_slice(&transfer_us.to_le_bytes());
+            }
             Message::ClockReply { unix_ms } => out.extend_from_slice(&unix_ms.to_le_bytes()),
             Message::LowReply { low, keepers } => {
                 out.extend_from_slice(&low.raw().to_le_bytes());

@@ -64,6 +64,8 @@ fn visit_all(visit: &mut dyn FnMut(Message<'_>)) {
     visit(Message::Claim { ballot: dot(7, 4), hash, key });
     visit(Message::Ahead { clock: Clock::from_unix_ms(1_800_000_000_000, 3) });
     visit(Message::Release { hash });
+    visit(Message::RenewLease { hash, transfer_us: 0 });
+    visit(Message::LeaseExtended { hash, transfer_us: 8_000_000 });
     visit(Message::ClockRead);
     visit(Message::EvictionHorizons);
     visit(Message::LowRead);

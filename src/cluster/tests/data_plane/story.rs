@@ -100,6 +100,8 @@ pub(crate) fn message(bytes: &[u8]) -> String {
         },
         Message::Claim { ballot, key, .. } => format!("promise {} to {ballot:?}", text(key)),
         Message::Ahead { clock } => format!("promised up to {clock:?}"),
+        Message::RenewLease { .. } => "renew lease".to_owned(),
+        Message::LeaseExtended { .. } => "lease extended".to_owned(),
         Message::Release { .. } => "release".to_owned(),
         Message::ForwardGet { key, .. } => format!("pass on: get {}", text(key)),
         Message::ForwardReply(outcome) => match outcome {

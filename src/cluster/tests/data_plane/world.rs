@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use annulus_cluster::base::ids::{ClientToken, Home, NodeId, PartitionId, Session};
-use annulus_cluster::base::limits::Limits;
+use annulus_cluster::base::limits::{Limits, carrying_us};
 use annulus_cluster::data_plane::effect::{Answer, Effect, Effects, Failure};
 use annulus_cluster::data_plane::event::{Event, Get, Key, Now, Put, Quorum, StoreFailure};
 use annulus_cluster::rebalance::replica_states::Finding;
@@ -285,7 +285,7 @@ impl World {
             own_is_alone: options.own_last.is_some_and(|own| own.1),
             is_repeatable: options.is_repeatable,
             quorum: self.quorum,
-            deadline_us: self.steady_us + DEADLINE_US,
+            deadline_us: self.steady_us + DEADLINE_US + carrying_us(options.value.map_or(0, <[u8]>::len)),
         };
         self.handle(index, round.map_or(Event::Put(put), |round| Event::ClaimedPut { claim: ClientToken(round), put }));
         client
@@ -297,6 +297,13 @@ impl World {
 
     pub(crate) fn prepare(&mut self, index: usize, key_bytes: &[u8]) -> u64 {
         self.read(index, key_bytes, None, Event::Claim)
+    }
+
+    pub(crate) fn renew_lease(&mut self, index: usize, key_bytes: &[u8], round: u64) {
+        let (now, mut effects) = (self.now(index), Effects::default());
+        let Node { shard, store, ring, .. } = &mut self.nodes[index];
+        shard.as_mut().unwrap().renew_lease(now, ClientToken(round), hash(key_bytes), store, ring, &mut effects);
+        effects.list().iter().for_each(|effect| self.carry_out(index, effect, &effects));
     }
 
     pub(crate) fn prepare_to_delete(&mut self, index: usize, key_bytes: &[u8]) -> u64 {
@@ -391,6 +398,16 @@ impl World {
 
     /// Every disk ends what it was asked for, and one packet arrives; false when nothing moved.
     pub(crate) fn step(&mut self) -> bool {
+        let mut has_moved = self.step_disks();
+        if !self.packets.is_empty() {
+            self.deliver(0);
+            has_moved = true;
+        }
+        has_moved
+    }
+
+    /// The same for the disks alone.
+    pub(crate) fn step_disks(&mut self) -> bool {
         let mut has_moved = false;
         for index in 0..self.nodes.len() {
             while !self.nodes[index].store.writes.is_empty() {
@@ -409,10 +426,6 @@ impl World {
                 self.finish_batch(index, true);
                 has_moved = true;
             }
-        }
-        if !self.packets.is_empty() {
-            self.deliver(0);
-            has_moved = true;
         }
         has_moved
     }

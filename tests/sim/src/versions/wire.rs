@@ -33,6 +33,7 @@ const HEALTH: u32 = 7;
 const USERS: u32 = 8;
 const BACKUPS: u32 = 8;
 const SURVEYS: u32 = 9;
+const LEASES: u32 = 10;
 
 /// Checks a message for the node `to`, which speaks `version`.
 pub(crate) fn check(from: usize, to: usize, version: u32, channel: Channel, bytes: &[u8]) -> Result<(), Violation> {
@@ -95,6 +96,7 @@ fn of_message(message: &Message<'_>) -> u32 {
         Message::LowRead | Message::LowReply { .. } | Message::ClockRead | Message::ClockReply { .. } => PURGE_TIMES,
         Message::Claim { .. } | Message::Release { .. } | Message::Ahead { .. } => PAXOS,
         Message::EvictionHorizons => EVICTION,
+        Message::RenewLease { .. } | Message::LeaseExtended { .. } => LEASES,
     }
 }
 
