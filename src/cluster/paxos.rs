@@ -3,3 +3,4 @@
 pub mod acceptor;
 pub(crate) mod lease;
 pub(crate) mod proposer;
+pub(crate) mod unanimous;

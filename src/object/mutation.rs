@@ -529,6 +529,14 @@ mutations! {
     RenewalSkipsPromises = "renewal-skips-promises",
     /// A round writes with a ballot that the hint watermark has passed (F1).
     BallotBelowWatermark = "ballot-below-watermark",
+    /// The promises of a majority suffice, although partial replicas are among them (S19).
+    PartialMajorityPromises = "partial-majority-promises",
+    /// Partial replicas are acceptors while a node that does not serve holds data (S19).
+    UnanimousBesideOtherHolders = "unanimous-beside-other-holders",
+    /// A round reads a partial replica's version that was purged below the GC horizon (S19).
+    PartialAcceptorRevives = "partial-acceptor-revives",
+    /// A request keeps its quorum when the ring grows to the replication factor (N3).
+    QuorumOfSmallerRing = "quorum-of-smaller-ring",
 }
 
 /// Whether this build has the deliberate bugs.

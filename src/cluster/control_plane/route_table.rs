@@ -277,6 +277,10 @@ impl Routes for RouteTable {
         self.changed_copies
     }
 
+    fn target_count(&self) -> u8 {
+        u8::try_from(self.copies).expect("replicas are few")
+    }
+
     fn keyspaces(&self) -> &Keyspaces {
         &self.keyspaces
     }

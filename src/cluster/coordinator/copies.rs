@@ -39,6 +39,7 @@ use crate::data_plane::event_context::EventContext;
 use crate::data_plane::latency::Timing;
 use crate::data_plane::message::{Message, WRITE_KEY_AT, declared_bytes};
 use crate::data_plane::quorum::{Keeping, SlotState, Verdict, WriteTally};
+use crate::paxos::acceptor::acceptor_positions;
 use crate::replica::is_young;
 
 /// The part of a store token that denotes this node's own copy.
@@ -75,7 +76,7 @@ pub(crate) struct Copies {
     owners: SmallVec<[NodeId; 5]>,
     tally: WriteTally,
     strictness: Strictness,
-    /// The write is a Paxos accept: only complete replicas count, and they refuse it if they promised a higher ballot.
+    /// The write is a Paxos accept: only acceptors count, and they refuse it if they promised a higher ballot.
     is_claimed: bool,
     /// Nodes acknowledge the write before its commit.
     is_early: bool,
@@ -183,8 +184,11 @@ impl Copies {
     fn count_strictly(&mut self, turn: &EventContext<'_>, pw: u8) {
         let state = turn.routes.standing(self.partition);
         let complete = state.whole & ((1 << self.owners.len()) - 1);
-        let counted =
-            if self.is_claimed { complete } else { counted_owners(turn, self.partition, (self.owners.len(), pw)) };
+        let counted = if self.is_claimed {
+            acceptor_positions(turn.routes, self.partition, self.quorum.n)
+        } else {
+            counted_owners(turn, self.partition, (self.owners.len(), pw))
+        };
         self.tally.count_owners(counted);
         if self.is_claimed && mutated(Mutation::PromisesToOtherGuards) {
             return;

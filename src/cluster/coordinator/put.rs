@@ -28,7 +28,7 @@ use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::{Message, WriteOutcome};
 use crate::data_plane::quorum::{Knowing, ReadTally, Verdict};
 use crate::data_plane::versions::VersionsView;
-use crate::paxos::acceptor::Grant;
+use crate::paxos::acceptor::{Grant, quorum_size};
 use crate::replica::counts_as_owner;
 
 /// The retry interval for assigning a dot, in microseconds.
@@ -249,6 +249,9 @@ impl Put {
             return;
         }
         self.quorum = turn.current_quorum(self.quorum);
+        if self.grant.is_some() {
+            self.quorum.pw = quorum_size(turn.routes, self.partition, self.quorum.n, self.quorum.pw);
+        }
         if !Copies::is_possible(turn, self.partition, self.quorum) {
             self.await_nodes(turn, fresh);
             return;

@@ -111,10 +111,10 @@ impl<'a> EventContext<'a> {
     }
 
     /// A request's quorum under these routes. It was chosen earlier or at another node, and the replication factor may
-    /// have changed since.
+    /// have changed since, or a cluster with fewer members than that may have grown.
     #[inline]
     pub(crate) fn current_quorum(&self, quorum: Quorum) -> Quorum {
-        self.routes.changed_copies().map_or(quorum, |copies| quorum.resized(copies))
+        self.routes.copies_instead_of(quorum.n).map_or(quorum, |copies| quorum.resized(copies))
     }
 
     /// The policy of a key, as far as this node knows it.

@@ -15,7 +15,8 @@
 //! Two concurrent rounds cannot both succeed: some acceptor that promises the higher ballot either has the older write
 //! and reports it, or refuses that write from then on. Both phases must agree on the acceptors, and on when each became
 //! complete. The partition's fingerprint ([`crate::placement::route::PartitionState::mark`]) checks that, so the
-//! acceptors may safely change at any time. Fallbacks and bootstrapping replicas get the write but never count.
+//! acceptors may safely change at any time. Fallbacks get the write but never count, and partial replicas count only
+//! in a unanimous quorum: see `unanimous`.
 //!
 //! An in-doubt write may be on one acceptor that the next round does not hear from. It must not resurface as a sibling
 //! of that round's write. So all Paxos writes share one actor ([`Actor::CLAIMS`]), and a merge keeps only the highest
@@ -38,8 +39,9 @@ use crate::coordinator::read_resolver::Nodes;
 use crate::data_plane::event::Quorum;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::store::Store;
+use crate::paxos::unanimous::is_unanimous;
 use crate::placement::route::Routes;
-use crate::replica::counts_as_owner;
+use crate::replica::{counts_as_owner, is_owner};
 
 /// Promises per generation; there are two. Of evicted promises only the highest ballot is remembered.
 const KEPT_MAX: usize = 1 << 14;
@@ -57,20 +59,30 @@ pub(crate) fn acceptors(turn: &EventContext<'_>, partition: PartitionId, n: u8) 
     acceptors_by(turn.routes, turn.common.node, partition, n)
 }
 
+/// One bit per serving replica, set if it is an acceptor.
+pub(crate) fn acceptor_positions(routes: &dyn Routes, partition: PartitionId, n: u8) -> u32 {
+    if is_unanimous(routes, partition, n) { u32::MAX } else { routes.standing(partition).whole }
+}
+
+/// How many acceptors a phase needs whose request asks for `wanted`.
+pub(crate) fn quorum_size(routes: &dyn Routes, partition: PartitionId, n: u8, wanted: u8) -> u8 {
+    if is_unanimous(routes, partition, n) { n } else { wanted }
+}
+
 fn acceptors_by(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8) -> Nodes {
-    let complete = routes.standing(partition).whole;
+    let positions = acceptor_positions(routes, partition, n);
     let owners = routes.owners(partition).iter().copied().enumerate().take(usize::from(n));
     let answers = |node: NodeId| node == own || routes.is_up(node);
     owners
-        .filter(|(position, owner)| complete >> position & 1 == 1 && answers(*owner))
+        .filter(|(position, owner)| positions >> position & 1 == 1 && answers(*owner))
         .map(|(_, owner)| owner)
         .collect()
 }
 
-/// Whether a majority of the `n` replicas of a key are acceptors and up.
+/// Whether enough of the `n` replicas of a key are acceptors and up: a majority, or all in a unanimous quorum.
 #[must_use]
 pub fn are_enough(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8) -> bool {
-    acceptors_by(routes, own, partition, n).len() >= usize::from(majority_of(n))
+    acceptors_by(routes, own, partition, n).len() >= usize::from(quorum_size(routes, partition, n, majority_of(n)))
 }
 
 /// How many acceptors must promise a key for a request: a majority, and as many as its read and its write need. An
@@ -82,11 +94,12 @@ pub(crate) fn promises_needed(Quorum { n, r, pr, w, pw, .. }: Quorum) -> u8 {
 /// Whether enough acceptors are up to promise a key for a request with this quorum.
 #[must_use]
 pub fn can_prepare(routes: &dyn Routes, own: NodeId, partition: PartitionId, quorum: Quorum) -> bool {
-    acceptors_by(routes, own, partition, quorum.n).len() >= usize::from(promises_needed(quorum))
+    let needed = quorum_size(routes, partition, quorum.n, promises_needed(quorum));
+    acceptors_by(routes, own, partition, quorum.n).len() >= usize::from(needed)
 }
 
 /// Whether replies from R replicas to a read prove that a majority of acceptors is reachable, regardless of the failure
-/// detector. Partial replicas are not acceptors, and they count for R only when all replicas reply and no other node
+/// detector. Partial replicas make no majority, and they count for R only when all replicas reply and no other node
 /// has data.
 #[must_use]
 pub fn read_reaches_acceptors(routes: &dyn Routes, partition: PartitionId, quorum: Quorum) -> bool {
@@ -107,7 +120,12 @@ pub fn has_claimed(object: &[u8]) -> bool {
 /// Whether this node is an acceptor of a partition, for a proposer whose routes have the fingerprint `mark`.
 pub(crate) fn is_acceptor(turn: &mut EventContext<'_>, partition: PartitionId, mark: Fingerprint) -> bool {
     let is_same = turn.routes.standing(partition).mark == mark || mutated(Mutation::PromisesToOtherGuards);
-    is_same && turn.takes(partition) && counts_as_owner(turn, partition)
+    is_same && turn.takes(partition) && (counts_as_owner(turn, partition) || is_in_unanimous_quorum(turn, partition))
+}
+
+fn is_in_unanimous_quorum(context: &EventContext<'_>, partition: PartitionId) -> bool {
+    let serving = u8::try_from(context.routes.owners(partition).len()).expect("replicas are few");
+    is_owner(context, partition) && is_unanimous(context.routes, partition, serving)
 }
 
 /// The result of a successful prepare phase, needed for the accept.

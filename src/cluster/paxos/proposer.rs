@@ -39,6 +39,7 @@ use crate::data_plane::latency::Timing;
 use crate::data_plane::message::{ForwardOutcome, Message, NotCarriedOut};
 use crate::data_plane::versions::VersionsView;
 use crate::paxos::acceptor::{acceptors, is_acceptor};
+use crate::paxos::unanimous::{is_unanimous, without_purged};
 
 /// The number of ballots tried back to back before the round backs off.
 const TRIES_MAX: u8 = 8;
@@ -101,6 +102,8 @@ pub(crate) struct Proposer {
     above: Clock,
     /// The routes fingerprint that defines the acceptors.
     mark: Fingerprint,
+    /// All serving replicas have to promise, and some are partial.
+    is_unanimous: bool,
     /// The acceptors that have promised, and those that have not replied.
     promised: Nodes,
     waiting: Nodes,
@@ -177,12 +180,15 @@ impl Proposer {
             return self.pass_on(turn, id, first);
         }
         self.mark = turn.routes.standing(self.partition).mark;
+        self.is_unanimous = is_unanimous(turn.routes, self.partition, self.quorum.n);
         (self.has_object, self.loads) = (false, 0);
         self.promised.clear();
         self.waiting.clear();
         // No replica is asked for a write that was replaced, deleted or evicted for good.
         self.own_last = self.own_last.filter(|own| own.clock > turn.store.settled_to(self.partition));
-        let is_able = is_acceptor(turn, self.partition, self.mark) && self.has_disk(turn);
+        let is_able = is_acceptor(turn, self.partition, self.mark)
+            && turn.is_complete_replica(self.partition, node)
+            && self.has_disk(turn);
         let acceptors = acceptors(turn, self.partition, self.quorum.n);
         if self.origin.is_forward() && (!is_able || self.yields(turn, &acceptors)) {
             return self.fail(turn, Failure::NotCoordinating);
@@ -222,7 +228,10 @@ impl Proposer {
 
     /// The first responsive acceptor that has not refused, in an order on which all nodes agree.
     fn first_acceptor(&self, turn: &EventContext<'_>) -> Option<NodeId> {
-        let acceptors = acceptors(turn, self.partition, self.quorum.n);
+        let mut acceptors = acceptors(turn, self.partition, self.quorum.n);
+        if is_unanimous(turn.routes, self.partition, self.quorum.n) {
+            acceptors.retain(|acceptor| turn.is_complete_replica(self.partition, *acceptor));
+        }
         let is_able = |acceptor: &NodeId| *acceptor != turn.common.node || self.has_disk(turn);
         let left =
             acceptors.iter().copied().filter(|acceptor| !self.refused_by.contains(acceptor) && is_able(acceptor));
@@ -339,7 +348,8 @@ impl Proposer {
 
     /// The number of promises needed.
     fn needed(&self) -> usize {
-        usize::from(self.quorum.pr)
+        let needs_all = self.is_unanimous && !mutated(Mutation::PartialMajorityPromises);
+        usize::from(if needs_all { self.quorum.n } else { self.quorum.pr })
     }
 
     /// Handles a reply to the prepare: the node's versions, with a promise unless it does not consider itself an
@@ -487,7 +497,11 @@ impl Proposer {
             }
             let reach = if has_own && self.is_committed(turn) { Reach::Owners } else { Reach::Nodes };
             self.hold(turn, object.len());
-            turn.answer_found((self.origin, self.partition), &self.resolver.answer(turn.routes), reach);
+            let mut found = self.resolver.answer(turn.routes);
+            if self.is_unanimous {
+                found = without_purged(found, turn.store.floor(self.partition), |dot| self.resolver.began_with(dot));
+            }
+            turn.answer_found((self.origin, self.partition), &found, reach);
             turn.common.counters.claims += 1;
         } else if self.waiting.is_empty() {
             self.wait();

@@ -10,6 +10,7 @@ use annulus_object::keyspace::{Keyspaces, NO_KEYSPACES};
 
 use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
+use crate::base::mutation::{Mutation, mutated};
 
 /// The replication state of a partition, as this node sees it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -160,6 +161,17 @@ pub trait Routes {
     /// meant for another number.
     fn changed_copies(&self) -> Option<u8> {
         None
+    }
+
+    /// The number of target replicas per partition; 0 if each request names its own.
+    fn target_count(&self) -> u8 {
+        0
+    }
+
+    /// The number of replicas for a request whose quorum was chosen for `n`, if that number may be outdated (rule N3).
+    fn copies_instead_of(&self, n: u8) -> Option<u8> {
+        let has_grown = self.target_count() > n && !mutated(Mutation::QuorumOfSmallerRing);
+        self.changed_copies().or_else(|| has_grown.then(|| self.target_count()))
     }
 
     /// The keyspaces.

@@ -28,5 +28,6 @@ mod scripts;
 mod story;
 #[path = "support/trees.rs"]
 mod trees;
+mod unanimous;
 mod waiting;
 mod world;

@@ -18,6 +18,7 @@ mod collections;
 mod copies;
 mod cores;
 mod faults;
+mod first_join;
 mod host;
 mod machine;
 mod network;
@@ -84,6 +85,8 @@ enum Event {
     Datagram { to: usize, bytes: Vec<u8> },
     /// A node's process starts.
     Start(usize),
+    /// The operator lets a node join a standalone one.
+    Join(usize),
     /// A disk has free space again.
     DiskFreed(usize),
     /// A fault of this kind strikes.
@@ -163,6 +166,10 @@ pub(crate) fn run(seed: u64, options: &Options, versions: VersionChoice) -> Repo
 
 impl World {
     fn new(seed: u64, options: &Options) -> Self {
+        Self::with_shape(seed, Self::draw_shape(seed, options), options)
+    }
+
+    fn draw_shape(seed: u64, options: &Options) -> Shape {
         let mut shape = Shape { keeps_defaults: options.keeps_defaults, ..Shape::draw(seed, options.kinds) };
         if !shape.keeps_defaults {
             shape = shape.maybe_collections(seed, options.kinds).maybe_trees(seed, options.kinds);
@@ -170,7 +177,7 @@ impl World {
         if !shape.keeps_defaults && !shape.has_collections {
             shape = shape.maybe_cache(seed, options.kinds).or_changing_copies(seed, options.kinds);
         }
-        Self::with_shape(seed, shape, options)
+        shape.maybe_first_join(seed, options.kinds)
     }
 
     fn mixed(seed: u64, options: &Options) -> Self {
@@ -235,6 +242,7 @@ impl World {
             Event::Dial(dial) => self.on_dial(dial),
             Event::Datagram { to, bytes } => self.on_datagram(to, bytes),
             Event::Start(node) => self.start(node),
+            Event::Join(node) => self.ask_to_join(node),
             Event::DiskFreed(node) => self.free_disk(node),
             Event::Fault(kind) => self.inject(kind),
             Event::Upgrade => self.on_upgrade(),

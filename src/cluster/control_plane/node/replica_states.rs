@@ -18,7 +18,7 @@ use crate::rebalance::replica_states::{Clocks, Finding, ReplicaStates, SAYS_SINC
 
 /// The interval between requests for the same node's states.
 const ASK_EVERY_US: u64 = 1_000_000;
-/// The interval between polls of members that are handing off partitions, and how many are polled each time.
+/// The interval between polls of members whose states are about to change, and how many are polled each time.
 const FOLLOW_EVERY_US: u64 = 100_000;
 const FOLLOWED_MAX: usize = 4;
 
@@ -34,7 +34,7 @@ pub(super) struct Asking {
     tries: BTreeMap<NodeId, u32>,
     /// When to next ask another member for the last states of an absent one.
     last_words_us: u64,
-    /// When to next poll the members that are handing off; `None` while there are none.
+    /// When to next poll the members whose states are about to change; `None` while there are none.
     pub(super) follow_us: Option<u64>,
 }
 
@@ -53,6 +53,9 @@ impl ControlNode {
     /// Applies a new ring.
     pub(super) fn on_ring(&mut self, now_us: u64, ring: &Ring, effects: &mut NodeEffects) {
         self.change_replica_states(now_us, effects, |holdings, _, clocks| holdings.on_ring(ring, clocks));
+        if !self.followed().is_empty() {
+            self.asking.follow_us.get_or_insert(now_us);
+        }
     }
 
     /// Applies the first ring of a cluster that this node has founded with others, and pushes its states to them. Paxos
@@ -171,7 +174,7 @@ impl ControlNode {
     /// Requests the replica states that other nodes have announced and this node lacks.
     pub(super) fn ask_for_replica_states(&mut self, now_us: u64, effects: &mut NodeEffects) {
         self.ask_for_last_words(now_us, effects);
-        self.follow_handovers(now_us, effects);
+        self.poll_followed(now_us, effects);
         if self.asking.due_us.is_none_or(|due_us| due_us > now_us) {
             return;
         }
@@ -201,21 +204,36 @@ impl ControlNode {
         self.detector.members().map(|member| member.node()).filter(says).collect()
     }
 
-    /// Polls the members that are handing off, without waiting for their announcements, which come once a second. While
-    /// this node does not know that two holders of a partition have handed it off, a read of a missing key lacks a
-    /// quorum and waits.
-    fn follow_handovers(&mut self, now_us: u64, effects: &mut NodeEffects) {
+    /// The members whose next states cannot wait for their announcements, which come once a second:
+    ///
+    /// * Those that are handing off. While this node does not know that two holders of a partition have handed it off, a
+    ///   read of a missing key lacks a quorum and waits.
+    /// * Those that bootstrap as serving replicas beside this node. CASPaxos then has no acceptor to spare, and waits
+    ///   while the replicas disagree on which of them are complete.
+    fn followed(&self) -> Vec<NodeId> {
+        let partial = self.holdings.partial_peers();
+        let mut members = self.tellers();
+        members.retain(|node| {
+            let summary = self.map.get(*node).and_then(Entry::announced).map(|it| it.holdings).unwrap_or_default();
+            // A founder is never partial, and pushes its first states.
+            let has_begun = summary.pending > 0 || self.holdings.known_of(*node).0 > Clock::ZERO;
+            summary.draining > 0 || partial.contains(node) && has_begun
+        });
+        members
+    }
+
+    /// Polls some of the members whose states are about to change.
+    fn poll_followed(&mut self, now_us: u64, effects: &mut NodeEffects) {
         if self.asking.follow_us.is_none_or(|due_us| due_us > now_us) {
             return;
         }
-        let mut givers = self.tellers();
-        givers.retain(|node| self.map.get(*node).and_then(Entry::announced).is_some_and(|it| it.holdings.draining > 0));
-        self.asking.follow_us = (!givers.is_empty()).then_some(now_us + FOLLOW_EVERY_US);
+        let mut members = self.followed();
+        self.asking.follow_us = (!members.is_empty()).then_some(now_us + FOLLOW_EVERY_US);
         for _ in 0..FOLLOWED_MAX {
-            let Some(&giver) = self.random.choose(&givers) else { return };
-            givers.retain(|other| *other != giver);
-            let bytes = effects.write(|out| write_ask_holdings(out, giver, self.holdings.known_of(giver)));
-            self.send(giver, bytes, effects);
+            let Some(&member) = self.random.choose(&members) else { return };
+            members.retain(|other| *other != member);
+            let bytes = effects.write(|out| write_ask_holdings(out, member, self.holdings.known_of(member)));
+            self.send(member, bytes, effects);
         }
     }
 

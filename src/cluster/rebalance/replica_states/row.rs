@@ -2,6 +2,7 @@
 //!
 //! Invariant: nodes with the same fingerprint (`mark`) agree on the serving replicas, and on when each became complete.
 
+use std::collections::BTreeSet;
 use std::hash::Hasher;
 
 use siphasher::sip::SipHasher13;
@@ -88,6 +89,20 @@ impl ReplicaStates {
             lost_by: known.lost_by,
         };
         row
+    }
+
+    /// The other partial target replicas of this node's partitions that have too few complete replicas.
+    pub(crate) fn partial_peers(&self) -> BTreeSet<NodeId> {
+        let mut peers = BTreeSet::new();
+        for partition in self.all().filter(|partition| self.heirs(*partition).contains(&self.own)) {
+            if self.partitions[usize::from(partition)].counted.len() >= self.copies {
+                continue;
+            }
+            let is_partial =
+                |node: &&NodeId| **node != self.own && self.said_of(partition, **node) != Some(State::Whole);
+            peers.extend(self.heirs(partition).iter().filter(is_partial));
+        }
+        peers
     }
 
     /// Returns a predicate: whether [`ReplicaStates::row`] has the same inputs for a partition here as in `earlier`.

@@ -144,6 +144,8 @@ impl World {
             zones: Vec::new(),
             demoted: None,
             is_resized: false,
+            copies: 0,
+            is_elsewhere: false,
         };
         let mut world = World {
             nodes: Vec::new(),

@@ -27,7 +27,11 @@ impl World {
     pub(super) fn run(&mut self) -> Result<(), Violation> {
         let shape = self.shape.clone();
         self.tell(|| format!("{shape:?}"));
-        self.found()?;
+        if shape.has_first_join() {
+            self.begin_first_join()?;
+        } else {
+            self.found()?;
+        }
         if self.upgrade.is_mixed() {
             return self.run_upgrade();
         }

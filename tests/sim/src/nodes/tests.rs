@@ -3,6 +3,7 @@
 mod blocking;
 mod carts;
 mod connections;
+mod first_join;
 mod founding;
 mod keyspaces;
 mod listings;

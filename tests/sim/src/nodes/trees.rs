@@ -137,7 +137,8 @@ impl World {
         self.clients.active = self.now..self.now + self.shape.duration;
         self.schedule_faults();
         while self.now < self.clients.active.end {
-            let serving = self.serving_nodes();
+            let mut serving = self.serving_nodes();
+            serving.retain(|node| !self.is_yet_to_join(*node));
             if !serving.is_empty() {
                 self.send_to_tree((*random.pick(&serving), random.index(CLIENTS_PER_NODE)), mode, &mut random);
             }
@@ -148,6 +149,9 @@ impl World {
             let spared = random.index(self.shape.machines + 1);
             let serving = self.serving_nodes().into_iter().filter(|node| *node != spared);
             serving.collect::<Vec<_>>().into_iter().for_each(|node| self.crash(node, 10 * MILLISECOND, true));
+        }
+        if self.shape.has_first_join() {
+            self.wait_for_first_join()?;
         }
         self.heal()?;
         self.tally.tree_runs += 1;
@@ -228,6 +232,12 @@ impl World {
         for Operation { verb, command, reply } in &self.trees.operations {
             let reply = reply.as_deref().unwrap_or("-");
             check_whole(reply).or_else(|_| broken(format!("{command} has the reply {reply}")))?;
+            let is_failure = reply.starts_with('-') && !reply.starts_with("-WRONGTYPE");
+            // A change of the acceptors can leave a write without a receipt in doubt.
+            let is_excused = *verb == Verb::Other && reply.starts_with("-INDOUBT");
+            if self.shape.has_first_join() && self.shape.kinds.is_empty() && is_failure && !is_excused {
+                return broken(format!("{command} has the reply {reply} in a first join without faults"));
+            }
             if let (Verb::List(key), false) = (verb, reply.starts_with('-')) {
                 self.check_batches(*key, &numbers(reply))?;
             }

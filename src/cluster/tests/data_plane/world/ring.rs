@@ -36,6 +36,10 @@ pub(crate) struct Ring {
     pub demoted: Option<NodeId>,
     /// The replication factor has changed.
     pub is_resized: bool,
+    /// See [`Routes::target_count`].
+    pub copies: u8,
+    /// A node that does not serve holds data.
+    pub is_elsewhere: bool,
 }
 
 impl Routes for Ring {
@@ -68,6 +72,7 @@ impl Routes for Ring {
         PartitionState {
             mark: self.fingerprint(),
             whole: complete,
+            is_elsewhere: self.is_elsewhere,
             is_part: self.is_part,
             is_handed_over: self.is_handed_over,
             are_heirs_whole: has_targets,
@@ -90,6 +95,10 @@ impl Routes for Ring {
 
     fn changed_copies(&self) -> Option<u8> {
         self.is_resized.then_some(self.owners.len() as u8)
+    }
+
+    fn target_count(&self) -> u8 {
+        self.copies
     }
 
     fn members(&self) -> &[NodeId] {
