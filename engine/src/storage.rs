@@ -24,6 +24,7 @@ use crate::memory_store::Indexed;
 use crate::partition_files::PartitionFiles;
 use crate::read::{ReadCaches, ReadPlan, Record, plan};
 use crate::write::KeyPresence;
+use crate::write::fullness::SpaceCheck;
 
 /// The store that has room for a new record.
 #[derive(Clone, Copy)]
@@ -41,11 +42,16 @@ impl<D: Disk> Engine<D> {
 
     /// Checks that there is room for a record of `bytes`, whose newest value is `value`.
     #[inline]
-    pub(crate) fn destination_for(&mut self, bytes: usize, value: &[u8]) -> Result<Destination, Refusal> {
+    pub(crate) fn destination_for(
+        &mut self,
+        bytes: usize,
+        value: &[u8],
+        check: SpaceCheck,
+    ) -> Result<Destination, Refusal> {
         if self.is_memory() {
             return Ok(Destination::Memory);
         }
-        Ok(Destination::Log { instance: self.instance_for(bytes, value)? })
+        Ok(Destination::Log { instance: self.instance_for(bytes, value, check)? })
     }
 
     /// Stores a key's new record and makes it visible. Returns the commit that the reply has to wait for.

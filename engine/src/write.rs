@@ -16,6 +16,7 @@
 pub(crate) mod commit;
 pub(crate) mod dots;
 pub(crate) mod flush_all;
+pub(crate) mod fullness;
 pub(crate) mod merge;
 pub(crate) mod pending;
 pub(crate) mod trees;
@@ -35,6 +36,7 @@ use crate::format::record::{self, Kind, RecordFields, RecordRef};
 use crate::index::versions::Versions;
 use crate::index::{Entry, IndexHash};
 use crate::log::instance::{Commit, LARGE, NoWrite, SMALL, Write};
+use crate::write::fullness::SpaceCheck;
 use crate::write::pending::{Pending, PendingLimits};
 
 /// Bounds the pending table itself. The log's limits on queued frames are reached first.
@@ -152,6 +154,22 @@ impl<D: Disk> Engine<D> {
         self.write(key, Kind::Value, value, expires_at_ms, &before, now_ms)
     }
 
+    /// As [`Engine::put`], for a write that a full store takes like a delete, such as a value with a new expiry.
+    #[inline(never)]
+    pub fn put_admitted(
+        &mut self,
+        key: &Key<'_>,
+        value: &[u8],
+        expires_at_ms: u64,
+        now_ms: u64,
+    ) -> Result<Written, Refusal> {
+        self.make_room_for_value(key, value)?;
+        let before = PriorState { check: SpaceCheck::Admitted, ..self.before(key, now_ms) };
+        self.check_may_assign_dot()?;
+        self.check_may_write(false, self.disk_state.is_space_out() || value::only_removes(value))?;
+        self.write(key, Kind::Value, value, expires_at_ms, &before, now_ms)
+    }
+
     /// Deletes a key; `None` if it did not exist.
     pub fn delete(&mut self, key: &Key<'_>, now_ms: u64) -> Result<Option<Written>, Refusal> {
         let before = self.before(key, now_ms);
@@ -173,7 +191,12 @@ impl<D: Disk> Engine<D> {
         self.check_may_assign_dot()?;
         self.check_may_write(false, true)?;
         let counted = KeyPresence { existed: true, known: true, counts: false, entry: None };
-        let before = PriorState { counted, above: self.dots.clock.last().max(self.dots.highest), seen: None };
+        let before = PriorState {
+            counted,
+            above: self.dots.clock.last().max(self.dots.highest),
+            seen: None,
+            check: SpaceCheck::Required,
+        };
         if self.is_memory() {
             self.keydir.index.clear();
             self.keydir.side.clear();
@@ -243,7 +266,7 @@ impl<D: Disk> Engine<D> {
     /// Whether a value may add elements to a collection in memory, or pages to the index. The memory limit applies to it
     /// as to a new key.
     #[inline]
-    pub(crate) fn grows_collection(&self, value: &[u8]) -> bool {
+    pub fn grows_collection(&self, value: &[u8]) -> bool {
         value::is_typed(value) && (self.is_memory() || value::is_paged(value)) && !value::only_removes(value)
     }
 
@@ -293,7 +316,7 @@ impl<D: Disk> Engine<D> {
         let mut fields = RecordFields { expires_at_ms, context, value, value_dot, ..bare };
         let bytes = self.check_length(&fields)?;
         debug_assert!(kind == Kind::Mark || self.replaces_all(key, &fields), "a write covers all versions of its key");
-        let destination = self.destination_for(bytes, value)?;
+        let destination = self.destination_for(bytes, value, before.check)?;
         fields.dot.clock = self.dots.clock.stamp(now_ms, above);
         let after = self.store_record(key, &fields, bytes, destination, &before.counted);
         Ok(Written { dot: fields.dot, existed: before.counted.existed, after })
@@ -317,11 +340,11 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Selects the log instance for a record of `bytes`, and checks that it has room. `value` is the record's newest.
-    pub(crate) fn instance_for(&mut self, bytes: usize, value: &[u8]) -> Result<u8, Refusal> {
+    pub(crate) fn instance_for(&mut self, bytes: usize, value: &[u8], check: SpaceCheck) -> Result<u8, Refusal> {
         let instance = if bytes <= self.config.limits.small_record_bytes_max { SMALL } else { LARGE };
         let room = || self.wal.instances[usize::from(LARGE)].room(&self.wal.segments);
         if instance == LARGE && self.disk_state.is_space_out() && room() < 2 * bytes as u64 {
-            if value::only_removes(value) && self.want_removal_segment() {
+            if check.may_use_reserve(value) && self.want_removal_segment() {
                 self.counts.stalls += 1;
                 return Err(Refusal::Stall);
             }
@@ -503,6 +526,8 @@ pub(crate) struct PriorState {
     above: Clock,
     /// The key's context, if the new dot's actor and the context floor do not cover it.
     seen: Option<Context>,
+    /// Whether the write has yet to pass the disk watermarks.
+    check: SpaceCheck,
 }
 
 /// Whether a key exists before a write, and whether the key count includes it.
@@ -528,10 +553,10 @@ impl<D: Disk> Engine<D> {
             (None, None) => Some(Clock::ZERO),
         };
         if let Some(above) = plain.filter(|_| !self.waiting_merges.is_waiting(key.hash)) {
-            return PriorState { counted, above, seen: None };
+            return PriorState { counted, above, seen: None, check: SpaceCheck::Required };
         }
         let seen = self.versions(key).context;
-        PriorState { counted, above: seen.highest(), seen: Some(seen) }
+        PriorState { counted, above: seen.highest(), seen: Some(seen), check: SpaceCheck::Required }
     }
 
     /// The entry's clock if a new dot's actor and the context floor cover its whole state (the common case), else

@@ -5,6 +5,7 @@ pub(crate) mod dot_assignment;
 pub mod effect;
 pub mod event;
 pub(crate) mod event_context;
+pub(crate) mod fullness;
 pub(crate) mod latency;
 pub(crate) mod local_versions;
 pub mod message;

@@ -38,6 +38,8 @@ pub(crate) struct WriteMode {
     pub(crate) is_claimed: bool,
     /// With an acknowledgement before the commit.
     pub(crate) is_early: bool,
+    /// Even if this node is full.
+    pub(crate) is_admitted: bool,
 }
 
 /// A store operation that a coordinator waits for.
@@ -168,7 +170,7 @@ impl Replica {
         &mut self,
         turn: &mut EventContext<'_>,
         (from, asked): (NodeId, &Header),
-        WriteMode { target, is_early, .. }: WriteMode,
+        WriteMode { target, is_early, is_admitted, .. }: WriteMode,
         beside: Option<Dot>,
         key: &Key<'_>,
         left: Left<'_>,
@@ -200,7 +202,8 @@ impl Replica {
         let target = target.filter(|_| !mutated(Mutation::HintKeptAsOwn));
         let home = target.map_or(Home::Owned(partition), |target| Home::Hinted { partition, target });
         assert!(target != Some(turn.common.node), "this node stores its own writes as a replica, never as hints");
-        store(turn, handle.token(0).early_if(is_early), home, key, object);
+        let is_admitted = is_admitted && !mutated(Mutation::AdmittedWriteRefused);
+        store(turn, handle.token(0).early_if(is_early).admitted_if(is_admitted), home, key, object);
     }
 
     /// Whether a merge would exceed the sibling limit.
@@ -318,6 +321,7 @@ impl Replica {
             turn.reply(from, asked, &Message::Ahead { clock });
             return;
         }
+        turn.report_fullness(from, key.partition);
         self.held.look_up(&*turn.store, key);
         self.encoded.clear();
         self.held.versions.encode(&mut self.encoded);
@@ -378,6 +382,7 @@ impl Replica {
             (Err(_), _) => WriteOutcome::Refused(Refusal::Store),
         };
         let from = operation.from.expect("every operation was asked for");
+        turn.report_fullness(from, operation.asked.partition);
         turn.reply(from, &operation.asked, &Message::WriteReply(outcome));
         self.operations.release(handle);
     }

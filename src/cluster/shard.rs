@@ -7,12 +7,13 @@
 
 mod forwarded;
 
-use annulus_object::{Actor, Context, Database};
+use annulus_object::{Actor, Context, Database, Fullness};
 
 use crate::anti_entropy::exchange::{DirtyPairs, Exchanges, Taking};
 use crate::anti_entropy::pair_status::{PairFact, PairFacts};
 use crate::base::budget::{Budget, FULL_SHARE};
 use crate::base::counters::Counters;
+use crate::base::feature::Feature;
 use crate::base::ids::{ClientToken, NodeId, RequestId, Session, StoreToken};
 use crate::base::limits::{CLOCK_LAST, Limits};
 use crate::base::mutation::{Mutation, mutated};
@@ -28,6 +29,7 @@ use crate::data_plane::dot_assignment::DotAssigner;
 use crate::data_plane::effect::{Effect, Effects};
 use crate::data_plane::event::{Event, Get, Key, Now, Put, Quorum, StoreFailure};
 use crate::data_plane::event_context::{Common, EventContext, HybridTime, Origin};
+use crate::data_plane::fullness::FullnessReports;
 use crate::data_plane::latency::{Latencies, Timing};
 use crate::data_plane::local_versions::LocalVersions;
 use crate::data_plane::message::{
@@ -116,6 +118,7 @@ impl Shard {
             peer_requests: 0,
             clock: HybridTime::default(),
             silent: AvoidedNodes::default(),
+            fullness: FullnessReports::default(),
             latencies: Latencies::default(),
             demoted_until_us: 0,
             request_bytes: 0,
@@ -260,6 +263,12 @@ impl Shard {
         self.parts.requests.has_round(|name| Database::split(name).0 != Database::ZERO)
     }
 
+    /// The fullness of the quorum that has answered a client's prepare. The client must write nothing that a node so full
+    /// refuses: the acceptors store its write in any case.
+    pub fn fullness_of_round(&mut self, prepare: ClientToken, hash: u128) -> Option<Fullness> {
+        self.parts.requests.fullness_of_round(Origin::Client(prepare), hash)
+    }
+
     /// Prefetches the acceptor state of keys whose Paxos messages or rounds follow. Affects only CPU caches.
     pub fn prefetch_promises(&self, hashes: impl Iterator<Item = u128>) {
         self.common.acceptor.prefetch(hashes);
@@ -346,6 +355,7 @@ impl Parts {
         if turn.routes.is_demoted(turn.common.node) {
             turn.common.demoted_until_us = turn.now.steady_us + DEMOTION_TAIL_US;
         }
+        turn.tick_fullness();
         self.eviction.on_tick(turn);
         self.hints.on_tick(turn);
         self.exchanges.on_tick(turn);
@@ -391,6 +401,7 @@ impl Parts {
 
     fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         turn.avoid(node);
+        turn.common.fullness.forget(node);
         turn.common.latencies.on_unreachable(node);
         turn.common.leases.on_unreachable(node, turn.now.steady_us);
         self.requests.on_unreachable(turn, node);
@@ -483,10 +494,17 @@ impl Parts {
         match message {
             Message::BundleRead(digest_requests) => self.replica.on_digest_read(turn, from, &header, digest_requests),
             Message::EvictionHorizons => {}
+            Message::Fullness(fullness) => turn.on_fullness(from, partition, fullness),
             _ if is_foreign => refuse_foreign(turn, from, &header, &message),
             Message::Write { target, hash, key, object, is_claimed, is_early, .. } => {
                 let key = Key { bytes: key, partition, hash };
-                self.replica.on_write(turn, (from, &header), WriteMode { target, is_claimed, is_early }, &key, object);
+                let is_admitted = target.is_none() && turn.routes.supports_with(from, Feature::FullnessReports);
+                let mode = WriteMode { target, is_claimed, is_early, is_admitted };
+                self.replica.on_write(turn, (from, &header), mode, &key, object);
+            }
+            Message::WriteIfRoom { hash, key, object, is_accept, is_early } => {
+                let mode = WriteMode { target: None, is_claimed: is_accept, is_early, is_admitted: false };
+                self.replica.on_write(turn, (from, &header), mode, &Key { bytes: key, partition, hash }, object);
             }
             Message::Claim { ballot, hash, key } => {
                 self.replica.on_prepare(turn, from, &header, &Key { bytes: key, partition, hash }, ballot);
@@ -617,7 +635,7 @@ fn probe_peers(turn: &mut EventContext<'_>) {
 fn refuse_foreign(turn: &mut EventContext<'_>, from: NodeId, header: &Header, message: &Message<'_>) {
     turn.common.counters.misdirected += 1;
     match message {
-        Message::Write { .. } => {
+        Message::Write { .. } | Message::WriteIfRoom { .. } => {
             turn.reply(from, header, &Message::WriteReply(WriteOutcome::Refused(Refusal::Busy)));
         }
         Message::ForwardPut(_) | Message::ForwardGet { .. } => {

@@ -51,19 +51,18 @@ pub fn live_siblings(object: &[u8], now_ms: u64) -> impl Iterator<Item = Sibling
     siblings.into_iter()
 }
 
+pub(super) const OUT_OF_MEMORY: &str =
+    "OOM command not allowed when used memory > 'maxmemory'; nothing is evicted: delete keys, or raise memory-limit";
+pub(super) const DISK_FULL: &str = "MISCONF the disk is nearly full, this write is refused; reads go on, and deletes \
+    while there is room for them: free space or add disk";
+
 /// Answers a refused write.
 #[cold]
 pub fn refused(out: &mut Vec<u8>, refusal: &Refusal) -> Outcome {
     match refusal {
         Refusal::Stall => return Outcome::Stall,
-        Refusal::OutOfMemory => writer::error(
-            out,
-            "OOM command not allowed when used memory > 'maxmemory'; nothing is evicted: delete keys, or raise memory-limit",
-        ),
-        Refusal::DiskFull => writer::error(
-            out,
-            "MISCONF the disk is nearly full, this write is refused; reads go on, and deletes while there is room for them: free space or add disk",
-        ),
+        Refusal::OutOfMemory => writer::error(out, OUT_OF_MEMORY),
+        Refusal::DiskFull => writer::error(out, DISK_FULL),
         Refusal::ReadOnly => writer::error(
             out,
             "MISCONF this core is read-only after errors of its disk; reads go on: see the log, replace the disk",

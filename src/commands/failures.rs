@@ -8,6 +8,8 @@
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_net::resp::writer;
 
+use super::data::{DISK_FULL, OUT_OF_MEMORY};
+
 /// Appends the error reply for a failure.
 #[cold]
 pub fn write(out: &mut Vec<u8>, failure: Failure) {
@@ -44,6 +46,8 @@ fn text(failure: Failure) -> &'static str {
             "ERR the value is too long to be stored, or it and the siblings that would stay beside it are; nothing was \
              written: with the context of DYN.GET a write replaces the siblings"
         }
+        Failure::OutOfMemory => OUT_OF_MEMORY,
+        Failure::DiskFull => DISK_FULL,
         Failure::Busy => "BUSY too many requests in flight; nothing was changed: send it again later",
         Failure::NotCoordinating => {
             "NOQUORUM this node coordinates no writes now: it waits for a new incarnation, or its disk takes no writes; \

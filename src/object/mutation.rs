@@ -537,6 +537,18 @@ mutations! {
     PartialAcceptorRevives = "partial-acceptor-revives",
     /// A request keeps its quorum when the ring grows to the replication factor (N3).
     QuorumOfSmallerRing = "quorum-of-smaller-ring",
+
+    Narrow:
+    /// A full node does not tell the others, so they go on admitting growth.
+    FullnessNotReported = "fullness-not-reported",
+    /// A first acceptor with a full disk leaves its rounds to the other acceptors.
+    FullAcceptorDoesNotPropose = "full-acceptor-does-not-propose",
+    /// A replica that has filled up since the prepare refuses the accept.
+    AdmittedWriteRefused = "admitted-write-refused",
+    /// A full replica stores growth although the quorum does not need it.
+    FullMinorityGrows = "full-minority-grows",
+    /// The edits of a command that is refused for lack of room stay in its batch's tree.
+    RefusedGrowthStays = "refused-growth-stays",
 }
 
 /// Whether this build has the deliberate bugs.

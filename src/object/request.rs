@@ -52,3 +52,13 @@ impl<'a> Write<'a> {
         self.value.map_or(0, <[u8]>::len)
     }
 }
+
+/// The limit that a store has reached. Each refuses all that the one before it refuses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Fullness {
+    /// It refuses new keys, and growth of a collection that needs memory.
+    Memory,
+    /// It takes only removals and changes of an expiry.
+    Disk,
+}

@@ -98,8 +98,7 @@ impl<D: Disk> ReplicaStore<D> {
     /// Carries out [`annulus_cluster::data_plane::effect::Effect::Store`].
     pub fn store(&mut self, token: StoreToken, home: Home, key: &Key<'_>, object: &[u8], now: Now) {
         let view = ObjectView::check(object).expect("the protocol stores what it has checked");
-        let merged = self.key_to_write(home, key).map(|key| self.engine.merge(&key, &view, now.unix_ms));
-        match merged {
+        match self.merge(token, home, key, &view, now) {
             Some(Ok(merge)) => self.go_on(token, merge),
             Some(Err(Refusal::Stall)) if self.waiting.has_room(key.bytes.len() + object.len()) => {
                 self.waiting.add_stalled(Stalled::new(token, home, key, object, now));
@@ -211,12 +210,23 @@ impl<D: Disk> ReplicaStore<D> {
         has_none && self.moving == 0 && self.ended.is_empty()
     }
 
-    /// The engine's key for an object to be written. `None` for a hint if the limit on hint targets is reached.
-    fn key_to_write<'a>(&mut self, home: Home, key: &Key<'a>) -> Option<engine::Key<'a>> {
+    /// Begins the merge of an object. `None` for a hint if the limit on hint targets is reached.
+    fn merge(
+        &mut self,
+        token: StoreToken,
+        home: Home,
+        key: &Key<'_>,
+        object: &ObjectView<'_>,
+        now: Now,
+    ) -> Option<Result<Merge, Refusal>> {
         if let Home::Hinted { target, .. } = home {
             self.engine.add_hint_partition(target.raw())?;
         }
-        key_in(&self.engine, home, key)
+        let key = key_in(&self.engine, home, key)?;
+        Some(match token.is_admitted() {
+            true => self.engine.merge_admitted(&key, object, now.unix_ms),
+            false => self.engine.merge(&key, object, now.unix_ms),
+        })
     }
 
     /// Continues after a merge step: the store is complete, waits for a commit, or needs a read.
@@ -384,8 +394,7 @@ impl<D: Disk> ReplicaStore<D> {
         while let Some(stalled) = self.waiting.next_stalled() {
             let (token, key) = (stalled.token, stalled.key());
             let view = ObjectView::checked_before(&stalled.object);
-            let merged = self.key_to_write(stalled.home, &key).map(|key| self.engine.merge(&key, &view, now.unix_ms));
-            match merged {
+            match self.merge(token, stalled.home, &key, &view, now) {
                 Some(Ok(merge)) => self.go_on(token, merge),
                 Some(Err(Refusal::Stall)) if now.steady_us < stalled.until_us => {
                     return self.waiting.return_stalled(stalled);

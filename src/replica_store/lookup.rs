@@ -8,7 +8,7 @@ use annulus_cluster::base::ids::{Home, NodeId, PartitionId};
 use annulus_cluster::data_plane::event::Key;
 use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
 use annulus_engine::{Disk, ObjectFound};
-use annulus_object::{Clock, Dot, ObjectView};
+use annulus_object::{Clock, Dot, Fullness, ObjectView};
 
 use super::{ReplicaStore, key_in};
 
@@ -184,6 +184,16 @@ impl<D: Disk> Store for ReplicaStore<D> {
 
     fn takes_writes(&self) -> bool {
         self.engine.takes_values() && !self.waiting.is_crowded()
+    }
+
+    fn fullness(&self) -> Option<Fullness> {
+        self.engine.fullness()
+    }
+
+    fn needs_memory(&self, key: &Key<'_>, value: &[u8]) -> bool {
+        let mut is_known = self.engine.has_entry(key);
+        self.engine.hinted_for(key, |_| is_known = true);
+        !is_known || self.engine.grows_collection(value)
     }
 
     fn takes_promises(&self) -> bool {

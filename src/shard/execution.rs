@@ -16,6 +16,7 @@ mod batch;
 mod conflict;
 mod deferred;
 mod executor;
+mod growth;
 mod inspection;
 mod key_queue;
 mod object;

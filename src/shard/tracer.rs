@@ -197,8 +197,10 @@ fn step_of(message: &Message<'_>, wanted: u128) -> Option<(&'static str, String)
         Message::Write { hash, target: Some(target), .. } if hash == wanted => {
             return Some(("hint", format!("write for {target}")));
         }
-        Message::Write { hash, is_claimed: true, .. } => (hash, "accept", "Paxos accept"),
-        Message::Write { hash, .. } => (hash, "write", "write to a replica"),
+        Message::Write { hash, is_claimed: true, .. } | Message::WriteIfRoom { hash, is_accept: true, .. } => {
+            (hash, "accept", "Paxos accept")
+        }
+        Message::Write { hash, .. } | Message::WriteIfRoom { hash, .. } => (hash, "write", "write to a replica"),
         Message::Claim { hash, .. } => (hash, "prepare", "Paxos prepare"),
         Message::Repair { hash, .. } => (hash, "repair", "read repair, not awaited"),
         Message::VersionRead { hash, .. } => (hash, "read", "digest read"),
@@ -214,7 +216,7 @@ fn step_of(message: &Message<'_>, wanted: u128) -> Option<(&'static str, String)
 /// The outcome, if the message is a final reply. That of a plain success is empty.
 fn outcome_of(message: &Message<'_>) -> Option<&'static str> {
     Some(match message {
-        Message::ForwardReply(ForwardOutcome::Queued) => return None,
+        Message::ForwardReply(ForwardOutcome::Queued | ForwardOutcome::Full(_)) => return None,
         Message::WriteReply(WriteOutcome::Refused(_)) | Message::ForwardReply(ForwardOutcome::NotCarriedOut(_)) => {
             "refused"
         }

@@ -137,7 +137,7 @@ impl Deployment {
         }
         for tag in tags {
             let reply = client.words(&format!("SET {tag}one-more 1"));
-            assert!(["OOM", "INDOUBT", "NOQUORUM"].iter().any(|word| is_error(&reply, word)), "not full: {reply}");
+            assert!(is_error(&reply, "OOM"), "not full: {reply}");
         }
     }
 

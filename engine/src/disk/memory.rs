@@ -98,6 +98,8 @@ struct State {
     fail_call: Option<u64>,
     fails_on: bool,
     total_bytes: u64,
+    /// Further capacity, which the files of other programs fill.
+    foreign_bytes: u64,
     injected: Injected,
 }
 
@@ -211,6 +213,7 @@ impl MemoryDisk {
             fail_call: None,
             fails_on: false,
             total_bytes: 1 << 40,
+            foreign_bytes: 0,
             injected: Injected::default(),
         };
         MemoryDisk { state: Rc::new(RefCell::new(state)), core: 0 }
@@ -288,7 +291,17 @@ impl MemoryDisk {
 
     /// Sets the disk's capacity.
     pub fn set_total_bytes(&self, bytes: u64) {
-        self.state.borrow_mut().total_bytes = bytes;
+        let mut state = self.state.borrow_mut();
+        state.total_bytes = bytes;
+        state.foreign_bytes = 0;
+    }
+
+    /// Sets the disk's capacity, and lets the files of other programs fill all but `free_bytes` of it.
+    #[cfg(feature = "testing")]
+    pub fn set_free_space(&self, free_bytes: u64, total_bytes: u64) {
+        let mut state = self.state.borrow_mut();
+        state.total_bytes = state.used() + free_bytes;
+        state.foreign_bytes = total_bytes.saturating_sub(state.total_bytes);
     }
 
     /// The faults injected so far.

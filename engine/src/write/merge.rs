@@ -31,6 +31,7 @@ use crate::index::{Entry, IndexHash, Place};
 use crate::log::instance::Commit;
 use crate::read::siblings_of;
 use crate::write::KeyPresence;
+use crate::write::fullness::SpaceCheck;
 use crate::write::waiting_merges::WaitingMerge;
 use crate::{MergeTicket, ReadPlan, Record, Refusal};
 
@@ -128,6 +129,21 @@ impl<D: Disk> Engine<D> {
     ///
     /// Versions past their purge time, or at or below the eviction horizon, count as merged, but are not stored.
     pub fn merge(&mut self, key: &Key<'_>, object: &ObjectView<'_>, now_ms: u64) -> Result<Merge, Refusal> {
+        self.begin_merge(key, object, SpaceCheck::Required, now_ms)
+    }
+
+    /// As [`Engine::merge`], for a write that its coordinator has admitted. A full store takes it like a delete.
+    pub fn merge_admitted(&mut self, key: &Key<'_>, object: &ObjectView<'_>, now_ms: u64) -> Result<Merge, Refusal> {
+        self.begin_merge(key, object, SpaceCheck::Admitted, now_ms)
+    }
+
+    fn begin_merge(
+        &mut self,
+        key: &Key<'_>,
+        object: &ObjectView<'_>,
+        check: SpaceCheck,
+        now_ms: u64,
+    ) -> Result<Merge, Refusal> {
         self.make_room(key.bytes.len() + object.bytes().len());
         let (mut unpurged, mut unevicted) = (Vec::new(), Vec::new());
         let object = self.gc.without_purgeable(object, &mut unpurged);
@@ -135,7 +151,7 @@ impl<D: Disk> Engine<D> {
             self.counts.merges_unchanged += 1;
             return Ok(Merge::Done(Merged { changed: false, after: None }));
         };
-        match self.try_merge(key, object, None, now_ms)? {
+        match self.try_merge(key, object, None, check, now_ms)? {
             MergeAttempt::Done(merged) => Ok(Merge::Done(merged)),
             MergeAttempt::NeedsRead(_) if self.waiting_merges.len() >= self.config.limits.reads_max => {
                 self.counts.stalls += 1;
@@ -144,7 +160,7 @@ impl<D: Disk> Engine<D> {
             MergeAttempt::NeedsRead(plan) => {
                 self.counts.merge_reads += 1;
                 let ticket = self.waiting_merges.next_ticket();
-                self.waiting_merges.insert(ticket, WaitingMerge::new(key, object));
+                self.waiting_merges.insert(ticket, WaitingMerge::new(key, object, check));
                 Ok(Merge::NeedsRead { ticket, plan })
             }
         }
@@ -163,7 +179,7 @@ impl<D: Disk> Engine<D> {
 
     fn go_on(&mut self, ticket: MergeTicket, fetched: Option<&Rc<Record>>, now_ms: u64) -> Result<Merge, Refusal> {
         let waiting = self.waiting_merges.remove(ticket);
-        let tried = self.try_merge(&waiting.key(), &waiting.object(), fetched, now_ms);
+        let tried = self.try_merge(&waiting.key(), &waiting.object(), fetched, waiting.check, now_ms);
         if !matches!(tried, Ok(MergeAttempt::Done(_))) {
             self.waiting_merges.insert(ticket, waiting);
         }
@@ -189,6 +205,7 @@ impl<D: Disk> Engine<D> {
         key: &Key<'_>,
         object: &ObjectView<'_>,
         fetched: Option<&Rc<Record>>,
+        check: SpaceCheck,
         now_ms: u64,
     ) -> Result<MergeAttempt, Refusal> {
         let incoming = Versions::of_object(object);
@@ -217,10 +234,11 @@ impl<D: Disk> Engine<D> {
         let newest = object.latest().and_then(|latest| latest.value).unwrap_or_default();
         let frees =
             merged.siblings.iter().all(|version| version.deletes) || annulus_object::value::only_removes(newest);
-        self.check_may_write(
-            !counted.known && !annulus_object::value::is_hidden(newest) || self.grows_collection(newest),
-            frees,
-        )?;
+        let grows = || !counted.known && !annulus_object::value::is_hidden(newest) || self.grows_collection(newest);
+        match check {
+            SpaceCheck::Required => self.check_may_write(grows(), frees)?,
+            SpaceCheck::Admitted => self.check_may_write(false, frees || self.disk_state.is_space_out())?,
+        }
         if !merged.context.fits() {
             let max = self.config.limits.record_bytes_max();
             return Err(Refusal::TooLarge { bytes: merged.context.encoded_bytes(), max });
@@ -236,7 +254,7 @@ impl<D: Disk> Engine<D> {
         let source = joined.as_deref().map_or(*object, ObjectView::checked_before);
         // On a hash collision the stored state belongs to another key, and is ignored.
         let merged = if has_all || joined.is_some() { merged } else { incoming };
-        self.write_merged(key, &merged, &source, &counted).map(|after| {
+        self.write_merged(key, &merged, &source, &counted, check).map(|after| {
             self.adopt_clocks(merged.siblings.iter().map(|version| version.dot), now_ms);
             self.counts.merges += 1;
             if let Some(place) = damaged {
@@ -289,6 +307,7 @@ impl<D: Disk> Engine<D> {
         merged: &Versions,
         source: &ObjectView<'_>,
         counted: &KeyPresence,
+        check: SpaceCheck,
     ) -> Result<Option<Commit>, Refusal> {
         let siblings = siblings_of(merged, |dot| value_in(source, dot));
         // A hint keeps all siblings, so that only replicas count the discarded ones.
@@ -301,7 +320,8 @@ impl<D: Disk> Engine<D> {
         let mut body = Vec::new();
         let fields = fields_of(key, kept, &forgetful.as_ref().unwrap_or(merged).context, &mut body);
         let bytes = self.check_length(&fields)?;
-        let destination = self.destination_for(bytes, source.latest().and_then(|it| it.value).unwrap_or_default())?;
+        let newest = source.latest().and_then(|latest| latest.value).unwrap_or_default();
+        let destination = self.destination_for(bytes, newest, check)?;
         self.counts.siblings_written += u64::from(kept.len() > 1);
         if siblings.len() > 1 && is_replica {
             self.keyspaces.note_conflict(key, siblings.len(), kept.len());

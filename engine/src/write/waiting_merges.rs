@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 use crate::base::keyed_hash::{BuildPassThrough, KeyedHash};
 use crate::engine::Key;
 use crate::index::versions::Versions;
+use crate::write::fullness::SpaceCheck;
 
 /// Identifies a waiting merge, for [`crate::Engine::merge_with`] or [`crate::Engine::abandon_merge`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -24,12 +25,20 @@ pub(crate) struct WaitingMerge {
     hash: u128,
     object: Box<[u8]>,
     versions: Versions,
+    pub(crate) check: SpaceCheck,
 }
 
 impl WaitingMerge {
-    pub(crate) fn new(key: &Key<'_>, object: &ObjectView<'_>) -> Self {
+    pub(crate) fn new(key: &Key<'_>, object: &ObjectView<'_>, check: SpaceCheck) -> Self {
         let (bytes, partition, hash) = (key.bytes.into(), key.partition, key.hash);
-        Self { key: bytes, partition, hash, object: object.bytes().into(), versions: Versions::of_object(object) }
+        Self {
+            key: bytes,
+            partition,
+            hash,
+            object: object.bytes().into(),
+            versions: Versions::of_object(object),
+            check,
+        }
     }
 
     pub(crate) fn key(&self) -> Key<'_> {

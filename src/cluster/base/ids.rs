@@ -74,6 +74,20 @@ impl StoreToken {
     pub const NOBODY: Self = Self(0);
     /// A bit that the number of no operation has.
     pub(crate) const EARLY_BIT: u64 = 1 << 57;
+    /// Another such bit.
+    pub(crate) const ADMITTED_BIT: u64 = 1 << 56;
+
+    /// This token for a write that its coordinator has admitted, if `is_admitted`.
+    #[must_use]
+    pub(crate) const fn admitted_if(self, is_admitted: bool) -> Self {
+        if is_admitted { Self(self.0 | Self::ADMITTED_BIT) } else { self }
+    }
+
+    /// Whether a full store must take the write as it takes a delete, because the write's quorum may need this copy.
+    #[must_use]
+    pub const fn is_admitted(self) -> bool {
+        self.0 & Self::ADMITTED_BIT != 0
+    }
 
     /// This token for a write that may end before its commit, if `is_early`.
     #[must_use]

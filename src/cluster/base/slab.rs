@@ -68,8 +68,9 @@ impl Handle {
 
     /// The handle as a token for the store; `part` distinguishes the request's operations.
     pub(crate) fn token(self, part: u8) -> StoreToken {
-        debug_assert!(!StoreToken(self.pack(part)).is_early(), "no part has that bit");
-        StoreToken(self.pack(part))
+        let token = StoreToken(self.pack(part));
+        debug_assert!(!token.is_early() && !token.is_admitted(), "no part has these bits");
+        token
     }
 
     /// ```text
@@ -87,7 +88,7 @@ impl Handle {
 
     /// Parses a token into its handle and `part`; `None` if no request waits for it.
     pub(crate) fn of_token(token: StoreToken) -> Option<(Handle, u8)> {
-        Self::unpack(token.0 & !StoreToken::EARLY_BIT)
+        Self::unpack(token.0 & !(StoreToken::EARLY_BIT | StoreToken::ADMITTED_BIT))
     }
 
     fn unpack(number: u64) -> Option<(Handle, u8)> {

@@ -26,10 +26,11 @@
 //!
 //! Invariant: no node is asked for two slots; a slot's hint is always for that slot's replica.
 
-use annulus_object::ObjectView;
+use annulus_object::{Fullness, ObjectView};
 use smallvec::SmallVec;
 
-use crate::base::ids::{Fingerprint, Home, NodeId, RequestId};
+use crate::base::feature::Feature;
+use crate::base::ids::{Fingerprint, Home, NodeId, RequestId, StoreToken};
 use crate::base::limits::carrying_us;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
@@ -80,6 +81,8 @@ pub(crate) struct Copies {
     is_claimed: bool,
     /// Nodes acknowledge the write before its commit.
     is_early: bool,
+    /// Replicas up to this fullness must store their copies: see [`crate::data_plane::fullness`].
+    admitted_fullness: Option<Fullness>,
     /// Per slot: when its latest request times out.
     due_us: SmallVec<[u64; 5]>,
     /// Bit sets of slots: those for which this node has tried to store a hint, and those whose hint is still being
@@ -101,7 +104,13 @@ impl Copies {
         Self::is_enough(turn, partition, quorum, |node| turn.is_usable(node))
     }
 
-    fn is_enough(turn: &EventContext<'_>, partition: u16, quorum: Quorum, answers: impl Fn(NodeId) -> bool) -> bool {
+    /// Whether the nodes that pass a test form the write's quorum.
+    pub(crate) fn is_enough(
+        turn: &EventContext<'_>,
+        partition: u16,
+        quorum: Quorum,
+        answers: impl Fn(NodeId) -> bool,
+    ) -> bool {
         let list = turn.preference_list(partition, quorum.n);
         let owners = list.owners.iter().filter(|owner| answers(**owner)).count();
         let all = owners + list.fallbacks().filter(|fallback| answers(*fallback)).count();
@@ -141,6 +150,7 @@ impl Copies {
         if is_claimed || quorum.pw > 0 {
             self.count_strictly(turn, quorum.pw);
         }
+        self.admitted_fullness = turn.admitted_fullness(key.partition, quorum);
         self.due_us.clear();
         let due_us = turn.now.steady_us + turn.common.limits.reroute_after_us + carrying_us(self.object.len());
         self.due_us.resize(self.owners.len(), due_us);
@@ -152,13 +162,13 @@ impl Copies {
                 self.tally.ask(owner, slot, true);
                 let home = Home::Owned(self.partition);
                 let spans = self.spans(turn, &message);
-                turn.store_object(id.token(OWN_COPY).early_if(self.is_early), home, self.hash, spans);
+                turn.store_object(self.own_token(turn, id), home, self.hash, spans);
                 if mutated(Mutation::AckBeforeStored) {
                     self.tally.answer(owner, Keeping::Durable);
                 }
             } else if turn.routes.is_up(owner) {
                 self.tally.ask(owner, slot, true);
-                turn.send(owner, self.partition, &message);
+                self.send_to_replica(turn, id, owner, &message);
             }
         }
         self.tell_successors(turn, key);
@@ -178,6 +188,28 @@ impl Copies {
                 self.stand_in(turn, id, slot);
             }
         }
+    }
+
+    fn is_admitted_at(&self, context: &EventContext<'_>, replica: NodeId) -> bool {
+        context.fullness_of(replica, self.partition) <= self.admitted_fullness || mutated(Mutation::FullMinorityGrows)
+    }
+
+    /// The token of this node's copy. Only a Paxos proposer can do without that copy (rule S1).
+    fn own_token(&self, context: &EventContext<'_>, id: Handle) -> StoreToken {
+        let is_needed = !self.is_claimed || self.is_admitted_at(context, context.common.node);
+        let is_admitted = is_needed && context.routes.supports(Feature::FullnessReports);
+        id.token(OWN_COPY).early_if(self.is_early).admitted_if(is_admitted)
+    }
+
+    /// Sends a replica the encoded write, or a copy that it may refuse.
+    fn send_to_replica(&self, context: &mut EventContext<'_>, id: Handle, replica: NodeId, write: &Span) {
+        if self.is_admitted_at(context, replica) {
+            return context.send(replica, self.partition, write);
+        }
+        let (hash, key, object) = (self.hash, &self.key, &self.object);
+        let write = Message::WriteIfRoom { hash, key, object, is_accept: self.is_claimed, is_early: self.is_early };
+        let message = context.write_message(self.partition, id.request(), &write);
+        context.send(replica, self.partition, &message);
     }
 
     /// Decides which replicas count for PW.
@@ -233,7 +265,7 @@ impl Copies {
         self.tally.ask(turn.common.node, slot, false);
         let home = Home::Hinted { partition: self.partition, target: self.owners[slot] };
         let spans = self.spans(turn, message);
-        turn.store_object(id.token(OWN_COPY).early_if(self.is_early), home, self.hash, spans);
+        turn.store_object(self.own_token(turn, id), home, self.hash, spans);
     }
 
     /// Asks the next healthy fallback to store the slot's copy as a hint. Returns false if there is none.
@@ -398,8 +430,9 @@ impl Copies {
                 self.tally.ask_again(slot);
                 self.wait_for(turn, id, owner, slot);
                 turn.common.counters.copies_again += 1;
+                self.admitted_fullness = turn.admitted_fullness(self.partition, self.quorum);
                 let message = self.write_message(turn, id, None);
-                turn.send(owner, self.partition, &message);
+                self.send_to_replica(turn, id, owner, &message);
             }
         }
     }

@@ -316,7 +316,7 @@ impl Forward {
                 self.tried.push(from);
                 return self.send_on(turn, id, number);
             }
-            ForwardOutcome::Queued => {
+            ForwardOutcome::Queued | ForwardOutcome::Full(_) => {
                 turn.common.counters.bad_messages += 1;
                 return Next::Wait;
             }

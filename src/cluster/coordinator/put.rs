@@ -264,6 +264,13 @@ impl Put {
         }
         let loaded = (!self.loaded.is_empty()).then(|| ObjectView::check(&self.loaded).expect("checked when loaded"));
         let write = fresh.copied().unwrap_or_else(|| self.saved.borrowed());
+        // The commands of a Paxos round were admitted one by one, after its prepare.
+        if self.grant.is_none()
+            && let Some(fullness) = turn.quorum_refusal(&write.key, &write.wanted, self.quorum)
+        {
+            self.refuse(turn, Failure::of_fullness(fullness));
+            return;
+        }
         assert!(self.stamped.is_none() && !self.is_answered, "a write gets one dot, and before its reply");
         // Use the current ring: a fallback assigns dots under stricter rules (rule S4).
         let is_owner = turn.preference_list(self.partition, self.quorum.n).owners.contains(&turn.common.node);

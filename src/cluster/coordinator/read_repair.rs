@@ -32,6 +32,30 @@ pub(crate) fn repair_now(
     send(turn, key, object, stale, |_| true);
 }
 
+/// Like `repair_now`, for a full replica that the round's quorum needs. It would refuse a repair.
+pub(crate) fn repair_full_replica(context: &mut EventContext<'_>, key: &Key<'_>, object: &[u8], replica: NodeId) {
+    context.common.counters.read_repairs += 1;
+    if replica == context.common.node {
+        return repair_here(context, StoreToken::NOBODY.admitted_if(true), key, object);
+    }
+    let Key { bytes, partition, hash } = *key;
+    let write =
+        Message::Write { target: None, hash, remaining_us: 0, key: bytes, object, is_claimed: false, is_early: false };
+    let message = context.write_message(partition, RequestId::NONE, &write);
+    context.send(replica, partition, &message);
+}
+
+fn repair_here(context: &mut EventContext<'_>, token: StoreToken, key: &Key<'_>, object: &[u8]) {
+    if !context.takes(key.partition) {
+        return;
+    }
+    let mut rest = Vec::new();
+    let (Left::Object(object) | Left::Others(object)) = without_purged(&*context.store, key, object, &mut rest);
+    if !object.is_empty() {
+        store_here(context, token, Home::Owned(key.partition), key, object);
+    }
+}
+
 /// Stores the object as a hint on this fallback. A removal that follows the read must include the additions that it
 /// removes (rule D7), and only another fallback may have them.
 pub(crate) fn repair_own_hint(turn: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) {
@@ -40,13 +64,13 @@ pub(crate) fn repair_own_hint(turn: &mut EventContext<'_>, key: &Key<'_>, object
         return;
     }
     turn.common.counters.read_repairs += 1;
-    store_here(turn, Home::Hinted { partition: key.partition, target }, key, object);
+    store_here(turn, StoreToken::NOBODY, Home::Hinted { partition: key.partition, target }, key, object);
 }
 
-fn store_here(turn: &mut EventContext<'_>, home: Home, key: &Key<'_>, object: &[u8]) {
+fn store_here(turn: &mut EventContext<'_>, token: StoreToken, home: Home, key: &Key<'_>, object: &[u8]) {
     let key_span = turn.effects.write(|out| out.extend_from_slice(key.bytes));
     let object_span = turn.effects.write(|out| out.extend_from_slice(object));
-    turn.store_object(StoreToken::NOBODY, home, key.hash, (key_span, object_span));
+    turn.store_object(token, home, key.hash, (key_span, object_span));
 }
 
 fn send(
@@ -74,14 +98,7 @@ fn send(
         }
         turn.common.counters.read_repairs += 1;
         if node == turn.common.node {
-            if !turn.takes(key.partition) {
-                continue;
-            }
-            let mut rest = Vec::new();
-            let (Left::Object(object) | Left::Others(object)) = without_purged(&*turn.store, key, object, &mut rest);
-            if !object.is_empty() {
-                store_here(turn, Home::Owned(key.partition), key, object);
-            }
+            repair_here(turn, StoreToken::NOBODY, key, object);
             continue;
         }
         let message = message.get_or_insert_with(|| {

@@ -84,6 +84,7 @@ impl Requests {
         let partition = command.write.key.partition;
         let is_owner = turn.preference_list(partition, command.quorum.n).owners.contains(&turn.common.node);
         let takes = command.write.wanted.only_removes() || turn.store.takes_writes();
+        let takes = takes && turn.own_refusal(&command.write.key, &command.write.wanted).is_none();
         let takes = takes && !turn.common.rebalancer.is_closed(partition);
         let unix_ms = turn.now.unix_ms;
         let common = &mut *turn.common;
@@ -569,8 +570,16 @@ impl Requests {
             let may_keep = list.owners.contains(&node) || list.fallbacks().any(|fallback| fallback == node);
             // A write that waited here would overwrite the same client's later write (rule S9).
             let may_wait = !forward.is_overtaken(turn) || Copies::is_possible(turn, partition, command.quorum);
+            let (key, write) = (&command.write.key, &command.write.wanted);
+            let refusal =
+                if may_keep { turn.own_refusal(key, write) } else { turn.quorum_refusal(key, write, command.quorum) };
             if !may_wait {
                 turn.answer_failed((command.origin, partition), command.repetition.refusal(Failure::NoReplicas));
+            } else if let Some(fullness) = refusal {
+                turn.answer_failed(
+                    (command.origin, partition),
+                    command.repetition.refusal(Failure::of_fullness(fullness)),
+                );
             } else if may_keep && turn.store.takes_writes() {
                 self.coordinate_put(turn, &command);
             } else {

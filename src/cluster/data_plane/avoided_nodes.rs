@@ -29,17 +29,27 @@ struct AvoidedNode {
     trial: Option<RequestId>,
     /// When the node last replied to anything, even too late.
     heard_us: Option<u64>,
+    /// When it first timed out after its last reply.
+    silent_since_us: Option<u64>,
 }
 
 impl AvoidedNodes {
     /// Starts to avoid a node.
     pub(crate) fn add(&mut self, node: NodeId, now_us: u64, limits: &Limits) {
         let heard_us = self.silent.iter().find(|silent| silent.node == node).and_then(|silent| silent.heard_us);
+        let silent_since_us =
+            self.silent_since_us(node).filter(|_| self.is_doubted(node, now_us, limits)).or(Some(now_us));
         self.remove(node);
         if self.silent.len() == NODES_MAX {
             self.silent.remove(0);
         }
-        self.silent.push(AvoidedNode { node, until_us: now_us + limits.avoid_us, trial: None, heard_us });
+        self.silent.push(AvoidedNode {
+            node,
+            until_us: now_us + limits.avoid_us,
+            trial: None,
+            heard_us,
+            silent_since_us,
+        });
     }
 
     /// Stops avoiding a node that is up.
@@ -65,6 +75,11 @@ impl AvoidedNodes {
         self.silent.iter().any(|silent| silent.node == node && was_heard(silent))
     }
 
+    /// When the node timed out, if it has not replied to anything since.
+    pub(crate) fn silent_since_us(&self, node: NodeId) -> Option<u64> {
+        self.silent.iter().find(|silent| silent.node == node)?.silent_since_us
+    }
+
     /// Notes that a request waits for a node. If the node's avoidance period is over, this request becomes the probe.
     pub(crate) fn on_asked(&mut self, node: NodeId, request: RequestId, now_us: u64, timeout_us: impl Fn() -> u64) {
         if let Some(silent) = self.silent.iter_mut().find(|silent| silent.node == node && silent.until_us <= now_us) {
@@ -77,7 +92,10 @@ impl AvoidedNodes {
     pub(crate) fn on_answer(&mut self, node: NodeId, request: RequestId, now_us: u64) {
         let is_trial = |silent: &AvoidedNode| silent.trial == Some(request) && now_us < silent.until_us;
         self.silent.retain(|silent| silent.node != node || !is_trial(silent));
-        self.silent.iter_mut().filter(|silent| silent.node == node).for_each(|silent| silent.heard_us = Some(now_us));
+        if let Some(silent) = self.silent.iter_mut().find(|silent| silent.node == node) {
+            silent.heard_us = Some(now_us);
+            silent.silent_since_us = None;
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use annulus_object::Dot;
+use annulus_object::{Dot, Fullness};
 
 use crate::base::ids::{ClientToken, Fingerprint, Home, NodeId, PartitionId, StoreToken};
 use crate::rebalance::replica_states::Finding;
@@ -94,6 +94,30 @@ pub enum Failure {
     /// This node cannot assign a dot now: it waits for an incarnation, or its store takes no writes.
     #[error("this node coordinates no writes now")]
     NotCoordinating,
+    /// Too many nodes are at their memory limit for a write that needs memory. Since version 10.
+    #[error("too many nodes are at their memory limit")]
+    OutOfMemory,
+    /// Too many nodes have full disks for a write that is no removal. Since version 10.
+    #[error("too many nodes have full disks")]
+    DiskFull,
+}
+
+impl Failure {
+    /// The refusal of a write for which there is no room.
+    #[must_use]
+    pub fn of_fullness(fullness: Fullness) -> Self {
+        if fullness == Fullness::Disk { Self::DiskFull } else { Self::OutOfMemory }
+    }
+
+    /// The limit that has refused the write, if that is the failure.
+    #[must_use]
+    pub const fn fullness(self) -> Option<Fullness> {
+        match self {
+            Self::OutOfMemory => Some(Fullness::Memory),
+            Self::DiskFull => Some(Fullness::Disk),
+            _ => None,
+        }
+    }
 }
 
 /// One action for the driver.

@@ -10,6 +10,7 @@ use crate::anti_entropy::exchange::{DirtyPairs, Taking};
 use crate::anti_entropy::pair_status::{PairFact, PairFacts};
 use crate::base::budget::Budget;
 use crate::base::counters::Counters;
+use crate::base::feature::Feature;
 use crate::base::ids::{ClientToken, Home, NodeId, PartitionId, RequestId, Session, StoreToken};
 use crate::base::limits::{Limits, window_at};
 use crate::base::mutation::{Mutation, mutated};
@@ -18,6 +19,7 @@ use crate::data_plane::avoided_nodes::AvoidedNodes;
 use crate::data_plane::dot_assignment::DotAssigner;
 use crate::data_plane::effect::{Answer, Effect, Effects, Failure, Reach, Span};
 use crate::data_plane::event::{Key, Now, Quorum};
+use crate::data_plane::fullness::FullnessReports;
 use crate::data_plane::latency::{Latencies, Rank, Timing};
 use crate::data_plane::local_versions::LocalVersions;
 use crate::data_plane::message::{ForwardOutcome, Header, Message, NotCarriedOut, Unverified, write_horizon};
@@ -54,6 +56,8 @@ pub(crate) struct Common {
     pub(crate) clock: HybridTime,
     /// Nodes that have timed out.
     pub(crate) silent: AvoidedNodes,
+    /// The cores that are full.
+    pub(crate) fullness: FullnessReports,
     /// The peers' round trips.
     pub(crate) latencies: Latencies,
     /// Until when this node leaves Paxos proposals to others because it is or was demoted.
@@ -435,11 +439,13 @@ impl<'a> EventContext<'a> {
             Failure::TooManySiblings => counters.siblings_refused += 1,
             Failure::TooLarge => counters.oversized += 1,
             Failure::Busy => counters.busy += 1,
-            Failure::NotCoordinating => {}
+            Failure::NotCoordinating | Failure::OutOfMemory | Failure::DiskFull => {}
         }
+        let is_unknown_to =
+            |node| failure.fullness().is_some() && !self.routes.supports_with(node, Feature::FullnessReports);
         match origin {
             Origin::Client(client) => self.effects.push(Effect::Answer { client, answer: Answer::Failed(failure) }),
-            Origin::Forward { .. } if failure == Failure::NotCoordinating => {
+            Origin::Forward { from, .. } if failure == Failure::NotCoordinating || is_unknown_to(from) => {
                 let why = NotCarriedOut::NotCoordinating;
                 self.answer_forward(origin, partition, ForwardOutcome::NotCarriedOut(why));
             }

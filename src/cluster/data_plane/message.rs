@@ -22,7 +22,7 @@
 //! beyond [`crate::base::limits::CLOCK_LAST`].
 
 use annulus_base::bytes::Truncated;
-use annulus_object::{Clock, DecodeError, Dot, ObjectView, SiblingRef, Write, encode_object};
+use annulus_object::{Clock, DecodeError, Dot, Fullness, ObjectView, SiblingRef, Write, encode_object};
 
 use crate::base::ids::{Fingerprint, NodeId, PartitionId, RequestId, Session};
 use crate::data_plane::effect::{Failure, Reach};
@@ -85,7 +85,7 @@ pub struct Header {
 /// One message. Its borrowed bytes are validated if it came from [`Unverified::check`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Message<'a> {
-    /// Store an object, as a replica or as a hint for `target`.
+    /// Store an object, as a replica or as a hint for `target`. Since version 10 a replica stores it even if it is full.
     Write {
         /// The hint's target; `None` if the receiver is the replica.
         target: Option<NodeId>,
@@ -223,13 +223,32 @@ pub enum Message<'a> {
         /// The remaining transfer time of a large object, in microseconds; otherwise 0.
         transfer_us: u32,
     },
+    /// The fullness of the sender's core; `None` if it has room again. It gets no reply. Since version 10.
+    Fullness(Option<Fullness>),
+    /// A [`Message::Write`] for a full replica that the quorum does not need, and that may refuse it. Since version 10.
+    WriteIfRoom {
+        /// The key's keyed hash.
+        hash: u128,
+        /// The key.
+        key: &'a [u8],
+        /// The encoded object.
+        object: &'a [u8],
+        /// The write is a Paxos accept.
+        is_accept: bool,
+        /// The receiver may acknowledge the write before its commit.
+        is_early: bool,
+    },
 }
 
 impl<'a> Message<'a> {
     /// Whether the message asks for a read or a write of keys.
     pub(crate) fn is_read_or_write(&self) -> bool {
         let is_read = matches!(self, Self::BundleRead(_) | Self::VersionRead { .. } | Self::ObjectRead { .. });
-        is_read || matches!(self, Self::Write { .. } | Self::ForwardGet { .. } | Self::ForwardPut(_))
+        is_read
+            || matches!(
+                self,
+                Self::Write { .. } | Self::WriteIfRoom { .. } | Self::ForwardGet { .. } | Self::ForwardPut(_)
+            )
     }
 
     /// Downgrades the message for members that do not support purge times, such as one rolled back to an older release:
@@ -359,6 +378,8 @@ pub enum ForwardOutcome<'a> {
     NotCarriedOut(NotCarriedOut),
     /// Not a result yet: the Paxos round waits behind other rounds of its key, which make progress. Since version 7.
     Queued,
+    /// Not a result yet: it precedes that of a prepare whose quorum is full. Since version 10.
+    Full(Fullness),
 }
 
 /// Why a node has definitely not executed a forwarded command.
@@ -436,6 +457,8 @@ mod kind {
     pub(super) const EVICTION_HORIZONS: u8 = 34;
     pub(super) const RENEW_LEASE: u8 = 35;
     pub(super) const LEASE_EXTENDED: u8 = 36;
+    pub(super) const FULLNESS: u8 = 37;
+    pub(super) const WRITE_IF_ROOM: u8 = 38;
 }
 
 /// Bits of the flags; each kind uses some.
@@ -462,7 +485,7 @@ mod flag {
 /// The wire numbering of the detail byte, shared by encoder and decoder.
 const REFUSALS: [Refusal; 6] =
     [Refusal::Store, Refusal::Hints, Refusal::NotOwner, Refusal::Busy, Refusal::Floor, Refusal::Promised];
-const FAILURES: [Failure; 7] = [
+const FAILURES: [Failure; 9] = [
     Failure::NoReplicas,
     Failure::InDoubt,
     Failure::ReadTimeout,
@@ -470,7 +493,10 @@ const FAILURES: [Failure; 7] = [
     Failure::Busy,
     Failure::NotCoordinating,
     Failure::TooLarge,
+    Failure::OutOfMemory,
+    Failure::DiskFull,
 ];
+const FULLNESSES: [Option<Fullness>; 3] = [None, Some(Fullness::Memory), Some(Fullness::Disk)];
 const NOT_CARRIED_OUT: [NotCarriedOut; 3] =
     [NotCarriedOut::NotOwner, NotCarriedOut::NotCoordinating, NotCarriedOut::Expired];
 /// The detail byte of a forward's reply: failures are numbered from `FAILED`, `NotCarriedOut` reasons from `NOT`.
@@ -479,6 +505,7 @@ mod outcome {
     pub(super) const FOUND: u8 = 2;
     pub(super) const WRITTEN_BESIDE: u8 = 3;
     pub(super) const QUEUED: u8 = 4;
+    pub(super) const FULL: u8 = 5;
     pub(super) const FAILED: u8 = 16;
     pub(super) const NOT: u8 = 32;
 }

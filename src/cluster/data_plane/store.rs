@@ -10,7 +10,7 @@ pub(crate) mod example;
 
 use std::ops::{Range, RangeInclusive};
 
-use annulus_object::{Clock, Dot};
+use annulus_object::{Clock, Dot, Fullness};
 use smallvec::SmallVec;
 
 use crate::base::ids::{Home, NodeId, PartitionId};
@@ -31,8 +31,8 @@ pub const LEAF_BITS_MAX: u32 = 16;
 /// The synchronous operations of the local store.
 ///
 /// Only the three optimisations have defaults, [`Store::object_at_once`], [`Store::has_only`] and [`Store::key_count`],
-/// and the methods of a cache, which describe a store that never evicts. Every other method guards data, so a store or a
-/// wrapper that omits one must not compile.
+/// and the methods of a cache and of a full store, which describe one that never evicts or fills up. Every other method
+/// guards data, so a store or a wrapper that omits one must not compile.
 pub trait Store {
     /// Overwrites `versions` with the key's versions in `home`.
     fn versions(&self, home: Home, key: &Key<'_>, versions: &mut Versions);
@@ -177,6 +177,17 @@ pub trait Store {
 
     /// Whether [`Store::keep_clock`] can succeed. A full disk still takes promises, or no key could be deleted from it.
     fn takes_promises(&self) -> bool;
+
+    /// The limit that the store has reached. It must still store a write whose token
+    /// [is admitted](crate::base::ids::StoreToken::is_admitted).
+    fn fullness(&self) -> Option<Fullness> {
+        None
+    }
+
+    /// Whether the memory limit applies to the write of a value: its key is new, or its collection grows.
+    fn needs_memory(&self, _key: &Key<'_>, _value: &[u8]) -> bool {
+        false
+    }
 
     /// Whether an acknowledged write of this key is on stable storage, and so counts for DW. False if the key's
     /// durability level guarantees less.

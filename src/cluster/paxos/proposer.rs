@@ -20,16 +20,17 @@
 
 mod held;
 
-use annulus_object::{Actor, Clock, Dot, ObjectView, SiblingRef};
+use annulus_object::{Actor, Clock, Dot, Fullness, ObjectView, SiblingRef};
 use smallvec::SmallVec;
 
+use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, Home, NodeId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::coordinator::compose::shrink;
 use crate::coordinator::get::GetCommand;
 use crate::coordinator::put::{NODES_RETRY_US, merge_into, next_retry_us};
-use crate::coordinator::read_repair::repair_now;
+use crate::coordinator::read_repair::{repair_full_replica, repair_now};
 use crate::coordinator::read_resolver::{Nodes, ReadResolver};
 use crate::data_plane::dot_assignment::NotNow;
 use crate::data_plane::effect::{Failure, Reach};
@@ -38,7 +39,7 @@ use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::latency::Timing;
 use crate::data_plane::message::{ForwardOutcome, Message, NotCarriedOut};
 use crate::data_plane::versions::VersionsView;
-use crate::paxos::acceptor::{acceptors, is_acceptor};
+use crate::paxos::acceptor::{acceptors, is_acceptor, majority_of, quorum_size};
 use crate::paxos::unanimous::{is_unanimous, without_purged};
 
 /// The number of ballots tried back to back before the round backs off.
@@ -85,8 +86,10 @@ pub(crate) struct Proposer {
     has_turned_away: bool,
     /// The client will write a tombstone or nothing, which a full disk still takes.
     deletes: bool,
-    /// Every acceptor has refused to propose it, so one with a full disk may.
+    /// Every acceptor has refused to propose it, so one with a full disk may. With fullness reports it always may.
     is_last_resort: bool,
+    /// The fullness of its quorum, once it is prepared.
+    pub(crate) fullness: Option<Fullness>,
     partition: u16,
     key: Vec<u8>,
     own_last: Option<Dot>,
@@ -162,6 +165,8 @@ impl Proposer {
         assert!(is_new, "a round starts when it waits");
         self.follow_lease(turn);
         self.quorum = turn.current_quorum(self.quorum);
+        self.fullness = None;
+        turn.refresh_fullness();
         let node = turn.common.node;
         if turn.common.awaits_clocks && !self.origin.is_forward() {
             // With a wrong clock, the command could take a lock that has not expired.
@@ -223,7 +228,7 @@ impl Proposer {
 
     /// Whether this node's disk lets it propose.
     fn has_disk(&self, turn: &EventContext<'_>) -> bool {
-        if self.is_last_resort { turn.store.takes_promises() } else { turn.store.takes_writes() }
+        if self.is_last_resort { turn.store.takes_promises() } else { turn.can_propose() }
     }
 
     /// The first responsive acceptor that has not refused, in an order on which all nodes agree.
@@ -278,6 +283,10 @@ impl Proposer {
         }
         if self.phase == Phase::Asking && *outcome == ForwardOutcome::Queued {
             return self.await_acceptor(turn, from);
+        }
+        if let ForwardOutcome::Full(fullness) = *outcome {
+            self.fullness = Some(fullness);
+            return;
         }
         self.waiting.clear();
         let asker = (self.origin, self.partition);
@@ -492,11 +501,12 @@ impl Proposer {
         }
         let has_own = self.own_last.is_none_or(|own| self.resolver.covers(own));
         if self.promised.len() >= self.needed() && (has_own || self.waiting.is_empty()) {
-            if !mutated(Mutation::PlainValueNotSpread) && self.spread_plain_values(turn) {
-                return self.begin_anew(Clock::ZERO);
+            if let Some(dot) = self.rare_plain_value(turn).filter(|_| !mutated(Mutation::PlainValueNotSpread)) {
+                return self.spread_plain_value(turn, dot);
             }
             let reach = if has_own && self.is_committed(turn) { Reach::Owners } else { Reach::Nodes };
             self.hold(turn, object.len());
+            self.note_fullness(turn);
             let mut found = self.resolver.answer(turn.routes);
             if self.is_unanimous {
                 found = without_purged(found, turn.store.floor(self.partition), |dot| self.resolver.began_with(dot));
@@ -528,11 +538,11 @@ impl Proposer {
         self.promised.iter().filter(|node| self.resolver.was_seen_by(**node, dot)).count() >= self.needed()
     }
 
-    /// Repairs a plain (non-Paxos) value that is not on a majority of acceptors. Returns false if there is none.
+    /// A plain (non-Paxos) value that is not on a majority of acceptors, and so must be repaired first.
     ///
     /// The round's write replaces such a value. If that write ends in doubt, a later round may miss both and replace
     /// the write in turn. The value would then be gone, and no client would have seen it.
-    fn spread_plain_values(&self, turn: &mut EventContext<'_>) -> bool {
+    fn rare_plain_value(&self, turn: &EventContext<'_>) -> Option<Dot> {
         // A hint may still have an evicted value, which no replica would store.
         let (object, floor) = (self.resolver.object(), turn.store.settled_to(self.partition));
         let is_rare = |value: &SiblingRef<'_>| {
@@ -540,17 +550,41 @@ impl Proposer {
             is_plain && value.dot.clock > floor && !self.is_on_majority(value.dot)
         };
         let rare = (!object.is_empty()).then(|| ObjectView::checked_before(object).siblings().find(is_rare));
-        let Some(rare) = rare.flatten() else { return false };
+        rare.flatten().map(|rare| rare.dot)
+    }
+
+    /// Repairs the acceptors that have promised without a plain value, and restarts the round.
+    fn spread_plain_value(&mut self, context: &mut EventContext<'_>, dot: Dot) {
         // The ring may have changed since they promised.
-        let lacking = self.promised.iter().copied().filter(|node| !self.resolver.was_seen_by(*node, rare.dot));
-        let owners: Nodes = lacking.filter(|node| turn.routes.owners(self.partition).contains(node)).collect();
-        repair_now(
-            turn,
-            &Key { bytes: &self.key, partition: self.partition, hash: self.hash },
-            object,
-            owners.into_iter(),
-        );
-        true
+        let lacking = self.promised.iter().copied().filter(|node| !self.resolver.was_seen_by(*node, dot));
+        let replicas = lacking.filter(|node| context.routes.owners(self.partition).contains(node));
+        let (full, with_room): (Nodes, Nodes) =
+            replicas.partition(|node| context.fullness_of(*node, self.partition).is_some());
+        let expects_promises =
+            context.now.steady_us < self.late_us && self.waiting.iter().any(|node| context.is_usable(*node));
+        if with_room.is_empty() && !full.is_empty() && expects_promises {
+            // The acceptors with room may have it on a majority.
+            return;
+        }
+        let (key, object) =
+            (Key { bytes: &self.key, partition: self.partition, hash: self.hash }, self.resolver.object());
+        if with_room.is_empty() {
+            full.into_iter().for_each(|replica| repair_full_replica(context, &key, object, replica));
+        }
+        repair_now(context, &key, object, with_room.into_iter());
+        self.begin_anew(Clock::ZERO);
+    }
+
+    /// Works out the fullness of the accept's quorum, and tells the node that has forwarded the round.
+    fn note_fullness(&mut self, context: &mut EventContext<'_>) {
+        let Quorum { n, w, pw, .. } = self.quorum;
+        let pw = quorum_size(context.routes, self.partition, n, majority_of(n).max(w).max(pw));
+        self.fullness = context.quorum_fullness(self.partition, Quorum { pw, ..self.quorum });
+        if let (Some(fullness), Origin::Forward { from, .. }) = (self.fullness, self.origin)
+            && context.routes.supports_with(from, Feature::FullnessReports)
+        {
+            context.answer_forward(self.origin, self.partition, ForwardOutcome::Full(fullness));
+        }
     }
 
     /// Backs off until more or other acceptors may respond.

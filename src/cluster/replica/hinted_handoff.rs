@@ -19,6 +19,7 @@
 use smallvec::SmallVec;
 
 use crate::base::budget::scaled;
+use crate::base::feature::Feature;
 use crate::base::ids::{Home, NodeId, PartitionId};
 use crate::base::limits::{WINDOW_GROWTH_MAX, carrying_us};
 use crate::base::mutation::{Mutation, mutated};
@@ -281,8 +282,13 @@ impl Hints {
         (handover.waiting, handover.is_rerouted, handover.hash) = (receivers, is_rerouted, hash);
         let partition = handover.partition;
         let remaining_us = turn.common.limits.hint_timeout_us + carrying_us(object.len());
-        let write =
-            Message::Write { target: None, hash, remaining_us, key, object, is_claimed: false, is_early: false };
+        let is_full = |node: &NodeId| turn.fullness_of(*node, partition).is_some();
+        let write = match handover.waiting.iter().any(is_full) && turn.routes.supports(Feature::FullnessReports) {
+            true => Message::WriteIfRoom { hash, key, object, is_accept: false, is_early: false },
+            false => {
+                Message::Write { target: None, hash, remaining_us, key, object, is_claimed: false, is_early: false }
+            }
+        };
         let message = turn.write_message(partition, handle.request(), &write);
         let mut is_purged = false;
         for &node in handover.waiting.iter().filter(|_| !is_forgotten) {

@@ -15,10 +15,11 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Commit, Disk, ReadPlan};
-use annulus_object::Dot;
+use annulus_object::{Dot, Fullness};
 
 use super::Observers;
 use super::deferred::fold_into_tree;
+use super::growth::GrowthCheck;
 use super::object::ReadObject;
 use super::own_writes::OwnWrites;
 use super::paxos::Round;
@@ -65,6 +66,8 @@ pub(super) enum Missing {
 
 pub(super) struct Batch<'a, D: Disk> {
     mode: CommitMode,
+    /// The limit that the engine or the quorum has reached: see `growth`.
+    pub(super) fullness: Option<Fullness>,
     pub(super) source: TreeSource<'a, D>,
     /// The effect of the commands so far. The commit chooses its encoding.
     pub(super) change: Change,
@@ -98,7 +101,14 @@ impl<'a, D: Disk> Batch<'a, D> {
         trees: &'a mut Trees,
         observers: &'a mut Observers,
     ) -> Self {
-        Self { mode, source: TreeSource::new(key, trees, paging(core)), change: Change::None, birth: None, observers }
+        Self {
+            mode,
+            fullness: None,
+            source: TreeSource::new(key, trees, paging(core)),
+            change: Change::None,
+            birth: None,
+            observers,
+        }
     }
 
     /// Gives the source its key's generation for WATCH, and returns the number of blocked clients ahead of a command.
@@ -130,8 +140,14 @@ impl<'a, D: Disk> Batch<'a, D> {
     #[inline]
     pub(super) fn run(&mut self, core: &mut Core, request: &Request<'_>, out: &mut Vec<u8>) -> Result<(), NotLoaded> {
         let (mode, object, waiters) = (self.mode, self.source.object, self.consult_observers(request));
-        self.edit(core.now.unix_ms, |draft| {
-            let change = run_handler(core, request, draft, waiters, out)?;
+        let mut growth = self.fullness.map(|fullness| GrowthCheck::new(self, fullness));
+        let command =
+            |core: &mut Core, draft: &mut Draft<'_>, out: &mut Vec<u8>| run_handler(core, request, draft, waiters, out);
+        let result = self.edit(core.now.unix_ms, |draft| {
+            let change = match &mut growth {
+                None => command(core, draft, out)?,
+                Some(growth) => growth.run(core, draft, out, command)?,
+            };
             match object.and_then(|object| refusal(core, mode, request, &object, &change)) {
                 None => draft.apply(change, request.args),
                 Some(error) => {
@@ -141,7 +157,11 @@ impl<'a, D: Disk> Batch<'a, D> {
                 }
             }
             Ok(())
-        })
+        });
+        if let Some(fullness) = growth.and_then(GrowthCheck::refusal) {
+            self.source.key.engine.count_refusal(fullness);
+        }
+        result
     }
 
     #[inline]
@@ -247,7 +267,12 @@ impl<'a, D: Disk> Batch<'a, D> {
                     return Ok(());
                 }
                 self.birth = None;
-                task.command().expect("a client has written").with(|request| self.run(core, request, &mut Vec::new()))
+                // The write was admitted before, and its client will get that reply.
+                let fullness = self.fullness.take();
+                let command = task.command().expect("a client has written");
+                let result = command.with(|request| self.run(core, request, &mut Vec::new()));
+                self.fullness = fullness;
+                result
             }
             Job::Checkpoint => match self.edit(core.now.unix_ms, |draft| draft.rewrite_tree().map(drop)) {
                 Err(Stop::NotLoaded) => Err(NotLoaded),

@@ -226,6 +226,9 @@ impl<D: Disk> Execution<D> {
         failure: Failure,
     ) {
         self.finish(core, answers, id, to, &failures::reply(failure));
+        if let Some(fullness) = failure.fullness() {
+            return self.engine_mut().count_refusal(fullness);
+        }
         let overdue_us = core.now_us().saturating_sub(2 * core.timeout_us());
         while self.queues.waiting(id).next().is_some_and(|first| first.since_us < overdue_us) {
             let refused = self.queues.take_first(id).expect("it waits");

@@ -351,6 +351,7 @@ impl<D: Disk> Execution<D> {
         let mut batch = Batch::new(core, round.mode, stored, &mut self.trees, &mut self.observers);
         batch.source.merges = core.collections.additions.is_some();
         batch.source.object = Some(object);
+        batch.fullness = round.prepare.and_then(|prepare| self.replication.fullness_of_round(prepare, round.hash));
         batch.source.is_copy = matches!(round.tasks[0].job, Job::Checkpoint) && !object.is_folded();
         batch.run_tasks(core, round, &mut self.tasks, &self.own_writes)?;
         // Without Paxos the read may be stale, so a value that is not derived from it counts as new.
@@ -564,13 +565,13 @@ impl<D: Disk> Execution<D> {
         let is_heard = self.tasks.of(hash).has_heard_majority;
         let is_relaxed = || !first.needs_majority() && !is_heard && !has_majority(core, first.target());
         if round.mode == CommitMode::Paxos && may_pass && (self.may_retry(core, hash) || is_relaxed()) {
-            // A full disk accepts a delete, but not the value that the commands behind it produce.
+            // Without fullness reports, a full disk refuses the value that the commands behind a delete produce.
             let is_delete = only_removes(&round.tasks[0]);
             round.tasks[0].is_solo |= is_delete && failure == Failure::NotCoordinating;
             return self.tasks.retry(round.hash, round.tasks);
         }
         let consistency = first.target().asker.consistency;
-        if failure == Failure::TooLarge && round.tasks.len() > 1 {
+        if (failure == Failure::TooLarge || failure.fullness().is_some()) && round.tasks.len() > 1 {
             return self.retry_one_by_one(round);
         }
         // A read that has only shared the round may succeed alone.

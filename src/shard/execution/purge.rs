@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use annulus_cluster::data_plane::event::Event;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Disk, Key};
 use annulus_object::value::tree::InternalName;
@@ -96,7 +97,12 @@ impl<D: Disk> Execution<D> {
     /// Removes all values that were born up to a flush marker. Returns whether that is done; call it again until then.
     pub(in crate::shard) fn flush_to(&mut self, core: &Core, marker: Clock) -> bool {
         if marker > self.observers.purge.flushed_to {
+            let was_full = self.engine().fullness().is_some();
             self.engine_mut().flush_to(marker);
+            if was_full {
+                // The tick reports the new room, so that the client's next write is not refused.
+                self.tell(core, Event::Tick);
+            }
             let is_newest = core.cluster.view.question.is_none_or(|proposal| proposal.clock <= marker);
             let watches_to = if is_newest { marker } else { Clock::MAX };
             (self.observers.purge.watches_to, self.observers.purge.flushed_to, self.observers.purge.since_us) =

@@ -13,13 +13,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use annulus_cluster::base::counters::Counters;
-use annulus_cluster::base::ids::{Home, NodeId, Session};
+use annulus_cluster::base::ids::{ClientToken, Home, NodeId, Session};
 use annulus_cluster::base::limits::Limits;
 use annulus_cluster::data_plane::effect::{Effect, Effects};
 use annulus_cluster::data_plane::event::{Event, Key, Now};
 use annulus_cluster::shard::{Shard, Start};
 use annulus_engine::Disk;
-use annulus_object::Actor;
+use annulus_object::{Actor, Fullness};
 use annulus_replica_store::{Ended, LoadedBytes};
 
 use super::{Answers, Applied, Execution};
@@ -102,6 +102,11 @@ impl Replication {
     /// Sets the share of time for the protocol's background work, in thousandths.
     pub(super) fn set_background_share(&mut self, per_mille: u64) {
         self.shard.set_background_share(per_mille);
+    }
+
+    /// The fullness of the quorum that has answered a prepare.
+    pub(super) fn fullness_of_round(&mut self, prepare: ClientToken, hash: u128) -> Option<Fullness> {
+        self.shard.fullness_of_round(prepare, hash)
     }
 
     /// Whether the protocol takes a new command.

@@ -18,6 +18,7 @@ use annulus_object::value;
 
 use super::batch::{Batch, CommitMode, Missing};
 use super::executor::Blocked;
+use super::growth::only_removes;
 use super::key_queue::{Mode, Position, Waiting};
 use super::paxos::Round;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
@@ -49,6 +50,8 @@ pub(crate) struct EngineKey<'a, D: Disk> {
     fetched: Option<&'a Fetched>,
     /// The command answers from `fetched`, even if the key was written since.
     is_pinned: bool,
+    /// The engine takes the write even if it is full.
+    is_admitted: bool,
     /// The commit that the reply depends on, while that is not durable.
     pub(super) after: Option<Commit>,
     /// Where the record is, after [`Stop::NotLoaded`]; `None` if it has a deferred write.
@@ -65,7 +68,7 @@ pub(crate) enum Unwritten {
 impl<'a, D: Disk> EngineKey<'a, D> {
     #[inline]
     pub(crate) fn new(engine: &'a mut Engine<D>, key: &'a Key<'a>, now_ms: u64) -> Self {
-        Self { engine, key, now_ms, fetched: None, is_pinned: false, after: None, plan: None }
+        Self { engine, key, now_ms, fetched: None, is_pinned: false, is_admitted: false, after: None, plan: None }
     }
 
     #[inline]
@@ -111,6 +114,7 @@ impl<'a, D: Disk> EngineKey<'a, D> {
             Change::Set { value, expires_at_ms } => {
                 if let NewValue::Copied(bytes) | NewValue::Derived(bytes) = value
                     && bytes.spilled()
+                    && !self.is_admitted
                 {
                     // A short request may produce a large value.
                     self.engine.check_may_grow(bytes.len()).map_err(Unwritten::Refused)?;
@@ -118,13 +122,11 @@ impl<'a, D: Disk> EngineKey<'a, D> {
                 self.put(value.bytes(args), *expires_at_ms)
             }
             Change::Expiry(expires_at_ms) => {
-                let Some(mut stored) = self.bytes().map_err(Unwritten::Stopped)?.map(<[u8]>::to_vec) else {
+                let Some(stored) = self.bytes().map_err(Unwritten::Stopped)?.map(<[u8]>::to_vec) else {
                     return Ok(());
                 };
-                if value::collection_of(&stored).is_some() {
-                    // It adds no element, so a full node takes it.
-                    value::set_only_removes(&mut stored, true);
-                }
+                // It adds nothing.
+                self.is_admitted = true;
                 self.put(&stored, *expires_at_ms)
             }
             Change::Delete | Change::SetAndDelete => {
@@ -139,7 +141,11 @@ impl<'a, D: Disk> EngineKey<'a, D> {
 
     #[inline]
     pub(super) fn put(&mut self, value: &[u8], expires_at_ms: u64) -> Result<(), Unwritten> {
-        self.after = self.engine.put(self.key, value, expires_at_ms, self.now_ms).map_err(Unwritten::Refused)?.after;
+        let written = match self.is_admitted {
+            true => self.engine.put_admitted(self.key, value, expires_at_ms, self.now_ms),
+            false => self.engine.put(self.key, value, expires_at_ms, self.now_ms),
+        };
+        self.after = written.map_err(Unwritten::Refused)?.after;
         Ok(())
     }
 }
@@ -316,10 +322,10 @@ impl<D: Disk> Execution<D> {
         batch.source.merges = conflicts == Conflicts::Merge;
         let ran = batch.run_first(core, request, out);
         let (engine, local) = (&*batch.source.key.engine, &mut self.local);
-        // On a full node each command gets its own verdict: pops are taken, and pushes are not.
+        // An open batch is committed even if the node is full by then, so each of its commands is checked as it runs.
         if local.is_busy(key.hash, &batch.change, engine.durability())
             && local.bytes < OPEN_BYTES_MAX
-            && engine.takes_new_keys()
+            && (engine.takes_new_keys() || only_removes(&batch.change))
         {
             let (change, tree) = (batch.change, batch.source.take_tree());
             local.bytes += change.collection().map_or(0, |collection| collection.packed().len());
@@ -400,6 +406,7 @@ impl<D: Disk> Execution<D> {
         batch.change = std::mem::take(&mut open.change);
         batch.source.merges = open.conflicts == Conflicts::Merge;
         batch.source.resume(open.tree.take());
+        batch.fullness = batch.source.key.engine.fullness();
         let has_run = !batch.has_large_edits() && batch.run(core, request, out).is_ok();
         open.change = batch.change;
         open.tree = batch.source.take_tree();
@@ -437,7 +444,7 @@ impl<D: Disk> Execution<D> {
         if !is_urgent && engine.durability() == Durability::Sync && engine.is_last_in_log(&key) {
             return false;
         }
-        let stored = EngineKey::new(engine, &key, core.now.unix_ms);
+        let stored = EngineKey { is_admitted: true, ..EngineKey::new(engine, &key, core.now.unix_ms) };
         let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
         batch.change = std::mem::take(&mut open.change);
         batch.source.merges = open.conflicts == Conflicts::Merge;
@@ -486,6 +493,7 @@ impl<D: Disk> Execution<D> {
         let stored = EngineKey { fetched, ..EngineKey::new(self.store.engine_mut(), &key, core.now.unix_ms) };
         let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
         batch.source.merges = conflicts == Conflicts::Merge;
+        batch.fullness = batch.source.key.engine.fullness();
         batch.source.is_copy = matches!(round.tasks[0].job, Job::Checkpoint);
         let ran = batch.run_tasks(core, &mut round, &mut self.tasks, &self.own_writes);
         let committed = ran.and_then(|()| batch.commit(core, &[]));

@@ -25,7 +25,7 @@ use annulus_cluster::data_plane::event::{Key, Now};
 use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
 use annulus_engine::disk::memory::MemoryDisk;
 use annulus_engine::{Event, ObjectFound, OperationId, ReadPlan, Record, WorkDone};
-use annulus_object::{Actor, Clock, Dot, Object, ObjectView};
+use annulus_object::{Actor, Clock, Dot, Fullness, Object, ObjectView};
 use annulus_replica_store::{Ended, LoadedBytes, ReplicaStore};
 
 use crate::clock::{Instant, MILLISECOND};
@@ -471,6 +471,14 @@ impl Store for EngineStore {
     }
 
     /// Stricter than the server's store, which accepts a Paxos prepare on a full disk.
+    fn fullness(&self) -> Option<Fullness> {
+        self.store.fullness()
+    }
+
+    fn needs_memory(&self, key: &Key<'_>, value: &[u8]) -> bool {
+        self.store.needs_memory(key, value)
+    }
+
     fn takes_promises(&self) -> bool {
         self.takes_writes()
     }

@@ -152,6 +152,8 @@ fn describe(message: &Message<'_>) -> Described {
             let hint = target.map(|target| format!(" for n{}", place_of(target))).unwrap_or_default();
             told("keep", versions_of(object), hint)
         }
+        Message::WriteIfRoom { object, .. } => told("keep", versions_of(object), " if there is room".to_owned()),
+        Message::Fullness(fullness) => plain(format!("full: {fullness:?}")),
         Message::Repair { object, .. } => told("take, for repair,", versions_of(object), String::new()),
         Message::WriteReply(outcome) => plain(format!("{outcome:?}")),
         Message::VersionRead { .. } => plain("which versions have you?".to_owned()),
@@ -234,6 +236,7 @@ fn outcome_text(outcome: &annulus_cluster::data_plane::message::ForwardOutcome<'
         Outcome::Written { dot, .. } => format!("written as {dot:?}"),
         Outcome::WrittenBeside { dot, newest, .. } => format!("written as {dot:?} beside {newest:?}"),
         Outcome::Found { object, .. } => format!("found {} siblings", versions_of(object).len()),
+        Outcome::Full(fullness) => format!("the quorum is full: {fullness:?}"),
         Outcome::Queued => "queued".to_owned(),
         Outcome::Failed(failure) => format!("{failure}"),
         Outcome::NotCarriedOut(why) => format!("not carried out: {why:?}"),

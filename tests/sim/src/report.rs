@@ -25,7 +25,8 @@ const fn place_of(failure: Failure) -> usize {
         Failure::ReadTimeout => 2,
         Failure::TooManySiblings => 3,
         Failure::Busy => 4,
-        Failure::NotCoordinating => 5,
+        // The number of counters is part of the released interface.
+        Failure::NotCoordinating | Failure::OutOfMemory | Failure::DiskFull => 5,
         Failure::TooLarge => 6,
     }
 }

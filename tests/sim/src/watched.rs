@@ -5,7 +5,7 @@ use std::ops::{Range, RangeInclusive};
 use annulus_cluster::base::ids::{Home, NodeId, PartitionId};
 use annulus_cluster::data_plane::event::Key;
 use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
-use annulus_object::{Clock, Dot};
+use annulus_object::{Clock, Dot, Fullness};
 
 /// A store, and the dots that it has assigned since the last `take_stamps`.
 #[derive(Debug)]
@@ -180,6 +180,14 @@ impl<S: Store> Store for Watched<S> {
 
     fn takes_writes(&self) -> bool {
         self.inner.takes_writes()
+    }
+
+    fn fullness(&self) -> Option<Fullness> {
+        self.inner.fullness()
+    }
+
+    fn needs_memory(&self, key: &Key<'_>, value: &[u8]) -> bool {
+        self.inner.needs_memory(key, value)
     }
 
     fn takes_promises(&self) -> bool {

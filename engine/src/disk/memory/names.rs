@@ -114,6 +114,6 @@ impl Disk for MemoryDisk {
         self.call("statvfs")?;
         let state = self.state.borrow();
         let available_bytes = state.total_bytes.saturating_sub(state.used());
-        Ok(Space { total_bytes: state.total_bytes, available_bytes })
+        Ok(Space { total_bytes: state.total_bytes + state.foreign_bytes, available_bytes })
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a round that has its promises is the head of its queue until its write has its dot or the round ends.
 
-use annulus_object::Clock;
+use annulus_object::{Clock, Fullness};
 
 use super::Requests;
 use crate::base::ids::NodeId;
@@ -34,7 +34,10 @@ impl Requests {
         let proposer = self.proposers.get(id).expect("just allocated");
         assert!(proposer.phase == Phase::Done, "a free slot holds no Paxos round in flight");
         proposer.begin(command, deletes, turn.now.steady_us);
-        if self.queue.is_taken(queue_of(hash)) {
+        if command.origin.is_forward() && !turn.store.takes_promises() && turn.refresh_fullness().is_some() {
+            // It must not queue behind this node's own round, which may be waiting at the sender.
+            proposer.release(turn, id);
+        } else if self.queue.is_taken(queue_of(hash)) {
             proposer.queue(turn, self.queue.prepared(queue_of(hash)));
             self.queue.wait(queue_of(hash), id);
         } else {
@@ -65,7 +68,8 @@ impl Requests {
             proposer.write_through(turn, id, command, self.number);
             return self.after_round(turn, id);
         };
-        if !command.write.wanted.only_removes() && !turn.store.takes_writes() {
+        turn.refresh_fullness();
+        if !command.write.wanted.only_removes() && !turn.can_propose() {
             self.after_round(turn, round_id);
             return turn.answer_failed(asker, Failure::NotCoordinating);
         }
@@ -115,6 +119,12 @@ impl Requests {
     fn lease_holder(&mut self, context: &mut EventContext<'_>, hash: u128, requester: Origin) -> Option<Handle> {
         let id = self.head_of_queue(hash, requester)?;
         self.proposers.get(id)?.has_lease(context).then_some(id)
+    }
+
+    /// The fullness of the quorum that has prepared the requester's round.
+    pub(crate) fn fullness_of_round(&mut self, requester: Origin, hash: u128) -> Option<Fullness> {
+        let id = self.head_of_queue(hash, requester)?;
+        self.proposers.get(id)?.fullness
     }
 
     fn head_of_queue(&mut self, hash: u128, requester: Origin) -> Option<Handle> {

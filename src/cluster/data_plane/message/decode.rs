@@ -4,8 +4,8 @@ use annulus_base::bytes::Reader;
 use annulus_object::{Actor, Clock, ContextView, Dot, ObjectView, Write};
 
 use super::{
-    DigestReplies, DigestRequests, ExchangeMessage, FAILURES, ForwardOutcome, ForwardPut, HEADER_BYTES, Header,
-    Message, MessageError, NOT_CARRIED_OUT, REFUSALS, VERSION, WriteOutcome, digests, flag, kind, outcome,
+    DigestReplies, DigestRequests, ExchangeMessage, FAILURES, FULLNESSES, ForwardOutcome, ForwardPut, HEADER_BYTES,
+    Header, Message, MessageError, NOT_CARRIED_OUT, REFUSALS, VERSION, WriteOutcome, digests, flag, kind, outcome,
 };
 use crate::base::ids::{Fingerprint, NodeId, RequestId, Session};
 use crate::base::limits::CLOCK_LAST;
@@ -118,6 +118,8 @@ impl<'a> Parts<'a> {
                 let hash = self.reader.u128()?;
                 Ok(Message::Repair { hash, key: self.key()?, object: self.object()? })
             }
+            kind::WRITE_IF_ROOM => self.write_if_room(),
+            kind::FULLNESS => numbered(&FULLNESSES, std::mem::take(&mut self.detail)).map(Message::Fullness),
             kind::WRITE_REPLY => self.write_reply(),
             kind::VERSION_READ => Ok(Message::VersionRead { hash: self.reader.u128()?, key: self.key()? }),
             kind::OBJECT_READ => Ok(Message::ObjectRead { hash: self.reader.u128()?, key: self.key()? }),
@@ -186,6 +188,12 @@ impl<'a> Parts<'a> {
         }
         let (key, object) = (self.key()?, self.object()?);
         Ok(Message::Write { target, hash, remaining_us, key, object, is_claimed, is_early: self.flag(flag::IS_EARLY) })
+    }
+
+    fn write_if_room(&mut self) -> Result<Message<'a>, MessageError> {
+        let (is_accept, is_early) = (self.flag(flag::IS_ACCEPT), self.flag(flag::IS_EARLY));
+        let hash = self.reader.u128()?;
+        Ok(Message::WriteIfRoom { hash, key: self.key()?, object: self.object()?, is_accept, is_early })
     }
 
     fn write_reply(&mut self) -> Result<Message<'a>, MessageError> {
@@ -274,6 +282,9 @@ impl<'a> Parts<'a> {
                 let object = if self.reader.rest().is_empty() { &[] } else { self.object()? };
                 ForwardOutcome::Found { reach, object }
             }
+            outcome::FULL => ForwardOutcome::Full(
+                numbered(&FULLNESSES, std::mem::take(&mut self.flags))?.ok_or(MessageError::Field)?,
+            ),
             outcome::QUEUED => ForwardOutcome::Queued,
             detail @ outcome::FAILED..outcome::NOT => {
                 ForwardOutcome::Failed(numbered(&FAILURES, detail - outcome::FAILED)?)

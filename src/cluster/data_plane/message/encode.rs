@@ -4,6 +4,8 @@
 //!
 //! ```text
 //! write           hash u128 │ target u64, 0 = the receiver │ remaining u64      rest: object; flags: accept, early
+//! write if room   hash u128                                                     rest: object; flags: accept, early
+//! fullness        nothing; detail: 0 room, 1 memory, 2 disk                     no rest
 //! repair          hash u128                                                     rest: object
 //! version read, object read   hash u128                                         no rest
 //! write reply     newest dot 16, if it flags a conflict; flags: durable; detail: 0, or a refusal from 1 on
@@ -30,8 +32,8 @@
 use annulus_object::Dot;
 
 use super::{
-    FAILURES, ForwardOutcome, ForwardPut, HEADER_BYTES, Header, Message, NOT_CARRIED_OUT, REFUSALS, VERSION,
-    WriteOutcome, flag, kind, outcome,
+    FAILURES, FULLNESSES, ForwardOutcome, ForwardPut, HEADER_BYTES, Header, Message, NOT_CARRIED_OUT, REFUSALS,
+    VERSION, WriteOutcome, flag, kind, outcome,
 };
 use crate::data_plane::effect::Reach;
 use crate::data_plane::event::Quorum;
@@ -72,6 +74,10 @@ impl Message<'_> {
             Message::Write { is_claimed, is_early, .. } => {
                 (kind::WRITE, if_set(*is_claimed, flag::IS_ACCEPT) | if_set(*is_early, flag::IS_EARLY), 0)
             }
+            Message::WriteIfRoom { is_accept, is_early, .. } => {
+                (kind::WRITE_IF_ROOM, if_set(*is_accept, flag::IS_ACCEPT) | if_set(*is_early, flag::IS_EARLY), 0)
+            }
+            Message::Fullness(fullness) => (kind::FULLNESS, 0, number(&FULLNESSES, fullness)),
             Message::Repair { .. } => (kind::REPAIR, 0, 0),
             Message::WriteReply(WriteOutcome::Stored { is_durable }) => {
                 (kind::WRITE_REPLY, if_set(*is_durable, flag::IS_DURABLE), 0)
@@ -127,12 +133,15 @@ impl Message<'_> {
     /// The key, and what follows it.
     fn tail(&self) -> (&[u8], &[u8]) {
         match self {
-            Message::Write { key, object, .. } | Message::Repair { key, object, .. } => (key, object),
+            Message::Write { key, object, .. }
+            | Message::WriteIfRoom { key, object, .. }
+            | Message::Repair { key, object, .. } => (key, object),
             Message::VersionRead { key, .. }
             | Message::ObjectRead { key, .. }
             | Message::ForwardGet { key, .. }
             | Message::Claim { key, .. } => (key, &[]),
             Message::WriteReply(_)
+            | Message::Fullness(_)
             | Message::EvictionHorizons
             | Message::ClockRead
             | Message::ClockReply { .. }
@@ -163,7 +172,10 @@ impl Message<'_> {
                 out.extend_from_slice(&target.map_or(0, |target| target.raw()).to_le_bytes());
                 out.extend_from_slice(&remaining_us.to_le_bytes());
             }
-            Message::Repair { hash, .. } | Message::VersionRead { hash, .. } | Message::ObjectRead { hash, .. } => {
+            Message::WriteIfRoom { hash, .. }
+            | Message::Repair { hash, .. }
+            | Message::VersionRead { hash, .. }
+            | Message::ObjectRead { hash, .. } => {
                 out.extend_from_slice(&hash.to_le_bytes());
             }
             Message::ForwardPut(put) => put.body(out),
@@ -196,6 +208,7 @@ impl Message<'_> {
                 out.extend_from_slice(&keepers.to_le_bytes());
             }
             Message::WriteReply(_)
+            | Message::Fullness(_)
             | Message::EvictionHorizons
             | Message::ClockRead
             | Message::LowRead
@@ -236,6 +249,7 @@ fn outcome_head(reply: &ForwardOutcome<'_>) -> (u8, u8) {
             };
             (flag, outcome::FOUND)
         }
+        ForwardOutcome::Full(fullness) => (number(&FULLNESSES, &Some(*fullness)), outcome::FULL),
         ForwardOutcome::Queued => (0, outcome::QUEUED),
         ForwardOutcome::Failed(failure) => (0, outcome::FAILED + number(&FAILURES, failure)),
         ForwardOutcome::NotCarriedOut(why) => (0, outcome::NOT + number(&NOT_CARRIED_OUT, why)),

@@ -123,6 +123,11 @@ fn visit_all(visit: &mut dyn FnMut(Message<'_>)) {
     for why in NOT_CARRIED_OUT {
         visit(Message::ForwardReply(ForwardOutcome::NotCarriedOut(why)));
     }
+    for fullness in FULLNESSES {
+        visit(Message::Fullness(fullness));
+        visit(Message::WriteIfRoom { hash, key, object, is_accept: fullness.is_some(), is_early: fullness.is_none() });
+        fullness.into_iter().for_each(|fullness| visit(Message::ForwardReply(ForwardOutcome::Full(fullness))));
+    }
     visit_exchanges(visit);
 }
 

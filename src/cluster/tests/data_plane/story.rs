@@ -79,6 +79,10 @@ pub(crate) fn message(bytes: &[u8]) -> String {
             let target = target.map_or(String::new(), |target| format!(" for {}", name_of(target)));
             format!("keep {}{target}: {}", text(key), object(bytes))
         }
+        Message::WriteIfRoom { key, object: bytes, .. } => {
+            format!("keep {} if there is room: {}", text(key), object(bytes))
+        }
+        Message::Fullness(fullness) => format!("full: {fullness:?}"),
         Message::Repair { key, object: bytes, .. } => format!("repair {}: {}", text(key), object(bytes)),
         Message::WriteReply(WriteOutcome::Stored { is_durable: true }) => "kept".to_owned(),
         Message::WriteReply(WriteOutcome::Stored { is_durable: false }) => "kept in memory".to_owned(),
@@ -110,6 +114,7 @@ pub(crate) fn message(bytes: &[u8]) -> String {
                 format!("done: {} beside {}", dot(written), dot(newest))
             }
             ForwardOutcome::Found { object: bytes, .. } => format!("done: {}", object(bytes)),
+            ForwardOutcome::Full(fullness) => format!("the quorum is full: {fullness:?}"),
             ForwardOutcome::Queued => "queued".to_owned(),
             ForwardOutcome::Failed(failure) => format!("done: {failure:?}"),
             ForwardOutcome::NotCarriedOut(why) => format!("not done: {why:?}"),

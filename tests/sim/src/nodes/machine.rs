@@ -34,6 +34,8 @@ use crate::seeds::{Consumer, Random, mix};
 const BASE_PORT: u16 = 7379;
 /// More than any run fills.
 pub(super) const AMPLE_BYTES: u64 = 1 << 40;
+/// The memory limit of a core that is no cache.
+pub(super) const MEMORY_BYTES: usize = 64 << 20;
 /// A restarted member waits this long for the others to answer before it serves.
 const HEARING_TIMEOUT: Instant = 100 * MILLISECOND;
 /// The pause between two attempts of a node with an empty disk to reach a seed.
@@ -369,7 +371,7 @@ impl World {
             Some(TreeMode::Interval) => Durability::Interval { ms: self.shape.interval_ms },
             _ => Durability::Sync,
         };
-        let mut loading = machine.recover(&mut meta, now, durability, cache_bytes.unwrap_or(64 << 20));
+        let mut loading = machine.recover(&mut meta, now, durability, cache_bytes.unwrap_or(MEMORY_BYTES));
         if loading.iter().any(|(engine, _)| !engine.recovery().corruption.is_empty()) {
             meta.take_incarnation().expect("a run uses few incarnations");
             meta.note_loss(node_meta::Loss::Damage);

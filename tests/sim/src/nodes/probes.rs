@@ -50,7 +50,7 @@ impl Probes {
     pub(crate) fn on_sent(&mut self, node: usize, header: &Header, message: &Message<'_>) {
         let (request, zone) = ((header.session.0, header.request.0), 1 << zone_of(node));
         match *message {
-            Message::Write { key, .. } => {
+            Message::Write { key, .. } | Message::WriteIfRoom { key, .. } => {
                 let number = str::from_utf8(Database::split(key).1).ok().and_then(|key| key.strip_prefix(KEY_PREFIX));
                 let Some(number) = number.and_then(|number| number.parse().ok()) else { return };
                 self.by_request.insert(request, number);

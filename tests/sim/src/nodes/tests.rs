@@ -5,6 +5,7 @@ mod carts;
 mod connections;
 mod first_join;
 mod founding;
+mod full_nodes;
 mod keyspaces;
 mod listings;
 mod messages;

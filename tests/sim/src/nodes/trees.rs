@@ -4,6 +4,8 @@
 //! torn tree. After healing every acknowledged batch is there, unless it was removed or the run's mode may lose writes.
 //! Then all keys are deleted, and no page may be left.
 
+pub(super) mod full_nodes;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus::node::telemetry::metrics::Metric;
@@ -136,7 +138,11 @@ impl World {
         let mut random = Random::new(self.seed, Consumer::Workload, 1);
         self.clients.active = self.now..self.now + self.shape.duration;
         self.schedule_faults();
+        let mut full_nodes = self.draw_full_nodes(mode);
         while self.now < self.clients.active.end {
+            if let Some(fault) = &mut full_nodes {
+                self.step_full_nodes(fault);
+            }
             let mut serving = self.serving_nodes();
             serving.retain(|node| !self.is_yet_to_join(*node));
             if !serving.is_empty() {
@@ -150,10 +156,16 @@ impl World {
             let serving = self.serving_nodes().into_iter().filter(|node| *node != spared);
             serving.collect::<Vec<_>>().into_iter().for_each(|node| self.crash(node, 10 * MILLISECOND, true));
         }
+        if full_nodes.is_some() {
+            self.make_room();
+        }
         if self.shape.has_first_join() {
             self.wait_for_first_join()?;
         }
         self.heal()?;
+        if let Some(fault) = full_nodes {
+            self.check_full_nodes(fault)?;
+        }
         self.tally.tree_runs += 1;
         self.check_tree_replies()?;
         for (key, (name, .., list)) in KEYS.iter().enumerate() {

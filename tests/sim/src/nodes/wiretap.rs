@@ -54,6 +54,7 @@ impl Wiretap {
         let request = (header.session.0, header.request.0);
         let key = match *message {
             Message::Write { hash, key, .. }
+            | Message::WriteIfRoom { hash, key, .. }
             | Message::Repair { hash, key, .. }
             | Message::VersionRead { hash, key }
             | Message::ObjectRead { hash, key }
@@ -131,7 +132,9 @@ impl World {
             let is_replica = |core: CoreId| view.routes.owners(header.partition).contains(&node_id(core.node));
             is_fallback |= match message {
                 Message::Write { target: Some(_), .. } => true,
-                Message::Write { .. } | Message::VersionRead { .. } => !is_replica(from) || !is_replica(to),
+                Message::Write { .. } | Message::WriteIfRoom { .. } | Message::VersionRead { .. } => {
+                    !is_replica(from) || !is_replica(to)
+                }
                 _ => false,
             };
         });
@@ -182,6 +185,9 @@ fn describe(message: &Message<'_>) -> Option<String> {
         Message::Write { target, key, object, is_claimed, .. } => {
             let hint = target.map_or(String::new(), |target| format!(" as hint for n{}", target.raw() - 1));
             format!("{} {}{hint} {}", if is_claimed { "Accept" } else { "Write" }, name(key), describe_object(object))
+        }
+        Message::WriteIfRoom { key, object, is_accept, .. } => {
+            format!("{} if room {} {}", if is_accept { "Accept" } else { "Write" }, name(key), describe_object(object))
         }
         Message::Repair { key, object, .. } => format!("Repair {} {}", name(key), describe_object(object)),
         Message::VersionRead { key, .. } => format!("VersionRead {}", name(key)),

@@ -10,6 +10,7 @@ use annulus_cluster::base::limits::ControlLimits;
 use annulus_cluster::control_plane::control_message::{ControlMessage, Unchecked, health_report, referral, users_body};
 use annulus_cluster::control_plane::flushall::Flush;
 use annulus_cluster::control_plane::membership::Entry;
+use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::data_plane::message::{
     ExchangeMessage, ExchangeRefusal, ForwardOutcome, Message, Refusal, Unverified, WriteOutcome,
 };
@@ -34,6 +35,7 @@ const USERS: u32 = 8;
 const BACKUPS: u32 = 8;
 const SURVEYS: u32 = 9;
 const LEASES: u32 = 10;
+const FULLNESS: u32 = 10;
 
 /// Checks a message for the node `to`, which speaks `version`.
 pub(crate) fn check(from: usize, to: usize, version: u32, channel: Channel, bytes: &[u8]) -> Result<(), Violation> {
@@ -71,6 +73,7 @@ fn of_message(message: &Message<'_>) -> u32 {
         Message::Write { key, object, is_claimed, is_early, target: _, hash: _, remaining_us: _ } => {
             of_key(key).max(of_object(object)).max(since(PAXOS, is_claimed)).max(since(KEYSPACES, is_early))
         }
+        Message::Fullness(_) | Message::WriteIfRoom { .. } => FULLNESS,
         Message::Repair { key, object, .. } => of_key(key).max(of_object(object)),
         Message::WriteReply(outcome) => match outcome {
             WriteOutcome::Stored { .. } => FIRST,
@@ -88,6 +91,7 @@ fn of_message(message: &Message<'_>) -> u32 {
             of_key(key).max(since(PAXOS, claims)).max(since(CONFLICT_REPORTS, is_last_resort))
         }
         Message::ForwardReply(outcome) => match outcome {
+            ForwardOutcome::Full(_) | ForwardOutcome::Failed(Failure::OutOfMemory | Failure::DiskFull) => FULLNESS,
             ForwardOutcome::Written { .. } | ForwardOutcome::Failed(_) | ForwardOutcome::NotCarriedOut(_) => FIRST,
             ForwardOutcome::Found { object, .. } => of_object(object),
             ForwardOutcome::WrittenBeside { .. } | ForwardOutcome::Queued => CONFLICT_REPORTS,

@@ -1,0 +1,58 @@
+//! The store's limits as a coordinator sees them. It decides about a write before any replica has it, and the replicas then
+//! store an *admitted* write as they store a delete.
+
+use annulus_object::{Fullness, value};
+
+use crate::disk::Disk;
+use crate::engine::{Engine, Key};
+use crate::index::IndexHash;
+
+/// Whether the memory limit and the disk watermarks apply to a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SpaceCheck {
+    Required,
+    /// The write may exceed the memory limit, and use the disk's reserve for deletes.
+    Admitted,
+}
+
+impl SpaceCheck {
+    /// Whether the write of a value may use the reserve of a full disk.
+    #[inline]
+    pub(crate) fn may_use_reserve(self, value: &[u8]) -> bool {
+        self == Self::Admitted || value::only_removes(value)
+    }
+}
+
+impl<D: Disk> Engine<D> {
+    /// The limit that the store has reached. A read-only store refuses writes for another reason.
+    #[inline]
+    pub fn fullness(&self) -> Option<Fullness> {
+        if self.failures.read_only {
+            None
+        } else if self.disk_state.is_space_out() && !self.is_memory() {
+            Some(Fullness::Disk)
+        } else {
+            (!self.can_evict() && self.memory_bytes() > self.config.memory_bytes).then_some(Fullness::Memory)
+        }
+    }
+
+    /// Whether the key has an index entry or a pending write, if only of a tombstone. Overwriting it needs no new entry.
+    pub fn has_entry(&self, key: &Key<'_>) -> bool {
+        self.pending.get(key.hash).is_some() || self.keydir.index.get(key.partition, IndexHash::of(key.hash)).is_some()
+    }
+
+    /// Counts a write that was refused before it reached a store.
+    pub fn count_refusal(&mut self, fullness: Fullness) {
+        if fullness == Fullness::Disk {
+            self.counts.refused_disk += 1;
+        } else {
+            self.counts.refused_memory += 1;
+        }
+    }
+
+    /// Changes the memory limit of a store that does not evict.
+    #[cfg(feature = "testing")]
+    pub fn set_memory_limit(&mut self, bytes: usize) {
+        self.config.memory_bytes = bytes;
+    }
+}
