@@ -9,6 +9,7 @@ pub mod helper;
 mod snapshot_disk;
 pub mod stopwatch;
 pub mod watchdog;
+mod worker;
 
 #[doc(hidden)]
 pub use crate::compat::in_env::*;

@@ -82,6 +82,7 @@ use routing::forwarded::Forwarded;
 use routing::mesh::{self, Batch, Mesh};
 
 pub use core::{Now, Outbox, SteadyClock};
+pub use execution::long_command::LongCommand;
 pub use execution::replication::Life;
 pub use housekeeping::Progress;
 
@@ -167,6 +168,7 @@ impl<D: Disk> Shard<D> {
         self.follow_users();
         if !self.core.cluster.is_alone {
             self.routing.mesh.limit_backlog(self.execution.window_size());
+            self.execution.step_worker(&mut self.core);
         }
         if let Some(view) = self.core.node.view.newer_than(self.core.cluster.view.number) {
             self.follow(view);
@@ -458,6 +460,23 @@ impl<D: Disk> Shard<D> {
     /// The engine's next background job. Its result comes back through [`Shard::on_work_done`].
     pub fn next_work(&mut self) -> Option<Work<D>> {
         self.execution.next_work()
+    }
+
+    /// A command for a separate thread. It comes back through [`Shard::on_long_command`] before the next one is due.
+    pub fn next_long_command(&mut self) -> Option<Box<LongCommand>> {
+        self.execution.worker.next.take()
+    }
+
+    /// Handles a long command that has run.
+    pub fn on_long_command(&mut self, command: Box<LongCommand>) {
+        let (core, execution, mut way) = self.layers();
+        execution.on_long_command(core, &mut way, command);
+    }
+
+    /// Lets every command with more than so many arguments count as long.
+    #[cfg(feature = "testing")]
+    pub fn limit_short_commands(&mut self, arguments_max: usize) {
+        self.execution.worker.arguments_max = arguments_max;
     }
 
     /// Handles the completion of a snapshot task that ran outside the event loop.

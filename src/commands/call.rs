@@ -98,6 +98,21 @@ pub(crate) struct CollectionState {
     pub(super) has_failed_edits: bool,
     /// The buffer for the replies of a round's commands.
     pub(crate) reply: Vec<u8>,
+    /// A script has stopped at the end of its time on the core.
+    pub(crate) needs_thread: bool,
+}
+
+impl CollectionState {
+    /// The state in which the current command begins again on a separate thread.
+    pub(crate) fn for_other_thread(&self, random: u64) -> Self {
+        Self {
+            random,
+            additions: self.additions.as_ref().map(|_| Vec::new()),
+            reply: Vec::new(),
+            needs_thread: false,
+            ..*self
+        }
+    }
 }
 
 /// The parts of a core that a command may use.
@@ -386,7 +401,10 @@ fn run_again(call: &mut Call<'_>, mut stop: Stop, random: u64) -> Result<(), Sto
         }
         // Only the transaction or the script can undo the first edits of a nested command.
         let is_undone = !(call.scope.is_nested && call.edits_in_steps);
-        if !is_undone || !source.tree().is_some_and(|open| open.obstacle.is_none()) {
+        if !is_undone
+            || call.scope.collections.needs_thread
+            || !source.tree().is_some_and(|open| open.obstacle.is_none())
+        {
             return Err(Stop::NotLoaded);
         }
         call.reply.out.truncate(call.reply_start);

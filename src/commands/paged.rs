@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use annulus_base::random::SplitMix64;
-use annulus_object::value::tree::{Missing, PageId, PageSizes, RootId, Tree};
+use annulus_object::value::tree::{Missing, PageId, PageSizes, RootId, Tree, TreeId};
 use annulus_object::value::{self, CollectionMut, CollectionType, Element, MapEditor};
 
 use super::backup::PageDump;
@@ -83,6 +83,26 @@ impl Pagination {
         }
     }
 
+    /// The tree for a packed collection that has outgrown one record. `new_id` gives its id, and the seed of its versions.
+    pub(crate) fn paginate(self, change: &Change, new_id: impl FnOnce() -> (TreeId, u64)) -> Option<Box<OpenTree>> {
+        let new = change.collection().filter(|new| !(self.merges && new.of_type().is_mergeable()))?;
+        if new.packed().len() <= self.paging.packed_bytes_max() || value::only_removes(new.packed()) {
+            return None;
+        }
+        let copies = 1 + usize::from(new.of_type() == CollectionType::SortedSet);
+        let element_bytes: usize = new.iter().map(|element| element.label.len() + element.value.len()).sum();
+        // The root needs room for receipts, and for removals until the first checkpoint.
+        let log_bytes_max = self.root_bytes_max - self.root_bytes_max / 32;
+        if copies * element_bytes > log_bytes_max {
+            return None;
+        }
+        let (id, seed) = new_id();
+        let tree = Tree::from_packed(id, new, self.paging.sizes(new.of_type()));
+        let mut open = Box::new(OpenTree::new(tree, self.paging, seed));
+        open.commit();
+        (open.tree.log_bytes() <= log_bytes_max).then_some(open)
+    }
+
     /// Whether further commands should wait until the commit has given a packed collection its pages. A batch may grow as
     /// much as on a tree, so that a queue which is emptied at once needs none.
     pub(crate) fn is_due(self, change: &Change) -> bool {
@@ -123,7 +143,7 @@ pub(crate) struct Obstacle {
 }
 
 impl Obstacle {
-    pub(super) fn is_none(&self) -> bool {
+    pub(crate) fn is_none(&self) -> bool {
         self.missing.is_empty() && self.unchecked.is_empty() && !self.is_log_full && self.long_reply.is_none()
     }
 }

@@ -28,7 +28,7 @@ use crate::node::shared::users::UserId;
 /// The index of EVAL's first key argument.
 pub const KEY_ARGUMENT: usize = 3;
 
-/// A script that lacks pages of its key is ended when it has run for this long.
+/// A script that lacks pages of its key is ended after this time, and as long again as it has run before.
 const VOID_RUN: Duration = Duration::from_millis(2);
 
 const RECENT_MAX: usize = 8;
@@ -47,6 +47,8 @@ pub struct Scripts {
     users: UserCache,
     /// `busy-reply-threshold`.
     pub time_max_ms: u32,
+    /// After this time a script stops, and is repeated on a separate thread.
+    pub(crate) slice: Option<Duration>,
 }
 
 impl Scripts {
@@ -59,6 +61,7 @@ impl Scripts {
             removals: 0,
             users: UserCache::default(),
             time_max_ms,
+            slice: None,
         }
     }
 
@@ -129,7 +132,7 @@ impl Scripts {
                 session::ok(out);
             }
             Command::ScriptFlush => writer::error(out, "ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
-            // A script times out before a client could kill it.
+            // A script ends by itself at `busy-reply-threshold`.
             Command::ScriptKill => writer::error(out, "NOTBUSY No scripts in execution right now."),
             other => unreachable!("{other:?} is no subcommand of SCRIPT"),
         }
@@ -156,6 +159,9 @@ pub fn key_of(args: Args<'_>) -> Result<Option<&[u8]>, &'static str> {
 
 /// EVAL and its variants. A script with a key runs on that key's core.
 pub(super) fn eval(call: &mut Call<'_>) -> Result<(), Stop> {
+    if call.scope.collections.needs_thread {
+        return Err(Stop::NotLoaded);
+    }
     if call.scope.key_name.is_some() {
         // The interpreter cannot wait for the key in the middle of a script.
         call.key.bytes()?;
@@ -182,8 +188,9 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     let key = call.scope.key_name.map(|name| Database::split(name).1);
     let keys: SmallVec<[&[u8]; 2]> = key.map_or_else(SmallVec::new, |key| SmallVec::from_elem(key, count));
     let input = ScriptCall { keys: &keys, arguments: &args[KEY_ARGUMENT + count..], protocol: call.reply.protocol };
-    let (may_write, time_max) =
+    let (may_write, threshold) =
         (script.may_write() && call.row.writes(), Duration::from_millis(scripts.time_max_ms.into()));
+    let time_max = scripts.slice.map_or(threshold, |slice| slice.min(threshold));
     let mut out = std::mem::take(call.reply.out);
     let users = &mut scripts.users;
     let mut host = Caller {
@@ -201,6 +208,12 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     let Caller { lacks_pages, has_written, .. } = host;
     (*call.reply.out, call.reply.protocol) = (out, input.protocol);
     if lacks_pages {
+        return Err(Stop::NotLoaded);
+    }
+    if matches!(ended, Ended::Overdue) && time_max < threshold {
+        call.scope.collections.needs_thread = true;
+        // Several long scripts in one event-loop iteration must not hold the core either.
+        scripts.slice = Some(VOID_RUN);
         return Err(Stop::NotLoaded);
     }
     if !matches!(ended, Ended::Returned) {
@@ -253,7 +266,7 @@ impl Host for Caller<'_, '_> {
 
     fn is_overdue(&mut self) -> bool {
         let now = thread_cpu_time();
-        now.saturating_sub(*self.began.get_or_insert(now)) > if self.lacks_pages { VOID_RUN } else { self.time_max }
+        now.saturating_sub(*self.began.get_or_insert(now)) > self.time_max
     }
 }
 
@@ -349,7 +362,10 @@ impl Caller<'_, '_> {
     fn run_once(&mut self, row: &'static Row, args: Args<'_>) {
         self.packed_work.before_command(&mut self.call.key, args);
         if self.call.run_nested(row.on_one_key(), args).is_err() {
-            self.lacks_pages = true;
+            if !std::mem::replace(&mut self.lacks_pages, true) {
+                let spent = self.began.map_or(Duration::ZERO, |began| thread_cpu_time().saturating_sub(began));
+                self.time_max = self.time_max.min(2 * spent + VOID_RUN);
+            }
             writer::null(self.call.reply.out, self.call.reply.protocol);
         }
     }

@@ -236,7 +236,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "clients",
         "busy-reply-threshold",
-        "milliseconds of CPU time after which a [script](transactions.md#scripts) is ended, up to 250",
+        "milliseconds of CPU time after which a [script](transactions.md#scripts) is ended",
     ),
     key(
         "cores",

@@ -127,9 +127,9 @@ impl ConfigLimits {
     /// Default `slowlog-log-slower-than`, in microseconds.
     pub const SLOWLOG_US: i64 = 10_000;
     /// Default `busy-reply-threshold`.
-    pub const SCRIPT_MS: u32 = 50;
-    /// Largest `busy-reply-threshold`: a script has to end while its CASPaxos prepare is still valid.
-    pub const SCRIPT_MS_MAX: u32 = 250;
+    pub const SCRIPT_MS: u32 = 5000;
+    /// Largest `busy-reply-threshold`.
+    pub const SCRIPT_MS_MAX: u32 = u32::MAX;
     /// Default `slowlog-max-len`.
     pub const SLOWLOG_ENTRIES: u32 = 128;
     /// Largest `slowlog-max-len`.

@@ -24,6 +24,7 @@ use super::background::{Background, BackgroundDone};
 use super::coalescing::{self, Coalescing};
 use super::cpu_share::CpuShare;
 use super::disk::{InFlight, RingDisk, completion};
+use super::worker::WorkerThread;
 use crate::commands::acl::change::change_standalone;
 use crate::limits;
 use crate::node::files::users_file;
@@ -89,6 +90,7 @@ pub struct Driver {
     gave_way: Instant,
     cpu_share: CpuShare,
     coalescing: Coalescing,
+    worker: Option<WorkerThread>,
 }
 
 impl Driver {
@@ -125,6 +127,7 @@ impl Driver {
             has_told_cores: false,
             gave_way: Instant::now(),
             cpu_share: CpuShare::new(),
+            worker: None,
             coalescing: Coalescing::new(Instant::now()),
         }
     }
@@ -346,6 +349,9 @@ impl Driver {
     }
 
     fn take_background(&mut self) {
+        if let Some(worker) = self.worker.take_if(|worker| worker.is_finished()) {
+            self.shard.on_long_command(worker.join());
+        }
         for done in self.background.take() {
             match done {
                 BackgroundDone::Work(done) => self.shard.on_work_done(done),
@@ -454,6 +460,9 @@ impl Driver {
         }
         // Put the vectors back to reuse their capacity.
         *self.shard.outbox() = outbox;
+        if let Some(command) = self.shard.next_long_command() {
+            self.worker = Some(WorkerThread::start(command));
+        }
         while let Some(work) = self.shard.next_work() {
             self.background.run(work);
         }

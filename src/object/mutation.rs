@@ -549,6 +549,9 @@ mutations! {
     FullMinorityGrows = "full-minority-grows",
     /// The edits of a command that is refused for lack of room stay in its batch's tree.
     RefusedGrowthStays = "refused-growth-stays",
+    Narrow:
+    /// A command on a separate thread writes back a value that has expired meanwhile.
+    LongCommandRevivesValue = "long-command-revives-value",
 }
 
 /// Whether this build has the deliberate bugs.

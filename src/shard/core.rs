@@ -247,6 +247,17 @@ fn family_of(row: &Row, command: Command) -> Family {
     }
 }
 
+/// A quarter of a core's share of the memory limit.
+fn quarter_of_memory(node: &Node) -> usize {
+    usize::try_from(node.config.memory_limit_bytes / u64::from(node.map.cores()) / 4).unwrap_or(usize::MAX)
+}
+
+pub(super) fn new_interpreter(node: &Node, time_max_ms: u32) -> Scripts {
+    Scripts::new(Arc::clone(&node.scripts), time_max_ms)
+        .with_memory_limit(quarter_of_memory(node))
+        .with_users(UserCache::new(Arc::clone(&node.users)))
+}
+
 impl Core {
     /// The maximum length of a value that a command may produce.
     pub fn value_bytes_max(&self) -> usize {
@@ -301,15 +312,11 @@ impl Core {
         let runtime = node.config.runtime.clone();
         let mut slowlog = SlowLog::new(number, node.map.cores());
         slowlog.set_entries_max(runtime.slowlog_entries_max as usize);
-        let memory_bytes = node.config.memory_limit_bytes / u64::from(node.map.cores());
-        let quarter = usize::try_from(memory_bytes / 4).unwrap_or(usize::MAX);
         Self {
             number,
             map: node.map.clone(),
-            scripts: Scripts::new(Arc::clone(&node.scripts), runtime.script_ms_max)
-                .with_memory_limit(quarter)
-                .with_users(UserCache::new(Arc::clone(&node.users))),
-            transactions: Budget::new(quarter),
+            scripts: new_interpreter(&node, runtime.script_ms_max),
+            transactions: Budget::new(quarter_of_memory(&node)),
             runtime,
             cluster: Surroundings::new(node.view.get(), &node.config, (&node.map, number)),
             now: Now::default(),
@@ -439,6 +446,11 @@ impl Core {
     #[inline]
     pub fn start_timing(&mut self) {
         self.command_started_ns = (self.stopwatch)();
+    }
+
+    /// Charges the next command with the time since this reading of the stopwatch.
+    pub(super) fn start_timing_at(&mut self, began_ns: u64) {
+        self.command_started_ns = began_ns;
     }
 
     /// The stopwatch's reading when the timing of the current command began.

@@ -19,6 +19,7 @@ mod executor;
 mod growth;
 mod inspection;
 mod key_queue;
+pub(super) mod long_command;
 mod object;
 pub mod own_writes;
 mod paxos;
@@ -39,6 +40,7 @@ pub(in crate::shard) mod waiters;
 pub mod waiting;
 mod watches;
 mod window;
+mod worker;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -73,6 +75,7 @@ use trees::Trees;
 use waiters::Waiters;
 use waiting::CommitWaiters;
 use watches::Watches;
+use worker::Worker;
 
 /// The result of reading a command's record from disk.
 pub type Fetched = Result<Rc<Record>, ReadError>;
@@ -181,6 +184,7 @@ pub struct Execution<D: Disk> {
     own_writes: OwnWrites,
     pub(super) local: LocalBatches,
     pub(super) trees: Trees,
+    pub(super) worker: Worker,
     pub(super) observers: Observers,
     pub(super) commits: CommitWaiters,
     pub(super) readings: Slab<Reading>,
@@ -209,6 +213,7 @@ impl<D: Disk> Execution<D> {
             local: LocalBatches::default(),
             trees: Trees::new(core, life.session),
             observers: Observers::default(),
+            worker: Worker::new(),
             commits: CommitWaiters::default(),
             readings: Slab::default(),
             scans: Scans::default(),
@@ -231,7 +236,11 @@ impl<D: Disk> Execution<D> {
 
     /// Whether the protocol has nothing in flight, for clients or for other nodes.
     pub fn is_idle(&self) -> bool {
-        self.replication.is_idle() && self.queues.is_empty() && self.tasks.is_empty() && self.trees.is_idle()
+        self.replication.is_idle()
+            && self.queues.is_empty()
+            && self.tasks.is_empty()
+            && self.trees.is_idle()
+            && self.worker.is_idle()
     }
 
     /// The current time: the wall clock, unless that is far from the time on which a majority of members agrees.

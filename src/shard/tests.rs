@@ -380,6 +380,11 @@ impl Cluster {
         if outbox.needs_incarnation {
             self.needs_incarnation.push(core);
         }
+        if let Some(mut command) = self.cores[core].shard.next_long_command() {
+            command.run();
+            self.cores[core].shard.on_long_command(command);
+            any = true;
+        }
         while let Some(work) = self.cores[core].shard.next_work() {
             let done = block_on(work.run());
             self.cores[core].shard.on_work_done(done);

@@ -39,7 +39,7 @@ impl Deployment {
         };
         let ports: Vec<u16> = cores.iter().map(|_| free_ports()).collect();
         let mut configuration = format!(
-            "partitions = 4\nannounce = 'node'\nunpinned = true\ndeadline = '5s'\nbusy-reply-threshold = 250\n\
+            "partitions = 4\nannounce = 'node'\nunpinned = true\ndeadline = '5s'\n\
              page-size = {}\nproto-max-bulk-len = {}\n",
             settings.page_bytes(),
             settings.argument_bytes(),

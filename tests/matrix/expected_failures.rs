@@ -22,18 +22,6 @@ impl ExpectedFailure {
 
 pub(crate) static EXPECTED_FAILURES: &[ExpectedFailure] = &[
     ExpectedFailure {
-        reason: "a command on many MiB can outlast its Paxos round, or the time limit of a script",
-        cells: |cell| cell.size.bytes(cell.settings) > 8 << 20,
-        symptoms: &["-INDOUBT", "-NOQUORUM", "-BUSY The script ran longer"],
-        example: None,
-    },
-    ExpectedFailure {
-        reason: "a script is ended after 50 ms, which a command on ten thousand elements can take",
-        cells: |cell| cell.mode == Mode::Script && cell.size == Size::TenfoldValues && cell.case.is_linear,
-        symptoms: &["-BUSY The script ran longer"],
-        example: None,
-    },
-    ExpectedFailure {
         reason: "a reply that is written in steps visits its pages twice: the command first checks that all are loaded",
         cells: |cell| {
             cell.size == Size::TenfoldValues

@@ -22,6 +22,7 @@ fn the_time_limit_counts_cpu_time() {
     let directory = Directory::new("script-time");
     let node = Options::new(directory.path()).cores(1).durability("memory").start();
     let mut client = node.client();
+    client.words("CONFIG SET busy-reply-threshold 50").expect_ok();
     // Too few instructions for the count alone to end this script.
     let slow = eval(
         &mut client,

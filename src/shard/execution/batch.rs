@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! load ─▶ run ─▶ commit ─▶ on_committed ─▶ reply        each replica: on_applied
-//!  ▲       └─▶ Missing: a record, pages, a checkpoint
+//!  ▲       └─▶ Missing: a record, pages, a checkpoint, a separate thread
 //!  └───────────────┘
 //! ```
 //!
@@ -15,16 +15,19 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Commit, Disk, ReadPlan};
+use annulus_object::value::tree;
 use annulus_object::{Dot, Fullness};
 
 use super::Observers;
 use super::deferred::fold_into_tree;
 use super::growth::GrowthCheck;
+use super::long_command::{DetachedKey, LongCommand};
 use super::object::ReadObject;
 use super::own_writes::OwnWrites;
 use super::paxos::Round;
 use super::request::{ReplyBytes, Request};
 use super::standalone::EngineKey;
+use super::suspension::FETCHES_MAX;
 use super::task::{Job, Task};
 use super::task_queues::TaskQueues;
 use super::trees::{TreeSource, Trees, UnfinishedReply, paging};
@@ -62,6 +65,8 @@ pub(super) enum Missing {
     Fold,
     /// The obstacle of this tree, whose root depends on this commit.
     Tree(Box<OpenTree>, Option<Commit>),
+    /// A separate thread for this command.
+    Thread(Box<LongCommand>),
 }
 
 pub(super) struct Batch<'a, D: Disk> {
@@ -73,6 +78,8 @@ pub(super) struct Batch<'a, D: Disk> {
     pub(super) change: Change,
     /// The birth of the key's value after the tasks so far.
     pub(super) birth: Option<Dot>,
+    /// The next command, which has run on a separate thread already.
+    finished: Option<Box<LongCommand>>,
     pub(super) observers: &'a mut Observers,
 }
 
@@ -86,6 +93,7 @@ pub(super) fn run_handler(
     out: &mut Vec<u8>,
 ) -> Result<Change, NotLoaded> {
     panics::enter_command(request.row.name);
+    core.collections.needs_thread = false;
     let (default_expiry_ms, caller) = (request.policy.default_expiry_ms(core.now.unix_ms), request.asker.into());
     let scope = Scope { default_expiry_ms, caller, waiters, ..core.scope(Some(request.the_key().bytes)) };
     call::run(request.row, request.args, source, scope, ReplyWriter { out, protocol: request.protocol })
@@ -101,14 +109,8 @@ impl<'a, D: Disk> Batch<'a, D> {
         trees: &'a mut Trees,
         observers: &'a mut Observers,
     ) -> Self {
-        Self {
-            mode,
-            fullness: None,
-            source: TreeSource::new(key, trees, paging(core)),
-            change: Change::None,
-            birth: None,
-            observers,
-        }
+        let source = TreeSource::new(key, trees, paging(core));
+        Self { mode, fullness: None, source, change: Change::None, birth: None, finished: None, observers }
     }
 
     /// Gives the source its key's generation for WATCH, and returns the number of blocked clients ahead of a command.
@@ -141,8 +143,11 @@ impl<'a, D: Disk> Batch<'a, D> {
     pub(super) fn run(&mut self, core: &mut Core, request: &Request<'_>, out: &mut Vec<u8>) -> Result<(), NotLoaded> {
         let (mode, object, waiters) = (self.mode, self.source.object, self.consult_observers(request));
         let mut growth = self.fullness.map(|fullness| GrowthCheck::new(self, fullness));
-        let command =
-            |core: &mut Core, draft: &mut Draft<'_>, out: &mut Vec<u8>| run_handler(core, request, draft, waiters, out);
+        let finished = self.finished.take();
+        let command = |core: &mut Core, draft: &mut Draft<'_>, out: &mut Vec<u8>| match finished {
+            None => run_handler(core, request, draft, waiters, out),
+            Some(mut command) => command.finish(core, out),
+        };
         let result = self.edit(core.now.unix_ms, |draft| {
             let change = match &mut growth {
                 None => command(core, draft, out)?,
@@ -190,13 +195,23 @@ impl<'a, D: Disk> Batch<'a, D> {
         queues: &mut TaskQueues,
         own_writes: &OwnWrites,
     ) -> Result<(), Missing> {
-        core.start_timing();
         let is_folded = self.source.object.is_some_and(|object| object.is_folded());
         self.birth = self.source.object.and_then(|object| object.visible()).map(|shown| shown.made_by());
         self.source.reuse_pages(queues.of(round.hash).tree.take());
         self.source.never_waits = round.doubt.is_some() || is_folded || round.tasks[0].stops.has_waited;
-        let count = match self.fold(core).and_then(|()| self.run_prefix(core, round, own_writes)) {
+        // A thread gets only a command that runs alone, on the stored value.
+        let slice = core.scripts.slice.take_if(|_| {
+            round.doubt.is_some() && round.tasks.len() > 1 || self.source.object.is_none_or(|it| it.needs_fold())
+        });
+        let ran = self.fold(core).and_then(|()| self.run_prefix(core, round, own_writes));
+        let may_detach = core.scripts.slice.is_some();
+        core.scripts.slice = core.scripts.slice.or(slice);
+        let count = match ran {
             Ok(count) => count,
+            Err(NotLoaded) if may_detach && let Some(command) = self.detach(core, &mut round.tasks[0]) => {
+                queues.put_back(round.hash, round.tasks.split_off(1));
+                return Err(Missing::Thread(command));
+            }
             Err(NotLoaded) => {
                 self.source.prefetch_for(core, round.tasks.make_contiguous());
                 let missing = self.missing();
@@ -211,6 +226,27 @@ impl<'a, D: Disk> Batch<'a, D> {
             queues.put_back(round.hash, round.tasks.split_off(count));
         }
         Ok(())
+    }
+
+    /// Prepares a long command for its thread, unless it has another obstacle than pages that are in the core's memory.
+    #[cold]
+    fn detach(&mut self, core: &mut Core, task: &mut Task) -> Option<Box<LongCommand>> {
+        if !task.is_long {
+            return None;
+        }
+        if let Some(open) = self.source.tree() {
+            let pages = std::mem::take(&mut open.obstacle.missing);
+            self.source.load_pages(tree::Missing(pages));
+            self.source.tree().filter(|open| open.obstacle.is_none() && task.stops.fetches < FETCHES_MAX)?;
+        }
+        task.stops.count_fetch(core);
+        let waiters = task.command()?.with(|request| self.consult_observers(request));
+        let mut key = DetachedKey::of(&mut self.source);
+        key.waiters = waiters;
+        let value_dot = self.birth.map(|birth| Dot::of_change(birth.clock, core.now.unix_ms));
+        key.new_id = Some(self.source.new_id(core, value_dot));
+        key.tree = self.source.take_tree();
+        Some(LongCommand::new(core, task.command()?.clone(), key, task.stops.seed))
     }
 
     /// Applies the deferred writes that stand beside a root.
@@ -285,6 +321,12 @@ impl<'a, D: Disk> Batch<'a, D> {
 
     /// Runs a client's command, and keeps its reply.
     fn run_command(&mut self, core: &mut Core, task: &mut Task) -> Result<(), NotLoaded> {
+        if let Some(mut command) = task.finished.take() {
+            self.source.resume(command.key.tree.take());
+            self.finished = Some(command);
+        } else if task.is_long && core.scripts.slice.is_some() {
+            return Err(NotLoaded);
+        }
         let mut out = std::mem::take(&mut core.collections.reply);
         out.clear();
         if task.stops.fetches > 0 {
@@ -301,6 +343,7 @@ impl<'a, D: Disk> Batch<'a, D> {
         if task.stops.fetches > 0 {
             core.collections.random = core.next_random();
         }
+        task.is_long |= core.collections.needs_thread;
         result?;
         task.reply = ReplyBytes::from_slice(&out);
         if out.capacity() <= 4096 {

@@ -134,7 +134,8 @@ impl<D: Disk> Execution<D> {
             Err(_) => {}
         }
         let least_mode = if request.access() == Access::Read { CommitMode::QuorumRead } else { CommitMode::Paxos };
-        self.tasks.push(Task { is_on_collection: true, ..Task::of(request, least_mode, to) });
+        let is_long = core.collections.needs_thread;
+        self.tasks.push(Task { is_on_collection: true, is_long, ..Task::of(request, least_mode, to) });
         Reply::Later
     }
 

@@ -23,7 +23,7 @@ use crate::commands::draft::{Change, Metadata, Rivals, Source, Value, rivals_amo
 pub(super) struct ReadObject<'a> {
     view: Option<ObjectView<'a>>,
     shown: Option<SiblingRef<'a>>,
-    now_ms: u64,
+    pub(super) now_ms: u64,
     /// `shown` includes deferred writes that are not stored in it yet.
     is_folded: bool,
 }
@@ -46,6 +46,10 @@ impl<'a> ReadObject<'a> {
     #[inline]
     pub(super) fn with(self, folded: Option<&'a Folded>) -> Self {
         folded.map_or(self, |folded| Self { shown: folded.sibling(), is_folded: true, ..self })
+    }
+
+    pub(super) fn encoded(&self) -> &'a [u8] {
+        self.view.map_or(&[], |view| view.bytes())
     }
 
     pub(super) fn is_folded(&self) -> bool {
@@ -251,7 +255,7 @@ impl Source for ReadObject<'_> {
     }
 
     fn metadata(&mut self) -> Result<Option<Metadata>, Stop> {
-        let record_bytes = self.view.map_or(0, |view| view.bytes().len());
+        let record_bytes = self.encoded().len();
         Ok(self.visible().map(|shown| Metadata { expires_at_ms: shown.expires_at_ms, record_bytes }))
     }
 

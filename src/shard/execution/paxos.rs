@@ -41,6 +41,7 @@ use super::standalone::EngineKey;
 use super::task::{Job, Origin, Task, take_batch};
 use super::task_queues::BatchState;
 use super::trees::{PendingCheckpoint, UnfinishedReply};
+use super::worker::RUN_NS_MAX;
 use super::{Answers, Execution};
 use crate::commands::consistency::Asker;
 use crate::commands::draft::{Change, NewValue};
@@ -66,7 +67,7 @@ pub(super) struct Round {
     pub(super) tasks: VecDeque<Task>,
     pub(super) mode: CommitMode,
     /// The request that has prepared its ballot, in the mode `Paxos`.
-    prepare: Option<ClientToken>,
+    pub(super) prepare: Option<ClientToken>,
     /// The last write of the first task's connection, which the read has to show.
     own: Option<OwnWrite>,
     /// Its only task has reported the key's version, which the round's own write replaces.
@@ -124,7 +125,7 @@ impl Round {
     }
 
     #[inline]
-    fn target(&self) -> Target<'_> {
+    pub(super) fn target(&self) -> Target<'_> {
         self.tasks[0].target()
     }
 }
@@ -134,11 +135,6 @@ fn only_removes(task: &Task) -> bool {
     let removes = |command: &Parked| unit::only_removes_elements(command.row, &command.arguments());
     matches!(task.job, Job::Run(Access::Delete) | Job::Checkpoint | Job::Fence(..))
         || task.is_on_collection && task.command().is_some_and(removes)
-}
-
-/// Whether a WATCH finds an expired value. Its round writes the tombstone, which a later DEL would write under a new dot.
-fn watches_expired(round: &Round, object: &ReadObject<'_>) -> bool {
-    round.tasks[0].tells_version() && object.visible().is_none() && object.has_value_to_delete()
 }
 
 /// Whether a majority of the key's acceptors is reachable, and as many as the command's R and W require.
@@ -190,7 +186,8 @@ impl<D: Disk> Execution<D> {
             return Reply::Ready;
         }
         let least_mode = if needs_majority { CommitMode::Paxos } else { CommitMode::Quorum };
-        self.tasks.push(Task { is_on_collection, ..Task::of(request, least_mode, to) });
+        let is_long = request.args.len() > self.worker.arguments_max;
+        self.tasks.push(Task { is_on_collection, is_long, ..Task::of(request, least_mode, to) });
         Reply::Later
     }
 
@@ -327,12 +324,34 @@ impl<D: Disk> Execution<D> {
             }
             round.has_applied = outcome == Outcome::Applied;
         }
+        self.run_and_commit(core, answers, round, object, reach);
+    }
+
+    #[inline]
+    pub(super) fn run_and_commit(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        mut round: Round,
+        object: ReadObject<'_>,
+        reach: Reach,
+    ) {
+        core.start_timing();
+        let began_ns = core.timing_started_ns();
         let merges = round.target().policy.conflicts == Conflicts::Merge;
         let has_versions = merges || object.collection().is_some_and(|old| or_map::has_versions(&old));
         core.collections.additions = has_versions.then(Vec::new);
         let ran = self.run_batch(core, &mut round, object);
         let additions = core.collections.additions.take();
+        // Counting a call has read the stopwatch. A batch ends after its first slow command.
+        let is_late = core.timing_started_ns().saturating_sub(began_ns) > RUN_NS_MAX && !core.cluster.is_alone;
+        let last = round.tasks.back_mut().expect("a batch has a task");
         match ran {
+            Ok(_) if is_late && !last.is_long && round.prepare.is_some() && round.long_reply.is_none() => {
+                last.is_long = true;
+                self.wait_for_worker(core, round);
+            }
+            Err(Missing::Thread(command)) => self.detach(core, round, &object, reach, command),
             Ok(mut write_set) => {
                 self.encode(core, &mut round, &object, &mut write_set, additions);
                 self.commit(core, answers, round, &object, reach, write_set);
@@ -426,7 +445,7 @@ impl<D: Disk> Execution<D> {
         let must_clean = is_cleanup && object.has_hidden_values() && !mutated(Mutation::ReplacedValueStays);
         // Only a Paxos round rewrites a collection (rule G1). It also fences a write in doubt, and folds deferred ones.
         let must_clean = match round.mode == CommitMode::Paxos {
-            true => must_clean || round.doubt.is_some() || object.is_folded() || watches_expired(&round, object),
+            true => must_clean || round.doubt.is_some() || object.is_folded(),
             false => must_clean && object.collection_type().is_none() && !object.is_folded(),
         };
         // Only a write of this round proves that the state which its commands saw is committed.
@@ -464,7 +483,7 @@ impl<D: Disk> Execution<D> {
             let past = history_clock(self.engine(), core, target.key.partition, object);
             context.insert(Dot::new(past.next(), Actor::CLAIMS));
         }
-        self.tasks.of(round.hash).enter(BatchState::Committing);
+        self.tasks.of(round.hash).begin_commit(core);
         let token = self.operations.begin_round(core, target, WriteFacts::of(&write));
         let put = Put { context: Some(&context), ..put_request(core, token, target, write) };
         self.tell(core, round.prepare.map_or(Event::Put(put), |claim| Event::ClaimedPut { claim, put }));
@@ -482,7 +501,7 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Ends a Paxos round that writes nothing.
-    fn release(&mut self, core: &Core, round: &Round) {
+    pub(super) fn release(&mut self, core: &Core, round: &Round) {
         if let Some(claim) = round.prepare {
             self.tell(core, Event::Release { claim, hash: round.hash });
         }

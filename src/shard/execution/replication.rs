@@ -252,6 +252,13 @@ impl<D: Disk> Execution<D> {
         self.carry_out_stores(now);
     }
 
+    /// Extends the lease of a prepared round, and the deadlines of the rounds that wait for it.
+    pub(super) fn renew_lease(&mut self, core: &Core, prepare: ClientToken, hash: u128) {
+        let Replication { shard, effects, .. } = &mut self.replication;
+        shard.renew_lease(core.protocol_now(), prepare, hash, &mut self.store, &*core.cluster.view.routes, effects);
+        self.carry_out_stores(core.protocol_now());
+    }
+
     /// Ticks the protocol if a tick is due, and returns whether it did.
     pub fn maybe_tick_protocol(&mut self, core: &Core) -> bool {
         let now_us = core.now_us();

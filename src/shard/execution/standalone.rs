@@ -380,7 +380,7 @@ impl<D: Disk> Execution<D> {
                 self.trees.cache.put(request.the_key().hash, open);
                 Err(Blocked::NoRoom)
             }
-            Missing::Record(_) | Missing::Room | Missing::Fold => Err(Blocked::NoRoom),
+            _ => Err(Blocked::NoRoom),
         }
     }
 
@@ -495,6 +495,7 @@ impl<D: Disk> Execution<D> {
         batch.source.merges = conflicts == Conflicts::Merge;
         batch.fullness = batch.source.key.engine.fullness();
         batch.source.is_copy = matches!(round.tasks[0].job, Job::Checkpoint);
+        core.start_timing();
         let ran = batch.run_tasks(core, &mut round, &mut self.tasks, &self.own_writes);
         let committed = ran.and_then(|()| batch.commit(core, &[]));
         drop(batch);

@@ -15,7 +15,7 @@ use crate::commands::paged::{OpenTree, Unavailable};
 use crate::shard::core::Core;
 
 /// The most fetches of one command. A script may need a few for each element that it reads.
-const FETCHES_MAX: u16 = 10_000;
+pub(super) const FETCHES_MAX: u16 = 10_000;
 /// The most checkpoints that one command asks for.
 const CHECKPOINTS_MAX: u8 = 3;
 
@@ -44,6 +44,7 @@ impl<D: Disk> Execution<D> {
                 round.tasks[0].is_local = false;
                 return self.tasks.retry(hash, round.tasks);
             }
+            Missing::Thread(_) => unreachable!("a long command keeps its round"),
             Missing::Tree(open, _) => return self.wait_for_tree(core, answers, round, open),
         }
         self.tasks.put_back(hash, round.tasks);
@@ -89,8 +90,7 @@ impl<D: Disk> Execution<D> {
         }
         let together = if round.doubt.is_some() { round.tasks.len() } else { 1 };
         for task in round.tasks.iter_mut().take(together).filter(|_| !is_log_full) {
-            task.stops.seed = if task.stops.fetches == 0 { core.next_random() } else { task.stops.seed };
-            task.stops.fetches = task.stops.fetches.saturating_add(1);
+            task.stops.count_fetch(core);
         }
         let (first, mut checkpoint) = (&mut round.tasks[0], None);
         let partition = first.target().key.partition;
@@ -100,12 +100,7 @@ impl<D: Disk> Execution<D> {
             first.stops.checkpoints += 1;
             checkpoint = Some(Task::internal(Target { asker: Asker::internal(), ..first.target() }, Job::Checkpoint));
         }
-        // The time for the round begins anew.
-        self.tasks.of(hash).tries = 0;
-        match round.doubt {
-            Some(doubt) => self.tasks.of(hash).in_doubt = Some(Box::new((round.tasks, *doubt))),
-            None => self.tasks.put_back(hash, round.tasks),
-        }
+        self.tasks.restart(round);
         if !is_log_full {
             return self.fetch(hash, partition, open);
         }
@@ -136,7 +131,7 @@ impl<D: Disk> Execution<D> {
             {
                 NO_ROOM
             }
-            None => (task.stops.fetches == FETCHES_MAX).then_some(TOO_MANY_FETCHES)?,
+            None => (task.stops.fetches >= FETCHES_MAX).then_some(TOO_MANY_FETCHES)?,
         };
         Some(text.to_owned())
     }

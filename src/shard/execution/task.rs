@@ -8,12 +8,14 @@ use annulus_object::value::tree::TreeId;
 
 use super::batch::CommitMode;
 use super::conflict::Conflict;
+use super::long_command::LongCommand;
 use super::request::{Parked, ReplyBytes, ReplyTo, Request, Target};
 use super::trees::OwnedKey;
 use crate::commands::consistency::Asker;
 use crate::commands::table::Access;
 use crate::commands::unit;
 use crate::limits;
+use crate::shard::core::Core;
 
 /// The job of a task. Only the first two have a client.
 #[derive(Debug, Clone, Copy)]
@@ -48,6 +50,15 @@ pub(super) struct Stops {
     pub(super) seed: u64,
 }
 
+impl Stops {
+    pub(super) fn count_fetch(&mut self, core: &mut Core) {
+        if self.fetches == 0 {
+            self.seed = core.next_random();
+        }
+        self.fetches = self.fetches.saturating_add(1);
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Task {
     pub(super) origin: Origin,
@@ -60,6 +71,9 @@ pub(super) struct Task {
     pub(super) is_solo: bool,
     /// Its command works on the elements of a collection.
     pub(super) is_on_collection: bool,
+    /// Its command runs on a separate thread, and `finished` then has the result.
+    pub(super) is_long: bool,
+    pub(super) finished: Option<Box<LongCommand>>,
     pub(super) reply: ReplyBytes,
     pub(super) stops: Stops,
 }
@@ -75,6 +89,8 @@ impl Task {
             is_local: matches!(job, Job::Checkpoint),
             is_solo: is_on_tree,
             is_on_collection: false,
+            is_long: false,
+            finished: None,
             reply: ReplyBytes::new(),
             stops: Stops::default(),
         }
@@ -127,6 +143,7 @@ pub(super) fn take_batch(waiting: &mut VecDeque<Task>, mode: CommitMode) -> VecD
     let can_share = |task: &&Task| match mode {
         _ if task.is_solo || first.is_solo => false,
         CommitMode::Local => task.is_local,
+        _ if task.is_long || first.is_long => false,
         _ => task.least_mode <= mode && task.target().asker.consistency == first.target().asker.consistency,
     };
     let count = 1 + waiting.iter().take(limits::SHARED_CLAIM_COMMANDS_MAX).skip(1).take_while(can_share).count();

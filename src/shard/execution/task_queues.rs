@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! a task ─▶ Due ─▶ Loading ─┬─▶ Committing ─┬─▶ Due while tasks wait; otherwise the queue is removed
-//!                           ├─▶ Suspended ──┤
-//!                           └───────────────┤
+//!                    ⇅      ├─▶ Suspended ──┤
+//!                  Running  └───────────────┤
 //! a standalone write of a busy key ─▶ Open ─┘
 //! ```
 //!
@@ -13,11 +13,16 @@ use std::collections::VecDeque;
 
 use annulus_object::KeyMap;
 
+use super::paxos::Round;
 use super::receipts::Doubt;
 use super::request::Parked;
 use super::standalone::OpenBatch;
 use super::task::{Job, Task};
 use crate::commands::paged::OpenTree;
+use crate::shard::core::Core;
+
+/// So many rounds of a task may extend its deadline.
+const EXTENDED_TRIES_MAX: u8 = 3;
 
 #[derive(Debug, Default)]
 pub(super) enum BatchState {
@@ -25,7 +30,9 @@ pub(super) enum BatchState {
     #[default]
     Due,
     Loading,
-    /// The first task waits for pages, a checkpoint or room in the engine. The batch holds no promise meanwhile.
+    /// Its command runs on a separate thread.
+    Running,
+    /// The first task waits for pages, a checkpoint, the engine or the thread. The batch holds no promise meanwhile.
     Suspended,
     /// Commands join the batch as they arrive.
     Open(Box<OpenBatch>),
@@ -51,13 +58,24 @@ pub(super) struct TaskQueue {
 impl TaskQueue {
     #[inline]
     pub(super) fn enter(&mut self, next: BatchState) {
-        use BatchState::{Committing, Due, Loading, Open, Suspended};
+        use BatchState::{Committing, Due, Loading, Open, Running, Suspended};
         let is_legal = matches!(
             (&self.state, &next),
-            (Due, Loading) | (Loading, Suspended | Committing) | (Loading | Suspended | Committing | Open(_), Due)
+            (Due | Running, Loading)
+                | (Loading, Running | Suspended | Committing)
+                | (Loading | Suspended | Committing | Open(_), Due)
         );
         assert!(is_legal, "a batch cannot go from {:?} to {next:?}", self.state);
         self.state = next;
+    }
+
+    /// A round that has held or awaited a long lease still gets the time to repeat a refused write.
+    #[inline]
+    pub(super) fn begin_commit(&mut self, core: &Core) {
+        self.enter(BatchState::Committing);
+        if self.deadline_us <= core.now_us() && self.tries <= EXTENDED_TRIES_MAX {
+            self.deadline_us = core.now_us() + core.timeout_us();
+        }
     }
 }
 
@@ -109,6 +127,15 @@ impl TaskQueues {
         self.put_back(hash, tasks);
         self.of(hash).enter(BatchState::Due);
         self.due.push_back(hash);
+    }
+
+    /// Takes back the tasks of a suspended batch. Their deadline begins anew.
+    pub(super) fn restart(&mut self, round: Round) {
+        self.of(round.hash).tries = 0;
+        match round.doubt {
+            Some(doubt) => self.of(round.hash).in_doubt = Some(Box::new((round.tasks, *doubt))),
+            None => self.put_back(round.hash, round.tasks),
+        }
     }
 
     /// Removes a task from the accounting. Returns its command, if a client waits for it.

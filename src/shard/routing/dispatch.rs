@@ -207,9 +207,16 @@ impl<D: Disk> Dispatch<'_, D> {
                 (_, Err(text)) => return self.refuse(&text),
                 (Ok(Some(_)), Ok(_)) => return self.route_known_key(row, args, known),
                 (Ok(None), Ok(_)) => {
+                    core.collections.needs_thread = false;
                     let reply = ReplyWriter { out: &mut out, protocol: self.requester.client.protocol };
                     let scope = Scope { caller: self.requester.client.asker().into(), ..core.scope(None) };
-                    call::run(row, args, &mut Unloaded, scope, reply).expect("the script has no key");
+                    if call::run(row, args, &mut Unloaded, scope, reply).is_err() {
+                        let (protocol, asker) = self.requester.client.reply_as();
+                        let (database, policy) = (Database::ZERO, Policy::DEFAULT);
+                        let script = Request { row, protocol, asker, partition: 0, database, key: None, policy, args };
+                        self.requester.answer(|to, _| self.execution.worker.queue_script(script.park(to)));
+                        return;
+                    }
                 }
             }
         }

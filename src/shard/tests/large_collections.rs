@@ -105,6 +105,23 @@ fn the_pages_of_a_pipeline_are_read_together() {
 }
 
 #[test]
+fn a_standalone_node_waits_for_pages_and_checkpoints_without_paxos() {
+    let (mut node, client) = fill(Cluster::new(1, 0), "SADD");
+    unload(&mut node, client, "SREM k 499");
+    let commands: String = (0..200).map(|member| format!("SREM k {member}; SADD k {};", 1000 + member)).collect();
+    node.say(client, &(commands + "SCARD k; SET k v; GET k"));
+    let mut replies = Vec::new();
+    for _ in 0..5000 {
+        node.turn(0);
+        replies.extend(node.replies(client));
+    }
+    assert_eq!(replies.concat(), ":1|".repeat(400) + ":499|+OK|" + &bulk("v"));
+    let execution = &node.cores[0].shard.execution;
+    assert!(execution.engine().statistics().counts.disk_reads > 0);
+    assert_eq!(execution.protocol_counters().claims, 0);
+}
+
+#[test]
 fn the_writes_that_wait_for_one_commit_share_a_root() {
     let (mut node, client) = node_with("RPUSH");
     node.expect(client, "CONFIG SET page-size 1024; LTRIM k 0 1", &["+OK|", "+OK|"]);

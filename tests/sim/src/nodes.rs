@@ -20,6 +20,7 @@ mod cores;
 mod faults;
 mod first_join;
 mod host;
+mod long_commands;
 mod machine;
 mod network;
 mod phases;
@@ -135,6 +136,7 @@ struct World {
     upgrade: RollingUpgrade,
     /// Draws the durations of turns and disk operations.
     timing: Random,
+    long_commands: long_commands::LongCommands,
     trace: Trace,
     injected: Injected,
     tally: NodeTally,
@@ -166,7 +168,11 @@ pub(crate) fn run(seed: u64, options: &Options, versions: VersionChoice) -> Repo
 
 impl World {
     fn new(seed: u64, options: &Options) -> Self {
-        Self::with_shape(seed, Self::draw_shape(seed, options), options)
+        let mut world = Self::with_shape(seed, Self::draw_shape(seed, options), options);
+        if !options.keeps_defaults {
+            world.long_commands.maybe_enable();
+        }
+        world
     }
 
     fn draw_shape(seed: u64, options: &Options) -> Shape {
@@ -207,6 +213,7 @@ impl World {
             faults: Faults::new(seed),
             upgrade: RollingUpgrade::none(seed, shape.machines),
             timing: Random::new(seed, Consumer::Turns, 0),
+            long_commands: long_commands::LongCommands::new(seed),
             trace: Trace::new(options.keeps_story),
             injected: Injected::default(),
             tally: NodeTally::default(),

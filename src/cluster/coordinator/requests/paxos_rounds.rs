@@ -90,8 +90,12 @@ impl Requests {
 
     /// Ends the requester's round without a write.
     pub(crate) fn on_release(&mut self, turn: &mut EventContext<'_>, requester: Origin, hash: u128) {
-        if let Some(id) = self.head_of_queue(hash, requester) {
-            self.proposers.get(id).expect("it is ahead").release(turn, id);
+        // Behind an extended lease an abandoned round would not expire, and would then hold the key for nobody.
+        let is_extended = requester.is_forward() && turn.common.leases.extended_until_us(hash).is_some();
+        let head = self.head_of_queue(hash, requester);
+        let is_own = |id: &Handle| self.proposers.get(*id).is_some_and(|proposer| proposer.is_of(requester));
+        if let Some(id) = head.or_else(|| is_extended.then(|| self.queue.behind(queue_of(hash)).find(is_own))?) {
+            self.proposers.get(id).expect("it is queued").release(turn, id);
             self.after_round(turn, id);
         }
     }

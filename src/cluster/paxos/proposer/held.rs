@@ -183,6 +183,7 @@ impl Proposer {
     pub(crate) fn release(&mut self, context: &mut EventContext<'_>, id: Handle) {
         if self.phase == Phase::Held {
             self.phase = Phase::Done;
+            context.common.leases.end_transfer(self.hash, context.now.steady_us);
             self.send_release(context, id);
         } else if self.origin.is_forward() {
             self.fail(context, Failure::NotCoordinating);

@@ -238,6 +238,7 @@ metrics! {
     Counter Checkpoints "checkpoints" "Checkpoints of large collections that have succeeded";
     Counter CheckpointsFailed "checkpoints_failed" "Checkpoints that have failed; a later write repeats them";
     Counter TreesFreed "large_collections_freed" "Deleted or expired large collections of which nothing is left";
+    Counter LongCommands "long_commands" "Runs of scripts and large commands on a separate thread";
 }
 
 /// Commands by what they are about.

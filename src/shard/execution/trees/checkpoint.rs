@@ -14,13 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::{Commit, Disk, Engine, Key};
+use annulus_object::Dot;
 use annulus_object::value::tree::{Anchor, Checkpoint, InternalName, RootId, Tree, TreeId, TreeVersion};
-use annulus_object::value::{self, Collection};
-use annulus_object::{Clock, Dot};
 
 use super::records::{Records, Requester, RootVersion, Update};
 use super::{OwnedKey, Trees};
-use crate::commands::paged::{OpenTree, Paging};
+use crate::commands::paged::OpenTree;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
@@ -139,30 +138,6 @@ impl Checkpoints {
 }
 
 impl Trees {
-    /// A tree for a packed collection that has outgrown one record. Its pages get dots above `birth`.
-    pub(in crate::shard::execution) fn paginate(
-        &mut self,
-        packed: Collection<'_>,
-        paging: Paging,
-        birth: Clock,
-        bytes_max: usize,
-    ) -> Option<Box<OpenTree>> {
-        // The first root has all elements in its log, those of a sorted set twice.
-        let copies = 1 + usize::from(packed.of_type() == value::CollectionType::SortedSet);
-        let element_bytes: usize = packed.iter().map(|element| element.label.len() + element.value.len()).sum();
-        // The root needs room for receipts, and for removals until the first checkpoint.
-        let log_bytes_max = bytes_max - bytes_max / 32;
-        self.has_written_much = true;
-        if copies * element_bytes > log_bytes_max {
-            return None;
-        }
-        let id = TreeId::new(birth, self.cache.next_random());
-        let tree = Tree::from_packed(id, packed, paging.sizes(packed.of_type()));
-        let mut open = Box::new(OpenTree::new(tree, paging, self.cache.next_random()));
-        open.commit();
-        (open.tree.log_bytes() <= log_bytes_max).then_some(open)
-    }
-
     /// Commits a tree's edits and encodes its root. With `is_forced` no client has written it, and a checkpoint follows if
     /// the log is not short.
     pub(in crate::shard::execution) fn encode_root(

@@ -1,7 +1,7 @@
 //! The [`Source`] of a key that may hold a large collection. It opens the tree when a command first asks for it.
 
 use annulus_engine::Disk;
-use annulus_object::value::tree::{InternalName, Missing, RootId, Tree};
+use annulus_object::value::tree::{InternalName, Missing, RootId, Tree, TreeId};
 use annulus_object::{Clock, Dot, value};
 
 use super::Trees;
@@ -79,7 +79,7 @@ impl<'a, D: Disk> TreeSource<'a, D> {
     }
 
     /// The root that a change writes: of the open tree, or of a new one for a packed collection that has outgrown its
-    /// record. A new one is as old as `value_dot`, or is born now.
+    /// record.
     #[inline]
     pub(in crate::shard::execution) fn encode_root(
         &mut self,
@@ -90,12 +90,9 @@ impl<'a, D: Disk> TreeSource<'a, D> {
         let Change::Set { value: new, .. } = change else { return None };
         match new {
             NewValue::Tree(_) => assert!(self.is_current, "a command has edited the tree"),
-            NewValue::Collection(packed)
-                if packed.len() > self.paging.packed_bytes_max() && !value::only_removes(packed) =>
-            {
-                let packed = change.collection().filter(|new| !(self.merges && new.of_type().is_mergeable()))?;
-                let birth = value_dot.map_or_else(|| self.new_birth(core), |dot| dot.clock);
-                self.open = Some(self.trees.paginate(packed, self.paging, birth, self.key.engine.value_bytes_max())?);
+            NewValue::Collection(packed) if packed.len() > self.paging.packed_bytes_max() => {
+                self.trees.has_written_much = true;
+                self.open = Some(self.pagination()?.paginate(change, || self.new_id(core, value_dot))?);
                 self.is_current = true;
             }
             _ => return None,
@@ -103,6 +100,12 @@ impl<'a, D: Disk> TreeSource<'a, D> {
         let mut root = self.trees.encode_root(core, self.open.as_deref_mut()?, self.is_copy);
         value::set_only_removes(&mut root.stored, value::only_removes(new.bytes(&[])));
         Some(root)
+    }
+
+    /// The id of a new tree, and the seed of its versions. The tree is as old as `value_dot`, or is born now.
+    pub(in crate::shard::execution) fn new_id(&mut self, core: &Core, value_dot: Option<Dot>) -> (TreeId, u64) {
+        let birth = value_dot.map_or_else(|| self.new_birth(core), |dot| dot.clock);
+        (TreeId::new(birth, self.trees.cache.next_random()), self.trees.cache.next_random())
     }
 
     /// A clock that no FLUSHALL and no eviction has passed.

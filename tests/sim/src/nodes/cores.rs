@@ -13,7 +13,7 @@ use annulus::node::shared::control_inbox::ToControl;
 use annulus::node::shared::users::UserChange;
 use annulus::node_meta;
 use annulus::peers::core_inbox::CoreEvent;
-use annulus::shard::{Now, Progress, Shard};
+use annulus::shard::{LongCommand, Now, Progress, Shard};
 use annulus_engine::disk::memory::{MemoryDisk, block_on};
 use annulus_engine::{OperationId, Work};
 use annulus_net::ring::ConnectionId;
@@ -58,6 +58,7 @@ pub(super) enum Input {
     Segment(SocketId, Segment),
     Sent(ConnectionId, Vec<u8>),
     Closed(ConnectionId),
+    LongCommand(Box<LongCommand>),
     Core(CoreEvent),
     Disk(OperationId),
     Work(Box<Work<MemoryDisk>>),
@@ -167,6 +168,10 @@ impl World {
         shard.end_turn(more_comes);
         self.carry_out(id, &mut shard);
         self.start_disk_operations(id, &mut shard);
+        if let Some(command) = shard.next_long_command() {
+            let delay = self.long_commands.duration();
+            self.after(delay, Event::Input(id, Input::LongCommand(command)));
+        }
         self.follow_progress(id, &mut shard);
         self.sleep(id, &mut shard);
         self.running(id).shard = Some(shard);
@@ -187,6 +192,10 @@ impl World {
             Input::Core(event) => shard.on_core_event(event),
             Input::Disk(operation) => self.end_disk_operation(id, shard, operation),
             Input::Work(work) => shard.on_work_done(block_on(work.run())),
+            Input::LongCommand(mut command) => {
+                command.run();
+                shard.on_long_command(command);
+            }
             Input::Incarnation => self.take_incarnation(id, shard),
         }
     }

@@ -500,7 +500,11 @@ impl World {
                 engine.adopt_incarnation(actor);
             }
             let life = Life { session: machine.random.bits(), earlier_actor: Some(engine.actor()) };
-            core.shard = Some(Box::new(Shard::new(Arc::clone(&process.node), engine, mesh, life, stopwatch_ns)));
+            let shard =
+                core.shard.insert(Box::new(Shard::new(Arc::clone(&process.node), engine, mesh, life, stopwatch_ns)));
+            if let Some(arguments_max) = self.long_commands.arguments_max {
+                shard.limit_short_commands(arguments_max);
+            }
         }
         (0..process.node.map.cores()).for_each(|core| self.wake(self.machines[index].core_id(core), 0));
         self.on_node_ready();

@@ -8,6 +8,7 @@ mod founding;
 mod full_nodes;
 mod keyspaces;
 mod listings;
+mod long_commands;
 mod messages;
 mod paxos;
 mod replication;

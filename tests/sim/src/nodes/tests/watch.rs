@@ -82,6 +82,10 @@ fn commit_on_untouched_keys<const NODES: usize>() {
     let (mut world, clients) = cluster::<NODES>(2);
     let mut watchers = Vec::new();
     for (number, past) in CHANGES.iter().rev().enumerate() {
+        // In a cluster a delete replaces an expired value by a tombstone, which counts as a change.
+        if NODES > 1 && past.contains("PX") {
+            continue;
+        }
         let (watcher, key) = (world.client(number % NODES, 1), format!("k{number}"));
         world.ask_on(clients[0], past, &key);
         world.ask_on(watcher, "WATCH @; GET @", &key);
@@ -99,6 +103,16 @@ fn commit_on_untouched_keys<const NODES: usize>() {
 fn an_untouched_absent_key_fails_no_transaction() {
     commit_on_untouched_keys::<1>();
     commit_on_untouched_keys::<4>();
+}
+
+#[test]
+fn watch_deletes_no_value_that_has_expired_by_its_own_clock_alone() {
+    let (mut world, clients) = cluster::<2>(1);
+    world.ask(clients[0], "SET k v EX 600");
+    world.machines[1].clock.jump(world.now, 3_600_000);
+    world.run_for(SECOND);
+    world.ask(clients[1], "WATCH k");
+    assert_eq!(world.ask(clients[0], "GET k"), ["$1 v"]);
 }
 
 /// Whether a transaction of node 0 runs, if these events follow its WATCH of `k`. They get a client of node 1.

@@ -1,0 +1,155 @@
+//! Runs long commands of a cluster node on a separate thread, one at a time for each core. A core that ran them itself
+//! would lose the lease of its Paxos round, and then its links. A standalone node has neither, and runs them on the core.
+//!
+//! A command is long if it has very many arguments, or if its first run, which is discarded, has shown that.
+//!
+//! Invariant: the core renews a round's lease only while its command runs. A round that waits for the thread has none.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::effect::Reach;
+use annulus_engine::Disk;
+
+use super::deferred::Folded;
+use super::long_command::{DetachedKey, LongCommand};
+use super::object::{ReadObject, without_evicted, without_flushed};
+use super::paxos::Round;
+use super::request::{Parked, Reply};
+use super::task_queues::BatchState;
+use super::{Answers, Execution};
+use crate::node::telemetry::metrics::Metric;
+use crate::shard::core::Core;
+
+/// The CPU time that a script gets on the core.
+const SCRIPT_SLICE: Duration = Duration::from_millis(50);
+/// A batch that has held the core for this long is repeated, because its lease may end before its write arrives.
+pub(super) const RUN_NS_MAX: u64 = 200_000_000;
+/// A command with more arguments is long.
+const ARGUMENTS_MAX: usize = 1 << 15;
+const RENEWAL_US: u64 = 100_000;
+
+/// A round whose command runs on the thread, and the result of its read.
+struct HeldRound {
+    round: Round,
+    object: Vec<u8>,
+    reach: Reach,
+    read_ms: u64,
+    renewal_us: u64,
+}
+
+enum Waiting {
+    Batch(u128),
+    /// A script without a key.
+    Script(Parked),
+}
+
+pub(in crate::shard) struct Worker {
+    /// The command that the driver has yet to start.
+    pub(in crate::shard) next: Option<Box<LongCommand>>,
+    pub(in crate::shard) arguments_max: usize,
+    is_busy: bool,
+    held: Option<Box<HeldRound>>,
+    waiting: VecDeque<Waiting>,
+}
+
+impl Worker {
+    pub(super) fn new() -> Self {
+        Self { next: None, arguments_max: ARGUMENTS_MAX, is_busy: false, held: None, waiting: VecDeque::new() }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        !self.is_busy && self.waiting.is_empty()
+    }
+
+    pub(in crate::shard) fn queue_script(&mut self, script: Parked) -> Reply {
+        self.waiting.push_back(Waiting::Script(script));
+        Reply::Later
+    }
+
+    fn start(&mut self, core: &mut Core, command: Box<LongCommand>) {
+        assert!(!std::mem::replace(&mut self.is_busy, true), "the thread runs one command at a time");
+        core.counts.add(Metric::LongCommands, 1);
+        self.next = Some(command);
+    }
+}
+
+impl<D: Disk> Execution<D> {
+    /// Hands the only command of a round to the thread.
+    pub(super) fn detach(
+        &mut self,
+        core: &mut Core,
+        round: Round,
+        object: &ReadObject<'_>,
+        reach: Reach,
+        command: Box<LongCommand>,
+    ) {
+        assert_eq!(round.tasks.len(), 1, "a long command shares no batch");
+        if self.worker.is_busy {
+            self.tasks.of(round.hash).tree = command.key.tree;
+            return self.wait_for_worker(core, round);
+        }
+        self.tasks.of(round.hash).enter(BatchState::Running);
+        let (read_ms, renewal_us) = (object.now_ms, core.now_us());
+        let object = object.encoded().to_vec();
+        self.worker.held = Some(Box::new(HeldRound { round, object, reach, read_ms, renewal_us }));
+        self.worker.start(core, command);
+    }
+
+    /// Gives up a round that has sent no write, and repeats it when the thread is free.
+    pub(super) fn wait_for_worker(&mut self, core: &Core, round: Round) {
+        self.release(core, &round);
+        self.worker.waiting.push_back(Waiting::Batch(round.hash));
+        self.tasks.of(round.hash).enter(BatchState::Suspended);
+        self.tasks.restart(round);
+    }
+
+    /// Runs in each event-loop iteration of a cluster node.
+    #[inline]
+    pub(in crate::shard) fn step_worker(&mut self, core: &mut Core) {
+        core.scripts.slice = Some(SCRIPT_SLICE);
+        if let Some(held) = self.worker.held.as_mut().filter(|held| core.now_us() >= held.renewal_us) {
+            held.renewal_us = core.now_us() + RENEWAL_US;
+            if let (Some(prepare), hash) = (held.round.prepare, held.round.hash) {
+                self.renew_lease(core, prepare, hash);
+            }
+        }
+        match self.worker.waiting.pop_front_if(|_| !self.worker.is_busy) {
+            None => {}
+            Some(Waiting::Batch(hash)) => self.tasks.retry(hash, VecDeque::new()),
+            Some(Waiting::Script(script)) => {
+                let command = LongCommand::new(core, script, DetachedKey::default(), 0);
+                self.worker.start(core, command);
+            }
+        }
+    }
+
+    /// Goes on with a command that has run on the thread.
+    pub(in crate::shard) fn on_long_command(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        mut done: Box<LongCommand>,
+    ) {
+        assert!(std::mem::take(&mut self.worker.is_busy), "the thread had a command");
+        let Some(held) = self.worker.held.take() else {
+            let mut reply = Vec::new();
+            done.finish(core, &mut reply).expect("a script without a key lacks nothing");
+            core.count_call(done.command.row, &done.command.arguments(), &reply);
+            return answers.reply(core, done.command.to, &reply);
+        };
+        let HeldRound { mut round, object, reach, read_ms, .. } = *held;
+        self.tasks.of(round.hash).enter(BatchState::Loading);
+        let current = without_evicted(&object, self.engine().eviction_horizon(round.target().key.partition));
+        let current = without_flushed(&current, core.cluster.view.dead);
+        let (object, current) = (ReadObject::new(&object, read_ms), ReadObject::new(&current, core.now.unix_ms));
+        if object.visible().is_some() && current.visible().is_none() && !mutated(Mutation::LongCommandRevivesValue) {
+            // The value has expired or was removed. Other clients may have seen that, so it must not come back.
+            return self.wait_for_worker(core, round);
+        }
+        round.tasks[0].finished = Some(done);
+        let folded = Folded::of(&object, read_ms);
+        self.run_and_commit(core, answers, round, object.with(folded.as_ref()), reach);
+    }
+}

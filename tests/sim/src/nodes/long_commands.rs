@@ -1,0 +1,29 @@
+//! Commands that run on a separate thread. The clock stands still while a core runs, so no command is long by itself.
+//! Instead some runs count every command with a few arguments as long.
+
+use crate::clock::{Instant, MILLISECOND};
+use crate::seeds::{Consumer, Random};
+
+pub(super) struct LongCommands {
+    random: Random,
+    /// `None` for the server's own limit.
+    pub arguments_max: Option<usize>,
+    /// The duration of each one in a scripted run.
+    pub fixed_duration: Option<Instant>,
+}
+
+impl LongCommands {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { random: Random::new(seed, Consumer::Turns, 7), arguments_max: None, fixed_duration: None }
+    }
+
+    pub(super) fn maybe_enable(&mut self) {
+        self.arguments_max = self.random.one_in(6).then(|| *self.random.pick(&[1, 3, 6]));
+    }
+
+    /// A few outlast the lease of their Paxos round.
+    pub(super) fn duration(&mut self) -> Instant {
+        let drawn = if self.random.one_in(300) { 600 * MILLISECOND } else { 1 + self.random.waiting(300) };
+        self.fixed_duration.unwrap_or(drawn)
+    }
+}

@@ -1,0 +1,71 @@
+//! Commands that run on a separate thread for longer than a lease and a deadline.
+
+use annulus::node::telemetry::metrics::Metric;
+use annulus_object::mutation::{Mutation, switch};
+
+use super::connections::Client;
+use super::scripted::three_nodes;
+use crate::clock::SECOND;
+use crate::nodes::World;
+
+/// A cluster in which a command of five arguments takes three seconds, and a client of each replica of the key `k`.
+fn cluster() -> (World, [Client; 3]) {
+    let mut world = World::scripted(three_nodes());
+    world.long_commands.arguments_max = Some(4);
+    world.long_commands.fixed_duration = Some(3 * SECOND);
+    world.found().unwrap();
+    let replicas = world.replicas_of("k");
+    let clients = std::array::from_fn(|at| world.client(replicas[at], 0));
+    (world, clients)
+}
+
+fn begin(world: &mut World, client: Client, command: &str) {
+    let before = world.count(Metric::LongCommands);
+    world.say(client, command);
+    world.run_to_count(Metric::LongCommands, before).unwrap();
+}
+
+#[test]
+fn a_long_command_runs_once_and_only_writers_of_its_key_wait() {
+    let (mut world, clients) = cluster();
+    for at in 0..3 {
+        let (long, writer, reader) = (clients[at], clients[(at + 1) % 3], clients[(at + 2) % 3]);
+        begin(&mut world, long, "RPUSH k a b c");
+        world.say(writer, "RPUSH k d");
+        assert_eq!(world.ask(reader, "INCR other; LLEN k"), [format!(":{}", at + 1), format!(":{}", 4 * at)]);
+        assert_eq!(world.receive(long, 1), [format!(":{}", 4 * at + 3)]);
+        assert_eq!(world.receive(writer, 1), [format!(":{}", 4 * at + 4)]);
+    }
+    assert_eq!(world.count(Metric::LongCommands), 3);
+}
+
+#[test]
+fn long_commands_of_several_keys_take_turns() {
+    let (mut world, clients) = cluster();
+    assert_eq!(world.ask(clients[1], "RPUSH k a b c; RPUSH l a b c d; LLEN l"), [":3", ":4", ":4"]);
+}
+
+#[test]
+fn a_long_command_brings_back_no_value_that_has_expired_meanwhile() {
+    let length = |bug| {
+        let (_on, (mut world, clients)) = (switch(bug), cluster());
+        world.ask(clients[0], "RPUSH k old; PEXPIRE k 1500");
+        begin(&mut world, clients[0], "MULTI; RPUSH k new; PERSIST k; EXEC");
+        world.run_to("the expiry", |world| world.ask(clients[1], "EXISTS k") == [":0"]).unwrap();
+        world.receive(clients[0], 4);
+        world.ask_last(clients[0], "LLEN k")
+    };
+    assert_eq!(length(None), ":1");
+    assert_eq!(length(Some(Mutation::LongCommandRevivesValue)), ":2");
+}
+
+#[test]
+fn a_script_moves_to_the_thread_and_ends_at_its_time_limit() {
+    let (mut world, clients) = cluster();
+    world.ask(clients[1], "CONFIG SET busy-reply-threshold 80");
+    for (before, command) in (0..).zip(["EVAL @ 0", "EVAL @ 1 k", "EVAL_RO @ 1 k"]) {
+        begin(&mut world, clients[1], &command.replace('@', "repeat(type)(1)until(false)"));
+        assert!(world.receive(clients[1], 1)[0].starts_with("-BUSY The script"), "{command}");
+        assert_eq!(world.count(Metric::LongCommands), before + 1, "{command}");
+    }
+}
