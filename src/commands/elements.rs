@@ -161,8 +161,18 @@ pub(super) fn remove(call: &mut Call<'_>, of_type: CollectionType) -> Result<(),
     call.reply.integer(removed)
 }
 
-/// Up to `count` distinct random positions, ascending (Floyd's algorithm).
+/// Up to `count` distinct random positions, ascending: by selection sampling (Knuth's Algorithm S) if they are many, else
+/// by Floyd's algorithm.
 pub(super) fn sample(scope: &mut Scope<'_>, count: usize, length: usize) -> Vec<usize> {
+    if count > 1 + length / 16 {
+        let mut chosen = Vec::with_capacity(count.min(length));
+        for position in 0..length {
+            if scope.random_below(length - position) < count - chosen.len() {
+                chosen.push(position);
+            }
+        }
+        return chosen;
+    }
     let mut chosen = BTreeSet::new();
     for bound in length.saturating_sub(count)..length {
         if !chosen.insert(scope.random_below(bound + 1)) {

@@ -271,7 +271,7 @@ fn lrem(call: &mut Call<'_>) -> Result<(), Stop> {
     let mut positions = find(list, label, end_of(count), list.len(), limit(count.unsigned_abs()))?;
     positions.sort_unstable();
     if !positions.is_empty() {
-        call.edit_repeatedly(List, &[], positions.len())?.remove_all(&positions)?;
+        call.edit(List, &[])?.remove_all(&positions)?;
     }
     call.reply.integer(positions.len())
 }

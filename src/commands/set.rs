@@ -115,7 +115,7 @@ fn spop(call: &mut Call<'_>) -> Result<(), Stop> {
         None => call.reply.bulk_or_null(members.next().map(|member| member.label))?,
     }
     if !positions.is_empty() {
-        call.edit_repeatedly(Set, &[], positions.len())?.remove_all(&positions)?;
+        call.edit(Set, &[])?.remove_all(&positions)?;
     }
     Ok(())
 }

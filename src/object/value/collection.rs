@@ -240,6 +240,34 @@ impl<'a> Collection<'a> {
         low
     }
 
+    /// Its stored form without sections, and without the elements at ascending, distinct positions.
+    pub(super) fn without(&self, positions: &[usize]) -> Vec<u8> {
+        let count = self.len() - positions.len();
+        let removed_bytes: usize = positions.iter().map(|at| self.offset(at + 1) - self.offset(*at)).sum();
+        let ends_at = HEADER_BYTES + self.fingerprints.len().min(count);
+        let elements_at = ends_at + 4 * count;
+        let mut packed = Vec::with_capacity(elements_at + self.elements.len() - removed_bytes);
+        packed.extend_from_slice(&self.packed[..BODY_AT]);
+        packed.extend_from_slice(&(count as u32).to_le_bytes());
+        packed.resize(elements_at, 0);
+        let mut start = 0;
+        // Each pass copies the elements between two removed ones.
+        for (removed, end) in positions.iter().copied().chain([self.len()]).enumerate() {
+            let shift = self.offset(start) - (packed.len() - elements_at);
+            for old in start..end {
+                let (new, new_end) = (old - removed, (self.offset(old + 1) - shift) as u32);
+                packed[ends_at + 4 * new..][..4].copy_from_slice(&new_end.to_le_bytes());
+                if let Some(fingerprint) = self.fingerprints.get(old) {
+                    packed[HEADER_BYTES + new] = *fingerprint;
+                }
+            }
+            packed.extend_from_slice(&self.elements[self.offset(start)..self.offset(end)]);
+            start = end + 1;
+        }
+        super::work::count_copy(packed.len());
+        packed
+    }
+
     /// Prepares for `count` lookups, in time linear in that number and the collection's length.
     #[must_use]
     pub fn lookup(self, count: usize) -> Lookup<'a> {

@@ -95,11 +95,7 @@ impl<'a> CollectionMut<'a> {
         if let [only] = *positions {
             return self.remove_range(only..only + 1);
         }
-        let view = self.view();
-        let kept = (0..view.len()).filter(|position| positions.binary_search(position).is_err());
-        let (flags, mut packed) = (self.packed[BODY_AT - 1], pack(view.of_type(), kept.map(|at| view.at(at))));
-        packed[BODY_AT - 1] = flags;
-        *self.packed = packed;
+        *self.packed = self.view().without(positions);
     }
 
     /// Prepares for `count` edits by label, in time linear in that number and the collection's size.

@@ -64,6 +64,11 @@ impl<'a> Elements<'a> {
 
     /// The elements at some ranks.
     pub fn at_all(self, ranks: &[usize]) -> Result<Vec<Element<'a>>, Missing> {
+        if let Self::Paged(tree) = self
+            && ranks.is_sorted()
+        {
+            return tree.at_ascending(ranks);
+        }
         let mut found = Vec::with_capacity(ranks.len());
         Missing::gather(ranks.iter().map(|rank| self.at(*rank).map(|element| found.push(element))))?;
         Ok(found)

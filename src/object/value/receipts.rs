@@ -82,6 +82,11 @@ impl Receipts {
         }
     }
 
+    /// The nodes that have written since the last write of this one.
+    pub fn writers_after(&self, node: u64) -> impl Iterator<Item = u64> {
+        self.receipts.iter().rev().map(|receipt| receipt.node).take_while(move |other| *other != node)
+    }
+
     /// Adds a receipt in place of its node's last one.
     pub fn add(&mut self, receipt: Receipt) {
         self.receipts.retain(|other| other.node != receipt.node);

@@ -18,9 +18,11 @@
 //! Invariant: a page is used only at the version that its pointer names (rule P3), so any replica's copy will do.
 
 mod anchor;
+mod bulk;
 mod checkpoint;
 mod copy;
 mod edit;
+mod eviction;
 mod node;
 mod order;
 mod read;
@@ -147,8 +149,10 @@ struct DirtyNode {
 #[derive(Debug, Default)]
 struct Nodes {
     table: KeyMap<Node>,
-    /// The numbers in the order of their insertion. Some may have been removed since.
+    /// The numbers in the order in which the CLOCK hand reaches them. Some may have been removed since.
     order: VecDeque<u64>,
+    /// How many of them are left in this revolution.
+    ahead_of_hand: usize,
     bytes: usize,
 }
 
@@ -167,15 +171,22 @@ impl Nodes {
     }
 
     fn insert(&mut self, number: u64, node: Node) {
+        self.replace(number, node);
+    }
+
+    /// Inserts a node, and returns the one that had its number.
+    fn replace(&mut self, number: u64, node: Node) -> Option<Node> {
         self.bytes += node.memory_bytes();
-        match self.table.insert(Self::key(number), node) {
+        let old = self.table.insert(Self::key(number), node);
+        match &old {
             Some(old) => self.bytes -= old.memory_bytes(),
             None => self.order.push_back(number),
         }
-        if self.order.len() > 2 * self.table.len() + 16 {
+        if old.is_none() && self.order.len() > 2 * self.table.len() + 16 {
             let mut seen = BTreeSet::new();
             self.order.retain(|number| self.table.contains_key(&Self::key(*number)) && seen.insert(*number));
         }
+        old
     }
 
     fn remove(&mut self, number: u64) -> Option<Node> {
@@ -284,23 +295,6 @@ impl Tree {
         Ok(())
     }
 
-    /// Unloads the pages that were loaded first, until about `bytes` are freed. Edited pages stay.
-    pub fn unload_pages(&mut self, bytes: usize) {
-        let goal = self.nodes.bytes.saturating_sub(bytes);
-        for _ in 0..self.nodes.order.len() {
-            let Some(number) = self.nodes.order.pop_front_if(|_| self.nodes.bytes > goal) else { break };
-            if number < FIRST_PAGE || self.dirty.contains_key(&number) {
-                self.nodes.order.push_back(number);
-            } else {
-                self.nodes.remove(number);
-            }
-        }
-        if self.nodes.table.capacity() > 8 * self.nodes.table.len() + 64 {
-            self.nodes.table.shrink_to_fit();
-            self.nodes.order.shrink_to_fit();
-        }
-    }
-
     /// Turns the edits into patches of the log. `random` becomes part of the new version.
     pub fn commit(&mut self, random: u32) {
         let version = ((self.version >> 32) + 1) << 32 | TreeVersion::from(random);
@@ -351,6 +345,8 @@ impl Tree {
         super::work::count_page_visit();
         let cached = self.nodes.get(id.number);
         let is_current = |node: &&Node| node.version == id.version || mutated(Mutation::CachedPageUnchecked);
-        cached.filter(is_current).ok_or_else(|| Missing(vec![id]))
+        let node = cached.filter(is_current).ok_or_else(|| Missing(vec![id]))?;
+        node.usage.note_use(node.height);
+        Ok(node)
     }
 }

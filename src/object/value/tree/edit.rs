@@ -13,7 +13,7 @@ use super::{DirtyNode, Missing, PageId, Tree, UNCOMMITTED};
 use crate::value::collection::HEADER_BYTES;
 use crate::value::{Collection, CollectionMut, CollectionType, Element, pack};
 
-const LOADED: &str = "the edit has loaded its pages";
+pub(super) const LOADED: &str = "the edit has loaded its pages";
 
 /// Encoded pointers.
 type Pointers = SmallVec<[SortKey; 2]>;
@@ -90,19 +90,12 @@ impl Tree {
     pub fn remove_range(&mut self, ranks: Range<usize>) -> Result<(), Missing> {
         assert!(ranks.end <= self.len(), "the command has checked the ranks");
         let (order, mut missing) = (Order::of_ranks(self.of_type), Missing::default());
-        let mut members = Vec::new();
-        if order == Order::Score {
-            members.extend(self.range(ranks.clone())?.map(|member| member.label.to_vec()));
-            Missing::gather(members.iter().map(|member| self.get(member).map(drop)))?;
-        }
+        let by_label = if order == Order::Score { self.label_ranks(ranks.clone())? } else { Vec::new() };
         self.collect_missing_for_removal(self.top(order), ranks.clone(), &mut missing);
         if !missing.0.is_empty() {
             return Err(missing);
         }
-        for member in &members {
-            let path = self.path_to(Order::Label, Element::bare(member)).expect(LOADED).0;
-            self.splice_at(Order::Label, &path, 1, std::iter::empty(), Fill::Evenly);
-        }
+        self.remove_loaded(Order::Label, &by_label);
         let mut left = ranks.len();
         while left > 0 {
             left -= self.remove_some(order, ranks.start, left);
@@ -131,7 +124,7 @@ impl Tree {
         count
     }
 
-    fn free_subtree(&mut self, id: PageId, height: u8) {
+    pub(super) fn free_subtree(&mut self, id: PageId, height: u8) {
         if height > 0 {
             let children: Vec<_> = self.page(id).expect(LOADED).pointers().map(|pointer| pointer.id).collect();
             children.into_iter().for_each(|child| self.free_subtree(child, height - 1));
@@ -222,7 +215,7 @@ impl Tree {
     }
 
     /// Makes the tree higher while its top node is too large, and lower while that has no use.
-    fn fit_top(&mut self, order: Order, fill: Fill) {
+    pub(super) fn fit_top(&mut self, order: Order, fill: Fill) {
         loop {
             let top = self.top(order);
             let length = top.view().len();
@@ -268,7 +261,7 @@ impl Tree {
         self.dirty.entry(number).or_insert(DirtyNode { before, ..DirtyNode::default() });
     }
 
-    fn splice<'e>(&mut self, number: u64, positions: Range<usize>, new: impl Iterator<Item = Element<'e>> + Clone) {
+    pub(super) fn splice<'e>(&mut self, number: u64, positions: Range<usize>, new: impl Iterator<Item = Element<'e>> + Clone) {
         let node = self.edited(number, positions.clone(), new.clone().count());
         let before = node.memory_bytes();
         CollectionMut::new(&mut node.packed).splice(positions, new);
@@ -278,7 +271,7 @@ impl Tree {
 
     /// A node in which `added` entries are about to replace those at some positions.
     #[inline]
-    fn edited(&mut self, number: u64, positions: Range<usize>, added: usize) -> &mut Node {
+    pub(super) fn edited(&mut self, number: u64, positions: Range<usize>, added: usize) -> &mut Node {
         let node = self.nodes.get_mut(number).expect(LOADED);
         let first_edit = || DirtyNode { before: Some(node.clone()), ..DirtyNode::default() };
         self.dirty.entry(number).or_insert_with(first_edit).changed.note(positions, added);
@@ -286,7 +279,7 @@ impl Tree {
         node
     }
 
-    fn loaded(&self, number: u64) -> &Node {
+    pub(super) fn loaded(&self, number: u64) -> &Node {
         self.nodes.get(number).expect(LOADED)
     }
 }

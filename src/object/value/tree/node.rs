@@ -8,6 +8,7 @@
 
 use std::ops::Range;
 
+use super::eviction::UsageCount;
 use super::order::{Order, SortKey, separator};
 use super::{PageId, TreeVersion, UNCOMMITTED};
 use crate::DecodeError;
@@ -49,19 +50,24 @@ pub(super) enum Fill {
     FromBack,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(super) struct Node {
     pub(super) version: TreeVersion,
     /// 0 for a leaf.
     pub(super) height: u8,
     pub(super) packed: Vec<u8>,
+    pub(super) usage: UsageCount,
 }
 
 impl Node {
+    pub(super) fn new(version: TreeVersion, height: u8, packed: Vec<u8>) -> Self {
+        Self { version, height, packed, usage: UsageCount::new(height) }
+    }
+
     /// `leaf_type` is ignored above the leaves.
     pub(super) fn empty(leaf_type: CollectionType, height: u8) -> Self {
         let of_type = if height == 0 { leaf_type } else { CollectionType::List };
-        Self { version: UNCOMMITTED, height, packed: Collection::empty(of_type).packed().to_vec() }
+        Self::new(UNCOMMITTED, height, Collection::empty(of_type).packed().to_vec())
     }
 
     /// Checks a node that was read from storage.

@@ -8,7 +8,7 @@ use super::node::Node;
 use super::order::{Order, cursor_of, key_of_cursor};
 use super::{Missing, Tree};
 use crate::value::elements::LeafRanges;
-use crate::value::{CollectionType, Element, ElementRange};
+use crate::value::{Collection, CollectionType, Element, ElementRange};
 
 /// The way from a top node to a leaf: each node's number, and a position in it.
 pub(super) type Path = SmallVec<[(u64, usize); 8]>;
@@ -105,6 +105,13 @@ impl Tree {
     }
 
     fn rank_of_key(&self, order: Order, key: &[u8]) -> Result<usize, Missing> {
+        let (first, leaf) = self.leaf_for(order, key)?;
+        Ok(first + leaf.partition_point(|element| order.is_before(element, key)))
+    }
+
+    /// The leaf in which a sort key belongs, after the rank of its first element.
+    #[inline]
+    pub(super) fn leaf_for(&self, order: Order, key: &[u8]) -> Result<(usize, Collection<'_>), Missing> {
         let mut rank = 0;
         let choose = |node: &Node| {
             let position = node.child_for(key);
@@ -112,7 +119,7 @@ impl Tree {
             position
         };
         let leaf = self.descend(order, choose)?.1.view();
-        Ok(rank + leaf.partition_point(|element| order.is_before(element, key)))
+        Ok((rank, leaf))
     }
 
     pub(super) fn range_in(&self, order: Order, ranks: Range<usize>) -> Result<ElementRange<'_>, Missing> {

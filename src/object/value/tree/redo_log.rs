@@ -41,6 +41,10 @@ pub(super) struct ChangedRanges(SmallVec<[ChangedRange; 2]>);
 impl ChangedRanges {
     /// Notes that `added` entries have replaced those at some positions.
     pub(super) fn note(&mut self, positions: Range<usize>, added: usize) {
+        let is_last = self.0.last().is_none_or(|last| last.start + last.added < positions.start);
+        if is_last && positions.len() + added > 0 {
+            return self.0.push(ChangedRange { start: positions.start, removed: positions.len(), added });
+        }
         let first = self.0.partition_point(|range| range.start + range.added < positions.start);
         let behind = self.0.partition_point(|range| range.start <= positions.end);
         let touched = &self.0[first..behind];

@@ -94,7 +94,7 @@ impl Tree {
         let (version, next_page) = (read_version(reader)?, reader.varint::<u64>()?);
         for order in Order::all_of(of_type) {
             let (height, packed) = (reader.u8()?, [&MARKER, reader.bytes()?].concat());
-            nodes.insert(order.top(), Node { version, height, packed }.checked()?);
+            nodes.insert(order.top(), Node::new(version, height, packed).checked()?);
         }
         // The next write would drop what this build does not know.
         let is_known =
@@ -171,7 +171,7 @@ pub fn describe_page(stored: &[u8]) -> Option<(TreeVersion, u8, usize)> {
 
 pub(super) fn decode_page(stored: &[u8]) -> Result<Node, DecodeError> {
     let (version, mut reader) = split_page(stored)?;
-    Node { version, height: reader.u8()?, packed: [&MARKER, reader.rest()].concat() }.checked()
+    Node::new(version, reader.u8()?, [&MARKER, reader.rest()].concat()).checked()
 }
 
 pub(super) fn put_version(out: &mut Vec<u8>, version: TreeVersion) {

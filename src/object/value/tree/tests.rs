@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 
 use super::*;
-use crate::value::{Element, TypedValue, pack};
+use crate::value::{Element, TypedValue, pack, work};
 
 /// A few elements in each page, so that small trees are deep.
 const TINY: PageSizes = PageSizes { leaf: 64, inner: 100, top: 40 };
@@ -109,6 +109,8 @@ enum Step {
         start: usize,
         count: usize,
     },
+    /// Removes the ranks whose bit is set in this repeating pattern.
+    RemoveAll(u64),
     Commit,
     /// The write is committed here and not chosen.
     Fail,
@@ -130,6 +132,7 @@ fn step() -> impl Strategy<Value = Step> {
         12 => (0..300u16, any::<u8>(), count, rank).prop_map(|(label, value, count, rank)| Step::Add { label, value, count, rank }),
         5 => (0..300u16).prop_map(Step::Remove),
         2 => (0..200usize, prop_oneof![1..4usize, 1..400usize]).prop_map(|(start, count)| Step::RemoveRange { start, count }),
+        1 => prop_oneof![any::<u64>(), (0..64).prop_map(|bits| u64::MAX << bits)].prop_map(Step::RemoveAll),
         6 => Just(Step::Commit),
         2 => (0..3usize).prop_map(|except| Step::Checkpoint { except }),
         6 => prop::sample::select(vec![Step::Fail, Step::RollBack, Step::Trim, Step::Trim, Step::Switch, Step::Unload]),
@@ -206,6 +209,14 @@ impl World {
                 let ranks = start.min(length)..(start + count).min(length);
                 self.run(|tree| tree.remove_range(ranks.clone()));
                 self.model.1.drain(ranks);
+            }
+            Step::RemoveAll(pattern) => {
+                let ranks: Vec<_> = (0..length).filter(|rank| pattern >> (rank % 64) & 1 == 1).collect();
+                let removed: Vec<_> = ranks.iter().rev().map(|rank| self.model.1.remove(*rank)).collect();
+                if pattern.is_multiple_of(3) {
+                    assert_eq!(self.run(|tree| Ok(owned(tree.at_ascending(&ranks)?.into_iter().rev()))), removed);
+                }
+                self.run(|tree| tree.remove_all(&ranks));
             }
             Step::Commit => self.commit(),
             Step::Fail => {
@@ -334,6 +345,47 @@ fn a_write_of_a_large_collection_reads_and_logs_little() {
         let (nodes, bytes) = (tree.nodes.table.len(), tree.encode_root().len());
         assert!(nodes <= 14 && bytes <= 3000, "{of_type:?}: {nodes} nodes, and a root of {bytes} bytes");
     }
+}
+
+#[test]
+fn removing_half_of_the_elements_takes_constant_work_for_each_page() {
+    for of_type in CollectionType::ALL {
+        let (mut tree, replicas) = stored(of_type, 10_000, PageSizes::of(of_type, 1024));
+        replicas.run(&mut tree, |tree| tree.visit_pages(drop));
+        let (pages, bytes) = (tree.nodes.table.len() as u64, tree.nodes.bytes as u64);
+        let (visited, copied) = (work::visited_pages(), work::copied_bytes());
+        match of_type {
+            CollectionType::SortedSet => tree.remove_range(2500..7500).unwrap(),
+            _ => tree.remove_all(&Vec::from_iter((0..10_000).step_by(2))).unwrap(),
+        }
+        assert_eq!(tree.len(), 5000);
+        assert!(work::visited_pages() - visited <= 2 * pages, "{of_type:?}");
+        assert!(work::copied_bytes() - copied <= bytes, "{of_type:?}");
+    }
+}
+
+#[test]
+fn eviction_takes_leaves_before_their_parents() {
+    let (mut tree, replicas) = stored(CollectionType::List, 1000, TINY);
+    replicas.run(&mut tree, |tree| tree.visit_pages(drop));
+    while tree.has_loaded_pages() {
+        tree.unload_pages(1000);
+        let mut reached = 0;
+        tree.visit_pages(|_| reached += 1).unwrap_err();
+        assert_eq!(1 + reached, tree.nodes.table.len());
+    }
+}
+
+#[test]
+fn eviction_spares_the_pages_in_use() {
+    let (mut tree, replicas) = stored(CollectionType::List, 1000, TINY);
+    replicas.run(&mut tree, |tree| tree.visit_pages(drop));
+    let bytes = tree.memory_bytes();
+    for _ in 0..200 {
+        tree.advance_clock(usize::MAX, 20);
+        assert!(tree.range(0..10).is_ok());
+    }
+    assert!(tree.memory_bytes() < bytes / 20);
 }
 
 #[test]
