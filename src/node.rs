@@ -28,6 +28,7 @@ use crate::node::shared::admin_request::{NotDone, Operation};
 use crate::node::shared::backups::Backups;
 use crate::node::shared::control_inbox::{ControlSender, ToControl};
 use crate::node::shared::flushes::Flushes;
+use crate::node::shared::page_budget::PageBudget;
 use crate::node::shared::scripts::KnownScripts;
 use crate::node::shared::startup::Startup;
 use crate::node::shared::subscriptions::NodeSubscriptions;
@@ -108,6 +109,7 @@ pub struct Node {
     pub foreigners: RefusalLog,
     /// The cores' most frequent keys.
     pub(crate) frequent_keys: FrequentKeys,
+    pub(crate) page_budget: PageBudget,
     pub(crate) load_history: LoadHistory,
     pub(crate) slow_requests: SlowRequests,
     /// The cores' health reports.
@@ -194,6 +196,7 @@ impl Node {
             scripts: Arc::new(KnownScripts::within(config.memory_limit_bytes)),
             databases: Databases::new(map.cores()),
             foreigners: RefusalLog::default(),
+            page_budget: PageBudget::new(config.memory_limit_bytes, map.cores()),
             frequent_keys: FrequentKeys::new(map.cores()),
             load_history: LoadHistory::new(map.cores()),
             slow_requests: SlowRequests::new(map.cores()),

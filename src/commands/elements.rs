@@ -131,10 +131,10 @@ pub(super) fn write_range(
     write: WriteElement,
 ) -> Result<(), Stop> {
     let open = call.key.tree().filter(|open| !open.never_waits);
-    let step = open.map_or(usize::MAX, |open| open.paging.reply_step());
+    let short_max = open.map_or(usize::MAX, |open| open.paging.short_reply_max());
     let collection = call.key.collection(of_type)?;
     // A tree stays open after a command has replaced it.
-    if ranks.len() > step && !call.scope.is_nested && matches!(collection, Elements::Paged(_)) {
+    if ranks.len() > short_max && !call.scope.is_nested && matches!(collection, Elements::Paged(_)) {
         let open = call.key.tree().expect("it is open");
         open.check_loaded(ranks.clone())?;
         let reply = call.reply.out[call.reply_start..].to_vec();

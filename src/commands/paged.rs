@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use annulus_base::random::SplitMix64;
 use annulus_object::value::tree::{Missing, PageId, PageSizes, RootId, Tree, TreeId};
@@ -21,9 +22,7 @@ use super::backup::PageDump;
 use super::call::{ReplyWriter, Stop};
 use super::draft::Change;
 use super::elements::End;
-
-/// The pages of a reply with up to this many steps are checked at once.
-const STEPS_CHECKED_AT_ONCE: usize = 4;
+use crate::node::shared::page_budget::{PageAccount, PageCharge};
 
 /// The sizes that follow from the setting `page-size`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +55,12 @@ impl Paging {
         256 * self.page_bytes
     }
 
-    /// A reply with more elements of a tree is written in steps of this many.
+    /// A reply with more elements of a tree is written in steps.
+    pub(crate) fn short_reply_max(self) -> usize {
+        4 * self.reply_step()
+    }
+
+    /// The elements in each step of a long reply.
     pub(crate) fn reply_step(self) -> usize {
         (4 * self.page_bytes).min(4096)
     }
@@ -178,12 +182,13 @@ pub(crate) struct OpenTree {
     pub(crate) never_waits: bool,
     /// A prefetched page was too large to keep, so no more are prefetched.
     pub(crate) has_large_pages: bool,
-    /// The length of the redo log before the commands that the next root includes.
-    pub(crate) written_log_bytes: usize,
+    /// The length of its root when that was last opened or encoded.
+    pub(crate) root_bytes: usize,
     /// An estimate of the bytes that the uncommitted edits add to the redo log.
     added_bytes: usize,
     /// The generator for the random part of versions.
     random: SplitMix64,
+    charge: Option<PageCharge>,
 }
 
 impl OpenTree {
@@ -199,10 +204,27 @@ impl OpenTree {
             dumped: None,
             never_waits: false,
             has_large_pages: false,
-            written_log_bytes: 0,
+            root_bytes: 0,
             added_bytes: 0,
             random: SplitMix64::new(seed),
+            charge: None,
         }
+    }
+
+    /// Counts all its memory against its core's page budget.
+    #[inline]
+    pub(crate) fn charge_to(&mut self, account: &Arc<PageAccount>) {
+        self.charge.get_or_insert_with(|| PageCharge::new(account)).set(self.tree.memory_bytes());
+    }
+
+    #[inline]
+    pub(crate) fn charged_bytes(&self) -> usize {
+        self.charge.as_ref().map_or(0, PageCharge::bytes)
+    }
+
+    /// Its memory beyond the charge, which counts against the command that holds it.
+    pub(crate) fn loaded_bytes(&self) -> usize {
+        self.tree.memory_bytes().saturating_sub(self.charged_bytes())
     }
 
     /// Commits the edits, if there are any.
@@ -228,15 +250,18 @@ impl OpenTree {
     /// the range is checked at once, so that writes through other nodes cannot starve the reader.
     pub(super) fn check_loaded(&mut self, ranks: Range<usize>) -> Result<(), Stop> {
         match &self.checked {
-            Some((root, checked)) if (*root, checked) == (self.tree.root_id(), &ranks) && !self.tree.is_dirty() => {
-                Ok(())
-            }
-            None if ranks.len() > STEPS_CHECKED_AT_ONCE * self.paging.reply_step() => {
+            _ if self.tree.has_all_ranks() => {}
+            Some((root, checked)) if (*root, checked) == (self.tree.root_id(), &ranks) && !self.tree.is_dirty() => {}
+            Some(_) => drop(self.tree.range(ranks.clone())?),
+            None => {
                 self.obstacle.unchecked = ranks;
-                Err(Stop::NotLoaded)
+                return Err(Stop::NotLoaded);
             }
-            _ => Ok(self.tree.range(ranks).map(drop)?),
         }
+        if ranks.len() == self.tree.len() {
+            self.tree.note_all_ranks();
+        }
+        Ok(())
     }
 
     /// Notes that pages may have been unloaded or replaced since a fetch checked them.
@@ -267,6 +292,12 @@ impl OpenTree {
     /// The bytes that the uncommitted edits have added, also if they have removed them again.
     pub(super) fn added_bytes(&self) -> usize {
         self.added_bytes
+    }
+
+    /// Whether the redo log slows reads down, so that it is shortened even if no client writes.
+    #[inline]
+    pub(crate) fn has_long_log(&self) -> bool {
+        self.tree.log_bytes() > 8 * self.paging.checkpoint_bytes()
     }
 
     /// Whether further commands should wait for the next write of the root.
@@ -323,11 +354,11 @@ impl<'a> Editor<'a> {
         Ok(())
     }
 
-    /// Removes the elements at ascending, distinct ranks. Each is an edit of its own.
+    /// Removes the elements at ascending, distinct ranks.
     pub(super) fn remove_all(&mut self, ranks: &[usize]) -> Result<(), Missing> {
         match self {
             Self::Packed(packed) => packed.remove_all(ranks),
-            Self::Paged(tree) => Missing::gather(ranks.iter().rev().map(|rank| tree.remove_range(*rank..rank + 1)))?,
+            Self::Paged(tree) => tree.remove_all(ranks)?,
         }
         Ok(())
     }

@@ -57,7 +57,7 @@ impl<D: Disk> Shard<D> {
         self.core.counts.set(Metric::ClientBufferBytes, client_bytes as u64);
         self.core.counts.set(Metric::ConnectionsWaiting, self.clients.waiting.len() as u64);
         self.core.counts.set(Metric::ScriptBytes, script_bytes as u64);
-        let page_bytes = self.execution.trees.memory_bytes();
+        let page_bytes = self.core.node.page_budget.mean_bytes() + self.execution.trees.held_bytes();
         self.execution.engine_mut().set_outside_bytes(client_bytes + script_bytes + page_bytes);
         self.publish_keyspace_usage(&Arc::clone(&self.core.cluster.keyspaces));
         self.publish_ordered_indexes();

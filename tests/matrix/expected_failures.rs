@@ -1,7 +1,6 @@
 //! Known faults whose fix needs a new design of the executor. Remove an entry together with its fault.
 
 use crate::cell::{Cell, Mode, Topology};
-use crate::sizes::Size;
 
 pub(crate) struct ExpectedFailure {
     pub(crate) reason: &'static str,
@@ -20,22 +19,11 @@ impl ExpectedFailure {
     }
 }
 
-pub(crate) static EXPECTED_FAILURES: &[ExpectedFailure] = &[
-    ExpectedFailure {
-        reason: "a reply that is written in steps visits its pages twice: the command first checks that all are loaded",
-        cells: |cell| {
-            cell.size == Size::TenfoldValues
-                && ["HVALS @hash", "HKEYS @hash", "HGETALL @hash"].contains(&cell.case.text)
-        },
-        symptoms: &["work: core_collection_visited_pages"],
-        example: None,
+pub(crate) static EXPECTED_FAILURES: &[ExpectedFailure] = &[ExpectedFailure {
+    reason: "a script that reads a part of a string commits all of it again",
+    cells: |cell| {
+        cell.topology == Topology::ThreeNodes && cell.mode == Mode::Script && cell.case.text.contains("@string")
     },
-    ExpectedFailure {
-        reason: "a script that reads a part of a string commits all of it again",
-        cells: |cell| {
-            cell.topology == Topology::ThreeNodes && cell.mode == Mode::Script && cell.case.text.contains("@string")
-        },
-        symptoms: &["work: link_sent_bytes", "work: log_written_bytes"],
-        example: Some("SUBSTR @string -5 -1, Default, TenfoldValues, ThreeNodes, Script, Cold, Resp2"),
-    },
-];
+    symptoms: &["work: link_sent_bytes", "work: log_written_bytes"],
+    example: Some("SUBSTR @string -5 -1, Default, TenfoldValues, ThreeNodes, Script, Cold, Resp2"),
+}];

@@ -137,7 +137,7 @@ impl Threshold {
         match self {
             Self::Packed => collection(settings.packed_bytes(), SHORT_BYTES),
             Self::LookupTable => Shape { count: 70, arguments: 64 + one_more, ..Shape::SMALL },
-            Self::ReplyStep => Shape { count: 4 * settings.page_bytes() + one_more, ..Shape::SMALL },
+            Self::ReplyStep => Shape { count: 16 * settings.page_bytes() + one_more, ..Shape::SMALL },
             Self::RedoLog => value(256 * settings.page_bytes()),
             Self::LinkFrame => value(LinkLimits::PRODUCTION.chunk_bytes),
             Self::SmallRecord => value(annulus_engine::Limits::PRODUCTION.small_record_bytes_max),

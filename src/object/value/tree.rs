@@ -210,6 +210,7 @@ pub struct Tree {
     /// The top nodes, and a cache of pages with the log and the edits applied.
     nodes: Nodes,
     dirty: BTreeMap<u64, DirtyNode>,
+    has_all_ranks: bool,
 }
 
 impl Tree {
@@ -230,6 +231,7 @@ impl Tree {
             log: RedoLog::default(),
             nodes: Nodes::default(),
             dirty: BTreeMap::new(),
+            has_all_ranks: true,
         };
         for &order in Order::all_of(of_type) {
             tree.nodes.insert(order.top(), Node::empty(order.leaf_type(of_type), 0));
@@ -262,6 +264,25 @@ impl Tree {
         self.log.bytes()
     }
 
+    /// The version of the redo log's oldest patch. It rises when any writer trims the log.
+    #[must_use]
+    pub fn oldest_patch(&self) -> Option<TreeVersion> {
+        self.log.oldest_version()
+    }
+
+    /// Whether [`Tree::range`] is known to lack no page. That lasts through edits, until a page is unloaded or the tree
+    /// moves to another root.
+    #[must_use]
+    pub fn has_all_ranks(&self) -> bool {
+        self.has_all_ranks
+    }
+
+    /// The caller has found the pages of all ranks loaded.
+    pub fn note_all_ranks(&mut self) {
+        // A rollback could bring back a page that was freed without being loaded.
+        self.has_all_ranks |= !self.is_dirty();
+    }
+
     /// An estimate of its memory.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
@@ -291,7 +312,8 @@ impl Tree {
             std::cmp::Ordering::Greater => return Err(PageError::StaleRoot),
             std::cmp::Ordering::Equal => {}
         }
-        self.nodes.insert(id.number, Node { version: id.version, ..node });
+        let replaced = self.nodes.replace(id.number, Node { version: id.version, ..node });
+        self.has_all_ranks &= replaced.is_none();
         Ok(())
     }
 

@@ -199,6 +199,7 @@ impl<'a, D: Disk> Batch<'a, D> {
         self.birth = self.source.object.and_then(|object| object.visible()).map(|shown| shown.made_by());
         self.source.reuse_pages(queues.of(round.hash).tree.take());
         self.source.never_waits = round.doubt.is_some() || is_folded || round.tasks[0].stops.has_waited;
+        self.source.awaited_patch = round.tasks[0].stops.oldest_patch;
         // A thread gets only a command that runs alone, on the stored value.
         let slice = core.scripts.slice.take_if(|_| {
             round.doubt.is_some() && round.tasks.len() > 1 || self.source.object.is_none_or(|it| it.needs_fold())

@@ -40,7 +40,7 @@ use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::standalone::EngineKey;
 use super::task::{Job, Origin, Task, take_batch};
 use super::task_queues::BatchState;
-use super::trees::{PendingCheckpoint, UnfinishedReply};
+use super::trees::{OwnedKey, PendingCheckpoint, UnfinishedReply};
 use super::worker::RUN_NS_MAX;
 use super::{Answers, Execution};
 use crate::commands::consistency::Asker;
@@ -364,8 +364,8 @@ impl<D: Disk> Execution<D> {
     }
 
     fn run_batch(&mut self, core: &mut Core, round: &mut Round, object: ReadObject<'_>) -> Result<WriteSet, Missing> {
-        // Only the pages of a tree need the engine, and they have names of their own.
-        let key = Key { bytes: &[], partition: round.target().key.partition, hash: round.hash };
+        let name = OwnedKey::of(&round.target().key);
+        let key = name.borrow();
         let stored = EngineKey::new(self.store.engine_mut(), &key, core.now.unix_ms);
         let mut batch = Batch::new(core, round.mode, stored, &mut self.trees, &mut self.observers);
         batch.source.merges = core.collections.additions.is_some();

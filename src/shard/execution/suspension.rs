@@ -72,7 +72,7 @@ impl<D: Disk> Execution<D> {
         if round.tasks[0].stops.fetches == 0 {
             // The pages of earlier commands must not count against this one.
             open.distrust_check();
-            open.tree.unload_pages(open.tree.memory_bytes().saturating_sub(self.loaded_bytes_max() / 2));
+            self.trees.cache.adopt_pages(&mut open);
         }
         if let Some(text) = self.reason_to_give_up(&round.tasks[0], &open) {
             self.trees.cache.put(hash, open);
@@ -98,6 +98,7 @@ impl<D: Disk> Execution<D> {
             first.stops.has_waited = true;
         } else if is_log_full {
             first.stops.checkpoints += 1;
+            first.stops.oldest_patch = open.tree.oldest_patch();
             checkpoint = Some(Task::internal(Target { asker: Asker::internal(), ..first.target() }, Job::Checkpoint));
         }
         self.tasks.restart(round);
@@ -119,7 +120,7 @@ impl<D: Disk> Execution<D> {
             None if open.obstacle.is_log_full => {
                 (task.stops.checkpoints == CHECKPOINTS_MAX).then_some(NO_CHECKPOINT)?
             }
-            None if open.tree.memory_bytes() > bytes_max => {
+            None if open.loaded_bytes() > bytes_max => {
                 let advice = "nothing was changed: ask for fewer elements at once, by ranges, counts or a scan";
                 return Some(format!(
                     "ERR the command needs more than {} MiB of the collection; {advice}",
@@ -127,7 +128,7 @@ impl<D: Disk> Execution<D> {
                 ));
             }
             None if task.stops.fetches > 0
-                && Trees::lacks_room(open.tree.memory_bytes(), self.trees.held_bytes(), bytes_max) =>
+                && Trees::lacks_room(open.loaded_bytes(), self.trees.held_bytes(), bytes_max) =>
             {
                 NO_ROOM
             }

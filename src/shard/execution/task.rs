@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use annulus_engine::AnchorId;
 use annulus_object::keyspace::Policy;
-use annulus_object::value::tree::TreeId;
+use annulus_object::value::tree::{TreeId, TreeVersion};
 
 use super::batch::CommitMode;
 use super::conflict::Conflict;
@@ -44,6 +44,9 @@ pub(super) struct Stops {
     pub(super) fetches: u16,
     /// The checkpoints that it has asked for.
     pub(super) checkpoints: u8,
+    /// The oldest patch of the redo log when it last asked. It runs once that is trimmed, also if other nodes have filled the
+    /// log again.
+    pub(super) oldest_patch: Option<TreeVersion>,
     /// It has waited for a checkpoint, and now runs however long the redo log is.
     pub(super) has_waited: bool,
     /// The seed of its random elements, so that each run needs the same pages.

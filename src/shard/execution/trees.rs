@@ -48,8 +48,8 @@ use records::Records;
 pub(super) use source::{TreeSource, UNREADABLE};
 use sweeper::Sweeper;
 
-/// A core's open trees take at most this share of its memory limit, beside those that commands wait for.
-const CACHE_SHARE: usize = 8;
+/// One command may load half of its core's memory limit, but at least and at most these bytes.
+const LOADED_BYTES: std::ops::RangeInclusive<usize> = 64 << 20..=2 << 30;
 
 /// A key with its own copy of its name.
 #[derive(Debug, Clone)]
@@ -72,6 +72,7 @@ impl OwnedKey {
 /// The large collections of one core.
 pub(in crate::shard) struct Trees {
     pub(super) cache: TreeCache,
+    loaded_bytes_max: usize,
     checkpoints: Checkpoints,
     /// By the hash of the key whose commands wait.
     fetches: KeyMap<Fetch>,
@@ -89,7 +90,8 @@ impl Trees {
     pub(super) fn new(core: &Core, seed: u64) -> Self {
         let limit_bytes = core.node.config.memory_limit_bytes as usize / usize::from(core.map.cores());
         Self {
-            cache: TreeCache::new(limit_bytes / CACHE_SHARE, seed),
+            cache: TreeCache::new(&core.node.page_budget, core.number, seed),
+            loaded_bytes_max: (limit_bytes / 2).clamp(*LOADED_BYTES.start(), *LOADED_BYTES.end()),
             checkpoints: Checkpoints::default(),
             fetches: KeyMap::default(),
             range_checks: VecDeque::new(),
@@ -100,12 +102,12 @@ impl Trees {
         }
     }
 
-    pub(in crate::shard) fn memory_bytes(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         self.cache.bytes() + self.held_bytes()
     }
 
-    /// The memory of the trees that wait for pages, and of the long replies.
-    pub(super) fn held_bytes(&self) -> usize {
+    /// The memory of the trees that wait for pages, and of the long replies, beside the page budget.
+    pub(in crate::shard) fn held_bytes(&self) -> usize {
         let replies: usize = self.long_replies.iter().map(UnfinishedReply::memory_bytes).sum();
         replies + self.fetches.values().map(Fetch::memory_bytes).sum::<usize>()
     }
@@ -153,7 +155,7 @@ impl<D: Disk> Execution<D> {
     }
 
     pub(super) fn tick_trees(&mut self, core: &mut Core) {
-        self.trees.cache.tick(core.now_us());
+        self.trees.cache.tick(core.now_us(), core.node.page_budget.limit_of(core.number));
         core.collections.random = core.collections.random.wrapping_add(core.now.unix_ms);
         self.tick_checkpoints(core);
         self.tick_sweeper(core);

@@ -51,6 +51,27 @@ fn a_long_reply_shows_one_state_and_lets_other_clients_in() {
 }
 
 #[test]
+fn a_reply_visits_loaded_pages_once() {
+    let (mut node, client) = node_with("RPUSH");
+    unload(&mut node, client, "RPOP k");
+    let mut visits = |commands: &str| {
+        let before = annulus_object::value::work::visited_pages();
+        node.say(client, commands);
+        node.settle();
+        node.turns(0, 100);
+        assert_eq!(node.replies(client).len(), commands.split(';').count());
+        annulus_object::value::work::visited_pages() - before
+    };
+    visits("LRANGE k 0 -1");
+    for last in [99, 498] {
+        // A transaction writes its reply in one pass. Each step of a long reply descends from the top.
+        let once = visits(&format!("MULTI; LRANGE k 0 {last}; EXEC"));
+        let alone = visits(&format!("LRANGE k 0 {last}"));
+        assert!(alone < once + once / 2, "{alone} visits for {once} pages");
+    }
+}
+
+#[test]
 fn a_scan_returns_each_lasting_member_once() {
     let (mut node, client) = node_with("SADD");
     let (mut cursor, mut found) = (0, Vec::new());

@@ -261,7 +261,12 @@ impl Tree {
         self.dirty.entry(number).or_insert(DirtyNode { before, ..DirtyNode::default() });
     }
 
-    pub(super) fn splice<'e>(&mut self, number: u64, positions: Range<usize>, new: impl Iterator<Item = Element<'e>> + Clone) {
+    pub(super) fn splice<'e>(
+        &mut self,
+        number: u64,
+        positions: Range<usize>,
+        new: impl Iterator<Item = Element<'e>> + Clone,
+    ) {
         let node = self.edited(number, positions.clone(), new.clone().count());
         let before = node.memory_bytes();
         CollectionMut::new(&mut node.packed).splice(positions, new);

@@ -71,6 +71,7 @@ impl Tree {
                 nodes.order.push_back(number);
             } else {
                 nodes.remove(number);
+                self.has_all_ranks = false;
             }
         }
         if nodes.table.capacity() > 8 * nodes.table.len() + 64 {

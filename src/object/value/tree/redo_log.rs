@@ -138,6 +138,10 @@ impl RedoLog {
         log
     }
 
+    pub(super) fn oldest_version(&self) -> Option<TreeVersion> {
+        self.pages.values().filter_map(|patches| Some(patches.first()?.version)).min()
+    }
+
     pub(super) fn latest_version(&self, number: u64) -> Option<TreeVersion> {
         Some(self.pages.get(&number)?.last()?.version)
     }

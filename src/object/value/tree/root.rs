@@ -117,6 +117,7 @@ impl Tree {
             log,
             nodes,
             dirty,
+            has_all_ranks: false,
         };
         tree.count_elements();
         Ok(tree)
@@ -133,6 +134,9 @@ impl Tree {
         std::mem::swap(&mut opened.nodes, &mut self.nodes);
         for number in 0..FIRST_PAGE {
             self.nodes.remove(number).into_iter().for_each(|top| opened.nodes.insert(number, top));
+        }
+        for (freed, _) in opened.log.pages().filter(|(id, is_freed)| *is_freed && id.number >= FIRST_PAGE) {
+            opened.nodes.remove(freed.number);
         }
         *self = opened;
         Ok(())

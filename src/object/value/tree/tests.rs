@@ -240,6 +240,11 @@ impl World {
             Step::Unload => self.trees[0].unload_pages(usize::MAX),
         }
         assert_eq!(self.trees[0].len(), self.model.1.len());
+        let has_all_ranks = self.trees[0].range(0..self.model.1.len()).is_ok();
+        match has_all_ranks {
+            true => self.trees[0].note_all_ranks(),
+            false => assert!(!self.trees[0].has_all_ranks()),
+        }
     }
 
     fn checkpoint(&mut self, except: usize) {

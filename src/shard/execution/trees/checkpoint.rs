@@ -4,8 +4,9 @@
 //! the root is chosen and stable ─▶ anchor ─▶ pages ─▶ the tree's next root drops their patches
 //! ```
 //!
-//! The write that takes the log past a multiple of the threshold starts a checkpoint. So one of the nodes that write a
-//! key does the work, and another takes over if it dies. A checkpoint that fails or is late does no harm.
+//! One of the nodes that write a key checkpoints it, and trims the log in its own next write. The root's receipts name these
+//! nodes, and all rank them alike: the replicas in their order, then the others by id. A node takes over when those before
+//! it stop writing, and any writer checkpoints a half-full log. A checkpoint that fails, is late or is repeated does no harm.
 //!
 //! Invariant: a checkpoint writes pages only while it renews its anchor. The tree may be deleted meanwhile, and the sweeper
 //! finds no page without an anchor.
@@ -13,9 +14,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Commit, Disk, Engine, Key};
-use annulus_object::Dot;
 use annulus_object::value::tree::{Anchor, Checkpoint, InternalName, RootId, Tree, TreeId, TreeVersion};
+use annulus_object::value::{self, Receipts};
+use annulus_object::{Clock, Dot};
 
 use super::records::{Records, Requester, RootVersion, Update};
 use super::{OwnedKey, Trees};
@@ -34,8 +37,29 @@ pub(super) const RENEWAL_US: u64 = 10_000_000;
 const IDLE_US: u64 = 1_000_000;
 /// The state of a tree without writes is dropped after this time.
 const KEPT_US: u64 = 10_000_000;
-/// The log of an idle key is shortened if it is longer than so many thresholds.
-const IDLE_LOG_THRESHOLDS: usize = 8;
+/// A node leaves the checkpoints to one that ranks before it for so many of its own writes.
+const YIELDING_WRITES: u8 = 4;
+
+/// The writer of a root.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Writer {
+    /// No client: the write only shortens the log, or starts the checkpoint for that.
+    Background,
+    /// No node that ranks before this one has written since its last write.
+    First,
+    Outranked,
+}
+
+impl Writer {
+    /// This node, as the writer after a stored value.
+    pub(super) fn after(core: &Core, partition: u16, stored: Option<&[u8]>) -> Self {
+        let Some(root) = stored.filter(|stored| value::is_paged(stored)) else { return Self::First };
+        let (own, replicas) = (core.cluster.view.own.raw(), core.cluster.view.routes.owners(partition));
+        let rank = |node: u64| (replicas.iter().take_while(|replica| replica.raw() != node).count(), node);
+        let receipts = Receipts::of_stored(Some(root), Clock::ZERO);
+        if receipts.writers_after(own).any(|other| rank(other) < rank(own)) { Self::Outranked } else { Self::First }
+    }
+}
 
 /// A checkpoint whose root is about to be written.
 #[derive(Debug)]
@@ -101,7 +125,7 @@ impl Running {
     }
 }
 
-/// What this core knows of a tree that it has written lately.
+/// What this core knows of a tree that it has written lately, or has read with a long log.
 #[derive(Debug)]
 struct TreeState {
     owner: OwnedKey,
@@ -110,9 +134,11 @@ struct TreeState {
     /// The pages up to this version are stored.
     stored_to: TreeVersion,
     running: Option<Running>,
-    /// A checkpoint was due and has not run, so the next write starts one.
-    is_owed: bool,
-    /// The last root that this core wrote has a long log.
+    /// For so many more writes another node checkpoints.
+    yielding_writes: u8,
+    /// The newest root that this core has noted.
+    version: TreeVersion,
+    /// That root has a long log, and no write to shorten it is under way.
     has_long_log: bool,
     /// The owner's rounds wait for the running checkpoint.
     is_awaited: bool,
@@ -122,10 +148,37 @@ struct TreeState {
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     trees: BTreeMap<TreeId, TreeState>,
+    /// The time of the last tick.
+    now_us: u64,
     looked_us: u64,
 }
 
 impl Checkpoints {
+    fn state_of(&mut self, owner: &Key<'_>, tree: TreeId) -> &mut TreeState {
+        self.trees.entry(tree).or_insert_with(|| TreeState {
+            owner: OwnedKey::of(owner),
+            ceiling: 0,
+            stored_to: 0,
+            running: None,
+            yielding_writes: 0,
+            version: 0,
+            has_long_log: false,
+            is_awaited: false,
+            used_us: self.now_us,
+        })
+    }
+
+    /// Has a root's log shortened unless a write follows soon. Its writer may have stopped before it could do so.
+    pub(super) fn note_long_log(&mut self, owner: &Key<'_>, root: RootId) {
+        let now_us = self.now_us;
+        let state = self.state_of(owner, root.tree);
+        if root.version > state.version {
+            state.version = root.version;
+            state.has_long_log = true;
+            state.used_us = now_us;
+        }
+    }
+
     /// Drops the patches whose pages this core has stored.
     #[inline]
     pub(super) fn trim(&self, tree: &mut Tree) {
@@ -138,32 +191,31 @@ impl Checkpoints {
 }
 
 impl Trees {
-    /// Commits a tree's edits and encodes its root. With `is_forced` no client has written it, and a checkpoint follows if
-    /// the log is not short.
-    pub(in crate::shard::execution) fn encode_root(
-        &mut self,
-        core: &Core,
-        open: &mut OpenTree,
-        is_forced: bool,
-    ) -> RootWrite {
+    /// Commits a tree's edits and encodes its root.
+    pub(super) fn encode_root(&mut self, owner: &Key<'_>, open: &mut OpenTree, writer: Writer) -> RootWrite {
         self.has_written_much |= open.has_large_edits();
-        if is_forced {
-            open.commit()
-        } else {
-            open.commit_anyway()
+        match writer {
+            Writer::Background => open.commit(),
+            Writer::First | Writer::Outranked => open.commit_anyway(),
         }
         self.checkpoints.trim(&mut open.tree);
-        let (log_bytes, threshold) = (open.tree.log_bytes(), open.paging.checkpoint_bytes());
-        let written_bytes = std::mem::replace(&mut open.written_log_bytes, log_bytes);
-        let mut is_due = log_bytes / threshold > written_bytes / threshold || is_forced && log_bytes >= threshold;
-        if let Some(state) = self.checkpoints.trees.get_mut(&open.tree.id()) {
-            is_due |= state.is_owed && log_bytes >= threshold;
-            (state.is_owed, state.used_us) = (is_due, core.now_us());
-            state.has_long_log = log_bytes > IDLE_LOG_THRESHOLDS * threshold;
-            is_due &= state.running.is_none();
-        }
+        let now_us = self.checkpoints.now_us;
+        let state = self.checkpoints.state_of(owner, open.tree.id());
+        state.version = open.tree.root_id().version;
+        state.has_long_log = open.has_long_log();
+        state.used_us = now_us;
+        state.yielding_writes = match writer {
+            Writer::Background => 0,
+            Writer::First => state.yielding_writes.saturating_sub(1),
+            Writer::Outranked => YIELDING_WRITES,
+        };
+        let due_bytes =
+            if state.yielding_writes == 0 { open.paging.checkpoint_bytes() } else { open.paging.log_bytes_max() / 2 };
+        let is_due = open.tree.log_bytes() >= due_bytes && state.running.is_none();
         let checkpoint = is_due.then(|| Box::new(PendingCheckpoint(open.tree.checkpoint())));
-        RootWrite { stored: open.tree.encode_root(), checkpoint }
+        let stored = open.tree.encode_root();
+        open.root_bytes = stored.len();
+        RootWrite { stored, checkpoint }
     }
 
     /// Whether a checkpoint of a tree is running on this core.
@@ -209,23 +261,13 @@ impl Trees {
         commit: Option<Commit>,
     ) {
         let (RootId { tree, version }, now_us) = (checkpoint.root, core.now_us());
-        let state = self.checkpoints.trees.entry(tree).or_insert_with(|| TreeState {
-            owner: OwnedKey::of(owner),
-            ceiling: 0,
-            stored_to: 0,
-            running: None,
-            is_owed: false,
-            has_long_log: checkpoint.pages.len() > IDLE_LOG_THRESHOLDS,
-            is_awaited: false,
-            used_us: now_us,
-        });
+        let state = self.checkpoints.state_of(owner, tree);
         if state.running.is_some() || version <= state.stored_to {
             return;
         }
         if mutated(Mutation::TrimBeforePagesStored) {
             state.stored_to = version;
         }
-        state.is_owed = false;
         state.running = Some(Running::new(checkpoint, root, now_us));
         self.records.await_commit(commit, Requester::Checkpoint(tree));
     }
@@ -276,7 +318,6 @@ impl<D: Disk> Execution<D> {
         if !running.has_failed {
             state.stored_to = running.checkpoint.root.version;
         }
-        state.is_owed |= running.has_failed;
         (state.running, state.used_us) = (None, core.now_us());
         if std::mem::take(&mut state.is_awaited) {
             self.tasks.retry(state.owner.hash, Default::default());
@@ -286,6 +327,7 @@ impl<D: Disk> Execution<D> {
     /// Has the long logs of idle keys shortened, and drops the state of trees that are no longer written.
     pub(super) fn tick_checkpoints(&mut self, core: &Core) {
         let (checkpoints, now_us, mut idle) = (&mut self.trees.checkpoints, core.now_us(), Vec::new());
+        checkpoints.now_us = now_us;
         if now_us < checkpoints.looked_us + IDLE_US / 4 {
             return;
         }

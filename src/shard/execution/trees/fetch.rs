@@ -23,8 +23,6 @@ use crate::shard::execution::Execution;
 const WINDOW: usize = 128;
 /// Fewer large pages are read or loaded at once: about this many bytes.
 pub(super) const WINDOW_BYTES: usize = 8 << 20;
-/// One command may load half of its core's memory limit, but at least and at most these bytes.
-const LOADED_BYTES: std::ops::RangeInclusive<usize> = 64 << 20..=2 << 30;
 /// A larger page is loaded only for the command that waits for it, whose limit it counts against.
 const PREFETCHED_PAGE_BYTES_MAX: usize = 32 << 10;
 
@@ -47,7 +45,7 @@ pub(super) struct Fetch {
 
 impl Fetch {
     pub(super) fn memory_bytes(&self) -> usize {
-        self.open.tree.memory_bytes()
+        self.open.loaded_bytes()
     }
 
     /// Completes the dump, or wants the pages that it lacks. Returns whether there are any. Each call has loaded or given
@@ -83,9 +81,9 @@ pub(super) fn supply_from_memory<D: Disk>(engine: &mut Engine<D>, key: &Key<'_>,
 }
 
 impl<D: Disk> Execution<D> {
-    /// The most memory that the tree of one command may take.
+    /// The most memory that one command may take for the pages that it loads.
     pub(in crate::shard::execution) fn loaded_bytes_max(&self) -> usize {
-        (self.trees.cache.budget_bytes() * super::CACHE_SHARE / 2).clamp(*LOADED_BYTES.start(), *LOADED_BYTES.end())
+        self.trees.loaded_bytes_max
     }
 
     /// Fetches the pages that a tree lacks, gives it to the key's task queue, and schedules the next batch.

@@ -53,7 +53,7 @@ impl UnfinishedReply {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.open.tree.memory_bytes() + self.rest.reply.capacity()
+        self.open.loaded_bytes() + self.rest.reply.capacity()
     }
 
     fn step(&mut self) {

@@ -1,11 +1,11 @@
 //! The [`Source`] of a key that may hold a large collection. It opens the tree when a command first asks for it.
 
 use annulus_engine::Disk;
-use annulus_object::value::tree::{InternalName, Missing, RootId, Tree, TreeId};
+use annulus_object::value::tree::{InternalName, Missing, RootId, Tree, TreeId, TreeVersion};
 use annulus_object::{Clock, Dot, value};
 
 use super::Trees;
-use super::checkpoint::RootWrite;
+use super::checkpoint::{RootWrite, Writer};
 use super::fetch::{WINDOW_BYTES, supply_from_memory};
 use crate::commands::Args;
 use crate::commands::call::Stop;
@@ -35,6 +35,8 @@ pub(in crate::shard::execution) struct TreeSource<'a, D: Disk> {
     is_current: bool,
     /// See [`OpenTree::never_waits`].
     pub(in crate::shard::execution) never_waits: bool,
+    /// Nor do commands wait once the redo log has lost the patches of this version.
+    pub(in crate::shard::execution) awaited_patch: Option<TreeVersion>,
     /// No client writes the root: the batch only shortens its redo log.
     pub(in crate::shard::execution) is_copy: bool,
     /// The version of the key while it is absent: see `execution::watches`.
@@ -54,6 +56,7 @@ impl<'a, D: Disk> TreeSource<'a, D> {
             open: None,
             is_current: false,
             never_waits: false,
+            awaited_patch: None,
             is_copy: false,
             generation: 0,
             merges: false,
@@ -97,7 +100,9 @@ impl<'a, D: Disk> TreeSource<'a, D> {
             }
             _ => return None,
         }
-        let mut root = self.trees.encode_root(core, self.open.as_deref_mut()?, self.is_copy);
+        let (owner, before) = (self.key.key, self.object.and_then(|object| object.shown()?.value));
+        let writer = if self.is_copy { Writer::Background } else { Writer::after(core, owner.partition, before) };
+        let mut root = self.trees.encode_root(owner, self.open.as_deref_mut()?, writer);
         value::set_only_removes(&mut root.stored, value::only_removes(new.bytes(&[])));
         Some(root)
     }
@@ -155,7 +160,8 @@ fn open_root(
     let root = RootId::of(stored).ok_or(UNREADABLE)?;
     let mut open = match earlier.filter(|earlier| earlier.tree.id() == root.tree && earlier.paging == paging) {
         Some(mut open) => {
-            if open.tree.root_id() != root {
+            // Another node may have trimmed the log without a new version.
+            if open.tree.root_id() != root || stored.len() < open.root_bytes {
                 open.distrust_check();
                 open.tree.reopen(stored).map_err(|_| UNREADABLE)?;
             }
@@ -167,7 +173,7 @@ fn open_root(
         }
     };
     trees.checkpoints.trim(&mut open.tree);
-    open.written_log_bytes = open.tree.log_bytes();
+    open.root_bytes = stored.len();
     Ok(open)
 }
 
@@ -202,13 +208,18 @@ impl<D: Disk> Source for TreeSource<'_, D> {
     #[inline]
     fn content(&mut self) -> Result<Option<Content<'_>>, Stop> {
         if !self.is_current {
-            let hash = self.key.key.hash;
+            let (key, object) = (self.key.key, self.object);
             let stored = self.object.as_mut().map_or_else(|| self.key.bytes(), Source::bytes)?;
             let Some(root) = stored.filter(|stored| value::is_paged(stored)) else {
                 return Ok(stored.map(Content::Stored));
             };
-            let earlier = self.open.take().or_else(|| self.trees.cache.take(hash));
-            self.open = Some(open_root(self.trees, self.paging, root, earlier)?);
+            let earlier = self.open.take().or_else(|| self.trees.cache.take(key.hash));
+            let open = self.open.insert(open_root(self.trees, self.paging, root, earlier)?);
+            // A read must not lead to a write that replaces siblings.
+            if open.has_long_log() && !object.is_some_and(|object| object.has_hidden_values()) {
+                self.trees.checkpoints.note_long_log(key, open.tree.root_id());
+            }
+            self.never_waits |= self.awaited_patch.is_some() && open.tree.oldest_patch() > self.awaited_patch;
             self.is_current = true;
         }
         let open = self.open.as_mut().expect("a current tree is open");

@@ -151,7 +151,7 @@ impl World {
         self.expect_discards(&replicas, &conflicts)
     }
 
-    fn partition_of(&self, key: &str) -> u16 {
+    pub(super) fn partition_of(&self, key: &str) -> u16 {
         slot::partition(slot::of_key(key.as_bytes()), self.shape.partitions)
     }
 

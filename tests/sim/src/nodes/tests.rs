@@ -2,6 +2,7 @@
 
 mod blocking;
 mod carts;
+mod checkpoints;
 mod connections;
 mod first_join;
 mod founding;
