@@ -9,6 +9,7 @@ use std::process::{Command, Output};
 
 use annulus_rdb::{Limits, Reader, Value, Writer};
 use support::directory::Directory;
+use support::figures::Figures;
 use support::node::{Options, binary};
 use support::resp::Reply;
 use support::wait_until;
@@ -195,4 +196,22 @@ fn restore_takes_the_result_of_dump_and_checks_its_arguments() {
     let cut = client.command(&[b"RESTORE", b"new", b"0", &payload[1..], b"REPLACE"]);
     assert_eq!(cut.error(), Some("ERR DUMP payload version or checksum are wrong"));
     assert_eq!(client.words("LLEN new"), Reply::Integer(1));
+}
+
+#[test]
+fn an_import_writes_each_page_of_a_hash_or_a_set_about_once() {
+    const ELEMENTS: usize = 30_000;
+    const ELEMENT_BYTES: usize = 60;
+    let directory = Directory::new("import-pages");
+    let (path, node) = (directory.path(), Options::new(&directory.path().join("data")).cores(1).start());
+    let [_, hash, _, set, _] = values(ELEMENTS, ELEMENT_BYTES);
+    let contents = Contents::from([((0, b"hash".into()), (None, hash)), ((0, b"set".into()), (None, set))]);
+    save(&path.join("in.rdb"), &contents);
+    succeeds(&command(path, node.port, "import in.rdb").output().unwrap());
+    assert!(exported(path, node.port) == contents);
+    let (mut client, full_pages) = (node.client(), (2 * ELEMENTS * ELEMENT_BYTES / 1024) as u64);
+    let mut written = || Figures::of(&mut client).get("pages_written");
+    wait_until("the checkpoints", || written() >= full_pages);
+    // A split leaves its pages half full.
+    assert!(written() <= 3 * full_pages, "{} writes for the contents of {full_pages} pages", written());
 }

@@ -111,7 +111,7 @@ impl<'a> Comparison<'a> {
         if !matches!(value, Value::String(_)) {
             self.add(at, &[loader::commands_of(value).1, key], Expected::Length(sizes.len()))?;
         }
-        for range in loader::split(value, BATCH_BYTES) {
+        for range in loader::split(loader::element_sizes(value), BATCH_BYTES) {
             let ends = [range.start, range.end - 1].map(|index| index.to_string());
             let (command, arguments): (&[u8], Vec<&[u8]>) = match value {
                 Value::String(_) => (b"GET", Vec::new()),

@@ -1,7 +1,8 @@
 //! Writes keys into a cluster, in pipelines over several connections.
 //!
 //! A string is one SET, and a small collection one RESTORE. Both may be repeated. A large collection is a DEL and then
-//! parts, and begins anew after a failure, because a part of a list must not be pushed twice.
+//! parts, and begins anew after a failure, because a part of a list must not be pushed twice. The parts follow the
+//! order of the node's B+tree, so that each fills pages of its own (bulk loading).
 //!
 //! Invariant: the caller gives each key to a loader only once, so the order of the connections does not matter.
 
@@ -10,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
 use annulus_object::value::Element;
+use annulus_object::value::tree::cursor_of;
 use annulus_rdb::Value;
 
 use super::connection::{Backoff, Connection};
@@ -162,7 +164,9 @@ pub(super) fn write_large(
 /// Writes a large collection once. Returns the failure after which it must begin anew.
 fn try_large(connection: &mut Connection, record: &Record, part_bytes: usize) -> Result<Option<String>, TransferError> {
     let Record { database, key, expires_ms, value } = record;
-    let parts = split(value, part_bytes).into_iter().map(|range| part(key, value, range));
+    let (order, sizes) = (tree_order(value), element_sizes(value).collect::<Vec<_>>());
+    let parts = split(order.iter().map(|at| sizes[*at]), part_bytes);
+    let parts = parts.into_iter().map(|range| part(key, value, &order[range]));
     let count = Pipeline::of(&[commands_of(value).1, key]);
     let expiry = expires_ms.map(|at_ms| Pipeline::of(&[b"PEXPIREAT", key, at_ms.to_string().as_bytes()]));
     let mut last = 0;
@@ -176,7 +180,7 @@ fn try_large(connection: &mut Connection, record: &Record, part_bytes: usize) ->
         };
     }
     // A part from a lost connection may have arrived after the DEL.
-    let wanted = element_sizes(value).count();
+    let wanted = order.len();
     if usize::try_from(last) != Ok(wanted) {
         return Ok(Some(TransferError::of_key(key, &format!("it has {last} elements, not {wanted}")).to_string()));
     }
@@ -208,10 +212,23 @@ pub(super) fn element_sizes(value: &Value) -> impl Iterator<Item = usize> {
     lengths.map(|length| length + Element::OVERHEAD_BYTES)
 }
 
-/// The positions of each part's elements. An element beyond the size is a part of its own.
-pub(super) fn split(value: &Value, part_bytes: usize) -> Vec<std::ops::Range<usize>> {
+/// The positions of a collection's elements, in the order of a node's pages. A sorted set has a second tree, by
+/// score, whose pages are still written at random.
+fn tree_order(value: &Value) -> Vec<usize> {
+    let mut order: Vec<usize> = (0..element_sizes(value).count()).collect();
+    match value {
+        Value::String(_) | Value::List(_) => {}
+        Value::Set(members) => order.sort_by_cached_key(|at| cursor_of(&members[*at])),
+        Value::Hash(fields) => order.sort_by_cached_key(|at| cursor_of(&fields[*at].0)),
+        Value::SortedSet(members) => order.sort_by_cached_key(|at| cursor_of(&members[*at].0)),
+    }
+    order
+}
+
+/// The positions of each part's elements, given their sizes. An element beyond the size is a part of its own.
+pub(super) fn split(sizes: impl Iterator<Item = usize>, part_bytes: usize) -> Vec<std::ops::Range<usize>> {
     let (mut parts, mut bytes) = (Vec::<std::ops::Range<usize>>::new(), 0);
-    for (at, size) in element_sizes(value).enumerate() {
+    for (at, size) in sizes.enumerate() {
         match parts.last_mut() {
             Some(last) if bytes + size <= part_bytes && last.len() < PART_ELEMENTS_MAX => {
                 (last.end, bytes) = (at + 1, bytes + size);
@@ -225,17 +242,18 @@ pub(super) fn split(value: &Value, part_bytes: usize) -> Vec<std::ops::Range<usi
     parts
 }
 
-fn part(key: &[u8], value: &Value, range: std::ops::Range<usize>) -> Pipeline {
+/// The command that adds the elements at some positions.
+fn part(key: &[u8], value: &Value, positions: &[usize]) -> Pipeline {
     let (mut words, scores): (Vec<&[u8]>, Vec<String>);
     words = vec![commands_of(value).0, key];
+    let positions = positions.iter().copied();
     match value {
         Value::String(_) => unreachable!("a string is written whole"),
-        Value::List(elements) | Value::Set(elements) => words.extend(elements[range].iter().map(Vec::as_slice)),
-        Value::Hash(fields) => words.extend(fields[range].iter().flat_map(|(field, value)| [&field[..], value])),
+        Value::List(elements) | Value::Set(elements) => words.extend(positions.map(|at| &elements[at][..])),
+        Value::Hash(fields) => words.extend(positions.flat_map(|at| [&fields[at].0[..], &fields[at].1])),
         Value::SortedSet(members) => {
-            let members = &members[range];
-            scores = members.iter().map(|(_, score)| format!("{score:e}")).collect();
-            words.extend(members.iter().zip(&scores).flat_map(|((member, _), score)| [score.as_bytes(), member]));
+            scores = positions.clone().map(|at| format!("{:e}", members[at].1)).collect();
+            words.extend(positions.zip(&scores).flat_map(|(at, score)| [score.as_bytes(), &members[at].0]));
         }
     }
     Pipeline::of(&words)
