@@ -13,6 +13,8 @@
 //! last durable frames, and the runs that recovery would then accept. A run whose source segments are still in the
 //! cut's log is left out: after a real crash the file may continue with another run in its place.
 //!
+//! An *open* snapshot takes later states of single keys until the caller closes it: see `supplement`.
+//!
 //! This is not yet a backup of a node: each core takes its cut at its own moment, and the caller decides when all parts
 //! are complete. A snapshot must not be opened in place, because it shares files with the running store.
 //!
@@ -21,6 +23,7 @@
 
 mod manifest;
 mod step;
+mod supplement;
 
 use std::collections::VecDeque;
 
@@ -35,6 +38,7 @@ use crate::partition_files::{DIRECTORY, PartitionFiles};
 use crate::work::WorkKind;
 
 use self::step::Piece;
+use self::supplement::{FileUse, Supplement};
 
 pub use self::manifest::{MANIFEST_FORMAT, Manifest, ManifestError, ManifestFile, ManifestSegment, manifest_name};
 pub(crate) use self::step::{SnapshotStep, SnapshotStepDone, SnapshotStepOutcome};
@@ -80,7 +84,7 @@ pub enum SnapshotError {
     },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum SnapshotStage {
     /// Directories are created.
     Preparing,
@@ -126,6 +130,7 @@ pub(crate) struct Snapshot<F> {
     files: VecDeque<CapturedFile<F>>,
     linking: Vec<CapturedFile<F>>,
     copies: VecDeque<CopyJob<F>>,
+    supplement: Supplement,
     manifest: Manifest,
     report: SnapshotReport,
     /// A step is in flight.
@@ -146,6 +151,7 @@ impl<F: File> Snapshot<F> {
             }
             assert!(written <= bytes, "durable frames lie within their segment");
             segment.pins += 1;
+            self.supplement.cut.insert(FileUse::Segment(sequence), written);
             let (from, path, pinned) =
                 (segment.file.clone(), format!("{}/{}", self.directory, segment.path), Some(number));
             self.copies.push_back(CopyJob { from, to: None, path, next: 0, bytes: written, length: bytes, pinned });
@@ -158,6 +164,7 @@ impl<F: File> Snapshot<F> {
                 let Some(newest) = counted.max_by_key(|trailer| trailer.end()) else { continue };
                 let (bytes, sequence) = (newest.end(), newest.sequence);
                 assert!(bytes <= file.bytes, "a run that counts lies within its file");
+                self.supplement.cut.insert(FileUse::Partition(file.id), bytes);
                 self.manifest.files.push(ManifestFile { path: file.path.clone(), bytes, sequence });
                 self.files.push_back(CapturedFile { file: file.file.clone(), path: file.path.clone(), bytes });
             }
@@ -172,8 +179,23 @@ impl<F: File> Snapshot<F> {
         is_ours && self.manifest.segments.iter().any(|segment| segment.sequence == source.through)
     }
 
-    /// The next step, which copies at most `piece_bytes`.
-    fn next_step(&mut self, piece_bytes: usize) -> SnapshotStep<F> {
+    /// The next step, which copies at most `piece_bytes`. `None` while an open snapshot has nothing to write.
+    fn next_step(&mut self, piece_bytes: usize) -> Option<SnapshotStep<F>> {
+        if self.stage > SnapshotStage::WaitingFrame && self.files.is_empty() {
+            self.stage = SnapshotStage::Copying;
+            if let Some((path, contents)) = self.supplement.next_file(&mut self.manifest) {
+                self.report.files += 1;
+                self.report.copied_bytes += contents.len() as u64;
+                return Some(SnapshotStep::Write { path: format!("{}/{path}", self.directory), contents });
+            }
+            if self.supplement.is_open && self.copies.is_empty() {
+                return None;
+            }
+        }
+        Some(self.next_step_of_cut(piece_bytes))
+    }
+
+    fn next_step_of_cut(&mut self, piece_bytes: usize) -> SnapshotStep<F> {
         let (core, layout) = (self.manifest.core, self.manifest.layout);
         let manifest = format!("{}/{}", self.directory, manifest_name(core));
         let log_directory = format!("{}/{}", self.directory, log_directory(layout, core));
@@ -189,7 +211,6 @@ impl<F: File> Snapshot<F> {
             return SnapshotStep::Link(links.collect());
         }
         if let Some(copy) = self.copies.front_mut() {
-            self.stage = SnapshotStage::Copying;
             let bytes = (copy.bytes - copy.next).min(piece_bytes as u64);
             let piece = Piece {
                 from: copy.from.clone(),
@@ -249,6 +270,11 @@ impl<F> Snapshots<F> {
         Self { current: None, begun: 0 }
     }
 
+    /// Whether the caller may yet add objects to a snapshot.
+    pub(crate) fn is_open(&self) -> bool {
+        self.current.as_ref().is_some_and(|job| job.supplement.is_open)
+    }
+
     /// Whether partition files are being hard-linked, and so must not be removed yet.
     pub(crate) fn needs_files(&self) -> bool {
         self.current.as_ref().is_some_and(|job| job.stage == SnapshotStage::Linking)
@@ -288,6 +314,7 @@ impl<D: Disk> Engine<D> {
             files: VecDeque::new(),
             linking: Vec::new(),
             copies: VecDeque::new(),
+            supplement: Supplement::default(),
             manifest,
             report: SnapshotReport::default(),
             busy: false,
@@ -317,9 +344,10 @@ impl<D: Disk> Engine<D> {
             job.capture(&mut self.wal, &self.partition_files);
             job.stage = SnapshotStage::Linking;
         }
-        let step = job.next_step(self.config.limits.compaction_read_bytes);
-        job.busy = true;
-        self.queue_work(WorkKind::Snapshot { id: job.id, step });
+        if let Some(step) = job.next_step(self.config.limits.compaction_read_bytes) {
+            job.busy = true;
+            self.queue_work(WorkKind::Snapshot { id: job.id, step });
+        }
         self.snapshots.current = Some(job);
     }
 
@@ -334,6 +362,7 @@ impl<D: Disk> Engine<D> {
             Ok(SnapshotStepOutcome::Begun) => job.stage = SnapshotStage::WaitingFrame,
             Ok(SnapshotStepOutcome::Linked(impossible)) => job.after_links(&impossible),
             Ok(SnapshotStepOutcome::Copied(file)) => self.after_copy(&mut job, file),
+            Ok(SnapshotStepOutcome::Written) => {}
             Ok(SnapshotStepOutcome::Ended) => {
                 let report = job.report;
                 return self.end_snapshot(*job, Ok(report));

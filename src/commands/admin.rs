@@ -182,13 +182,17 @@ fn may_snapshot(context: &SessionCommand<'_>, directory: &[u8]) -> Result<(), &'
 
 /// One core's part of a snapshot.
 pub fn snapshot_part(core: u16, protocol: Protocol, report: &SnapshotReport, out: &mut Vec<u8>) {
+    snapshot_fields(core, protocol, report).write(out);
+}
+
+/// The fields of that part.
+pub(crate) fn snapshot_fields(core: u16, protocol: Protocol, report: &SnapshotReport) -> Fields {
     Fields::new(protocol)
         .number("core", core.into())
         .number("partition_files", report.files)
         .number("segments", report.segments)
         .number("linked_bytes", report.linked_bytes)
         .number("copied_bytes", report.copied_bytes)
-        .write(out);
 }
 
 /// Runs one core's part of a subcommand.

@@ -171,6 +171,8 @@ pub(crate) struct OpenTree {
     pub(crate) obstacle: Obstacle,
     /// The pages that were fetched in vain for the waiting command.
     pub(crate) unavailable: BTreeMap<PageId, Unavailable>,
+    /// The copies of the lost ones that have another version, by number.
+    pub(crate) stale_copies: BTreeMap<u64, Vec<u8>>,
     /// With `never_waits`: the stored pages that were fetched, by number. Several commands then run again together, and
     /// a savepoint between them overwrites the loaded pages.
     pub(crate) copies: BTreeMap<u64, Vec<u8>>,
@@ -199,6 +201,7 @@ impl OpenTree {
             paging,
             obstacle,
             unavailable,
+            stale_copies: BTreeMap::new(),
             copies: BTreeMap::new(),
             checked: None,
             dumped: None,

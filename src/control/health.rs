@@ -27,7 +27,7 @@ use super::demotion::{self, Demotion};
 use super::rollback::{Watermark, Watermarks};
 use super::{Control, Host};
 use crate::config::WhenCutOff;
-use crate::node::view::health::{CoreCondition, Fault, Health};
+use crate::node::view::health::{CoreCondition, Fault, Health, TreeHealth};
 pub(super) use report::CopiesReport;
 use report::{Condition, Report};
 
@@ -281,7 +281,7 @@ impl<H: Host> Control<H> {
             true => members.map(|(node, _)| node).filter(|node| !is_reached(*node)).collect(),
             false => reports.own.unreached.iter().copied().filter(|node| !is_reached(*node)).collect(),
         };
-        Condition { fault, hints_for, unreached, is_demoted, copies: self.copies.report }
+        Condition { fault, hints_for, unreached, is_demoted, copies: self.copies.report, trees: cores.trees }
     }
 
     fn send_reports(&mut self, to_all: bool) {
@@ -325,6 +325,8 @@ impl<H: Host> Control<H> {
                 None => health.unreported = Some(node),
             }
         }
+        let trees = conditions.iter().map(|(node, condition)| (condition.trees, *node));
+        health.trees = trees.max().filter(|(worst, _)| *worst != TreeHealth::Whole);
         // An older member would go on sending Paxos rounds to a demoted one.
         if self.control.holdings().knows_conflicts() {
             let demoted = conditions.iter().filter(|(_, condition)| condition.is_demoted).map(|(node, _)| *node);

@@ -552,6 +552,16 @@ mutations! {
     Narrow:
     /// A command on a separate thread writes back a value that has expired meanwhile.
     LongCommandRevivesValue = "long-command-revives-value",
+
+    Narrow:
+    /// A snapshot does not add the pages that its cut lacks (P8).
+    SnapshotLacksPages = "snapshot-lacks-pages",
+    /// A snapshot adds later pages without their root (P8).
+    SnapshotLacksRoot = "snapshot-lacks-root",
+    /// A snapshot verifies only the trees whose anchors its replica happens to have (P8).
+    SnapshotTrustsOwnAnchors = "snapshot-trusts-own-anchors",
+    /// A fallback stores hints of roots and pages, which its snapshot then holds without the rest of their tree (P8).
+    FallbackStoresTrees = "fallback-stores-trees",
 }
 
 /// Whether this build has the deliberate bugs.

@@ -18,6 +18,8 @@ pub enum Channel {
     Signal,
     /// A request to record the work on a key, for DYN.TRACE. Since version 9.
     Trace,
+    /// A list of the anchors of large collections, for a snapshot. Since version 10.
+    Anchors,
 }
 
 impl Channel {
@@ -30,6 +32,7 @@ impl Channel {
             Self::Reply => 4,
             Self::Signal => 5,
             Self::Trace => 6,
+            Self::Anchors => 7,
         }
     }
 
@@ -42,6 +45,7 @@ impl Channel {
             4 => Some(Self::Reply),
             5 => Some(Self::Signal),
             6 => Some(Self::Trace),
+            7 => Some(Self::Anchors),
             _ => None,
         }
     }

@@ -127,6 +127,8 @@ pub(super) enum Reading {
     Scan { scan: u32, place: usize },
     /// The sweeper reads an anchor.
     Anchor(engine::AnchorId),
+    /// The verification of this number reads an anchor.
+    Verification(u64),
     /// DYN.ADMIN KEY.
     Inspection(inspection::Inspection),
 }
@@ -203,6 +205,10 @@ impl<D: Disk> Execution<D> {
     pub fn new(core: &Core, engine: Engine<D>, life: Life) -> Self {
         let durability = engine.durability();
         let start = life.start(&core.node, engine.value_bytes_max());
+        let mut trees = Trees::new(core, life.session);
+        if core.node.refilling.is_under_way() && engine.anchor_count() > 0 {
+            trees.audit_all();
+        }
         Self {
             store: ReplicaStore::new(engine, durability),
             replication: Replication::new(start),
@@ -211,7 +217,7 @@ impl<D: Disk> Execution<D> {
             tasks: TaskQueues::default(),
             own_writes: OwnWrites::default(),
             local: LocalBatches::default(),
-            trees: Trees::new(core, life.session),
+            trees,
             observers: Observers::default(),
             worker: Worker::new(),
             commits: CommitWaiters::default(),
@@ -346,6 +352,7 @@ impl<D: Disk> Execution<D> {
         match self.readings.remove(reading) {
             Reading::Scan { scan, place } => self.on_scan_read(core, answers, (scan, place), result),
             Reading::Anchor(anchor) => self.on_anchor_read(anchor, result),
+            Reading::Verification(id) => self.on_verified_anchor(core, id, result),
             Reading::Inspection(inspection) => {
                 answers.answer(core, inspection.to, |core, out| {
                     self.continue_inspection(core, inspection, Some(result), out)
@@ -431,6 +438,7 @@ impl<D: Disk> Execution<D> {
         self.fold_deferred(core);
         self.reread_watched(core);
         self.tick_trees(core);
+        self.tick_verifier(core, answers);
         self.take_ended(core, answers);
     }
 

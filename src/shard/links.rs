@@ -55,9 +55,12 @@ impl Links {
                     self.peers.send_in_lane(peer, address, way, bytes, now_us)
                 }
             }
-            Channel::Control | Channel::Command | Channel::Reply | Channel::Signal | Channel::Trace => {
-                self.peers.send(peer, address, channel, bytes, now_us)
-            }
+            Channel::Control
+            | Channel::Command
+            | Channel::Reply
+            | Channel::Signal
+            | Channel::Trace
+            | Channel::Anchors => self.peers.send(peer, address, channel, bytes, now_us),
         };
         !matches!(sent, Err(Unsent::Link(_)))
     }

@@ -28,13 +28,19 @@ impl<D: Disk> Shard<D> {
                 Some(host) => core.node.health.note_sentinel_client(host),
                 None => core.tell_control(ToControl::Message { from: peer.node, bytes: bytes.to_vec() }),
             },
-            Channel::Command | Channel::Reply | Channel::Signal => later.push((peer, channel, bytes.to_vec())),
+            Channel::Command | Channel::Reply | Channel::Signal | Channel::Anchors => {
+                later.push((peer, channel, bytes.to_vec()))
+            }
         });
         gathered.tell(core, execution);
         for (peer, channel, bytes) in later {
             match channel {
                 Channel::Command => self.on_peer_command(peer, &bytes),
                 Channel::Signal => self.on_peer_signal(peer, &bytes),
+                Channel::Anchors => {
+                    let (core, execution, mut way) = self.layers();
+                    execution.on_anchor_list(core, &mut way, peer, &bytes);
+                }
                 _ => self.on_peer_reply(peer, &bytes),
             }
         }

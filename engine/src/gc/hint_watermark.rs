@@ -128,7 +128,8 @@ impl<D: Disk> Engine<D> {
     /// Zero while records of a dropped partition are on disk.
     pub fn low(&mut self) -> Clock {
         self.gc.hint_watermark.asked_ms = Some(self.now_ms);
-        if self.pacing.dropped_partitions.is_some() { Clock::ZERO } else { self.gc.hint_watermark.published }
+        let is_held = self.pacing.dropped_partitions.is_some() || self.snapshots.is_open();
+        if is_held { Clock::ZERO } else { self.gc.hint_watermark.published }
     }
 
     /// Whether a hint whose newest version is `newest` is above the hint watermark, and so may be accepted.

@@ -452,6 +452,10 @@ impl SideTable {
         self.anchors.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).copied()
     }
 
+    pub(crate) fn anchors_from(&self, first: AnchorId) -> impl Iterator<Item = AnchorId> {
+        self.anchors.range(first..).copied()
+    }
+
     pub(crate) fn anchor_count(&self) -> usize {
         self.anchors.len()
     }

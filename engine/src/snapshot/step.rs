@@ -19,6 +19,8 @@ pub(crate) enum SnapshotStep<F> {
     Link(Vec<(String, String)>),
     /// Copies a piece of a file.
     Copy(Piece<F>),
+    /// Writes a file of the supplement.
+    Write { path: String, contents: AlignedBuffer },
     /// Syncs the directories, checks that all `files` still exist, and then writes the manifest.
     End { directories: Vec<String>, files: Vec<String>, manifest: String, text: String },
 }
@@ -41,6 +43,7 @@ pub(crate) enum SnapshotStepOutcome<F> {
     /// The indices of the links that the file system could not create.
     Linked(Vec<usize>),
     Copied(F),
+    Written,
     Ended,
 }
 
@@ -64,6 +67,13 @@ impl<F: File> SnapshotStep<F> {
                     .await
                     .map(SnapshotStepOutcome::Copied)
                     .map_err(|error| SnapshotError::Disk { path, error })
+            }
+            SnapshotStep::Write { path, contents } => {
+                let failed = |error| SnapshotError::Disk { path: path.clone(), error };
+                let file = disk.open(&path, OpenMode::Prepare).await.map_err(failed)?;
+                file.write_at(0, contents, 0).await.map_err(failed)?;
+                file.sync().await.map_err(failed)?;
+                Ok(SnapshotStepOutcome::Written)
             }
             SnapshotStep::End { directories, files, manifest, text } => {
                 let mut present = BTreeSet::new();

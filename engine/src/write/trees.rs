@@ -69,6 +69,18 @@ impl<D: Disk> Engine<D> {
         self.keydir.side.anchors_after(after).find(|anchor| self.partitions.owned().contains(&anchor.partition))
     }
 
+    /// The upper 72 bits of the hashes of a partition's durable anchors, ascending from those whose upper half is `from`.
+    pub fn anchor_hashes(&self, partition: u16, from: u64) -> impl Iterator<Item = u128> {
+        let first = AnchorId { partition, hash: IndexHash { high: from, low: 0 } };
+        let anchors = self.keydir.side.anchors_from(first).take_while(move |anchor| anchor.partition == partition);
+        anchors.map(|anchor| anchor.hash.widen())
+    }
+
+    /// Whether a key with this hash has a durable record, which may be a tombstone.
+    pub fn is_indexed(&self, partition: u16, hash: u128) -> bool {
+        self.keydir.index.get(partition, IndexHash::of(hash)).is_some()
+    }
+
     /// The record of an anchor, which has its name.
     pub fn anchor_record(&mut self, anchor: AnchorId) -> Option<ScanEntry> {
         let entry = self.keydir.index.get(anchor.partition, anchor.hash).filter(|entry| !entry.is_tombstone())?;

@@ -16,6 +16,8 @@ pub enum Feature {
     LeaseRenewal,
     /// Acceptors report at the prepare that they are full.
     FullnessReports,
+    /// A replica lists the anchors of its large collections for another one's snapshot.
+    AnchorLists,
 }
 
 impl Feature {
@@ -25,7 +27,7 @@ impl Feature {
         match self {
             Self::Paxos => 5,
             Self::Collections | Self::ValueDots => 7,
-            Self::UnanimousQuorum | Self::LeaseRenewal | Self::FullnessReports => 10,
+            Self::UnanimousQuorum | Self::LeaseRenewal | Self::FullnessReports | Self::AnchorLists => 10,
         }
     }
 }

@@ -12,6 +12,7 @@ use super::changes::name_of;
 use crate::commands::session::SessionCommand;
 use crate::node::telemetry::metrics::Metric;
 use crate::node::view::cluster_view::{ClusterView, MemberView};
+use crate::node::view::health::TreeHealth;
 
 /// Maximum nodes named in one sentence.
 const NAMES_MAX: usize = 4;
@@ -25,6 +26,10 @@ pub(super) fn fields(context: &SessionCommand<'_>) -> Fields {
     let Safety { partitions, copies, fewest, unreachable, thin, moving, .. } = view.safety;
     let deleted = context.node.metrics.sum(Metric::Tombstones);
     let told = tell(&view, (context.now_ms, deleted), context.node.config.cluster.is_some());
+    // A standalone node has no control plane that would put its condition into the view.
+    let own = (context.node.health.condition().trees, view.own);
+    let (trees, reporter) = view.health.trees.map_or(own, |worst| worst.max(own));
+    let told = told.with_trees(trees, &name_of(&view, reporter));
     let held_back_by = forgetting_waits_for(&view).first().map(|member| name_of(&view, member.node));
     let seconds_left = view.seconds_left(context.now_ms);
     Fields::new(context.client.protocol)
@@ -39,7 +44,7 @@ pub(super) fn fields(context: &SessionCommand<'_>) -> Fields {
         .signed("seconds_left", seconds_left.and_then(|seconds| i64::try_from(seconds).ok()))
         .number("deleted_keys_remembered", deleted)
         .text("forgetting_waits_for", held_back_by.as_deref().unwrap_or("-"))
-        .flag("healthy", is_healthy(&view))
+        .flag("healthy", is_healthy(&view) && trees == TreeHealth::Whole)
 }
 
 /// Whether every key has all of its replicas in working order, and no member is in doubt.
@@ -63,6 +68,26 @@ fn doubt(view: &ClusterView) -> Option<String> {
 struct Told {
     state: &'static str,
     text: String,
+}
+
+impl Told {
+    /// Adds a node's report on its large collections. Complete replicas may all lack the same page.
+    fn with_trees(self, trees: TreeHealth, node: &str) -> Self {
+        let (state, report) = match trees {
+            TreeHealth::Whole => return self,
+            TreeHealth::Unverified => {
+                let state = if self.state == "SAFE" { "WAITING" } else { self.state };
+                (state, format!("{node} verifies its large collections after its bootstrap."))
+            }
+            TreeHealth::Torn => (
+                "NOT SAFE",
+                format!(
+                    "A large collection has lost pages, and the log of {node} names it: annulus admin salvage KEY."
+                ),
+            ),
+        };
+        Self { state, text: format!("{report} {}", self.text) }
+    }
 }
 
 /// Composes the status line. `deleted` is this node's number of tombstones.

@@ -2,13 +2,14 @@
 //!
 //! ```text
 //!  1  flags: 1 wants a reply, 2 a core hangs, 4 refuses writes, 8 has damaged data, 16 is demoted,
-//!     32 has the receiver on probation, 64 knows a target of the replication factor
+//!     32 has the receiver on probation, 64 knows a target of the replication factor, 128 doubts large collections
 //! 48  three watermarks: the sender's, the receiver's as the sender knows it, the last one that the receiver has told
 //!  2  the greatest incarnation of the receiver that the sender knows
 //!  8  the clock of the last FLUSHALL that the sender knows
 //!  2  count, then the members for which the sender keeps hints (6 each)
 //!  2  count, then the members that the sender does not reach (6 each)
 //!  9  with flag 64: the sender's replication factor (1), and the fingerprint under which it sees no rebalance (8)
+//!  1  with flag 128: 1 they are not verified yet, 2 one has lost pages
 //! ```
 //!
 //! A reader ignores unknown flags and further bytes, so that later versions can add to a report.
@@ -18,12 +19,13 @@ use annulus_cluster::base::ids::NodeId;
 use annulus_object::Clock;
 
 use crate::control::rollback::Watermark;
-use crate::node::view::health::Fault;
+use crate::node::view::health::{Fault, TreeHealth};
 
 const WANTS_REPLY: u8 = 1;
 const IS_DEMOTED: u8 = 16;
 const FINDS_SLOW: u8 = 32;
 const HAS_COPIES: u8 = 64;
+const DOUBTS_TREES: u8 = 128;
 const FAULTS: [(u8, Fault); 3] = [(2, Fault::CoreHangs), (4, Fault::RefusesWrites), (8, Fault::Damaged)];
 
 /// How far a member has followed a change of the replication factor.
@@ -43,6 +45,7 @@ pub(super) struct Condition {
     pub(super) unreached: Vec<NodeId>,
     pub(super) is_demoted: bool,
     pub(super) copies: Option<CopiesReport>,
+    pub(super) trees: TreeHealth,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -68,6 +71,7 @@ impl Report {
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         let flags = flag(self.wants_reply, WANTS_REPLY) | flag(self.condition.is_demoted, IS_DEMOTED);
         let flags = flags | flag(self.condition.copies.is_some(), HAS_COPIES);
+        let flags = flags | flag(self.condition.trees != TreeHealth::Whole, DOUBTS_TREES);
         out.push(flags | flag(self.finds_slow, FINDS_SLOW) | fault.map_or(0, |(flag, _)| *flag));
         [self.own, self.seen, self.checked].into_iter().for_each(|mark| mark.write(out));
         out.extend(self.incarnation.to_le_bytes());
@@ -79,6 +83,9 @@ impl Report {
         if let Some(CopiesReport { copies, settled }) = self.condition.copies {
             out.push(copies);
             out.extend(settled.to_le_bytes());
+        }
+        if flags & DOUBTS_TREES != 0 {
+            out.push(self.condition.trees as u8);
         }
     }
 
@@ -94,7 +101,12 @@ impl Report {
             0 => None,
             _ => Some(CopiesReport { copies: bytes.u8()?, settled: bytes.u64()? }),
         };
-        let condition = Condition { fault, hints_for, unreached, is_demoted: flags & IS_DEMOTED != 0, copies };
+        let trees = match flags & DOUBTS_TREES {
+            0 => TreeHealth::Whole,
+            _ if bytes.u8()? == TreeHealth::Torn as u8 => TreeHealth::Torn,
+            _ => TreeHealth::Unverified,
+        };
+        let condition = Condition { fault, hints_for, unreached, is_demoted: flags & IS_DEMOTED != 0, copies, trees };
         let (wants_reply, finds_slow) = (flags & WANTS_REPLY != 0, flags & FINDS_SLOW != 0);
         Some(Self { wants_reply, finds_slow, own, seen, checked, incarnation, flushed, condition })
     }
@@ -113,6 +125,7 @@ mod tests {
             unreached: nodes(&[4, 9]),
             is_demoted: true,
             copies: Some(CopiesReport { copies: 4, settled: 77 }),
+            trees: TreeHealth::Torn,
         };
         let flushed = Clock::from_unix_ms(7, 0);
         let (report, mut bytes) = (

@@ -53,6 +53,17 @@ impl Fault {
     }
 }
 
+/// What a node knows of the pages of its large collections. The worst comes last.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TreeHealth {
+    #[default]
+    Whole = 0,
+    /// The node has started with partial replicas, and has not verified all collections yet.
+    Unverified = 1,
+    /// No replica has some page.
+    Torn = 2,
+}
+
 /// The cluster's health as this node knows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Health {
@@ -63,6 +74,8 @@ pub(crate) struct Health {
     pub(crate) unreported: Option<NodeId>,
     /// The members that have demoted themselves, ascending.
     pub(crate) demoted: Vec<NodeId>,
+    /// The worst report on large collections and its sender, unless all are whole.
+    pub(crate) trees: Option<(TreeHealth, NodeId)>,
     /// Since when too few members answer for this node to serve commands, in Unix milliseconds.
     pub(crate) cut_off_since_ms: Option<u64>,
 }
@@ -79,6 +92,7 @@ impl Health {
 pub(crate) struct CoreCondition {
     pub(crate) refuses_writes: bool,
     pub(crate) is_damaged: bool,
+    pub(crate) trees: TreeHealth,
     /// The members for which it keeps hints.
     pub(crate) hints_for: Vec<NodeId>,
     /// The peers that it has put on probation.
@@ -112,6 +126,7 @@ impl SharedHealth {
             let core = core.lock().expect("a panic ends the process");
             all.refuses_writes |= core.refuses_writes;
             all.is_damaged |= core.is_damaged;
+            all.trees = all.trees.max(core.trees);
             all.is_saturated |= core.is_saturated;
             all.hints_for.extend(&core.hints_for);
             all.on_probation.extend(&core.on_probation);

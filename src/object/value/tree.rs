@@ -31,6 +31,7 @@ mod root;
 mod salvage;
 #[cfg(test)]
 mod tests;
+mod walk;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -46,6 +47,8 @@ pub use order::cursor_of;
 use redo_log::{ChangedRanges, RedoLog};
 pub(super) use root::type_of_root;
 pub use root::{RootHeader, RootId, describe_page, header_of_root, page_version};
+pub use salvage::Salvaged;
+pub use walk::{TreeWalk, VisitId};
 
 /// The numbers below this one stand for the top nodes, which are stored in the root.
 pub const FIRST_PAGE: u64 = 2;

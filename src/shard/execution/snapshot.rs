@@ -1,4 +1,5 @@
-//! A core's part of a snapshot, from the command to its reply.
+//! A core's part of a snapshot, from the command to its reply. A member's snapshot stays open until `trees::verifier`
+//! has added the records that its large collections lack.
 //!
 //! Invariant: a part that was begun is answered once, and the node's snapshot state records its end before the reply.
 
@@ -8,6 +9,7 @@ use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 
 use super::request::{Reply, ReplyTo};
+use super::trees::SnapshotFindings;
 use super::{Answers, Execution};
 use crate::commands::admin;
 use crate::node::files::snapshot::{self, Done, PartResult, Task};
@@ -19,13 +21,15 @@ pub(super) struct Part {
     directory: PathBuf,
     protocol: Protocol,
     to: ReplyTo,
+    /// The result of a member's verification.
+    verified: Option<Result<SnapshotFindings, &'static str>>,
 }
 
 impl<D: Disk> Execution<D> {
     /// DYN.ADMIN SNAPSHOT on this core.
     pub fn begin_snapshot(&mut self, core: &mut Core, directory: &Path, protocol: Protocol, to: ReplyTo) {
         assert!(self.snapshot.is_none(), "one snapshot at a time");
-        self.snapshot = Some(Part { directory: directory.to_owned(), protocol, to });
+        self.snapshot = Some(Part { directory: directory.to_owned(), protocol, to, verified: None });
         core.outbox.snapshot = Some(Task::Prepare(directory.to_owned()));
     }
 
@@ -37,7 +41,11 @@ impl<D: Disk> Execution<D> {
             Done::Prepared(Ok(())) => {
                 let directory = self.snapshot.as_ref().map(|part| part.directory.to_string_lossy().into_owned());
                 let directory = directory.expect("it was prepared for a part");
-                if let Err(error) = self.engine_mut().begin_snapshot(&directory) {
+                let begun = match core.cluster.is_alone {
+                    true => self.engine_mut().begin_snapshot(&directory),
+                    false => self.engine_mut().begin_open_snapshot(&directory),
+                };
+                if let Err(error) = begun {
                     self.end_snapshot(core, Err(error.to_string()));
                 }
             }
@@ -45,22 +53,37 @@ impl<D: Disk> Execution<D> {
         }
     }
 
+    /// Lets the engine end its part, now that the trees are verified.
+    pub(super) fn close_snapshot(&mut self, verified: Result<SnapshotFindings, &'static str>) {
+        match verified {
+            Ok(_) => self.engine_mut().close_snapshot(),
+            Err(_) => self.engine_mut().abandon_snapshot(),
+        }
+        self.snapshot.as_mut().expect("trees are verified for a part").verified = Some(verified);
+    }
+
     /// Finishes this core's part with a result.
     pub(super) fn end_snapshot(&mut self, core: &mut Core, result: PartResult) {
+        self.trees.end_snapshot_scan();
         if let Some(part) = &self.snapshot {
+            let result = if let Some(Err(why)) = part.verified { Err(why.to_owned()) } else { result };
             core.outbox.snapshot = Some(Task::Finish(part.directory.clone(), result));
         }
     }
 
     fn answer_snapshot(&mut self, core: &mut Core, answers: &mut impl Answers, result: &PartResult) {
-        let Part { directory, protocol, to } = self.snapshot.take().expect("a part is answered once");
+        let Part { directory, protocol, to, verified } = self.snapshot.take().expect("a part is answered once");
         // Before the reply: its client may ask for another one at once.
         core.node.end_snapshot_part();
         core.counts.add(Metric::SnapshotsFailed, u64::from(result.is_err()));
         answers.answer(core, to, |core, out| {
-            match result {
-                Ok(report) => admin::snapshot_part(core.number, protocol, report, out),
-                Err(error) => writer::error(out, &snapshot::failure(core.number, &directory, error)),
+            match (result, verified) {
+                (Ok(report), Some(Ok(findings))) => admin::snapshot_fields(core.number, protocol, report)
+                    .number("unverified_partitions", findings.unverified.len() as u64)
+                    .number("torn_collections", findings.torn)
+                    .write(out),
+                (Ok(report), _) => admin::snapshot_part(core.number, protocol, report, out),
+                (Err(error), _) => writer::error(out, &snapshot::failure(core.number, &directory, error)),
             }
             Reply::Ready
         });

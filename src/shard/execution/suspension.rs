@@ -75,6 +75,9 @@ impl<D: Disk> Execution<D> {
             self.trees.cache.adopt_pages(&mut open);
         }
         if let Some(text) = self.reason_to_give_up(&round.tasks[0], &open) {
+            if text == TORN {
+                self.trees.audit(&round.tasks[0].target().key);
+            }
             self.trees.cache.put(hash, open);
             if round.doubt.is_some() {
                 return self.give_up_in_doubt(core, answers, &round);

@@ -18,7 +18,10 @@
 //! * **P5** A tree has an anchor before it has pages, with a ceiling above their numbers.
 //! * **P6** The sweeper frees a tree only after a CASPaxos round has committed a state of its owner without it.
 //! * **P7** Pages and anchors have the birth of their collection, so a FLUSHALL or an eviction takes all or none.
+//! * **P8** A member's snapshot has the pages of its root, and no page of a later root. So any snapshots merge into a whole
+//!   tree: see `verifier`.
 
+mod anchor_lists;
 mod cache;
 mod checkpoint;
 mod fetch;
@@ -27,6 +30,8 @@ mod prefetch;
 mod records;
 mod source;
 mod sweeper;
+mod verification;
+mod verifier;
 
 use std::collections::VecDeque;
 
@@ -47,6 +52,8 @@ pub(super) use records::RecordOperation;
 use records::Records;
 pub(super) use source::{TreeSource, UNREADABLE};
 use sweeper::Sweeper;
+pub(super) use verifier::SnapshotFindings;
+use verifier::Verifier;
 
 /// One command may load half of its core's memory limit, but at least and at most these bytes.
 const LOADED_BYTES: std::ops::RangeInclusive<usize> = 64 << 20..=2 << 30;
@@ -81,6 +88,7 @@ pub(in crate::shard) struct Trees {
     long_replies: LongReplies,
     records: Records,
     sweeper: Sweeper,
+    verifier: Verifier,
     /// A root with large edits was written, for which further commands may have stalled.
     has_written_much: bool,
 }
@@ -98,6 +106,7 @@ impl Trees {
             long_replies: LongReplies::default(),
             records: Records::default(),
             sweeper: Sweeper::default(),
+            verifier: Verifier::default(),
             has_written_much: false,
         }
     }
@@ -126,6 +135,7 @@ impl Trees {
             || self.long_replies.front().is_some_and(|first| first.after.is_none())
             || self.records.has_due()
             || self.sweeper.has_due()
+            || self.verifier.has_due
             || self.cache.is_over_budget()
     }
 
@@ -149,6 +159,9 @@ impl<D: Disk> Execution<D> {
             self.continue_range_checks();
             self.continue_long_replies(core, answers);
             self.continue_sweeps(core);
+            if self.trees.verifier.has_due {
+                self.continue_verifier(core);
+            }
             self.run_records(core);
             self.trees.cache.shrink();
         }

@@ -31,6 +31,7 @@ mod ranges;
 mod recovery;
 mod shape;
 mod slow_nodes;
+mod snapshots;
 mod status_check;
 mod tally;
 #[cfg(test)]

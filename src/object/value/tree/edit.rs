@@ -247,7 +247,7 @@ impl Tree {
     }
 
     /// A new page with some entries of a node.
-    fn create(&mut self, height: u8, from: Collection<'_>, positions: Range<usize>) -> u64 {
+    pub(super) fn create(&mut self, height: u8, from: Collection<'_>, positions: Range<usize>) -> u64 {
         let number = self.next_page;
         self.next_page += 1;
         self.nodes.insert(number, Node::empty(from.of_type(), height));

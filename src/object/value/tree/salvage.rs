@@ -1,14 +1,149 @@
 //! Checks that a tree has all its pages, and repairs one that has lost some.
+//!
+//! A *stale* copy has another version than its page's pointer names. It takes the place of the lost page, as far as its
+//! entries lie between that pointer's separators. A salvage plans the new tree first, and so changes nothing while it lacks
+//! a page.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::node::{Fill, Node};
-use super::order::Order;
-use super::read::Path;
-use super::{Missing, PageId, Tree};
-use crate::value::{CollectionType, Element};
+use super::node::{Fill, Node, Pointer};
+use super::order::{Order, SortKey};
+use super::root::decode_page;
+use super::{Missing, PageId, Tree, UNCOMMITTED};
+use crate::value::{Collection, CollectionType, Element, pack};
 
 const LOADED: &str = "a salvage has loaded all pages that exist";
+
+/// The result of a salvage.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Salvaged {
+    lost_pages: usize,
+    stale_elements: usize,
+}
+
+impl Salvaged {
+    /// The lost pages, without their descendants.
+    #[must_use]
+    pub fn lost_pages(self) -> usize {
+        self.lost_pages
+    }
+
+    /// The elements that were kept from stale copies, or from below them.
+    #[must_use]
+    pub fn stale_elements(self) -> usize {
+        self.stale_elements
+    }
+}
+
+/// The future of a subtree that keeps some elements.
+enum Repair {
+    /// A loaded page stays.
+    Keep(PageId),
+    /// A stale leaf stays as it is stored, and so takes no room in the redo log.
+    Adopt(u64, Node),
+    /// A new leaf.
+    Leaf(Vec<u8>),
+    /// A new inner page of this height.
+    Inner(u8, Children),
+}
+
+/// Subtrees with their separators.
+type Children = Vec<(SortKey, Repair)>;
+
+/// The place of a node in the repaired tree.
+#[derive(Clone, Copy)]
+struct Scope<'a> {
+    order: Order,
+    /// Its sort keys are at least `low`, and below `high`.
+    low: &'a [u8],
+    high: Option<&'a [u8]>,
+    /// It is a stale copy, or below one.
+    is_stale: bool,
+}
+
+impl Scope<'_> {
+    fn contains(&self, key: &[u8]) -> bool {
+        self.order == Order::Position || key >= self.low && self.high.is_none_or(|high| key < high)
+    }
+}
+
+struct Planner<'a> {
+    tree: &'a Tree,
+    lost: &'a BTreeSet<PageId>,
+    copies: &'a BTreeMap<u64, Vec<u8>>,
+    /// The pages that have a place, or were freed. A stale copy may still point to them.
+    taken: BTreeSet<u64>,
+    /// Stale copies are of use. They are not if a sorted set's tree by score is whole, and that tree uses none.
+    uses_copies: bool,
+    /// The members that the tree by score has kept.
+    scored: BTreeSet<Vec<u8>>,
+    missing: Missing,
+    stale_elements: usize,
+}
+
+impl Planner<'_> {
+    /// The new children of an inner node; `None` if it stays as it is.
+    fn children(&mut self, node: &Node, scope: Scope<'_>) -> Option<Children> {
+        let (pointers, mut children) = (node.pointers().collect::<Vec<_>>(), Children::new());
+        let mut is_same = !scope.is_stale;
+        for (position, pointer) in pointers.iter().enumerate() {
+            let low = if position == 0 { scope.low } else { scope.low.max(pointer.separator) };
+            let high = pointers.get(position + 1).map(|next| next.separator).into_iter().chain(scope.high).min();
+            let (scope, mut id) = (Scope { low, high, ..scope }, pointer.id);
+            if scope.is_stale {
+                if !scope.contains(low) || !self.taken.insert(id.number) {
+                    continue;
+                }
+                id.version = self.tree.log.latest_version(id.number).unwrap_or(id.version);
+            }
+            let repair = self.page(id, node.height - 1, scope);
+            is_same &= matches!(repair, Some(Repair::Keep(_)));
+            children.extend(repair.map(|repair| (low.into(), repair)));
+        }
+        (!is_same).then_some(children)
+    }
+
+    /// `None` if nothing of the page is kept.
+    fn page(&mut self, id: PageId, height: u8, scope: Scope<'_>) -> Option<Repair> {
+        if let Ok(node) = self.tree.page(id) {
+            return self.node(id, node, scope);
+        }
+        if !self.lost.contains(&id) {
+            self.missing.0.push(id);
+            return None;
+        }
+        let copy = self.copies.get(&id.number).filter(|_| self.uses_copies)?;
+        let copy = decode_page(copy).ok().filter(|copy| copy.height == height)?;
+        Some(match self.node(id, &copy, Scope { is_stale: true, ..scope })? {
+            Repair::Keep(_) if self.tree.log.latest_version(id.number).is_some() => Repair::Leaf(copy.packed),
+            Repair::Keep(_) => Repair::Adopt(id.number, copy),
+            repair => repair,
+        })
+    }
+
+    fn node(&mut self, id: PageId, node: &Node, scope: Scope<'_>) -> Option<Repair> {
+        if node.height > 0 {
+            let Some(children) = self.children(node, scope) else { return Some(Repair::Keep(id)) };
+            return (!children.is_empty()).then_some(Repair::Inner(node.height, children));
+        }
+        let leaf = node.view();
+        if scope.order == Order::Score {
+            self.scored.extend(leaf.iter().map(|member| member.label.to_vec()));
+        }
+        if !scope.is_stale {
+            return Some(Repair::Keep(id));
+        }
+        let fits =
+            |element: &Element<'_>| scope.contains(&scope.order.key(*element)) && !self.scored.contains(element.label);
+        let kept: Vec<_> = leaf.iter().filter(fits).collect();
+        self.stale_elements += kept.len();
+        match kept.len() {
+            0 => None,
+            count if count == leaf.len() => Some(Repair::Keep(id)),
+            _ => Some(Repair::Leaf(pack(leaf.of_type(), kept.iter().copied()))),
+        }
+    }
+}
 
 impl Tree {
     /// Calls `visit` with each loaded page that the root reaches. Fails with the others that it reaches.
@@ -32,47 +167,83 @@ impl Tree {
     /// Cuts off the `lost` pages with their elements. A sorted set keeps each member that either of its trees has. All
     /// other pages have to be loaded. Returns the number of pages that were cut off.
     pub fn salvage(&mut self, lost: &BTreeSet<PageId>) -> Result<usize, Missing> {
-        let Err(Missing(cut)) = self.visit_pages(drop) else { return Ok(0) };
+        self.salvage_with(lost, &BTreeMap::new()).map(Salvaged::lost_pages)
+    }
+
+    /// The same, but keeps the elements of stale `copies` of the lost pages, which are given by number.
+    pub fn salvage_with(
+        &mut self,
+        lost: &BTreeSet<PageId>,
+        copies: &BTreeMap<u64, Vec<u8>>,
+    ) -> Result<Salvaged, Missing> {
+        let mut taken = BTreeSet::new();
+        let Err(Missing(cut)) = self.visit_pages(|id| taken.extend([id.number])) else {
+            return Ok(Salvaged::default());
+        };
         Missing::gather(cut.iter().filter(|id| !lost.contains(id)).map(|id| Err(Missing(vec![*id]))))?;
-        let orders = Order::all_of(self.of_type);
-        for &order in orders {
-            let mut rank = 0;
-            while let Some((path, id, first)) = self.first_missing(order, rank) {
-                self.free(id.number);
-                self.splice_at(order, &path, 1, std::iter::empty(), Fill::Evenly);
-                rank = first;
-            }
+        let freed: BTreeSet<u64> =
+            self.log.pages().filter(|(_, is_freed)| *is_freed).map(|(id, _)| id.number).collect();
+        taken.extend(cut.iter().map(|id| id.number).chain(freed.iter().copied()));
+        let uses_copies = self.of_type != CollectionType::SortedSet;
+        let (scored, missing) = Default::default();
+        let mut planner = Planner { tree: self, lost, copies, taken, uses_copies, scored, missing, stale_elements: 0 };
+        let mut tops = Vec::new();
+        for &order in Order::all_of(self.of_type).iter().rev().filter(|order| self.top(**order).height > 0) {
+            let children = planner.children(self.top(order), Scope { order, low: &[], high: None, is_stale: false });
+            planner.uses_copies = children.is_some();
+            tops.extend(children.map(|children| (order, children)));
         }
+        let Planner { mut taken, missing, stale_elements, .. } = planner;
+        Missing::gather(std::iter::once(Err(missing)))?;
+
+        // A root that has gone back in time must not reuse the page numbers and versions of its lost successors.
+        self.next_page += 1 << 24;
+        self.version += 1 << 64;
+        for (order, children) in tops {
+            self.rebuild_top(order, children);
+        }
+        // The descendants of a lost page may have patches, which no checkpoint could apply.
+        taken.extend(self.log.pages().map(|(id, _)| id.number));
+        self.visit_pages(|id| _ = taken.remove(&id.number)).expect(LOADED);
+        taken.difference(&freed).for_each(|number| self.free(*number));
         if self.of_type == CollectionType::SortedSet {
             self.copy_members(Order::Label, Order::Score);
             self.copy_members(Order::Score, Order::Label);
         }
-        // The descendants of a lost page may have patches, which no checkpoint could apply.
-        let mut reached = BTreeSet::new();
-        self.visit_pages(|id| reached.extend([id.number])).expect(LOADED);
-        let logged = self.log.pages().filter(|(id, is_freed)| !is_freed && !reached.contains(&id.number));
-        logged.map(|(id, _)| id.number).collect::<Vec<_>>().into_iter().for_each(|number| self.free(number));
-        // A root that has gone back in time must not reuse the page numbers and versions of its lost successors.
-        self.next_page += 1 << 24;
-        self.version += 1 << 64;
-        Ok(cut.len())
+        Ok(Salvaged { lost_pages: cut.len(), stale_elements })
     }
 
-    /// The first page from a rank on that is not loaded: the path to its pointer, its id, and its first rank.
-    fn first_missing(&self, order: Order, mut from: usize) -> Option<(Path, PageId, usize)> {
-        while from < self.lengths[order.top() as usize] {
-            let (mut path, mut number, mut node, mut rank) = (Path::new(), order.top(), self.top(order), from);
-            while node.height > 0 {
-                let position;
-                (position, rank) = node.child_at(rank);
-                path.push((number, position));
-                let id = node.pointer(position).id;
-                let Ok(child) = self.page(id) else { return Some((path, id, from)) };
-                (number, node) = (id.number, child);
-            }
-            from += node.count() - rank;
-        }
-        None
+    fn rebuild_top(&mut self, order: Order, children: Children) {
+        let (pointers, before) = (self.build(children), self.top(order).view().len());
+        self.splice(order.top(), 0..before, pointers.iter().map(|pointer| Element::bare(pointer)));
+        self.fit_top(order, Fill::Evenly);
+        self.count_elements();
+    }
+
+    /// Creates the planned pages, and returns the encoded pointers to them.
+    fn build(&mut self, children: Children) -> Vec<SortKey> {
+        let pointer = |(separator, repair): (SortKey, Repair)| {
+            let id = match repair {
+                Repair::Keep(id) => id,
+                Repair::Adopt(number, leaf) => {
+                    let id = PageId { number, version: leaf.version };
+                    self.nodes.insert(number, leaf);
+                    id
+                }
+                Repair::Leaf(packed) => self.create_packed(0, &packed),
+                Repair::Inner(height, children) => {
+                    let pointers = self.build(children);
+                    self.create_packed(height, &pack(CollectionType::List, pointers.iter().map(|it| Element::bare(it))))
+                }
+            };
+            Pointer { id, count: self.page(id).expect(LOADED).count(), separator: &separator }.encode()
+        };
+        children.into_iter().map(pointer).collect()
+    }
+
+    fn create_packed(&mut self, height: u8, packed: &[u8]) -> PageId {
+        let entries = Collection::parse(packed).expect("it was just packed");
+        PageId { number: self.create(height, entries, 0..entries.len()), version: UNCOMMITTED }
     }
 
     /// Adds the members of one tree to the other, where that lacks them.

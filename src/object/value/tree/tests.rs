@@ -469,3 +469,58 @@ fn a_salvage_keeps_the_elements_of_all_other_pages() {
         }
     }
 }
+
+/// Salvages the chosen root with the pages of the first replica. Returns the elements, and the number of stale ones.
+fn salvage_with_first_replica(world: &mut World) -> (Vec<Owned>, usize) {
+    let (mut lost, mut copies) = (BTreeSet::new(), BTreeMap::new());
+    let mut tree = Tree::open(&world.chosen.0, |_| TINY).unwrap();
+    world.replicas.0[1..].fill(BTreeMap::new());
+    let salvaged = loop {
+        let Missing(pages) = match tree.salvage_with(&lost, &copies) {
+            Ok(salvaged) => break salvaged,
+            Err(missing) => missing,
+        };
+        for id in pages {
+            let copy = world.replicas.0[0].get(&id.number).and_then(|page| page.1.clone());
+            if tree.supply(id, copy.as_deref()).is_err() {
+                assert!(lost.insert(id), "a lost page is asked for once");
+                copies.extend(copy.map(|copy| (id.number, copy)));
+            }
+        }
+    };
+    world.model.1 = owned(tree.range(0..tree.len()).unwrap());
+    world.trees[0] = tree;
+    world.checkpoint(2);
+    world.take(&Step::Trim);
+    world.take(&Step::Unload);
+    world.check_reads();
+    (world.model.1.clone(), salvaged.stale_elements())
+}
+
+#[test]
+fn a_salvage_keeps_the_older_copies_of_lost_pages() {
+    let mut world = World::new(CollectionType::Hash, 200);
+    world.checkpoint(2);
+    let before = world.model.1.clone();
+    world.add(before.iter().map(|(label, value)| (label.clone(), vec![255; value.len()])).collect(), 0);
+    world.checkpoint(0);
+    world.take(&Step::Trim);
+    assert_eq!(salvage_with_first_replica(&mut world), (before, 200));
+}
+
+#[test]
+fn a_salvage_makes_a_sound_tree_of_any_stale_pages() {
+    let config = Config { cases: 60, rng_seed: RngSeed::Fixed(49), failure_persistence: None, ..Config::default() };
+    let history = (prop::sample::select(&CollectionType::ALL[..]), prop::collection::vec(step(), 20..80));
+    let passed = TestRunner::new(config).run(&history, |(of_type, steps)| {
+        let mut world = World::new(of_type, 150);
+        world.checkpoint(2);
+        steps.iter().for_each(|step| world.take(step));
+        world.take(&Step::Trim);
+        let chosen = world.model.1.clone();
+        let (kept, stale) = salvage_with_first_replica(&mut world);
+        assert!(kept.iter().filter(|element| !chosen.contains(element)).count() <= stale);
+        Ok(())
+    });
+    passed.unwrap();
+}

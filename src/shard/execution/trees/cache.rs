@@ -99,6 +99,7 @@ impl TreeCache {
         }
         (open.obstacle, open.checked, open.never_waits) = (Obstacle::default(), None, false);
         open.unavailable.clear();
+        open.stale_copies.clear();
         open.copies.clear();
         let slot = self.slots.entry(hash).or_insert_with(|| {
             self.order.push_back(hash);

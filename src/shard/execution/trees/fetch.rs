@@ -190,6 +190,8 @@ impl<D: Disk> Execution<D> {
                     _ => Unavailable::Unreachable,
                 };
                 fetch.open.unavailable.insert(id, why);
+                let stale = view.and_then(|view| view.latest()?.value);
+                fetch.open.stale_copies.extend(stale.map(|copy| (id.number, copy.to_vec())));
                 // Only a salvage goes on without a page.
                 fetch.wanted.retain(|_| why == Unavailable::Lost);
             }

@@ -13,7 +13,7 @@ use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{AnchorId, Commit, Disk, Found, Key, Need, Refusal};
 use annulus_object::keyspace::Policy;
-use annulus_object::value::tree::{Anchor, PageId, PageWrite, TreeId, page_version};
+use annulus_object::value::tree::{Anchor, PageId, PageWrite, TreeId, VisitId, page_version};
 use annulus_object::{Actor, Clock, Dot, SiblingRef, Write};
 use smallvec::SmallVec;
 
@@ -64,6 +64,8 @@ pub(super) enum Requester {
     Fetch(u128, PageId),
     Checkpoint(TreeId),
     Sweep(AnchorId),
+    /// With the number of the verification, and the page if it reads one.
+    Verification(u64, Option<VisitId>),
 }
 
 /// The root that a page or an anchor is written for.
@@ -279,7 +281,7 @@ impl<D: Disk> Execution<D> {
                 match requester {
                     Requester::Checkpoint(tree) => self.on_checkpoint_write(core, tree, clock.is_some()),
                     Requester::Sweep(anchor) => self.on_sweep_write(core, anchor, clock),
-                    Requester::Fetch(..) => unreachable!("a fetch only reads"),
+                    Requester::Fetch(..) | Requester::Verification(..) => unreachable!("it only reads"),
                 }
             } else if records.begun < BEGUN_MAX {
                 if records.begun.is_multiple_of(PREFETCHED) && core.cluster.is_alone {
@@ -379,6 +381,9 @@ impl<D: Disk> Execution<D> {
                 self.on_page_read(core, (hash, id), (&operation.key.borrow(), readers), object)
             }
             Requester::Sweep(anchor) => self.on_sweep_read(core, anchor, object),
+            Requester::Verification(id, page) => {
+                self.on_verification_read(core, id, page, &operation.key.borrow(), readers, object);
+            }
             Requester::Checkpoint(_) => unreachable!("a checkpoint only writes"),
         }
     }
@@ -393,7 +398,9 @@ impl<D: Disk> Execution<D> {
     ) {
         let Action::Write(update) = &mut operation.action else {
             self.trees.records.in_flight -= 1;
-            return self.on_record_read(core, &operation, Some(bytes));
+            // A snapshot's root must not be from fewer replicas than were asked for (rule P8).
+            let counts = reach == Reach::Owners || !matches!(operation.requester, Requester::Verification(_, None));
+            return self.on_record_read(core, &operation, counts.then_some(bytes));
         };
         if let Some(loaded) = &mut operation.loaded {
             loaded.extend_from_slice(bytes);

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use annulus::limits::TICK;
+use annulus::node::files::snapshot::Task;
 use annulus::node::shared::admin_request::Operation;
 use annulus::node::shared::control_inbox::ToControl;
 use annulus::node::shared::users::UserChange;
@@ -63,6 +64,7 @@ pub(super) enum Input {
     Disk(OperationId),
     Work(Box<Work<MemoryDisk>>),
     Incarnation,
+    Snapshot(Task),
 }
 
 /// A shard, and the state that its driver and its ring keep.
@@ -196,6 +198,7 @@ impl World {
                 command.run();
                 shard.on_long_command(command);
             }
+            Input::Snapshot(task) => shard.on_snapshot(super::snapshots::run_task(task)),
             Input::Incarnation => self.take_incarnation(id, shard),
         }
     }
@@ -290,6 +293,9 @@ impl World {
         if std::mem::take(&mut outbox.needs_incarnation) {
             let delay = self.disk_time(id.node);
             self.after(delay, Event::Input(id, Input::Incarnation));
+        }
+        if let Some(task) = outbox.snapshot.take() {
+            self.give(id, Input::Snapshot(task));
         }
         let operations = std::mem::take(&mut outbox.operations);
         let user_changes = std::mem::take(&mut outbox.user_changes);

@@ -220,6 +220,14 @@ impl Machine {
         self.image = Some((self.disk.copy(self.random.bits()), meta, files));
     }
 
+    /// The same with the data files of a complete snapshot on its disk.
+    pub(crate) fn take_image_of_snapshot(&mut self, directory: &str) {
+        self.take_image();
+        let (disk, meta, _) = self.image.as_mut().expect("it was just taken");
+        *disk = MemoryDisk::new(self.random.bits());
+        super::snapshots::copy_files(&self.disk, directory, meta.cores, disk);
+    }
+
     /// Sets a stopped machine back to its image.
     pub(crate) fn roll_back(&mut self) {
         assert!(self.process.is_none(), "the process has ended");

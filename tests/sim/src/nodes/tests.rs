@@ -14,6 +14,7 @@ mod messages;
 mod paxos;
 mod replication;
 mod scripted;
+mod snapshots;
 mod surveys;
 mod transactions;
 mod trees;

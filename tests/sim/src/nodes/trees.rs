@@ -2,7 +2,7 @@
 //!
 //! A write adds or removes a *batch* of unique elements. No read may show a part of a batch, and no command may find a
 //! torn tree. After healing every acknowledged batch is there, unless it was removed or the run's mode may lose writes.
-//! Then all keys are deleted, and no page may be left.
+//! Then all keys are deleted, and no page may be left; or the cluster is restored from `snapshots`.
 
 pub(super) mod full_nodes;
 
@@ -40,6 +40,7 @@ const KEYS: [(&str, &str, &str, &str); 4] = [
     ("zset", "ZADD", "ZREM", "ZRANGE zset 0 -1"),
 ];
 const LIST: usize = 0;
+const SNAPSHOT_STREAM: u64 = 16;
 
 /// The settings of a run, and the commands that go with them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,6 +90,22 @@ pub(super) struct TreeClients {
     /// By node and index: the client, and its last operation.
     clients: BTreeMap<(usize, usize), (usize, usize)>,
     operations: Vec<Operation>,
+}
+
+impl TreeClients {
+    /// Whether each operation has its reply.
+    pub(super) fn answered(&self) -> Vec<bool> {
+        self.operations.iter().map(|operation| operation.reply.is_some()).collect()
+    }
+
+    /// Notes that a restore may have undone any operation that was not `answered` before the first snapshot.
+    pub(super) fn doubt_all_but(&mut self, answered: &[bool]) {
+        for (number, operation) in self.operations.iter_mut().enumerate() {
+            if answered.get(number) != Some(&true) && !operation.is_refused() {
+                operation.reply = None;
+            }
+        }
+    }
 }
 
 impl Shape {
@@ -143,12 +160,7 @@ impl World {
             if let Some(fault) = &mut full_nodes {
                 self.step_full_nodes(fault);
             }
-            let mut serving = self.serving_nodes();
-            serving.retain(|node| !self.is_yet_to_join(*node));
-            if !serving.is_empty() {
-                self.send_to_tree((*random.pick(&serving), random.index(CLIENTS_PER_NODE)), mode, &mut random);
-            }
-            self.run_until(self.now + random.waiting(INTERVAL))?;
+            self.use_trees(mode, &mut random)?;
         }
         if mode == TreeMode::Interval {
             self.tell(|| "FAULT most nodes lose power".to_owned());
@@ -168,6 +180,33 @@ impl World {
         }
         self.tally.tree_runs += 1;
         self.check_tree_replies()?;
+        self.check_trees(mode, &mut random)?;
+        self.tally.checkpoints = self.count(Metric::Checkpoints);
+        if self.tally.checkpoints == 0 && self.count(Metric::CheckpointsFailed) > 20 {
+            return broken("every checkpoint has failed".to_owned());
+        }
+        let cores: u16 = self.machines.iter().map(|machine| machine.cores).sum();
+        if mode == TreeMode::Flushing || random.one_in(3) && cores <= SWEPT_CORES_MAX {
+            self.check_sweep(mode)?;
+        } else if mode == TreeMode::Durable && !self.shape.is_standalone() {
+            self.run_snapshots(&mut Random::new(self.seed, Consumer::Faults, SNAPSHOT_STREAM))?;
+        }
+        self.tally.virtual_ms = self.now / MILLISECOND;
+        Ok(())
+    }
+
+    /// Sends a command, and waits until the next one is due.
+    pub(super) fn use_trees(&mut self, mode: TreeMode, random: &mut Random) -> Result<(), Violation> {
+        let mut serving = self.serving_nodes();
+        serving.retain(|node| !self.is_yet_to_join(*node));
+        if !serving.is_empty() {
+            self.send_to_tree((*random.pick(&serving), random.index(CLIENTS_PER_NODE)), mode, random);
+        }
+        self.run_until(self.now + random.waiting(INTERVAL))
+    }
+
+    /// Reads every collection of a healthy cluster.
+    pub(super) fn check_trees(&mut self, mode: TreeMode, random: &mut Random) -> Result<(), Violation> {
         for (key, (name, .., list)) in KEYS.iter().enumerate() {
             // A script is exact, so its round settles the writes in doubt.
             let node = *random.pick(&self.serving_nodes());
@@ -177,18 +216,7 @@ impl World {
                 self.check_elements(key, &found)?;
             }
         }
-        self.script(0, "EVAL return(redis.pcall('hkeys',KEYS[1]).err) 1 short")
-            .and_then(|reply| check_whole(&reply))?;
-        self.tally.checkpoints = self.count(Metric::Checkpoints);
-        if self.tally.checkpoints == 0 && self.count(Metric::CheckpointsFailed) > 20 {
-            return broken("every checkpoint has failed".to_owned());
-        }
-        let cores: u16 = self.machines.iter().map(|machine| machine.cores).sum();
-        if mode == TreeMode::Flushing || random.one_in(3) && cores <= SWEPT_CORES_MAX {
-            self.check_sweep(mode)?;
-        }
-        self.tally.virtual_ms = self.now / MILLISECOND;
-        Ok(())
+        self.script(0, "EVAL return(redis.pcall('hkeys',KEYS[1]).err) 1 short").and_then(|reply| check_whole(&reply))
     }
 
     fn draw_tree_command(&self, mode: TreeMode, random: &mut Random) -> (Verb, String) {
@@ -240,7 +268,7 @@ impl World {
         self.tally.acknowledged += u64::from(!reply.starts_with(b"-"));
     }
 
-    fn check_tree_replies(&self) -> Result<(), Violation> {
+    pub(super) fn check_tree_replies(&self) -> Result<(), Violation> {
         for Operation { verb, command, reply } in &self.trees.operations {
             let reply = reply.as_deref().unwrap_or("-");
             check_whole(reply).or_else(|_| broken(format!("{command} has the reply {reply}")))?;

@@ -36,6 +36,7 @@ const BACKUPS: u32 = 8;
 const SURVEYS: u32 = 9;
 const LEASES: u32 = 10;
 const FULLNESS: u32 = 10;
+const ANCHOR_LISTS: u32 = 10;
 
 /// Checks a message for the node `to`, which speaks `version`.
 pub(crate) fn check(from: usize, to: usize, version: u32, channel: Channel, bytes: &[u8]) -> Result<(), Violation> {
@@ -46,6 +47,7 @@ pub(crate) fn check(from: usize, to: usize, version: u32, channel: Channel, byte
         Channel::Reply => FIRST,
         Channel::Signal => COLLECTIONS,
         Channel::Trace => SURVEYS,
+        Channel::Anchors => ANCHOR_LISTS,
     };
     if needed <= version {
         return Ok(());

@@ -19,17 +19,17 @@ use crate::nodes::network::Link;
 use crate::nodes::shape::Shape;
 use crate::nodes::trees::{SWEEP, TreeMode, check_whole};
 
-const TORN: &str = "a tree is torn";
+pub(super) const TORN: &str = "a tree is torn";
 const LEAKED: &str = "records of trees left";
 /// The records of a flushed tree are gone within this time: a purge does not wait for the GC horizon.
 const PURGE: Instant = 15 * SECOND;
 
-fn with_elements(command: &str, elements: Range<usize>) -> String {
+pub(super) fn with_elements(command: &str, elements: Range<usize>) -> String {
     elements.fold(command.to_owned(), |command, element| format!("{command} {element}"))
 }
 
 /// Asserts that a script passes, and that a deliberate bug makes it fail with this text.
-fn assert_catches(script: fn() -> Outcome, mutation: Mutation, text: &str) {
+pub(super) fn assert_catches(script: fn() -> Outcome, mutation: Mutation, text: &str) {
     script().unwrap();
     let _switched = switch(Some(mutation));
     let violation = format!("{:?}", script().expect_err("the bug does harm"));
@@ -38,14 +38,14 @@ fn assert_catches(script: fn() -> Outcome, mutation: Mutation, text: &str) {
 
 impl World {
     /// Sends a write, and waits for the end of its checkpoint.
-    fn write_pages(&mut self, node: usize, command: &str) -> Outcome {
+    pub(super) fn write_pages(&mut self, node: usize, command: &str) -> Outcome {
         let before = self.count(Metric::Checkpoints);
         self.script(node, command)?;
         self.run_to_count(Metric::Checkpoints, before)
     }
 
     /// Appends elements to the list `k`, and drops their patches from the redo log.
-    fn push_and_trim(&mut self, node: usize, elements: Range<usize>) -> Outcome {
+    pub(super) fn push_and_trim(&mut self, node: usize, elements: Range<usize>) -> Outcome {
         self.write_pages(node, &with_elements("RPUSH k", elements.start..elements.end + 1))?;
         self.script(node, "RPOP k").map(drop)
     }
@@ -65,7 +65,7 @@ impl World {
     }
 
     /// Reads the list `k` through every node.
-    fn expect_list(&mut self, expected: impl Iterator<Item = usize>) -> Outcome {
+    pub(super) fn expect_list(&mut self, expected: impl Iterator<Item = usize>) -> Outcome {
         let expected: Vec<usize> = expected.collect();
         for node in self.serving_nodes() {
             let found = self.elements(node, "LRANGE k 0 -1")?;
@@ -199,7 +199,7 @@ fn a_salvage_asks_every_replica_and_leaves_a_whole_tree() -> Outcome {
     let report = numbers(&world.script(0, "DYN.SALVAGE k")?);
     let kept = world.elements(1, "LRANGE k 0 -1")?;
     assert!(report[0] > 0 && kept.len() > 50 && kept.is_sorted_by(|one, other| one < other), "{report:?} {kept:?}");
-    assert_eq!(report[1..], [700 - kept.len(), kept.len()]);
+    assert_eq!(report[1..3], [700 - kept.len(), kept.len()]);
     world.push_and_trim(2, 700..800)?;
     world.restart_all()?;
     assert_eq!(numbers(&world.script(1, "DYN.SALVAGE k")?), [0, 0, kept.len() + 100]);

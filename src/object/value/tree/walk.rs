@@ -1,0 +1,149 @@
+//! Finds stored pages that make a root whole, while clients change the tree. As in pre-copy migration (Clark et al. 2005),
+//! each pass takes a later root, and visits only the pages that have changed since the pass before.
+//!
+//! A pass goes breadth-first, because upper pages are overwritten soonest. It keeps no contents of pages.
+//!
+//! Invariant: after a pass without a misfit, the copies that the walk has taken make that pass's root whole.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::node::Node;
+use super::order::Order;
+use super::root::decode_page;
+use super::{InternalName, PageId, PageSizes, Tree, TreeId, TreeVersion};
+use crate::DecodeError;
+
+/// A page that the current pass asks for.
+#[derive(Debug, Clone, Copy)]
+pub struct VisitId(usize);
+
+#[derive(Debug, Clone, Copy)]
+struct Visit {
+    id: PageId,
+    /// The visit that waits for this one's subtree.
+    parent: Option<usize>,
+    /// The children whose subtrees are not known to be stored.
+    awaited: usize,
+    /// The root needs it. Otherwise it is below a copy that is newer than the root, and is visited for the next pass.
+    is_needed: bool,
+}
+
+/// The passes over one tree.
+#[derive(Debug)]
+pub struct TreeWalk {
+    root: Tree,
+    visits: Vec<Visit>,
+    next: usize,
+    /// The pages that were taken, with all their descendants, at exactly these versions. They need no redo log.
+    stored: BTreeMap<u64, TreeVersion>,
+    /// The needed pages that no copy has fitted, in this pass and in the one before.
+    misfits: BTreeSet<PageId>,
+    earlier_misfits: BTreeSet<PageId>,
+    is_torn: bool,
+}
+
+impl TreeWalk {
+    /// Begins a pass. The root must have been read from a majority after the `earlier` pass has ended.
+    pub fn begin(root: &[u8], earlier: Option<Self>) -> Result<Self, DecodeError> {
+        // The sizes matter only to edits.
+        let root = Tree::open(root, |of_type| PageSizes::of(of_type, 0))?;
+        let earlier = earlier.filter(|earlier| earlier.root.id == root.id);
+        let (stored, earlier_misfits) = earlier.map(|earlier| (earlier.stored, earlier.misfits)).unwrap_or_default();
+        let mut walk = Self {
+            root,
+            visits: Vec::new(),
+            next: 0,
+            stored,
+            misfits: BTreeSet::new(),
+            earlier_misfits,
+            is_torn: false,
+        };
+        for order in Order::all_of(walk.root.of_type) {
+            let top = walk.root.top(*order).clone();
+            walk.want_children(&top, None, true);
+        }
+        Ok(walk)
+    }
+
+    /// The tree.
+    #[must_use]
+    pub fn tree(&self) -> TreeId {
+        self.root.id
+    }
+
+    /// The next page that is wanted. Further ones may follow when a copy is taken.
+    pub fn next_page(&mut self) -> Option<(VisitId, InternalName)> {
+        let visit = self.visits.get(self.next)?;
+        self.next += 1;
+        Some((VisitId(self.next - 1), InternalName::Page(self.root.id, visit.id.number)))
+    }
+
+    /// Offers a stored copy of a page, and returns whether it was taken. The caller tries `None` first: the redo log may
+    /// hold all of the page.
+    pub fn offer(&mut self, VisitId(at): VisitId, copy: Option<&[u8]>) -> bool {
+        let Visit { id, is_needed, .. } = self.visits[at];
+        let Ok(copy) = copy.map(decode_page).transpose() else { return false };
+        match copy {
+            Some(copy) if copy.version == id.version => self.take(at, &copy),
+            Some(copy) if copy.version > id.version => {
+                if is_needed && self.earlier_misfits.contains(&id) {
+                    return false;
+                }
+                self.misfits.extend(is_needed.then_some(id));
+                let id = PageId { version: copy.version, ..id };
+                self.visits[at] = Visit { id, parent: None, awaited: 0, is_needed: false };
+                self.take(at, &copy);
+            }
+            older => match self.root.log.replay(id.number, older) {
+                Ok(node) if node.version == id.version => _ = self.want_children(&node, None, is_needed),
+                _ => return false,
+            },
+        }
+        true
+    }
+
+    /// Whether the pass depends on a page. If not, the caller need not look for another copy.
+    #[must_use]
+    pub fn needs(&self, VisitId(at): VisitId) -> bool {
+        self.visits[at].is_needed
+    }
+
+    /// Notes that no replica's copy of a needed page was taken. A later root may have replaced the page.
+    pub fn give_up(&mut self, VisitId(at): VisitId) {
+        let id = self.visits[at].id;
+        self.is_torn |= self.earlier_misfits.contains(&id);
+        self.misfits.insert(id);
+    }
+
+    /// Whether some page of this pass's root was not found.
+    #[must_use]
+    pub fn has_misfits(&self) -> bool {
+        !self.misfits.is_empty()
+    }
+
+    /// Whether the root needs a page that was lacking before the root was read, and still is.
+    #[must_use]
+    pub fn is_torn(&self) -> bool {
+        self.is_torn
+    }
+
+    /// Takes a copy that has the visit's version, and notes the subtrees that it completes.
+    fn take(&mut self, mut at: usize, copy: &Node) {
+        self.visits[at].awaited = self.want_children(copy, Some(at), self.visits[at].is_needed);
+        while let Visit { id, parent, awaited: 0, .. } = self.visits[at] {
+            self.stored.insert(id.number, id.version);
+            let Some(parent) = parent else { return };
+            self.visits[parent].awaited -= 1;
+            at = parent;
+        }
+    }
+
+    /// Wants the children whose subtrees are not known to be stored, and returns their number.
+    fn want_children(&mut self, node: &Node, parent: Option<usize>, is_needed: bool) -> usize {
+        let before = self.visits.len();
+        let children = (node.height > 0).then(|| node.pointers()).into_iter().flatten().map(|pointer| pointer.id);
+        let lacking = children.filter(|id| self.stored.get(&id.number) != Some(&id.version));
+        self.visits.extend(lacking.map(|id| Visit { id, parent, awaited: 0, is_needed }));
+        self.visits.len() - before
+    }
+}
