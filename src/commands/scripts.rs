@@ -49,6 +49,8 @@ pub struct Scripts {
     pub time_max_ms: u32,
     /// After this time a script stops, and is repeated on a separate thread.
     pub(crate) slice: Option<Duration>,
+    /// The script that such a thread runs, if it was looked up before.
+    pub(crate) pinned: Option<Arc<Script>>,
 }
 
 impl Scripts {
@@ -62,6 +64,7 @@ impl Scripts {
             users: UserCache::default(),
             time_max_ms,
             slice: None,
+            pinned: None,
         }
     }
 
@@ -97,6 +100,7 @@ impl Scripts {
             return Ok(index);
         }
         let script = match is_digest {
+            _ if let Some(pinned) = self.pinned.take() => pinned,
             true => self.by_digest(args[1]).ok_or(NO_SCRIPT)?,
             false => self.known.get(&sha(args[1])).map_or_else(|| self.learn(args[1], Came::Run), Ok)?,
         };

@@ -27,7 +27,6 @@ use super::own_writes::OwnWrites;
 use super::paxos::Round;
 use super::request::{ReplyBytes, Request};
 use super::standalone::EngineKey;
-use super::suspension::FETCHES_MAX;
 use super::task::{Job, Task};
 use super::task_queues::TaskQueues;
 use super::trees::{TreeSource, Trees, UnfinishedReply, paging};
@@ -40,6 +39,9 @@ use crate::commands::table::{self, Command};
 use crate::limits;
 use crate::node::telemetry::logging::panics;
 use crate::shard::core::Core;
+
+/// A long command that keeps lacking pages lets other rounds in after so many runs.
+const RUNS_PER_LEASE: u16 = 4;
 
 /// How a batch loads and commits its key. Each mode of a cluster also serves the tasks of those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -201,14 +203,15 @@ impl<'a, D: Disk> Batch<'a, D> {
         self.source.never_waits = round.doubt.is_some() || is_folded || round.tasks[0].stops.has_waited;
         self.source.awaited_patch = round.tasks[0].stops.oldest_patch;
         // A thread gets only a command that runs alone, on the stored value.
-        let slice = core.scripts.slice.take_if(|_| {
-            round.doubt.is_some() && round.tasks.len() > 1 || self.source.object.is_none_or(|it| it.needs_fold())
-        });
+        let folds = self.mode == CommitMode::Paxos && self.source.object.is_some_and(|object| object.needs_fold());
+        let is_inseparable = round.doubt.is_some() && (round.tasks.len() > 1 || folds);
+        let slice = core.scripts.slice.take_if(|_| is_inseparable);
         let ran = self.fold(core).and_then(|()| self.run_prefix(core, round, own_writes));
         let may_detach = core.scripts.slice.is_some();
         core.scripts.slice = core.scripts.slice.or(slice);
         let count = match ran {
             Ok(count) => count,
+            Err(NotLoaded) if may_detach && folds && round.tasks[0].is_long => return Err(Missing::Fold),
             Err(NotLoaded) if may_detach && let Some(command) = self.detach(core, &mut round.tasks[0]) => {
                 queues.put_back(round.hash, round.tasks.split_off(1));
                 return Err(Missing::Thread(command));
@@ -236,9 +239,12 @@ impl<'a, D: Disk> Batch<'a, D> {
             return None;
         }
         if let Some(open) = self.source.tree() {
+            if task.stops.fetches % RUNS_PER_LEASE == RUNS_PER_LEASE - 1 && !open.obstacle.missing.is_empty() {
+                return None;
+            }
             let pages = std::mem::take(&mut open.obstacle.missing);
             self.source.load_pages(tree::Missing(pages));
-            self.source.tree().filter(|open| open.obstacle.is_none() && task.stops.fetches < FETCHES_MAX)?;
+            self.source.tree().filter(|open| open.obstacle.is_none())?;
         }
         task.stops.count_fetch(core);
         let waiters = task.command()?.with(|request| self.consult_observers(request));
@@ -304,11 +310,12 @@ impl<'a, D: Disk> Batch<'a, D> {
                     return Ok(());
                 }
                 self.birth = None;
-                // The write was admitted before, and its client will get that reply.
-                let fullness = self.fullness.take();
+                // The write was admitted before, and its client will get that reply. Its scripts have ended in time.
+                let (fullness, slice) = (self.fullness.take(), core.scripts.slice.take());
                 let command = task.command().expect("a client has written");
                 let result = command.with(|request| self.run(core, request, &mut Vec::new()));
                 self.fullness = fullness;
+                core.scripts.slice = slice;
                 result
             }
             Job::Checkpoint => match self.edit(core.now.unix_ms, |draft| draft.rewrite_tree().map(drop)) {

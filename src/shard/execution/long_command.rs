@@ -1,6 +1,9 @@
 //! A command with a copy of all that it needs, so that it can run on a separate thread. `worker` schedules it.
 
+use std::sync::Arc;
+
 use annulus_object::value::tree::{Missing, TreeId, header_of_root};
+use annulus_script::Script;
 
 use super::request::Parked;
 use super::trees::UNREADABLE;
@@ -105,7 +108,9 @@ impl Source for DetachedKey {
 pub struct LongCommand {
     pub(super) command: Parked,
     pub(super) key: DetachedKey,
-    node: std::sync::Arc<Node>,
+    /// The script without a key, which its transaction may have flushed by now.
+    pub(super) script: Option<Arc<Script>>,
+    node: Arc<Node>,
     now_ms: u64,
     began_ns: u64,
     value_bytes_max: usize,
@@ -129,6 +134,7 @@ impl LongCommand {
         Box::new(Self {
             command,
             key,
+            script: None,
             node: core.node.clone(),
             now_ms: core.now.unix_ms,
             began_ns: core.stopwatch_ns(),
@@ -145,6 +151,7 @@ impl LongCommand {
     /// Runs the command. The thread needs a stack of [`annulus_script::STACK_BYTES`].
     pub fn run(&mut self) {
         let (command, mut scripts) = (&self.command, new_interpreter(&self.node, self.script_ms_max));
+        scripts.pinned = self.script.take();
         panics::enter_command(command.row.name);
         let scope = Scope {
             key_name: command.key_hash().map(|_| command.target().key.bytes),

@@ -343,13 +343,14 @@ impl<D: Disk> Execution<D> {
         core.collections.additions = has_versions.then(Vec::new);
         let ran = self.run_batch(core, &mut round, object);
         let additions = core.collections.additions.take();
-        // Counting a call has read the stopwatch. A batch ends after its first slow command.
-        let is_late = core.timing_started_ns().saturating_sub(began_ns) > RUN_NS_MAX && !core.cluster.is_alone;
+        // A batch ends after its first slow command.
+        let is_late = core.stopwatch_ns().saturating_sub(began_ns) > RUN_NS_MAX && !core.cluster.is_alone;
         let last = round.tasks.back_mut().expect("a batch has a task");
         match ran {
             Ok(_) if is_late && !last.is_long && round.prepare.is_some() && round.long_reply.is_none() => {
                 last.is_long = true;
-                self.wait_for_worker(core, round);
+                self.release(core, &round);
+                self.wait_for_worker(round);
             }
             Err(Missing::Thread(command)) => self.detach(core, round, &object, reach, command),
             Ok(mut write_set) => {

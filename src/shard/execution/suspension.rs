@@ -15,10 +15,14 @@ use crate::commands::paged::{OpenTree, Unavailable};
 use crate::shard::core::Core;
 
 /// The most fetches of one command. A script may need a few for each element that it reads.
-pub(super) const FETCHES_MAX: u16 = 10_000;
+const FETCHES_MAX: u16 = 10_000;
 /// The most checkpoints that one command asks for.
 const CHECKPOINTS_MAX: u8 = 3;
+/// The most runs of a long command that are discarded because its key has changed.
+const DISCARDED_RUNS_MAX: u8 = 3;
 
+const KEEPS_CHANGING: &str =
+    "BUSY the key keeps expiring or changing before this long command ends; nothing was changed: shorten the command";
 const TORN: &str = "ERR the collection has lost pages on all replicas; nothing was changed: `annulus admin salvage KEY` \
                     keeps the rest of it, or DEL it";
 const PAGES_UNREACHABLE: &str =
@@ -38,6 +42,15 @@ impl<D: Disk> Execution<D> {
             Missing::Record(_) | Missing::Room => {
                 self.tasks.of(hash).enter(BatchState::Suspended);
                 self.local.stalled.push(hash);
+            }
+            Missing::Fold if round.mode == CommitMode::Paxos => {
+                // A long command lets a round of its own commit the fold.
+                let fold = Task::internal(Target { asker: Asker::internal(), ..round.target() }, Job::Checkpoint);
+                if self.discard_run(core, answers, &mut round) {
+                    round.tasks.push_front(fold);
+                    self.tasks.retry(hash, round.tasks);
+                }
+                return;
             }
             Missing::Fold => {
                 assert_eq!(round.mode, CommitMode::Local, "the other modes load the deferred writes");
@@ -79,17 +92,7 @@ impl<D: Disk> Execution<D> {
                 self.trees.audit(&round.tasks[0].target().key);
             }
             self.trees.cache.put(hash, open);
-            if round.doubt.is_some() {
-                return self.give_up_in_doubt(core, answers, &round);
-            }
-            self.tasks.put_back(hash, round.tasks.split_off(1));
-            let (task, mut error) = (&round.tasks[0], Vec::new());
-            writer::error(&mut error, &text);
-            if let Some(command) = self.tasks.end_task(task) {
-                core.count_call(command.row, &command.arguments(), &error);
-                self.finish(core, answers, command.queue(), command.to, &error);
-            }
-            return self.tasks.end_batch(hash);
+            return self.refuse_first(core, answers, &mut round, &text);
         }
         let together = if round.doubt.is_some() { round.tasks.len() } else { 1 };
         for task in round.tasks.iter_mut().take(together).filter(|_| !is_log_full) {
@@ -111,6 +114,31 @@ impl<D: Disk> Execution<D> {
         self.trees.cache.put(hash, open);
         let Some(checkpoint) = checkpoint else { return self.trees.await_checkpoint(tree) };
         self.tasks.retry(hash, [checkpoint].into());
+    }
+
+    /// Ends a batch with an error for its first task. The others wait for the next.
+    fn refuse_first(&mut self, core: &mut Core, answers: &mut impl Answers, round: &mut Round, text: &str) {
+        if round.doubt.is_some() {
+            return self.give_up_in_doubt(core, answers, round);
+        }
+        self.tasks.put_back(round.hash, round.tasks.split_off(1));
+        let (task, mut error) = (&round.tasks[0], Vec::new());
+        writer::error(&mut error, text);
+        if let Some(command) = self.tasks.end_task(task) {
+            core.count_call(command.row, &command.arguments(), &error);
+            self.finish(core, answers, command.queue(), command.to, &error);
+        }
+        self.tasks.end_batch(round.hash);
+    }
+
+    /// Counts a run of a long command whose key has changed under it. Returns false if that has ended the batch.
+    pub(super) fn discard_run(&mut self, core: &mut Core, answers: &mut impl Answers, round: &mut Round) -> bool {
+        round.tasks[0].stops.discarded_runs += 1;
+        let may_repeat = round.tasks[0].stops.discarded_runs < DISCARDED_RUNS_MAX;
+        if !may_repeat {
+            self.refuse_first(core, answers, round, KEEPS_CHANGING);
+        }
+        may_repeat
     }
 
     /// The error of a task that cannot get past its tree's obstacle.

@@ -49,6 +49,7 @@ pub(super) struct Stops {
     pub(super) oldest_patch: Option<TreeVersion>,
     /// It has waited for a checkpoint, and now runs however long the redo log is.
     pub(super) has_waited: bool,
+    pub(super) discarded_runs: u8,
     /// The seed of its random elements, so that each run needs the same pages.
     pub(super) seed: u64,
 }

@@ -9,9 +9,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
-use annulus_cluster::data_plane::effect::Reach;
+use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_engine::Disk;
 
+use super::batch::CommitMode;
 use super::deferred::Folded;
 use super::long_command::{DetachedKey, LongCommand};
 use super::object::{ReadObject, without_evicted, without_flushed};
@@ -19,6 +20,8 @@ use super::paxos::Round;
 use super::request::{Parked, Reply};
 use super::task_queues::BatchState;
 use super::{Answers, Execution};
+use crate::commands::failures;
+use crate::limits;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
@@ -42,7 +45,7 @@ struct HeldRound {
 enum Waiting {
     Batch(u128),
     /// A script without a key.
-    Script(Parked),
+    Script(Box<LongCommand>),
 }
 
 pub(in crate::shard) struct Worker {
@@ -52,19 +55,38 @@ pub(in crate::shard) struct Worker {
     is_busy: bool,
     held: Option<Box<HeldRound>>,
     waiting: VecDeque<Waiting>,
+    script_bytes: usize,
+    /// The key whose turn has come, and until when the thread waits for its prepare.
+    reserved: Option<(u128, u64)>,
 }
 
 impl Worker {
     pub(super) fn new() -> Self {
-        Self { next: None, arguments_max: ARGUMENTS_MAX, is_busy: false, held: None, waiting: VecDeque::new() }
+        Self {
+            next: None,
+            arguments_max: ARGUMENTS_MAX,
+            is_busy: false,
+            held: None,
+            waiting: VecDeque::new(),
+            script_bytes: 0,
+            reserved: None,
+        }
     }
 
     pub(super) fn is_idle(&self) -> bool {
         !self.is_busy && self.waiting.is_empty()
     }
 
-    pub(in crate::shard) fn queue_script(&mut self, script: Parked) -> Reply {
-        self.waiting.push_back(Waiting::Script(script));
+    /// Queues a script without a key, or appends the refusal.
+    pub(in crate::shard) fn queue_script(&mut self, core: &mut Core, script: Parked, out: &mut Vec<u8>) -> Reply {
+        if self.script_bytes >= limits::QUEUED_COMMAND_BYTES_MAX {
+            failures::write(out, Failure::Busy);
+            return Reply::Ready;
+        }
+        self.script_bytes += script.bytes();
+        let mut command = LongCommand::new(core, script, DetachedKey::default(), 0);
+        command.script = command.command.with(|request| core.scripts.find(request.command(), request.args)).ok();
+        self.waiting.push_back(Waiting::Script(command));
         Reply::Later
     }
 
@@ -86,9 +108,10 @@ impl<D: Disk> Execution<D> {
         command: Box<LongCommand>,
     ) {
         assert_eq!(round.tasks.len(), 1, "a long command shares no batch");
-        if self.worker.is_busy {
+        if self.worker.is_busy || self.worker.reserved.is_some_and(|(hash, _)| hash != round.hash) {
             self.tasks.of(round.hash).tree = command.key.tree;
-            return self.wait_for_worker(core, round);
+            self.release(core, &round);
+            return self.wait_for_worker(round);
         }
         self.tasks.of(round.hash).enter(BatchState::Running);
         let (read_ms, renewal_us) = (object.now_ms, core.now_us());
@@ -97,9 +120,8 @@ impl<D: Disk> Execution<D> {
         self.worker.start(core, command);
     }
 
-    /// Gives up a round that has sent no write, and repeats it when the thread is free.
-    pub(super) fn wait_for_worker(&mut self, core: &Core, round: Round) {
-        self.release(core, &round);
+    /// Repeats a released round when the thread is free.
+    pub(super) fn wait_for_worker(&mut self, round: Round) {
         self.worker.waiting.push_back(Waiting::Batch(round.hash));
         self.tasks.of(round.hash).enter(BatchState::Suspended);
         self.tasks.restart(round);
@@ -115,12 +137,24 @@ impl<D: Disk> Execution<D> {
                 self.renew_lease(core, prepare, hash);
             }
         }
-        match self.worker.waiting.pop_front_if(|_| !self.worker.is_busy) {
+        let is_loading = |hash| matches!(self.tasks.state(hash), Some(BatchState::Due | BatchState::Loading));
+        self.worker.reserved =
+            self.worker.reserved.filter(|(hash, until_us)| core.now_us() < *until_us && is_loading(*hash));
+        self.pass_thread(core);
+    }
+
+    /// Gives a free thread to the command that has waited longest.
+    fn pass_thread(&mut self, core: &mut Core) {
+        let worker = &mut self.worker;
+        match worker.waiting.pop_front_if(|_| !worker.is_busy && worker.reserved.is_none()) {
             None => {}
-            Some(Waiting::Batch(hash)) => self.tasks.retry(hash, VecDeque::new()),
+            Some(Waiting::Batch(hash)) => {
+                worker.reserved = Some((hash, core.now_us() + core.timeout_us()));
+                self.tasks.retry(hash, VecDeque::new());
+            }
             Some(Waiting::Script(script)) => {
-                let command = LongCommand::new(core, script, DetachedKey::default(), 0);
-                self.worker.start(core, command);
+                worker.script_bytes -= script.command.bytes();
+                worker.start(core, script);
             }
         }
     }
@@ -144,12 +178,19 @@ impl<D: Disk> Execution<D> {
         let current = without_evicted(&object, self.engine().eviction_horizon(round.target().key.partition));
         let current = without_flushed(&current, core.cluster.view.dead);
         let (object, current) = (ReadObject::new(&object, read_ms), ReadObject::new(&current, core.now.unix_ms));
-        if object.visible().is_some() && current.visible().is_none() && !mutated(Mutation::LongCommandRevivesValue) {
+        let (folded, folded_now) = (Folded::of(&object, read_ms), Folded::of(&current, core.now.unix_ms));
+        let object = object.with(folded.as_ref());
+        let has_vanished = object.visible().is_some() && current.with(folded_now.as_ref()).visible().is_none();
+        if has_vanished && round.mode != CommitMode::QuorumRead && !mutated(Mutation::LongCommandRevivesValue) {
             // The value has expired or was removed. Other clients may have seen that, so it must not come back.
-            return self.wait_for_worker(core, round);
+            self.release(core, &round);
+            if self.discard_run(core, answers, &mut round) {
+                self.wait_for_worker(round);
+            }
+            return;
         }
         round.tasks[0].finished = Some(done);
-        let folded = Folded::of(&object, read_ms);
-        self.run_and_commit(core, answers, round, object.with(folded.as_ref()), reach);
+        self.run_and_commit(core, answers, round, object, reach);
+        self.pass_thread(core);
     }
 }

@@ -214,7 +214,7 @@ impl<D: Disk> Dispatch<'_, D> {
                         let (protocol, asker) = self.requester.client.reply_as();
                         let (database, policy) = (Database::ZERO, Policy::DEFAULT);
                         let script = Request { row, protocol, asker, partition: 0, database, key: None, policy, args };
-                        self.requester.answer(|to, _| self.execution.worker.queue_script(script.park(to)));
+                        self.requester.answer(|to, out| self.execution.worker.queue_script(core, script.park(to), out));
                         return;
                     }
                 }

@@ -60,6 +60,21 @@ fn a_long_command_brings_back_no_value_that_has_expired_meanwhile() {
 }
 
 #[test]
+fn a_long_command_whose_value_always_expires_first_is_refused() {
+    let (mut world, clients) = cluster();
+    world.ask(clients[1], "PSETEX k 1000 v");
+    world.say(clients[0], "EVAL return(1) 1 k argument");
+    let mut replies = Vec::new();
+    let has_replied = |world: &mut World| {
+        world.ask(clients[1], "PSETEX k 1000 v");
+        replies = world.replies(clients[0]);
+        !replies.is_empty()
+    };
+    world.run_to("the reply", has_replied).unwrap();
+    assert!(replies[0].starts_with("-BUSY the key keeps expiring"), "{replies:?}");
+}
+
+#[test]
 fn a_script_moves_to_the_thread_and_ends_at_its_time_limit() {
     let (mut world, clients) = cluster();
     world.ask(clients[1], "CONFIG SET busy-reply-threshold 80");
