@@ -16,6 +16,8 @@ use crate::shard::core::Core;
 
 /// The most fetches of one command. A script may need a few for each element that it reads.
 const FETCHES_MAX: u16 = 10_000;
+/// Enough for the descents of one command.
+const FETCHES_BEFORE_READ_AHEAD: u16 = 12;
 /// The most checkpoints that one command asks for.
 const CHECKPOINTS_MAX: u8 = 3;
 /// The most runs of a long command that are discarded because its key has changed.
@@ -94,6 +96,7 @@ impl<D: Disk> Execution<D> {
             self.trees.cache.put(hash, open);
             return self.refuse_first(core, answers, &mut round, &text);
         }
+        self.read_ahead(&round.tasks[0], &mut open);
         let together = if round.doubt.is_some() { round.tasks.len() } else { 1 };
         for task in round.tasks.iter_mut().take(together).filter(|_| !is_log_full) {
             task.stops.count_fetch(core);
@@ -114,6 +117,21 @@ impl<D: Disk> Execution<D> {
         self.trees.cache.put(hash, open);
         let Some(checkpoint) = checkpoint else { return self.trees.await_checkpoint(tree) };
         self.tasks.retry(hash, [checkpoint].into());
+    }
+
+    /// A long script that needs each element to go on finds one missing page in a run. So its fetches double in size.
+    fn read_ahead(&self, task: &Task, open: &mut OpenTree) {
+        let Some(doublings) = task.stops.fetches.checked_sub(FETCHES_BEFORE_READ_AHEAD).filter(|_| task.is_long) else {
+            return;
+        };
+        let room_bytes = (self.loaded_bytes_max() / 4).saturating_sub(open.tree.memory_bytes());
+        let count = (room_bytes / open.paging.sizes(open.tree.of_type()).leaf).min(64 << doublings.min(16));
+        if count > 0
+            && !open.has_large_pages
+            && let Err(unloaded) = open.tree.visit_pages(drop)
+        {
+            open.obstacle.prefetched.extend(unloaded.0.into_iter().take(count));
+        }
     }
 
     /// Ends a batch with an error for its first task. The others wait for the next.

@@ -75,6 +75,21 @@ fn a_long_command_whose_value_always_expires_first_is_refused() {
 }
 
 #[test]
+fn a_long_script_does_not_run_again_for_each_page() {
+    let (mut world, clients) = cluster();
+    world.long_commands.fixed_duration = Some(1);
+    world.ask(clients[0], &format!("RPUSH k{}", " 1".repeat(1000)));
+    world.run_to_count(Metric::Checkpoints, 0).unwrap();
+    world.ask(clients[0], "RPUSH k 1");
+    let script = b"local sum = 0 for at = 0, 1000 do sum = sum + redis.call('lindex', KEYS[1], at) end return sum";
+    world.say_bytes(clients[1], &[b"EVAL", script, b"1", b"k", b"argument"]);
+    assert_eq!(world.receive(clients[1], 1), [":1001"]);
+    world.ask(clients[1], "PING");
+    let (runs, pages) = (world.count(Metric::LongCommands), world.count(Metric::PagesWritten));
+    assert!(pages > 100 && (3..40).contains(&runs), "{runs} runs for {pages} pages");
+}
+
+#[test]
 fn a_script_moves_to_the_thread_and_ends_at_its_time_limit() {
     let (mut world, clients) = cluster();
     world.ask(clients[1], "CONFIG SET busy-reply-threshold 80");
