@@ -6,7 +6,6 @@ mod cases;
 mod cell;
 mod deployment;
 mod differences;
-mod expected_failures;
 mod fixture;
 mod limits;
 mod oracle;
@@ -23,7 +22,6 @@ use support::resp::Client;
 
 use batch::Outcome;
 use cell::Cell;
-use expected_failures::EXPECTED_FAILURES;
 use plan::Extent;
 
 /// Batches that run at once, each beside a Redis of its own.
@@ -65,25 +63,12 @@ fn run_all(cells: &[Cell], mirrors: &[Mirror]) -> Vec<Outcome> {
     })
 }
 
-/// Describes an outcome that fails the test.
-fn complaint((cell, failure): &Outcome) -> Option<String> {
-    let example_of = EXPECTED_FAILURES.iter().find(|expected| expected.example == Some(&cell.to_string()));
-    match (failure, example_of) {
-        (None, None) => None,
-        (None, Some(expected)) => Some(format!("it passes, so remove the expected failure: {}", expected.reason)),
-        (Some(why), Some(expected)) => (!expected.explains(cell, why)).then(|| why.clone()),
-        (Some(why), None) => {
-            EXPECTED_FAILURES.iter().all(|expected| !expected.explains(cell, why)).then(|| why.clone())
-        }
-    }
-}
-
 fn has_load_symptom(failure: &str) -> bool {
     LOAD_SYMPTOMS.iter().any(|symptom| failure.contains(symptom))
 }
 
 fn may_depend_on_load(outcome: &Outcome) -> bool {
-    complaint(outcome).is_some() && outcome.1.as_deref().is_none_or(has_load_symptom)
+    outcome.1.as_deref().is_some_and(has_load_symptom)
 }
 
 #[test]
@@ -101,21 +86,17 @@ fn matrix_agrees_with_redis() {
     for _ in 0..RETRIES {
         let mut again = Vec::new();
         for (cell, failure) in outcomes.extract_if(.., |outcome| may_depend_on_load(outcome)) {
-            println!("again: {cell}: {}", failure.as_deref().unwrap_or("it passes"));
+            println!("again: {cell}: {}", failure.unwrap_or_default());
             again.push(cell);
         }
         outcomes.extend(run_all(&again, &mirrors[..1]));
     }
-    let mut complaints = 0;
-    for outcome @ (cell, failure) in &outcomes {
-        if let Some(why) = complaint(outcome) {
+    for (cell, failure) in &outcomes {
+        if let Some(why) = failure {
             println!("FAILED: {why}\n    ANNULUS_CELL='{cell}' cargo test --workspace --test matrix agrees");
-            complaints += 1;
-        } else if let Some(why) = failure {
-            println!("expected: {cell}: {why}");
         }
     }
     let passed = outcomes.iter().filter(|(_, failure)| failure.is_none()).count();
     println!("seed {}: {passed} of {} cells have passed", seed(), cells.len());
-    assert_eq!(complaints, 0, "cells have failed");
+    assert_eq!(passed, cells.len(), "cells have failed");
 }

@@ -9,7 +9,6 @@ use crate::cases::{CASES, Case, Check};
 use crate::cell::{Cell, Condition, Mode, Protocol, Topology};
 use crate::deployment::FULL_CORE_BYTES;
 use crate::differences;
-use crate::expected_failures::EXPECTED_FAILURES;
 use crate::sizes::{Settings, Size, Threshold};
 
 /// Cells that have shown a fault. They are part of every run.
@@ -17,6 +16,13 @@ const REGRESSIONS: &[&str] = &[
     "SINTER @small-set @set, Small, Above(LargestRecord), TwoCores, Alone, Warm, Resp2",
     "EXPIRE @hash 5000, Small, Below(Packed), OneCore, Alone, Full, Resp2",
     "MGET @string @string, Small, Above(Argument), TwoCores, Script, Warm, Resp3",
+    "SETNX @none $new, Small, Above(Packed), ThreeNodes, Alone, Full, Resp2",
+    "ZUNIONSTORE @zset 1 @zset WEIGHTS 2, Small, TenfoldValues, OneCore, Pipeline, Full, Resp2",
+    "PERSIST @set, Small, Below(Packed), ThreeNodes, Alone, Full, Resp2",
+    "SINTER @small-set @set, Small, TenfoldValues, OneCore, Alone, Warm, Resp2",
+    "HSET @hash $new 1, Small, TenfoldCommands, OneCore, Multi, Warm, Resp2",
+    "SUBSTR @string -5 -1, Default, TenfoldValues, ThreeNodes, Script, Cold, Resp2",
+    "DYN.DEL @string, Small, Absent, OneCore, Alone, Full, Resp3",
 ];
 
 /// Bytes of the fixtures of one batch.
@@ -86,10 +92,7 @@ fn draw(random: &mut Random, case: &'static Case, settings: Settings, size: Size
             condition: pick(random, &Condition::ALL),
             protocol: pick(random, &Protocol::ALL),
         };
-        // In a cluster the expected failures take most of the time, and show little.
-        let may_fail = EXPECTED_FAILURES.iter().any(|expected| (expected.cells)(&cell));
-        let is_slow = may_fail && cell.topology == Topology::ThreeNodes;
-        if is_worth_running(&cell) && (!is_slow || random.one_in(8)) {
+        if is_worth_running(&cell) {
             return cell;
         }
     }
@@ -97,8 +100,7 @@ fn draw(random: &mut Random, case: &'static Case, settings: Settings, size: Size
 
 pub(crate) fn cells(seed: u64, extent: Extent) -> Vec<Cell> {
     let mut random = Random::new(seed);
-    let examples = EXPECTED_FAILURES.iter().filter_map(|expected| expected.example);
-    let mut cells: Vec<Cell> = REGRESSIONS.iter().copied().chain(examples).map(Cell::parse).collect();
+    let mut cells: Vec<Cell> = REGRESSIONS.iter().copied().map(Cell::parse).collect();
     for settings in Settings::ALL {
         for size in Size::all() {
             let mut cases: Vec<&Case> = CASES.iter().filter(|case| depends_on(case, settings, size)).collect();

@@ -1,9 +1,10 @@
 //! Counted work, and the check that it grows no faster than the input.
 
+use annulus::commands::table::Promise;
 use support::figures::Figures;
 use support::resp::Client;
 
-use crate::cell::{Cell, Condition};
+use crate::cell::{Cell, Condition, Mode, Topology};
 use crate::deployment::{CORE_TAGS, Deployment};
 use crate::sizes::{Settings, Size};
 
@@ -86,10 +87,19 @@ impl Meter {
     }
 }
 
+/// A Paxos round loads its key's record from the first acceptor. After a restart no node knows that the record is
+/// committed, so the round also writes it again (rule S18).
+fn moves_whole_string(cell: &Cell, counter: &str) -> bool {
+    let takes_round =
+        cell.mode == Mode::Script || matches!(cell.case.row().promise, Some(Promise::Exact | Promise::Delete));
+    let counts_record =
+        counter == "link_sent_bytes" || counter == "log_written_bytes" && cell.condition == Condition::Cold;
+    cell.topology == Topology::ThreeNodes && cell.case.text.contains("@string") && takes_round && counts_record
+}
+
 /// Compares the work of a cell's two trials.
 pub(crate) fn check_growth(cell: &Cell, small: Work, large: Work) -> Result<(), String> {
     let is_linear = cell.case.is_linear || cell.size == Size::TenfoldCommands;
-    let growth_max = if is_linear { LINEAR_GROWTH_MAX } else { logarithmic_growth_max(cell) };
     let commands = cell.size.shapes(cell.settings)[0].commands as u64;
     let page_bytes = cell.settings.page_bytes() as u64;
     // Only a checkpoint frees pages, and the small trial may end before one is due. The large one then gets a fixed
@@ -105,6 +115,8 @@ pub(crate) fn check_growth(cell: &Cell, small: Work, large: Work) -> Result<(), 
             "link_sent_bytes" => (fixed, 2 * page_bytes + 1024),
             _ => (fixed, 0),
         };
+        let growth_max =
+            if is_linear || moves_whole_string(cell, name) { LINEAR_GROWTH_MAX } else { logarithmic_growth_max(cell) };
         let (small, large) = (small.get(name), large.get(name));
         if large > growth_max * small.max(commands * fixed) + freed * per_freed_page {
             return Err(format!("work: {name} grows from {small} to {large}, more than {growth_max}-fold"));
