@@ -166,7 +166,7 @@ impl<D: Disk> Engine<D> {
         self.make_room_for_value(key, value)?;
         let before = PriorState { check: SpaceCheck::Admitted, ..self.before(key, now_ms) };
         self.check_may_assign_dot()?;
-        self.check_may_write(false, self.disk_state.is_space_out() || value::only_removes(value))?;
+        self.check_admitted(false, value::only_removes(value))?;
         self.write(key, Kind::Value, value, expires_at_ms, &before, now_ms)
     }
 

@@ -3,9 +3,14 @@
 
 use annulus_object::{Fullness, value};
 
+use crate::Refusal;
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
 use crate::index::IndexHash;
+use crate::log::instance::SMALL;
+
+/// Tombstones of absent keys may exceed the memory limit by an eighth of it, and by this much.
+const TOMBSTONE_SLACK_BYTES: usize = 32 << 20;
 
 /// Whether the memory limit and the disk watermarks apply to a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +39,18 @@ impl<D: Disk> Engine<D> {
         } else {
             (!self.can_evict() && self.memory_bytes() > self.config.memory_bytes).then_some(Fullness::Memory)
         }
+    }
+
+    /// The limits that hold even for an admitted write. Clients can repeat a delete of an absent key, or a new expiry,
+    /// without end. They must use up neither the memory nor the disk's last room for deletes.
+    pub(crate) fn check_admitted(&mut self, adds_tombstone: bool, frees: bool) -> Result<(), Refusal> {
+        let slack_bytes = self.config.memory_bytes / 8 + TOMBSTONE_SLACK_BYTES;
+        let grows = adds_tombstone && self.memory_bytes().saturating_sub(slack_bytes) > self.config.memory_bytes;
+        let has_reserve = || {
+            let room = self.wal.instances[usize::from(SMALL)].room(&self.wal.segments);
+            room > self.config.segment_bytes(SMALL) / 4 || self.wal.preparing[usize::from(SMALL)]
+        };
+        self.check_may_write(grows, frees || self.disk_state.is_space_out() && has_reserve())
     }
 
     /// Whether the key has an index entry or a pending write, if only of a tombstone. Overwriting it needs no new entry.

@@ -237,7 +237,7 @@ impl<D: Disk> Engine<D> {
         let grows = || !counted.known && !annulus_object::value::is_hidden(newest) || self.grows_collection(newest);
         match check {
             SpaceCheck::Required => self.check_may_write(grows(), frees)?,
-            SpaceCheck::Admitted => self.check_may_write(false, frees || self.disk_state.is_space_out())?,
+            SpaceCheck::Admitted => self.check_admitted(!counted.known && newest.is_empty(), frees)?,
         }
         if !merged.context.fits() {
             let max = self.config.limits.record_bytes_max();
