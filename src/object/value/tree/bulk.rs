@@ -77,12 +77,12 @@ impl Tree {
 
     /// The ascending ranks that consecutive members of a sorted set have in its tree of labels.
     pub(super) fn label_ranks(&self, ranks: Range<usize>) -> Result<Vec<usize>, Missing> {
-        if ranks.len() <= self.len() / SCANNED_SHARE {
-            return self.look_up_label_ranks(self.range(ranks)?);
-        }
+        // A scan needs all pages, and the command may not have the memory to load them.
+        let scan = (ranks.len() > self.len() / SCANNED_SHARE).then(|| self.range_in(Order::Label, 0..self.len()));
+        let Some(Ok(members)) = scan else { return self.look_up_label_ranks(self.range(ranks)?) };
         let (first, last) = (self.at(ranks.start)?, self.at(ranks.end - 1)?);
         let mut found = Vec::with_capacity(ranks.len());
-        for (rank, member) in self.range_in(Order::Label, 0..self.len())?.enumerate() {
+        for (rank, member) in members.enumerate() {
             if !member.sorts_before(&first) && !last.sorts_before(&member) {
                 found.push(rank);
             }

@@ -318,6 +318,8 @@ impl<D: Disk> Execution<D> {
         if !running.has_failed {
             state.stored_to = running.checkpoint.root.version;
         }
+        // Only a command tries again, or a torn tree would be rewritten for ever.
+        state.has_long_log &= !running.has_failed;
         (state.running, state.used_us) = (None, core.now_us());
         if std::mem::take(&mut state.is_awaited) {
             self.tasks.retry(state.owner.hash, Default::default());
