@@ -271,7 +271,8 @@ impl Copies {
 
     /// Asks the next healthy fallback to store the slot's copy as a hint. Returns false if there is none.
     fn stand_in(&mut self, turn: &mut EventContext<'_>, id: Handle, slot: usize) -> bool {
-        let Some(node) = self.next_fallback(turn, slot).filter(|_| !self.stays_on_replicas()) else {
+        let is_wanted = |node: &NodeId| !self.stays_on_replicas() || self.adds_second_zone(turn, slot, *node);
+        let Some(node) = self.next_fallback(turn, slot).filter(is_wanted) else {
             self.tally.close(slot);
             if !self.tally.is_waiting(slot) {
                 self.hint_here(turn, id, slot);
@@ -296,6 +297,13 @@ impl Copies {
             && usize::from(self.quorum.w.max(self.quorum.dw)) <= self.owners.len() / 2 + 1
             && (InternalName::parse(&self.key).is_some() || is_root())
             && !mutated(Mutation::FallbackStoresTrees)
+    }
+
+    /// Whether a fallback for this slot would have the only copy outside this node's zone.
+    fn adds_second_zone(&self, context: &EventContext<'_>, slot: usize, fallback: NodeId) -> bool {
+        let is_elsewhere = |node| context.routes.zone(node) != context.routes.zone(context.common.node);
+        let mut others = self.owners.iter().copied().filter(|replica| *replica != self.owners[slot]);
+        is_elsewhere(fallback) && !others.any(|replica| context.is_usable(replica) && is_elsewhere(replica))
     }
 
     /// The next responsive fallback, if possible in a second zone. If none is left and no reply is pending, one that timed out recently.

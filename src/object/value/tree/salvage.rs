@@ -13,6 +13,8 @@ use super::{Missing, PageId, Tree, UNCOMMITTED};
 use crate::value::{Collection, CollectionType, Element, pack};
 
 const LOADED: &str = "a salvage has loaded all pages that exist";
+/// The most bytes of stale leaves that are copied into the redo log, which has to fit one record. Further ones count as lost.
+const COPIED_BYTES_MAX: usize = 12 << 20;
 
 /// The result of a salvage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -78,6 +80,7 @@ struct Planner<'a> {
     /// The members that the tree by score has kept.
     scored: BTreeSet<Vec<u8>>,
     missing: Missing,
+    copied_bytes: usize,
     stale_elements: usize,
 }
 
@@ -115,10 +118,21 @@ impl Planner<'_> {
         let copy = self.copies.get(&id.number).filter(|_| self.uses_copies)?;
         let copy = decode_page(copy).ok().filter(|copy| copy.height == height)?;
         Some(match self.node(id, &copy, Scope { is_stale: true, ..scope })? {
-            Repair::Keep(_) if self.tree.log.latest_version(id.number).is_some() => Repair::Leaf(copy.packed),
+            Repair::Keep(_) if self.tree.log.latest_version(id.number).is_some() => {
+                self.copy_leaf(copy.view().len(), copy.packed)?
+            }
             Repair::Keep(_) => Repair::Adopt(id.number, copy),
             repair => repair,
         })
+    }
+
+    fn copy_leaf(&mut self, elements: usize, packed: Vec<u8>) -> Option<Repair> {
+        if self.copied_bytes + packed.len() > COPIED_BYTES_MAX {
+            self.stale_elements -= elements;
+            return None;
+        }
+        self.copied_bytes += packed.len();
+        Some(Repair::Leaf(packed))
     }
 
     fn node(&mut self, id: PageId, node: &Node, scope: Scope<'_>) -> Option<Repair> {
@@ -140,7 +154,7 @@ impl Planner<'_> {
         match kept.len() {
             0 => None,
             count if count == leaf.len() => Some(Repair::Keep(id)),
-            _ => Some(Repair::Leaf(pack(leaf.of_type(), kept.iter().copied()))),
+            _ => self.copy_leaf(kept.len(), pack(leaf.of_type(), kept.iter().copied())),
         }
     }
 }
@@ -186,7 +200,17 @@ impl Tree {
         taken.extend(cut.iter().map(|id| id.number).chain(freed.iter().copied()));
         let uses_copies = self.of_type != CollectionType::SortedSet;
         let (scored, missing) = Default::default();
-        let mut planner = Planner { tree: self, lost, copies, taken, uses_copies, scored, missing, stale_elements: 0 };
+        let mut planner = Planner {
+            tree: self,
+            lost,
+            copies,
+            taken,
+            uses_copies,
+            scored,
+            missing,
+            copied_bytes: 0,
+            stale_elements: 0,
+        };
         let mut tops = Vec::new();
         for &order in Order::all_of(self.of_type).iter().rev().filter(|order| self.top(**order).height > 0) {
             let children = planner.children(self.top(order), Scope { order, low: &[], high: None, is_stale: false });

@@ -115,6 +115,18 @@ impl TreeWalk {
         self.misfits.insert(id);
     }
 
+    /// Whether the pass before this one has lacked the page too.
+    #[must_use]
+    pub fn was_lacking(&self, VisitId(at): VisitId) -> bool {
+        self.earlier_misfits.contains(&self.visits[at].id)
+    }
+
+    /// Whether this pass has found all pages but those that are lost, so that a further one would find no more.
+    #[must_use]
+    pub fn is_final(&self) -> bool {
+        self.misfits.is_subset(&self.earlier_misfits)
+    }
+
     /// Whether some page of this pass's root was not found.
     #[must_use]
     pub fn has_misfits(&self) -> bool {

@@ -158,7 +158,7 @@ impl<D: Disk> Execution<D> {
         }
         let (phase, name) = match job.phase {
             Phase::FindOwner(anchor) => return self.find_owner(id, job, anchor),
-            Phase::ReadPages if job.walk.as_ref().is_some_and(|walk| !walk.has_misfits() || walk.is_torn()) => {
+            Phase::ReadPages if job.walk.as_ref().is_some_and(TreeWalk::is_final) => {
                 (Phase::ReadAnchor, InternalName::Anchor(job.walk().tree()).encode())
             }
             Phase::ReadPages if job.passes >= PASSES_MAX => return Some(Verdict::Outpaced),
@@ -298,7 +298,10 @@ impl<D: Disk> Execution<D> {
                 job.reads += 1;
                 self.trees.records.read(key, more, Requester::Verification(id, Some(page)));
             }
-            None if readers == Readers::All && object.is_some() => job.walk().give_up(page),
+            // A checkpoint may have freed the page. Only a second miss needs the word of every replica.
+            None if object.is_some() && (readers == Readers::All || !job.walk().was_lacking(page)) => {
+                job.walk().give_up(page)
+            }
             None => job.has_failed = true,
         }
     }
