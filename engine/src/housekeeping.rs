@@ -35,8 +35,8 @@ pub(crate) struct DiskState {
     looked_ms: u64,
     /// Per instance: after a failed preallocation, the earliest time for a retry.
     prepare_after_ms: [u64; 2],
-    /// The earliest time for the next segment that only removals may have, unless the last one was preallocated.
-    removal_segment_after_ms: u64,
+    /// Per instance: the earliest time for the next segment that only removals may have, unless the last one was preallocated.
+    removal_segment_after_ms: [u64; 2],
     /// The last requested segment did not fit on the disk.
     pub(crate) is_full: bool,
     /// The last requested segment could not be preallocated for another reason.
@@ -95,6 +95,7 @@ impl<D: Disk> Engine<D> {
         self.pace_compaction();
         self.continue_snapshot();
         self.resume_transfers(false);
+        self.extend_reserve();
         self.renew_reserve();
         for instance in 0..self.wal.instances.len() {
             self.wal.advance_tail(instance);
@@ -185,6 +186,7 @@ impl<D: Disk> Engine<D> {
         let state = &mut self.disk_state;
         let latest = now_ms + self.config.limits.space_interval_ms;
         state.prepare_after_ms = state.prepare_after_ms.map(|after| after.min(latest));
+        state.removal_segment_after_ms = state.removal_segment_after_ms.map(|after| after.min(latest));
         (state.looked_ms, state.reserve_bytes) = (now_ms, reserve_bytes);
         match self.disk.space() {
             Err(error) => tracing::warn!(core = self.config.core, %error, "the free space of the disk cannot be read"),
@@ -192,14 +194,18 @@ impl<D: Disk> Engine<D> {
                 let level = state.level_of(space.total_bytes, space.available_bytes);
                 (state.available_bytes, state.total_bytes) = (space.available_bytes, space.total_bytes);
                 state.is_full &= !takes_more;
-                if level != state.level {
-                    let available_mib = space.available_bytes >> 20;
-                    tracing::warn!(core = self.config.core, ?level, before = ?state.level, available_mib, "a disk watermark is crossed");
-                    state.level = level;
-                }
+                self.set_disk_level(level);
             }
         }
         (0..self.wal.instances.len()).for_each(|instance| self.trim_spares(instance));
+    }
+
+    fn set_disk_level(&mut self, level: DiskLevel) {
+        let before = std::mem::replace(&mut self.disk_state.level, level);
+        if level != before {
+            let available_mib = self.disk_state.available_bytes >> 20;
+            tracing::warn!(core = self.config.core, ?level, ?before, available_mib, "a disk watermark is crossed");
+        }
     }
 
     /// Deletes a spare segment that exceeds the log's budget, but only while the log is idle: segments created for a
@@ -287,16 +293,32 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Preallocates a large segment for a write that only removes elements, up to the last watermark. A pop rewrites its
-    /// list, and only a second segment lets a log flush recycle the first. Returns whether a segment is coming.
-    pub(crate) fn want_removal_segment(&mut self) -> bool {
-        let (instance, state) = (usize::from(LARGE), &self.disk_state);
-        let bytes = self.config.segment_bytes(LARGE);
-        let leaves_reserve = || self.disk.space().is_ok_and(|it| it.available_bytes > bytes + state.reserve_bytes);
-        let is_due = !self.wal.preparing[instance] && state.looked_ms >= state.removal_segment_after_ms;
-        if is_due && self.disk_stays_below(DiskLevel::ReadOnly, bytes) && leaves_reserve() {
-            self.disk_state.removal_segment_after_ms = state.looked_ms + self.config.limits.space_interval_ms;
-            self.prepare_segment(instance);
+    /// Keeps the small-record log of a full disk ahead of its removals. A log flush may begin too late to recycle a segment
+    /// in time, and a refused pop would be in doubt in a cluster.
+    #[inline]
+    pub(crate) fn extend_reserve(&mut self) {
+        let room = || self.wal.instances[usize::from(SMALL)].room(&self.wal.segments);
+        if self.disk_state.is_space_out() && room() < self.config.segment_bytes(SMALL) * 3 / 2 {
+            self.want_removal_segment(SMALL);
+        }
+    }
+
+    /// Preallocates a segment for removals, up to the last watermark. A pop rewrites its list, and only a second segment
+    /// lets a log flush recycle the first. Returns whether a segment is coming.
+    pub(crate) fn want_removal_segment(&mut self, number: u8) -> bool {
+        let (instance, state) = (usize::from(number), &mut self.disk_state);
+        let is_due = !self.wal.preparing[instance] && state.looked_ms >= state.removal_segment_after_ms[instance];
+        if is_due && !self.failures.read_only {
+            state.removal_segment_after_ms[instance] = state.looked_ms + self.config.limits.space_interval_ms;
+            let bytes = self.config.segment_bytes(number);
+            let leaves_reserve = self.disk.space().is_ok_and(|it| it.available_bytes > bytes + state.reserve_bytes);
+            if leaves_reserve && self.disk_stays_below(DiskLevel::ReadOnly, bytes) {
+                if !self.disk_takes(bytes) {
+                    // Values must not get the segment before the next check of the free space.
+                    self.set_disk_level(self.disk_state.level.max(DiskLevel::NoWrites));
+                }
+                self.prepare_segment(instance);
+            }
         }
         self.wal.preparing[instance]
     }
@@ -366,7 +388,7 @@ impl<D: Disk> Engine<D> {
             return;
         };
         self.counts.segments_created += 1;
-        self.disk_state.removal_segment_after_ms = 0;
+        self.disk_state.removal_segment_after_ms = [0; 2];
         (self.disk_state.is_full, self.disk_state.is_failing) = (false, false);
         self.wal.instances[usize::from(instance)].spares.push_back(file);
     }

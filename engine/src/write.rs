@@ -238,7 +238,8 @@ impl<D: Disk> Engine<D> {
             return Ok(());
         }
         // Stall until the next segment is preallocated or the disk proves to be full.
-        Err(if is_full { Refusal::DiskFull } else { Refusal::Stall })
+        let awaits_segment = frees && self.wal.preparing[usize::from(SMALL)];
+        Err(if is_full && !awaits_segment { Refusal::DiskFull } else { Refusal::Stall })
     }
 
     /// Checks that this node may assign dots. It may not while it waits for a new incarnation.
@@ -274,6 +275,9 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn check_may_write(&mut self, is_new: bool, frees: bool) -> Result<(), Refusal> {
         if self.failures.read_only {
             return Err(Refusal::ReadOnly);
+        }
+        if frees && !self.is_memory() {
+            self.extend_reserve();
         }
         if let Err(refusal) = if self.is_memory() { Ok(()) } else { self.check_disk_room(frees) } {
             if refusal == Refusal::DiskFull {
@@ -344,7 +348,7 @@ impl<D: Disk> Engine<D> {
         let instance = if bytes <= self.config.limits.small_record_bytes_max { SMALL } else { LARGE };
         let room = || self.wal.instances[usize::from(LARGE)].room(&self.wal.segments);
         if instance == LARGE && self.disk_state.is_space_out() && room() < 2 * bytes as u64 {
-            if check.may_use_reserve(value) && self.want_removal_segment() {
+            if check.may_use_reserve(value) && self.want_removal_segment(LARGE) {
                 self.counts.stalls += 1;
                 return Err(Refusal::Stall);
             }
@@ -459,16 +463,21 @@ impl<D: Disk> Engine<D> {
         self.dots.clock.observe(clock);
         let soon_ms = clock.unix_ms() + self.config.limits.clock_ceiling_ms / 2;
         // Right after a failed write, a second failure would make the core read-only.
-        let may_write = || self.keeps_clocks() && !self.failures.awaits_incarnation && !self.closing;
+        let may_write = || self.has_room_for_clock() && !self.failures.awaits_incarnation && !self.closing;
         if self.dots.kept_clock.unix_ms() < soon_ms && may_write() {
             self.wal.instances[usize::from(SMALL)].append_nothing(self.now_us);
         }
         clock <= self.dots.kept_clock
     }
 
-    /// Whether [`Engine::keep_clock`] may write. It may on a full disk, because a delete in a cluster needs a Paxos
-    /// promise. It leaves the last half of the reserve to the deletes themselves.
+    /// Whether [`Engine::keep_clock`] may write, now or once the next segment is preallocated. It may on a full disk, because a
+    /// delete in a cluster needs a Paxos promise.
     pub fn keeps_clocks(&self) -> bool {
+        self.has_room_for_clock() || !self.failures.read_only && self.wal.preparing[usize::from(SMALL)]
+    }
+
+    /// Clocks leave the last half of the reserve to the deletes themselves.
+    fn has_room_for_clock(&self) -> bool {
         // Deletes can use neither the tail's blocks nor the padding of their own frame.
         let reserve = || self.config.segment_bytes(SMALL) / 8 + TAIL_BYTES + BLOCK_BYTES as u64;
         let has_reserve = || self.wal.instances[usize::from(SMALL)].room(&self.wal.segments) > reserve();
@@ -489,6 +498,7 @@ impl<D: Disk> Engine<D> {
             &self.wal.identity,
             ceiling,
         );
+        self.extend_reserve();
         if self.wal.instances[instance].wants_segment(&self.wal.segments) {
             self.want_segment(instance);
         }

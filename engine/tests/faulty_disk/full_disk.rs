@@ -149,6 +149,27 @@ fn a_full_disk_takes_more_pops_than_its_log_holds() {
     }
 }
 
+#[test]
+fn below_the_last_watermark_no_pop_waits_for_a_log_flush() {
+    let disk = MemoryDisk::new(1);
+    disk.set_total_bytes(24_000 << 10);
+    let mut history = History { node: Node::new(disk.clone(), 1, Durability::Sync), random: Random(1), next: 0 };
+    let mut list = pack(CollectionType::List, std::iter::repeat_n(Element::bare(b"job"), 100));
+    assert!(history.write(b"queue", Some(list.clone())));
+    history.node.settle_all();
+    let other_file = block_on(disk.open("other", OpenMode::Prepare)).unwrap();
+    block_on(other_file.fill_zeros(22_080 << 10)).unwrap();
+    (0..FULL_TICKS).for_each(|_| history.tick());
+    set_only_removes(&mut list, true);
+    // Only a tick starts a log flush. These frames fill more than ten segments.
+    for pop in 0..100 {
+        let is_taken = history.node.cores[0].keeps_clocks() && history.write(b"queue", Some(list.clone()));
+        assert!(is_taken, "pop {pop} is refused\n{}", history.state());
+        assert!(!history.put_next(), "values get none of the new segments");
+        (0..3).for_each(|_| drop(history.node.turn(4)));
+    }
+}
+
 fn run(seed: u64) {
     let mut random = Random(seed);
     let disk = MemoryDisk::new(seed);
