@@ -10,7 +10,7 @@
 //!           DUMP payload                                            a leaf
 //! ```
 //!
-//! `commands/backup/wire.rs` defines the parts.
+//! `commands/admin/backup/wire.rs` defines the parts.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -15,11 +15,14 @@
 //!
 //! Invariant: replies are maps of plain values, lists of such maps, or maps of both, so that they print as tables.
 
+pub(crate) mod backup;
 pub(super) mod changes;
 mod cluster;
 mod copies;
 pub(crate) mod keyspaces;
 mod safety;
+pub(super) mod salvage;
+pub(crate) mod survey;
 
 use std::ops::{Range, RangeInclusive};
 

@@ -1,21 +1,30 @@
 //! Connection commands: PING, QUIT, RESET, SELECT, AUTH and HELLO.
 
+pub mod acknowledged;
+pub mod acl;
+pub mod astray;
+pub mod client;
+pub mod client_state;
+pub mod consistency;
+pub mod messages;
+pub mod transactions;
+
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::rebalance::replica_states::DATABASES_SINCE_VERSION;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 
-use super::acl::user::DEFAULT;
-use super::astray::Astray;
 use super::call::SYNTAX_ERROR;
-use super::client_state::ReplyMode;
 use super::data::parse_integer;
 use super::fields::Fields;
 use super::session::{Answer, SessionCommand, ok};
-use super::{Args, client, messages, table};
+use super::{Args, table};
 use crate::commands::consistency::Consistency;
 use crate::config::Announce;
 use crate::node::Node;
+use acl::user::DEFAULT;
+use astray::Astray;
+use client_state::ReplyMode;
 
 /// The version of Redis whose replies are given.
 pub const REDIS_VERSION: &str = "7.2.4";

@@ -1,4 +1,25 @@
-//! Helpers that several families of commands share: integers, versions of a key, and the replies to a refused write.
+//! Commands on keys, and the helpers that they share: integers, versions of a key, and the replies to a refused write.
+
+pub(super) mod bitmap;
+pub(crate) mod blocking;
+pub mod changes;
+pub(super) mod dump;
+pub mod dynamo;
+pub(crate) mod elements;
+pub mod expiry;
+pub(super) mod float;
+pub(super) mod hash;
+pub(super) mod hyperloglog;
+pub mod keys;
+pub(super) mod list;
+pub(crate) mod range;
+pub mod scan_options;
+pub mod scripts;
+pub(super) mod set;
+pub(crate) mod several_keys;
+pub(super) mod sort;
+pub(super) mod sorted_set;
+pub mod strings;
 
 use std::cmp::Reverse;
 

@@ -1,5 +1,12 @@
 //! Server commands: CONFIG, TIME, ROLE, DBSIZE, FLUSHALL, FLUSHDB and SHUTDOWN.
 
+pub mod cluster;
+pub mod describe;
+pub mod info;
+pub mod latency;
+pub mod sentinel;
+pub mod slowlog;
+
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
 use annulus_object::Database;

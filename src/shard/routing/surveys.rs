@@ -1,4 +1,4 @@
-//! Sends the questions of a survey (`commands/survey.rs`) to the members' cores, and collects their reports.
+//! Sends the questions of a survey (`commands/admin/survey.rs`) to the members' cores, and collects their reports.
 //!
 //! Invariant: a survey ends within [`limits::REPORT_WITHIN`] and a round trip, whatever other cores and nodes do.
 

@@ -1,0 +1,140 @@
+//! DYN.BACKUP: the reads from which `backup` builds a run. Their replies are binary: see `wire`.
+//!
+//! VERSIONS and KEYS ask one replica of a partition, and `shard/execution/backup.rs` answers them. DUMP is a data command.
+//!
+//! Invariant: a reply has values only in RDB's encoding, never in their stored form.
+
+pub(crate) mod wire;
+
+use annulus_cluster::base::ids::NodeId;
+use annulus_object::value::tree::{Missing, NodeContent, Selection, Tree, TreeVersion};
+
+use crate::commands::Args;
+use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
+use crate::commands::draft::{Content, Source};
+use crate::commands::dump::{unpack, value_of};
+use crate::commands::paged::OpenTree;
+use crate::commands::table::access::{ACCESS, RO};
+use crate::commands::table::{Access, Command, Route, Row, rows};
+use wire::{Dump, Input, Node, Sibling};
+
+/// The most hashes in one KEYS, and page numbers in one DUMP.
+pub(crate) const HASHES_MAX: usize = 128;
+const NUMBERS_MAX: usize = 8192;
+/// A DUMP returns no further page beyond this size.
+pub(crate) const PAGE_BYTES_MAX: usize = 8 << 20;
+const MISSING_PAGES_MAX: usize = 1024;
+
+pub(crate) static ROWS: &[Row] = rows! { Server:
+    "dyn.backup" -2 () [] "0.2.0"
+        => served(Command::DynBackup, Route::Session, "", "Depends on the subcommand.", "A container for the reads of a backup.")
+        .container(SUBCOMMANDS);
+};
+
+static SUBCOMMANDS: &[Row] = rows! { Server:
+    "dyn.backup|dump" -3 (2 2 1) [READONLY ADMIN NOSCRIPT] "0.2.0"
+        => data(dump, Access::Read, "key [selection]", "O(N) for N bytes returned",
+            "Internal: returns a key's siblings, or some pages of a large collection.")
+        .access(RO | ACCESS).tips(&["nondeterministic_output"]);
+    "dyn.backup|help" 2 () [LOADING STALE] "0.2.0" => help();
+    "dyn.backup|keys" 5 () [ADMIN NOSCRIPT] "0.2.0"
+        => served(Command::DynBackupKeys, Route::Replica, "node partition hashes", "O(N) for N hashes",
+            "Internal: returns the names of keys in one replica.");
+    "dyn.backup|versions" 5 () [ADMIN NOSCRIPT] "0.2.0"
+        => served(Command::DynBackupVersions, Route::Replica, "node partition cursor", "O(1) for each step",
+            "Internal: returns the hashes and versions of the next keys in one replica.");
+};
+
+/// The replica that VERSIONS or KEYS asks.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Replica {
+    pub(crate) node: NodeId,
+    pub(crate) partition: u16,
+}
+
+impl Replica {
+    /// Parses the arguments of both commands. The error is the reply.
+    pub(crate) fn parse(args: Args<'_>, partitions: u32) -> Result<Self, &'static str> {
+        let node = number(args[2]).and_then(NodeId::checked).ok_or("ERR the node is its id as a decimal number")?;
+        let partition = number(args[3]).filter(|partition| *partition < partitions.into());
+        let partition = partition.and_then(|it| u16::try_from(it).ok()).ok_or("ERR there is no such partition")?;
+        Ok(Self { node, partition })
+    }
+}
+
+fn number(argument: &[u8]) -> Option<u64> {
+    str::from_utf8(argument).ok()?.parse().ok()
+}
+
+/// The cursor of VERSIONS.
+pub(crate) fn cursor(args: Args<'_>) -> Result<u64, &'static str> {
+    number(args[4]).ok_or("ERR invalid cursor")
+}
+
+/// The hashes of KEYS.
+pub(crate) fn hashes(args: Args<'_>) -> Result<Vec<u128>, &'static str> {
+    let hashes = (args[4].len() <= HASHES_MAX * wire::HASH_BYTES).then(|| Input::new(args[4]).all(Input::hash));
+    hashes.flatten().ok_or("ERR the hashes are malformed, or more than 128")
+}
+
+/// A DUMP of some pages of a large collection.
+///
+/// While it waits for a page, writes through other nodes may change further ones, which it would then wait for in turn.
+/// So a fetch completes it on the root at which it has stopped, and the handler's next run returns that reply. Any root
+/// will do that is not older than `since`, which the run has read itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PageDump {
+    since: TreeVersion,
+    numbers: Vec<u64>,
+    expires_at_ms: u64,
+}
+
+impl PageDump {
+    pub(crate) fn reply(&self, tree: &Tree) -> Result<Vec<u8>, Missing> {
+        let Self { since, ref numbers, expires_at_ms } = *self;
+        let selection = Selection { since, numbers, bytes_max: PAGE_BYTES_MAX, missing_max: MISSING_PAGES_MAX };
+        let nodes = tree.select_nodes(&selection)?.into_iter().map(|(id, content)| match content {
+            NodeContent::Leaf(elements) => (id, Node::Leaf(annulus_rdb::dump(&unpack(elements)))),
+            NodeContent::Inner(height, children) => (id, Node::Inner(height, children)),
+        });
+        Ok(Dump::Tree { expires_at_ms, tree: tree.id(), nodes: nodes.collect() }.encode())
+    }
+
+    fn run(self, open: &mut OpenTree) -> Result<Vec<u8>, Missing> {
+        if let Some((_, reply)) = open.dumped.take().filter(|(dump, _)| *dump == self) {
+            return Ok(reply);
+        }
+        let result = self.reply(&open.tree);
+        // With `never_waits`, the root may have edits that are not written.
+        if result.is_err() && !open.never_waits && open.tree.root_id().version >= self.since {
+            open.obstacle.dump = Some(self);
+        }
+        result
+    }
+}
+
+fn dump(call: &mut Call<'_>) -> Result<(), Stop> {
+    let (since, numbers) = match &call.args[3..] {
+        _ if call.scope.is_nested => return Err("ERR DYN.BACKUP is not allowed in a transaction".into()),
+        [] => (TreeVersion::MAX, Vec::new()),
+        [selection] => wire::decode_selection(selection, NUMBERS_MAX).ok_or(SYNTAX_ERROR)?,
+        _ => return Err(SYNTAX_ERROR.into()),
+    };
+    let Some(value) = call.key.value()? else { return call.reply.null() };
+    let expires_at_ms = value.expires_at_ms;
+    let reply = match call.key.content()?.expect("the key has a value") {
+        Content::Stored(stored) => {
+            let mut siblings = vec![Sibling { expires_at_ms, payload: annulus_rdb::dump(&value_of(stored)?) }];
+            for (stored, expires_at_ms) in call.key.rivals()? {
+                siblings.push(Sibling { expires_at_ms, payload: annulus_rdb::dump(&value_of(&stored)?) });
+            }
+            Dump::Siblings(siblings).encode()
+        }
+        Content::Tree(_) => {
+            // This commits the edits of earlier commands in the same round.
+            call.set_savepoint();
+            PageDump { since, numbers, expires_at_ms }.run(call.key.tree().expect("it was just opened"))?
+        }
+    };
+    call.reply.bulk(&reply)
+}

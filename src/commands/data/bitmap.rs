@@ -1,0 +1,111 @@
+//! Strings as arrays of bits. Bit 0 is the highest bit of the first byte, and bits beyond the end are 0.
+
+mod bitfield;
+mod search;
+
+use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
+use crate::commands::changes::padded;
+use crate::commands::data::parse_integer;
+use crate::commands::several_keys::{self, KeyLayout::Fixed, KeyUsage::Combine};
+use crate::commands::table::Access::{Exact, Read};
+use crate::commands::table::access::{ACCESS, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
+use crate::commands::table::{Row, rows};
+
+const BAD_OFFSET: &str = "ERR bit offset is not an integer or out of range";
+const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
+
+pub(crate) static ROWS: &[Row] = rows! { Bitmap:
+    "getbit" 3 (1 1 1) [READONLY FAST] "2.2.0"
+        => data(getbit, Read, "key offset", "O(1)", "Returns one bit of a value.")
+        .access(RO | ACCESS);
+    "setbit" 4 (1 1 1) [WRITE DENYOOM] "2.2.0"
+        => data(setbit, Exact, "key offset value", "O(N) for N bytes of the value",
+            "Sets one bit of a value, and returns the bit before.")
+        .access(RW | ACCESS | UPDATE);
+    "bitcount" -2 (1 1 1) [READONLY] "2.6.0"
+        => data(search::bitcount, Read, "key [start [end [BYTE | BIT]]]", "O(N) for N bytes of the value",
+            "Counts the bits of a value that are 1.")
+        .access(RO | ACCESS);
+    "bitfield" -2 (1 1 1) [WRITE DENYOOM] "3.2.0"
+        => data(bitfield::bitfield, Read,
+            "key [GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset value \
+             | INCRBY encoding offset increment>] [operation [operation ...]]",
+            "O(N) for N bytes of the value", "Reads and writes integers of any width within a value.")
+        .options(&[(&["SET", "INCRBY"], Exact)]).access(RW | ACCESS | UPDATE | VARIABLE_FLAGS);
+    "bitfield_ro" -2 (1 1 1) [READONLY FAST] "6.0.0"
+        => data(bitfield::bitfield_ro, Read, "key [GET encoding offset [GET encoding offset ...]]",
+            "O(N) for N fields", "Reads integers of any width within a value.")
+        .access(RO | ACCESS);
+    "bitop" -4 (2 -1 1) [WRITE DENYOOM] "2.6.0"
+        => data(bitop, Exact, "<AND | OR | XOR | NOT> destkey key [key ...]", "O(N) for N bytes of the values",
+            "Stores the result of a bitwise operation on values, and returns its length.")
+        .access(OW | UPDATE).several(Combine, Fixed);
+    "bitpos" -3 (1 1 1) [READONLY] "2.8.7"
+        => data(search::bitpos, Read, "key bit [start [end [BYTE | BIT]]]", "O(N) for N bytes of the value",
+            "Finds the first bit of a value that is 1, or 0.")
+        .access(RO | ACCESS);
+};
+
+fn getbit(call: &mut Call<'_>) -> Result<(), Stop> {
+    let (index, mask) = position(call)?;
+    let byte = call.key.string()?.and_then(|value| value.get(index).copied()).unwrap_or(0);
+    call.reply.integer(byte & mask != 0)
+}
+
+fn setbit(call: &mut Call<'_>) -> Result<(), Stop> {
+    let (index, mask) = position(call)?;
+    let bit = match parse_integer(call.args[3]) {
+        Some(0) => 0,
+        Some(1) => mask,
+        _ => return Err("ERR bit is not an integer or out of range".into()),
+    };
+    call.key.update(|old| {
+        let mut new = padded(old.unwrap_or_default(), index + 1);
+        call.reply.integer(new[index] & mask != 0)?;
+        new[index] = new[index] & !mask | bit;
+        Ok(new)
+    })
+}
+
+/// The byte that the offset argument names, and the mask of its bit.
+fn position(call: &Call<'_>) -> Result<(usize, u8), Stop> {
+    let offset = checked_offset(parse_integer(call.args[2]), call.scope.value_bytes_max)?;
+    Ok((offset / 8, 0x80 >> (offset % 8)))
+}
+
+/// As in Redis, a bit offset must lie within the longest value.
+fn checked_offset(offset: Option<i64>, value_bytes_max: usize) -> Result<usize, Stop> {
+    let offset = offset.and_then(|offset| usize::try_from(offset).ok());
+    Ok(offset.filter(|offset| offset / 8 < value_bytes_max).ok_or(BAD_OFFSET)?)
+}
+
+fn bitop(call: &mut Call<'_>) -> Result<(), Stop> {
+    let source_count = call.args.len() - 3;
+    let combine: fn(&mut [u8], &[u8]) = match call.args[1].to_ascii_uppercase().as_slice() {
+        b"AND" => |result, source| {
+            result[source.len()..].fill(0);
+            result.iter_mut().zip(source).for_each(|(byte, other)| *byte &= other);
+        },
+        b"OR" => |result, source| result.iter_mut().zip(source).for_each(|(byte, other)| *byte |= other),
+        b"XOR" => |result, source| result.iter_mut().zip(source).for_each(|(byte, other)| *byte ^= other),
+        b"NOT" if source_count == 1 => |result, _| result.iter_mut().for_each(|byte| *byte = !*byte),
+        b"NOT" => return Err("ERR BITOP NOT must be called with a single source key.".into()),
+        _ => return Err(SYNTAX_ERROR.into()),
+    };
+    let stored = several_keys::inputs::read(&mut call.key, call.others, &call.args[3..])?;
+    let sources = stored.into_iter().map(|input| input.string().map(Option::unwrap_or_default));
+    let sources = sources.collect::<Result<Vec<_>, _>>()?;
+    let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
+    if length > call.scope.value_bytes_max {
+        return Err(TOO_LONG.into());
+    }
+    let mut result = padded(sources[0], length);
+    // NOT applies to its only source. The other operations fold the remaining sources into the first.
+    let is_unary = call.args[1].eq_ignore_ascii_case(b"NOT");
+    sources[usize::from(!is_unary)..].iter().for_each(|source| combine(&mut result, source));
+    match length {
+        0 => call.key.delete(),
+        _ => call.key.set_to_string(result),
+    }
+    call.reply.integer(length)
+}

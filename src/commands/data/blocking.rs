@@ -1,0 +1,79 @@
+//! The arguments of blocking pops and of CLIENT UNBLOCK. A pop's handler never blocks: routing repeats it
+//! (`shard::routing::rounds::pop`).
+
+use annulus_object::value::CollectionType;
+
+use crate::commands::call::{Call, NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
+use crate::commands::data::parse_integer;
+use crate::commands::elements::is;
+use crate::commands::several_keys::KeyLayout;
+use crate::commands::table::{self, Access, Command, Route, Row, flag, rows};
+use crate::commands::unit::{FIRST_COMMAND_AT, Unit};
+use crate::commands::{Args, float};
+
+/// A command of units only. Its arguments are a blocking pop, for which the batch counts the key's waiting clients.
+pub(crate) static BEHIND_WAITERS: &[Row] = rows! { List:
+    "pop-behind-waiters" -3 () [WRITE] "1.2.0" => data(pop_behind_waiters, Access::Exact, "", "", "");
+};
+
+static SIGNAL: &[Row] = rows! { Connection:
+    "pop-signal" 2 () [] "0.2.0" => served(Command::ClientUnblock, Route::Session, "", "", "");
+};
+
+/// The row of the signals between a node's cores. No name resolves to it, so no client can send one.
+pub(crate) fn signal_row() -> &'static Row {
+    &SIGNAL[0]
+}
+
+/// The client that CLIENT UNBLOCK names, and whether it gets an error. The error is the reply.
+pub(crate) fn parse_unblock(args: Args<'_>) -> Result<(u64, bool), &'static str> {
+    let is_error = match args[3..] {
+        [] => false,
+        [reason] if is(reason, "TIMEOUT") || is(reason, "ERROR") => is(reason, "ERROR"),
+        [_] => return Err("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
+        _ => return Err(SYNTAX_ERROR),
+    };
+    Ok((parse_integer(args[2]).ok_or(NOT_AN_INTEGER)?.cast_unsigned(), is_error))
+}
+
+/// The timeout of a blocking command in milliseconds, 0 for none. `None` for a command that does not block.
+pub(crate) fn timeout_ms(row: &Row, args: Args<'_>) -> Result<Option<u64>, Stop> {
+    let Some(several) = row.several_keys().filter(|_| row.has(flag::BLOCKING)) else { return Ok(None) };
+    let text = args[if several.layout == KeyLayout::Fixed { args.len() - 1 } else { 1 }];
+    let seconds = float::parse(text).ok_or("ERR timeout is not a float or out of range")?;
+    match (seconds * 1000.0).ceil() {
+        ..0.0 => Err("ERR timeout is negative".into()),
+        ms if ms >= i64::MAX as f64 => Err("ERR timeout is out of range".into()),
+        ms => Ok(Some(ms as u64)),
+    }
+}
+
+/// The unit for a blocking pop's first attempt at a key.
+pub(crate) fn first_attempt(name: Vec<u8>, pop: Args<'_>) -> Unit {
+    let mut unit = Unit::new(name);
+    unit.push(&[&[BEHIND_WAITERS[0].name.as_bytes()], pop].concat());
+    unit
+}
+
+/// The row of the pop, if these are the arguments of a [`first_attempt`].
+pub(crate) fn pop_of_first_attempt(unit: Args<'_>) -> Option<&'static Row> {
+    match unit.get(FIRST_COMMAND_AT..)? {
+        [name, pop, ..] if *name == BEHIND_WAITERS[0].name.as_bytes() => table::resolve(pop, None).ok(),
+        _ => None,
+    }
+}
+
+fn pop_behind_waiters(call: &mut Call<'_>) -> Result<(), Stop> {
+    let pop = &call.args[1..];
+    let Ok(row) = table::resolve(pop[0], None) else { unreachable!("a unit has checked commands") };
+    Ok(call.run_nested(row, pop)?)
+}
+
+/// The error of a first attempt that leaves all elements to the waiting clients. It never reaches a client.
+pub(crate) const RESERVED: &str = "ERR the elements are reserved for waiting clients";
+
+/// Whether a pop finds its key empty. A first attempt leaves one element for each waiting client.
+pub(crate) fn finds_nothing(call: &mut Call<'_>, of_type: CollectionType) -> Result<bool, Stop> {
+    let length = call.key.collection(of_type)?.len();
+    if (1..=call.scope.waiters).contains(&length) { Err(RESERVED.into()) } else { Ok(length == 0) }
+}

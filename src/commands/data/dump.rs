@@ -1,0 +1,130 @@
+//! DUMP and RESTORE: a value in Redis' RDB encoding.
+//!
+//! Invariant: RESTORE builds its value from decoded elements, so no client can forge a stored form or a tree's root.
+
+use annulus_object::value::CollectionType::{Hash, List, Set, SortedSet};
+use annulus_object::value::{Collection, Element, TypedValue, pack};
+use annulus_rdb::{Limits, PayloadError, Value};
+
+use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
+use crate::commands::draft::{Computed, string_of};
+use crate::commands::elements::is;
+use crate::commands::sorted_set::score;
+use crate::commands::table::Access::{Exact, Read};
+use crate::commands::table::access::{ACCESS, OW, RO, UPDATE};
+use crate::commands::table::category::{DANGEROUS, KEYSPACE};
+use crate::commands::table::{Row, rows};
+
+/// Decoded elements take at most this multiple of their packed size.
+const DECODED_FACTOR: usize = 4;
+/// They also take at most this multiple of the payload, beyond some first bytes. LZF expands bytes up to 88 times.
+const PAYLOAD_FACTOR: usize = 128;
+const FIRST_BYTES: usize = 8 << 20;
+
+pub(crate) static ROWS: &[Row] = rows! { Generic:
+    "dump" 2 (1 1 1) [READONLY] "2.6.0"
+        => data(dump, Read, "key", "O(N) for N bytes", "Returns a value in the encoding that Redis and Valkey restore.")
+        .access(RO | ACCESS).tips(&["nondeterministic_output"]);
+    "restore" -4 (1 1 1) [WRITE DENYOOM] "2.6.0"
+        => data(restore, Exact, "key ttl value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
+            "O(N log N) for N elements", "Sets a key to the result of a DUMP.")
+        .access(OW | UPDATE).categories_instead(KEYSPACE | DANGEROUS);
+};
+
+fn dump(call: &mut Call<'_>) -> Result<(), Stop> {
+    let Some(content) = call.key.read()? else { return call.reply.null() };
+    let payload = annulus_rdb::dump(&value_of(&content.whole()?)?);
+    call.reply.bulk(&payload)
+}
+
+/// Decodes a string or a packed collection.
+pub(crate) fn value_of(stored: &[u8]) -> Result<Value, Stop> {
+    match TypedValue::of(stored) {
+        TypedValue::Collection(collection) => Ok(unpack(collection)),
+        _ => Ok(Value::String(string_of(stored)?.to_vec())),
+    }
+}
+
+pub(crate) fn unpack(collection: Collection<'_>) -> Value {
+    let elements = collection.iter();
+    match collection.of_type() {
+        List => Value::List(elements.map(|element| element.label.to_vec()).collect()),
+        Set => Value::Set(elements.map(|element| element.label.to_vec()).collect()),
+        Hash => Value::Hash(elements.map(|field| (field.label.to_vec(), field.value.to_vec())).collect()),
+        SortedSet => Value::SortedSet(elements.map(|member| (member.label.to_vec(), member.score())).collect()),
+    }
+}
+
+#[derive(Default)]
+struct RestoreOptions {
+    replaces: bool,
+    is_absolute: bool,
+}
+
+impl RestoreOptions {
+    /// IDLETIME and FREQ are checked. They have no effect, as in a Redis without an LRU or LFU policy.
+    fn parse(call: &Call<'_>) -> Result<Self, Stop> {
+        let (mut options, mut at) = (Self::default(), 4);
+        let (mut has_idle_time, mut has_frequency) = (false, false);
+        while let [option, rest @ ..] = &call.args[at..] {
+            at += 1;
+            match rest {
+                _ if is(option, "REPLACE") => options.replaces = true,
+                _ if is(option, "ABSTTL") => options.is_absolute = true,
+                [_, ..] if is(option, "IDLETIME") && !has_frequency => {
+                    if call.integer(at)? < 0 {
+                        return Err("ERR Invalid IDLETIME value, must be >= 0".into());
+                    }
+                    (has_idle_time, at) = (true, at + 1);
+                }
+                [_, ..] if is(option, "FREQ") && !has_idle_time => {
+                    if !(0..=255).contains(&call.integer(at)?) {
+                        return Err("ERR Invalid FREQ value, must be >= 0 and <= 255".into());
+                    }
+                    (has_frequency, at) = (true, at + 1);
+                }
+                _ => return Err(SYNTAX_ERROR.into()),
+            }
+        }
+        Ok(options)
+    }
+}
+
+fn restore(call: &mut Call<'_>) -> Result<(), Stop> {
+    let options = RestoreOptions::parse(call)?;
+    if call.key.describe()?.is_some() && !options.replaces {
+        return Err("BUSYKEY Target key name already exists.".into());
+    }
+    let ttl_ms = u64::try_from(call.integer(2)?).map_err(|_| "ERR Invalid TTL value, must be >= 0")?;
+    let expires_at_ms = if options.is_absolute { ttl_ms } else { ttl_ms + call.scope.now_ms };
+    if i64::try_from(expires_at_ms).is_err() {
+        return Err("ERR invalid expire time in 'restore' command".into());
+    }
+    match decode(call.args[3], call.scope.value_bytes_max)? {
+        Value::String(string) => call.key.set_to_string(Computed::from_vec(string)),
+        Value::List(elements) => call.store(pack(List, elements.iter().map(|label| Element::bare(label))))?,
+        Value::Set(members) => call.store(pack(Set, members.iter().map(|label| Element::bare(label))))?,
+        Value::Hash(fields) => call.store(pack(Hash, fields.iter().map(|(label, value)| Element { label, value })))?,
+        Value::SortedSet(members) => call.store(pack_sorted_set(members))?,
+    }
+    if ttl_ms > 0 {
+        call.key.set_expiry(expires_at_ms);
+    }
+    call.reply.ok()
+}
+
+fn decode(payload: &[u8], bytes_max: usize) -> Result<Value, Stop> {
+    let value_bytes_max = (DECODED_FACTOR * bytes_max).min(PAYLOAD_FACTOR * payload.len() + FIRST_BYTES);
+    let limits = Limits { element_bytes_max: bytes_max, value_bytes_max };
+    annulus_rdb::restore(payload, limits).map_err(|error| match error {
+        PayloadError::VersionOrChecksum => "ERR DUMP payload version or checksum are wrong".into(),
+        PayloadError::BadData => "ERR Bad data format".into(),
+        PayloadError::Unsupported(kind) => format!("ERR Annulus does not restore {kind}").into(),
+    })
+}
+
+fn pack_sorted_set(members: Vec<(Vec<u8>, f64)>) -> Vec<u8> {
+    let mut members: Vec<_> = members.into_iter().map(|(label, score)| (score, label, score::encode(score))).collect();
+    members.sort_unstable_by(|one, other| one.partial_cmp(other).expect("the decoder refuses NaN"));
+    pack(SortedSet, members.iter().map(|(_, label, value)| Element { label, value }))
+}

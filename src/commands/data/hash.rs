@@ -1,0 +1,193 @@
+//! Hashes.
+
+use annulus_net::resp::writer;
+use annulus_object::value::CollectionType::Hash;
+use annulus_object::value::Element;
+
+use crate::commands::call::{Call, ReplyWriter, Stop};
+use crate::commands::changes::NOT_A_FLOAT;
+use crate::commands::changes::decimal::Decimal;
+use crate::commands::data::parse_integer;
+use crate::commands::elements::End;
+use crate::commands::paged::WriteElement;
+use crate::commands::table::Access::{Exact, Merge, Read};
+use crate::commands::table::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
+use crate::commands::table::{self, Row, rows};
+use crate::commands::{elements, float};
+
+const WHOLE: &str = "O(N) for N fields";
+const SEARCH: &str = "O(log N) for each field, in a hash of N";
+const UNORDERED: &[&str] = &["nondeterministic_output_order"];
+const RANDOM: &[&str] = &["nondeterministic_output"];
+
+pub(crate) static ROWS: &[Row] = rows! { Hash:
+    "hset" -4 (1 1 1) [WRITE DENYOOM FAST] "2.0.0"
+        => data(hset, Merge, "key field value [field value ...]", SEARCH, "Sets fields of a hash, and counts the new ones.")
+        .access(RW | UPDATE);
+    "hmset" -4 (1 1 1) [WRITE DENYOOM FAST] "2.0.0"
+        => data(hset, Merge, "key field value [field value ...]", SEARCH, "Sets fields of a hash.")
+        .access(RW | UPDATE).deprecated("4.0.0", "`HSET`");
+    "hsetnx" 4 (1 1 1) [WRITE DENYOOM FAST] "2.0.0"
+        => data(hsetnx, Exact, "key field value", SEARCH, "Sets a field that is not there yet.")
+        .access(RW | INSERT);
+    "hdel" -3 (1 1 1) [WRITE FAST] "2.0.0"
+        => data(hdel, Merge, "key field [field ...]", SEARCH, "Removes fields from a hash.")
+        .access(RW | DELETE);
+    "hincrby" 4 (1 1 1) [WRITE DENYOOM FAST] "2.0.0"
+        => data(hincrby, Merge, "key field increment", SEARCH, "Adds to the number in a field.")
+        .access(RW | ACCESS | UPDATE);
+    "hincrbyfloat" 4 (1 1 1) [WRITE DENYOOM FAST] "2.6.0"
+        => data(hincrbyfloat, Exact, "key field increment", SEARCH, "Adds to a field's number with decimal places.")
+        .access(RW | ACCESS | UPDATE);
+    "hget" 3 (1 1 1) [READONLY FAST] "2.0.0"
+        => data(hget, Read, "key field", SEARCH, "Returns the value of a field.")
+        .access(RO | ACCESS);
+    "hmget" -3 (1 1 1) [READONLY FAST] "2.0.0"
+        => data(hmget, Read, "key field [field ...]", SEARCH, "Returns the values of several fields.")
+        .access(RO | ACCESS);
+    "hgetall" 2 (1 1 1) [READONLY] "2.0.0"
+        => data(hgetall, Read, "key", WHOLE, "Returns all fields of a hash with their values.")
+        .access(RO | ACCESS).tips(UNORDERED);
+    "hkeys" 2 (1 1 1) [READONLY] "2.0.0"
+        => data(hkeys, Read, "key", WHOLE, "Returns all fields of a hash.")
+        .access(RO | ACCESS).tips(UNORDERED);
+    "hvals" 2 (1 1 1) [READONLY] "2.0.0"
+        => data(hvals, Read, "key", WHOLE, "Returns all values of a hash.")
+        .access(RO | ACCESS).tips(UNORDERED);
+    "hlen" 2 (1 1 1) [READONLY FAST] "2.0.0"
+        => data(hlen, Read, "key", "O(1)", "Returns the number of fields.")
+        .access(RO);
+    "hexists" 3 (1 1 1) [READONLY FAST] "2.0.0"
+        => data(hexists, Read, "key field", SEARCH, "Returns whether a hash has a field.")
+        .access(RO);
+    "hstrlen" 3 (1 1 1) [READONLY FAST] "3.2.0"
+        => data(hstrlen, Read, "key field", SEARCH, "Returns the length of a field's value.")
+        .access(RO);
+    "hrandfield" -2 (1 1 1) [READONLY] "6.2.0"
+        => data(hrandfield, Read, "key [count [WITHVALUES]]", SEARCH, "Returns random fields.")
+        .access(RO | ACCESS).tips(RANDOM);
+    "hscan" -3 (1 1 1) [READONLY] "2.8.0"
+        => data(hscan, Read, "key cursor [MATCH pattern] [COUNT count]", "O(log N + COUNT) for N fields",
+            "Returns some fields with their values, and the cursor with which to go on.")
+        .access(RO | ACCESS).tips(RANDOM);
+};
+
+fn write_value(reply: &mut ReplyWriter<'_>, element: Element<'_>) -> Result<(), Stop> {
+    reply.bulk(element.value)
+}
+
+fn hset(call: &mut Call<'_>) -> Result<(), Stop> {
+    let added = &call.args[2..];
+    let (pairs, []) = added.as_chunks::<2>() else {
+        table::wrong_arity(call.reply.out, call.row);
+        return Ok(());
+    };
+    let mut hash = call.edit_by_label(Hash, added, pairs.len())?;
+    let new = pairs.iter().filter(|[label, value]| hash.put(Element { label, value })).count();
+    hash.finish()?;
+    call.scope.note_added(pairs.iter().map(|[label, _]| *label), false);
+    if call.row.name == "hmset" { call.reply.ok() } else { call.reply.integer(new) }
+}
+
+/// The value of the field that the command names.
+fn field<'c>(call: &'c mut Call<'_>) -> Result<Option<&'c [u8]>, Stop> {
+    Ok(call.key.collection(Hash)?.get(call.args[2])?.map(|element| element.value))
+}
+
+fn set_field(call: &mut Call<'_>, value: &[u8]) -> Result<(), Stop> {
+    let label = call.args[2];
+    elements::put(call, Hash, Element { label, value })
+}
+
+fn hsetnx(call: &mut Call<'_>) -> Result<(), Stop> {
+    let is_new = field(call)?.is_none();
+    if is_new {
+        set_field(call, call.args[3])?;
+    }
+    call.reply.integer(is_new)
+}
+
+fn hdel(call: &mut Call<'_>) -> Result<(), Stop> {
+    elements::remove(call, Hash)
+}
+
+fn hincrby(call: &mut Call<'_>) -> Result<(), Stop> {
+    let increment = call.integer(3)?;
+    let old = field(call)?.map_or(Some(0), parse_integer).ok_or("ERR hash value is not an integer")?;
+    let sum = old.checked_add(increment).ok_or("ERR increment or decrement would overflow")?;
+    set_field(call, sum.to_string().as_bytes())?;
+    call.scope.note_added([call.args[2]], true);
+    call.reply.integer(sum)
+}
+
+fn hincrbyfloat(call: &mut Call<'_>) -> Result<(), Stop> {
+    let is_infinite = |text: &[u8]| float::parse(text).is_some_and(f64::is_infinite);
+    let error = if is_infinite(call.args[3]) { "ERR value is NaN or Infinity" } else { NOT_A_FLOAT };
+    let increment = Decimal::parse(call.args[3]).ok_or(error)?;
+    let old = field(call)?;
+    let overflow = "ERR increment would produce NaN or Infinity";
+    let error = if old.is_some_and(is_infinite) { overflow } else { "ERR hash value is not a float" };
+    let sum =
+        old.map_or(Some(Decimal::ZERO), Decimal::parse).ok_or(error)?.plus(increment).ok_or(overflow)?.to_string();
+    set_field(call, sum.as_bytes())?;
+    call.reply.bulk(sum.as_bytes())
+}
+
+fn hget(call: &mut Call<'_>) -> Result<(), Stop> {
+    call.reply.bulk_or_null(call.key.collection(Hash)?.get(call.args[2])?.map(|element| element.value))
+}
+
+fn hmget(call: &mut Call<'_>) -> Result<(), Stop> {
+    let labels = &call.args[2..];
+    let (hash, start) = (call.key.collection(Hash)?.lookup(labels.iter().copied())?, call.reply.out.len());
+    call.reply.array(labels.len())?;
+    for label in labels {
+        call.reply.bulk_or_null(hash.get(label)?.map(|element| element.value))?;
+        // A field may be named many times.
+        elements::check_reply_bytes(call.reply.out.len() - start)?;
+    }
+    Ok(())
+}
+
+fn hgetall(call: &mut Call<'_>) -> Result<(), Stop> {
+    let length = call.key.collection(Hash)?.len();
+    writer::map_header(call.reply.out, call.reply.protocol, length);
+    let write = |reply: &mut ReplyWriter<'_>, field: Element<'_>| reply.bulk(field.label).and(reply.bulk(field.value));
+    elements::write_range(call, Hash, (0..length, End::Front), write)
+}
+
+fn write_all(call: &mut Call<'_>, write: WriteElement) -> Result<(), Stop> {
+    let length = call.key.collection(Hash)?.len();
+    call.reply.array(length)?;
+    elements::write_range(call, Hash, (0..length, End::Front), write)
+}
+
+fn hkeys(call: &mut Call<'_>) -> Result<(), Stop> {
+    write_all(call, elements::write_label)
+}
+
+fn hvals(call: &mut Call<'_>) -> Result<(), Stop> {
+    write_all(call, write_value)
+}
+
+fn hlen(call: &mut Call<'_>) -> Result<(), Stop> {
+    call.reply.integer(call.key.collection(Hash)?.len())
+}
+
+fn hexists(call: &mut Call<'_>) -> Result<(), Stop> {
+    let exists = field(call)?.is_some();
+    call.reply.integer(exists)
+}
+
+fn hstrlen(call: &mut Call<'_>) -> Result<(), Stop> {
+    let length = field(call)?.map_or(0, <[u8]>::len);
+    call.reply.integer(length)
+}
+
+fn hrandfield(call: &mut Call<'_>) -> Result<(), Stop> {
+    elements::random(call, Hash, Some(("WITHVALUES", write_value)))
+}
+
+fn hscan(call: &mut Call<'_>) -> Result<(), Stop> {
+    elements::scan(call, Hash, Some(write_value))
+}
