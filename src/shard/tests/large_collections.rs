@@ -211,9 +211,9 @@ fn a_write_after_the_expiry_of_a_shared_write_makes_a_new_key() {
 fn a_long_range_is_read_from_the_list_that_has_replaced_a_tree() {
     let (mut node, client) = node_with("RPUSH");
     node.expect(client, "LTRIM k 0 9", &["+OK|"]);
-    let elements: Vec<String> = (0..100).map(|element| element.to_string()).collect();
+    let elements: Vec<String> = (0..200).map(|element| element.to_string()).collect();
     let said = node.ask(client, &format!("RPUSH k x; DEL k; RPUSH k {}; LRANGE k 0 -1", elements.join(" ")));
-    assert!(numbers(&said[3]).into_iter().eq(0..100), "{said:?}");
+    assert!(numbers(&said[3]).into_iter().eq(0..200), "{said:?}");
 }
 
 #[test]
