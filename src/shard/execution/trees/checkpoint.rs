@@ -45,19 +45,23 @@ const YIELDING_WRITES: u8 = 4;
 pub(super) enum Writer {
     /// No client: the write only shortens the log, or starts the checkpoint for that.
     Background,
-    /// No node that ranks before this one has written since its last write.
-    First,
+    /// So many other nodes have written since this one, and none ranks before it.
+    First(usize),
     Outranked,
 }
 
 impl Writer {
     /// This node, as the writer after a stored value.
     pub(super) fn after(core: &Core, partition: u16, stored: Option<&[u8]>) -> Self {
-        let Some(root) = stored.filter(|stored| value::is_paged(stored)) else { return Self::First };
+        let Some(root) = stored.filter(|stored| value::is_paged(stored)) else { return Self::First(0) };
         let (own, replicas) = (core.cluster.view.own.raw(), core.cluster.view.routes.owners(partition));
         let rank = |node: u64| (replicas.iter().take_while(|replica| replica.raw() != node).count(), node);
         let receipts = Receipts::of_stored(Some(root), Clock::ZERO);
-        if receipts.writers_after(own).any(|other| rank(other) < rank(own)) { Self::Outranked } else { Self::First }
+        if receipts.writers_after(own).any(|other| rank(other) < rank(own)) {
+            Self::Outranked
+        } else {
+            Self::First(receipts.writers_after(own).count())
+        }
     }
 }
 
@@ -196,7 +200,7 @@ impl Trees {
         self.has_written_much |= open.has_large_edits();
         match writer {
             Writer::Background => open.commit(),
-            Writer::First | Writer::Outranked => open.commit_anyway(),
+            Writer::First(_) | Writer::Outranked => open.commit_anyway(),
         }
         self.checkpoints.trim(&mut open.tree);
         let now_us = self.checkpoints.now_us;
@@ -206,11 +210,15 @@ impl Trees {
         state.used_us = now_us;
         state.yielding_writes = match writer {
             Writer::Background => 0,
-            Writer::First => state.yielding_writes.saturating_sub(1),
+            Writer::First(_) => state.yielding_writes.saturating_sub(1),
             Writer::Outranked => YIELDING_WRITES,
         };
-        let due_bytes =
-            if state.yielding_writes == 0 { open.paging.checkpoint_bytes() } else { open.paging.log_bytes_max() / 2 };
+        let due_bytes = match writer {
+            _ if state.yielding_writes > 0 => open.paging.log_bytes_max() / 2,
+            // Clients that are spread over nodes make smaller batches. That must not make checkpoints more frequent.
+            Writer::First(others) => (1 + others) * open.paging.checkpoint_bytes(),
+            Writer::Background | Writer::Outranked => open.paging.checkpoint_bytes(),
+        };
         let is_due = open.tree.log_bytes() >= due_bytes && state.running.is_none();
         let checkpoint = is_due.then(|| Box::new(PendingCheckpoint(open.tree.checkpoint())));
         let stored = open.tree.encode_root();
