@@ -23,9 +23,12 @@ use crate::placement::route::Routes;
 #[inline]
 pub(crate) fn is_unanimous(routes: &dyn Routes, partition: PartitionId, n: u8) -> bool {
     let state = routes.standing(partition);
+    // `is_elsewhere` also covers a serving replica whose states have not arrived yet, but that one takes part.
+    let has_other_holders =
+        || state.is_elsewhere && !(routes.guests(partition).is_empty() && routes.ghosts(partition).is_empty());
     (1..=u32::from(n / 2)).contains(&state.whole.count_ones())
         && routes.owners(partition).len() == usize::from(n)
-        && (!state.is_elsewhere || mutated(Mutation::UnanimousBesideOtherHolders))
+        && (!has_other_holders() || mutated(Mutation::UnanimousBesideOtherHolders))
         && routes.supports(Feature::UnanimousQuorum)
 }
 

@@ -11,6 +11,7 @@ use annulus_object::Clock;
 use annulus_object::keyspace::{KEYSPACES_MAX, KeyspaceName};
 
 use super::{ControlNode, NodeEffect, NodeEffects};
+use crate::base::feature::Feature;
 use crate::base::ids::NodeId;
 use crate::base::limits::CLOCK_LAST;
 use crate::base::mutation::{Mutation, mutated};
@@ -379,6 +380,9 @@ impl ControlNode {
             let is_settled = self.has_owners && !self.introduction.is_first();
             let wait_us = if is_settled { self.limits.ring_settle_us } else { 0 };
             self.ring_us.get_or_insert(now_us + wait_us);
+            if before.is_none() && self.is_growing_to_copies() {
+                self.ring_us = Some(now_us);
+            }
             if is_settled {
                 self.owners_changed_us = Some(now_us);
             }
@@ -392,6 +396,16 @@ impl ControlNode {
         if node == self.own {
             self.look_at_own(now_us, effects);
         }
+    }
+
+    /// Whether fewer members than the replication factor have complete replicas. A join then changes the ring at once:
+    /// a unanimous quorum needs the same ring on all replicas, and the delay ends later on a node that has just started.
+    fn is_growing_to_copies(&self) -> bool {
+        let announced = self.map.iter().filter_map(|(_, entry)| entry.announced());
+        let complete = announced.filter(|announced| announced.holdings.active > 0).take(self.holdings.wanted());
+        self.holdings.partitions() > 0
+            && (1..self.holdings.wanted()).contains(&complete.count())
+            && self.holdings.common_version() >= Feature::UnanimousQuorum.since_version()
     }
 
     /// Requests a new ring if one is due.

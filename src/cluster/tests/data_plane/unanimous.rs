@@ -118,17 +118,27 @@ fn a_round_reads_the_write_that_only_a_partial_replica_has() {
     assert_eq!(append(&mut with_stale_complete_replica(), 0, "b").unwrap(), "ab");
 }
 
-/// The nodes that have the write were removed, and empty ones serve in their places.
+/// The node that has the write no longer serves, and an empty one has its place.
 fn append_beside_other_holders() -> Result<String, Failure> {
     let mut world = with_stale_complete_replica();
     world.nodes[2].store.wipe();
-    world.nodes.iter_mut().for_each(|node| node.ring.is_elsewhere = true);
+    for ring in world.nodes.iter_mut().map(|node| &mut node.ring) {
+        ring.is_elsewhere = true;
+        ring.guests = vec![node(3)];
+    }
     append(&mut world, 0, "b")
 }
 
 #[test]
 fn no_round_begins_while_another_node_holds_data() {
     assert_eq!(append_beside_other_holders(), Err(Failure::NoReplicas));
+}
+
+#[test]
+fn a_round_does_not_wait_for_the_first_states_of_a_serving_replica() {
+    let mut world = grown();
+    world.nodes[0].ring.is_elsewhere = true;
+    assert_eq!(append(&mut world, 0, "a").unwrap(), "a");
 }
 
 /// The write "a" has a high ballot, and ends in doubt on node 0. The others become complete, and commit "b".

@@ -66,9 +66,10 @@ impl World {
         self.after(RETRY, Event::Join(node));
     }
 
-    /// Whether a node of a first join is not Active yet, so that no client knows it.
+    /// Whether a node of a first join is not Active yet or reports that it is not ready, so that no client uses it.
     pub(super) fn is_yet_to_join(&self, node: usize) -> bool {
-        self.shape.has_first_join() && self.role_at(node, node) != Some(Role::Active)
+        let is_ready = || self.machines[node].serving().is_some_and(|it| it.view.get().has_owners());
+        self.shape.has_first_join() && !(self.role_at(node, node) == Some(Role::Active) && is_ready())
     }
 
     fn role_at(&self, observer: usize, node: usize) -> Option<Role> {

@@ -2,38 +2,32 @@
 
 use annulus_cluster::placement::route::Routes;
 
-use super::scripted::{LASTING, Outcome, three_nodes};
+use super::scripted::{Outcome, three_nodes};
 use crate::Options;
-use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::World;
 use crate::nodes::shape::Shape;
 
 #[test]
 fn a_queue_is_served_while_the_new_replicas_are_partial() -> Outcome {
-    let mut world = World::scripted(Shape { founders: 1, duration: SECOND, ..three_nodes() });
-    world.begin_first_join()?;
-    // Slow disks prolong the bootstrap.
-    world.machines[1..].iter_mut().for_each(|machine| machine.slow_disk = (LASTING, 20 * MILLISECOND));
-    let (client, deadline) = (world.client(0, 0), world.now + 30 * SECOND);
-    let complete_replicas = |world: &World| {
-        let view = world.node(0).view.get();
-        // A new replica is partial in the partition that has the data for the longest.
-        (0..4).map(|partition| (view.routes.standing(partition).whole.count_ones(), view.copies)).min().unwrap()
-    };
-    let (mut length, mut unanimous) = (0, 0);
-    while complete_replicas(&world) != (3, 3) {
-        assert!(world.now < deadline, "the bootstrap does not end");
-        let before = complete_replicas(&world);
-        world.say(client, "RPUSH k 1 2 3");
-        length += 3;
-        assert_eq!(world.receive(client, 1), [format!(":{length}")]);
-        unanimous += usize::from(before == (1, 3) && complete_replicas(&world) == before);
-        world.run_for(5 * MILLISECOND);
+    let mut world = World::scripted(Shape { founders: 1, ..three_nodes() });
+    world.found()?;
+    let push = format!("RPUSH k{}", " 1 2".repeat(10));
+    assert_eq!(world.script(0, &push)?, ":20");
+    // The new replicas have to catch up with each other too, so this keeps them partial.
+    world.cut(1, &[2]);
+    (1..3).for_each(|node| world.ask_to_join(node));
+    world.run_to("the joins", |world| world.node(0).view.get().active().count() == 3)?;
+    assert_eq!(world.node(0).view.get().copies, 3, "the ring follows a first join at once");
+    for length in (40..=100).step_by(20) {
+        assert_eq!(world.try_script(0, &push)?, format!(":{length}"));
     }
-    assert!(unanimous > 0, "no push has run beside two partial replicas");
+    assert_eq!(world.try_script(0, "INCR n")?, ":1");
+    let view = world.node(0).view.get();
+    assert!((0..4).all(|partition| view.routes.standing(partition).whole.count_ones() == 1));
     world.mend()?;
     world.isolate(0);
-    assert_eq!(world.script(1, "LPOP k 9999")?, format!("*{length}{}", " $1 1 $1 2 $1 3".repeat(length / 3)));
+    assert_eq!(world.script(1, "LPOP k 999")?, format!("*100{}", " $1 1 $1 2".repeat(50)));
+    assert_eq!(world.script(2, "INCR n")?, ":2");
     Ok(())
 }
 
