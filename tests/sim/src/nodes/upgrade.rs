@@ -163,7 +163,8 @@ impl World {
 
     /// Removes the requests that are refused beside a node of version 1. The history's checker takes those errors for violations.
     pub(super) fn keep_supported(&self, requests: &mut Vec<Request>) {
-        let mut serving = self.machines.iter().filter_map(|machine| machine.serving());
+        // A node that is shutting down still answers its clients.
+        let mut serving = self.machines.iter().filter_map(|machine| Some(&machine.process.as_ref()?.node));
         let mut has_paxos = || {
             self.upgrade.all_speak(CLAIMS_SINCE_VERSION) && serving.all(|node| node.view.get().routes.knows_claims())
         };
