@@ -102,23 +102,27 @@ pub(crate) fn check_growth(cell: &Cell, small: Work, large: Work) -> Result<(), 
     let is_linear = cell.case.is_linear || cell.size == Size::TenfoldCommands;
     let commands = cell.size.shapes(cell.settings)[0].commands as u64;
     let page_bytes = cell.settings.page_bytes() as u64;
-    // Only a checkpoint frees pages, and the small trial may end before one is due. The large one then gets a fixed
-    // amount of work for each page that it frees.
+    // Only a checkpoint writes and frees pages, and the small trial may end before one is due. The large one then gets
+    // a fixed amount of work for each such page.
     let pages_max = 4 * cell.size.shapes(cell.settings)[1].bytes() as u64 / page_bytes;
-    let freed = if is_linear && small.get("pages_freed") == 0 { large.get("pages_freed").min(pages_max) } else { 0 };
+    let only_in_large = |name| if is_linear && small.get(name) == 0 { large.get(name).min(pages_max) } else { 0 };
+    // A member may leave a short redo log to another writer of the key.
+    let written = if cell.topology == Topology::ThreeNodes { only_in_large("pages_written") } else { 0 };
+    let pages = only_in_large("pages_freed") + written;
     for (name, fixed) in COUNTERS {
-        let (fixed, per_freed_page) = match name {
+        let (fixed, of_checkpoint) = match name {
             // The sweeper frees the pages of earlier cells too.
             "pages_freed" => continue,
             "core_collection_copied_bytes" => (fixed.max(8 * page_bytes), 0),
-            "paxos_rounds" => (fixed, 1),
-            "link_sent_bytes" => (fixed, 2 * page_bytes + 1024),
+            "pages_written" => (fixed, written),
+            "paxos_rounds" => (fixed, pages),
+            "link_sent_bytes" => (fixed, pages * (2 * page_bytes + 1024)),
             _ => (fixed, 0),
         };
         let growth_max =
             if is_linear || moves_whole_string(cell, name) { LINEAR_GROWTH_MAX } else { logarithmic_growth_max(cell) };
         let (small, large) = (small.get(name), large.get(name));
-        if large > growth_max * small.max(commands * fixed) + freed * per_freed_page {
+        if large > growth_max * small.max(commands * fixed) + of_checkpoint {
             return Err(format!("work: {name} grows from {small} to {large}, more than {growth_max}-fold"));
         }
     }
