@@ -182,9 +182,10 @@ fn a_read_beyond_the_limit_of_loaded_pages_is_refused() {
     let directory = Directory::new("paged-read-limit");
     let node = Options::new(directory.path()).cores(1).argument("--memory-limit").argument("128mb").start();
     let (mut client, element) = (node.client(), vec![b'x'; 1 << 20]);
-    (1..=80).for_each(|length| assert_eq!(client.command(&[b"RPUSH", b"l", &element]).integer(), length));
+    // Cached pages do not count, and the limit is checked between loads of 8 MiB.
+    (1..=110).for_each(|length| assert_eq!(client.command(&[b"RPUSH", b"l", &element]).integer(), length));
     let refused = client.words("LRANGE l 0 -1");
     assert!(refused.error().is_some_and(|error| error.contains("more than 64 MiB of the collection")));
-    let last = client.words("LRANGE l 70 -1");
+    let last = client.words("LRANGE l 100 -1");
     assert_eq!(last.items().iter().filter(|item| item.bytes() == element).count(), 10);
 }
