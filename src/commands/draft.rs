@@ -340,20 +340,22 @@ impl<'a> Draft<'a> {
         let is_own = self.pending_collection().is_some();
         let is_shared = !is_own && self.change == Change::None && self.source.pending_collection().is_some();
         let default_expiry_ms = self.default_expiry_ms;
-        let packed_bytes_max = self.packed_bytes_max(of_type, growth, bytes_max);
         let old = self.value()?;
         if let Some(Value { expires_at_ms, .. }) = old.filter(|old| value::is_paged(old.bytes)) {
             return self.edit_tree(of_type, growth, bytes_max, expires_at_ms);
         }
         let packed = collection_of(old.map(|old| old.bytes), of_type)?.packed();
-        if growth > 0 && packed.len() + growth > packed_bytes_max {
+        let (bytes, expires_at_ms) = (packed.len() + growth, old.map_or(default_expiry_ms, |old| old.expires_at_ms));
+        let copy = (!is_own && !is_shared).then(|| {
+            let mut copy = Vec::with_capacity(packed.len() + growth.min(bytes_max));
+            copy.extend_from_slice(packed);
+            copy
+        });
+        if growth > 0 && bytes > bytes_max && bytes > self.packed_bytes_max(of_type, growth, bytes_max) {
             return Err(too_large(of_type, bytes_max));
         }
-        if !is_own && !is_shared {
-            let mut copy = Vec::with_capacity(packed.len() + growth);
-            copy.extend_from_slice(packed);
+        if let Some(mut copy) = copy {
             value::set_only_removes(&mut copy, true);
-            let expires_at_ms = old.map_or(default_expiry_ms, |old| old.expires_at_ms);
             self.change = Change::Set { value: NewValue::Collection(copy), expires_at_ms };
         }
         let packed = match &mut self.change {

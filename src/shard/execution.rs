@@ -155,7 +155,7 @@ enum Applied<'a> {
 
 impl Observers {
     /// Runs on each replica that stores a write.
-    #[inline]
+    #[inline(always)]
     fn on_applied(&mut self, key: &Key<'_>, write: Applied<'_>) {
         if let Applied::Replicated(object) = write {
             self.purge.on_store(key, object);

@@ -86,7 +86,7 @@ pub(super) struct Batch<'a, D: Disk> {
 }
 
 /// Runs a command's handler on a source, and appends its reply. A blocking pop leaves an element for each of `waiters`.
-#[inline]
+#[inline(always)]
 pub(super) fn run_handler(
     core: &mut Core,
     request: &Request<'_>,
@@ -116,7 +116,7 @@ impl<'a, D: Disk> Batch<'a, D> {
     }
 
     /// Gives the source its key's generation for WATCH, and returns the number of blocked clients ahead of a command.
-    #[inline]
+    #[inline(always)]
     fn consult_observers(&mut self, request: &Request<'_>) -> usize {
         if !self.observers.has_interest {
             return 0;
@@ -128,7 +128,7 @@ impl<'a, D: Disk> Batch<'a, D> {
     }
 
     /// Runs the first command. Its change may refer to its arguments, which saves SET a copy.
-    #[inline]
+    #[inline(always)]
     pub(super) fn run_first(
         &mut self,
         core: &mut Core,

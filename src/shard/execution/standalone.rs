@@ -279,7 +279,7 @@ enum Committed {
 
 impl<D: Disk> Batch<'_, D> {
     /// Writes the change to the engine. `args` are those of the first command.
-    #[inline]
+    #[inline(always)]
     fn commit(&mut self, core: &Core, args: Args<'_>) -> Result<Committed, Missing> {
         if !matches!(self.change, Change::None) {
             if let Err(unwritten) = self.source.write(core, &self.change, args) {
@@ -306,7 +306,7 @@ impl<D: Disk> Batch<'_, D> {
 
 impl<D: Disk> Execution<D> {
     /// Begins a batch with a command that need not wait. `fetched` is the record that its last run has lacked.
-    #[inline]
+    #[inline(always)]
     pub(super) fn begin_local(
         &mut self,
         core: &mut Core,
@@ -318,26 +318,28 @@ impl<D: Disk> Execution<D> {
         let (key, conflicts, reply_start) = (request.the_key(), request.policy.conflicts, out.len());
         let is_pinned = fetched.is_some() && reads_string(request);
         let stored = EngineKey { fetched, is_pinned, ..EngineKey::new(self.store.engine_mut(), key, core.now.unix_ms) };
-        let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
-        batch.source.merges = conflicts == Conflicts::Merge;
-        let ran = batch.run_first(core, request, out);
-        let (engine, local) = (&*batch.source.key.engine, &mut self.local);
-        // An open batch is committed even if the node is full by then, so each of its commands is checked as it runs.
-        if local.is_busy(key.hash, &batch.change, engine.durability())
-            && local.bytes < OPEN_BYTES_MAX
-            && (engine.takes_new_keys() || only_removes(&batch.change))
-        {
-            let (change, tree) = (batch.change, batch.source.take_tree());
-            local.bytes += change.collection().map_or(0, |collection| collection.packed().len());
-            let mut open = OpenBatch { key: OwnedKey::of(key), change, tree, conflicts, replies: Vec::new() };
-            local.keep_reply(&mut open, to, &out[reply_start..]);
-            local.open.push(key.hash);
-            self.tasks.open(key.hash, open);
-            core.count_call(request.row, request.args, &out[reply_start..]);
-            return Ok(Reply::Later);
-        }
-        let committed = ran.and_then(|()| batch.commit(core, request.args));
-        drop(batch);
+        // The block drops the batch in place; `drop` would copy it first.
+        let committed = {
+            let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
+            batch.source.merges = conflicts == Conflicts::Merge;
+            let ran = batch.run_first(core, request, out);
+            let (engine, local) = (&*batch.source.key.engine, &mut self.local);
+            // An open batch is committed even if the node is full by then, so each of its commands is checked as it runs.
+            if local.is_busy(key.hash, &batch.change, engine.durability())
+                && local.bytes < OPEN_BYTES_MAX
+                && (engine.takes_new_keys() || only_removes(&batch.change))
+            {
+                let (change, tree) = (batch.change, batch.source.take_tree());
+                local.bytes += change.collection().map_or(0, |collection| collection.packed().len());
+                let mut open = OpenBatch { key: OwnedKey::of(key), change, tree, conflicts, replies: Vec::new() };
+                local.keep_reply(&mut open, to, &out[reply_start..]);
+                local.open.push(key.hash);
+                self.tasks.open(key.hash, open);
+                core.count_call(request.row, request.args, &out[reply_start..]);
+                return Ok(Reply::Later);
+            }
+            ran.and_then(|()| batch.commit(core, request.args))
+        };
         let after = match committed {
             Ok(Committed::After(after)) => after,
             Ok(Committed::Refused(error)) => {

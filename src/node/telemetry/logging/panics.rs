@@ -24,7 +24,7 @@ pub fn enter_core(core: u16) {
 
 /// Records the command that this core runs; empty for none. Costs two stores.
 pub fn enter_command(command: &'static str) {
-    CURRENT.set((CURRENT.get().0, command));
+    CURRENT.with(|current| current.set((current.get().0, command)));
 }
 
 /// Core and command of this thread, for other reports such as stalls.

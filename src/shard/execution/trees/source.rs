@@ -83,7 +83,7 @@ impl<'a, D: Disk> TreeSource<'a, D> {
 
     /// The root that a change writes: of the open tree, or of a new one for a packed collection that has outgrown its
     /// record.
-    #[inline]
+    #[inline(always)]
     pub(in crate::shard::execution) fn encode_root(
         &mut self,
         core: &Core,
