@@ -323,10 +323,12 @@ mutations! {
     PublishOvertakes = "publish-overtakes",
     /// A value counts as committed because a majority has it, although repair may have put it there.
     EqualCopiesCommit = "equal-copies-commit",
+    Narrow:
     /// A replica that is still bootstrapping counts for R as soon as it has some version of the key (S11).
     PartialReplicaCounts = "partial-replica-counts",
     /// A demoted replica completes its bootstrap by stale news of another, so a rebalance may never end.
     ReplicasDemoteEachOther = "replicas-demote-each-other",
+    Nodes:
     /// A data directory that went back in time counts as complete.
     RollbackUnnoticed = "rollback-unnoticed",
     /// The status line counts a replica whose disk is full.

@@ -110,9 +110,7 @@ fn options_for(mutation: Mutation, options: &Options) -> Options {
         let kinds = match mutation {
             // This one needs a read that is slow and succeeds. Other faults mostly end it with an error.
             Mutation::LateCommandsShareRead => Kinds::of(&[Kind::Late]),
-            Mutation::PartialReplicaCounts => Kinds::of(&[Kind::Wipe, Kind::Split, Kind::Slow]),
             Mutation::EqualCopiesCommit => Kinds::of(&[Kind::AimedCut]),
-            Mutation::ReplicasDemoteEachOther => Kinds::of(&[Kind::Join, Kind::Weigh]),
             Mutation::RollbackUnnoticed => Kinds::of(&[Kind::Rollback, Kind::Split]),
             Mutation::CloneIsHeard => Kinds::of(&[Kind::Clone]),
             Mutation::RestoredReplicaCounts => Kinds::of(&[Kind::ClusterRestore]),

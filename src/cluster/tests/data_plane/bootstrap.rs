@@ -63,13 +63,34 @@ fn an_owner_that_lost_its_disk_does_not_count() {
 
 #[test]
 fn a_partial_replica_with_an_old_version_does_not_count_for_r() {
-    let mut world = replaced_and_cut_off_from_the_last_copy();
-    world.quorum = Quorum { pr: 0, pw: 0, ..world.quorum };
-    [1, 2].into_iter().for_each(|node| keep(&mut world, node, b"k", &single(10, 1, Some(b"old"))));
+    let mut world = with_old_versions();
     for at in [1, 2] {
         let told = answer(&mut world, at);
         assert!(is_refused(&told) || matches!(told, ClientReply::Found { is_stale_possible: true, .. }), "{told:?}");
     }
+}
+
+/// Sloppy quorums, and B and C have an older version than A.
+fn with_old_versions() -> World {
+    let mut world = replaced_and_cut_off_from_the_last_copy();
+    world.quorum = Quorum { pr: 0, pw: 0, ..world.quorum };
+    [1, 2].into_iter().for_each(|node| keep(&mut world, node, b"k", &single(10, 1, Some(b"old"))));
+    world
+}
+
+/// Whether a read through B or C returns the old version while A is up, and has not replied yet.
+fn answers_before_the_complete_replica() -> bool {
+    let mut world = with_old_versions();
+    world.set_up(0, true);
+    let clients = [1, 2].map(|at| world.get(at, b"k", None));
+    world.settle();
+    world.wait(200);
+    clients.iter().any(|client| matches!(world.told.get(client), Some(ClientReply::Found { .. })))
+}
+
+#[test]
+fn a_read_waits_for_a_second_complete_replica() {
+    assert!(!answers_before_the_complete_replica());
 }
 
 #[test]
@@ -215,6 +236,29 @@ fn a_new_owner_does_not_count_before_it_bootstraps() {
     assert_eq!(values(&object), ["v"]);
     world.wait(REFILL_MS);
     assert!((0..3).all(|index| world.is_whole(index)));
+}
+
+/// B, one of five replicas, bootstraps twice. It cannot reach E, which counts as complete and up.
+fn bootstrapped_twice_without_one_replica() -> World {
+    let mut world = World::with_limits(5, limits());
+    world.nodes.iter_mut().for_each(|node| node.ring.owners.append(&mut node.ring.fallbacks));
+    world.cuts = [(1, 4), (4, 1)].into();
+    world.begin_bootstrap(1);
+    world.wait(4 * REFILL_MS);
+    assert!(world.is_whole(1), "three replicas intersect every majority");
+    world.nodes.iter_mut().for_each(|node| node.ring.fingerprint += 1);
+    world.begin_bootstrap(1);
+    world.wait(4 * REFILL_MS);
+    world
+}
+
+#[test]
+fn a_repeated_bootstrap_compares_with_every_complete_replica() {
+    let mut world = bootstrapped_twice_without_one_replica();
+    assert!(!world.is_whole(1), "the news that E is complete may be stale");
+    world.cuts.clear();
+    world.wait(8 * REFILL_MS);
+    assert!(world.is_whole(1));
 }
 
 /// The regular exchanges come once an hour here.
@@ -409,6 +453,18 @@ mod mutations {
     fn misses(mutation: Mutation, wait_ms: u64) -> bool {
         let _on = switch(Some(mutation));
         matches!(strict_read_after(wait_ms), ClientReply::Found { .. })
+    }
+
+    #[test]
+    fn a_partial_replica_counts_for_r() {
+        let _on = switch(Some(Mutation::PartialReplicaCounts));
+        assert!(answers_before_the_complete_replica());
+    }
+
+    #[test]
+    fn a_repeated_bootstrap_trusts_stale_news() {
+        let _on = switch(Some(Mutation::ReplicasDemoteEachOther));
+        assert!(bootstrapped_twice_without_one_replica().is_whole(1));
     }
 
     #[test]
