@@ -25,11 +25,16 @@ pub mod unit;
 // A module in a folder also has a short path, which released programs use.
 use admin::salvage;
 pub(crate) use admin::{backup, survey};
-pub use connection::{acknowledged, acl, astray, client, client_state, consistency, messages, transactions};
+pub use connection::{acknowledged, acl, client, client_state, consistency, messages, transactions};
 use data::{bitmap, dump, float, hash, hyperloglog, list, set, sort, sorted_set};
 pub(crate) use data::{blocking, elements, range, several_keys};
 pub use data::{changes, dynamo, expiry, keys, scan_options, scripts, strings};
 pub use server::{cluster, describe, info, latency, sentinel, slowlog};
+
+/// The released name of `connection::failed_setup`.
+pub mod astray {
+    pub use super::connection::failed_setup::FailedSetup as Astray;
+}
 
 #[doc(hidden)]
 pub use crate::compat::in_commands::*;

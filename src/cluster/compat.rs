@@ -49,3 +49,11 @@ pub mod route {
     pub use crate::placement::route::PartitionState as Standing;
     pub use crate::placement::route::*;
 }
+
+impl crate::rebalance::replica_states::ReplicaStates {
+    /// Now [`Self::target_replicas`].
+    #[must_use]
+    pub fn heirs(&self, partition: ids::PartitionId) -> &[ids::NodeId] {
+        self.target_replicas(partition)
+    }
+}

@@ -2,10 +2,10 @@
 
 pub mod acknowledged;
 pub mod acl;
-pub mod astray;
 pub mod client;
 pub mod client_state;
 pub mod consistency;
+pub(crate) mod failed_setup;
 pub mod messages;
 pub mod transactions;
 
@@ -23,8 +23,8 @@ use crate::commands::consistency::Consistency;
 use crate::config::Announce;
 use crate::node::Node;
 use acl::user::DEFAULT;
-use astray::Astray;
 use client_state::ReplyMode;
+use failed_setup::FailedSetup;
 
 /// The version of Redis whose replies are given.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -68,7 +68,7 @@ pub fn reset(context: &mut SessionCommand<'_>) -> Answer {
     client.consistency = Consistency::default();
     client.order = None;
     client.reads_at_replicas = false;
-    client.astray = Astray::default();
+    client.astray = FailedSetup::default();
     client.transaction = None;
     client.name.clear();
     client.reply_mode = ReplyMode::On;

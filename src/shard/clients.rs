@@ -24,7 +24,7 @@ use std::net::SocketAddr;
 use annulus_net::limits::Limits as RespLimits;
 use annulus_net::ring::ConnectionId;
 
-use super::core::Core;
+use super::core::{Core, quarter_of_memory};
 use super::execution::request::Reply;
 use crate::commands::client_state::{ClientState, Listed};
 use crate::config::OutputLimit;
@@ -531,8 +531,7 @@ impl Clients {
 
 /// The memory for the buffered input of all clients of a core.
 fn input_bytes_max(core: &Core) -> usize {
-    let share = core.node.config.memory_limit_bytes / u64::from(core.map.cores()) / 4;
-    usize::try_from(share.max(core.runtime.bulk_bytes_max + (1 << 20))).unwrap_or(usize::MAX)
+    quarter_of_memory(&core.node).max(usize::try_from(core.runtime.bulk_bytes_max + (1 << 20)).unwrap_or(usize::MAX))
 }
 
 /// The output buffer limit of a client.

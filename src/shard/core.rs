@@ -248,7 +248,7 @@ fn family_of(row: &Row, command: Command) -> Family {
 }
 
 /// A quarter of a core's share of the memory limit.
-fn quarter_of_memory(node: &Node) -> usize {
+pub(super) fn quarter_of_memory(node: &Node) -> usize {
     usize::try_from(node.config.memory_limit_bytes / u64::from(node.map.cores()) / 4).unwrap_or(usize::MAX)
 }
 

@@ -300,7 +300,7 @@ impl ReplicaStates {
         assert!(!self.said.contains_key(&self.own), "this node declares its first states once");
         let state = if is_whole { State::Whole } else { State::Part };
         for partition in self.all() {
-            if self.heirs(partition).contains(&self.own) {
+            if self.target_replicas(partition).contains(&self.own) {
                 self.say(partition, state, clocks);
             }
         }
@@ -344,7 +344,8 @@ impl ReplicaStates {
         incarnation: u16,
         clocks: &mut Clocks<'_>,
     ) -> bool {
-        let (state, is_target_replica) = (self.own_state(partition), self.heirs(partition).contains(&self.own));
+        let (state, is_target_replica) =
+            (self.own_state(partition), self.target_replicas(partition).contains(&self.own));
         let row = self.row(partition);
         let is_same = row.standing.mark == mark;
         let next = match finding {
@@ -393,7 +394,7 @@ impl ReplicaStates {
     /// This node's state for a partition.
     #[must_use]
     pub fn own_state(&self, partition: PartitionId) -> State {
-        let as_settled = || self.silent_state(self.own).filter(|_| self.heirs(partition).contains(&self.own));
+        let as_settled = || self.silent_state(self.own).filter(|_| self.target_replicas(partition).contains(&self.own));
         self.said_of(partition, self.own).or_else(as_settled).unwrap_or_default()
     }
 
@@ -402,7 +403,7 @@ impl ReplicaStates {
     pub fn summary(&self) -> membership::ReplicaSummary {
         let mut summary = membership::ReplicaSummary::default();
         for partition in self.all() {
-            let is_target_replica = self.heirs(partition).contains(&self.own);
+            let is_target_replica = self.target_replicas(partition).contains(&self.own);
             match self.own_state(partition) {
                 State::None => {}
                 State::Part if is_target_replica => summary.pending += 1,
@@ -458,7 +459,7 @@ impl ReplicaStates {
 
     /// The target replicas of a partition, in the ring's order of preference.
     #[must_use]
-    pub fn heirs(&self, partition: PartitionId) -> &[NodeId] {
+    pub fn target_replicas(&self, partition: PartitionId) -> &[NodeId] {
         let start = usize::from(partition) * self.copies;
         &self.targets[start..start + self.copies]
     }
@@ -563,7 +564,7 @@ impl ReplicaStates {
     fn look_at(&mut self, partition: PartitionId, clocks: &mut Clocks<'_>) {
         loop {
             let (own, state) = (self.own, self.own_state(partition));
-            let is_target_replica = self.heirs(partition).contains(&own);
+            let is_target_replica = self.target_replicas(partition).contains(&own);
             let counted = self.counted(partition);
             let before = &self.partitions[usize::from(partition)].counted;
             let is_serving = counted.contains(&own);
@@ -604,7 +605,7 @@ impl ReplicaStates {
             counted.contains(target_replica) || self.said_of(partition, *target_replica) == Some(State::Whole)
         };
         let mut gone = self.partitions[usize::from(partition)].counted.iter().filter(|node| !counted.contains(node));
-        gone.all(|node| self.has_handed_over(partition, *node) && self.heirs(partition).iter().all(is_whole))
+        gone.all(|node| self.has_handed_over(partition, *node) && self.target_replicas(partition).iter().all(is_whole))
     }
 
     /// Whether a node has declared that it dropped the partition, which implies that all target replicas have its data.
@@ -655,12 +656,12 @@ impl ReplicaStates {
         let mut complete: SmallVec<[(Clock, NodeId); 4]> =
             holders.filter(counts).map(|of| (of.since, of.node)).collect();
         let silent = self
-            .heirs(partition)
+            .target_replicas(partition)
             .iter()
             .filter(|target_replica| self.silent_state(**target_replica) == Some(State::Whole));
         complete.extend(silent.map(|target_replica| (Clock::ZERO, *target_replica)));
         if mutated(Mutation::HeirsCountFirst) {
-            let targets = self.heirs(partition);
+            let targets = self.target_replicas(partition);
             complete.sort_unstable_by_key(|(since, node)| (!targets.contains(node), *since, *node));
         } else {
             complete.sort_unstable();

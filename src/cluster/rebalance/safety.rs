@@ -59,7 +59,7 @@ impl Safety {
         let mut safety = Self::default();
         for partition in 0..holdings.partitions() {
             let (partition, row): (PartitionId, _) = (partition, holdings.row(partition));
-            safety.add(holdings.heirs(partition), &row.seats, &row.standing, &is_up);
+            safety.add(holdings.target_replicas(partition), &row.seats, &row.standing, &is_up);
         }
         safety
     }

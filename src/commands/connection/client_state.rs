@@ -11,7 +11,7 @@ use annulus_object::Database;
 
 use crate::commands::acl::login::Credential;
 use crate::commands::acl::user::{DEFAULT, User};
-use crate::commands::astray::Astray;
+use crate::commands::connection::failed_setup::FailedSetup;
 use crate::commands::consistency::{Asker, Consistency, Promised};
 use crate::commands::messages::Subscriptions;
 use crate::commands::table::Command;
@@ -79,7 +79,7 @@ pub struct ClientState {
     /// It is a thread of this node.
     pub(crate) is_internal: bool,
     /// A failed SELECT or AUTH that blocks its commands.
-    pub astray: Astray,
+    pub astray: FailedSetup,
     /// Its subscriptions; `None` if it has none. Only the core changes them.
     pub subscriptions: Option<Box<Subscriptions>>,
     /// `MULTI` and `WATCH`.
@@ -138,7 +138,7 @@ impl ClientState {
             logged_in_ms: now_ms,
             is_encrypted: false,
             is_internal: false,
-            astray: Astray::default(),
+            astray: FailedSetup::default(),
             subscriptions: None,
             transaction: None,
             name: Vec::new(),

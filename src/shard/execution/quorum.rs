@@ -471,11 +471,13 @@ impl<D: Disk> Execution<D> {
         let request = &Request::of(command, &args);
         core.start_timing();
         let key = EngineKey::new(self.store.engine_mut(), request.the_key(), core.now.unix_ms);
-        let mut batch = Batch::new(core, CommitMode::QuorumRead, key, &mut self.trees, &mut self.observers);
-        batch.source.object = Some(object);
-        let ran = if object.needs_fold() { Err(Missing::Fold) } else { batch.run_first(core, request, out) };
-        assert_eq!(batch.change, Change::None, "{} only reads", request.row.name);
-        drop(batch);
+        let ran = {
+            let mut batch = Batch::new(core, CommitMode::QuorumRead, key, &mut self.trees, &mut self.observers);
+            batch.source.object = Some(object);
+            let ran = if object.needs_fold() { Err(Missing::Fold) } else { batch.run_first(core, request, out) };
+            assert_eq!(batch.change, Change::None, "{} only reads", request.row.name);
+            ran
+        };
         if let Err(missing) = ran {
             return self.postpone(core, request, missing, command.to);
         }

@@ -193,7 +193,7 @@ impl Watches {
             absence.reread_at_us = reread_at_us;
             self.schedule.insert((reread_at_us, hash));
             self.rereads_in_flight += 1;
-            return Some(OwnedKey::of(&self.keys[&hash].key.borrow()));
+            return Some(self.keys[&hash].key.clone());
         }
         None
     }

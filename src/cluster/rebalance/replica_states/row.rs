@@ -32,7 +32,7 @@ impl ReplicaStates {
     /// Computes the routing information of a partition.
     #[must_use]
     pub fn row(&self, partition: PartitionId) -> Row {
-        let (known, targets) = (&self.partitions[usize::from(partition)], self.heirs(partition));
+        let (known, targets) = (&self.partitions[usize::from(partition)], self.target_replicas(partition));
         let counted = self.counted(partition);
         let free = self.wanted.max(self.copies) - counted.len();
         let missing: Nodes =
@@ -94,13 +94,13 @@ impl ReplicaStates {
     /// The other partial target replicas of this node's partitions that have too few complete replicas.
     pub(crate) fn partial_peers(&self) -> BTreeSet<NodeId> {
         let mut peers = BTreeSet::new();
-        for partition in self.all().filter(|partition| self.heirs(*partition).contains(&self.own)) {
+        for partition in self.all().filter(|partition| self.target_replicas(*partition).contains(&self.own)) {
             if self.partitions[usize::from(partition)].counted.len() >= self.copies {
                 continue;
             }
             let is_partial =
                 |node: &&NodeId| **node != self.own && self.said_of(partition, **node) != Some(State::Whole);
-            peers.extend(self.heirs(partition).iter().filter(is_partial));
+            peers.extend(self.target_replicas(partition).iter().filter(is_partial));
         }
         peers
     }
@@ -147,7 +147,7 @@ impl ReplicaStates {
             let holder = holders.iter().find(|holder| holder.node == node && holder.state == State::Whole);
             holder.map_or(0, |holder| holder.since.raw())
         };
-        self.heirs(partition).iter().for_each(|target_replica| hasher.write_u64(target_replica.raw()));
+        self.target_replicas(partition).iter().for_each(|target_replica| hasher.write_u64(target_replica.raw()));
         let mut serving = row.seats.clone();
         serving.sort_unstable();
         for node in &serving {

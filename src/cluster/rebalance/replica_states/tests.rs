@@ -104,12 +104,13 @@ impl Nodes {
         nodes.become_complete();
         nodes.give(3, Role::Active);
         nodes.settle();
-        let partition = (0..PARTITIONS).find(|partition| nodes.holdings[0].heirs(*partition).contains(&node(3)));
+        let partition =
+            (0..PARTITIONS).find(|partition| nodes.holdings[0].target_replicas(*partition).contains(&node(3)));
         (nodes, partition.unwrap())
     }
 
     fn leaver(&self, partition: u16) -> usize {
-        (0..3).find(|index| !self.holdings[0].heirs(partition).contains(&node(*index))).unwrap()
+        (0..3).find(|index| !self.holdings[0].target_replicas(partition).contains(&node(*index))).unwrap()
     }
 }
 
@@ -134,7 +135,7 @@ fn a_new_target_replica_waits_until_an_old_holder_has_handed_over() {
     nodes.settle();
     for holdings in &nodes.holdings {
         let row = holdings.row(partition);
-        assert_eq!((row.seats.as_slice(), row.standing.whole), (holdings.heirs(partition), 0b111));
+        assert_eq!((row.seats.as_slice(), row.standing.whole), (holdings.target_replicas(partition), 0b111));
         assert!(row.guests.is_empty() && !row.standing.is_elsewhere);
     }
     assert_eq!(nodes.holdings[leaver].row(partition).standing.lost_by, 7);
@@ -173,7 +174,8 @@ fn who_moves_up_behind_a_target_replica_that_lost_its_disk_is_compared_again() {
     nodes.give(4, Role::Active);
     nodes.settle();
     nodes.become_complete();
-    let has_both = |partition: &u16| (3..5).all(|index| nodes.holdings[0].heirs(*partition).contains(&node(index)));
+    let has_both =
+        |partition: &u16| (3..5).all(|index| nodes.holdings[0].target_replicas(*partition).contains(&node(index)));
     let partition = (0..PARTITIONS).find(has_both).unwrap();
     let leaver = nodes.leaver(partition);
     assert!(nodes.find(leaver, partition, Finding::Released));

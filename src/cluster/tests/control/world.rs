@@ -228,9 +228,11 @@ impl World {
             let holdings = self.control(node).holdings();
             let (state, partition_state) = (holdings.own_state(partition), holdings.row(partition).standing);
             let finding = match state {
-                State::Part if holdings.heirs(partition).contains(&node) && partition_state.whole > 0 => Finding::Whole,
+                State::Part if holdings.target_replicas(partition).contains(&node) && partition_state.whole > 0 => {
+                    Finding::Whole
+                }
                 State::Part | State::Whole
-                    if !holdings.heirs(partition).contains(&node) && partition_state.can_take_over =>
+                    if !holdings.target_replicas(partition).contains(&node) && partition_state.can_take_over =>
                 {
                     Finding::Released
                 }

@@ -3,7 +3,7 @@
 //!
 //! A pass goes breadth-first, because upper pages are overwritten soonest. It keeps no contents of pages.
 //!
-//! Invariant: after a pass without a misfit, the copies that the walk has taken make that pass's root whole.
+//! Invariant: after a pass without a missing page, the copies that the walk has taken make that pass's root whole.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,8 +37,8 @@ pub struct TreeWalk {
     /// The pages that were taken, with all their descendants, at exactly these versions. They need no redo log.
     stored: BTreeMap<u64, TreeVersion>,
     /// The needed pages that no copy has fitted, in this pass and in the one before.
-    misfits: BTreeSet<PageId>,
-    earlier_misfits: BTreeSet<PageId>,
+    missing: BTreeSet<PageId>,
+    missing_before: BTreeSet<PageId>,
     is_torn: bool,
 }
 
@@ -48,14 +48,14 @@ impl TreeWalk {
         // The sizes matter only to edits.
         let root = Tree::open(root, |of_type| PageSizes::of(of_type, 0))?;
         let earlier = earlier.filter(|earlier| earlier.root.id == root.id);
-        let (stored, earlier_misfits) = earlier.map(|earlier| (earlier.stored, earlier.misfits)).unwrap_or_default();
+        let (stored, missing_before) = earlier.map(|earlier| (earlier.stored, earlier.missing)).unwrap_or_default();
         let mut walk = Self {
             root,
             visits: Vec::new(),
             next: 0,
             stored,
-            misfits: BTreeSet::new(),
-            earlier_misfits,
+            missing: BTreeSet::new(),
+            missing_before,
             is_torn: false,
         };
         for order in Order::all_of(walk.root.of_type) {
@@ -86,10 +86,10 @@ impl TreeWalk {
         match copy {
             Some(copy) if copy.version == id.version => self.take(at, &copy),
             Some(copy) if copy.version > id.version => {
-                if is_needed && self.earlier_misfits.contains(&id) {
+                if is_needed && self.missing_before.contains(&id) {
                     return false;
                 }
-                self.misfits.extend(is_needed.then_some(id));
+                self.missing.extend(is_needed.then_some(id));
                 let id = PageId { version: copy.version, ..id };
                 self.visits[at] = Visit { id, parent: None, awaited: 0, is_needed: false };
                 self.take(at, &copy);
@@ -111,26 +111,20 @@ impl TreeWalk {
     /// Notes that no replica's copy of a needed page was taken. A later root may have replaced the page.
     pub fn give_up(&mut self, VisitId(at): VisitId) {
         let id = self.visits[at].id;
-        self.is_torn |= self.earlier_misfits.contains(&id);
-        self.misfits.insert(id);
+        self.is_torn |= self.missing_before.contains(&id);
+        self.missing.insert(id);
     }
 
     /// Whether the pass before this one has lacked the page too.
     #[must_use]
     pub fn was_lacking(&self, VisitId(at): VisitId) -> bool {
-        self.earlier_misfits.contains(&self.visits[at].id)
+        self.missing_before.contains(&self.visits[at].id)
     }
 
     /// Whether this pass has found all pages but those that are lost, so that a further one would find no more.
     #[must_use]
     pub fn is_final(&self) -> bool {
-        self.misfits.is_subset(&self.earlier_misfits)
-    }
-
-    /// Whether some page of this pass's root was not found.
-    #[must_use]
-    pub fn has_misfits(&self) -> bool {
-        !self.misfits.is_empty()
+        self.missing.is_subset(&self.missing_before)
     }
 
     /// Whether the root needs a page that was lacking before the root was read, and still is.

@@ -180,11 +180,7 @@ impl<D: Disk> Execution<D> {
             None => Some(Verdict::Whole),
             Some(ScanEntry::InMemory(record)) => self.take_owner(job, &record.view()),
             Some(ScanEntry::OnDisk(plan)) => {
-                let reading = self.readings.insert(Reading::Verification(id));
-                match self.store.engine_mut().start_read(&plan, u64::from(reading)) {
-                    true => job.reads += 1,
-                    false => drop(self.readings.remove(reading)),
-                }
+                job.reads += usize::from(self.start_read(&plan, Reading::Verification(id)));
                 None
             }
         }

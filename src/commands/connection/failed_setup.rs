@@ -11,14 +11,14 @@ use crate::commands::table::{Route, Row, flag};
 
 /// The client's failed SELECT or AUTH. Each flag stays set until the failure is resolved.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Astray {
+pub struct FailedSetup {
     /// SELECT of a database that older members of the cluster do not know.
     pub database: bool,
     /// AUTH as an unknown user, or with a wrong password.
     pub user: bool,
 }
 
-impl Astray {
+impl FailedSetup {
     /// The error for a command of this client; `None` if it may run.
     #[inline]
     pub fn refusal(self, row: &Row) -> Option<&'static str> {
