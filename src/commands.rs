@@ -33,7 +33,7 @@ pub use server::{cluster, describe, info, latency, sentinel, slowlog};
 
 /// The released name of `connection::failed_setup`.
 pub mod astray {
-    pub use super::connection::failed_setup::FailedSetup as Astray;
+    pub use crate::commands::connection::failed_setup::FailedSetup as Astray;
 }
 
 #[doc(hidden)]
