@@ -28,7 +28,7 @@ mod install;
 mod output;
 mod placeholders;
 pub(crate) mod policy;
-mod schedule;
+pub(crate) mod schedule;
 mod search;
 mod step;
 
@@ -159,6 +159,8 @@ pub(crate) struct Pacing {
     pub(crate) memory_bytes: usize,
     /// Backoff after a failure: no compaction begins before this time.
     pub(crate) not_before_us: u64,
+    /// Backoff after a compaction that freed no space on a full disk. It spares the log flushes that removals need.
+    pub(crate) futile_until_us: u64,
     /// Compaction is stopped until a restart, or until `suspended_flush` is resumed.
     pub(crate) stopped: bool,
     /// A log flush that could not read live records. It keeps its segments until those are repaired.

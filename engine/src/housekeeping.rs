@@ -14,7 +14,7 @@ use crate::disk::watermarks::DiskLevel;
 use crate::disk::{Disk, DiskError};
 use crate::engine::{Engine, Event};
 use crate::index::{Flags, IndexHash, Place};
-use crate::log::instance::{LARGE, SMALL};
+use crate::log::instance::LARGE;
 use crate::log::segments::{Segment, SegmentState};
 use crate::work::{Done, WorkDone, WorkError, WorkKind};
 use crate::write::commit_of;
@@ -31,12 +31,14 @@ pub(crate) struct DiskState {
     pub(crate) available_bytes: u64,
     pub(crate) total_bytes: u64,
     /// The part of the available bytes that compaction needs before it frees any.
-    reserve_bytes: u64,
+    pub(crate) reserve_bytes: u64,
     looked_ms: u64,
     /// Per instance: after a failed preallocation, the earliest time for a retry.
     prepare_after_ms: [u64; 2],
     /// Per instance: the earliest time for the next segment that only removals may have, unless the last one was preallocated.
     removal_segment_after_ms: [u64; 2],
+    /// Per instance: the log of a full disk has run short since it last got a spare segment.
+    pub(crate) wants_room: [bool; 2],
     /// The last requested segment did not fit on the disk.
     pub(crate) is_full: bool,
     /// The last requested segment could not be preallocated for another reason.
@@ -244,6 +246,7 @@ impl<D: Disk> Engine<D> {
             let is_wanted = log.spares.len() < self.config.limits.spare_segments || is_within_budget;
             if right_size && is_wanted {
                 self.disk_state.is_full = false;
+                self.disk_state.wants_room[instance] = false;
                 let segment = self.wal.segments.get_mut(file);
                 segment.state = SegmentState::Spare;
                 // A read plan from before the reuse must not match.
@@ -283,44 +286,21 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Adds a second segment to the log of a full disk when the first refuses promises. Without promises a cluster
-    /// deletes nothing, so the segment would never be sealed, flushed and recycled.
-    fn renew_reserve(&mut self) {
-        let log = &self.wal.instances[usize::from(SMALL)];
-        let has_one_segment = log.sealed.is_empty() && log.passed.is_empty() && log.spares.is_empty();
-        if has_one_segment && !self.keeps_clocks() {
-            self.want_tail_segment(usize::from(SMALL));
-        }
+    /// Whether no preallocation for a log's reserve is in flight or has just failed.
+    pub(crate) fn may_prepare_reserve(&self, instance: usize) -> bool {
+        let is_due = self.disk_state.looked_ms >= self.disk_state.removal_segment_after_ms[instance];
+        is_due && !self.wal.preparing[instance] && !self.failures.read_only
     }
 
-    /// Keeps the small-record log of a full disk ahead of its removals. A log flush may begin too late to recycle a segment
-    /// in time, and a refused pop would be in doubt in a cluster.
-    #[inline]
-    pub(crate) fn extend_reserve(&mut self) {
-        let room = || self.wal.instances[usize::from(SMALL)].room(&self.wal.segments);
-        if self.disk_state.is_space_out() && room() < self.config.segment_bytes(SMALL) * 3 / 2 {
-            self.want_removal_segment(SMALL);
+    /// Preallocates a segment for the reserve of a full disk.
+    pub(crate) fn prepare_reserve(&mut self, instance: u8) {
+        let retry_ms = self.disk_state.looked_ms + self.config.limits.space_interval_ms;
+        self.disk_state.removal_segment_after_ms[usize::from(instance)] = retry_ms;
+        if !self.disk_takes(self.config.segment_bytes(instance)) {
+            // Values must not get the segment before the next check of the free space.
+            self.set_disk_level(self.disk_state.level.max(DiskLevel::NoWrites));
         }
-    }
-
-    /// Preallocates a segment for removals, up to the last watermark. A pop rewrites its list, and only a second segment
-    /// lets a log flush recycle the first. Returns whether a segment is coming.
-    pub(crate) fn want_removal_segment(&mut self, number: u8) -> bool {
-        let (instance, state) = (usize::from(number), &mut self.disk_state);
-        let is_due = !self.wal.preparing[instance] && state.looked_ms >= state.removal_segment_after_ms[instance];
-        if is_due && !self.failures.read_only {
-            state.removal_segment_after_ms[instance] = state.looked_ms + self.config.limits.space_interval_ms;
-            let bytes = self.config.segment_bytes(number);
-            let leaves_reserve = self.disk.space().is_ok_and(|it| it.available_bytes > bytes + state.reserve_bytes);
-            if leaves_reserve && self.disk_stays_below(DiskLevel::ReadOnly, bytes) {
-                if !self.disk_takes(bytes) {
-                    // Values must not get the segment before the next check of the free space.
-                    self.set_disk_level(self.disk_state.level.max(DiskLevel::NoWrites));
-                }
-                self.prepare_segment(instance);
-            }
-        }
-        self.wal.preparing[instance]
+        self.prepare_segment(usize::from(instance));
     }
 
     fn may_prepare(&self, instance: usize) -> bool {
@@ -389,6 +369,7 @@ impl<D: Disk> Engine<D> {
         };
         self.counts.segments_created += 1;
         self.disk_state.removal_segment_after_ms = [0; 2];
+        self.disk_state.wants_room[usize::from(instance)] = false;
         (self.disk_state.is_full, self.disk_state.is_failing) = (false, false);
         self.wal.instances[usize::from(instance)].spares.push_back(file);
     }

@@ -40,12 +40,12 @@ impl<D: Disk> Engine<D> {
         self.config.durability == Durability::Memory
     }
 
-    /// Checks that there is room for a record of `bytes`, whose newest value is `value`.
+    /// Checks that there is room for a record of `bytes`, whose newest version is `value`, or a delete.
     #[inline]
     pub(crate) fn destination_for(
         &mut self,
         bytes: usize,
-        value: &[u8],
+        value: Option<&[u8]>,
         check: SpaceCheck,
     ) -> Result<Destination, Refusal> {
         if self.is_memory() {

@@ -19,6 +19,7 @@ pub(crate) mod flush_all;
 pub(crate) mod fullness;
 pub(crate) mod merge;
 pub(crate) mod pending;
+mod reserve;
 pub(crate) mod trees;
 pub(crate) mod waiting_merges;
 
@@ -237,8 +238,8 @@ impl<D: Disk> Engine<D> {
         if log.room(&self.wal.segments) > kept_for_deletes + unused + TAIL_BYTES {
             return Ok(());
         }
-        // Stall until the next segment is preallocated or the disk proves to be full.
-        let awaits_segment = frees && self.wal.preparing[usize::from(SMALL)];
+        // Stall until the log has its next segment or the disk proves to be full.
+        let awaits_segment = frees && self.is_room_coming(SMALL);
         Err(if is_full && !awaits_segment { Refusal::DiskFull } else { Refusal::Stall })
     }
 
@@ -320,7 +321,7 @@ impl<D: Disk> Engine<D> {
         let mut fields = RecordFields { expires_at_ms, context, value, value_dot, ..bare };
         let bytes = self.check_length(&fields)?;
         debug_assert!(kind == Kind::Mark || self.replaces_all(key, &fields), "a write covers all versions of its key");
-        let destination = self.destination_for(bytes, value, before.check)?;
+        let destination = self.destination_for(bytes, (kind == Kind::Value).then_some(value), before.check)?;
         fields.dot.clock = self.dots.clock.stamp(now_ms, above);
         let after = self.store_record(key, &fields, bytes, destination, &before.counted);
         Ok(Written { dot: fields.dot, existed: before.counted.existed, after })
@@ -344,16 +345,15 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Selects the log instance for a record of `bytes`, and checks that it has room. `value` is the record's newest.
-    pub(crate) fn instance_for(&mut self, bytes: usize, value: &[u8], check: SpaceCheck) -> Result<u8, Refusal> {
-        let instance = if bytes <= self.config.limits.small_record_bytes_max { SMALL } else { LARGE };
-        let room = || self.wal.instances[usize::from(LARGE)].room(&self.wal.segments);
-        if instance == LARGE && self.disk_state.is_space_out() && room() < 2 * bytes as u64 {
-            if check.may_use_reserve(value) && self.want_removal_segment(LARGE) {
-                self.counts.stalls += 1;
-                return Err(Refusal::Stall);
-            }
-            self.counts.refused_disk += 1;
-            return Err(Refusal::DiskFull);
+    pub(crate) fn instance_for(
+        &mut self,
+        bytes: usize,
+        value: Option<&[u8]>,
+        check: SpaceCheck,
+    ) -> Result<u8, Refusal> {
+        let mut instance = if bytes <= self.config.limits.small_record_bytes_max { SMALL } else { LARGE };
+        if self.disk_state.is_space_out() {
+            instance = self.reserve_room(instance, bytes, value, check)?;
         }
         let log = &self.wal.instances[usize::from(instance)];
         if !log.has_room(bytes, &self.config.limits) || !self.pending.table.has_room(bytes) {
@@ -470,10 +470,10 @@ impl<D: Disk> Engine<D> {
         clock <= self.dots.kept_clock
     }
 
-    /// Whether [`Engine::keep_clock`] may write, now or once the next segment is preallocated. It may on a full disk, because a
+    /// Whether [`Engine::keep_clock`] may write, now or once the log has its next segment. It may on a full disk, because a
     /// delete in a cluster needs a Paxos promise.
     pub fn keeps_clocks(&self) -> bool {
-        self.has_room_for_clock() || !self.failures.read_only && self.wal.preparing[usize::from(SMALL)]
+        self.has_room_for_clock() || !self.failures.read_only && self.is_room_coming(SMALL)
     }
 
     /// Clocks leave the last half of the reserve to the deletes themselves.

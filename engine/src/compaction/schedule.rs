@@ -123,6 +123,12 @@ impl<D: Disk> Engine<D> {
         if waits || !settled || self.failures.read_only || self.closing {
             return;
         }
+        if let Some(instance) = [SMALL, LARGE].into_iter().find(|instance| self.must_recycle(*instance)) {
+            return self.begin_log_flush(instance, 1);
+        }
+        if self.now_us < self.pacing.futile_until_us {
+            return;
+        }
         // Ingest alternates with other compactions, so that neither starves.
         let may_take = self.received.waits();
         if may_take && !self.pacing.took_received {
@@ -391,7 +397,7 @@ impl<D: Disk> Engine<D> {
             && job.input != CompactionInput::Received
         {
             // This compaction freed almost no space, and the next would not either.
-            self.pacing.not_before_us = self.now_us + self.config.limits.compaction_retry_us;
+            self.pacing.futile_until_us = self.now_us + self.config.limits.compaction_retry_us;
         }
         tracing::debug!(core = self.config.core, input = %job.input, read_bytes = job.read_bytes,
             written_bytes = job.written_bytes, took_ms, "a compaction has ended");
@@ -464,6 +470,6 @@ impl<D: Disk> Engine<D> {
 }
 
 /// The most bytes that a compaction writes for live records of about this length, as this many runs.
-pub(super) fn estimate(live_bytes: u64, runs: u64) -> u64 {
+pub(crate) fn estimate(live_bytes: u64, runs: u64) -> u64 {
     live_bytes + live_bytes / 8 + RUN_OVERHEAD_BYTES * runs
 }

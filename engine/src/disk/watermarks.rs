@@ -16,7 +16,7 @@ pub enum DiskLevel {
     NoTransfers,
     /// 92 %, 5 GiB: deletes only.
     NoWrites,
-    /// 96 %, 2 GiB: deletes may use only the log's reserve.
+    /// 96 %, 2 GiB: the log grows only to the few segments that removals need.
     ReadOnly,
 }
 

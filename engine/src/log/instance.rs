@@ -23,7 +23,7 @@ use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::limits::Limits;
 use crate::log::segments::{SegmentState, Segments};
 
-/// The instance of records up to `Limits::small_record_bytes_max`.
+/// The instance of records up to `Limits::small_record_bytes_max`. On a full disk it takes any removal that fits a frame.
 pub(crate) const SMALL: u8 = 0;
 /// The instance of longer records, each in a frame of its own.
 pub(crate) const LARGE: u8 = 1;
@@ -553,6 +553,22 @@ impl LogInstance {
         let waiting = self.waiting_bytes + frames * (frame::BLOCK_BYTES + FRAME_HEADER_BYTES);
         let in_flight = self.in_flight.as_ref().map_or(0, |in_flight| in_flight.payload_bytes);
         (active + spares).saturating_sub((waiting + in_flight) as u64)
+    }
+
+    /// The room that a further record would leave; 0 if it does not fit. Unlike [`Self::room`], it allows for the unused
+    /// ends of segments.
+    pub(crate) fn room_after<F>(&self, bytes: usize, segments: &Segments<F>, limits: &Limits) -> u64 {
+        let mut waiting = self.waiting.iter().map(WaitingFrame::payload_bytes);
+        let shared = if self.fits_last(bytes, limits) { waiting.next_back() } else { None };
+        let in_flight = self.in_flight.iter().map(|frame| frame.payload_bytes);
+        let mut spares = self.spares.iter().map(|file| segments.get(*file).bytes - HEADROOM as u64);
+        let mut room = self.unwritten_bytes(segments);
+        for payload in in_flight.chain(waiting).chain([shared.unwrap_or(0) + bytes]) {
+            let needed = frame::frame_bytes(payload) as u64;
+            let Some(left) = room.checked_sub(needed).or_else(|| spares.next()?.checked_sub(needed)) else { return 0 };
+            room = left;
+        }
+        room + spares.sum::<u64>()
     }
 
     /// Sequence of the segment after the oldest sealed one, or of the next that will be activated.

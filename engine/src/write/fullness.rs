@@ -1,13 +1,12 @@
 //! The store's limits as a coordinator sees them. It decides about a write before any replica has it, and the replicas then
 //! store an *admitted* write as they store a delete.
 
-use annulus_object::{Fullness, value};
+use annulus_object::Fullness;
 
 use crate::Refusal;
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
 use crate::index::IndexHash;
-use crate::log::instance::SMALL;
 
 /// Tombstones of absent keys may exceed the memory limit by an eighth of it, and by this much.
 const TOMBSTONE_SLACK_BYTES: usize = 32 << 20;
@@ -18,14 +17,6 @@ pub(crate) enum SpaceCheck {
     Required,
     /// The write may exceed the memory limit, and use the disk's reserve for deletes.
     Admitted,
-}
-
-impl SpaceCheck {
-    /// Whether the write of a value may use the reserve of a full disk.
-    #[inline]
-    pub(crate) fn may_use_reserve(self, value: &[u8]) -> bool {
-        self == Self::Admitted || value::only_removes(value)
-    }
 }
 
 impl<D: Disk> Engine<D> {
@@ -41,16 +32,12 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// The limits that hold even for an admitted write. Clients can repeat a delete of an absent key, or a new expiry,
-    /// without end. They must use up neither the memory nor the disk's last room for deletes.
+    /// The limits that hold even for an admitted write. Clients can repeat a delete of an absent key without end, which
+    /// must not use up the memory. `write::reserve` limits its use of a full disk.
     pub(crate) fn check_admitted(&mut self, adds_tombstone: bool, frees: bool) -> Result<(), Refusal> {
         let slack_bytes = self.config.memory_bytes / 8 + TOMBSTONE_SLACK_BYTES;
         let grows = adds_tombstone && self.memory_bytes().saturating_sub(slack_bytes) > self.config.memory_bytes;
-        let has_reserve = || {
-            let room = self.wal.instances[usize::from(SMALL)].room(&self.wal.segments);
-            room > self.config.segment_bytes(SMALL) / 4 || self.wal.preparing[usize::from(SMALL)]
-        };
-        self.check_may_write(grows, frees || self.disk_state.is_space_out() && has_reserve())
+        self.check_may_write(grows, frees || self.disk_state.is_space_out())
     }
 
     /// Whether the key has an index entry or a pending write, if only of a tombstone. Overwriting it needs no new entry.

@@ -320,7 +320,7 @@ impl<D: Disk> Engine<D> {
         let mut body = Vec::new();
         let fields = fields_of(key, kept, &forgetful.as_ref().unwrap_or(merged).context, &mut body);
         let bytes = self.check_length(&fields)?;
-        let newest = source.latest().and_then(|latest| latest.value).unwrap_or_default();
+        let newest = source.latest().and_then(|latest| latest.value);
         let destination = self.destination_for(bytes, newest, check)?;
         self.counts.siblings_written += u64::from(kept.len() > 1);
         if siblings.len() > 1 && is_replica {

@@ -6,9 +6,9 @@
 //! Invariant: what a history needs is bounded in ticks, so that a store that waits for ever fails.
 
 use crate::support::{Node, PARTITIONS, Random, partition_of};
-use annulus_engine::Durability;
 use annulus_engine::disk::memory::{MemoryDisk, block_on};
 use annulus_engine::disk::{Disk, File, OpenMode};
+use annulus_engine::{DiskLevel, Durability, Refusal};
 use annulus_object::Clock;
 use annulus_object::value::{CollectionType, Element, pack, set_only_removes};
 
@@ -167,6 +167,85 @@ fn below_the_last_watermark_no_pop_waits_for_a_log_flush() {
         assert!(is_taken, "pop {pop} is refused\n{}", history.state());
         assert!(!history.put_next(), "values get none of the new segments");
         (0..3).for_each(|_| drop(history.node.turn(4)));
+    }
+}
+
+/// The number of lists, and of strings, on a nearly full disk.
+const KEYS: usize = 24;
+
+/// A disk with lists and strings of about `bytes` each, which another file then fills. Returns a list after a pop.
+fn nearly_full(bytes: usize, free_kib: u64) -> (History, Vec<u8>) {
+    let disk = MemoryDisk::new(1);
+    let mut history = History { node: Node::new(disk.clone(), 1, Durability::Sync), random: Random(1), next: 0 };
+    let mut list = pack(CollectionType::List, std::iter::once(Element::bare(&vec![7; bytes])));
+    for key in 0..KEYS {
+        assert!(history.write(format!("list-{key}").as_bytes(), Some(list.clone())));
+        assert!(history.write(format!("string-{key}").as_bytes(), Some(vec![7; bytes])));
+        history.tick();
+    }
+    history.node.settle_all();
+    disk.set_total_bytes(40_000 << 10);
+    let other_file = block_on(disk.open("other", OpenMode::Prepare)).unwrap();
+    block_on(other_file.fill_zeros(disk.space().unwrap().available_bytes - (free_kib << 10))).unwrap();
+    (0..FULL_TICKS).for_each(|_| history.tick());
+    assert_eq!(history.node.cores[0].statistics().disk_state, DiskLevel::ReadOnly);
+    set_only_removes(&mut list, true);
+    (history, list)
+}
+
+impl History {
+    /// Pops from one of the lists, with the promise that a cluster needs. Only a stall lets a tick pass.
+    fn pop(&mut self, number: usize, list: &[u8]) {
+        let (key, began_ms) = (format!("list-{}", number % KEYS), self.node.now_ms);
+        let is_taken = self.node.cores[0].keeps_clocks() && self.write(key.as_bytes(), Some(list.to_vec()));
+        assert!(is_taken, "pop {number} of {} bytes is refused\n{}", list.len(), self.state());
+        assert!(self.node.now_ms - began_ms < 1_000, "pop {number} outlasts its round");
+        self.node.turn(4);
+    }
+
+    fn check_after_restart(&mut self) {
+        self.node.restart(false, 1);
+        self.node.expected_keys().iter().for_each(|key| self.node.check(key));
+    }
+}
+
+/// A small record, a large one that fits a frame of the small-record log, and a larger one.
+const SIZES: [usize; 3] = [600, 2_000, 12_000];
+
+#[test]
+fn beyond_the_last_watermark_no_pop_is_refused() {
+    for bytes in SIZES {
+        let (mut history, list) = nearly_full(bytes, 900);
+        (0..400).for_each(|number| history.pop(number, &list));
+        assert!(!history.put_next());
+        history.check_after_restart();
+        (0..100).for_each(|number| history.pop(number, &list));
+    }
+}
+
+#[test]
+fn new_expiries_leave_the_reserve_to_removals() {
+    for bytes in SIZES {
+        let (mut history, list) = nearly_full(bytes, 900);
+        let mut taken = 0;
+        for number in 0..40 {
+            // No tick recycles a segment, so these take all the room that they may.
+            loop {
+                let (name, now_ms) = (format!("string-{}", taken % KEYS), history.node.now_ms);
+                let core = &mut history.node.cores[0];
+                let key = core.key(name.as_bytes(), partition_of(name.as_bytes()));
+                match core.put_admitted(&key, &vec![7; bytes], now_ms + 3_600_000, now_ms) {
+                    Ok(_) => taken += 1,
+                    Err(Refusal::Stall | Refusal::DiskFull) => break,
+                    Err(other) => panic!("{other:?}"),
+                }
+                history.node.turn(4);
+            }
+            history.pop(number, &list);
+            (0..5).for_each(|_| history.tick());
+        }
+        assert!(taken > KEYS, "only {taken} expiries of {bytes} bytes are taken");
+        history.check_after_restart();
     }
 }
 

@@ -146,6 +146,24 @@ fn full_disks_do_not_slow_pops_down() {
     assert_catches(pop_through_all_nodes, Mutation::FullAcceptorDoesNotPropose, "pops ");
 }
 
+#[test]
+fn beyond_the_last_watermark_recycled_segments_serve_every_pop() {
+    let (mut world, clients, _) = with_jobs(3);
+    let more_jobs: String = (JOBS..3 * JOBS).map(|job| format!(" {job}")).collect();
+    world.ask(clients[0], &format!("RPUSH k{more_jobs}"));
+    for machine in &world.machines {
+        machine.disk.set_free_space(1 << 20, 100 << 20);
+    }
+    world.run_for(REPORTED);
+    // Each pop takes a block of the log, so together they need more than the free space.
+    for job in 0..3 * JOBS {
+        let client = clients[job % clients.len()];
+        world.say(client, "LPOP k");
+        assert_eq!(world.receive(client, 1), [bulk(&job.to_string())]);
+    }
+    assert_refused(&world.ask_last(clients[0], "RPUSH k 1"), Fullness::Disk);
+}
+
 /// The proposer has stored its copy, and the accept is on its way when the other replicas fill up.
 fn fill_before_the_accept() {
     let (mut world, clients, replicas) = with_jobs(3);
