@@ -111,7 +111,7 @@ impl Shard {
             acceptor: Acceptor::default(),
             leases: Leases::default(),
             awaits_clocks: false,
-            earliest_now_ms: 0,
+            cluster_time: Default::default(),
             silent_acceptors: Nodes::new(),
             repairs: Budget::new(limits.read_repairs_per_second),
             background_share: FULL_SHARE,

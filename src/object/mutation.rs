@@ -564,6 +564,12 @@ mutations! {
     SnapshotTrustsOwnAnchors = "snapshot-trusts-own-anchors",
     /// A fallback stores hints of roots and pages, which its snapshot then holds without the rest of their tree (P8).
     FallbackStoresTrees = "fallback-stores-trees",
+
+    Narrow:
+    /// WATCH trusts that a member took no writes while it was cut off (X1).
+    WatchIgnoresReturn = "watch-ignores-return",
+    /// A write is acknowledged although its replicas may have purged it already (X3).
+    LateWriteAcknowledged = "late-write-acknowledged",
 }
 
 /// Whether this build has the deliberate bugs.

@@ -30,8 +30,9 @@ impl<D: Disk> Engine<D> {
     pub fn settle(&mut self, come_ms: u64) {
         let limits = &self.config.limits;
         self.gc.passed_ms = come_ms.saturating_sub(limits.passed_after_ms);
-        // No GC horizon is higher, so this node assigns no dot below one, however slow its clock is.
-        let horizon_ms = (come_ms + limits.clock_adopt_ms).saturating_sub(limits.hint_age_ms);
+        // No GC horizon is higher, so this node assigns no dot below one, however slow its clock is. The last quarter
+        // of a hint's age is the least life of a new tombstone, in which WATCH reads it.
+        let horizon_ms = (come_ms + limits.clock_adopt_ms).saturating_sub(limits.hint_age_ms / 4 * 3);
         self.dots.clock.observe(Clock::from_unix_ms(horizon_ms, 0));
     }
 

@@ -396,6 +396,16 @@ fn a_dropped_hint_is_not_back_once_the_watermark_was_published() {
     }
 }
 
+/// WATCH needs that time to read a tombstone.
+#[test]
+fn a_slow_clock_stays_well_above_every_gc_horizon() {
+    let mut node = Node::among_others(Durability::Sync, tiny());
+    let cluster_ms = node.now_ms + 3_600_000;
+    node.cores[0].settle(cluster_ms);
+    let highest_horizon_ms = cluster_ms - node.limits.hint_age_ms;
+    assert!(node.cores[0].clock().unix_ms() >= highest_horizon_ms + node.limits.passed_after_ms);
+}
+
 /// What is here, or on its way, is never below the low.
 #[test]
 fn the_hint_watermark_is_below_every_hint_and_every_pending_write() {

@@ -24,7 +24,7 @@ use smallvec::SmallVec;
 use crate::base::limits::CLOCK_LAST;
 use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::dot_assignment::NotNow;
-use crate::data_plane::event::Key;
+use crate::data_plane::event::{Key, Now};
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::store::Versions;
 
@@ -115,6 +115,16 @@ pub(crate) struct Composed {
     pub(crate) is_alone: bool,
     /// The newest local version that a Paxos write has left out.
     pub(crate) beside: Option<Dot>,
+    /// `None` if the write has no purge time.
+    acknowledge_by: Option<Now>,
+}
+
+impl Composed {
+    /// Whether the replicas may purge the write before WATCH has read it, or have discarded it on arrival (rule X3).
+    pub(crate) fn is_late(&self, now: Now) -> bool {
+        let has_passed = |deadline: Now| now.steady_us > deadline.steady_us || now.unix_ms > deadline.unix_ms;
+        self.acknowledge_by.is_some_and(has_passed) && !mutated(Mutation::LateWriteAcknowledged)
+    }
 }
 
 /// Why no dot was assigned. Nothing was changed.
@@ -231,9 +241,10 @@ pub(crate) fn compose(
     let value_dot = value_dot.filter(|made| value.is_some() && dot.may_touch(*made));
     // The policy may become last-writer-wins later, where a rewrite outside Paxos looks like a new write (rule L4).
     let records_birth = is_lww || ballot.is_none() && write.wanted.value_dot.is_some() && turn.routes.knows_conflicts();
-    let ends_at_ms = match replaced.end_with(write, dot, common.earliest_now_ms) {
-        0 if records_birth => lww::purge_time_of(&write.wanted, dot),
-        ends_at_ms => ends_at_ms,
+    let (ends_at_ms, acknowledge_by) = match replaced.end_with(write, dot, common.cluster_time.earliest_ms(turn.now)) {
+        0 if records_birth => (lww::purge_time_of(&write.wanted, dot), None),
+        0 => (0, None),
+        ends_at_ms => (ends_at_ms, Some(common.cluster_time.acknowledge_by(turn.now, ends_at_ms))),
     };
     let new = SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms };
     let kept = loaded
@@ -256,7 +267,7 @@ pub(crate) fn compose(
         return Err(Obstacle::TooLarge);
     }
     common.counters.siblings_warned += u64::from(stays.len() >= common.limits.siblings_warn);
-    Ok(Composed { dot, is_alone: stays.is_empty(), beside })
+    Ok(Composed { dot, is_alone: stays.is_empty(), beside, acknowledge_by })
 }
 
 /// Applies deliberate bugs to the write, if any are enabled.
@@ -329,11 +340,10 @@ impl Replaced {
             Self::Ends(ends_at_ms) | Self::EndsIfOwn(ends_at_ms, _) => ends_at_ms,
         };
         // A tombstone has no expiry, so its own timestamp is used: it exists briefly even if it replaces nothing.
-        // A slow clock must not shorten that time (rule X2).
+        // A slow clock must not shorten that time, nor that of an expired value (rule X2).
         let now_ms = if mutated(Mutation::TombstoneEndsByOwnClock) { 0 } else { now_ms };
-        let own_ms =
-            if write.wanted.value.is_some() { write.wanted.expires_at_ms } else { dot.clock.unix_ms().max(now_ms) };
-        let ends_at_ms = ends_at_ms.max(own_ms);
+        let own_ms = if write.wanted.value.is_some() { write.wanted.expires_at_ms } else { dot.clock.unix_ms() };
+        let ends_at_ms = ends_at_ms.max(own_ms).max(now_ms);
         // Beyond the clock's range: treat as never.
         if ends_at_ms <= CLOCK_LAST.unix_ms() { ends_at_ms } else { 0 }
     }

@@ -483,8 +483,11 @@ impl Put {
     fn answer_written(&mut self, turn: &mut EventContext<'_>) {
         assert!(!self.is_answered, "a client is answered once");
         self.is_answered = true;
-        let Composed { dot, is_alone, beside } = self.stamped.expect("a kept write has a dot");
+        let stamped @ Composed { dot, is_alone, beside, .. } = self.stamped.expect("a kept write has a dot");
         let asker = (self.origin, self.partition);
+        if stamped.is_late(turn.now) {
+            return turn.answer_failed(asker, Failure::InDoubt);
+        }
         if self.grant.is_some() {
             turn.common.acceptor.note_committed(self.hash, dot.clock);
         }

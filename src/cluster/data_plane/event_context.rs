@@ -25,6 +25,7 @@ use crate::data_plane::local_versions::LocalVersions;
 use crate::data_plane::message::{ForwardOutcome, Header, Message, NotCarriedOut, Unverified, write_horizon};
 use crate::data_plane::retry_budget::RetryBudget;
 use crate::data_plane::store::Store;
+use crate::gc::clocks::ClusterTime;
 use crate::paxos::acceptor::Acceptor;
 use crate::paxos::lease::Leases;
 use crate::placement::route::{PreferenceList, Routes};
@@ -42,8 +43,7 @@ pub(crate) struct Common {
     pub(crate) leases: Leases,
     /// The core has just started, and a majority of members have not reported their clocks yet.
     pub(crate) awaits_clocks: bool,
-    /// The earliest wall-clock time that agrees with the cluster time; 0 while that is unknown.
-    pub(crate) earliest_now_ms: u64,
+    pub(crate) cluster_time: ClusterTime,
     /// Acceptors that have left a forwarded round unanswered, until they are heard from again. Rounds do not use
     /// `silent`: an acceptor that is merely slow would lose some nodes' rounds and keep others', and two proposers of a
     /// key put each other's writes in doubt.

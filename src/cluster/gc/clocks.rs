@@ -24,6 +24,34 @@ const LOOK_EVERY_US: u64 = 100_000;
 /// synchronised clocks.
 const APART_MS: u64 = 500;
 
+/// A write is acknowledged at most this long after its purge time. Replicas keep it for 7 s more (rule X3).
+const ACKNOWLEDGED_WITHIN_MS: u64 = 3_000;
+
+/// The cluster time, as an offset from the local monotonic clock.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct ClusterTime {
+    ahead_ms: Option<i64>,
+}
+
+impl ClusterTime {
+    fn at(self, now: Now) -> Option<u64> {
+        self.ahead_ms.map(|ahead_ms| (now.steady_us / 1000).saturating_add_signed(ahead_ms))
+    }
+
+    /// The earliest wall-clock time that agrees with the cluster time; 0 while that is unknown.
+    pub(crate) fn earliest_ms(self, now: Now) -> u64 {
+        self.at(now).map_or(0, |common_ms| common_ms.saturating_sub(APART_MS))
+    }
+
+    /// The deadline for acknowledging a write with this purge time, on both local clocks: the wall clock may be set back,
+    /// and the monotonic clock stops while the machine is suspended.
+    pub(crate) fn acknowledge_by(self, now: Now, ends_at_ms: u64) -> Now {
+        let common_ms = self.at(now).unwrap_or(now.unix_ms.min(ends_at_ms));
+        let left_ms = (ends_at_ms + ACKNOWLEDGED_WITHIN_MS).saturating_sub(common_ms);
+        Now { unix_ms: now.unix_ms.saturating_add(left_ms), steady_us: now.steady_us.saturating_add(left_ms * 1000) }
+    }
+}
+
 /// A core's estimates of the members' wall clocks.
 #[derive(Debug, Default)]
 pub(crate) struct MemberClocks {
@@ -55,9 +83,8 @@ impl MemberClocks {
                 turn.common.latencies.probe_all();
             }
         }
-        let steady_ms = turn.now.steady_us / 1000;
-        let common_ms = self.middle_ms.map_or(0, |middle_ms| steady_ms.saturating_add_signed(middle_ms));
-        turn.common.earliest_now_ms = common_ms.saturating_sub(APART_MS);
+        turn.common.cluster_time = ClusterTime { ahead_ms: self.middle_ms };
+        let common_ms = turn.common.cluster_time.at(turn.now).unwrap_or(0);
         turn.store.settle(if mutated(Mutation::OwnClockExpires) { turn.now.unix_ms } else { common_ms });
         if self.began_us.is_none()
             && turn.routes.members().iter().any(|node| *node != turn.common.node && turn.routes.is_up(*node))

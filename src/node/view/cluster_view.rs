@@ -133,8 +133,10 @@ pub struct ClusterView {
     pub question: Option<Stamp>,
     /// FLUSHALL has deleted all versions up to this clock.
     pub dead: Clock,
-    /// The marker of an undecided FLUSHALL that a reachable member has not acknowledged.
+    /// The marker of an undecided FLUSHALL that a member has not acknowledged.
     pub(crate) unheard_flush: Option<Clock>,
+    /// The members that this node does not reach.
+    pub(crate) unreachable: Arc<[NodeId]>,
     /// Faults of members that gossip still hears.
     pub(crate) health: Health,
     /// The oldest protocol version whose nodes understand the map.
@@ -267,7 +269,10 @@ impl ClusterView {
         let members = map.iter().map(member).collect();
         let safety = Safety::of_routes(&*routes, ring.partitions(), |node| routes.is_up(node));
         let (question, dead) = (question(map.flushes()), dead_to(map.flushes()));
-        let is_unheard = map.flushes().any(|(node, flush)| routes.is_up(node) && flush.heard < question);
+        let is_unreachable = |node: &NodeId| *node != own && !routes.is_up(*node);
+        let unreachable: Arc<[NodeId]> = routes.keepers().iter().copied().filter(is_unreachable).collect();
+        let may_write = |node| routes.is_up(node) || unreachable.contains(&node);
+        let is_unheard = map.flushes().any(|(node, flush)| flush.heard < question && may_write(node));
         Self {
             number,
             own,
@@ -284,6 +289,7 @@ impl ClusterView {
             question,
             dead,
             unheard_flush: question.map(|request| request.clock).filter(|marker| is_unheard && *marker > dead),
+            unreachable,
             health: Health::default(),
             oldest_version: if map.settings().is_empty() { 0 } else { SETTINGS_SINCE_VERSION },
             copies_change: None,

@@ -2,17 +2,21 @@
 //! generation, which changes whenever the key may have existed (rule X1).
 //!
 //! A standalone core sees every write. In a cluster, a key that was created and removed leaves a tombstone or an expired
-//! value for at least 10 s (rules E2 and X2). So the core reads the key from a majority at shorter intervals, and looks for
-//! new dots. Where such a version may be gone unseen, the generation changes too: after a gap between two reads, a
-//! FLUSHALL, or an eviction of recent writes.
+//! value for at least 7 s after the write's acknowledgement (rules X2 and X3). So the core reads the key from a majority at
+//! shorter intervals, and looks for new dots. Where such a version may be gone unseen, the generation changes too: after a
+//! gap between two reads, a FLUSHALL, an eviction of recent writes, or the return of a member that may have taken writes
+//! without a majority.
 //!
 //! The client's core retains a key before its WATCH runs, and releases it when the transaction has ended. The entry counts
 //! against that core's memory for transactions.
 //!
-//! Invariant: if an absent key has the same generation twice, no write that lies between the two has created it.
+//! Invariant: if an absent key has the same generation twice, no write that a majority has stored and acknowledged between
+//! the two has created it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::membership::Stamp;
 use annulus_cluster::data_plane::event::{Event, Get, Quorum};
@@ -29,8 +33,8 @@ use crate::shard::core::Core;
 
 /// The interval between two reads of an absent key.
 const REREAD_US: u64 = 2_000_000;
-/// The longest time from the start of a read to the end of the next. The rest of a dead version's lifetime allows for clock
-/// skew, and for the time that its write has taken.
+/// The longest time from the start of a read to the end of the next. The rest of a dead version's lifetime allows 3 s for
+/// its write (rule X3), and 1 s for clock skew.
 const GAP_US: u64 = (Limits::PRODUCTION.passed_after_ms - 4_000) * 1000;
 /// A new dot is at most this much behind the cluster's time, however slow its node's clock is.
 const DOT_LAG_MS: u64 = Limits::PRODUCTION.hint_age_ms;
@@ -38,7 +42,7 @@ const DOT_LAG_MS: u64 = Limits::PRODUCTION.hint_age_ms;
 const REREADS_MAX: usize = 128;
 
 /// The time of a read, and the events that had removed versions without a trace by its end.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) struct ReadPoint {
     began_us: u64,
     began_unix_ms: u64,
@@ -47,6 +51,7 @@ pub(super) struct ReadPoint {
     /// A flush marker below which some member may still write.
     unheard_flush: Option<Clock>,
     eviction_horizon: Clock,
+    unreachable: Arc<[NodeId]>,
 }
 
 impl ReadPoint {
@@ -62,6 +67,14 @@ impl ReadPoint {
         let is_flushed = next.flush != self.flush || self.unheard_flush.is_some_and(is_recent);
         let is_evicted = next.eviction_horizon != self.eviction_horizon && is_recent(next.eviction_horizon);
         (is_flushed || is_evicted) && !mutated(Mutation::WatchIgnoresHorizons)
+    }
+
+    /// Whether a member has returned by the `next` read. The writes that it took meanwhile may be purged already.
+    fn has_member_returned(&self, next: &Self) -> bool {
+        let has_returned = |node| !next.unreachable.contains(node);
+        self.unreachable != next.unreachable
+            && self.unreachable.iter().any(has_returned)
+            && !mutated(Mutation::WatchIgnoresReturn)
     }
 }
 
@@ -139,7 +152,7 @@ impl Watches {
 
     /// Observes the read of a round that reports or checks its key's version.
     pub(super) fn on_read(&mut self, core: &Core, hash: u128, object: &ReadObject<'_>, read: ReadPoint) {
-        self.compare(core, hash, object, read);
+        self.compare(core, hash, object, read.clone());
         let Some(watched) = self.keys.get_mut(&hash) else { return };
         if watched.absence.is_none() && object.visible().is_none() {
             let reread_at_us = read.began_us + REREAD_US;
@@ -173,6 +186,7 @@ impl Watches {
                 && object.is_covered_by(&absence.seen)
                 && !absence.last_read.is_too_old(core)
                 && !absence.last_read.may_lose_version(&read)
+                && !absence.last_read.has_member_returned(&read)
         };
         match self.absence(hash).filter(continues) {
             Some(absence) => absence.last_read = read,
@@ -209,6 +223,7 @@ impl<D: Disk> Execution<D> {
             flush: (view.question, view.dead),
             unheard_flush: view.unheard_flush,
             eviction_horizon: self.engine().eviction_horizon(partition),
+            unreachable: Arc::clone(&view.unreachable),
         }
     }
 

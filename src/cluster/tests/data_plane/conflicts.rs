@@ -60,7 +60,9 @@ fn a_tombstone_has_a_purge_time_only_if_the_value_had_expired() {
         world.wait(10);
         world.put(0, b"k", &WriteOptions { value: Some(b"v"), expires_at_ms, ..WriteOptions::default() });
         world.settle();
-        assert_eq!(world.owned(1, b"k").siblings()[0].ends_at_ms, expires_at_ms);
+        // A value that arrives expired is kept as long as a new tombstone (rule X2).
+        let value = world.owned(1, b"k").siblings()[0].clone();
+        assert_eq!(value.ends_at_ms, expires_at_ms.max(value.dot.clock.unix_ms() - 500));
         world.put(0, b"k", &WriteOptions::default());
         world.settle();
         let tombstone = world.owned(1, b"k").siblings()[0].clone();

@@ -3,8 +3,8 @@
 use annulus_cluster::base::mutation::{Mutation, switch};
 
 use super::connections::Client;
-use super::scripted::{cluster, three_nodes};
-use crate::clock::{Instant, SECOND};
+use super::scripted::{cluster, cluster_with, three_nodes};
+use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::nodes::World;
 use crate::nodes::shape::Shape;
 
@@ -143,6 +143,45 @@ fn a_watcher_that_was_cut_off_for_long_fails() {
     assert!(!commits_after(three_nodes(), events));
     let _switched = switch(Some(Mutation::WatchIgnoresGap));
     assert!(commits_after(three_nodes(), events));
+}
+
+#[test]
+fn a_write_without_a_majority_fails_the_transaction_once_its_node_is_back() {
+    let events = |world: &mut World, writer| {
+        world.isolate(1);
+        world.ask_on(writer, "DYN.CONSISTENCY W 1; SET @ 1 PX 5", "k");
+        world.run_for(PURGED);
+        world.mend().unwrap();
+    };
+    assert!(!commits_after(three_nodes(), events));
+    let _switched = switch(Some(Mutation::WatchIgnoresReturn));
+    assert!(commits_after(three_nodes(), events));
+}
+
+#[test]
+fn a_member_that_stays_away_fails_no_transaction() {
+    assert!(commits_after(three_nodes(), |world, _| {
+        world.isolate(1);
+        world.run_for(PURGED);
+    }));
+}
+
+/// The replies to a short-lived and a long-lived write, whose quorums take seconds.
+fn replies_to_slow_writes() -> Vec<String> {
+    let (mut world, clients) = cluster_with::<3>(1, &[("deadline", "30s")]);
+    world.ask(clients[0], "SET warm 1");
+    for machine in &mut world.machines {
+        machine.slow_disk = (world.now + 5 * MILLISECOND, 7 * SECOND);
+    }
+    world.ask(clients[0], "SET {k}short 1 PX 5; SET {k}long 1 EX 60")
+}
+
+#[test]
+fn a_write_that_may_be_purged_unseen_is_not_acknowledged() {
+    let replies = replies_to_slow_writes();
+    assert!(replies[0].starts_with("-INDOUBT") && replies[1] == "+OK", "{replies:?}");
+    let _switched = switch(Some(Mutation::LateWriteAcknowledged));
+    assert_eq!(replies_to_slow_writes(), ["+OK"; 2]);
 }
 
 #[test]
