@@ -4,7 +4,6 @@ use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::control_message::referral;
 use annulus_engine::Disk;
 use annulus_net::ring::ConnectionId;
-use annulus_object::keyspace::Policy;
 
 use super::Shard;
 use super::execution::Answers;
@@ -51,13 +50,11 @@ impl<D: Disk> Shard<D> {
         let Self { core, routing, links, .. } = self;
         let Some((flags, part, to)) = routing.parts.begin(core, links, (peer, message)) else { return };
         core.start_timing();
-        let asker = Asker::internal();
-        let (protocol, partition) = (flags.protocol(), flags.partition());
-        let (row, args, database) = (part.row, &part.args, flags.database());
-        let request = Request { row, protocol, asker, partition, database, key: None, policy: Policy::DEFAULT, args };
+        let reply_as = (flags.protocol(), Asker::internal());
+        let request = Request::new(part.row, reply_as, flags.database(), flags.partition(), &part.args);
         match part.row.route {
             Route::Messages => self.deliver_from_peer(&request),
-            _ if flow_control::is_probe(row) => self.routing.probe_subscribers(&mut self.core, to),
+            _ if flow_control::is_probe(part.row) => self.routing.probe_subscribers(&mut self.core, to),
             _ => self.run_request(&request, to),
         }
     }

@@ -168,6 +168,23 @@ impl<'a> Request<'a> {
         Self { row, protocol, asker, partition, database, key: Some(key), policy: Policy::DEFAULT, args }
     }
 
+    /// A command for any core. That core hashes the key, if there is one.
+    #[inline]
+    pub(in crate::shard) fn new(
+        row: &'static Row,
+        (protocol, asker): (Protocol, Asker),
+        database: Database,
+        partition: u16,
+        args: Args<'a>,
+    ) -> Self {
+        Self { row, protocol, asker, partition, database, key: None, policy: Policy::DEFAULT, args }
+    }
+
+    /// A command of the node itself, without a key.
+    pub(in crate::shard) fn internal(row: &'static Row, args: Args<'a>) -> Self {
+        Self::new(row, (Protocol::Resp2, Asker::internal()), Database::ZERO, 0, args)
+    }
+
     /// Borrows a parked command as a request.
     pub fn of(parked: &Parked, args: Args<'a>) -> Self {
         let Parked { row, protocol, asker, partition, database, key, policy, .. } = *parked;

@@ -211,9 +211,7 @@ impl<D: Disk> Dispatch<'_, D> {
                     let reply = ReplyWriter { out: &mut out, protocol: self.requester.client.protocol };
                     let scope = Scope { caller: self.requester.client.asker().into(), ..core.scope(None) };
                     if call::run(row, args, &mut Unloaded, scope, reply).is_err() {
-                        let (protocol, asker) = self.requester.client.reply_as();
-                        let (database, policy) = (Database::ZERO, Policy::DEFAULT);
-                        let script = Request { row, protocol, asker, partition: 0, database, key: None, policy, args };
+                        let script = Request::new(row, self.requester.client.reply_as(), Database::ZERO, 0, args);
                         self.requester.answer(|to, out| self.execution.worker.queue_script(core, script.park(to), out));
                         return;
                     }
@@ -450,13 +448,8 @@ impl<D: Disk> Dispatch<'_, D> {
     /// Sends a command or a part of one to any core of this node, including this one.
     pub fn give(&mut self, core: u16, row: &'static Row, partition: u16, args: Args<'_>, to: ReplyTo) {
         let client = &self.requester.client;
-        let ((protocol, asker), database) = (client.reply_as(), client.database);
-        self.routing.run_on(
-            self.core,
-            core,
-            &Request { row, protocol, asker, partition, database, key: None, policy: Policy::DEFAULT, args },
-            to,
-        );
+        let request = Request::new(row, client.reply_as(), client.database, partition, args);
+        self.routing.run_on(self.core, core, &request, to);
     }
 
     /// SCAN: to the core of the partition that its cursor names.

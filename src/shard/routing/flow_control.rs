@@ -22,8 +22,6 @@ use std::sync::Arc;
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_net::resp::{Protocol, reader};
-use annulus_object::Database;
-use annulus_object::keyspace::Policy;
 use smallvec::SmallVec;
 
 use super::gather::Gather;
@@ -31,7 +29,6 @@ use super::mesh::RequestFlags;
 use super::messages::receiver;
 use super::{Routing, remote};
 use crate::commands::Args;
-use crate::commands::consistency::Asker;
 use crate::commands::table::{self, Command, Gather as GatherKind, Row};
 use crate::limits::MESSAGES_WINDOW_BYTES;
 use crate::node::telemetry::metrics::Metric;
@@ -241,18 +238,8 @@ impl Routing {
             cores.push(core.number);
         }
         let Ok(row) = table::resolve(PROBE[0], None) else { unreachable!("PING has a row") };
-        let (protocol, asker) = (Protocol::Resp2, Asker::internal());
-        let request = Request {
-            row,
-            protocol,
-            asker,
-            partition: 0,
-            database: Database::ZERO,
-            key: None,
-            policy: Policy::DEFAULT,
-            args: PROBE,
-        };
-        let gather = self.gathers.insert(Gather::new(GatherKind::Sum, (to, protocol), (cores.len(), false), 0));
+        let request = Request::internal(row, PROBE);
+        let gather = self.gathers.insert(Gather::new(GatherKind::Sum, (to, request.protocol), (cores.len(), false), 0));
         for (part, target) in (0..).zip(cores) {
             self.run_on(core, target, &request, ReplyTo::Gather { gather, part });
         }

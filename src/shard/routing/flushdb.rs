@@ -21,7 +21,6 @@ use annulus_engine::Disk;
 use annulus_net::resp::reader::{array_items, read_bulk};
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
-use annulus_object::keyspace::Policy;
 
 use super::Routing;
 use super::dispatch::Dispatch;
@@ -154,19 +153,9 @@ impl Routing {
             let cores = core.map.cores();
             let parts = (usize::from(cores), true);
             let gather = self.gathers.insert(Gather::new(GatherKind::Sum, (to, protocol), parts, 0));
+            let request = Request::new(row(b"flushdb"), (protocol, asker), database, 0, &[b"FLUSHDB"]);
             for other in 0..cores {
-                let (row, to) = (row(b"flushdb"), ReplyTo::Gather { gather, part: other.into() });
-                let request = Request {
-                    row,
-                    protocol,
-                    asker,
-                    partition: 0,
-                    database,
-                    key: None,
-                    policy: Policy::DEFAULT,
-                    args: &[b"FLUSHDB"],
-                };
-                self.run_on(core, other, &request, to);
+                self.run_on(core, other, &request, ReplyTo::Gather { gather, part: other.into() });
             }
             return None;
         }
@@ -224,16 +213,7 @@ impl Routing {
             let name = database.name(key);
             let partition = slot::partition(slot::of_key(key), core.map.partitions());
             let args: [&[u8]; 2] = [b"DEL", &name];
-            let request = Request {
-                row: row(b"del"),
-                protocol,
-                asker,
-                partition,
-                database,
-                key: None,
-                policy: Policy::DEFAULT,
-                args: &args,
-            };
+            let request = Request::new(row(b"del"), (protocol, asker), database, partition, &args);
             self.run_on(core, core.map.core_of(partition), &request, ReplyTo::Gather { gather, part });
         }
         None

@@ -1,12 +1,11 @@
 //! Parses commands that another core of this node forwarded through the mesh.
 
 use annulus_engine::Key;
-use annulus_object::keyspace::Policy;
 use smallvec::SmallVec;
 
 use super::mesh;
 use crate::commands::table::{self, Row};
-use crate::commands::{Args, blocking, survey};
+use crate::commands::{blocking, survey};
 use crate::shard::execution::request::{ReplyTo, Request};
 
 /// A command that another core of this node has checked and sent.
@@ -39,17 +38,8 @@ impl<'a> Forwarded<'a> {
 
     pub(crate) fn request(&self) -> Request<'_> {
         let flags = self.head.flags;
-        let args: Args<'_> = &self.args;
-        Request {
-            row: self.row,
-            protocol: flags.protocol(),
-            asker: self.head.asker,
-            partition: flags.partition(),
-            database: flags.database(),
-            key: self.key,
-            policy: Policy::DEFAULT,
-            args,
-        }
+        let reply_as = (flags.protocol(), self.head.asker);
+        Request { key: self.key, ..Request::new(self.row, reply_as, flags.database(), flags.partition(), &self.args) }
     }
 }
 

@@ -23,7 +23,6 @@ mod transaction;
 use annulus_engine::Disk;
 use annulus_net::resp::Protocol;
 use annulus_object::Database;
-use annulus_object::keyspace::Policy;
 
 use super::Routing;
 use super::dispatch::{Dispatch, Known, check_keys};
@@ -162,16 +161,7 @@ impl<D: Disk> Dispatch<'_, D> {
             let (database, key) = Database::split(&unit.name);
             let partition = slot::partition(slot::of_key(key), self.core.map.partitions());
             let args = &unit.arguments();
-            let request = Request {
-                row: table::unit(),
-                protocol,
-                asker,
-                partition,
-                database,
-                key: None,
-                policy: Policy::DEFAULT,
-                args,
-            };
+            let request = Request::new(table::unit(), (protocol, asker), database, partition, args);
             let core = self.core.map.core_of(partition);
             self.routing.run_on(self.core, core, &request, ReplyTo::Gather { gather, part });
         }

@@ -4,13 +4,10 @@
 //! kind u8 │ is of a sorted set u8 │ core u16 │ client u64 │ the key's stored name            little-endian
 //! ```
 
-use annulus_net::resp::Protocol;
 use annulus_object::Database;
-use annulus_object::keyspace::Policy;
 
 use super::Routing;
 use crate::commands::blocking;
-use crate::commands::consistency::Asker;
 use crate::node::slot;
 use crate::shard::core::Core;
 use crate::shard::execution::request::{ReplyTo, Request};
@@ -83,14 +80,7 @@ impl Routing {
     pub(in crate::shard) fn signal(&mut self, core: &mut Core, signal: &Signal<'_>) {
         let to =
             if signal.kind == SignalKind::Wake { signal.waiter.core } else { core.map.core_of(signal.partition(core)) };
-        let (row, asker) = (blocking::signal_row(), Asker::internal());
-        let args = &[row.name.as_bytes(), &signal.encode()];
-        let (protocol, database, policy) = (Protocol::Resp2, Database::ZERO, Policy::DEFAULT);
-        self.run_on(
-            core,
-            to,
-            &Request { row, protocol, asker, partition: 0, database, key: None, policy, args },
-            ReplyTo::Nobody,
-        );
+        let row = blocking::signal_row();
+        self.run_on(core, to, &Request::internal(row, &[row.name.as_bytes(), &signal.encode()]), ReplyTo::Nobody);
     }
 }

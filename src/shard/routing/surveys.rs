@@ -8,8 +8,6 @@ use std::sync::Arc;
 use annulus_cluster::base::ids::NodeId;
 use annulus_engine::Disk;
 use annulus_net::resp::Protocol;
-use annulus_object::Database;
-use annulus_object::keyspace::Policy;
 
 use super::Routing;
 use super::dispatch::Dispatch;
@@ -18,7 +16,6 @@ use super::peer_parts::BUSY;
 use super::remote::{Expected, Given};
 use super::traces::EndedTrace;
 use crate::commands::Args;
-use crate::commands::consistency::Asker;
 use crate::commands::survey::{self, Query, Survey};
 use crate::commands::table::Row;
 use crate::limits;
@@ -101,10 +98,7 @@ impl Routing {
             let to = ReplyTo::Survey { survey: number, part };
             pending.awaited.insert(part, peer.node);
             if peer.node == view.own {
-                let (protocol, asker, database) = (Protocol::Resp2, Asker::internal(), Database::ZERO);
-                let request =
-                    Request { row, protocol, asker, partition: 0, database, key: None, policy: Policy::DEFAULT, args };
-                self.run_on(core, peer.core, &request, to);
+                self.run_on(core, peer.core, &Request::internal(row, args), to);
             } else {
                 let given = Given { peer, to, expected: Expected::Key, since_us, deadline_us };
                 self.parts.give(core, links, given, RequestFlags::new(Protocol::Resp2, 0), args);

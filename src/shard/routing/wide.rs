@@ -12,7 +12,6 @@ use annulus_cluster::control_plane::membership::SETTINGS_SINCE_VERSION;
 use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
-use annulus_object::keyspace::Policy;
 
 use super::Routing;
 use super::dispatch::{Dispatch, request_head};
@@ -243,9 +242,7 @@ impl Routing {
             let expected = Expected::Step { from, end };
             self.parts.ask_for(core, links, peer, (Command::Scan, expected), (flags, &args), to);
         } else {
-            let request =
-                Request { row, protocol, asker, partition, database, key: None, policy: Policy::DEFAULT, args: &args };
-            self.run_on(core, peer.core, &request, to);
+            self.run_on(core, peer.core, &Request::new(row, (protocol, asker), database, partition, &args), to);
         }
         self.walks.get_mut(number).pattern = pattern;
         None
