@@ -5,20 +5,26 @@
 //!
 //! Invariant: no other client sees a change before the executor writes it.
 
+mod change;
+#[cfg(test)]
+mod tests;
+
 use std::borrow::Cow;
 
 use annulus_object::SiblingRef;
 use annulus_object::mutation::{Mutation, mutated};
-use annulus_object::value::tree::{Missing, RootHeader, Tree, header_of_root};
+use annulus_object::value::tree::{Missing, Tree, header_of_root};
 use annulus_object::value::{self, Collection, CollectionMut, CollectionType, Elements, TypedValue};
 use smallvec::SmallVec;
 
 use super::Args;
 use super::call::{Stop, WRONG_TYPE};
+use super::changes::padded;
 use super::data::{Version, has_expired};
 use super::draft_tree::DraftTree;
 use super::paged::{Editor, OpenTree, Pagination};
 use super::several_keys::inputs::bounded_range;
+pub(crate) use change::{Change, NewValue};
 
 /// A value that a command has computed. Numbers need no allocation.
 pub(crate) type Computed = SmallVec<[u8; 24]>;
@@ -104,6 +110,11 @@ pub(crate) trait Source {
         None
     }
 
+    /// The same for a string that is stored unescaped.
+    fn pending_string(&mut self) -> Option<&mut Computed> {
+        None
+    }
+
     /// `None` if the source stores no trees.
     fn pagination(&self) -> Option<Pagination> {
         None
@@ -143,91 +154,6 @@ impl Source for Unloaded {
 
     fn version(&mut self) -> Result<Version, Stop> {
         Err(Stop::NotLoaded)
-    }
-}
-
-/// The bytes of a new value.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum NewValue {
-    /// The command's argument at this index, which saves a copy.
-    Argument(usize),
-    /// Bytes that replace the value.
-    Copied(Computed),
-    /// Bytes that the command computed from the stored value.
-    Derived(Computed),
-    /// A collection without sections. If it is empty, the key counts as deleted.
-    Collection(Vec<u8>),
-    /// The source's open tree, which is not empty. The executor encodes its root; these are the first bytes.
-    Tree(RootHeader),
-    /// A large collection within a transaction or a script. The executor never gets one.
-    DraftTree(Box<DraftTree>),
-}
-
-impl NewValue {
-    /// Records that a collection has gained elements, unless it has lost them all again.
-    fn note_growth(&mut self) {
-        match self {
-            Self::Collection(packed) if !value::is_hidden(packed) => value::set_only_removes(packed, false),
-            Self::Tree(header) => value::set_only_removes(header, false),
-            Self::DraftTree(draft) if !draft.tree.is_empty() => draft.note_growth(),
-            _ => {}
-        }
-    }
-
-    /// `args` are those of the command that made the change.
-    #[inline]
-    pub(crate) fn bytes<'a>(&'a self, args: Args<'a>) -> &'a [u8] {
-        match self {
-            Self::Argument(index) => args[*index],
-            Self::Copied(bytes) | Self::Derived(bytes) => bytes,
-            Self::Collection(packed) => packed,
-            Self::Tree(header) => header,
-            Self::DraftTree(draft) => draft.header(),
-        }
-    }
-}
-
-/// The effect of one or more commands on their key. Its expiry is 0 for never, or lies in the future.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) enum Change {
-    #[default]
-    None,
-    /// The stored value gets this expiry.
-    Expiry(u64),
-    Set {
-        value: NewValue,
-        expires_at_ms: u64,
-    },
-    Delete,
-    /// A delete after a new value. WATCH must see it, even if the stored key is absent.
-    SetAndDelete,
-}
-
-impl Change {
-    /// The collection that it writes.
-    #[inline]
-    pub(crate) fn collection(&self) -> Option<Collection<'_>> {
-        match self {
-            Self::Set { value: NewValue::Collection(packed), .. } => value::collection_of(packed),
-            _ => None,
-        }
-    }
-
-    /// Whether it writes the source's open tree.
-    #[inline]
-    pub(crate) fn is_of_tree(&self) -> bool {
-        matches!(self, Self::Set { value: NewValue::Tree(_), .. })
-    }
-
-    /// The type of the collection that it writes, packed or paged.
-    #[inline]
-    pub(crate) fn collection_type(&self) -> Option<CollectionType> {
-        match self {
-            Self::Set { value: value @ (NewValue::Collection(_) | NewValue::Tree(_)), .. } => {
-                TypedValue::of(value.bytes(&[])).collection_type()
-            }
-            _ => None,
-        }
     }
 }
 
@@ -489,6 +415,29 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
+    /// Edits the key's string, padded with zeros to `length`. The edit may be in place, so the command must not fail
+    /// afterwards.
+    pub(crate) fn edit_string(
+        &mut self,
+        length: usize,
+        edit: impl FnOnce(&mut [u8]) -> Result<(), Stop>,
+    ) -> Result<(), Stop> {
+        if self.change == Change::None
+            && let Some(pending) = self.source.pending_string()
+        {
+            pending.resize(length.max(pending.len()), 0);
+            edit(pending).expect("an edit only writes its reply");
+            if let Some(escaped) = value::escaped(pending) {
+                *pending = Computed::from_vec(escaped);
+            }
+            return Ok(());
+        }
+        self.update(|old| {
+            let mut new = padded(old.unwrap_or_default(), length);
+            edit(&mut new).map(|()| new)
+        })
+    }
+
     /// Sets the expiry of a key that exists, 0 for never. An expiry in the past deletes the key.
     pub(crate) fn set_expiry(&mut self, expires_at_ms: u64) {
         match &mut self.change {
@@ -600,6 +549,15 @@ impl Source for Draft<'_> {
         match &mut self.change {
             Change::Set { value: NewValue::DraftTree(draft), .. } => Some(draft),
             Change::None | Change::Expiry(_) => self.source.draft_tree(),
+            _ => None,
+        }
+    }
+
+    fn pending_string(&mut self) -> Option<&mut Computed> {
+        match &mut self.change {
+            Change::Set { value: NewValue::Copied(bytes) | NewValue::Derived(bytes), .. } => {
+                Some(bytes).filter(|bytes| !value::is_typed(bytes))
+            }
             _ => None,
         }
     }

@@ -59,11 +59,10 @@ fn setbit(call: &mut Call<'_>) -> Result<(), Stop> {
         Some(1) => mask,
         _ => return Err("ERR bit is not an integer or out of range".into()),
     };
-    call.key.update(|old| {
-        let mut new = padded(old.unwrap_or_default(), index + 1);
-        call.reply.integer(new[index] & mask != 0)?;
-        new[index] = new[index] & !mask | bit;
-        Ok(new)
+    call.key.edit_string(index + 1, |string| {
+        let old = string[index];
+        string[index] = old & !mask | bit;
+        call.reply.integer(old & mask != 0)
     })
 }
 

@@ -91,14 +91,12 @@ fn setrange(call: &mut Call<'_>) -> Result<(), Stop> {
 
 /// Writes bytes at an offset of the value, `None` for its end, and replies with the new length.
 fn write_at(call: &mut Call<'_>, offset: Option<usize>, bytes: &[u8]) -> Result<(), Stop> {
-    call.key.update(|old| {
-        let old = old.unwrap_or_default();
-        let offset = offset.unwrap_or(old.len());
-        let end = offset.checked_add(bytes.len()).filter(|end| *end <= call.scope.value_bytes_max).ok_or(TOO_LONG)?;
-        let mut new = padded(old, end);
-        new[offset..end].copy_from_slice(bytes);
-        call.reply.integer(new.len())?;
-        Ok(new)
+    let old_length = call.key.string()?.map_or(0, <[u8]>::len);
+    let offset = offset.unwrap_or(old_length);
+    let end = offset.checked_add(bytes.len()).filter(|end| *end <= call.scope.value_bytes_max).ok_or(TOO_LONG)?;
+    call.key.edit_string(end, |string| {
+        string[offset..end].copy_from_slice(bytes);
+        call.reply.integer(string.len())
     })
 }
 

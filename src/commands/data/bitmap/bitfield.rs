@@ -4,7 +4,6 @@
 
 use super::{BAD_OFFSET, checked_offset};
 use crate::commands::call::{Call, ReplyWriter, SYNTAX_ERROR, Stop};
-use crate::commands::changes::padded;
 use crate::commands::data::parse_integer;
 
 const BAD_TYPE: &str =
@@ -131,11 +130,20 @@ pub(super) fn bitfield(call: &mut Call<'_>) -> Result<(), Stop> {
         return Err(BAD_OFFSET.into());
     }
     // As in Redis, the value grows even for a write that fails.
-    let old = call.key.string()?.unwrap_or_default();
-    let mut new = padded(old, length);
+    let mut has_changed = call.key.string()?.unwrap_or_default().len() < length;
     call.reply.array(operations.len())?;
-    operations.iter().try_for_each(|operation| operation.apply(&mut new, &mut call.reply))?;
-    if *new == *old { Ok(()) } else { call.key.update(|_| Ok(new)) }
+    call.key.edit_string(length, |string| {
+        for operation in &operations {
+            let old = operation.field.read(string);
+            operation.apply(string, &mut call.reply)?;
+            has_changed |= operation.field.read(string) != old;
+        }
+        Ok(())
+    })?;
+    if !has_changed {
+        call.key.discard();
+    }
+    Ok(())
 }
 
 pub(super) fn bitfield_ro(call: &mut Call<'_>) -> Result<(), Stop> {
