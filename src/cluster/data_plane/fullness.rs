@@ -2,7 +2,7 @@
 //!
 //! A write that replicas refuse ends in doubt, and so do the pops that share its Paxos round. So the coordinator decides
 //! before it sends anything. Each core reports its fullness to all members when it changes, and again before each promise
-//! and acknowledgement while it is full.
+//! and acknowledgement while it is full, or has been lately.
 //!
 //! | the nodes with room | growth | a removal |
 //! |---|---|---|
@@ -50,6 +50,8 @@ pub(crate) struct FullnessReports {
     /// A core at its limit may change with every write. Further changes wait for the next tick.
     has_broadcast_since_tick: bool,
     repeat_at_us: u64,
+    /// Until then a peer may believe an earlier report, so this core also repeats that it has room.
+    revoking_until_us: u64,
     /// By node and core.
     peers: BTreeMap<(NodeId, Option<u16>), Report>,
 }
@@ -73,11 +75,19 @@ impl EventContext<'_> {
     pub(crate) fn refresh_fullness(&mut self) -> Option<Fullness> {
         let own = self.store.fullness().filter(|_| self.routes.supports(Feature::FullnessReports));
         let reports = &mut self.common.fullness;
-        reports.has_changed |= std::mem::replace(&mut reports.own, own) != own;
+        if std::mem::replace(&mut reports.own, own) != own {
+            reports.has_changed = true;
+            reports.revoking_until_us = self.now.steady_us + VALID_US;
+        }
         if reports.has_changed && !reports.has_broadcast_since_tick {
             self.broadcast_fullness();
         }
         own
+    }
+
+    #[inline]
+    fn has_fullness_to_report(&mut self) -> bool {
+        self.refresh_fullness().is_some() || self.now.steady_us < self.common.fullness.revoking_until_us
     }
 
     /// Expires old reports, and repeats this core's.
@@ -85,7 +95,7 @@ impl EventContext<'_> {
         let now_us = self.now.steady_us;
         self.common.fullness.peers.retain(|_, report| now_us < report.until_us);
         self.common.fullness.has_broadcast_since_tick = false;
-        if self.refresh_fullness().is_some() && now_us >= self.common.fullness.repeat_at_us {
+        if self.has_fullness_to_report() && now_us >= self.common.fullness.repeat_at_us {
             self.broadcast_fullness();
         }
     }
@@ -111,7 +121,7 @@ impl EventContext<'_> {
     /// Brings a coordinator up to date, before this core replies to it.
     #[inline]
     pub(crate) fn report_fullness(&mut self, to: NodeId, partition: PartitionId) {
-        if self.refresh_fullness().is_some() || self.common.fullness.has_changed {
+        if self.has_fullness_to_report() {
             self.send_fullness(to, partition);
         }
     }

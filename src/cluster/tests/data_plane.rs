@@ -12,6 +12,7 @@ mod damage;
 mod digest_reads;
 mod exchanges;
 mod facts;
+mod fullness;
 mod horizons;
 mod latency;
 mod leases;

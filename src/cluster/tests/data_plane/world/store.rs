@@ -9,7 +9,7 @@ use annulus_cluster::base::ids::{Home, NodeId, PartitionId, StoreToken};
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::event::Key;
 use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
-use annulus_object::{Actor, Clock, Dot, HybridClock, Object};
+use annulus_object::{Actor, Clock, Dot, Fullness, HybridClock, Object};
 
 use super::PARTITION;
 use crate::data_plane::objects::{self, Kept, Objects, Place, Write};
@@ -32,6 +32,7 @@ pub(crate) struct ModelStore {
     pub takes_writes: bool,
     /// It takes promises also while it takes no writes.
     pub has_reserve: bool,
+    pub fullness: Option<Fullness>,
     pub is_stable: bool,
     /// Objects are given without a read of the disk.
     pub is_in_memory: bool,
@@ -72,6 +73,7 @@ impl ModelStore {
             keeps_clock: true,
             takes_writes: true,
             has_reserve: false,
+            fullness: None,
             is_stable: true,
             is_in_memory: false,
             is_of_other_core: false,
@@ -366,6 +368,10 @@ impl Store for ModelStore {
 
     fn keep_clock(&mut self, _clock: Clock) -> bool {
         self.keeps_clock
+    }
+
+    fn fullness(&self) -> Option<Fullness> {
+        self.fullness
     }
 
     fn takes_promises(&self) -> bool {
