@@ -70,7 +70,7 @@ struct Arguments {
     /// With --experiment: the number of requests, in per cent of a full run
     #[arg(long, requires = "experiment", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=1000))]
     percent: u64,
-    /// Prints every failed seed at once
+    /// Prints every failed seed at once; with --hunt, each violation
     #[arg(long)]
     verbose: bool,
     /// A deliberate bug to switch on
@@ -277,6 +277,9 @@ fn hunt(arguments: &Arguments, options: &Options) -> ExitCode {
         };
         let Ok(hunted) = hunted else { continue };
         println!("{}", hunted.row());
+        if let Some((_, violation)) = hunted.caught.as_ref().filter(|_| arguments.verbose) {
+            println!("{violation}");
+        }
         caught.extend(hunted.caught.is_some().then_some(hunted));
     }
     let within = if arguments.known { "by their known seeds".to_owned() } else { format!("within {seeds} seeds") };

@@ -276,6 +276,8 @@ impl World {
 
     /// A client at each node blocks, and each gets one of the elements of a single push.
     fn check_wake_ups(&mut self) -> Result<(), Violation> {
+        // The simulator must not itself delay a pop by more than the time that it is given.
+        self.long_commands.fixed_duration = Some(MILLISECOND);
         let (nodes, first) = (self.serving_nodes(), self.collections.operations.len());
         for node in &nodes {
             self.script(*node, "LPOP idle")?;
