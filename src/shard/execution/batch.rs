@@ -219,6 +219,8 @@ impl<'a, D: Disk> Batch<'a, D> {
             Err(NotLoaded) => {
                 self.source.prefetch_for(core, round.tasks.make_contiguous());
                 let missing = self.missing();
+                // A root that the cache does not take is read again after each fetch, whose result must last until then.
+                queues.of(round.hash).tree = self.source.take_unused_pages();
                 let Some(command) = round.tasks[0].command() else { return Err(missing) };
                 round.long_reply =
                     Some(command.with(|request| UnfinishedReply::of(core, request, command.to, missing))?);

@@ -69,6 +69,11 @@ impl<'a, D: Disk> TreeSource<'a, D> {
         self.open = earlier;
     }
 
+    /// Takes those pages back, if the run has stopped before it could open the root.
+    pub(in crate::shard::execution) fn take_unused_pages(&mut self) -> Option<Box<OpenTree>> {
+        self.open.take_if(|_| !self.is_current)
+    }
+
     /// Goes on with a tree that has edits which are not written yet.
     #[inline]
     pub(in crate::shard::execution) fn resume(&mut self, edited: Option<Box<OpenTree>>) {

@@ -340,3 +340,13 @@ fn slow_checkpoints(lists: usize, delay: Instant) -> Outcome<(World, usize, usiz
     world.network.links[writer].fill(slow(delay));
     Ok((world, writer, replicas[0]))
 }
+
+#[test]
+fn a_long_read_ends_although_its_root_is_read_from_the_disk_for_each_run() -> Outcome {
+    let mut world = World::scripted(Shape { founders: 1, machines: 1, ..three_nodes() });
+    world.machines[0].sizes.cache_bytes = 0;
+    world.found()?;
+    world.push_and_trim(0, 0..1100)?;
+    world.restart_all()?;
+    world.expect_list(0..1100)
+}
