@@ -2,6 +2,7 @@
 
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
+use annulus_object::value::tree;
 
 use super::batch::{CommitMode, Missing};
 use super::paxos::Round;
@@ -18,6 +19,9 @@ use crate::shard::core::Core;
 const FETCHES_MAX: u16 = 10_000;
 /// Enough for the descents of one command.
 const FETCHES_BEFORE_READ_AHEAD: u16 = 12;
+/// The cost of fetching a page, and that of a step of a script in pages. Both are estimates.
+const PAGE_FETCH_NS: u64 = 10_000;
+const PAGES_PER_STEP: usize = 4;
 /// The most checkpoints that one command asks for.
 const CHECKPOINTS_MAX: u8 = 3;
 /// The most runs of a long command that are discarded because its key has changed.
@@ -96,7 +100,7 @@ impl<D: Disk> Execution<D> {
             self.trees.cache.put(hash, open);
             return self.refuse_first(core, answers, &mut round, &text);
         }
-        self.read_ahead(&round.tasks[0], &mut open);
+        self.read_ahead(core, &round.tasks[0], &mut open);
         let together = if round.doubt.is_some() { round.tasks.len() } else { 1 };
         for task in round.tasks.iter_mut().take(together).filter(|_| !is_log_full) {
             task.stops.count_fetch(core);
@@ -119,19 +123,23 @@ impl<D: Disk> Execution<D> {
         self.tasks.retry(hash, [checkpoint].into());
     }
 
-    /// A long script that needs each element to go on finds one missing page in a run. So its fetches double in size.
-    fn read_ahead(&self, task: &Task, open: &mut OpenTree) {
-        let Some(doublings) = task.stops.fetches.checked_sub(FETCHES_BEFORE_READ_AHEAD).filter(|_| task.is_long) else {
+    /// A script or a transaction whose steps depend on each other finds one missing page in a run, and then begins again.
+    /// So its fetch also reads the pages around that one, at about the cost of the discarded run (as in ski rental). All
+    /// runs together then cost no more than loading the tree.
+    fn read_ahead(&self, core: &Core, task: &Task, open: &mut OpenTree) {
+        let extra_runs = usize::from(task.stops.fetches.saturating_sub(FETCHES_BEFORE_READ_AHEAD));
+        let room_bytes = (self.loaded_bytes_max() / 4).saturating_sub(open.loaded_bytes());
+        let room_pages = room_bytes / open.paging.sizes(open.tree.of_type()).leaf;
+        if extra_runs == 0 || room_pages == 0 || open.has_large_pages {
             return;
-        };
-        let room_bytes = (self.loaded_bytes_max() / 4).saturating_sub(open.tree.memory_bytes());
-        let count = (room_bytes / open.paging.sizes(open.tree.of_type()).leaf).min(64 << doublings.min(16));
-        if count > 0
-            && !open.has_large_pages
-            && let Err(unloaded) = open.tree.visit_pages(drop)
-        {
-            open.obstacle.prefetched.extend(unloaded.0.into_iter().take(count));
         }
+        let Err(tree::Missing(unloaded)) = open.tree.visit_pages(drop) else { return };
+        let run_ns = core.stopwatch_ns().saturating_sub(core.timing_started_ns());
+        // Each run gets at least one step further than the one before.
+        let count = (PAGES_PER_STEP * extra_runs).max((run_ns / PAGE_FETCH_NS) as usize).min(room_pages);
+        let missed = unloaded.iter().position(|id| Some(id) == open.obstacle.missing.first()).unwrap_or(0);
+        let first = missed.saturating_sub(count / 2).min(unloaded.len().saturating_sub(count));
+        open.obstacle.prefetched.extend(unloaded[first..].iter().take(count));
     }
 
     /// Ends a batch with an error for its first task. The others wait for the next.
