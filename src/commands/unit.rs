@@ -139,6 +139,11 @@ pub(crate) fn is_on_collection(row: &Row, args: Args<'_>) -> bool {
         || row.command() == Some(Command::Exec) && commands(args).any(|(row, _)| row.is_on_collection())
 }
 
+/// Whether a command is a unit that brings the values of other keys, to combine them.
+pub(crate) fn has_excerpts(row: &Row, args: Args<'_>) -> bool {
+    row.command() == Some(Command::Exec) && args.get(FIRST_COMMAND_AT) == Some(&WITH_EXCERPTS)
+}
+
 /// The commands of a unit, each with its arguments.
 fn commands(args: Args<'_>) -> impl Iterator<Item = (&'static Row, Args<'_>)> {
     let mut rest = &args[3..];

@@ -31,6 +31,9 @@ pub const KEY_ARGUMENT: usize = 3;
 /// A script that lacks pages of its key is ended after this time, and as long again as it has run before.
 const VOID_RUN: Duration = Duration::from_millis(2);
 
+/// A script of this length stays on the core, however long others have run.
+const SLICE_MIN: Duration = Duration::from_micros(250);
+
 const RECENT_MAX: usize = 8;
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
@@ -47,7 +50,7 @@ pub struct Scripts {
     users: UserCache,
     /// `busy-reply-threshold`.
     pub time_max_ms: u32,
-    /// After this time a script stops, and is repeated on a separate thread.
+    /// The time that scripts have left in this event-loop iteration. One that exceeds it is repeated on a separate thread.
     pub(crate) slice: Option<Duration>,
     /// The script that such a thread runs, if it was looked up before.
     pub(crate) pinned: Option<Arc<Script>>,
@@ -204,20 +207,22 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
         may_write,
         time_max,
         began: None,
+        spent: Duration::ZERO,
         lacks_pages: false,
         has_written: false,
         packed_work: PackedWork::default(),
     };
     let ended = scripts.interpreter.run(script, input, &mut host, &mut out);
-    let Caller { lacks_pages, has_written, .. } = host;
+    let Caller { lacks_pages, has_written, spent, .. } = host;
+    if !spent.is_zero() {
+        scripts.slice = scripts.slice.map(|slice| slice.saturating_sub(spent).max(SLICE_MIN));
+    }
     (*call.reply.out, call.reply.protocol) = (out, input.protocol);
     if lacks_pages {
         return Err(Stop::NotLoaded);
     }
     if matches!(ended, Ended::Overdue) && time_max < threshold {
         call.scope.collections.needs_thread = true;
-        // Several long scripts in one event-loop iteration must not hold the core either.
-        scripts.slice = Some(VOID_RUN);
         return Err(Stop::NotLoaded);
     }
     if !matches!(ended, Ended::Returned) {
@@ -241,6 +246,8 @@ struct Caller<'c, 'a> {
     time_max: Duration,
     /// The thread's CPU time when the interpreter first asked. Most scripts end before that, and save the system call.
     began: Option<Duration>,
+    /// The time from then until it last asked.
+    spent: Duration,
     /// A command could not run, so this run is void. It goes on for a moment, to find further pages that it needs.
     lacks_pages: bool,
     /// The script has called a command that may write.
@@ -270,7 +277,8 @@ impl Host for Caller<'_, '_> {
 
     fn is_overdue(&mut self) -> bool {
         let now = thread_cpu_time();
-        now.saturating_sub(*self.began.get_or_insert(now)) > self.time_max
+        self.spent = now.saturating_sub(*self.began.get_or_insert(now));
+        self.spent > self.time_max
     }
 }
 
@@ -367,8 +375,7 @@ impl Caller<'_, '_> {
         self.packed_work.before_command(&mut self.call.key, args);
         if self.call.run_nested(row.on_one_key(), args).is_err() {
             if !std::mem::replace(&mut self.lacks_pages, true) {
-                let spent = self.began.map_or(Duration::ZERO, |began| thread_cpu_time().saturating_sub(began));
-                self.time_max = self.time_max.min(2 * spent + VOID_RUN);
+                self.time_max = self.time_max.min(2 * self.spent + VOID_RUN);
             }
             writer::null(self.call.reply.out, self.call.reply.protocol);
         }

@@ -20,8 +20,8 @@ use super::task_queues::BatchState;
 use super::trees::UnfinishedReply;
 use super::{Answers, Execution, Fetched};
 use crate::commands::draft::{Change, Unloaded};
-use crate::commands::failures;
 use crate::commands::table::{Access, Command, Route};
+use crate::commands::{failures, unit};
 use crate::limits;
 use crate::node::telemetry::keyspaces::KeyspaceUsage;
 use crate::shard::core::Core;
@@ -133,8 +133,11 @@ impl<D: Disk> Execution<D> {
             Err(Missing::Tree(open, _)) => self.trees.cache.put(request.the_key().hash, open),
             Err(_) => {}
         }
+        self.queue_task(request, to, core.collections.needs_thread)
+    }
+
+    fn queue_task(&mut self, request: &Request<'_>, to: ReplyTo, is_long: bool) -> Reply {
         let least_mode = if request.access() == Access::Read { CommitMode::QuorumRead } else { CommitMode::Paxos };
-        let is_long = core.collections.needs_thread;
         self.tasks.push(Task { is_on_collection: true, is_long, ..Task::of(request, least_mode, to) });
         Reply::Later
     }
@@ -158,11 +161,15 @@ impl<D: Disk> Execution<D> {
             Some(Access::Read | Access::Overwrite) | None => Mode::Write,
         };
         let mode = self.queues.start(request.queue(), wanted, position).ok_or(Blocked::Behind)?;
+        let combines = || unit::has_excerpts(request.row, request.args);
         let reply = match access {
             None => self.run_dynamo(core, request, to, out),
             Some(Access::Read) if mode != Mode::Round && request.command() == Command::Get => {
                 self.get(core, request, to)
             }
+            // Such a command need not read its own key, so a blind run would do all its work.
+            Some(_) if combines() && mode == Mode::Round => self.propose(core, request, to, out),
+            Some(Access::Read) if combines() && self.worker.is_long(request) => self.queue_task(request, to, true),
             Some(access) => match self.try_blind(core, request, access, to, out) {
                 Some(reply) => reply,
                 None if access == Access::Read && mode != Mode::Round => self.read(core, request, to),

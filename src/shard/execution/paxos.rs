@@ -186,7 +186,7 @@ impl<D: Disk> Execution<D> {
             return Reply::Ready;
         }
         let least_mode = if needs_majority { CommitMode::Paxos } else { CommitMode::Quorum };
-        let is_long = request.args.len() > self.worker.arguments_max;
+        let is_long = self.worker.is_long(request);
         self.tasks.push(Task { is_on_collection, is_long, ..Task::of(request, least_mode, to) });
         Reply::Later
     }

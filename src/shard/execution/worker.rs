@@ -1,7 +1,7 @@
 //! Runs long commands of a cluster node on a separate thread, one at a time for each core. A core that ran them itself
 //! would lose the lease of its Paxos round, and then its links. A standalone node has neither, and runs them on the core.
 //!
-//! A command is long if it has very many arguments, or if its first run, which is discarded, has shown that.
+//! A command is long if it brings very many elements, or if its first run, which is discarded, has shown that.
 //!
 //! Invariant: the core renews a round's lease only while its command runs. A round that waits for the thread has none.
 
@@ -17,20 +17,22 @@ use super::deferred::Folded;
 use super::long_command::{DetachedKey, LongCommand};
 use super::object::{ReadObject, without_evicted, without_flushed};
 use super::paxos::Round;
-use super::request::{Parked, Reply};
+use super::request::{Parked, Reply, Request};
 use super::task_queues::BatchState;
 use super::{Answers, Execution};
-use crate::commands::failures;
+use crate::commands::{failures, unit};
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
-/// The CPU time that a script gets on the core.
+/// The CPU time that the scripts of one event-loop iteration get on the core.
 const SCRIPT_SLICE: Duration = Duration::from_millis(50);
 /// A batch that has held the core for this long is repeated, because its lease may end before its write arrives.
 pub(super) const RUN_NS_MAX: u64 = 200_000_000;
 /// A command with more arguments is long.
 const ARGUMENTS_MAX: usize = 1 << 15;
+/// An argument that holds a whole collection counts as one for each so many bytes.
+const ELEMENT_BYTES: usize = 16;
 const RENEWAL_US: u64 = 100_000;
 
 /// A round whose command runs on the thread, and the result of its read.
@@ -75,6 +77,14 @@ impl Worker {
 
     pub(super) fn is_idle(&self) -> bool {
         !self.is_busy && self.waiting.is_empty()
+    }
+
+    /// Whether a command's arguments show that it is long.
+    #[inline]
+    pub(super) fn is_long(&self, request: &Request<'_>) -> bool {
+        let has_collections = request.row.name == "restore" || unit::has_excerpts(request.row, request.args);
+        let elements = || request.args.iter().map(|argument| argument.len() / ELEMENT_BYTES).sum::<usize>();
+        request.args.len() > self.arguments_max || has_collections && elements() > self.arguments_max
     }
 
     /// Queues a script without a key, or appends the refusal.

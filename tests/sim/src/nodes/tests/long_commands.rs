@@ -7,11 +7,16 @@ use super::connections::Client;
 use super::scripted::three_nodes;
 use crate::clock::SECOND;
 use crate::nodes::World;
+use crate::nodes::shape::Shape;
 
 /// A cluster in which a command of five arguments takes three seconds, and a client of each replica of the key `k`.
 fn cluster() -> (World, [Client; 3]) {
+    cluster_with_limit(4)
+}
+
+fn cluster_with_limit(arguments_max: usize) -> (World, [Client; 3]) {
     let mut world = World::scripted(three_nodes());
-    world.long_commands.arguments_max = Some(4);
+    world.long_commands.arguments_max = Some(arguments_max);
     world.long_commands.fixed_duration = Some(3 * SECOND);
     world.found().unwrap();
     let replicas = world.replicas_of("k");
@@ -37,6 +42,16 @@ fn a_long_command_runs_once_and_only_writers_of_its_key_wait() {
         assert_eq!(world.receive(writer, 1), [format!(":{}", 4 * at + 4)]);
     }
     assert_eq!(world.count(Metric::LongCommands), 3);
+}
+
+#[test]
+fn a_command_that_combines_large_keys_runs_on_the_thread() {
+    let (mut world, clients) = cluster_with_limit(20);
+    world.ask(clients[0], &format!("SADD large a{0} b{0}; SADD small a", "x".repeat(200)));
+    let commands = "SUNIONSTORE k large small; SINTERCARD 2 k large";
+    assert_eq!(world.ask(clients[1], commands), [":3", ":2"]);
+    assert_eq!(world.ask(clients[1], "SUNIONSTORE k small; SINTERCARD 2 k small"), [":1", ":1"]);
+    assert_eq!(world.count(Metric::LongCommands), 2);
 }
 
 #[test]
@@ -98,4 +113,37 @@ fn a_script_moves_to_the_thread_and_ends_at_its_time_limit() {
         assert!(world.receive(clients[1], 1)[0].starts_with("-BUSY The script"), "{command}");
         assert_eq!(world.count(Metric::LongCommands), before + 1, "{command}");
     }
+}
+
+#[test]
+fn a_short_script_or_a_transaction_does_not_run_again_for_each_page() {
+    let (mut world, replicas) = World::founded(Shape { founders: 5, machines: 5, ..three_nodes() }, "k").unwrap();
+    let clients: [Client; 5] = std::array::from_fn(|node| world.client(node, 0));
+    for first in (0..1000).step_by(50) {
+        let members: String = (first..first + 50).map(|number| format!(" {number} m{number}")).collect();
+        assert_eq!(world.ask_last(clients[replicas[0]], &format!("ZADD k{members}")), ":50");
+    }
+    let script = "EVAL repeat(type)(1)until(redis.call('zpopmin',KEYS[1])[1]=='m399') 1 k".to_owned();
+    let transaction = format!("MULTI; {}EXEC", "ZPOPMAX k; ".repeat(400));
+    // Neither of these nodes has any page.
+    for (node, commands) in (0..5).filter(|node| !replicas.contains(node)).zip([script, transaction]) {
+        let root_rounds = |world: &mut World| {
+            world.run_for(3 * SECOND);
+            world.count(Metric::Claims) - world.count(Metric::PagesWritten) - world.count(Metric::PagesFreed)
+        };
+        let before = root_rounds(&mut world);
+        world.ask(clients[node], &commands);
+        let rounds = root_rounds(&mut world) - before;
+        assert!((10..100).contains(&rounds), "{rounds} rounds");
+    }
+    assert_eq!(world.ask_last(clients[0], "ZCARD k"), ":200");
+}
+
+#[test]
+fn scripts_that_are_long_only_together_move_to_the_thread() {
+    let (mut world, clients) = cluster_with_limit(usize::MAX);
+    world.ask(clients[0], "CONFIG SET busy-reply-threshold 20");
+    let endless = "EVAL repeat(type)(1)until(false) 1 k; ".repeat(4);
+    begin(&mut world, clients[0], &format!("MULTI; {endless}EXEC"));
+    assert_eq!(world.receive(clients[0], 6)[5].matches("-BUSY The script").count(), 4);
 }
