@@ -31,6 +31,20 @@ pub const PASSWORD_VARIABLE: &str = "ANNULUS_PASSWORD";
 
 const USERS_FILE_BYTES_MAX: u64 = 16 << 20;
 
+/// The fields of a snapshot's reply that must be 0, and the advice if one is not.
+const SNAPSHOT_FAULTS: [(&str, &str); 2] = [
+    (
+        "unverified_partitions",
+        "a restore may lose data, because partitions move, no majority of their replicas answers, or a member runs an \
+         older version. Take all snapshots again when `annulus admin status` says SAFE, and not MOVING",
+    ),
+    (
+        "torn_collections",
+        "large collections have lost pages in the running cluster, and the node's log names them. Run \
+         `annulus admin salvage KEY` for each, and take all snapshots again",
+    ),
+];
+
 /// An admin request, and the node to send it to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Question {
@@ -126,11 +140,27 @@ pub fn run_as(question: &Question, credentials: &Credentials) -> Result<String, 
     run_and_judge(question, credentials).map(|(text, _)| text)
 }
 
-/// Like [`run_as`]. Also returns false if the reply reports an error, as that of a failed traced command does.
+/// Like [`run_as`]. Also returns false if the reply reports an error, as that of a failed traced command does, or a
+/// snapshot that is not whole. The faults of a snapshot are printed to standard error.
 pub fn run_and_judge(question: &Question, credentials: &Credentials) -> Result<(String, bool), AdminError> {
     let answer = ask(question, credentials, ANSWER_TIMEOUT)?;
-    let has_succeeded = answer.field("error").is_none_or(|error| *error == Value::Null);
+    let faults = snapshot_faults(&answer);
+    for fault in &faults {
+        eprintln!("annulus: {fault}");
+    }
+    let has_succeeded = faults.is_empty() && answer.field("error").is_none_or(|error| *error == Value::Null);
     Ok((if question.json { answer.to_json() } else { table::render(&answer) }, has_succeeded))
+}
+
+/// The faults that the reply to a snapshot reports, each with its remedy.
+fn snapshot_faults(answer: &Value) -> Vec<String> {
+    let Value::List(cores) = answer else { return Vec::new() };
+    let describe = |(field, advice): (&str, &str)| {
+        let count = |core: &Value| if let Some(Value::Integer(count)) = core.field(field) { *count } else { 0 };
+        let total = cores.iter().map(count).fold(0, i64::saturating_add);
+        (total > 0).then(|| format!("the snapshot was written, but {field} is {total}: {advice}"))
+    };
+    SNAPSHOT_FAULTS.into_iter().filter_map(describe).collect()
 }
 
 /// Requests the status. Returns the text to print, and whether every key has all of its replicas in working order.
@@ -272,6 +302,16 @@ pub(crate) fn read_password(path: &Path) -> Result<Vec<u8>, AdminError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_faults_of_a_snapshot_are_summed_over_its_cores() {
+        let faults = |torn: [i64; 2]| {
+            let core = |count| Value::Map(vec![("torn_collections".to_owned(), Value::Integer(count))]);
+            snapshot_faults(&Value::List(torn.map(core).into())).concat()
+        };
+        assert_eq!(faults([0, 0]), "");
+        assert!(faults([1, 2]).contains("torn_collections is 3") && faults([0, 1]).contains("admin salvage KEY"));
+    }
 
     #[test]
     fn the_password_is_the_first_line() {

@@ -96,6 +96,21 @@ fn copy_directory(from: &Path, to: &Path) {
 }
 
 #[test]
+fn a_snapshot_without_a_majority_exits_with_an_error() {
+    let mut cluster = Cluster::start("unverified-snapshot", 3);
+    let (port, root) = (cluster.ports()[0], cluster.path().to_owned());
+    let snapshot = |name| admin(&["--endpoint", &format!("127.0.0.1:{port}"), "snapshot", text(&root.join(name))]);
+    wait_until("a settled cluster", || check(port).0.starts_with("SAFE. Every key has 3"));
+    let output = snapshot("whole");
+    assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+    (1..3).for_each(|number| cluster.kill(number));
+    let output = snapshot("unverified");
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("copied_bytes"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("Take all snapshots again"), "{output:?}");
+}
+
+#[test]
 fn all_nodes_restored_into_their_own_cluster_serve_without_a_further_command() {
     let (mut cluster, snapshots) = with_snapshots("restore-all", 3);
     for (number, snapshot) in snapshots.iter().enumerate() {
