@@ -89,6 +89,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         | Command::DynAdminMoves
         | Command::DynAdminSlow
         | Command::DynAdminTop => Answer::Survey,
+        Command::DynAdminForget if args[2].eq_ignore_ascii_case(b"restore") => accept_restore(context, args),
         Command::DynAdminApply
         | Command::DynAdminForget
         | Command::DynAdminJoin
@@ -142,10 +143,22 @@ fn backup(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     Answer::Operate(AdminRequest { changes: Vec::new(), manner: AdminMode::Backup(action, context.client.protocol) })
 }
 
+/// FORGET RESTORE.
+fn accept_restore(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
+    if !context.node.view.get().restore_spans_rebalance {
+        return context.refuse("ERR the status reports no restore that may lack writes");
+    }
+    if !matches!(&args[3..], [word] if word.eq_ignore_ascii_case(b"give-up-data")) {
+        return context.refuse("ERR this restore may lack writes: add GIVE-UP-DATA to go on without them");
+    }
+    Answer::Operate(AdminRequest { changes: Vec::new(), manner: AdminMode::Configure(SettingChange::AcceptRestore) })
+}
+
 /// The reply to a change of a setting.
 pub(crate) fn write_configured(node: &Node, protocol: Protocol, configured: &Configured, out: &mut Vec<u8>) {
     match configured.change {
         SettingChange::Keyspace(name, _) => keyspaces::write_changed(node, protocol, name, configured, out),
+        SettingChange::AcceptRestore => writer::simple(out, "OK"),
         _ => copies::write_changed(node, protocol, configured, out),
     }
 }

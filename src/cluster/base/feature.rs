@@ -18,6 +18,8 @@ pub enum Feature {
     FullnessReports,
     /// A replica lists the anchors of its large collections for another one's snapshot.
     AnchorLists,
+    /// The settings record the rings of the snapshots from which the cluster was restored.
+    RestoredRings,
 }
 
 impl Feature {
@@ -27,7 +29,11 @@ impl Feature {
         match self {
             Self::Paxos => 5,
             Self::Collections | Self::ValueDots => 7,
-            Self::UnanimousQuorum | Self::LeaseRenewal | Self::FullnessReports | Self::AnchorLists => 10,
+            Self::UnanimousQuorum
+            | Self::LeaseRenewal
+            | Self::FullnessReports
+            | Self::AnchorLists
+            | Self::RestoredRings => 10,
         }
     }
 }

@@ -16,6 +16,7 @@
 mod codec;
 mod entry;
 mod fields;
+mod restore;
 mod settings;
 #[cfg(test)]
 mod tests;

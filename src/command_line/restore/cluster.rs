@@ -43,6 +43,7 @@ impl Member {
         }
         meta.cluster.name_hash = name_hash(name);
         map.forget_addresses();
+        map.record_restored_ring();
         Ok(Self { meta, map: Some(map.clone()) })
     }
 

@@ -29,7 +29,7 @@ pub(super) fn fields(context: &SessionCommand<'_>) -> Fields {
     // A standalone node has no control plane that would put its condition into the view.
     let own = (context.node.health.condition().trees, view.own);
     let (trees, reporter) = view.health.trees.map_or(own, |worst| worst.max(own));
-    let told = told.with_trees(trees, &name_of(&view, reporter));
+    let told = told.with_trees(trees, &name_of(&view, reporter)).with_restore(&view);
     let held_back_by = forgetting_waits_for(&view).first().map(|member| name_of(&view, member.node));
     let seconds_left = view.seconds_left(context.now_ms);
     Fields::new(context.client.protocol)
@@ -44,7 +44,7 @@ pub(super) fn fields(context: &SessionCommand<'_>) -> Fields {
         .signed("seconds_left", seconds_left.and_then(|seconds| i64::try_from(seconds).ok()))
         .number("deleted_keys_remembered", deleted)
         .text("forgetting_waits_for", held_back_by.as_deref().unwrap_or("-"))
-        .flag("healthy", is_healthy(&view) && trees == TreeHealth::Whole)
+        .flag("healthy", is_healthy(&view) && trees == TreeHealth::Whole && !view.restore_spans_rebalance)
 }
 
 /// Whether every key has all of its replicas in working order, and no member is in doubt.
@@ -71,6 +71,16 @@ struct Told {
 }
 
 impl Told {
+    /// Adds that the snapshots from which the cluster was restored do not fit together.
+    fn with_restore(self, view: &ClusterView) -> Self {
+        if !view.restore_spans_rebalance {
+            return self;
+        }
+        let report = "Partitions moved between the snapshots of this restore, so writes may be missing: restore other \
+                      snapshots or a backup, or go on with annulus admin forget restore GIVE-UP-DATA.";
+        Self { state: "NOT SAFE", text: format!("{report} {}", self.text) }
+    }
+
     /// Adds a node's report on its large collections. Complete replicas may all lack the same page.
     fn with_trees(self, trees: TreeHealth, node: &str) -> Self {
         let (state, report) = match trees {

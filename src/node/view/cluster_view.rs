@@ -17,9 +17,7 @@ use std::sync::{Arc, Mutex};
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::flushall::{dead_to, question};
-use annulus_cluster::control_plane::membership::{
-    Announced, Entry, Membership, Role, SETTINGS_SINCE_VERSION, Stamp, Weight, Zone,
-};
+use annulus_cluster::control_plane::membership::{Announced, Entry, Membership, Role, Stamp, Weight, Zone};
 use annulus_cluster::control_plane::node::Brake;
 use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_cluster::placement::ring::Ring;
@@ -141,6 +139,8 @@ pub struct ClusterView {
     pub(crate) health: Health,
     /// The oldest protocol version whose nodes understand the map.
     pub(crate) oldest_version: u16,
+    /// The cluster was restored from snapshots of different rings, and may lack writes.
+    pub(crate) restore_spans_rebalance: bool,
     /// The change of the replication factor that is in progress.
     pub(crate) copies_change: Option<CopiesChange>,
 }
@@ -291,7 +291,8 @@ impl ClusterView {
             unheard_flush: question.map(|request| request.clock).filter(|marker| is_unheard && *marker > dead),
             unreachable,
             health: Health::default(),
-            oldest_version: if map.settings().is_empty() { 0 } else { SETTINGS_SINCE_VERSION },
+            oldest_version: map.settings().oldest_version(),
+            restore_spans_rebalance: map.settings().restore_spans_rebalance(),
             copies_change: None,
         }
     }

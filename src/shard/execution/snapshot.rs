@@ -4,7 +4,9 @@
 //! Invariant: a part that was begun is answered once, and the node's snapshot state records its end before the reply.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 
@@ -14,6 +16,7 @@ use super::{Answers, Execution};
 use crate::commands::admin;
 use crate::node::files::snapshot::{self, Done, PartResult, Task};
 use crate::node::telemetry::metrics::Metric;
+use crate::node::view::cluster_view::ClusterView;
 use crate::shard::core::Core;
 
 /// A part in progress.
@@ -21,15 +24,29 @@ pub(super) struct Part {
     directory: PathBuf,
     protocol: Protocol,
     to: ReplyTo,
+    /// The cluster when the part began.
+    view: Arc<ClusterView>,
     /// The result of a member's verification.
     verified: Option<Result<SnapshotFindings, &'static str>>,
+}
+
+/// The core's partitions that may have moved since an earlier view. Their data may go from a node that takes its snapshot
+/// later to one that has taken it, and so be in neither.
+fn moved_partitions(core: &Core, before: &ClusterView) -> impl Iterator<Item = u16> {
+    let now = core.node.view.get();
+    let is_ring_changed =
+        before.is_settling || now.is_settling || before.routes.fingerprint() != now.routes.fingerprint();
+    let is_moving = |view: &ClusterView, partition| view.routes.standing(partition).is_moving;
+    let partitions = core.map.owned(core.number).filter_map(|partition| u16::try_from(partition).ok());
+    partitions.filter(move |partition| is_ring_changed || is_moving(before, *partition) || is_moving(&now, *partition))
 }
 
 impl<D: Disk> Execution<D> {
     /// DYN.ADMIN SNAPSHOT on this core.
     pub fn begin_snapshot(&mut self, core: &mut Core, directory: &Path, protocol: Protocol, to: ReplyTo) {
         assert!(self.snapshot.is_none(), "one snapshot at a time");
-        self.snapshot = Some(Part { directory: directory.to_owned(), protocol, to, verified: None });
+        let view = Arc::clone(&core.cluster.view);
+        self.snapshot = Some(Part { directory: directory.to_owned(), protocol, to, view, verified: None });
         core.outbox.snapshot = Some(Task::Prepare(directory.to_owned()));
     }
 
@@ -72,7 +89,11 @@ impl<D: Disk> Execution<D> {
     }
 
     fn answer_snapshot(&mut self, core: &mut Core, answers: &mut impl Answers, result: &PartResult) {
-        let Part { directory, protocol, to, verified } = self.snapshot.take().expect("a part is answered once");
+        let Part { directory, protocol, to, view, mut verified } =
+            self.snapshot.take().expect("a part is answered once");
+        if let Some(Ok(findings)) = &mut verified {
+            findings.unverified.extend(moved_partitions(core, &view));
+        }
         // Before the reply: its client may ask for another one at once.
         core.node.end_snapshot_part();
         core.counts.add(Metric::SnapshotsFailed, u64::from(result.is_err()));

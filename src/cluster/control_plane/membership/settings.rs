@@ -9,9 +9,11 @@
 //! ```text
 //! bytes  little endian
 //!     2  registers
-//!        of each, the target and the step first, then the keyspaces ascending by database and prefix:
-//!     1    kind: 1 a keyspace, 2 a dropped keyspace, 3 the target of the replication factor, 4 its last step
+//!        of each, the restored rings, the target and the step first, then the keyspaces ascending by database and prefix:
+//!     1    kind: 1 a keyspace, 2 a dropped keyspace, 3 the target of the replication factor, 4 its last step,
+//!          5 the restored rings
 //!    16    clock, author
+//!     9    of the restored rings: a digest (8), and 0 equal, 1 different or 2 accepted; nothing follows
 //!     1    of a target or a step: the factor, plus 128 if the step has ended on all members; nothing follows
 //!    2+    database (1), length of the prefix (1), prefix
 //!    18    of a keyspace: R, W, PR, PW, DW (1 each: a count, 253 majority, 254 all, 255 unset);
@@ -28,8 +30,10 @@ use annulus_object::keyspace::{
 };
 use annulus_object::{Clock, Database};
 
+use super::restore::RestoredRings;
 use super::{MapError, Register, Stamp};
 use crate::base::checked_bytes::CheckedBytes;
+use crate::base::feature::Feature;
 use crate::base::ids::NodeId;
 use crate::base::limits::{CLOCK_LAST, COPIES_MAX};
 use crate::base::mutation::{Mutation, mutated};
@@ -47,6 +51,7 @@ const KEYSPACE: u8 = 1;
 const DROPPED_KEYSPACE: u8 = 2;
 const COPIES_TARGET: u8 = 3;
 const COPIES_STEP: u8 = 4;
+const RESTORED_RINGS: u8 = 5;
 const STEP_ENDED: u8 = 128;
 const MAJORITY: u8 = 253;
 const ALL: u8 = 254;
@@ -67,6 +72,8 @@ pub enum SettingChange {
     CopiesStep(u8),
     /// Records that the step to this factor has ended on all members, and that no other is needed.
     CopiesReached(u8),
+    /// Gives up the writes that a restore from snapshots of different rings may lack.
+    AcceptRestore,
 }
 
 /// The settings. The default has none.
@@ -76,13 +83,30 @@ pub struct Settings {
     keyspaces: BTreeMap<KeyspaceName, Register<Option<Policy>>>,
     copies_target: Option<Register<u8>>,
     copies_step: Option<Register<u8>>,
+    pub(super) restored_rings: Option<RestoredRings>,
 }
 
 impl Settings {
     /// Whether no setting was ever made.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.keyspaces.is_empty() && self.copies_registers().next().is_none()
+        self.keyspaces.is_empty() && self.copies_registers().next().is_none() && self.restored_rings.is_none()
+    }
+
+    /// The oldest protocol version whose nodes understand these settings.
+    #[must_use]
+    pub fn oldest_version(&self) -> u16 {
+        match self.restored_rings {
+            Some(_) => Feature::RestoredRings.since_version() as u16,
+            None if self.is_empty() => 0,
+            None => SETTINGS_SINCE_VERSION,
+        }
+    }
+
+    /// Whether the cluster was restored from snapshots of different rings, and no operator has accepted that.
+    #[must_use]
+    pub fn restore_spans_rebalance(&self) -> bool {
+        self.restored_rings.is_some_and(RestoredRings::differ)
     }
 
     /// The replication factor, unless it is still the one with which the cluster was founded.
@@ -131,7 +155,9 @@ impl Settings {
         let (name, policy) = match change {
             SettingChange::Keyspace(name, policy) => (name, policy),
             SettingChange::Copies(copies) => return self.allow_copies(copies),
-            SettingChange::CopiesStep(_) | SettingChange::CopiesReached(_) => return Ok(()),
+            SettingChange::CopiesStep(_) | SettingChange::CopiesReached(_) | SettingChange::AcceptRestore => {
+                return Ok(());
+            }
         };
         match (self.live().any(|keyspace| keyspace.name == name), policy) {
             (false, None) => Err(Refusal::NoKeyspace),
@@ -163,6 +189,7 @@ impl Settings {
             SettingChange::CopiesReached(copies) => {
                 settings.copies_step = Some(Register { stamp, value: copies | STEP_ENDED });
             }
+            SettingChange::AcceptRestore => settings.restored_rings = Some(RestoredRings::accepted(stamp)),
         }
         settings
     }
@@ -170,13 +197,15 @@ impl Settings {
     /// The largest clock of the registers.
     pub(super) fn clock(&self) -> Clock {
         let copies = self.copies_registers().map(|(_, register)| register.stamp.clock);
-        self.keyspaces.values().map(|register| register.stamp.clock).chain(copies).fold(Clock::ZERO, Clock::max)
+        let others = copies.chain(self.restored_rings.map(|rings| rings.stamp.clock));
+        self.keyspaces.values().map(|register| register.stamp.clock).chain(others).fold(Clock::ZERO, Clock::max)
     }
 
     /// Merges every register that is newer in `other`.
     pub(super) fn merge(&mut self, other: &Self) {
         self.copies_target = self.copies_target.take().max(other.copies_target.clone());
         self.copies_step = self.copies_step.take().max(other.copies_step.clone());
+        self.restored_rings = self.restored_rings.into_iter().chain(other.restored_rings).reduce(RestoredRings::merge);
         for (name, theirs) in &other.keyspaces {
             let ours = self.keyspaces.entry(*name).or_insert_with(|| theirs.clone());
             let older = theirs.min(ours).value;
@@ -193,8 +222,13 @@ impl Settings {
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        let registers = self.copies_registers().count() + self.keyspaces.len();
+        let registers =
+            usize::from(self.restored_rings.is_some()) + self.copies_registers().count() + self.keyspaces.len();
         out.extend_from_slice(&u16::try_from(registers).expect("registers are bounded").to_le_bytes());
+        if let Some(rings) = self.restored_rings {
+            out.push(RESTORED_RINGS);
+            rings.encode(out);
+        }
         for (kind, Register { stamp, value }) in self.copies_registers() {
             out.push(kind);
             stamp.encode(out);
@@ -222,6 +256,10 @@ impl Settings {
             let kind = bytes.u8()?;
             let clock = Clock::from_raw(bytes.u64()?).filter(|clock| *clock <= CLOCK_LAST)?;
             let stamp = Stamp { clock, author: NodeId::checked(bytes.u64()?)? };
+            if kind == RESTORED_RINGS && settings.is_empty() {
+                settings.restored_rings = Some(RestoredRings::read(stamp, bytes)?);
+                continue;
+            }
             if let COPIES_TARGET | COPIES_STEP = kind {
                 let is_in_order =
                     settings.keyspaces.is_empty() && settings.copies_registers().all(|(read, _)| read < kind);

@@ -65,6 +65,7 @@ pub(crate) fn view(own: u8, number: u64, partitions: u16, copies: u8, members: &
         unreachable: Default::default(),
         health: crate::node::view::health::Health::default(),
         oldest_version: 0,
+        restore_spans_rebalance: false,
         copies_change: None,
     }
 }

@@ -246,6 +246,7 @@ impl Machine {
     pub(crate) fn restore_into(&mut self, cluster_name: &str) {
         self.restore();
         self.files.members.forget_addresses();
+        self.files.members.record_restored_ring();
         self.meta.iter_mut().for_each(|meta| meta.cluster.name_hash = name_hash(cluster_name));
     }
 
