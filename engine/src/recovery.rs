@@ -117,6 +117,8 @@ impl<D: Disk> Engine<D> {
         }
         let watermark = StoredWatermark::read(&disk, &directory).await.map_err(Error::at(&directory))?;
         engine.gc.hint_watermark.restore(watermark);
+        engine.gc.hint_watermark.restored =
+            StoredWatermark::read_paxos(&disk, &directory).await.map_err(Error::at(&directory))?;
         engine.dots.clock.observe(watermark.clock);
         let below_marker = match engine.config.migrate_from.clone() {
             None => engine.recover_own(&directory).await.map(|()| Vec::new())?,

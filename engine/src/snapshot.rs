@@ -342,6 +342,9 @@ impl<D: Disk> Engine<D> {
         }
         if job.stage == SnapshotStage::WaitingFrame {
             job.capture(&mut self.wal, &self.partition_files);
+            if job.supplement.is_open && !self.partitions.hints().is_empty() {
+                job.supplement.paxos_watermark = Some(self.dots.clock.last().max(self.dots.highest));
+            }
             job.stage = SnapshotStage::Linking;
         }
         if let Some(step) = job.next_step(self.config.limits.compaction_read_bytes) {

@@ -562,8 +562,12 @@ mutations! {
     SnapshotLacksRoot = "snapshot-lacks-root",
     /// A snapshot verifies only the trees whose anchors its replica happens to have (P8).
     SnapshotTrustsOwnAnchors = "snapshot-trusts-own-anchors",
-    /// A fallback stores hints of roots and pages, which its snapshot then holds without the rest of their tree (P8).
-    FallbackStoresTrees = "fallback-stores-trees",
+    /// A restored fallback hands off its hints of roots and pages, without the rest of their tree (P8).
+    RestoreKeepsPaxosHints = "restore-keeps-paxos-hints",
+    /// A snapshot takes its replica's copy of a page, which may be a write in doubt (P8).
+    SnapshotTrustsOwnPages = "snapshot-trusts-own-pages",
+    /// A snapshot lets checkpoints overtake it again and again.
+    SnapshotDelaysNoCheckpoint = "snapshot-delays-no-checkpoint",
 
     Narrow:
     /// WATCH trusts that a member took no writes while it was cut off (X1).

@@ -9,10 +9,15 @@
 //! magic 8 │ number u64 │ clock u64 │ CRC-32 of these u32 │ zeros
 //! ```
 //!
+//! A member's snapshot has a second watermark, for hints of Paxos writes only, which covers all that it holds. A majority of
+//! the replicas has each acknowledged Paxos write, so a restore needs no such hint. And a hinted root or page would
+//! replace a part of the large collection in the replicas' earlier snapshots.
+//!
 //! Invariant: every stored or pending hint is above the watermark. A replica still accepts older writes: see
 //! [`Engine::has_unwritten`].
 
-use annulus_object::{Clock, Dot};
+use annulus_object::mutation::{Mutation, mutated};
+use annulus_object::{Actor, Clock, Dot};
 
 use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, File, OpenMode};
@@ -22,6 +27,8 @@ use crate::work::WorkKind;
 
 /// The file, beside the core's log.
 pub(crate) const WATERMARK_FILE: &str = "hints.low";
+/// The watermark for hints of Paxos writes, in one block. Only a snapshot writes it.
+pub(crate) const PAXOS_WATERMARK_FILE: &str = "paxos-hints.low";
 const MAGIC: [u8; 8] = *b"ANNLOW01";
 /// Bytes before the checksum.
 const FIELDS_BYTES: usize = 24;
@@ -46,9 +53,18 @@ pub(crate) struct HintWatermark {
     written_ms: u64,
     /// During recovery: hints up to this clock were dropped.
     pub(crate) passed: Clock,
+    /// During recovery: hints of Paxos writes up to this clock are from a snapshot.
+    pub(crate) restored: Clock,
 }
 
 impl HintWatermark {
+    /// Whether recovery skips a hint with these versions, because they are Paxos writes from a snapshot.
+    pub(crate) fn is_restored_paxos_hint(&self, mut dots: impl Iterator<Item = Dot>) -> bool {
+        self.restored > Clock::ZERO
+            && dots.all(|dot| dot.actor == Actor::CLAIMS && dot.clock <= self.restored)
+            && !mutated(Mutation::RestoreKeepsPaxosHints)
+    }
+
     /// Notes that a write of `clock` begins, and returns the block to write.
     fn begin_write(&mut self, clock: Clock) -> StoredWatermark {
         self.number += 1;
@@ -80,6 +96,11 @@ pub(crate) struct StoredWatermark {
 }
 
 impl StoredWatermark {
+    /// The contents of a new file.
+    pub(crate) fn first_block(clock: Clock) -> AlignedBuffer {
+        Self { number: 0, clock }.encode()
+    }
+
     fn encode(self) -> AlignedBuffer {
         let mut block = AlignedBuffer::with_capacity(BLOCK_BYTES);
         let mut fields = [0; FIELDS_BYTES];
@@ -114,7 +135,16 @@ impl StoredWatermark {
 
     /// Reads a directory's newest watermark, or the default if it has none.
     pub(crate) async fn read<D: Disk>(disk: &D, directory: &str) -> Result<Self, DiskError> {
-        let file = match disk.open(&format!("{directory}/{WATERMARK_FILE}"), OpenMode::Read).await {
+        Self::read_file(disk, &format!("{directory}/{WATERMARK_FILE}")).await
+    }
+
+    /// The same for the hints of Paxos writes.
+    pub(crate) async fn read_paxos<D: Disk>(disk: &D, directory: &str) -> Result<Clock, DiskError> {
+        Ok(Self::read_file(disk, &format!("{directory}/{PAXOS_WATERMARK_FILE}")).await?.clock)
+    }
+
+    async fn read_file<D: Disk>(disk: &D, path: &str) -> Result<Self, DiskError> {
+        let file = match disk.open(path, OpenMode::Read).await {
             Err(DiskError::NotFound) => return Ok(Self::default()),
             file => file?,
         };

@@ -8,7 +8,7 @@ use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, File, OpenMode};
 use crate::format::frame::{BLOCK_BYTES, FrameHeader, FrameRef};
 use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentError, SegmentHeader};
-use crate::gc::hint_watermark::WATERMARK_FILE;
+use crate::gc::hint_watermark::{PAXOS_WATERMARK_FILE, WATERMARK_FILE};
 use crate::log::instance::{LARGE, SMALL, SegmentIdentity};
 use crate::log::segments::{Segment, SegmentState};
 use crate::partition_files::{parse_hints_name, parse_partition_name};
@@ -163,7 +163,7 @@ impl<D: Disk> LogScanner<'_, D> {
 /// Whether `name` has the form of one of the engine's file names.
 pub fn is_file_name(name: &str) -> bool {
     let is_of_partition = parse_partition_name(name).is_some() || parse_hints_name(name).is_some();
-    is_of_partition || segment_number(name).is_some() || name == WATERMARK_FILE
+    is_of_partition || segment_number(name).is_some() || [WATERMARK_FILE, PAXOS_WATERMARK_FILE].contains(&name)
 }
 
 /// The number in a segment's file name; `None` for other files.

@@ -48,7 +48,7 @@ impl<D: Disk> Engine<D> {
         let mut foreign = Vec::new();
         let mut below_marker = Vec::new();
         for (core, found) in (0..cores).zip(logs) {
-            self.gc.hint_watermark.passed = self.hint_watermark_of(layout, core).await?;
+            self.load_hint_watermarks(layout, core).await?;
             // A FLUSHALL marker deletes only its own core's records.
             let marker = self.flush_all.marker.take();
             for instance in [SMALL, LARGE] {
@@ -196,7 +196,8 @@ impl<D: Disk> Engine<D> {
     /// Adopts an old core's hint if its key now belongs to this core.
     pub(super) fn take_hint(&mut self, record: &RecordRef<'_>) -> Result<(), Error> {
         record.siblings().for_each(|sibling| self.observe_dot(sibling.dot));
-        let is_dropped = record.dot().clock <= self.gc.hint_watermark.passed;
+        let is_dropped = record.dot().clock <= self.gc.hint_watermark.passed
+            || self.gc.hint_watermark.is_restored_paxos_hint(record.siblings().map(|sibling| sibling.dot));
         if is_dropped || !self.partitions.owned().contains(&home_of(record.hash())) {
             return Ok(());
         }
@@ -210,20 +211,23 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
-    /// Reads an old core's hint watermark.
-    async fn hint_watermark_of(&mut self, layout: u32, core: u16) -> Result<Clock, Error> {
+    /// Reads an old core's hint watermarks.
+    async fn load_hint_watermarks(&mut self, layout: u32, core: u16) -> Result<(), Error> {
         let directory = log_directory(layout, core);
         let watermark = StoredWatermark::read(&self.disk, &directory).await.map_err(Error::at(&directory))?.clock;
         // A GC horizon may be this high, and new dots must be above it.
         self.dots.clock.observe(watermark);
-        Ok(watermark)
+        self.gc.hint_watermark.passed = watermark;
+        self.gc.hint_watermark.restored =
+            StoredWatermark::read_paxos(&self.disk, &directory).await.map_err(Error::at(&directory))?;
+        Ok(())
     }
 
     /// Also adopts the hints in the old cores' hint files, then writes all adopted hints to this core's log.
     pub(super) async fn move_hints(&mut self, layout: u32, cores: u16) -> Result<(), Error> {
         for core in 0..cores {
             let directory = log_directory(layout, core);
-            self.gc.hint_watermark.passed = self.hint_watermark_of(layout, core).await?;
+            self.load_hint_watermarks(layout, core).await?;
             for name in self.list(&directory).await? {
                 if let Some((partition, _, number)) = parse_hints_name(&name) {
                     self.take_hints_of(format!("{directory}/{name}"), partition, number).await?;

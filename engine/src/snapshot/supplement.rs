@@ -7,13 +7,15 @@
 
 use std::collections::BTreeMap;
 
-use annulus_object::{Object, ObjectView};
+use annulus_object::{Clock, Object, ObjectView};
 
 use super::{Manifest, ManifestFile, Snapshot, SnapshotError, SnapshotStage};
+use crate::config::log_directory;
 use crate::disk::Disk;
 use crate::disk::buffer::AlignedBuffer;
 use crate::engine::{Engine, Key};
 use crate::format::sealed_run::{FooterBuilder, PartitionFileHeader, RUN_BLOCK_BYTES, RunFields, encode_ending};
+use crate::gc::hint_watermark::{PAXOS_WATERMARK_FILE, StoredWatermark};
 use crate::index::IndexHash;
 use crate::{RecordRef, Versions, object_record, parse_partition_name, partition_path};
 
@@ -33,6 +35,8 @@ pub(super) struct Supplement {
     pub(super) is_open: bool,
     /// The bytes of each file that are part of the cut.
     pub(super) cut: BTreeMap<FileUse, u64>,
+    /// A clock above the cut's hints, until its file is written: see `gc::hint_watermark`.
+    pub(super) paxos_watermark: Option<Clock>,
     /// The records that are in no file yet, by partition.
     waiting: BTreeMap<u16, BTreeMap<IndexHash, Vec<u8>>>,
     waiting_bytes: usize,
@@ -59,6 +63,12 @@ impl Supplement {
 
     /// Encodes the next file if one is due, and lists it in the manifest. Returns its path and its contents.
     pub(super) fn next_file(&mut self, manifest: &mut Manifest) -> Option<(String, AlignedBuffer)> {
+        if let Some(clock) = self.paxos_watermark.take() {
+            let path = format!("{}/{PAXOS_WATERMARK_FILE}", log_directory(manifest.layout, manifest.core));
+            let contents = StoredWatermark::first_block(clock);
+            manifest.files.push(ManifestFile { path: path.clone(), bytes: contents.len() as u64, sequence: 0 });
+            return Some((path, contents));
+        }
         if self.is_open && self.waiting_bytes < WAITING_BYTES {
             return None;
         }

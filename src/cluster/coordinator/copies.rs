@@ -26,8 +26,7 @@
 //!
 //! Invariant: no node is asked for two slots; a slot's hint is always for that slot's replica.
 
-use annulus_object::value::tree::InternalName;
-use annulus_object::{Fullness, ObjectView, value};
+use annulus_object::{Fullness, ObjectView};
 use smallvec::SmallVec;
 
 use crate::base::feature::Feature;
@@ -271,8 +270,7 @@ impl Copies {
 
     /// Asks the next healthy fallback to store the slot's copy as a hint. Returns false if there is none.
     fn stand_in(&mut self, turn: &mut EventContext<'_>, id: Handle, slot: usize) -> bool {
-        let is_wanted = |node: &NodeId| !self.stays_on_replicas() || self.adds_second_zone(turn, slot, *node);
-        let Some(node) = self.next_fallback(turn, slot).filter(is_wanted) else {
+        let Some(node) = self.next_fallback(turn, slot) else {
             self.tally.close(slot);
             if !self.tally.is_waiting(slot) {
                 self.hint_here(turn, id, slot);
@@ -286,24 +284,6 @@ impl Copies {
         let message = self.write_message(turn, id, Some(self.owners[slot]));
         turn.send(node, self.partition, &message);
         true
-    }
-
-    /// Whether the write is a root, a page or an anchor that no fallback could help to acknowledge. A fallback's snapshot
-    /// would hold it without the rest of its tree (rule P8), so the coordinator keeps the hint.
-    fn stays_on_replicas(&self) -> bool {
-        let is_root =
-            || ObjectView::checked_before(&self.object).siblings().any(|it| it.value.is_some_and(value::is_paged));
-        self.is_claimed
-            && usize::from(self.quorum.w.max(self.quorum.dw)) <= self.owners.len() / 2 + 1
-            && (InternalName::parse(&self.key).is_some() || is_root())
-            && !mutated(Mutation::FallbackStoresTrees)
-    }
-
-    /// Whether a fallback for this slot would have the only copy outside this node's zone.
-    fn adds_second_zone(&self, context: &EventContext<'_>, slot: usize, fallback: NodeId) -> bool {
-        let is_elsewhere = |node| context.routes.zone(node) != context.routes.zone(context.common.node);
-        let mut others = self.owners.iter().copied().filter(|replica| *replica != self.owners[slot]);
-        is_elsewhere(fallback) && !others.any(|replica| context.is_usable(replica) && is_elsewhere(replica))
     }
 
     /// The next responsive fallback, if possible in a second zone. If none is left and no reply is pending, one that timed out recently.

@@ -30,6 +30,7 @@ mod prefetch;
 mod records;
 mod source;
 mod sweeper;
+mod throttle;
 mod verification;
 mod verifier;
 
@@ -52,6 +53,7 @@ pub(super) use records::RecordOperation;
 use records::Records;
 pub(super) use source::{TreeSource, UNREADABLE};
 use sweeper::Sweeper;
+use throttle::Throttle;
 pub(super) use verifier::SnapshotFindings;
 use verifier::Verifier;
 
@@ -88,6 +90,7 @@ pub(in crate::shard) struct Trees {
     long_replies: LongReplies,
     records: Records,
     sweeper: Sweeper,
+    throttle: Throttle,
     verifier: Verifier,
     /// A root with large edits was written, for which further commands may have stalled.
     has_written_much: bool,
@@ -106,6 +109,7 @@ impl Trees {
             long_replies: LongReplies::default(),
             records: Records::default(),
             sweeper: Sweeper::default(),
+            throttle: Throttle::default(),
             verifier: Verifier::default(),
             has_written_much: false,
         }

@@ -142,6 +142,15 @@ impl RedoLog {
         self.pages.values().filter_map(|patches| Some(patches.first()?.version)).min()
     }
 
+    /// The version at which a checkpoint has stored a page, by the pointer to it; `None` if the log has all of the page.
+    pub(super) fn base_version(&self, id: PageId) -> Option<TreeVersion> {
+        match self.pages.get(&id.number).and_then(|patches| patches.first()).map(|first| first.kind) {
+            None => Some(id.version),
+            Some(PatchKind::Changed { before }) => Some(before),
+            Some(PatchKind::New { .. } | PatchKind::Freed) => None,
+        }
+    }
+
     pub(super) fn latest_version(&self, number: u64) -> Option<TreeVersion> {
         Some(self.pages.get(&number)?.last()?.version)
     }

@@ -524,3 +524,32 @@ fn a_salvage_makes_a_sound_tree_of_any_stale_pages() {
     });
     passed.unwrap();
 }
+
+/// A pass over the chosen root with the pages of the first replica. Returns the number of copies that it has read.
+fn walk_pass(world: &World, earlier: Option<TreeWalk>) -> (TreeWalk, usize) {
+    let (mut walk, mut reads) = (TreeWalk::begin(&world.chosen.0, earlier).unwrap(), 0);
+    while let Some((page, InternalName::Page(_, number))) = walk.next_page() {
+        if !walk.offer(page, None) {
+            assert!(walk.offer(page, world.replicas.0[0][&number].1.as_deref()));
+            reads += 1;
+        }
+    }
+    (walk, reads)
+}
+
+#[test]
+fn a_walk_reads_a_page_again_until_a_root_shows_that_its_checkpoint_has_ended() {
+    let mut world = World::new(CollectionType::Hash, 200);
+    world.checkpoint(2);
+    world.take(&Step::Trim);
+    let (label, value) = world.model.1.iter().find(|(_, value)| !value.is_empty()).unwrap().clone();
+    world.add(vec![(label, vec![255; value.len()])], 0);
+    world.checkpoint(2);
+    let patched = world.trees[0].checkpoint().pages.len();
+    let (walk, all) = walk_pass(&world, None);
+    assert!((1..all).contains(&patched));
+    world.take(&Step::Trim);
+    let (walk, again) = walk_pass(&world, Some(walk));
+    assert_eq!(again, patched);
+    assert_eq!(walk_pass(&world, Some(walk)).1, 0);
+}

@@ -36,6 +36,9 @@ pub struct TreeWalk {
     next: usize,
     /// The pages that were taken, with all their descendants, at exactly these versions. They need no redo log.
     stored: BTreeMap<u64, TreeVersion>,
+    /// The root shows that a checkpoint of this version or a later one has ended. A newer copy may be a write in doubt,
+    /// which a late checkpoint can still replace, so the next pass asks for it again.
+    checkpointed: TreeVersion,
     /// The needed pages that no copy has fitted, in this pass and in the one before.
     missing: BTreeSet<PageId>,
     missing_before: BTreeSet<PageId>,
@@ -54,6 +57,7 @@ impl TreeWalk {
             visits: Vec::new(),
             next: 0,
             stored,
+            checkpointed: 0,
             missing: BTreeSet::new(),
             missing_before,
             is_torn: false,
@@ -136,7 +140,9 @@ impl TreeWalk {
     /// Takes a copy that has the visit's version, and notes the subtrees that it completes.
     fn take(&mut self, mut at: usize, copy: &Node) {
         self.visits[at].awaited = self.want_children(copy, Some(at), self.visits[at].is_needed);
-        while let Visit { id, parent, awaited: 0, .. } = self.visits[at] {
+        while let Visit { id, parent, awaited: 0, .. } = self.visits[at]
+            && id.version <= self.checkpointed
+        {
             self.stored.insert(id.number, id.version);
             let Some(parent) = parent else { return };
             self.visits[parent].awaited -= 1;
@@ -148,8 +154,14 @@ impl TreeWalk {
     fn want_children(&mut self, node: &Node, parent: Option<usize>, is_needed: bool) -> usize {
         let before = self.visits.len();
         let children = (node.height > 0).then(|| node.pointers()).into_iter().flatten().map(|pointer| pointer.id);
-        let lacking = children.filter(|id| self.stored.get(&id.number) != Some(&id.version));
-        self.visits.extend(lacking.map(|id| Visit { id, parent, awaited: 0, is_needed }));
+        for id in children {
+            if is_needed && let Some(base) = self.root.log.base_version(id) {
+                self.checkpointed = self.checkpointed.max(base);
+            }
+            if self.stored.get(&id.number) != Some(&id.version) {
+                self.visits.push(Visit { id, parent, awaited: 0, is_needed });
+            }
+        }
         self.visits.len() - before
     }
 }

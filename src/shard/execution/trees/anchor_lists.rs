@@ -18,6 +18,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 
+use super::throttle::THROTTLE;
 use crate::node::view::coverage::core_at;
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
@@ -147,6 +148,11 @@ impl<D: Disk> Execution<D> {
         peer: PeerCore,
         bytes: &[u8],
     ) {
+        if let [THROTTLE, owner @ ..] = bytes
+            && let Ok(owner) = owner.try_into()
+        {
+            return self.trees.throttle.on_request(core, u128::from_le_bytes(owner));
+        }
         let (reader, engine, view) = (&mut Reader::new(bytes), self.store.engine(), &core.cluster.view);
         let is_own = |header: &Header| core.map.owned(core.number).contains(&header.partition.into());
         let Some(header @ Header { partition, .. }) = Header::decode(reader).filter(is_own) else { return };

@@ -277,7 +277,9 @@ impl Trees {
             state.stored_to = version;
         }
         state.running = Some(Running::new(checkpoint, root, now_us));
-        self.records.await_commit(commit, Requester::Checkpoint(tree));
+        if commit.is_some() || !self.throttle.delay(core, owner.hash, tree) {
+            self.records.await_commit(commit, Requester::Checkpoint(tree));
+        }
     }
 }
 

@@ -328,8 +328,11 @@ impl<D: Disk> Execution<D> {
                 None
             }
         };
-        let (owned, quorum) =
-            (operation.key.clone(), quorum(core, key.partition, readers.unwrap_or(Readers::Majority)));
+        let owned = operation.key.clone();
+        let mut quorum = quorum(core, key.partition, readers.unwrap_or(Readers::Majority));
+        if readers == Some(Readers::AllReachable) && matches!(requester, Requester::Verification(..)) {
+            quorum.r = quorum.r.max(quorum.n / 2 + 1);
+        }
         let (key, deadline_us) = (owned.borrow(), core.now_us() + core.timeout_us());
         self.trees.records.in_flight += 1;
         let client = self.operations.begin_record(core, &key);
@@ -398,8 +401,8 @@ impl<D: Disk> Execution<D> {
     ) {
         let Action::Write(update) = &mut operation.action else {
             self.trees.records.in_flight -= 1;
-            // A snapshot's root must not be from fewer replicas than were asked for (rule P8).
-            let counts = reach == Reach::Owners || !matches!(operation.requester, Requester::Verification(_, None));
+            // A snapshot's records must not be from fewer replicas than were asked for (rule P8).
+            let counts = reach == Reach::Owners || !matches!(operation.requester, Requester::Verification(..));
             return self.on_record_read(core, &operation, counts.then_some(bytes));
         };
         if let Some(loaded) = &mut operation.loaded {

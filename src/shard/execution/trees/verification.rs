@@ -1,5 +1,5 @@
-//! Verifies one tree: finds a copy of each page of a current root, in this core's store if possible. It takes no promise
-//! and delays no write. For a snapshot, it adds each record that the cut lacks.
+//! Verifies one tree: finds a copy of each page of a current root. It takes no promise. An audit prefers this core's
+//! copies. A snapshot reads each record from a majority, and adds those that the cut lacks.
 //!
 //! ```text
 //! FindOwner ─▶ ReadOwner ─▶ ReadPages ─▶ ReadAnchor ─▶ verdict
@@ -16,16 +16,19 @@ use annulus_object::{ObjectView, value};
 
 use super::OwnedKey;
 use super::anchor_lists::has_majority;
+use super::fetch::WINDOW_BYTES;
 use super::records::{Readers, Requester};
 use crate::shard::core::Core;
 use crate::shard::execution::object::{ReadObject, without_evicted, without_flushed};
 use crate::shard::execution::{Execution, Fetched, Reading};
 
-/// The most reads in flight.
-const WINDOW: usize = 16;
+/// The most reads in flight, of all verifications together.
+const WINDOW: usize = 64;
 /// The most pages that one step looks up.
 const PAGES_PER_STEP: usize = 1024;
-const PASSES_MAX: u32 = 1000;
+const PASSES_MAX: u32 = 200;
+/// After so many passes a snapshot has the tree's checkpoints delayed.
+const UNTHROTTLED_PASSES: u32 = 3;
 /// The most passes in which a read fails, and the pause after each.
 const FAILURES_MAX: u32 = 8;
 const FAILURE_PAUSE_US: u64 = 100_000;
@@ -69,6 +72,8 @@ pub(super) struct Verification {
     object: Vec<u8>,
     walk: Option<TreeWalk>,
     reads: usize,
+    /// The size of the largest page so far in this core's store.
+    page_bytes_max: usize,
     passes: u32,
     /// A read of this pass has failed.
     has_failed: bool,
@@ -87,6 +92,7 @@ impl Verification {
             object: Vec::new(),
             walk: None,
             reads: 0,
+            page_bytes_max: 0,
             passes: 0,
             has_failed: false,
             failures: 0,
@@ -109,7 +115,13 @@ impl Verification {
         Self { owner: self.owner, walk: self.walk, ..Self::new(self.purpose, self.partition, Phase::ReadOwner) }
     }
 
-    fn owner(&self) -> OwnedKey {
+    /// The owner, if checkpoints keep overtaking a snapshot's passes.
+    pub(super) fn outpaced_owner(&self) -> Option<&OwnedKey> {
+        let is_outpaced = self.purpose == Purpose::Snapshot && self.passes > UNTHROTTLED_PASSES;
+        self.owner.as_ref().filter(|_| is_outpaced && !mutated(Mutation::SnapshotDelaysNoCheckpoint))
+    }
+
+    pub(super) fn owner(&self) -> OwnedKey {
         self.owner.clone().expect("the first phase finds the owner")
     }
 
@@ -254,15 +266,25 @@ impl<D: Disk> Execution<D> {
 
     /// Looks up the next pages. Returns whether the pass may want further ones.
     fn look_up_pages(&mut self, id: u64, job: &mut Verification) -> bool {
+        let is_snapshot = job.purpose == Purpose::Snapshot;
+        let window = WINDOW / (1 + self.trees.verifier.running.len());
         for _ in 0..PAGES_PER_STEP {
-            if job.reads >= WINDOW || job.purpose == Purpose::Snapshot && !self.store.engine().snapshot_takes_objects()
-            {
+            let is_window_full = job.reads >= window || job.reads * job.page_bytes_max > WINDOW_BYTES;
+            if is_window_full || is_snapshot && !self.store.engine().snapshot_takes_objects() {
                 return true;
             }
             let Some((page, name)) = job.walk().next_page() else { return false };
-            if !job.walk().offer(page, None) {
-                let name = name.encode();
-                let key = self.store.engine().key(&name, job.partition);
+            if job.walk().offer(page, None) {
+                continue;
+            }
+            let name = name.encode();
+            let key = self.store.engine().key(&name, job.partition);
+            let bytes = self.store.engine().describe(&key, 0).map_or(0, |page| page.record_bytes);
+            job.page_bytes_max = job.page_bytes_max.max(bytes);
+            if is_snapshot && !mutated(Mutation::SnapshotTrustsOwnPages) {
+                job.reads += 1;
+                self.trees.records.read(&key, Readers::Majority, Requester::Verification(id, Some(page)));
+            } else {
                 let object = self.object_in_memory(&key);
                 self.offer_page(id, job, page, &key, Readers::Memory, object.as_deref());
             }

@@ -6,9 +6,13 @@
 //!
 //! 1. The newest root R of all snapshots wins. It was read from a majority after a cut, so it has every write that was
 //!    acknowledged before that snapshot.
-//! 2. R's snapshot has a copy of each page that R's redo log brings up to date.
-//! 3. A newer copy in another snapshot is from a checkpoint of that snapshot's root or an earlier one, and so of an ancestor
-//!    of R. Its version lies on the page's chain of patches, so it fits too.
+//! 2. R's snapshot has a copy of each page that R's redo log brings up to date. It was read from a majority after the
+//!    version on which that log builds was chosen, so no higher ballot has a lower version (rule P4). The replica's own
+//!    copy would not do: it may be a write in doubt, above which a late checkpoint has written an older version.
+//! 3. A copy with a higher ballot in another snapshot is from a checkpoint of that snapshot's root or an earlier one, and so
+//!    of an ancestor of R. Its version lies on the page's chain of patches, so it fits too.
+//! 4. Only replicas contribute. A restored store skips its hints of Paxos writes, and a rebalance is reported: by a
+//!    snapshot during it, and by the status of a cluster that is restored from snapshots of different rings.
 //!
 //! **An audit** looks for pages that no replica has: in all trees after a node has started with partial replicas, as after
 //! a restore, and in a tree in which a command has missed one. A torn tree is verified again until it is whole or gone.
@@ -34,7 +38,7 @@ const AUDIT_PAUSE_US: u64 = 2_000_000;
 /// The trees that a snapshot may lack pages of.
 #[derive(Debug, Default)]
 pub(in crate::shard::execution) struct SnapshotFindings {
-    /// The partitions in which no majority has answered.
+    /// The partitions in which no majority has answered, or that have moved.
     pub(in crate::shard::execution) unverified: BTreeSet<u16>,
     /// The number of trees that the running cluster has lost pages of.
     pub(in crate::shard::execution) torn: u64,
@@ -147,6 +151,10 @@ impl<D: Disk> Execution<D> {
         if let Some(scan) = &mut verifier.snapshot {
             scan.lists.tick(core, answers, &mut scan.findings.unverified);
         }
+        for owner in verifier.running.values().filter_map(Verification::outpaced_owner) {
+            self.trees.throttle.request(core, answers, owner);
+        }
+        self.trees.throttle.tick(core.now_us(), &mut self.trees.records);
         self.continue_verifier(core);
     }
 
@@ -199,7 +207,11 @@ impl<D: Disk> Execution<D> {
         let findings = &mut verifier.snapshot.as_mut().expect("its verifications end with a scan").findings;
         let failure = match verdict {
             Verdict::Whole => return,
-            Verdict::Torn => return findings.torn += 1,
+            Verdict::Torn => {
+                findings.torn += 1;
+                // The audit names the key in the log, and reports it in the status.
+                return self.trees.audit(&verification.owner().borrow());
+            }
             Verdict::Unreachable if !verification.has_added => {
                 findings.unverified.insert(verification.partition);
                 return;

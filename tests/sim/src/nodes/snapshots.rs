@@ -79,14 +79,19 @@ impl World {
 
     /// Destroys the cluster, and restores every node from its image.
     pub(super) fn restore_all(&mut self) -> Result<(), Violation> {
+        self.restore_images();
+        (0..self.machines.len()).for_each(|node| self.start(node));
+        self.heal()
+    }
+
+    /// The same without starting the nodes.
+    pub(super) fn restore_images(&mut self) {
         self.tell(|| "FAULT the cluster is restored from its snapshots".to_owned());
         self.cluster_name = "restored";
         for node in 0..self.machines.len() {
             self.halt(node);
             self.machines[node].restore_into(self.cluster_name);
         }
-        (0..self.machines.len()).for_each(|node| self.start(node));
-        self.heal()
     }
 
     /// A node's status, once the cluster has verified its trees.

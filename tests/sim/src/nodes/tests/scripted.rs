@@ -152,6 +152,14 @@ impl World {
         self.heal()
     }
 
+    /// Ends the faults of the links between two nodes.
+    pub(super) fn mend_link(&mut self, one: usize, other: usize) {
+        for (from, to) in [(one, other), (other, one)] {
+            self.network.links[from][to] = Default::default();
+            self.network.open_sockets_of(to).into_iter().for_each(|socket| self.after(0, Event::Arrival(socket)));
+        }
+    }
+
     fn end_faults(&mut self) {
         self.network.links.iter_mut().flatten().for_each(|link| *link = Default::default());
         for node in 0..self.machines.len() {

@@ -1,16 +1,35 @@
 //! Scripted executions in which a cluster with a large collection is restored from snapshots of different ages (rule P8).
 
+use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::base::mutation::{Mutation, switch};
 
-use super::scripted::{Outcome, three_nodes};
+use super::scripted::{LASTING, Outcome, three_nodes};
 use super::trees::{TORN, assert_catches, with_elements};
-use crate::clock::{MILLISECOND, SECOND};
+use crate::checkers::{Promise, Violation};
+use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::nodes::World;
 use crate::nodes::collections::numbers;
+use crate::nodes::machine::client_address;
+use crate::nodes::network::Link;
 use crate::nodes::shape::Shape;
 use crate::nodes::snapshots::total;
 
+fn four_nodes() -> Shape {
+    Shape { founders: 4, machines: 4, ..three_nodes() }
+}
+
 impl World {
+    /// The replicas of `k` in their order, and the fourth node.
+    fn replicas_and_fallback(&self) -> [usize; 4] {
+        let mut nodes = self.replicas_of("k");
+        nodes.push((0..4).find(|node| !nodes.contains(node)).expect("one node is no replica"));
+        nodes.try_into().expect("a key has three replicas")
+    }
+
+    fn delay_messages_of(&mut self, node: usize, slow_delay: Instant) {
+        self.network.links[node].fill(Link { slow_until: LASTING, slow_delay, ..Link::default() });
+    }
+
     fn snapshot(&mut self, node: usize) -> Outcome<String> {
         let reply = self.take_snapshot(node, |world| world.run_until(world.now + MILLISECOND))?;
         assert!(reply.contains("unverified_partitions"), "{reply}");
@@ -73,22 +92,127 @@ fn a_snapshot_waits_for_the_anchor_of_a_new_tree() {
     assert_catches(|| restore_with_lagging_replica(1, true), Mutation::SnapshotTrustsOwnAnchors, TORN);
 }
 
-/// A node that is no replica takes the last snapshot, after one replica has missed a write.
-fn restore_with_fallback() -> Outcome {
-    let (mut world, replicas @ [first, _, third]) =
-        World::founded(Shape { founders: 4, machines: 4, ..three_nodes() }, "k")?;
-    world.push_and_trim(first, 0..60)?;
-    replicas.into_iter().try_for_each(|node| world.verified_snapshot(node))?;
-    world.push_and_trim(first, 60..100)?;
-    world.isolate(third);
-    world.script(first, "RPUSH k 100")?;
-    world.verified_snapshot((0..4).find(|node| !replicas.contains(node)).expect("one node is no replica"))?;
-    world.expect_restored(60)
+/// The first replica alone stores some pages. A late checkpoint gives their older versions higher ballots, and the others
+/// take their snapshots. The first replica misses the next checkpoint too, but its copies fit the trimmed root.
+fn restore_with_page_in_doubt() -> Outcome {
+    let (mut world, _) = World::founded(Shape { partitions: 1, ..four_nodes() }, "k")?;
+    let [first, second, third, late] = world.replicas_and_fallback();
+    world.push_and_trim(late, 2..70)?;
+    world.run_to_count(Metric::Checkpoints, 1)?;
+    world.verified_snapshot(late)?;
+    let written = world.count(Metric::PagesWritten);
+    let root = world.stored_versions(first, "k").siblings;
+    world.begin(late, "RPUSH k 70");
+    world.run_to("the root", |world| world.stored_versions(first, "k").siblings != root)?;
+    world.silence(late);
+    world.run_to_count(Metric::PagesWritten, written)?;
+    world.cut(late, &[first]);
+
+    let records = world.stored_records(first).1;
+    world.delay_messages_of(first, 20 * MILLISECOND);
+    world.begin(first, &with_elements("RPUSH k", 71..100));
+    world.run_to("the pages in doubt", |world| world.stored_records(first).1 > records)?;
+    world.cut(first, &[second, third]);
+    // Gossip passes, so that no node is declared down.
+    let clogged = || Link { clogged_until: LASTING, ..Link::default() };
+    world.network.links[first][third] = clogged();
+    world.network.links[third][first] = clogged();
+
+    let checkpoints = world.count(Metric::Checkpoints);
+    [second, third].into_iter().for_each(|replica| world.mend_link(late, replica));
+    world.run_to_count(Metric::Checkpoints, checkpoints)?;
+    [second, third].into_iter().try_for_each(|node| world.verified_snapshot(node))?;
+    world.write_pages(second, "LPUSH k 1")?;
+    world.script(second, "LPUSH k 0")?;
+    world.mend_link(first, third);
+    world.verified_snapshot(first)?;
+    world.expect_restored(100)
 }
 
 #[test]
-fn the_snapshot_of_a_fallback_has_no_part_of_a_tree() {
-    assert_catches(restore_with_fallback, Mutation::FallbackStoresTrees, TORN);
+fn a_snapshot_takes_no_page_in_doubt_that_a_late_checkpoint_has_replaced() {
+    assert_catches(restore_with_page_in_doubt, Mutation::SnapshotTrustsOwnPages, TORN);
+}
+
+/// Several checkpoints overwrite the same pages during each round trip of the snapshot's node.
+fn snapshot_of_distant_replica() -> Outcome {
+    let (mut world, [first, second, third]) = World::founded(three_nodes(), "k")?;
+    world.push_and_trim(first, 0..30)?;
+    [first, second].into_iter().try_for_each(|node| world.verified_snapshot(node))?;
+    world.delay_messages_of(third, 20 * MILLISECOND);
+    let deadline = world.now + 3 * SECOND;
+    let reply = world.take_snapshot(third, |world| {
+        assert_eq!(world.count(Metric::CheckpointsFailed), 0);
+        world.begin(first, "LSET k 15 15");
+        world.run_until(world.now + 10 * MILLISECOND)?;
+        let outpaced = || Violation::new(Promise::Answers, None, "the snapshot is outpaced".to_owned());
+        (world.now < deadline).then_some(()).ok_or_else(outpaced)
+    })?;
+    assert!(!reply.contains("-ERR") && total(&reply, "unverified_partitions") == 0, "{reply}");
+    world.expect_restored(30)
+}
+
+#[test]
+fn a_snapshot_delays_the_checkpoints_that_overtake_it() {
+    assert_catches(snapshot_of_distant_replica, Mutation::SnapshotDelaysNoCheckpoint, "outpaced");
+}
+
+/// In two zones, a fallback stands in for a replica, and takes the last snapshot. It is restored with so
+/// many cores, and restarted.
+fn restore_with_fallback(cores: u16) -> Outcome {
+    let mut world = World::scripted(four_nodes());
+    for (node, machine) in world.machines.iter_mut().enumerate() {
+        machine.flags = vec![("zone", format!("zone-{}", node % 2))];
+    }
+    world.found()?;
+    let [first, second, third, fallback] = world.replicas_and_fallback();
+    world.push_and_trim(first, 0..60)?;
+    [first, second, third].into_iter().try_for_each(|node| world.verified_snapshot(node))?;
+    world.push_and_trim(first, 60..100)?;
+    world.isolate(third);
+    world.script(first, "RPUSH k 100")?;
+    world.script(first, "SET {k}plain 7")?;
+    world.verified_snapshot(fallback)?;
+    world.mend()?;
+    world.restore_images();
+    world.machines[fallback].cores = cores;
+    (0..4).for_each(|node| world.start(node));
+    world.heal()?;
+    world.lose_power(fallback);
+    world.heal()?;
+    assert_eq!(numbers(&world.script(third, "GET {k}plain")?), [7], "the hint of a plain write is restored");
+    world.expect_list(0..60)
+}
+
+#[test]
+fn a_restored_fallback_hands_off_no_part_of_a_tree() -> Outcome {
+    assert_catches(|| restore_with_fallback(1), Mutation::RestoreKeepsPaxosHints, TORN);
+    restore_with_fallback(2)
+}
+
+#[test]
+fn a_rebalance_is_reported_by_a_snapshot_during_it_and_by_a_restore_across_it() -> Outcome {
+    let (mut world, _) = World::founded(four_nodes(), "k")?;
+    let [first, second, third, fallback] = world.replicas_and_fallback();
+    world.push_and_trim(first, 0..60)?;
+    world.verified_snapshot(fallback)?;
+    world.script(first, &format!("DYN.ADMIN WEIGHT {} 1", client_address(third)))?;
+    assert!(total(&world.snapshot(first)?, "unverified_partitions") > 0);
+    world.heal()?;
+    assert!(world.replicas_of("k").contains(&fallback));
+    world.push_and_trim(first, 60..100)?;
+    [first, second, third].into_iter().try_for_each(|node| world.verified_snapshot(node))?;
+    world.restore_all()?;
+    world.expect_list(0..100)?;
+    for node in 0..4 {
+        let status = world.status_after_audit(node)?;
+        assert!(status.contains("NOT SAFE. Partitions moved between the snapshots"), "{status}");
+    }
+    assert!(world.try_script(first, "DYN.ADMIN FORGET RESTORE")?.contains("add GIVE-UP-DATA"));
+    assert_eq!(world.script(first, "DYN.ADMIN FORGET RESTORE GIVE-UP-DATA")?, "+OK");
+    assert!(!world.status_after_audit(fallback)?.contains("NOT SAFE"));
+    assert!(world.try_script(first, "DYN.ADMIN FORGET RESTORE GIVE-UP-DATA")?.contains("no restore"));
+    Ok(())
 }
 
 #[test]

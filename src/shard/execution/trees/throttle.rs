@@ -1,0 +1,79 @@
+//! Delays the checkpoints of a tree whose pages are overwritten before a snapshot has read them, as pre-copy migration
+//! throttles a guest that dirties its memory too fast. Writes go on into the redo log, and wait only if that fills up.
+//!
+//! The snapshot's core repeats its request to all members at each tick. No safety depends on it.
+//!
+//! ```text
+//! Channel::Anchors    2 | hash of the owner u128        little-endian
+//! ```
+
+use std::collections::BTreeMap;
+
+use annulus_cluster::base::feature::Feature;
+use annulus_cluster::placement::route::Routes;
+use annulus_object::value::tree::TreeId;
+
+use super::OwnedKey;
+use super::records::{Records, Requester};
+use crate::node::view::coverage::core_at;
+use crate::peers::Channel;
+use crate::shard::core::Core;
+use crate::shard::execution::Answers;
+
+/// The first byte of a request.
+pub(super) const THROTTLE: u8 = 2;
+/// A request holds for this long.
+const LEASE_US: u64 = 100_000;
+
+#[derive(Debug)]
+struct DelayedCheckpoint {
+    tree: TreeId,
+    owner: u128,
+    deadline_us: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Throttle {
+    /// The end of each lease, by the hash of the owner.
+    leases: BTreeMap<u128, u64>,
+    delayed: Vec<DelayedCheckpoint>,
+}
+
+impl Throttle {
+    /// Asks every member, this one included, to delay the checkpoints of a key.
+    pub(super) fn request(&mut self, core: &Core, answers: &mut impl Answers, owner: &OwnedKey) {
+        let view = &core.cluster.view;
+        let request = [&[THROTTLE][..], &owner.hash.to_le_bytes()].concat();
+        for node in view.members.iter().filter(|member| member.is_up).map(|member| member.node) {
+            if node == view.own {
+                self.on_request(core, owner.hash);
+            } else if view.routes.supports_with(node, Feature::AnchorLists) {
+                let peer = core_at(view, &core.map, node, owner.partition);
+                answers.send(core, peer, core.cluster.address(node), Channel::Anchors, &request);
+            }
+        }
+    }
+
+    pub(super) fn on_request(&mut self, core: &Core, owner: u128) {
+        self.leases.insert(owner, core.now_us() + LEASE_US);
+    }
+
+    /// Delays a new checkpoint if that was asked for, and returns whether it does. A write that waits for the
+    /// checkpoint keeps half of its time.
+    pub(super) fn delay(&mut self, core: &Core, owner: u128, tree: TreeId) -> bool {
+        let is_requested = self.leases.contains_key(&owner);
+        if is_requested {
+            self.delayed.push(DelayedCheckpoint { tree, owner, deadline_us: core.now_us() + core.timeout_us() / 2 });
+        }
+        is_requested
+    }
+
+    /// Resumes the checkpoints whose lease or delay has ended.
+    pub(super) fn tick(&mut self, now_us: u64, records: &mut Records) {
+        self.leases.retain(|_, end_us| now_us < *end_us);
+        let is_due = |it: &mut DelayedCheckpoint| it.deadline_us <= now_us || !self.leases.contains_key(&it.owner);
+        for checkpoint in self.delayed.extract_if(.., is_due) {
+            records.await_commit(None, Requester::Checkpoint(checkpoint.tree));
+        }
+    }
+}
