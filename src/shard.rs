@@ -118,6 +118,8 @@ pub struct Shard<D: Disk> {
     last_served_core: u16,
     /// The reloads of the secrets that this core has followed.
     secret_reloads: u64,
+    /// The view that this core adopts once its Paxos rounds are drained.
+    next_view: Option<Arc<ClusterView>>,
 }
 
 impl<D: Disk> Shard<D> {
@@ -144,6 +146,7 @@ impl<D: Disk> Shard<D> {
             is_mesh_next: false,
             last_served_core: 0,
             secret_reloads: 0,
+            next_view: None,
             core,
         };
         shard.adopt_keyspaces();
@@ -171,6 +174,20 @@ impl<D: Disk> Shard<D> {
             self.execution.step_worker(&mut self.core);
         }
         if let Some(view) = self.core.node.view.newer_than(self.core.cluster.view.number) {
+            self.follow_when_drained(&view);
+        }
+    }
+
+    /// Adopts the newest view, unless Paxos rounds have to end first. A drain keeps the view for which it began, so that a
+    /// stream of views cannot prolong it.
+    fn follow_when_drained(&mut self, newest: &Arc<ClusterView>) {
+        let may_wait = newest.may_follow_late(&self.core.cluster.view);
+        while self.core.cluster.view.number < newest.number {
+            let view = self.next_view.take().filter(|_| may_wait).unwrap_or_else(|| Arc::clone(newest));
+            if may_wait && !self.execution.drain_rounds(&self.core, &*view.routes) {
+                self.next_view = Some(view);
+                return;
+            }
             self.follow(view);
             self.follow_flushes();
         }

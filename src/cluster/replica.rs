@@ -27,6 +27,7 @@ use crate::data_plane::message::{
 use crate::data_plane::versions::{Versions, VersionsView};
 use crate::gc::purged_versions::{Left, without_purged};
 use crate::paxos::acceptor::is_acceptor;
+use crate::paxos::drain::{Drain, expect_accept};
 use crate::replica::revival::{has_rewrite, without_revived};
 
 /// How a coordinator asks for an object to be stored.
@@ -48,6 +49,8 @@ struct Operation {
     from: Option<NodeId>,
     asked: Header,
     is_stable: bool,
+    /// It stores a Paxos accept whose round may depend on this node.
+    is_accept: bool,
     /// The newest version here that the write does not cover.
     beside: Option<Dot>,
     /// The number of local reads in flight, and their merged result; `None` once one has failed.
@@ -90,6 +93,11 @@ impl Replica {
         self.operations.len() + self.unsent_promises.len()
     }
 
+    /// Whether an accept of a draining partition is being stored.
+    pub(crate) fn has_accept(&self, drain: &Drain) -> bool {
+        self.operations.iter().any(|operation| operation.is_accept && drain.includes(operation.asked.partition))
+    }
+
     /// Promises that wait count against the same limit as operations.
     fn has_room(&self, turn: &EventContext<'_>) -> bool {
         self.len() < turn.common.limits.replica_operations_max
@@ -105,6 +113,9 @@ impl Replica {
         object: &[u8],
     ) {
         let WriteMode { target, is_claimed, .. } = mode;
+        // Rounds that go on without this node's promise must not prolong its drain.
+        let is_awaited =
+            is_claimed && (!turn.common.drain.includes(key.partition) || turn.common.acceptor.awaits_accept(key.hash));
         if is_claimed && !is_promised(turn, asked, key, object) && !mutated(Mutation::PromisedWriteTaken) {
             turn.reply(from, asked, &Message::WriteReply(WriteOutcome::Refused(Refusal::Promised)));
             return;
@@ -116,7 +127,7 @@ impl Replica {
         };
         let is_checked = target.is_none() && turn.routes.reports_conflicts_to(from);
         let beside = if is_checked { self.newest_beside(turn, key, object) } else { None };
-        self.keep(turn, (from, asked), mode, beside, key, left);
+        self.keep(turn, (from, asked), WriteMode { is_claimed: is_awaited, ..mode }, beside, key, left);
         self.encoded = rest;
     }
 
@@ -170,7 +181,7 @@ impl Replica {
         &mut self,
         turn: &mut EventContext<'_>,
         (from, asked): (NodeId, &Header),
-        WriteMode { target, is_early, is_admitted, .. }: WriteMode,
+        WriteMode { target, is_claimed, is_early, is_admitted }: WriteMode,
         beside: Option<Dot>,
         key: &Key<'_>,
         left: Left<'_>,
@@ -198,6 +209,7 @@ impl Replica {
         (operation.from, operation.asked) = (Some(from), *asked);
         operation.is_stable = turn.store.is_stable(key) && (!is_early || mutated(Mutation::EarlyAckIsDurable));
         operation.beside = beside;
+        operation.is_accept = is_claimed;
         let partition = key.partition;
         let target = target.filter(|_| !mutated(Mutation::HintKeptAsOwn));
         let home = target.map_or(Home::Owned(partition), |target| Home::Hinted { partition, target });
@@ -315,11 +327,15 @@ impl Replica {
         key: &Key<'_>,
         ballot: Dot,
     ) {
-        let is_acceptor = is_acceptor(turn, key.partition, asked.fingerprint);
+        let is_acceptor =
+            is_acceptor(turn, key.partition, asked.fingerprint) && !turn.common.drain.includes(key.partition);
         if is_acceptor && let Err(clock) = turn.common.acceptor.give((&*turn.store, turn.now.unix_ms), key.hash, ballot)
         {
             turn.reply(from, asked, &Message::Ahead { clock });
             return;
+        }
+        if is_acceptor {
+            expect_accept(turn, key.partition, key.hash);
         }
         turn.report_fullness(from, key.partition);
         self.held.look_up(&*turn.store, key);
@@ -367,6 +383,7 @@ impl Replica {
         };
         let operation = self.operations.get(handle).expect("just allocated");
         (operation.from, operation.asked) = (Some(from), *asked);
+        operation.is_accept = false;
         operation.loads = u8::try_from(homes.len()).expect("few nodes are stood in for");
         operation.object.get_or_insert_default().clear();
         homes.into_iter().for_each(|home| turn.load(handle.token(0), home, key));

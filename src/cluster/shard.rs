@@ -42,6 +42,7 @@ use crate::gc::clocks::MemberClocks;
 use crate::gc::eviction::HorizonAnnouncer;
 use crate::gc::horizon::{Horizons, mark_of};
 use crate::paxos::acceptor::{Acceptor, majority_of, promises_needed};
+use crate::paxos::drain::{self, Drain};
 use crate::paxos::lease::Leases;
 use crate::placement::route::Routes;
 use crate::rebalance::handoff::Rebalancer;
@@ -110,6 +111,7 @@ impl Shard {
             dots: DotAssigner::new(start.node, start.earlier_actor),
             acceptor: Acceptor::default(),
             leases: Leases::default(),
+            drain: Drain::default(),
             awaits_clocks: false,
             cluster_time: Default::default(),
             silent_acceptors: Nodes::new(),
@@ -286,6 +288,17 @@ impl Shard {
         self.parts.exchanges.len()
     }
 
+    /// Drains the CASPaxos rounds that a change from `routes` to `next` would leave in doubt. Repeat the call with the same
+    /// `next` until it returns true, and then call [`Shard::follow`].
+    pub fn drain_rounds(&mut self, now: Now, store: &mut dyn Store, routes: &dyn Routes, next: &dyn Routes) -> bool {
+        let context =
+            &mut EventContext { now, store, routes, effects: &mut Effects::default(), common: &mut self.common };
+        drain::begin(context, next);
+        let (drain, Parts { requests, replica, .. }) = (&context.common.drain, &self.parts);
+        let has_accept = || requests.has_accept(drain) || replica.has_accept(drain) || drain::expects_accept(context);
+        !drain.is_running(now.steady_us) || !has_accept() || mutated(Mutation::RoutesChangeMidRound)
+    }
+
     /// Applies new routes; call it before any event that uses them. The node has processed this core's reports up to
     /// the number `decided`: see [`Effect::Report`].
     pub fn follow(
@@ -298,6 +311,7 @@ impl Shard {
     ) {
         let turn = &mut EventContext { now, store, routes, effects, common: &mut self.common };
         turn.with_rebalancer(|rebalancer, turn| rebalancer.follow(turn, decided));
+        turn.common.drain.end();
         turn.common.pair_facts.follow(routes);
         turn.common.latencies.has_new_routes = true;
         self.parts.requests.hurry();
@@ -383,7 +397,8 @@ impl Parts {
         let quorum = Quorum { pr: promises_needed(get.quorum), ..get.quorum };
         let Get { client, key, own_last, deadline_us, .. } = *get;
         let origin = Origin::Client(client);
-        self.requests.on_prepare(turn, &GetCommand { origin, key, own_last, quorum, deadline_us, writes: 0 }, deletes);
+        let command = GetCommand { origin, key, own_last, quorum, deadline_us, writes: 0 };
+        self.requests.on_prepare(turn, &command, deletes, None);
     }
 
     /// Retries the Paxos promises that wait for the store to persist its clock.
@@ -529,7 +544,7 @@ impl Parts {
                 let key = Key { bytes: key, partition, hash };
                 let origin = origin(from, &header);
                 let command = GetCommand { origin, key, own_last, quorum, deadline_us: 0, writes: 0 };
-                self.on_forward_get(turn, command, deadline_ms, (claims, is_last_resort));
+                self.on_forward_get(turn, command, header.fingerprint, deadline_ms, (claims, is_last_resort));
             }
             Message::Release { hash } => self.requests.on_release(turn, origin(from, &header), hash),
             Message::RenewLease { hash, transfer_us } => {
@@ -601,7 +616,7 @@ impl Parts {
                 self.horizons.on_answer(turn, id, (from, is_same), &answer);
             }
             (Kind::Claim, Message::ForwardReply(outcome)) => {
-                self.requests.on_round_outcome(turn, id, from, &outcome);
+                self.requests.on_round_outcome(turn, id, from, header.fingerprint, &outcome);
             }
             (Kind::Forward, Message::ForwardReply(outcome)) => {
                 self.requests.on_forward_outcome(turn, id, from, &outcome);

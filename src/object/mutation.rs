@@ -533,7 +533,7 @@ mutations! {
     BallotBelowWatermark = "ballot-below-watermark",
     /// The promises of a majority suffice, although partial replicas are among them (S19).
     PartialMajorityPromises = "partial-majority-promises",
-    /// Partial replicas are acceptors while a node that does not serve holds data (S19).
+    /// A unanimous quorum does not read the holders that do not serve (S19).
     UnanimousBesideOtherHolders = "unanimous-beside-other-holders",
     /// A round reads a partial replica's version that was purged below the GC horizon (S19).
     PartialAcceptorRevives = "partial-acceptor-revives",
@@ -574,6 +574,12 @@ mutations! {
     WatchIgnoresReturn = "watch-ignores-return",
     /// A write is acknowledged although its replicas may have purged it already (X3).
     LateWriteAcknowledged = "late-write-acknowledged",
+
+    Narrow:
+    /// A core adopts new routes between a promise and its accept, which leaves the write in doubt.
+    RoutesChangeMidRound = "routes-change-mid-round",
+    /// A write in doubt is given up after one deadline, although its replicas are only slow (G3).
+    DoubtEndsAtDeadline = "doubt-ends-at-deadline",
 }
 
 /// Whether this build has the deliberate bugs.

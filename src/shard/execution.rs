@@ -10,6 +10,7 @@
 //!
 //! Invariant: every command is answered once, and a connection's commands on one key take effect in arrival order.
 
+mod acceptors;
 mod admission;
 mod backup;
 mod batch;

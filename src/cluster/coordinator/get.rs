@@ -40,6 +40,7 @@ use crate::data_plane::latency::{Rank, Timing};
 use crate::data_plane::message::{DigestReply, Message};
 use crate::data_plane::quorum::{Knowing, ReadTally, Verdict};
 use crate::data_plane::versions::VersionsView;
+use crate::paxos::unanimous::{is_unanimous, other_holders};
 use crate::placement::route::PartitionState;
 use crate::replica::counts_as_owner;
 
@@ -239,10 +240,21 @@ impl Get {
     fn start_counting(&mut self, turn: &EventContext<'_>, begun: Begun) {
         self.ring = begun.mark;
         self.tally.start((begun.owners.into(), begun.are_all, begun.mark), self.quorum.r, self.quorum.pr);
+        if !begun.are_all && self.can_ask_all_holders(turn) {
+            self.tally.require_holders(other_holders(turn.routes, self.partition), begun.mark);
+        }
         self.tally.trusts_partial |= turn.trusts_partial(self.partition, &self.key);
         self.tally.trusts_absent =
             self.tally.trusts_partial && self.quorum.r == 1 && turn.starts_empty(self.partition, &self.key);
         self.tally.ask(turn.common.node, self.is_owner);
+    }
+
+    /// Whether the read may need a unanimous quorum, and all of its nodes are up.
+    fn can_ask_all_holders(&self, context: &EventContext<'_>) -> bool {
+        let routes = context.routes;
+        routes.standing(self.partition).mark == self.ring
+            && is_unanimous(routes, self.partition, self.quorum.n)
+            && routes.owners(self.partition).iter().all(|replica| routes.is_up(*replica))
     }
 
     /// Continues a read that began in a digest batch: this node was a complete replica, had `object`, and has asked
@@ -323,6 +335,12 @@ impl Get {
                 turn.send(owner, self.partition, &message);
             }
         }
+        for holder in Nodes::from_slice(self.tally.other_holders()) {
+            if !self.tally.was_asked(holder) {
+                self.tally.ask(holder, false);
+                turn.send(holder, self.partition, &message);
+            }
+        }
         self.ask_fallbacks(turn, id, missing);
     }
 
@@ -351,7 +369,7 @@ impl Get {
         (is_owner, versions): (bool, VersionsView<'_>),
     ) {
         let knowing = if versions.context().is_empty() { Knowing::Absent } else { Knowing::Found };
-        if !is_owner {
+        if !is_owner || self.tally.other_holders().contains(&from) {
             self.tally.see_routes(mark);
         }
         if self.phase != Phase::Reading || !self.tally.answer(from, knowing, is_owner) {

@@ -25,10 +25,12 @@ use crate::coordinator::copies::{Copies, OWN_COPY};
 use crate::data_plane::effect::Failure;
 use crate::data_plane::event::{Quorum, StoreFailure};
 use crate::data_plane::event_context::{EventContext, Origin};
-use crate::data_plane::message::{Message, WriteOutcome};
+use crate::data_plane::message::{Message, Refusal, WriteOutcome};
 use crate::data_plane::quorum::{Knowing, ReadTally, Verdict};
 use crate::data_plane::versions::VersionsView;
 use crate::paxos::acceptor::{Grant, quorum_size};
+use crate::paxos::drain::Drain;
+use crate::paxos::lease::end_write;
 use crate::replica::counts_as_owner;
 
 /// The retry interval for assigning a dot, in microseconds.
@@ -172,6 +174,11 @@ impl Put {
     /// Whether later commands for the key have to wait.
     pub(crate) fn is_unstamped(&self) -> bool {
         matches!(self.phase, Phase::Queued | Phase::Gathering | Phase::Loading | Phase::Waiting)
+    }
+
+    /// Whether this is an undecided accept of a draining partition.
+    pub(crate) fn delays(&self, drain: &Drain) -> bool {
+        self.grant.is_some() && !self.is_answered && drain.includes(self.partition)
     }
 
     /// Reads the other replicas' versions, so that the delete replaces them (rule S7).
@@ -384,10 +391,20 @@ impl Put {
                 self.beside = self.beside.max(Some(newest));
                 (true, is_durable)
             }
+            WriteOutcome::Refused(Refusal::NotOwner) if self.is_new_replica(turn, from.0) => {
+                // It has not heard of the ring yet, so it gets the copy again, like a lost one.
+                self.copies.on_unreachable(from.0, true);
+                self.copies.reroute(turn, id, false);
+                return self.settle(turn, id);
+            }
             WriteOutcome::Refused(_) => (false, false),
         };
         self.copies.on_outcome(turn, id, from, is_stored, is_durable);
         self.settle(turn, id);
+    }
+
+    fn is_new_replica(&self, context: &EventContext<'_>, node: NodeId) -> bool {
+        context.routes.owners(self.partition).contains(&node) && !context.is_complete_replica(self.partition, node)
     }
 
     /// A node will not reply; with `is_up` it is still up. Returns true if the write's timer should fire now.
@@ -488,8 +505,11 @@ impl Put {
         if stamped.is_late(turn.now) {
             return turn.answer_failed(asker, Failure::InDoubt);
         }
-        if self.grant.is_some() {
+        if let Some(grant) = self.grant {
             turn.common.acceptor.note_committed(self.hash, dot.clock);
+            if let Some(until_us) = grant.extended_until_us {
+                end_write(turn, self.partition, self.hash, until_us);
+            }
         }
         if is_alone {
             let object = ObjectView::check(&self.copies.object).expect("composed here");

@@ -27,6 +27,7 @@ use crate::data_plane::retry_budget::RetryBudget;
 use crate::data_plane::store::Store;
 use crate::gc::clocks::ClusterTime;
 use crate::paxos::acceptor::Acceptor;
+use crate::paxos::drain::Drain;
 use crate::paxos::lease::Leases;
 use crate::placement::route::{PreferenceList, Routes};
 use crate::rebalance::handoff::Rebalancer;
@@ -41,6 +42,7 @@ pub(crate) struct Common {
     pub(crate) dots: DotAssigner,
     pub(crate) acceptor: Acceptor,
     pub(crate) leases: Leases,
+    pub(crate) drain: Drain,
     /// The core has just started, and a majority of members have not reported their clocks yet.
     pub(crate) awaits_clocks: bool,
     pub(crate) cluster_time: ClusterTime,

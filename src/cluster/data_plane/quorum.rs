@@ -9,7 +9,7 @@
 //!
 //! A read counts replicas, and those fallbacks that have the key: a fallback's "absent" proves nothing. A partial
 //! replica counts only once all replicas have replied: it may have copied an old value, and lost the write that
-//! replaced it. Its "absent" also requires that only the replicas have data of the partition.
+//! replaced it. Its "absent" also requires that any other holder of the partition has replied.
 //!
 //! Invariant: a write's `Met` verdict is final for its quorum; `Impossible` means that no outstanding reply can change the verdict.
 
@@ -338,6 +338,8 @@ pub struct ReadTally {
     pub(crate) trusts_partial: bool,
     /// A fallback that lacks the key counts too.
     pub(crate) trusts_absent: bool,
+    /// The other nodes that can have data under those routes.
+    other_holders: Vec<NodeId>,
     witnesses: SmallVec<[Witness; 8]>,
 }
 
@@ -353,6 +355,18 @@ impl ReadTally {
         self.are_all = (are_all || mutated(Mutation::AbsentWithoutWitness)).then_some(mark);
         self.need = (r.saturating_sub(fewer).max(1), pr.saturating_sub(fewer));
         self.witnesses.clear();
+        self.other_holders.clear();
+    }
+
+    /// Lets partial replicas count once these nodes have replied too: all other holders under the fingerprint `mark`.
+    pub(crate) fn require_holders(&mut self, holders: &[NodeId], mark: Fingerprint) {
+        self.are_all = Some(mark);
+        self.other_holders.extend_from_slice(holders);
+    }
+
+    /// The nodes of [`ReadTally::require_holders`].
+    pub(crate) fn other_holders(&self) -> &[NodeId] {
+        &self.other_holders
     }
 
     /// Records that a node is asked. A node is asked once (asserted).
@@ -428,12 +442,14 @@ impl ReadTally {
     fn count(&self, has_answered: impl Fn(&Witness) -> bool) -> (usize, usize) {
         let answered = || self.witnesses.iter().filter(|witness| has_answered(witness));
         let have_all_told = answered().filter(|witness| witness.is_owner).count() == self.owners;
-        let are_all = self.are_all.is_some() && have_all_told;
+        let has_told = |holder: &NodeId| answered().any(|witness| witness.node == *holder);
+        let are_all = self.are_all.is_some() && have_all_told && self.other_holders.iter().all(has_told);
         let is_counted = |witness: &&Witness| witness.counts || (are_all && witness.is_owner);
         let owners = answered().filter(is_counted).count();
         let trusts_absent = self.trusts_absent || mutated(Mutation::FallbackNotFoundCounts);
         let knows = |other: &&Witness| other.knowing != Knowing::Absent || trusts_absent;
-        let may_count = |other: &&Witness| have_all_told || !other.is_owner || self.trusts_partial;
+        let is_partial = |other: &Witness| other.is_owner || self.other_holders.contains(&other.node);
+        let may_count = |other: &&Witness| have_all_told || !is_partial(other) || self.trusts_partial;
         let others = answered().filter(|other| !is_counted(other) && may_count(other) && knows(other)).count();
         assert!(owners <= self.owners, "no more replicas count than exist");
         (owners, owners + others)

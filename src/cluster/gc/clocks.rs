@@ -93,7 +93,12 @@ impl MemberClocks {
         }
         let is_young =
             self.began_us.is_some_and(|began_us| turn.now.steady_us < began_us + AWAITED_US + 3 * turn.round_trip_us());
-        turn.common.awaits_clocks = is_young && self.middle_ms.is_none();
+        let awaits_clocks = is_young && self.middle_ms.is_none();
+        if awaits_clocks && !turn.common.awaits_clocks {
+            // The clocks that nodes reported before they joined were discarded.
+            turn.common.latencies.probe_all();
+        }
+        turn.common.awaits_clocks = awaits_clocks;
     }
 
     /// Recomputes the median. Returns true if the members' clocks must be read again at once.

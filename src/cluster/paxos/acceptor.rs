@@ -99,14 +99,14 @@ pub fn can_prepare(routes: &dyn Routes, own: NodeId, partition: PartitionId, quo
 }
 
 /// Whether replies from R replicas to a read prove that a majority of acceptors is reachable, regardless of the failure
-/// detector. Partial replicas make no majority, and they count for R only when all replicas reply and no other node
-/// has data.
+/// detector. Partial replicas make no majority, and they count for R only when all nodes that may have data reply.
 #[must_use]
 pub fn read_reaches_acceptors(routes: &dyn Routes, partition: PartitionId, quorum: Quorum) -> bool {
     let (needed, state) = (promises_needed(quorum), routes.standing(partition));
     let owners = || routes.owners(partition).iter().take(usize::from(quorum.n));
     let complete = (0..owners().count()).filter(|place| state.whole >> place & 1 == 1).count();
-    let may_count_partial = !state.is_elsewhere && owners().all(|owner| routes.is_up(*owner));
+    let asks_all_holders = !state.is_elsewhere || is_unanimous(routes, partition, quorum.n);
+    let may_count_partial = asks_all_holders && owners().all(|owner| routes.is_up(*owner));
     routes.knows_claims() && quorum.r >= needed && (complete >= usize::from(needed) || !may_count_partial)
 }
 
@@ -134,6 +134,8 @@ pub(crate) struct Grant {
     pub(crate) ballot: Dot,
     /// The routes fingerprint under which the acceptors promised.
     pub(crate) mark: Fingerprint,
+    /// The end of the lease's extension for this write, if it is large.
+    pub(crate) extended_until_us: Option<u64>,
 }
 
 impl Grant {
@@ -189,6 +191,11 @@ impl Acceptor {
     /// Whether this core knows that a majority has accepted the write of a ballot.
     pub(crate) fn is_committed(&self, hash: u128, ballot: Clock) -> bool {
         self.of(hash).is_some_and(|promise| promise.committed == ballot)
+    }
+
+    /// Whether the last ballot that another node has sent for a key was a prepare.
+    pub(crate) fn awaits_accept(&self, hash: u128) -> bool {
+        self.of(hash).is_some_and(|promise| promise.ballot.actor != Actor::CLAIMS)
     }
 
     /// Looks keys up in one short loop, so that their cache misses overlap.

@@ -85,6 +85,21 @@ pub(crate) fn transfer_us(bytes: usize) -> Option<u32> {
     (time_us >= TRANSFER_US_MIN).then(|| u32::try_from(time_us).unwrap_or(u32::MAX))
 }
 
+/// Ends the extension up to `until_us` of a write that is committed, here and at the other replicas.
+pub(crate) fn end_write(context: &mut EventContext<'_>, partition: PartitionId, hash: u128, until_us: u64) {
+    let (now_us, own) = (context.now.steady_us, context.common.node);
+    let is_of_next_round = |current_us: u64| current_us != until_us && current_us > now_us;
+    if context.common.leases.extended_until_us(hash).is_some_and(is_of_next_round) {
+        return;
+    }
+    context.common.leases.end_transfer(hash, now_us);
+    for replica in context.routes.owners(partition).iter().filter(|replica| **replica != own) {
+        if context.routes.is_up(*replica) {
+            notify(context, *replica, partition, &Message::LeaseExtended { hash, transfer_us: 0 });
+        }
+    }
+}
+
 /// Sends a message about a lease, unless the node's version lacks them. No reply follows.
 pub(crate) fn notify(context: &mut EventContext<'_>, to: NodeId, partition: PartitionId, message: &Message<'_>) {
     if context.routes.supports_with(to, Feature::LeaseRenewal) {

@@ -18,7 +18,9 @@
 //! Invariant: the result includes everything that a majority of acceptors had when they promised, and all of that is
 //! older than the ballot.
 
+mod forwarding;
 mod held;
+mod queued;
 
 use annulus_object::{Actor, Clock, Dot, Fullness, ObjectView, SiblingRef};
 use smallvec::SmallVec;
@@ -37,16 +39,16 @@ use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::latency::Timing;
-use crate::data_plane::message::{ForwardOutcome, Message, NotCarriedOut};
+use crate::data_plane::message::{ForwardOutcome, Message};
 use crate::data_plane::versions::VersionsView;
 use crate::paxos::acceptor::{acceptors, is_acceptor, majority_of, quorum_size};
-use crate::paxos::unanimous::{is_unanimous, without_purged};
+use crate::paxos::lease::lease_us;
+use crate::paxos::unanimous::{is_unanimous, other_holders, without_purged};
+
+pub(crate) use queued::QueueHead;
 
 /// The number of ballots tried back to back before the round backs off.
 const TRIES_MAX: u8 = 8;
-/// A forwarded round may take this many fixed timeouts longer than other forwarded commands: its key may have a queue.
-/// While that queue makes progress the acceptor says so once per fixed timeout, which restarts the wait.
-const QUEUE_TIMEOUTS: u64 = 2;
 /// The retry delay while the round waits for this node's store or clock.
 const STORE_RETRY_US: u64 = 2_000;
 
@@ -81,6 +83,8 @@ pub(crate) struct Proposer {
     /// The acceptor that the round was forwarded to, if any, and those that have refused to propose it.
     through: Option<NodeId>,
     refused_by: Nodes,
+    /// The routes fingerprint by which another node has chosen this one to propose the round.
+    sender_mark: Option<Fingerprint>,
     /// The round has abandoned a silent acceptor. It does so only once: over a slow network every acceptor seems
     /// silent.
     has_turned_away: bool,
@@ -107,6 +111,8 @@ pub(crate) struct Proposer {
     mark: Fingerprint,
     /// All serving replicas have to promise, and some are partial.
     is_unanimous: bool,
+    /// The non-serving holders whose versions a unanimous quorum still lacks.
+    unread_holders: Nodes,
     /// The acceptors that have promised, and those that have not replied.
     promised: Nodes,
     waiting: Nodes,
@@ -125,15 +131,27 @@ pub(crate) struct Proposer {
     awaits_store: bool,
     /// How many rounds its queue had prepared when this queued round last looked.
     prepared_seen: u32,
+    /// When the rounds ahead of it were last known to make progress.
+    progress_us: Option<u64>,
+    began_us: u64,
     /// Whether the round is charged to the retry budget.
     pub(crate) is_counted: bool,
 }
 
 impl Proposer {
     /// Initializes the round. The quorum's `pr` is the number of promises needed.
-    pub(crate) fn begin(&mut self, command: &GetCommand<'_>, deletes: bool, now_us: u64) {
+    pub(crate) fn begin(
+        &mut self,
+        command: &GetCommand<'_>,
+        deletes: bool,
+        sender_mark: Option<Fingerprint>,
+        now_us: u64,
+    ) {
         let key = command.key;
         self.extended_to_us = now_us;
+        self.sender_mark = sender_mark;
+        self.progress_us = None;
+        self.began_us = now_us;
         (self.deletes, self.is_last_resort) = (deletes, deletes && command.origin.is_forward());
         (self.origin, self.partition, self.hash) = (command.origin, key.partition, key.hash);
         self.refused_by.clear();
@@ -144,25 +162,13 @@ impl Proposer {
         (self.ballot, self.through, self.has_turned_away) = (None, None, false);
     }
 
-    /// Waits, or goes on waiting, behind other rounds of the key. `prepared` counts those that have got their promises.
-    pub(crate) fn queue(&mut self, turn: &mut EventContext<'_>, prepared: u32) {
-        if self.phase != Phase::Queued {
-            self.follow_lease(turn);
-        }
-        let has_advanced = self.phase == Phase::Queued && prepared != self.prepared_seen;
-        (self.phase, self.wake_us, self.prepared_seen) = (Phase::Queued, self.deadline_us, prepared);
-        if self.origin.is_forward() && turn.reports_conflicts_to(self.origin) {
-            self.wake_us = self.deadline_us.min(turn.now.steady_us + turn.common.limits.reroute_after_us);
-            if has_advanced {
-                turn.answer_forward(self.origin, self.partition, ForwardOutcome::Queued);
-            }
-        }
-    }
-
     /// Sends the prepare to the acceptors, or forwards the round to the first of them.
     pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         let is_new = matches!(self.phase, Phase::Done | Phase::Queued | Phase::Again);
         assert!(is_new, "a round starts when it waits");
+        if self.phase == Phase::Queued {
+            self.leave_queue(turn);
+        }
         self.follow_lease(turn);
         self.quorum = turn.current_quorum(self.quorum);
         self.fullness = None;
@@ -195,10 +201,10 @@ impl Proposer {
             && turn.is_complete_replica(self.partition, node)
             && self.has_disk(turn);
         let acceptors = acceptors(turn, self.partition, self.quorum.n);
-        if self.origin.is_forward() && (!is_able || self.yields(turn, &acceptors)) {
+        if self.origin.is_forward() && (!is_able || self.yields(turn, &acceptors) || self.is_misdirected(turn)) {
             return self.fail(turn, Failure::NotCoordinating);
         }
-        if !is_able || acceptors.len() < self.needed() {
+        if !is_able || acceptors.len() < self.needed() || turn.common.drain.includes(self.partition) {
             return self.wait();
         }
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
@@ -213,106 +219,32 @@ impl Proposer {
         self.resolver.start(&turn.common.held.versions, self.own_last);
         self.promised.push(node);
         self.read_own(turn, id);
+        self.send_prepare(turn, id, ballot, &acceptors);
+        self.proceed(turn, id);
+    }
+
+    fn send_prepare(&mut self, turn: &mut EventContext<'_>, id: Handle, ballot: Dot, acceptors: &[NodeId]) {
+        let node = turn.common.node;
+        self.unread_holders.clear();
+        if self.is_unanimous {
+            // They are no acceptors, so they reply with their versions and promise nothing.
+            self.unread_holders.extend_from_slice(other_holders(turn.routes, self.partition));
+        }
         let prepare = Message::Claim { ballot, hash: self.hash, key: &self.key };
         let message = turn.write_message(self.partition, id.request(), &prepare);
         let timeouts = acceptors.iter().map(|acceptor| turn.timeout_us(*acceptor, Timing::Write));
         self.late_us = turn.now.steady_us + timeouts.max().expect("this node is an acceptor");
-        for acceptor in acceptors.into_iter().filter(|acceptor| *acceptor != node) {
+        for acceptor in acceptors.iter().chain(&self.unread_holders).copied().filter(|acceptor| *acceptor != node) {
             self.waiting.push(acceptor);
             turn.wait_for(acceptor, id.request(), None);
             turn.send(acceptor, self.partition, &message);
         }
         self.wake_us = self.deadline_us.min(self.late_us);
-        self.proceed(turn, id);
     }
 
     /// Whether this node's disk lets it propose.
     fn has_disk(&self, turn: &EventContext<'_>) -> bool {
         if self.is_last_resort { turn.store.takes_promises() } else { turn.can_propose() }
-    }
-
-    /// The first responsive acceptor that has not refused, in an order on which all nodes agree.
-    fn first_acceptor(&self, turn: &EventContext<'_>) -> Option<NodeId> {
-        let mut acceptors = acceptors(turn, self.partition, self.quorum.n);
-        if is_unanimous(turn.routes, self.partition, self.quorum.n) {
-            acceptors.retain(|acceptor| turn.is_complete_replica(self.partition, *acceptor));
-        }
-        let is_able = |acceptor: &NodeId| *acceptor != turn.common.node || self.has_disk(turn);
-        let left =
-            acceptors.iter().copied().filter(|acceptor| !self.refused_by.contains(acceptor) && is_able(acceptor));
-        left.min_by_key(|node| (turn.common.silent_acceptors.contains(node), turn.is_demoted(*node)))
-    }
-
-    /// Whether this node leaves a forwarded round to others: it is demoted, and they have a quorum without it.
-    fn yields(&self, turn: &EventContext<'_>, acceptors: &Nodes) -> bool {
-        let others = || acceptors.iter().filter(|other| !turn.is_demoted(**other)).count();
-        turn.is_demoted(turn.common.node)
-            && (mutated(Mutation::DemotedAlwaysYields) || (!self.is_last_resort && others() >= self.needed()))
-    }
-
-    fn pass_on(&mut self, turn: &mut EventContext<'_>, id: Handle, first: NodeId) {
-        (self.phase, self.awaits_store) = (Phase::Asking, false);
-        self.waiting.clear();
-        self.waiting.push(first);
-        let prepare = Message::ForwardGet {
-            hash: self.hash,
-            key: &self.key,
-            quorum: self.quorum,
-            deadline_ms: deadline_ms(turn, self.deadline_us),
-            own_last: self.own_last,
-            claims: true,
-            is_last_resort: self.is_last_resort,
-        };
-        let message = turn.write_message(self.partition, id.request(), &prepare);
-        turn.wait_for(first, id.request(), None);
-        turn.send(first, self.partition, &message);
-        self.await_acceptor(turn, first);
-    }
-
-    fn await_acceptor(&mut self, turn: &EventContext<'_>, acceptor: NodeId) {
-        let queue_us = QUEUE_TIMEOUTS * turn.common.limits.reroute_after_us;
-        self.late_us = turn.now.steady_us + turn.forward_timeout_us(acceptor, Timing::Read) + queue_us;
-        self.wake_us = self.deadline_us.min(self.late_us);
-    }
-
-    /// Handles the reply of the acceptor that the round was forwarded to.
-    pub(crate) fn on_outcome(&mut self, turn: &mut EventContext<'_>, from: NodeId, outcome: &ForwardOutcome<'_>) {
-        if self.through != Some(from) || !self.waiting.contains(&from) {
-            turn.common.counters.late_replies += 1;
-            return;
-        }
-        if self.phase == Phase::Asking && *outcome == ForwardOutcome::Queued {
-            return self.await_acceptor(turn, from);
-        }
-        if let ForwardOutcome::Full(fullness) = *outcome {
-            self.fullness = Some(fullness);
-            return;
-        }
-        self.waiting.clear();
-        let asker = (self.origin, self.partition);
-        match (self.phase, *outcome) {
-            (Phase::Asking, ForwardOutcome::Found { reach, object }) => {
-                turn.answer_found(asker, object, reach);
-                self.hold(turn, object.len());
-            }
-            // The reply carried that acceptor's clock, so the retry's deadline will be valid there.
-            (Phase::Asking, ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired)) => self.begin_anew(Clock::ZERO),
-            (Phase::Asking, ForwardOutcome::NotCarriedOut(_)) => {
-                self.refused_by.push(from);
-                self.begin_anew(Clock::ZERO);
-            }
-            (Phase::Writing, ForwardOutcome::Written { dot, is_alone, context }) => {
-                self.phase = Phase::Done;
-                turn.answer_written(asker, dot, is_alone, context);
-            }
-            (Phase::Writing, ForwardOutcome::WrittenBeside { dot, context, newest }) => {
-                self.phase = Phase::Done;
-                turn.answer_written_beside(asker, dot, context, newest);
-            }
-            (Phase::Writing, ForwardOutcome::NotCarriedOut(_)) => self.fail(turn, Failure::NotCoordinating),
-            (_, ForwardOutcome::Failed(failure)) => self.fail(turn, failure),
-            _ => turn.common.counters.bad_messages += 1,
-        }
     }
 
     /// Assigns a ballot above every local version of the key, and promises it locally.
@@ -374,7 +306,9 @@ impl Proposer {
             turn.common.counters.late_replies += 1;
             return;
         }
-        if is_acceptor && (mark == self.mark || mutated(Mutation::PromisesToOtherGuards)) {
+        if self.unread_holders.contains(&from) {
+            self.unread_holders.retain(|holder| *holder != from || mark != self.mark);
+        } else if is_acceptor && (mark == self.mark || mutated(Mutation::PromisesToOtherGuards)) {
             self.promised.push(from);
         }
         self.resolver.see(from, versions);
@@ -440,6 +374,9 @@ impl Proposer {
 
     /// Discounts a node that cannot deliver the versions it reported.
     fn lose(&mut self, node: NodeId) {
+        if self.is_unanimous && !self.promised.contains(&node) {
+            self.unread_holders.push(node);
+        }
         self.promised.retain(|promised| *promised != node);
         self.resolver.lose(node);
     }
@@ -500,7 +437,8 @@ impl Proposer {
             return self.begin_anew(seen);
         }
         let has_own = self.own_last.is_none_or(|own| self.resolver.covers(own));
-        if self.promised.len() >= self.needed() && (has_own || self.waiting.is_empty()) {
+        let has_quorum = self.promised.len() >= self.needed() && self.unread_holders.is_empty();
+        if has_quorum && (has_own || self.waiting.is_empty()) {
             if let Some(dot) = self.rare_plain_value(turn).filter(|_| !mutated(Mutation::PlainValueNotSpread)) {
                 return self.spread_plain_value(turn, dot);
             }
@@ -621,7 +559,7 @@ impl Proposer {
         if self.phase == Phase::Waiting {
             self.retry_us = NODES_RETRY_US;
         }
-        self.phase == Phase::Waiting
+        matches!(self.phase, Phase::Waiting | Phase::Queued)
     }
 
     /// Handles the round's timer, which also fires when a node becomes unreachable.
@@ -639,9 +577,10 @@ impl Proposer {
                 self.fail(turn, Failure::InDoubt)
             }
             Phase::Writing => {}
-            // This includes a queued round: each core has one round per key, so only silent acceptors make it wait that
-            // long.
-            _ if now_us >= self.deadline_us => self.fail(turn, Failure::NoReplicas),
+            _ if now_us >= self.deadline_us => {
+                let is_contended = self.progress_us.is_some_and(|progress_us| now_us < progress_us + lease_us(turn));
+                self.fail(turn, if is_contended { Failure::Busy } else { Failure::NoReplicas });
+            }
             Phase::Queued => {}
             Phase::Waiting => self.phase = Phase::Again,
             Phase::Asking => {
@@ -649,7 +588,7 @@ impl Proposer {
                     let late: Nodes = self.waiting.clone();
                     late.into_iter().for_each(|node| turn.avoid(node));
                     self.wake_us = self.deadline_us;
-                    if self.through.is_some() && !self.has_turned_away {
+                    if self.through.is_some() && !self.has_turned_away && self.may_turn_away(turn) {
                         self.send_release(turn, id);
                         self.waiting.clear();
                         self.has_turned_away = true;

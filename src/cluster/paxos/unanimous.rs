@@ -6,7 +6,7 @@
 //!
 //! * all serving replicas take part in both phases, under one routes fingerprint;
 //! * one of them is complete, and proposes. Otherwise the data may be on a member of which none has heard;
-//! * no other node holds data of the partition. Otherwise the last write may be there.
+//! * every other holder of the partition reports its versions, under that fingerprint. The last write may be there.
 //!
 //! Invariant: a round reads all that a bootstrap would fetch, and a replica that becomes complete keeps its promises.
 
@@ -15,21 +15,24 @@ use std::borrow::Cow;
 use annulus_object::{Clock, Dot, ObjectView, SiblingRef, encode_object};
 
 use crate::base::feature::Feature;
-use crate::base::ids::PartitionId;
+use crate::base::ids::{NodeId, PartitionId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::placement::route::Routes;
 
 /// Whether the rounds of keys with `n` replicas need all serving replicas, partial ones included.
 #[inline]
 pub(crate) fn is_unanimous(routes: &dyn Routes, partition: PartitionId, n: u8) -> bool {
-    let state = routes.standing(partition);
-    // `is_elsewhere` also covers a serving replica whose states have not arrived yet, but that one takes part.
-    let has_other_holders =
-        || state.is_elsewhere && !(routes.guests(partition).is_empty() && routes.ghosts(partition).is_empty());
-    (1..=u32::from(n / 2)).contains(&state.whole.count_ones())
+    let can_read_others =
+        || routes.ghosts(partition).is_empty() && routes.guests(partition).iter().all(|holder| routes.is_up(*holder));
+    (1..=u32::from(n / 2)).contains(&routes.standing(partition).whole.count_ones())
         && routes.owners(partition).len() == usize::from(n)
-        && (!has_other_holders() || mutated(Mutation::UnanimousBesideOtherHolders))
+        && can_read_others()
         && routes.supports(Feature::UnanimousQuorum)
+}
+
+/// The non-serving holders that a unanimous quorum has to read. The routes fingerprint covers them.
+pub(crate) fn other_holders(routes: &dyn Routes, partition: PartitionId) -> &[NodeId] {
+    if mutated(Mutation::UnanimousBesideOtherHolders) { &[] } else { routes.guests(partition) }
 }
 
 /// Drops the versions up to the GC horizon that the proposer has not seen. They were deleted and purged, and only a

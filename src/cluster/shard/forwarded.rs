@@ -5,7 +5,7 @@
 use annulus_object::ContextView;
 
 use super::{Parts, origin};
-use crate::base::ids::NodeId;
+use crate::base::ids::{Fingerprint, NodeId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::coordinator::compose::WriteRef;
 use crate::coordinator::get::GetCommand;
@@ -69,6 +69,7 @@ impl Parts {
         &mut self,
         turn: &mut EventContext<'_>,
         mut command: GetCommand<'_>,
+        mark: Fingerprint,
         deadline_ms: u64,
         (claims, is_last_resort): (bool, bool),
     ) {
@@ -76,7 +77,7 @@ impl Parts {
         let Some(deadline_us) = self.deadline_us(turn, (origin, partition), deadline_ms) else { return };
         (command.deadline_us, command.quorum) = (deadline_us, turn.current_quorum(command.quorum));
         if claims {
-            return self.requests.on_prepare(turn, &command, is_last_resort);
+            return self.requests.on_prepare(turn, &command, is_last_resort, Some(mark));
         }
         if !self.requests.has_room(turn, 0) {
             turn.answer_failed((origin, partition), Failure::Busy);

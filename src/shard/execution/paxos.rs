@@ -22,13 +22,14 @@ use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_cluster::data_plane::event::{Event, Get, Put};
-use annulus_cluster::paxos::acceptor::{can_prepare, read_reaches_acceptors};
+use annulus_cluster::paxos::acceptor::read_reaches_acceptors;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{AnchorId, Disk, Key};
 use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::value::{self, Outcome, Receipt, or_map};
 use annulus_object::{Actor, Context, Dot, Write};
 
+use super::acceptors::{has_majority, hears_majority, is_bootstrapping};
 use super::batch::{Batch, CommitMode, Missing};
 use super::conflict::Conflict;
 use super::deferred::{defer, new_tag};
@@ -137,12 +138,6 @@ fn only_removes(task: &Task) -> bool {
         || task.is_on_collection && task.command().is_some_and(removes)
 }
 
-/// Whether a majority of the key's acceptors is reachable, and as many as the command's R and W require.
-fn has_majority(core: &Core, target: Target<'_>) -> bool {
-    let (view, quorum) = (&core.cluster.view, read_quorum(core, target));
-    view.routes.supports(Feature::Paxos) && can_prepare(&*view.routes, view.own, target.key.partition, quorum)
-}
-
 /// Whether a command replies with the value that it replaces.
 fn is_swap(request: &Request<'_>) -> bool {
     let option = request.row.deciding_option(request.args).map(|(name, _)| name);
@@ -230,7 +225,7 @@ impl<D: Disk> Execution<D> {
             return self.run_local_tasks(core, answers, hash, None);
         }
         if queue.tries == 0 {
-            queue.deadline_us = core.now_us() + core.timeout_us();
+            queue.reset_deadline(core);
         }
         queue.tries = queue.tries.saturating_add(1);
         let deadline_us = queue.deadline_us;
@@ -582,6 +577,9 @@ impl<D: Disk> Execution<D> {
         }
         let (hash, first) = (round.hash, &round.tasks[0]);
         let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy);
+        if failure == Failure::Busy || may_pass && is_bootstrapping(core, first.target()) {
+            self.tasks.of(hash).extend_deadline(core);
+        }
         let is_heard = self.tasks.of(hash).has_heard_majority;
         let is_relaxed = || !first.needs_majority() && !is_heard && !has_majority(core, first.target());
         if round.mode == CommitMode::Paxos && may_pass && (self.may_retry(core, hash) || is_relaxed()) {
@@ -619,15 +617,18 @@ impl<D: Disk> Execution<D> {
     fn settle_later(&mut self, core: &mut Core, answers: &mut impl Answers, mut round: Round, failure: Failure) {
         let sent_us = if let Sent::Collection(_, sent_us) = round.sent { sent_us } else { core.now_us() };
         if round.doubt.is_none() {
-            let queue = self.tasks.of(round.hash);
-            (queue.tries, queue.deadline_us) = (0, core.now_us() + core.timeout_us());
+            self.tasks.of(round.hash).reset_deadline(core);
+        } else if !mutated(Mutation::DoubtEndsAtDeadline) {
+            self.tasks.of(round.hash).extend_deadline(core);
         }
         let merges = round.target().policy.conflicts == Conflicts::Merge;
         if mutated(Mutation::DeferAfterDoubt) && merges && !has_majority(core, round.target()) {
             return self.tasks.retry(round.hash, round.tasks);
         }
         let is_lost = failure == Failure::TooLarge || failure == Failure::InDoubt && matches!(round.sent, Sent::Other);
-        if is_lost || !self.may_retry(core, round.hash) || !has_majority(core, round.target()) {
+        // A key that merges is served without a majority, so its next commands must not wait for one.
+        let expects_majority = has_majority(core, round.target()) || !merges && hears_majority(core, round.target());
+        if is_lost || !self.may_retry(core, round.hash) || !expects_majority {
             return self.give_up_in_doubt(core, answers, &round);
         }
         let mut doubt = round.doubt.take().map_or(Doubt::new(sent_us), |doubt| *doubt);

@@ -17,6 +17,7 @@ use annulus_cluster::base::ids::{ClientToken, Home, NodeId, Session};
 use annulus_cluster::base::limits::Limits;
 use annulus_cluster::data_plane::effect::{Effect, Effects};
 use annulus_cluster::data_plane::event::{Event, Key, Now};
+use annulus_cluster::placement::route::Routes;
 use annulus_cluster::shard::{Shard, Start};
 use annulus_engine::Disk;
 use annulus_object::{Actor, Fullness};
@@ -241,6 +242,11 @@ impl<D: Disk> Execution<D> {
     /// GC horizon.
     pub fn join_others(&mut self) {
         self.store.engine_mut().join_others();
+    }
+
+    /// Drains the Paxos rounds that the `next` routes would leave in doubt. Returns true once that is done.
+    pub(in crate::shard) fn drain_rounds(&mut self, core: &Core, next: &dyn Routes) -> bool {
+        self.replication.shard.drain_rounds(core.protocol_now(), &mut self.store, &*core.cluster.view.routes, next)
     }
 
     /// Passes a new view's placement and replica states to the protocol. Call it before any other event of that view.

@@ -23,6 +23,8 @@ use crate::shard::core::Core;
 
 /// So many rounds of a task may extend its deadline.
 const EXTENDED_TRIES_MAX: u8 = 3;
+/// So often a task gets more time because its replicas are slow.
+const EXTENSIONS_MAX: u8 = 3;
 
 #[derive(Debug, Default)]
 pub(super) enum BatchState {
@@ -47,6 +49,7 @@ pub(super) struct TaskQueue {
     /// The number of rounds that the first task has attempted. It retries until `deadline_us`.
     pub(super) tries: u8,
     pub(super) deadline_us: u64,
+    extensions: u8,
     /// A majority answered the first task's read through another node, although this node considers that majority down.
     pub(super) has_heard_majority: bool,
     /// Tasks whose write ended in doubt. The next round is theirs.
@@ -67,6 +70,22 @@ impl TaskQueue {
         );
         assert!(is_legal, "a batch cannot go from {:?} to {next:?}", self.state);
         self.state = next;
+    }
+
+    /// Gives the first task its full time.
+    #[inline]
+    pub(super) fn reset_deadline(&mut self, core: &Core) {
+        self.tries = 0;
+        self.extensions = 0;
+        self.deadline_us = core.now_us() + core.timeout_us();
+    }
+
+    /// Extends a deadline that is about to pass, by twice as much each time: a new round queues behind all others again.
+    pub(super) fn extend_deadline(&mut self, core: &Core) {
+        if self.deadline_us <= core.now_us() + core.timeout_us() / 2 && self.extensions < EXTENSIONS_MAX {
+            self.extensions += 1;
+            self.deadline_us = core.now_us() + (core.timeout_us() << self.extensions);
+        }
     }
 
     /// A round that has held or awaited a long lease still gets the time to repeat a refused write.

@@ -362,8 +362,19 @@ impl ControlNode {
             self.on_map_changed(effects);
             let stamp = self.map.stamp(node).expect("it was written");
             self.gossip.tell(News { node, stamp });
+            if before.is_none() && self.placed(node).is_some() && self.is_growing_to_copies() {
+                self.push_map(effects);
+            }
         }
         Ok(())
+    }
+
+    /// Sends the whole map to all live members. A rumor may take longer than a request can wait for their rings.
+    fn push_map(&mut self, effects: &mut NodeEffects) {
+        let entries: Vec<NodeId> = self.map.gossiped_stamps().map(|(node, _)| node).collect();
+        for member in self.tellers() {
+            self.send_entries(member, false, entries.clone(), effects);
+        }
     }
 
     pub(super) fn placed(&self, node: NodeId) -> Option<Member> {
@@ -398,11 +409,12 @@ impl ControlNode {
         }
     }
 
-    /// Whether fewer members than the replication factor have complete replicas. A join then changes the ring at once:
+    /// Whether fewer members than the replication factor have ended their bootstrap. A join then changes the ring at once:
     /// a unanimous quorum needs the same ring on all replicas, and the delay ends later on a node that has just started.
-    fn is_growing_to_copies(&self) -> bool {
+    pub(super) fn is_growing_to_copies(&self) -> bool {
         let announced = self.map.iter().filter_map(|(_, entry)| entry.announced());
-        let complete = announced.filter(|announced| announced.holdings.active > 0).take(self.holdings.wanted());
+        let complete =
+            announced.filter(|it| it.holdings.active > 0 && it.holdings.pending == 0).take(self.holdings.wanted());
         self.holdings.partitions() > 0
             && (1..self.holdings.wanted()).contains(&complete.count())
             && self.holdings.common_version() >= Feature::UnanimousQuorum.since_version()

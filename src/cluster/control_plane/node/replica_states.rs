@@ -196,7 +196,7 @@ impl ControlNode {
     }
 
     /// The live members whose version publishes replica states.
-    fn tellers(&self) -> Vec<NodeId> {
+    pub(super) fn tellers(&self) -> Vec<NodeId> {
         let says = |node: &NodeId| {
             let announced = self.map.get(*node).and_then(Entry::announced);
             announced.is_some_and(|announced| self.holdings.are_shared_with(announced.version))
@@ -212,12 +212,13 @@ impl ControlNode {
     ///   while the replicas disagree on which of them are complete.
     fn followed(&self) -> Vec<NodeId> {
         let partial = self.holdings.partial_peers();
+        let is_growing = self.owners_changed_us.is_some() && self.is_growing_to_copies();
         let mut members = self.tellers();
         members.retain(|node| {
             let summary = self.map.get(*node).and_then(Entry::announced).map(|it| it.holdings).unwrap_or_default();
             // A founder is never partial, and pushes its first states.
             let has_begun = summary.pending > 0 || self.holdings.known_of(*node).0 > Clock::ZERO;
-            summary.draining > 0 || partial.contains(node) && has_begun
+            summary.draining > 0 || partial.contains(node) && (has_begun || is_growing)
         });
         members
     }

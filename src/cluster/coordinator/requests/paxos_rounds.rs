@@ -6,14 +6,15 @@
 use annulus_object::{Clock, Fullness};
 
 use super::Requests;
-use crate::base::ids::NodeId;
+use crate::base::ids::{Fingerprint, NodeId};
 use crate::base::slab::Handle;
 use crate::coordinator::get::GetCommand;
 use crate::coordinator::put::PutCommand;
 use crate::data_plane::effect::Failure;
 use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::ForwardOutcome;
-use crate::paxos::proposer::{Phase, Proposer};
+use crate::paxos::drain::Drain;
+use crate::paxos::proposer::{Phase, Proposer, QueueHead};
 
 /// The queue key for a key's rounds. Plain commands use the hash itself.
 fn queue_of(hash: u128) -> u128 {
@@ -21,8 +22,15 @@ fn queue_of(hash: u128) -> u128 {
 }
 
 impl Requests {
-    /// A client begins a round. One that `deletes` may run on an acceptor whose disk is full.
-    pub(crate) fn on_prepare(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>, deletes: bool) {
+    /// A client begins a round. One that `deletes` may run on an acceptor whose disk is full. A forwarded one
+    /// comes with its sender's routes fingerprint.
+    pub(crate) fn on_prepare(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        command: &GetCommand<'_>,
+        deletes: bool,
+        sender_mark: Option<Fingerprint>,
+    ) {
         let asker = (command.origin, command.key.partition);
         let id = if self.has_room(turn, 0) { self.proposers.reserve() } else { None };
         let Some(id) = id else { return turn.answer_failed(asker, Failure::Busy) };
@@ -33,12 +41,12 @@ impl Requests {
         }
         let proposer = self.proposers.get(id).expect("just allocated");
         assert!(proposer.phase == Phase::Done, "a free slot holds no Paxos round in flight");
-        proposer.begin(command, deletes, turn.now.steady_us);
+        proposer.begin(command, deletes, sender_mark, turn.now.steady_us);
         if command.origin.is_forward() && !turn.store.takes_promises() && turn.refresh_fullness().is_some() {
             // It must not queue behind this node's own round, which may be waiting at the sender.
             proposer.release(turn, id);
         } else if self.queue.is_taken(queue_of(hash)) {
-            proposer.queue(turn, self.queue.prepared(queue_of(hash)));
+            proposer.queue(turn, self.queue.prepared(queue_of(hash)), QueueHead::Other);
             self.queue.wait(queue_of(hash), id);
         } else {
             proposer.start(turn, id);
@@ -60,7 +68,7 @@ impl Requests {
         turn.common.retry_budget.note_write(hash);
         let proposer = self.proposers.get(round_id).expect("it is held");
         proposer.announce_write(turn, round_id, bytes);
-        let Some(grant) = proposer.hand_over() else {
+        let Some(grant) = proposer.hand_over(turn, bytes) else {
             // Use a new request id, so that a reply to the prepare is not taken for a reply to the write.
             let id = self.renew_round(round_id);
             self.number += 1;
@@ -90,11 +98,12 @@ impl Requests {
 
     /// Ends the requester's round without a write.
     pub(crate) fn on_release(&mut self, turn: &mut EventContext<'_>, requester: Origin, hash: u128) {
-        // Behind an extended lease an abandoned round would not expire, and would then hold the key for nobody.
-        let is_extended = requester.is_forward() && turn.common.leases.extended_until_us(hash).is_some();
+        // A queued round that its sender has abandoned would later hold the key for nobody.
         let head = self.head_of_queue(hash, requester);
         let is_own = |id: &Handle| self.proposers.get(*id).is_some_and(|proposer| proposer.is_of(requester));
-        if let Some(id) = head.or_else(|| is_extended.then(|| self.queue.behind(queue_of(hash)).find(is_own))?) {
+        if let Some(id) =
+            head.or_else(|| requester.is_forward().then(|| self.queue.behind(queue_of(hash)).find(is_own))?)
+        {
             self.proposers.get(id).expect("it is queued").release(turn, id);
             self.after_round(turn, id);
         }
@@ -142,11 +151,12 @@ impl Requests {
         turn: &mut EventContext<'_>,
         id: Handle,
         from: NodeId,
+        mark: Fingerprint,
         outcome: &ForwardOutcome<'_>,
     ) {
         match self.proposers.get(id) {
             Some(proposer) => {
-                proposer.on_outcome(turn, from, outcome);
+                proposer.on_outcome(turn, from, mark, outcome);
                 self.after_round(turn, id);
             }
             None => turn.common.counters.late_replies += 1,
@@ -216,6 +226,11 @@ impl Requests {
         self.proposers.iter().any(|proposer| is_meant(proposer.key()))
     }
 
+    /// Whether an accept of a draining partition is undecided.
+    pub(crate) fn has_accept(&self, drain: &Drain) -> bool {
+        self.puts.iter().any(|put| put.delays(drain))
+    }
+
     /// Fires the due timers of rounds.
     pub(super) fn rounds_on_time(&mut self, turn: &mut EventContext<'_>) {
         while turn.effects.byte_count() < turn.common.limits.turn_bytes_max
@@ -225,7 +240,10 @@ impl Requests {
             let proposer = self.proposers.get(id).expect("it is there");
             proposer.on_time(turn, id);
             if proposer.phase == Phase::Queued {
-                proposer.queue(turn, self.queue.prepared(queue_of(proposer.hash)));
+                let queue = queue_of(proposer.hash);
+                let head = self.queue.ahead(queue).and_then(|head| self.proposers.get(head));
+                let head = head.map_or(QueueHead::Other, |head| head.as_queue_head());
+                self.proposers.get(id).expect("it is there").queue(turn, self.queue.prepared(queue), head);
             }
             self.after_round(turn, id);
         }

@@ -136,13 +136,14 @@ impl Proposer {
 
     /// Ends the round and returns the ballot for the client's write; `None` if the round was forwarded to another
     /// acceptor.
-    pub(crate) fn hand_over(&mut self) -> Option<Grant> {
+    pub(crate) fn hand_over(&mut self, context: &EventContext<'_>, bytes: usize) -> Option<Grant> {
         assert!(self.phase == Phase::Held, "accept follows a successful prepare");
         if self.through.is_some() {
             return None;
         }
         self.phase = Phase::Done;
-        Some(Grant { ballot: self.ballot.expect("it was prepared"), mark: self.mark })
+        let extended_until_us = transfer_us(bytes).and_then(|_| context.common.leases.extended_until_us(self.hash));
+        Some(Grant { ballot: self.ballot.expect("it was prepared"), mark: self.mark, extended_until_us })
     }
 
     /// Forwards the write to the acceptor that holds the round. It is never resent: a silent acceptor may have executed

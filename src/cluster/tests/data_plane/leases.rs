@@ -196,6 +196,44 @@ fn a_lost_connection_ends_the_wait_for_a_transfer() {
     assert!(is_prepared(&world, waiting));
 }
 
+#[test]
+fn the_extension_for_a_large_write_ends_with_its_commit() {
+    for (holder, waiter) in [(0, 1), (3, 3)] {
+        let (mut world, round) = held_by(holder);
+        let large = begin_write(&mut world, holder, round, &vec![b'x'; 8 << 20]);
+        world.wait(40);
+        assert!(matches!(world.told[&large], ClientReply::Written { .. }));
+        world.crash(0);
+        let waiting = world.prepare(waiter, b"k");
+        world.wait(540);
+        assert!(is_prepared(&world, waiting), "{holder} has written, {waiter} waits");
+    }
+}
+
+#[test]
+fn rounds_behind_slow_holders_stay_with_their_proposer_and_end_busy() {
+    let (mut world, first) = held_by(0);
+    let rounds = [first, world.prepare(1, b"k"), world.prepare(2, b"k"), world.prepare(3, b"k")];
+    for holder in 0..3 {
+        world.wait(340);
+        assert!(!is_prepared(&world, rounds[holder + 1]), "a second proposer preempts {holder}");
+        assert!(matches!(write(&mut world, holder, rounds[holder]), ClientReply::Written { .. }));
+    }
+    assert_eq!(world.told[&rounds[3]], ClientReply::Failed(Failure::Busy));
+}
+
+#[test]
+fn an_abandoned_round_leaves_the_queue() {
+    let (mut world, round) = held_by(0);
+    world.cuts.extend([(0, 3), (3, 1), (3, 2)]);
+    world.prepare(3, b"k");
+    world.wait(360);
+    assert!(matches!(write(&mut world, 0, round), ClientReply::Written { .. }));
+    let next = world.prepare(0, b"k");
+    world.wait(40);
+    assert!(is_prepared(&world, next));
+}
+
 #[cfg(feature = "mutations")]
 mod mutations {
     use annulus_cluster::base::mutation::{Mutation, switch};

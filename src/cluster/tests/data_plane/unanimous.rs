@@ -118,20 +118,51 @@ fn a_round_reads_the_write_that_only_a_partial_replica_has() {
     assert_eq!(append(&mut with_stale_complete_replica(), 0, "b").unwrap(), "ab");
 }
 
-/// The node that has the write no longer serves, and an empty one has its place.
-fn append_beside_other_holders() -> Result<String, Failure> {
-    let mut world = with_stale_complete_replica();
-    world.nodes[2].store.wipe();
+/// Only node 3 has the write "a". It no longer serves, and an empty node has its place.
+fn with_other_holder() -> World {
+    let mut world = World::with_limits(4, without_hints().limits);
     for ring in world.nodes.iter_mut().map(|node| &mut node.ring) {
+        std::mem::swap(&mut ring.owners[2], &mut ring.fallbacks[0]);
+    }
+    isolate(&mut world, 0);
+    append(&mut world, 1, "a").unwrap();
+    reconnect(&mut world);
+    world.nodes[1].store.wipe();
+    for ring in world.nodes.iter_mut().map(|node| &mut node.ring) {
+        std::mem::swap(&mut ring.owners[2], &mut ring.fallbacks[0]);
         ring.is_elsewhere = true;
         ring.guests = vec![node(3)];
     }
-    append(&mut world, 0, "b")
+    set_partial(&mut world, &[1, 2]);
+    world
+}
+
+/// The values of a read that has its quorum.
+fn read(world: &mut World, key: &[u8]) -> Option<String> {
+    let client = world.get(0, key, None);
+    match reply(world, client) {
+        ClientReply::Found { object, is_stale_possible: false, .. } => Some(values(&object).concat()),
+        _ => None,
+    }
 }
 
 #[test]
-fn no_round_begins_while_another_node_holds_data() {
-    assert_eq!(append_beside_other_holders(), Err(Failure::NoReplicas));
+fn rounds_and_reads_ask_the_holders_that_do_not_serve() {
+    assert_eq!(append(&mut with_other_holder(), 0, "b").unwrap(), "ab");
+    assert_eq!(read(&mut with_other_holder(), b"k").unwrap(), "a");
+    assert_eq!(read(&mut with_other_holder(), b"absent").unwrap(), "");
+}
+
+#[test]
+fn another_holder_has_to_reply_under_the_same_fingerprint() {
+    let obstacles: [fn(&mut World); 3] =
+        [|world| isolate(world, 3), |world| world.cuts.extend([(3, 0)]), |world| world.nodes[3].ring.fingerprint += 1];
+    for (number, obstacle) in obstacles.into_iter().enumerate() {
+        let mut world = with_other_holder();
+        obstacle(&mut world);
+        assert_eq!(append(&mut world, 0, "b"), Err(Failure::NoReplicas), "obstacle {number}");
+        assert_eq!(read(&mut world, b"absent"), None, "obstacle {number}");
+    }
 }
 
 #[test]
@@ -206,7 +237,8 @@ mod mutations {
     #[test]
     fn unanimous_beside_other_holders() {
         let _on = switch(Some(Mutation::UnanimousBesideOtherHolders));
-        assert_eq!(append_beside_other_holders().unwrap(), "b");
+        assert_eq!(append(&mut with_other_holder(), 0, "b").unwrap(), "b");
+        assert_eq!(read(&mut with_other_holder(), b"k").unwrap(), "");
     }
 
     #[test]

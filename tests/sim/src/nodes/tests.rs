@@ -14,6 +14,7 @@ mod messages;
 mod paxos;
 mod replication;
 mod scripted;
+mod slow_rounds;
 mod snapshots;
 mod surveys;
 mod transactions;

@@ -1,0 +1,139 @@
+//! Chooses the acceptor that proposes a key's rounds, and forwards a round to it.
+//!
+//! Invariant: the choice only keeps proposers from preempting each other. Any acceptor may safely propose.
+
+use annulus_object::Clock;
+
+use super::{Phase, Proposer, deadline_ms};
+use crate::base::ids::{Fingerprint, NodeId};
+use crate::base::mutation::{Mutation, mutated};
+use crate::base::slab::Handle;
+use crate::coordinator::read_resolver::Nodes;
+use crate::data_plane::effect::Failure;
+use crate::data_plane::event::Quorum;
+use crate::data_plane::event_context::EventContext;
+use crate::data_plane::latency::Timing;
+use crate::data_plane::message::{ForwardOutcome, Message, NotCarriedOut};
+use crate::paxos::acceptor::{acceptors, quorum_size};
+use crate::paxos::unanimous::is_unanimous;
+
+/// A forwarded round may take this many fixed timeouts longer than other forwarded commands: its key may have a queue.
+/// While that queue makes progress the acceptor says so once per fixed timeout, which restarts the wait.
+const QUEUE_TIMEOUTS: u64 = 2;
+
+impl Proposer {
+    /// The first responsive acceptor that has not refused, in an order on which all nodes agree.
+    pub(super) fn first_acceptor(&self, turn: &EventContext<'_>) -> Option<NodeId> {
+        let mut acceptors = acceptors(turn, self.partition, self.quorum.n);
+        if is_unanimous(turn.routes, self.partition, self.quorum.n) {
+            acceptors.retain(|acceptor| turn.is_complete_replica(self.partition, *acceptor));
+        }
+        let is_able = |acceptor: &NodeId| *acceptor != turn.common.node || self.has_disk(turn);
+        let left =
+            acceptors.iter().copied().filter(|acceptor| !self.refused_by.contains(acceptor) && is_able(acceptor));
+        left.min_by_key(|node| (turn.common.silent_acceptors.contains(node), turn.is_demoted(*node)))
+    }
+
+    /// Whether this node leaves a forwarded round to others: it is demoted, and they have a quorum without it.
+    pub(super) fn yields(&self, turn: &EventContext<'_>, acceptors: &Nodes) -> bool {
+        let others = || acceptors.iter().filter(|other| !turn.is_demoted(**other)).count();
+        turn.is_demoted(turn.common.node)
+            && (mutated(Mutation::DemotedAlwaysYields) || (!self.is_last_resort && others() >= self.needed()))
+    }
+
+    /// Whether the sender has chosen this node by other routes, and these routes name another proposer.
+    pub(super) fn is_misdirected(&self, context: &EventContext<'_>) -> bool {
+        self.sender_mark != Some(context.routes.standing(self.partition).mark)
+            && self.first_acceptor(context) != Some(context.common.node)
+    }
+
+    /// Whether to abandon a silent acceptor. During a rebalance it usually waits for the others to get its routes, and
+    /// a second proposer helps only if it has a quorum without that acceptor.
+    pub(super) fn may_turn_away(&self, context: &EventContext<'_>) -> bool {
+        let Quorum { n, pr, .. } = self.quorum;
+        let others = acceptors(context, self.partition, n).into_iter().filter(|other| Some(*other) != self.through);
+        !context.routes.standing(self.partition).is_moving
+            || others.count() >= usize::from(quorum_size(context.routes, self.partition, n, pr))
+    }
+
+    pub(super) fn pass_on(&mut self, turn: &mut EventContext<'_>, id: Handle, first: NodeId) {
+        (self.phase, self.awaits_store) = (Phase::Asking, false);
+        self.waiting.clear();
+        self.waiting.push(first);
+        let prepare = Message::ForwardGet {
+            hash: self.hash,
+            key: &self.key,
+            quorum: self.quorum,
+            deadline_ms: deadline_ms(turn, self.deadline_us),
+            own_last: self.own_last,
+            claims: true,
+            is_last_resort: self.is_last_resort,
+        };
+        let message = turn.write_message(self.partition, id.request(), &prepare);
+        turn.wait_for(first, id.request(), None);
+        turn.send(first, self.partition, &message);
+        self.await_acceptor(turn, first);
+    }
+
+    fn await_acceptor(&mut self, turn: &EventContext<'_>, acceptor: NodeId) {
+        let queue_us = QUEUE_TIMEOUTS * turn.common.limits.reroute_after_us;
+        self.late_us = turn.now.steady_us + turn.forward_timeout_us(acceptor, Timing::Read) + queue_us;
+        self.wake_us = self.deadline_us.min(self.late_us);
+    }
+
+    /// Handles the reply of the acceptor that the round was forwarded to.
+    pub(crate) fn on_outcome(
+        &mut self,
+        turn: &mut EventContext<'_>,
+        from: NodeId,
+        mark: Fingerprint,
+        outcome: &ForwardOutcome<'_>,
+    ) {
+        if self.through != Some(from) || !self.waiting.contains(&from) {
+            turn.common.counters.late_replies += 1;
+            return;
+        }
+        if self.phase == Phase::Asking && *outcome == ForwardOutcome::Queued {
+            self.progress_us = Some(turn.now.steady_us);
+            return self.await_acceptor(turn, from);
+        }
+        if let ForwardOutcome::Full(fullness) = *outcome {
+            self.fullness = Some(fullness);
+            return;
+        }
+        self.waiting.clear();
+        if self.phase == Phase::Writing {
+            turn.common.leases.end_transfer(self.hash, turn.now.steady_us);
+        }
+        let asker = (self.origin, self.partition);
+        match (self.phase, *outcome) {
+            (Phase::Asking, ForwardOutcome::Found { reach, object }) => {
+                turn.answer_found(asker, object, reach);
+                self.hold(turn, object.len());
+            }
+            // The reply carried that acceptor's clock, so the retry's deadline will be valid there.
+            (Phase::Asking, ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired)) => self.begin_anew(Clock::ZERO),
+            // One of the two nodes is about to get new routes. A second proposer would then duel with the first.
+            (Phase::Asking, ForwardOutcome::NotCarriedOut(_))
+                if mark != turn.routes.standing(self.partition).mark && self.retry_us < turn.common.limits.claim_us =>
+            {
+                self.wait()
+            }
+            (Phase::Asking, ForwardOutcome::NotCarriedOut(_)) => {
+                self.refused_by.push(from);
+                self.begin_anew(Clock::ZERO);
+            }
+            (Phase::Writing, ForwardOutcome::Written { dot, is_alone, context }) => {
+                self.phase = Phase::Done;
+                turn.answer_written(asker, dot, is_alone, context);
+            }
+            (Phase::Writing, ForwardOutcome::WrittenBeside { dot, context, newest }) => {
+                self.phase = Phase::Done;
+                turn.answer_written_beside(asker, dot, context, newest);
+            }
+            (Phase::Writing, ForwardOutcome::NotCarriedOut(_)) => self.fail(turn, Failure::NotCoordinating),
+            (_, ForwardOutcome::Failed(failure)) => self.fail(turn, failure),
+            _ => turn.common.counters.bad_messages += 1,
+        }
+    }
+}
