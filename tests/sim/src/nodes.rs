@@ -180,11 +180,12 @@ impl World {
         let mut shape = Shape { keeps_defaults: options.keeps_defaults, ..Shape::draw(seed, options.kinds) };
         if !shape.keeps_defaults {
             shape = shape.maybe_collections(seed, options.kinds).maybe_trees(seed, options.kinds);
+            shape = shape.maybe_first_join(seed, options.kinds);
         }
         if !shape.keeps_defaults && !shape.has_collections {
             shape = shape.maybe_cache(seed, options.kinds).or_changing_copies(seed, options.kinds);
         }
-        shape.maybe_first_join(seed, options.kinds)
+        shape
     }
 
     fn mixed(seed: u64, options: &Options) -> Self {

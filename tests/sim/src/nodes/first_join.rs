@@ -1,13 +1,13 @@
-//! The first join: two nodes join a standalone node while its clients write large collections.
+//! The first join: two or four nodes join a standalone node while its clients write large collections.
 //!
-//! The new nodes start and join at their own times, so the ring grows to three at once or by way of two. Half of these
-//! runs have no faults, and then no command may be refused.
+//! The new nodes start and join at their own times, so the ring grows at once or in steps. Half of these
+//! runs have no faults, and then no command may be refused or end in doubt.
 
 use annulus_cluster::control_plane::membership::Role;
+use annulus_cluster::placement::route::Routes;
 
-use super::collections::LOSSES;
 use super::machine::{client_address, node_id};
-use super::shape::{COPIES, Shape};
+use super::shape::{COPIES, Scenario, Shape};
 use super::trees::TreeMode;
 use super::{Event, World};
 use crate::checkers::{Promise, Violation};
@@ -15,22 +15,28 @@ use crate::clock::{Instant, MILLISECOND};
 use crate::faults::{Kind, Kinds};
 use crate::seeds::{Consumer, Random};
 
-/// One in so many runs with durable trees has a first join.
-const SHARE: u64 = 3;
+/// One in so many seeds has a first join, if it has one data centre. None of them has large collections otherwise.
+const SHARE: u64 = 50;
 /// The operator repeats a join at this interval, until it has taken effect.
 const RETRY: Instant = 50 * MILLISECOND;
 
 impl Shape {
-    /// Lets some runs with large collections begin on one node.
-    pub(super) fn maybe_first_join(mut self, seed: u64, allowed: Kinds) -> Self {
-        let mut random = Random::new(seed, Consumer::Members, 1 << 32);
-        if self.trees != Some(TreeMode::Durable) || !allowed.has(Kind::Join) || !random.one_in(SHARE) {
+    /// Lets some runs begin on one node, with large collections.
+    pub(super) fn maybe_first_join(self, seed: u64, allowed: Kinds) -> Self {
+        if self.scenario != Scenario::Local
+            || !allowed.has(Kind::Join)
+            || !allowed.has(Kind::Split)
+            || seed % SHARE != 48
+        {
             return self;
         }
+        let mut random = Random::new(seed, Consumer::Members, 1 << 32);
         let has_faults = random.one_in(2);
-        // The first node has the only copy of its writes.
-        self.kinds.retain(|kind| has_faults && !LOSSES.has(*kind) && !Kinds::MOVES.has(*kind));
-        Self { founders: 1, machines: COPIES, client_nodes: COPIES, uses_primary_quorums: false, ..self }
+        let machines = *random.pick(&[COPIES, COPIES + 2]);
+        // The first node has the only copy of its writes, so no disk is lost.
+        let mut shape = self.with_trees(TreeMode::Durable, false, allowed);
+        shape.kinds.retain(|kind| has_faults && !Kinds::MOVES.has(*kind));
+        Self { founders: 1, machines, client_nodes: machines, uses_primary_quorums: false, ..shape }
     }
 
     /// Whether a standalone node is joined by others.
@@ -76,12 +82,16 @@ impl World {
         Some(self.machines[observer].serving()?.view.get().member(node_id(node))?.role)
     }
 
-    /// Waits until every node has a ring of all three.
+    /// Waits until every node has a ring of all nodes.
     pub(super) fn wait_for_first_join(&mut self) -> Result<(), Violation> {
         self.wait(Promise::Convergence, |world| {
-            let has_grown =
-                |node: &usize| world.machines[*node].serving().is_some_and(|it| it.view.get().copies == COPIES);
-            Some(format!("the ring of n{} has not grown", (0..COPIES).find(|node| !has_grown(node))?))
+            Some(format!("the ring of n{} has not grown", world.with_smaller_ring()?))
         })
+    }
+
+    /// A node whose ring lacks some machine.
+    pub(super) fn with_smaller_ring(&self) -> Option<usize> {
+        let ring_size = |node: usize| Some(self.machines[node].serving()?.view.get().routes.members().len());
+        (0..self.shape.machines).find(|node| ring_size(*node) != Some(self.shape.machines))
     }
 }

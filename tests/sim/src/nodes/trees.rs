@@ -110,17 +110,20 @@ impl TreeClients {
 
 impl Shape {
     /// Gives some runs large collections.
-    pub(super) fn maybe_trees(mut self, seed: u64, allowed: Kinds) -> Self {
+    pub(super) fn maybe_trees(self, seed: u64, allowed: Kinds) -> Self {
         if self.scenario != Scenario::Local || !allowed.has(Kind::Split) || seed % SHARE != 3 {
             return self;
         }
         let mut random = Random::new(seed, Consumer::Cache, 0);
         let modes = [TreeMode::Durable, TreeMode::Interval, TreeMode::Flushing, TreeMode::Cache];
         let mode = modes[random.weighted(&[5, 2, 2, 1])];
+        self.with_trees(mode, mode == TreeMode::Durable && random.one_in(3), allowed)
+    }
+
+    pub(super) fn with_trees(mut self, mode: TreeMode, loses_disks: bool, allowed: Kinds) -> Self {
         if !self.is_standalone() {
             self.kinds.extend([Kind::Split, Kind::Crash, Kind::Reset].into_iter().filter(|kind| allowed.has(*kind)));
         }
-        let loses_disks = mode == TreeMode::Durable && random.one_in(3);
         self.kinds.retain(|kind| loses_disks || !LOSSES.has(*kind));
         self.kinds.retain(|kind| mode != TreeMode::Cache || super::cache::KINDS.has(*kind));
         let (faults, is_cache) = (self.faults.max(4), mode == TreeMode::Cache);
@@ -273,9 +276,7 @@ impl World {
             let reply = reply.as_deref().unwrap_or("-");
             check_whole(reply).or_else(|_| broken(format!("{command} has the reply {reply}")))?;
             let is_failure = reply.starts_with('-') && !reply.starts_with("-WRONGTYPE");
-            // A change of the acceptors can leave a write without a receipt in doubt.
-            let is_excused = *verb == Verb::Other && reply.starts_with("-INDOUBT");
-            if self.shape.has_first_join() && self.shape.kinds.is_empty() && is_failure && !is_excused {
+            if self.shape.has_first_join() && self.shape.kinds.is_empty() && is_failure {
                 return broken(format!("{command} has the reply {reply} in a first join without faults"));
             }
             if let (Verb::List(key), false) = (verb, reply.starts_with('-')) {

@@ -1,11 +1,13 @@
-//! One node grows to three.
+//! One node grows to three or five.
 
+use annulus_cluster::base::mutation::{Mutation, switch};
 use annulus_cluster::placement::route::Routes;
 
 use super::scripted::{Outcome, three_nodes};
 use crate::Options;
-use crate::nodes::World;
+use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::nodes::shape::Shape;
+use crate::nodes::{Event, World};
 
 #[test]
 fn a_queue_is_served_while_the_new_replicas_are_partial() -> Outcome {
@@ -31,9 +33,66 @@ fn a_queue_is_served_while_the_new_replicas_are_partial() -> Outcome {
     Ok(())
 }
 
+/// Joins a node every `interval`, while each member has a busy client for each kind of command. Returns their errors.
+fn errors_while_growing(machines: usize, interval: Instant) -> Outcome<Vec<String>> {
+    let mut world = World::scripted(Shape { founders: 1, machines, partitions: 8, latency: 1_000, ..three_nodes() });
+    world.found()?;
+    (1..machines).for_each(|node| world.after(node as Instant * interval, Event::Join(node)));
+    let (mut clients, mut errors, mut increments) = (Vec::new(), Vec::new(), 0);
+    let mut without_clients: Vec<usize> = (0..machines).collect();
+    let (deadline, mut has_grown) = (world.now + 60 * SECOND, false);
+    while !has_grown || !clients.is_empty() {
+        assert!(world.now < deadline, "the cluster does not grow");
+        for node in without_clients.extract_if(.., |node| !world.is_yet_to_join(*node)).collect::<Vec<_>>() {
+            for command in ["INCR shared", "INCR n#", "SET s# v", "GET absent#"] {
+                let client = world.client(node, 0);
+                world.say(client, "PING");
+                clients.push((node, client, command));
+            }
+        }
+        world.run_for(10 * MILLISECOND);
+        clients.retain(|&(node, client, command)| {
+            let Some(reply) = world.replies(client).pop() else { return true };
+            if reply.starts_with('-') {
+                errors.push(format!("{command} through n{node} at {} µs: {reply}", world.now));
+            }
+            if !has_grown {
+                increments += usize::from(command == "INCR shared");
+                world.say(client, &command.replace('#', &(world.now % 23).to_string()));
+            }
+            !has_grown
+        });
+        has_grown |= world.with_smaller_ring().is_none()
+            && (0..machines).all(|node| world.node(node).view.get().safety.moving == 0);
+    }
+    if errors.is_empty() {
+        assert_eq!(world.script(0, "INCRBY shared 0")?, format!(":{increments}"));
+    }
+    Ok(errors)
+}
+
+#[test]
+fn no_command_fails_while_one_node_grows() -> Outcome {
+    for (machines, interval_ms) in [(3, 50), (3, 300), (5, 10)] {
+        assert_eq!(
+            errors_while_growing(machines, interval_ms * MILLISECOND)?,
+            [""; 0],
+            "{machines} nodes, {interval_ms} ms"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn routes_that_change_in_the_middle_of_a_round_leave_it_in_doubt() -> Outcome {
+    let _on = switch(Some(Mutation::RoutesChangeMidRound));
+    assert!(errors_while_growing(3, 300 * MILLISECOND)?.iter().any(|error| error.contains("-INDOUBT")));
+    Ok(())
+}
+
 #[test]
 fn some_seeds_have_a_first_join_with_faults_and_some_without() {
-    let shapes = (1..=400).map(|seed| World::draw_shape(seed, &Options::whole_nodes())).filter(Shape::has_first_join);
+    let shapes = (1..=1_000).map(|seed| World::draw_shape(seed, &Options::whole_nodes())).filter(Shape::has_first_join);
     let are_healthy: Vec<bool> = shapes.map(|shape| shape.kinds.is_empty()).collect();
     assert!(are_healthy.contains(&true) && are_healthy.contains(&false), "{are_healthy:?}");
 }
