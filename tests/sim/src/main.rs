@@ -278,7 +278,7 @@ fn hunt(arguments: &Arguments, options: &Options) -> ExitCode {
         let Ok(hunted) = hunted else { continue };
         println!("{}", hunted.row());
         if let Some((_, violation)) = hunted.caught.as_ref().filter(|_| arguments.verbose) {
-            println!("{violation}");
+            println!("{}", violation.text);
         }
         caught.extend(hunted.caught.is_some().then_some(hunted));
     }
