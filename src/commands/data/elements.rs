@@ -148,13 +148,28 @@ pub(crate) fn write_range(
     }
 }
 
+/// So many labels are removed from a tree page by page, and fewer one by one.
+const BULK_LABELS_MIN: usize = 8;
+
 /// Removes the labels that follow the key, and replies with their number: HDEL, SREM and ZREM.
 pub(crate) fn remove(call: &mut Call<'_>, of_type: CollectionType) -> Result<(), Stop> {
     let (labels, mut removed) = (&call.args[2..], 0);
-    if has_any(call.key.collection(of_type)?, labels, true)? {
-        let mut map = call.edit_by_label(of_type, &[], labels.len())?;
-        removed = labels.iter().filter(|label| map.remove(label)).count();
-        map.finish()?;
+    match call.key.collection(of_type)? {
+        Elements::Paged(tree) if labels.len() >= BULK_LABELS_MIN => {
+            let ranks = tree.ranks_of_labels(labels)?;
+            removed = ranks.len();
+            if removed > 0 {
+                call.edit(of_type, &[])?.remove_all(&ranks)?;
+            }
+        }
+        collection if has_any(collection, labels, true)? => {
+            let mut map = call.edit_by_label(of_type, &[], labels.len())?;
+            removed = labels.iter().filter(|label| map.remove(label)).count();
+            map.finish()?;
+        }
+        _ => {}
+    }
+    if removed > 0 {
         // An increment that follows in the same round starts from nothing.
         call.scope.note_added(labels.iter().copied(), false);
     }

@@ -10,7 +10,7 @@ use super::edit::LOADED;
 use super::node::{Fill, Node};
 use super::order::Order;
 use super::{DirtyNode, Missing, PageId, Tree, UNCOMMITTED};
-use crate::value::{CollectionType, Element};
+use crate::value::{Collection, CollectionType, Element};
 
 /// A scan of a sorted set finds one in so many of its members sooner than their lookups do.
 const SCANNED_SHARE: usize = 8;
@@ -91,14 +91,46 @@ impl Tree {
         Ok(found)
     }
 
-    fn look_up_label_ranks<'e>(&self, members: impl Iterator<Item = Element<'e>>) -> Result<Vec<usize>, Missing> {
-        let mut found = Vec::new();
-        Missing::gather(members.map(|member| {
-            let (first, leaf) = self.leaf_for(Order::Label, &Order::Label.key(member))?;
-            found.push(first + leaf.position(member.label).expect("both trees have the same members"));
+    fn look_up_label_ranks<'e>(
+        &self,
+        members: impl ExactSizeIterator<Item = Element<'e>>,
+    ) -> Result<Vec<usize>, Missing> {
+        let count = members.len();
+        let found = self.find_all(Order::Label, members)?;
+        assert_eq!(found.len(), count, "both trees have the same members");
+        Ok(found.into_iter().map(|(rank, _)| rank).collect())
+    }
+
+    /// The ascending, distinct ranks of the elements that have one of these labels.
+    pub fn ranks_of_labels(&self, labels: &[&[u8]]) -> Result<Vec<usize>, Missing> {
+        assert_ne!(self.of_type, CollectionType::List, "a list has no lookup");
+        let mut found = self.find_all(Order::Label, labels.iter().map(|label| Element::bare(label)))?;
+        if self.of_type == CollectionType::SortedSet {
+            found = self.find_all(Order::Score, found.into_iter().map(|(_, member)| member))?;
+        }
+        Ok(found.into_iter().map(|(rank, _)| rank).collect())
+    }
+
+    /// The wanted elements that one tree has, each once, with their ascending ranks. Neighbours share a descent.
+    fn find_all<'e>(
+        &self,
+        order: Order,
+        wanted: impl Iterator<Item = Element<'e>>,
+    ) -> Result<Vec<(usize, Element<'_>)>, Missing> {
+        let mut wanted: Vec<_> = wanted.map(|element| (u64::from_be_bytes(order.prefix(element)), element)).collect();
+        wanted.sort_unstable_by_key(|(prefix, element)| (*prefix, element.label));
+        let mut found = Vec::with_capacity(wanted.len());
+        let (mut first, mut leaf) = (0, Collection::empty(self.of_type));
+        Missing::gather(wanted.into_iter().map(|(_, element)| {
+            let mut position = leaf.position(element.label);
+            if position.is_none() {
+                (first, leaf) = self.leaf_for(order, &order.key(element))?;
+                position = leaf.position(element.label);
+            }
+            found.extend(position.map(|position| (first + position, leaf.at(position))));
             Ok(())
         }))?;
-        found.sort_unstable();
+        found.dedup_by_key(|(rank, _)| *rank);
         Ok(found)
     }
 

@@ -64,7 +64,7 @@ impl Order {
     }
 
     #[inline]
-    fn prefix(self, element: Element<'_>) -> [u8; 8] {
+    pub(super) fn prefix(self, element: Element<'_>) -> [u8; 8] {
         let number = match self {
             Self::Position => 0,
             Self::Label => cursor_of(element.label) << UNUSED_HASH_BITS,

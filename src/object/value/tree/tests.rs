@@ -216,6 +216,11 @@ impl World {
                 if pattern.is_multiple_of(3) {
                     assert_eq!(self.run(|tree| Ok(owned(tree.at_ascending(&ranks)?.into_iter().rev()))), removed);
                 }
+                if pattern.is_multiple_of(2) && self.model.0 != CollectionType::List {
+                    let twice = removed.iter().chain(&removed).map(|(label, _)| &label[..]);
+                    let labels: Vec<_> = twice.chain([&b"absent"[..]]).collect();
+                    assert_eq!(self.run(|tree| tree.ranks_of_labels(&labels)), ranks);
+                }
                 self.run(|tree| tree.remove_all(&ranks));
             }
             Step::Commit => self.commit(),
