@@ -147,6 +147,7 @@ pub(crate) fn compose(
     write: &WriteRef<'_>,
     (seen, loaded): (&Context, Option<ObjectView<'_>>),
     (is_owner, ballot): (bool, Option<Dot>),
+    deadline_us: u64,
     object: &mut Vec<u8>,
 ) -> Result<Composed, Obstacle> {
     let nothing = Context::default();
@@ -241,7 +242,8 @@ pub(crate) fn compose(
     let value_dot = value_dot.filter(|made| value.is_some() && dot.may_touch(*made));
     // The policy may become last-writer-wins later, where a rewrite outside Paxos looks like a new write (rule L4).
     let records_birth = is_lww || ballot.is_none() && write.wanted.value_dot.is_some() && turn.routes.knows_conflicts();
-    let (ends_at_ms, acknowledge_by) = match replaced.end_with(write, dot, common.cluster_time.earliest_ms(turn.now)) {
+    let earliest_purge_ms = common.cluster_time.earliest_purge_ms(turn.now, deadline_us);
+    let (ends_at_ms, acknowledge_by) = match replaced.end_with(write, dot, earliest_purge_ms) {
         0 if records_birth => (lww::purge_time_of(&write.wanted, dot), None),
         0 => (0, None),
         ends_at_ms => (ends_at_ms, Some(common.cluster_time.acknowledge_by(turn.now, ends_at_ms))),

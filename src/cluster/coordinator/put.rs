@@ -282,7 +282,8 @@ impl Put {
         // Use the current ring: a fallback assigns dots under stricter rules (rule S4).
         let is_owner = turn.preference_list(self.partition, self.quorum.n).owners.contains(&turn.common.node);
         let ballot = self.grant.map(|grant| grant.ballot);
-        match compose(turn, &write, (&self.seen, loaded), (is_owner, ballot), &mut self.copies.object) {
+        match compose(turn, &write, (&self.seen, loaded), (is_owner, ballot), self.deadline_us, &mut self.copies.object)
+        {
             Ok(stamped) => {
                 self.stamped = Some(stamped);
                 self.phase = Phase::Copying;

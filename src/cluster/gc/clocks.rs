@@ -38,9 +38,11 @@ impl ClusterTime {
         self.ahead_ms.map(|ahead_ms| (now.steady_us / 1000).saturating_add_signed(ahead_ms))
     }
 
-    /// The earliest wall-clock time that agrees with the cluster time; 0 while that is unknown.
-    pub(crate) fn earliest_ms(self, now: Now) -> u64 {
-        self.at(now).map_or(0, |common_ms| common_ms.saturating_sub(APART_MS))
+    /// The earliest purge time that agrees with the cluster time, and lets a write be acknowledged until its deadline; 0
+    /// while the cluster time is unknown.
+    pub(crate) fn earliest_purge_ms(self, now: Now, deadline_us: u64) -> u64 {
+        let left_ms = (deadline_us.saturating_sub(now.steady_us) / 1000).max(ACKNOWLEDGED_WITHIN_MS - APART_MS);
+        self.at(now).map_or(0, |common_ms| (common_ms + left_ms).saturating_sub(ACKNOWLEDGED_WITHIN_MS))
     }
 
     /// The deadline for acknowledging a write with this purge time, on both local clocks: the wall clock may be set back,

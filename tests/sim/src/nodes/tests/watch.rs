@@ -166,22 +166,27 @@ fn a_member_that_stays_away_fails_no_transaction() {
     }));
 }
 
-/// The replies to a short-lived and a long-lived write, whose quorums take seconds.
-fn replies_to_slow_writes() -> Vec<String> {
+/// The replies to a short-lived and a long-lived write, whose quorums take seconds. Meanwhile their node's wall clock
+/// steps forward, as after a suspension of its machine.
+fn replies_to_slow_writes(step_ms: i64) -> Vec<String> {
     let (mut world, clients) = cluster_with::<3>(1, &[("deadline", "30s")]);
     world.ask(clients[0], "SET warm 1");
     for machine in &mut world.machines {
         machine.slow_disk = (world.now + 5 * MILLISECOND, 7 * SECOND);
     }
-    world.ask(clients[0], "SET {k}short 1 PX 5; SET {k}long 1 EX 60")
+    world.say(clients[0], "SET {k}short 1 PX 5; SET {k}long 1 EX 600");
+    world.run_for(100 * MILLISECOND);
+    world.machines[0].clock.jump(world.now, step_ms);
+    world.receive(clients[0], 2)
 }
 
 #[test]
 fn a_write_that_may_be_purged_unseen_is_not_acknowledged() {
-    let replies = replies_to_slow_writes();
+    assert_eq!(replies_to_slow_writes(0), ["+OK"; 2], "a write has until its deadline");
+    let replies = replies_to_slow_writes(40_000);
     assert!(replies[0].starts_with("-INDOUBT") && replies[1] == "+OK", "{replies:?}");
     let _switched = switch(Some(Mutation::LateWriteAcknowledged));
-    assert_eq!(replies_to_slow_writes(), ["+OK"; 2]);
+    assert_eq!(replies_to_slow_writes(40_000), ["+OK"; 2]);
 }
 
 #[test]
