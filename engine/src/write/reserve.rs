@@ -5,6 +5,7 @@
 //! compaction. Writes stall while room is coming: a refused pop would be in doubt in a cluster.
 //!
 //! Invariant: a write that removes nothing takes neither the last room of a log nor the disk space that its flush needs.
+//! A collection counts as a removal while it has the mark of one, also when it is stored again with a new expiry.
 
 use annulus_object::value;
 
