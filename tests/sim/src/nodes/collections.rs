@@ -294,6 +294,7 @@ impl World {
         let elements: Vec<String> = (0..nodes.len()).map(|element| element.to_string()).collect();
         self.script(nodes[0], &format!("RPUSH idle {}", elements.join(" ")))?;
         self.run_until(self.now + WAKE_UP + 2 * nodes.len() as u64 * self.shape.round_trip())?;
+        self.long_commands.fixed_duration = None;
         let pops = &self.collections.operations[first..];
         let popped: BTreeSet<usize> = pops.iter().filter_map(Operation::number).collect();
         if popped.len() == nodes.len() { Ok(()) } else { broken(format!("blocked clients were not served: {pops:?}")) }
