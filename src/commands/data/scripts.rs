@@ -50,7 +50,8 @@ pub struct Scripts {
     users: UserCache,
     /// `busy-reply-threshold`.
     pub time_max_ms: u32,
-    /// The time that scripts have left in this event-loop iteration. One that exceeds it is repeated on a separate thread.
+    /// The time that scripts have left in this event-loop iteration. One that needs over half of it is repeated on a
+    /// separate thread, so a long script leaves time for short ones.
     pub(crate) slice: Option<Duration>,
     /// The script that such a thread runs, if it was looked up before.
     pub(crate) pinned: Option<Arc<Script>>,
@@ -197,7 +198,7 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     let input = ScriptCall { keys: &keys, arguments: &args[KEY_ARGUMENT + count..], protocol: call.reply.protocol };
     let (may_write, threshold) =
         (script.may_write() && call.row.writes(), Duration::from_millis(scripts.time_max_ms.into()));
-    let time_max = scripts.slice.map_or(threshold, |slice| slice.min(threshold));
+    let time_max = scripts.slice.map_or(threshold, |slice| (slice / 2).max(SLICE_MIN).min(threshold));
     let mut out = std::mem::take(call.reply.out);
     let users = &mut scripts.users;
     let mut host = Caller {
@@ -215,7 +216,7 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     let ended = scripts.interpreter.run(script, input, &mut host, &mut out);
     let Caller { lacks_pages, has_written, spent, .. } = host;
     if !spent.is_zero() {
-        scripts.slice = scripts.slice.map(|slice| slice.saturating_sub(spent).max(SLICE_MIN));
+        scripts.slice = scripts.slice.map(|slice| slice.saturating_sub(spent));
     }
     (*call.reply.out, call.reply.protocol) = (out, input.protocol);
     if lacks_pages {

@@ -26,7 +26,7 @@ use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
 /// The CPU time that the scripts of one event-loop iteration get on the core.
-const SCRIPT_SLICE: Duration = Duration::from_millis(50);
+const SCRIPT_SLICE: Duration = Duration::from_millis(100);
 /// A batch that has held the core for this long is repeated, because its lease may end before its write arrives.
 pub(super) const RUN_NS_MAX: u64 = 200_000_000;
 /// A command with more arguments is long.

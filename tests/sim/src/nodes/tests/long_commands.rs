@@ -143,7 +143,7 @@ fn a_short_script_or_a_transaction_does_not_run_again_for_each_page() {
 fn scripts_that_are_long_only_together_move_to_the_thread() {
     let (mut world, clients) = cluster_with_limit(usize::MAX);
     world.ask(clients[0], "CONFIG SET busy-reply-threshold 20");
-    let endless = "EVAL repeat(type)(1)until(false) 1 k; ".repeat(4);
+    let endless = "EVAL repeat(type)(1)until(false) 1 k; ".repeat(6);
     begin(&mut world, clients[0], &format!("MULTI; {endless}EXEC"));
-    assert_eq!(world.receive(clients[0], 6)[5].matches("-BUSY The script").count(), 4);
+    assert_eq!(world.receive(clients[0], 8)[7].matches("-BUSY The script").count(), 6);
 }
