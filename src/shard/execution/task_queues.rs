@@ -72,12 +72,12 @@ impl TaskQueue {
         self.state = next;
     }
 
-    /// Gives the first task its full time.
+    /// Gives the first task its full time, however long this event-loop iteration has taken so far.
     #[inline]
     pub(super) fn reset_deadline(&mut self, core: &Core) {
         self.tries = 0;
         self.extensions = 0;
-        self.deadline_us = core.now_us() + core.timeout_us();
+        self.deadline_us = core.precise_ns() / 1000 + core.timeout_us();
     }
 
     /// Extends a deadline that is about to pass, by twice as much each time: a new round queues behind all others again.
