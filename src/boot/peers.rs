@@ -116,7 +116,7 @@ impl Links {
         let of_node = Arc::clone(node);
         let oldest_version = move || match of_node.users.get().stored.table.is_empty() {
             true => of_node.view.get().oldest_version,
-            false => USERS_SINCE_VERSION,
+            false => of_node.view.get().oldest_version.max(USERS_SINCE_VERSION),
         };
         let of_node = Arc::clone(node);
         let context = HandshakeContext {

@@ -238,6 +238,18 @@ mod tests {
     use crate::disk::memory::{MemoryDisk, block_on};
 
     #[test]
+    fn the_first_format_of_the_paxos_watermark_is_read_and_written() {
+        let (disk, clock) = (MemoryDisk::new(1), Clock::from_raw(0x0012_3456_789a_bcde).unwrap());
+        let block = StoredWatermark::first_block(clock);
+        assert_eq!(block.as_slice(), include_bytes!("../../../tests/fixtures/paxos-hints-1"));
+        block_on(disk.create_directory("d")).unwrap();
+        assert_eq!(block_on(StoredWatermark::read_paxos(&disk, "d")), Ok(Clock::ZERO));
+        let file = block_on(disk.open("d/paxos-hints.low", OpenMode::Prepare)).unwrap();
+        block_on(file.write_at(0, block, 0)).unwrap();
+        assert_eq!(block_on(StoredWatermark::read_paxos(&disk, "d")), Ok(clock));
+    }
+
+    #[test]
     fn the_last_stored_watermark_is_found_whatever_became_of_the_next() {
         let (disk, clock) = (MemoryDisk::new(1), |ms| Clock::from_unix_ms(1_800_000_000_000 + ms, 0));
         block_on(disk.create_directory("d")).unwrap();

@@ -4,7 +4,7 @@
 //! offset  bytes  (little endian)
 //!      0      8  magic "ANNLMAP\0"
 //!      8      4  CRC-32 of everything after this field
-//!     12      4  format version: 1, or 2 if the map has settings
+//!     12      4  format version: 1; 2 if the map has settings; 3 if these record the rings of a restore
 //!     16      8  bytes of the map
 //!     24         the map, see `annulus_cluster::control_plane::membership`
 //! ```
@@ -17,14 +17,14 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use annulus_cluster::control_plane::membership::{MapError, Membership, UnverifiedMembership};
+use annulus_cluster::control_plane::membership::{MapError, Membership, SETTINGS_SINCE_VERSION, UnverifiedMembership};
 
 use crate::node::files::atomic_file::{self, Kind, WholeFileError};
 
 const KIND: Kind = Kind {
     name: "members",
     magic: *b"ANNLMAP\0",
-    version: 2,
+    version: 3,
     // A map has at most 3 MiB.
     bytes_max: 8 << 20,
 };
@@ -75,8 +75,12 @@ pub fn read(directory: &Path) -> Result<Option<Membership>, MembersError> {
 pub fn write(directory: &Path, map: &Membership) -> io::Result<()> {
     let mut bytes = Vec::new();
     map.encode(&mut bytes);
-    // A cluster without settings can still go back to an older release.
-    let version = if map.settings().is_empty() { 1 } else { KIND.version };
+    // The oldest format that fits, so that a cluster can still go back to an older release.
+    let version = match map.settings().oldest_version() {
+        0 => 1,
+        SETTINGS_SINCE_VERSION => 2,
+        _ => KIND.version,
+    };
     atomic_file::write(directory, &Kind { version, ..KIND }, &bytes)
 }
 
@@ -155,7 +159,21 @@ mod tests {
         }
         let (stored, directory) = (include_bytes!("../../../tests/fixtures/members-2"), tempfile::tempdir().unwrap());
         fs::write(directory.path().join(FILE_NAME), stored).unwrap();
-        assert_eq!(read(directory.path()).unwrap(), Some(expected));
+        assert_eq!(read(directory.path()).unwrap().as_ref(), Some(&expected));
+        write(directory.path(), &expected).unwrap();
+        assert_eq!(fs::read(directory.path().join(FILE_NAME)).unwrap(), stored);
+    }
+
+    /// The fixture is that of format 2 after a restore from snapshots of different rings.
+    #[test]
+    fn format_3_is_read_and_written() {
+        let (stored, directory) = (include_bytes!("../../../tests/fixtures/members-3"), tempfile::tempdir().unwrap());
+        fs::write(directory.path().join(FILE_NAME), stored).unwrap();
+        let found = read(directory.path()).unwrap().unwrap();
+        assert!(found.settings().restore_spans_rebalance());
+        assert_eq!((found.placed(), found.settings().copies()), (map(3).placed(), Some(4)));
+        write(directory.path(), &found).unwrap();
+        assert_eq!(fs::read(directory.path().join(FILE_NAME)).unwrap(), stored);
     }
 
     #[test]
@@ -195,7 +213,7 @@ mod tests {
             fs::write(&path, bytes).unwrap();
             read(directory.path()).unwrap_err().to_string()
         };
-        assert!(written(3, b"").contains("format 3, this version knows up to 2"));
+        assert!(written(4, b"").contains("format 4, this version knows up to 3"));
         assert!(written(1, b"").contains("holds no map"));
         assert!(written(1, &[7; 40]).contains("holds no map: unknown format 7"));
     }
