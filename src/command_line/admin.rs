@@ -35,8 +35,9 @@ const USERS_FILE_BYTES_MAX: u64 = 16 << 20;
 const SNAPSHOT_FAULTS: [(&str, &str); 2] = [
     (
         "unverified_partitions",
-        "a restore may lose data, because partitions move, no majority of their replicas answers, or a member runs an \
-         older version. Take all snapshots again when `annulus admin status` says SAFE, and not MOVING",
+        "a restore may lose data, because partitions move, no majority of their replicas answers, a member may still \
+         have hints for this node, or one runs an older version. Take all snapshots again when all members are up and \
+         `annulus admin status` says SAFE, and not MOVING",
     ),
     (
         "torn_collections",

@@ -18,7 +18,7 @@ pub enum Channel {
     Signal,
     /// A request to record the work on a key, for DYN.TRACE. Since version 9.
     Trace,
-    /// A list of the anchors of large collections, for a snapshot. Since version 10.
+    /// The messages of a snapshot, such as a list of the anchors of large collections. Since version 10.
     Anchors,
 }
 

@@ -439,6 +439,7 @@ impl<D: Disk> Execution<D> {
         self.fold_deferred(core);
         self.reread_watched(core);
         self.tick_trees(core);
+        self.tick_snapshot(core, answers);
         self.tick_verifier(core, answers);
         self.take_ended(core, answers);
     }

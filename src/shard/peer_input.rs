@@ -38,7 +38,7 @@ impl<D: Disk> Shard<D> {
                 Channel::Signal => self.on_peer_signal(peer, &bytes),
                 Channel::Anchors => {
                     let (core, execution, mut way) = self.layers();
-                    execution.on_anchor_list(core, &mut way, peer, &bytes);
+                    execution.on_snapshot_message(core, &mut way, peer, &bytes);
                 }
                 _ => self.on_peer_reply(peer, &bytes),
             }

@@ -67,6 +67,12 @@ impl Ring {
         ring
     }
 
+    /// Whether a map has the members, weights, zones and replication factor that this ring was made from.
+    #[must_use]
+    pub fn is_of(&self, map: &Membership) -> bool {
+        self.placement.members() == map.placed() && map.settings().copies().is_none_or(|copies| copies == self.wanted)
+    }
+
     /// The largest clock of the map that it was made from.
     #[must_use]
     pub fn epoch(&self) -> Clock {

@@ -121,6 +121,8 @@ pub struct ClusterView {
     pub safety: Safety,
     /// Placement has just changed, and nodes have not yet reported their replica states.
     pub is_settling: bool,
+    /// The map has a change of placement that the routes do not follow yet.
+    pub(crate) is_ring_stale: bool,
     /// Progress of the current rebalance.
     pub progress: Option<Progress>,
     /// The member that is due for automatic replacement, and the reason why that is held back.
@@ -294,6 +296,7 @@ impl ClusterView {
             wanted,
             safety,
             is_settling: false,
+            is_ring_stale: !ring.is_of(map),
             progress: None,
             held_back: None,
             decided: Box::default(),

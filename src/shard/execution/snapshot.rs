@@ -3,6 +3,9 @@
 //!
 //! Invariant: a part that was begun is answered once, and the node's snapshot state records its end before the reply.
 
+mod hint_barrier;
+
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,10 +17,12 @@ use super::request::{Reply, ReplyTo};
 use super::trees::SnapshotFindings;
 use super::{Answers, Execution};
 use crate::commands::admin;
+use crate::node::Phase;
 use crate::node::files::snapshot::{self, Done, PartResult, Task};
 use crate::node::telemetry::metrics::Metric;
 use crate::node::view::cluster_view::ClusterView;
 use crate::shard::core::Core;
+use hint_barrier::HintBarrier;
 
 /// A part in progress.
 pub(super) struct Part {
@@ -26,6 +31,10 @@ pub(super) struct Part {
     to: ReplyTo,
     /// The cluster when the part began.
     view: Arc<ClusterView>,
+    /// A member's wait for its hints, before the cut.
+    barrier: Option<HintBarrier>,
+    /// The partitions whose hints the cut may lack.
+    hinted: BTreeSet<u16>,
     /// The result of a member's verification.
     verified: Option<Result<SnapshotFindings, &'static str>>,
 }
@@ -35,7 +44,7 @@ pub(super) struct Part {
 fn moved_partitions(core: &Core, before: &ClusterView) -> impl Iterator<Item = u16> {
     let now = core.node.view.get();
     let is_ring_changed =
-        before.is_settling || now.is_settling || before.routes.fingerprint() != now.routes.fingerprint();
+        before.is_ring_stale || now.is_ring_stale || before.routes.fingerprint() != now.routes.fingerprint();
     let is_moving = |view: &ClusterView, partition| view.routes.standing(partition).is_moving;
     let partitions = core.map.owned(core.number).filter_map(|partition| u16::try_from(partition).ok());
     partitions.filter(move |partition| is_ring_changed || is_moving(before, *partition) || is_moving(&now, *partition))
@@ -46,7 +55,15 @@ impl<D: Disk> Execution<D> {
     pub fn begin_snapshot(&mut self, core: &mut Core, directory: &Path, protocol: Protocol, to: ReplyTo) {
         assert!(self.snapshot.is_none(), "one snapshot at a time");
         let view = Arc::clone(&core.cluster.view);
-        self.snapshot = Some(Part { directory: directory.to_owned(), protocol, to, view, verified: None });
+        self.snapshot = Some(Part {
+            directory: directory.to_owned(),
+            protocol,
+            to,
+            view,
+            barrier: None,
+            hinted: BTreeSet::new(),
+            verified: None,
+        });
         core.outbox.snapshot = Some(Task::Prepare(directory.to_owned()));
     }
 
@@ -55,18 +72,36 @@ impl<D: Disk> Execution<D> {
         match done {
             Done::Prepared(Err(error)) => self.end_snapshot(core, Err(error)),
             Done::Prepared(Ok(())) if is_draining => self.end_snapshot(core, Err("the node stops".to_owned())),
+            Done::Prepared(Ok(())) if core.cluster.is_alone => self.begin_cut(core),
             Done::Prepared(Ok(())) => {
-                let directory = self.snapshot.as_ref().map(|part| part.directory.to_string_lossy().into_owned());
-                let directory = directory.expect("it was prepared for a part");
-                let begun = match core.cluster.is_alone {
-                    true => self.engine_mut().begin_snapshot(&directory),
-                    false => self.engine_mut().begin_open_snapshot(&directory),
-                };
-                if let Err(error) = begun {
-                    self.end_snapshot(core, Err(error.to_string()));
-                }
+                self.snapshot.as_mut().expect("it was prepared for a part").barrier = Some(HintBarrier::new(core));
+                self.tick_snapshot(core, answers);
             }
             Done::Finished(result) => self.answer_snapshot(core, answers, &result),
+        }
+    }
+
+    /// Begins a member's cut once it has waited for its hints.
+    pub(super) fn tick_snapshot(&mut self, core: &mut Core, answers: &mut impl Answers) {
+        let Some(part) = &mut self.snapshot else { return };
+        let is_draining = core.node.phase() == Phase::Draining;
+        let Some(barrier) = part.barrier.take_if(|barrier| is_draining || !barrier.poll(core, answers)) else { return };
+        part.hinted = barrier.hinted_partitions();
+        match is_draining {
+            true => self.end_snapshot(core, Err("the node stops".to_owned())),
+            false => self.begin_cut(core),
+        }
+    }
+
+    fn begin_cut(&mut self, core: &mut Core) {
+        let directory = self.snapshot.as_ref().map(|part| part.directory.to_string_lossy().into_owned());
+        let directory = directory.expect("it was prepared for a part");
+        let begun = match core.cluster.is_alone {
+            true => self.engine_mut().begin_snapshot(&directory),
+            false => self.engine_mut().begin_open_snapshot(&directory),
+        };
+        if let Err(error) = begun {
+            self.end_snapshot(core, Err(error.to_string()));
         }
     }
 
@@ -89,10 +124,10 @@ impl<D: Disk> Execution<D> {
     }
 
     fn answer_snapshot(&mut self, core: &mut Core, answers: &mut impl Answers, result: &PartResult) {
-        let Part { directory, protocol, to, view, mut verified } =
+        let Part { directory, protocol, to, view, hinted, mut verified, .. } =
             self.snapshot.take().expect("a part is answered once");
         if let Some(Ok(findings)) = &mut verified {
-            findings.unverified.extend(moved_partitions(core, &view));
+            findings.unverified.extend(moved_partitions(core, &view).chain(hinted));
         }
         // Before the reply: its client may ask for another one at once.
         core.node.end_snapshot_part();

@@ -53,6 +53,7 @@ pub(crate) fn view(own: u8, number: u64, partitions: u16, copies: u8, members: &
         progress: None,
         held_back: None,
         is_settling: false,
+        is_ring_stale: false,
         routes,
         members: members.to_vec(),
         epoch: 1_000_000,

@@ -140,8 +140,8 @@ impl AnchorLists {
 }
 
 impl<D: Disk> Execution<D> {
-    /// Handles a message of [`Channel::Anchors`].
-    pub(in crate::shard) fn on_anchor_list(
+    /// Handles a message of [`Channel::Anchors`] that is about trees.
+    pub(in crate::shard::execution) fn on_anchor_list(
         &mut self,
         core: &Core,
         answers: &mut impl Answers,

@@ -38,7 +38,7 @@ const AUDIT_PAUSE_US: u64 = 2_000_000;
 /// The trees that a snapshot may lack pages of.
 #[derive(Debug, Default)]
 pub(in crate::shard::execution) struct SnapshotFindings {
-    /// The partitions in which no majority has answered, or that have moved.
+    /// The partitions in which no majority has answered, that have moved, or of which a fallback may have hints.
     pub(in crate::shard::execution) unverified: BTreeSet<u16>,
     /// The number of trees that the running cluster has lost pages of.
     pub(in crate::shard::execution) torn: u64,

@@ -169,7 +169,7 @@ impl World {
     }
 
     /// Runs until each node takes exactly the nodes that it reaches for up.
-    fn run_to_true_liveness(&mut self) {
+    pub(super) fn run_to_true_liveness(&mut self) {
         let is_mistaken = |world: &Self, node: usize| {
             let routes = &world.node(node).view.get().routes;
             let reaches = |other: usize| world.network.connects(node, other, world.now);

@@ -2,6 +2,7 @@
 
 use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::base::mutation::{Mutation, switch};
+use annulus_cluster::placement::route::Routes;
 
 use super::scripted::{LASTING, Outcome, three_nodes};
 use super::trees::{TORN, assert_catches, with_elements};
@@ -9,7 +10,7 @@ use crate::checkers::{Promise, Violation};
 use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::nodes::World;
 use crate::nodes::collections::numbers;
-use crate::nodes::machine::client_address;
+use crate::nodes::machine::{client_address, node_id};
 use crate::nodes::network::Link;
 use crate::nodes::shape::Shape;
 use crate::nodes::snapshots::total;
@@ -24,6 +25,10 @@ impl World {
         let mut nodes = self.replicas_of("k");
         nodes.push((0..4).find(|node| !nodes.contains(node)).expect("one node is no replica"));
         nodes.try_into().expect("a key has three replicas")
+    }
+
+    fn takes_for_up(&self, node: usize, other: usize) -> bool {
+        self.node(node).view.get().routes.is_up(node_id(other))
     }
 
     fn delay_messages_of(&mut self, node: usize, slow_delay: Instant) {
@@ -124,8 +129,13 @@ fn restore_with_page_in_doubt() -> Outcome {
     [second, third].into_iter().try_for_each(|node| world.verified_snapshot(node))?;
     world.write_pages(second, "LPUSH k 1")?;
     world.script(second, "LPUSH k 0")?;
+    // The fallback stops, so that the snapshot reports its hints and does not wait for them.
+    world.network.links[first][late] = clogged();
+    world.network.links[late][first] = clogged();
+    world.stop(late, SECOND);
+    world.run_to("the shutdown", |world| !world.takes_for_up(first, late))?;
     world.mend_link(first, third);
-    world.verified_snapshot(first)?;
+    world.snapshot(first)?;
     world.expect_restored(100)
 }
 
@@ -172,7 +182,7 @@ fn restore_with_fallback(cores: u16) -> Outcome {
     world.isolate(third);
     world.script(first, "RPUSH k 100")?;
     world.script(first, "SET {k}plain 7")?;
-    world.verified_snapshot(fallback)?;
+    world.snapshot(fallback)?;
     world.mend()?;
     world.restore_images();
     world.machines[fallback].cores = cores;
@@ -188,6 +198,53 @@ fn restore_with_fallback(cores: u16) -> Outcome {
 fn a_restored_fallback_hands_off_no_part_of_a_tree() -> Outcome {
     assert_catches(|| restore_with_fallback(1), Mutation::RestoreKeepsPaxosHints, TORN);
     restore_with_fallback(2)
+}
+
+#[test]
+fn a_snapshot_waits_for_the_writes_that_only_fallbacks_have_or_reports_them() -> Outcome {
+    const KEYS: usize = 40;
+    let (mut world, replicas) =
+        World::founded(Shape { founders: 5, machines: 5, partitions: 1, ..three_nodes() }, "k")?;
+    let fallbacks: Vec<usize> = (0..5).filter(|node| !replicas.contains(node)).collect();
+    // These snapshots lack the hints, like those that are taken after the handoff.
+    fallbacks.iter().try_for_each(|node| world.verified_snapshot(*node))?;
+    fallbacks.iter().for_each(|node| world.cut(*node, &replicas));
+    world.run_to_true_liveness();
+    for key in 0..KEYS {
+        assert_eq!(world.script(fallbacks[0], &format!("SET k{key} {key}"))?, "+OK");
+    }
+    assert_eq!(total(&world.snapshot(replicas[0])?, "unverified_partitions"), 1);
+
+    for &fallback in &fallbacks {
+        replicas.into_iter().for_each(|replica| world.mend_link(fallback, replica));
+        world.delay_messages_of(fallback, 200 * MILLISECOND);
+    }
+    world.run_to("the fallbacks", |world| fallbacks.iter().all(|node| world.takes_for_up(replicas[0], *node)))?;
+    let lacks_keys = |world: &mut World| {
+        (0..KEYS).any(|key| world.stored_versions(replicas[0], &format!("k{key}")).siblings.is_empty())
+    };
+    assert!(lacks_keys(&mut world), "the handoff has not ended");
+    world.verified_snapshot(replicas[0])?;
+    assert!(!lacks_keys(&mut world));
+    replicas[1..].iter().try_for_each(|node| world.snapshot(*node).map(drop))?;
+    world.mend()?;
+    world.restore_all()?;
+    for key in 0..KEYS {
+        assert_eq!(numbers(&world.script(0, &format!("GET k{key}"))?), [key]);
+    }
+    Ok(())
+}
+
+#[test]
+fn the_return_of_a_member_is_no_rebalance_for_a_snapshot() -> Outcome {
+    let (mut world, [first, _, third]) = World::founded(three_nodes(), "k")?;
+    world.halt(third);
+    let is_silent =
+        |world: &mut World| world.node(first).view.get().members.iter().any(|it| it.silent_since_ms.is_some());
+    world.run_to("the failure detector", is_silent)?;
+    world.start(third);
+    world.run_to("the return", |world| world.node(first).view.get().is_settling)?;
+    world.verified_snapshot(first)
 }
 
 #[test]
