@@ -178,10 +178,19 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Adopts the newest view, unless Paxos rounds have to end first. A drain keeps the view for which it began, so that a
-    /// stream of views cannot prolong it.
+    /// Adopts the newest view, unless open batches or Paxos rounds have to end first. A drain keeps the view for which it
+    /// began, so that a stream of views cannot prolong it.
     fn follow_when_drained(&mut self, newest: &Arc<ClusterView>) {
         let may_wait = newest.may_follow_late(&self.core.cluster.view);
+        if self.core.cluster.is_alone && !newest.is_alone() {
+            // A node that joins others may then write only through them.
+            self.execution.local.is_closing = true;
+            self.commit_open_batches(true);
+            if may_wait && newest.active().count() == 1 && self.execution.local.delays_join() {
+                return;
+            }
+        }
+        let may_wait = may_wait && !self.core.cluster.view.is_alone();
         while self.core.cluster.view.number < newest.number {
             let view = self.next_view.take().filter(|_| may_wait).unwrap_or_else(|| Arc::clone(newest));
             if may_wait && !self.execution.drain_rounds(&self.core, &*view.routes) {
@@ -195,7 +204,6 @@ impl<D: Disk> Shard<D> {
 
     /// Adopts a new cluster view, and reports liveness changes to the protocol.
     fn follow(&mut self, view: Arc<ClusterView>) {
-        // A node that joins others may then write only through them.
         self.commit_open_batches(true);
         let before = self.core.see(Arc::clone(&view));
         assert!(!self.core.cluster.is_alone || before.is_alone, "a cluster node never becomes standalone");

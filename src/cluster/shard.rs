@@ -288,6 +288,14 @@ impl Shard {
         self.parts.exchanges.len()
     }
 
+    /// For a driver that starts no write before the same client's earlier reads of its key have ended. A read then goes on
+    /// retrying although other clients write its key.
+    #[must_use]
+    pub fn with_ordered_clients(mut self) -> Self {
+        self.common.retry_budget.is_order_kept = true;
+        self
+    }
+
     /// Drains the CASPaxos rounds that a change from `routes` to `next` would leave in doubt. Repeat the call with the same
     /// `next` until it returns true, and then call [`Shard::follow`].
     pub fn drain_rounds(&mut self, now: Now, store: &mut dyn Store, routes: &dyn Routes, next: &dyn Routes) -> bool {

@@ -21,6 +21,7 @@ impl<D: Disk> Shard<D> {
         let mut later: Vec<(PeerCore, Channel, Vec<u8>)> = Vec::new();
         let Self { core, execution, links, gathered, .. } = self;
         links.peers.on_received(connection, bytes, core.now_us(), &mut |peer, channel, bytes| match channel {
+            Channel::Data if core.cluster.is_alone && execution.local.is_closing => {}
             Channel::Data => gathered.push(core, execution, peer.node, bytes),
             Channel::Trace => core.tracer.on_frame(bytes, core.now.steady_ns / 1000),
             Channel::Control => match referral(bytes) {

@@ -419,14 +419,15 @@ impl Copies {
         news.is_some()
     }
 
-    /// Resends overdue lost copies that no node stores, and asks unconfirmed replicas again whether they serve.
+    /// Resends overdue lost copies that the quorum may need, and asks unconfirmed replicas again whether they serve.
     pub(crate) fn send_again(&mut self, turn: &mut EventContext<'_>, id: Handle) {
         for slot in 0..self.owners.len() {
             let owner = self.owners[slot];
             let is_due = self.due_us[slot] <= turn.now.steady_us;
+            let is_needed = || !self.tally.is_kept(slot) || self.tally.needs_replicas();
             if is_due && self.tally.is_unconfirmed(slot) {
                 self.ask_if_serving(turn, id, slot);
-            } else if is_due && self.tally.is_lost(slot) && !self.tally.is_kept(slot) && turn.routes.is_up(owner) {
+            } else if is_due && self.tally.is_lost(slot) && is_needed() && turn.routes.is_up(owner) {
                 self.tally.ask_again(slot);
                 self.wait_for(turn, id, owner, slot);
                 turn.common.counters.copies_again += 1;
@@ -493,7 +494,8 @@ impl Copies {
         let soon_us = turn.now.steady_us + 1;
         let next_us = |(slot, state): (usize, SlotState)| {
             let due_us = self.due_us[slot];
-            let (is_lost, is_waiting) = (!state.is_kept && state.is_lost, !state.is_kept && state.is_waiting);
+            let is_lost = state.is_lost && (!state.is_kept || self.tally.needs_replicas());
+            let is_waiting = state.is_waiting && !state.is_kept;
             let can_ask = state.is_unconfirmed || (is_lost && turn.routes.is_up(self.owners[slot]));
             let can_reroute = is_waiting && !self.tally.is_closed(slot) && self.own_hints >> slot & 1 == 0;
             if can_reroute || (sends_again && can_ask) {

@@ -463,15 +463,30 @@ impl Get {
             Phase::Queued => return,
             Phase::Reading | Phase::Done => {}
         }
-        if !self.is_late && turn.now.steady_us >= self.late_us {
+        if self.is_late {
+            self.wake_us = self.deadline_us;
+        } else if turn.now.steady_us >= self.late_us {
             self.on_late(turn, id);
-        } else if !self.is_late {
+        } else {
             self.wake_us = self.deadline_us.min(self.late_us);
             if self.asked == Asked::Enough {
                 self.maybe_hedge(turn, id);
             }
         }
+        if self.is_late && !self.is_answered && is_unanimous(turn.routes, self.partition, self.quorum.n) {
+            self.ask_silent_again(turn, id);
+        }
         self.proceed(turn, id);
+    }
+
+    /// A new replica drops the requests of members that it does not know yet, and a unanimous quorum cannot do without it.
+    fn ask_silent_again(&mut self, context: &mut EventContext<'_>, id: Handle) {
+        let read = Message::VersionRead { hash: self.hash, key: &self.key };
+        let (message, own) = (context.write_message(self.partition, id.request(), &read), context.common.node);
+        for silent in self.tally.waiting().filter(|silent| *silent != own) {
+            context.send(silent, self.partition, &message);
+        }
+        self.wake_us = self.deadline_us.min(context.now.steady_us + context.common.limits.reroute_after_us);
     }
 
     /// Hedged read: asks the remaining replicas if one of the first is late and the budget allows, or is unreachable.

@@ -484,10 +484,7 @@ impl Requests {
             let id = self.gets.at(slot).expect("a deadline is of a read in flight");
             let get = self.gets.get(id).expect("it is there");
             get.on_time(turn, id);
-            assert!(
-                get.phase == GetPhase::Done || get.wake_us > steady_us,
-                "a write due again at once would never end"
-            );
+            assert!(get.phase == GetPhase::Done || get.wake_us > steady_us, "a read due again at once would never end");
             self.after_get(turn, id);
         }
         while has_room(turn)

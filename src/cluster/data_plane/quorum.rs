@@ -178,9 +178,14 @@ impl WriteTally {
         self.look().lost >> slot & 1 == 1
     }
 
+    /// Whether the write needs replicas themselves, so that a fallback's hint does not replace a lost copy.
+    pub(crate) fn needs_replicas(&self) -> bool {
+        self.need.1 > 0
+    }
+
     /// Records that a possibly lost write is resent to the slot's replica.
     pub fn ask_again(&mut self, slot: usize) {
-        assert!(!self.is_kept(slot), "a stored write is not resent");
+        assert!(!self.is_kept(slot) || self.needs_replicas(), "a stored write is resent only for PW");
         let is_lost = |keeper: &&mut Keeper| usize::from(keeper.slot) == slot && keeper.keeping == Keeping::Lost;
         self.keepers.iter_mut().filter(is_lost).for_each(|keeper| keeper.keeping = Keeping::Waiting);
     }
@@ -441,15 +446,18 @@ impl ReadTally {
     /// Like `counted`, assuming replies from the nodes that `has_answered` selects.
     fn count(&self, has_answered: impl Fn(&Witness) -> bool) -> (usize, usize) {
         let answered = || self.witnesses.iter().filter(|witness| has_answered(witness));
-        let have_all_told = answered().filter(|witness| witness.is_owner).count() == self.owners;
         let has_told = |holder: &NodeId| answered().any(|witness| witness.node == *holder);
-        let are_all = self.are_all.is_some() && have_all_told && self.other_holders.iter().all(has_told);
+        let have_all_told = answered().filter(|witness| witness.is_owner).count() == self.owners
+            && self.other_holders.iter().all(has_told);
+        let are_all = self.are_all.is_some() && have_all_told;
         let is_counted = |witness: &&Witness| witness.counts || (are_all && witness.is_owner);
         let owners = answered().filter(is_counted).count();
         let trusts_absent = self.trusts_absent || mutated(Mutation::FallbackNotFoundCounts);
         let knows = |other: &&Witness| other.knowing != Knowing::Absent || trusts_absent;
-        let is_partial = |other: &Witness| other.is_owner || self.other_holders.contains(&other.node);
-        let may_count = |other: &&Witness| have_all_told || !is_partial(other) || self.trusts_partial;
+        let may_count = |other: &&Witness| {
+            self.trusts_partial
+                || if other.is_owner { have_all_told } else { !self.other_holders.contains(&other.node) }
+        };
         let others = answered().filter(|other| !is_counted(other) && may_count(other) && knows(other)).count();
         assert!(owners <= self.owners, "no more replicas count than exist");
         (owners, owners + others)

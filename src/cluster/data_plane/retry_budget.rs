@@ -20,11 +20,13 @@ pub(crate) struct RetryBudget {
     commands: usize,
     bytes: usize,
     writes: Vec<u32>,
+    /// The driver starts no write before the same client's earlier reads of its key have ended.
+    pub(crate) is_order_kept: bool,
 }
 
 impl Default for RetryBudget {
     fn default() -> Self {
-        Self { commands: 0, bytes: 0, writes: vec![0; GROUPS] }
+        Self { commands: 0, bytes: 0, writes: vec![0; GROUPS], is_order_kept: false }
     }
 }
 
@@ -48,8 +50,10 @@ impl RetryBudget {
 
     /// A client of this core writes a key.
     pub(crate) fn note_write(&mut self, hash: u128) {
-        let writes = &mut self.writes[group(hash)];
-        *writes = writes.wrapping_add(1);
+        if !self.is_order_kept {
+            let writes = &mut self.writes[group(hash)];
+            *writes = writes.wrapping_add(1);
+        }
     }
 
     /// A counter that stays the same as long as no client of this core writes the key.

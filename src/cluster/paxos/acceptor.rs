@@ -39,7 +39,7 @@ use crate::coordinator::read_resolver::Nodes;
 use crate::data_plane::event::Quorum;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::store::Store;
-use crate::paxos::unanimous::is_unanimous;
+use crate::paxos::unanimous::{allows_unanimous, is_unanimous};
 use crate::placement::route::Routes;
 use crate::replica::{counts_as_owner, is_owner};
 
@@ -125,7 +125,7 @@ pub(crate) fn is_acceptor(turn: &mut EventContext<'_>, partition: PartitionId, m
 
 fn is_in_unanimous_quorum(context: &EventContext<'_>, partition: PartitionId) -> bool {
     let serving = u8::try_from(context.routes.owners(partition).len()).expect("replicas are few");
-    is_owner(context, partition) && is_unanimous(context.routes, partition, serving)
+    is_owner(context, partition) && allows_unanimous(context.routes, partition, serving)
 }
 
 /// The result of a successful prepare phase, needed for the accept.

@@ -78,14 +78,9 @@ pub(crate) fn begin(context: &mut EventContext<'_>, next: &dyn Routes) {
     if !context.common.drain.partitions.is_empty() {
         return;
     }
-    let (store, routes, own) = (&*context.store, context.routes, context.common.node);
+    let (store, routes) = (&*context.store, context.routes);
     let partitions = std::iter::successors(store.partition_from(0), |last| store.partition_from(last.checked_add(1)?));
-    let changed: Vec<PartitionId> =
-        partitions.filter(|partition| routes.standing(*partition).mark != next.standing(*partition).mark).collect();
-    // A replica that may have lost data must stop counting at once.
-    let is_lost = |partition| routes.is_complete_replica(partition, own) && next.standing(partition).is_part;
-    if !changed.iter().copied().any(is_lost) {
-        context.common.drain.deadline_us = context.now.steady_us + lease_us(context);
-        context.common.drain.partitions = changed;
-    }
+    let has_changed = |partition: &PartitionId| routes.standing(*partition).mark != next.standing(*partition).mark;
+    context.common.drain.partitions = partitions.filter(has_changed).collect();
+    context.common.drain.deadline_us = context.now.steady_us + lease_us(context);
 }

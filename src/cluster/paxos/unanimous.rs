@@ -22,11 +22,15 @@ use crate::placement::route::Routes;
 /// Whether the rounds of keys with `n` replicas need all serving replicas, partial ones included.
 #[inline]
 pub(crate) fn is_unanimous(routes: &dyn Routes, partition: PartitionId, n: u8) -> bool {
-    let can_read_others =
-        || routes.ghosts(partition).is_empty() && routes.guests(partition).iter().all(|holder| routes.is_up(*holder));
+    allows_unanimous(routes, partition, n) && routes.guests(partition).iter().all(|holder| routes.is_up(*holder))
+}
+
+/// The same for an acceptor, which need not reach the other holders: the proposer reads them.
+#[inline]
+pub(crate) fn allows_unanimous(routes: &dyn Routes, partition: PartitionId, n: u8) -> bool {
     (1..=u32::from(n / 2)).contains(&routes.standing(partition).whole.count_ones())
         && routes.owners(partition).len() == usize::from(n)
-        && can_read_others()
+        && routes.ghosts(partition).is_empty()
         && routes.supports(Feature::UnanimousQuorum)
 }
 

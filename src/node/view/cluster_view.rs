@@ -167,15 +167,21 @@ impl ClusterView {
         self.members.iter().all(|member| member.node == self.own || member.role == Role::Removed)
     }
 
-    /// Whether a core may keep the `current` view a little longer. It must not miss a failure, nor a change that the
-    /// control plane confirms to others: of keyspaces, of the replication factor, or a FLUSHALL.
+    /// Whether a core may keep the `current` view a little longer. It must not miss a failure, a loss of its own data, or a
+    /// change that the control plane confirms to others: of keyspaces, of the replication factor, or a FLUSHALL.
     pub(crate) fn may_follow_late(&self, current: &Self) -> bool {
         let stays_up = |member: &MemberView| self.member(member.node).is_some_and(|now| now.is_up);
-        !current.is_alone()
-            && current.members.iter().filter(|member| member.is_up).all(stays_up)
+        let is_lost = |partition: u16| {
+            let holders = [current.routes.owners(partition), current.routes.guests(partition)];
+            self.routes.standing(partition).is_part
+                && !current.routes.standing(partition).is_part
+                && holders.iter().any(|nodes| nodes.contains(&self.own))
+        };
+        current.members.iter().filter(|member| member.is_up).all(stays_up)
             && Arc::ptr_eq(self.routes.shared_keyspaces(), current.routes.shared_keyspaces())
             && (self.wanted, self.question, self.dead) == (current.wanted, current.question, current.dead)
             && !self.is_changing_copies()
+            && !(0..).take_while(|partition| current.routes.has(*partition) && self.routes.has(*partition)).any(is_lost)
     }
 
     /// Whether a change of the replication factor is in progress.

@@ -1,25 +1,38 @@
 //! The state of a key's acceptors in this core's view, by which a batch chooses Paxos, retries or gives up.
 
 use annulus_cluster::base::feature::Feature;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::paxos::acceptor::can_prepare;
 use annulus_cluster::placement::route::Routes;
 
 use super::quorum::read_quorum;
 use super::request::Target;
+use crate::node::view::cluster_view::ClusterView;
 use crate::shard::core::Core;
 
 /// Whether a majority of the key's acceptors is reachable, and as many as the command's R and W require.
 pub(super) fn has_majority(core: &Core, target: Target<'_>) -> bool {
     let (view, quorum) = (&core.cluster.view, read_quorum(core, target));
     view.routes.supports(Feature::Paxos) && can_prepare(&*view.routes, view.own, target.key.partition, quorum)
+        || awaits_replica_states(view, target.key.partition)
 }
 
-/// Whether the failure detector hears a majority of the key's replicas. Their links may be down because they are slow.
-pub(super) fn hears_majority(core: &Core, target: Target<'_>) -> bool {
+/// Whether a unanimous quorum lacks only the replica states of members that have just joined, and are being polled.
+fn awaits_replica_states(view: &ClusterView, partition: u16) -> bool {
+    let routes = &view.routes;
+    let (replicas, unknown) = (routes.owners(partition), routes.ghosts(partition));
+    let is_live = |node: &NodeId| routes.is_up(*node) && view.member(*node).is_some_and(|it| it.role == Role::Active);
+    !unknown.is_empty()
+        && routes.supports(Feature::UnanimousQuorum)
+        && unknown.iter().chain(replicas).chain(routes.guests(partition)).all(is_live)
+}
+
+/// Whether the failure detector hears all replicas of the key. Their links may be down because they are slow.
+pub(super) fn hears_all_replicas(core: &Core, target: Target<'_>) -> bool {
     let view = &core.cluster.view;
-    let replicas = view.routes.owners(target.key.partition);
-    let members = replicas.iter().filter_map(|replica| view.member(*replica));
-    2 * members.filter(|member| member.silent_since_ms.is_none()).count() > replicas.len()
+    let is_heard = |replica: &NodeId| view.member(*replica).is_some_and(|member| member.silent_since_ms.is_none());
+    view.routes.owners(target.key.partition).iter().all(is_heard)
 }
 
 /// Whether all replicas of the key are up, and some are partial. No acceptor is spare then, so a round waits whenever

@@ -29,7 +29,7 @@ use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::value::{self, Outcome, Receipt, or_map};
 use annulus_object::{Actor, Context, Dot, Write};
 
-use super::acceptors::{has_majority, hears_majority, is_bootstrapping};
+use super::acceptors::{has_majority, hears_all_replicas, is_bootstrapping};
 use super::batch::{Batch, CommitMode, Missing};
 use super::conflict::Conflict;
 use super::deferred::{defer, new_tag};
@@ -627,7 +627,8 @@ impl<D: Disk> Execution<D> {
         }
         let is_lost = failure == Failure::TooLarge || failure == Failure::InDoubt && matches!(round.sent, Sent::Other);
         // A key that merges is served without a majority, so its next commands must not wait for one.
-        let expects_majority = has_majority(core, round.target()) || !merges && hears_majority(core, round.target());
+        let expects_majority =
+            has_majority(core, round.target()) || !merges && hears_all_replicas(core, round.target());
         if is_lost || !self.may_retry(core, round.hash) || !expects_majority {
             return self.give_up_in_doubt(core, answers, &round);
         }

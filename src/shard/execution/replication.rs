@@ -85,7 +85,7 @@ pub(super) struct Replication {
 impl Replication {
     pub(super) fn new(start: Start) -> Self {
         Self {
-            shard: Shard::new(start),
+            shard: Shard::new(start).with_ordered_clients(),
             full: VecDeque::new(),
             effects: Effects::default(),
             carried: 0,

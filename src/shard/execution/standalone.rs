@@ -248,9 +248,16 @@ pub(in crate::shard) struct LocalBatches {
     pub(in crate::shard) commands: usize,
     /// Tasks have ended since the last log write began, so the core must not sleep.
     pub(in crate::shard) has_unlogged: bool,
+    /// The node has got a peer, so no further batch stays open. Until the core follows, it drops that peer's requests.
+    pub(in crate::shard) is_closing: bool,
 }
 
 impl LocalBatches {
+    /// Whether the core stays standalone until the engine has room for its last open batches.
+    pub(in crate::shard) fn delays_join(&self) -> bool {
+        self.is_closing && !self.open.is_empty()
+    }
+
     /// Notes a write, and returns whether its batch should stay open.
     #[inline]
     fn is_busy(&mut self, hash: u128, change: &Change, durability: Durability) -> bool {
@@ -326,6 +333,7 @@ impl<D: Disk> Execution<D> {
             let (engine, local) = (&*batch.source.key.engine, &mut self.local);
             // An open batch is committed even if the node is full by then, so each of its commands is checked as it runs.
             if local.is_busy(key.hash, &batch.change, engine.durability())
+                && !local.is_closing
                 && local.bytes < OPEN_BYTES_MAX
                 && (engine.takes_new_keys() || only_removes(&batch.change))
             {

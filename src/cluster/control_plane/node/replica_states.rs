@@ -210,15 +210,19 @@ impl ControlNode {
     ///   read of a missing key lacks a quorum and waits.
     /// * Those that bootstrap as serving replicas beside this node. CASPaxos then has no acceptor to spare, and waits
     ///   while the replicas disagree on which of them are complete.
+    /// * All that bootstrap while the cluster grows to its replication factor. A unanimous quorum must know every holder.
     fn followed(&self) -> Vec<NodeId> {
         let partial = self.holdings.partial_peers();
-        let is_growing = self.owners_changed_us.is_some() && self.is_growing_to_copies();
+        let is_growing = self.is_growing_to_copies();
         let mut members = self.tellers();
         members.retain(|node| {
             let summary = self.map.get(*node).and_then(Entry::announced).map(|it| it.holdings).unwrap_or_default();
             // A founder is never partial, and pushes its first states.
             let has_begun = summary.pending > 0 || self.holdings.known_of(*node).0 > Clock::ZERO;
-            summary.draining > 0 || partial.contains(node) && (has_begun || is_growing)
+            let has_just_joined = is_growing && self.owners_changed_us.is_some();
+            summary.draining > 0
+                || is_growing && summary.pending > 0
+                || partial.contains(node) && (has_begun || has_just_joined)
         });
         members
     }

@@ -208,3 +208,20 @@ fn who_goes_by_other_routes_may_have_handed_its_copy_over() {
     tally.answer(node(1), Knowing::Absent, false);
     assert_eq!((tally.verdict(), tally.counted()), (Verdict::Impossible, (0, 0)));
 }
+
+#[test]
+fn a_stale_holder_does_not_end_a_read_before_the_other_holders_reply() {
+    let [complete, second, third, stale, newest] = [1, 2, 3, 4, 5].map(node);
+    let mut tally = ReadTally::default();
+    tally.start((3, false, ROUTES), 2, 0);
+    tally.require_holders(&[stale, newest], ROUTES);
+    for asked in [complete, second, third, stale, newest] {
+        tally.ask(asked, asked != stale && asked != newest);
+    }
+    for answering in [complete, second, third, stale] {
+        tally.answer(answering, Knowing::Found, answering == complete);
+    }
+    assert_eq!(tally.verdict(), Verdict::Pending);
+    tally.answer(newest, Knowing::Found, false);
+    assert_eq!(tally.verdict(), Verdict::Met);
+}

@@ -1,5 +1,6 @@
 //! One node grows to three or five.
 
+use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::base::mutation::{Mutation, switch};
 use annulus_cluster::placement::route::Routes;
 
@@ -87,6 +88,23 @@ fn no_command_fails_while_one_node_grows() -> Outcome {
 fn routes_that_change_in_the_middle_of_a_round_leave_it_in_doubt() -> Outcome {
     let _on = switch(Some(Mutation::RoutesChangeMidRound));
     assert!(errors_while_growing(3, 300 * MILLISECOND)?.iter().any(|error| error.contains("-INDOUBT")));
+    Ok(())
+}
+
+#[test]
+fn writes_that_wait_for_the_log_are_committed_before_the_first_peer_counts() -> Outcome {
+    let mut world = World::scripted(Shape { founders: 1, ..three_nodes() });
+    world.start(0);
+    world.run_to("the start", |world| world.unsettled(1).is_none())?;
+    let client = world.client(0, 0);
+    world.push_and_trim(0, 0..100)?;
+    world.machines[0].slow_disk = (world.now + 3 * SECOND, 400 * MILLISECOND);
+    // The checkpoint of another list fills the log's buffers.
+    world.begin(0, &format!("RPUSH {{k}}other{}", " 1".repeat(1000)));
+    world.run_to_count(Metric::PagesWritten, world.count(Metric::PagesWritten))?;
+    world.say(client, &format!("RPUSH k {}", "x".repeat(200)));
+    world.start(1);
+    assert_eq!(world.receive(client, 1), [":101"]);
     Ok(())
 }
 
