@@ -212,6 +212,8 @@ fn a_new_node_takes_no_comment_for_its_secret() {
     let (secret, data) = (directory.path().join("secret"), directory.path().join("data"));
     let options = Options::new(&data).cores(1).argument("--cluster").argument("test").argument("--found").argument("1");
     let options = options.argument("--secret-file").argument(secret.to_str().expect("plain names"));
+    // The default peer port may lie in the kernel's range for outgoing connections.
+    let options = options.argument("--peer-listen").argument(&format!("127.0.0.1:{}", free_ports()));
     for text in ["# Ansible managed\n\n", "# Ansible managed\n#secret=CHANGE_ME_PLEASE\n"] {
         crate::relayed_cluster::write_secret(&secret, text);
         let (status, said) = options.start_refused();

@@ -14,6 +14,7 @@ fn write(world: &mut World) -> ClientReply {
 #[test]
 fn a_node_with_room_again_repeats_a_lost_report() {
     let mut world = World::new(3);
+    world.nodes.iter_mut().for_each(|node| node.ring.members.clone_from(&node.ring.owners));
     (1..3).for_each(|node| world.nodes[node].store.fullness = Some(Fullness::Disk));
     world.wait(40);
     assert_eq!(write(&mut world), ClientReply::Failed(Failure::DiskFull));

@@ -93,7 +93,8 @@ fn an_open_loop_keeps_its_rate_and_its_time() {
     let number =
         |path: &str| report.pointer(path).and_then(Value::as_f64).unwrap_or_else(|| panic!("{path}: {report}"));
     let made = number("/writes/count") + number("/reads/count");
-    assert!((300.0..900.0).contains(&made), "{made} attempts in 2 s at 300 a second");
+    // About 600 attempts arrive, and a read-modify-write is two requests.
+    assert!((300.0..1_400.0).contains(&made), "{made} requests in 2 s at 300 a second");
     assert_eq!(number("/availability/attempts"), number("/writes/count"));
     assert_eq!(number("/availability/apart"), 0.0);
     assert!(number("/elapsed_s") < 10.0);
