@@ -14,12 +14,22 @@ use super::{Record, ScanBatch, ScanEntry};
 use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::format::record::RecordRef;
-use crate::index::{Entry, IndexHash};
+use crate::index::{Entry, Flags, IndexHash};
 use crate::write::PendingWrite;
 
 impl<D: Disk> Engine<D> {
     /// About `max` keys of a partition, starting at the hash `from`.
     pub fn scan(&mut self, partition: u16, from: u64, max: usize, now_ms: u64) -> ScanBatch {
+        self.scan_at(partition, from, max, Some(now_ms))
+    }
+
+    /// Like [`Engine::scan`], with the expired values that are not purged yet.
+    pub fn scan_unpurged(&mut self, partition: u16, from: u64, max: usize) -> ScanBatch {
+        self.scan_at(partition, from, max, None)
+    }
+
+    fn scan_at(&mut self, partition: u16, from: u64, max: usize, now_ms: Option<u64>) -> ScanBatch {
+        let (lists_expired, now_ms) = (now_ms.is_none(), now_ms.unwrap_or(0));
         assert!(max > 0, "a scan looks at a key");
         let mut found = Vec::with_capacity(max.min(1024));
         let next = self.keydir.index.scan(partition, from, max, |entry| found.push(entry));
@@ -37,7 +47,9 @@ impl<D: Disk> Engine<D> {
         replaced.sort_unstable();
         for entry in found {
             let is_newest = replaced.binary_search(&entry.hash).is_err();
-            if is_newest && self.visible(partition, entry.hash, now_ms).is_some() {
+            let is_unpurged =
+                || entry.flags.contains(Flags::EXPIRED) && !entry.flags.contains(Flags::SPENT) && !entry.is_gone();
+            if is_newest && (lists_expired && is_unpurged() || self.visible(partition, entry.hash, now_ms).is_some()) {
                 entries.push(self.scan_entry(partition, &entry));
             }
         }

@@ -20,6 +20,8 @@ pub enum Feature {
     AnchorLists,
     /// The settings record the rings of the snapshots from which the cluster was restored.
     RestoredRings,
+    /// A SCAN step of a FLUSHDB also lists the expired keys that are not purged yet.
+    ExpiredKeyScans,
 }
 
 impl Feature {
@@ -33,7 +35,8 @@ impl Feature {
             | Self::LeaseRenewal
             | Self::FullnessReports
             | Self::AnchorLists
-            | Self::RestoredRings => 10,
+            | Self::RestoredRings
+            | Self::ExpiredKeyScans => 10,
         }
     }
 }

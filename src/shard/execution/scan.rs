@@ -64,6 +64,9 @@ pub fn step_end(partition: u16) -> Option<u32> {
     (partition & STEP != 0).then(|| u32::from(partition & !STEP))
 }
 
+/// As the TYPE of a step, it asks for all keys that are not purged: a node whose clock is behind still shows an expired one.
+pub(in crate::shard) const UNPURGED: &str = "dyn.unpurged";
+
 /// Whether a command walks over keys; its request names none.
 pub fn is_scan(row: &Row) -> bool {
     matches!(
@@ -120,6 +123,7 @@ pub(in crate::shard) struct Scan {
     slot: Option<u16>,
     /// Only keys of this type.
     of_type: Option<&'static str>,
+    lists_expired: bool,
     position: Position,
     /// The position of the cursor that the client sent.
     began: Position,
@@ -174,6 +178,7 @@ impl Scan {
             range: None,
             slot: None,
             of_type: None,
+            lists_expired: false,
             position: start,
             began: start,
             end: owned.end,
@@ -219,6 +224,7 @@ impl Scan {
     /// Adds the matching keys among the loaded records to the reply.
     fn take_records(&mut self, now_ms: u64) {
         assert_eq!(self.missing, 0, "the records of a step are taken together");
+        let now_ms = if self.lists_expired { 0 } else { now_ms };
         for record in std::mem::take(&mut self.records).into_iter().flatten() {
             if self.kind == Kind::Names {
                 wire::put_hash(&mut self.found, record.view().hash());
@@ -256,7 +262,8 @@ impl<D: Disk> Execution<D> {
                 let options = scan_options::parse(request.args).expect("checked by the core that sent it");
                 scan.kind = Kind::Scan;
                 scan.pattern = options.pattern.map(<[u8]>::to_vec);
-                scan.of_type = scan_options::wanted_type(request.args);
+                scan.lists_expired = request.args.ends_with(&[b"TYPE", UNPURGED.as_bytes()]);
+                scan.of_type = scan_options::wanted_type(request.args).filter(|_| !scan.lists_expired);
                 scan.budget = options.count;
                 scan.looks_left = options.count.max(limits::SCAN_LOOKS);
                 if options.cursor != 0 {
@@ -426,12 +433,12 @@ impl<D: Disk> Execution<D> {
         }
         let scan = self.scans.walks.get_mut(number);
         let most = scan.budget.clamp(1, limits::SCAN_READS_MAX);
-        let mut batch = self.store.engine_mut().scan(
-            u16::try_from(partition).expect("partitions are at most 16384"),
-            hash,
-            most,
-            core.now.unix_ms,
-        );
+        let (engine, scanned) =
+            (self.store.engine_mut(), u16::try_from(partition).expect("partitions are at most 16384"));
+        let mut batch = match scan.lists_expired {
+            true => engine.scan_unpurged(scanned, hash, most),
+            false => engine.scan(scanned, hash, most, core.now.unix_ms),
+        };
         // Entries of other databases are neither read nor counted.
         batch.entries.retain(|entry| self.store.engine().may_be_of(entry, scan.database));
         scan.budget = scan.budget.saturating_sub(batch.entries.len());

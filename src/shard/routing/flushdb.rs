@@ -186,7 +186,7 @@ impl Routing {
         };
         let to = ReplyTo::Emptying { emptying: number };
         let range = (from, None, limits::SCAN_STEP_KEYS_MAX);
-        let walk = Walk::new(row(b"scan"), range, coverage, to, (protocol, asker), database);
+        let walk = Walk::new(row(b"scan"), range, coverage, to, (protocol, asker), database).with_expired_keys(core);
         self.begin_walk(core, links, walk)
     }
 

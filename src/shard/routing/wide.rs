@@ -7,8 +7,10 @@
 
 use std::sync::Arc;
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::SETTINGS_SINCE_VERSION;
+use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
@@ -29,6 +31,7 @@ use crate::node::shared::admin_request::{AdminMode, AdminRequest};
 use crate::node::view::coverage::{BaseScan, Coverage, CursorForm, Extent, PartitionSet, Position, ScanStep};
 use crate::shard::core::Core;
 use crate::shard::execution::request::{ReplyTo, Request};
+use crate::shard::execution::scan::UNPURGED;
 use crate::shard::links::Links;
 
 /// A SCAN on the base port, with one step in flight.
@@ -76,6 +79,12 @@ impl Walk {
             found: Vec::new(),
             found_count: 0,
         }
+    }
+
+    /// Makes it list expired keys too, if other nodes judge them by their own clocks.
+    pub(super) fn with_expired_keys(self, core: &Core) -> Self {
+        let applies = !core.cluster.is_alone && core.cluster.view.routes.supports(Feature::ExpiredKeyScans);
+        Self { of_type: applies.then_some(UNPURGED), ..self }
     }
 
     /// The reply to its client.

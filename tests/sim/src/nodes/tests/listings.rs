@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use annulus::node::slot;
 
 use super::connections::{Client, array, bulk, context_in, integer};
-use super::scripted::{cluster, cluster_with};
-use crate::clock::SECOND;
+use super::scripted::{cluster, cluster_with, three_nodes};
+use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::World;
 use crate::nodes::machine::node_id;
+use crate::nodes::shape::Shape;
 
 /// One pipeline, because a node routes around a peer once that has failed to answer.
 const LISTINGS: &str = "DBSIZE; KEYS *; RANDOMKEY; SCAN 0 COUNT 100000";
@@ -292,4 +293,25 @@ fn a_cluster_lists_each_key_once_on_any_port_or_says_why_not() {
     assert_eq!(range(&mut world, base), array(&keys));
     let alone = world.client(3, 0);
     assert!(world.ask(alone, "DYN.RANGE [k: [k:99")[0].starts_with("-NOQUORUM no complete replica of partition"));
+}
+
+#[test]
+fn flushdb_deletes_a_key_that_has_expired_only_by_some_clocks() {
+    let (mut world, clients) = cluster::<3>(1);
+    world.ask(clients[0], "SELECT 1; SET k v PX 20");
+    world.run_for(30 * MILLISECOND);
+    assert_eq!(world.ask(clients[0], "FLUSHDB"), ["+OK"]);
+    world.machines[1].clock.jump(world.now, -400);
+    assert_eq!(world.ask_last(clients[1], "SELECT 1; GET k"), "$-1");
+}
+
+#[test]
+fn flushdb_finds_the_only_replica_of_a_key_on_any_core() {
+    let mut world = World::scripted(Shape { copies: 1, partitions: 16, ..three_nodes() });
+    world.machines.iter_mut().for_each(|machine| machine.cores = 3);
+    world.found().unwrap();
+    let client = world.client(0, 0);
+    let pairs: String = (0..100).map(|number| format!(" key{number} v")).collect();
+    let replies = world.ask(client, &format!("SELECT 1; MSET{pairs}; FLUSHDB; DBSIZE"));
+    assert_eq!(replies, ["+OK", "+OK", "+OK", ":0"]);
 }
