@@ -281,6 +281,11 @@ impl Hints {
         handover.key.extend_from_slice(key);
         (handover.waiting, handover.is_rerouted, handover.hash) = (receivers, is_rerouted, hash);
         let partition = handover.partition;
+        if !handover.waiting.contains(&turn.common.node)
+            && needs_own_copy(turn, &Key { bytes: key, partition, hash }, &handover.handed)
+        {
+            handover.waiting.push(turn.common.node);
+        }
         let remaining_us = turn.common.limits.hint_timeout_us + carrying_us(object.len());
         let is_full = |node: &NodeId| turn.fullness_of(*node, partition).is_some();
         let write = match handover.waiting.iter().any(is_full) && turn.routes.supports(Feature::FullnessReports) {
@@ -446,6 +451,22 @@ fn drop_if_damaged(turn: &mut EventContext<'_>, target: NodeId, name: &Key<'_>) 
     turn.common.dots.forget(name.partition, &lost.context);
     let key = turn.effects.write(|_| {});
     turn.effects.push(Effect::Forget { home, key, hash: name.hash, dot: newest.dot });
+}
+
+/// Whether this fallback has become a replica, and has a write only as a hint. The snapshots of the other replicas count
+/// on its keeping that write.
+fn needs_own_copy(context: &EventContext<'_>, key: &Key<'_>, hint: &Versions) -> bool {
+    let is_replica = context.routes.owners(key.partition).contains(&context.common.node);
+    if !is_replica
+        || !context.takes(key.partition)
+        || !context.store.takes_writes()
+        || context.store.fullness().is_some()
+    {
+        return false;
+    }
+    let mut own = Versions::default();
+    context.store.versions(Home::Owned(key.partition), key, &mut own);
+    !hint.siblings.iter().all(|version| own.context.covers(version.dot))
 }
 
 /// The nodes that get a hint, all at once, and whether they replace its target; `None` while any of them is

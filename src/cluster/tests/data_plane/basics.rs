@@ -282,3 +282,18 @@ fn who_was_silent_is_asked_when_nobody_else_is_left() {
     world.settle();
     assert!(matches!(world.told[&second], ClientReply::Written { .. }), "{:?}", world.told[&second]);
 }
+
+#[test]
+fn a_fallback_that_has_become_a_replica_keeps_what_it_hands_off() {
+    let mut world = World::new(4);
+    world.set_up(2, false);
+    world.put(0, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
+    world.settle();
+    assert!(values(&world.owned(3, b"k")).is_empty());
+    for node in &mut world.nodes {
+        std::mem::swap(&mut node.ring.owners[0], &mut node.ring.fallbacks[0]);
+    }
+    world.set_up(2, true);
+    world.wait(3_000);
+    (2..4).for_each(|replica| assert_eq!(values(&world.owned(replica, b"k")), ["v"], "{replica}"));
+}

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_cluster::base::feature::Feature;
+use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
@@ -24,6 +25,8 @@ use crate::shard::execution::{Answers, Execution};
 
 const REQUEST: u8 = 3;
 const REPLY: u8 = 4;
+/// A longer backlog for another node delays the reply too.
+const INSPECTED_HINTS_MAX: usize = 1024;
 const RESEND_US: u64 = 100_000;
 /// More than the longest backoff of hinted handoff.
 const TIMEOUT_US: u64 = 15_000_000;
@@ -82,6 +85,21 @@ impl HintBarrier {
 }
 
 impl<D: Disk> Execution<D> {
+    /// Whether this core has hints for a node, or for a former replica: those go to all replicas.
+    fn may_hand_off_to(&self, core: &Core, node: NodeId) -> bool {
+        let (engine, view) = (self.store.engine(), &core.cluster.view);
+        engine.hint_targets().any(|(target, count)| {
+            let Some(other) = view.active().find(|it| it.node != node && it.node.raw() == target) else { return true };
+            let mut may_reroute = count > INSPECTED_HINTS_MAX as u64;
+            if !may_reroute {
+                engine.hints(target, 0, INSPECTED_HINTS_MAX, |partition, _, _| {
+                    may_reroute |= !view.routes.owners(partition).contains(&other.node);
+                });
+            }
+            may_reroute
+        })
+    }
+
     /// Handles a message of [`Channel::Anchors`].
     pub(in crate::shard) fn on_snapshot_message(
         &mut self,
@@ -92,10 +110,7 @@ impl<D: Disk> Execution<D> {
     ) {
         match bytes {
             [REQUEST, token @ ..] => {
-                // The hints for a former member go to all replicas.
-                let is_for_another =
-                    |target| core.cluster.view.active().any(|it| it.node != peer.node && it.node.raw() == target);
-                if self.store.engine().hint_targets().all(|(target, _)| is_for_another(target)) {
+                if !self.may_hand_off_to(core, peer.node) {
                     let reply = [&[REPLY], token].concat();
                     answers.send(core, peer, core.cluster.address(peer.node), Channel::Anchors, &reply);
                 }
