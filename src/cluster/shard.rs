@@ -288,8 +288,8 @@ impl Shard {
         self.parts.exchanges.len()
     }
 
-    /// For a driver that starts no write before the same client's earlier reads of its key have ended. A read then goes on
-    /// retrying although other clients write its key.
+    /// For a driver that starts no write before the same client's earlier reads and writes of its key have ended. A request
+    /// then goes on retrying although other clients write its key.
     #[must_use]
     pub fn with_ordered_clients(mut self) -> Self {
         self.common.retry_budget.is_order_kept = true;

@@ -14,7 +14,7 @@
 //!
 //! If too few nodes reply, the coordinator retries the read until the deadline, because a client that retries a read
 //! also resends the writes pipelined behind it. Retries stop once a client of this core has written the key: that write
-//! may follow the read in its pipeline.
+//! may follow the read in its pipeline, unless the driver keeps that order itself.
 //!
 //! A fallback never replaces a silent replica. The coordinator asks it because its hints may be newer, but its "not
 //! found" proves nothing. If fewer than R replicas reply by the deadline, the client gets what is known, marked as
@@ -473,13 +473,18 @@ impl Get {
                 self.maybe_hedge(turn, id);
             }
         }
-        if self.is_late && !self.is_answered && is_unanimous(turn.routes, self.partition, self.quorum.n) {
+        if self.is_late && !self.is_answered && self.may_have_new_replica(turn) {
             self.ask_silent_again(turn, id);
         }
         self.proceed(turn, id);
     }
 
-    /// A new replica drops the requests of members that it does not know yet, and a unanimous quorum cannot do without it.
+    fn may_have_new_replica(&self, context: &EventContext<'_>) -> bool {
+        let state = context.routes.standing(self.partition);
+        state.is_moving || state.mark != self.ring || is_unanimous(context.routes, self.partition, self.quorum.n)
+    }
+
+    /// A new replica drops the requests of members that it does not know yet, and the quorum may need it.
     fn ask_silent_again(&mut self, context: &mut EventContext<'_>, id: Handle) {
         let read = Message::VersionRead { hash: self.hash, key: &self.key };
         let (message, own) = (context.write_message(self.partition, id.request(), &read), context.common.node);

@@ -5,7 +5,7 @@
 //!
 //! A client's commands take effect in order, but a retried read could run after a write pipelined behind it. So a read
 //! is not retried once a client of this core has written the key. Writes are counted per group of keys; a collision
-//! only ends the retries early.
+//! only ends the retries early. A driver that orders each client's commands itself turns this rule off.
 //!
 //! Invariant: a waiting command is counted once, until it continues or ends.
 
