@@ -5,3 +5,4 @@ pub(crate) mod drain;
 pub(crate) mod lease;
 pub(crate) mod proposer;
 pub(crate) mod unanimous;
+pub(crate) mod unsynced;

@@ -28,6 +28,7 @@ use crate::data_plane::versions::{Versions, VersionsView};
 use crate::gc::purged_versions::{Left, without_purged};
 use crate::paxos::acceptor::is_acceptor;
 use crate::paxos::drain::{Drain, expect_accept};
+use crate::paxos::unsynced::{SyncState, UnsyncedVersions};
 use crate::replica::revival::{has_rewrite, without_revived};
 
 /// How a coordinator asks for an object to be stored.
@@ -58,12 +59,15 @@ struct Operation {
     object: Option<Vec<u8>>,
 }
 
-/// A Paxos promise that is sent once the store has persisted its clock: see [`crate::paxos::acceptor`].
+/// A Paxos promise that is sent once the store has persisted its clock and its plain versions: see
+/// [`crate::paxos::acceptor`].
 struct UnsentPromise {
     to: NodeId,
     asked: Header,
+    hash: u128,
     clock: Clock,
     versions: Vec<u8>,
+    unsynced: UnsyncedVersions,
 }
 
 /// A replica's operations.
@@ -341,26 +345,31 @@ impl Replica {
         self.held.look_up(&*turn.store, key);
         self.encoded.clear();
         self.held.versions.encode(&mut self.encoded);
-        let counts = is_acceptor && turn.store.keep_clock(ballot.clock);
+        let unsynced = UnsyncedVersions::of(turn.store, key, &self.held);
+        let counts = is_acceptor && turn.store.keep_clock(ballot.clock) && unsynced.is_empty();
         let may_wait = turn.store.takes_promises() && self.has_room(turn);
         if is_acceptor && !counts && may_wait {
             self.unsent_promises.push(UnsentPromise {
                 to: from,
                 asked: *asked,
+                hash: key.hash,
                 clock: ballot.clock,
                 versions: self.encoded.clone(),
+                unsynced,
             });
         } else {
             turn.reply(from, asked, &Message::VersionReply { is_owner: counts, versions: &self.encoded });
         }
     }
 
-    /// Sends the promises whose clock has been persisted. If the store can no longer write, the rest are sent as
+    /// Sends the promises that no longer wait for the disk. If the store can no longer write, the rest are sent as
     /// replies without a promise.
     pub(crate) fn send_promises(&mut self, turn: &mut EventContext<'_>) {
-        self.unsent_promises.retain(|UnsentPromise { to, asked, clock, versions }| {
-            let is_kept = turn.store.keep_clock(*clock);
-            let waits = !is_kept && turn.store.takes_promises();
+        self.unsent_promises.retain_mut(|UnsentPromise { to, asked, hash, clock, versions, unsynced }| {
+            let key = Key { bytes: &[], partition: asked.partition, hash: *hash };
+            let state = unsynced.poll(turn.store, &key, &mut self.held);
+            let is_kept = turn.store.keep_clock(*clock) && state == SyncState::Synced;
+            let waits = !is_kept && state != SyncState::Lost && turn.store.takes_promises();
             if !waits {
                 let is_owner = is_kept && is_acceptor(turn, asked.partition, asked.fingerprint);
                 turn.reply(*to, asked, &Message::VersionReply { is_owner, versions });

@@ -580,6 +580,10 @@ mutations! {
     RoutesChangeMidRound = "routes-change-mid-round",
     /// A write in doubt is given up after one deadline, although its replicas are only slow (G3).
     DoubtEndsAtDeadline = "doubt-ends-at-deadline",
+    /// A promise counts with a plain value that is not on the acceptor's disk yet.
+    UnsyncedValueCounts = "unsynced-value-counts",
+    /// A command whose write was in doubt is refused because the nodes have filled up since.
+    RefusedAfterDoubt = "refused-after-doubt",
 }
 
 /// Whether this build has the deliberate bugs.

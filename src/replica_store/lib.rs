@@ -342,6 +342,9 @@ impl<D: Disk> ReplicaStore<D> {
                 }
                 engine::Event::Failed(commit) => {
                     self.commits.of(commit, |token| self.ended.fail(token, StoreFailure::Unknown));
+                    if std::mem::take(&mut self.awaits_clock) {
+                        self.ended.push(Ended::ClockKept);
+                    }
                     self.ended.push(Ended::Engine(event));
                 }
                 engine::Event::Read { token, result } if token & READ_TOKENS != 0 => {

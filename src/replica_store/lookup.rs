@@ -182,6 +182,17 @@ impl<D: Disk> Store for ReplicaStore<D> {
         is_kept
     }
 
+    fn is_unsynced(&mut self, home: Home, key: &Key<'_>, dot: Dot) -> bool {
+        let has_it = |object: &[u8]| ObjectView::checked_before(object).context().covers(dot);
+        let is_unsynced = key_in(&self.engine, home, key).is_some_and(|place| {
+            let is_stalled = self.waiting.stalled_at(home, key.hash).any(|stalled| has_it(&stalled.object));
+            self.engine.is_unsynced(&place, dot)
+                || self.is_stable && is_stalled && !self.engine.versions(&place).context.covers(dot)
+        });
+        self.awaits_clock |= is_unsynced;
+        is_unsynced
+    }
+
     fn takes_writes(&self) -> bool {
         self.engine.takes_values() && !self.waiting.is_crowded()
     }

@@ -23,6 +23,7 @@ use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::{Clock, Context, Dot, ObjectView, SiblingRef, encode_object};
 use smallvec::SmallVec;
 
+use crate::config::Durability;
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
 use crate::format::record::{self, Kind, RecordFields};
@@ -87,6 +88,18 @@ impl<D: Disk> Engine<D> {
             return Versions::default();
         }
         versions
+    }
+
+    /// Whether [`Engine::versions`] covers `dot` only through writes that are not durable yet. Always false without sync
+    /// durability, where no reply waits for the disk.
+    pub fn is_unsynced(&self, key: &Key<'_>, dot: Dot) -> bool {
+        let is_settled = self.pending.get(key.hash).is_none() && !self.waiting_merges.is_waiting(key.hash);
+        if is_settled || self.config.durability != Durability::Sync {
+            return false;
+        }
+        let entry = self.keydir.index.get(key.partition, IndexHash::of(key.hash));
+        let durable = entry.map(|entry| self.keydir.versions_of_entry(key.partition, &entry)).unwrap_or_default();
+        !durable.context.covers(dot) && self.versions(key).context.covers(dot)
     }
 
     /// Fast check that [`Engine::versions`] has `dot` as its only sibling. Also false if the index alone cannot decide.

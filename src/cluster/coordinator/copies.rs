@@ -85,8 +85,8 @@ pub(crate) struct Copies {
     admitted_fullness: Option<Fullness>,
     /// Per slot: when its latest request times out.
     due_us: SmallVec<[u64; 5]>,
-    /// Bit sets of slots: those for which this node has tried to store a hint, and those whose hint is still being
-    /// stored.
+    /// Bit sets of slots: those for which this node has tried to store a hint or needs none, and those whose hint is
+    /// still being stored.
     own_hints: u32,
     open_hints: u32,
     /// The local copy is still being stored. The write must wait for the result, so that it sees a failure (rule S1).
@@ -395,6 +395,16 @@ impl Copies {
         } else if self.tally.is_unconfirmed(slot) {
             self.ask_if_serving(turn, id, slot);
         }
+    }
+
+    /// An acceptor has promised a higher ballot. It is up, so it gets the object as a repair, and needs no hint.
+    pub(crate) fn on_preempted(&mut self, context: &mut EventContext<'_>, acceptor: NodeId) {
+        let Some(slot) = self.tally.answer(acceptor, Keeping::Failed) else { return };
+        self.tally.close(slot);
+        self.own_hints |= 1 << slot;
+        let repair = Message::Repair { hash: self.hash, key: &self.key, object: &self.object };
+        let message = context.write_message(self.partition, RequestId::NONE, &repair);
+        context.send(acceptor, self.partition, &message);
     }
 
     /// Asks a replica that stored the write under other routes whether it serves the partition.

@@ -398,6 +398,10 @@ impl Put {
                 self.copies.reroute(turn, id, false);
                 return self.settle(turn, id);
             }
+            WriteOutcome::Refused(Refusal::Promised) if self.quorum.w.max(self.quorum.dw) <= self.quorum.pw => {
+                self.copies.on_preempted(turn, from.0);
+                return self.settle(turn, id);
+            }
             WriteOutcome::Refused(_) => (false, false),
         };
         self.copies.on_outcome(turn, id, from, is_stored, is_durable);

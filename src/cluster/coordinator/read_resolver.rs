@@ -105,6 +105,13 @@ impl ReadResolver {
         }
     }
 
+    /// The versions in a node's object that it has not reported before.
+    pub(crate) fn unreported(&self, node: NodeId, object: Option<&[u8]>) -> impl Iterator<Item = (NodeId, Dot)> {
+        let view = object.and_then(|object| ObjectView::check(object).ok());
+        let dots = view.into_iter().flat_map(|view| view.siblings()).map(|sibling| sibling.dot);
+        dots.filter(move |dot| !self.was_seen_by(node, *dot)).map(move |dot| (node, dot))
+    }
+
     /// Records a node's versions.
     pub(crate) fn see(&mut self, node: NodeId, versions: VersionsView<'_>) {
         let known = self.others.iter().position(|witness| witness.node == node);

@@ -171,6 +171,12 @@ pub trait Store {
     /// [`crate::data_plane::event::Event::ClockKept`] signals when to call again.
     fn keep_clock(&mut self, clock: Clock) -> bool;
 
+    /// Whether a version is visible in `home`, but has yet to reach a write-ahead log whose writes are awaited. If so,
+    /// [`crate::data_plane::event::Event::ClockKept`] signals when to call again.
+    fn is_unsynced(&mut self, _home: Home, _key: &Key<'_>, _dot: Dot) -> bool {
+        false
+    }
+
     /// Whether the store accepts writes of values now. It may keep accepting deletes and merges from other nodes for
     /// longer.
     fn takes_writes(&self) -> bool;

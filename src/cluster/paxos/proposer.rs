@@ -44,6 +44,7 @@ use crate::data_plane::versions::VersionsView;
 use crate::paxos::acceptor::{acceptors, is_acceptor, majority_of, quorum_size};
 use crate::paxos::lease::lease_us;
 use crate::paxos::unanimous::{is_unanimous, other_holders, without_purged};
+use crate::paxos::unsynced::{SyncState, UnsyncedVersions};
 
 pub(crate) use queued::QueueHead;
 
@@ -129,6 +130,10 @@ pub(crate) struct Proposer {
     retry_us: u64,
     /// The round waits until this node may assign a ballot and promise it: see [`crate::paxos::acceptor`].
     awaits_store: bool,
+    /// The versions that this node's own promise waits for.
+    unsynced: UnsyncedVersions,
+    /// Versions that reached an acceptor after its promise, and came with its object. They may not be on its disk.
+    unpromised: Vec<(NodeId, Dot)>,
     /// How many rounds its queue had prepared when this queued round last looked.
     prepared_seen: u32,
     /// When the rounds ahead of it were last known to make progress.
@@ -215,7 +220,11 @@ impl Proposer {
             return;
         };
         // The local disk persists the clock while the other acceptors are asked.
-        (self.phase, self.awaits_store) = (Phase::Asking, !turn.store.keep_clock(ballot.clock));
+        let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
+        self.unsynced = UnsyncedVersions::of(turn.store, &key, &turn.common.held);
+        self.awaits_store = !turn.store.keep_clock(ballot.clock) || !self.unsynced.is_empty();
+        self.phase = Phase::Asking;
+        self.unpromised.clear();
         self.resolver.start(&turn.common.held.versions, self.own_last);
         self.promised.push(node);
         self.read_own(turn, id);
@@ -350,6 +359,7 @@ impl Proposer {
             return;
         }
         let node = turn.common.node;
+        self.unpromised.extend(self.resolver.unreported(node, self.own.as_deref()));
         self.has_object = self.resolver.see_fetched(node, (turn.is_holder(self.partition), self.own.as_deref()));
         if self.has_object { self.proceed(turn, id) } else { self.fail(turn, Failure::NotCoordinating) }
     }
@@ -366,6 +376,7 @@ impl Proposer {
             turn.common.counters.late_replies += 1;
             return;
         }
+        self.unpromised.extend(self.resolver.unreported(from, object.1));
         if !self.resolver.see_fetched(from, object) {
             self.lose(from);
         }
@@ -414,8 +425,11 @@ impl Proposer {
             return;
         }
         if self.awaits_clock() {
-            self.awaits_store = !turn.store.keep_clock(self.ballot.expect("prepare was sent").clock);
-            if self.awaits_store && !turn.store.takes_promises() {
+            let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
+            let state = self.unsynced.poll(turn.store, &key, &mut turn.common.held);
+            let is_kept = turn.store.keep_clock(self.ballot.expect("prepare was sent").clock);
+            self.awaits_store = !is_kept || state != SyncState::Synced;
+            if state == SyncState::Lost || self.awaits_store && !turn.store.takes_promises() {
                 // Another acceptor may be able to propose it.
                 return self.begin_anew(Clock::ZERO);
             }
@@ -473,7 +487,8 @@ impl Proposer {
     }
 
     fn is_on_majority(&self, dot: Dot) -> bool {
-        self.promised.iter().filter(|node| self.resolver.was_seen_by(**node, dot)).count() >= self.needed()
+        let has_it = |node: NodeId| self.resolver.was_seen_by(node, dot) && !self.unpromised.contains(&(node, dot));
+        self.promised.iter().filter(|node| has_it(**node)).count() >= self.needed()
     }
 
     /// A plain (non-Paxos) value that is not on a majority of acceptors, and so must be repaired first.

@@ -28,11 +28,14 @@ fn awaits_replica_states(view: &ClusterView, partition: u16) -> bool {
         && unknown.iter().chain(replicas).chain(routes.guests(partition)).all(is_live)
 }
 
-/// Whether the failure detector hears all replicas of the key. Their links may be down because they are slow.
-pub(super) fn hears_all_replicas(core: &Core, target: Target<'_>) -> bool {
+/// Whether the failure detector hears all replicas of the key, or a majority of complete ones.
+/// Their links may be down because they are slow.
+pub(super) fn hears_quorum(core: &Core, target: Target<'_>) -> bool {
     let view = &core.cluster.view;
     let is_heard = |replica: &NodeId| view.member(*replica).is_some_and(|member| member.silent_since_ms.is_none());
-    view.routes.owners(target.key.partition).iter().all(is_heard)
+    let (partition, replicas) = (target.key.partition, view.routes.owners(target.key.partition));
+    let acceptors = replicas.iter().filter(|replica| view.routes.is_complete_replica(partition, **replica));
+    replicas.iter().all(is_heard) || acceptors.filter(|acceptor| is_heard(acceptor)).count() > replicas.len() / 2
 }
 
 /// Whether all replicas of the key are up, and some are partial. No acceptor is spare then, so a round waits whenever

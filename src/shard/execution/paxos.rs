@@ -27,9 +27,9 @@ use annulus_cluster::placement::route::Routes;
 use annulus_engine::{AnchorId, Disk, Key};
 use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::value::{self, Outcome, Receipt, or_map};
-use annulus_object::{Actor, Context, Dot, Write};
+use annulus_object::{Actor, Context, Dot, Fullness, Write};
 
-use super::acceptors::{has_majority, hears_all_replicas, is_bootstrapping};
+use super::acceptors::{has_majority, hears_quorum, is_bootstrapping};
 use super::batch::{Batch, CommitMode, Missing};
 use super::conflict::Conflict;
 use super::deferred::{defer, new_tag};
@@ -78,6 +78,8 @@ pub(super) struct Round {
     /// One of those writes has taken effect, so the tasks do not run again.
     pub(super) has_applied: bool,
     sent: Sent,
+    /// The fullness at which its tasks have run, if they have.
+    fullness: Option<Fullness>,
     /// The tag of the elements that it adds to a hash or a set with versions.
     tag: u128,
     /// The checkpoint that follows its write, and the birth of the root unless the write creates it.
@@ -118,6 +120,7 @@ impl Round {
             tells_old_version: false,
             doubt: None,
             sent: Sent::NoChange,
+            fullness: None,
             tag: 0,
             checkpoint: None,
             long_reply: None,
@@ -367,6 +370,10 @@ impl<D: Disk> Execution<D> {
         batch.source.merges = core.collections.additions.is_some();
         batch.source.object = Some(object);
         batch.fullness = round.prepare.and_then(|prepare| self.replication.fullness_of_round(prepare, round.hash));
+        if let Some(doubt) = round.doubt.as_ref().filter(|_| !mutated(Mutation::RefusedAfterDoubt)) {
+            batch.fullness = batch.fullness.min(doubt.fullness);
+        }
+        round.fullness = batch.fullness;
         batch.source.is_copy = matches!(round.tasks[0].job, Job::Checkpoint) && !object.is_folded();
         batch.run_tasks(core, round, &mut self.tasks, &self.own_writes)?;
         // Without Paxos the read may be stale, so a value that is not derived from it counts as new.
@@ -627,16 +634,16 @@ impl<D: Disk> Execution<D> {
         }
         let is_lost = failure == Failure::TooLarge || failure == Failure::InDoubt && matches!(round.sent, Sent::Other);
         // A key that merges is served without a majority, so its next commands must not wait for one.
-        let expects_majority =
-            has_majority(core, round.target()) || !merges && hears_all_replicas(core, round.target());
+        let expects_majority = has_majority(core, round.target()) || !merges && hears_quorum(core, round.target());
         if is_lost || !self.may_retry(core, round.hash) || !expects_majority {
             return self.give_up_in_doubt(core, answers, &round);
         }
-        let mut doubt = round.doubt.take().map_or(Doubt::new(sent_us), |doubt| *doubt);
+        let mut doubt = round.doubt.take().map_or(Doubt::new(sent_us, round.fullness), |doubt| *doubt);
         doubt.tag = doubt.tag.max(round.tag);
         if let (Sent::Collection(receipt, _), Failure::InDoubt) = (round.sent, failure) {
             core.counts.add(Metric::WritesRechecked, 1);
             doubt.add(receipt, &round.tasks);
+            doubt.fullness = doubt.fullness.min(round.fullness);
         }
         self.tasks.of(round.hash).in_doubt = Some(Box::new((round.tasks, doubt)));
         self.tasks.retry(round.hash, VecDeque::new());

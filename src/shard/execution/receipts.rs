@@ -16,9 +16,9 @@ use std::collections::VecDeque;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::{Disk, Engine};
-use annulus_object::Clock;
 use annulus_object::value::or_map::{Addition, OrMap};
 use annulus_object::value::{self, Collection, Outcome, Receipt, Receipts};
+use annulus_object::{Clock, Fullness};
 
 use super::Execution;
 use super::object::ReadObject;
@@ -52,11 +52,13 @@ pub(super) struct Doubt {
     sent_us: u64,
     /// The tag of their additions. A new attempt keeps it, because a deferred removal may have seen an earlier one.
     pub(super) tag: u128,
+    /// The least fullness at which they ran. A read may have shown their writes, so a new attempt admits them again.
+    pub(super) fullness: Option<Fullness>,
 }
 
 impl Doubt {
-    pub(super) fn new(sent_us: u64) -> Self {
-        Self { attempts: Vec::new(), sent_us, tag: 0 }
+    pub(super) fn new(sent_us: u64, fullness: Option<Fullness>) -> Self {
+        Self { attempts: Vec::new(), sent_us, tag: 0, fullness }
     }
 
     pub(super) fn add(&mut self, receipt: Receipt, tasks: &VecDeque<Task>) {

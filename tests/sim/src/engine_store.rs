@@ -458,6 +458,10 @@ impl Store for EngineStore {
         self.store.keep_clock(clock)
     }
 
+    fn is_unsynced(&mut self, home: Home, key: &Key<'_>, dot: Dot) -> bool {
+        self.store.is_unsynced(home, key, dot)
+    }
+
     fn takes_writes(&self) -> bool {
         self.store.takes_writes()
     }

@@ -178,6 +178,10 @@ impl<S: Store> Store for Watched<S> {
         self.inner.keep_clock(clock)
     }
 
+    fn is_unsynced(&mut self, home: Home, key: &Key<'_>, dot: Dot) -> bool {
+        self.inner.is_unsynced(home, key, dot)
+    }
+
     fn takes_writes(&self) -> bool {
         self.inner.takes_writes()
     }

@@ -1,7 +1,7 @@
 //! CASPaxos: the conditions under which the prepare phase succeeds.
 
 use annulus_cluster::base::limits::Limits;
-use annulus_cluster::data_plane::event::Event;
+use annulus_cluster::data_plane::event::{Event, StoreFailure};
 use annulus_object::Context;
 use annulus_object::value::or_map::OrMap;
 use annulus_object::value::{Collection, CollectionType};
@@ -93,6 +93,62 @@ fn most_acceptors_have_a_plain_value_before_a_paxos_round_may_replace_it() {
     assert!(holders_after_a_paxos_round() >= 2);
 }
 
+/// Whether a round is prepared before and after node 1 ends its log write of a value. Only node 0 has that too.
+fn is_prepared_around_log_write(proposer: usize, result: Result<(), StoreFailure>) -> [bool; 2] {
+    let deliver_all = |world: &mut World| {
+        while !world.packets.is_empty() {
+            world.deliver(0);
+        }
+    };
+    let mut world = World::new(3);
+    world.wait(1_000);
+    for node in &mut world.nodes {
+        node.store.reports_unsynced = true;
+        node.store.is_in_memory = true;
+    }
+    world.cuts.extend([(0, 2), (1, 2)]);
+    world.put(0, b"k", &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
+    world.finish_store(0, 0, Ok(()));
+    deliver_all(&mut world);
+    if proposer == 1 {
+        world.nodes.iter_mut().for_each(|node| node.ring.owners.swap(0, 1));
+    }
+    let round = world.prepare(proposer, b"k");
+    let is_prepared = |world: &mut World| {
+        deliver_all(world);
+        matches!(world.told.get(&round), Some(ClientReply::Found { .. }))
+    };
+    let before = is_prepared(&mut world);
+    world.finish_store(1, 0, result);
+    world.handle(1, Event::ClockKept);
+    [before, is_prepared(&mut world)]
+}
+
+#[test]
+fn a_promise_counts_when_its_plain_values_are_on_the_disk() {
+    for proposer in 0..2 {
+        assert_eq!(is_prepared_around_log_write(proposer, Ok(())), [false, true], "{proposer}");
+        assert_eq!(is_prepared_around_log_write(proposer, Err(StoreFailure::Unknown)), [false, false], "{proposer}");
+    }
+}
+
+#[test]
+fn an_accept_that_the_next_prepare_overtakes_needs_no_hint() {
+    let mut world = World::new(3);
+    let round = world.prepare(0, b"k");
+    world.wait(20);
+    let options = WriteOptions { value: Some(b"v"), context: Some(Context::default()), ..WriteOptions::default() };
+    let write = world.write(0, b"k", &options, Some(round));
+    let overtaken = world.packets.pop_back().unwrap();
+    world.prepare(0, b"k");
+    world.settle();
+    world.packets.push_back(overtaken);
+    world.settle();
+    assert!(matches!(world.told[&write], ClientReply::Written { .. }));
+    assert_eq!(values(&world.owned(2, b"k")), ["v"]);
+    assert_eq!(world.nodes[0].shard.as_ref().unwrap().counters().hints_own, 0);
+}
+
 #[test]
 fn a_promise_counts_when_a_start_could_not_forget_it() {
     // The coordinator's own disk is slow, or those of both other guards.
@@ -156,6 +212,12 @@ mod mutations {
     fn a_removal_before_its_addition() {
         let _on = switch(Some(Mutation::RemovalBeforeAddition));
         assert!(super::stores_removal_before_addition());
+    }
+
+    #[test]
+    fn a_plain_value_that_is_not_synced() {
+        let _on = switch(Some(Mutation::UnsyncedValueCounts));
+        assert!((0..2).all(|proposer| super::is_prepared_around_log_write(proposer, Ok(()))[0]));
     }
 
     #[test]

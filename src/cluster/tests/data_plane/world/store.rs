@@ -29,6 +29,8 @@ pub(crate) struct ModelStore {
     pub actor: Option<Actor>,
     pub clock: HybridClock,
     pub keeps_clock: bool,
+    /// The test sends `Event::ClockKept` when a write ends.
+    pub reports_unsynced: bool,
     pub takes_writes: bool,
     /// It takes promises also while it takes no writes.
     pub has_reserve: bool,
@@ -71,6 +73,7 @@ impl ModelStore {
             actor: Some(actor),
             clock: HybridClock::new(Clock::ZERO),
             keeps_clock: true,
+            reports_unsynced: false,
             takes_writes: true,
             has_reserve: false,
             fullness: None,
@@ -368,6 +371,13 @@ impl Store for ModelStore {
 
     fn keep_clock(&mut self, _clock: Clock) -> bool {
         self.keeps_clock
+    }
+
+    fn is_unsynced(&mut self, home: Home, key: &Key<'_>, dot: Dot) -> bool {
+        let has_it = |objects: &Objects| {
+            objects.get(&(key.hash, home)).is_some_and(|it| objects::versions_of(&it.object).context.covers(dot))
+        };
+        self.reports_unsynced && has_it(&self.visible) && !has_it(&self.durable)
     }
 
     fn fullness(&self) -> Option<Fullness> {

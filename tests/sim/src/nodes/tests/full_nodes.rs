@@ -93,7 +93,7 @@ fn pops_are_served_beside_refused_pushes() {
         }
     }
     assert_catches(|| pop_beside_producers(3, 2, Fullness::Memory), Mutation::FullnessNotReported, "not refused");
-    assert_catches(|| pop_beside_producers(3, 3, Fullness::Memory), Mutation::RefusedGrowthStays, "other jobs");
+    assert_catches(|| pop_beside_producers(3, 3, Fullness::Memory), Mutation::RefusedGrowthStays, "a pop fails");
 }
 
 #[test]
@@ -122,6 +122,26 @@ fn a_full_cluster_replies_as_a_full_standalone_node() {
         world.run_for(REPORTED);
         assert_eq!(world.ask(clients[0], "SET {k}new 1; RPUSH k 1"), ["+OK", ":1"]);
     }
+}
+
+/// A push is stored on its proposer alone, loses to another write, and runs again on full nodes.
+fn fill_during_doubt() {
+    let (mut world, clients, replicas) = with_jobs(4);
+    let (first, outsider) = (replicas[0], (0..4).find(|node| !replicas.contains(node)).unwrap());
+    world.run_for(REPORTED);
+    world.ask(clients[outsider], "RPUSH k 899");
+    let root = world.stored_versions(first, "k").siblings;
+    world.say(clients[outsider], "RPUSH k 900");
+    world.run_to("the accept", |world| world.stored_versions(first, "k").siblings != root).unwrap();
+    (0..4).for_each(|node| world.fill(node, Fullness::Disk));
+    world.cut(first, &[replicas[1], replicas[2], outsider]);
+    assert_eq!(world.receive(clients[outsider], 1), [format!(":{}", JOBS + 2)], "a read may have shown the job");
+}
+
+#[test]
+fn a_write_in_doubt_stays_admitted() {
+    fill_during_doubt();
+    assert_catches(fill_during_doubt, Mutation::RefusedAfterDoubt, "MISCONF");
 }
 
 fn pop_through_all_nodes() {
