@@ -397,6 +397,23 @@ impl Copies {
         }
     }
 
+    /// Whether a node that has refused an accept is an acceptor under the same routes, and a fallback in its place would add
+    /// neither to the quorum nor a second zone.
+    pub(crate) fn needs_no_fallback_for(
+        &self,
+        context: &EventContext<'_>,
+        (node, mark): (NodeId, Fingerprint),
+    ) -> bool {
+        let is_acceptor = matches!(self.strictness, Strictness::Fixed(only) if only == mark)
+            && context.is_complete_replica(self.partition, node);
+        let is_elsewhere = |other| context.routes.zone(other) != context.routes.zone(context.common.node);
+        let awaited = self.tally.waiting().map(|(other, _)| other).filter(|other| context.is_usable(*other));
+        let mut others = awaited.chain(self.tally.redundant_copies()).filter(|other| *other != node);
+        is_acceptor
+            && self.quorum.w.max(self.quorum.dw) <= self.quorum.pw
+            && (!is_elsewhere(node) || others.any(is_elsewhere))
+    }
+
     /// An acceptor has promised a higher ballot. It is up, so it gets the object as a repair, and needs no hint.
     pub(crate) fn on_preempted(&mut self, context: &mut EventContext<'_>, acceptor: NodeId) {
         let Some(slot) = self.tally.answer(acceptor, Keeping::Failed) else { return };

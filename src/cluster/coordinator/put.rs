@@ -398,7 +398,7 @@ impl Put {
                 self.copies.reroute(turn, id, false);
                 return self.settle(turn, id);
             }
-            WriteOutcome::Refused(Refusal::Promised) if self.quorum.w.max(self.quorum.dw) <= self.quorum.pw => {
+            WriteOutcome::Refused(Refusal::Promised) if self.copies.needs_no_fallback_for(turn, from) => {
                 self.copies.on_preempted(turn, from.0);
                 return self.settle(turn, id);
             }

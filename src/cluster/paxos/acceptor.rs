@@ -25,7 +25,7 @@
 //! A restart loses the promises. So a promise counts only once the store guarantees that its clock will exceed the
 //! ballot after any restart ([`crate::data_plane::store::Store::keep_clock`]), and a restarted acceptor promises
 //! nothing below that clock. Each write to the write-ahead log persists the clock some way ahead, so only a round on an
-//! idle core waits for the disk.
+//! idle core waits for that. A promise also waits for the plain versions that it reports: see `unsynced`.
 //!
 //! Invariant: an acceptor that has sent a promise for a key neither promises nor accepts a lower ballot for it, even
 //! after a restart.
@@ -87,7 +87,8 @@ pub fn are_enough(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u
 
 /// How many acceptors must promise a key for a request: a majority, and as many as its read and its write need. An
 /// acceptor that has not promised may refuse the write, which would then be in doubt.
-pub(crate) fn promises_needed(Quorum { n, r, pr, w, pw, .. }: Quorum) -> u8 {
+#[must_use]
+pub fn promises_needed(Quorum { n, r, pr, w, pw, .. }: Quorum) -> u8 {
     majority_of(n).max(r).max(pr).max(w).max(pw)
 }
 

@@ -32,6 +32,7 @@ use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::{Message, Refusal, WriteOutcome};
 use crate::data_plane::store::{HintCursor, Versions};
 use crate::gc::purged_versions::{Left, without_purged};
+use crate::replica::revival::{has_rewrite, without_revived};
 use annulus_object::ObjectView;
 
 /// The part of a store token that denotes the local copy, if this node is one of the receivers.
@@ -302,7 +303,8 @@ impl Hints {
                 continue;
             }
             let (own, mut rest) = (Key { bytes: key, partition, hash }, Vec::new());
-            match without_purged(&*turn.store, &own, object, &mut rest) {
+            let merged = without_own_deleted(turn, &own, object);
+            match without_purged(&*turn.store, &own, merged.as_deref().unwrap_or(object), &mut rest) {
                 Left::Others(_) => is_purged = true,
                 Left::Object(left) => {
                     let key = turn.effects.write(|out| out.extend_from_slice(key));
@@ -451,6 +453,16 @@ fn drop_if_damaged(turn: &mut EventContext<'_>, target: NodeId, name: &Key<'_>) 
     turn.common.dots.forget(name.partition, &lost.context);
     let key = turn.effects.write(|_| {});
     turn.effects.push(Effect::Forget { home, key, hash: name.hash, dot: newest.dot });
+}
+
+/// The object to store where a hint has a rewrite of a value that this replica has deleted (rule S17).
+fn without_own_deleted(context: &EventContext<'_>, key: &Key<'_>, object: &[u8]) -> Option<Vec<u8>> {
+    if !context.routes.supports(Feature::ValueDots) || !has_rewrite(object) {
+        return None;
+    }
+    let mut own = Versions::default();
+    context.store.versions(Home::Owned(key.partition), key, &mut own);
+    without_revived(object, &own)
 }
 
 /// Whether this fallback has become a replica, and has a write only as a hint. The snapshots of the other replicas count

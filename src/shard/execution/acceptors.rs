@@ -3,7 +3,7 @@
 use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Role;
-use annulus_cluster::paxos::acceptor::can_prepare;
+use annulus_cluster::paxos::acceptor::{can_prepare, promises_needed};
 use annulus_cluster::placement::route::Routes;
 
 use super::quorum::read_quorum;
@@ -28,14 +28,15 @@ fn awaits_replica_states(view: &ClusterView, partition: u16) -> bool {
         && unknown.iter().chain(replicas).chain(routes.guests(partition)).all(is_live)
 }
 
-/// Whether the failure detector hears all replicas of the key, or a majority of complete ones.
+/// Whether the failure detector hears all replicas of the key, or as many complete ones as the command needs.
 /// Their links may be down because they are slow.
 pub(super) fn hears_quorum(core: &Core, target: Target<'_>) -> bool {
     let view = &core.cluster.view;
     let is_heard = |replica: &NodeId| view.member(*replica).is_some_and(|member| member.silent_since_ms.is_none());
     let (partition, replicas) = (target.key.partition, view.routes.owners(target.key.partition));
     let acceptors = replicas.iter().filter(|replica| view.routes.is_complete_replica(partition, **replica));
-    replicas.iter().all(is_heard) || acceptors.filter(|acceptor| is_heard(acceptor)).count() > replicas.len() / 2
+    let needed = usize::from(promises_needed(read_quorum(core, target)));
+    replicas.iter().all(is_heard) || acceptors.filter(|acceptor| is_heard(acceptor)).count() >= needed
 }
 
 /// Whether all replicas of the key are up, and some are partial. No acceptor is spare then, so a round waits whenever
