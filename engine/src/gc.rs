@@ -3,6 +3,7 @@
 pub(crate) mod context_pruning;
 pub(crate) mod hint_watermark;
 pub(crate) mod horizon;
+pub(crate) mod pinned;
 pub(crate) mod purge;
 
 use annulus_object::{Clock, ObjectView, SiblingRef, encode_object};

@@ -55,6 +55,7 @@ pub use disk::{Completion, Disk, DiskError, File, OpenMode, OperationId, Space};
 pub use engine::{Engine, Event, Key, keyed_hash};
 pub use error::{Error, ReadError, Refusal};
 pub use format::record::RecordRef;
+pub use gc::pinned::PinnedKey;
 pub use index::side_table::DatabaseKeys;
 pub use index::versions::{SiblingDots, Versions};
 pub use keyspaces::ConflictCounts;

@@ -18,7 +18,7 @@ use std::borrow::Cow;
 use annulus_base::random;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
-use annulus_object::value::or_map::Addition;
+use annulus_object::value::or_map::{Edit, Edits};
 use annulus_object::value::tree::Missing;
 use annulus_object::value::{self, CollectionType, Element};
 
@@ -93,7 +93,7 @@ pub(crate) struct CollectionState {
     /// it needs the same pages.
     pub(crate) random: u64,
     /// While a round runs on a key whose writes are merged: the labels that its commands have added.
-    pub(crate) additions: Option<Vec<Addition>>,
+    pub(crate) additions: Option<Edits>,
     /// A script of a transaction has failed after it may have edited a tree. Only the transaction can undo that.
     pub(super) has_failed_edits: bool,
     /// The buffer for the replies of a round's commands.
@@ -166,9 +166,9 @@ impl Scope<'_> {
 
     /// Notes that a command adds or sets these labels. A concurrent removal must not undo that, even if nothing changes.
     #[inline]
-    pub(crate) fn note_added<'l>(&mut self, labels: impl IntoIterator<Item = &'l [u8]>, is_increment: bool) {
+    pub(crate) fn note_added<'l>(&mut self, labels: impl IntoIterator<Item = &'l [u8]>, edit: Edit) {
         if let Some(additions) = &mut self.collections.additions {
-            additions.extend(labels.into_iter().map(|label| Addition { label: label.to_vec(), is_increment }));
+            additions.extend(labels.into_iter().map(|label| (label.to_vec(), edit)));
         }
     }
 }
@@ -314,7 +314,7 @@ impl<'a> Call<'a> {
         let collection = value::collection_of(&packed).expect("the command has packed it");
         let has_tags = matches!(collection.of_type(), CollectionType::Set | CollectionType::Hash);
         if has_tags && packed.len() <= self.scope.value_bytes_max {
-            self.scope.note_added(collection.iter().map(|element| element.label), false);
+            self.scope.note_added(collection.iter().map(|element| element.label), Edit::Set);
         }
         self.key.set_to_collection(packed, self.scope.value_bytes_max)
     }

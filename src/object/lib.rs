@@ -29,6 +29,7 @@ pub mod lww;
 pub mod mutation;
 mod object;
 mod request;
+pub mod retention;
 pub mod value;
 mod value_dot;
 mod view;

@@ -13,7 +13,7 @@
 use std::borrow::Cow;
 
 use crate::mutation::{Mutation, mutated};
-use crate::{Actor, Clock, Dot, ObjectView, SiblingRef, Write, encode_object};
+use crate::{Actor, Clock, Dot, ObjectView, SiblingRef, Write, encode_object, retention};
 
 /// The time from the birth of a rewrite to its purge time: 50 years.
 pub const LIFETIME_MS: u64 = 50 * 365 * 86_400_000;
@@ -61,7 +61,8 @@ pub fn wins_over(winner: &SiblingRef<'_>, loser: &SiblingRef<'_>) -> bool {
         born if winner.value.is_none() && born != winner.dot => born.clock > birth(loser).clock,
         _ => winner.newness() > loser.newness(),
     };
-    let outlasts = winner.ends_at_ms == 0 || recorded.is_some() || (1..=winner.ends_at_ms).contains(&loser.ends_at_ms);
+    let stays = winner.ends_at_ms == 0 || recorded.is_some() || retention::outlives_expiry(winner.ends_at_ms);
+    let outlasts = stays || (1..=winner.ends_at_ms).contains(&loser.ends_at_ms);
     // A deferred write is a change of its siblings, not their rival.
     let is_deferred = |sibling: &SiblingRef<'_>| sibling.value.is_some_and(crate::value::is_deferred);
     is_newer

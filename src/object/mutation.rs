@@ -584,6 +584,36 @@ mutations! {
     UnsyncedValueCounts = "unsynced-value-counts",
     /// A command whose write was in doubt is refused because the nodes have filled up since.
     RefusedAfterDoubt = "refused-after-doubt",
+    /// A coordinator extends a run whose head was folded (D8).
+    RunOutlivesHead = "run-outlives-head",
+    /// A fold applies a run again from its beginning (D8).
+    MarkIgnored = "mark-ignored",
+    /// A fold keeps a version that its run has removed since the last fold (D8).
+    UnlistedVersionStays = "unlisted-version-stays",
+    /// A collection forgets a run's total that was removed, so its increments return (D8).
+    RemovedTotalForgotten = "removed-total-forgotten",
+    /// A DEL replaces a collection with marks by a tombstone (D8).
+    DeleteDropsMarks = "delete-drops-marks",
+    /// A removal also drops the increments of a total that it has not seen (D3).
+    RemovalTakesWholeTotal = "removal-takes-whole-total",
+    /// An increment with a majority replaces the versions of its field (D9).
+    ExactIncrementIsValue = "exact-increment-is-value",
+    /// All proposers add to the same total (D9).
+    OneTotalForAllProposers = "one-total-for-all-proposers",
+    /// A proposer goes on with its totals after a write in doubt (D9).
+    ProposerIdKeptAfterDoubt = "proposer-id-kept-after-doubt",
+    /// The store purges an expired merging collection like any other value (D10).
+    ExpiredCartPurged = "expired-cart-purged",
+    /// Tombstone GC purges an expired collection beside the deferred write that extends it (D10).
+    CartPurgedBeforeFold = "cart-purged-before-fold",
+    /// An expiry also removes what the other side has added after it (D10).
+    ExpiryTakesLaterAdditions = "expiry-takes-later-additions",
+    /// A new collection gains the additions that had expired before its birth (D10).
+    NewCartGainsExpired = "new-cart-gains-expired",
+    /// A mark ages whatever the GC horizon is (D11).
+    MarkAgesWithoutHorizon = "mark-ages-without-horizon",
+    /// A mark is dropped as soon as the GC horizon has passed its fold (D11).
+    MarkDroppedAtFirstHorizon = "mark-dropped-at-first-horizon",
 }
 
 /// Whether this build has the deliberate bugs.

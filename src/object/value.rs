@@ -6,8 +6,9 @@
 //! type 0        the bytes of a string that begins with the marker itself
 //! types 1 to 4  a list, set, hash or sorted set: see `collection`; then sections
 //! types 5, 6    a page and the anchor of a large collection: see `tree`
-//! section       tag u8 │ bytes u32 │ contents       1 receipts, 2 versions of elements, 3 deferred changes, 4 tree, 5 redo log
-//! flags         1 the write only removed elements; 2 a deferred write; 4 the root of a tree; 8 stable
+//! section       tag u8 │ bytes u32 │ contents       1 receipts, 2 versions of elements, 3 deferred changes, 4 tree, 5 redo log,
+//!                                                   6 lifetime and marks, 7 the runs that were folded into a tree
+//! flags         1 the write only removed elements; 2 a deferred write; 4 the root of a tree; 8 stable; 16 cumulative
 //! ```
 //!
 //! Numbers are little endian. A store that predates collections could hold a string with the marker. That case is
@@ -41,6 +42,7 @@ const ONLY_REMOVED: u8 = 1;
 const DEFERRED: u8 = 2;
 const PAGED: u8 = 4;
 const STABLE: u8 = 8;
+const CUMULATIVE: u8 = 16;
 const PAGE_TYPE: u8 = 5;
 const ANCHOR_TYPE: u8 = 6;
 
@@ -193,6 +195,14 @@ pub fn is_deferred(stored: &[u8]) -> bool {
     has_flag(stored, DEFERRED)
 }
 
+/// Whether a merging collection or a deferred write has the format with runs, running totals and lifetimes: see
+/// [`or_map`]. A release without them must refuse it.
+#[inline]
+#[must_use]
+pub fn is_cumulative(stored: &[u8]) -> bool {
+    has_flag(stored, CUMULATIVE)
+}
+
 /// Whether the write of a stored value has only removed elements, so that a full node takes it like a delete.
 #[inline]
 #[must_use]
@@ -218,6 +228,8 @@ enum Section {
     Changes = 3,
     Tree = 4,
     RedoLog = 5,
+    Merge = 6,
+    FoldedRuns = 7,
 }
 
 impl Section {

@@ -145,6 +145,15 @@ impl Version {
         (1..=now_unix_ms).contains(&self.ends_at_ms)
     }
 
+    /// Whether it has no purge time, or one that only records something.
+    #[inline]
+    #[must_use]
+    pub fn awaits_tombstone_gc(&self) -> bool {
+        self.ends_at_ms == 0
+            || crate::lww::recorded_birth(self.dot, self.ends_at_ms).is_some()
+            || crate::retention::outlives_expiry(self.ends_at_ms)
+    }
+
     /// Whether it is a tombstone, or its value is known to have expired at `now_unix_ms`.
     #[must_use]
     pub fn is_over(&self, now_unix_ms: u64) -> bool {
@@ -407,7 +416,9 @@ fn format_of(sibling: &SiblingRef<'_>) -> u8 {
 /// Whether the sibling's purge time is valid: a value cannot be purged before it expires.
 fn may_end(sibling: &SiblingRef<'_>) -> bool {
     let expires = 1..=sibling.ends_at_ms;
-    sibling.ends_at_ms == 0 || sibling.value.is_none() || expires.contains(&sibling.expires_at_ms)
+    matches!(sibling.ends_at_ms, 0 | crate::retention::PINNED_MS)
+        || sibling.value.is_none()
+        || expires.contains(&sibling.expires_at_ms)
 }
 
 /// Appends an object: format, context, count and siblings, all little endian. Asserts that the siblings ascend and are

@@ -17,10 +17,12 @@ mod batch;
 mod conflict;
 mod deferred;
 mod executor;
+mod folds;
 mod growth;
 mod inspection;
 mod key_queue;
 pub(super) mod long_command;
+mod merging;
 mod object;
 pub mod own_writes;
 mod paxos;
@@ -62,8 +64,9 @@ use crate::node::telemetry::core_facts::{CoreFacts, LinkFact};
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 use admission::Iterations;
-use deferred::Unfolded;
+use folds::Folds;
 use key_queue::KeyQueues;
+use merging::ProposerIds;
 use own_writes::OwnWrites;
 use purge::Purge;
 use quorum::Operations;
@@ -130,6 +133,8 @@ pub(super) enum Reading {
     Anchor(engine::AnchorId),
     /// The verification of this number reads an anchor.
     Verification(u64),
+    /// The scan for folds reads a pinned key.
+    Pinned,
     /// DYN.ADMIN KEY.
     Inspection(inspection::Inspection),
 }
@@ -138,7 +143,7 @@ pub(super) enum Reading {
 #[derive(Default)]
 pub(super) struct Observers {
     purge: Purge,
-    unfolded: Unfolded,
+    folds: Folds,
     pub(super) waiters: Waiters,
     pub(super) watches: Watches,
     /// Some key is awaited or watched. Commands test this instead of both tables.
@@ -160,7 +165,7 @@ impl Observers {
     fn on_applied(&mut self, key: &Key<'_>, write: Applied<'_>) {
         if let Applied::Replicated(object) = write {
             self.purge.on_store(key, object);
-            self.unfolded.on_store(key, object);
+            self.folds.on_store(key, object);
         }
         if self.has_interest {
             self.waiters.on_write(key.hash);
@@ -189,6 +194,7 @@ pub struct Execution<D: Disk> {
     pub(super) trees: Trees,
     pub(super) worker: Worker,
     pub(super) observers: Observers,
+    proposer_ids: ProposerIds,
     pub(super) commits: CommitWaiters,
     pub(super) readings: Slab<Reading>,
     pub(super) scans: Scans,
@@ -220,6 +226,7 @@ impl<D: Disk> Execution<D> {
             local: LocalBatches::default(),
             trees,
             observers: Observers::default(),
+            proposer_ids: ProposerIds::default(),
             worker: Worker::new(),
             commits: CommitWaiters::default(),
             readings: Slab::default(),
@@ -352,6 +359,7 @@ impl<D: Disk> Execution<D> {
         let reading = u32::try_from(token).expect("tokens are numbers of readings");
         match self.readings.remove(reading) {
             Reading::Scan { scan, place } => self.on_scan_read(core, answers, (scan, place), result),
+            Reading::Pinned => self.on_pinned_read(core, result),
             Reading::Anchor(anchor) => self.on_anchor_read(anchor, result),
             Reading::Verification(id) => self.on_verified_anchor(core, id, result),
             Reading::Inspection(inspection) => {
@@ -436,7 +444,7 @@ impl<D: Disk> Execution<D> {
         self.store.engine_mut().set_time(core.now_us());
         self.store.tick(core.store_now());
         self.follow_admission();
-        self.fold_deferred(core);
+        self.tick_folds(core);
         self.reread_watched(core);
         self.tick_trees(core);
         self.tick_snapshot(core, answers);

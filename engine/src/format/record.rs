@@ -26,7 +26,7 @@ mod view;
 
 pub use view::RecordRef;
 
-use annulus_object::{Actor, CONTEXT_ENTRIES_MAX, Clock, DecodeError, Dot, Key};
+use annulus_object::{Actor, CONTEXT_ENTRIES_MAX, Clock, DecodeError, Dot, Key, retention};
 use bytemuck::{Pod, Zeroable};
 
 /// Bytes of the fixed header.
@@ -216,7 +216,9 @@ impl<'a> RecordFields<'a> {
         assert!(
             match self.kind {
                 // Purging a value before its expiry would resurrect older writes.
-                Kind::Value => self.ends_at_ms == 0 || (1..=self.ends_at_ms).contains(&self.expires_at_ms),
+                Kind::Value =>
+                    matches!(self.ends_at_ms, 0 | retention::PINNED_MS)
+                        || (1..=self.ends_at_ms).contains(&self.expires_at_ms),
                 Kind::Tombstone => true,
                 Kind::Siblings | Kind::Mark => self.ends_at_ms == 0,
             },

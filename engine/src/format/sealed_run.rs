@@ -20,7 +20,8 @@
 //! previous one ends.
 //!
 //! A run has format 2 if it has siblings, 3 with a value dot, 4 with a purge time, 5 with a key outside database 0, 6
-//! with a typed value, and otherwise 1. The footer does not show value dots: format 3 makes releases that cannot read such records reject the
+//! with a typed value, 7 with a merging collection in the cumulative format, and otherwise 1.
+//! The footer does not show value dots: format 3 makes releases that cannot read such records reject the
 //! run explicitly. In a run of format 1, entries with siblings do not list them, so its records must be read.
 //!
 //! This module does no I/O, and does not know which runs are superseded.
@@ -50,8 +51,10 @@ pub const FORMAT_ENDS: u32 = 4;
 pub const FORMAT_DATABASES: u32 = 5;
 /// The format of a run with a typed value.
 pub const FORMAT_TYPED: u32 = 6;
+/// The format of a run with a value in the cumulative format.
+const FORMAT_CUMULATIVE: u32 = 7;
 /// The newest format that is read.
-pub const FORMAT_NEWEST: u32 = FORMAT_TYPED;
+pub const FORMAT_NEWEST: u32 = FORMAT_CUMULATIVE;
 /// Bytes of a partition file's header; runs begin and end at multiples of it.
 pub const RUN_BLOCK_BYTES: usize = crate::format::frame::BLOCK_BYTES;
 /// Bytes of an entry of the footer.

@@ -14,7 +14,8 @@
 //!
 //! Invariant: a GC horizon only rises while the partition is here, and every new dot is above it.
 
-use annulus_object::{Clock, Version, lww};
+use annulus_object::retention::{self, is_purgeable};
+use annulus_object::{Clock, Version};
 
 use crate::disk::Disk;
 use crate::engine::{Engine, Key};
@@ -59,7 +60,8 @@ impl<D: Disk> Engine<D> {
         for entry in &settled {
             if entry.has_siblings() {
                 let passed_ms = self.gc.passed_ms;
-                self.purge_siblings(partition, entry, |version| is_purgeable(version, horizon, passed_ms));
+                let all = self.keydir.versions_of_entry(partition, entry).siblings;
+                self.purge_siblings(partition, entry, |version| is_purgeable(version, &all, horizon, passed_ms));
             } else {
                 self.keydir.tree_remove(partition, entry);
                 self.mark_purged(partition, entry);
@@ -69,9 +71,10 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Whether raising a partition's GC horizon to `horizon` would purge a tombstone or prune a context that other
-    /// nodes still see.
+    /// nodes still see, or may let a round collect the metadata of a pinned version.
     pub fn has_forgettable(&self, partition: u16, horizon: Clock) -> bool {
-        self.has_purgeable_tombstones(partition, horizon)
+        self.has_pinned(partition)
+            || self.has_purgeable_tombstones(partition, horizon)
             || self.keydir.prunable_contexts(partition, horizon).any(|entry| entry.clock > self.floor(partition))
     }
 
@@ -90,10 +93,17 @@ impl<D: Disk> Engine<D> {
     fn visit_purgeable_tombstones(&self, partition: u16, horizon: Clock, mut visit: impl FnMut(Entry)) {
         let has_siblings = |entry: &Entry| {
             let siblings = self.keydir.side.get(partition, entry.hash).map_or(&[][..], |extra| extra.siblings);
-            siblings.iter().any(|version| is_purgeable(version, horizon, self.gc.passed_ms))
+            siblings.iter().any(|version| is_purgeable(version, siblings, horizon, self.gc.passed_ms))
+        };
+        // Any other expired value becomes a tombstone first.
+        let was_retained = |entry: &Entry| {
+            let is_expired = entry.flags.contains(Flags::EXPIRED) && !entry.has_siblings() && !entry.is_gone();
+            let is_due =
+                |only: &Version| retention::outlives_expiry(only.ends_at_ms) && is_purgeable(only, &[], horizon, 0);
+            is_expired && self.keydir.versions_of_entry(partition, entry).siblings.iter().all(is_due)
         };
         self.keydir.index.scan(partition, 0, usize::MAX, |entry| {
-            let is_one = entry.is_only_tombstone() && entry.clock <= horizon;
+            let is_one = entry.clock <= horizon && (entry.is_only_tombstone() || was_retained(&entry));
             if is_one || (entry.has_siblings() && !entry.is_gone() && has_siblings(&entry)) {
                 visit(entry);
             }
@@ -195,10 +205,9 @@ impl<D: Disk> Engine<D> {
         let entry = self.keydir.index.get(key.partition, IndexHash::of(key.hash));
         if let Some(entry) = entry.filter(|entry| is_own && !entry.is_gone()) {
             let passed_ms = self.gc.passed_ms;
-            let stays = |version: &Version| {
-                version.ends_at_ms == 0 || lww::recorded_birth(version.dot, version.ends_at_ms).is_some()
-            };
-            self.purge_versions(key.partition, &entry, |version| stays(version) && version.is_over(passed_ms));
+            self.purge_versions(key.partition, &entry, |version| {
+                version.awaits_tombstone_gc() && version.is_over(passed_ms)
+            });
         }
     }
 
@@ -211,9 +220,4 @@ impl<D: Disk> Engine<D> {
             assert!(updated.is_some(), "the key is indexed");
         }
     }
-}
-
-/// Whether a version is deleted or expired, and at or below the GC horizon.
-fn is_purgeable(version: &Version, horizon: Clock, passed_ms: u64) -> bool {
-    version.dot.clock <= horizon && version.is_over(passed_ms)
 }

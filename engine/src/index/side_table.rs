@@ -26,9 +26,10 @@ mod earliest;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use crate::AnchorId;
 use crate::base::slab::Slab;
 use crate::index::{IndexHash, Slot, Table};
+use crate::{AnchorId, PinnedKey};
+use annulus_object::retention::{self, PINNED_MS};
 use annulus_object::value::tree::Anchor;
 use annulus_object::{Actor, Clock, Database, Version};
 
@@ -132,7 +133,9 @@ fn awaited(details: &Slab<Details>, row: Packed) -> Option<Awaited> {
             Some(Awaited::Expiry(expires))
         }
         // After that the value's bytes are no longer needed.
-        Some(expires) if row.has(EXPIRED) && siblings.is_empty() => Some(Awaited::Passed(expires)),
+        Some(expires) if row.has(EXPIRED) && siblings.is_empty() && !retention::outlives_expiry(of_single) => {
+            Some(Awaited::Passed(expires))
+        }
         _ => first_purge_time.map(Awaited::Passed),
     }
 }
@@ -229,6 +232,8 @@ pub(crate) struct SideTable {
     hidden: usize,
     /// Those of them that have the expiry of an anchor.
     anchors: BTreeSet<AnchorId>,
+    /// The rows with a pinned version.
+    pub(crate) pinned: BTreeSet<PinnedKey>,
     slot_bytes: usize,
     heap_bytes: usize,
 }
@@ -251,6 +256,7 @@ impl SideTable {
             in_databases: 0,
             hidden: 0,
             anchors: BTreeSet::new(),
+            pinned: BTreeSet::new(),
             slot_bytes: 0,
             heap_bytes: 0,
         }
@@ -374,6 +380,11 @@ impl SideTable {
             self.with_context[self.partitions.slot(partition)] += u32::from(!details.context.is_empty());
             self.details.insert(details)
         });
+        if extra.ends_at_ms == PINNED_MS || extra.siblings.iter().any(|version| version.ends_at_ms == PINNED_MS) {
+            self.pinned.insert(PinnedKey { partition, hash });
+        } else {
+            self.unpin(partition, hash);
+        }
         let slot = Packed::new(hash, &extra, details);
         let old = self.change_table(partition, |table| table.insert(slot));
         self.len += usize::from(old.is_none());
@@ -404,11 +415,19 @@ impl SideTable {
             return false;
         };
         self.len -= 1;
+        self.unpin(partition, hash);
         self.expiring -= usize::from(old.is_expiring());
         self.recount(partition, Some(old), None);
         self.drop_details(partition, Some(old));
         self.assert_counts();
         true
+    }
+
+    #[inline]
+    fn unpin(&mut self, partition: u16, hash: IndexHash) {
+        if !self.pinned.is_empty() {
+            self.pinned.remove(&PinnedKey { partition, hash });
+        }
     }
 
     /// Updates the database counts when a row is replaced. The details of both rows must still exist.
@@ -540,6 +559,7 @@ impl SideTable {
         self.databases.clear();
         self.hidden = 0;
         self.anchors.clear();
+        self.pinned.clear();
         (self.len, self.expiring, self.in_databases, self.slot_bytes, self.heap_bytes) = (0, 0, 0, 0, 0);
     }
 
@@ -571,7 +591,8 @@ impl SideTable {
     /// Bytes of memory in use.
     #[must_use]
     pub(crate) fn bytes(&self) -> usize {
-        let tables = self.tables.capacity() * size_of::<Table<Packed>>();
+        let tables =
+            self.tables.capacity() * size_of::<Table<Packed>>() + 2 * self.pinned.len() * size_of::<PinnedKey>();
         tables + self.slot_bytes + self.details.bytes() + self.heap_bytes + self.earliest_bytes + self.databases.bytes()
     }
 

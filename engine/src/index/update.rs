@@ -4,7 +4,7 @@
 //!
 //! Invariant: an entry has a row in the side table exactly when its `EXTRA` flag says so.
 
-use annulus_object::{Actor, Clock, Context, Database, Dot, Version};
+use annulus_object::{Actor, Clock, Context, Database, Dot, Version, retention};
 
 use smallvec::SmallVec;
 
@@ -128,6 +128,7 @@ impl KeyDirectory {
             true => (extra.expires_at_ms, extra.has_expired),
             false if latest.deletes => (0, false),
             false if latest.expires_at_ms > 0 => (latest.expires_at_ms, false),
+            false if latest.ends_at_ms == retention::PINNED_MS => (0, false),
             false => (latest.ends_at_ms, false),
         };
         let rest =

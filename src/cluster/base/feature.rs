@@ -22,6 +22,8 @@ pub enum Feature {
     RestoredRings,
     /// A SCAN step of a FLUSHDB also lists the expired keys that are not purged yet.
     ExpiredKeyScans,
+    /// Merging collections have the format with runs, running totals and lifetimes.
+    CumulativeWrites,
 }
 
 impl Feature {
@@ -34,6 +36,7 @@ impl Feature {
             Self::UnanimousQuorum
             | Self::LeaseRenewal
             | Self::FullnessReports
+            | Self::CumulativeWrites
             | Self::AnchorLists
             | Self::RestoredRings
             | Self::ExpiredKeyScans => 10,

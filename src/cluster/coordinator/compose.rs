@@ -15,18 +15,22 @@
 //!
 //! Invariant: the object includes everything that this node had of the key when the dot was assigned.
 
-use annulus_object::value::or_map::Changes;
+use annulus_object::value::or_map::{self, Changes, Joined};
 use annulus_object::{
     Actor, CONTEXT_ENTRIES_MAX, Clock, Context, Dot, ObjectView, SiblingRef, Version, Write, encode_object, lww,
+    retention, value,
 };
 use smallvec::SmallVec;
 
-use crate::base::limits::CLOCK_LAST;
+use crate::base::limits::{CLOCK_LAST, Limits};
 use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::dot_assignment::NotNow;
 use crate::data_plane::event::{Key, Now};
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::store::Versions;
+
+/// Deferred writes join a run once they take this part of the largest object.
+const DEFERRED_SHARE: usize = 16;
 
 /// A borrowed client write.
 #[derive(Debug, Clone, Copy)]
@@ -188,7 +192,8 @@ pub(crate) fn compose(
         stays.clear();
     }
     let adds_one = stays.len() == versions.siblings.len();
-    if adds_one && stays.len() >= common.limits.siblings_max {
+    let may_join = write.wanted.value.is_some_and(|new| value::is_deferred(new) && value::is_cumulative(new));
+    if adds_one && stays.len() >= common.limits.siblings_max && !may_join {
         return Err(Obstacle::TooManySiblings);
     }
     let is_loaded = |dot: &Dot| loaded.is_some_and(|object| object.siblings().any(|sibling| sibling.dot == *dot));
@@ -238,12 +243,19 @@ pub(crate) fn compose(
         "a plain delete replaces all that other replicas reported (rule S7)"
     );
     // The new dot is above everything seen, and so above `value_dot`, the write that created a rewritten value.
-    let Write { value, expires_at_ms, value_dot } = write.wanted;
+    let Write { mut value, expires_at_ms, mut value_dot } = write.wanted;
+    let joined = loaded.filter(|_| may_join).and_then(|loaded| join_run(&common.limits, value?, dot, loaded, &stays));
+    if let Some(joined) = &joined {
+        value = Some(&joined.value);
+        value_dot = joined.value_dot;
+        stays.retain(|stays| Some(*stays) != joined.replaces);
+    }
     let value_dot = value_dot.filter(|made| value.is_some() && dot.may_touch(*made));
     // The policy may become last-writer-wins later, where a rewrite outside Paxos looks like a new write (rule L4).
     let records_birth = is_lww || ballot.is_none() && write.wanted.value_dot.is_some() && turn.routes.knows_conflicts();
     let earliest_purge_ms = common.cluster_time.earliest_purge_ms(turn.now, deadline_us);
     let (ends_at_ms, acknowledge_by) = match replaced.end_with(write, dot, earliest_purge_ms) {
+        _ if let Some(ends_at_ms) = retention::purge_time_of(&write.wanted) => (ends_at_ms, None),
         0 if records_birth => (lww::purge_time_of(&write.wanted, dot), None),
         0 => (0, None),
         ends_at_ms => (ends_at_ms, Some(common.cluster_time.acknowledge_by(turn.now, ends_at_ms))),
@@ -268,8 +280,18 @@ pub(crate) fn compose(
     if !stays.is_empty() && object.len() > common.limits.object_bytes_max {
         return Err(Obstacle::TooLarge);
     }
-    common.counters.siblings_warned += u64::from(stays.len() >= common.limits.siblings_warn);
+    common.counters.siblings_warned += u64::from(stays.len() >= common.limits.siblings_warn && !may_join);
     Ok(Composed { dot, is_alone: stays.is_empty(), beside, acknowledge_by })
+}
+
+/// A deferred write as part of this node's run, if its key is at the sibling limit or large (rule D8).
+#[cold]
+fn join_run(limits: &Limits, new: &[u8], dot: Dot, loaded: ObjectView<'_>, stays: &[Dot]) -> Option<Joined> {
+    let siblings: Vec<_> = loaded.siblings().filter(|sibling| stays.contains(&sibling.dot)).collect();
+    let deferred = siblings.iter().filter_map(|sibling| sibling.value).filter(|stored| value::is_deferred(stored));
+    let is_large = deferred.map(<[u8]>::len).sum::<usize>() > limits.object_bytes_max / DEFERRED_SHARE;
+    let changes = Changes::of(new).filter(|_| siblings.len() >= limits.siblings_max || is_large)?;
+    Some(or_map::join(changes, dot, &siblings))
 }
 
 /// Applies deliberate bugs to the write, if any are enabled.
@@ -322,7 +344,7 @@ fn end_of_replaced(versions: &Versions, write: &WriteRef<'_>, seen: &Context, st
         if mutated(Mutation::EndsIsOwnExpiry) {
             continue;
         }
-        if version.ends_at_ms == 0 || lww::recorded_birth(version.dot, version.ends_at_ms).is_some() {
+        if version.awaits_tombstone_gc() {
             return Replaced::Stays;
         }
         latest_ms = latest_ms.max(version.ends_at_ms);

@@ -169,10 +169,6 @@ pub(crate) fn remove(call: &mut Call<'_>, of_type: CollectionType) -> Result<(),
         }
         _ => {}
     }
-    if removed > 0 {
-        // An increment that follows in the same round starts from nothing.
-        call.scope.note_added(labels.iter().copied(), false);
-    }
     call.reply.integer(removed)
 }
 

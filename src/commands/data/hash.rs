@@ -3,6 +3,7 @@
 use annulus_net::resp::writer;
 use annulus_object::value::CollectionType::Hash;
 use annulus_object::value::Element;
+use annulus_object::value::or_map::Edit;
 
 use crate::commands::call::{Call, ReplyWriter, Stop};
 use crate::commands::changes::NOT_A_FLOAT;
@@ -85,7 +86,7 @@ fn hset(call: &mut Call<'_>) -> Result<(), Stop> {
     let mut hash = call.edit_by_label(Hash, added, pairs.len())?;
     let new = pairs.iter().filter(|[label, value]| hash.put(Element { label, value })).count();
     hash.finish()?;
-    call.scope.note_added(pairs.iter().map(|[label, _]| *label), false);
+    call.scope.note_added(pairs.iter().map(|[label, _]| *label), Edit::Set);
     if call.row.name == "hmset" { call.reply.ok() } else { call.reply.integer(new) }
 }
 
@@ -94,15 +95,17 @@ fn field<'c>(call: &'c mut Call<'_>) -> Result<Option<&'c [u8]>, Stop> {
     Ok(call.key.collection(Hash)?.get(call.args[2])?.map(|element| element.value))
 }
 
-fn set_field(call: &mut Call<'_>, value: &[u8]) -> Result<(), Stop> {
+fn set_field(call: &mut Call<'_>, value: &[u8], edit: Edit) -> Result<(), Stop> {
     let label = call.args[2];
-    elements::put(call, Hash, Element { label, value })
+    elements::put(call, Hash, Element { label, value })?;
+    call.scope.note_added([label], edit);
+    Ok(())
 }
 
 fn hsetnx(call: &mut Call<'_>) -> Result<(), Stop> {
     let is_new = field(call)?.is_none();
     if is_new {
-        set_field(call, call.args[3])?;
+        set_field(call, call.args[3], Edit::Set)?;
     }
     call.reply.integer(is_new)
 }
@@ -113,10 +116,11 @@ fn hdel(call: &mut Call<'_>) -> Result<(), Stop> {
 
 fn hincrby(call: &mut Call<'_>) -> Result<(), Stop> {
     let increment = call.integer(3)?;
-    let old = field(call)?.map_or(Some(0), parse_integer).ok_or("ERR hash value is not an integer")?;
+    let old = field(call)?;
+    let edit = if old.is_some() { Edit::Increment(increment) } else { Edit::FirstIncrement(increment) };
+    let old = old.map_or(Some(0), parse_integer).ok_or("ERR hash value is not an integer")?;
     let sum = old.checked_add(increment).ok_or("ERR increment or decrement would overflow")?;
-    set_field(call, sum.to_string().as_bytes())?;
-    call.scope.note_added([call.args[2]], true);
+    set_field(call, sum.to_string().as_bytes(), edit)?;
     call.reply.integer(sum)
 }
 
@@ -129,7 +133,7 @@ fn hincrbyfloat(call: &mut Call<'_>) -> Result<(), Stop> {
     let error = if old.is_some_and(is_infinite) { overflow } else { "ERR hash value is not a float" };
     let sum =
         old.map_or(Some(Decimal::ZERO), Decimal::parse).ok_or(error)?.plus(increment).ok_or(overflow)?.to_string();
-    set_field(call, sum.as_bytes())?;
+    set_field(call, sum.as_bytes(), Edit::Set)?;
     call.reply.bulk(sum.as_bytes())
 }
 

@@ -1,6 +1,6 @@
 //! Commands on a key of any type. A command on several keys runs here one key at a time.
 
-use annulus_object::value::{self, CollectionType, Element, Elements, TypedValue};
+use annulus_object::value::{CollectionType, Element, Elements, TypedValue};
 
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::data::parse_integer;
@@ -53,16 +53,6 @@ pub(crate) static SAME_KEY_ROWS: &[Row] = rows! { Generic:
 
 pub(crate) fn del(call: &mut Call<'_>) -> Result<(), Stop> {
     exists(call)?;
-    if call.scope.collections.additions.is_some() {
-        let old = match call.key.draft_tree() {
-            Some(draft) => Some(Elements::Paged(&draft.tree)),
-            None => call.key.stored()?.and_then(value::collection_of).map(Elements::Packed),
-        };
-        if let Some(old) = old {
-            // An increment that follows in the same round starts from nothing.
-            call.scope.note_added(old.range(0..old.len())?.map(|element| element.label), false);
-        }
-    }
     call.key.delete();
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use annulus_net::resp::writer;
 use annulus_object::value::CollectionType::Set;
+use annulus_object::value::or_map::Edit;
 use annulus_object::value::{Element, pack};
 
 use crate::commands::call::{Call, ReplyWriter, SYNTAX_ERROR, Stop};
@@ -94,7 +95,7 @@ fn sadd(call: &mut Call<'_>) -> Result<(), Stop> {
         new = labels.iter().filter(|label| set.put(Element::bare(label))).count();
         set.finish()?;
     }
-    call.scope.note_added(labels.iter().copied(), false);
+    call.scope.note_added(labels.iter().copied(), Edit::Set);
     call.reply.integer(new)
 }
 

@@ -13,7 +13,7 @@
 
 use std::ops::Range;
 
-use super::{BODY_AT, CollectionType, DEFERRED, Elements, FLAGS_AT, Lookup, MARKER, ONLY_REMOVED, TYPE_AT};
+use super::{BODY_AT, CUMULATIVE, CollectionType, DEFERRED, Elements, FLAGS_AT, Lookup, MARKER, ONLY_REMOVED, TYPE_AT};
 
 pub(super) const HEADER_BYTES: usize = BODY_AT + 4;
 const SCORE_BYTES: usize = 8;
@@ -154,7 +154,7 @@ impl<'a> Collection<'a> {
         let (elements, sections) =
             rest.split_at_checked(ends.last().map_or(0, |end| u32::from_le_bytes(*end) as usize))?;
         let packed = &stored[..stored.len() - sections.len()];
-        let is_known = header[FLAGS_AT] & !(ONLY_REMOVED | DEFERRED) == 0;
+        let is_known = header[FLAGS_AT] & !(ONLY_REMOVED | DEFERRED | CUMULATIVE) == 0;
         is_known.then_some(Self { of_type, packed, fingerprints, ends, elements, sections })
     }
 

@@ -15,7 +15,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Commit, Disk, ReadPlan};
-use annulus_object::value::tree;
+use annulus_object::value::{TypedValue, tree};
 use annulus_object::{Dot, Fullness};
 
 use super::Observers;
@@ -80,6 +80,8 @@ pub(super) struct Batch<'a, D: Disk> {
     pub(super) change: Change,
     /// The birth of the key's value after the tasks so far.
     pub(super) birth: Option<Dot>,
+    /// The versions of the elements that deferred writes have just changed in a tree.
+    pub(super) tree_map: Option<Vec<u8>>,
     /// The next command, which has run on a separate thread already.
     finished: Option<Box<LongCommand>>,
     pub(super) observers: &'a mut Observers,
@@ -112,7 +114,16 @@ impl<'a, D: Disk> Batch<'a, D> {
         observers: &'a mut Observers,
     ) -> Self {
         let source = TreeSource::new(key, trees, paging(core));
-        Self { mode, fullness: None, source, change: Change::None, birth: None, finished: None, observers }
+        Self {
+            mode,
+            fullness: None,
+            source,
+            change: Change::None,
+            birth: None,
+            tree_map: None,
+            finished: None,
+            observers,
+        }
     }
 
     /// Gives the source its key's generation for WATCH, and returns the number of blocked clients ahead of a command.
@@ -260,11 +271,14 @@ impl<'a, D: Disk> Batch<'a, D> {
 
     /// Applies the deferred writes that stand beside a root.
     fn fold(&mut self, core: &Core) -> Result<(), NotLoaded> {
-        if let Some(object) = self.source.object.filter(|object| self.mode == CommitMode::Paxos && object.needs_fold())
-            && let Err(Stop::Missing(missing)) = self.edit(core.now.unix_ms, |draft| fold_into_tree(&object, draft))
-        {
-            self.source.load_pages(missing);
-            return Err(NotLoaded);
+        let object = self.source.object.filter(|object| self.mode == CommitMode::Paxos && object.needs_fold());
+        match object.map(|object| self.edit(core.now.unix_ms, |draft| fold_into_tree(&object, draft))) {
+            Some(Ok(tree_map)) => self.tree_map = tree_map,
+            Some(Err(Stop::Missing(missing))) => {
+                self.source.load_pages(missing);
+                return Err(NotLoaded);
+            }
+            None | Some(Err(_)) => {}
         }
         Ok(())
     }
@@ -325,7 +339,7 @@ impl<'a, D: Disk> Batch<'a, D> {
                 // A root that cannot be opened stays as it is.
                 _ => Ok(()),
             },
-            Job::Purge | Job::Fence(..) => Ok(()),
+            Job::Purge | Job::Fold(_) | Job::Fence(..) => Ok(()),
         }
     }
 
@@ -372,8 +386,8 @@ fn refusal(
     change: &Change,
 ) -> Option<Vec<u8>> {
     // A key that deferred writes have emptied keeps its type until they are folded.
-    let typed = if object.is_folded() { object.shown() } else { object.visible() };
-    let stored = typed.map(|_| object.collection_type());
+    let typed = if object.is_folded() { object.shown().or(object.unfolded().visible()) } else { object.visible() };
+    let stored = typed.map(|typed| TypedValue::of(typed.value.unwrap_or_default()).collection_type());
     let of_type = match change {
         Change::Expiry(_) => stored.flatten(),
         _ => change.collection_type(),
@@ -384,13 +398,14 @@ fn refusal(
         table::refuse(&mut error, subject, &OLD_FORMAT);
         return Some(error);
     }
-    // The stored collection would expire before the deferred write that extends it is folded.
     let (Change::Expiry(new_ms) | Change::Set { expires_at_ms: new_ms, .. }) = *change else { return None };
     let old_ms = object.visible().map_or(0, |old| old.expires_at_ms);
     let extends = old_ms != 0 && !(1..=old_ms).contains(&new_ms);
-    let may_defer = !extends
+    // Otherwise the stores could purge the collection before the deferred write that extends it is folded.
+    let may_extend = || core.cluster.view.routes.supports(Feature::CumulativeWrites) && object.is_retained();
+    let may_defer = mode == CommitMode::Deferred
+        && (!extends || may_extend())
         && !object.is_paged()
-        && mode == CommitMode::Deferred
         && of_type.is_mergeable()
         && stored.is_none_or(|stored| stored == Some(of_type));
     (mode != CommitMode::Paxos && !may_defer && !mutated(Mutation::CollectionWithoutPaxos))

@@ -8,6 +8,8 @@ use std::borrow::Cow;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::flushall::is_by_birth;
+use annulus_object::retention::{self, PINNED_MS};
+use annulus_object::value::or_map::{self, OrMap};
 use annulus_object::value::tree::RootId;
 use annulus_object::value::{self, Collection, CollectionType, TypedValue};
 use annulus_object::{Actor, Clock, Context, Dot, ObjectView, SiblingRef, Write, encode_object, lww, shown};
@@ -18,21 +20,24 @@ use crate::commands::call::Stop;
 use crate::commands::data::{Version, version_of};
 use crate::commands::draft::{Change, Metadata, Rivals, Source, Value, rivals_among};
 
+/// The expiry of a value that a FLUSHALL or an eviction has removed.
+const REMOVED_MS: u64 = 1;
+
 /// A merged object. Its bytes were validated, and are empty if no replica has the key.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReadObject<'a> {
     view: Option<ObjectView<'a>>,
     shown: Option<SiblingRef<'a>>,
     pub(super) now_ms: u64,
-    /// `shown` includes deferred writes that are not stored in it yet.
-    is_folded: bool,
+    /// With this, `shown` includes deferred writes that are not stored in it yet.
+    folded: Option<&'a Folded>,
 }
 
 impl<'a> ReadObject<'a> {
     #[inline]
     pub(super) fn new(bytes: &'a [u8], now_ms: u64) -> Self {
         let view = (!bytes.is_empty()).then(|| ObjectView::checked_before(bytes));
-        Self { view, shown: view.and_then(|view| shown_of(view, now_ms)), now_ms, is_folded: false }
+        Self { view, shown: view.and_then(|view| shown_of(view, now_ms)), now_ms, folded: None }
     }
 
     /// The deferred writes that have not expired, in the order of their dots.
@@ -45,7 +50,13 @@ impl<'a> ReadObject<'a> {
     /// This object with its deferred writes applied.
     #[inline]
     pub(super) fn with(self, folded: Option<&'a Folded>) -> Self {
-        folded.map_or(self, |folded| Self { shown: folded.sibling(), is_folded: true, ..self })
+        let Some(version) = folded.map(Folded::sibling) else { return self };
+        Self { shown: version.filter(|version| version.is_live(self.now_ms)), folded, ..self }
+    }
+
+    /// This object as it is stored.
+    pub(super) fn unfolded(&self) -> Self {
+        Self::new(self.encoded(), self.now_ms)
     }
 
     pub(super) fn encoded(&self) -> &'a [u8] {
@@ -53,13 +64,42 @@ impl<'a> ReadObject<'a> {
     }
 
     pub(super) fn is_folded(&self) -> bool {
-        self.is_folded
+        self.folded.is_some()
     }
 
-    /// Whether the key has a value apart from its deferred writes.
-    pub(super) fn has_stored_value(&self) -> bool {
-        let stored = self.view.and_then(|view| shown_of(view, self.now_ms)?.value);
-        stored.is_some_and(|stored| !value::is_hidden(stored))
+    /// The sibling that holds the key's value, or else its expired merging collection (rule D10).
+    #[inline]
+    pub(super) fn shown_or_retained(&self) -> Option<SiblingRef<'a>> {
+        self.shown.or_else(|| match self.folded {
+            Some(folded) => folded.sibling(),
+            None => shown_of(self.view?, REMOVED_MS).filter(|expired| retention::outlives_expiry(expired.ends_at_ms)),
+        })
+    }
+
+    /// The versions of the key's hash or set, which may be empty or expired.
+    pub(super) fn merging_map(&self) -> Option<OrMap<'a>> {
+        OrMap::of_version(&self.shown_or_retained()?)
+    }
+
+    /// The GC horizon at which the metadata of the key's merging collection is due to age.
+    #[inline]
+    pub(super) fn next_collection(&self) -> Option<Clock> {
+        self.shown_or_retained()?.value.filter(|stored| value::is_cumulative(stored)).and_then(or_map::next_collection)
+    }
+
+    /// Whether the stores keep all its live values until a deferred write that extends them is folded.
+    pub(super) fn is_retained(&self) -> bool {
+        let is_needed =
+            |sibling: &SiblingRef<'_>| sibling.is_live(self.now_ms) && !sibling.value.is_some_and(value::is_hidden);
+        self.siblings().filter(is_needed).all(|it| it.expires_at_ms == 0 || retention::outlives_expiry(it.ends_at_ms))
+    }
+
+    /// Whether a rewrite would free a pinned value that is no longer the key's, and drop no concurrent one.
+    pub(super) fn has_obsolete_pinned(&self) -> bool {
+        let current = self.shown_or_retained().map(|current| current.dot);
+        let is_obsolete =
+            |it: SiblingRef<'_>| it.ends_at_ms == PINNED_MS && it.value.is_some() && Some(it.dot) != current;
+        self.siblings().any(is_obsolete) && !self.has_rivals()
     }
 
     /// The type of the key's collection, which may be empty or paged.
@@ -73,7 +113,7 @@ impl<'a> ReadObject<'a> {
 
     /// Whether deferred writes stand beside a root. Only a Paxos round applies those.
     pub(super) fn needs_fold(&self) -> bool {
-        self.is_folded && self.is_paged()
+        self.is_folded() && self.is_paged()
     }
 
     /// Whether it has several values between which only a client can choose.
@@ -152,12 +192,13 @@ impl<'a> ReadObject<'a> {
 
     /// Whether a sibling has a value that is not shown: an older one, or one that has expired.
     pub(super) fn has_hidden_values(&self) -> bool {
-        self.siblings().filter(|sibling| sibling.value.is_some()).count() > usize::from(self.shown.is_some())
+        self.siblings().filter(|sibling| sibling.value.is_some()).count()
+            > usize::from(self.shown_or_retained().is_some())
     }
 
     /// The write that makes the shown value the only sibling.
     pub(super) fn rewrite(&self) -> Write<'a> {
-        self.shown.map_or(Write::DELETE, |shown| Write {
+        self.shown_or_retained().map_or(Write::DELETE, |shown| Write {
             value: shown.value,
             expires_at_ms: shown.expires_at_ms,
             value_dot: Some(shown.value_dot_of_copy()),
@@ -241,7 +282,8 @@ fn without_values_born_by(bytes: &[u8], clock: Clock, birth: fn(&SiblingRef<'_>)
     if !view.siblings().any(|sibling| is_dead(&sibling)) {
         return Cow::Borrowed(bytes);
     }
-    let expire = |sibling| if is_dead(&sibling) { SiblingRef { expires_at_ms: 1, ..sibling } } else { sibling };
+    let expire =
+        |sibling| if is_dead(&sibling) { SiblingRef { expires_at_ms: REMOVED_MS, ..sibling } } else { sibling };
     let mut encoded = Vec::with_capacity(bytes.len());
     encode_object(&view.context().to_context(), view.siblings().map(expire), &mut encoded);
     Cow::Owned(encoded)

@@ -32,7 +32,9 @@ use annulus_object::{Actor, Context, Dot, Fullness, Write};
 use super::acceptors::{has_majority, hears_quorum, is_bootstrapping};
 use super::batch::{Batch, CommitMode, Missing};
 use super::conflict::Conflict;
-use super::deferred::{defer, new_tag};
+use super::deferred::defer;
+use super::folds::collected;
+use super::merging::{WriteId, has_versions};
 use super::object::ReadObject;
 use super::own_writes::OwnWrite;
 use super::quorum::{WriteFacts, Written, get_request, misses_own_write, put_request, read_quorum};
@@ -80,8 +82,8 @@ pub(super) struct Round {
     sent: Sent,
     /// The fullness at which its tasks have run, if they have.
     fullness: Option<Fullness>,
-    /// The tag of the elements that it adds to a hash or a set with versions.
-    tag: u128,
+    /// The identity of its additions to a hash or a set with versions.
+    pub(super) write_id: Option<WriteId>,
     /// The checkpoint that follows its write, and the birth of the root unless the write creates it.
     pub(super) checkpoint: Option<Box<(PendingCheckpoint, Option<Dot>)>>,
     /// The reply of its only task.
@@ -91,10 +93,12 @@ pub(super) struct Round {
 }
 
 /// The result of a batch, with a tree as its encoded root.
-struct WriteSet {
-    change: Change,
+pub(super) struct WriteSet {
+    pub(super) change: Change,
     /// The birth of a value that it sets; `None` if the value is born now.
-    value_dot: Option<Dot>,
+    pub(super) value_dot: Option<Dot>,
+    /// See [`Batch::tree_map`].
+    pub(super) tree_map: Option<Vec<u8>>,
 }
 
 /// The write of a round, as far as it matters after a doubt.
@@ -121,7 +125,7 @@ impl Round {
             doubt: None,
             sent: Sent::NoChange,
             fullness: None,
-            tag: 0,
+            write_id: None,
             checkpoint: None,
             long_reply: None,
             fence: None,
@@ -196,8 +200,11 @@ impl<D: Disk> Execution<D> {
 
     /// Queues a round for which no client waits.
     pub(super) fn propose_job(&mut self, core: &Core, key: Key<'_>, job: Job) {
-        let policy =
-            if matches!(job, Job::Purge) { &Policy::DEFAULT } else { core.cluster.keyspaces.policy(key.bytes) };
+        let policy = if matches!(job, Job::Purge | Job::Fold(_)) {
+            &Policy::DEFAULT
+        } else {
+            core.cluster.keyspaces.policy(key.bytes)
+        };
         self.tasks.push(Task::internal(Target { key, asker: Asker::internal(), policy }, job));
     }
 
@@ -337,8 +344,7 @@ impl<D: Disk> Execution<D> {
         core.start_timing();
         let began_ns = core.timing_started_ns();
         let merges = round.target().policy.conflicts == Conflicts::Merge;
-        let has_versions = merges || object.collection().is_some_and(|old| or_map::has_versions(&old));
-        core.collections.additions = has_versions.then(Vec::new);
+        core.collections.additions = (merges || has_versions(&object)).then(Vec::new);
         let ran = self.run_batch(core, &mut round, object);
         let additions = core.collections.additions.take();
         // A batch ends after its first slow command.
@@ -394,18 +400,21 @@ impl<D: Disk> Execution<D> {
             }
             *new = NewValue::Collection(root.stored);
         }
-        Ok(WriteSet { change: batch.change, value_dot })
+        Ok(WriteSet { change: batch.change, value_dot, tree_map: batch.tree_map })
     }
 
     /// Gives a collection its stored form: with versions and a receipt, or as a deferred write.
     fn encode(
-        &self,
+        &mut self,
         core: &mut Core,
         round: &mut Round,
         object: &ReadObject<'_>,
         write_set: &mut WriteSet,
-        additions: Option<Vec<or_map::Addition>>,
+        additions: Option<or_map::Edits>,
     ) {
+        if let Some(edits) = additions.as_ref().filter(|_| round.mode == CommitMode::Paxos) {
+            self.add_versions(core, round, object, write_set, edits);
+        }
         let (target, change) = (round.tasks[0].target(), &mut write_set.change);
         if round.has_applied {
             // Only deferred writes have changed the tree. The receipt of the earlier write stays.
@@ -416,19 +425,14 @@ impl<D: Disk> Execution<D> {
         }
         round.sent = if *change == Change::None { Sent::NoChange } else { Sent::Other };
         if round.mode == CommitMode::Paxos {
-            round.tag = round.doubt.as_ref().map_or(0, |doubt| doubt.tag);
-            if additions.is_some() && round.tag == 0 {
-                round.tag = new_tag(core);
-            }
-            let additions = additions.map(|additions| (additions, round.tag));
-            let receipt = self.seal(core, target.key.partition, object, change, additions);
+            let receipt = self.seal(core, target.key.partition, object, change);
             round.sent = receipt.map_or(round.sent, |receipt| Sent::Collection(receipt, core.now_us()));
         } else if round.mode == CommitMode::Deferred
             && let Some(deferred) = defer(core, target.policy, object, change, &additions.unwrap_or_default())
         {
             round.sent = Sent::Deferred;
             core.counts.add(Metric::WritesDeferred, u64::from(deferred != Change::None));
-            *write_set = WriteSet { change: deferred, value_dot: None };
+            *write_set = WriteSet { change: deferred, value_dot: None, tree_map: None };
         }
     }
 
@@ -440,16 +444,22 @@ impl<D: Disk> Execution<D> {
         mut round: Round,
         object: &ReadObject<'_>,
         reach: Reach,
-        WriteSet { change, value_dot }: WriteSet,
+        WriteSet { change, value_dot, .. }: WriteSet,
     ) {
         let has = |is_job: fn(Job) -> bool| round.tasks.iter().any(|task| is_job(task.job));
         let is_cleanup = has(|job| matches!(job, Job::Resolve(_)))
-            || has(|job| matches!(job, Job::Purge)) && !object.is_persistent();
+            || has(|job| matches!(job, Job::Purge)) && !object.is_persistent()
+            || has(|job| matches!(job, Job::Fold(_))) && object.has_obsolete_pinned();
         let must_clean = is_cleanup && object.has_hidden_values() && !mutated(Mutation::ReplacedValueStays);
         // Only a Paxos round rewrites a collection (rule G1). It also fences a write in doubt, and folds deferred ones.
         let must_clean = match round.mode == CommitMode::Paxos {
             true => must_clean || round.doubt.is_some() || object.is_folded(),
-            false => must_clean && object.collection_type().is_none() && !object.is_folded(),
+            false => {
+                must_clean
+                    && object.collection_type().is_none()
+                    && object.merging_map().is_none()
+                    && !object.is_folded()
+            }
         };
         // Only a write of this round proves that the state which its commands saw is committed.
         let is_observed = has(|job| matches!(job, Job::Run(_)));
@@ -466,6 +476,8 @@ impl<D: Disk> Execution<D> {
         let changed = object.write_of(&change, value_dot).or(always_deletes.then_some(Write::DELETE));
         let knows_births = core.cluster.view.routes.supports(Feature::ValueDots);
         let rewrite = || if knows_births { object.rewrite_with_birth() } else { object.rewrite() };
+        let collected = if let Job::Fold(horizon) = round.tasks[0].job { collected(object, horizon) } else { None };
+        let changed = changed.or_else(|| Some(Write { value: Some(collected.as_ref()?), ..rewrite() }));
         let Some(write) = changed.or_else(|| (must_clean || must_commit || must_fence).then(rewrite)) else {
             self.release(core, &round);
             return self.on_committed(core, answers, round, None);
@@ -573,6 +585,9 @@ impl<D: Disk> Execution<D> {
         mut round: Round,
         failure: Failure,
     ) {
+        if failure == Failure::InDoubt && round.write_id.is_some() {
+            self.proposer_ids.retire(round.hash);
+        }
         let is_on_collection = round.mode == CommitMode::Paxos && round.tasks.iter().any(|task| task.is_on_collection);
         let can_settle =
             matches!(round.sent, Sent::Collection(..)) || is_on_collection && matches!(round.sent, Sent::NoChange);
@@ -639,7 +654,7 @@ impl<D: Disk> Execution<D> {
             return self.give_up_in_doubt(core, answers, &round);
         }
         let mut doubt = round.doubt.take().map_or(Doubt::new(sent_us, round.fullness), |doubt| *doubt);
-        doubt.tag = doubt.tag.max(round.tag);
+        doubt.write_id = doubt.write_id.or(round.write_id);
         if let (Sent::Collection(receipt, _), Failure::InDoubt) = (round.sent, failure) {
             core.counts.add(Metric::WritesRechecked, 1);
             doubt.add(receipt, &round.tasks);

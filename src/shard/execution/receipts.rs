@@ -16,11 +16,11 @@ use std::collections::VecDeque;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::{Disk, Engine};
-use annulus_object::value::or_map::{Addition, OrMap};
-use annulus_object::value::{self, Collection, Outcome, Receipt, Receipts};
+use annulus_object::value::{self, Outcome, Receipt, Receipts};
 use annulus_object::{Clock, Fullness};
 
 use super::Execution;
+use super::merging::WriteId;
 use super::object::ReadObject;
 use super::request::ReplyBytes;
 use super::task::Task;
@@ -50,15 +50,14 @@ pub(super) struct Doubt {
     attempts: Vec<Attempt>,
     /// When the first of them was sent.
     sent_us: u64,
-    /// The tag of their additions. A new attempt keeps it, because a deferred removal may have seen an earlier one.
-    pub(super) tag: u128,
+    pub(super) write_id: Option<WriteId>,
     /// The least fullness at which they ran. A read may have shown their writes, so a new attempt admits them again.
     pub(super) fullness: Option<Fullness>,
 }
 
 impl Doubt {
     pub(super) fn new(sent_us: u64, fullness: Option<Fullness>) -> Self {
-        Self { attempts: Vec::new(), sent_us, tag: 0, fullness }
+        Self { attempts: Vec::new(), sent_us, write_id: None, fullness }
     }
 
     pub(super) fn add(&mut self, receipt: Receipt, tasks: &VecDeque<Task>) {
@@ -92,36 +91,22 @@ pub(super) fn history_clock<D: Disk>(
 impl<D: Disk> Execution<D> {
     pub(super) fn receipts_of(&self, core: &Core, partition: u16, object: &ReadObject<'_>) -> Receipts {
         Receipts::of_stored(
-            object.shown().and_then(|shown| shown.value),
+            object.shown_or_retained().and_then(|shown| shown.value),
             history_clock(self.engine(), core, partition, object),
         )
     }
 
-    /// Completes a change that writes a collection: with versions if there are `additions` and their tag, and with a receipt.
+    /// Completes a change that writes a collection with a receipt.
     pub(super) fn seal(
         &self,
         core: &mut Core,
         partition: u16,
         object: &ReadObject<'_>,
         change: &mut Change,
-        additions: Option<(Vec<Addition>, u128)>,
     ) -> Option<Receipt> {
         let Change::Set { value: NewValue::Collection(stored), expires_at_ms } = change else { return None };
-        // A root is neither empty nor has it versions.
-        let packed = value::collection_of(stored);
-        if packed.is_some_and(|new| new.is_empty()) {
+        if value::is_hidden(stored) {
             *expires_at_ms = kept_until_ms(core.now.unix_ms);
-        } else if let Some((new, (mut additions, tag))) =
-            packed.filter(|new| new.of_type().is_mergeable()).zip(additions)
-        {
-            let old = object.collection().filter(|old| old.of_type() == new.of_type());
-            let mut map = OrMap::of(old.unwrap_or(Collection::empty(new.of_type())));
-            // Here an increment is exact, and replaces the versions of its field.
-            additions.iter_mut().for_each(|addition| addition.is_increment = false);
-            map.apply(&[map.changes_to(new, &additions, tag)]);
-            let only_removes = value::only_removes(stored);
-            *stored = map.encode();
-            value::set_only_removes(stored, only_removes);
         }
         let mut receipts = self.receipts_of(core, partition, object);
         if object.highest().unix_ms() + KEPT_MS < core.now.unix_ms {

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use annulus_engine::AnchorId;
+use annulus_object::Clock;
 use annulus_object::keyspace::Policy;
 use annulus_object::value::tree::{TreeId, TreeVersion};
 
@@ -26,6 +27,8 @@ pub(super) enum Job {
     Resolve(Conflict),
     /// Delete hidden values: those that a FLUSHALL has removed, or a SET has replaced.
     Purge,
+    /// Fold the deferred writes, or age the metadata of a merging collection by this GC horizon.
+    Fold(Clock),
     /// Write the key's root with a shorter redo log, or start the checkpoint for that.
     Checkpoint,
     /// Commit the key's state, if that lacks the tree of this anchor.
@@ -85,13 +88,13 @@ pub(super) struct Task {
 impl Task {
     #[inline]
     pub(super) fn new(origin: Origin, job: Job) -> Self {
-        let is_on_tree = matches!(job, Job::Checkpoint | Job::Fence(..));
+        let needs_own_round = matches!(job, Job::Fold(_) | Job::Checkpoint | Job::Fence(..));
         Self {
             origin,
             job,
-            least_mode: if is_on_tree { CommitMode::Paxos } else { CommitMode::Quorum },
+            least_mode: if needs_own_round { CommitMode::Paxos } else { CommitMode::Quorum },
             is_local: matches!(job, Job::Checkpoint),
-            is_solo: is_on_tree,
+            is_solo: needs_own_round,
             is_on_collection: false,
             is_long: false,
             finished: None,

@@ -133,7 +133,7 @@ impl TaskQueues {
     pub(super) fn push(&mut self, task: Task) {
         let hash = task.target().key.hash;
         self.bytes += task.command().map_or(0, Parked::bytes);
-        self.purges += usize::from(matches!(task.job, Job::Purge));
+        self.purges += usize::from(matches!(task.job, Job::Purge | Job::Fold(_)));
         let queue = self.keys.entry(hash).or_insert_with(|| {
             self.due.push_back(hash);
             TaskQueue { waiting: VecDeque::with_capacity(1), ..TaskQueue::default() }
@@ -160,7 +160,7 @@ impl TaskQueues {
     /// Removes a task from the accounting. Returns its command, if a client waits for it.
     pub(super) fn end_task<'t>(&mut self, task: &'t Task) -> Option<&'t Parked> {
         self.bytes -= task.command().map_or(0, Parked::bytes);
-        self.purges -= usize::from(matches!(task.job, Job::Purge));
+        self.purges -= usize::from(matches!(task.job, Job::Purge | Job::Fold(_)));
         task.command()
     }
 

@@ -78,7 +78,9 @@ pub(crate) fn write(stored: &[u8], bytes_max: usize, out: &mut dyn Write) -> io:
         Contents::Unreadable => writeln!(out, "  typed value that does not parse {}", text::excerpt(stored, bytes_max)),
         Contents::Deferred(changes) => {
             let (name, (added, removed)) = (changes.of_type.name(), changes.counts());
-            writeln!(out, "  {name}, deferred write: adds {added} and removes {removed} element versions")
+            writeln!(out, "  {name}, deferred write: adds {added} and removes {removed} element versions")?;
+            let began = changes.head().map(|head| text::time(head.clock.unix_ms()));
+            began.map_or(Ok(()), |began| writeln!(out, "  part of a run that began at {began}"))
         }
         Contents::Root(tree) => {
             let (name, count, id, log_bytes) = (tree.of_type().name(), tree.len(), tree.id().0, tree.log_bytes());

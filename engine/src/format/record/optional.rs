@@ -7,7 +7,7 @@
 //! Invariant: a field with its default value is omitted, so equal contents encode to equal bytes.
 
 use super::{Kind, OPTIONAL_BYTES_MAX, RecordError, RecordFields, TAG_SKIPPABLE, array};
-use annulus_object::{Actor, CONTEXT_ENTRIES_MAX, Clock, Dot, ObjectView, value};
+use annulus_object::{Actor, CONTEXT_ENTRIES_MAX, Clock, Dot, ObjectView, retention, value};
 
 pub(super) const TAG_EXPIRY: u16 = 1;
 pub(super) const TAG_CONTEXT: u16 = 2;
@@ -16,6 +16,8 @@ pub(super) const TAG_VALUE_DOT: u16 = 3;
 /// Empty; present if a version has a typed value. Not skippable: a reader that ignored it would return a collection as a
 /// string.
 const TAG_TYPED: u16 = 5;
+/// Takes the place of `TAG_TYPED` if a value has the cumulative format. A reader that ignored it would drop writes.
+const TAG_CUMULATIVE: u16 = 6;
 /// The purge time; empty if equal to the expiry time. Skippable: a reader that ignores it keeps the version forever,
 /// which only costs space.
 pub(super) const TAG_PURGE_TIME: u16 = TAG_SKIPPABLE | 4;
@@ -45,14 +47,17 @@ pub(super) fn bytes(fields: &RecordFields<'_>) -> usize {
 
 #[inline]
 fn typed_bytes(fields: &RecordFields<'_>) -> usize {
-    let is_typed =
-        if fields.kind == Kind::Siblings { has_typed_sibling(fields.value) } else { value::is_typed(fields.value) };
-    usize::from(is_typed) * FIELD_HEADER_BYTES
+    usize::from(has_value(fields, value::is_typed)) * FIELD_HEADER_BYTES
+}
+
+#[inline]
+fn has_value(fields: &RecordFields<'_>, is_wanted: fn(&[u8]) -> bool) -> bool {
+    if fields.kind == Kind::Siblings { has_sibling(fields.value, is_wanted) } else { is_wanted(fields.value) }
 }
 
 #[cold]
-fn has_typed_sibling(object: &[u8]) -> bool {
-    ObjectView::check(object).is_ok_and(|object| object.siblings().any(|it| it.value.is_some_and(value::is_typed)))
+fn has_sibling(object: &[u8], is_wanted: fn(&[u8]) -> bool) -> bool {
+    ObjectView::check(object).is_ok_and(|object| object.siblings().any(|it| it.value.is_some_and(is_wanted)))
 }
 
 #[inline]
@@ -96,7 +101,10 @@ pub(super) fn encode(fields: &RecordFields<'_>, mut out: &mut [u8]) {
         instant.copy_from_slice(&fields.ends_at_ms.to_le_bytes()[..instant.len()]);
     }
     let (rest, typed) = rest.split_at_mut(rest.len() - typed_bytes(fields));
-    typed.copy_from_slice(&field_header(TAG_TYPED, 0)[..typed.len()]);
+    if !typed.is_empty() {
+        let tag = if has_value(fields, value::is_cumulative) { TAG_CUMULATIVE } else { TAG_TYPED };
+        typed.copy_from_slice(&field_header(tag, 0));
+    }
     let (context, value_dot) = rest.split_at_mut(context_bytes(fields));
     if let Some(made) = fields.value_dot {
         value_dot[..8].copy_from_slice(&field_header(TAG_VALUE_DOT, 16));
@@ -139,8 +147,8 @@ pub(super) fn check(bytes: &[u8], kind: Kind, floor: Clock, own: (Actor, Clock))
             }
             TAG_VALUE_DOT if kind == Kind::Value => check_value_dot(bytes, own)?,
             TAG_PURGE_TIME if is_end(bytes, kind, expires_at_ms) => {}
-            TAG_TYPED if matches!(kind, Kind::Value | Kind::Siblings) && bytes.is_empty() => {}
-            TAG_EXPIRY | TAG_CONTEXT | TAG_VALUE_DOT | TAG_TYPED | TAG_PURGE_TIME => {
+            TAG_TYPED | TAG_CUMULATIVE if matches!(kind, Kind::Value | Kind::Siblings) && bytes.is_empty() => {}
+            TAG_EXPIRY | TAG_CONTEXT | TAG_VALUE_DOT | TAG_TYPED | TAG_CUMULATIVE | TAG_PURGE_TIME => {
                 return Err(RecordError::Field(tag));
             }
             _ if tag & TAG_SKIPPABLE != 0 => {}
@@ -200,6 +208,7 @@ fn check_context(bytes: &[u8], floor: Clock, own: (Actor, Clock)) -> Result<(), 
 fn is_end(bytes: &[u8], kind: Kind, expires_at_ms: u64) -> bool {
     match (kind, bytes.len()) {
         (Kind::Value, 0) => expires_at_ms > 0,
+        (Kind::Value, 8) if bytes == retention::PINNED_MS.to_le_bytes() => expires_at_ms != retention::PINNED_MS,
         (Kind::Value, 8) => expires_at_ms > 0 && u64::from_le_bytes(array(bytes, 0)) > expires_at_ms,
         (Kind::Tombstone, 8) => bytes != [0; 8],
         _ => false,

@@ -7,11 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use annulus_object::{Actor, Clock, Database, Version};
+use annulus_object::{Actor, Clock, Database, Version, value};
 
 use super::{
-    ENTRY_BYTES, FORMAT_DATABASES, FORMAT_ENDS, FORMAT_PLAIN, FORMAT_SIBLINGS, FORMAT_TYPED, FORMAT_VALUE_DOTS,
-    FooterEntry, PartitionFileHeader, RUN_BLOCK_BYTES, Replayed, TRAILER_BYTES, Trailer,
+    ENTRY_BYTES, FORMAT_CUMULATIVE, FORMAT_DATABASES, FORMAT_ENDS, FORMAT_PLAIN, FORMAT_SIBLINGS, FORMAT_TYPED,
+    FORMAT_VALUE_DOTS, FooterEntry, PartitionFileHeader, RUN_BLOCK_BYTES, Replayed, TRAILER_BYTES, Trailer,
 };
 use crate::disk::buffer::AlignedBuffer;
 use crate::format::record::{Kind, RecordRef};
@@ -70,6 +70,7 @@ pub struct FooterBuilder {
     has_ends: bool,
     has_databases: bool,
     has_typed: bool,
+    has_cumulative: bool,
     tells_expiry: bool,
     clocks: Option<(Clock, Clock)>,
 }
@@ -102,6 +103,7 @@ impl FooterBuilder {
             has_ends: false,
             has_databases: false,
             has_typed: false,
+            has_cumulative: false,
             tells_expiry: false,
             clocks: None,
         }
@@ -133,7 +135,10 @@ impl FooterBuilder {
         let database = record.database();
         let extra = OwnedExtra { expires_at_ms, ends_at_ms, actor, context, siblings, database };
         self.has_ends |= extra.has_ends();
-        self.has_typed |= record.is_typed();
+        if record.is_typed() {
+            self.has_typed = true;
+            self.has_cumulative |= record.siblings().any(|it| it.value.is_some_and(value::is_cumulative));
+        }
         self.has_databases |= database != Database::ZERO;
         let mut flags = if record.deletes() { Flags::TOMBSTONE } else { Flags::NONE };
         if has_siblings {
@@ -210,6 +215,7 @@ impl FooterBuilder {
         }
         Encoded {
             format: match (self.has_siblings, self.has_value_dots, self.has_ends) {
+                _ if self.has_cumulative => FORMAT_CUMULATIVE,
                 _ if self.has_typed => FORMAT_TYPED,
                 _ if self.has_databases => FORMAT_DATABASES,
                 (.., true) => FORMAT_ENDS,

@@ -3,7 +3,7 @@
 //! Invariant: accessors cannot fail, because the checksum, the order of the hashes, every slot, place and extra were
 //! checked.
 
-use annulus_object::{Actor, CONTEXT_ENTRIES_MAX, Clock, Database, Dot, Version};
+use annulus_object::{Actor, CONTEXT_ENTRIES_MAX, Clock, Database, Dot, Version, retention};
 
 use super::builder::{DATABASE_SHIFT, HAS_PURGE_TIMES, ONLY_EXPIRES, SIBLING_DELETES};
 use super::{ENTRY_BYTES, FORMAT_SIBLINGS, RunError, Trailer};
@@ -217,7 +217,9 @@ fn sibling(bytes: &[u8], end: u64) -> Version {
     let raw = u64_at(bytes, 8);
     let dot = Dot::new(clock(raw & !SIBLING_DELETES), Actor::from_raw(u64_at(bytes, 0)));
     let (ends_at_ms, expires_at_ms) = if end & ONLY_EXPIRES == 0 { (end, 0) } else { (0, end & !ONLY_EXPIRES) };
-    Version { dot, deletes: raw & SIBLING_DELETES != 0, ends_at_ms, expires_at_ms }
+    let deletes = raw & SIBLING_DELETES != 0;
+    let expires_at_ms = retention::recorded_expiry(ends_at_ms).filter(|_| !deletes).unwrap_or(expires_at_ms);
+    Version { dot, deletes, ends_at_ms, expires_at_ms }
 }
 
 fn u64_at(bytes: &[u8], at: usize) -> u64 {

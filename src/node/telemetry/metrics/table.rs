@@ -239,6 +239,7 @@ metrics! {
     Counter CheckpointsFailed "checkpoints_failed" "Checkpoints that have failed; a later write repeats them";
     Counter TreesFreed "large_collections_freed" "Deleted or expired large collections of which nothing is left";
     Counter LongCommands "long_commands" "Runs of scripts and large commands on a separate thread";
+    Gauge PinnedKeys "pinned_keys" "Keys and hints with deferred writes, or with merge metadata that awaits the GC horizon";
 }
 
 /// Commands by what they are about.

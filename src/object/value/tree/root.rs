@@ -21,7 +21,7 @@ use super::{FIRST_PAGE, Nodes, PageSizes, Tree, TreeId, TreeVersion};
 use crate::DecodeError;
 use crate::value::collection::{HEADER_BYTES, empty_header};
 use crate::value::{
-    BODY_AT, CollectionType, FLAGS_AT, MARKER, ONLY_REMOVED, PAGE_TYPE, PAGED, STABLE, Section, TYPE_AT,
+    BODY_AT, CUMULATIVE, CollectionType, FLAGS_AT, MARKER, ONLY_REMOVED, PAGE_TYPE, PAGED, STABLE, Section, TYPE_AT,
 };
 
 /// The flags of pages and anchors. A full node takes them, or its queues could not be drained.
@@ -49,7 +49,7 @@ impl RootId {
 #[inline]
 pub(in crate::value) fn type_of_root(stored: &[u8]) -> Option<CollectionType> {
     let [of_type, flags] = *stored.strip_prefix(&MARKER)?.first_chunk()?;
-    let is_root = flags & !(ONLY_REMOVED | STABLE) == PAGED;
+    let is_root = flags & !(ONLY_REMOVED | STABLE | CUMULATIVE) == PAGED;
     CollectionType::ALL.into_iter().find(|known| *known as u8 == of_type && is_root)
 }
 
@@ -97,8 +97,8 @@ impl Tree {
             nodes.insert(order.top(), Node::new(version, height, packed).checked()?);
         }
         // The next write would drop what this build does not know.
-        let is_known =
-            |tag| [Section::Receipts, Section::Tree, Section::RedoLog].iter().any(|known| *known as u8 == tag);
+        let known = [Section::Receipts, Section::Tree, Section::RedoLog, Section::FoldedRuns];
+        let is_known = |tag| known.iter().any(|known| *known as u8 == tag);
         if next_page < FIRST_PAGE
             || !reader.rest().is_empty()
             || !Section::all_in(sections).all(|(tag, _)| is_known(tag))

@@ -1,6 +1,7 @@
 //! A whole-node run depends on its seed alone, and its verdict is reported.
 
 mod blocking;
+mod cart_expiry;
 mod carts;
 mod checkpoints;
 mod connections;

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use annulus_engine::RecordRef;
 use annulus_engine::record::Kind;
+use annulus_object::retention;
 use annulus_object::{Database, Dot, SiblingRef};
 use serde_json::{Value, json};
 
@@ -162,6 +163,8 @@ fn write_end(ends_at_ms: u64, expires_at_ms: u64, out: &mut dyn Write) -> std::i
     match ends_at_ms {
         0 => Ok(()),
         ends if ends == expires_at_ms => Ok(()),
+        retention::PINNED_MS => writeln!(out, "  needed until a Paxos round replaces it"),
+        ends if retention::outlives_expiry(ends) => writeln!(out, "  needed until the GC horizon passes its expiry"),
         ends => writeln!(out, "  needed until {}", text::time(ends)),
     }
 }

@@ -1,0 +1,126 @@
+//! Background Paxos rounds that fold deferred writes, and collect the metadata of merging collections (rule D11).
+//!
+//! A replica notes each key for which it stores a deferred write, and folds it as soon as a majority is reachable. It also
+//! scans the [pinned](annulus_object::retention) keys of its store. The scan finds metadata that is due, and the folds that
+//! have failed or that a restart has forgotten.
+//!
+//! Invariant: a round ages metadata only by a GC horizon that was known before its read.
+
+use std::collections::BTreeMap;
+
+use annulus_cluster::paxos::acceptor::are_enough;
+use annulus_engine::{Disk, Key, PinnedKey, ScanEntry};
+use annulus_object::value::{self, or_map};
+use annulus_object::{Clock, ObjectView, SiblingRef, encode_object};
+
+use super::object::{ReadObject, without_evicted, without_flushed};
+use super::quorum::reachable_replicas;
+use super::task::Job;
+use super::{Execution, Fetched, Reading};
+use crate::node::telemetry::metrics::Metric;
+use crate::shard::core::Core;
+
+/// The most keys that a core notes. The scan finds the others.
+const NOTED_MAX: usize = 1 << 16;
+/// The most rounds and disk reads in flight on a core.
+const IN_FLIGHT_MAX: usize = 64;
+/// The pause between two scans.
+const SCAN_PAUSE_US: u64 = 5_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Folds {
+    /// The keys for which this core has stored a deferred write, by hash, with their partitions and names.
+    noted: BTreeMap<u128, (u16, Box<[u8]>)>,
+    /// The last key that the scan has visited.
+    cursor: Option<PinnedKey>,
+    next_scan_us: u64,
+    reads: usize,
+}
+
+impl Folds {
+    /// Observes an object that this core stores as a replica.
+    #[inline]
+    pub(super) fn on_store(&mut self, key: &Key<'_>, object: &[u8]) {
+        let is_deferred = |sibling: SiblingRef<'_>| sibling.value.is_some_and(value::is_deferred);
+        if ObjectView::checked_before(object).siblings().any(is_deferred) && self.noted.len() < NOTED_MAX {
+            self.noted.insert(key.hash, (key.partition, key.bytes.into()));
+        }
+    }
+}
+
+fn has_majority(core: &Core, partition: u16) -> bool {
+    let view = &core.cluster.view;
+    are_enough(&*view.routes, view.own, partition, u8::try_from(view.copies).expect("replicas are few"))
+}
+
+/// The value that a background round writes to age its key's metadata, if that is due at a GC horizon.
+pub(super) fn collected(object: &ReadObject<'_>, horizon: Clock) -> Option<Vec<u8>> {
+    let stored = object.shown_or_retained().filter(|_| !object.is_folded() && !object.has_rivals())?.value?;
+    or_map::collect_garbage(stored, horizon, object.highest().next().max(Clock::from_unix_ms(object.now_ms, 0)))
+}
+
+impl<D: Disk> Execution<D> {
+    /// Begins rounds for some of the keys that need one, and whose majority is reachable.
+    pub(super) fn tick_folds(&mut self, core: &mut Core) {
+        core.counts.set(Metric::PinnedKeys, self.engine().pinned_count() as u64);
+        let folds = &mut self.observers.folds;
+        let room = IN_FLIGHT_MAX.saturating_sub(self.tasks.purges + folds.reads);
+        let due = folds.noted.extract_if(.., |_, (partition, _)| has_majority(core, *partition));
+        let due: Vec<_> = due.take(room).collect();
+        for (hash, (partition, name)) in &due {
+            self.propose_fold(core, Key { bytes: name, partition: *partition, hash: *hash });
+        }
+        for _ in due.len()..room {
+            let folds = &mut self.observers.folds;
+            if core.now_us() < folds.next_scan_us {
+                return;
+            }
+            folds.cursor = self.store.engine().next_pinned(folds.cursor);
+            match folds.cursor {
+                None => folds.next_scan_us = core.now_us() + SCAN_PAUSE_US,
+                Some(key) if has_majority(core, key.partition()) => self.read_pinned(core, key),
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// No deferred write can still reach a standalone node.
+    fn horizon_for_folds(&self, core: &Core, partition: u16) -> Clock {
+        if core.cluster.is_alone { Clock::MAX } else { self.engine().floor(partition) }
+    }
+
+    fn propose_fold(&mut self, core: &Core, key: Key<'_>) {
+        self.propose_job(core, key, Job::Fold(self.horizon_for_folds(core, key.partition)));
+    }
+
+    fn read_pinned(&mut self, core: &Core, key: PinnedKey) {
+        match self.store.engine_mut().pinned_record(key) {
+            None => {}
+            Some(ScanEntry::InMemory(record)) => self.examine_pinned(core, &Ok(record)),
+            Some(ScanEntry::OnDisk(plan)) => {
+                self.observers.folds.reads += usize::from(self.start_read(&plan, Reading::Pinned));
+            }
+        }
+    }
+
+    pub(super) fn on_pinned_read(&mut self, core: &Core, record: &Fetched) {
+        self.observers.folds.reads -= 1;
+        self.examine_pinned(core, record);
+    }
+
+    fn examine_pinned(&mut self, core: &Core, record: &Fetched) {
+        let Ok(record) = record.as_ref().map(|record| record.view()) else { return };
+        let (key, mut bytes) =
+            (Key { bytes: record.key(), partition: record.partition(), hash: record.hash() }, vec![]);
+        encode_object(&record.context(), record.siblings(), &mut bytes);
+        let bytes = without_evicted(&bytes, self.engine().eviction_horizon(key.partition));
+        let bytes = without_flushed(&bytes, core.cluster.view.dead);
+        let object = ReadObject::new(&bytes, core.now.unix_ms);
+        let is_first = reachable_replicas(core, key.partition).next() == Some(core.cluster.view.own);
+        let is_due = object.next_collection().is_some_and(|due| due <= self.horizon_for_folds(core, key.partition));
+        let has_garbage = is_due && !object.has_rivals() || object.has_obsolete_pinned();
+        if object.deferred().next().is_some() || is_first && has_garbage {
+            self.propose_fold(core, key);
+        }
+    }
+}
