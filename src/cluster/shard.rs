@@ -559,7 +559,7 @@ impl Parts {
                 self.requests.renew_lease(turn, origin(from, &header), hash, transfer_us);
             }
             Message::LeaseExtended { hash, transfer_us } => {
-                turn.common.leases.extend(hash, turn.now.steady_us + u64::from(transfer_us), from);
+                turn.common.leases.on_reported(hash, turn.now.steady_us + u64::from(transfer_us), from);
             }
             Message::LowRead => {
                 let (low, keepers) = (turn.store.low(), mark_of(turn.routes));

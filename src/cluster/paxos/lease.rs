@@ -31,6 +31,8 @@ struct Extension {
     until_us: u64,
     /// The node on which the transfer depends.
     peer: NodeId,
+    /// Another node has reported it. Such a report is not passed on, or two nodes could extend each other's for ever.
+    is_reported: bool,
 }
 
 /// The last extension of each key's lease that a core knows of.
@@ -42,8 +44,22 @@ pub(crate) struct Leases {
 impl Leases {
     /// Stops the timeouts of a key's rounds up to `until_us`. This replaces an earlier extension.
     pub(crate) fn extend(&mut self, hash: u128, until_us: u64, peer: NodeId) {
+        self.insert(hash, Extension { until_us, peer, is_reported: false });
+    }
+
+    /// The same for the lease of another node's round.
+    pub(crate) fn on_reported(&mut self, hash: u128, until_us: u64, peer: NodeId) {
+        self.insert(hash, Extension { until_us, peer, is_reported: true });
+    }
+
+    /// Whether the key's last extension is for a round of this core.
+    pub(crate) fn is_own(&self, hash: u128) -> bool {
+        self.extensions.get(&hash).is_some_and(|extension| !extension.is_reported)
+    }
+
+    fn insert(&mut self, hash: u128, extension: Extension) {
         if self.extensions.len() < EXTENSIONS_MAX || self.extensions.contains_key(&hash) {
-            self.extensions.insert(hash, Extension { until_us, peer });
+            self.extensions.insert(hash, extension);
         }
     }
 

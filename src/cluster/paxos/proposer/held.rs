@@ -56,7 +56,9 @@ impl Proposer {
                 self.late_us = self.late_us.max(prepared_us);
                 self.deadline_us = (self.deadline_us + added_us).max(prepared_us);
                 self.wake_us = self.deadline_us.min(self.late_us);
-                if let Origin::Forward { from, .. } = self.origin {
+                if let Origin::Forward { from, .. } = self.origin
+                    && context.common.leases.is_own(self.hash)
+                {
                     let transfer_us = u32::try_from(until_us - passed_us).unwrap_or(u32::MAX);
                     notify(context, from, self.partition, &Message::LeaseExtended { hash: self.hash, transfer_us });
                 }

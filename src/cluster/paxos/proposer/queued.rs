@@ -3,12 +3,11 @@
 //! Its sender turns to another acceptor after a silence, and two proposers would leave each other's writes in doubt. So
 //! the round reports the progress of its queue.
 //!
-//! Invariant: two nodes do not keep waiting in each other's queues.
+//! Invariant: no nodes keep waiting in a cycle: a forwarded round does not stay behind one that was forwarded in turn.
 
 use super::{Phase, Proposer};
-use crate::base::ids::NodeId;
 use crate::data_plane::effect::Failure;
-use crate::data_plane::event_context::{EventContext, Origin};
+use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::ForwardOutcome;
 
 /// The state of the first round of a queue.
@@ -16,8 +15,8 @@ use crate::data_plane::message::ForwardOutcome;
 pub(crate) enum QueueHead {
     /// It has a lease.
     Held,
-    /// It waits for this node to propose it.
-    Forwarded(NodeId),
+    /// It waits for another node to propose it.
+    Forwarded,
     Other,
 }
 
@@ -25,7 +24,7 @@ impl Proposer {
     pub(crate) fn as_queue_head(&self) -> QueueHead {
         match (self.phase, self.through) {
             (Phase::Held, _) => QueueHead::Held,
-            (Phase::Asking, Some(acceptor)) => QueueHead::Forwarded(acceptor),
+            (Phase::Asking, Some(_)) => QueueHead::Forwarded,
             _ => QueueHead::Other,
         }
     }
@@ -48,10 +47,10 @@ impl Proposer {
         }
     }
 
-    /// Whether a forwarded round has to go back to its sender, in whose queue this node's own round may be waiting.
+    /// Whether a forwarded round has to go back to its sender, for which this node's own round may be waiting.
     fn must_return(&self, context: &EventContext<'_>, head: QueueHead) -> bool {
-        let Origin::Forward { from, .. } = self.origin else { return false };
-        self.is_misdirected(context) || head == QueueHead::Forwarded(from) && self.has_waited(context)
+        self.origin.is_forward()
+            && (self.is_misdirected(context) || head == QueueHead::Forwarded && self.has_waited(context))
     }
 
     /// Gives the sender of a round that has waited a new timeout for its prepare.

@@ -234,6 +234,23 @@ fn an_abandoned_round_leaves_the_queue() {
     assert!(is_prepared(&world, next));
 }
 
+#[test]
+fn three_nodes_that_forward_in_a_cycle_do_not_wait_for_each_other() {
+    let (mut world, round) = held_by(0);
+    begin_write(&mut world, 0, round, &vec![b'x'; 1 << 20]);
+    // A lease has just been extended, and each node takes the next for the proposer.
+    world.nodes[1].ring.down.insert(node(0));
+    let rounds = [0, 1, 2].map(|own| {
+        world.nodes[own].ring.demoted = Some(node(own));
+        let round = world.prepare(own, b"k");
+        world.nodes[own].ring.demoted = None;
+        round
+    });
+    world.nodes[1].ring.down.clear();
+    world.wait(600);
+    assert!(rounds.iter().any(|round| is_prepared(&world, *round)), "{:?}", rounds.map(|it| world.told.get(&it)));
+}
+
 #[cfg(feature = "mutations")]
 mod mutations {
     use annulus_cluster::base::mutation::{Mutation, switch};
