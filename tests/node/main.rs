@@ -37,6 +37,7 @@ mod relayed_cluster;
 mod rolling;
 mod scripts;
 mod scrub;
+mod service_level;
 mod snapshot;
 mod strangers;
 mod system_limits;

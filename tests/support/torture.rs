@@ -57,14 +57,21 @@ impl Torture {
     }
 
     /// Waits for its end; panics when anything was lost, or nothing was compared.
-    pub fn finish(mut self) -> Outcome {
+    pub fn finish(self) -> Outcome {
+        Outcome { report: self.finish_allowing(&[]) }
+    }
+
+    /// Waits for its end, and returns its JSON report. Panics if it fails for any reason but these.
+    pub fn finish_allowing(mut self, failures: &[&str]) -> Value {
         // The load has its own time limits, which its options set.
         let status = or_panic(self.process.wait(Duration::MAX));
         let said = self.process.output();
         eprintln!("{said}");
-        assert!(status.success(), "the load found a fault:\n{said}");
+        let reasons: Vec<&str> = said.lines().filter_map(|line| line.strip_prefix("FAILED")).map(str::trim).collect();
+        let is_allowed = !reasons.is_empty() && reasons.iter().all(|reason| failures.contains(reason));
+        assert!(status.success() || is_allowed, "the load found a fault:\n{said}");
         let text = std::fs::read(&self.json).expect("it wrote its report");
-        Outcome { report: serde_json::from_slice(&text).expect("a report is JSON") }
+        serde_json::from_slice(&text).expect("a report is JSON")
     }
 }
 

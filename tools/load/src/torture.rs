@@ -3,6 +3,7 @@
 //!
 //! [`workload`] makes the writes, [`client`] manages a connection, [`faults`] injects faults through [`hook`] and
 //! records connectivity in [`reach`], [`verify`] reads the final state, and [`verdict`] checks it.
+//! [`service_level`] counts the failed and late requests of each fault.
 //!
 //! [`consistency`] is a workload with clients and a verdict of its own. It shares the faults.
 
@@ -15,6 +16,7 @@ mod hook;
 pub(crate) mod options;
 mod reach;
 mod report;
+mod service_level;
 mod verdict;
 mod verify;
 mod workload;
@@ -27,10 +29,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use client::{Log, Shared};
 use faults::Driver;
-use history::{History, Key, Outcome};
+use history::{History, Key, Kind, Outcome};
 use options::{Options, Settings};
 use reach::Reach;
 use report::Report;
+use service_level::ServiceLevel;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use workload::{Attempt, Keys};
@@ -47,6 +50,11 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode, Box<dyn std::error::Err
     let unix_ns = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_nanos());
     let unix_ns = u64::try_from(unix_ns)?;
     let settings = options.settings(unix_ns)?;
+    await_nodes(&settings)?;
+    let cart_policy =
+        settings.kinds.contains(&Kind::Cart).then(|| workload::cart::create_keyspace(settings.endpoints[0]));
+    let cart_policy =
+        cart_policy.transpose().map_err(|failure| format!("the carts' keyspace cannot be created: {failure}"))?;
     let shared = start(&settings, format!("{:x}", unix_ns / 1_000_000))?;
     let passed = if let Some(consistency) = &settings.consistency {
         let load = under_faults(&settings, &shared, || consistency::run(consistency, &shared, settings.skew));
@@ -56,7 +64,7 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode, Box<dyn std::error::Err
         report.passed()
     } else {
         let load = under_faults(&settings, &shared, || run_clients(&settings, &shared));
-        let report = assess(&settings, &shared, load.result, &load.reach, load.elapsed, load.faults);
+        let report = assess(&settings, &shared, load, cart_policy);
         write_json(options, &report)?;
         report.write(&mut std::io::stdout().lock())?;
         report.passed()
@@ -83,8 +91,8 @@ fn ended_by_signals() -> Result<Arc<AtomicBool>, String> {
     Ok(ended)
 }
 
-/// Waits until every node serves, and starts the run's clock.
-fn start(settings: &Settings, run: String) -> Result<Arc<Shared>, String> {
+/// Waits until every node serves.
+fn await_nodes(settings: &Settings) -> Result<(), String> {
     for endpoint in &settings.endpoints {
         if !faults::answers(*endpoint, PRESENT_TIMEOUT) {
             return Err(format!("no node answers at {endpoint}"));
@@ -95,6 +103,11 @@ fn start(settings: &Settings, run: String) -> Result<Arc<Shared>, String> {
             return Err(format!("the node at {endpoint} serves no keys after {} s", FOUNDED_TIMEOUT.as_secs()));
         }
     }
+    Ok(())
+}
+
+/// Starts the run's clock.
+fn start(settings: &Settings, run: String) -> Result<Arc<Shared>, String> {
     let epoch = Instant::now();
     Ok(Arc::new(Shared {
         endpoints: settings.endpoints.clone(),
@@ -105,6 +118,7 @@ fn start(settings: &Settings, run: String) -> Result<Arc<Shared>, String> {
         patience: settings.patience,
         rate: settings.rate,
         stays: settings.stays,
+        has_dedicated_clients: settings.requires_service_level,
         stopped: ended_by_signals()?,
         attempts: AtomicU64::new(0),
         attempts_max: settings.attempts_max,
@@ -123,13 +137,16 @@ struct FinishedLoad<T> {
 /// Runs `load` beside the fault driver, and heals every node afterwards.
 fn under_faults<T>(settings: &Settings, shared: &Arc<Shared>, load: impl FnOnce() -> T) -> FinishedLoad<T> {
     let reach = Arc::new(Mutex::new(Reach::new(settings.endpoints.len(), settings.write_quorum)));
-    let driver = settings.faults.clone().map(|(hook, interval, at_once)| {
-        let driver = Driver::new(hook, Arc::clone(shared), Arc::clone(&reach), interval, at_once);
-        std::thread::spawn(move || driver.run())
+    let driver = settings.faults.clone().map(|(hook, plan)| {
+        let driver = Driver::new(hook, Arc::clone(shared), Arc::clone(&reach));
+        std::thread::spawn(move || driver.run(plan))
     });
-    let told = Arc::clone(shared);
-    // The thread is detached; it ends with the run.
-    std::thread::spawn(move || tell_progress(&told));
+    // A sequence of faults prints its own progress.
+    if !settings.requires_service_level {
+        let told = Arc::clone(shared);
+        // The thread is detached; it ends with the run.
+        std::thread::spawn(move || tell_progress(&told));
+    }
     let result = load();
     let elapsed = shared.epoch.elapsed();
     shared.stopped.store(true, Ordering::Relaxed);
@@ -165,14 +182,8 @@ fn tell_progress(shared: &Shared) {
 }
 
 /// Verifies the history and builds the report.
-fn assess(
-    settings: &Settings,
-    shared: &Shared,
-    mut logs: Vec<Log>,
-    reach: &Reach,
-    elapsed: Duration,
-    done: faults::Done,
-) -> Report {
+fn assess(settings: &Settings, shared: &Shared, load: FinishedLoad<Vec<Log>>, cart_policy: Option<String>) -> Report {
+    let FinishedLoad { result: mut logs, elapsed, reach, faults: done } = load;
     let until_ns = nanoseconds(elapsed);
     let mut history = History::default();
     logs.iter_mut().for_each(|log| history.absorb(std::mem::take(&mut log.history)));
@@ -188,7 +199,7 @@ fn assess(
         *errors.entry(kind.clone()).or_insert(0) += count;
     }
     let times = (until_ns, nanoseconds(settings.grace));
-    let availability = |wanted| report::availability(wanted, &logs, reach, times);
+    let availability = |wanted| report::availability(wanted, &logs, &reach, times);
     Report {
         run: shared.keys.run.clone(),
         seed: settings.seed,
@@ -209,6 +220,9 @@ fn assess(
         longest_gap_ms: logs.iter().map(|log| report::longest_gap_ms(log, until_ns)).collect(),
         writes: report::latency(&logs, Attempt::Write),
         reads: report::latency(&logs, Attempt::Read),
+        cart_policy,
+        service_level: settings.rate.map(|rate| ServiceLevel::measure(&logs, &reach, rate)),
+        requires_service_level: settings.requires_service_level,
     }
 }
 

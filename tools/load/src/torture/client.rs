@@ -43,6 +43,8 @@ pub(crate) struct Shared {
     pub rate: Option<f64>,
     /// Clients never fail over to another node.
     pub stays: bool,
+    /// Each client runs one workload, so that a blocked workload delays no other.
+    pub has_dedicated_clients: bool,
     /// Set when the run is over early, by a signal too.
     pub stopped: Arc<AtomicBool>,
     /// Attempts made so far.
@@ -77,6 +79,8 @@ pub(crate) struct Made {
     pub done_ns: u64,
     /// Why it failed; `None` on success.
     pub failure: Option<Failure>,
+    /// It is the write of a read-modify-write.
+    pub follows_read: bool,
 }
 
 impl Made {
@@ -95,12 +99,21 @@ pub(crate) struct Log {
     pub own: Own,
     /// Every read and write. An attempt that found no node counts as a write.
     pub made: Vec<Made>,
+    /// The attempt that was next when the load ended, with that time as its end.
+    pub first_unsent: Option<Made>,
     /// Each time at which the client changed node, and the new node.
     pub nodes: Vec<(u64, usize)>,
     /// Failed attempts by kind.
     pub errors: BTreeMap<String, u64>,
     /// Connections made after the first.
     pub reconnects: u64,
+}
+
+impl Log {
+    /// The client's node at a time.
+    pub(crate) fn node_at(&self, at_ns: u64) -> usize {
+        self.nodes[self.nodes.partition_point(|(since, _)| *since <= at_ns).max(1) - 1].1
+    }
 }
 
 struct Client {
@@ -156,10 +169,12 @@ impl Client {
             }
             if shared.attempts.fetch_add(1, Ordering::Relaxed) >= shared.attempts_max {
                 shared.stopped.store(true, Ordering::Relaxed);
-                return;
+                break;
             }
             self.attempt(due_ns);
         }
+        let end_ns = super::nanoseconds(Instant::now().min(shared.end) - shared.epoch);
+        self.log.first_unsent = schedule.map(|schedule| Made { done_ns: end_ns, ..self.begin(schedule.next_ns()) });
     }
 
     /// Sleeps until `due_ns`. Returns false if the run ends first.
@@ -172,10 +187,20 @@ impl Client {
         true
     }
 
-    fn attempt(&mut self, due_ns: u64) {
-        let kind = self.shared.kinds[self.random.random_range(0..self.shared.kinds.len())];
+    /// Chooses the workload of an attempt that begins now.
+    fn begin(&mut self, due_ns: u64) -> Made {
+        let Shared { kinds, endpoints, has_dedicated_clients, .. } = &*self.shared;
+        let kind = if *has_dedicated_clients {
+            kinds[self.number as usize / endpoints.len() % kinds.len()]
+        } else {
+            kinds[self.random.random_range(0..kinds.len())]
+        };
         let begun_ns = self.now_ns();
-        let mut made = Made { kind, attempt: Attempt::Write, due_ns, begun_ns, done_ns: 0, failure: None };
+        Made { kind, attempt: Attempt::Write, due_ns, begun_ns, done_ns: 0, failure: None, follows_read: false }
+    }
+
+    fn attempt(&mut self, due_ns: u64) {
+        let mut made = self.begin(due_ns);
         let result = match self.connect() {
             Ok(()) => self.converse(&mut made),
             Err(failure) => Err(failure),
@@ -216,6 +241,7 @@ impl Client {
         if let Some(done_ns) = turn.read_done_ns {
             self.log.made.push(Made { attempt: Attempt::Read, done_ns, ..made.clone() });
             (made.due_ns, made.begun_ns) = (done_ns, done_ns);
+            made.follows_read = true;
         }
         result
     }

@@ -154,6 +154,14 @@ impl Conversation {
 }
 
 impl Answer {
+    /// The elements of a reply that must be an array.
+    pub(crate) fn into_values(self) -> Result<Vec<Vec<u8>>, Failure> {
+        match self {
+            Self::Values(values) => Ok(values),
+            _ => Err(Failure::Malformed),
+        }
+    }
+
     fn of(reply: Reply<'_>) -> Result<Self, Failure> {
         Ok(match reply {
             Reply::Status(_) => Self::Status,

@@ -1,4 +1,4 @@
-//! The fault driver: randomly kills, pauses, partitions and slows nodes of a local cluster, and records when.
+//! The fault driver: stops, kills, pauses, partitions and slows nodes of a local cluster, and records when.
 //!
 //! Invariant: [`Reach`] records a fault from before it begins until it has ended and its node replies again.
 
@@ -22,40 +22,43 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(60);
 const SLOW_MS: std::ops::Range<u64> = 20..200;
 
 /// A fault that can be injected into a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fault {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Fault {
+    Stop,
     Kill,
     Pause,
     Cut,
     CutOut,
     CutIn,
     Slow,
+    Split,
 }
 
+/// The faults of [`Plan::Random`].
 const FAULTS: [Fault; 6] = [Fault::Kill, Fault::Pause, Fault::Cut, Fault::CutOut, Fault::CutIn, Fault::Slow];
 
 impl Fault {
     fn name(self) -> &'static str {
         match self {
+            Self::Stop => "stop",
             Self::Kill => "kill",
             Self::Pause => "pause",
             Self::Cut => "cut",
             Self::CutOut => "cut-out",
             Self::CutIn => "cut-in",
             Self::Slow => "slow",
+            Self::Split => "split",
         }
     }
+}
 
-    fn command(self, node: usize, random: &mut StdRng) -> String {
-        match self {
-            Self::Kill => format!("kill {node}"),
-            Self::Pause => format!("pause {node}"),
-            Self::Cut => format!("cut {node} both"),
-            Self::CutOut => format!("cut {node} out"),
-            Self::CutIn => format!("cut {node} in"),
-            Self::Slow => format!("slow {node} {}", random.random_range(SLOW_MS)),
-        }
-    }
+/// When faults begin and end.
+#[derive(Debug, Clone)]
+pub(crate) enum Plan {
+    /// A random change every `interval` on average, with at most `at_once` faulty nodes.
+    Random { interval: Duration, at_once: usize },
+    /// No fault for `length`, then each fault of node 0 for as long, with half of that to recover. Then the load ends.
+    Sequence { faults: Vec<Fault>, length: Duration },
 }
 
 /// The fault driver's result.
@@ -72,46 +75,66 @@ pub(crate) struct Driver {
     hook: Hook,
     shared: Arc<Shared>,
     reach: Arc<Mutex<Reach>>,
-    /// Mean time between two changes.
-    interval: Duration,
-    at_once: usize,
     random: StdRng,
     active: Vec<(usize, Fault)>,
     done: Done,
 }
 
 impl Driver {
-    /// At most `at_once` nodes are faulty at a time.
-    pub(crate) fn new(
-        hook: Hook,
-        shared: Arc<Shared>,
-        reach: Arc<Mutex<Reach>>,
-        interval: Duration,
-        at_once: usize,
-    ) -> Self {
+    pub(crate) fn new(hook: Hook, shared: Arc<Shared>, reach: Arc<Mutex<Reach>>) -> Self {
         let random = StdRng::seed_from_u64(shared.seed.rotate_left(17) ^ 0xFA);
-        Self { hook, shared, reach, interval, at_once, random, active: Vec::new(), done: Done::default() }
+        Self { hook, shared, reach, random, active: Vec::new(), done: Done::default() }
     }
 
     /// Injects and heals faults until the run is over, then heals the remaining ones.
-    pub(crate) fn run(mut self) -> Done {
-        let result = self.drive();
+    pub(crate) fn run(mut self, plan: Plan) -> Done {
+        let result = match plan {
+            Plan::Random { interval, at_once } => self.run_random(interval, at_once),
+            Plan::Sequence { faults, length } => {
+                let result = self.run_sequence(&faults, length);
+                self.shared.stopped.store(true, Ordering::Relaxed);
+                result
+            }
+        };
         let healed = self.heal_all();
         let failure = result.and(healed).err().map(|error| error.to_string());
         Done { failure, ..self.done }
     }
 
-    fn drive(&mut self) -> Result<(), HookError> {
-        loop {
-            let pause = self.interval.mul_f64(self.random.random_range(0.5..1.5));
-            let wake = Instant::now() + pause;
-            while Instant::now() < wake {
-                if self.shared.stopped.load(Ordering::Relaxed) || Instant::now() >= self.shared.end {
-                    return Ok(());
-                }
-                std::thread::sleep(Duration::from_millis(20));
+    /// Sleeps. Returns false if the load ends first.
+    fn wait(&self, time: Duration) -> bool {
+        let wake = Instant::now() + time;
+        while Instant::now() < wake {
+            if self.shared.is_over() {
+                return false;
             }
-            let full = self.active.len() >= self.at_once;
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        true
+    }
+
+    fn run_sequence(&mut self, faults: &[Fault], length: Duration) -> Result<(), HookError> {
+        self.wait(length);
+        for fault in faults {
+            if self.shared.is_over() {
+                break;
+            }
+            eprintln!("torture: fault {}", fault.name());
+            self.inject(0, *fault)?;
+            self.wait(length);
+            self.heal_all()?;
+            self.wait(length / 2);
+        }
+        Ok(())
+    }
+
+    fn run_random(&mut self, interval: Duration, at_once: usize) -> Result<(), HookError> {
+        loop {
+            let pause = interval.mul_f64(self.random.random_range(0.5..1.5));
+            if !self.wait(pause) {
+                return Ok(());
+            }
+            let full = self.active.len() >= at_once;
             if full || (!self.active.is_empty() && self.random.random_bool(0.5)) {
                 let index = self.random.random_range(0..self.active.len());
                 self.heal(index)?;
@@ -126,16 +149,50 @@ impl Driver {
         let sound: Vec<usize> = (0..nodes).filter(|node| self.active.iter().all(|(hurt, _)| hurt != node)).collect();
         let node = sound[self.random.random_range(0..sound.len())];
         let fault = FAULTS[self.random.random_range(0..FAULTS.len())];
+        self.inject(node, fault)
+    }
+
+    /// A split separates this many nodes, the first ones, from the others.
+    fn split_side(&self) -> usize {
+        self.shared.endpoints.len() / 2
+    }
+
+    fn inject(&mut self, node: usize, fault: Fault) -> Result<(), HookError> {
         self.active.push((node, fault));
         self.note(node, fault, true);
         *self.done.counts.entry(fault.name()).or_insert(0) += 1;
-        let command = fault.command(node, &mut self.random);
-        self.hook.ask(&command)
+        let mut names: Vec<&str> = self.active.iter().map(|(_, fault)| fault.name()).collect();
+        names.sort_unstable();
+        self.reach.lock().expect("no thread panics with it").begin_phase(names.join("+"));
+        match fault {
+            Fault::Stop => self.hook.shut_down(node),
+            Fault::Kill => self.hook.ask(&format!("kill {node}")),
+            Fault::Pause => self.hook.ask(&format!("pause {node}")),
+            Fault::Cut => self.hook.ask(&format!("cut {node} both")),
+            Fault::CutOut => self.hook.ask(&format!("cut {node} out")),
+            Fault::CutIn => self.hook.ask(&format!("cut {node} in")),
+            Fault::Slow => self.hook.ask(&format!("slow {node} {}", self.random.random_range(SLOW_MS))),
+            Fault::Split => {
+                for one in 0..self.split_side() {
+                    for other in self.split_side()..self.shared.endpoints.len() {
+                        self.hook.ask(&format!("split {one} {other}"))?;
+                    }
+                }
+                Ok(())
+            }
+        }
     }
 
     fn heal(&mut self, index: usize) -> Result<(), HookError> {
         let (node, fault) = self.active[index];
-        self.hook.ask(&format!("heal {node}"))?;
+        if fault == Fault::Stop {
+            // `heal` would not restart a node that is still shutting down.
+            self.hook.ask(&format!("kill {node}"))?;
+        }
+        let faulty = if fault == Fault::Split { 0..self.split_side() } else { node..node + 1 };
+        for node in faulty {
+            self.hook.ask(&format!("heal {node}"))?;
+        }
         answers(self.shared.endpoints[node], RETURN_TIMEOUT);
         self.active.remove(index);
         self.note(node, fault, false);
@@ -157,11 +214,12 @@ impl Driver {
         let mut reach = self.reach.lock().expect("no thread panics with it");
         let mut links = reach.last().clone();
         match fault {
-            Fault::Kill | Fault::Pause => links.set_up(node, !is_hurt),
+            Fault::Stop | Fault::Kill | Fault::Pause => links.set_up(node, !is_hurt),
             Fault::Cut => links.set_cut(node, true, true, is_hurt),
             Fault::CutOut => links.set_cut(node, true, false, is_hurt),
             Fault::CutIn => links.set_cut(node, false, true, is_hurt),
             Fault::Slow => {}
+            Fault::Split => links.set_split(self.split_side(), is_hurt),
         }
         let now = u64::try_from(self.shared.epoch.elapsed().as_nanos()).expect("a run is shorter than 500 years");
         reach.change(now, links);

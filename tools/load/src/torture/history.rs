@@ -1,6 +1,6 @@
 //! The history of all writes: each write's causal context, time interval and outcome.
 //!
-//! Invariant: identifiers are unique, so a value that is read identifies the write that produced it.
+//! Invariant: a key's identifiers are unique, so a value that is read identifies the write that produced it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,6 +8,9 @@ use std::str::FromStr;
 
 /// The end of a write that may still take effect.
 pub(crate) const NEVER: u64 = u64::MAX;
+
+/// The carts of all runs share one keyspace.
+pub(crate) const CART_PREFIX: &str = "torture:cart:";
 
 /// A promise that is tried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
@@ -20,11 +23,18 @@ pub(crate) enum Kind {
     Register,
     /// DEL and DYN.DEL, and values that come after
     Delete,
+    /// HSET, HINCRBY and HLEN; creates the keyspace torture:cart: with `preset cart`
+    Cart,
+    /// RPUSH and LPOP of jobs
+    Queue,
 }
 
 impl Kind {
     /// All kinds.
-    pub(crate) const ALL: [Self; 4] = [Self::Set, Self::Siblings, Self::Register, Self::Delete];
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Set, Self::Siblings, Self::Register, Self::Delete, Self::Cart, Self::Queue];
+    /// The kinds that run unless others are named.
+    pub(crate) const DEFAULT: [Self; 4] = [Self::Set, Self::Siblings, Self::Register, Self::Delete];
 
     /// The name in reports and keys.
     pub(crate) fn name(self) -> &'static str {
@@ -33,6 +43,8 @@ impl Kind {
             Self::Siblings => "siblings",
             Self::Register => "register",
             Self::Delete => "delete",
+            Self::Cart => "cart",
+            Self::Queue => "queue",
         }
     }
 }
@@ -51,7 +63,11 @@ pub(crate) struct Key {
 impl Key {
     /// Its name in the store; `run` keeps runs apart.
     pub(crate) fn name(self, run: &str) -> Vec<u8> {
-        format!("torture:{run}:{}:{}:{}", self.kind.name(), self.slot, self.generation).into_bytes()
+        let Self { kind, slot, generation } = self;
+        match kind {
+            Kind::Cart => format!("{CART_PREFIX}{run}:{slot}:{generation}").into_bytes(),
+            _ => format!("torture:{run}:{}:{slot}:{generation}", kind.name()).into_bytes(),
+        }
     }
 }
 

@@ -5,9 +5,11 @@
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::Deserialize;
+
+use super::conversation::{Conversation, Failure};
 
 /// Timeout, long enough for the slowest command: restarting a node.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -50,6 +52,9 @@ pub(crate) enum HookError {
         /// The I/O error.
         error: io::Error,
     },
+    /// A node did not take SHUTDOWN.
+    #[error("node {0} does not shut down: {1}")]
+    Shutdown(usize, Failure),
     /// It refused.
     #[error("`annulus dev` refuses `{command}`: {answer}")]
     Refused {
@@ -80,6 +85,16 @@ impl Hook {
         match answer.strip_prefix("ok") {
             Some(_) => Ok(()),
             None => Err(HookError::Refused { command: command.to_owned(), answer }),
+        }
+    }
+
+    /// Begins a node's clean shutdown.
+    pub(crate) fn shut_down(&self, node: usize) -> Result<(), HookError> {
+        let conversation =
+            Conversation::open(self.state.nodes[node].listen, TIMEOUT).map_err(|_| Failure::NotConnected);
+        match conversation.and_then(|mut conversation| conversation.ask(&[b"SHUTDOWN"], Instant::now() + TIMEOUT)) {
+            Ok(_) | Err(Failure::Disconnected) => Ok(()),
+            Err(failure) => Err(HookError::Shutdown(node, failure)),
         }
     }
 

@@ -11,6 +11,7 @@ use clap::builder::PossibleValue;
 use clap::{Args, ValueEnum};
 
 use super::consistency;
+use super::faults::{Fault, Plan};
 use super::history::Kind;
 use super::hook::Hook;
 use crate::endpoints::resolve;
@@ -27,6 +28,11 @@ const CONSISTENCY_KEYS_MAX: u32 = 100;
 const CLIENTS: u32 = 12;
 const KEYS: u32 = 8;
 const SKEW_MS: u64 = 500;
+/// The defaults of --service-level. The rate is that of one client.
+const SERVICE_FAULTS: [Fault; 6] = [Fault::Stop, Fault::Kill, Fault::Pause, Fault::Cut, Fault::CutIn, Fault::Split];
+const SERVICE_KINDS: [Kind; 4] = [Kind::Register, Kind::Delete, Kind::Cart, Kind::Queue];
+const SERVICE_RATE: f64 = 25.0;
+const SERVICE_KEYS: u32 = 300;
 /// Fallback nodes exist only in a cluster with more nodes than a key has replicas.
 const REPLICAS: usize = 3;
 
@@ -45,6 +51,8 @@ impl ValueEnum for WorkloadName {
             Durability(Kind::Siblings),
             Durability(Kind::Register),
             Durability(Kind::Delete),
+            Durability(Kind::Cart),
+            Durability(Kind::Queue),
             Consistency,
         ]
     }
@@ -84,7 +92,16 @@ pub(crate) struct Options {
     /// Nodes that are hurt at a time; as many as leave three, but one at least, unless told
     #[arg(long, value_name = "N")]
     faults_at_once: Option<usize>,
-    /// What is tried; all but consistency unless told
+    /// Inject these faults in turn, all but cut-out and slow by default, and fail if more than 1 request in 10,000 fails
+    /// or 1 in 1,000 takes over 300 ms. By default each node has a client for each of register, delete, cart and queue,
+    /// with 25 attempts a second on 300 keys
+    #[arg(long, value_enum, value_name = "FAULT,…", value_delimiter = ',', num_args = 0..=1)]
+    #[arg(requires = "dev", conflicts_with_all = ["faults", "faults_at_once", "seconds"])]
+    service_level: Option<Vec<Fault>>,
+    /// With --service-level: the length of each fault; half as long follows for the recovery
+    #[arg(long, value_name = "S", default_value_t = 12.0, requires = "service_level")]
+    fault_seconds: f64,
+    /// What is tried; set, siblings, register and delete unless told
     #[arg(long, value_enum, value_name = "W,…", value_delimiter = ',')]
     workload: Vec<WorkloadName>,
     /// The contract of the consistency workload; sloppy with --faults on more than three nodes, else strict
@@ -139,8 +156,10 @@ pub(crate) struct Options {
 pub(crate) struct Settings {
     /// Every node.
     pub endpoints: Vec<SocketAddr>,
-    /// The fault injection hook, the mean time between changes, and the maximum number of concurrent faults.
-    pub faults: Option<(Hook, Duration, usize)>,
+    /// The fault injection hook, and the faults.
+    pub faults: Option<(Hook, Plan)>,
+    /// The run measures the service level. Its faults end the load, and `length` is only a limit.
+    pub requires_service_level: bool,
     /// The workloads to run, without duplicates.
     pub kinds: Vec<Kind>,
     /// The consistency workload, which runs instead of `kinds`.
@@ -190,40 +209,39 @@ impl Options {
             let nodes = hook.endpoints();
             if endpoints.is_empty() {
                 endpoints = nodes;
-            } else if endpoints != nodes && self.faults.is_some() {
-                return Err(format!("--endpoints: with --faults they are those of --dev: {nodes:?}").into());
+            } else if endpoints != nodes && (self.faults.is_some() || self.service_level.is_some()) {
+                return Err(format!(
+                    "--endpoints: with --faults or --service-level they are those of --dev: {nodes:?}"
+                )
+                .into());
             }
         }
         if endpoints.is_empty() {
             return Err("--endpoints: which nodes? Or --dev DIR for those of `annulus dev`".into());
         }
         let nodes = endpoints.len();
-        let at_once = self.faults_at_once.unwrap_or(nodes.saturating_sub(3).max(1));
-        let faults = match (hook, self.faults) {
-            (Some(hook), Some(seconds)) => {
-                let interval = Duration::from_secs_f64(within("faults", seconds, 0.1, 3600.0)?);
-                Some((hook, interval, within("faults-at-once", at_once, 1, nodes)?))
-            }
-            _ => None,
-        };
+        let faults = hook.zip(self.fault_plan(nodes)?);
         let consistency = self.consistency(nodes)?;
         // The nodes of `annulus dev` share one clock.
         let skew_ms = self.clock_skew.unwrap_or(if consistency.is_some() && self.dev.is_some() { 0 } else { SKEW_MS });
-        let is_chosen = |kind: &Kind| self.workload.contains(&WorkloadName::Durability(*kind));
-        let kinds = Kind::ALL.into_iter().filter(|kind| self.workload.is_empty() || is_chosen(kind)).collect();
-        let clients = within("clients", self.clients.unwrap_or(CLIENTS), 1, CLIENTS_MAX)?;
+        let requires_service_level = self.service_level.is_some();
+        let kinds = self.kinds();
+        let clients = self.clients(nodes * kinds.len())?;
+        let keys = self.keys.unwrap_or(if requires_service_level { SERVICE_KEYS } else { KEYS });
+        let seconds = if requires_service_level { SECONDS_MAX } else { self.seconds };
         let rate = self.rate.map(|rate| within("rate", rate, 0.1, 1e6)).transpose()?;
         Ok(Settings {
             faults,
+            requires_service_level,
             kinds,
             consistency,
-            length: Duration::from_secs_f64(within("seconds", self.seconds, 0.1, SECONDS_MAX)?),
+            length: Duration::from_secs_f64(within("seconds", seconds, 0.1, SECONDS_MAX)?),
             clients,
-            keys: within("keys", self.keys.unwrap_or(KEYS), 1, KEYS_MAX)?,
-            rate: rate.map(|rate| rate / f64::from(clients)),
+            keys: within("keys", keys, 1, KEYS_MAX)?,
+            rate: rate.map(|rate| rate / f64::from(clients)).or(requires_service_level.then_some(SERVICE_RATE)),
             attempts_max: within("count", self.count, 1, ATTEMPTS_MAX)?,
             patience: Duration::from_millis(within("patience", self.patience, 10, 60_000)?),
-            stays: self.stay,
+            stays: self.stay || requires_service_level,
             write_quorum: within("write-quorum", self.write_quorum, 1, nodes)?,
             skew: Duration::from_millis(within("clock-skew", skew_ms, 0, 3_600_000)?),
             grace: Duration::from_secs_f64(within("grace", self.grace, 0.0, 3600.0)?),
@@ -231,6 +249,38 @@ impl Options {
             seed: self.seed.unwrap_or(unix_ns),
             endpoints,
         })
+    }
+
+    fn fault_plan(&self, nodes: usize) -> Result<Option<Plan>, String> {
+        if let Some(faults) = &self.service_level {
+            if nodes < REPLICAS {
+                return Err(format!("--service-level: needs at least {REPLICAS} nodes"));
+            }
+            if self.workload.contains(&WorkloadName::Consistency) {
+                return Err("--service-level: cannot be combined with --workload consistency".to_owned());
+            }
+            let faults = if faults.is_empty() { SERVICE_FAULTS.to_vec() } else { faults.clone() };
+            let length = Duration::from_secs_f64(within("fault-seconds", self.fault_seconds, 0.1, 3600.0)?);
+            return Ok(Some(Plan::Sequence { faults, length }));
+        }
+        let Some(seconds) = self.faults else { return Ok(None) };
+        let interval = Duration::from_secs_f64(within("faults", seconds, 0.1, 3600.0)?);
+        let at_once = self.faults_at_once.unwrap_or(nodes.saturating_sub(3).max(1));
+        Ok(Some(Plan::Random { interval, at_once: within("faults-at-once", at_once, 1, nodes)? }))
+    }
+
+    fn kinds(&self) -> Vec<Kind> {
+        if self.workload.is_empty() {
+            return Vec::from(if self.service_level.is_some() { SERVICE_KINDS } else { Kind::DEFAULT });
+        }
+        Kind::ALL.into_iter().filter(|kind| self.workload.contains(&WorkloadName::Durability(*kind))).collect()
+    }
+
+    /// The service level needs a client for each of the `pairs` of node and workload.
+    fn clients(&self, pairs: usize) -> Result<u32, String> {
+        let pairs = u32::try_from(pairs).unwrap_or(u32::MAX);
+        let (default, least) = if self.service_level.is_some() { (pairs, pairs) } else { (CLIENTS, 1) };
+        within("clients", self.clients.unwrap_or(default), least, CLIENTS_MAX)
     }
 
     fn consistency(&self, nodes: usize) -> Result<Option<consistency::Settings>, String> {
@@ -278,7 +328,7 @@ mod tests {
     fn options_become_settings() {
         let nodes = "--endpoints 127.0.0.1:1,127.0.0.1:2";
         let all = settings(nodes).unwrap();
-        assert_eq!((all.endpoints.len(), all.kinds.as_slice(), all.seed), (2, &Kind::ALL[..], 7));
+        assert_eq!((all.endpoints.len(), all.kinds.as_slice(), all.seed), (2, &Kind::DEFAULT[..], 7));
         let some = settings(&format!("{nodes} --workload delete,set,set --rate 120 --clients 4 --stay")).unwrap();
         assert_eq!((some.kinds, some.rate, some.stays), (vec![Kind::Set, Kind::Delete], Some(30.0), true));
     }
@@ -292,6 +342,23 @@ mod tests {
         let options = format!("{nodes} --workload consistency --flush --level sloppy --clients 3");
         let told = settings(&options).unwrap().consistency.unwrap();
         assert_eq!((told.level, told.allows_flush, told.clients), (Level::Sloppy, true, Some(3)));
+    }
+
+    #[test]
+    fn the_service_level_has_its_own_defaults() {
+        let directory = tempfile::tempdir().unwrap();
+        let nodes = [1, 2, 3].map(|port| serde_json::json!({ "listen": format!("127.0.0.1:{port}") }));
+        let state = serde_json::json!({ "control": "127.0.0.1:4", "token": "", "nodes": nodes });
+        std::fs::write(directory.path().join("dev.json"), state.to_string()).unwrap();
+        let with = |options| settings(&format!("--dev {} --service-level {options}", directory.path().display()));
+        let all = with("").unwrap();
+        assert_eq!((all.clients, all.rate, all.stays), (12, Some(25.0), true));
+        assert!(matches!(all.faults, Some((_, Plan::Sequence { faults, .. })) if faults == SERVICE_FAULTS));
+        assert_eq!(with("cut,split --workload cart").unwrap().clients, 3);
+        for options in ["--clients 11", "--seconds 5", "--workload consistency", "--endpoints 127.0.0.1:9", "flood"] {
+            let error = with(options).unwrap_err();
+            assert!(error.contains(options.split(' ').next().unwrap()), "{error}");
+        }
     }
 
     #[test]

@@ -37,11 +37,36 @@ impl Links {
         }
     }
 
+    /// Cuts or restores the links between the first `side` nodes and the others.
+    pub(crate) fn set_split(&mut self, side: usize, is_cut: bool) {
+        for one in 0..side {
+            for other in side..self.nodes() {
+                self.cut[one][other] = is_cut;
+                self.cut[other][one] = is_cut;
+            }
+        }
+    }
+
+    /// The number of nodes.
+    pub(crate) fn nodes(&self) -> usize {
+        self.up.len()
+    }
+
     /// Whether `node` is up and has two-way links to `wanted` running nodes, including itself.
     pub(crate) fn reaches(&self, node: usize, wanted: usize) -> bool {
         let talks = |other: usize| self.up[other] && !self.cut[node][other] && !self.cut[other][node];
         self.up[node] && (0..self.up.len()).filter(|other| *other == node || talks(*other)).count() >= wanted
     }
+}
+
+/// The time from the start of a fault to the start of the next. It includes the recovery.
+#[derive(Debug, Clone)]
+pub(crate) struct Phase {
+    since_ns: u64,
+    /// The kinds of the faults that were active at its start.
+    pub name: String,
+    /// The links at its start. They only get better during the phase.
+    pub links: Links,
 }
 
 /// The links over time.
@@ -51,13 +76,15 @@ pub(crate) struct Reach {
     spans: Vec<(u64, Links)>,
     /// A similar timeline of fault descriptions.
     hurt: Vec<(u64, String)>,
+    phases: Vec<Phase>,
     wanted: usize,
 }
 
 impl Reach {
     /// Starts without faults. A write needs `wanted` nodes.
     pub(crate) fn new(nodes: usize, wanted: usize) -> Self {
-        Self { spans: vec![(0, Links::sound(nodes))], hurt: vec![(0, NOBODY_HURT.to_owned())], wanted }
+        let phases = vec![Phase { since_ns: 0, name: "none".to_owned(), links: Links::sound(nodes) }];
+        Self { spans: vec![(0, Links::sound(nodes))], hurt: vec![(0, NOBODY_HURT.to_owned())], phases, wanted }
     }
 
     /// The links as they are now.
@@ -69,6 +96,18 @@ impl Reach {
     pub(crate) fn change(&mut self, at_ns: u64, links: Links) {
         assert!(self.spans.last().is_some_and(|(last, _)| *last <= at_ns), "time goes on");
         self.spans.push((at_ns, links));
+    }
+
+    /// Begins a phase at the last change.
+    pub(crate) fn begin_phase(&mut self, name: String) {
+        let (since_ns, links) = self.spans.last().expect("it has a beginning").clone();
+        self.phases.push(Phase { since_ns, name, links });
+    }
+
+    /// The phases that overlap `from..=to`.
+    pub(crate) fn phases(&self, from: u64, to: u64) -> &[Phase] {
+        let index = |at: u64| self.phases.partition_point(|phase| phase.since_ns <= at) - 1;
+        &self.phases[index(from)..=index(to)]
     }
 
     /// Records the descriptions of the faults active from `at_ns` on.

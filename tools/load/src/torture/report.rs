@@ -11,6 +11,7 @@ use serde::Serialize;
 use super::client::{Log, Made};
 use super::history::Kind;
 use super::reach::Reach;
+use super::service_level::ServiceLevel;
 use super::verdict::Verdict;
 use super::workload::Attempt;
 use crate::report::Latency;
@@ -19,7 +20,7 @@ use crate::report::text::write_table;
 /// A write is available when it is answered within this.
 const AVAILABLE_NS: u64 = 1_000_000_000;
 /// An attempt that starts later than this was blocked by an earlier one. A shorter delay is scheduling noise.
-const PUNCTUAL_NS: u64 = 5_000_000;
+pub(super) const PUNCTUAL_NS: u64 = 5_000_000;
 /// Maximum number of late or failed attempts that are listed.
 const EXAMPLES_MAX: usize = 100;
 /// The percentage of requests answered in time over two years, as the Dynamo paper reports it (DeCandia et al. 2007).
@@ -66,6 +67,13 @@ pub(crate) struct Report {
     pub writes: Latency,
     /// The same for reads.
     pub reads: Latency,
+    /// The policy of the carts, if that workload ran.
+    pub cart_policy: Option<String>,
+    /// `None` for a closed loop, whose requests have no due times.
+    pub service_level: Option<ServiceLevel>,
+    /// A missed service level fails the run.
+    #[serde(skip)]
+    pub requires_service_level: bool,
 }
 
 /// How often a write, or a read, was answered in time.
@@ -113,6 +121,9 @@ impl Report {
         if self.invented_reads > 0 {
             failures.push(format!("{} reads showed what was never written", self.invented_reads));
         }
+        if self.requires_service_level && !self.service_level.as_ref().is_some_and(|level| level.is_met) {
+            failures.push("the service level was missed".to_owned());
+        }
         failures.extend(self.fault_driver.iter().map(|why| format!("faults: {why}")));
         failures
     }
@@ -133,6 +144,12 @@ impl Report {
         }
         writeln!(out)?;
         self.write_figures(out)?;
+        if let Some(policy) = &self.cart_policy {
+            writeln!(out, "carts    {policy}")?;
+        }
+        if let Some(level) = &self.service_level {
+            level.write(out)?;
+        }
         let failures = self.failures();
         failures.iter().try_for_each(|failure| writeln!(out, "FAILED   {failure}"))?;
         if failures.is_empty() { writeln!(out, "passed: nothing that was acknowledged is lost") } else { Ok(()) }
@@ -198,7 +215,7 @@ impl Report {
     }
 }
 
-fn listed(counts: &BTreeMap<impl std::fmt::Display, u64>) -> String {
+pub(super) fn listed(counts: &BTreeMap<impl std::fmt::Display, u64>) -> String {
     let parts: Vec<String> = counts.iter().map(|(name, count)| format!("{name} {count}")).collect();
     if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
 }
@@ -248,7 +265,7 @@ pub(crate) fn availability(
 /// Describes an attempt that did not succeed in time.
 fn told(made: &Made, kind: &str, log: &Log, reach: &Reach) -> String {
     let seconds = |ns: u64| ns as f64 / 1e9;
-    let node = log.nodes[log.nodes.partition_point(|(since, _)| *since <= made.due_ns).max(1) - 1].1;
+    let node = log.node_at(made.due_ns);
     let (since_ns, hurt) = reach.hurt_at(made.done_ns);
     let took_ms = 1e3 * seconds(made.done_ns - made.due_ns);
     format!(
@@ -295,7 +312,15 @@ mod tests {
 
     fn made(due_ns: u64, done_ns: u64, is_done: bool) -> Made {
         let failure = (!is_done).then_some(Failure::Timeout);
-        Made { kind: Kind::Set, attempt: Attempt::Write, due_ns, begun_ns: due_ns, done_ns, failure }
+        Made {
+            kind: Kind::Set,
+            attempt: Attempt::Write,
+            due_ns,
+            begun_ns: due_ns,
+            done_ns,
+            failure,
+            follows_read: false,
+        }
     }
 
     #[test]

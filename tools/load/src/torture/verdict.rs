@@ -1,9 +1,11 @@
 //! Checks one key: a pure function of its write history and its final state.
 //!
-//! [`set`] checks elements, [`versions`] causal contexts (siblings and deletes), and [`register`] real-time order.
+//! [`set`] checks the elements of sets and carts, [`queue`] jobs, [`versions`] causal contexts (siblings and deletes),
+//! and [`register`] real-time order.
 //!
 //! Invariant: every finding is a fault of the store. A state that a write in doubt could explain is not reported.
 
+mod queue;
 mod register;
 mod set;
 #[cfg(test)]
@@ -87,7 +89,8 @@ impl Verdict {
 pub(crate) fn judge(key: Key, writes: &[Write], found: &[Sibling], skew_ns: u64) -> Verdict {
     let mut verdict = Verdict { keys: 1, acknowledged: acknowledged(writes).count() as u64, ..Verdict::default() };
     match key.kind {
-        Kind::Set => set::judge(key, writes, found, &mut verdict),
+        Kind::Queue => queue::judge(key, writes, found, &mut verdict),
+        Kind::Set | Kind::Cart => set::judge(key, writes, found, &mut verdict),
         Kind::Siblings | Kind::Delete => versions::judge(key, writes, found, &mut verdict),
         Kind::Register => register::judge(key, writes, found, skew_ns, &mut verdict),
     }

@@ -2,7 +2,9 @@
 //!
 //! Invariant: every write that was sent is in the history, whatever its outcome.
 
+pub(super) mod cart;
 mod delete;
+mod queue;
 mod register;
 mod set;
 mod siblings;
@@ -19,10 +21,11 @@ use super::history::{History, Id, Key, Kind, NEVER, Outcome, Sibling, Write};
 pub(crate) use delete::Own;
 
 /// Writes per key before the next generation replaces it. A set grows with every write. A register shows only its last
-/// value, so fewer writes per key mean more final states to check.
+/// value, so fewer writes per key mean more final states to check. A cart must last through a network partition.
 fn writes_per_key(kind: Kind) -> u64 {
     match kind {
-        Kind::Set => 100,
+        Kind::Cart => 800,
+        Kind::Set | Kind::Queue => 100,
         Kind::Siblings => 40,
         Kind::Register => 12,
         Kind::Delete => 8,
@@ -48,11 +51,16 @@ impl Keys {
 
     /// A key for one more write.
     fn pick(&self, kind: Kind, random: &mut StdRng) -> Key {
+        self.next_in(kind, random.random_range(0..self.slots())).0
+    }
+
+    /// The key in a slot, and the number of this attempt on it.
+    fn next_in(&self, kind: Kind, slot: u32) -> (Key, u32) {
         let place = Kind::ALL.iter().position(|other| *other == kind).expect("a kind is one of all");
-        let slot = random.random_range(0..self.slots());
         let count = self.counts[place][slot as usize].fetch_add(1, Ordering::Relaxed);
         let generation = u32::try_from(count / writes_per_key(kind)).expect("runs are bounded");
-        Key { kind, slot, generation }
+        let number = u32::try_from(count % writes_per_key(kind)).expect("a key has few writes");
+        (Key { kind, slot, generation }, number)
     }
 
     fn slots(&self) -> u32 {
@@ -113,6 +121,8 @@ impl Turn<'_> {
             Kind::Siblings => siblings::attempt(self),
             Kind::Register => register::attempt(self),
             Kind::Delete => delete::attempt(self),
+            Kind::Cart => cart::attempt(self),
+            Kind::Queue => queue::attempt(self),
         }
     }
 
@@ -149,6 +159,14 @@ impl Turn<'_> {
 
     /// Sends a write and records it with its outcome.
     fn write(&mut self, draft: Draft, arguments: &[&[u8]]) -> Result<Answer, Failure> {
+        let key = draft.key;
+        let (write, answer) = self.send(draft, arguments);
+        self.history.push(key, write);
+        answer
+    }
+
+    /// Sends a write. The caller records it.
+    fn send(&mut self, draft: Draft, arguments: &[&[u8]]) -> (Write, Result<Answer, Failure>) {
         self.doing = Attempt::Write;
         let began_ns = self.now_ns();
         let answer = self.ask(arguments);
@@ -158,10 +176,9 @@ impl Turn<'_> {
             Err(_) => Outcome::InDoubt,
         };
         let ended_ns = if outcome == Outcome::InDoubt { NEVER } else { self.now_ns() };
-        let Draft { key, id, seen, is_blind } = draft;
+        let Draft { id, seen, is_blind, .. } = draft;
         let write = Write { id, seen, is_blind, connection: self.connection, began_ns, ended_ns, outcome };
-        self.history.push(key, write);
-        answer
+        (write, answer)
     }
 
     fn now_ns(&self) -> u64 {
@@ -178,10 +195,7 @@ pub(crate) fn versions(
 ) -> Result<(Vec<u8>, Vec<Sibling>), Failure> {
     let name = key.name(run);
     let arguments: Vec<&[u8]> = [b"DYN.GET", &name[..]].into_iter().chain(options.iter().copied()).collect();
-    let Answer::Values(values) = conversation.ask(&arguments, deadline)? else {
-        return Err(Failure::Malformed);
-    };
-    let mut values = values.into_iter();
+    let mut values = conversation.ask(&arguments, deadline)?.into_values()?.into_iter();
     let context = values.next().ok_or(Failure::Malformed)?;
     Ok((context, values.map(|value| Sibling::read(key, &value)).collect()))
 }

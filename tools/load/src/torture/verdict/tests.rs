@@ -143,3 +143,26 @@ fn verdicts_add_up() {
     assert_eq!((all.keys, all.acknowledged, all.lost, all.diverged, all.examples.len()), (2, 2, 1, 1, 2));
     assert!(!all.is_clean());
 }
+
+#[test]
+fn a_doubled_increment_does_not_hide_a_lost_one() {
+    let writes = [wrote(1, &[], 0), wrote(2, &[], 20), in_doubt(wrote(3, &[], 40))];
+    let judged = |applied: [u32; 3]| counts(Kind::Cart, &writes, &[Sibling::Ids(applied.map(id).to_vec())]);
+    assert_eq!(judged([1, 2, 3]), [0; 4]);
+    assert_eq!(judged([1, 3, 3]), [1, 0, 1, 0]);
+}
+
+#[test]
+fn a_job_is_popped_once_or_stays_queued() {
+    let pushes = [wrote(1, &[], 0), wrote(2, &[], 20), in_doubt(wrote(3, &[], 40)), refused(wrote(4, &[], 60))];
+    let judged = |pops: &[Write], queued: &[u32]| counts(Kind::Queue, &[&pushes, pops].concat(), &each(queued));
+    let pop = |jobs: &[u32]| deleted(jobs, 100);
+    assert_eq!(judged(&[pop(&[1])], &[2, 3]), [0; 4]);
+    assert_eq!(judged(&[pop(&[1])], &[]), [1, 0, 0, 0]);
+    assert_eq!(judged(&[in_doubt(pop(&[]))], &[2]), [0; 4]);
+    assert_eq!(judged(&[in_doubt(pop(&[]))], &[]), [1, 0, 0, 0], "one pop takes one job");
+    assert_eq!(judged(&[refused(pop(&[]))], &[2]), [1, 0, 0, 0]);
+    assert_eq!(judged(&[pop(&[1]), pop(&[1])], &[2]), [0, 0, 1, 0]);
+    assert_eq!(judged(&[pop(&[1])], &[1, 2]), [0, 0, 1, 0]);
+    assert_eq!(judged(&[pop(&[4])], &[1, 2]), [0, 0, 0, 1]);
+}

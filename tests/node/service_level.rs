@@ -1,0 +1,25 @@
+//! `annulus-load torture --service-level` on three real nodes. A loaded machine may miss the level, but loses nothing.
+
+use support::directory::Directory;
+use support::local_cluster::LocalCluster;
+use support::node::free_ports;
+use support::torture::Torture;
+
+#[test]
+fn each_fault_is_reported_and_carts_and_queues_lose_nothing() {
+    Torture::prepare();
+    let directory = Directory::new("service-level");
+    let (port, dev) = (free_ports(), directory.path().join("cluster"));
+    let _cluster = LocalCluster::start(&dev, port, 3);
+    let options = "--service-level stop,split --fault-seconds 0.6 --workload cart,queue --keys 2 --patience 20000";
+    let options = format!("--dev {} {options}", dev.display());
+    let load = Torture::start(&[port, port + 100, port + 200], directory.path(), &options);
+    let report = load.finish_allowing(&["the service level was missed"]);
+    assert!(report["cart_policy"].as_str().unwrap().starts_with("preset cart"), "{report}");
+    let rows = report["service_level"]["rows"].as_array().unwrap();
+    for fault in ["stop", "split"] {
+        assert_eq!(report["faults"][fault], 1);
+    }
+    assert!(rows.iter().any(|row| row["fault"] != "none" && row["due"] != 0), "{report}");
+    assert!(rows.iter().any(|row| row["fault"] != "none" && row["excluded"] != 0), "{report}");
+}
