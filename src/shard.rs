@@ -504,6 +504,18 @@ impl<D: Disk> Shard<D> {
         self.execution.worker.arguments_max = arguments_max;
     }
 
+    /// Lowers the sibling limit, so that a few deferred writes reach it.
+    #[cfg(feature = "testing")]
+    pub fn limit_siblings(&mut self, siblings_max: usize) {
+        self.execution.limit_siblings(siblings_max);
+    }
+
+    /// Leaves no memory for written carts, as if other writes displaced each at once.
+    #[cfg(feature = "testing")]
+    pub fn disable_cart_cache(&mut self) {
+        self.execution.cart_cache.disable();
+    }
+
     /// Handles the completion of a snapshot task that ran outside the event loop.
     pub fn on_snapshot(&mut self, done: Done) {
         let is_draining = self.drain != Drain::No;

@@ -9,3 +9,4 @@ pub(crate) mod put;
 pub(crate) mod read_repair;
 pub(crate) mod read_resolver;
 pub(crate) mod requests;
+pub(crate) mod written_objects;

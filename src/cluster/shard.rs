@@ -5,6 +5,7 @@
 //!
 //! Invariant: all state is bounded. Beyond its limits the shard refuses requests; it never drops an acknowledged write.
 
+mod carts;
 mod forwarded;
 
 use annulus_object::{Actor, Context, Database, Fullness};

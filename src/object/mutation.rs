@@ -614,6 +614,16 @@ mutations! {
     MarkAgesWithoutHorizon = "mark-ages-without-horizon",
     /// A mark is dropped as soon as the GC horizon has passed its fold (D11).
     MarkDroppedAtFirstHorizon = "mark-dropped-at-first-horizon",
+
+    Narrow:
+    /// Another client's later write of a cart counts as proof that a read has the connection's write (O1).
+    NewerCartWriteSuffices = "newer-cart-write-suffices",
+    /// The read of a cart has to cover only its connection's last write (O1).
+    OnlyLastCartWriteChecked = "only-last-cart-write-checked",
+    /// A read of a cart has to cover a write that the replicas have purged (O1).
+    PurgedCartWriteChecked = "purged-cart-write-checked",
+    /// A read that lacks a cached write of a cart is refused instead of repaired (O2).
+    CartNotRepaired = "cart-not-repaired",
 }
 
 /// Whether this build has the deliberate bugs.

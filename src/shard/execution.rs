@@ -14,6 +14,7 @@ mod acceptors;
 mod admission;
 mod backup;
 mod batch;
+mod cart_cache;
 mod conflict;
 mod deferred;
 mod executor;
@@ -29,6 +30,7 @@ mod paxos;
 mod purge;
 mod quorum;
 mod range;
+mod read_your_writes;
 mod receipts;
 pub mod replication;
 pub mod request;
@@ -64,6 +66,7 @@ use crate::node::telemetry::core_facts::{CoreFacts, LinkFact};
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 use admission::Iterations;
+use cart_cache::CartCache;
 use folds::Folds;
 use key_queue::KeyQueues;
 use merging::ProposerIds;
@@ -190,6 +193,7 @@ pub struct Execution<D: Disk> {
     operations: Operations,
     tasks: TaskQueues,
     own_writes: OwnWrites,
+    pub(super) cart_cache: CartCache,
     pub(super) local: LocalBatches,
     pub(super) trees: Trees,
     pub(super) worker: Worker,
@@ -223,6 +227,7 @@ impl<D: Disk> Execution<D> {
             operations: Operations::default(),
             tasks: TaskQueues::default(),
             own_writes: OwnWrites::default(),
+            cart_cache: CartCache::new(core.node.config.memory_limit_bytes / u64::from(core.map.cores())),
             local: LocalBatches::default(),
             trees,
             observers: Observers::default(),
@@ -446,6 +451,7 @@ impl<D: Disk> Execution<D> {
         self.follow_admission();
         self.tick_folds(core);
         self.reread_watched(core);
+        self.cart_cache.expire(core.now.unix_ms, core.cluster.view.dead);
         self.tick_trees(core);
         self.tick_snapshot(core, answers);
         self.tick_verifier(core, answers);

@@ -58,7 +58,9 @@ impl<D: Disk> Shard<D> {
         self.core.counts.set(Metric::ConnectionsWaiting, self.clients.waiting.len() as u64);
         self.core.counts.set(Metric::ScriptBytes, script_bytes as u64);
         let page_bytes = self.core.node.page_budget.mean_bytes() + self.execution.trees.held_bytes();
-        self.execution.engine_mut().set_outside_bytes(client_bytes + script_bytes + page_bytes);
+        let cart_bytes = self.execution.cart_cache.bytes();
+        self.core.counts.set(Metric::CartCacheBytes, cart_bytes as u64);
+        self.execution.engine_mut().set_outside_bytes(client_bytes + script_bytes + page_bytes + cart_bytes);
         self.publish_keyspace_usage(&Arc::clone(&self.core.cluster.keyspaces));
         self.publish_ordered_indexes();
         figures::publish(&mut self.core, &self.execution, &self.links);

@@ -216,7 +216,9 @@ fn step_of(message: &Message<'_>, wanted: u128) -> Option<(&'static str, String)
 /// The outcome, if the message is a final reply. That of a plain success is empty.
 fn outcome_of(message: &Message<'_>) -> Option<&'static str> {
     Some(match message {
-        Message::ForwardReply(ForwardOutcome::Queued | ForwardOutcome::Full(_)) => return None,
+        Message::ForwardReply(ForwardOutcome::Queued | ForwardOutcome::Full(_) | ForwardOutcome::Object(_)) => {
+            return None;
+        }
         Message::WriteReply(WriteOutcome::Refused(_)) | Message::ForwardReply(ForwardOutcome::NotCarriedOut(_)) => {
             "refused"
         }

@@ -24,6 +24,8 @@ pub enum Feature {
     ExpiredKeyScans,
     /// Merging collections have the format with runs, running totals and lifetimes.
     CumulativeWrites,
+    /// The coordinator of a cart's write returns its object to the client's node.
+    WrittenObjects,
 }
 
 impl Feature {
@@ -37,6 +39,7 @@ impl Feature {
             | Self::LeaseRenewal
             | Self::FullnessReports
             | Self::CumulativeWrites
+            | Self::WrittenObjects
             | Self::AnchorLists
             | Self::RestoredRings
             | Self::ExpiredKeyScans => 10,

@@ -276,7 +276,7 @@ impl Forward {
         // An earlier replica that timed out may have served the command after all.
         let is_enough = |reach| reach != Reach::Fewer;
         let is_served = match *outcome {
-            ForwardOutcome::Written { .. } | ForwardOutcome::WrittenBeside { .. } => true,
+            ForwardOutcome::Written { .. } | ForwardOutcome::WrittenBeside { .. } | ForwardOutcome::Object(_) => true,
             ForwardOutcome::Found { reach, .. } => is_enough(reach),
             _ => false,
         };
@@ -315,6 +315,10 @@ impl Forward {
             ForwardOutcome::NotCarriedOut(_) => {
                 self.tried.push(from);
                 return self.send_on(turn, id, number);
+            }
+            ForwardOutcome::Object(object) => {
+                turn.effects.push_written(self.key().hash, object);
+                return Next::Wait;
             }
             ForwardOutcome::Queued | ForwardOutcome::Full(_) => {
                 turn.common.counters.bad_messages += 1;

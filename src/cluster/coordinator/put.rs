@@ -22,8 +22,9 @@ use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::coordinator::compose::{Composed, Obstacle, SavedWrite, WriteRef, compose, shrink};
 use crate::coordinator::copies::{Copies, OWN_COPY};
+use crate::coordinator::written_objects::return_object;
 use crate::data_plane::effect::Failure;
-use crate::data_plane::event::{Quorum, StoreFailure};
+use crate::data_plane::event::{Key, Quorum, StoreFailure};
 use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::{Message, Refusal, WriteOutcome};
 use crate::data_plane::quorum::{Knowing, ReadTally, Verdict};
@@ -516,6 +517,8 @@ impl Put {
                 end_write(turn, self.partition, self.hash, until_us);
             }
         }
+        let key = Key { bytes: &self.copies.key, partition: self.partition, hash: self.hash };
+        return_object(turn, self.origin, &key, &self.copies.object);
         if is_alone {
             let object = ObjectView::check(&self.copies.object).expect("composed here");
             assert!(object.context().covers(dot), "the client's next write replaces this one");

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use annulus_object::{Dot, Fullness};
+use annulus_object::{Dot, Fullness, ObjectView};
 
 use crate::base::ids::{ClientToken, Fingerprint, Home, NodeId, PartitionId, StoreToken};
 use crate::rebalance::replica_states::Finding;
@@ -231,6 +231,7 @@ pub enum Effect {
 pub struct Effects {
     list: Vec<Effect>,
     bytes: Vec<u8>,
+    written: Vec<(u128, Span)>,
 }
 
 impl Effects {
@@ -251,6 +252,19 @@ impl Effects {
     pub fn clear(&mut self) {
         self.list.clear();
         self.bytes.clear();
+        self.written.clear();
+    }
+
+    /// The objects that this node's clients have written to keys with `conflicts merge`, with the hashes of the keys. Each
+    /// comes no later than the answer to its write. Large objects, and those of older coordinators, are missing.
+    pub fn written_objects(&self) -> impl Iterator<Item = (u128, ObjectView<'_>)> {
+        self.written.iter().map(|(hash, object)| (*hash, ObjectView::checked_before(self.bytes(object))))
+    }
+
+    /// Adds a checked object to [`Effects::written_objects`].
+    pub(crate) fn push_written(&mut self, hash: u128, object: &[u8]) {
+        let object = self.write(|out| out.extend_from_slice(object));
+        self.written.push((hash, object));
     }
 
     /// The total size of the bytes that the effects refer to.

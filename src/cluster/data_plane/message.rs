@@ -380,6 +380,8 @@ pub enum ForwardOutcome<'a> {
     Queued,
     /// Not a result yet: it precedes that of a prepare whose quorum is full. Since version 10.
     Full(Fullness),
+    /// Not a result yet: the object of a cart's write, whose acknowledgement follows. Since version 10.
+    Object(&'a [u8]),
 }
 
 /// Why a node has definitely not executed a forwarded command.
@@ -506,6 +508,7 @@ mod outcome {
     pub(super) const WRITTEN_BESIDE: u8 = 3;
     pub(super) const QUEUED: u8 = 4;
     pub(super) const FULL: u8 = 5;
+    pub(super) const OBJECT: u8 = 6;
     pub(super) const FAILED: u8 = 16;
     pub(super) const NOT: u8 = 32;
 }

@@ -308,11 +308,14 @@ impl<'a, D: Disk> Batch<'a, D> {
     fn ends_before(&mut self, core: &Core, task: &Task, began_ns: u64, own_writes: &OwnWrites) -> bool {
         let has_large_edits = self.has_large_edits();
         let Some(object) = &self.source.object else { return has_large_edits };
-        // The read has looked for the last write of the first task's connection only.
-        let own = own_writes.last(task.target().asker.client, self.source.key.key.hash);
+        // The read has looked for the writes of the first task's connection only.
+        let (client, hash) = (task.target().asker.client, self.source.key.key.hash);
+        let own = own_writes.last(client, hash);
         let own = own.filter(|own| own.dot.clock > core.cluster.view.dead && !own.has_expired(core.now.unix_ms));
         has_large_edits
             || own.is_some_and(|own| !object.covers(own.dot))
+            || self.source.merges
+                && own_writes.cart_writes(client, hash, core.now.unix_ms).any(|dot| !object.covers(dot))
             || u128::from(core.stopwatch_ns().saturating_sub(began_ns)) > limits::SHARED_CLAIM_RUNS.as_nanos()
     }
 

@@ -1,5 +1,6 @@
 //! Read-your-writes: each connection's last write of a key. Its next commands on that key count the write as seen (rule
-//! S9), so a client's own writes never become siblings.
+//! S9), so a client's own writes never become siblings. Of a cart it also keeps the earlier writes that the last one does not
+//! cover (rule O1).
 //!
 //! This is an LRU cache, large enough for a client's pipeline. An evicted entry causes a sibling at worst.
 //!
@@ -7,9 +8,13 @@
 //!  hash of (client, key) ──▶ head of a chain ──▶ entry ──▶ entry           entries also form one list, oldest to newest
 //! ```
 //!
-//! Invariant: every entry is in one chain and in the list. Nothing is allocated once the cache is full.
+//! Invariant: every entry is in one chain and in the list. Once the cache is full, only carts allocate.
 
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_object::Dot;
+use smallvec::SmallVec;
+
+use crate::limits;
 
 /// Entries of one core: 1 MiB.
 const ENTRIES_MAX: usize = 16_384;
@@ -41,10 +46,34 @@ impl OwnWrite {
     }
 }
 
+/// The end of a write's read-your-writes window, in Unix milliseconds.
+#[inline]
+pub(super) fn checked_until_ms(dot: Dot) -> u64 {
+    dot.clock.unix_ms() + limits::OWN_WRITE_CHECKED.as_millis() as u64
+}
+
+/// A write that the context of a cart's read has to cover.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CartWrite {
+    pub(super) dot: Dot,
+    /// From then on, the replicas may have no trace of it.
+    pub(super) until_ms: u64,
+}
+
+impl CartWrite {
+    /// A write with this purge time; 0 is never.
+    pub(super) fn new(dot: Dot, purge_ms: u64) -> Self {
+        let lasts = purge_ms == 0 || mutated(Mutation::PurgedCartWriteChecked);
+        Self { dot, until_ms: checked_until_ms(dot).min(if lasts { u64::MAX } else { purge_ms }) }
+    }
+}
+
 struct Entry {
     client: u64,
     hash: u128,
     write: OwnWrite,
+    /// About one for each coordinator.
+    cart_writes: Option<Box<SmallVec<[CartWrite; 1]>>>,
     /// The next entry of the chain.
     next: u32,
     older: u32,
@@ -124,7 +153,7 @@ impl OwnWrites {
             return self.append(number);
         }
         let head = self.head_of(client, hash);
-        let entry = Entry { client, hash, write, next: NONE, older: NONE, newer: NONE };
+        let entry = Entry { client, hash, write, cart_writes: None, next: NONE, older: NONE, newer: NONE };
         let number = if self.entries.len() < self.entries_max {
             self.entries.push(entry);
             u32::try_from(self.entries.len() - 1).expect("bounded at the start")
@@ -138,6 +167,28 @@ impl OwnWrites {
         self.entries[number as usize].next = std::mem::replace(&mut self.heads[head].first, number);
         self.heads[head].marks |= mark_of(hash);
         self.append(number);
+    }
+
+    /// The dots that the client's read of a cart has to cover.
+    #[inline]
+    pub(super) fn cart_writes(&self, client: u64, hash: u128, now_ms: u64) -> impl Iterator<Item = Dot> {
+        let number = if self.entries.is_empty() { None } else { self.find(client, hash) };
+        let writes = number.and_then(|number| self.entries[number as usize].cart_writes.as_deref());
+        writes.into_iter().flatten().filter(move |write| write.until_ms > now_ms).map(|write| write.dot)
+    }
+
+    /// Adds to those dots the write that was just recorded, and keeps the earlier ones that pass `stays`.
+    pub(super) fn add_cart_write(
+        &mut self,
+        client: u64,
+        hash: u128,
+        write: CartWrite,
+        stays: impl Fn(&CartWrite) -> bool,
+    ) {
+        let number = self.find(client, hash).expect("the write was just recorded");
+        let writes = self.entries[number as usize].cart_writes.get_or_insert_default();
+        writes.retain(|earlier| stays(earlier));
+        writes.push(write);
     }
 
     /// The chain of a key. The hash is keyed, so clients cannot force long chains. A multiplication spreads the client

@@ -37,7 +37,8 @@ use super::folds::collected;
 use super::merging::{WriteId, has_versions};
 use super::object::ReadObject;
 use super::own_writes::OwnWrite;
-use super::quorum::{WriteFacts, Written, get_request, misses_own_write, put_request, read_quorum};
+use super::quorum::{WriteFacts, Written, get_request, put_request, read_quorum};
+use super::read_your_writes::misses_own_write;
 use super::receipts::{Doubt, history_clock};
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::standalone::EngineKey;
@@ -277,7 +278,8 @@ impl<D: Disk> Execution<D> {
         let token = self.operations.begin_round(core, target, WriteFacts::default());
         round.own = self.own_write(core, target.asker.client, round.hash);
         round.prepare = (round.mode == CommitMode::Paxos).then_some(token);
-        let get = Get { deadline_us, ..get_request(core, token, target, round.own) };
+        let awaited = round.own.and_then(|own| self.awaited_write(core, target, own, round.tasks[0].repairs));
+        let get = Get { deadline_us, ..get_request(core, token, target, awaited) };
         let prepare = if only_removes(&round.tasks[0]) { Event::PrepareToDelete } else { Event::Claim };
         self.tell(core, if round.mode == CommitMode::Paxos { prepare(get) } else { Event::Get(get) });
         self.operations.keep_round(token, round);
@@ -308,7 +310,8 @@ impl<D: Disk> Execution<D> {
         }
         // A FLUSHALL or an eviction may have removed that write since.
         let own = round.own.filter(|own| own.dot.clock > core.cluster.view.dead && !self.is_evicted(partition, *own));
-        if own.is_some_and(|own| misses_own_write(core, &object, reach, own)) {
+        let misses_last = own.is_some_and(|own| misses_own_write(core, &object, reach, own));
+        if misses_last || self.misses_cart_write(core, round.target(), &object, reach) {
             self.release(core, &round);
             if round.doubt.is_some() {
                 return self.give_up_in_doubt(core, answers, &round);
@@ -549,7 +552,7 @@ impl<D: Disk> Execution<D> {
         }
         for task in &mut round.tasks {
             let Some((written, command)) = written.zip(task.command()) else { continue };
-            self.own_writes.note(command.asker.client, round.hash, written.own);
+            self.note_own_write(core, command.target(), written);
             if matches!(task.job, Job::Run(_)) && command.carries_context() {
                 task.reply = written.with_attribute(round.hash, &task.reply);
             }

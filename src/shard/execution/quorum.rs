@@ -26,9 +26,10 @@ use super::key_queue::QueueId;
 use super::object::{ReadObject, blind_write, without_evicted, without_flushed};
 use super::own_writes::OwnWrite;
 use super::paxos::Round;
+use super::read_your_writes::{is_cart, misses_own_write};
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::standalone::EngineKey;
-use super::trees::RecordOperation;
+use super::trees::{OwnedKey, RecordOperation};
 use super::window::{AdmissionWindow, RequestClass};
 use super::{Answers, Execution};
 use crate::commands::call::{self, ReplyWriter};
@@ -53,6 +54,15 @@ enum Reader {
     DynGet,
 }
 
+/// The read of a cart, which is repeated after a repair.
+struct CartRead {
+    reader: Reader,
+    key: OwnedKey,
+    asker: Asker,
+    policy: Policy,
+    repairs: u8,
+}
+
 /// A blind write and its reply.
 struct BlindWrite {
     command: Parked,
@@ -62,6 +72,7 @@ struct BlindWrite {
 /// The purpose of a request to the protocol.
 enum Purpose {
     Read(Reader, Option<OwnWrite>),
+    CartRead(Box<CartRead>),
     /// `None` for DYN.PUT and DYN.DEL, which reply with the key's context.
     Write(Option<Box<BlindWrite>>),
     /// The round is filled in after the request was passed to the protocol, because the request borrows from it.
@@ -84,6 +95,7 @@ struct Operation {
     began_us: u64,
     is_reserved: bool,
     is_lww: bool,
+    is_cart: bool,
 }
 
 /// The facts of a write that are needed after its value was sent.
@@ -167,8 +179,8 @@ impl Operations {
         self.value_bytes += written.value_bytes;
         let (client, Key { partition, hash, .. }) = (target.asker.client, target.key);
         let class = match (&purpose, quorum(core, target.asker, target.policy)) {
-            (Purpose::Read(..), Quorum { r: 1, .. }) => RequestClass::ReadOne,
-            (Purpose::Read(..) | Purpose::Reread, _) => RequestClass::Read,
+            (Purpose::Read(..) | Purpose::CartRead(_), Quorum { r: 1, .. }) => RequestClass::ReadOne,
+            (Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Reread, _) => RequestClass::Read,
             (Purpose::Write(_), Quorum { w: 1, .. }) => RequestClass::WriteOne,
             (Purpose::Write(_), _) => RequestClass::Write,
             (Purpose::Round(_) | Purpose::Record(_), _) => RequestClass::Round,
@@ -177,8 +189,9 @@ impl Operations {
         self.reserved += usize::from(is_reserved);
         self.window.on_begun(self.all.len() + 1 - self.reserved - self.records);
         let (began_us, is_lww) = (core.now_us(), target.policy.is_lww());
+        let is_cart = is_cart(core, target.policy);
         let operation =
-            Operation { to, client, partition, hash, written, purpose, class, began_us, is_reserved, is_lww };
+            Operation { to, client, partition, hash, written, purpose, class, began_us, is_reserved, is_lww, is_cart };
         ClientToken(self.all.insert(operation).into())
     }
 
@@ -209,6 +222,7 @@ impl Operations {
             began_us: core.now_us(),
             is_reserved: false,
             is_lww: false,
+            is_cart: false,
         };
         ClientToken(self.all.insert(operation).into())
     }
@@ -259,12 +273,28 @@ impl<D: Disk> Execution<D> {
 
     #[inline]
     fn begin_read(&mut self, core: &Core, request: &Request<'_>, reader: Reader, to: ReplyTo) -> Reply {
+        if is_cart(core, &request.policy) {
+            self.begin_cart_read(core, request.target(), reader, 0, to);
+            return Reply::Later;
+        }
         let own = self.own_write(core, request.asker.client, request.the_key().hash);
-        let token =
-            self.operations.insert(core, request.target(), to, WriteFacts::default(), Purpose::Read(reader, own));
-        let get = get_request(core, token, request.target(), own);
-        self.tell(core, if core.hot_keys.is_hot(get.key.hash) { Event::HotGet(get) } else { Event::Get(get) });
+        self.send_read(core, request.target(), Purpose::Read(reader, own), own, to);
         Reply::Later
+    }
+
+    fn begin_cart_read(&mut self, core: &Core, target: Target<'_>, reader: Reader, repairs: u8, to: ReplyTo) {
+        let Target { key, asker, policy } = target;
+        let read = Box::new(CartRead { reader, key: OwnedKey::of(&key), asker, policy: *policy, repairs });
+        let own = self.own_write(core, asker.client, key.hash);
+        let awaited = own.and_then(|own| self.awaited_write(core, target, own, repairs));
+        self.send_read(core, target, Purpose::CartRead(read), awaited, to);
+    }
+
+    #[inline]
+    fn send_read(&mut self, core: &Core, target: Target<'_>, purpose: Purpose, awaited: Option<OwnWrite>, to: ReplyTo) {
+        let token = self.operations.insert(core, target, to, WriteFacts::default(), purpose);
+        let get = get_request(core, token, target, awaited);
+        self.tell(core, if core.hot_keys.is_hot(get.key.hash) { Event::HotGet(get) } else { Event::Get(get) });
     }
 
     /// Sends the change of a command that has not read its key, and keeps its reply until W replicas have it.
@@ -394,7 +424,9 @@ impl<D: Disk> Execution<D> {
             Purpose::Round(round) => self.on_round_failed(core, answers, round.expect("it was kept"), failure),
             Purpose::Record(record) => self.on_record_ended(core, *record.expect("it was kept"), None),
             Purpose::Reread => self.observers.watches.on_reread_failed(),
-            Purpose::Read(..) | Purpose::Write(_) => self.fail(core, answers, QueueId::new(client, hash), to, failure),
+            Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Write(_) => {
+                self.fail(core, answers, QueueId::new(client, hash), to, failure)
+            }
         }
     }
 
@@ -410,7 +442,7 @@ impl<D: Disk> Execution<D> {
         let Operation { to, client, partition, hash, purpose, began_us, .. } = operation;
         let (id, object) = (QueueId::new(client, hash), ReadObject::new(bytes, core.now.unix_ms));
         let folded = Folded::of(&object, core.now.unix_ms);
-        let mut object = object.with(folded.as_ref());
+        let object = object.with(folded.as_ref());
         let reader = match purpose {
             Purpose::Read(_, Some(own))
                 if !self.is_evicted(partition, own) && misses_own_write(core, &object, reach, own) =>
@@ -418,8 +450,20 @@ impl<D: Disk> Execution<D> {
                 return self.fail(core, answers, id, to, Failure::ReadTimeout);
             }
             Purpose::Read(reader, _) => reader,
+            Purpose::CartRead(read) => {
+                let CartRead { reader, key, asker, policy, repairs } = *read;
+                let target = Target { key: key.borrow(), asker, policy: &policy };
+                if self.repair_cart(core, target, &object, reach, began_us, repairs) {
+                    return self.begin_cart_read(core, target, reader, repairs + 1, to);
+                }
+                if self.misses_cart_write(core, target, &object, reach) {
+                    return self.fail(core, answers, id, to, Failure::ReadTimeout);
+                }
+                reader
+            }
             Purpose::Round(round) => {
                 let round = round.expect("it was kept");
+                let Some(round) = self.repair_before_round(core, round, &object, reach, began_us) else { return };
                 if round.tasks[0].needs_version() && !core.cluster.is_alone {
                     let read = self.read_point(core, partition, began_us);
                     self.observers.watches.on_read(core, hash, &object, read);
@@ -436,27 +480,37 @@ impl<D: Disk> Execution<D> {
             }
             Purpose::Write(_) => unreachable!("a write is answered with its dot"),
         };
-        if let Reader::Command(command) = reader {
-            return answers.answer(core, to, |core, out| self.on_command_read(core, &command, object, out));
+        if !matches!(reader, Reader::Command(_)) {
+            self.queues.end(id);
         }
-        self.queues.end(id);
-        answers.answer(core, to, |core, out| {
-            match reader {
-                Reader::Get { row, protocol, with_context } => {
-                    if with_context {
-                        dynamo::write_found_attribute(out, bytes, hash);
-                    }
-                    let reply = ReplyWriter { out, protocol };
-                    call::run(row, &[], &mut object, core.scope(None), reply).expect("the object is here");
+        answers.answer(core, to, |core, out| self.run_reader(core, reader, hash, object, out));
+    }
+
+    #[inline]
+    fn run_reader(
+        &mut self,
+        core: &mut Core,
+        reader: Reader,
+        hash: u128,
+        mut object: ReadObject<'_>,
+        out: &mut Vec<u8>,
+    ) -> Reply {
+        let bytes = object.encoded();
+        match reader {
+            Reader::Get { row, protocol, with_context } => {
+                if with_context {
+                    dynamo::write_found_attribute(out, bytes, hash);
                 }
-                Reader::Command(_) => unreachable!("it was answered"),
-                Reader::DynGet if object.visible().and(object.collection_type()).is_some() => {
-                    writer::error(out, call::WRONG_TYPE)
-                }
-                Reader::DynGet => dynamo::write_found(out, bytes, hash, core.now.unix_ms),
+                let reply = ReplyWriter { out, protocol };
+                call::run(row, &[], &mut object, core.scope(None), reply).expect("the object is here");
             }
-            Reply::Ready
-        });
+            Reader::Command(command) => return self.on_command_read(core, &command, object, out),
+            Reader::DynGet if object.visible().and(object.collection_type()).is_some() => {
+                writer::error(out, call::WRONG_TYPE)
+            }
+            Reader::DynGet => dynamo::write_found(out, bytes, hash, core.now.unix_ms),
+        }
+        Reply::Ready
     }
 
     /// Runs a command that only reads, as a batch of its own.
@@ -496,7 +550,7 @@ impl<D: Disk> Execution<D> {
         written: Written<'_>,
         beside: Option<Dot>,
     ) {
-        let Operation { to, client, hash, purpose, .. } = operation;
+        let Operation { to, client, hash, purpose, is_cart, .. } = operation;
         let blind = match purpose {
             Purpose::Write(blind) => blind,
             Purpose::Round(round) => {
@@ -509,10 +563,15 @@ impl<D: Disk> Execution<D> {
             Purpose::Record(record) => {
                 return self.on_record_ended(core, *record.expect("it was kept"), Some(written.own.dot.clock));
             }
-            Purpose::Read(..) | Purpose::Reread => unreachable!("a read is answered with an object"),
+            Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Reread => {
+                unreachable!("a read is answered with an object")
+            }
         };
         let (id, own) = (QueueId::new(client, hash), written.own);
         self.own_writes.note(client, hash, own);
+        if is_cart {
+            self.note_cart_write(core, client, hash, written);
+        }
         let Some(mut blind) = blind else {
             let mut reply = Vec::new();
             dynamo::write_written(&mut reply, (own.dot, own.is_alone, written.context), hash);
@@ -525,20 +584,6 @@ impl<D: Disk> Execution<D> {
             Some(newest) => self.resolve_conflict(blind.command, blind.reply, Conflict { own, newest }),
             None => self.finish(core, answers, id, to, &blind.reply),
         }
-    }
-}
-
-/// Whether a read shows a state from before its connection's last write. That happens when fallbacks hold the write or
-/// have answered the read, or when R + W is not above N.
-pub(super) fn misses_own_write(core: &Core, object: &ReadObject<'_>, reach: Reach, own: OwnWrite) -> bool {
-    let now_ms = core.now.unix_ms;
-    let is_recent = u128::from(now_ms.saturating_sub(own.dot.clock.unix_ms())) < limits::OWN_WRITE_CHECKED.as_millis();
-    if object.covers(own.dot) || !is_recent {
-        return false;
-    }
-    match object.shown() {
-        Some(shown) => shown.dot < own.dot,
-        None => reach != Reach::Owners && own.is_live(now_ms) && object.latest() < Some(own.dot),
     }
 }
 

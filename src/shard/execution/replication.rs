@@ -20,7 +20,7 @@ use annulus_cluster::data_plane::event::{Event, Key, Now};
 use annulus_cluster::placement::route::Routes;
 use annulus_cluster::shard::{Shard, Start};
 use annulus_engine::Disk;
-use annulus_object::{Actor, Fullness};
+use annulus_object::{Actor, Fullness, ObjectView};
 use annulus_replica_store::{Ended, LoadedBytes};
 
 use super::{Answers, Applied, Execution};
@@ -265,6 +265,18 @@ impl<D: Disk> Execution<D> {
         self.carry_out_stores(core.protocol_now());
     }
 
+    /// Gives an object to the nodes that answer the next read of its key.
+    pub(super) fn repair(&mut self, core: &Core, key: &Key<'_>, object: ObjectView<'_>) {
+        let Replication { shard, effects, .. } = &mut self.replication;
+        shard.repair(core.protocol_now(), key, object, &mut self.store, &*core.cluster.view.routes, effects);
+        self.carry_out_stores(core.protocol_now());
+    }
+
+    #[cfg(feature = "testing")]
+    pub(in crate::shard) fn limit_siblings(&mut self, siblings_max: usize) {
+        self.replication.shard.limit_siblings(siblings_max);
+    }
+
     /// Ticks the protocol if a tick is due, and returns whether it did.
     pub fn maybe_tick_protocol(&mut self, core: &Core) -> bool {
         let now_us = core.now_us();
@@ -318,6 +330,9 @@ impl<D: Disk> Execution<D> {
             }
             // Answers let further commands start, which adds new effects.
             let mut done = self.replication.full.pop_front().unwrap_or_else(|| self.replication.take_buffer());
+            for (hash, object) in done.written_objects().filter(|_| !core.cluster.is_alone) {
+                self.cart_cache.insert(hash, object, core.now_us());
+            }
             for effect in done.list() {
                 match effect {
                     Effect::Send { to, partition, message } => {

@@ -83,6 +83,8 @@ pub(super) struct Task {
     pub(super) finished: Option<Box<LongCommand>>,
     pub(super) reply: ReplyBytes,
     pub(super) stops: Stops,
+    /// How often its read has lacked a cached write of its cart.
+    pub(super) repairs: u8,
 }
 
 impl Task {
@@ -100,6 +102,7 @@ impl Task {
             finished: None,
             reply: ReplyBytes::new(),
             stops: Stops::default(),
+            repairs: 0,
         }
     }
 

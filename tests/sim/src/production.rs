@@ -236,6 +236,7 @@ fn outcome_text(outcome: &annulus_cluster::data_plane::message::ForwardOutcome<'
         Outcome::Written { dot, .. } => format!("written as {dot:?}"),
         Outcome::WrittenBeside { dot, newest, .. } => format!("written as {dot:?} beside {newest:?}"),
         Outcome::Found { object, .. } => format!("found {} siblings", versions_of(object).len()),
+        Outcome::Object(object) => format!("an object of {} bytes was written", object.len()),
         Outcome::Full(fullness) => format!("the quorum is full: {fullness:?}"),
         Outcome::Queued => "queued".to_owned(),
         Outcome::Failed(failure) => format!("{failure}"),

@@ -285,6 +285,7 @@ impl<'a> Parts<'a> {
             outcome::FULL => ForwardOutcome::Full(
                 numbered(&FULLNESSES, std::mem::take(&mut self.flags))?.ok_or(MessageError::Field)?,
             ),
+            outcome::OBJECT => ForwardOutcome::Object(self.object()?),
             outcome::QUEUED => ForwardOutcome::Queued,
             detail @ outcome::FAILED..outcome::NOT => {
                 ForwardOutcome::Failed(numbered(&FAILURES, detail - outcome::FAILED)?)

@@ -159,7 +159,9 @@ impl Message<'_> {
             Message::ForwardReply(
                 ForwardOutcome::Written { context, .. } | ForwardOutcome::WrittenBeside { context, .. },
             ) => (&[], context),
-            Message::ForwardReply(ForwardOutcome::Found { object, .. }) => (&[], object),
+            Message::ForwardReply(ForwardOutcome::Found { object, .. } | ForwardOutcome::Object(object)) => {
+                (&[], object)
+            }
             Message::ForwardReply(_) => (&[], &[]),
             Message::Exchange(message) => (&[], message.rest()),
         }
@@ -250,6 +252,7 @@ fn outcome_head(reply: &ForwardOutcome<'_>) -> (u8, u8) {
             (flag, outcome::FOUND)
         }
         ForwardOutcome::Full(fullness) => (number(&FULLNESSES, &Some(*fullness)), outcome::FULL),
+        ForwardOutcome::Object(_) => (0, outcome::OBJECT),
         ForwardOutcome::Queued => (0, outcome::QUEUED),
         ForwardOutcome::Failed(failure) => (0, outcome::FAILED + number(&FAILURES, failure)),
         ForwardOutcome::NotCarriedOut(why) => (0, outcome::NOT + number(&NOT_CARRIED_OUT, why)),

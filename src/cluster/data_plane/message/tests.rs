@@ -113,6 +113,7 @@ fn visit_all(visit: &mut dyn FnMut(Message<'_>)) {
     }
     visit(Message::ForwardReply(ForwardOutcome::Written { dot: dot(6, 3), is_alone: true, context }));
     visit(Message::ForwardReply(ForwardOutcome::Queued));
+    visit(Message::ForwardReply(ForwardOutcome::Object(object)));
     visit(Message::ForwardReply(ForwardOutcome::WrittenBeside { dot: dot(6, 3), context, newest: dot(5, 2) }));
     for object in [&[][..], object] {
         for reach in [Reach::Owners, Reach::Nodes, Reach::Fewer] {

@@ -97,6 +97,9 @@ impl Proposer {
             self.progress_us = Some(turn.now.steady_us);
             return self.await_acceptor(turn, from);
         }
+        if let ForwardOutcome::Object(object) = *outcome {
+            return turn.effects.push_written(self.hash, object);
+        }
         if let ForwardOutcome::Full(fullness) = *outcome {
             self.fullness = Some(fullness);
             return;

@@ -115,6 +115,7 @@ pub(crate) fn message(bytes: &[u8]) -> String {
             }
             ForwardOutcome::Found { object: bytes, .. } => format!("done: {}", object(bytes)),
             ForwardOutcome::Full(fullness) => format!("the quorum is full: {fullness:?}"),
+            ForwardOutcome::Object(bytes) => format!("written: {}", object(bytes)),
             ForwardOutcome::Queued => "queued".to_owned(),
             ForwardOutcome::Failed(failure) => format!("done: {failure:?}"),
             ForwardOutcome::NotCarriedOut(why) => format!("not done: {why:?}"),

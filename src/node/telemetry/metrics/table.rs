@@ -240,6 +240,8 @@ metrics! {
     Counter TreesFreed "large_collections_freed" "Deleted or expired large collections of which nothing is left";
     Counter LongCommands "long_commands" "Runs of scripts and large commands on a separate thread";
     Gauge PinnedKeys "pinned_keys" "Keys and hints with deferred writes, or with merge metadata that awaits the GC horizon";
+    Gauge CartCacheBytes "cart_cache_bytes" "Memory of the carts written in the last minute";
+    Counter CartRepairs "cart_repairs" "Cached carts that a read lacked";
 }
 
 /// Commands by what they are about.

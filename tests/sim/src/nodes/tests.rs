@@ -12,6 +12,7 @@ mod keyspaces;
 mod listings;
 mod long_commands;
 mod messages;
+mod own_writes;
 mod paxos;
 mod replication;
 mod scripted;

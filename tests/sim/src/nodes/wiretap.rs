@@ -221,6 +221,9 @@ fn describe(message: &Message<'_>) -> Option<String> {
         Message::ForwardReply(ForwardOutcome::Written { dot, is_alone, .. }) => {
             format!("ForwardReply Written {dot:?} is_alone={is_alone}")
         }
+        Message::ForwardReply(ForwardOutcome::Object(object)) => {
+            format!("ForwardReply Object {}", describe_object(object))
+        }
         Message::Claim { ballot, key, .. } => format!("Prepare {} {ballot:?}", name(key)),
         Message::Release { .. } => "Release".to_owned(),
         Message::Exchange(_)

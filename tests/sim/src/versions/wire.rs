@@ -35,6 +35,7 @@ const USERS: u32 = 8;
 const BACKUPS: u32 = 8;
 const SURVEYS: u32 = 9;
 const LEASES: u32 = 10;
+const WRITTEN_OBJECTS: u32 = 10;
 const FULLNESS: u32 = 10;
 const ANCHOR_LISTS: u32 = 10;
 
@@ -95,6 +96,7 @@ fn of_message(message: &Message<'_>) -> u32 {
         Message::ForwardReply(outcome) => match outcome {
             ForwardOutcome::Full(_) | ForwardOutcome::Failed(Failure::OutOfMemory | Failure::DiskFull) => FULLNESS,
             ForwardOutcome::Written { .. } | ForwardOutcome::Failed(_) | ForwardOutcome::NotCarriedOut(_) => FIRST,
+            ForwardOutcome::Object(_) => WRITTEN_OBJECTS,
             ForwardOutcome::Found { object, .. } => of_object(object),
             ForwardOutcome::WrittenBeside { .. } | ForwardOutcome::Queued => CONFLICT_REPORTS,
         },
