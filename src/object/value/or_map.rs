@@ -10,7 +10,7 @@
 //! | `version` | the values and running totals of an element |
 //! | `update` | from the result of commands to versions |
 //! | `changes`, `run` | a deferred write, and the join of many |
-//! | `fold`, `lifetime` | the merge of elements, and of expiries |
+//! | `fold`, `lifetime`, `expired` | the merge of elements, and of expiries |
 //! | `gc` | the removal of metadata |
 //!
 //! ```text
@@ -27,9 +27,13 @@
 
 mod changes;
 mod codec;
+mod expired;
 mod fold;
 mod gc;
 mod lifetime;
+#[cfg(test)]
+#[cfg(all(feature = "mutations", debug_assertions))]
+mod model;
 mod run;
 mod update;
 mod version;
@@ -40,6 +44,7 @@ use annulus_base::bytes::Reader;
 
 pub use self::changes::{Changes, ExpiryEffect};
 use self::codec::{put_bytes, put_dot, put_list, read_bytes, read_dot, read_list};
+use self::expired::Expired;
 pub use self::gc::{collect_garbage, next_collection};
 use self::lifetime::{Cause, Lifetime, Origin};
 pub use self::run::{Joined, join};
@@ -66,6 +71,9 @@ pub struct OrMap<'a> {
     elements: Vec<(&'a [u8], Vec<ElementVersion<'a>>)>,
     positions: HashMap<&'a [u8], usize>,
     lifetime: Lifetime,
+    /// Results of the fold, which are not stored.
+    expired: Expired<'a>,
+    last_birth_ms: Option<u64>,
     /// By the heads of their runs.
     marks: BTreeMap<Dot, Mark>,
     /// The time of the last garbage collection.
@@ -111,6 +119,8 @@ impl<'a> OrMap<'a> {
             elements: Vec::new(),
             positions: HashMap::new(),
             lifetime: Lifetime::weak(now_ms, 0),
+            expired: Expired::default(),
+            last_birth_ms: None,
             marks: BTreeMap::new(),
             aged_at: Clock::ZERO,
             is_cumulative: false,
@@ -123,8 +133,8 @@ impl<'a> OrMap<'a> {
         let mut map = Self::of(versioned_part(version.value?)?);
         if !map.is_cumulative {
             // The cause of its expiry is unknown, so the earlier of two expiries holds.
-            let born_ms = version.made_by().clock.unix_ms();
-            map.lifetime = Lifetime::weak(born_ms, 0).set_by(Origin::Paxos, Cause::Shortened, 1);
+            let weak = Lifetime::of_dot(version.made_by(), version.expires_at_ms);
+            map.lifetime = weak.set_by(Origin::Paxos, Cause::Shortened, 1);
         } else if map.lifetime.is_weak() {
             map.lifetime = map.lifetime.set_by(Origin::Paxos, Cause::Default, 1);
         }
@@ -269,6 +279,8 @@ impl<'a> OrMap<'a> {
 mod tests {
     use super::*;
 
+    const NOW_MS: u64 = 1_800_000_000_000;
+
     fn hash(text: &str) -> Vec<u8> {
         let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
         pack(
@@ -288,6 +300,45 @@ mod tests {
         let mut map = OrMap::of(collection_of(root).unwrap());
         map.apply(&writes.iter().map(|stored| Changes::of(stored).unwrap()).collect::<Vec<_>>());
         map.encode()
+    }
+
+    /// The expiry after deferred writes in the older format, which all have the same millisecond.
+    fn expiry_after_old_writes(writes: &[(ExpiryEffect, u64)]) -> u64 {
+        let addition = deferred(&hash(""), "a=1", &["a"], u128::from(NOW_MS) << 64);
+        let encode = |&(expiry_effect, ttl_ms): &(ExpiryEffect, u64)| {
+            Changes { expiry_effect, expires_at_ms: NOW_MS + ttl_ms, ..Changes::of(&addition).unwrap() }.encode()
+        };
+        let values: Vec<_> = writes.iter().map(encode).collect();
+        let siblings = values.iter().zip(1..).map(|(value, logical)| {
+            let dot = Dot::new(Clock::from_unix_ms(NOW_MS, logical), crate::Actor::new(1, 1));
+            SiblingRef { value: Some(value), ..SiblingRef::tombstone(dot) }
+        });
+        let mut map = OrMap::absent(CollectionType::Hash, NOW_MS);
+        map.fold(siblings, NOW_MS);
+        map.expires_at_ms() - NOW_MS
+    }
+
+    #[test]
+    fn without_a_collection_the_last_write_in_the_older_format_gives_the_expiry() {
+        use ExpiryEffect::{Keeps, Sets, Shortens};
+        assert_eq!(expiry_after_old_writes(&[(Keeps, 900), (Shortens, 10), (Keeps, 10)]), 10);
+        for anew in [Keeps, Sets, Shortens] {
+            assert_eq!(expiry_after_old_writes(&[(Keeps, 900), (Shortens, 10), (anew, 500)]), 500);
+        }
+    }
+
+    #[test]
+    fn a_dot_beyond_the_expiry_begins_no_new_collection() {
+        let (root, expires_at_ms) = (hash("a=1"), NOW_MS + 10);
+        let write = deferred(&root, "a=1 b=2", &["b"], u128::from(NOW_MS) << 64);
+        let write = Changes { expires_at_ms, ..Changes::of(&write).unwrap() }.encode();
+        let [root, write] = [(&root, NOW_MS), (&write, NOW_MS + 50)].map(|(value, dot_ms)| {
+            let dot = Dot::new(Clock::from_unix_ms(dot_ms, 0), crate::Actor::new(1, 1));
+            SiblingRef { value: Some(value), expires_at_ms, ..SiblingRef::tombstone(dot) }
+        });
+        let mut map = OrMap::of_version(&root).unwrap();
+        map.fold([write].into_iter(), NOW_MS);
+        assert_eq!(collection_of(&map.encode()).unwrap().packed(), hash("a=1 b=2"));
     }
 
     #[test]

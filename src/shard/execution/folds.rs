@@ -53,10 +53,15 @@ fn has_majority(core: &Core, partition: u16) -> bool {
     are_enough(&*view.routes, view.own, partition, u8::try_from(view.copies).expect("replicas are few"))
 }
 
-/// The value that a background round writes to age its key's metadata, if that is due at a GC horizon.
-pub(super) fn collected(object: &ReadObject<'_>, horizon: Clock) -> Option<Vec<u8>> {
+/// The value that a background round writes to age its key's metadata, if that is due at a GC horizon. `clock` is the
+/// store's, which follows the cluster even if this node's wall clock is slow.
+pub(super) fn collected(object: &ReadObject<'_>, horizon: Clock, clock: Clock) -> Option<Vec<u8>> {
     let stored = object.shown_or_retained().filter(|_| !object.is_folded() && !object.has_rivals())?.value?;
-    or_map::collect_garbage(stored, horizon, object.highest().next().max(Clock::from_unix_ms(object.now_ms, 0)))
+    or_map::collect_garbage(
+        stored,
+        horizon,
+        object.highest().next().max(clock).max(Clock::from_unix_ms(object.now_ms, 0)),
+    )
 }
 
 impl<D: Disk> Execution<D> {

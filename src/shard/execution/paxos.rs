@@ -479,7 +479,10 @@ impl<D: Disk> Execution<D> {
         let changed = object.write_of(&change, value_dot).or(always_deletes.then_some(Write::DELETE));
         let knows_births = core.cluster.view.routes.supports(Feature::ValueDots);
         let rewrite = || if knows_births { object.rewrite_with_birth() } else { object.rewrite() };
-        let collected = if let Job::Fold(horizon) = round.tasks[0].job { collected(object, horizon) } else { None };
+        let collected = match round.tasks[0].job {
+            Job::Fold(horizon) => collected(object, horizon, self.engine().clock()),
+            _ => None,
+        };
         let changed = changed.or_else(|| Some(Write { value: Some(collected.as_ref()?), ..rewrite() }));
         let Some(write) = changed.or_else(|| (must_clean || must_commit || must_fence).then(rewrite)) else {
             self.release(core, &round);

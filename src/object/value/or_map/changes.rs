@@ -9,7 +9,7 @@ use annulus_base::bytes::Reader;
 
 use super::codec::{put_bytes, put_dot, put_list, read_bytes, read_dot, read_list};
 use super::lifetime::{Cause, Lifetime, Origin, Part};
-use super::version::{ElementVersion, Progress, Writer, clock_at};
+use super::version::{ElementVersion, Progress, Writer, clock_of_dot};
 use crate::value::{self, CUMULATIVE, Collection, CollectionType, DEFERRED, FLAGS_AT, Section};
 use crate::{DecodeError, Dot};
 
@@ -133,8 +133,7 @@ impl<'a> Changes<'a> {
     /// Its part in the key's lifetime, if it was written with this dot.
     pub(super) fn part(&self, dot: Dot) -> Part {
         let lifetime = self.lifetime.unwrap_or_else(|| {
-            let (weak, clock) =
-                (Lifetime::weak(dot.clock.unix_ms(), self.expires_at_ms), clock_at(dot.clock.unix_ms()));
+            let (weak, clock) = (Lifetime::of_dot(dot, self.expires_at_ms), clock_of_dot(dot));
             match self.expiry_effect {
                 ExpiryEffect::Keeps => weak,
                 ExpiryEffect::Sets => weak.knowing(clock - 1).set_by(Origin::Deferred, Cause::Default, clock),

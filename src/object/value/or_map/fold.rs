@@ -3,13 +3,23 @@
 use std::collections::{BTreeSet, HashSet};
 
 use super::changes::{Changes, RunState};
+use super::expired::Expired;
 use super::lifetime::{Cause, Lifetime, Origin, Part, resolve};
 use super::run::deferred_writes;
-use super::version::Writer;
+use super::version::{Writer, clock_of_dot};
 use super::{Mark, OrMap};
-use crate::SiblingRef;
 use crate::mutation::{Mutation, mutated};
 use crate::value::Collection;
+use crate::{Dot, SiblingRef};
+
+/// Without a collection, a write in the older format does not say that it creates the key anew. So the expiry of the last
+/// such write overwrites the shorter ones before it.
+fn prefer_last_old_expiry(writes: &[(Dot, Changes<'_>)], parts: &mut [Part]) {
+    let Some(at) = writes.iter().rposition(|(_, changes)| changes.lifetime.is_none()) else { return };
+    let ((dot, changes), last) = (&writes[at], parts[at].written);
+    let shorter: Vec<_> = parts[..at].iter().map(|part| part.written).filter(|it| it.ends_before(&last)).collect();
+    parts[at] = Part::new(last.overwriting(&shorter, clock_of_dot(*dot)), changes.latest_addition());
+}
 
 impl<'a> OrMap<'a> {
     /// Applies the deferred writes among `siblings`. The map may be empty or expired, before and afterwards.
@@ -21,12 +31,17 @@ impl<'a> OrMap<'a> {
         }
         let mut parts: Vec<Part> = writes.iter().map(|(dot, changes)| changes.part(*dot)).collect();
         let latest_addition = self.latest_addition();
+        if latest_addition == 0 {
+            prefer_last_old_expiry(&writes, &mut parts);
+        }
         if latest_addition > 0 || parts.is_empty() {
             parts.push(Part::new(self.lifetime, latest_addition));
         }
         self.lifetime = resolve(&mut parts, now_ms);
-        self.expire_below(parts.get(writes.len()).map_or(0, |own| own.expired_below));
+        self.last_birth_ms = parts.iter().map(|part| part.written.born_ms).chain([self.lifetime.born_ms]).max();
         let mut all: Vec<Changes<'a>> = writes.into_iter().map(|(_, changes)| changes).collect();
+        self.expired = Expired::of(self, &all, &parts, now_ms);
+        self.expire_below(parts.get(all.len()).map_or(0, |own| own.expired_below));
         all.iter_mut().zip(&parts).for_each(|(changes, part)| changes.expire_below(part.expired_below));
         if let Some(first) = all.iter().find(|changes| changes.latest_addition() > 0).filter(|_| self.is_empty()) {
             self.of_type = first.of_type;
@@ -89,10 +104,15 @@ impl<'a> OrMap<'a> {
     pub(super) fn remove(&mut self, changes: &Changes<'_>) {
         for removal in &changes.removed {
             let Some(position) = self.positions.get(removal.label) else { continue };
-            for version in &mut self.elements[*position].1 {
+            let versions = &mut self.elements[*position].1;
+            // The removal may have seen the sum of the final totals, in a round that was never committed.
+            let takes_final = versions
+                .iter()
+                .any(|it| it.is_final() && it.tag == removal.tag && it.added.clock <= removal.seen.clock);
+            for version in versions {
                 if version.tag == removal.tag {
                     version.remove(removal.seen);
-                } else if mutated(Mutation::RemovalDropsUnseen) {
+                } else if takes_final && version.is_final() || mutated(Mutation::RemovalDropsUnseen) {
                     version.remove(version.added);
                 }
             }

@@ -8,7 +8,8 @@
 //! |--:|---|
 //! | 1 | It was written before this round. |
 //! | 2 | Every replica has it, and no hint has anything older. So the run has ended, and a removal sees the whole total. |
-//! | 3 | The deferred writes from before age 2 have arrived and are folded. The mark is dropped, and such totals are summed up. |
+//! | 3 | The deferred writes from before age 2 have arrived and are folded. The mark is dropped. The total is *final*: a removal takes all such totals of a field, or none. |
+//! | 4 | Age 3 is committed. The final totals are summed up. |
 
 use super::version::{ElementVersion, Progress, Writer, live};
 use super::{OrMap, versioned_part};
@@ -18,7 +19,7 @@ use crate::{Clock, read_clock};
 
 const COLLECTED_AGE: u8 = 3;
 /// A field with more totals is worth the rounds that sum them up.
-const TOTALS_MAX: usize = 16;
+const TOTALS_MAX: usize = if cfg!(test) { 2 } else { 16 };
 
 /// The GC horizon from which [`collect_garbage`] advances a stored value. `None` if it has nothing to collect.
 #[must_use]
@@ -37,11 +38,15 @@ pub fn collect_garbage(stored: &[u8], horizon: Clock, now: Clock) -> Option<Vec<
     let mut map = OrMap::of(versioned_part(stored)?);
     map.age();
     map.aged_at = now;
-    if value::is_paged(stored) {
-        return Some(map.attach_to_root(stored));
-    }
-    let mut collected = map.encode();
-    Receipts::of_stored(Some(stored), now).append_to(&mut collected);
+    let mut collected = if value::is_paged(stored) {
+        map.attach_to_root(stored)
+    } else {
+        let mut packed = map.encode();
+        Receipts::of_stored(Some(stored), now).append_to(&mut packed);
+        packed
+    };
+    // A full node takes it, or it could never free a pinned value.
+    value::set_only_removes(&mut collected, true);
     Some(collected)
 }
 
@@ -57,14 +62,25 @@ impl OrMap<'_> {
             mark.age < collected_age
         });
         for (_, versions) in &mut self.elements {
-            for version in versions.iter_mut() {
-                if matches!(version.writer, Writer::Run(head) if !self.marks.contains_key(&head)) {
+            sum_up_final_totals(versions);
+            for version in versions {
+                version.age = version.age.saturating_add(u8::from(version.is_total()));
+                let has_ended = match version.writer {
+                    Writer::Run(head) => !self.marks.contains_key(&head),
+                    Writer::Proposer(_) | Writer::Nobody => version.age >= COLLECTED_AGE,
+                };
+                if has_ended {
                     version.writer = Writer::Nobody;
                 }
-                version.age = version.age.saturating_add(u8::from(version.is_total()));
             }
-            sum_up_old_totals(versions);
         }
+    }
+}
+
+impl ElementVersion<'_> {
+    /// Whether it is a total that no longer grows, and that every later removal of its field has seen.
+    pub(super) fn is_final(&self) -> bool {
+        self.age >= COLLECTED_AGE && self.writer == Writer::Nobody && self.is_live()
     }
 }
 
@@ -72,16 +88,13 @@ fn has_many_totals(versions: &[ElementVersion<'_>]) -> bool {
     live(versions).filter(|version| version.is_total()).count() > TOTALS_MAX
 }
 
-/// Moves the amounts of old totals into one of them. Every later removal sees all of them, or none.
-fn sum_up_old_totals(versions: &mut Vec<ElementVersion<'_>>) {
-    let is_old = |version: &ElementVersion<'_>| {
-        version.age >= COLLECTED_AGE && version.is_live() && !matches!(version.writer, Writer::Run(_))
-    };
-    let old = || versions.iter().filter(|version| is_old(version));
+/// Moves the amounts of the final totals into one of them.
+fn sum_up_final_totals(versions: &mut Vec<ElementVersion<'_>>) {
+    let old = || versions.iter().filter(|version| version.is_final());
     let sum = i64::try_from(old().map(ElementVersion::amount).sum::<i128>());
     let (Some(newest), Ok(sum)) = (old().max_by_key(|version| version.added.clock), sum) else { return };
     let added = Progress { sum, ..newest.added };
     let summed = ElementVersion { added, age: newest.age, ..ElementVersion::total(newest.tag, sum) };
-    versions.retain(|version| !is_old(version));
+    versions.retain(|version| !version.is_final());
     versions.push(summed);
 }

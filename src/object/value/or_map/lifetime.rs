@@ -15,9 +15,9 @@
 
 use annulus_base::bytes::Reader;
 
-use super::version::clock_at;
-use crate::DecodeError;
+use super::version::{clock_at, ms_of};
 use crate::mutation::{Mutation, mutated};
+use crate::{DecodeError, Dot};
 
 const NEVER: u64 = u64::MAX;
 /// Times to live that differ by no more are the same. A client may compute EXPIREAT in whole seconds.
@@ -58,6 +58,11 @@ fn end_of(expires_at_ms: u64) -> u64 {
     if expires_at_ms == 0 { NEVER } else { expires_at_ms }
 }
 
+/// The join of two version vectors.
+fn joined(one: [u64; 2], other: [u64; 2]) -> [u64; 2] {
+    [one[0].max(other[0]), one[1].max(other[1])]
+}
+
 impl Lifetime {
     /// A lifetime that holds only where there is no other.
     pub(super) fn weak(born_ms: u64, expires_at_ms: u64) -> Self {
@@ -71,6 +76,11 @@ impl Lifetime {
             replaced: [0; 2],
             known: [0; 2],
         }
+    }
+
+    /// The weak lifetime of a version in the older format. Its dot may be ahead of its writer's clock.
+    pub(super) fn of_dot(dot: Dot, expires_at_ms: u64) -> Self {
+        Self::weak(dot.clock.unix_ms().min(end_of(expires_at_ms) - 1), expires_at_ms)
     }
 
     /// The same lifetime, as set by a write that overwrites all known expiries.
@@ -88,6 +98,15 @@ impl Lifetime {
     /// The same lifetime, for a writer that knows all expiries up to a clock.
     pub(super) fn knowing(self, clock: u64) -> Self {
         Self { known: [clock; 2], ..self }
+    }
+
+    /// The same lifetime, as a deferred write sets it unless it has overwritten these expiries already.
+    pub(super) fn overwriting(mut self, others: &[Self], clock: u64) -> Self {
+        if others.iter().all(|other| self.has_overwritten(other)) {
+            return self;
+        }
+        self.known = others.iter().map(|other| other.known).fold(self.known, joined);
+        self.set_by(Origin::Deferred, Cause::Default, clock)
     }
 
     /// The same lifetime with another expiry.
@@ -133,35 +152,42 @@ impl Lifetime {
         self.end_ms <= now_ms
     }
 
+    fn has_overwritten(&self, other: &Self) -> bool {
+        other.clock <= self.replaced[other.origin as usize]
+    }
+
+    pub(super) fn ends_before(&self, other: &Self) -> bool {
+        self.end_ms < other.end_ms
+    }
+
     pub(super) fn latest_clock(&self) -> u64 {
         self.known[0].max(self.known[1])
     }
 
-    /// The earliest birth of a successor. A slow clock may have set an end before the birth.
+    /// The earliest birth of a successor. A slow clock may have set an end before the births that it had seen.
     fn boundary_ms(&self) -> u64 {
-        self.end_ms.max(self.born_ms.saturating_add(1))
+        self.end_ms.max(self.born_ms.max(ms_of(self.clock)).saturating_add(1))
     }
 
-    /// The expiry that holds of two concurrent ones.
-    fn prevailing(self, other: Self) -> Self {
-        let is_sliding = self.ttl_ms.min(other.ttl_ms) > 0 && self.ttl_ms.abs_diff(other.ttl_ms) <= SAME_TTL_MS;
-        let prevails = match (self.cause, other.cause) {
-            _ if is_sliding => self.end_ms >= other.end_ms,
-            (Cause::Shortened, Cause::Shortened) => self.end_ms <= other.end_ms,
-            _ => (self.cause, self.end_ms) >= (other.cause, other.end_ms),
-        };
-        if prevails { self } else { other }
+    /// Whether a concurrent expiry is a later one with the same time to live.
+    fn slides_to(&self, other: &Self) -> bool {
+        let is_same_ttl = self.ttl_ms.min(other.ttl_ms) > 0 && self.ttl_ms.abs_diff(other.ttl_ms) <= SAME_TTL_MS;
+        is_same_ttl && self.ends_before(other)
+    }
+
+    /// Of concurrent expiries that do not slide, the one with the highest priority holds.
+    fn priority(&self) -> (Cause, u64, u64) {
+        (self.cause, if self.cause == Cause::Shortened { NEVER - self.end_ms } else { self.end_ms }, self.clock)
     }
 
     /// Merges lifetimes that overlap. There is at least one.
     fn merge(all: impl Iterator<Item = Self> + Clone) -> Self {
-        let highest = |vector: fn(Self) -> [u64; 2]| {
-            all.clone().map(vector).fold([0; 2], |most, next| [most[0].max(next[0]), most[1].max(next[1])])
-        };
+        let highest = |vector: fn(Self) -> [u64; 2]| all.clone().map(vector).fold([0; 2], joined);
         let (replaced, known) = (highest(|one| one.replaced), highest(|one| one.known));
         let current = all.clone().filter(|one| one.clock > replaced[one.origin as usize]);
         let newest = || all.clone().max_by_key(|one| (one.clock, one.end_ms));
-        let winner = current.reduce(Self::prevailing).or_else(newest).expect("there is a lifetime");
+        let latest = current.clone().filter(|one| !current.clone().any(|other| one.slides_to(&other)));
+        let winner = latest.max_by_key(Self::priority).or_else(newest).expect("there is a lifetime");
         let born_ms = all.fold(winner.born_ms, |born_ms, one| born_ms.min(one.born_ms));
         Self { born_ms, replaced, known, ..winner }
     }
@@ -191,16 +217,28 @@ impl Lifetime {
 /// The collection or one deferred write, as far as expiry concerns it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Part {
+    /// The lifetime that its writer has left.
+    pub(super) written: Lifetime,
+    /// The same, but born after the lifetimes that it has outlived.
     lifetime: Lifetime,
     /// The clock of its latest addition; 0 if it has none.
-    pub(super) latest_addition: u64,
+    latest_addition: u64,
     /// The result: its additions below this clock have expired.
     pub(super) expired_below: u64,
 }
 
 impl Part {
     pub(super) fn new(lifetime: Lifetime, latest_addition: u64) -> Self {
-        Self { lifetime, latest_addition, expired_below: 0 }
+        Self { written: lifetime, lifetime, latest_addition, expired_below: 0 }
+    }
+
+    /// Whether it was written after another part's expiry, and has not overwritten that. No single lifetime can then
+    /// stand for both.
+    pub(super) fn has_missed_end_of(&self, other: &Self) -> bool {
+        let written_ms = ms_of(self.latest_addition.max(self.written.clock)).max(self.written.born_ms);
+        other.written.has_ended(written_ms)
+            && other.written.ends_before(&self.written)
+            && !self.written.has_overwritten(&other.written)
     }
 
     /// The part as it goes on after a lifetime has ended, if its writer was active afterwards.
@@ -222,9 +260,10 @@ pub(super) fn resolve(parts: &mut [Part], now_ms: u64) -> Lifetime {
     loop {
         let left = || parts.iter().filter(|part| part.expired_below != NEVER);
         let first = first_lifetime(left().map(|part| part.lifetime));
-        let has_ended = first.has_ended(now_ms) || left().any(|part| part.lifetime.born_ms >= first.boundary_ms());
+        let has_successor = left().any(|part| part.lifetime.born_ms >= first.boundary_ms());
         let adds = |part: Part| part.latest_addition >= part.expired_below.max(1);
-        if !has_ended || !left().filter_map(|part| part.after(&first)).any(adds) {
+        let is_outlived = || first.has_ended(now_ms) && left().filter_map(|part| part.after(&first)).any(adds);
+        if !has_successor && !is_outlived() {
             return first;
         }
         // The parts that are left are born later than `first`, so the loop ends.
@@ -241,7 +280,7 @@ fn first_lifetime(all: impl Iterator<Item = Lifetime> + Clone) -> Lifetime {
         let merged = Lifetime::merge(all.clone().filter(|one| one.born_ms <= last_birth_ms));
         let births = all.clone().map(|one| one.born_ms);
         match births.filter(|born_ms| *born_ms > last_birth_ms).min() {
-            Some(born_ms) if born_ms < merged.end_ms || mutated(Mutation::NewCartGainsExpired) => {
+            Some(born_ms) if born_ms < merged.boundary_ms() || mutated(Mutation::NewCartGainsExpired) => {
                 last_birth_ms = born_ms;
             }
             _ => return merged,

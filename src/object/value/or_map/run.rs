@@ -51,18 +51,15 @@ pub fn join<'a>(mut write: Changes<'a>, dot: Dot, siblings: &[SiblingRef<'a>]) -
         siblings.iter().any(|it| it.dot == head && it.value.is_some()) || mutated(Mutation::RunOutlivesHead)
     };
     let own = others.iter().rposition(|(its, other)| its.actor == dot.actor && other.head().is_some_and(has_head));
-    let (last, mut tail) = match own {
+    let can_join = |(last, tail): &(Dot, Changes<'_>)| !write.part(dot).has_missed_end_of(&tail.part(*last));
+    let (last, mut tail) = match own.filter(|own| can_join(&others[*own])) {
         Some(own) => {
-            let mut parts: Vec<_> = others.iter().map(|(its, other)| other.part(*its)).collect();
-            // The additions of the write's lifetime may all be in the collection.
-            let mut part = write.part(dot);
-            part.latest_addition = part.latest_addition.max(1);
-            parts.push(part);
+            let (last, mut tail) = others.remove(own);
+            let mut parts = [tail.part(last), write.part(dot)];
             // Only the birth of a later lifetime ends one here. The coordinator's clock has no say.
             let lifetime = resolve(&mut parts, 0);
-            let (last, mut tail) = others.remove(own);
-            tail.expire_below(parts[own].expired_below);
-            write.expire_below(parts[parts.len() - 1].expired_below);
+            tail.expire_below(parts[0].expired_below);
+            write.expire_below(parts[1].expired_below);
             (last, Changes { lifetime: Some(lifetime), ..tail })
         }
         None => (dot, Changes { lifetime: write.lifetime, ..Changes::none(write.of_type) }),
@@ -122,7 +119,9 @@ impl<'a> Changes<'a> {
 }
 
 /// For each version the removal that has seen the most of it.
-fn latest<'r, 'a: 'r>(removals: impl Iterator<Item = &'r Removal<'a>>) -> BTreeMap<(u128, &'a [u8]), Removal<'a>> {
+pub(super) fn latest<'r, 'a: 'r>(
+    removals: impl Iterator<Item = &'r Removal<'a>>,
+) -> BTreeMap<(u128, &'a [u8]), Removal<'a>> {
     let mut latest = BTreeMap::new();
     for removal in removals {
         let known = latest.entry((removal.tag, removal.label)).or_insert(*removal);

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use super::OrMap;
 use super::changes::{Changes, Removal};
-use super::lifetime::{Lifetime, Origin};
+use super::lifetime::{Cause, Lifetime, Origin};
 use super::version::{ElementVersion, Writer, clock_at, clock_of, integer, live, number, shown, tag_of};
 use crate::mutation::{Mutation, mutated};
 use crate::value::{Collection, Element};
@@ -106,7 +106,7 @@ impl<'a> OrMap<'a> {
     #[must_use]
     pub fn new_tag(&self, now_ms: u64, random: u64) -> u128 {
         let latest = self.latest_addition().max(self.lifetime.latest_clock());
-        tag_of(clock_at(now_ms).max(latest + 1), random)
+        tag_of(clock_at(now_ms.max(self.last_birth_ms.unwrap_or(0))).max(latest + 1), random)
     }
 
     /// The changes that make this map show `new`. The labels in `additions` get the new tag even if they are unchanged.
@@ -158,11 +158,16 @@ impl<'a> OrMap<'a> {
             return self.lifetime;
         }
         let clock = clock_of(update.tag);
-        let before = match self.is_present(now_ms) {
+        let mut before = match self.is_present(now_ms) {
             true => self.lifetime,
             false => self.lifetime.create(default_expiry_ms, now_ms, origin, clock),
         };
-        before.expire(expires_at_ms, now_ms, origin, clock)
+        let is_folded = self.last_birth_ms.is_some();
+        if is_folded && before.is_weak() && before.ends_before(&self.lifetime) {
+            // Of two weak lifetimes the longer one would hold.
+            before = before.set_by(origin, Cause::Default, clock);
+        }
+        before.overwriting(&self.expired.lifetimes, clock).expire(expires_at_ms, now_ms, origin, clock)
     }
 
     /// Applies the write of a Paxos round. Its increments add to the totals of `proposer` (rule D9). A proposer takes a
@@ -195,10 +200,11 @@ impl<'a> OrMap<'a> {
     /// The deferred write for an update. `stored` is the map without the other deferred writes.
     #[must_use]
     pub fn defer(&self, update: &Update<'a>, stored: Option<&Self>) -> Changes<'a> {
-        // A new collection removes nothing of one that has expired here, because the other side may have extended it.
+        // The other side may have extended a collection that has expired here, so a new one removes only what it must.
         let is_new = self.lifetime.has_ended(update.now_ms) && !update.new.is_empty();
         let seen = if is_new { &Self::absent(self.of_type, update.now_ms) } else { self };
-        let changes = seen.difference(update.new, &effects_of(update.edits), update.tag);
+        let mut changes = seen.difference(update.new, &effects_of(update.edits), update.tag);
+        changes.removed.extend(&self.expired.removals);
         let mut lifetime = self.lifetime_after(update, Origin::Deferred);
         if stored.is_some_and(|stored| stored.lifetime.is_same_expiry(&lifetime)) {
             // The write must not carry this expiry over to a collection that has replaced the stored one.

@@ -26,6 +26,14 @@ pub(super) fn clock_at(unix_ms: u64) -> u64 {
     unix_ms.saturating_mul(1 << COUNTER_BITS)
 }
 
+pub(super) fn ms_of(clock: u64) -> u64 {
+    clock >> COUNTER_BITS
+}
+
+pub(super) fn clock_of_dot(dot: Dot) -> u64 {
+    clock_at(dot.clock.unix_ms()) + u64::from(dot.clock.logical())
+}
+
 /// An even tag. The same write uses the next one for an increment that follows a value.
 pub(super) fn tag_of(clock: u64, random: u64) -> u128 {
     u128::from(clock) << RANDOM_BITS | u128::from(random & ((1 << RANDOM_BITS) - 2))

@@ -2,6 +2,7 @@
 
 mod blocking;
 mod cart_expiry;
+mod cart_totals;
 mod carts;
 mod checkpoints;
 mod connections;
