@@ -71,9 +71,10 @@ pub struct OrMap<'a> {
     elements: Vec<(&'a [u8], Vec<ElementVersion<'a>>)>,
     positions: HashMap<&'a [u8], usize>,
     lifetime: Lifetime,
-    /// Results of the fold, which are not stored.
+    /// A result of the fold, which is not stored.
     expired: Expired<'a>,
-    last_birth_ms: Option<u64>,
+    /// The latest birth or addition in the fold, removed or not.
+    folded_clock: Option<u64>,
     /// By the heads of their runs.
     marks: BTreeMap<Dot, Mark>,
     /// The time of the last garbage collection.
@@ -120,7 +121,7 @@ impl<'a> OrMap<'a> {
             positions: HashMap::new(),
             lifetime: Lifetime::weak(now_ms, 0),
             expired: Expired::default(),
-            last_birth_ms: None,
+            folded_clock: None,
             marks: BTreeMap::new(),
             aged_at: Clock::ZERO,
             is_cumulative: false,

@@ -38,7 +38,7 @@ impl<'a> OrMap<'a> {
             parts.push(Part::new(self.lifetime, latest_addition));
         }
         self.lifetime = resolve(&mut parts, now_ms);
-        self.last_birth_ms = parts.iter().map(|part| part.written.born_ms).chain([self.lifetime.born_ms]).max();
+        self.folded_clock = parts.iter().map(Part::latest_clock).max();
         let mut all: Vec<Changes<'a>> = writes.into_iter().map(|(_, changes)| changes).collect();
         self.expired = Expired::of(self, &all, &parts, now_ms);
         self.expire_below(parts.get(all.len()).map_or(0, |own| own.expired_below));

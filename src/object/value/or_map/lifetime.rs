@@ -232,6 +232,11 @@ impl Part {
         Self { written: lifetime, lifetime, latest_addition, expired_below: 0 }
     }
 
+    /// The clock of its birth or its latest addition.
+    pub(super) fn latest_clock(&self) -> u64 {
+        clock_at(self.lifetime.born_ms).max(self.latest_addition)
+    }
+
     /// Whether it was written after another part's expiry, and has not overwritten that. No single lifetime can then
     /// stand for both.
     pub(super) fn has_missed_end_of(&self, other: &Self) -> bool {

@@ -105,8 +105,8 @@ impl<'a> OrMap<'a> {
     /// A tag for the next write. It is above all that the map has, and follows the time as far as clocks agree.
     #[must_use]
     pub fn new_tag(&self, now_ms: u64, random: u64) -> u128 {
-        let latest = self.latest_addition().max(self.lifetime.latest_clock());
-        tag_of(clock_at(now_ms.max(self.last_birth_ms.unwrap_or(0))).max(latest + 1), random)
+        let latest = self.latest_addition().max(self.lifetime.latest_clock()).max(self.folded_clock.unwrap_or(0));
+        tag_of(clock_at(now_ms).max(latest + 1), random)
     }
 
     /// The changes that make this map show `new`. The labels in `additions` get the new tag even if they are unchanged.
@@ -162,7 +162,7 @@ impl<'a> OrMap<'a> {
             true => self.lifetime,
             false => self.lifetime.create(default_expiry_ms, now_ms, origin, clock),
         };
-        let is_folded = self.last_birth_ms.is_some();
+        let is_folded = self.folded_clock.is_some();
         if is_folded && before.is_weak() && before.ends_before(&self.lifetime) {
             // Of two weak lifetimes the longer one would hold.
             before = before.set_by(origin, Cause::Default, clock);

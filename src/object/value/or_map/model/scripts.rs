@@ -81,6 +81,19 @@ fn a_new_cart_gets_the_default_expiry_beside_an_old_removal() -> Verdict {
 }
 
 #[test]
+fn a_fold_by_a_fast_clock_keeps_the_elements_for_the_other_clocks() -> Verdict {
+    let mut cluster = cluster_after(&[Hset("a", 1)]);
+    let fast = Round { proposer: 1, ..Round::HEALTHY };
+    cluster.nodes[1].clock_ahead_ms = 50_000;
+    cluster.commit(fast, &[Hset("b", 1)])?;
+    cluster.defer(0, 0, &[Hdel("b")])?;
+    cluster.defer(0, 0, &[Expire(10)])?;
+    cluster.commit(fast, &[])?;
+    assert_eq!(converged(cluster)?, [("a", 1)]);
+    Ok(())
+}
+
+#[test]
 fn a_stale_replica_that_creates_a_cart_anew_removes_nothing_of_the_extended_one() -> Verdict {
     let mut cluster = cluster_after(&[Hset("a", 1), Expire(1)]);
     cluster.commit(Round::HEALTHY, &[Expire(100)])?;
