@@ -99,6 +99,8 @@ pub struct Node {
     pub refilling: BootstrapProgress,
     /// The cores' progress in cluster-wide FLUSHALLs.
     pub flushes: Flushes,
+    /// Grows before a write is acknowledged with a smaller W or DW than it began with.
+    pub(crate) shrunk_writes: Arc<AtomicU64>,
     /// The node's pub/sub subscribers.
     pub audience: NodeSubscriptions,
     /// The script cache.
@@ -191,6 +193,7 @@ impl Node {
             dialer: OnceLock::new(),
             inboxes: core_inbox::senders(map.cores()),
             refilling: BootstrapProgress::new(map.partitions()),
+            shrunk_writes: Arc::default(),
             flushes: Flushes::new(map.cores()),
             audience: NodeSubscriptions::new(map.cores()),
             scripts: Arc::new(KnownScripts::within(config.memory_limit_bytes)),

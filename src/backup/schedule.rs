@@ -86,12 +86,12 @@ fn cluster_id(node: &Node) -> String {
 }
 
 pub(crate) fn facts_of(node: &Node) -> ClusterFacts {
-    let keyspace = |Keyspace { name, policy }: &Keyspace| KeyspaceBackup {
+    let keyspace = |(Keyspace { name, policy }, cut_off_after): (&Keyspace, _)| KeyspaceBackup {
         database: name.database().number(),
         prefix: name.prefix().to_vec(),
-        policy: keyspaces::words_of(policy),
+        policy: keyspaces::words_of(policy, cut_off_after),
     };
-    let keyspaces = node.view.get().routes.keyspaces().list().iter().map(keyspace).collect();
+    let keyspaces = node.view.get().routes.keyspaces().entries().map(keyspace).collect();
     ClusterFacts { id: cluster_id(node), keyspaces, users: acl::users_file(&node.users.table()) }
 }
 

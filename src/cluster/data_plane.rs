@@ -1,6 +1,7 @@
 //! The types that all parts of a core's data plane share: events, effects, messages, versions and the store.
 
 pub(crate) mod avoided_nodes;
+pub mod cut_off;
 pub(crate) mod dot_assignment;
 pub mod effect;
 pub mod event;
@@ -12,5 +13,6 @@ pub mod message;
 pub mod quorum;
 pub(crate) mod retry_budget;
 pub mod store;
+pub(crate) mod suspicion;
 pub mod token;
 pub(crate) mod versions;

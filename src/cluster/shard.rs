@@ -7,6 +7,7 @@
 
 mod carts;
 mod forwarded;
+mod silent_peers;
 
 use annulus_object::{Actor, Context, Database, Fullness};
 
@@ -26,6 +27,7 @@ use crate::coordinator::put::{PutCommand, Repetition};
 use crate::coordinator::read_resolver::Nodes;
 use crate::coordinator::requests::Requests;
 use crate::data_plane::avoided_nodes::AvoidedNodes;
+use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::dot_assignment::DotAssigner;
 use crate::data_plane::effect::{Effect, Effects};
 use crate::data_plane::event::{Event, Get, Key, Now, Put, Quorum, StoreFailure};
@@ -33,11 +35,10 @@ use crate::data_plane::event_context::{Common, EventContext, HybridTime, Origin}
 use crate::data_plane::fullness::FullnessReports;
 use crate::data_plane::latency::{Latencies, Timing};
 use crate::data_plane::local_versions::LocalVersions;
-use crate::data_plane::message::{
-    ForwardOutcome, Header, Message, NotCarriedOut, Refusal, Unverified, WriteOutcome, asked_by,
-};
+use crate::data_plane::message::{Header, Message, Refusal, Unverified, WriteOutcome, asked_by};
 use crate::data_plane::retry_budget::RetryBudget;
 use crate::data_plane::store::Store;
+use crate::data_plane::suspicion::Suspicion;
 use crate::data_plane::versions::VersionsView;
 use crate::gc::clocks::MemberClocks;
 use crate::gc::eviction::HorizonAnnouncer;
@@ -121,6 +122,8 @@ impl Shard {
             peer_requests: 0,
             clock: HybridTime::default(),
             silent: AvoidedNodes::default(),
+            suspicion: Suspicion::new(limits.serves_cut_off),
+            shrunk_writes: 0,
             fullness: FullnessReports::default(),
             latencies: Latencies::default(),
             demoted_until_us: 0,
@@ -137,10 +140,24 @@ impl Shard {
     }
 
     /// Handles one event and appends to `effects`. The caller executes them before the next event.
+    #[inline]
     pub fn handle(
         &mut self,
         now: Now,
         event: Event<'_>,
+        store: &mut dyn Store,
+        routes: &dyn Routes,
+        effects: &mut Effects,
+    ) {
+        self.handle_with(now, event, RequestOptions::default(), store, routes, effects);
+    }
+
+    /// Like [`Shard::handle`], with options for a client's request.
+    pub fn handle_with(
+        &mut self,
+        now: Now,
+        event: Event<'_>,
+        options: RequestOptions,
         store: &mut dyn Store,
         routes: &dyn Routes,
         effects: &mut Effects,
@@ -151,13 +168,13 @@ impl Shard {
         let mut lines = self.parts.requests.lines();
         let mut is_release = matches!(event, Event::Release { .. });
         match event {
-            Event::Put(put) => self.parts.on_put(turn, &put),
-            Event::Get(get) => self.parts.on_get(turn, &get, false),
-            Event::HotGet(get) => self.parts.on_get(turn, &get, true),
-            Event::Claim(get) => self.parts.on_prepare(turn, &get, false),
-            Event::PrepareToDelete(get) => self.parts.on_prepare(turn, &get, true),
+            Event::Put(put) => self.parts.on_put(turn, &put, options),
+            Event::Get(get) => self.parts.on_get(turn, &get, options, false),
+            Event::HotGet(get) => self.parts.on_get(turn, &get, options, true),
+            Event::Claim(get) => self.parts.on_prepare(turn, &get, options, false),
+            Event::PrepareToDelete(get) => self.parts.on_prepare(turn, &get, options, true),
             Event::ClaimedPut { claim: proposer, put } => {
-                self.parts.on_accept(turn, Origin::Client(proposer), &command_of(&put))
+                self.parts.on_accept(turn, Origin::Client(proposer), &command_of(&put, options))
             }
             Event::Release { claim: proposer, hash } => {
                 self.parts.requests.on_release(turn, Origin::Client(proposer), hash)
@@ -181,7 +198,10 @@ impl Shard {
                 self.parts.requests.hurry();
                 self.parts.hints.on_up(turn, node);
             }
-            Event::Liveness { node, up: false } => self.parts.on_unreachable(turn, node),
+            Event::Liveness { node, up: false } => {
+                turn.common.suspicion.has_lost_member = true;
+                self.parts.on_unreachable(turn, node);
+            }
         }
         if is_release {
             // A release assigns no dot, so there is no store result to wait for.
@@ -374,7 +394,8 @@ impl Parts {
         self.resume_promises(turn);
         self.requests.prune_leases(turn);
         self.clocks.on_tick(turn);
-        probe_peers(turn);
+        turn.probe_peers();
+        self.watch_peers(turn);
         if turn.routes.is_demoted(turn.common.node) {
             turn.common.demoted_until_us = turn.now.steady_us + DEMOTION_TAIL_US;
         }
@@ -386,27 +407,27 @@ impl Parts {
         turn.with_rebalancer(Rebalancer::on_tick);
     }
 
-    fn on_put(&mut self, turn: &mut EventContext<'_>, put: &Put<'_>) {
+    fn on_put(&mut self, turn: &mut EventContext<'_>, put: &Put<'_>, options: RequestOptions) {
         assert!(!put.is_repeatable || put.context.is_some(), "a blind write is carried out once");
         let is_repeatable = put.is_repeatable || (put.write.value.is_none() && put.context.is_some());
         // Under last-writer-wins a second execution would discard the writes since the first (rule S8).
         let is_repeatable = is_repeatable && !turn.policy(put.key.bytes).is_lww();
         let repetition = if is_repeatable { Repetition::Allowed } else { Repetition::Forbidden };
-        self.requests.on_put(turn, &PutCommand { repetition, ..command_of(put) });
+        self.requests.on_put(turn, &PutCommand { repetition, ..command_of(put, options) });
     }
 
     fn on_accept(&mut self, turn: &mut EventContext<'_>, requester: Origin, command: &PutCommand<'_>) {
         assert!(command.write.context.is_some(), "a client writes what it has read");
-        let Quorum { n, w, pw, .. } = command.quorum;
-        let quorum = Quorum { pw: majority_of(n).max(w).max(pw), ..command.quorum };
+        let quorum @ Quorum { n, w, pw, .. } = turn.shrink_write(&command.write.key, command.quorum, command.options);
+        let quorum = Quorum { pw: majority_of(n).max(w).max(pw), ..quorum };
         self.requests.on_accept(turn, requester, &PutCommand { quorum, ..*command });
     }
 
-    fn on_prepare(&mut self, turn: &mut EventContext<'_>, get: &Get<'_>, deletes: bool) {
+    fn on_prepare(&mut self, turn: &mut EventContext<'_>, get: &Get<'_>, options: RequestOptions, deletes: bool) {
         let quorum = Quorum { pr: promises_needed(get.quorum), ..get.quorum };
         let Get { client, key, own_last, deadline_us, .. } = *get;
         let origin = Origin::Client(client);
-        let command = GetCommand { origin, key, own_last, quorum, deadline_us, writes: 0 };
+        let command = GetCommand { origin, key, own_last, quorum, options, deadline_us, writes: 0 };
         self.requests.on_prepare(turn, &command, deletes, None);
     }
 
@@ -416,15 +437,16 @@ impl Parts {
         self.requests.resume_promises();
     }
 
-    fn on_get(&mut self, turn: &mut EventContext<'_>, get: &Get<'_>, is_hot: bool) {
+    fn on_get(&mut self, turn: &mut EventContext<'_>, get: &Get<'_>, options: RequestOptions, is_hot: bool) {
         let origin = Origin::Client(get.client);
         let Get { key, own_last, quorum, deadline_us, .. } = *get;
         let writes = turn.common.retry_budget.writes(key.hash);
-        self.requests.on_get(turn, &GetCommand { origin, key, own_last, quorum, deadline_us, writes }, is_hot);
+        self.requests.on_get(turn, &GetCommand { origin, key, own_last, quorum, options, deadline_us, writes }, is_hot);
     }
 
     fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
         turn.avoid(node);
+        turn.common.suspicion.on_unreachable(node);
         turn.common.fullness.forget(node);
         turn.common.latencies.on_unreachable(node);
         turn.common.leases.on_unreachable(node, turn.now.steady_us);
@@ -509,6 +531,9 @@ impl Parts {
         horizons.for_each(|(partition, horizon)| turn.store.raise_eviction_horizon(partition, horizon));
         let is_release = matches!(message, Message::Release { .. });
         turn.common.silent_acceptors.retain(|silent| *silent != from);
+        if mutated(Mutation::RequestEndsSilence) {
+            self.end_silence(turn, from);
+        }
         turn.common.clock.observe(header.sent_ms, turn.now);
         let is_same = header.fingerprint == turn.routes.standing(header.partition).mark;
         turn.common.counters.ring_differs += u64::from(!is_same);
@@ -519,7 +544,7 @@ impl Parts {
             Message::BundleRead(digest_requests) => self.replica.on_digest_read(turn, from, &header, digest_requests),
             Message::EvictionHorizons => {}
             Message::Fullness(fullness) => turn.on_fullness(from, partition, fullness),
-            _ if is_foreign => refuse_foreign(turn, from, &header, &message),
+            _ if is_foreign => forwarded::refuse_foreign(turn, from, &header, &message),
             Message::Write { target, hash, key, object, is_claimed, is_early, .. } => {
                 let key = Key { bytes: key, partition, hash };
                 let is_admitted = target.is_none() && turn.routes.supports_with(from, Feature::FullnessReports);
@@ -552,7 +577,8 @@ impl Parts {
             Message::ForwardGet { hash, key, quorum, deadline_ms, own_last, claims, is_last_resort } => {
                 let key = Key { bytes: key, partition, hash };
                 let origin = origin(from, &header);
-                let command = GetCommand { origin, key, own_last, quorum, deadline_us: 0, writes: 0 };
+                let options = RequestOptions::default();
+                let command = GetCommand { origin, key, own_last, quorum, options, deadline_us: 0, writes: 0 };
                 self.on_forward_get(turn, command, header.fingerprint, deadline_ms, (claims, is_last_resort));
             }
             Message::Release { hash } => self.requests.on_release(turn, origin(from, &header), hash),
@@ -578,12 +604,6 @@ impl Parts {
         is_release
     }
 
-    fn on_clock_reply(&mut self, context: &mut EventContext<'_>, from: NodeId, request: RequestId, unix_ms: u64) {
-        let latencies = &mut context.common.latencies;
-        self.clocks.on_told(context.now, from, request, unix_ms, latencies.distance_us(from));
-        latencies.on_probe_reply(from, request.0, context.now.steady_us);
-    }
-
     /// Dispatches a reply to one of this core's requests.
     fn on_reply(&mut self, turn: &mut EventContext<'_>, from: NodeId, header: &Header, reply: &Message<'_>) {
         let id = Handle::of_request(header.request)
@@ -592,6 +612,7 @@ impl Parts {
             turn.common.counters.late_replies += 1;
             return;
         };
+        self.end_silence(turn, from);
         turn.common.silent.on_answer(from, header.request, turn.now.steady_us);
         let timing = if matches!(reply, Message::WriteReply(_)) { Timing::Write } else { Timing::Read };
         let is_refusal = matches!(reply, Message::WriteReply(WriteOutcome::Refused(_)));
@@ -644,33 +665,7 @@ fn count_exchanged_object(context: &mut EventContext<'_>, partition: u16, from: 
     });
 }
 
-/// Sends the latency probes that are due. Their replies also carry the peers' clocks.
-fn probe_peers(turn: &mut EventContext<'_>) {
-    // Any partition of this core serves to address a core on the peer.
-    let Some(partition) = turn.store.partition_from(0).filter(|_| turn.routes.knows_ends()) else { return };
-    for node in turn.common.latencies.on_tick(turn.common.node, turn.routes, turn.now.steady_us, &turn.common.limits) {
-        let probe = turn.write_message(partition, RequestId(turn.now.steady_us), &Message::ClockRead);
-        turn.send(node, partition, &probe);
-    }
-}
-
-/// Refuses a message for another core's partition: this node restarted with a different core count, and the sender does
-/// not know yet. A write or forwarded command is refused at once; other requests time out and go to other nodes.
-fn refuse_foreign(turn: &mut EventContext<'_>, from: NodeId, header: &Header, message: &Message<'_>) {
-    turn.common.counters.misdirected += 1;
-    match message {
-        Message::Write { .. } | Message::WriteIfRoom { .. } => {
-            turn.reply(from, header, &Message::WriteReply(WriteOutcome::Refused(Refusal::Busy)));
-        }
-        Message::ForwardPut(_) | Message::ForwardGet { .. } => {
-            let outcome = ForwardOutcome::NotCarriedOut(NotCarriedOut::NotCoordinating);
-            turn.answer_forward(origin(from, header), header.partition, outcome);
-        }
-        _ => {}
-    }
-}
-
-fn command_of<'a>(put: &Put<'a>) -> PutCommand<'a> {
+fn command_of<'a>(put: &Put<'a>, options: RequestOptions) -> PutCommand<'a> {
     let write = WriteRef {
         key: put.key,
         wanted: put.write,
@@ -679,7 +674,7 @@ fn command_of<'a>(put: &Put<'a>) -> PutCommand<'a> {
         own_is_alone: put.own_is_alone,
     };
     let (origin, quorum, deadline_us) = (Origin::Client(put.client), put.quorum, put.deadline_us);
-    PutCommand { origin, write, quorum, deadline_us, repetition: Repetition::Forbidden }
+    PutCommand { origin, write, quorum, options, deadline_us, repetition: Repetition::Forbidden }
 }
 
 fn are_answered_once(effects: &[Effect]) -> bool {

@@ -157,7 +157,9 @@ fn accept_restore(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
 /// The reply to a change of a setting.
 pub(crate) fn write_configured(node: &Node, protocol: Protocol, configured: &Configured, out: &mut Vec<u8>) {
     match configured.change {
-        SettingChange::Keyspace(name, _) => keyspaces::write_changed(node, protocol, name, configured, out),
+        SettingChange::Keyspace(name, _) | SettingChange::KeyspaceWithCutOff(name, ..) => {
+            keyspaces::write_changed(node, protocol, name, configured, out)
+        }
         SettingChange::AcceptRestore => writer::simple(out, "OK"),
         _ => copies::write_changed(node, protocol, configured, out),
     }

@@ -161,6 +161,35 @@ impl Policy {
     }
 }
 
+/// A keyspace's `cut-off-after`: the silence of a peer after which `when-cut-off serve` goes on without it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CutOffAfter(u16);
+
+impl CutOffAfter {
+    /// The shortest: a peer is not suspected earlier.
+    pub const MIN: Self = Self(125);
+    /// The default, and the longest: a link that is silent for so long ends, and its peer is down.
+    pub const DEFAULT: Self = Self(1000);
+
+    /// `None` outside these bounds.
+    #[must_use]
+    pub fn from_ms(ms: u64) -> Option<Self> {
+        u16::try_from(ms).ok().map(Self).filter(|after| (Self::MIN..=Self::DEFAULT).contains(after))
+    }
+
+    /// In milliseconds.
+    #[must_use]
+    pub const fn as_ms(self) -> u16 {
+        self.0
+    }
+
+    /// In microseconds.
+    #[must_use]
+    pub const fn as_us(self) -> u64 {
+        self.0 as u64 * 1000
+    }
+}
+
 /// A name and its policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Keyspace {
@@ -184,6 +213,8 @@ struct TrieNode {
 pub struct Keyspaces {
     /// Ascending by name.
     list: Vec<Keyspace>,
+    /// One for each keyspace of the list.
+    cut_offs: Vec<CutOffAfter>,
     /// The trie. Its first nodes are the roots, by database. Empty without keyspaces.
     nodes: Vec<TrieNode>,
     /// The policy of all other keys.
@@ -191,7 +222,8 @@ pub struct Keyspaces {
 }
 
 /// The table without keyspaces.
-pub static NO_KEYSPACES: Keyspaces = Keyspaces { list: Vec::new(), nodes: Vec::new(), rest: Policy::DEFAULT };
+pub static NO_KEYSPACES: Keyspaces =
+    Keyspaces { list: Vec::new(), cut_offs: Vec::new(), nodes: Vec::new(), rest: Policy::DEFAULT };
 
 impl Default for Keyspaces {
     fn default() -> Self {
@@ -201,7 +233,7 @@ impl Default for Keyspaces {
 
 impl fmt::Debug for Keyspaces {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_list().entries(&self.list).finish()
+        formatter.debug_list().entries(self.entries()).finish()
     }
 }
 
@@ -226,7 +258,26 @@ impl Keyspaces {
             }
             nodes[at].keyspace = Some(number);
         }
-        Self { list, nodes, rest: Policy::DEFAULT }
+        Self { cut_offs: vec![CutOffAfter::DEFAULT; list.len()], list, nodes, rest: Policy::DEFAULT }
+    }
+
+    /// This table with another `cut-off-after` for one of its keyspaces (asserted).
+    #[must_use]
+    pub fn with_cut_off_after(mut self, name: KeyspaceName, after: CutOffAfter) -> Self {
+        let index = self.list.binary_search_by_key(&name, |keyspace| keyspace.name).expect("the keyspace exists");
+        self.cut_offs[index] = after;
+        self
+    }
+
+    /// The `cut-off-after` for a result of [`Keyspaces::find`].
+    #[must_use]
+    pub fn cut_off_after(&self, index: Option<usize>) -> CutOffAfter {
+        index.map_or(CutOffAfter::DEFAULT, |index| self.cut_offs[index])
+    }
+
+    /// The keyspaces, each with its `cut-off-after`.
+    pub fn entries(&self) -> impl Iterator<Item = (&Keyspace, CutOffAfter)> {
+        self.list.iter().zip(self.cut_offs.iter().copied())
     }
 
     /// This table with last-writer-wins for every key, as a cache needs it.

@@ -624,6 +624,26 @@ mutations! {
     PurgedCartWriteChecked = "purged-cart-write-checked",
     /// A read that lacks a cached write of a cart is refused instead of repaired (O2).
     CartNotRepaired = "cart-not-repaired",
+    /// A quorum shrinks as soon as peers are suspected, before the keyspace's `cut-off-after` (U1).
+    SuspicionShrinksQuorum = "suspicion-shrinks-quorum",
+    /// A quorum that the client has set shrinks (U1).
+    ClientQuorumShrinks = "client-quorum-shrinks",
+    /// WAIT reports the W with which a write began, although it has shrunk since (U1).
+    WaitIgnoresShrunkWrite = "wait-ignores-shrunk-write",
+    /// A core takes its own stall for the silence of its peers (U2).
+    StallCountsAsSilence = "stall-counts-as-silence",
+    /// A distant peer is suspected as early as a near one (U2).
+    SuspicionIgnoresRoundTrip = "suspicion-ignores-round-trip",
+    /// A peer's own requests end its silence, although it hears nothing (U2).
+    RequestEndsSilence = "request-ends-silence",
+    /// A round whose accept was sent is refused at the cut-off, so its commands run again (U3).
+    SentAcceptRefused = "sent-accept-refused",
+    /// A request in flight ends at its deadline, just before its quorum shrinks.
+    DeadlineBeforeCutOff = "deadline-before-cut-off",
+    /// A suspected node holds a key until its lease ends.
+    SuspectKeepsLease = "suspect-keeps-lease",
+    /// A write is forwarded to a replica that has not replied recently.
+    ForwardWithoutPing = "forward-without-ping",
 }
 
 /// Whether this build has the deliberate bugs.

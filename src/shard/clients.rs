@@ -112,7 +112,9 @@ impl Clients {
             core.node.unauthenticated.add(client.id, core.number);
         }
         client.on_core_port = addresses.1.port() == core.node.core_port(core.number);
-        self.sessions.add(Session::new(client, connection, limits));
+        let mut session = Session::new(client, connection, limits);
+        session.requester.promises.watch_shrunk_writes(&core.node.shrunk_writes);
+        self.sessions.add(session);
         core.counts.set(Metric::ConnectionsOpen, self.sessions.len() as u64);
     }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use annulus_base::random;
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::data_plane::cut_off::Suspects;
 use annulus_cluster::data_plane::event::{Now as ProtocolNow, Quorum};
 use annulus_net::ring::ConnectionId;
 use annulus_object::keyspace::{Keyspace, Keyspaces, Policy};
@@ -178,6 +179,8 @@ pub struct Core {
     pub wall_ms: u64,
     /// The typical round trip to other nodes, in microseconds.
     pub(crate) round_trip_us: u64,
+    /// The peers that this core suspects.
+    pub(crate) suspects: Suspects,
     /// This core's thread uses nearly all of a CPU.
     pub(crate) is_saturated: bool,
     /// The I/O that this iteration requests.
@@ -322,6 +325,7 @@ impl Core {
             now: Now::default(),
             wall_ms: 0,
             round_trip_us: 0,
+            suspects: Suspects::new(node.config.when_cut_off == WhenCutOff::Serve),
             is_saturated: false,
             outbox: Outbox::default(),
             listeners: Listeners::default(),

@@ -37,6 +37,7 @@ pub mod request;
 pub mod scan;
 mod snapshot;
 pub(crate) mod standalone;
+mod suspects;
 mod suspension;
 mod task;
 mod task_queues;

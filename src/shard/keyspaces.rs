@@ -63,8 +63,9 @@ impl<D: Disk> Shard<D> {
 }
 
 fn log_changes(before: &Keyspaces, after: &Keyspaces) {
-    for changed in after.list().iter().filter(|keyspace| !before.list().contains(keyspace)) {
-        tracing::info!(keyspace = %changed.name, policy = ?changed.policy, "a keyspace has a new policy");
+    for (changed, cut_off_after) in after.entries().filter(|new| before.entries().all(|old| old != *new)) {
+        let cut_off_after_ms = cut_off_after.as_ms();
+        tracing::info!(keyspace = %changed.name, policy = ?changed.policy, cut_off_after_ms, "a keyspace has a new policy");
     }
     for dropped in before.list().iter().filter(|old| after.list().iter().all(|new| new.name != old.name)) {
         tracing::info!(keyspace = %dropped.name, "a keyspace is dropped");

@@ -26,6 +26,8 @@ pub enum Feature {
     CumulativeWrites,
     /// The coordinator of a cart's write returns its object to the client's node.
     WrittenObjects,
+    /// A keyspace has the field `cut-off-after`.
+    CutOffAfter,
 }
 
 impl Feature {
@@ -40,6 +42,7 @@ impl Feature {
             | Self::FullnessReports
             | Self::CumulativeWrites
             | Self::WrittenObjects
+            | Self::CutOffAfter
             | Self::AnchorLists
             | Self::RestoredRings
             | Self::ExpiredKeyScans => 10,

@@ -49,6 +49,8 @@ pub(crate) const OWN_COPY: u8 = 0x40;
 const OWN_HINT: u8 = 0x80;
 /// The round trip of a write is measured up to about 64 KiB.
 const TIMED_CARRYING_US_MAX: u64 = 16_000;
+/// Leaves a fallback the time to store a copy within 300 ms.
+const DISK_TIMEOUT_US: u64 = 250_000;
 
 /// Which replicas' replies count for PW, by their routes fingerprint.
 #[derive(Debug, Default, Clone, Copy)]
@@ -74,6 +76,8 @@ pub(crate) struct Copies {
     deadline_us: u64,
     /// Halfway to the deadline: the latest end of the wait for a second zone.
     zones_until_us: u64,
+    /// The timeout of this node, and of the nodes that answer pings: they only wait for their disks.
+    disks_until_us: u64,
     owners: SmallVec<[NodeId; 5]>,
     tally: WriteTally,
     strictness: Strictness,
@@ -137,6 +141,7 @@ impl Copies {
         let list = turn.preference_list(key.partition, quorum.n);
         (self.partition, self.hash, self.quorum, self.deadline_us) = (key.partition, key.hash, quorum, deadline_us);
         self.zones_until_us = turn.now.steady_us.midpoint(deadline_us);
+        self.disks_until_us = self.zones_until_us.min(turn.now.steady_us + DISK_TIMEOUT_US);
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
         self.owners.clear();
@@ -257,7 +262,7 @@ impl Copies {
     /// a hint for a missing replica.
     fn stand_in_itself(&mut self, turn: &mut EventContext<'_>, id: Handle, message: &Span) {
         assert!(!self.owners.contains(&turn.common.node), "a replica keeps its own copy");
-        let is_missing = |owner: &NodeId| !self.tally.was_asked(*owner);
+        let is_missing = |owner: &NodeId| !self.tally.was_asked(*owner) || turn.is_suspected(*owner);
         let is_avoided = |owner: &NodeId| turn.is_avoided(*owner);
         let slot = self.owners.iter().position(is_missing).or_else(|| self.owners.iter().position(is_avoided));
         let slot = slot.unwrap_or(0);
@@ -286,7 +291,7 @@ impl Copies {
         true
     }
 
-    /// The next responsive fallback, if possible in a second zone. If none is left and no reply is pending, one that timed out recently.
+    /// The next responsive fallback, if possible in a second zone. If none is left and no reply is expected, one that timed out recently.
     fn next_fallback(&self, turn: &EventContext<'_>, slot: usize) -> Option<NodeId> {
         let list = turn.preference_list(self.partition, self.quorum.n);
         // The ring may have changed: one of this write's replicas may be listed as a fallback now.
@@ -301,7 +306,44 @@ impl Copies {
             return Some(node);
         }
         let is_left = |node: &NodeId| is_new(node) && turn.routes.is_up(*node) && *node != turn.common.node;
-        if self.tally.is_waiting(slot) { None } else { list.fallbacks().find(is_left) }
+        let left = || list.fallbacks().filter(is_left);
+        let replying = left().find(|node| !turn.is_suspected(*node));
+        match self.tally.is_waiting(slot) {
+            true => replying.filter(|_| self.awaits_only_suspects(turn, slot)),
+            false => replying.or_else(|| left().next()),
+        }
+    }
+
+    fn awaits_disk(&self, context: &EventContext<'_>, slot: usize) -> bool {
+        self.tally
+            .waiting()
+            .any(|(node, of)| of == slot && (node == context.common.node || context.answers_pings(node)))
+    }
+
+    fn awaits_only_suspects(&self, context: &EventContext<'_>, slot: usize) -> bool {
+        self.tally.waiting().all(|(node, of)| of != slot || context.is_suspected(node))
+    }
+
+    /// The nodes that have not replied.
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = NodeId> {
+        self.tally.waiting().map(|(node, _)| node)
+    }
+
+    /// Times out the slots that wait only for suspects and have another fallback. Returns true if there is one.
+    pub(crate) fn expire_suspects(&mut self, context: &EventContext<'_>) -> bool {
+        // A node may be silent because it is busy with this very write.
+        if carrying_us(self.object.len()) > TIMED_CARRYING_US_MAX {
+            return false;
+        }
+        let mut has_expired = false;
+        for slot in 0..self.owners.len() {
+            let is_open = self.tally.is_waiting(slot) && !self.tally.is_kept(slot);
+            if is_open && self.awaits_only_suspects(context, slot) && self.next_fallback(context, slot).is_some() {
+                self.due_us[slot] = context.now.steady_us;
+                has_expired = true;
+            }
+        }
+        has_expired
     }
 
     /// Stores a local hint for the slot's replica, because no other node has its copy.
@@ -505,6 +547,10 @@ impl Copies {
             if self.tally.is_waiting(slot) && !is_late {
                 continue;
             }
+            if turn.now.steady_us < self.disks_until_us && !hurries && self.awaits_disk(turn, slot) {
+                self.due_us[slot] = self.disks_until_us;
+                continue;
+            }
             for (node, of) in self.tally.waiting() {
                 if of == slot && node != turn.common.node {
                     turn.avoid(node);
@@ -557,6 +603,14 @@ impl Copies {
             self.tally.require(self.quorum.resized(copies));
         }
         self.tally.verdict()
+    }
+
+    /// The verdict under a smaller quorum. The full one applies again afterwards, because nodes may return.
+    pub(crate) fn verdict_under(&mut self, quorum: Quorum) -> Verdict {
+        self.tally.require(quorum);
+        let verdict = self.tally.verdict();
+        self.tally.require(self.quorum);
+        verdict
     }
 
     /// Whether nothing is left to be done for any copy.

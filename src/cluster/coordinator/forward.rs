@@ -7,6 +7,9 @@
 //! that is executed again later would overwrite newer writes. The client gets an in-doubt error (rule S8). A write goes
 //! to the next replica only if the first replies that it has not executed it and never will.
 //!
+//! So a write is held back while its replica owes the reply to a ping, and a nearby replica is pinged first unless it has
+//! just replied. A replica that falls silent then leaves only the writes of a few milliseconds in doubt.
+//!
 //! A client may mark a write with a context as repeatable. Such a write replaces only what the client has seen,
 //! whenever it is executed. It goes to the next replica when the first is unreachable or has used its share of the
 //! time. The remaining replicas, and this node after them, get equal shares. At worst the write becomes its own
@@ -27,6 +30,7 @@ use crate::coordinator::compose::{SavedWrite, WriteRef};
 use crate::coordinator::copies::Copies;
 use crate::coordinator::get::GetCommand;
 use crate::coordinator::put::{PutCommand, Repetition};
+use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::{EventContext, Origin};
@@ -34,6 +38,11 @@ use crate::data_plane::latency::{Responsiveness, Timing};
 use crate::data_plane::message::{ForwardOutcome, ForwardPut, Message, NotCarriedOut};
 
 pub(crate) mod once;
+
+/// A replica that has replied within this time gets a write without a ping.
+const RECENT_US: u64 = 5_000;
+/// Beyond this round trip, a ping would add too much to a write's latency.
+const NEARBY_US: u64 = 2_000;
 
 /// The next step of a forward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +71,7 @@ pub(crate) struct Forward {
     /// The value of `RetryBudget::writes` when the command arrived.
     writes: u32,
     quorum: Quorum,
+    options: RequestOptions,
     deadline_us: u64,
     /// The place in the preference list at which the choice of a replica begins.
     rotation: usize,
@@ -71,6 +81,8 @@ pub(crate) struct Forward {
     ends_us: u64,
     context: Vec<u8>,
     current: Option<NodeId>,
+    /// The replica that gets the write once it replies to a ping.
+    held_for: Option<NodeId>,
     has_retried: bool,
     repetition: Repetition,
     /// A replica was abandoned only because it timed out, so it may still reply.
@@ -83,7 +95,7 @@ impl Forward {
     pub(crate) fn begin_put(&mut self, command: &PutCommand<'_>) {
         (self.is_put, self.rotation) = (true, 0);
         self.saved.save(&command.write);
-        self.begin(command.origin, (command.quorum, command.deadline_us));
+        self.begin(command.origin, command.quorum, command.options, command.deadline_us);
         self.own_last = command.write.own;
         self.repetition = command.repetition;
     }
@@ -99,11 +111,12 @@ impl Forward {
             own_is_alone: false,
         };
         self.saved.save(&write);
-        self.begin(command.origin, (command.quorum, command.deadline_us));
+        self.begin(command.origin, command.quorum, command.options, command.deadline_us);
         self.own_last = command.own_last;
     }
 
-    fn begin(&mut self, origin: Origin, (quorum, deadline_us): (Quorum, u64)) {
+    fn begin(&mut self, origin: Origin, quorum: Quorum, options: RequestOptions, deadline_us: u64) {
+        self.options = options;
         (self.origin, self.quorum, self.deadline_us) = (origin, quorum, deadline_us);
         let write = self.saved.borrowed();
         self.bytes = write.key.bytes.len() + write.wanted.value_bytes();
@@ -128,15 +141,23 @@ impl Forward {
     /// The command, to be coordinated here.
     pub(crate) fn put_command(&self) -> PutCommand<'_> {
         assert!(self.is_put, "a read is not carried out as a write");
-        let (origin, quorum, deadline_us) = (self.origin, self.quorum, self.deadline_us);
-        PutCommand { origin, write: self.saved.borrowed(), quorum, deadline_us, repetition: self.repetition }
+        let Self { origin, quorum, options, deadline_us, .. } = *self;
+        PutCommand { origin, write: self.saved.borrowed(), quorum, options, deadline_us, repetition: self.repetition }
     }
 
     /// The command, to be coordinated here.
     pub(crate) fn get_command(&self) -> GetCommand<'_> {
         assert!(!self.is_put, "a write is not carried out as a read");
-        let (origin, quorum, deadline_us) = (self.origin, self.quorum, self.deadline_us);
-        GetCommand { origin, key: self.key(), own_last: self.own_last, quorum, deadline_us, writes: self.writes }
+        let Self { origin, quorum, options, deadline_us, .. } = *self;
+        GetCommand {
+            origin,
+            key: self.key(),
+            own_last: self.own_last,
+            quorum,
+            options,
+            deadline_us,
+            writes: self.writes,
+        }
     }
 
     /// Records the key's write count, so that `is_overtaken` detects later writes.
@@ -149,15 +170,22 @@ impl Forward {
         turn.common.retry_budget.writes(self.key().hash) != self.writes
     }
 
-    fn key(&self) -> Key<'_> {
+    pub(crate) fn key(&self) -> Key<'_> {
         self.saved.borrowed().key
     }
 
     /// Sends the command to the next responsive replica.
     pub(crate) fn send_on(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
+        self.held_for = None;
         let Some((owner, share_us)) = self.next_owner(turn) else { return self.end_of_list(turn) };
         assert!(owner != turn.common.node, "a command is passed to another node");
         assert!(!self.tried.contains(&owner), "a replica is asked once, or it could apply a write twice (rule S8)");
+        if self.awaits_ping(turn, owner) {
+            self.current = None;
+            self.held_for = Some(owner);
+            self.wake_us = self.deadline_us;
+            return Next::Wait;
+        }
         self.current = Some(owner);
         self.ends_us = self.deadline_us;
         let timeout_us = turn.forward_timeout_us(owner, if self.is_put { Timing::Write } else { Timing::Read });
@@ -176,6 +204,52 @@ impl Forward {
         Next::Wait
     }
 
+    /// Whether a write has to wait for a sign of life from a replica. Sends the ping if one is due.
+    fn awaits_ping(&self, context: &mut EventContext<'_>, replica: NodeId) -> bool {
+        // Unless the driver orders them, a client's next write could overtake this one (rule S9).
+        if self.may_be_repeated() || !context.common.retry_budget.is_order_kept || mutated(Mutation::ForwardWithoutPing)
+        {
+            return false;
+        }
+        let since_us = context.now.steady_us.saturating_sub(RECENT_US);
+        let Some(round_trip_us) = context.common.latencies.round_trip_if_silent(replica, since_us) else {
+            return false;
+        };
+        if round_trip_us <= NEARBY_US {
+            context.ping_if_silent(replica, self.key().partition, RECENT_US);
+        }
+        context.common.suspicion.is_pinged(replica)
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.held_for.is_some()
+    }
+
+    /// Reacts to replicas that are suspected or cut off. Returns true if the forward's timer should fire now.
+    pub(crate) fn on_suspects(&mut self, context: &EventContext<'_>) -> bool {
+        if !self.may_be_repeated() && !self.is_held() {
+            // The replica may execute the write until the deadline, so the client must not go on before (rule S8).
+            return false;
+        }
+        let key = self.saved.borrowed().key;
+        context.outlast_cut_off(&key, &mut self.options, &mut self.deadline_us);
+        let has_other = || self.next_owner(context).is_some_and(|(other, _)| !context.is_suspected(other));
+        let moves_on = match self.current {
+            Some(replica) => context.is_cut_off(replica, key.bytes) || context.is_suspected(replica) && has_other(),
+            None => self.may_be_answered && self.can_coordinate(context),
+        };
+        if moves_on {
+            self.late_us = context.now.steady_us;
+            self.ends_us = context.now.steady_us;
+        }
+        moves_on
+    }
+
+    /// Whether this node would probably get the write's quorum.
+    fn can_coordinate(&self, context: &EventContext<'_>) -> bool {
+        Copies::is_likely(context, self.key().partition, context.shrunk(&self.key(), self.quorum, self.options))
+    }
+
     /// Sends a late read to another replica too, if one is responsive and the budget allows. The first reply counts.
     fn hedge(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         assert!(!self.is_put, "a write that may have been executed is not sent again (rule S8)");
@@ -191,9 +265,11 @@ impl Forward {
 
     /// The next replica to ask, and its share of the remaining time.
     fn next_owner(&self, turn: &EventContext<'_>) -> Option<(NodeId, u64)> {
-        let list = turn.preference_list(self.key().partition, self.quorum.n);
-        let is_left =
-            |owner: &NodeId| *owner != turn.common.node && turn.routes.is_up(*owner) && !self.tried.contains(owner);
+        let key = self.key();
+        let list = turn.preference_list(key.partition, self.quorum.n);
+        let is_left = |owner: &NodeId| {
+            *owner != turn.common.node && turn.is_reachable(*owner, key.bytes) && !self.tried.contains(owner)
+        };
         let left: SmallVec<[NodeId; 4]> = list.owners.iter().copied().filter(is_left).collect();
         let time_us = self.deadline_us.saturating_sub(turn.now.steady_us);
         // A command that cannot be retried elsewhere is not used to probe a node that timed out.
@@ -207,14 +283,14 @@ impl Forward {
         }
         // If all have timed out, prefer a slow replica to a silent one. Asking more than two would make a slow link
         // slower.
-        let owner = left.iter().find(|owner| turn.is_slow(**owner)).or(left.first())?;
+        let owner = left.iter().min_by_key(|owner| (turn.is_suspected(**owner), !turn.is_slow(**owner)))?;
         let is_second = self.repetition == Repetition::Suspected;
         Some((*owner, if is_second { time_us } else { time_us / 2 }))
     }
 
     /// All replicas were asked, or none is up.
     fn end_of_list(&mut self, turn: &EventContext<'_>) -> Next {
-        if self.may_be_answered && !Copies::is_likely(turn, self.key().partition, self.quorum) {
+        if self.may_be_answered && !self.can_coordinate(turn) {
             (self.ends_us, self.wake_us) = (self.deadline_us, self.deadline_us);
             return Next::Wait;
         }
@@ -247,12 +323,12 @@ impl Forward {
                 context: write.context.map(|_| &self.context[..]).filter(|_| !mutated(Mutation::ForwardLosesContext)),
                 own_last: write.own.filter(|_| !mutated(Mutation::ForwardLosesOwnLast)),
                 own_is_alone: write.own_is_alone,
-                quorum: self.quorum,
+                quorum: turn.shrink_write(&write.key, self.quorum, self.options),
                 deadline_ms,
                 is_claimed: false,
             })
         } else {
-            let (quorum, own_last) = (self.quorum, self.own_last);
+            let (quorum, own_last) = (turn.shrunk(&write.key, self.quorum, self.options), self.own_last);
             Message::ForwardGet { hash, key, quorum, deadline_ms, own_last, claims: false, is_last_resort: false }
         };
         let span = turn.write_message(write.key.partition, id.request(), &message);
@@ -342,11 +418,15 @@ impl Forward {
 
     /// Whether `node` is the replica whose reply is awaited.
     pub(crate) fn is_waiting_for(&self, node: NodeId) -> bool {
-        self.current == Some(node)
+        self.current.or(self.held_for) == Some(node)
     }
 
     /// The current replica is unreachable, or reports the outcome as in doubt.
     pub(crate) fn on_unreachable(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
+        if let Some(replica) = self.held_for {
+            self.tried.push(replica);
+            return self.send_on(turn, id, number);
+        }
         if !self.may_be_repeated() {
             self.fail(turn, Failure::InDoubt);
             return Next::Done;
@@ -370,14 +450,18 @@ impl Forward {
     /// Handles the forward's timer.
     pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         if turn.now.steady_us >= self.deadline_us {
-            self.fail(turn, if self.is_put { Failure::InDoubt } else { Failure::ReadTimeout });
+            let of_write = if self.is_held() { Failure::NoReplicas } else { Failure::InDoubt };
+            self.fail(turn, if self.is_put { of_write } else { Failure::ReadTimeout });
             return Next::Done;
+        }
+        if self.is_held() {
+            return self.send_on(turn, id, number);
         }
         if turn.now.steady_us < self.late_us {
             return self.hedge(turn, id, number);
         }
         // New commands avoid this replica. This one moves on too, once that is allowed.
-        self.current.into_iter().for_each(|owner| turn.avoid(owner));
+        self.current.into_iter().for_each(|owner| turn.avoid_if_silent(owner));
         self.wake_us = self.ends_us;
         let waits = self.is_put && turn.now.steady_us < self.ends_us && !mutated(Mutation::BlindPutRetried);
         if waits {

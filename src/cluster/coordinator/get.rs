@@ -23,6 +23,8 @@
 //!
 //! Invariant: the client gets one reply, which includes every version reported by a node that counts.
 
+mod suspects;
+
 use annulus_object::{Dot, lww};
 use smallvec::SmallVec;
 
@@ -33,6 +35,7 @@ use crate::coordinator::compose::shrink;
 use crate::coordinator::put::{NODES_RETRY_US, merge_into, next_retry_us};
 use crate::coordinator::read_repair::{repair, repair_own_hint};
 use crate::coordinator::read_resolver::{Nodes, ReadResolver, encode_versions};
+use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::{EventContext, Origin};
@@ -81,6 +84,7 @@ pub(crate) struct GetCommand<'a> {
     pub(crate) key: Key<'a>,
     pub(crate) own_last: Option<Dot>,
     pub(crate) quorum: Quorum,
+    pub(crate) options: RequestOptions,
     pub(crate) deadline_us: u64,
     /// The value of `RetryBudget::writes` when the command arrived.
     pub(crate) writes: u32,
@@ -127,6 +131,7 @@ pub(crate) struct Get {
     key: Vec<u8>,
     own_last: Option<Dot>,
     quorum: Quorum,
+    options: RequestOptions,
     /// The client's deadline.
     pub(crate) deadline_us: u64,
     /// The routes fingerprint under which the read counts replicas: see [`crate::placement::route::PartitionState`].
@@ -165,6 +170,7 @@ impl Get {
     pub(crate) fn begin(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) {
         let key = command.key;
         self.origin = command.origin;
+        self.options = command.options;
         (self.partition, self.hash) = (key.partition, key.hash);
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
@@ -186,6 +192,7 @@ impl Get {
         assert!(self.loads == 0 && !self.is_answered, "none of it is in flight");
         (self.phase, self.quorum) = (Phase::Reading, turn.current_quorum(self.quorum));
         (self.has_object, self.asked, self.is_late) = (false, Asked::Nobody, false);
+        self.shrink_quorum(turn);
         // No replica is asked for a write that was replaced, deleted or evicted for good.
         self.own_last = self.own_last.filter(|own| own.clock > turn.store.settled_to(self.partition));
         let list = turn.preference_list(self.partition, self.quorum.n);
@@ -243,9 +250,7 @@ impl Get {
         if !begun.are_all && self.can_ask_all_holders(turn) {
             self.tally.require_holders(other_holders(turn.routes, self.partition), begun.mark);
         }
-        self.tally.trusts_partial |= turn.trusts_partial(self.partition, &self.key);
-        self.tally.trusts_absent =
-            self.tally.trusts_partial && self.quorum.r == 1 && turn.starts_empty(self.partition, &self.key);
+        self.choose_witnesses(turn);
         self.tally.ask(turn.common.node, self.is_owner);
     }
 
@@ -327,7 +332,7 @@ impl Get {
         let mut missing = 0;
         for &owner in list.owners.iter().filter(|owner| **owner != node) {
             missing += usize::from(!turn.is_usable(owner));
-            if turn.routes.is_up(owner) && !self.tally.was_asked(owner) {
+            if turn.is_reachable(owner, &self.key) && !self.tally.was_asked(owner) {
                 self.tally.ask(owner, are_owners);
                 // A farther replica needs more time than the one that was asked first.
                 self.late_us = self.late_us.max(turn.now.steady_us + 2 * turn.common.latencies.distance_us(owner));
@@ -351,7 +356,8 @@ impl Get {
         let list = turn.preference_list(self.partition, self.quorum.n);
         let read = Message::VersionRead { hash: self.hash, key: &self.key };
         let message = turn.write_message(self.partition, id.request(), &read);
-        let is_new = |node: &NodeId| !self.tally.was_asked(*node) && turn.is_usable(*node);
+        let is_needed = |node| self.tally.trusts_absent && turn.is_reachable(node, &self.key);
+        let is_new = |node: &NodeId| !self.tally.was_asked(*node) && (turn.is_usable(*node) || is_needed(*node));
         let nodes: SmallVec<[NodeId; 4]> = list.fallbacks().filter(is_new).take(most).collect();
         for node in nodes {
             self.tally.ask(node, false);
@@ -460,7 +466,7 @@ impl Get {
         }
         match self.phase {
             Phase::Waiting => return self.start(turn, id),
-            Phase::Queued => return,
+            Phase::Queued => return self.queue(),
             Phase::Reading | Phase::Done => {}
         }
         if self.is_late {

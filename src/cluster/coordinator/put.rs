@@ -14,6 +14,8 @@
 //! Invariant: the client gets one reply. `NoReplicas` and all other refusals are possible only while nothing was sent;
 //! from the first copy on, the reply is `Written` or `InDoubt` (rule S14).
 
+mod suspects;
+
 use annulus_object::{Context, Dot, Object, ObjectView};
 use smallvec::SmallVec;
 
@@ -23,6 +25,7 @@ use crate::base::slab::Handle;
 use crate::coordinator::compose::{Composed, Obstacle, SavedWrite, WriteRef, compose, shrink};
 use crate::coordinator::copies::{Copies, OWN_COPY};
 use crate::coordinator::written_objects::return_object;
+use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::effect::Failure;
 use crate::data_plane::event::{Key, Quorum, StoreFailure};
 use crate::data_plane::event_context::{EventContext, Origin};
@@ -64,6 +67,7 @@ pub(crate) struct PutCommand<'a> {
     pub(crate) origin: Origin,
     pub(crate) write: WriteRef<'a>,
     pub(crate) quorum: Quorum,
+    pub(crate) options: RequestOptions,
     pub(crate) deadline_us: u64,
     pub(crate) repetition: Repetition,
 }
@@ -97,6 +101,7 @@ pub(crate) struct Put {
     partition: u16,
     pub(crate) hash: u128,
     quorum: Quorum,
+    options: RequestOptions,
     /// The client's deadline.
     pub(crate) deadline_us: u64,
     /// Bytes charged to the request.
@@ -141,6 +146,7 @@ impl Put {
     pub(crate) fn begin(&mut self, turn: &mut EventContext<'_>, command: &PutCommand<'_>) {
         let key = command.write.key;
         self.origin = command.origin;
+        self.options = command.options;
         (self.partition, self.hash) = (key.partition, key.hash);
         self.quorum = command.quorum;
         self.deadline_us = command.deadline_us;
@@ -188,7 +194,8 @@ impl Put {
         let pr = if mutated(Mutation::DeleteReadsAnybody) { 0 } else { self.quorum.pr };
         let list = turn.preference_list(self.partition, self.quorum.n);
         let state = turn.routes.standing(self.partition);
-        self.gathered.start((list.owners.len(), !state.is_elsewhere, state.mark), self.quorum.r, pr);
+        let r = turn.shrunk(&self.saved.borrowed().key, self.quorum, self.options).r;
+        self.gathered.start((list.owners.len(), !state.is_elsewhere, state.mark), r, pr);
         self.gathered.trusts_partial |= turn.trusts_partial(self.partition, self.saved.borrowed().key.bytes);
         let node = turn.common.node;
         let is_owner = list.owners.contains(&node);
@@ -200,9 +207,11 @@ impl Put {
         self.gathered.answer(node, knowing, counts);
         let read = Message::VersionRead { hash: self.hash, key: write.key.bytes };
         let message = turn.write_message(self.partition, id.request(), &read);
-        for &owner in list.owners.iter().filter(|owner| **owner != node && turn.routes.is_up(**owner)) {
-            self.gathered.ask(owner, true);
-            turn.send(owner, self.partition, &message);
+        for &owner in list.owners {
+            if owner != node && turn.is_reachable(owner, write.key.bytes) {
+                self.gathered.ask(owner, true);
+                turn.send(owner, self.partition, &message);
+            }
         }
         // Fallbacks may have hints for the missing replicas.
         let missing = list.owners.iter().filter(|owner| !self.gathered.was_asked(**owner)).count();
@@ -260,7 +269,12 @@ impl Put {
         if self.grant.is_some() {
             self.quorum.pw = quorum_size(turn.routes, self.partition, self.quorum.n, self.quorum.pw);
         }
-        if !Copies::is_possible(turn, self.partition, self.quorum) {
+        let shrunk = || {
+            turn.shrunk(&fresh.map_or_else(|| self.saved.borrowed().key, |write| write.key), self.quorum, self.options)
+        };
+        if !Copies::is_possible(turn, self.partition, self.quorum)
+            && !Copies::is_possible(turn, self.partition, shrunk())
+        {
             self.await_nodes(turn, fresh);
             return;
         }
@@ -445,6 +459,8 @@ impl Put {
     /// write does not wait for late copies.
     pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle, is_crowded: bool) {
         let is_over = turn.now.steady_us >= self.deadline_us;
+        // The deadline may have been extended.
+        self.wake_us = self.deadline_us;
         match self.phase {
             Phase::Done => {}
             Phase::Gathering if is_over => self.refuse(turn, Failure::NoReplicas),
@@ -480,7 +496,7 @@ impl Put {
         let asker = (self.origin, self.partition);
         let mut until_us = self.deadline_us;
         if !self.is_answered {
-            match self.copies.verdict(turn) {
+            match self.verdict(turn) {
                 Verdict::Met => match self.copies.awaits_second_zone_us(turn).filter(|_| !is_over) {
                     Some(due_us) => until_us = until_us.min(due_us),
                     None => self.answer_written(turn),

@@ -28,6 +28,7 @@ use crate::paxos::proposer::Proposer;
 
 mod digest_reads;
 mod paxos_rounds;
+mod suspects;
 
 use digest_reads::{DigestReads, SlowPath};
 
@@ -42,6 +43,8 @@ pub(crate) struct Requests {
     proposer_timers: Timers,
     forwards: Slab<Forward>,
     forward_timers: Timers,
+    /// The forwarded writes that wait for the reply to a ping.
+    held_forwards: Vec<Handle>,
     queue: KeyQueue,
     /// The sequence number of the last forwarded write.
     number: u64,
@@ -62,6 +65,7 @@ impl Requests {
             proposer_timers: Timers::new(),
             forwards: Slab::new(Kind::Forward, max),
             forward_timers: Timers::new(),
+            held_forwards: Vec::new(),
             queue: KeyQueue::default(),
             number: 0,
             hot_reads: 0,
@@ -528,6 +532,9 @@ impl Requests {
         }
         let forward = self.forwards.get(id).expect("it is in flight");
         if matches!(next, Next::Wait | Next::Again) {
+            if forward.is_held() {
+                self.held_forwards.push(id);
+            }
             self.forward_timers.set(id.slot(), forward.wake_us);
             return;
         }

@@ -25,6 +25,7 @@ use crate::data_plane::local_versions::LocalVersions;
 use crate::data_plane::message::{ForwardOutcome, Header, Message, NotCarriedOut, Unverified, write_horizon};
 use crate::data_plane::retry_budget::RetryBudget;
 use crate::data_plane::store::Store;
+use crate::data_plane::suspicion::Suspicion;
 use crate::gc::clocks::ClusterTime;
 use crate::paxos::acceptor::Acceptor;
 use crate::paxos::drain::Drain;
@@ -58,6 +59,10 @@ pub(crate) struct Common {
     pub(crate) clock: HybridTime,
     /// Nodes that have timed out.
     pub(crate) silent: AvoidedNodes,
+    /// The peers that answer no ping.
+    pub(crate) suspicion: Suspicion,
+    /// See [`crate::shard::Shard::shrunk_writes`].
+    pub(crate) shrunk_writes: u64,
     /// The cores that are full.
     pub(crate) fullness: FullnessReports,
     /// The peers' round trips.
@@ -131,12 +136,12 @@ impl<'a> EventContext<'a> {
     /// Whether a read counts partial replicas, because a replica is down and the key is to be served anyway.
     pub(crate) fn trusts_partial(&self, partition: u16, key: &[u8]) -> bool {
         self.policy(key).serves_cut_off.unwrap_or(self.common.limits.serves_cut_off)
-            && !self.routes.owners(partition).iter().all(|owner| self.routes.is_up(*owner))
+            && !self.routes.owners(partition).iter().all(|owner| self.is_reachable(*owner, key))
     }
 
     /// Whether a key that no reachable node has reads as absent: no replica is reachable, and the key's writes merge.
     pub(crate) fn starts_empty(&self, partition: u16, key: &[u8]) -> bool {
-        let is_reachable = |replica: &NodeId| *replica == self.common.node || self.routes.is_up(*replica);
+        let is_reachable = |replica: &NodeId| *replica == self.common.node || self.is_reachable(*replica, key);
         self.policy(key).conflicts == Conflicts::Merge && !self.routes.owners(partition).iter().any(is_reachable)
     }
 
@@ -155,9 +160,9 @@ impl<'a> EventContext<'a> {
         self.common.limits.exchange_timeout_us + self.round_trip_us()
     }
 
-    /// Whether a node has timed out recently.
+    /// Whether a node has timed out recently, or is suspected.
     pub(crate) fn is_avoided(&self, node: NodeId) -> bool {
-        self.common.silent.is_avoided(node, self.now.steady_us)
+        self.common.silent.is_avoided(node, self.now.steady_us) || self.is_suspected(node)
     }
 
     /// Whether a node has timed out and is not yet known to have recovered.
@@ -167,7 +172,7 @@ impl<'a> EventContext<'a> {
 
     /// Whether a node replies, but late.
     pub(crate) fn is_slow(&self, node: NodeId) -> bool {
-        self.common.silent.is_slow(node, self.now.steady_us, &self.common.limits)
+        self.common.silent.is_slow(node, self.now.steady_us, &self.common.limits) && !self.is_suspected(node)
     }
 
     /// Whether a node has demoted itself. For this node that lasts a little longer, until the others know of the end.

@@ -114,6 +114,8 @@ struct Peer {
     /// When a request was last timed, and a probe was last sent.
     timed_us: u64,
     probed_us: Option<u64>,
+    /// When it last replied to anything.
+    replied_us: u64,
 }
 
 impl Peer {
@@ -133,6 +135,7 @@ impl Peer {
             has_untimed: false,
             timed_us: 0,
             probed_us: None,
+            replied_us: 0,
         }
     }
 
@@ -240,6 +243,7 @@ impl Latencies {
     pub(crate) fn on_reply(&mut self, node: NodeId, request: RequestId, timing: Timing, is_refusal: bool, now_us: u64) {
         let has_stalled = self.has_stalled(now_us);
         let Some(peer) = self.peer_mut(node) else { return };
+        peer.replied_us = now_us;
         let timed = peer.stopwatches[timing as usize].timed.take_if(|(timed, _)| *timed == request);
         if let Some((_, sent_us)) = timed.filter(|_| !is_refusal && !has_stalled) {
             peer.note_round_trip(timing, sent_us, now_us);
@@ -250,12 +254,27 @@ impl Latencies {
     pub(crate) fn on_probe_reply(&mut self, node: NodeId, sent_us: u64, now_us: u64) {
         let has_stalled = self.has_stalled(now_us);
         let (Some(peer), Some(took_us)) = (self.peer_mut(node), now_us.checked_sub(sent_us)) else { return };
+        peer.replied_us = now_us;
         peer.note_distance(took_us, now_us);
         peer.probe_replies = peer.probe_replies.saturating_add(1);
         let timed = peer.stopwatches[Timing::Read as usize].timed.take_if(|(_, timed_us)| *timed_us <= sent_us);
         if timed.is_some() && !has_stalled {
             peer.note_round_trip(Timing::Read, sent_us, now_us);
         }
+    }
+
+    /// Whether a peer that is up has not replied after `since_us`.
+    pub(crate) fn has_silent_peer(&self, since_us: u64) -> bool {
+        self.peers.iter().any(|peer| peer.is_up && peer.replied_us <= since_us)
+    }
+
+    pub(crate) fn has_replied(&self, node: NodeId, since_us: u64) -> bool {
+        self.peer(node).is_some_and(|peer| peer.replied_us > since_us)
+    }
+
+    /// The round trip to expect of a peer, if it has not replied after `since_us`.
+    pub(crate) fn round_trip_if_silent(&self, node: NodeId, since_us: u64) -> Option<u64> {
+        self.peer(node).filter(|peer| peer.replied_us <= since_us).map(Peer::slack_us)
     }
 
     fn has_stalled(&self, now_us: u64) -> bool {

@@ -363,6 +363,11 @@ impl ReadTally {
         self.other_holders.clear();
     }
 
+    /// Lowers R.
+    pub(crate) fn lower_r(&mut self, r: u8) {
+        self.need.0 = self.need.0.min(r.max(1));
+    }
+
     /// Lets partial replicas count once these nodes have replied too: all other holders under the fingerprint `mark`.
     pub(crate) fn require_holders(&mut self, holders: &[NodeId], mark: Fingerprint) {
         self.are_all = Some(mark);

@@ -69,7 +69,7 @@ pub(crate) fn quorum_size(routes: &dyn Routes, partition: PartitionId, n: u8, wa
     if is_unanimous(routes, partition, n) { n } else { wanted }
 }
 
-fn acceptors_by(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8) -> Nodes {
+pub(crate) fn acceptors_by(routes: &dyn Routes, own: NodeId, partition: PartitionId, n: u8) -> Nodes {
     let positions = acceptor_positions(routes, partition, n);
     let owners = routes.owners(partition).iter().copied().enumerate().take(usize::from(n));
     let answers = |node: NodeId| node == own || routes.is_up(node);

@@ -13,7 +13,8 @@
 //!
 //! Dueling proposers would preempt each other. So every node forwards its rounds to the first responsive acceptor, and
 //! then the write too, which gets its dot there. Meanwhile the round keeps its place in this node's queue. All nodes
-//! must agree on that acceptor, so a core's own latency measurements do not choose it: only a demoted node is skipped.
+//! must agree on that acceptor, so a core's own latency measurements do not choose it: only a demoted or
+//! silent node is skipped.
 //!
 //! Invariant: the result includes everything that a majority of acceptors had when they promised, and all of that is
 //! older than the ballot.
@@ -21,6 +22,7 @@
 mod forwarding;
 mod held;
 mod queued;
+mod suspects;
 
 use annulus_object::{Actor, Clock, Dot, Fullness, ObjectView, SiblingRef};
 use smallvec::SmallVec;
@@ -34,6 +36,7 @@ use crate::coordinator::get::GetCommand;
 use crate::coordinator::put::{NODES_RETRY_US, merge_into, next_retry_us};
 use crate::coordinator::read_repair::{repair_full_replica, repair_now};
 use crate::coordinator::read_resolver::{Nodes, ReadResolver};
+use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::dot_assignment::NotNow;
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
@@ -95,10 +98,11 @@ pub(crate) struct Proposer {
     is_last_resort: bool,
     /// The fullness of its quorum, once it is prepared.
     pub(crate) fullness: Option<Fullness>,
-    partition: u16,
+    pub(crate) partition: u16,
     key: Vec<u8>,
     own_last: Option<Dot>,
     quorum: Quorum,
+    options: RequestOptions,
     /// The client's deadline.
     deadline_us: u64,
     /// When a silent acceptor times out.
@@ -155,6 +159,7 @@ impl Proposer {
         let key = command.key;
         self.extended_to_us = now_us;
         self.sender_mark = sender_mark;
+        self.options = command.options;
         self.progress_us = None;
         self.began_us = now_us;
         (self.deletes, self.is_last_resort) = (deletes, deletes && command.origin.is_forward());
@@ -601,13 +606,16 @@ impl Proposer {
             Phase::Asking => {
                 if now_us >= self.late_us {
                     let late: Nodes = self.waiting.clone();
-                    late.into_iter().for_each(|node| turn.avoid(node));
+                    late.into_iter().for_each(|node| turn.avoid_if_silent(node));
                     self.wake_us = self.deadline_us;
                     if self.through.is_some() && !self.has_turned_away && self.may_turn_away(turn) {
                         self.send_release(turn, id);
                         self.waiting.clear();
                         self.has_turned_away = true;
                     }
+                } else {
+                    // The deadline may have been extended.
+                    self.wake_us = self.deadline_us.min(self.late_us);
                 }
                 self.proceed(turn, id);
             }

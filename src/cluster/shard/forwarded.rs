@@ -11,10 +11,11 @@ use crate::coordinator::compose::WriteRef;
 use crate::coordinator::get::GetCommand;
 use crate::coordinator::put::{PutCommand, Repetition};
 use crate::coordinator::requests::Requests;
+use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::effect::Failure;
 use crate::data_plane::event::Key;
 use crate::data_plane::event_context::{EventContext, Origin};
-use crate::data_plane::message::{ForwardOutcome, ForwardPut, Header, NotCarriedOut};
+use crate::data_plane::message::{ForwardOutcome, ForwardPut, Header, Message, NotCarriedOut, Refusal, WriteOutcome};
 use crate::replica::is_owner;
 
 /// Upper bound on the timeout of a forwarded command, in milliseconds.
@@ -47,7 +48,8 @@ impl Parts {
             own: put.own_last,
             own_is_alone: put.own_is_alone,
         };
-        let command = PutCommand { origin, write, quorum, deadline_us, repetition: Repetition::Forbidden };
+        let options = RequestOptions::default();
+        let command = PutCommand { origin, write, quorum, options, deadline_us, repetition: Repetition::Forbidden };
         let bytes = put.key.len() + put.write.value_bytes();
         if put.is_claimed && put.context.is_some() {
             self.on_accept(turn, origin, &command);
@@ -107,5 +109,21 @@ impl Parts {
             return None;
         }
         Some(turn.now.steady_us + (deadline_ms - now_ms).min(FORWARD_MS_MAX) * 1000)
+    }
+}
+
+/// Refuses a message for another core's partition: this node restarted with a different core count, and the sender does
+/// not know yet. A write or forwarded command is refused at once; other requests time out and go to other nodes.
+pub(super) fn refuse_foreign(turn: &mut EventContext<'_>, from: NodeId, header: &Header, message: &Message<'_>) {
+    turn.common.counters.misdirected += 1;
+    match message {
+        Message::Write { .. } | Message::WriteIfRoom { .. } => {
+            turn.reply(from, header, &Message::WriteReply(WriteOutcome::Refused(Refusal::Busy)));
+        }
+        Message::ForwardPut(_) | Message::ForwardGet { .. } => {
+            let outcome = ForwardOutcome::NotCarriedOut(NotCarriedOut::NotCoordinating);
+            turn.answer_forward(origin(from, header), header.partition, outcome);
+        }
+        _ => {}
     }
 }

@@ -12,7 +12,7 @@ use annulus_cluster::data_plane::event::Quorum;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::OrderedState;
 use annulus_net::resp::{Protocol, writer};
-use annulus_object::keyspace::{KeyspaceName, Policy, Replicas};
+use annulus_object::keyspace::{CutOffAfter, KeyspaceName, Keyspaces, Policy, Replicas};
 
 use super::Fields;
 use super::changes::name_of;
@@ -33,21 +33,33 @@ struct EffectivePolicy {
     policy: Policy,
     quorum: Quorum,
     serves_cut_off: bool,
+    cut_off_after: CutOffAfter,
     durability: Durability,
 }
 
 impl EffectivePolicy {
-    fn new(policy: &Policy, config: &Config, view: &ClusterView) -> Self {
+    fn new(table: &Keyspaces, index: Option<usize>, config: &Config, view: &ClusterView) -> Self {
+        let policy = table.policy_at(index);
         let is_early = policy.acks_early && config.durability == Durability::Sync;
         Self {
             policy: *policy,
             quorum: Consistency::default().quorum_under(policy, &config.quorums_at(view.wanted), view.copies, None),
             serves_cut_off: policy.serves_cut_off.unwrap_or(config.when_cut_off == WhenCutOff::Serve),
+            cut_off_after: table.cut_off_after(index),
             durability: if is_early { Durability::Interval } else { config.durability },
         }
     }
 
     fn add_to(&self, fields: Fields) -> Fields {
+        self.add_cut_off_after(self.add_policy(fields))
+    }
+
+    /// This field is the last of each reply, so that the older ones keep their positions.
+    fn add_cut_off_after(&self, fields: Fields) -> Fields {
+        fields.text("cut_off_after", format_ms(self.cut_off_after.as_ms().into()))
+    }
+
+    fn add_policy(&self, fields: Fields) -> Fields {
         let Policy { r, w, serves_cut_off, conflicts, index, ttl_ms, .. } = self.policy;
         let preset = name(&PRESETS, Policy { r, w, serves_cut_off, conflicts, ..Policy::DEFAULT });
         let Quorum { n, r, w, pr, pw, dw } = self.quorum;
@@ -58,13 +70,13 @@ impl EffectivePolicy {
             .optional("when_cut_off", name(&WHEN_CUT_OFF, self.serves_cut_off))
             .optional("conflicts", name(&CONFLICTS, conflicts))
             .text("durability", self.durability.name())
-            .optional("ttl", (ttl_ms > 0).then(|| format_ttl(ttl_ms)))
+            .optional("ttl", (ttl_ms > 0).then(|| format_ms(ttl_ms)))
             .optional("index", name(&INDEXES, index))
     }
 }
 
 /// The fields and values with which KEYSPACE SET gives a keyspace this policy.
-pub(crate) fn words_of(policy: &Policy) -> Vec<String> {
+pub(crate) fn words_of(policy: &Policy, cut_off_after: CutOffAfter) -> Vec<String> {
     let Policy { r, w, pr, pw, dw, serves_cut_off, acks_early, conflicts, index, ttl_ms } = *policy;
     let count = |replicas| match replicas {
         Replicas::Count(count) => count.to_string(),
@@ -79,7 +91,11 @@ pub(crate) fn words_of(policy: &Policy) -> Vec<String> {
         ("index", name(&INDEXES, index)),
     ];
     let named = named.map(|(field, word)| (field, word.map(str::to_owned)));
-    let fields = counts.into_iter().chain(named).chain([("ttl", (ttl_ms > 0).then(|| format_ttl(ttl_ms)))]);
+    let durations = [
+        ("ttl", (ttl_ms > 0).then(|| format_ms(ttl_ms))),
+        ("cut-off-after", (cut_off_after != CutOffAfter::DEFAULT).then(|| format_ms(cut_off_after.as_ms().into()))),
+    ];
+    let fields = counts.into_iter().chain(named).chain(durations);
     fields.filter_map(|(field, word)| Some([field.to_owned(), word?])).flatten().collect()
 }
 
@@ -87,7 +103,7 @@ fn name<T: PartialEq>(names: &[(&'static str, T)], value: T) -> Option<&'static 
     names.iter().find(|(_, named)| *named == value).map(|(name, _)| *name)
 }
 
-fn format_ttl(ms: u64) -> String {
+fn format_ms(ms: u64) -> String {
     format_long_duration(Duration::from_millis(ms))
 }
 
@@ -117,7 +133,7 @@ pub(super) fn write_changed(
     let view = node.view.get();
     let effective = |settings: &Settings| {
         let table = settings.keyspaces_in_force(node.config.is_cache());
-        EffectivePolicy::new(table.policy_at(table.find_in(name.database(), name.prefix())), &node.config, &view)
+        EffectivePolicy::new(&table, table.find_in(name.database(), name.prefix()), &node.config, &view)
     };
     let (before, after) = (effective(&configured.before), effective(&configured.after));
     let mut warnings = advice::weakened(&before, &after);
@@ -133,16 +149,18 @@ pub(super) fn write_changed(
         writer::array_header(out, warnings.len());
         warnings.iter().for_each(|text| writer::bulk(out, text.as_bytes()));
     };
-    after.add_to(name_fields(protocol, &name)).field("warnings", list).write(out);
+    let fields = after.add_policy(name_fields(protocol, &name)).field("warnings", list);
+    after.add_cut_off_after(fields).write(out);
 }
 
 /// KEYSPACES.
 pub(super) fn write_list(context: &mut SessionCommand<'_>) {
     let (node, protocol, out) = (context.node, context.client.protocol, &mut *context.out);
     let (view, totals) = (node.view.get(), node.metrics.keyspaces.read());
-    let rows = view.routes.keyspaces().list().iter().map(|keyspace| {
+    let table = view.routes.keyspaces();
+    let rows = table.list().iter().enumerate().map(|(index, keyspace)| {
         let usage = totals.get(&keyspace.name).copied().unwrap_or_default();
-        (keyspace.name, EffectivePolicy::new(&keyspace.policy, &node.config, &view), usage)
+        (keyspace.name, EffectivePolicy::new(table, Some(index), &node.config, &view), usage)
     });
     let rows: Vec<_> = rows.collect();
     writer::map_header(out, protocol, 4);
@@ -201,7 +219,7 @@ pub(crate) fn of_key(context: &mut SessionCommand<'_>, key: &[u8]) {
     let fields = Fields::new(context.client.protocol)
         .optional("prefix", index.map(|index| table.list()[index].name.prefix().escape_ascii()))
         .number("db", database.number().into());
-    EffectivePolicy::new(table.policy_at(index), &context.node.config, &view).add_to(fields).write(context.out);
+    EffectivePolicy::new(table, index, &context.node.config, &view).add_to(fields).write(context.out);
 }
 
 #[cfg(test)]
@@ -215,18 +233,20 @@ mod tests {
         let limits = PolicyLimits { copies: 3, durability: Durability::Sync, is_cache: false };
         let policy_of = |fields: &str| {
             let words: Vec<_> = ["set", "p"].into_iter().chain(fields.split_whitespace()).map(str::as_bytes).collect();
-            let Ok(SettingChange::Keyspace(_, Some(policy))) = parse::change(&words, limits) else {
+            let Ok(SettingChange::KeyspaceWithCutOff(_, policy, after)) = parse::change(&words, limits) else {
                 panic!("{fields}")
             };
-            policy
+            (policy, after)
         };
         let others = [
             "",
+            "preset cart cut-off-after 125ms",
             "r 1 w 3 pr 0 pw majority dw all ttl 90min",
             "durability interval index hash ttl 1500ms when-cut-off refuse",
         ];
         for fields in PRESETS.map(|(name, _)| format!("preset {name}")).into_iter().chain(others.map(str::to_owned)) {
-            assert_eq!(policy_of(&words_of(&policy_of(&fields)).join(" ")), policy_of(&fields), "{fields}");
+            let (policy, after) = policy_of(&fields);
+            assert_eq!(policy_of(&words_of(&policy, after).join(" ")), (policy, after), "{fields}");
         }
     }
 }

@@ -3,6 +3,7 @@
 //!
 //! Invariant: an effective quorum never exceeds the ring's number of replicas, and R and W are never 0.
 
+use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::event::Quorum;
 use annulus_object::keyspace::{Policy, Replicas};
 
@@ -163,9 +164,13 @@ impl Consistency {
         Some(self.counts[count as usize]).filter(|nodes| *nodes != UNSAID)
     }
 
-    /// Whether the client has set R.
-    pub(crate) fn sets_r(self) -> bool {
-        self.said(Count::R).is_some()
+    /// The counts that may shrink in flight: those that the client has not set. DW follows a client's W.
+    pub(crate) fn shrinkable(self) -> RequestOptions {
+        let [r, w, dw] = [Count::R, Count::W, Count::Dw].map(|count| self.said(count).is_none());
+        RequestOptions::default()
+            .with_if(RequestOptions::SHRINKS_R, r)
+            .with_if(RequestOptions::SHRINKS_W, w)
+            .with_if(RequestOptions::SHRINKS_DW, w && dw)
     }
 
     /// The effective quorum for this configuration, in a ring with `copies` replicas per key.

@@ -56,6 +56,7 @@ function policyTable({ policies }) {
     ...quorums.map((name) => figure(name.toUpperCase(), (/** @type {Policy} */ row) => row[name])),
     text("Conflicts", (row) => row.conflicts),
     text("When cut off", (row) => row.when_cut_off),
+    text("Cut off after", (row) => row.cut_off_after),
     text("Durability", (row) => row.durability),
     text("TTL", (row) => row.ttl),
     text("Index", (row) => row.index),

@@ -4,7 +4,7 @@
 //! offset  bytes  (little endian)
 //!      0      8  magic "ANNLMAP\0"
 //!      8      4  CRC-32 of everything after this field
-//!     12      4  format version: 1; 2 if the map has settings; 3 if these record the rings of a restore
+//!     12      4  format version: 1; 2 if the map has settings; 3 if these have the rings of a restore, or a cut-off-after
 //!     16      8  bytes of the map
 //!     24         the map, see `annulus_cluster::control_plane::membership`
 //! ```
@@ -172,6 +172,18 @@ mod tests {
         let found = read(directory.path()).unwrap().unwrap();
         assert!(found.settings().restore_spans_rebalance());
         assert_eq!((found.placed(), found.settings().copies()), (map(3).placed(), Some(4)));
+        write(directory.path(), &found).unwrap();
+        assert_eq!(fs::read(directory.path().join(FILE_NAME)).unwrap(), stored);
+    }
+
+    /// The fixture is that of format 2, with a `cut-off-after` of 125 ms in its keyspace.
+    #[test]
+    fn format_3_holds_a_cut_off_after() {
+        let (stored, directory) =
+            (include_bytes!("../../../tests/fixtures/members-3-cut-off"), tempfile::tempdir().unwrap());
+        fs::write(directory.path().join(FILE_NAME), stored).unwrap();
+        let found = read(directory.path()).unwrap().unwrap();
+        assert_eq!(found.settings().keyspaces().cut_off_after(Some(0)).as_ms(), 125);
         write(directory.path(), &found).unwrap();
         assert_eq!(fs::read(directory.path().join(FILE_NAME)).unwrap(), stored);
     }

@@ -5,10 +5,14 @@
 //!  a write ends INDOUBT ──▶ WAIT replies 0, however often it is sent ──▶ the next write ──▶ the normal count again
 //! ```
 //!
+//! A write whose quorum has shrunk in flight counts like one in doubt, for all connections of its node.
+//!
 //! Invariant: a pending acknowledgement is sent in command order, and only after the outcome of every earlier write is
 //! known.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::replies::{Replies, Says};
 use crate::shard::execution::request::ReplyBytes;
@@ -39,9 +43,15 @@ pub struct PendingAcks {
     doubt: Doubt,
     /// Each with its reply slot, in order.
     waiting: VecDeque<(u32, PendingAck)>,
+    /// The node's count of shrunk writes, and its value when the connection began or last got an acknowledgement.
+    shrunk_writes: Option<(Arc<AtomicU64>, u64)>,
 }
 
 impl PendingAcks {
+    pub(super) fn watch_shrunk_writes(&mut self, count: &Arc<AtomicU64>) {
+        self.shrunk_writes = Some((Arc::clone(count), count.load(Ordering::Acquire)));
+    }
+
     /// Records a new write, which clears a doubt that was already reported.
     #[inline]
     pub fn note_write(&mut self) {
@@ -75,6 +85,12 @@ impl PendingAcks {
     }
 
     fn choose<'a>(&mut self, promise: &'a PendingAck) -> &'a [u8] {
+        if let Some((count, seen)) = &mut self.shrunk_writes {
+            let count = count.load(Ordering::Acquire);
+            if std::mem::replace(seen, count) != count {
+                self.doubt = Doubt::Untold;
+            }
+        }
         if self.doubt == Doubt::None {
             return &promise.kept;
         }

@@ -3,19 +3,28 @@
 use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Role;
-use annulus_cluster::paxos::acceptor::{can_prepare, promises_needed};
+use annulus_cluster::data_plane::cut_off::RequestOptions;
+use annulus_cluster::paxos::acceptor::promises_needed;
 use annulus_cluster::placement::route::Routes;
 
 use super::quorum::read_quorum;
 use super::request::Target;
+use super::suspects::request_options;
 use crate::node::view::cluster_view::ClusterView;
 use crate::shard::core::Core;
 
 /// Whether a majority of the key's acceptors is reachable, and as many as the command's R and W require.
 pub(super) fn has_majority(core: &Core, target: Target<'_>) -> bool {
     let (view, quorum) = (&core.cluster.view, read_quorum(core, target));
-    view.routes.supports(Feature::Paxos) && can_prepare(&*view.routes, view.own, target.key.partition, quorum)
+    view.routes.supports(Feature::Paxos) && core.suspects.can_prepare(&*view.routes, view.own, &target.key, quorum)
         || awaits_replica_states(view, target.key.partition)
+}
+
+/// The options of a round's requests. One that begins with a majority does not wait for it after the cut-off.
+#[inline]
+pub(super) fn round_options(core: &Core, target: Target<'_>) -> RequestOptions {
+    let may_end = core.serves_cut_off(target.policy) && has_majority(core, target);
+    request_options(core, target).with_if(RequestOptions::ENDS_WHEN_CUT_OFF, may_end)
 }
 
 /// Whether a unanimous quorum lacks only the replica states of members that have just joined, and are being polled.

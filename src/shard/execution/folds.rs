@@ -68,6 +68,10 @@ impl<D: Disk> Execution<D> {
     /// Begins rounds for some of the keys that need one, and whose majority is reachable.
     pub(super) fn tick_folds(&mut self, core: &mut Core) {
         core.counts.set(Metric::PinnedKeys, self.engine().pinned_count() as u64);
+        if !core.suspects.is_empty() {
+            // The view may count them for a majority.
+            return;
+        }
         let folds = &mut self.observers.folds;
         let room = IN_FLIGHT_MAX.saturating_sub(self.tasks.purges + folds.reads);
         let due = folds.noted.extract_if(.., |_, (partition, _)| has_majority(core, *partition));

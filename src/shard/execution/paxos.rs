@@ -20,6 +20,7 @@ use std::collections::VecDeque;
 use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_cluster::data_plane::event::{Event, Get, Put};
 use annulus_cluster::paxos::acceptor::read_reaches_acceptors;
@@ -29,7 +30,7 @@ use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::value::{self, Outcome, Receipt, or_map};
 use annulus_object::{Actor, Context, Dot, Fullness, Write};
 
-use super::acceptors::{has_majority, hears_quorum, is_bootstrapping};
+use super::acceptors::{has_majority, hears_quorum, is_bootstrapping, round_options};
 use super::batch::{Batch, CommitMode, Missing};
 use super::conflict::Conflict;
 use super::deferred::defer;
@@ -136,6 +137,12 @@ impl Round {
     #[inline]
     pub(super) fn target(&self) -> Target<'_> {
         self.tasks[0].target()
+    }
+
+    /// Whether another round can settle its write after a doubt.
+    fn can_settle(&self) -> bool {
+        let is_on_collection = || self.mode == CommitMode::Paxos && self.tasks.iter().any(|task| task.is_on_collection);
+        matches!(self.sent, Sent::Collection(..)) || matches!(self.sent, Sent::NoChange) && is_on_collection()
     }
 }
 
@@ -281,7 +288,8 @@ impl<D: Disk> Execution<D> {
         let awaited = round.own.and_then(|own| self.awaited_write(core, target, own, round.tasks[0].repairs));
         let get = Get { deadline_us, ..get_request(core, token, target, awaited) };
         let prepare = if only_removes(&round.tasks[0]) { Event::PrepareToDelete } else { Event::Claim };
-        self.tell(core, if round.mode == CommitMode::Paxos { prepare(get) } else { Event::Get(get) });
+        let event = if round.mode == CommitMode::Paxos { prepare(get) } else { Event::Get(get) };
+        self.tell_with(core, event, round_options(core, target));
         self.operations.keep_round(token, round);
     }
 
@@ -507,7 +515,8 @@ impl<D: Disk> Execution<D> {
         self.tasks.of(round.hash).begin_commit(core);
         let token = self.operations.begin_round(core, target, WriteFacts::of(&write));
         let put = Put { context: Some(&context), ..put_request(core, token, target, write) };
-        self.tell(core, round.prepare.map_or(Event::Put(put), |claim| Event::ClaimedPut { claim, put }));
+        let options = round_options(core, target).with_if(RequestOptions::HAS_RECEIPT, round.can_settle());
+        self.tell_with(core, round.prepare.map_or(Event::Put(put), |claim| Event::ClaimedPut { claim, put }), options);
         if mutated(Mutation::CheckpointBeforeCommit) {
             self.checkpoint_after(core, &mut round, Dot::new(object.highest(), Actor::CLAIMS));
         }
@@ -594,10 +603,7 @@ impl<D: Disk> Execution<D> {
         if failure == Failure::InDoubt && round.write_id.is_some() {
             self.proposer_ids.retire(round.hash);
         }
-        let is_on_collection = round.mode == CommitMode::Paxos && round.tasks.iter().any(|task| task.is_on_collection);
-        let can_settle =
-            matches!(round.sent, Sent::Collection(..)) || is_on_collection && matches!(round.sent, Sent::NoChange);
-        if round.doubt.is_some() || failure == Failure::InDoubt && can_settle {
+        if round.doubt.is_some() || failure == Failure::InDoubt && round.can_settle() {
             return self.settle_later(core, answers, round, failure);
         }
         if matches!((round.sent, failure), (Sent::Deferred, Failure::TooManySiblings)) {

@@ -10,7 +10,6 @@
 
 use annulus_cluster::base::ids::{ClientToken, NodeId};
 use annulus_cluster::base::limits::carrying_us;
-use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_cluster::placement::route::Routes;
@@ -29,6 +28,7 @@ use super::paxos::Round;
 use super::read_your_writes::{is_cart, misses_own_write};
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::standalone::EngineKey;
+use super::suspects::request_options;
 use super::trees::{OwnedKey, RecordOperation};
 use super::window::{AdmissionWindow, RequestClass};
 use super::{Answers, Execution};
@@ -294,7 +294,8 @@ impl<D: Disk> Execution<D> {
     fn send_read(&mut self, core: &Core, target: Target<'_>, purpose: Purpose, awaited: Option<OwnWrite>, to: ReplyTo) {
         let token = self.operations.insert(core, target, to, WriteFacts::default(), purpose);
         let get = get_request(core, token, target, awaited);
-        self.tell(core, if core.hot_keys.is_hot(get.key.hash) { Event::HotGet(get) } else { Event::Get(get) });
+        let event = if core.hot_keys.is_hot(get.key.hash) { Event::HotGet(get) } else { Event::Get(get) };
+        self.tell_with(core, event, request_options(core, target));
     }
 
     /// Sends the change of a command that has not read its key, and keeps its reply until W replicas have it.
@@ -311,7 +312,8 @@ impl<D: Disk> Execution<D> {
         let blind = Box::new(BlindWrite { command: request.park(to), reply: ReplyBytes::from_slice(reply) });
         let token =
             self.operations.insert(core, request.target(), to, WriteFacts::of(&write), Purpose::Write(Some(blind)));
-        self.tell(core, Event::Put(self.blind_put(core, token, request, write)));
+        let put = self.blind_put(core, token, request, write);
+        self.tell_with(core, Event::Put(put), request_options(core, request.target()));
     }
 
     #[inline]
@@ -373,7 +375,7 @@ impl<D: Disk> Execution<D> {
                 ..put_request(core, token, request.target(), *write)
             },
         };
-        self.tell(core, Event::Put(put));
+        self.tell_with(core, Event::Put(put), request_options(core, request.target()));
         Reply::Later
     }
 
@@ -600,15 +602,11 @@ pub(super) fn get_request<'a>(core: &Core, token: ClientToken, target: Target<'a
 /// client has not set shrinks to the partition's reachable replicas.
 #[inline]
 pub(super) fn read_quorum(core: &Core, target: Target<'_>) -> Quorum {
-    let Target { key: Key { partition, .. }, asker, policy } = target;
-    let quorum = quorum(core, asker, policy);
-    if !core.serves_cut_off(policy) || asker.consistency.sets_r() || mutated(Mutation::CutOffReadNeedsR) {
+    let (view, quorum) = (&core.cluster.view, quorum(core, target.asker, target.policy));
+    if !core.serves_cut_off(target.policy) {
         return quorum;
     }
-    match reachable_replicas(core, partition).count() {
-        all if all == core.cluster.view.routes.owners(partition).len() => quorum,
-        reachable => Quorum { r: quorum.r.min(u8::try_from(reachable).expect("replicas are few").max(1)), ..quorum },
-    }
+    core.suspects.shrink(&*view.routes, view.own, &target.key, quorum, request_options(core, target))
 }
 
 /// The replicas of a partition that this node considers up, in their order.

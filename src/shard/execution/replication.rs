@@ -15,6 +15,7 @@ use std::time::Duration;
 use annulus_cluster::base::counters::Counters;
 use annulus_cluster::base::ids::{ClientToken, Home, NodeId, Session};
 use annulus_cluster::base::limits::Limits;
+use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::effect::{Effect, Effects};
 use annulus_cluster::data_plane::event::{Event, Key, Now};
 use annulus_cluster::placement::route::Routes;
@@ -23,6 +24,7 @@ use annulus_engine::Disk;
 use annulus_object::{Actor, Fullness, ObjectView};
 use annulus_replica_store::{Ended, LoadedBytes};
 
+use super::suspects::SuspectReporter;
 use super::{Answers, Applied, Execution};
 use crate::config::WhenCutOff;
 use crate::limits;
@@ -80,6 +82,7 @@ pub(super) struct Replication {
     spare: Effects,
     loaded: LoadedBytes,
     last_tick_us: u64,
+    suspects: SuspectReporter,
 }
 
 impl Replication {
@@ -92,6 +95,7 @@ impl Replication {
             spare: Effects::default(),
             loaded: LoadedBytes::default(),
             last_tick_us: 0,
+            suspects: SuspectReporter::default(),
         }
     }
 
@@ -157,13 +161,19 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Passes an event to the protocol.
+    #[inline]
     pub fn tell(&mut self, core: &Core, event: Event<'_>) {
+        self.tell_with(core, event, RequestOptions::default());
+    }
+
+    /// The same for a client's request with options.
+    pub(super) fn tell_with(&mut self, core: &Core, event: Event<'_>, options: RequestOptions) {
         let now = core.protocol_now();
         let Replication { shard, effects, carried, .. } = &mut self.replication;
         if core.tracer.is_recording() {
             core.tracer.on_event(&event, core.precise_ns() / 1000);
         }
-        shard.handle(now, event, &mut self.store, &*core.cluster.view.routes, effects);
+        shard.handle_with(now, event, options, &mut self.store, &*core.cluster.view.routes, effects);
         if core.tracer.is_recording() {
             core.tracer.on_effects(effects, *carried, core.precise_ns() / 1000);
         }
@@ -325,6 +335,7 @@ impl<D: Disk> Execution<D> {
             if self.replication.shard.gathers_questions() {
                 self.tell(core, Event::TurnEnds);
             }
+            self.replication.suspects.follow(core, &self.replication.shard);
             if self.replication.is_carried_out() {
                 return;
             }

@@ -11,7 +11,7 @@
 //!     2  registers
 //!        of each, the restored rings, the target and the step first, then the keyspaces ascending by database and prefix:
 //!     1    kind: 1 a keyspace, 2 a dropped keyspace, 3 the target of the replication factor, 4 its last step,
-//!          5 the restored rings
+//!          5 the restored rings, 6 a keyspace whose cut-off-after is not the default
 //!    16    clock, author
 //!     9    of the restored rings: a digest (8), and 0 equal, 1 different or 2 accepted; nothing follows
 //!     1    of a target or a step: the factor, plus 128 if the step has ended on all members; nothing follows
@@ -19,6 +19,7 @@
 //!    18    of a keyspace: R, W, PR, PW, DW (1 each: a count, 253 majority, 254 all, 255 unset);
 //!          when-cut-off (1: 0 unset, 1 refuse, 2 serve), early acknowledgement (1), conflicts (1: 0 siblings, 1 lww, 2 merge),
 //!          index (1: 0 auto, 1 hash, 2 ordered), zero (1), time to live in milliseconds (8)
+//!     2    of kind 6: cut-off-after in milliseconds
 //! ```
 //!
 //! Invariant: merging is commutative, associative and idempotent as long as no register is purged.
@@ -26,7 +27,7 @@
 use std::collections::BTreeMap;
 
 use annulus_object::keyspace::{
-    Conflicts, Index, KEYSPACES_MAX, Keyspace, KeyspaceName, Keyspaces, PREFIX_BYTES_MAX, Policy, Replicas,
+    Conflicts, CutOffAfter, Index, KEYSPACES_MAX, Keyspace, KeyspaceName, Keyspaces, PREFIX_BYTES_MAX, Policy, Replicas,
 };
 use annulus_object::{Clock, Database};
 
@@ -43,7 +44,7 @@ use crate::control_plane::node::Refusal;
 pub const SETTINGS_SINCE_VERSION: u16 = 7;
 /// The most keyspaces and tombstones together.
 const REGISTERS_MAX: usize = 4 * KEYSPACES_MAX;
-const POLICY_BYTES: usize = 18;
+const POLICY_BYTES: usize = 20;
 /// An upper bound of the encoding.
 pub(crate) const SETTINGS_BYTES_MAX: usize = 256 + REGISTERS_MAX * (19 + PREFIX_BYTES_MAX + POLICY_BYTES);
 
@@ -52,6 +53,7 @@ const DROPPED_KEYSPACE: u8 = 2;
 const COPIES_TARGET: u8 = 3;
 const COPIES_STEP: u8 = 4;
 const RESTORED_RINGS: u8 = 5;
+const KEYSPACE_WITH_CUT_OFF: u8 = 6;
 const STEP_ENDED: u8 = 128;
 const MAJORITY: u8 = 253;
 const ALL: u8 = 254;
@@ -74,13 +76,27 @@ pub enum SettingChange {
     CopiesReached(u8),
     /// Gives up the writes that a restore from snapshots of different rings may lack.
     AcceptRestore,
+    /// Gives a keyspace a policy and a `cut-off-after`.
+    KeyspaceWithCutOff(KeyspaceName, Policy, CutOffAfter),
+}
+
+impl SettingChange {
+    /// The oldest protocol version that members may have for this change.
+    pub(crate) fn oldest_version(self) -> u32 {
+        match self {
+            Self::KeyspaceWithCutOff(.., after) if after != CutOffAfter::DEFAULT => {
+                Feature::CutOffAfter.since_version()
+            }
+            _ => SETTINGS_SINCE_VERSION.into(),
+        }
+    }
 }
 
 /// The settings. The default has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Settings {
     /// A tombstone has no policy.
-    keyspaces: BTreeMap<KeyspaceName, Register<Option<Policy>>>,
+    keyspaces: BTreeMap<KeyspaceName, Register<Option<(Policy, CutOffAfter)>>>,
     copies_target: Option<Register<u8>>,
     copies_step: Option<Register<u8>>,
     pub(super) restored_rings: Option<RestoredRings>,
@@ -98,6 +114,7 @@ impl Settings {
     pub fn oldest_version(&self) -> u16 {
         match self.restored_rings {
             Some(_) => Feature::RestoredRings.since_version() as u16,
+            None if self.cut_offs().next().is_some() => Feature::CutOffAfter.since_version() as u16,
             None if self.is_empty() => 0,
             None => SETTINGS_SINCE_VERSION,
         }
@@ -136,7 +153,13 @@ impl Settings {
     /// Builds the lookup table of the keyspaces.
     #[must_use]
     pub fn keyspaces(&self) -> Keyspaces {
-        Keyspaces::new(self.live())
+        self.cut_offs().fold(Keyspaces::new(self.live()), |table, (name, after)| table.with_cut_off_after(name, after))
+    }
+
+    /// The keyspaces whose `cut-off-after` is not the default.
+    fn cut_offs(&self) -> impl Iterator<Item = (KeyspaceName, CutOffAfter)> {
+        let all = self.keyspaces.iter().filter_map(|(name, register)| Some((*name, register.value?.1)));
+        all.filter(|(_, after)| *after != CutOffAfter::DEFAULT)
     }
 
     /// The same for a node that may be a cache. A replica that has evicted a value has lost its context too, so only
@@ -147,13 +170,14 @@ impl Settings {
     }
 
     fn live(&self) -> impl Iterator<Item = Keyspace> {
-        self.keyspaces.iter().filter_map(|(name, register)| Some(Keyspace { name: *name, policy: register.value? }))
+        self.keyspaces.iter().filter_map(|(name, register)| Some(Keyspace { name: *name, policy: register.value?.0 }))
     }
 
     /// Whether these settings allow a change.
     pub fn allow(&self, change: SettingChange) -> Result<(), Refusal> {
         let (name, policy) = match change {
             SettingChange::Keyspace(name, policy) => (name, policy),
+            SettingChange::KeyspaceWithCutOff(name, policy, _) => (name, Some(policy)),
             SettingChange::Copies(copies) => return self.allow_copies(copies),
             SettingChange::CopiesStep(_) | SettingChange::CopiesReached(_) | SettingChange::AcceptRestore => {
                 return Ok(());
@@ -183,7 +207,13 @@ impl Settings {
     pub(super) fn of(change: SettingChange, stamp: Stamp) -> Self {
         let mut settings = Self::default();
         match change {
-            SettingChange::Keyspace(name, value) => settings.keyspaces.extend([(name, Register { stamp, value })]),
+            SettingChange::Keyspace(name, policy) => {
+                let value = policy.map(|policy| (policy, CutOffAfter::DEFAULT));
+                settings.keyspaces.insert(name, Register { stamp, value });
+            }
+            SettingChange::KeyspaceWithCutOff(name, policy, after) => {
+                settings.keyspaces.insert(name, Register { stamp, value: Some((policy, after)) });
+            }
             SettingChange::Copies(value) => settings.copies_target = Some(Register { stamp, value }),
             SettingChange::CopiesStep(value) => settings.copies_step = Some(Register { stamp, value }),
             SettingChange::CopiesReached(copies) => {
@@ -210,7 +240,9 @@ impl Settings {
             let ours = self.keyspaces.entry(*name).or_insert_with(|| theirs.clone());
             let older = theirs.min(ours).value;
             *ours = theirs.max(ours).clone();
-            if let (Some(newer), Some(older), true) = (&mut ours.value, older, mutated(Mutation::PolicyMergedByField)) {
+            if let (Some((newer, _)), Some((older, _)), true) =
+                (&mut ours.value, older, mutated(Mutation::PolicyMergedByField))
+            {
                 (newer.r, newer.w) = (newer.r.or(older.r), newer.w.or(older.w));
             }
         }
@@ -235,12 +267,20 @@ impl Settings {
             out.push(*value);
         }
         for (name, Register { stamp, value }) in &self.keyspaces {
-            out.push(if value.is_some() { KEYSPACE } else { DROPPED_KEYSPACE });
+            out.push(match value {
+                None => DROPPED_KEYSPACE,
+                Some((_, CutOffAfter::DEFAULT)) => KEYSPACE,
+                Some(_) => KEYSPACE_WITH_CUT_OFF,
+            });
             stamp.encode(out);
             let length = u8::try_from(name.prefix().len()).expect("a prefix is short");
             out.extend_from_slice(&[name.database().number(), length]);
             out.extend_from_slice(name.prefix());
-            value.iter().for_each(|policy| encode_policy(policy, out));
+            let Some((policy, after)) = value else { continue };
+            encode_policy(policy, out);
+            if *after != CutOffAfter::DEFAULT {
+                out.extend_from_slice(&after.as_ms().to_le_bytes());
+            }
         }
     }
 
@@ -275,7 +315,11 @@ impl Settings {
             let (database, length) = (Database::new(bytes.u8()?)?, bytes.u8()?);
             let name = KeyspaceName::new(database, bytes.take(length.into())?)?;
             let value = match kind {
-                KEYSPACE => Some(read_policy(bytes)?),
+                KEYSPACE => Some((read_policy(bytes)?, CutOffAfter::DEFAULT)),
+                KEYSPACE_WITH_CUT_OFF => {
+                    let (policy, after) = (read_policy(bytes)?, CutOffAfter::from_ms(bytes.u16()?.into()));
+                    Some((policy, after.filter(|after| *after != CutOffAfter::DEFAULT)?))
+                }
                 DROPPED_KEYSPACE => None,
                 _ => return None,
             };
@@ -358,6 +402,11 @@ mod tests {
         write(&mut map, change("b:", Some(policy)));
         write(&mut map, change("", Some(Policy::DEFAULT)));
         write(&mut map, change("a:", None));
+        let name = KeyspaceName::new(Database::ZERO, b"c:").unwrap();
+        write(&mut map, SettingChange::KeyspaceWithCutOff(name, policy, CutOffAfter::DEFAULT));
+        assert_eq!(map.settings().oldest_version(), SETTINGS_SINCE_VERSION);
+        write(&mut map, SettingChange::KeyspaceWithCutOff(name, policy, CutOffAfter::MIN));
+        assert_eq!(map.settings().oldest_version(), 10);
         write(&mut map, SettingChange::Copies(5));
         write(&mut map, SettingChange::CopiesReached(4));
         assert_eq!((map.settings().copies(), map.settings().pending_copies(3)), (Some(4), Some(5)));

@@ -11,7 +11,7 @@
 
 use super::{ControlNode, MapChange, Refusal};
 use crate::base::ids::NodeId;
-use crate::control_plane::membership::{Entry, Role, SETTINGS_SINCE_VERSION, SettingChange};
+use crate::control_plane::membership::{Entry, Role, SettingChange};
 use crate::rebalance::replica_states::SAYS_SINCE_VERSION;
 
 /// How far a change has spread. A member that does not know of it would allow a conflicting one.
@@ -69,7 +69,7 @@ impl ControlNode {
 
     /// Whether an operator may change a setting now.
     pub(super) fn may_configure(&self, change: SettingChange) -> Result<(), Refusal> {
-        if let Some(old) = self.member_older_than(SETTINGS_SINCE_VERSION.into()) {
+        if let Some(old) = self.member_older_than(change.oldest_version()) {
             return Err(Refusal::Upgrading(old));
         }
         // A request for the current factor calls off a change, which needs nobody.

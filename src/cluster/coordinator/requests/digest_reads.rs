@@ -26,6 +26,7 @@ use crate::base::slab::{Handle, Kind, Slab};
 use crate::base::timers::Timers;
 use crate::coordinator::compose::shrink;
 use crate::coordinator::get::{Begun, GetCommand, first_to_ask};
+use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::{EventContext, Origin};
@@ -73,6 +74,7 @@ struct Read {
     object: Range<usize>,
     key_end: usize,
     own_last: Option<Dot>,
+    options: RequestOptions,
     quorum: Quorum,
     deadline_us: u64,
     writes: u32,
@@ -138,7 +140,7 @@ impl DigestReads {
         command: &GetCommand<'_>,
         (peer, begun): (NodeId, Begun),
     ) -> Result<(), SlowPath> {
-        let GetCommand { origin, key, own_last, quorum, deadline_us, writes } = *command;
+        let GetCommand { origin, key, own_last, quorum, options, deadline_us, writes } = *command;
         let Key { partition, hash, .. } = key;
         let at = self.open_for(turn, peer, partition).ok_or(SlowPath::IsUnusual)?;
         let batch = self.all.get(self.open[at].2).expect("it is open");
@@ -147,7 +149,20 @@ impl DigestReads {
         let object = start..batch.bytes.len();
         batch.bytes.extend_from_slice(key.bytes);
         let (key_end, get) = (batch.bytes.len(), None);
-        let read = Read { origin, partition, hash, object, key_end, own_last, quorum, deadline_us, writes, begun, get };
+        let read = Read {
+            origin,
+            partition,
+            hash,
+            object,
+            key_end,
+            own_last,
+            quorum,
+            options,
+            deadline_us,
+            writes,
+            begun,
+            get,
+        };
         batch.reads.push(read);
         DigestRequest { partition, hash, dot }.write(&mut batch.digest_requests);
         self.reads += 1;
@@ -189,6 +204,11 @@ impl DigestReads {
                 self.send(turn, at);
             }
         }
+    }
+
+    /// The peers whose replies are outstanding.
+    pub(super) fn awaited(&self) -> impl Iterator<Item = (NodeId, PartitionId)> {
+        self.all.iter().filter_map(|batch| Some((batch.peer?, batch.reads.first()?.partition)))
     }
 
     fn send(&mut self, turn: &mut EventContext<'_>, at: usize) {
@@ -344,7 +364,7 @@ impl Requests {
 
     /// Turns a batched read into a `Get` that has already asked `peer`.
     fn make_get(&mut self, turn: &mut EventContext<'_>, (read, peer): (&Read, NodeId), bytes: &[u8]) -> Option<Handle> {
-        let Read { origin, partition, hash, own_last, quorum, deadline_us, writes, .. } = *read;
+        let Read { origin, partition, hash, own_last, quorum, options, deadline_us, writes, .. } = *read;
         self.digest_reads.reads -= 1;
         let Some(id) = self.gets.reserve() else {
             turn.answer_failed((origin, partition), Failure::Busy);
@@ -352,7 +372,7 @@ impl Requests {
         };
         let key = Key { bytes: &bytes[read.object.end..read.key_end], partition, hash };
         let get = self.gets.get(id).expect("just allocated");
-        get.begin(turn, &GetCommand { origin, key, own_last, quorum, deadline_us, writes });
+        get.begin(turn, &GetCommand { origin, key, own_last, quorum, options, deadline_us, writes });
         get.resume(turn, (peer, read.begun), &bytes[read.object.clone()]);
         Some(id)
     }

@@ -249,6 +249,20 @@ impl Requests {
         }
     }
 
+    /// Lets each round react to the peers that are suspected, cut off or down.
+    pub(super) fn rounds_on_suspects(&mut self, context: &mut EventContext<'_>) {
+        for slot in 0..self.proposers.slots() {
+            let Some(id) = self.proposers.at(slot) else { continue };
+            let proposer = self.proposers.get(id).expect("it is there");
+            let has_waiters = self.queue.has_behind(queue_of(proposer.hash));
+            match proposer.on_suspects(context, id, has_waiters) {
+                true if proposer.phase == Phase::Done => self.after_round(context, id),
+                true => self.proposer_timers.set(slot, 0),
+                false => {}
+            }
+        }
+    }
+
     /// Wakes the rounds that wait for the store to persist its clock.
     pub(crate) fn resume_promises(&mut self) {
         if self.proposers.len() > 0 {

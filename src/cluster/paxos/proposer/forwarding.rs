@@ -31,11 +31,16 @@ impl Proposer {
         let is_able = |acceptor: &NodeId| *acceptor != turn.common.node || self.has_disk(turn);
         let left =
             acceptors.iter().copied().filter(|acceptor| !self.refused_by.contains(acceptor) && is_able(acceptor));
-        left.min_by_key(|node| (turn.common.silent_acceptors.contains(node), turn.is_demoted(*node)))
+        let is_silent = |node: &NodeId| turn.is_suspected(*node) || turn.common.silent_acceptors.contains(node);
+        left.min_by_key(|node| (is_silent(node), turn.is_demoted(*node)))
     }
 
-    /// Whether this node leaves a forwarded round to others: it is demoted, and they have a quorum without it.
+    /// Whether this node leaves a forwarded round to others: it reaches too few acceptors, or it is demoted and they have a
+    /// quorum without it.
     pub(super) fn yields(&self, turn: &EventContext<'_>, acceptors: &Nodes) -> bool {
+        if acceptors.len() < self.needed() && !turn.routes.standing(self.partition).is_moving {
+            return true;
+        }
         let others = || acceptors.iter().filter(|other| !turn.is_demoted(**other)).count();
         turn.is_demoted(turn.common.node)
             && (mutated(Mutation::DemotedAlwaysYields) || (!self.is_last_resort && others() >= self.needed()))

@@ -1,9 +1,9 @@
 //! Texts for operators: the guarantees that a change of policy weakens, and the policy that a keyspace's use suggests.
 
 use annulus_cluster::data_plane::event::Quorum;
-use annulus_object::keyspace::{Conflicts, Index};
+use annulus_object::keyspace::{Conflicts, CutOffAfter, Index};
 
-use super::{EffectivePolicy, format_ttl};
+use super::{EffectivePolicy, format_ms};
 use crate::node::telemetry::keyspaces::KeyspaceUsage;
 
 /// A keyspace is read-mostly or write-mostly with so many operations of one kind, and this ratio to the other.
@@ -69,9 +69,21 @@ pub(super) fn weakened(old: &EffectivePolicy, new: &EffectivePolicy) -> Vec<Stri
     let expires_sooner = new.policy.ttl_ms > 0 && !(1..=new.policy.ttl_ms).contains(&old.policy.ttl_ms);
     warn(
         expires_sooner,
-        format!("values that are written without an expiry now expire after {}", format_ttl(new.policy.ttl_ms)),
+        format!("values that are written without an expiry now expire after {}", format_ms(new.policy.ttl_ms)),
     );
+    warnings.extend(of_cut_off(old, new));
     warnings
+}
+
+fn of_cut_off(old: &EffectivePolicy, new: &EffectivePolicy) -> Option<String> {
+    let before = if old.serves_cut_off { old.cut_off_after } else { CutOffAfter::DEFAULT };
+    let after_ms = new.cut_off_after.as_ms();
+    (new.cut_off_after < before).then(|| match new.serves_cut_off {
+        true => {
+            format!("if other nodes pause for {after_ms} ms, a read can be stale and a write can be on one node only")
+        }
+        false => "cut-off-after has no effect without `when-cut-off serve`".to_owned(),
+    })
 }
 
 /// Advice for a keyspace with this use.

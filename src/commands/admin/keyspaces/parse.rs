@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use annulus_cluster::control_plane::membership::SettingChange;
 use annulus_object::Database;
-use annulus_object::keyspace::{Conflicts, Index, KeyspaceName, PREFIX_BYTES_MAX, Policy, Replicas};
+use annulus_object::keyspace::{Conflicts, CutOffAfter, Index, KeyspaceName, PREFIX_BYTES_MAX, Policy, Replicas};
 
 use crate::commands::Args;
 use crate::commands::data::parse_integer;
@@ -14,7 +14,7 @@ use crate::config::{Durability, duration_of_text};
 
 /// The longest default time to live: a hundred years.
 const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
-const FIELDS: &str = "db, preset, r, w, pr, pw, dw, when-cut-off, conflicts, durability, ttl and index";
+const FIELDS: &str = "db, preset, r, w, pr, pw, dw, when-cut-off, cut-off-after, conflicts, durability, ttl and index";
 
 const fn quorums(r: Replicas, w: Replicas) -> Policy {
     Policy { r: Some(r), w: Some(w), ..Policy::DEFAULT }
@@ -69,11 +69,12 @@ pub(super) fn change(words: Args<'_>, limits: PolicyLimits) -> Result<SettingCha
     }
     let mut take = |wanted: &str| fields.extract_if(.., |(name, _)| name == wanted).next().map(|(_, value)| value);
     let (database, preset) = (take("db").map_or(Ok(Database::ZERO), database)?, take("preset"));
+    let after = take("cut-off-after").map(cut_off_after).transpose()?;
     let name = KeyspaceName::new(database, words[1]).ok_or_else(|| {
         format!("ERR the prefix has {} bytes; a prefix has at most {PREFIX_BYTES_MAX}", words[1].len())
     })?;
     if !is_set {
-        let is_bare = fields.is_empty() && preset.is_none();
+        let is_bare = fields.is_empty() && preset.is_none() && after.is_none();
         return is_bare.then_some(SettingChange::Keyspace(name, None)).ok_or("ERR DROP takes a prefix and db".into());
     }
     let mut policy = preset.map_or(Ok(Policy::DEFAULT), |preset| choice("preset", preset, &PRESETS))?;
@@ -92,7 +93,7 @@ pub(super) fn change(words: Args<'_>, limits: PolicyLimits) -> Result<SettingCha
     {
         return Err("ERR dw must be 0: only with `sync` durability does a write wait for stable storage".to_owned());
     }
-    Ok(SettingChange::Keyspace(name, Some(policy)))
+    Ok(SettingChange::KeyspaceWithCutOff(name, policy, after.unwrap_or(CutOffAfter::DEFAULT)))
 }
 
 fn set_field(policy: &mut Policy, name: &str, value: &[u8], limits: PolicyLimits) -> Result<(), String> {
@@ -175,4 +176,10 @@ fn ttl_ms(word: &[u8]) -> Result<u64, String> {
     let is_valid = (Duration::from_millis(1)..=TTL_MAX).contains(&ttl);
     let ms = u64::try_from(ttl.as_millis()).ok().filter(|_| is_valid);
     ms.ok_or_else(|| format!("ERR ttl cannot be '{}': choose 1ms to 100 years, or none", shown(word)))
+}
+
+fn cut_off_after(word: &[u8]) -> Result<CutOffAfter, String> {
+    let after = duration_of_text(&shown(word)).map_err(|text| format!("ERR cut-off-after: {text}"))?;
+    let after = u64::try_from(after.as_millis()).ok().and_then(CutOffAfter::from_ms);
+    after.ok_or_else(|| format!("ERR cut-off-after cannot be '{}': choose 125ms to 1s", shown(word)))
 }

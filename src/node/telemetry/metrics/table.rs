@@ -242,6 +242,7 @@ metrics! {
     Gauge PinnedKeys "pinned_keys" "Keys and hints with deferred writes, or with merge metadata that awaits the GC horizon";
     Gauge CartCacheBytes "cart_cache_bytes" "Memory of the carts written in the last minute";
     Counter CartRepairs "cart_repairs" "Cached carts that a read lacked";
+    Counter Suspicions "suspicions" "Times that a peer was suspected because it answered no ping";
 }
 
 /// Commands by what they are about.

@@ -62,7 +62,7 @@ impl Family {
             Self::Any => &[
                 &["preset cart", "preset cache", "preset read-mostly", "preset write-mostly", "r 1 w 1", "r 1 w 2"],
                 &["", "conflicts lww"],
-                &["", "when-cut-off serve"],
+                &["", "when-cut-off serve cut-off-after 125ms"],
                 &["", "", "durability interval"],
             ],
         }

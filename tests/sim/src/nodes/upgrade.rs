@@ -33,7 +33,7 @@ const OF_NEWER_VERSIONS: Kinds = Kinds::of(&[
     Kind::Copies,
 ]);
 /// Commands whose messages or records some release does not know. They touch no key of the history.
-const NEWER_FEATURES: [&str; 12] = [
+const NEWER_FEATURES: [&str; 13] = [
     "SET new:string 1 PX 50",
     "INCR new:counter",
     "SELECT 3; SET new:string 1; DBSIZE",
@@ -42,6 +42,7 @@ const NEWER_FEATURES: [&str; 12] = [
     "HSET new:hash field 1",
     "BLPOP new:empty 0.01",
     "DYN.ADMIN KEYSPACE SET new:early durability interval; SET new:early 1",
+    "DYN.ADMIN KEYSPACE SET new:cart preset cart cut-off-after 125ms",
     "DYN.ADMIN KEYSPACE SET new:range index ordered; DYN.RANGE [new:range [new:rangez",
     "ACL SETUSER new on nopass",
     "DYN.ADMIN KEY new:string",

@@ -53,12 +53,12 @@ fn the_longest_prefix_of_the_database_gives_the_policy() {
     assert_eq!(
         policy("DYN.KEYSPACE s:1"),
         "prefix s: db 0 preset timestamp n 3 r 2 w 2 pr 0 pw 0 dw 2 when_cut_off refuse conflicts lww durability sync \
-         ttl 30min index auto"
+         ttl 30min index auto cut_off_after 1s"
     );
     assert_eq!(
         policy("DYN.KEYSPACE s:hot:1"),
         "prefix s:hot: db 0 preset read-mostly n 3 r 1 w 3 pr 0 pw 0 dw 3 when_cut_off refuse conflicts siblings \
-         durability sync ttl - index hash"
+         durability sync ttl - index hash cut_off_after 1s"
     );
     assert!(policy("DYN.KEYSPACE s").starts_with("prefix - db 0 preset - n 3 r 2 w 2 "));
     assert!(policy("SELECT 2; DYN.KEYSPACE s:1").starts_with("prefix s: db 2 preset - n 3 r 2 w 1 pr 0 pw 1 dw 1 "));
@@ -77,6 +77,10 @@ fn bad_input_is_refused_by_name_and_changes_nothing() {
         ("SET a colour red", "a keyspace has no field 'colour'"),
         ("SET a ttl soon", "ttl: "),
         ("SET a ttl 0s", "ttl cannot be '0s'"),
+        ("SET a cut-off-after soon", "cut-off-after: "),
+        ("SET a cut-off-after 124ms", "cut-off-after cannot be '124ms'"),
+        ("SET a cut-off-after 66s", "cut-off-after cannot be '66s'"),
+        ("DROP a cut-off-after 1s", "DROP takes a prefix and db"),
         ("SET a db 16", "db cannot be '16'"),
         ("SET a copies 2", "all keyspaces have the same replication factor"),
         ("SET a eviction allkeys-lru", "a keyspace cannot evict"),
@@ -102,6 +106,9 @@ fn a_change_that_weakens_a_guarantee_says_so() {
         ("SET a preset read-mostly", &["reads with R = 1 can miss earlier writes with W = 2"]),
         ("SET a r 1 w 2", &["R + W is not above N (1 + 2, 3)", "W falls from 3 to 2"]),
         ("SET b preset cart", &["a node that is cut off keeps serving"]),
+        ("SET b preset cart cut-off-after 125ms", &["if other nodes pause for 125 ms"]),
+        ("SET b cut-off-after 125ms", &[]),
+        ("SET f cut-off-after 125ms", &["no effect without `when-cut-off serve`"]),
         ("SET c preset timestamp ttl 1h", &["only the last by the nodes' clocks is kept", "now expire after 1h"]),
         ("SET c preset timestamp ttl 2h", &[]),
         ("SET d durability interval", &["acknowledged before they are on stable storage"]),
@@ -109,7 +116,7 @@ fn a_change_that_weakens_a_guarantee_says_so() {
         ("DROP e", &["W falls from 3 to 2"]),
     ] {
         let reply = configure(&mut world, client, words);
-        let warnings = reply.split_once(" warnings").unwrap().1;
+        let warnings = reply.split_once(" warnings").unwrap().1.rsplit_once(" cut_off_after ").unwrap().0;
         assert_eq!(warnings.is_empty(), expected.is_empty(), "{words}: {warnings}");
         assert!(expected.iter().all(|text| warnings.contains(text)), "{words}: {warnings}");
     }
