@@ -145,5 +145,5 @@ impl Hunted {
 /// The bug with a name.
 #[must_use]
 pub fn by_name(name: &str) -> Option<Mutation> {
-    Mutation::ALL.iter().copied().find(|mutation| mutation.name() == name)
+    Mutation::ALL.iter().chain(Mutation::NARROW).copied().find(|mutation| mutation.name() == name)
 }

@@ -260,7 +260,7 @@ fn hunt(arguments: &Arguments, options: &Options) -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let begun = std::time::Instant::now();
     let seeds = if arguments.seeds == 1 { sim::hunt::SEEDS } else { arguments.seeds };
-    let all = Mutation::ALL.iter().copied();
+    let all = Mutation::ALL.iter().copied().chain(options.mutation.filter(|named| Mutation::NARROW.contains(named)));
     let is_wanted = |mutation: &Mutation| match options.mutation {
         Some(only) => only == *mutation,
         None => !arguments.nodes || Mutation::OF_NODES.contains(mutation),

@@ -13,6 +13,7 @@
 //! Invariant: a run is a function of its seed and its options.
 
 mod cache;
+mod carts;
 mod clients;
 mod collections;
 mod copies;
@@ -129,6 +130,7 @@ struct World {
     clients: Clients,
     cache: CacheClients,
     collections: CollectionClients,
+    carts: carts::Carts,
     trees: trees::TreeClients,
     probes: Probes,
     policies: Policies,
@@ -173,6 +175,9 @@ impl World {
         if !options.keeps_defaults {
             world.long_commands.maybe_enable();
         }
+        if world.carts.is_long() {
+            world.machines.iter_mut().for_each(|machine| machine.cores = 1);
+        }
         world
     }
 
@@ -208,6 +213,7 @@ impl World {
             clients: Clients::new(seed, &shape),
             cache: CacheClients::default(),
             collections: CollectionClients::default(),
+            carts: carts::Carts::new(seed, &shape),
             trees: trees::TreeClients::default(),
             probes: Probes::default(),
             policies: Policies::new(seed, &shape),

@@ -57,6 +57,8 @@ pub(super) enum Purpose {
     Cache(usize),
     /// The operation of this number on a collection.
     Collection(usize),
+    /// The operation of the cart connection with this number.
+    Cart(usize),
     /// An operation on a large collection, by its number.
     Tree(usize),
 }
@@ -376,6 +378,7 @@ impl World {
             Purpose::Cache(number) => self.on_cache_reply(number, reply),
             Purpose::Tree(number) => self.on_tree_reply(number, reply),
             Purpose::Collection(number) => self.on_collection_reply(number, reply),
+            Purpose::Cart(place) => self.on_cart_reply(place, reply),
             Purpose::Listing => self.on_listing(reply),
             Purpose::Trickle(number) => self.on_probe_reply(number, is_error),
             Purpose::TrickleRead(number) => self.on_probe_read(number, reply),

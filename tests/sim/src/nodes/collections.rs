@@ -1,8 +1,7 @@
-//! Runs with collections: job queues with blocking pops, a counter in a hash, and carts whose writes are merged.
+//! Runs with collections: job queues with blocking pops, a counter in a hash, and the carts of `carts`.
 //!
 //! The history's checker knows only strings, so these runs have their own clients. Every element is unique. After healing
-//! no job may be lost, popped twice or out of order, every increment counts once, and a cart has every acknowledged
-//! addition and nothing that was removed. Scripted conflicts and wake-ups follow.
+//! no job may be lost, popped twice or out of order, and every increment counts once. Scripted wake-ups follow.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +20,6 @@ pub(super) const LOSSES: Kinds = Kinds::of(&[Kind::Wipe, Kind::Rollback, Kind::R
 /// One in so many runs with collections keeps these faults.
 const LOSSY_SHARE: u64 = 4;
 const QUEUES: usize = 2;
-/// So many carts are written while two nodes are cut off.
-const SPLIT_CARTS: usize = 8;
 const CLIENTS_PER_NODE: usize = 3;
 /// The mean time between two commands.
 const INTERVAL: Instant = 4 * MILLISECOND;
@@ -36,10 +33,7 @@ enum Verb {
     /// Pushes the operation's number to this queue.
     Push(usize),
     Pop,
-    Increment(&'static str),
-    /// Adds the operation's number to the cart.
-    Add,
-    Remove(usize),
+    Increment,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +87,7 @@ impl Shape {
     }
 }
 
-fn broken<T>(text: String) -> Result<T, Violation> {
+pub(super) fn broken<T>(text: String) -> Result<T, Violation> {
     Err(Violation::new(Promise::Collections, None, text))
 }
 
@@ -106,32 +100,28 @@ impl World {
     pub(super) fn run_collections(&mut self) -> Result<(), Violation> {
         let mut random = Random::new(self.seed, Consumer::Workload, 1);
         if !self.shape.is_standalone() {
-            self.script(0, "DYN.ADMIN KEYSPACE SET cart: preset cart")?;
-            self.wait_for_equal_keyspaces()?;
+            self.create_cart_keyspace()?;
         }
         self.clients.active = self.now..self.now + self.shape.duration;
         self.schedule_faults();
         while self.now < self.clients.active.end {
             let serving = self.serving_nodes();
-            if !serving.is_empty() {
+            if self.carts.takes_turn() {
+                self.send_to_cart();
+            } else if !serving.is_empty() {
                 self.send_to_collection((*random.pick(&serving), random.index(CLIENTS_PER_NODE)), &mut random);
             }
-            self.run_until(self.now + random.waiting(INTERVAL))?;
+            self.run_with_cuts(random.waiting(INTERVAL))?;
         }
         self.heal()?;
         self.tally.collection_runs += 1;
         self.check_queues()?;
-        self.check_counter("hash", |found| found.iter().collect::<BTreeSet<_>>().len() == found.len())?;
-        self.eventually(Self::check_cart)?;
-        self.eventually(|world| world.check_counter("cart:hash", |_| true))?;
+        self.check_counter()?;
+        self.check_carts()?;
         if self.shape.kinds.iter().all(|kind| ![Kind::Jump, Kind::Drift].contains(kind)) {
             self.check_wake_ups()?;
         }
-        if self.shape.machines == 3 && self.shape.founders == 3 && self.injected.of(Kind::Leave) == 0 {
-            self.check_cart_conflicts()?;
-        } else if self.serving_nodes().len() > 3 && self.injected.of(Kind::Leave) == 0 {
-            self.check_carts_on_fallbacks()?;
-        }
+        self.check_cart_conflicts()?;
         self.tally.virtual_ms = self.now / MILLISECOND;
         Ok(())
     }
@@ -143,17 +133,11 @@ impl World {
             return;
         }
         let (number, queue) = (operations.len(), random.index(QUEUES));
-        let added = (0..number).rev().filter(|earlier| operations[*earlier].verb == Verb::Add).nth(random.index(4));
-        let weights = [26, 10, 14, 10, 4, 8, 6];
-        let has_carts = !self.shape.kinds.iter().any(|kind| LOSSES.has(*kind));
-        let (verb, command) = match (random.weighted(&weights[..if has_carts { 7 } else { 4 }]), added) {
-            (0, _) => (Verb::Push(queue), format!("RPUSH queue{queue} {number}")),
-            (1, _) => (Verb::Pop, format!("LPOP queue{queue}")),
-            (2, _) => (Verb::Pop, format!("BLPOP queue0 queue1 {}", random.pick(&["0.003", "0.02", "0.2"]))),
-            (3, _) => (Verb::Increment("hash"), "HINCRBY hash field 1".to_owned()),
-            (4, _) => (Verb::Increment("cart:hash"), "HINCRBY cart:hash field 1".to_owned()),
-            (6, Some(added)) => (Verb::Remove(added), format!("SREM cart:set {added}")),
-            _ => (Verb::Add, format!("SADD cart:set {number}")),
+        let (verb, command) = match random.weighted(&[26, 10, 14, 10]) {
+            0 => (Verb::Push(queue), format!("RPUSH queue{queue} {number}")),
+            1 => (Verb::Pop, format!("LPOP queue{queue}")),
+            2 => (Verb::Pop, format!("BLPOP queue0 queue1 {}", random.pick(&["0.003", "0.02", "0.2"]))),
+            _ => (Verb::Increment, "HINCRBY hash field 1".to_owned()),
         };
         let client = known.map_or_else(|| self.add_visitor(place.0).0, |(client, _)| client);
         self.collections.clients.insert(place, (client, number));
@@ -179,7 +163,7 @@ impl World {
     }
 
     /// Repeats a check until it passes.
-    fn eventually(&mut self, check: impl Fn(&mut Self) -> Result<(), Violation>) -> Result<(), Violation> {
+    pub(super) fn eventually(&mut self, check: impl Fn(&mut Self) -> Result<(), Violation>) -> Result<(), Violation> {
         let deadline = self.now + CONVERGENCE;
         loop {
             match check(self) {
@@ -235,43 +219,18 @@ impl World {
     }
 
     /// Every acknowledged increment counts once, and a refused one does not.
-    fn check_counter(&mut self, key: &'static str, are_right: fn(&[usize]) -> bool) -> Result<(), Violation> {
-        let count = numbers(&self.script(0, &format!("HGET {key} field"))?).pop().unwrap_or(0);
-        let increments =
-            || self.collections.operations.iter().filter(|operation| operation.verb == Verb::Increment(key));
+    fn check_counter(&mut self) -> Result<(), Violation> {
+        let count = numbers(&self.script(0, "HGET hash field")?).pop().unwrap_or(0);
+        let increments = || self.collections.operations.iter().filter(|operation| operation.verb == Verb::Increment);
         let replies: Vec<usize> = increments().filter_map(Operation::number).collect();
         let most = increments().filter(|increment| increment.ending != Ending::Refused).count();
-        if (replies.len()..=most).contains(&count) && are_right(&replies) {
+        if (replies.len()..=most).contains(&count) && replies.iter().collect::<BTreeSet<_>>().len() == replies.len() {
             return Ok(());
         }
-        broken(format!("{key} counts {count} after {} to {most} increments, which replied {replies:?}", replies.len()))
-    }
-
-    fn check_cart(&mut self) -> Result<(), Violation> {
-        for node in self.serving_nodes() {
-            let members = numbers(&self.script(node, "SMEMBERS cart:set")?);
-            let operations = &self.collections.operations;
-            for (member, addition) in operations.iter().enumerate().filter(|(_, operation)| operation.verb == Verb::Add)
-            {
-                let removals = || operations.iter().filter(|operation| operation.verb == Verb::Remove(member));
-                let may_be_removed =
-                    removals().any(|removal| removal.ending == Ending::InDoubt || removal.number() == Some(1));
-                let is_wrong = match members.contains(&member) {
-                    true => {
-                        addition.ending == Ending::Refused
-                            || addition.number().is_some() && removals().any(|it| it.number() == Some(1))
-                    }
-                    false => addition.number().is_some() && !may_be_removed,
-                };
-                if is_wrong {
-                    let removals: Vec<_> = removals().collect();
-                    return broken(format!(
-                        "n{node} is wrong about member {member} after {addition:?} and {removals:?}"
-                    ));
-                }
-            }
-        }
-        Ok(())
+        broken(format!(
+            "the hash counts {count} after {} to {most} increments, which replied {replies:?}",
+            replies.len()
+        ))
     }
 
     /// A client at each node blocks, and each gets one of the elements of a single push.
@@ -298,76 +257,5 @@ impl World {
         let pops = &self.collections.operations[first..];
         let popped: BTreeSet<usize> = pops.iter().filter_map(Operation::number).collect();
         if popped.len() == nodes.len() { Ok(()) } else { broken(format!("blocked clients were not served: {pops:?}")) }
-    }
-
-    /// Both sides of a network partition write the same carts, and pop from the same list.
-    fn check_cart_conflicts(&mut self) -> Result<(), Violation> {
-        // The commands of the minority and of the majority, on a set of 1 and 2, and the members afterwards.
-        const CONFLICTS: [(&str, &str, &[usize]); 5] = [
-            ("SADD $k 3; SREM $k 1", "SADD $k 4; SREM $k 2", &[3, 4]),
-            ("SREM $k 1 2", "SADD $k 1", &[1]),
-            ("DEL $k", "SADD $k 3", &[3]),
-            ("SADD $k 1", "DEL $k", &[1]),
-            ("SADD $k 3; SREM $k 3", "SADD $k 3", &[1, 2, 3]),
-        ];
-        for index in 0..CONFLICTS.len() {
-            self.script(0, &format!("DYN.CONSISTENCY W 3; SADD cart:{index} 1 2"))?;
-        }
-        self.script(0, "DYN.CONSISTENCY W 3; RPUSH cart:list 1")?;
-        self.split_off(&[0])?;
-        for (index, (minority, majority, _)) in CONFLICTS.iter().enumerate() {
-            for (node, commands) in [(0, minority), (1, majority)] {
-                for command in commands.split("; ") {
-                    self.script(node, &command.replace("$k", &format!("cart:{index}")))?;
-                }
-            }
-        }
-        let pops = [self.try_script(0, "LPOP cart:list")?, self.script(1, "LPOP cart:list")?];
-        if pops.iter().all(|reply| numbers(reply) == [1]) {
-            return broken("both sides of a network partition popped the same element".to_owned());
-        }
-        self.policies.isolated.clear();
-        self.heal()?;
-        self.eventually(|world| {
-            for (index, (minority, majority, expected)) in CONFLICTS.iter().enumerate() {
-                let mut members = numbers(&world.script(0, &format!("DYN.CONSISTENCY R 3; SMEMBERS cart:{index}"))?);
-                members.sort_unstable();
-                if members != *expected {
-                    return broken(format!("after {minority} beside {majority} the cart has {members:?}"));
-                }
-            }
-            Ok(())
-        })
-    }
-
-    /// Two nodes are cut off. Each side writes every cart, also those of which it has one replica or none.
-    fn check_carts_on_fallbacks(&mut self) -> Result<(), Violation> {
-        let nodes = self.serving_nodes();
-        let keys = || (0..SPLIT_CARTS).map(|index| format!("cart:{index}"));
-        for key in keys() {
-            self.script(nodes[0], &format!("SADD {key} 9"))?;
-        }
-        self.split_off(&nodes[..2])?;
-        for key in keys() {
-            for (place, node) in nodes.iter().enumerate().take(4) {
-                let members =
-                    numbers(&self.script(*node, &format!("SADD {key} {place} 8; SREM {key} 8; SMEMBERS {key}"))?);
-                if !members.contains(&place) {
-                    return broken(format!("n{node} has added {place} to {key}, and reads {members:?}"));
-                }
-            }
-        }
-        self.policies.isolated.clear();
-        self.heal()?;
-        self.eventually(|world| {
-            for key in keys() {
-                let mut members = numbers(&world.script(nodes[0], &format!("SMEMBERS {key}"))?);
-                members.sort_unstable();
-                if members != [0, 1, 2, 3, 9] {
-                    return broken(format!("after additions on both sides {key} has {members:?}"));
-                }
-            }
-            Ok(())
-        })
     }
 }

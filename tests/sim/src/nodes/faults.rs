@@ -186,6 +186,18 @@ impl World {
         Some(format!("links {} are {state} for {} ms", links.join(" "), length / MILLISECOND))
     }
 
+    /// Breaks and rejects the connections between a node and some others, as a firewall does. Both sides notice that at once.
+    pub(super) fn reject_until(&mut self, node: usize, others: &[usize], until: Instant) {
+        for (from, to) in others.iter().flat_map(|other| [(node, *other), (*other, node)]) {
+            self.network.links[from][to].rejects_until = until;
+        }
+        for socket in self.network.open_sockets_of(node) {
+            if self.network.cores_towards(socket).is_some_and(|(from, _)| others.contains(&from.node)) {
+                self.break_connection(socket);
+            }
+        }
+    }
+
     /// Breaks about half of a node's connections, to peers and to clients.
     fn reset_connections(&mut self, node: usize) -> Option<String> {
         let mut sockets = self.network.open_sockets_of(node);

@@ -514,6 +514,9 @@ impl World {
             if let Some(arguments_max) = self.long_commands.arguments_max {
                 shard.limit_short_commands(arguments_max);
             }
+            if let Some(siblings_max) = self.carts.siblings_max {
+                shard.limit_siblings(siblings_max);
+            }
         }
         (0..process.node.map.cores()).for_each(|core| self.wake(self.machines[index].core_id(core), 0));
         self.on_node_ready();

@@ -86,6 +86,8 @@ pub(super) struct Link {
     pub cut_until: Instant,
     /// Until then, segments wait and datagrams pass.
     pub clogged_until: Instant,
+    /// Until then, connection attempts fail at once, and datagrams pass.
+    pub rejects_until: Instant,
     pub slow_until: Instant,
     pub slow_delay: Instant,
 }
@@ -216,7 +218,6 @@ impl World {
     }
 
     /// Resets both ends of a connection, and loses all bytes on their way.
-    #[cfg(test)]
     pub(super) fn break_connection(&mut self, socket: SocketId) {
         for end in [socket, socket.other_end()] {
             self.network.socket(end).inbound.retain(|(_, segment)| !matches!(segment, Segment::Bytes(_)));
@@ -283,6 +284,7 @@ impl World {
         let why = match target.process.as_ref().map(|process| &process.node) {
             _ if is_silent && self.now < dial.deadline => return self.after(50 * MILLISECOND, Event::Dial(dial)),
             _ if is_silent => "timed out",
+            _ if self.network.links[from.node][to].rejects_until > self.now => "connection refused",
             None => "connection refused",
             Some(node) if node.phase() == Phase::Draining => "the node shuts down",
             Some(node) if peer.core >= node.map.cores() => "no such core",

@@ -12,6 +12,7 @@ mod full_nodes;
 mod keyspaces;
 mod listings;
 mod long_commands;
+mod merge_table;
 mod messages;
 mod own_writes;
 mod paxos;
