@@ -15,7 +15,7 @@ fn each_fault_is_reported_and_carts_and_queues_lose_nothing() {
     let options = format!("--dev {} {options}", dev.display());
     let load = Torture::start(&[port, port + 100, port + 200], directory.path(), &options);
     let report = load.finish_allowing(&["the service level was missed"]);
-    assert!(report["cart_policy"].as_str().unwrap().starts_with("preset cart"), "{report}");
+    assert_eq!(report["cart_policy"], "preset cart cut-off-after 125ms");
     let rows = report["service_level"]["rows"].as_array().unwrap();
     for fault in ["stop", "split"] {
         assert_eq!(report["faults"][fault], 1);

@@ -4,7 +4,7 @@
 //! readable trace. A failed seed's story covers the key of the violation. `--set` runs the set test. `--hunt` enables
 //! deliberate bugs one at a time and reports which seed caught each (with the feature `mutations`); `--hunt --known`
 //! runs only the seeds that caught them before. `--nodes` runs whole nodes instead of the protocol alone. `--scale`
-//! measures the control plane. `--experiment` runs an experiment of the Dynamo paper in the timing mode.
+//! measures the control plane. `--experiment` runs an experiment of the Dynamo paper.
 
 #![allow(clippy::print_stdout, reason = "a program that tells")]
 
@@ -64,7 +64,7 @@ struct Arguments {
     scale: bool,
     #[command(flatten)]
     scaled: ScaleArguments,
-    /// Runs an experiment of the Dynamo paper in the timing mode, and prints JSON
+    /// Runs an experiment of the Dynamo paper, and prints JSON
     #[arg(long, conflicts_with_all = ["seeds", "faults", "nodes", "moving", "expiring", "claiming", "set", "store", "scale"])]
     experiment: Option<sim::timing::Experiment>,
     /// With --experiment: the number of requests, in per cent of a full run

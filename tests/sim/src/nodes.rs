@@ -31,6 +31,7 @@ mod probes;
 mod ranges;
 mod recovery;
 mod shape;
+pub(crate) mod shop;
 mod slow_nodes;
 mod snapshots;
 mod status_check;
@@ -135,6 +136,7 @@ struct World {
     probes: Probes,
     policies: Policies,
     ranges: Option<ranges::Ranges>,
+    shop: shop::Shop,
     faults: Faults,
     upgrade: RollingUpgrade,
     /// Draws the durations of turns and disk operations.
@@ -218,6 +220,7 @@ impl World {
             probes: Probes::default(),
             policies: Policies::new(seed, &shape),
             ranges: None,
+            shop: shop::Shop::default(),
             faults: Faults::new(seed),
             upgrade: RollingUpgrade::none(seed, shape.machines),
             timing: Random::new(seed, Consumer::Turns, 0),

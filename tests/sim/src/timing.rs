@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each node has one core, the production ring and the default limits. RESP, the engine, hot-key detection and the
-//! control plane are not run: an experiment says when the failure detector notices a fault.
+//! control plane are not run, and nothing fails. Section 6.3 needs them, and runs on whole nodes (`nodes::shop`).
 //!
 //! Invariant: a result is a function of the seed and the size. The distributions use floating point, so the last digits
 //! may depend on the maths library.
@@ -20,15 +20,15 @@ mod imbalance;
 mod node;
 #[cfg(test)]
 mod tests;
-mod versions;
 
 use serde_json::{Value, json};
 
 use crate::clock::Instant;
+use crate::nodes::shop;
 use distributions::LogNormal;
 
 /// The size of the paper's typical cluster.
-const NODES: usize = 30;
+pub(crate) const NODES: usize = 30;
 const PARTITIONS: u16 = 1024;
 /// One way between any two machines.
 const LINK: LogNormal = LogNormal { median_us: 500.0, sigma: 0.5 };
@@ -56,7 +56,7 @@ impl Experiment {
         let mut results = match self {
             Self::Imbalance => imbalance::run(seed, imbalance::REQUESTS * percent / 100),
             Self::Coordination => coordination::run(seed, coordination::REQUESTS * percent / 100),
-            Self::Versions => versions::run(seed, versions::UPDATES * percent / 100),
+            Self::Versions => return shop::run(seed, shop::UPDATES * percent / 100),
         };
         results["model"] = json!({
             "nodes": NODES,
@@ -72,7 +72,7 @@ impl Experiment {
 }
 
 /// Runs the two sides of a comparison on a thread each.
-fn both<C: Send, R: Send>([first, second]: [C; 2], run: impl Fn(C) -> R + Sync) -> [R; 2] {
+pub(crate) fn both<C: Send, R: Send>([first, second]: [C; 2], run: impl Fn(C) -> R + Sync) -> [R; 2] {
     std::thread::scope(|scope| {
         let other = scope.spawn(|| run(second));
         [run(first), other.join().expect("the other side does not panic")]

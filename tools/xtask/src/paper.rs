@@ -2,10 +2,10 @@
 //! `benches/paper.md` with its plots.
 //!
 //! A panel runs its experiment and stores the raw results in the target directory. The page is rendered from the stored
-//! results, so panels can run separately.
+//! results, so panels can run separately. A panel without stored results keeps its part of the published page.
 //!
-//! Invariant: every figure and verdict of ours on the page is computed from stored results. Only a complete set of full
-//! runs replaces the published page, unless `--out` asks for it.
+//! Invariant: every figure and verdict of ours on the page is computed from stored results. Only full runs change
+//! the published page, unless `--out` asks for it.
 
 mod admission;
 mod buffering;
@@ -49,7 +49,7 @@ const PANELS: [Panel; 8] = [
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Which panels to run; all when none is named. The others keep their stored results
+    /// Which panels to run; all when none is named. The others keep their stored or published results
     #[arg(value_name = "PANEL", value_parser = PANELS.map(|panel| panel.name))]
     panels: Vec<String>,
     /// Short runs: for trying out, not for figures. Their results are stored apart
@@ -61,7 +61,7 @@ pub(crate) struct Arguments {
     /// The seed of the loads and the simulations
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     seed: u32,
-    /// Where the page goes [default: benches if all panels have full results, else beside the stored results]
+    /// Where the page goes [default: benches, or after a quick or failed run beside the stored results]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Data of the servers goes below this directory [default: the target directory]
@@ -117,9 +117,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
         |panel: &&Panel| arguments.panels.is_empty() || arguments.panels.iter().any(|name| name == panel.name);
     let wanted: Vec<&Panel> = PANELS.iter().filter(is_named).collect();
     let mut failures = if arguments.render { Vec::new() } else { run_panels(arguments, &wanted, &store)? };
-    let page = page::render(&PANELS, |panel| load(&record_path(&store, panel)))?;
-    let is_published = page.is_complete && failures.is_empty() && !arguments.quick;
-    let out = arguments.out.clone().unwrap_or(if is_published { shell::root().join("benches") } else { store });
+    let benches = shell::root().join("benches");
+    let may_publish = failures.is_empty() && !arguments.quick && arguments.out.is_none();
+    // Without a published page, the new one is complete only if every panel has results.
+    let published = may_publish.then(|| std::fs::read_to_string(benches.join(page::FILE)).ok()).flatten();
+    let page = page::render(&PANELS, &published.unwrap_or_default(), |panel| load(&record_path(&store, panel)))?;
+    let out = arguments.out.clone().unwrap_or(if may_publish && page.is_complete { benches } else { store });
     page.files.iter().try_for_each(|(name, text)| write(&out.join(name), text))?;
     println!("\n{}\nthe page is {}", page.summary, out.join(page::FILE).display());
     failures.extend(page.violations);

@@ -11,6 +11,7 @@ use annulus_net::resp::reader;
 use super::machine::client_address;
 use super::network::{Owner, Segment, SocketId};
 use super::shape::Shape;
+use super::shop::ShopRequest;
 use super::{Event, World};
 use crate::clock::{Instant, MILLISECOND};
 use crate::faults::Kind;
@@ -50,6 +51,8 @@ pub(super) enum Purpose {
     Probe,
     /// DYN.RANGE or KEYS, whose replies are compared.
     Listing,
+    /// A request of the paper's experiment with shopping carts.
+    Shop(ShopRequest),
     /// The probe write of this number, and its read after healing.
     Trickle(usize),
     TrickleRead(usize),
@@ -180,7 +183,7 @@ impl World {
     }
 
     /// Sends requests with one write.
-    fn send_requests(&mut self, client: usize, requests: Vec<Request>, purpose: Purpose) {
+    pub(super) fn send_requests(&mut self, client: usize, requests: Vec<Request>, purpose: Purpose) {
         let (now, mut bytes) = (self.true_time(), Vec::new());
         let connection = self.clients.all[client].connection.as_mut().expect("the client is connected");
         for request in requests {
@@ -380,6 +383,7 @@ impl World {
             Purpose::Collection(number) => self.on_collection_reply(number, reply),
             Purpose::Cart(place) => self.on_cart_reply(place, reply),
             Purpose::Listing => self.on_listing(reply),
+            Purpose::Shop(request) => self.on_shop_reply(client, request, reply),
             Purpose::Trickle(number) => self.on_probe_reply(number, is_error),
             Purpose::TrickleRead(number) => self.on_probe_read(number, reply),
             Purpose::History => {

@@ -142,6 +142,8 @@ pub(super) struct Shape {
     pub checks_status: bool,
     /// See [`crate::Options::keeps_defaults`].
     pub keeps_defaults: bool,
+    /// The control plane's times are not shortened.
+    pub has_production_timeouts: bool,
     /// The nodes are a cache: see `cache`.
     pub is_cache: bool,
     /// The clients use collections.
@@ -220,6 +222,7 @@ impl Shape {
             client_nodes: *random.pick(&[2, machines]),
             checks_status: founders > 1 && random.one_in(10) && may_go_on,
             keeps_defaults: false,
+            has_production_timeouts: false,
             is_cache: false,
             has_collections: false,
             trees: None,
@@ -260,6 +263,9 @@ fn draw_distances(random: &mut Random) -> [Instant; ZONES] {
 
 /// The production limits with shorter times, so that a run of a few seconds detects failures and completes a rebalance.
 pub(super) fn control_limits(shape: &Shape) -> ControlLimits {
+    if shape.has_production_timeouts {
+        return ControlLimits::default();
+    }
     // The production times for gossip to spread are seconds, and so cover any round trip.
     let spread = 2 * shape.round_trip();
     ControlLimits {

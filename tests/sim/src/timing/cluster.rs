@@ -1,4 +1,4 @@
-//! The cluster of the timing mode: machines, the links between them, the clients' routes, and faults.
+//! The cluster of the timing mode: machines, the links between them, and the clients' routes.
 //!
 //! Invariant: every request gets one reply. Messages between two nodes arrive in order, as over TCP.
 
@@ -24,48 +24,25 @@ const REPLY_WAIT_MAX: Instant = 10 * SECOND;
 /// The path from a client to a node.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Route {
-    /// Through a load balancer to any running node.
+    /// Through a load balancer to any node.
     Balancer,
     /// Straight to the first replica of the key.
     ClusterClient,
 }
 
 pub(super) struct Reply {
-    pub(super) key: u64,
-    /// The number that the client gave to the request.
-    pub(super) tag: usize,
     pub(super) latency_us: Instant,
     pub(super) outcome: Outcome,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Fault {
-    Crash(usize),
-    Restart(usize),
-    /// Cuts this many nodes off from the others; 0 heals. Clients reach both sides.
-    Partition(usize),
-    /// Every failure detector learns which nodes its node can reach.
-    Detect,
 }
 
 enum TimedEvent {
     Iteration(usize),
     Arrival(usize, Input),
     Reply(ClientToken, Outcome),
-    Fault(Fault),
-}
-
-struct PendingRequest {
-    key: u64,
-    tag: usize,
-    node: usize,
-    sent: Instant,
 }
 
 struct Machine {
-    disk: PlainDisk,
-    incarnation: u16,
-    process: Option<Process>,
+    process: Process,
     /// The arrival of the last message to each peer.
     last_arrivals: [Instant; NODES],
 }
@@ -74,59 +51,49 @@ pub(super) struct Cluster {
     now: Instant,
     agenda: Agenda<TimedEvent>,
     machines: Vec<Machine>,
-    cut_off: usize,
     route: Route,
     network: Random,
-    pending: BTreeMap<u64, PendingRequest>,
+    /// The send time of each request in flight.
+    pending: BTreeMap<u64, Instant>,
     requests_sent: u64,
 }
 
 impl Cluster {
     pub(super) fn new(seed: u64, route: Route) -> Self {
-        let machine = |node| Machine {
-            disk: PlainDisk::new(PARTITIONS, Random::new(seed, Consumer::Disk, node)).with_commit_time(COMMIT),
-            incarnation: 0,
-            process: None,
-            last_arrivals: [0; NODES],
+        let machine = |node| {
+            let mut disk =
+                PlainDisk::new(PARTITIONS, Random::new(seed, Consumer::Disk, node as u64)).with_commit_time(COMMIT);
+            Machine { process: Process::start(node_id(node), &mut disk), last_arrivals: [0; NODES] }
         };
         let mut cluster = Self {
             now: 0,
             agenda: Agenda::default(),
-            machines: (0..NODES as u64).map(machine).collect(),
-            cut_off: 0,
+            machines: (0..NODES).map(machine).collect(),
             route,
             network: Random::new(seed, Consumer::Network, 0),
             pending: BTreeMap::new(),
             requests_sent: 0,
         };
-        (0..NODES).for_each(|node| cluster.start(node));
+        (0..NODES).for_each(|node| cluster.wake(node, 0));
         cluster
     }
 
-    pub(super) fn now(&self) -> Instant {
-        self.now
-    }
-
-    /// The requests that each running node has received.
+    /// The requests that each node has received.
     pub(super) fn loads(&self) -> Vec<u64> {
-        self.machines.iter().filter_map(|machine| machine.process.as_ref()).map(Process::requests).collect()
-    }
-
-    pub(super) fn schedule(&mut self, at: Instant, fault: Fault) {
-        self.agenda.add(at, TimedEvent::Fault(fault));
+        self.machines.iter().map(|machine| machine.process.requests()).collect()
     }
 
     /// Sends a request now.
-    pub(super) fn send(&mut self, key: u64, tag: usize, operation: Operation) {
-        let runs = |node: &usize| self.machines[*node].process.is_some();
+    fn send(&mut self, key: u64, operation: Operation) {
         let node = match self.route {
-            Route::Balancer => std::iter::repeat_with(|| self.network.index(NODES)).find(runs),
-            Route::ClusterClient => FOUNDED.ring.owners(partition_of(key)).map(place_of).find(runs),
+            Route::Balancer => self.network.index(NODES),
+            Route::ClusterClient => {
+                place_of(FOUNDED.ring.owners(partition_of(key)).next().expect("a key has a replica"))
+            }
         };
-        let node = node.expect("a replica runs");
         self.requests_sent += 1;
         let client = ClientToken(self.requests_sent);
-        self.pending.insert(client.0, PendingRequest { key, tag, node, sent: self.now });
+        self.pending.insert(client.0, self.now);
         let arrival = self.now + self.client_delay();
         self.agenda.add(arrival, TimedEvent::Arrival(node, Input::Request { client, key, operation }));
     }
@@ -139,12 +106,9 @@ impl Cluster {
             match event {
                 TimedEvent::Iteration(node) => self.iterate(node),
                 TimedEvent::Arrival(node, input) => self.deliver(node, input),
-                TimedEvent::Fault(fault) => self.inject(fault),
                 TimedEvent::Reply(client, outcome) => {
-                    // A crash may have failed the request while its reply was on the way.
-                    if let Some(PendingRequest { key, tag, sent, .. }) = self.pending.remove(&client.0) {
-                        return Some(Reply { key, tag, latency_us: at - sent, outcome });
-                    }
+                    let sent = self.pending.remove(&client.0).expect("a request gets one reply");
+                    return Some(Reply { latency_us: at - sent, outcome });
                 }
             }
         }
@@ -168,7 +132,7 @@ impl Cluster {
         for (key, operation) in requests {
             let due = self.now + poisson_gap(&mut self.network, per_second);
             std::iter::from_fn(|| self.reply_before(due)).for_each(&mut *on_reply);
-            self.send(key, 0, operation);
+            self.send(key, operation);
         }
         std::iter::from_fn(|| self.next_reply()).for_each(on_reply);
     }
@@ -180,16 +144,9 @@ impl Cluster {
         }
     }
 
-    fn start(&mut self, node: usize) {
-        let Machine { disk, incarnation, process, .. } = &mut self.machines[node];
-        *incarnation += 1;
-        *process = Some(Process::start(node_id(node), *incarnation, disk, self.now));
-        self.wake(node, self.now);
-    }
-
     /// Schedules an iteration for `at`, or for when the core is free, unless an earlier one is scheduled.
     fn wake(&mut self, node: usize, at: Instant) {
-        let Some(process) = &mut self.machines[node].process else { return };
+        let process = &mut self.machines[node].process;
         let at = at.max(process.busy_until);
         if at < process.due {
             process.due = at;
@@ -198,9 +155,10 @@ impl Cluster {
     }
 
     fn iterate(&mut self, node: usize) {
-        let Some(process) = self.machines[node].process.as_mut().filter(|process| process.due == self.now) else {
+        let process = &mut self.machines[node].process;
+        if process.due != self.now {
             return;
-        };
+        }
         process.due = Instant::MAX;
         let next = process.iterate(self.now);
         let end = process.busy_until;
@@ -221,51 +179,14 @@ impl Cluster {
         self.wake(node, next);
     }
 
-    fn are_connected(&self, one: usize, other: usize) -> bool {
-        (one < self.cut_off) == (other < self.cut_off)
-    }
-
     fn deliver(&mut self, node: usize, input: Input) {
-        let sender = if let Input::Message { from, .. } = &input { Some(place_of(*from)) } else { None };
-        if sender.is_some_and(|sender| !self.are_connected(sender, node)) {
-            return;
-        }
-        if let Some(process) = &mut self.machines[node].process {
-            process.inputs.push(input);
-            self.wake(node, self.now);
-        } else if let Some(sender) = sender {
-            let reset = self.now + LINK.draw(&mut self.network);
-            self.agenda.add(reset, TimedEvent::Arrival(sender, Input::Unreachable(node_id(node))));
-        }
-    }
-
-    fn inject(&mut self, fault: Fault) {
-        match fault {
-            Fault::Crash(node) => {
-                let machine = &mut self.machines[node];
-                machine.process.take().expect("only a running node crashes").crash(&mut machine.disk);
-                for (client, _) in self.pending.iter().filter(|(_, request)| request.node == node) {
-                    self.agenda.add(self.now, TimedEvent::Reply(ClientToken(*client), Outcome::Failed));
-                }
-            }
-            Fault::Restart(node) => self.start(node),
-            Fault::Partition(nodes) => self.cut_off = nodes,
-            Fault::Detect => (0..NODES).for_each(|node| self.detect(node)),
-        }
-    }
-
-    fn detect(&mut self, node: usize) {
-        let is_up = |peer: &usize| self.machines[*peer].process.is_some() && self.are_connected(node, *peer);
-        let up = (0..NODES).filter(is_up).map(node_id).collect();
-        if let Some(process) = &mut self.machines[node].process {
-            process.set_up(up);
-            self.wake(node, self.now);
-        }
+        self.machines[node].process.inputs.push(input);
+        self.wake(node, self.now);
     }
 }
 
 pub(super) fn blind_write() -> Operation {
-    Operation::Write { value: vec![0; VALUE_BYTES], context: None }
+    Operation::Write { value: vec![0; VALUE_BYTES] }
 }
 
 /// A read or a blind write, equally likely.

@@ -27,7 +27,7 @@ fn measure(seed: u64, route: Route, requests: u64) -> Value {
     let mut load = (0..requests).map(|_| (random.below(keys), read_or_write(&mut random)));
     let (mut reads, mut writes) = (Vec::new(), Vec::new());
     cluster.open_loop(PER_SECOND, &mut load, &mut |reply| match reply.outcome {
-        Outcome::Found(_) => reads.push(reply.latency_us),
+        Outcome::Found => reads.push(reply.latency_us),
         Outcome::Written => writes.push(reply.latency_us),
         Outcome::Failed => panic!("a request failed in a healthy cluster"),
     });

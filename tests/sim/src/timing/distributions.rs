@@ -11,7 +11,7 @@ fn uniform(random: &mut Random) -> f64 {
 }
 
 /// The gap between two arrivals of a Poisson process.
-pub(super) fn poisson_gap(random: &mut Random, per_second: f64) -> Instant {
+pub(crate) fn poisson_gap(random: &mut Random, per_second: f64) -> Instant {
     (-uniform(random).ln() * SECOND as f64 / per_second).round() as Instant
 }
 

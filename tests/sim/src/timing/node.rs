@@ -2,8 +2,6 @@
 //!
 //! Invariant: stores and loads start before the next event (rule S2). Messages and replies leave when the iteration ends.
 
-use std::collections::BTreeSet;
-
 use annulus_cluster::base::ids::{ClientToken, Home, NodeId, PartitionId, Session};
 use annulus_cluster::base::limits::Limits;
 use annulus_cluster::control_plane::route_table::RouteTable;
@@ -11,7 +9,7 @@ use annulus_cluster::data_plane::effect::{Answer, Effect, Effects};
 use annulus_cluster::data_plane::event::{Event, Get, Key, Now, Put, Quorum};
 use annulus_cluster::shard::{Shard, Start};
 use annulus_engine::keyed_hash;
-use annulus_object::{Actor, Clock, Context, Object, Write};
+use annulus_object::{Actor, Clock, Write};
 
 use super::founding::FOUNDED;
 use super::{EVENT_US, ITERATION_US, PARTITIONS};
@@ -27,15 +25,14 @@ const DEADLINE: Instant = SECOND;
 
 pub(super) enum Operation {
     Read,
-    /// A blind write if it has no context.
+    /// A blind write.
     Write {
         value: Vec<u8>,
-        context: Option<Context>,
     },
 }
 
 pub(super) enum Outcome {
-    Found(Object),
+    Found,
     Written,
     Failed,
 }
@@ -43,8 +40,6 @@ pub(super) enum Outcome {
 pub(super) enum Input {
     Request { client: ClientToken, key: u64, operation: Operation },
     Message { from: NodeId, bytes: Vec<u8> },
-    Unreachable(NodeId),
-    Liveness { node: NodeId, up: bool },
 }
 
 pub(super) enum Output {
@@ -57,11 +52,9 @@ pub(super) fn partition_of(key: u64) -> PartitionId {
 }
 
 pub(super) struct Process {
-    id: NodeId,
     shard: Shard,
     store: PlainStore,
     routes: RouteTable,
-    up: BTreeSet<NodeId>,
     effects: Effects,
     now: Now,
     next_tick: Instant,
@@ -75,44 +68,30 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn start(id: NodeId, incarnation: u16, disk: &mut PlainDisk, instant: Instant) -> Self {
-        let now = NodeClock::new(0).read(instant);
-        let actor = Actor::new(id.raw(), incarnation);
+    pub(super) fn start(id: NodeId, disk: &mut PlainDisk) -> Self {
+        let now = NodeClock::new(0).read(0);
+        let actor = Actor::new(id.raw(), 1);
         let mut stores = disk.open(Opening { cores: 1, actor, interrupted: None, clock: Clock::ZERO, now });
-        let session = Session(id.raw() << 40 | u64::from(incarnation));
+        let session = Session(id.raw() << 40 | 1);
         let up = FOUNDED.ring.loads().map(|(member, _)| member.node).collect();
         Self {
-            id,
             shard: Shard::new(Start { node: id, session, earlier_actor: None, limits: Limits::default() }),
             store: stores.pop().expect("one core has one store"),
             routes: FOUNDED.routes(id, &up),
-            up,
             effects: Effects::default(),
             now,
-            next_tick: instant,
+            next_tick: 0,
             client_requests: 0,
             inputs: Vec::new(),
             outputs: Vec::new(),
-            busy_until: instant,
+            busy_until: 0,
             due: Instant::MAX,
         }
-    }
-
-    pub(super) fn crash(self, disk: &mut PlainDisk) {
-        disk.crash(vec![self.store]);
     }
 
     /// The requests received so far, from clients and from other nodes.
     pub(super) fn requests(&self) -> u64 {
         self.client_requests + self.shard.peer_requests()
-    }
-
-    /// Applies the failure detector's view.
-    pub(super) fn set_up(&mut self, up: BTreeSet<NodeId>) {
-        let changed = self.up.symmetric_difference(&up);
-        self.inputs.extend(changed.map(|node| Input::Liveness { node: *node, up: up.contains(node) }));
-        self.routes = FOUNDED.routes(self.id, &up);
-        self.up = up;
     }
 
     /// Runs one event-loop iteration. Returns when a timer or the disk needs the next one.
@@ -147,8 +126,6 @@ impl Process {
         match input {
             Input::Request { client, key, operation } => self.on_request(client, key, &operation),
             Input::Message { from, bytes } => self.handle(Event::Message { from, bytes: &bytes }),
-            Input::Unreachable(peer) => self.handle(Event::Unreachable { peer }),
-            Input::Liveness { node, up } => self.handle(Event::Liveness { node, up }),
         }
     }
 
@@ -159,14 +136,14 @@ impl Process {
         let deadline_us = self.now.steady_us + DEADLINE;
         self.handle(match operation {
             Operation::Read => Event::Get(Get { client, key, own_last: None, quorum: QUORUM, deadline_us }),
-            Operation::Write { value, context } => Event::Put(Put {
+            Operation::Write { value } => Event::Put(Put {
                 client,
                 key,
                 write: Write { value: Some(value), expires_at_ms: 0, value_dot: None },
-                context: context.as_ref(),
+                context: None,
                 own_last: None,
                 own_is_alone: false,
-                is_repeatable: context.is_some(),
+                is_repeatable: false,
                 quorum: QUORUM,
                 deadline_us,
             }),
@@ -199,7 +176,7 @@ impl Process {
                     outputs.push(Output::Message { to: *to, bytes: effects.bytes(message).to_vec() });
                 }
                 Effect::Answer { client, answer } => {
-                    outputs.push(Output::Reply { client: *client, outcome: outcome_of(answer, effects) });
+                    outputs.push(Output::Reply { client: *client, outcome: outcome_of(answer) });
                 }
                 Effect::Store { token, home, key, hash, object } => {
                     store.start_store(*token, *home, &key_of(home, key, *hash), effects.bytes(object), *now);
@@ -221,13 +198,10 @@ impl Process {
     }
 }
 
-fn outcome_of(answer: &Answer, effects: &Effects) -> Outcome {
+fn outcome_of(answer: &Answer) -> Outcome {
     match answer {
         Answer::Written { .. } | Answer::WrittenBeside { .. } => Outcome::Written,
-        Answer::Found { object, .. } => match effects.bytes(object) {
-            [] => Outcome::Found(Object::default()),
-            bytes => Outcome::Found(Object::decode(bytes).expect("a coordinator returns a valid object")),
-        },
+        Answer::Found { .. } => Outcome::Found,
         Answer::Failed(_) => Outcome::Failed,
     }
 }

@@ -2,7 +2,7 @@
 
 use super::cluster::Route;
 use super::distributions::Zipf;
-use super::{LINK, coordination, imbalance, versions};
+use super::{LINK, coordination, imbalance};
 use crate::seeds::{Consumer, Random};
 
 #[test]
@@ -32,18 +32,4 @@ fn latency_follows_the_hops_and_a_seed_repeats() {
 fn one_key_loads_only_its_replicas() {
     let loads = imbalance::node_loads(1, Route::ClusterClient, &Zipf::new(1, 1.0), 1_000.0, 200);
     assert_eq!(loads.iter().filter(|load| **load > 0).count(), 3, "{loads:?}");
-}
-
-#[test]
-fn robots_and_faults_make_versions_and_lose_nothing() {
-    let results = versions::case(1, 3_000, 16, true);
-    assert!(results["reads"][1] != 0 && results["lost"] == 0, "{results}");
-}
-
-#[cfg(feature = "mutations")]
-#[test]
-fn a_store_that_drops_siblings_loses_items() {
-    use annulus_cluster::base::mutation::{Mutation, switch};
-    let _switched = switch(Some(Mutation::ReplaceInsteadOfMerge));
-    assert_ne!(versions::case(1, 3_000, 16, true)["lost"], 0);
 }

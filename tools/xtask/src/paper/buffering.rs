@@ -78,7 +78,7 @@ fn render(results: &Value) -> Result<Section, String> {
         subject: "factor by which buffering lowers the p99.9 at peak".into(),
         paper: PAPER_FACTOR.to_string(),
         ours: short(factor),
-        verdict: Verdict::no_worse_if(factor >= PAPER_FACTOR),
+        verdict: Verdict::NotComparable,
     });
     Ok(section)
 }

@@ -58,7 +58,7 @@ fn render(results: &Value) -> Result<Section, String> {
         subject: format!("factor by which the client's routing lowers the {statistic}, reads / writes"),
         paper: format!("{:.2} / {:.2}", paper[read], paper[write]),
         ours: format!("{:.2} / {:.2}", ours[read], ours[write]),
-        verdict: Verdict::no_worse_if(ours[read] >= paper[read] && ours[write] >= paper[write]),
+        verdict: Verdict::NotComparable,
     };
     let mut section =
         Section { comparisons: vec![compare("p99.9", 0, 1), compare("mean", 2, 3)], ..Section::default() };
@@ -87,7 +87,7 @@ fn render(results: &Value) -> Result<Section, String> {
     let TimingModel { nodes, link_us, link_sigma, commit_us, commit_sigma, iteration_us, event_us } = model;
     section.paragraph(&format!(
         "Each route sends {} requests to {nodes} nodes, {} a second, half of them writes. Our milliseconds follow from \
-         assumed delays, so only the factors are judged. A link takes a median of {link_us} µs each way and a group \
+         assumed delays, so only the factors are listed. A link takes a median of {link_us} µs each way and a group \
          commit {commit_us} µs, both log-normal (σ = {link_sigma} and {commit_sigma}). A core takes {iteration_us} µs for \
          an event-loop iteration and {event_us} µs for each event in it. The load balancer adds a link, but no delay of \
          its own.",

@@ -67,7 +67,7 @@ fn render(results: &Value) -> Result<Section, String> {
             subject: format!("nodes out of balance at low / high load, {name}"),
             paper: format!("{paper_low} / {paper_high} %"),
             ours: format!("{low:.1} / {high:.1} %"),
-            verdict: Verdict::no_worse_if(low <= paper_low && high <= paper_high),
+            verdict: Verdict::NotComparable,
         });
         Series::new(name, colour, Mark::Line, hours().zip(windows.iter().map(percent)))
     };

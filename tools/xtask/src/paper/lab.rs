@@ -97,7 +97,7 @@ impl Lab {
         serde_json::from_str(&shell::output(&mut command)?).map_err(|error| format!("sim printed no JSON: {error}"))
     }
 
-    /// Runs an experiment of the timing mode.
+    /// Runs an experiment of the simulator.
     pub(super) fn experiment(&self, name: &str) -> Result<Value, String> {
         self.simulate(&["--experiment", name, "--percent", if self.is_quick { QUICK_PERCENT } else { "100" }])
     }

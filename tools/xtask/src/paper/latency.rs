@@ -77,7 +77,7 @@ fn compare(windows: &[Window]) -> Vec<Comparison> {
             subject: subject.into(),
             paper: format!("about {paper}"),
             ours: format!("{} / {}", short(read), short(write)),
-            verdict: Verdict::no_worse_if(read <= paper && write <= paper),
+            verdict: Verdict::NotComparable,
         }
     };
     let worst = max(windows.iter().map(|window| window.read.p999.max(window.write.p999) / 1e3));
@@ -91,13 +91,13 @@ fn compare(windows: &[Window]) -> Vec<Comparison> {
             subject: "p99.9 in the worst window, ms".into(),
             paper: format!("an SLA of {PAPER_SLA_MS}"),
             ours: short(worst),
-            verdict: Verdict::no_worse_if(worst <= PAPER_SLA_MS),
+            verdict: Verdict::NotComparable,
         },
         Comparison {
             subject: "successful requests".into(),
             paper: format!("{PAPER_SUCCESS_PERCENT} % in two years"),
             ours: format!("{success:.4} % of {}", grouped(requests)),
-            verdict: Verdict::no_worse_if(success >= PAPER_SUCCESS_PERCENT),
+            verdict: Verdict::NotComparable,
         },
     ]
 }

@@ -14,14 +14,16 @@ SOSP 2007), with N = 3, R = 2 and W = 2. [`cargo xtask paper`](README.md#run-the
 The paper measured live traffic on a couple of hundred nodes in several data centres, with the hardware of 2006. Our
 *measured* panels run server processes on one machine. Our *simulated* panels run the production code for
 [replication](../tests/README.md#the-timing-mode), placement or membership on made-up clusters. All our loads are
-synthetic, so shapes and ratios say more than milliseconds.
+synthetic, and the paper does not give its own. A result that depends on the load is therefore *not comparable*.
 ";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     NoWorse,
     Worse,
-    /// The paper has no figure, so the comparison is with a target of ours.
+    /// The result depends on a load or on delays that we had to assume.
+    NotComparable,
+    /// The paper has no comparable figure, so the comparison is with a target of ours.
     TargetMet,
     TargetMissed,
 }
@@ -39,6 +41,7 @@ impl Verdict {
         match self {
             Verdict::NoWorse => "no worse",
             Verdict::Worse => "**worse**",
+            Verdict::NotComparable => "not comparable",
             Verdict::TargetMet => "meets our target",
             Verdict::TargetMissed => "**misses our target**",
         }
@@ -88,22 +91,40 @@ pub(super) struct Page {
     pub(super) files: Vec<(String, String)>,
     pub(super) summary: String,
     pub(super) violations: Vec<String>,
-    /// Every panel has results.
+    /// Every panel has stored or published results.
     pub(super) is_complete: bool,
 }
 
+/// A panel's rows of the summary, and its section, in an earlier page.
+fn published_part<'a>(published: &'a str, panel: &Panel) -> Option<(String, &'a str)> {
+    let label = format!("| [{}]", panel.source);
+    let mut lines = published.split_inclusive('\n').skip_while(|line| !line.starts_with(&label));
+    let mut rows = lines.next()?.to_owned();
+    rows.extend(lines.take_while(|line| line.starts_with("|  |")));
+    let heading = format!("{}\n\n", panel.title);
+    let section = published.split("\n## ").find_map(|section| section.strip_prefix(&heading))?;
+    Some((rows, section))
+}
+
+/// Renders the stored results. A panel that has none keeps its part of the `published` page.
 pub(super) fn render(
     panels: &[Panel],
+    published: &str,
     load: impl Fn(&Panel) -> Result<Option<Record>, String>,
 ) -> Result<Page, String> {
     let mut page = Page { is_complete: true, ..Page::default() };
-    let (mut sections, mut rows, mut verdicts) = (String::new(), String::new(), Vec::new());
+    let (mut sections, mut rows) = (String::new(), String::new());
     for panel in panels {
         let Panel { name, source, title, .. } = panel;
         let method = if panel.method == Method::Measured { "measured" } else { "simulated" };
         let mut label = format!("[{source}](#{}), {method}", title.to_lowercase().replace(' ', "-"));
         sections += &format!("\n## {title}\n\n");
         let Some(Record { origin, is_quick, seconds, results }) = load(panel)? else {
+            if let Some((kept_rows, section)) = published_part(published, panel) {
+                rows += &kept_rows;
+                sections += section;
+                continue;
+            }
             sections += &format!("{source} has no results: run `cargo xtask paper {name}`.\n");
             rows += &format!("| {source} | | | | **not run** |\n");
             page.is_complete = false;
@@ -125,16 +146,16 @@ pub(super) fn render(
                 sections += std::mem::take(&mut heading);
                 sections += &format!("* {subject}: {ours} against {paper}\n");
             }
-            verdicts.push(verdict);
         }
         page.files.extend(section.plots);
     }
-    let count = |wanted| verdicts.iter().filter(|verdict| **verdict == wanted).count();
+    let count = |verdict: Verdict| rows.matches(&format!("| {} |\n", verdict.text())).count();
     page.summary = format!(
-        "Annulus does worse than the paper in {} of {} comparisons.\n\n\
+        "Annulus does worse than the paper in {} of {} comparisons. Another {} results are not comparable.\n\n\
          | experiment | result | paper | Annulus | verdict |\n|---|---|--:|--:|---|\n{rows}",
         count(Verdict::Worse),
         count(Verdict::Worse) + count(Verdict::NoWorse),
+        count(Verdict::NotComparable),
     );
     page.files.push((FILE.into(), format!("{INTRODUCTION}\n{}{sections}", page.summary)));
     Ok(page)

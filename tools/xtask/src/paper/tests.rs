@@ -14,17 +14,15 @@ fn window(rate: f64, p999_ms: f64, count: u64) -> Value {
     })
 }
 
-fn model() -> Value {
-    json!({
-        "nodes": 30, "link_us": 1, "link_sigma": 1, "commit_us": 1, "commit_sigma": 1, "iteration_us": 1, "event_us": 1,
-    })
-}
-
 /// The page if only one panel has results.
 fn page_of(name: &str, results: &Value) -> Result<Page, String> {
+    page_over("", name, results)
+}
+
+fn page_over(published: &str, name: &str, results: &Value) -> Result<Page, String> {
     let record =
         || Record { origin: "commit abc; seed 7".into(), is_quick: false, seconds: 1, results: results.clone() };
-    page::render(&PANELS, |panel| Ok((panel.name == name).then(record)))
+    page::render(&PANELS, published, |panel| Ok((panel.name == name).then(record)))
 }
 
 fn verdicts(panel: &Panel, results: &Value) -> Vec<Verdict> {
@@ -32,13 +30,14 @@ fn verdicts(panel: &Panel, results: &Value) -> Vec<Verdict> {
 }
 
 #[test]
-fn the_page_says_worse_only_if_buffering_gains_too_little_at_peak() {
-    for (peak_ms, is_worse) in [(4.0, true), (6.0, false)] {
+fn a_result_of_an_assumed_load_is_not_comparable() {
+    for peak_ms in [4.0, 6.0] {
         let day = |night_ms, peak_ms| [window(500.0, night_ms, 20_000), window(4e3, peak_ms, 20_000)];
         let results = json!({ "capacity": 1e4, "sync": day(50.0, peak_ms), "interval": day(1.0, 1.0) });
         let page = page_of("buffering", &results).unwrap();
         let [(plot, _), (_, text)] = &page.files[..] else { panic!("one plot and the page") };
-        assert_eq!([text.contains("**worse**"), text.contains("**Worse than the paper:**")], [is_worse; 2], "{text}");
+        assert!(text.contains(&format!("| 5 | {peak_ms:.2} | not comparable |")), "{text}");
+        assert!(text.contains("in 0 of 0 comparisons. Another 1 "), "{text}");
         assert!(text.contains("**Figure 5, measured.**") && text.contains("commit abc; seed 7") && text.contains(plot));
         assert!(!page.is_complete && text.contains("Figure 4 has no results") && !text.contains("samples"));
     }
@@ -46,10 +45,10 @@ fn the_page_says_worse_only_if_buffering_gains_too_little_at_peak() {
 
 #[test]
 fn one_slow_window_and_too_few_samples_are_reported() {
-    use Verdict::{NoWorse, Worse};
     let windows = [window(500.0, 2.0, 9_999), window(1e3, 2.0, 20_000), window(4e3, 301.0, 20_000)];
     let results = json!({ "capacity": 1e4, "windows": windows });
-    assert_eq!(verdicts(&latency::PANEL, &results), [NoWorse, NoWorse, Worse, NoWorse]);
+    assert_eq!(verdicts(&latency::PANEL, &results), [Verdict::NotComparable; 4]);
+    assert_eq!((latency::PANEL.render)(&results).unwrap().comparisons[2].ours, "301");
     assert!((latency::PANEL.render)(&results).unwrap().body.contains("In 1 of 3 windows, a p99.9 rests on fewer"));
     assert_eq!([20_000.0, 3_000.0, 10.0].map(|rate| latency::PLAN.seconds_at(rate)), [5, 7, 10]);
 }
@@ -59,15 +58,44 @@ fn idle_nodes_are_out_of_balance_too() {
     assert_eq!(imbalance::percent_out_of_balance(&[85.0, 86.0, 114.0, 115.0]), 50.0);
 }
 
+fn carts(has_preset: bool, failed: u64, lost: u64) -> Value {
+    let case = |has_preset: bool, has_faults: bool| {
+        json!({
+            "robots": 0, "has_faults": has_faults, "has_preset": has_preset, "store_merges": false, "updates": 100_000,
+            "reads": [9, 1, 0, 0, 0], "failed": failed, "errors": { "INDOUBT": failed }, "lost": lost,
+        })
+    };
+    json!({
+        "nodes": 30, "link_us": 1, "policy": "preset cart", "carts": 1, "robot_carts": 1, "people_per_second": 1,
+        "robot_per_second": 1, "fault_percent": 1, "cut_off": 1, "cases": [case(true, false), case(has_preset, true)],
+    })
+}
+
+#[test]
+fn only_the_cart_preset_has_a_target_for_failed_updates() {
+    use Verdict::{NotComparable, TargetMet, TargetMissed};
+    for (has_preset, failed, verdict) in [(true, 1, TargetMet), (true, 2, TargetMissed), (false, 2, NotComparable)] {
+        assert_eq!(
+            verdicts(&versions::PANEL, &carts(has_preset, failed, 0)),
+            [NotComparable, NotComparable, verdict, TargetMet]
+        );
+    }
+}
+
 #[test]
 fn a_lost_item_fails_the_command() {
-    let results = json!({
-        "model": model(), "updates": 1, "carts": 1, "robot_carts": 1, "people_per_second": 1, "robot_per_second": 1,
-        "fault_percent": 1, "cut_off": 1,
-        "cases": [{ "robots": 0, "has_faults": false, "reads": [9, 0, 0, 0, 0], "failed": 0, "lost": 2 }],
-    });
-    assert_eq!(verdicts(&versions::PANEL, &results), [Verdict::NoWorse, Verdict::NoWorse, Verdict::Worse]);
-    assert_eq!(page_of("versions", &results).unwrap().violations, ["2 acknowledged items were lost"]);
+    assert_eq!(page_of("versions", &carts(true, 0, 1)).unwrap().violations, ["2 acknowledged items were lost"]);
+}
+
+#[test]
+fn panels_without_results_keep_their_published_parts() {
+    let published = std::fs::read_to_string(shell::root().join("benches").join(page::FILE)).unwrap();
+    assert_eq!(page::render(&PANELS, &published, |_| Ok(None)).unwrap().files[0].1, published);
+    let page = page_over(&published, "versions", &carts(true, 0, 0)).unwrap();
+    let [_, (_, text)] = &page.files[..] else { panic!("one plot and the page") };
+    let changed = text.split("\n## ").skip(1).filter(|section| !published.contains(section));
+    assert_eq!(Vec::from_iter(changed.filter_map(|section| section.lines().next())), ["Divergent versions"]);
+    assert!(page.is_complete);
 }
 
 #[test]
