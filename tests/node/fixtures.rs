@@ -1,10 +1,11 @@
-//! A node starts on the committed data directory `tests/fixtures/format-7`, and serves exactly its collections.
+//! A node starts on committed data in `tests/fixtures`, and serves exactly its collections.
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use support::directory::{Directory, files_below};
-use support::node::Options;
+use support::node::{Options, binary};
 use support::resp::{Client, Reply};
 
 /// The keys with the first hash tag are in a partition file, and those with the second in the log.
@@ -22,6 +23,19 @@ fn copy_fixture(to: &Path) {
         fs::create_dir_all(copy.parent().expect("a file has a parent")).expect("the directory can be made");
         fs::copy(&file, &copy).expect("the file can be copied");
     }
+}
+
+/// The options of a standalone node on a restored snapshot of eight partitions.
+pub(crate) fn restored(name: &str, directory: &Directory) -> Options {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/{name}.tar.gz"));
+    let unpacked = Command::new("tar").arg("-xzf").arg(archive).current_dir(directory.path()).status();
+    assert!(unpacked.expect("tar is installed").success());
+    let (data, snapshot) = (directory.path().join("data"), directory.path().join(name));
+    let restored = Command::new(binary()).args(["admin", "restore"]).arg(snapshot).arg("--data").arg(&data).output();
+    assert!(restored.as_ref().is_ok_and(|output| output.status.success()), "{restored:?}");
+    let configuration = directory.path().join("annulus.toml");
+    std::fs::write(&configuration, "partitions = 8\n").expect("the configuration can be written");
+    Options::new(&data).argument("--config").argument(&configuration.to_string_lossy())
 }
 
 fn strings(reply: &Reply) -> Vec<String> {
@@ -67,4 +81,19 @@ fn a_node_serves_the_collections_of_the_fixture() {
         drop(client);
         node.stop();
     }
+}
+
+/// The fixture is a snapshot of a member that was cut off. Both hashes have taken a run of deferred writes, which
+/// extends their expiry. One is folded and has its mark. The stored expiry of the other has passed.
+#[test]
+fn a_node_serves_the_carts_of_the_fixture() {
+    let directory = Directory::new("carts-fixture");
+    let node = restored("carts-1", &directory).start();
+    let mut client = node.client();
+    for key in ["cart:folded", "cart:deferred"] {
+        assert_eq!(strings(&client.words(&format!("HGETALL {key}"))), ["milk", "105", "tea", "green"], "{key}");
+        assert_eq!(client.words(&format!("HINCRBY {key} milk 1")).integer(), 106, "{key}");
+        assert_eq!(client.words(&format!("PEXPIRETIME {key}")).integer(), 4_102_444_800_000, "{key}");
+    }
+    assert_eq!(strings(&client.words("SMEMBERS cart:set")), ["salt"]);
 }

@@ -1,6 +1,5 @@
 //! Large collections on real nodes: random commands with tiny pages, and the fixture `tests/fixtures/trees-1.tar.gz`.
 
-use std::path::Path;
 use std::process::Command;
 
 use support::directory::Directory;
@@ -134,15 +133,7 @@ fn a_tree_replies_like_redis() {
 #[test]
 fn a_node_serves_the_trees_of_the_fixture() {
     let directory = Directory::new("trees-fixture");
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/trees-1.tar.gz");
-    let unpacked = Command::new("tar").arg("-xzf").arg(archive).current_dir(directory.path()).status();
-    assert!(unpacked.expect("tar is installed").success());
-    let (data, snapshot) = (directory.path().join("data"), directory.path().join("trees-1"));
-    let restored = Command::new(binary()).args(["admin", "restore"]).arg(snapshot).arg("--data").arg(&data).output();
-    assert!(restored.as_ref().is_ok_and(|output| output.status.success()), "{restored:?}");
-    let configuration = directory.path().join("annulus.toml");
-    std::fs::write(&configuration, "partitions = 8\n").expect("the configuration can be written");
-    let node = Options::new(&data).argument("--config").argument(&configuration.to_string_lossy()).start();
+    let node = crate::fixtures::restored("trees-1", &directory).start();
     let mut client = node.client();
     for (read, is_ordered) in
         [("LRANGE list 0 -1", true), ("ZRANGE zset 0 -1", true), ("HVALS hash", false), ("SMEMBERS set", false)]
