@@ -81,6 +81,11 @@ impl Handle {
         kind << 60 | u64::from(part) << 52 | u64::from(self.slot) << 32 | u64::from(self.generation)
     }
 
+    /// The handle that [`Slab::renew`] gives the same request.
+    pub(crate) fn renewed(self) -> Handle {
+        Handle { generation: self.generation.wrapping_add(1), ..self }
+    }
+
     /// Parses an untrusted request id; `None` if it is malformed.
     pub(crate) fn of_request(request: RequestId) -> Option<Handle> {
         Self::unpack(request.0).and_then(|(handle, part)| (part == 0).then_some(handle))
@@ -157,9 +162,9 @@ impl<T: Default> Slab<T> {
     /// Gives the request a new handle, so that replies to the old one count as late.
     pub(crate) fn renew(&mut self, handle: Handle) -> Handle {
         assert!(self.get(handle).is_some(), "a renewed handle is in use");
-        let place = &mut self.places[handle.slot as usize];
-        place.generation = place.generation.wrapping_add(1);
-        Handle { generation: place.generation, ..handle }
+        let renewed = handle.renewed();
+        self.places[handle.slot as usize].generation = renewed.generation;
+        renewed
     }
 
     /// Frees the slot of a finished request.

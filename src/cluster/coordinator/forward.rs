@@ -215,9 +215,10 @@ impl Forward {
         let Some(round_trip_us) = context.common.latencies.round_trip_if_silent(replica, since_us) else {
             return false;
         };
-        if round_trip_us <= NEARBY_US {
-            context.ping_if_silent(replica, self.key().partition, RECENT_US);
+        if round_trip_us > NEARBY_US {
+            return context.common.suspicion.is_overdue(replica);
         }
+        context.ping_if_silent(replica, self.key().partition, RECENT_US);
         context.common.suspicion.is_pinged(replica)
     }
 

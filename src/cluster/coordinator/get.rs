@@ -332,7 +332,7 @@ impl Get {
         let mut missing = 0;
         for &owner in list.owners.iter().filter(|owner| **owner != node) {
             missing += usize::from(!turn.is_usable(owner));
-            if turn.is_reachable(owner, &self.key) && !self.tally.was_asked(owner) {
+            if turn.routes.is_up(owner) && !self.gives_up_on(turn, owner) && !self.tally.was_asked(owner) {
                 self.tally.ask(owner, are_owners);
                 // A farther replica needs more time than the one that was asked first.
                 self.late_us = self.late_us.max(turn.now.steady_us + 2 * turn.common.latencies.distance_us(owner));

@@ -154,6 +154,11 @@ impl Suspicion {
         self.position(node).is_ok_and(|at| self.peers[at].pinged_us.is_some())
     }
 
+    /// Whether a peer was pinged, and has been silent for longer than its distance explains.
+    pub(crate) fn is_overdue(&self, node: NodeId) -> bool {
+        self.is_pinged(node) && self.position(node).is_ok_and(|at| self.peers[at].excess_us() >= OVERDUE_US)
+    }
+
     /// Ends a peer's silence. Returns true if it had been pinged.
     pub(crate) fn on_reply(&mut self, node: NodeId) -> bool {
         let Ok(at) = self.position(node) else { return false };

@@ -71,6 +71,9 @@ impl Parts {
     /// Notes that a peer has replied to a request or a ping.
     #[inline]
     pub(super) fn end_silence(&mut self, context: &mut EventContext<'_>, node: NodeId) {
+        if context.is_suspected(node) {
+            self.requests.hurry();
+        }
         if !context.common.suspicion.is_idle() && context.common.suspicion.on_reply(node) {
             self.requests.wake_held_forwards();
         }

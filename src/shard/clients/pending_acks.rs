@@ -5,7 +5,8 @@
 //!  a write ends INDOUBT ──▶ WAIT replies 0, however often it is sent ──▶ the next write ──▶ the normal count again
 //! ```
 //!
-//! A write whose quorum has shrunk in flight counts like one in doubt, for all connections of its node.
+//! A write whose quorum has shrunk in flight counts like one in doubt, for each connection of its node that had written
+//! since its last acknowledgement.
 //!
 //! Invariant: a pending acknowledgement is sent in command order, and only after the outcome of every earlier write is
 //! known.
@@ -43,8 +44,10 @@ pub struct PendingAcks {
     doubt: Doubt,
     /// Each with its reply slot, in order.
     waiting: VecDeque<(u32, PendingAck)>,
-    /// The node's count of shrunk writes, and its value when the connection began or last got an acknowledgement.
+    /// The node's count of shrunk writes, and its value before the first write that no acknowledgement covers.
     shrunk_writes: Option<(Arc<AtomicU64>, u64)>,
+    /// The connection has written since its last WAIT.
+    has_new_writes: bool,
 }
 
 impl PendingAcks {
@@ -58,10 +61,24 @@ impl PendingAcks {
         if self.doubt == Doubt::Told {
             self.doubt = Doubt::None;
         }
+        if !self.has_new_writes {
+            self.skip_earlier_shrinking();
+            self.has_new_writes = true;
+        }
+    }
+
+    /// Quorums that have shrunk so far concern none of this connection's writes, unless a WAIT is still pending.
+    fn skip_earlier_shrinking(&mut self) {
+        if let Some((count, seen)) = self.shrunk_writes.as_mut().filter(|_| self.waiting.is_empty()) {
+            *seen = count.load(Ordering::Acquire);
+        }
     }
 
     /// Queues an acknowledgement behind the outstanding replies, or sends it now if there are none.
     pub fn give(&mut self, replies: &mut Replies, promise: PendingAck) {
+        if !std::mem::take(&mut self.has_new_writes) {
+            self.skip_earlier_shrinking();
+        }
         if replies.outstanding() > 0 {
             let slot = replies.reserve();
             assert!(!replies.is_next(slot), "an acknowledgement waits behind earlier replies");
@@ -132,6 +149,19 @@ mod tests {
                 assert_eq!(replies.outstanding(), 0);
             }
         }
+    }
+
+    #[test]
+    fn a_quorum_that_has_shrunk_concerns_only_earlier_writes() {
+        let (mut pending_acks, mut replies, count) = (PendingAcks::default(), Replies::default(), Arc::default());
+        pending_acks.watch_shrunk_writes(&count);
+        for (before, after) in [(1, 0), (0, 1), (0, 0)] {
+            count.fetch_add(before, Ordering::Release);
+            pending_acks.note_write();
+            count.fetch_add(after, Ordering::Release);
+            wait(&mut pending_acks, &mut replies);
+        }
+        assert_eq!(output(&mut replies), "101");
     }
 
     #[test]

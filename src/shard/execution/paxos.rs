@@ -43,6 +43,7 @@ use super::read_your_writes::misses_own_write;
 use super::receipts::{Doubt, history_clock};
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::standalone::EngineKey;
+use super::suspects::request_options;
 use super::task::{Job, Origin, Task, take_batch};
 use super::task_queues::BatchState;
 use super::trees::{OwnedKey, PendingCheckpoint, UnfinishedReply};
@@ -515,7 +516,10 @@ impl<D: Disk> Execution<D> {
         self.tasks.of(round.hash).begin_commit(core);
         let token = self.operations.begin_round(core, target, WriteFacts::of(&write));
         let put = Put { context: Some(&context), ..put_request(core, token, target, write) };
-        let options = round_options(core, target).with_if(RequestOptions::HAS_RECEIPT, round.can_settle());
+        // A command that cannot go on without a majority gains nothing from an early doubt.
+        let is_exact = round.tasks.iter().all(|task| task.needs_majority() && task.command().is_some());
+        let options = if is_exact { request_options(core, target) } else { round_options(core, target) };
+        let options = options.with_if(RequestOptions::HAS_RECEIPT, round.can_settle());
         self.tell_with(core, round.prepare.map_or(Event::Put(put), |claim| Event::ClaimedPut { claim, put }), options);
         if mutated(Mutation::CheckpointBeforeCommit) {
             self.checkpoint_after(core, &mut round, Dot::new(object.highest(), Actor::CLAIMS));

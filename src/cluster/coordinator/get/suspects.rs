@@ -4,6 +4,7 @@ use super::{Get, Phase};
 use crate::base::ids::{NodeId, PartitionId};
 use crate::base::slab::Handle;
 use crate::coordinator::read_resolver::Nodes;
+use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::event::Key;
 use crate::data_plane::event_context::EventContext;
 
@@ -30,6 +31,12 @@ impl Get {
         std::mem::replace(&mut self.quorum.r, r) != r
     }
 
+    /// Whether the read does without a node that is cut off. A client that has set R or PR waits for it until the deadline.
+    pub(super) fn gives_up_on(&self, context: &EventContext<'_>, node: NodeId) -> bool {
+        let may_shrink = || self.options.has(RequestOptions::SHRINKS_R) && self.quorum.pr == 0;
+        context.is_cut_off(node, &self.key) && (self.origin.is_forward() || may_shrink())
+    }
+
     /// Returns true if the read's timer should fire now.
     pub(crate) fn on_suspects(&mut self, context: &mut EventContext<'_>, id: Handle) -> bool {
         if self.is_answered {
@@ -47,7 +54,7 @@ impl Get {
             replicas.iter().filter(replies).filter(|node| context.is_complete_replica(self.partition, **node));
         let has_spare = replying.count() >= usize::from(self.quorum.r.max(self.quorum.pr));
         let is_lost = |node: &NodeId| {
-            context.is_cut_off(*node, &self.key)
+            self.gives_up_on(context, *node)
                 || has_spare && context.is_suspected(*node) && self.resolver.is_fetched(*node)
         };
         let lost: Nodes = self.awaited().map(|(node, _)| node).filter(is_lost).collect();

@@ -57,7 +57,9 @@ impl Requests {
     /// Starts the accept phase with the client's write.
     pub(crate) fn on_accept(&mut self, turn: &mut EventContext<'_>, requester: Origin, command: &PutCommand<'_>) {
         let (hash, asker) = (command.write.key.hash, (command.origin, command.write.key.partition));
-        let Some(round_id) = self.lease_holder(turn, hash, requester) else {
+        let holder = self.lease_holder(turn, hash, requester);
+        let is_expected = |id: &Handle| self.proposers.get(*id).is_some_and(|held| held.expects_write(command.origin));
+        let Some(round_id) = holder.filter(is_expected) else {
             return turn.answer_failed(asker, Failure::NotCoordinating);
         };
         let bytes = command.write.key.bytes.len() + command.write.wanted.value.map_or(0, <[u8]>::len);

@@ -75,6 +75,15 @@ impl Proposer {
         context.now.steady_us < self.wake_us
     }
 
+    /// Whether a write is this round's, and not a late one of its sender's previous round. In every version the request id
+    /// of a forwarded write follows that of its prepare.
+    pub(crate) fn expects_write(&self, origin: Origin) -> bool {
+        let (Origin::Forward { request: prepare, .. }, Origin::Forward { request, .. }) = (self.origin, origin) else {
+            return true;
+        };
+        Handle::of_request(prepare).is_some_and(|prepare| prepare.renewed().request() == request)
+    }
+
     /// Starts the lease anew, after a transfer that takes up to `transfer_us`.
     pub(crate) fn renew_lease(&self, context: &mut EventContext<'_>, id: Handle, transfer_us: u32) {
         assert!(self.phase == Phase::Held, "only a prepared round has a lease");

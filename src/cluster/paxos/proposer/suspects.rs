@@ -84,7 +84,8 @@ impl Proposer {
                 self.on_unreachable(proposer)
             }
             (Phase::Writing, Some(proposer)) if context.is_suspected(proposer) => {
-                let is_over = self.options.has(RequestOptions::HAS_RECEIPT) || context.is_cut_off(proposer, &self.key);
+                let is_over = self.options.has(RequestOptions::HAS_RECEIPT)
+                    || self.options.has(RequestOptions::ENDS_WHEN_CUT_OFF) && context.is_cut_off(proposer, &self.key);
                 is_over && self.on_unreachable(proposer)
             }
             (Phase::Asking, None) => {

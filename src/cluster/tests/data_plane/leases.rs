@@ -251,6 +251,20 @@ fn three_nodes_that_forward_in_a_cycle_do_not_wait_for_each_other() {
     assert!(rounds.iter().any(|round| is_prepared(&world, *round)), "{:?}", rounds.map(|it| world.told.get(&it)));
 }
 
+#[test]
+fn a_late_write_does_not_take_the_ballot_of_its_senders_next_round() {
+    let (mut world, round) = held_by(3);
+    let abandoned = begin_write(&mut world, 3, round, b"late");
+    let late = world.packets.pop_back().unwrap();
+    world.handle(3, Event::Unreachable { peer: node(0) });
+    world.wait(40);
+    assert_eq!(world.told[&abandoned], ClientReply::Failed(Failure::InDoubt));
+    let next = world.prepare(3, b"k");
+    world.wait(40);
+    world.handle(0, Event::Message { from: node(3), bytes: &late.bytes });
+    assert!(matches!(write(&mut world, 3, next), ClientReply::Written { .. }));
+}
+
 #[cfg(feature = "mutations")]
 mod mutations {
     use annulus_cluster::base::mutation::{Mutation, switch};
