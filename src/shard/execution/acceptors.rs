@@ -4,10 +4,10 @@ use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::data_plane::cut_off::RequestOptions;
-use annulus_cluster::paxos::acceptor::promises_needed;
+use annulus_cluster::paxos::acceptor::{are_enough, promises_needed};
 use annulus_cluster::placement::route::Routes;
 
-use super::quorum::read_quorum;
+use super::quorum::{reachable_replicas, read_quorum};
 use super::request::Target;
 use super::suspects::request_options;
 use crate::node::view::cluster_view::ClusterView;
@@ -18,6 +18,15 @@ pub(super) fn has_majority(core: &Core, target: Target<'_>) -> bool {
     let (view, quorum) = (&core.cluster.view, read_quorum(core, target));
     view.routes.supports(Feature::Paxos) && core.suspects.can_prepare(&*view.routes, view.own, &target.key, quorum)
         || awaits_replica_states(view, target.key.partition)
+}
+
+/// Whether a majority is reachable, but too few nodes for the command's W. A write outside Paxos would wait for the
+/// same nodes as a Paxos round, and then not be exact.
+pub(super) fn must_wait_for_acceptors(core: &Core, target: Target<'_>) -> bool {
+    let (view, partition, quorum) = (&core.cluster.view, target.key.partition, read_quorum(core, target));
+    let nodes = view.members.iter().filter(|member| member.is_up).count();
+    let lacks_nodes = nodes < quorum.w.into() || reachable_replicas(core, partition).count() < quorum.pw.into();
+    lacks_nodes && view.routes.supports(Feature::Paxos) && are_enough(&*view.routes, view.own, partition, quorum.n)
 }
 
 /// The options of a round's requests. One that begins with a majority does not wait for it after the cut-off.

@@ -51,6 +51,7 @@ pub(super) struct TaskQueue {
     pub(super) deadline_us: u64,
     extensions: u8,
     /// A majority answered the first task's read through another node, although this node considers that majority down.
+    /// Or a majority is up, and the task's W needs more nodes in any mode.
     pub(super) has_heard_majority: bool,
     /// Tasks whose write ended in doubt. The next round is theirs.
     pub(super) in_doubt: Option<Box<(VecDeque<Task>, Doubt)>>,

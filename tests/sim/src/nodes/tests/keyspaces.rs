@@ -236,3 +236,18 @@ fn the_use_of_a_keyspace_is_counted_and_its_prefix_is_escaped() {
     let listed = flat(&world.ask(client, "DYN.ADMIN KEYSPACES").remove(0));
     assert!(listed.contains(r#"prefix a\"\\\x07 db 0 reads 3 writes 1 "#), "{listed}");
 }
+
+#[test]
+fn deletes_that_wait_for_all_replicas_stay_exact() {
+    let (mut world, [first, second, _]) = with_keyspaces(&["all: preset read-mostly"]);
+    assert_eq!(world.ask(first, "SET all:1 v"), ["+OK"]);
+    world.isolate(2);
+    for client in [first, second] {
+        world.say(client, "DEL all:1");
+    }
+    world.run_for(5 * MILLISECOND);
+    world.reconnect();
+    let mut replies = [first, second].map(|client| world.receive(client, 1).remove(0));
+    replies.sort();
+    assert_eq!(replies, [":0", ":1"]);
+}

@@ -1,0 +1,135 @@
+//! The end of a round whose read or write has failed: it is repeated, settled by its receipt, or answered with an error.
+//!
+//! Invariant: a round is repeated or refused only if it has sent no write.
+
+use std::collections::VecDeque;
+
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::effect::Failure;
+use annulus_engine::Disk;
+use annulus_object::keyspace::Conflicts;
+
+use super::{Round, Sent, only_removes};
+use crate::commands::table::Access;
+use crate::node::telemetry::metrics::Metric;
+use crate::shard::core::Core;
+use crate::shard::execution::acceptors::{has_majority, hears_quorum, is_bootstrapping};
+use crate::shard::execution::batch::CommitMode;
+use crate::shard::execution::receipts::Doubt;
+use crate::shard::execution::task::{Job, Task};
+use crate::shard::execution::{Answers, Execution};
+
+const TOO_MANY_DEFERRED: &[u8] = b"-NOQUORUM the key has taken as many writes as it may without a majority of its replicas; nothing was changed: check which nodes are down\r\n";
+
+impl<D: Disk> Execution<D> {
+    /// Repeats a batch that was refused and has had no effect, so that only the commands at fault get the error.
+    pub(in crate::shard::execution) fn retry_one_by_one(&mut self, mut round: Round) {
+        round.tasks.iter_mut().for_each(|task| task.is_solo = true);
+        self.tasks.retry(round.hash, round.tasks);
+    }
+
+    /// Handles a failed read or write of a round.
+    pub(in crate::shard::execution) fn on_round_failed(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        mut round: Round,
+        failure: Failure,
+    ) {
+        if failure == Failure::InDoubt && round.write_id.is_some() {
+            self.proposer_ids.retire(round.hash);
+        }
+        if round.doubt.is_some() || failure == Failure::InDoubt && round.can_settle() {
+            return self.settle_later(core, answers, round, failure);
+        }
+        if matches!((round.sent, failure), (Sent::Deferred, Failure::TooManySiblings)) {
+            return self.end_tasks(round, |_, to, _| answers.reply(core, to, TOO_MANY_DEFERRED));
+        }
+        let (hash, first) = (round.hash, &round.tasks[0]);
+        let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy);
+        if failure == Failure::Busy || may_pass && is_bootstrapping(core, first.target()) {
+            self.tasks.of(hash).extend_deadline(core);
+        }
+        let is_heard = self.tasks.of(hash).has_heard_majority;
+        let is_relaxed = || !first.needs_majority() && !is_heard && !has_majority(core, first.target());
+        if round.mode == CommitMode::Paxos && may_pass && (self.may_retry(core, hash) || is_relaxed()) {
+            // Without fullness reports, a full disk refuses the value that the commands behind a delete produce.
+            let is_delete = only_removes(&round.tasks[0]);
+            round.tasks[0].is_solo |= is_delete && failure == Failure::NotCoordinating;
+            return self.tasks.retry(round.hash, round.tasks);
+        }
+        let consistency = first.target().asker.consistency;
+        if (failure == Failure::TooLarge || failure.fullness().is_some()) && round.tasks.len() > 1 {
+            return self.retry_one_by_one(round);
+        }
+        // A read that has only shared the round may succeed alone.
+        let (reads, mut failed): (VecDeque<_>, VecDeque<_>) = round
+            .tasks
+            .into_iter()
+            .partition(|task| round.mode == CommitMode::Paxos && task.least_mode == CommitMode::QuorumRead);
+        self.tasks.put_back(hash, reads);
+        let first_delete = failed.iter().position(|task| matches!(task.job, Job::Run(Access::Delete)));
+        if let (Failure::NoReplicas, Some(place @ 1..)) = (failure, first_delete) {
+            // A delete may succeed where the commands before it have failed: on full disks, or without a majority.
+            self.tasks.put_back(hash, failed.split_off(place));
+        }
+        if round.mode == CommitMode::Paxos && failure == Failure::NoReplicas {
+            // Each would wait for the same acceptors until its own deadline.
+            let waiting = &mut self.tasks.of(hash).waiting;
+            let is_alike = |task: &mut Task| task.needs_majority() && task.target().asker.consistency == consistency;
+            failed.extend(std::iter::from_fn(|| waiting.pop_front_if(is_alike)));
+        }
+        failed.iter().for_each(|task| self.fail_task(core, answers, task, failure));
+        self.tasks.end_batch(hash);
+    }
+
+    /// Schedules a round that settles a write in doubt, if there is time and a majority.
+    fn settle_later(&mut self, core: &mut Core, answers: &mut impl Answers, mut round: Round, failure: Failure) {
+        let sent_us = if let Sent::Collection(_, sent_us) = round.sent { sent_us } else { core.now_us() };
+        if round.doubt.is_none() {
+            self.tasks.of(round.hash).reset_deadline(core);
+        } else if !mutated(Mutation::DoubtEndsAtDeadline) {
+            self.tasks.of(round.hash).extend_deadline(core);
+        }
+        let merges = round.target().policy.conflicts == Conflicts::Merge;
+        if mutated(Mutation::DeferAfterDoubt) && merges && !has_majority(core, round.target()) {
+            return self.tasks.retry(round.hash, round.tasks);
+        }
+        let is_lost = failure == Failure::TooLarge || failure == Failure::InDoubt && matches!(round.sent, Sent::Other);
+        // A key that merges is served without a majority, so its next commands must not wait for one.
+        let expects_majority = has_majority(core, round.target()) || !merges && hears_quorum(core, round.target());
+        if is_lost || !self.may_retry(core, round.hash) || !expects_majority {
+            return self.give_up_in_doubt(core, answers, &round);
+        }
+        let mut doubt = round.doubt.take().map_or(Doubt::new(sent_us, round.fullness), |doubt| *doubt);
+        doubt.write_id = doubt.write_id.or(round.write_id);
+        if let (Sent::Collection(receipt, _), Failure::InDoubt) = (round.sent, failure) {
+            core.counts.add(Metric::WritesRechecked, 1);
+            doubt.add(receipt, &round.tasks);
+            doubt.fullness = doubt.fullness.min(round.fullness);
+        }
+        self.tasks.of(round.hash).in_doubt = Some(Box::new((round.tasks, doubt)));
+        self.tasks.retry(round.hash, VecDeque::new());
+    }
+
+    pub(in crate::shard::execution) fn give_up_in_doubt(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        round: &Round,
+    ) {
+        round.tasks.iter().for_each(|task| self.fail_task(core, answers, task, Failure::InDoubt));
+        self.tasks.end_batch(round.hash);
+    }
+
+    pub(super) fn fail_task(&mut self, core: &mut Core, answers: &mut impl Answers, task: &Task, failure: Failure) {
+        let Some(command) = self.tasks.end_task(task) else { return };
+        let (id, to) = (command.queue(), command.to);
+        match (task.job, failure) {
+            (Job::Resolve(conflict), _) if conflict.is_harmless() => self.finish(core, answers, id, to, &task.reply),
+            (Job::Resolve(_), _) => self.fail(core, answers, id, to, Failure::InDoubt),
+            (Job::Run(Access::Read), Failure::InDoubt) => self.fail(core, answers, id, to, Failure::ReadTimeout),
+            _ => self.fail(core, answers, id, to, failure),
+        }
+    }
+}
