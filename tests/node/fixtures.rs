@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use support::directory::{Directory, files_below};
-use support::node::{Options, binary};
+use support::node::{Options, binary, free_ports};
 use support::resp::{Client, Reply};
 
 /// The keys with the first hash tag are in a partition file, and those with the second in the log.
@@ -25,13 +25,14 @@ fn copy_fixture(to: &Path) {
     }
 }
 
-/// The options of a standalone node on a restored snapshot of eight partitions.
-pub(crate) fn restored(name: &str, directory: &Directory) -> Options {
+/// The options of a node on a snapshot of eight partitions, which is restored with these flags.
+pub(crate) fn restored(name: &str, flags: &[&str], directory: &Directory) -> Options {
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/{name}.tar.gz"));
     let unpacked = Command::new("tar").arg("-xzf").arg(archive).current_dir(directory.path()).status();
     assert!(unpacked.expect("tar is installed").success());
     let (data, snapshot) = (directory.path().join("data"), directory.path().join(name));
-    let restored = Command::new(binary()).args(["admin", "restore"]).arg(snapshot).arg("--data").arg(&data).output();
+    let restored =
+        Command::new(binary()).args(["admin", "restore"]).arg(snapshot).arg("--data").arg(&data).args(flags).output();
     assert!(restored.as_ref().is_ok_and(|output| output.status.success()), "{restored:?}");
     let configuration = directory.path().join("annulus.toml");
     std::fs::write(&configuration, "partitions = 8\n").expect("the configuration can be written");
@@ -88,7 +89,10 @@ fn a_node_serves_the_collections_of_the_fixture() {
 #[test]
 fn a_node_serves_the_carts_of_the_fixture() {
     let directory = Directory::new("carts-fixture");
-    let node = restored("carts-1", &directory).start();
+    let (secret, peers) = (directory.path().join("secret"), format!("127.0.0.1:{}", free_ports()));
+    crate::relayed_cluster::write_secret(&secret, "correct horse battery");
+    let flags = ["--cluster", "restored", "--peer-listen", &peers, "--secret-file", &secret.to_string_lossy()];
+    let node = flags.into_iter().fold(restored("carts-1", &flags[..2], &directory), Options::argument).start();
     let mut client = node.client();
     for key in ["cart:folded", "cart:deferred"] {
         assert_eq!(strings(&client.words(&format!("HGETALL {key}"))), ["milk", "105", "tea", "green"], "{key}");

@@ -133,7 +133,7 @@ fn a_tree_replies_like_redis() {
 #[test]
 fn a_node_serves_the_trees_of_the_fixture() {
     let directory = Directory::new("trees-fixture");
-    let node = crate::fixtures::restored("trees-1", &directory).start();
+    let node = crate::fixtures::restored("trees-1", &[], &directory).start();
     let mut client = node.client();
     for (read, is_ordered) in
         [("LRANGE list 0 -1", true), ("ZRANGE zset 0 -1", true), ("HVALS hash", false), ("SMEMBERS set", false)]

@@ -37,7 +37,9 @@ fn settings() -> String {
 /// The metrics of replication, or all others, as `/metrics` describes them.
 fn metrics(of_cluster: bool) -> String {
     let exported = metrics::render(&NodeMetrics::new(1));
-    let replication = &METRICS[Metric::ReplicatedPuts as usize..=Metric::HintsKept as usize];
+    let ranges = [(Metric::ReplicatedPuts, Metric::HintsKept), (Metric::PinnedKeys, Metric::Suspicions)];
+    let replication: Vec<_> =
+        ranges.iter().flat_map(|(first, last)| &METRICS[*first as usize..=*last as usize]).collect();
     let all = exported.lines().filter_map(|line| line.strip_prefix("# HELP annulus_")?.split_once(' '));
     let rows =
         all.filter(|(name, _)| replication.iter().any(|row| row.name == *name) == of_cluster).map(|(name, help)| {
