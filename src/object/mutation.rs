@@ -313,8 +313,10 @@ mutations! {
     LateCommandsShareRead = "late-commands-share-read",
     /// A SET is acknowledged although reads return an earlier value with a later timestamp (S16).
     HiddenSetStays = "hidden-set-stays",
+    Narrow:
     /// A SET leaves an earlier value beside itself, which comes back when the SET is deleted or expires (S16).
     ReplacedValueStays = "replaced-value-stays",
+    Nodes:
     /// A value outlives a FLUSHALL if a command rewrites it meanwhile.
     FlushIgnoresBirth = "flush-ignores-birth",
     /// DEL reads and writes without a Paxos round, so an exact command can undo it.

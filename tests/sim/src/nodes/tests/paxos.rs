@@ -1,7 +1,10 @@
 //! CASPaxos commands on one key: concurrent with each other, and across a network partition.
 
+use annulus_cluster::base::mutation::{Mutation, switch};
+
 use super::connections::{bulk, integer};
 use super::scripted::{cluster, cluster_with};
+use crate::clock::MILLISECOND;
 
 #[test]
 fn locks_and_counters_are_exact_whichever_node_is_asked() {
@@ -125,4 +128,26 @@ fn of_concurrent_restores_of_a_new_key_exactly_one_succeeds() {
     let winner = replies.iter().position(|reply| reply == "+OK").unwrap();
     let payload = format!("${} {}", payloads[winner].len(), String::from_utf8_lossy(&payloads[winner]));
     assert_eq!(world.ask(clients[0], "DUMP k"), [payload]);
+}
+
+/// Two nodes set a key at about the same time. Returns whether the hidden value ever returns when the shown one expires.
+fn hidden_value_returns() -> bool {
+    let (mut world, clients) = cluster::<3>(1);
+    (0..12).any(|key| {
+        let (first, second) = (clients[key % 2], clients[1 - key % 2]);
+        world.say(first, &format!("SET {key} lasting"));
+        world.run_for(20 * key as u64);
+        assert_eq!(world.ask(second, &format!("SET {key} expiring PX 200")), ["+OK"]);
+        assert_eq!(world.receive(first, 1), ["+OK"]);
+        let before = world.ask_last(second, &format!("GET {key}"));
+        world.run_for(200 * MILLISECOND);
+        before == bulk("expiring") && world.ask_last(second, &format!("GET {key}")) != "$-1"
+    })
+}
+
+#[test]
+fn a_set_replaces_the_value_that_it_has_met() {
+    assert!(!hidden_value_returns());
+    let _on = switch(Some(Mutation::ReplacedValueStays));
+    assert!(hidden_value_returns());
 }
