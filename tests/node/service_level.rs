@@ -11,7 +11,7 @@ fn each_fault_is_reported_and_carts_and_queues_lose_nothing() {
     let directory = Directory::new("service-level");
     let (port, dev) = (free_ports(), directory.path().join("cluster"));
     let _cluster = LocalCluster::start(&dev, port, 3);
-    let options = "--service-level stop,split --fault-seconds 0.6 --workload cart,queue --keys 2 --patience 20000";
+    let options = "--service-level stop,split --fault-seconds 0.6 --workload cart,queue --keys 2 --timeout 20000";
     let options = format!("--dev {} {options}", dev.display());
     let load = Torture::start(&[port, port + 100, port + 200], directory.path(), &options);
     let report = load.finish_allowing(&["the service level was missed"]);
