@@ -216,3 +216,27 @@ fn a_fallback_in_another_zone_replaces_the_last_replica_there() {
     took_ms(&mut world, put);
     assert_eq!([3, 4, 5].map(|index| counters(&world, index).hints_taken), [1, 0, 1]);
 }
+
+#[test]
+fn a_distant_replica_holds_writes_back_only_once_it_is_overdue() {
+    let mut world = World::new(4);
+    world.quorum = Quorum { n: 1, r: 1, w: 1, pr: 0, pw: 0, dw: 1 };
+    for one in &mut world.nodes {
+        one.ring.members = (0..4).map(node).collect();
+        one.shard = one.shard.take().map(annulus_cluster::shard::Shard::with_ordered_clients);
+    }
+    // Each reply arrives one tick after its request.
+    for _ in 0..30 {
+        world.tick(10);
+        (0..world.packets.len()).for_each(|_| world.deliver(0));
+    }
+    let forwarded = b"abcdefg".map(|key| {
+        world.packets.clear();
+        world.put(FORWARDER, &[key], &WriteOptions { value: Some(b"v"), ..WriteOptions::default() });
+        let is_sent = world.packets.iter().any(|packet| packet.to == 0);
+        world.tick(10);
+        is_sent
+    });
+    // The replica is pinged in the fourth tick, and overdue in the sixth.
+    assert_eq!(forwarded, [true, true, true, true, true, true, false]);
+}

@@ -177,3 +177,69 @@ fn an_expired_cart_stays_until_its_extension_is_folded() {
     let _on = switch(Some(Mutation::CartPurgedBeforeFold));
     assert_eq!(fields(), Ok(vec![]));
 }
+
+#[test]
+fn the_winner_of_three_concurrent_expiries_does_not_depend_on_their_order() -> Verdict {
+    // In pairs each beats the next, and the last beats the first as a sliding expiry.
+    let mut expiries = [(0, 100), (0, 120), (50_000, 100)];
+    for _ in 0..expiries.len() {
+        let mut cluster = cluster_after(&[Hset("a", 1)]);
+        let began_ms = cluster.now_ms(0);
+        for (node, (ahead_ms, seconds)) in expiries.into_iter().enumerate() {
+            cluster.nodes[node].clock_ahead_ms = ahead_ms;
+            cluster.defer(node, node, &[Expire(seconds)])?;
+        }
+        cluster.converge()?;
+        assert_eq!((cluster.read(0).expires_at_ms - began_ms) / 1000, 120, "{expiries:?}");
+        expiries.rotate_left(1);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_run_does_not_take_over_the_expiry_of_another_run() -> Verdict {
+    let mut cluster = cluster_after(&[Hset("a", 1)]);
+    cluster.defer(2, 2, &[Hset("a", 2)])?;
+    cluster.defer(1, 1, &[Expire(1)])?;
+    cluster.repair(1, 2);
+    cluster.elapsed_ms += 2000;
+    cluster.defer(0, 2, &[Hset("b", 1)])?;
+    assert_eq!(converged(cluster)?, [("b", 1)]);
+    Ok(())
+}
+
+#[test]
+fn deleting_a_new_cart_does_not_bring_the_expired_one_back_for_a_slower_clock() -> Verdict {
+    let mut cluster = cluster_after(&[Hset("a", 1), Expire(10)]);
+    cluster.nodes[2].clock_ahead_ms = 50_000;
+    cluster.defer(2, 2, &[Hset("b", 1)])?;
+    cluster.defer(2, 2, &[Del])?;
+    assert_eq!(converged(cluster)?, []);
+    Ok(())
+}
+
+#[test]
+fn tags_beyond_the_expiry_begin_no_new_runs() -> Verdict {
+    let mut cluster = cluster_after(&[Hset("a", 1)]);
+    cluster.nodes[1].clock_ahead_ms = 50_000;
+    cluster.commit(Round { proposer: 1, ..Round::HEALTHY }, &[Hset("b", 1)])?;
+    cluster.defer(0, 0, &[Expire(10)])?;
+    for _ in 0..5 {
+        cluster.defer(0, 0, &[Hincrby("a", 1)])?;
+    }
+    assert_eq!(cluster.nodes[0].store.siblings().len(), 3, "the cart, a head and a tail");
+    Ok(())
+}
+
+#[test]
+fn a_side_without_the_cart_does_not_renew_its_default_expiry() -> Verdict {
+    let mut cluster = Cluster::with_sibling_limit(0);
+    cluster.default_ttl_ms = Some(100_000);
+    cluster.commit(Round::HEALTHY, &[Hset("a", 1)])?;
+    let expires_at_ms = cluster.read(0).expires_at_ms;
+    cluster.elapsed_ms += 50_000;
+    cluster.defer(3, 3, &[Hset("b", 1)])?;
+    cluster.converge()?;
+    assert_eq!(cluster.read(0).expires_at_ms, expires_at_ms);
+    Ok(())
+}
