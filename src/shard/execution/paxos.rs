@@ -177,6 +177,19 @@ fn refuse_beside_old_member(request: &Request<'_>, out: &mut Vec<u8>) {
     table::refuse(out, &title, if is_swap(request) { &OLD_MEMBER_OR_RELAXED } else { &OLD_MEMBER });
 }
 
+/// The write that a change needs, if any.
+#[inline]
+fn write_for<'a>(
+    target: Target<'_>,
+    object: &ReadObject<'a>,
+    change: &'a Change,
+    value_dot: Option<Dot>,
+) -> Option<Write<'a>> {
+    // Under last-writer-wins a delete must also discard an older write that no acceptor has seen (rule L3).
+    let always_deletes = target.policy.is_lww() && *change == Change::Delete && !mutated(Mutation::AbsentDeleteSkipped);
+    object.write_of(change, value_dot).or(always_deletes.then_some(Write::DELETE))
+}
+
 impl<D: Disk> Execution<D> {
     /// Queues a command for a batch of its key.
     pub(super) fn propose(&mut self, core: &mut Core, request: &Request<'_>, to: ReplyTo, out: &mut Vec<u8>) -> Reply {
@@ -269,11 +282,18 @@ impl<D: Disk> Execution<D> {
         let is_bypass = matches!(first.job, Job::Run(Access::Delete)) && mutated(Mutation::DeleteWithoutPaxos);
         let mode = match first.least_mode {
             CommitMode::Quorum if has_majority && !is_bypass => CommitMode::Paxos,
+            CommitMode::Quorum if queue.awaits_acceptors && must_wait_for_acceptors(core, first.target()) => {
+                CommitMode::Paxos
+            }
             CommitMode::Quorum if first.target().policy.conflicts == Conflicts::Merge => CommitMode::Deferred,
             least => least,
         };
         let deadline_us = match mode {
             CommitMode::Paxos if has_majority => deadline_us,
+            // Short attempts let other rounds of the key pass. Together they outlast the deadline.
+            CommitMode::Paxos if queue.awaits_acceptors => {
+                deadline_us.min(core.now_us() + 2 * core.timeout_us() / u64::from(TRIES_MAX))
+            }
             CommitMode::Paxos => deadline_us.min(core.now_us() + TRY_WITHOUT_MAJORITY_US),
             _ => core.now_us() + core.timeout_us(),
         };
@@ -371,10 +391,10 @@ impl<D: Disk> Execution<D> {
             Err(Missing::Thread(command)) => self.detach(core, round, &object, reach, command),
             Ok(WriteSet { change, .. })
                 if round.mode == CommitMode::Quorum
-                    && object.write_of(&change, None).is_some()
+                    && write_for(round.target(), &object, &change, None).is_some()
                     && must_wait_for_acceptors(core, round.target()) =>
             {
-                self.tasks.of(round.hash).has_heard_majority = true;
+                self.tasks.of(round.hash).awaits_acceptors = true;
                 self.tasks.retry(round.hash, round.tasks);
             }
             Ok(mut write_set) => {
@@ -490,10 +510,7 @@ impl<D: Disk> Execution<D> {
             _ => None,
         };
         let must_fence = round.fence.is_some() && !(reach == Reach::Owners && object.is_lasting_paxos_write());
-        // Under last-writer-wins a delete must also discard an older write that no acceptor has seen (rule L3).
-        let is_lww = round.target().policy.is_lww();
-        let always_deletes = is_lww && change == Change::Delete && !mutated(Mutation::AbsentDeleteSkipped);
-        let changed = object.write_of(&change, value_dot).or(always_deletes.then_some(Write::DELETE));
+        let changed = write_for(round.target(), object, &change, value_dot);
         let knows_births = core.cluster.view.routes.supports(Feature::ValueDots);
         let rewrite = || if knows_births { object.rewrite_with_birth() } else { object.rewrite() };
         let collected = match round.tasks[0].job {

@@ -51,8 +51,9 @@ pub(super) struct TaskQueue {
     pub(super) deadline_us: u64,
     extensions: u8,
     /// A majority answered the first task's read through another node, although this node considers that majority down.
-    /// Or a majority is up, and the task's W needs more nodes in any mode.
     pub(super) has_heard_majority: bool,
+    /// The first task has to write, and its W needs more nodes than are up. It retries with Paxos while that lasts.
+    pub(super) awaits_acceptors: bool,
     /// Tasks whose write ended in doubt. The next round is theirs.
     pub(super) in_doubt: Option<Box<(VecDeque<Task>, Doubt)>>,
     /// The key's tree, with the pages that were fetched for the first task.
@@ -178,6 +179,7 @@ impl TaskQueues {
         queue.enter(BatchState::Due);
         queue.tries = 0;
         queue.has_heard_majority = false;
+        queue.awaits_acceptors = false;
         match queue.waiting.is_empty() {
             true => drop(self.keys.remove(&hash)),
             false => self.due.push_back(hash),

@@ -13,7 +13,7 @@ use super::{Round, Sent, only_removes};
 use crate::commands::table::Access;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
-use crate::shard::execution::acceptors::{has_majority, hears_quorum, is_bootstrapping};
+use crate::shard::execution::acceptors::{has_majority, hears_quorum, is_bootstrapping, must_wait_for_acceptors};
 use crate::shard::execution::batch::CommitMode;
 use crate::shard::execution::receipts::Doubt;
 use crate::shard::execution::task::{Job, Task};
@@ -50,8 +50,10 @@ impl<D: Disk> Execution<D> {
         if failure == Failure::Busy || may_pass && is_bootstrapping(core, first.target()) {
             self.tasks.of(hash).extend_deadline(core);
         }
-        let is_heard = self.tasks.of(hash).has_heard_majority;
-        let is_relaxed = || !first.needs_majority() && !is_heard && !has_majority(core, first.target());
+        let queue = self.tasks.of(hash);
+        let keeps_paxos =
+            queue.has_heard_majority || queue.awaits_acceptors && must_wait_for_acceptors(core, first.target());
+        let is_relaxed = || !first.needs_majority() && !keeps_paxos && !has_majority(core, first.target());
         if round.mode == CommitMode::Paxos && may_pass && (self.may_retry(core, hash) || is_relaxed()) {
             // Without fullness reports, a full disk refuses the value that the commands behind a delete produce.
             let is_delete = only_removes(&round.tasks[0]);

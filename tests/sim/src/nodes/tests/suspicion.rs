@@ -146,21 +146,21 @@ fn an_acceptor_releases_a_holder_that_hears_nothing() {
 }
 
 /// Sends an increment through a node that is no replica, and runs until its accept waits for the disks.
-fn accept_in_flight(policy: &str) -> (World, [usize; 5], Client) {
+fn accept_in_flight(policy: &str, increment: &str) -> (World, [usize; 5], Client) {
     let (mut world, nodes) = five_nodes(policy);
-    timed(&mut world, nodes[4], "HINCRBY cart:k milk 1");
+    timed(&mut world, nodes[4], increment);
     world.run_for(10 * MILLISECOND);
     for machine in &mut world.machines {
         machine.slow_disk = (world.now + 10 * MILLISECOND, 60 * MILLISECOND);
     }
-    let client = begin(&mut world, nodes[4], "HINCRBY cart:k milk 1");
+    let client = begin(&mut world, nodes[4], increment);
     world.run_for(10 * MILLISECOND);
     (world, nodes, client)
 }
 
 #[test]
 fn an_accept_through_a_suspect_is_settled_by_its_receipt() {
-    let (mut world, [first, ..], client) = accept_in_flight("w 2");
+    let (mut world, [first, ..], client) = accept_in_flight("w 2", "HINCRBY cart:k milk 1");
     world.machines[first].paused_until = LASTING;
     world.run_for(250 * MILLISECOND);
     assert_eq!((world.replies(client), world.count(Metric::WritesRechecked)), (vec![":2".to_owned()], 1));
@@ -169,11 +169,40 @@ fn an_accept_through_a_suspect_is_settled_by_its_receipt() {
 #[test]
 fn a_round_that_has_sent_its_accept_is_not_deferred() {
     let execution = || {
-        let (mut world, [first, .., outsider], client) = accept_in_flight(CART);
+        let (mut world, [first, .., outsider], client) = accept_in_flight(CART, "HINCRBY cart:k milk 1");
         cut_for(&mut world, &[outsider], 400 * MILLISECOND);
         world.receive(client, 1);
         world.mend().unwrap();
         timed(&mut world, first, "HGET cart:k milk")
     };
     assert_catches(Mutation::SentAcceptRefused, execution, |reply, _| reply == "$1 2");
+}
+
+#[test]
+fn a_read_with_the_clients_own_r_waits_beyond_the_cut_off() {
+    let (mut world, [first, replica, third, ..]) = five_nodes(CART);
+    timed(&mut world, first, "SET cart:k v");
+    world.run_for(10 * MILLISECOND);
+    cut_for(&mut world, &[first, third], 650 * MILLISECOND);
+    let (reply, ms) = timed(&mut world, replica, "DYN.CONSISTENCY R 2; GET cart:k");
+    assert!(reply == "$1 v" && (650..750).contains(&ms), "{reply} after {ms} ms");
+}
+
+#[test]
+fn an_exact_write_waits_for_its_proposer_beyond_the_cut_off() {
+    let (mut world, [first, .., outsider], client) = accept_in_flight(CART, "INCR cart:k");
+    world.network.links[first][outsider].cut_until = world.now + 400 * MILLISECOND;
+    world.run_for(350 * MILLISECOND);
+    assert_eq!(world.replies(client).pop(), None);
+    assert_eq!(world.receive(client, 1), [":2"]);
+}
+
+#[test]
+fn a_delete_that_waits_for_its_w_takes_a_fallback_that_returns() {
+    let (mut world, [first, _, third, fallback, last]) = five_nodes("w 3");
+    timed(&mut world, first, "SET cart:k v");
+    cut_for(&mut world, &[fallback], 2200 * MILLISECOND);
+    cut_for(&mut world, &[third, last], LASTING);
+    world.run_for(2 * SECOND);
+    assert_eq!(timed(&mut world, first, "DEL cart:k").0, ":1");
 }
