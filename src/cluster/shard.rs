@@ -445,7 +445,7 @@ impl Parts {
     }
 
     fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
-        turn.avoid(node);
+        turn.avoid_for_writes(node);
         turn.common.suspicion.on_unreachable(node);
         turn.common.fullness.forget(node);
         turn.common.latencies.on_unreachable(node);

@@ -26,9 +26,12 @@
 //!
 //! Invariant: no node is asked for two slots; a slot's hint is always for that slot's replica.
 
+mod timeouts;
+
 use annulus_object::{Fullness, ObjectView};
 use smallvec::SmallVec;
 
+pub(crate) use self::timeouts::Urgency;
 use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, Home, NodeId, RequestId, StoreToken};
 use crate::base::limits::carrying_us;
@@ -39,7 +42,7 @@ use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::latency::Timing;
 use crate::data_plane::message::{Message, WRITE_KEY_AT, declared_bytes};
-use crate::data_plane::quorum::{Keeping, SlotState, Verdict, WriteTally};
+use crate::data_plane::quorum::{Keeping, Verdict, WriteTally};
 use crate::paxos::acceptor::acceptor_positions;
 use crate::replica::is_young;
 
@@ -49,8 +52,6 @@ pub(crate) const OWN_COPY: u8 = 0x40;
 const OWN_HINT: u8 = 0x80;
 /// The round trip of a write is measured up to about 64 KiB.
 const TIMED_CARRYING_US_MAX: u64 = 16_000;
-/// Leaves a fallback the time to store a copy within 300 ms.
-const DISK_TIMEOUT_US: u64 = 250_000;
 
 /// Which replicas' replies count for PW, by their routes fingerprint.
 #[derive(Debug, Default, Clone, Copy)]
@@ -74,10 +75,9 @@ pub(crate) struct Copies {
     pub(crate) object: Vec<u8>,
     quorum: Quorum,
     deadline_us: u64,
-    /// Halfway to the deadline: the latest end of the wait for a second zone.
-    zones_until_us: u64,
-    /// The timeout of this node, and of the nodes that answer pings: they only wait for their disks.
-    disks_until_us: u64,
+    /// Halfway to the deadline: the latest end of the wait for a second zone, or for a late replica.
+    halfway_us: u64,
+    started_us: u64,
     owners: SmallVec<[NodeId; 5]>,
     tally: WriteTally,
     strictness: Strictness,
@@ -140,8 +140,8 @@ impl Copies {
     ) {
         let list = turn.preference_list(key.partition, quorum.n);
         (self.partition, self.hash, self.quorum, self.deadline_us) = (key.partition, key.hash, quorum, deadline_us);
-        self.zones_until_us = turn.now.steady_us.midpoint(deadline_us);
-        self.disks_until_us = self.zones_until_us.min(turn.now.steady_us + DISK_TIMEOUT_US);
+        self.halfway_us = turn.now.steady_us.midpoint(deadline_us);
+        self.started_us = turn.now.steady_us;
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
         self.owners.clear();
@@ -183,7 +183,9 @@ impl Copies {
         assert!(self.tally.was_asked(turn.common.node), "the coordinator stores its write (rule S4)");
         for slot in 0..self.owners.len() {
             let owner = self.owners[slot];
-            let is_missing = !self.tally.was_asked(owner) || turn.is_avoided(owner);
+            let is_missing = !self.tally.was_asked(owner)
+                || turn.is_avoided(owner)
+                    && self.grace_until_us(turn, slot, Urgency::ClientWaits) <= turn.now.steady_us;
             if !is_missing {
                 self.wait_for(turn, id, owner, slot);
                 continue;
@@ -314,38 +316,6 @@ impl Copies {
         }
     }
 
-    fn awaits_disk(&self, context: &EventContext<'_>, slot: usize) -> bool {
-        self.tally
-            .waiting()
-            .any(|(node, of)| of == slot && (node == context.common.node || context.answers_pings(node)))
-    }
-
-    fn awaits_only_suspects(&self, context: &EventContext<'_>, slot: usize) -> bool {
-        self.tally.waiting().all(|(node, of)| of != slot || context.is_suspected(node))
-    }
-
-    /// The nodes that have not replied.
-    pub(crate) fn awaited(&self) -> impl Iterator<Item = NodeId> {
-        self.tally.waiting().map(|(node, _)| node)
-    }
-
-    /// Times out the slots that wait only for suspects and have another fallback. Returns true if there is one.
-    pub(crate) fn expire_suspects(&mut self, context: &EventContext<'_>) -> bool {
-        // A node may be silent because it is busy with this very write.
-        if carrying_us(self.object.len()) > TIMED_CARRYING_US_MAX {
-            return false;
-        }
-        let mut has_expired = false;
-        for slot in 0..self.owners.len() {
-            let is_open = self.tally.is_waiting(slot) && !self.tally.is_kept(slot);
-            if is_open && self.awaits_only_suspects(context, slot) && self.next_fallback(context, slot).is_some() {
-                self.due_us[slot] = context.now.steady_us;
-                has_expired = true;
-            }
-        }
-        has_expired
-    }
-
     /// Stores a local hint for the slot's replica, because no other node has its copy.
     fn hint_here(&mut self, turn: &mut EventContext<'_>, id: Handle, slot: usize) {
         let (bit, target) = (1 << slot, self.owners[slot]);
@@ -448,12 +418,22 @@ impl Copies {
     ) -> bool {
         let is_acceptor = matches!(self.strictness, Strictness::Fixed(only) if only == mark)
             && context.is_complete_replica(self.partition, node);
-        let is_elsewhere = |other| context.routes.zone(other) != context.routes.zone(context.common.node);
-        let awaited = self.tally.waiting().map(|(other, _)| other).filter(|other| context.is_usable(*other));
-        let mut others = awaited.chain(self.tally.redundant_copies()).filter(|other| *other != node);
         is_acceptor
             && self.quorum.w.max(self.quorum.dw) <= self.quorum.pw
-            && (!is_elsewhere(node) || others.any(is_elsewhere))
+            && !self.is_only_second_zone(context, node, |other| context.is_usable(other))
+    }
+
+    /// Whether no other node outside this node's zone has the write, or is likely to store it.
+    fn is_only_second_zone(
+        &self,
+        context: &EventContext<'_>,
+        node: NodeId,
+        is_likely: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let is_elsewhere = |other| context.routes.zone(other) != context.routes.zone(context.common.node);
+        let awaited = self.awaited().filter(|other| is_likely(*other));
+        let mut others = awaited.chain(self.tally.redundant_copies()).filter(|other| *other != node);
+        is_elsewhere(node) && !others.any(is_elsewhere)
     }
 
     /// An acceptor has promised a higher ballot. It is up, so it gets the object as a repair, and needs no hint.
@@ -533,53 +513,7 @@ impl Copies {
         let lost = self.owners.iter().copied().zip(0..).filter(|(_, slot)| self.tally.is_lost(*slot));
         let awaited = self.tally.waiting().chain(lost).filter(|(node, _)| is_elsewhere(*node));
         let due_us = awaited.map(|(_, slot)| self.due_us[slot]).max()?;
-        Some(due_us.min(self.zones_until_us)).filter(|until_us| *until_us > turn.now.steady_us)
-    }
-
-    /// Asks another node for every unstored slot whose reply is overdue. With `hurries`, a local hint replaces a reply
-    /// that may still come.
-    pub(crate) fn reroute(&mut self, turn: &mut EventContext<'_>, id: Handle, hurries: bool) {
-        for slot in 0..self.owners.len() {
-            if self.tally.is_kept(slot) || self.own_hints >> slot & 1 == 1 {
-                continue;
-            }
-            let is_late = self.due_us[slot] <= turn.now.steady_us;
-            if self.tally.is_waiting(slot) && !is_late {
-                continue;
-            }
-            if turn.now.steady_us < self.disks_until_us && !hurries && self.awaits_disk(turn, slot) {
-                self.due_us[slot] = self.disks_until_us;
-                continue;
-            }
-            for (node, of) in self.tally.waiting() {
-                if of == slot && node != turn.common.node {
-                    turn.avoid(node);
-                }
-            }
-            if !self.stand_in(turn, id, slot) && hurries {
-                self.hint_here(turn, id, slot);
-            }
-        }
-    }
-
-    /// When a slot next needs attention: while its reply is pending or, with `sends_again`, a resend is.
-    pub(crate) fn next_reroute_us(&self, turn: &EventContext<'_>, sends_again: bool) -> Option<u64> {
-        let soon_us = turn.now.steady_us + 1;
-        let next_us = |(slot, state): (usize, SlotState)| {
-            let due_us = self.due_us[slot];
-            let is_lost = state.is_lost && (!state.is_kept || self.tally.needs_replicas());
-            let is_waiting = state.is_waiting && !state.is_kept;
-            let can_ask = state.is_unconfirmed || (is_lost && turn.routes.is_up(self.owners[slot]));
-            let can_reroute = is_waiting && !self.tally.is_closed(slot) && self.own_hints >> slot & 1 == 0;
-            if can_reroute || (sends_again && can_ask) {
-                // Timers fire late, so another reply may arrive between the due time and its timer.
-                return Some(due_us.max(soon_us));
-            }
-            // Once no node is left to ask, only the deadline changes anything.
-            let is_open = is_waiting || (sends_again && is_lost);
-            (is_open && due_us >= soon_us).then_some(due_us)
-        };
-        (0..self.owners.len()).zip(self.tally.states()).filter_map(next_us).min()
+        Some(due_us.min(self.halfway_us)).filter(|until_us| *until_us > turn.now.steady_us)
     }
 
     /// At the deadline, stores a local hint for every replica with no known copy.

@@ -23,7 +23,7 @@ use crate::base::ids::{Fingerprint, Home, NodeId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::coordinator::compose::{Composed, Obstacle, SavedWrite, WriteRef, compose, shrink};
-use crate::coordinator::copies::{Copies, OWN_COPY};
+use crate::coordinator::copies::{Copies, OWN_COPY, Urgency};
 use crate::coordinator::written_objects::return_object;
 use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::effect::Failure;
@@ -410,7 +410,7 @@ impl Put {
             WriteOutcome::Refused(Refusal::NotOwner) if self.is_new_replica(turn, from.0) => {
                 // It has not heard of the ring yet, so it gets the copy again, like a lost one.
                 self.copies.on_unreachable(from.0, true);
-                self.copies.reroute(turn, id, false);
+                self.copies.reroute(turn, id, self.urgency(false));
                 return self.settle(turn, id);
             }
             WriteOutcome::Refused(Refusal::Promised) if self.copies.needs_no_fallback_for(turn, from) => {
@@ -474,7 +474,7 @@ impl Put {
             Phase::Queued | Phase::Loading => {}
             Phase::Copying => {
                 if !is_over {
-                    self.copies.reroute(turn, id, is_crowded && self.is_answered);
+                    self.copies.reroute(turn, id, self.urgency(is_crowded));
                     // Once the client has its reply, hints are enough.
                     if !self.is_answered {
                         self.copies.send_again(turn, id);
@@ -482,6 +482,14 @@ impl Put {
                 }
                 self.settle(turn, id);
             }
+        }
+    }
+
+    fn urgency(&self, is_crowded: bool) -> Urgency {
+        match (self.is_answered, is_crowded) {
+            (false, _) => Urgency::ClientWaits,
+            (true, false) => Urgency::Background,
+            (true, true) => Urgency::Overloaded,
         }
     }
 

@@ -31,6 +31,8 @@ struct AvoidedNode {
     heard_us: Option<u64>,
     /// When it first timed out after its last reply.
     silent_since_us: Option<u64>,
+    /// A write has timed out or may be lost. After a late read alone, writes need no hints.
+    has_missed_write: bool,
 }
 
 impl AvoidedNodes {
@@ -39,6 +41,7 @@ impl AvoidedNodes {
         let heard_us = self.silent.iter().find(|silent| silent.node == node).and_then(|silent| silent.heard_us);
         let silent_since_us =
             self.silent_since_us(node).filter(|_| self.is_doubted(node, now_us, limits)).or(Some(now_us));
+        let has_missed_write = self.has_missed_write(node, now_us, limits);
         self.remove(node);
         if self.silent.len() == NODES_MAX {
             self.silent.remove(0);
@@ -49,7 +52,19 @@ impl AvoidedNodes {
             trial: None,
             heard_us,
             silent_since_us,
+            has_missed_write,
         });
+    }
+
+    /// Starts to avoid a node that may lack a write.
+    pub(crate) fn add_for_writes(&mut self, node: NodeId, now_us: u64, limits: &Limits) {
+        self.add(node, now_us, limits);
+        self.silent.last_mut().expect("it was just added").has_missed_write = true;
+    }
+
+    /// Whether the node may lack a write, and is not yet known to have recovered.
+    pub(crate) fn has_missed_write(&self, node: NodeId, now_us: u64, limits: &Limits) -> bool {
+        self.is_doubted(node, now_us, limits) && self.silent.iter().any(|it| it.node == node && it.has_missed_write)
     }
 
     /// Stops avoiding a node that is up.

@@ -225,6 +225,16 @@ impl<'a> EventContext<'a> {
         self.common.silent.add(node, self.now.steady_us, &self.common.limits);
     }
 
+    /// Avoids a node, and meanwhile sends its copies to fallbacks too.
+    pub(crate) fn avoid_for_writes(&mut self, node: NodeId) {
+        self.common.silent.add_for_writes(node, self.now.steady_us, &self.common.limits);
+    }
+
+    /// Whether a node was avoided for writes, and is not yet known to have recovered.
+    pub(crate) fn has_missed_write(&self, node: NodeId) -> bool {
+        self.common.silent.has_missed_write(node, self.now.steady_us, &self.common.limits)
+    }
+
     /// Gives priority to anti-entropy with a replica that lacks a write for which no hint exists. If this node is that
     /// replica, it compares with all the others.
     pub(crate) fn note_dirty(&mut self, partition: PartitionId, node: NodeId) {

@@ -94,6 +94,11 @@ impl Parts {
 }
 
 impl EventContext<'_> {
+    /// Whether this core would suspect a peer that falls silent. Version 0.1.0 answers no ping.
+    pub(crate) fn can_ping(&self, node: NodeId) -> bool {
+        self.routes.knows_ends() && self.common.latencies.has_replied(node, 0)
+    }
+
     /// Whether a peer answers pings in time and is no slower than the others. Its late reply waits for a disk or a third node.
     pub(crate) fn answers_pings(&self, node: NodeId) -> bool {
         let latencies = &self.common.latencies;

@@ -149,3 +149,19 @@ fn distant_zones_defer_no_write_and_make_no_hint() {
     world.found().unwrap();
     assert_no_false_alarm(with_keyspace(world, CART));
 }
+
+#[test]
+fn only_a_long_stall_of_one_node_makes_hints() {
+    for (stall_ms, makes_hints) in [(110, false), (200, false), (800, true)] {
+        let (mut world, _) = five_nodes(CART);
+        let mut load = Load::new(&mut world, 0..5, 0..5);
+        for _ in 0..200 {
+            load.step(&mut world, LASTING);
+        }
+        let before = world.count(Metric::SloppyCopies);
+        world.machines[0].paused_until = world.now + stall_ms * MILLISECOND;
+        load.finish_after(&mut world, SECOND);
+        let counts = (world.count(Metric::SloppyCopies) > before, world.count(Metric::WritesDeferred));
+        assert_eq!(counts, (makes_hints, 0), "a stall of {stall_ms} ms");
+    }
+}
