@@ -22,4 +22,10 @@ fn each_fault_is_reported_and_carts_and_queues_lose_nothing() {
     }
     assert!(rows.iter().any(|row| row["fault"] != "none" && row["due"] != 0), "{report}");
     assert!(rows.iter().any(|row| row["fault"] != "none" && row["excluded"] != 0), "{report}");
+
+    let options = format!("--dev {} --service-level cut --workload cart --count 30 --timeout 20000", dev.display());
+    let load = Torture::start(&[port, port + 100, port + 200], directory.path(), &options);
+    let too_short = "the load ended before the fault `cut` was measured: raise --count";
+    let report = load.finish_allowing(&["the service level was missed", &format!("faults: {too_short}")]);
+    assert_eq!(report["fault_driver"], too_short);
 }

@@ -117,13 +117,15 @@ impl Driver {
         self.wait(length);
         for fault in faults {
             if self.shared.is_over() {
-                break;
+                return Err(HookError::LoadEnded(fault.name()));
             }
             eprintln!("torture: fault {}", fault.name());
             self.inject(0, *fault)?;
             self.wait(length);
             self.heal_all()?;
-            self.wait(length / 2);
+            if !self.wait(length / 2) {
+                return Err(HookError::LoadEnded(fault.name()));
+            }
         }
         Ok(())
     }

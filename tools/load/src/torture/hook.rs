@@ -52,6 +52,9 @@ pub(crate) enum HookError {
         /// The I/O error.
         error: io::Error,
     },
+    /// The clients stopped during a sequence of faults.
+    #[error("the load ended before the fault `{0}` was measured: raise --count")]
+    LoadEnded(&'static str),
     /// A node did not take SHUTDOWN.
     #[error("node {0} does not shut down: {1}")]
     Shutdown(usize, Failure),
