@@ -222,7 +222,10 @@ impl<'a> OrMap<'a> {
     /// The stored form: the collection that it shows, and the versions.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let present = self.elements.iter().filter_map(|(label, versions)| Some((*label, shown(versions)?, versions)));
+        let present = self
+            .elements
+            .iter()
+            .filter_map(|(label, versions)| Some((*label, shown(versions, self.is_cumulative)?, versions)));
         let present: Vec<_> = present.collect();
         let mut stored = pack(self.of_type, present.iter().map(|(label, value, _)| Element { label, value }));
         Section::Versions.append(&mut stored, |out| {
@@ -340,6 +343,23 @@ mod tests {
         let mut map = OrMap::of_version(&root).unwrap();
         map.fold([write].into_iter(), NOW_MS);
         assert_eq!(collection_of(&map.encode()).unwrap().packed(), hash("a=1 b=2"));
+    }
+
+    #[test]
+    fn an_increment_adds_to_a_concurrent_fraction_but_not_to_text() {
+        let root = hash("n=10");
+        let increment = deferred(&root, "n=12", &["n+"], 1);
+        let sums =
+            [("10.5", "12.5"), ("-2.05", "-0.05"), ("-0.25", "1.75"), ("1.2.3", "1.2.3"), (".-1", ".-1"), ("a", "a")];
+        for (value, sum) in sums {
+            let merged = folded(&root, &[&increment, &deferred(&root, &format!("n={value}"), &["n"], 2)]);
+            let older = collection_of(&merged).unwrap();
+            assert_eq!(older.packed(), hash(&format!("n={value}")));
+            let mut map = OrMap::of(older);
+            map.make_cumulative();
+            assert_eq!(map.changes_to(older, &[], 3).counts(), (0, 0));
+            assert_eq!(collection_of(&map.encode()).unwrap().iter().next().unwrap().value, sum.as_bytes());
+        }
     }
 
     #[test]

@@ -129,7 +129,8 @@ impl<'a> OrMap<'a> {
             let position = self.positions.get(label).copied();
             let old = position.map_or(&[][..], |position| &self.elements[position].1);
             let keeps_old = match effects.get(label).map(|effect| (effect.base, effect.split(old, value))) {
-                None if shown(old).as_deref() == Some(value) => true,
+                // The map may have been stored in either format.
+                None if [true, false].iter().any(|format| shown(old, *format).as_deref() == Some(value)) => true,
                 Some((base, Some((number, sum)))) => {
                     let is_set = base == Base::NewValue;
                     if is_set {

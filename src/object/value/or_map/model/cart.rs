@@ -29,7 +29,8 @@ pub(super) struct Cart {
 impl Cart {
     /// What a map shows until its expiry.
     pub(super) fn of(map: &OrMap<'_>) -> Self {
-        let field = |name: &'static str| Some((name, integer(&shown(map.versions_of(name.as_bytes()))?).unwrap()));
+        let field =
+            |name: &'static str| Some((name, integer(&shown(map.versions_of(name.as_bytes()), true)?).unwrap()));
         Self { fields: FIELDS.into_iter().filter_map(field).collect(), expires_at_ms: map.expires_at_ms() }
     }
 
