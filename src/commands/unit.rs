@@ -139,6 +139,20 @@ pub(crate) fn is_on_collection(row: &Row, args: Args<'_>) -> bool {
         || row.command() == Some(Command::Exec) && commands(args).any(|(row, _)| row.is_on_collection())
 }
 
+/// Whether a command is a unit whose only writes are like EXPIRE and DEL, which a cart takes without a majority. It may
+/// read no other type: GET and DEL of a string, or LRANGE and DEL, must deliver a value once.
+pub(crate) fn only_expires_or_deletes(row: &Row, args: Args<'_>) -> bool {
+    let is_allowed = |(row, args): (&Row, Args<'_>)| match row.access_class(args) {
+        Some(Access::Read) => {
+            matches!(row.group, table::Group::Hash | table::Group::Set)
+                || matches!(row.name, "ttl" | "pttl" | "exists" | "type")
+        }
+        Some(Access::Expiry | Access::Delete) => row.group != table::Group::String,
+        _ => false,
+    };
+    row.command() == Some(Command::Exec) && !watches(args) && commands(args).all(is_allowed)
+}
+
 /// Whether a command is a unit that brings the values of other keys, to combine them.
 pub(crate) fn has_excerpts(row: &Row, args: Args<'_>) -> bool {
     row.command() == Some(Command::Exec) && args.get(FIRST_COMMAND_AT) == Some(&WITH_EXCERPTS)

@@ -96,7 +96,7 @@ impl Suspects {
     }
 
     /// `None` for a key that is not served when cut off.
-    fn cut_off_after(&self, routes: &dyn Routes, key: &[u8]) -> Option<CutOffAfter> {
+    pub(crate) fn cut_off_after(&self, routes: &dyn Routes, key: &[u8]) -> Option<CutOffAfter> {
         let (table, index) = (routes.keyspaces(), routes.keyspaces().find(key));
         let after =
             if mutated(Mutation::SuspicionShrinksQuorum) { CutOffAfter::MIN } else { table.cut_off_after(index) };

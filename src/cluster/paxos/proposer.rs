@@ -214,6 +214,9 @@ impl Proposer {
         if self.origin.is_forward() && (!is_able || self.yields(turn, &acceptors) || self.is_misdirected(turn)) {
             return self.fail(turn, Failure::NotCoordinating);
         }
+        if !is_able && self.is_refused_beyond_cut_off(turn) {
+            return self.fail(turn, Failure::NoReplicas);
+        }
         if !is_able || acceptors.len() < self.needed() || turn.common.drain.includes(self.partition) {
             return self.wait();
         }

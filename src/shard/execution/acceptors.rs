@@ -13,6 +13,33 @@ use super::suspects::request_options;
 use crate::node::view::cluster_view::ClusterView;
 use crate::shard::core::Core;
 
+/// What the attempts of a key's first task have shown of its acceptors.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Majority {
+    /// Nothing that this node's view does not show.
+    #[default]
+    ByView,
+    /// A majority has answered through another node, although this node considers it down.
+    Heard,
+    /// The task has to write, and its W needs more nodes than are up. It retries with Paxos while that lasts.
+    Awaited,
+    /// This node reaches a majority, but no acceptor could propose.
+    Unusable,
+}
+
+impl Majority {
+    /// Whether a Paxos round is likely to succeed.
+    #[inline]
+    pub(super) fn is_available(self, core: &Core, target: Target<'_>) -> bool {
+        self == Self::Heard || self != Self::Unusable && has_majority(core, target)
+    }
+
+    /// Whether a task that needs no majority still runs in a Paxos round.
+    pub(super) fn is_awaited(self, core: &Core, target: Target<'_>) -> bool {
+        self == Self::Awaited && must_wait_for_acceptors(core, target)
+    }
+}
+
 /// Whether a majority of the key's acceptors is reachable, and as many as the command's R and W require.
 pub(super) fn has_majority(core: &Core, target: Target<'_>) -> bool {
     let (view, quorum) = (&core.cluster.view, read_quorum(core, target));

@@ -32,7 +32,7 @@ use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::value::{self, Outcome, Receipt, or_map};
 use annulus_object::{Actor, Context, Dot, Fullness, Write};
 
-use super::acceptors::{has_majority, must_wait_for_acceptors, round_options};
+use super::acceptors::{Majority, has_majority, must_wait_for_acceptors, round_options};
 use super::batch::{Batch, CommitMode, Missing};
 use super::conflict::Conflict;
 use super::deferred::defer;
@@ -196,6 +196,12 @@ impl<D: Disk> Execution<D> {
         let is_on_collection = unit::is_on_collection(request.row, request.args);
         let needs_majority = match request.access() {
             Access::Merge => request.policy.conflicts != Conflicts::Merge,
+            Access::Exact
+                if request.policy.conflicts == Conflicts::Merge
+                    && unit::only_expires_or_deletes(request.row, request.args) =>
+            {
+                false
+            }
             // A transaction whose first SET is refused goes on with the stored value.
             Access::Exact | Access::Overwrite => {
                 is_on_collection && !mutated(Mutation::CollectionWithoutPaxos)
@@ -266,7 +272,7 @@ impl<D: Disk> Execution<D> {
             return self.read_round(core, round, deadline_us);
         }
         let first = &queue.waiting[0];
-        let has_majority = queue.has_heard_majority || has_majority(core, first.target());
+        let has_majority = queue.majority.is_available(core, first.target());
         let in_the_way = || {
             let is_awaited = |task: &Task| task.command().is_some_and(|it| self.queues.has_waiting(it.queue()));
             let last_awaited = || Some(queue.waiting.iter().rposition(is_awaited)? + 1);
@@ -282,16 +288,14 @@ impl<D: Disk> Execution<D> {
         let is_bypass = matches!(first.job, Job::Run(Access::Delete)) && mutated(Mutation::DeleteWithoutPaxos);
         let mode = match first.least_mode {
             CommitMode::Quorum if has_majority && !is_bypass => CommitMode::Paxos,
-            CommitMode::Quorum if queue.awaits_acceptors && must_wait_for_acceptors(core, first.target()) => {
-                CommitMode::Paxos
-            }
+            CommitMode::Quorum if queue.majority.is_awaited(core, first.target()) => CommitMode::Paxos,
             CommitMode::Quorum if first.target().policy.conflicts == Conflicts::Merge => CommitMode::Deferred,
             least => least,
         };
         let deadline_us = match mode {
             CommitMode::Paxos if has_majority => deadline_us,
             // Short attempts let other rounds of the key pass. Together they outlast the deadline.
-            CommitMode::Paxos if queue.awaits_acceptors => {
+            CommitMode::Paxos if queue.majority == Majority::Awaited => {
                 deadline_us.min(core.now_us() + 2 * core.timeout_us() / u64::from(TRIES_MAX))
             }
             CommitMode::Paxos => deadline_us.min(core.now_us() + TRY_WITHOUT_MAJORITY_US),
@@ -328,12 +332,15 @@ impl<D: Disk> Execution<D> {
             round.tasks[0].least_mode = CommitMode::Quorum;
             return self.tasks.retry(hash, round.tasks);
         }
-        if matches!(round.mode, CommitMode::Quorum | CommitMode::Deferred) && !mutated(Mutation::DeleteWithoutPaxos) {
+        if matches!(round.mode, CommitMode::Quorum | CommitMode::Deferred)
+            && self.tasks.of(hash).majority != Majority::Unusable
+            && !mutated(Mutation::DeleteWithoutPaxos)
+        {
             let (routes, quorum) = (&*core.cluster.view.routes, read_quorum(core, round.target()));
             let is_heard = reach == Reach::Owners && read_reaches_acceptors(routes, partition, quorum);
             if is_heard || has_majority(core, round.target()) {
                 // A majority answers after all, so other nodes may run Paxos rounds on the key.
-                self.tasks.of(hash).has_heard_majority = is_heard;
+                self.tasks.of(hash).majority = if is_heard { Majority::Heard } else { Majority::ByView };
                 return self.tasks.retry(hash, round.tasks);
             }
         }
@@ -394,7 +401,7 @@ impl<D: Disk> Execution<D> {
                     && write_for(round.target(), &object, &change, None).is_some()
                     && must_wait_for_acceptors(core, round.target()) =>
             {
-                self.tasks.of(round.hash).awaits_acceptors = true;
+                self.tasks.of(round.hash).majority = Majority::Awaited;
                 self.tasks.retry(round.hash, round.tasks);
             }
             Ok(mut write_set) => {

@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 
 use annulus_object::KeyMap;
 
+use super::acceptors::Majority;
 use super::paxos::Round;
 use super::receipts::Doubt;
 use super::request::Parked;
@@ -50,10 +51,7 @@ pub(super) struct TaskQueue {
     pub(super) tries: u8,
     pub(super) deadline_us: u64,
     extensions: u8,
-    /// A majority answered the first task's read through another node, although this node considers that majority down.
-    pub(super) has_heard_majority: bool,
-    /// The first task has to write, and its W needs more nodes than are up. It retries with Paxos while that lasts.
-    pub(super) awaits_acceptors: bool,
+    pub(super) majority: Majority,
     /// Tasks whose write ended in doubt. The next round is theirs.
     pub(super) in_doubt: Option<Box<(VecDeque<Task>, Doubt)>>,
     /// The key's tree, with the pages that were fetched for the first task.
@@ -178,8 +176,7 @@ impl TaskQueues {
         assert!(queue.in_doubt.is_none(), "tasks in doubt are answered or retried");
         queue.enter(BatchState::Due);
         queue.tries = 0;
-        queue.has_heard_majority = false;
-        queue.awaits_acceptors = false;
+        queue.majority = Majority::ByView;
         match queue.waiting.is_empty() {
             true => drop(self.keys.remove(&hash)),
             false => self.due.push_back(hash),

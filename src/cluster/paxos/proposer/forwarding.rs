@@ -38,7 +38,8 @@ impl Proposer {
     /// Whether this node leaves a forwarded round to others: it reaches too few acceptors, or it is demoted and they have a
     /// quorum without it.
     pub(super) fn yields(&self, turn: &EventContext<'_>, acceptors: &Nodes) -> bool {
-        if acceptors.len() < self.needed() && !turn.routes.standing(self.partition).is_moving {
+        if (acceptors.len() < self.needed() || self.is_cut_off(turn)) && !turn.routes.standing(self.partition).is_moving
+        {
             return true;
         }
         let others = || acceptors.iter().filter(|other| !turn.is_demoted(**other)).count();

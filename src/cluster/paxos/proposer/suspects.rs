@@ -7,6 +7,7 @@ use crate::base::feature::Feature;
 use crate::base::ids::{NodeId, PartitionId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
+use crate::coordinator::put::NODES_RETRY_US;
 use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::effect::Failure;
 use crate::data_plane::event::{Key, Quorum};
@@ -38,10 +39,35 @@ impl Proposer {
         if extended_until_us.is_some_and(|until_us| context.now.steady_us < until_us + lease_us(context)) {
             return false;
         }
+        if self.origin.is_forward() && matches!(self.phase, Phase::Asking | Phase::Waiting) && self.is_cut_off(context)
+        {
+            // The sender may reach a better proposer.
+            self.fail(context, Failure::NotCoordinating);
+            return true;
+        }
         match self.remote_holder() {
             Some((holder, _)) => has_waiters && self.release_suspect(context, holder),
             None => self.has_quorum_without_suspects(context) && self.leave_suspects(context, id),
         }
+    }
+
+    /// Whether this node lacks a quorum because acceptors are cut off for the key.
+    pub(super) fn is_cut_off(&self, context: &EventContext<'_>) -> bool {
+        let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
+        context.suspects().nodes().any(|node| context.is_cut_off(node, &self.key))
+            && !context.suspects().can_prepare(context.routes, context.common.node, &key, self.quorum)
+    }
+
+    /// Whether the acceptors have refused to propose for `cut-off-after`. In a partial network partition this node may
+    /// reach a majority of them, although they do not reach each other.
+    pub(super) fn is_refused_beyond_cut_off(&self, context: &EventContext<'_>) -> bool {
+        let has_retried = self.retry_us > NODES_RETRY_US;
+        let after = context.suspects().cut_off_after(context.routes, &self.key);
+        self.options.has(RequestOptions::ENDS_WHEN_CUT_OFF)
+            && !self.refused_by.is_empty()
+            && has_retried
+            && !context.routes.standing(self.partition).is_moving
+            && after.is_some_and(|after| context.now.steady_us >= self.began_us + after.as_us())
     }
 
     /// Ends the round. A write is awaited if links have only broken: its proposer may still have a majority.

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Failure;
+use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_object::keyspace::Conflicts;
 
@@ -13,13 +14,27 @@ use super::{Round, Sent, only_removes};
 use crate::commands::table::Access;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
-use crate::shard::execution::acceptors::{has_majority, hears_quorum, is_bootstrapping, must_wait_for_acceptors};
+use crate::shard::execution::acceptors::{Majority, has_majority, hears_quorum, is_bootstrapping};
 use crate::shard::execution::batch::CommitMode;
 use crate::shard::execution::receipts::Doubt;
 use crate::shard::execution::task::{Job, Task};
 use crate::shard::execution::{Answers, Execution};
 
 const TOO_MANY_DEFERRED: &[u8] = b"-NOQUORUM the key has taken as many writes as it may without a majority of its replicas; nothing was changed: check which nodes are down\r\n";
+
+/// Whether a cart's writes are deferred because their prepare has failed, although a majority seems to be available.
+fn is_deferred_despite(core: &Core, majority: Majority, round: &Round) -> bool {
+    let target = round.target();
+    let is_deferrable = |task: &Task| task.least_mode == CommitMode::Quorum && matches!(task.job, Job::Run(_));
+    round.mode == CommitMode::Paxos
+        && matches!(round.sent, Sent::NoChange)
+        && target.policy.conflicts == Conflicts::Merge
+        && core.serves_cut_off(target.policy)
+        && round.tasks.iter().any(is_deferrable)
+        && majority.is_available(core, target)
+        && !core.cluster.view.routes.standing(target.key.partition).is_moving
+        && !is_bootstrapping(core, target)
+}
 
 impl<D: Disk> Execution<D> {
     /// Repeats a batch that was refused and has had no effect, so that only the commands at fault get the error.
@@ -50,10 +65,16 @@ impl<D: Disk> Execution<D> {
         if failure == Failure::Busy || may_pass && is_bootstrapping(core, first.target()) {
             self.tasks.of(hash).extend_deadline(core);
         }
-        let queue = self.tasks.of(hash);
-        let keeps_paxos =
-            queue.has_heard_majority || queue.awaits_acceptors && must_wait_for_acceptors(core, first.target());
-        let is_relaxed = || !first.needs_majority() && !keeps_paxos && !has_majority(core, first.target());
+        let majority = self.tasks.of(hash).majority;
+        if failure == Failure::NoReplicas
+            && majority != Majority::Unusable
+            && is_deferred_despite(core, majority, &round)
+        {
+            self.tasks.of(hash).majority = Majority::Unusable;
+            return self.tasks.retry(hash, round.tasks);
+        }
+        let keeps_paxos = || majority.is_available(core, first.target()) || majority.is_awaited(core, first.target());
+        let is_relaxed = || !first.needs_majority() && !keeps_paxos();
         if round.mode == CommitMode::Paxos && may_pass && (self.may_retry(core, hash) || is_relaxed()) {
             // Without fullness reports, a full disk refuses the value that the commands behind a delete produce.
             let is_delete = only_removes(&round.tasks[0]);

@@ -87,3 +87,22 @@ fn an_expired_cart_is_purged_once_the_gc_horizon_has_passed_it() {
     world.reconnect();
     world.run_to_purge("cart:1");
 }
+
+#[test]
+fn a_cut_off_cart_takes_transactions_that_write_no_element() {
+    let (mut world, [minority, majority, _]) =
+        split_carts("HSET cart:1 a 1; EXPIRE cart:1 100; SET cart:token t; HSET other a 1");
+    for commands in ["GET cart:token; DEL cart:token", "GET cart:token; PEXPIRE cart:token 0", "HLEN other; DEL other"]
+    {
+        let reply = world.ask_last(minority, &format!("MULTI; {commands}; EXEC"));
+        assert!(reply.contains("NOQUORUM"), "{commands}: {reply}");
+    }
+    assert_eq!(world.ask(majority, "HSET cart:1 b 2"), [":1"]);
+    for commands in ["EXISTS cart:1; EXPIRE cart:1 500", "EXPIRE cart:1 600; PERSIST cart:1", "HLEN cart:1; DEL cart:1"]
+    {
+        assert_eq!(world.ask_last(minority, &format!("MULTI; {commands}; EXEC")), "*2 :1 :1", "{commands}");
+    }
+    world.reconnect();
+    world.run_to_fold("cart:1");
+    assert_eq!(world.ask(majority, "HGETALL cart:1"), [array(&["b", "2"])]);
+}

@@ -206,3 +206,20 @@ fn a_delete_that_waits_for_its_w_takes_a_fallback_that_returns() {
     world.run_for(2 * SECOND);
     assert_eq!(timed(&mut world, first, "DEL cart:k").0, ":1");
 }
+
+#[test]
+fn a_cart_is_served_by_a_node_whose_replicas_do_not_reach_each_other() {
+    let (mut world, [first, second, third, outsider, _]) = five_nodes(CART);
+    timed(&mut world, outsider, "HSET cart:k milk 1 tea 1");
+    cut_for(&mut world, &[third], LASTING);
+    world.cut(first, &[second]);
+    world.run_for(10 * MILLISECOND);
+    for (commands, expected, most_ms) in [("HINCRBY cart:k milk 1", ":2", 700), ("HDEL cart:k tea", ":1", 300)] {
+        let (reply, ms) = timed(&mut world, outsider, commands);
+        assert!(reply == expected && ms < most_ms, "{commands}: {reply} after {ms} ms");
+    }
+    assert!(timed(&mut world, outsider, "HSETNX cart:k egg 1").0.starts_with("-NOQUORUM"));
+    assert_eq!(timed(&mut world, outsider, "HSETNX cart:k egg 1; HINCRBY cart:k milk 1").0, ":3");
+    world.mend().unwrap();
+    assert_eq!(timed(&mut world, third, "HGETALL cart:k").0, "*2 $4 milk $1 3");
+}
