@@ -3,10 +3,10 @@
 //! A hint costs a further write and a handoff, and a busy replica usually stores its copy a little later. So the slot goes
 //! to a fallback
 //!
-//! * at once, if the replica has recently timed out on a write, or if it is suspected and the quorum needs its slot;
-//! * after the usual timeout, if the client still waits, and the replica is suspected or a second zone depends on it;
-//! * after 250 ms, if the client still waits;
-//! * after 500 ms, if the write is acknowledged.
+//! * without a grace period, if the replica has recently timed out on a write, or if it is silent and the quorum or a
+//!   second zone depends on it;
+//! * after 250 ms, if the client still waits, and the replica is suspected or a second zone depends on it;
+//! * otherwise after 500 ms. When all nodes are busy, fallbacks only add to their load.
 //!
 //! Invariant: these times decide only when a hint is made. Every slot has a copy or a hint by the deadline.
 
@@ -18,8 +18,8 @@ use crate::data_plane::event_context::EventContext;
 use crate::data_plane::quorum::SlotState;
 
 /// Leaves a fallback the time to store a copy within 300 ms.
-const CLIENT_GRACE_US: u64 = 250_000;
-const BACKGROUND_GRACE_US: u64 = 500_000;
+const SHORT_GRACE_US: u64 = 250_000;
+const LONG_GRACE_US: u64 = 500_000;
 
 /// How much depends on the copies that are still outstanding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,8 @@ impl Copies {
             let own = context.common.node;
             for node in self.awaited_for(slot).filter(|node| *node != own) {
                 // A replica that loses its slot early needs no further hints once it replies again.
-                if now_us < self.after_us(CLIENT_GRACE_US) && urgency != Urgency::Overloaded {
+                let grace_us = if context.is_suspected(node) { LONG_GRACE_US } else { SHORT_GRACE_US };
+                if now_us < self.after_us(grace_us) && urgency != Urgency::Overloaded {
                     context.avoid(node);
                 } else {
                     context.avoid_for_writes(node);
@@ -64,19 +65,16 @@ impl Copies {
     /// The time before which no further node is asked for a slot, even if its reply is late.
     pub(super) fn grace_until_us(&self, context: &EventContext<'_>, slot: usize, urgency: Urgency) -> u64 {
         let replica = self.owners[slot];
-        let may_be_busy =
-            self.awaited_for(slot).eq([replica]) && context.can_ping(replica) && !context.has_missed_write(replica);
-        let lacks_zone = || {
-            !context.is_slow(replica)
-                && self.is_only_second_zone(context, replica, |other| context.answers_pings(other))
-        };
+        let may_be_busy = self.awaited_for(slot).eq([replica])
+            && (replica == context.common.node || context.can_ping(replica))
+            && !context.has_missed_write(replica);
+        let lacks_zone = self.is_only_second_zone(context, replica, |other| context.answers_pings(other));
         let grace_us = match urgency {
             Urgency::Overloaded => 0,
-            Urgency::Background if may_be_busy => BACKGROUND_GRACE_US,
-            _ if self.awaits_disk(context, slot) => CLIENT_GRACE_US,
-            _ if !may_be_busy || lacks_zone() => 0,
-            _ if !context.is_suspected(replica) => CLIENT_GRACE_US,
-            _ if self.has_quorum_without_suspects(context) => context.common.limits.reroute_after_us,
+            Urgency::Background if may_be_busy => LONG_GRACE_US,
+            _ if may_be_busy && !lacks_zone && !context.is_suspected(replica) => LONG_GRACE_US,
+            _ if self.awaits_disk(context, slot) || may_be_busy && context.is_slow(replica) => SHORT_GRACE_US,
+            _ if may_be_busy && !lacks_zone && self.has_quorum_without_suspects(context) => SHORT_GRACE_US,
             _ => 0,
         };
         self.after_us(grace_us)
