@@ -50,6 +50,7 @@ mod worker;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::rc::Rc;
 
 use annulus_cluster::data_plane::event::Now as ProtocolNow;
@@ -211,6 +212,9 @@ pub struct Execution<D: Disk> {
     repairs_since_us: Option<u64>,
     iterations: Iterations,
 }
+
+// The released type is unwind safe. A long command now holds the node's shared state, which would remove the auto trait.
+impl<D: Disk + UnwindSafe> UnwindSafe for Execution<D> where D::File: UnwindSafe + RefUnwindSafe {}
 
 impl<D: Disk> Execution<D> {
     /// Creates the execution state over a recovered engine.
