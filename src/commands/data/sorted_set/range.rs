@@ -45,6 +45,26 @@ impl<T: PartialOrd> Cut<T> {
     }
 }
 
+impl Cut<&[u8]> {
+    /// The number of members before it. With equal scores a tree finds the place in one descent. A binary search by rank
+    /// would fetch a leaf in each step.
+    fn position(self, set: Elements<'_>) -> Result<usize, Stop> {
+        let (label, suffix) = match self {
+            Self::Start => return Ok(0),
+            Self::Before(label) => (label, &b""[..]),
+            Self::After(label) => (label, &b"\0"[..]),
+            Self::Finish => return Ok(set.len()),
+        };
+        if let (Elements::Paged(tree), Some(last @ 1..)) = (set, set.len().checked_sub(1)) {
+            let ends = set.at_all(&[0, last])?;
+            if ends[0].score() >= ends[1].score() {
+                return Ok(tree.rank_of(ends[0].score(), &[label, suffix].concat())?);
+            }
+        }
+        Ok(set.partition_point(|member| self.follows(&member.label))?)
+    }
+}
+
 impl Cut<f64> {
     /// The number of members before it.
     fn position(self, set: Elements<'_>) -> Result<usize, Stop> {
@@ -93,7 +113,7 @@ impl<'a> Bounds<'a> {
         let [start, end] = match self {
             Self::Rank([start, stop]) => return Ok(elements::positions(start, stop, set.len())),
             Self::Score(cuts) => cuts.map(|cut| cut.position(set)),
-            Self::Lex(cuts) => cuts.map(|cut| Ok(set.partition_point(|member| cut.follows(&member.label))?)),
+            Self::Lex(cuts) => cuts.map(|cut| cut.position(set)),
         };
         let start = start?;
         Ok(start..end?.max(start))
