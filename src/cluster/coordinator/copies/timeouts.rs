@@ -69,10 +69,12 @@ impl Copies {
             && (replica == context.common.node || context.can_ping(replica))
             && !context.has_missed_write(replica);
         let lacks_zone = self.is_only_second_zone(context, replica, |other| context.answers_pings(other));
+        // The wait for a second zone ends halfway, so a fallback there has to be asked well before.
+        let may_need_zone = self.is_only_second_zone(context, replica, |_| false);
         let grace_us = match urgency {
             Urgency::Overloaded => 0,
             Urgency::Background if may_be_busy => LONG_GRACE_US,
-            _ if may_be_busy && !lacks_zone && !context.is_suspected(replica) => LONG_GRACE_US,
+            _ if may_be_busy && !may_need_zone && !context.is_suspected(replica) => LONG_GRACE_US,
             _ if self.awaits_disk(context, slot) || may_be_busy && context.is_slow(replica) => SHORT_GRACE_US,
             _ if may_be_busy && !lacks_zone && self.has_quorum_without_suspects(context) => SHORT_GRACE_US,
             _ => 0,

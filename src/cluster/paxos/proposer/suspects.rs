@@ -55,6 +55,7 @@ impl Proposer {
     pub(super) fn is_cut_off(&self, context: &EventContext<'_>) -> bool {
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
         context.suspects().nodes().any(|node| context.is_cut_off(node, &self.key))
+            && !context.routes.standing(self.partition).is_moving
             && !context.suspects().can_prepare(context.routes, context.common.node, &key, self.quorum)
     }
 

@@ -4,9 +4,10 @@ use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::base::mutation::{Mutation, switch};
 
 use super::connections::Client;
-use super::scripted::{LASTING, cluster};
+use super::scripted::{LASTING, cluster, three_nodes};
 use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::nodes::World;
+use crate::nodes::shape::{Scenario, Shape};
 
 pub(super) const CART: &str = "preset cart cut-off-after 125ms";
 const KEY: &str = "cart:k";
@@ -222,4 +223,24 @@ fn a_cart_is_served_by_a_node_whose_replicas_do_not_reach_each_other() {
     assert_eq!(timed(&mut world, outsider, "HSETNX cart:k egg 1; HINCRBY cart:k milk 1").0, ":3");
     world.mend().unwrap();
     assert_eq!(timed(&mut world, third, "HGETALL cart:k").0, "*2 $4 milk $1 3");
+}
+
+#[test]
+fn a_fallback_in_a_second_zone_stands_in_for_slow_disks_in_time() {
+    let shape = Shape {
+        scenario: Scenario::Stretched,
+        founders: 6,
+        machines: 6,
+        distances: [10 * MILLISECOND; 3],
+        ..three_nodes()
+    };
+    let (world, [first, second, third]) = World::founded(shape, KEY).unwrap();
+    let mut world = with_keyspace(world, "w 2");
+    timed(&mut world, first, "SET cart:k old");
+    for replica in [second, third] {
+        world.machines[replica].slow_disk = (LASTING, 20 * SECOND);
+    }
+    // After 500 ms a copy in the coordinator's own zone would be enough.
+    let (reply, ms) = timed(&mut world, first, "SET cart:k new");
+    assert!(reply == "+OK" && (100..400).contains(&ms), "{reply} after {ms} ms");
 }
