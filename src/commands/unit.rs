@@ -139,7 +139,7 @@ pub(crate) fn is_on_collection(row: &Row, args: Args<'_>) -> bool {
         || row.command() == Some(Command::Exec) && commands(args).any(|(row, _)| row.is_on_collection())
 }
 
-/// Whether a command is a unit whose only writes are like EXPIRE and DEL, which a cart takes without a majority. It may
+/// Whether a command is a transaction whose only writes are like EXPIRE and DEL, which a cart takes without a majority. It may
 /// read no other type: GET and DEL of a string, or LRANGE and DEL, must deliver a value once.
 pub(crate) fn only_expires_or_deletes(row: &Row, args: Args<'_>) -> bool {
     let is_allowed = |(row, args): (&Row, Args<'_>)| match row.access_class(args) {

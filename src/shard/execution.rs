@@ -213,7 +213,7 @@ pub struct Execution<D: Disk> {
     iterations: Iterations,
 }
 
-// The released type is unwind safe. A long command now holds the node's shared state, which would remove the auto trait.
+// The released type is unwind safe. The `LongCommand` of its worker would remove the auto trait.
 impl<D: Disk + UnwindSafe> UnwindSafe for Execution<D> where D::File: UnwindSafe + RefUnwindSafe {}
 
 impl<D: Disk> Execution<D> {

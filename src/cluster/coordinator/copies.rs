@@ -75,8 +75,6 @@ pub(crate) struct Copies {
     pub(crate) object: Vec<u8>,
     quorum: Quorum,
     deadline_us: u64,
-    /// Halfway to the deadline: the latest end of the wait for a second zone, or for a late replica.
-    halfway_us: u64,
     started_us: u64,
     owners: SmallVec<[NodeId; 5]>,
     tally: WriteTally,
@@ -140,7 +138,6 @@ impl Copies {
     ) {
         let list = turn.preference_list(key.partition, quorum.n);
         (self.partition, self.hash, self.quorum, self.deadline_us) = (key.partition, key.hash, quorum, deadline_us);
-        self.halfway_us = turn.now.steady_us.midpoint(deadline_us);
         self.started_us = turn.now.steady_us;
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
@@ -513,7 +510,7 @@ impl Copies {
         let lost = self.owners.iter().copied().zip(0..).filter(|(_, slot)| self.tally.is_lost(*slot));
         let awaited = self.tally.waiting().chain(lost).filter(|(node, _)| is_elsewhere(*node));
         let due_us = awaited.map(|(_, slot)| self.due_us[slot]).max()?;
-        Some(due_us.min(self.halfway_us)).filter(|until_us| *until_us > turn.now.steady_us)
+        Some(due_us.min(self.halfway_us())).filter(|until_us| *until_us > turn.now.steady_us)
     }
 
     /// At the deadline, stores a local hint for every replica with no known copy.

@@ -16,7 +16,7 @@ use crate::shard::core::Core;
 /// What the attempts of a key's first task have shown of its acceptors.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Majority {
-    /// Nothing that this node's view does not show.
+    /// This node's failure detector decides.
     #[default]
     ByView,
     /// A majority has answered through another node, although this node considers it down.

@@ -115,7 +115,7 @@ fn start(settings: &Settings, run: String) -> Result<Arc<Shared>, String> {
         keys: Keys::new(run, settings.keys),
         epoch,
         end: epoch + settings.length,
-        patience: settings.patience,
+        timeout: settings.timeout,
         rate: settings.rate,
         stays: settings.stays,
         has_dedicated_clients: settings.requires_service_level,
@@ -190,7 +190,7 @@ fn assess(settings: &Settings, shared: &Shared, load: FinishedLoad<Vec<Log>>, ca
     let plan = verify::Plan {
         endpoints: &settings.endpoints,
         run: &shared.keys.run,
-        patience: settings.settle,
+        settle_timeout: settings.settle,
         skew_ns: nanoseconds(settings.skew),
     };
     let found = verify::run(plan, &history);

@@ -50,7 +50,7 @@ impl Copies {
             for node in self.awaited_for(slot).filter(|node| *node != own) {
                 // A replica that loses its slot early needs no further hints once it replies again.
                 let grace_us = if context.is_suspected(node) { LONG_GRACE_US } else { SHORT_GRACE_US };
-                if now_us < self.after_us(grace_us) && urgency != Urgency::Overloaded {
+                if now_us < self.grace_end_us(grace_us) && urgency != Urgency::Overloaded {
                     context.avoid(node);
                 } else {
                     context.avoid_for_writes(node);
@@ -79,12 +79,17 @@ impl Copies {
             _ if may_be_busy && !lacks_zone && self.has_quorum_without_suspects(context) => SHORT_GRACE_US,
             _ => 0,
         };
-        self.after_us(grace_us)
+        self.grace_end_us(grace_us)
+    }
+
+    /// Halfway to the deadline: the latest end of the wait for a second zone, or for a late replica.
+    pub(super) fn halfway_us(&self) -> u64 {
+        self.started_us.midpoint(self.deadline_us)
     }
 
     /// The end of a grace period, which leaves a fallback half of the write's time.
-    fn after_us(&self, grace_us: u64) -> u64 {
-        self.halfway_us.min(self.started_us + grace_us)
+    fn grace_end_us(&self, grace_us: u64) -> u64 {
+        self.halfway_us().min(self.started_us + grace_us)
     }
 
     fn has_quorum_without_suspects(&self, context: &EventContext<'_>) -> bool {
@@ -127,13 +132,13 @@ impl Copies {
     }
 
     /// When a slot next needs attention: while its reply is pending or, with `sends_again`, a resend is.
-    pub(crate) fn next_reroute_us(&self, turn: &EventContext<'_>, sends_again: bool) -> Option<u64> {
-        let soon_us = turn.now.steady_us + 1;
+    pub(crate) fn next_reroute_us(&self, context: &EventContext<'_>, sends_again: bool) -> Option<u64> {
+        let soon_us = context.now.steady_us + 1;
         let next_us = |(slot, state): (usize, SlotState)| {
             let due_us = self.due_us[slot];
             let is_lost = state.is_lost && (!state.is_kept || self.tally.needs_replicas());
             let is_waiting = state.is_waiting && !state.is_kept;
-            let can_ask = state.is_unconfirmed || (is_lost && turn.routes.is_up(self.owners[slot]));
+            let can_ask = state.is_unconfirmed || (is_lost && context.routes.is_up(self.owners[slot]));
             let can_reroute = is_waiting && !self.tally.is_closed(slot) && self.own_hints >> slot & 1 == 0;
             if can_reroute || (sends_again && can_ask) {
                 // Timers fire late, so another reply may arrive between the due time and its timer.

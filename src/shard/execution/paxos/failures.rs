@@ -23,7 +23,7 @@ use crate::shard::execution::{Answers, Execution};
 const TOO_MANY_DEFERRED: &[u8] = b"-NOQUORUM the key has taken as many writes as it may without a majority of its replicas; nothing was changed: check which nodes are down\r\n";
 
 /// Whether a cart's writes are deferred because their prepare has failed, although a majority seems to be available.
-fn is_deferred_despite(core: &Core, majority: Majority, round: &Round) -> bool {
+fn defers_after_failed_prepare(core: &Core, majority: Majority, round: &Round) -> bool {
     let target = round.target();
     let is_deferrable = |task: &Task| task.least_mode == CommitMode::Quorum && matches!(task.job, Job::Run(_));
     round.mode == CommitMode::Paxos
@@ -66,10 +66,7 @@ impl<D: Disk> Execution<D> {
             self.tasks.of(hash).extend_deadline(core);
         }
         let majority = self.tasks.of(hash).majority;
-        if failure == Failure::NoReplicas
-            && majority != Majority::Unusable
-            && is_deferred_despite(core, majority, &round)
-        {
+        if failure == Failure::NoReplicas && defers_after_failed_prepare(core, majority, &round) {
             self.tasks.of(hash).majority = Majority::Unusable;
             return self.tasks.retry(hash, round.tasks);
         }

@@ -38,7 +38,7 @@ pub(crate) struct Shared {
     /// When it ends.
     pub end: Instant,
     /// Reply timeout.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Attempts per second per client; `None` for a closed loop.
     pub rate: Option<f64>,
     /// Clients never fail over to another node.
@@ -225,7 +225,7 @@ impl Client {
         let mut turn = Turn {
             conversation: self.conversation.as_mut().expect("it is connected"),
             connection: self.connection,
-            patience: self.shared.patience,
+            timeout: self.shared.timeout,
             epoch: self.shared.epoch,
             random: &mut self.random,
             client: self.number,

@@ -66,8 +66,8 @@ pub(crate) fn run(settings: &Settings, shared: &Shared, clock_slack: Duration) -
 fn complete_flush(shared: &Shared) {
     for endpoint in &shared.endpoints {
         let is_acknowledged = || {
-            let conversation = Conversation::open(*endpoint, shared.patience);
-            conversation.is_ok_and(|mut node| node.ask(&[b"FLUSHALL"], Instant::now() + shared.patience).is_ok())
+            let conversation = Conversation::open(*endpoint, shared.timeout);
+            conversation.is_ok_and(|mut node| node.ask(&[b"FLUSHALL"], Instant::now() + shared.timeout).is_ok())
         };
         while !shared.is_over() && !is_acknowledged() {
             std::thread::sleep(RETRY_PAUSE);

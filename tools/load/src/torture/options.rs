@@ -126,6 +126,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "N", default_value_t = 2_000_000)]
     count: u64,
     /// How long a client waits for an answer, milliseconds
+    // The alias is the released name.
     #[arg(long, visible_alias = "patience", value_name = "MS", default_value_t = 2000)]
     timeout: u64,
     /// Clients never go to another node than their own
@@ -175,7 +176,7 @@ pub(crate) struct Settings {
     /// Attempts at most.
     pub attempts_max: u64,
     /// Reply timeout.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Clients stay with their node.
     pub stays: bool,
     /// W.
@@ -240,7 +241,7 @@ impl Options {
             keys: within("keys", keys, 1, KEYS_MAX)?,
             rate: rate.map(|rate| rate / f64::from(clients)).or(requires_service_level.then_some(SERVICE_RATE)),
             attempts_max: within("count", self.count, 1, ATTEMPTS_MAX)?,
-            patience: Duration::from_millis(within("timeout", self.timeout, 10, 60_000)?),
+            timeout: Duration::from_millis(within("timeout", self.timeout, 10, 60_000)?),
             stays: self.stay || requires_service_level,
             write_quorum: within("write-quorum", self.write_quorum, 1, nodes)?,
             skew: Duration::from_millis(within("clock-skew", skew_ms, 0, 3_600_000)?),

@@ -30,7 +30,7 @@ pub(crate) struct Plan<'a> {
     /// The run's name, which is part of every key.
     pub run: &'a str,
     /// How long the cluster may take to converge.
-    pub patience: Duration,
+    pub settle_timeout: Duration,
     /// Maximum clock skew.
     pub skew_ns: u64,
 }
@@ -61,7 +61,7 @@ pub(crate) fn run(plan: Plan<'_>, history: &History) -> Found {
             agreed_after_s = Some(began.elapsed().as_secs_f64());
             break;
         }
-        if began.elapsed() > plan.patience {
+        if began.elapsed() > plan.settle_timeout {
             break;
         }
         std::thread::sleep(PAUSE);

@@ -84,7 +84,7 @@ pub(crate) struct Turn<'a> {
     /// The connection's unique id.
     pub connection: u64,
     /// Reply timeout.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// When the run began.
     pub epoch: Instant,
     /// The client's random number generator.
@@ -127,7 +127,7 @@ impl Turn<'_> {
     }
 
     fn ask(&mut self, arguments: &[&[u8]]) -> Result<Answer, Failure> {
-        self.conversation.ask(arguments, Instant::now() + self.patience)
+        self.conversation.ask(arguments, Instant::now() + self.timeout)
     }
 
     /// A fresh identifier.
@@ -151,7 +151,7 @@ impl Turn<'_> {
 
     fn read(&mut self, key: Key, options: &[&[u8]]) -> Result<(Vec<u8>, Vec<Sibling>), Failure> {
         self.doing = Attempt::Read;
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.timeout;
         let versions = versions(self.conversation, (key, options), &self.keys.run, deadline)?;
         self.read_done_ns = Some(self.now_ns());
         Ok(versions)

@@ -128,7 +128,7 @@ impl Round<'_> {
     fn connect_to(&self, endpoint: SocketAddr, client: usize) -> io::Result<Connection> {
         let mut stream = connect_within(endpoint, CONNECT_TIMEOUT)?;
         stream.socket().set_read_timeout(Some(CONNECT_TIMEOUT))?;
-        stream.socket().set_write_timeout(Some(self.shared.patience))?;
+        stream.socket().set_write_timeout(Some(self.shared.timeout))?;
         stream.write_all(&Request::parse("PING").encode())?;
         let mut reply = [0; 7];
         stream.read_exact(&mut reply)?;
@@ -156,7 +156,7 @@ impl Round<'_> {
     }
 
     fn await_replies(&self, connection: &mut Connection) -> io::Result<Vec<Message>> {
-        let deadline = Instant::now() + self.shared.patience;
+        let deadline = Instant::now() + self.shared.timeout;
         let mut messages = Vec::new();
         while self.recorder().history.pending(connection.id) > 0 {
             let left = deadline.checked_duration_since(Instant::now()).ok_or(ErrorKind::TimedOut)?;
@@ -165,9 +165,9 @@ impl Round<'_> {
         Ok(messages)
     }
 
-    fn receive(&self, connection: &mut Connection, patience: Duration) -> io::Result<Vec<Message>> {
+    fn receive(&self, connection: &mut Connection, timeout: Duration) -> io::Result<Vec<Message>> {
         let mut buffer = [0; 4096];
-        connection.stream.socket().set_read_timeout(Some(patience))?;
+        connection.stream.socket().set_read_timeout(Some(timeout))?;
         match connection.stream.read(&mut buffer) {
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
             Ok(count) => Ok(self.recorder().history.receive(connection.id, &buffer[..count], self.epoch.elapsed())),

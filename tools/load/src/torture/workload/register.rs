@@ -11,7 +11,7 @@ pub(crate) fn attempt(turn: &mut Turn<'_>) -> Result<(), Failure> {
     let key = turn.keys.pick(Kind::Register, turn.random);
     if turn.random.random_bool(0.5) {
         turn.doing = Attempt::Read;
-        let found = shown(turn.conversation, key, &turn.keys.run, Instant::now() + turn.patience)?;
+        let found = shown(turn.conversation, key, &turn.keys.run, Instant::now() + turn.timeout)?;
         turn.own.note_read(key, found);
         return Ok(());
     }
