@@ -19,6 +19,7 @@
 use annulus_base::bytes::Reader;
 
 mod collection;
+pub mod decimal;
 mod edit;
 mod elements;
 pub mod or_map;

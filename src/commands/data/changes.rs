@@ -1,6 +1,6 @@
 //! Commands that compute a string from the one before: counters, and writes to a part of a value. The expiry stays.
 
-pub(crate) mod decimal;
+use annulus_object::value::decimal::Decimal;
 
 use crate::commands::call::{Call, NOT_AN_INTEGER, Stop};
 use crate::commands::data::parse_integer;
@@ -8,7 +8,6 @@ use crate::commands::draft::Computed;
 use crate::commands::table::Access::Exact;
 use crate::commands::table::access::{ACCESS, INSERT, RW, UPDATE};
 use crate::commands::table::{Row, rows};
-use decimal::Decimal;
 
 pub(crate) const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";

@@ -1,5 +1,7 @@
 //! Floating-point arguments, in the forms that C's `strtod` reads: decimal, hexadecimal, or infinity by name.
 
+use annulus_object::value::decimal::parse_hexadecimal;
+
 /// Parses a number. Overflow gives infinity, and underflow gives zero.
 pub(crate) fn parse_saturating(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
@@ -16,34 +18,6 @@ pub(crate) fn is_zero(text: &[u8]) -> bool {
     let exponent_mark = if text.iter().any(|byte| byte.eq_ignore_ascii_case(&b'x')) { b'p' } else { b'e' };
     let mut mantissa = text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&exponent_mark));
     mantissa.all(|byte| *byte == b'0' || !byte.is_ascii_hexdigit())
-}
-
-/// Parses forms such as `0x10` and `-0x1.8p3`. The exponent is decimal, and gives a power of two.
-#[cold]
-pub(crate) fn parse_hexadecimal(text: &str) -> Option<f64> {
-    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let number = unsigned.strip_prefix('0')?.strip_prefix(['x', 'X'])?;
-    let (digits, exponent) = number.split_once(['p', 'P']).unwrap_or((number, "0"));
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    if whole.is_empty() && fraction.is_empty() {
-        return None;
-    }
-    let mut exponent = i64::from(exponent.parse::<i32>().ok()?) - 4 * i64::try_from(fraction.len()).ok()?;
-    let mut mantissa = 0_u64;
-    for digit in whole.chars().chain(fraction.chars()) {
-        let digit = u64::from(digit.to_digit(16)?);
-        if mantissa >> 60 == 0 {
-            mantissa = mantissa << 4 | digit;
-        } else {
-            // Further digits only decide the rounding.
-            mantissa |= u64::from(digit != 0);
-            exponent += 4;
-        }
-    }
-    // Two factors, because the power alone may be out of range where the product is not.
-    let exponent = exponent.clamp(-2000, 2000) as i32;
-    let magnitude = mantissa as f64 * 2_f64.powi(exponent / 2) * 2_f64.powi(exponent - exponent / 2);
-    Some(if text.starts_with('-') { -magnitude } else { magnitude })
 }
 
 #[cfg(test)]

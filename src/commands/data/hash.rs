@@ -3,11 +3,11 @@
 use annulus_net::resp::writer;
 use annulus_object::value::CollectionType::Hash;
 use annulus_object::value::Element;
+use annulus_object::value::decimal::Decimal;
 use annulus_object::value::or_map::Edit;
 
 use crate::commands::call::{Call, ReplyWriter, Stop};
 use crate::commands::changes::NOT_A_FLOAT;
-use crate::commands::changes::decimal::Decimal;
 use crate::commands::data::parse_integer;
 use crate::commands::elements::End;
 use crate::commands::paged::WriteElement;

@@ -349,8 +349,16 @@ mod tests {
     fn an_increment_adds_to_a_concurrent_fraction_but_not_to_text() {
         let root = hash("n=10");
         let increment = deferred(&root, "n=12", &["n+"], 1);
-        let sums =
-            [("10.5", "12.5"), ("-2.05", "-0.05"), ("-0.25", "1.75"), ("1.2.3", "1.2.3"), (".-1", ".-1"), ("a", "a")];
+        let sums = [
+            ("10.5", "12.5"),
+            ("-2.05", "-0.05"),
+            ("-0.25", "1.75"),
+            ("1e3", "1002"),
+            ("18446744073709551616", "18446744073709551618"),
+            ("1.2.3", "1.2.3"),
+            (".-1", ".-1"),
+            ("a", "a"),
+        ];
         for (value, sum) in sums {
             let merged = folded(&root, &[&increment, &deferred(&root, &format!("n={value}"), &["n"], 2)]);
             let older = collection_of(&merged).unwrap();

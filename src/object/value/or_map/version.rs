@@ -15,6 +15,7 @@ use annulus_base::bytes::Reader;
 
 use super::codec::{put_bytes, put_dot, read_bytes, read_dot};
 use crate::mutation::{Mutation, mutated};
+use crate::value::decimal::Decimal;
 use crate::{DecodeError, Dot};
 
 const HAS_DETAILS: u8 = 128;
@@ -219,18 +220,6 @@ pub(super) fn number(versions: &[ElementVersion<'_>]) -> Option<i128> {
     Some(i128::from(integer(newest_value(versions))?) + live(versions).map(ElementVersion::amount).sum::<i128>())
 }
 
-/// The sum of an integer and a number with a decimal point, as HINCRBYFLOAT writes it. `None` beyond 38 digits.
-fn decimal_sum(text: &[u8], amount: i128) -> Option<String> {
-    let (whole, fraction) = std::str::from_utf8(text).ok()?.split_once('.')?;
-    let places = fraction.len();
-    let scale = 10_i128
-        .checked_pow(places.try_into().ok()?)
-        .filter(|_| fraction.starts_with(|it: char| it.is_ascii_digit()))?;
-    let sum = format!("{whole}{fraction}").parse::<i128>().ok()?.checked_add(amount.checked_mul(scale)?)?;
-    let sign = if sum < 0 { "-" } else { "" };
-    Some(format!("{sign}{}.{:0places$}", (sum / scale).abs(), (sum % scale).abs()))
-}
-
 /// The value of an element with these versions, if it is present. A sum of integers saturates at 64 bits, and a value
 /// that is no number hides the totals.
 pub(super) fn shown<'v>(versions: &'v [ElementVersion<'_>], is_cumulative: bool) -> Option<Cow<'v, [u8]>> {
@@ -239,7 +228,10 @@ pub(super) fn shown<'v>(versions: &'v [ElementVersion<'_>], is_cumulative: bool)
         Some(sum) => Some(sum.clamp(i64::MIN.into(), i64::MAX.into()).to_string()),
         // Older releases read that format, and must compute the same value.
         None if !is_cumulative => None,
-        None => decimal_sum(newest_value(versions), live(versions).map(ElementVersion::amount).sum()),
+        None => {
+            let totals = Decimal::of_integer(live(versions).map(ElementVersion::amount).sum());
+            Some(Decimal::parse(newest_value(versions))?.plus(totals)?.to_string())
+        }
     };
     let sum = live(versions).any(ElementVersion::is_total).then(sum).flatten();
     Some(sum.map_or_else(|| newest_value(versions).into(), |sum| sum.into_bytes().into()))

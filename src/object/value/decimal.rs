@@ -1,11 +1,9 @@
-//! Decimal arithmetic for INCRBYFLOAT. It is exact for numbers of moderate size with up to 17 places, so 0.1 + 0.2 is
-//! 0.3.
+//! Decimal arithmetic for INCRBYFLOAT, and for the merge of its result with concurrent increments. It is exact for
+//! numbers of moderate size with up to 17 places, so 0.1 + 0.2 is 0.3.
 //!
 //! Invariant: a number is finite.
 
 use std::fmt;
-
-use crate::commands::float;
 
 /// Decimal places that are kept exactly, as many as Redis shows.
 const PLACES: u32 = 17;
@@ -13,7 +11,8 @@ const UNIT: i128 = 10_i128.pow(PLACES);
 
 /// A fixed-point number, with a floating-point fallback.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Decimal {
+#[non_exhaustive]
+pub enum Decimal {
     /// In units of the last place.
     Exact(i128),
     /// Too large, or with more places.
@@ -21,12 +20,13 @@ pub(crate) enum Decimal {
 }
 
 impl Decimal {
-    pub(crate) const ZERO: Self = Self::Exact(0);
+    /// The value of an absent key or field.
+    pub const ZERO: Self = Self::Exact(0);
 
     /// Parses forms such as `3`, `-0.5`, `.5`, `5.0e3` and `0x1.8`.
-    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
+    pub fn parse(text: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(text).ok()?;
-        if let Some(number) = float::parse_hexadecimal(text) {
+        if let Some(number) = parse_hexadecimal(text) {
             return Self::parse(format!("{number:.places$}", places = PLACES as usize).as_bytes());
         }
         // Rust also parses names such as `inf` and `NaN`, which cannot be added.
@@ -35,8 +35,12 @@ impl Decimal {
         Some(exact(text).map_or(Self::Rough(rough), Self::Exact))
     }
 
+    pub(crate) fn of_integer(number: i128) -> Self {
+        number.checked_mul(UNIT).map_or(Self::Rough(number as f64), Self::Exact)
+    }
+
     /// The sum; `None` where it is no finite number.
-    pub(crate) fn plus(self, other: Self) -> Option<Self> {
+    pub fn plus(self, other: Self) -> Option<Self> {
         if let (Self::Exact(one), Self::Exact(other)) = (self, other)
             && let Some(sum) = one.checked_add(other)
         {
@@ -51,6 +55,34 @@ impl Decimal {
             Self::Rough(number) => number,
         }
     }
+}
+
+/// Parses forms such as `0x10` and `-0x1.8p3`. The exponent is decimal, and gives a power of two.
+#[cold]
+pub fn parse_hexadecimal(text: &str) -> Option<f64> {
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let number = unsigned.strip_prefix('0')?.strip_prefix(['x', 'X'])?;
+    let (digits, exponent) = number.split_once(['p', 'P']).unwrap_or((number, "0"));
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    if whole.is_empty() && fraction.is_empty() {
+        return None;
+    }
+    let mut exponent = i64::from(exponent.parse::<i32>().ok()?) - 4 * i64::try_from(fraction.len()).ok()?;
+    let mut mantissa = 0_u64;
+    for digit in whole.chars().chain(fraction.chars()) {
+        let digit = u64::from(digit.to_digit(16)?);
+        if mantissa >> 60 == 0 {
+            mantissa = mantissa << 4 | digit;
+        } else {
+            // Further digits only decide the rounding.
+            mantissa |= u64::from(digit != 0);
+            exponent += 4;
+        }
+    }
+    // Two factors, because the power alone may be out of range where the product is not.
+    let exponent = exponent.clamp(-2000, 2000) as i32;
+    let magnitude = mantissa as f64 * 2_f64.powi(exponent / 2) * 2_f64.powi(exponent - exponent / 2);
+    Some(if text.starts_with('-') { -magnitude } else { magnitude })
 }
 
 /// The number in units of the last place, if it is exactly representable.
