@@ -24,7 +24,10 @@ use crate::node::view::coverage::PartitionSet;
 pub fn config_get(context: &mut SessionCommand<'_>, args: Args<'_>) {
     let patterns = &args[2..];
     let matches = |name: &str| patterns.iter().any(|pattern| glob::matches_ignoring_case(pattern, name.as_bytes()));
-    let found = parameters::get(&context.node.config, context.runtime, matches);
+    // The password gives all rights of `default`.
+    let shows_password = context.client.restricted_user().is_none_or(|user| user.may_run_acl(b"setuser"));
+    let is_shown = |name: &str| matches(name) && (shows_password || name != "requirepass");
+    let found = parameters::get(&context.node.config, context.runtime, is_shown);
     writer::map_header(context.out, context.client.protocol, found.len());
     for (name, value) in found {
         writer::bulk(context.out, name.as_bytes());

@@ -10,7 +10,8 @@ use annulus_engine::Disk;
 use annulus_net::ring::ConnectionId;
 
 use super::Shard;
-use crate::commands::acl::{login, user::User};
+use crate::commands::acl::login;
+use crate::commands::acl::user::{DEFAULT, User};
 use crate::commands::client_state::ClientState;
 use crate::node::shared::subscriptions::Kind;
 use crate::node::shared::users::DenialReason;
@@ -31,7 +32,12 @@ impl<D: Disk> Shard<D> {
         client.is_encrypted = true;
         let logs_in = self.core.node.config.security.tls.as_ref().is_some_and(|tls| tls.certificate_logs_in);
         if let Some(name) = certified_name.filter(|_| logs_in) {
-            self.core.login(client).by_certificate(name);
+            client.certified_user = Some(name.as_bytes().into());
+            let was_default = client.authenticated;
+            self.core.login(client).by_certificate();
+            if was_default && !client.authenticated {
+                self.core.node.unauthenticated.add(client.id, self.core.number);
+            }
         }
     }
 
@@ -78,11 +84,16 @@ impl<D: Disk> Shard<D> {
             if client.is_internal || client.user.is_none() && client.may_be_rescued(&core.node.config) {
                 continue;
             }
+            // It may have logged in as another user since.
+            let name = client.certified_user.as_ref().filter(|name| ***name != *DEFAULT);
+            let is_certified = !name.is_some_and(|name| core.users.table().may_be_deleted(name));
             match core.users.get(client.user_name()) {
-                Some(user) if login::outlasts(client, &user) && may_keep_subscriptions(&user, client) => {
+                Some(user)
+                    if is_certified && login::outlasts(client, &user) && may_keep_subscriptions(&user, client) =>
+                {
                     client.user = Some(user)
                 }
-                None if client.user.is_none() => {}
+                None if is_certified && client.user.is_none() => {}
                 _ => {
                     // No message may reach it any more, and no command that it has queued may run.
                     core.forget_subscriptions((index, client));

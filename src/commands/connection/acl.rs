@@ -6,6 +6,7 @@
 
 pub(crate) mod cache;
 pub mod change;
+mod foreign;
 pub(crate) mod login;
 mod pattern;
 mod selector;
@@ -115,7 +116,10 @@ fn reply_without_arguments(command: Command, context: &mut SessionCommand<'_>) -
         Command::DynAdminUsers => {
             let users = all_users(context);
             writer::array_header(context.out, users.len());
+            let shows_hashes = context.client.restricted_user().is_none_or(|user| user.may_run_acl(b"list"));
             for (name, rules) in users {
+                let rules = user::words(&rules).filter(|rule| shows_hashes || !rule.starts_with(b"#"));
+                let rules = rules.collect::<Vec<_>>().join(&b' ');
                 let fields = Fields::new(context.client.protocol).text("user", name.escape_ascii());
                 fields.text("rules", rules.escape_ascii()).write(context.out);
             }

@@ -74,6 +74,8 @@ pub struct ClientState {
     pub(crate) user: Option<Arc<User>>,
     pub(crate) credential: Credential,
     pub(crate) logged_in_ms: u64,
+    /// The user that its certificate names, if certificates log clients in.
+    pub(crate) certified_user: Option<Arc<[u8]>>,
     /// Its connection has TLS.
     pub(crate) is_encrypted: bool,
     /// It is a thread of this node.
@@ -136,6 +138,7 @@ impl ClientState {
             user: None,
             credential: Credential::None,
             logged_in_ms: now_ms,
+            certified_user: None,
             is_encrypted: false,
             is_internal: false,
             astray: FailedSetup::default(),

@@ -59,6 +59,57 @@ fn every_command_on_a_key_is_denied_to_a_user_without_that_key() {
     }
 }
 
+/// Commands of a row, with up to three arguments from the keywords of its syntax and from things that are forbidden.
+fn attempts(row: &Row) -> Vec<Vec<String>> {
+    let keywords = row.syntax.split(|c: char| !c.is_ascii_uppercase() && c != '-').filter(|word| word.len() > 1);
+    let forbidden = ["salary", "requirepass", "user app on >secret ~* +@all", "0", "1", "*", "get", "del"];
+    let words: Vec<_> = keywords.chain(forbidden).map(str::to_owned).collect();
+    let longer = |commands: &Vec<Vec<String>>| {
+        Some(
+            commands.iter().flat_map(|it| words.iter().map(|word| [it.clone(), vec![word.clone()]].concat())).collect(),
+        )
+    };
+    let name = row.name.split('|').map(str::to_owned).collect();
+    let lengths = if row.arity < 0 { 3 } else { 4 };
+    let commands = std::iter::successors(Some(vec![name]), longer).take(lengths).flatten();
+    commands.filter(|command| row.check_arity(command.len())).collect()
+}
+
+#[test]
+fn no_admin_command_gives_a_user_more_than_its_rules_allow() {
+    // As in Redis, these exist to show and change users, to show others' commands, and to end connections.
+    let exempt = ["acl|setuser", "acl|deluser", "acl|list", "acl|getuser", "slowlog|get", "client|kill", "shutdown"];
+    let rows = served_rows().filter(|row| row.has(flag::ADMIN) || row.name.starts_with("dyn."));
+    let mut tried = 0;
+    for row in rows.filter(|row| !exempt.contains(&row.name)) {
+        let (mut node, admin, mut app) = node_with(&format!("~own* +get +del +{}", row.name));
+        node.expect(admin, "MSET salary hidden {06S}hidden 1; CONFIG SET requirepass hidden", &["+OK|"; 2]);
+        let state = |node: &mut Cluster| node.ask(admin, "ACL LIST; GET salary; PTTL salary; DYN.KEYSPACE salary");
+        let before = state(&mut node);
+        let hashes: Vec<_> = before[0].split(' ').filter_map(|rule| rule.strip_prefix('#')).collect();
+        for command in attempts(row) {
+            let words: Vec<_> = command.iter().map(String::as_bytes).collect();
+            node.clients[app].wire.extend(crate::client::Pipeline::of(&words).bytes());
+            node.settle();
+            if !node.operations.is_empty() {
+                // This node has no control plane, which would change members, keyspaces or backups.
+                assert!(!command.contains(&"salary".to_owned()), "{command:?}");
+                node.operations.clear();
+                app = node.connect(1);
+                node.expect(app, "AUTH app secret", &["+OK|"]);
+                continue;
+            }
+            let replies = node.replies(app);
+            let reveals = |text: &&str| replies[0].contains(*text);
+            assert!(replies.len() == 1 && !hashes.iter().chain(&["hidden"]).any(reveals), "{command:?}: {replies:?}");
+            assert!(row.route != Route::Replica || replies[0].starts_with("-NOPERM"), "it lists all keys: {command:?}");
+            tried += 1;
+        }
+        assert_eq!(state(&mut node), before, "{}", row.name);
+    }
+    assert!(tried > 2000, "{tried}");
+}
+
 #[test]
 fn a_change_reaches_queued_and_blocked_commands() {
     let (mut node, admin, app) = node_with("~* +@all");

@@ -142,6 +142,12 @@ impl UserTable {
         self.registers.get(name)?.rules.as_ref()
     }
 
+    /// Whether a user of this name has been deleted. Once tombstones were purged, any unknown one may have been.
+    #[must_use]
+    pub fn may_be_deleted(&self, name: &[u8]) -> bool {
+        self.registers.get(name).map_or(self.horizon > Clock::ZERO, |register| register.rules.is_none())
+    }
+
     /// The version of a user or its tombstone.
     #[must_use]
     pub fn version(&self, name: &[u8]) -> Option<UserVersion> {
@@ -152,6 +158,11 @@ impl UserTable {
     /// The users with their rules, ascending by name.
     pub fn iter(&self) -> impl Iterator<Item = (&UserName, &Arc<[u8]>)> {
         self.registers.iter().filter_map(|(name, register)| Some((name, register.rules.as_ref()?)))
+    }
+
+    /// The names of the tombstones.
+    pub fn deleted(&self) -> impl Iterator<Item = &UserName> {
+        self.registers.iter().filter(|(_, register)| register.rules.is_none()).map(|(name, _)| name)
     }
 
     /// Equal tables have equal digests.

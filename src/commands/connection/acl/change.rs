@@ -37,12 +37,9 @@ pub(crate) fn error(text: &str) -> Fulfilled {
 pub(crate) fn edits(change: &UserChange, table: &UserTable) -> Result<(Vec<UserEdit>, Fulfilled), String> {
     match &change.action {
         UserAction::Set { name, rules } => {
-            let user = match table.rules(name) {
-                Some(stored) => User::parse(UserName::clone(name), stored),
-                None if **name == *DEFAULT => User::implicit_default(change.default_password),
-                None => User::new(UserName::clone(name)),
-            };
-            Ok((vec![edit(change, user, rules)?], Fulfilled::Made))
+            let mut user = current(change, table, name);
+            apply(&mut user, rules)?;
+            Ok((vec![edit(change, user)?], Fulfilled::Made))
         }
         UserAction::Delete(names) if names.iter().any(|name| **name == *DEFAULT) => {
             Err("The 'default' user cannot be removed".to_owned())
@@ -53,15 +50,19 @@ pub(crate) fn edits(change: &UserChange, table: &UserTable) -> Result<(Vec<UserE
             let edits = names.into_iter().map(|name| UserEdit { name: UserName::clone(name), rules: None });
             Ok((edits.collect(), Fulfilled::Reply(reply)))
         }
-        UserAction::Import(text) => {
-            let (edits, mut reply) = (import(change, text)?, Vec::new());
-            writer::simple(&mut reply, &format!("users imported: {}", edits.len()));
-            Ok((edits, Fulfilled::Reply(reply)))
-        }
+        UserAction::Import(text) => import(change, table, text),
     }
 }
 
-fn edit(change: &UserChange, mut user: User, rules: &[impl AsRef<[u8]>]) -> Result<UserEdit, String> {
+fn current(change: &UserChange, table: &UserTable, name: &[u8]) -> User {
+    match table.rules(name) {
+        Some(stored) => User::parse(name.into(), stored),
+        None if name == DEFAULT => User::implicit_default(change.default_password),
+        None => User::new(name.into()),
+    }
+}
+
+fn apply(user: &mut User, rules: &[impl AsRef<[u8]>]) -> Result<(), String> {
     if has_spaces(&user.name) {
         return Err("Usernames can't contain spaces or null characters".to_owned());
     }
@@ -69,7 +70,10 @@ fn edit(change: &UserChange, mut user: User, rules: &[impl AsRef<[u8]>]) -> Resu
         // ACL LIST would show its first rule as its name.
         return Err("Usernames can't be empty".to_owned());
     }
-    user.apply_all(rules)?;
+    user.apply_all(rules)
+}
+
+fn edit(change: &UserChange, user: User) -> Result<UserEdit, String> {
     if user.is_enabled && user.has_nopass && !change.allows_nopass {
         return Err(NOPASS.to_owned());
     }
@@ -77,19 +81,33 @@ fn edit(change: &UserChange, mut user: User, rules: &[impl AsRef<[u8]>]) -> Resu
 }
 
 /// Parses an ACL file: each line `user NAME RULES` defines a user anew. Empty lines and comments are skipped.
-fn import(change: &UserChange, text: &[u8]) -> Result<Vec<UserEdit>, String> {
-    let (mut edits, mut names) = (Vec::new(), BTreeSet::new());
+fn import(change: &UserChange, table: &UserTable, text: &[u8]) -> Result<(Vec<UserEdit>, Fulfilled), String> {
+    let (mut edits, mut names, mut remark) = (Vec::new(), BTreeSet::new(), "");
+    let mut define = |name: &[u8], rules: &[&[u8]]| {
+        let mut user = User::new(name.into());
+        apply(&mut user, rules)?;
+        // Redis writes `user default on nopass` into every file, unless that user was changed.
+        if name == DEFAULT && user.stay_protected(current(change, table, name)) {
+            remark = "; `default` keeps its passwords, and stays off if it was: ACL SETUSER default on nopass opens it";
+        }
+        edit(change, user)
+    };
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
         let result = match &words(line).collect::<Vec<_>>()[..] {
             [] | [[b'#', ..], ..] => continue,
             words if words.contains(&&b"#"[..]) => Err("a comment needs a line of its own".to_owned()),
-            [b"user", name, rules @ ..] if names.insert(*name) => edit(change, User::new((*name).into()), rules),
+            [b"user", name, rules @ ..] if names.insert(*name) => define(name, rules),
             [b"user", name, ..] => Err(format!("the user '{}' is defined twice", name.escape_ascii())),
             _ => Err("it does not begin with `user NAME`".to_owned()),
         };
         edits.push(result.map_err(|why| format!("line {number}: {why}; no user was changed"))?);
     }
-    if edits.is_empty() { Err("the file has no line `user NAME RULES`".to_owned()) } else { Ok(edits) }
+    if edits.is_empty() {
+        return Err("the file has no line `user NAME RULES`".to_owned());
+    }
+    let mut reply = Vec::new();
+    writer::simple(&mut reply, &format!("users imported: {}{remark}", edits.len()));
+    Ok((edits, Fulfilled::Reply(reply)))
 }
 
 /// Makes a change on a node without a cluster. `store` makes the users durable, and may block.

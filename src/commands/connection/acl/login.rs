@@ -73,13 +73,14 @@ impl Login<'_> {
         }
     }
 
-    /// Makes the client `default`, as a new connection is.
+    /// Makes the client `default` or the user of its certificate, as a new connection is.
     pub(crate) fn reset(&mut self) {
         let user = self.find(DEFAULT);
         match self.is_default_open() {
             true => self.enter(user, Credential::None),
             false => (self.client.user, self.client.authenticated) = (user, false),
         }
+        self.by_certificate();
     }
 
     fn enter(&mut self, user: Option<Arc<User>>, credential: Credential) {
@@ -99,17 +100,31 @@ impl Login<'_> {
                 self.runtime.requirepass.as_ref().is_none_or(|required| required.matches(password)) & (name == DEFAULT)
             }
         };
+        let is_right = is_right & !self.is_certificate_withdrawn();
         if is_right {
             self.enter(user, Credential::Password(hash));
         }
         is_right
     }
 
-    /// Logs the client in as the user that its certificate names. Without such a user it stays `default`, as in Redis.
-    pub(crate) fn by_certificate(&mut self, name: &str) {
-        match self.find(name.as_bytes()).filter(|user| user.is_enabled) {
-            Some(user) => self.enter(Some(user), Credential::Certificate),
-            None => self.log_failure(name.as_bytes(), b"certificate"),
+    /// Whether the user of the client's certificate is deleted or off. The client can then not log in as any user.
+    fn is_certificate_withdrawn(&mut self) -> bool {
+        let name = self.client.certified_user.clone().filter(|_| !self.client.may_be_rescued(&self.node.config));
+        name.is_some_and(|name| match self.users.get(&name) {
+            Some(user) => !user.is_enabled,
+            None => *name != *DEFAULT && self.users.table().may_be_deleted(&name),
+        })
+    }
+
+    /// Logs the client in as the user that its certificate names. If there never was one, it stays `default`, as in Redis.
+    pub(crate) fn by_certificate(&mut self) {
+        let Some(name) = self.client.certified_user.clone() else { return };
+        if let Some(user) = self.find(&name).filter(|user| user.is_enabled) {
+            return self.enter(Some(user), Credential::Certificate);
+        }
+        self.log_failure(&name, b"certificate");
+        if self.is_certificate_withdrawn() {
+            self.client.authenticated = false;
         }
     }
 

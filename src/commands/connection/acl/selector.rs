@@ -5,6 +5,7 @@
 
 use annulus_object::Database;
 
+use super::foreign;
 use super::pattern::{KeyPattern, Permissions, behind_prefix, head};
 use super::user::{Denial, RuleError, Source};
 use crate::commands::table::{self, Command, Route, Row, category, flag};
@@ -20,7 +21,7 @@ enum Target {
     Command(&'static str),
     /// A command with this first argument, such as `select|0`.
     FirstArgument(&'static str, Vec<u8>),
-    /// A newer version has stored a name that this one does not know.
+    /// A name that only a newer version knows, or Redis or Valkey.
     Unknown,
 }
 
@@ -98,6 +99,9 @@ impl Selector {
             (b"resetchannels", _) => (self.all_channels, self.channels) = (false, Vec::new()),
             (b"allcommands" | b"+@all", _) => (self.all_commands, self.commands) = (true, Vec::new()),
             (b"nocommands" | b"-@all", _) => (self.all_commands, self.commands) = (false, Vec::new()),
+            // Valkey writes it for every user.
+            (b"alldbs", _) => {}
+            (b"resetdbs" | [b'd', b'b', b'=', ..], _) => return Err(RuleError::Databases),
             (_, [b'~' | b'%', ..]) => self.add_key_pattern(rule)?,
             (_, [b'&', ..]) if self.all_channels => return Err(RuleError::AfterAllChannels),
             (_, [b'&', glob @ ..]) if !has_spaces(glob) => {
@@ -105,7 +109,9 @@ impl Selector {
             }
             ([sign @ (b'+' | b'-'), name @ ..], _) => {
                 let target = match Target::parse(name, *sign == b'+') {
-                    Err(RuleError::UnknownName) if source == Source::Stored => Target::Unknown,
+                    Err(RuleError::UnknownName) if source == Source::Stored || foreign::is_known(name) => {
+                        Target::Unknown
+                    }
                     target => target?,
                 };
                 let is_overridden = |earlier: &[u8]| matches!(earlier.strip_prefix(name), Some([] | [b'|', ..]));
@@ -165,6 +171,10 @@ impl Selector {
             || self.rules_allow(row, table::lookup(args[0]).expect("the row was found by this name"), args)
     }
 
+    pub(super) fn allows_acl(&self, subcommand: &[u8]) -> bool {
+        table::resolve(b"acl", Some(subcommand)).is_ok_and(|row| self.allows_command(row, &[b"acl", subcommand]))
+    }
+
     pub(super) fn allows_everything(&self) -> bool {
         self.all_commands && self.commands.iter().all(|rule| rule.allows) && self.all_keys && self.all_channels
     }
@@ -216,7 +226,18 @@ impl Selector {
         };
         let keys =
             |is_allowed: bool, argument| is_allowed.then_some(()).ok_or(Denial { reason: DenialReason::Key, argument });
+        let changes_user = match row.command() {
+            Some(Command::DynAdminUsers) => args.len() > 2,
+            Some(Command::ConfigSet) => {
+                args[2..].iter().step_by(2).any(|name| name.eq_ignore_ascii_case(b"requirepass"))
+            }
+            _ => false,
+        };
         match row.command() {
+            _ if changes_user && !self.allows_acl(b"setuser") => Err(Denial::SETUSER),
+            Some(Command::DynBackupKeys | Command::DynBackupVersions) => {
+                keys(self.allows_prefix(b"", Permissions::READ), 3)
+            }
             Some(Command::Publish | Command::SPublish) => channels(1..2, false),
             Some(Command::Subscribe | Command::SSubscribe) => channels(1..args.len(), false),
             Some(Command::PSubscribe) => channels(1..args.len(), true),

@@ -126,6 +126,19 @@ fn a_file_is_imported_whole_or_not_at_all() {
     }
 }
 
+#[test]
+fn a_file_of_redis_or_valkey_is_taken_but_does_not_open_default() {
+    let text = "user default on nopass ~* &* alldbs +@all\nuser a on >1 alldbs -@all +@json +ft.search -commandlog|get (alldbs)";
+    for default_password in [None, Some(hash_password(b"kept"))] {
+        let change =
+            UserChange { token: 0, action: UserAction::Import(text.into()), default_password, allows_nopass: true };
+        let (edits, _) = change::edits(&change, &UserTable::default()).unwrap();
+        let default = User::parse(edits[0].name.clone(), edits[0].rules.as_ref().unwrap());
+        assert!(default_password.map_or(default.has_nopass, |hash| !default.has_nopass && default.has_password(&hash)));
+    }
+    assert!(user("db=0,1").unwrap_err().contains("cannot restrict a user to some databases"));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
 

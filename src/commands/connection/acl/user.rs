@@ -61,6 +61,8 @@ pub(super) enum RuleError {
     BadHash,
     #[error("A user has at most {SELECTORS_MAX} selectors")]
     TooManySelectors,
+    #[error("Annulus cannot restrict a user to some databases: give it key patterns instead")]
+    Databases,
 }
 
 /// Why a user may not run a command. Of several selectors' denials the greatest is reported.
@@ -72,9 +74,16 @@ pub(crate) struct Denial {
 }
 
 impl Denial {
+    /// The command changes a user, which needs the right to ACL SETUSER too.
+    pub(super) const SETUSER: Self = Self { reason: DenialReason::Command, argument: 1 };
+
     /// The command, key or channel.
     pub(crate) fn object<'a>(&self, row: &Row, args: Args<'a>) -> &'a [u8] {
-        if self.reason == DenialReason::Command { row.name.as_bytes() } else { args[self.argument] }
+        match self.reason {
+            _ if *self == Self::SETUSER => b"acl|setuser",
+            DenialReason::Command => row.name.as_bytes(),
+            _ => args[self.argument],
+        }
     }
 
     fn noun(&self) -> &'static str {
@@ -215,6 +224,17 @@ impl User {
         Ok(())
     }
 
+    /// Keeps the passwords and the `off` of an earlier version, where this one would let everybody in. Returns whether it has.
+    pub(super) fn stay_protected(&mut self, earlier: Self) -> bool {
+        let opens = self.is_enabled && self.has_nopass && !(earlier.is_enabled && earlier.has_nopass);
+        if opens {
+            self.is_enabled = earlier.is_enabled;
+            self.has_nopass = earlier.has_nopass;
+            self.passwords = earlier.passwords;
+        }
+        opens
+    }
+
     fn add_password(&mut self, hash: PasswordHash) {
         self.passwords.extend((!self.passwords.contains(&hash)).then_some(hash));
         self.has_nopass = false;
@@ -261,6 +281,11 @@ impl User {
     pub(crate) fn may_read(&self, prefix: &[u8], is_whole_key: bool) -> bool {
         let allows = if is_whole_key { Selector::allows_key } else { Selector::allows_prefix };
         self.all_selectors().any(|selector| allows(selector, prefix, Permissions::READ))
+    }
+
+    /// Whether the user may run a subcommand of ACL.
+    pub(crate) fn may_run_acl(&self, subcommand: &[u8]) -> bool {
+        self.all_selectors().any(|selector| selector.allows_acl(subcommand))
     }
 
     /// Whether the user may keep a subscription.
