@@ -128,7 +128,8 @@ impl<D: Disk> Shard<D> {
         if node.config.is_cache() {
             engine.enable_eviction();
         }
-        let core = Core::new(node, mesh.core(), stopwatch);
+        let mut core = Core::new(node, mesh.core(), stopwatch);
+        core.hash_key = engine.hash_key();
         let mut shard = Self {
             clients: Clients::default(),
             routing: Routing::new(mesh),

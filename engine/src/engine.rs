@@ -188,6 +188,11 @@ impl<D: Disk> Engine<D> {
         (self.config.durability == Durability::Sync && self.wal.is_open(commit)).then_some(commit)
     }
 
+    /// The key of [`keyed_hash`].
+    pub fn hash_key(&self) -> [u8; 16] {
+        self.config.hash_key
+    }
+
     /// The actor that the store was opened with.
     pub fn actor(&self) -> Actor {
         self.config.actor

@@ -16,7 +16,7 @@
 //! Invariant: replies are maps of plain values, lists of such maps, or maps of both, so that they print as tables.
 
 pub(crate) mod backup;
-pub(super) mod changes;
+pub(crate) mod changes;
 mod cluster;
 mod copies;
 pub(crate) mod keyspaces;

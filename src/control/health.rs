@@ -16,6 +16,7 @@ use std::net::SocketAddr;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::control_message::write_health;
+use annulus_cluster::control_plane::datagram::{BadDatagram, Datagram};
 use annulus_cluster::control_plane::flushall::dead_to;
 use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::control_plane::node::NodeEffect;
@@ -26,8 +27,9 @@ use annulus_object::Clock;
 use super::demotion::{self, Demotion};
 use super::rollback::{Watermark, Watermarks};
 use super::{Control, Host};
+use crate::commands::admin::changes::name_of;
 use crate::config::WhenCutOff;
-use crate::node::view::health::{CoreCondition, Fault, Health, TreeHealth};
+use crate::node::view::health::{CoreCondition, Fault, Health, OTHER_SECRET, TreeHealth};
 pub(super) use report::CopiesReport;
 use report::{Condition, Report};
 
@@ -63,6 +65,9 @@ struct Peer {
     finds_slow: bool,
 }
 
+/// A member counts as having another secret for so long after a wrong signature.
+const WRONG_SIGNATURE_US: u64 = 60_000_000;
+
 /// The state of the reports.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
@@ -80,6 +85,8 @@ pub(super) struct Reports {
     /// until the cores have counted the hints found at startup, which may be old.
     had_hints_for: Option<Vec<NodeId>>,
     demotion: Demotion,
+    /// The time of the last wrong signature from each member's address.
+    wrong_signatures: BTreeMap<NodeId, u64>,
     pub(super) health: Health,
 }
 
@@ -149,6 +156,21 @@ impl<H: Host> Control<H> {
         peer.is_report_due |= is_up;
         if !is_up {
             self.reports.marks.end_run(self.now().unix_ms);
+        }
+    }
+
+    /// Notes a datagram that a member has signed with another secret. Its source proves nothing, so only the log and the
+    /// status use it.
+    pub(super) fn check_signature(&mut self, datagram: &[u8]) {
+        let Some(sender) = self.host.last_sender() else { return };
+        let view = self.node.view.get();
+        let Some(member) = view.members.iter().find(|member| member.address == Some(sender)) else { return };
+        if self.control.is_heard(member.node) {
+            self.reports.wrong_signatures.remove(&member.node);
+        } else if let Some(secrets) = self.node.secrets.get()
+            && matches!(Datagram::open(datagram, &secrets.gossip()), Err(BadDatagram::Foreign))
+        {
+            self.reports.wrong_signatures.insert(member.node, self.now().steady_us);
         }
     }
 
@@ -325,6 +347,8 @@ impl<H: Host> Control<H> {
                 None => health.unreported = Some(node),
             }
         }
+        let recent = reports.wrong_signatures.iter().filter(|(_, at_us)| now_us < **at_us + WRONG_SIGNATURE_US);
+        health.with_other_secret = recent.map(|(node, _)| *node).filter(|node| !self.control.is_heard(*node)).collect();
         let trees = conditions.iter().map(|(node, condition)| (condition.trees, *node));
         health.trees = trees.max().filter(|(worst, _)| *worst != TreeHealth::Whole);
         // An older member would go on sending Paxos rounds to a demoted one.
@@ -335,6 +359,7 @@ impl<H: Host> Control<H> {
         let is_heard = |node: &NodeId| *node == self.own || reports.peers.contains_key(node);
         for (node, condition) in &conditions {
             let behind = condition.hints_for.iter().copied().filter(is_heard).map(|target| (target, Fault::Behind));
+            health.behind.extend(behind.clone().map(|(target, _)| target));
             for (node, fault) in behind.chain(condition.fault.map(|fault| (*node, fault))) {
                 health.faults.entry(node).and_modify(|worst| *worst = fault.min(*worst)).or_insert(fault);
             }
@@ -384,6 +409,10 @@ impl<H: Host> Control<H> {
     fn tell_health(&self, health: &Health) {
         let before = &self.reports.health;
         demotion::log_changes(&before.demoted, &health.demoted);
+        for node in health.with_other_secret.iter().filter(|node| !before.with_other_secret.contains(node)) {
+            let address = name_of(&self.node.view.get(), *node);
+            tracing::warn!(%node, address, "a member {OTHER_SECRET}");
+        }
         for (node, fault) in health.faults.iter().filter(|(_, fault)| **fault != Fault::Behind) {
             if before.faults.get(node) != Some(fault) {
                 tracing::warn!(%node, "a member {}", fault.predicate());

@@ -36,6 +36,10 @@ pub trait Host {
     fn random_seed(&mut self) -> io::Result<u64>;
     /// Reads one datagram and returns its length. Fails with `WouldBlock` when none has arrived.
     fn receive_datagram(&mut self, buffer: &mut [u8]) -> io::Result<usize>;
+    /// The source of the last datagram, if that is known.
+    fn last_sender(&self) -> Option<SocketAddr> {
+        None
+    }
     /// Sends one datagram.
     fn send_datagram(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()>;
     /// Starts to resolve a name. The request may be dropped.
@@ -79,6 +83,7 @@ pub trait Host {
 pub(super) struct SystemHost {
     node: Arc<Node>,
     pub(super) socket: UdpSocket,
+    last_sender: Option<SocketAddr>,
     names: Names,
     watermarks: watermarks_file::Writer,
 }
@@ -90,7 +95,7 @@ impl SystemHost {
         let watermarks = watermarks_file::Writer::start(node.config.data.clone(), sender.clone())?;
         let names = Names::start(sender, socket.local_addr()?.is_ipv4())?;
         socket.set_nonblocking(true)?;
-        Ok(Self { node, socket, names, watermarks })
+        Ok(Self { node, socket, last_sender: None, names, watermarks })
     }
 }
 
@@ -105,7 +110,13 @@ impl Host for SystemHost {
     }
 
     fn receive_datagram(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.socket.recv(buffer)
+        let (length, sender) = self.socket.recv_from(buffer)?;
+        self.last_sender = Some(sender);
+        Ok(length)
+    }
+
+    fn last_sender(&self) -> Option<SocketAddr> {
+        self.last_sender
     }
 
     fn send_datagram(&mut self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {

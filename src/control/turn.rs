@@ -127,6 +127,7 @@ impl<H: Host> Control<H> {
                 Ok(length) => {
                     self.counts.datagrams_in += 1;
                     self.event(NodeEvent::Datagram(&bytes[..length]));
+                    self.check_signature(&bytes[..length]);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 // An error caused by an earlier datagram, whose destination was not listening.

@@ -646,6 +646,12 @@ mutations! {
     SuspectKeepsLease = "suspect-keeps-lease",
     /// A write is forwarded to a replica that has not replied recently.
     ForwardWithoutPing = "forward-without-ping",
+    /// KEYS and SCAN leave out a key that some replica lacks.
+    ListingDropsDisputedKeys = "listing-drops-disputed-keys",
+    /// KEYS and SCAN show a deleted key that some replica still has.
+    ListingKeepsDisputedKeys = "listing-keeps-disputed-keys",
+    /// SCAN goes on where the replica with the fewest keys has stopped.
+    ScanFollowsFarthestReplica = "scan-follows-farthest-replica",
 }
 
 /// Whether this build has the deliberate bugs.

@@ -30,6 +30,7 @@ impl Answers for WayBack<'_> {
             | ReplyTo::Walk { .. }
             | ReplyTo::Emptying { .. }
             | ReplyTo::Rounds { .. }
+            | ReplyTo::Listing { .. }
             | ReplyTo::Survey { .. }
             | ReplyTo::Trace { .. }
             | ReplyTo::Peer { .. } => {
@@ -63,12 +64,22 @@ impl WayBack<'_> {
                 if let ReplyTo::Rounds { number } = merged.to() {
                     return self.routing.end_round(number, merged.into_parts());
                 }
+                if let ReplyTo::Listing { number } = merged.to() {
+                    if let Some((to, keys)) =
+                        self.routing.on_listing_replies(core, self.links, number, merged.into_parts())
+                    {
+                        self.reply(core, to, &keys);
+                    }
+                    return;
+                }
                 self.answer(core, merged.to(), |_, out| {
                     merged.finish(out);
                     Reply::Ready
                 });
             }
-            ReplyTo::Rounds { .. } => unreachable!("the units of a round answer through a gather"),
+            ReplyTo::Rounds { .. } | ReplyTo::Listing { .. } => {
+                unreachable!("the units of a round answer through a gather")
+            }
             ReplyTo::Walk { walk } => {
                 if let Some((to, merged)) = self.routing.on_walk_answer(core, self.links, walk, reply) {
                     self.reply(core, to, &merged);

@@ -168,6 +168,8 @@ pub struct Core {
     pub node: Arc<Node>,
     /// The assignment of partitions to cores.
     pub map: CoreMap,
+    /// The key of the hash that orders a partition's keys.
+    pub(crate) hash_key: [u8; 16],
     /// This core's copy of the runtime settings.
     pub runtime: RuntimeConfig,
     /// The cluster.
@@ -327,6 +329,7 @@ impl Core {
             round_trip_us: 0,
             suspects: Suspects::new(node.config.when_cut_off == WhenCutOff::Serve),
             is_saturated: false,
+            hash_key: [0; 16],
             outbox: Outbox::default(),
             listeners: Listeners::default(),
             emptyings: Vec::new(),

@@ -21,6 +21,7 @@ pub mod flushdb;
 pub mod forwarded;
 pub mod gather;
 mod labels;
+mod listing;
 mod loading;
 pub mod mesh;
 pub mod messages;
@@ -54,6 +55,7 @@ use crate::limits;
 use crate::node::telemetry::metrics::Metric;
 use flushdb::FlushDb;
 use gather::Gather;
+use listing::Listing;
 use mesh::{Mesh, RequestFlags};
 use peer_parts::PeerParts;
 use rounds::Rounds;
@@ -69,6 +71,7 @@ pub struct Routing {
     pub(super) gathers: Slab<Gather>,
     /// SCANs over the cluster.
     walks: Slab<Walk>,
+    listings: Slab<Listing>,
     surveys: BTreeMap<u32, PendingSurvey>,
     last_survey: u32,
     pub(super) traces: Slab<RunningTrace>,
@@ -97,6 +100,7 @@ impl Routing {
             mesh,
             gathers: Slab::default(),
             walks: Slab::default(),
+            listings: Slab::default(),
             surveys: BTreeMap::new(),
             last_survey: 0,
             traces: Slab::default(),
@@ -169,7 +173,8 @@ impl Routing {
     /// Whether no multi-part command is in flight, for this node's clients or for other nodes.
     #[cfg(test)]
     pub fn is_idle(&self) -> bool {
-        let has_ended = self.gathers.is_empty() && self.walks.is_empty() && self.flushdbs.is_empty();
+        let has_ended =
+            self.gathers.is_empty() && self.walks.is_empty() && self.listings.is_empty() && self.flushdbs.is_empty();
         has_ended && self.surveys.is_empty() && self.traces.is_empty() && self.rounds.is_empty() && self.parts.is_idle()
     }
 }

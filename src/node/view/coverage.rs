@@ -78,11 +78,20 @@ pub fn first_up_core(view: &ClusterView, map: &CoreMap, partition: PartitionId) 
     core_at(view, map, first_up(view, map.partitions(), partition), partition)
 }
 
-/// The core of the first reachable replica that has all keys of a partition.
+/// The cores of a partition's reachable replicas.
+pub(crate) fn replica_cores(
+    view: &ClusterView,
+    map: &CoreMap,
+    partition: PartitionId,
+) -> impl Iterator<Item = PeerCore> {
+    let reachable = view.routes.owners(partition).iter().filter(|node| answers(view, map.partitions(), **node));
+    reachable.map(move |node| core_at(view, map, *node, partition))
+}
+
+/// The core of the first reachable complete replica. One that waits for hints comes last, after a demoted one.
 pub(crate) fn first_complete_core(view: &ClusterView, map: &CoreMap, partition: PartitionId) -> Option<PeerCore> {
-    let serves =
-        |node: &&NodeId| view.routes.is_complete_replica(partition, **node) && answers(view, map.partitions(), **node);
-    view.routes.owners(partition).iter().find(serves).map(|node| core_at(view, map, *node, partition))
+    let complete = replica_cores(view, map, partition).filter(|it| view.routes.is_complete_replica(partition, it.node));
+    complete.min_by_key(|it| (view.health.is_behind(it.node), view.routes.is_demoted(it.node)))
 }
 
 /// The core of a node that has a partition.
@@ -135,9 +144,6 @@ impl Coverage {
     fn for_listing(view: &ClusterView, map: &CoreMap, covering: &Self) -> Result<Self, PartitionId> {
         let of_partition = |partition| {
             let core = covering.core_of(partition);
-            if view.routes.is_complete_replica(partition, core.node) {
-                return Ok(core);
-            }
             let partial = view.routes.owners(partition).contains(&core.node).then_some(core);
             first_complete_core(view, map, partition).or(partial).ok_or(partition)
         };
@@ -166,7 +172,7 @@ impl Coverage {
         (0..).zip(&self.of_partition).filter(move |(_, other)| **other == core).map(|(partition, _)| partition)
     }
 
-    /// All covering cores, ascending. KEYS, DBSIZE and RANDOMKEY on the base port query these.
+    /// All covering cores, ascending. DBSIZE and RANDOMKEY on the base port query these.
     pub fn cores(&self) -> &[PeerCore] {
         &self.cores
     }
@@ -186,9 +192,10 @@ impl Coverage {
         u32::try_from(start + run).expect("at most 16384 partitions")
     }
 
-    /// The first partition at or after `from` that a node covers.
-    fn next_of_node(&self, node: NodeId, from: u32) -> Option<u32> {
-        (from..self.partitions()).find(|partition| self.of_partition[*partition as usize].node == node)
+    /// The first partition at or after `from` that a node covers, or one of its cores.
+    fn next_of_node(&self, node: NodeId, core: Option<u16>, from: u32) -> Option<u32> {
+        let is_it = |peer: PeerCore| peer.node == node && core.is_none_or(|core| core == peer.core);
+        (from..self.partitions()).find(|partition| is_it(self.of_partition[*partition as usize]))
     }
 
     /// Number of partitions.
@@ -351,6 +358,8 @@ pub struct BaseScan {
     position: Position,
     /// Restricts the scan to the partitions that this node covers.
     only: Option<NodeId>,
+    /// Restricts it further, to one of that node's cores.
+    pub(crate) only_core: Option<u16>,
     /// Keys that are still wanted.
     left: usize,
     /// Cores that may still be asked for this command.
@@ -382,14 +391,14 @@ impl BaseScan {
     /// Starts a SCAN for `count` keys at `position`, over all nodes or `only` one.
     pub fn new(position: Position, only: Option<NodeId>, count: usize) -> Self {
         assert!(count > 0, "a SCAN looks at a key");
-        Self { began: position, position, only, left: count, steps_left: limits::SCAN_STEPS_MAX }
+        Self { began: position, position, only, only_core: None, left: count, steps_left: limits::SCAN_STEPS_MAX }
     }
 
     /// The next step. The scan replies as soon as it has enough keys or has queried too many cores.
     pub fn next(&self, coverage: &Coverage) -> ScanStep {
         let mut from = self.position;
         if let Some(node) = self.only {
-            let next = coverage.next_of_node(node, from.partition).unwrap_or(coverage.partitions());
+            let next = coverage.next_of_node(node, self.only_core, from.partition).unwrap_or(coverage.partitions());
             from = if next == from.partition { from } else { Position::at(next) };
         }
         if from.partition >= coverage.partitions() {

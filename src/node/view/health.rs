@@ -12,6 +12,10 @@ use annulus_cluster::base::ids::NodeId;
 /// Hosts of Sentinel clients that a node remembers.
 const SENTINEL_HOSTS_MAX: usize = 1 << 16;
 
+/// The text that follows the name of a member in [`Health::with_other_secret`].
+pub(crate) const OTHER_SECRET: &str =
+    "has another secret than this node: copy the cluster's secret-file to the node with the stale one, and restart it";
+
 /// Why a member's replicas do not count although gossip hears it. The worst comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
@@ -68,10 +72,14 @@ pub(crate) enum TreeHealth {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Health {
     pub(crate) faults: BTreeMap<NodeId, Fault>,
+    /// The members that have [`Fault::Behind`], also beside a worse fault.
+    pub(crate) behind: BTreeSet<NodeId>,
     /// A member, and another one that the first does not reach although a third does.
     pub(crate) broken_link: Option<(NodeId, NodeId)>,
     /// A member that gossip hears, and whose first report has not come yet.
     pub(crate) unreported: Option<NodeId>,
+    /// The members that gossip does not hear, and from whose address come datagrams with a wrong signature.
+    pub(crate) with_other_secret: Vec<NodeId>,
     /// The members that have demoted themselves, ascending.
     pub(crate) demoted: Vec<NodeId>,
     /// The worst report on large collections and its sender, unless all are whole.
@@ -81,6 +89,10 @@ pub(crate) struct Health {
 }
 
 impl Health {
+    pub(crate) fn is_behind(&self, node: NodeId) -> bool {
+        self.behind.contains(&node)
+    }
+
     /// Whether requests to a member that gossip hears are answered.
     pub(crate) fn answers(&self, node: NodeId) -> bool {
         !self.faults.get(&node).is_some_and(|fault| fault.is_silent())

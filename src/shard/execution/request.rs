@@ -85,6 +85,11 @@ pub enum ReplyTo {
         /// Index of the trace.
         number: u32,
     },
+    /// A listing of several replicas that this core coordinates.
+    Listing {
+        /// Index of the listing.
+        number: u32,
+    },
 }
 
 const TOKEN_GATHER: u64 = 1 << 63;
@@ -111,6 +116,7 @@ impl ReplyTo {
             | Self::Peer { .. }
             | Self::Emptying { .. }
             | Self::Rounds { .. }
+            | Self::Listing { .. }
             | Self::Trace { .. } => {
                 unreachable!("a request is forwarded once: the core it reaches has what it is about")
             }

@@ -147,6 +147,9 @@ pub(in crate::shard) struct Scan {
     missing: usize,
     /// Attempts of RANDOMKEY that found nothing.
     attempts: u32,
+    /// Whether a record that cannot be read fails the walk, and whether one has.
+    is_strict: bool,
+    has_failed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -160,8 +163,6 @@ enum Kind {
     SlotKeys(usize),
     /// DYN.BACKUP KEYS, which reads given records and does not walk.
     Names,
-    /// The same, after a record could not be read.
-    NamesUnreadable,
 }
 
 impl Scan {
@@ -192,6 +193,11 @@ impl Scan {
             records: Vec::new(),
             missing: 0,
             attempts: 0,
+            // With several replicas, another one lists the key. A peer's request does not carry its client's PR.
+            is_strict: core.cluster.view.copies == 1
+                && (matches!(to, ReplyTo::Peer { .. })
+                    || request.asker.consistency.quorum(&core.cluster.quorums, 1).pr > 0),
+            has_failed: false,
         }
     }
 
@@ -208,7 +214,7 @@ impl Scan {
             Kind::Keys | Kind::SlotKeys(_) => {
                 matches!(self.to, ReplyTo::Peer { .. }) && self.found.len() > limits::REMOTE_REPLY_BYTES_MAX
             }
-            Kind::RandomKey | Kind::CountSlot | Kind::Names | Kind::NamesUnreadable => false,
+            Kind::RandomKey | Kind::CountSlot | Kind::Names => false,
         }
     }
 
@@ -308,7 +314,9 @@ impl<D: Disk> Execution<D> {
         }
         let range = scan.range.insert(KeyRange::of_prefix(scan.database, prefix));
         let first = if core.cluster.is_alone { None } else { core.cluster.coverage().next(0) };
-        if scan.position <= Position::at(first.map_or(core.map.owned(core.number).start, u32::from)) {
+        let is_listed = first.zip(scan.listed.as_ref()).is_none_or(|(first, listed)| listed.contains(first));
+        let first = first.map_or(core.map.owned(core.number).start, u32::from);
+        if is_listed && scan.position <= Position::at(first) && first < scan.end {
             self.engine_mut().note_prefix_scan(range);
         }
     }
@@ -371,7 +379,12 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Reply {
-        let number = self.scans.walks.insert(Scan { kind: Kind::Names, end: 0, ..Scan::new(core, request, to) });
+        let number = self.scans.walks.insert(Scan {
+            kind: Kind::Names,
+            end: 0,
+            is_strict: true,
+            ..Scan::new(core, request, to)
+        });
         match self.read_entries(core, number, entries) {
             Reply::Ready => self.step_scan(core, number, out),
             Reply::Later => Reply::Later,
@@ -485,7 +498,7 @@ impl<D: Disk> Execution<D> {
         let scan = self.scans.walks.get_mut(number);
         match result {
             Ok(record) => scan.records[place] = Some(Rc::clone(record)),
-            Err(_) if matches!(scan.kind, Kind::Names | Kind::NamesUnreadable) => scan.kind = Kind::NamesUnreadable,
+            Err(_) if scan.is_strict && !scan.lists_expired => scan.has_failed = true,
             Err(error) => {
                 tracing::warn!(core = core.number, %error, "a key was left out of a scan: its record cannot be read");
             }
@@ -503,13 +516,13 @@ impl<D: Disk> Execution<D> {
         let scan = self.scans.walks.remove(number);
         assert_eq!(scan.missing, 0, "a walk ends when all that it reads has come");
         match scan.kind {
-            Kind::RandomKey if scan.found_count == 0 => writer::null(out, scan.protocol),
-            Kind::RandomKey => out.extend_from_slice(&scan.found),
-            Kind::Names => writer::bulk(out, &scan.found),
-            Kind::NamesUnreadable => {
+            _ if scan.has_failed => {
                 let node = core.cluster.view.own;
                 writer::error(out, &format!("ERR node {node} cannot read a record: see `annulus admin scrub places`"));
             }
+            Kind::RandomKey if scan.found_count == 0 => writer::null(out, scan.protocol),
+            Kind::RandomKey => out.extend_from_slice(&scan.found),
+            Kind::Names => writer::bulk(out, &scan.found),
             Kind::CountSlot => {
                 writer::integer(out, i64::try_from(scan.found_count).expect("keys are counted in i64"));
             }

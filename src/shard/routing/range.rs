@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use annulus_cluster::control_plane::membership::SETTINGS_SINCE_VERSION;
-use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Disk, KeyRange};
 use annulus_net::resp::writer;
 
@@ -31,15 +30,13 @@ fn partitions_of(range: &KeyRange, partitions: u32) -> std::ops::RangeInclusive<
     only..=only
 }
 
-/// The core that lists a partition: the covering one, unless its replica is partial.
+/// The core that lists a partition.
 fn core_for(core: &Core, partition: u16) -> Option<PeerCore> {
     let view = &*core.cluster.view;
     if core.cluster.is_alone {
         return Some(PeerCore { node: view.own, core: core.map.core_of(partition) });
     }
-    let covering = Some(core.cluster.coverage().all().core_of(partition));
-    let covering = covering.filter(|peer| view.routes.is_complete_replica(partition, peer.node));
-    covering.or_else(|| coverage::first_complete_core(view, &core.map, partition))
+    coverage::first_complete_core(view, &core.map, partition)
 }
 
 impl<D: Disk> Dispatch<'_, D> {

@@ -1,10 +1,11 @@
-//! Whole-keyspace commands in a cluster: each partition is reported by the one core that covers it.
+//! Whole-keyspace commands in a cluster, on the partitions in the client's [`Extent`].
 //!
-//! Every core that covers a partition in the client's [`Extent`] is asked for its part. SCAN goes from core to core in
-//! partition order ([`BaseScan`]). If the extent is one core, only that core's part runs.
+//! KEYS and SCAN merge the keys of all replicas (`listing`). SCAN does so step by step, in partition order
+//! ([`BaseScan`]). For the other commands, each partition is reported by the one core that covers it.
 //!
 //! Invariant: a walk has exactly one step in flight.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use annulus_cluster::base::feature::Feature;
@@ -18,9 +19,9 @@ use annulus_object::Database;
 use super::Routing;
 use super::dispatch::{Dispatch, request_head};
 use super::gather::Gather;
-use super::mesh::RequestFlags;
+use super::listing::{self, Listing, Query, Step};
 use super::peer_parts::BUSY;
-use super::remote::{self, Expected};
+use super::remote;
 use crate::commands::consistency::Asker;
 use crate::commands::server::may_flush_with;
 use crate::commands::session::syntax_error;
@@ -28,27 +29,24 @@ use crate::commands::table::{Command, Gather as GatherKind, Row};
 use crate::commands::{Args, scan_options};
 use crate::limits;
 use crate::node::shared::admin_request::{AdminMode, AdminRequest};
-use crate::node::view::coverage::{BaseScan, Coverage, CursorForm, Extent, PartitionSet, Position, ScanStep};
+use crate::node::view::coverage::{self, BaseScan, Coverage, CursorForm, Extent, PartitionSet, Position, ScanStep};
 use crate::shard::core::Core;
-use crate::shard::execution::request::{ReplyTo, Request};
+use crate::shard::execution::request::ReplyTo;
 use crate::shard::execution::scan::UNPURGED;
 use crate::shard::links::Links;
 
-/// A SCAN on the base port, with one step in flight.
+/// A SCAN, with one step in flight.
 pub struct Walk {
-    scan: BaseScan,
+    pub(super) scan: BaseScan,
     /// The coverage when the walk began. The next command uses the current one.
     coverage: Arc<Coverage>,
-    /// The start, end and count of the step in flight. `form` is the encoding of its cursors.
-    step: (Position, u32, usize),
+    /// Whether a step asks all replicas, or only the covering one.
+    merges_replicas: bool,
+    /// The step in flight, and the encoding of its reply's cursor.
+    step: Step,
     form: CursorForm,
-    row: &'static Row,
     to: ReplyTo,
-    protocol: Protocol,
-    asker: Asker,
-    database: Database,
-    pattern: Option<Vec<u8>>,
-    of_type: Option<&'static str>,
+    query: Query,
     /// RESP bulk strings.
     found: Vec<u8>,
     found_count: usize,
@@ -64,27 +62,38 @@ impl Walk {
         (protocol, asker): (Protocol, Asker),
         database: Database,
     ) -> Self {
+        assert_eq!(row.command(), Some(Command::Scan));
         Self {
             scan: BaseScan::new(position, only, count),
             coverage,
-            step: (position, 0, 0),
+            merges_replicas: false,
+            step: Step { from: position, end: 0, count: 0 },
             form: CursorForm::Client,
-            row,
             to,
-            protocol,
-            asker,
-            database,
-            pattern: None,
-            of_type: None,
+            query: Query { protocol, asker, database, pattern: None, of_type: None },
             found: Vec::new(),
             found_count: 0,
         }
     }
 
     /// Makes it list expired keys too, if other nodes judge them by their own clocks.
-    pub(super) fn with_expired_keys(self, core: &Core) -> Self {
+    pub(super) fn with_expired_keys(mut self, core: &Core) -> Self {
         let applies = !core.cluster.is_alone && core.cluster.view.routes.supports(Feature::ExpiredKeyScans);
-        Self { of_type: applies.then_some(UNPURGED), ..self }
+        self.query.of_type = applies.then_some(UNPURGED);
+        self
+    }
+
+    /// The listing of the next step, which ends where the replicas change. The error is the reply.
+    fn plan_listing(&mut self, core: &Core, mut step: Step) -> Result<Listing, String> {
+        let replicas =
+            |partition| BTreeSet::from_iter(coverage::replica_cores(&core.cluster.view, &core.map, partition));
+        let first = u16::try_from(step.from.partition).expect("at most 16384 partitions");
+        let end = (first + 1..).find(|next| u32::from(*next) == step.end || replicas(*next) != replicas(first));
+        let end = end.expect("a step ends behind its first partition");
+        step.end = end.into();
+        self.step = step;
+        self.form = CursorForm::Peer;
+        Listing::new(core, self.query.clone(), Some(step), first..end)
     }
 
     /// The reply to its client.
@@ -107,6 +116,9 @@ impl<D: Disk> Dispatch<'_, D> {
                 false => self.reply(syntax_error),
             };
         }
+        if row.command() == Some(Command::Keys) && self.can_name_partitions() {
+            return self.route_keys_listing(row, args);
+        }
         let own = match self.extent() {
             Extent::Core => self.core.number..self.core.number + 1,
             Extent::Node => 0..self.core.map.cores(),
@@ -115,11 +127,45 @@ impl<D: Disk> Dispatch<'_, D> {
         self.route_every_core(row, kind, own, args);
     }
 
+    /// An older version lists the partitions that it covers in its own view.
+    fn can_name_partitions(&self) -> bool {
+        self.core.cluster.view.older_than(SETTINGS_SINCE_VERSION.into()).is_none()
+    }
+
+    /// KEYS.
+    fn route_keys_listing(&mut self, row: &'static Row, args: Args<'_>) {
+        let extent = self.extent();
+        if self.may_ask(row, 1, args).is_none() || extent == Extent::Cluster && self.listing().is_none() {
+            return;
+        }
+        let (coverage, client) = (self.core.cluster.coverage(), &self.requester.client);
+        let is_listed = |partition: &u16| match extent {
+            Extent::Core => coverage.covers(*partition),
+            Extent::Node => coverage.all().core_of(*partition).node == coverage.own().node,
+            Extent::Cluster => true,
+        };
+        let partitions: Vec<u16> = (0..).take(self.core.map.partitions() as usize).filter(is_listed).collect();
+        if partitions.is_empty() {
+            return self.reply(|out| writer::array_header(out, 0));
+        }
+        let (protocol, asker) = client.reply_as();
+        let query =
+            Query { protocol, asker, database: client.database, pattern: Some(args[1].to_vec()), of_type: None };
+        if let Some(listing) = self.admit_listing(Listing::new(self.core, query, None, partitions.into_iter())) {
+            let to = self.requester.reserve();
+            self.routing.begin_listing(self.core, self.links, listing, to);
+        }
+    }
+
+    /// Replies with an error if a listing cannot begin.
+    fn admit_listing(&mut self, listing: Result<Listing, String>) -> Option<Listing> {
+        listing.and_then(|listing| self.routing.admit(listing)).map_err(|text| self.refuse(&text)).ok()
+    }
+
     /// Like `route_wide`, when the extent is the whole cluster.
     fn route_to_all(&mut self, row: &'static Row, kind: GatherKind, args: Args<'_>) {
         let Some(listing) = self.listing() else { return };
-        // An older version lists the partitions that it covers in its own view.
-        let names_partitions = self.core.cluster.view.older_than(SETTINGS_SINCE_VERSION.into()).is_none();
+        let names_partitions = self.can_name_partitions();
         let coverage = if names_partitions { listing } else { Arc::clone(self.core.cluster.coverage().all()) };
         let cores = coverage.cores();
         assert!(!cores.is_empty(), "if there are replicas, all partitions are covered");
@@ -194,21 +240,22 @@ impl<D: Disk> Dispatch<'_, D> {
         let extent = self.extent();
         let own = || Some(Arc::clone(self.core.cluster.coverage().all()));
         let Some(coverage) = (if extent == Extent::Cluster { self.listing() } else { own() }) else { return };
-        let only = (extent == Extent::Node).then_some(self.core.cluster.view.own);
-        let scan = BaseScan::new(position, only, options.count);
-        if scan.next(&coverage) == (ScanStep::Done { cursor: 0 }) {
-            // This node is the primary of no partition from that position on.
-            return self.reply(|out| out.extend_from_slice(b"*2\r\n$1\r\n0\r\n*0\r\n"));
-        }
-        let to = self.requester.reserve();
-        if extent == Extent::Core {
-            return self.give(self.core.number, row, 0, args, to);
-        }
+        let only = (extent != Extent::Cluster).then_some(self.core.cluster.view.own);
         let (looks, client) = ((position, only, options.count), &self.requester.client);
-        let mut walk = Walk::new(row, looks, coverage, to, client.reply_as(), client.database);
-        (walk.pattern, walk.of_type) = (options.pattern.map(<[u8]>::to_vec), scan_options::wanted_type(args));
-        let ended = self.routing.begin_walk(self.core, self.links, walk);
-        assert!(ended.is_none(), "the first step of a walk finds a core to ask, and room for it");
+        let mut walk = Walk::new(row, looks, coverage, ReplyTo::Nobody, client.reply_as(), client.database);
+        walk.merges_replicas = true;
+        walk.scan.only_core = (extent == Extent::Core).then_some(self.core.number);
+        walk.query.pattern = options.pattern.map(<[u8]>::to_vec);
+        walk.query.of_type = scan_options::wanted_type(args);
+        let ScanStep::Ask { from, end, count, .. } = walk.scan.next(&walk.coverage) else {
+            // This port is the primary of no partition from that position on.
+            return self.reply(|out| out.extend_from_slice(b"*2\r\n$1\r\n0\r\n*0\r\n"));
+        };
+        if let Some(listing) = self.admit_listing(walk.plan_listing(self.core, Step { from, end, count })) {
+            walk.to = self.requester.reserve();
+            let to = ReplyTo::Walk { walk: self.routing.walks.insert(walk) };
+            self.routing.begin_listing(self.core, self.links, listing, to);
+        }
     }
 }
 
@@ -222,38 +269,28 @@ impl Routing {
     /// Sends the next step to its core. If the walk has ended, returns its destination and reply.
     fn step_walk(&mut self, core: &mut Core, links: &mut Links, number: u32) -> Option<(ReplyTo, Vec<u8>)> {
         let walk = self.walks.get_mut(number);
-        let (peer, from, end, count) = match walk.scan.next(&walk.coverage) {
-            ScanStep::Ask { core, from, end, count } => (core, from, end, count),
+        let (peer, step) = match walk.scan.next(&walk.coverage) {
+            ScanStep::Ask { core, from, end, count } => (core, Step { from, end, count }),
             ScanStep::Done { cursor } => {
                 let walk = self.walks.remove(number);
                 return Some((walk.to, walk.finish(cursor)));
             }
         };
-        let is_remote = peer.node != core.cluster.view.own;
-        (walk.step, walk.form) = ((from, end, count), if is_remote { CursorForm::Peer } else { CursorForm::Client });
-        let (cursor, count) = (from.cursor(walk.form).to_string(), count.to_string());
-        let pattern = walk.pattern.take();
-        let (row, protocol, asker, of_type) = (walk.row, walk.protocol, walk.asker, walk.of_type);
-        let database = walk.database;
-        let mut args: Vec<&[u8]> = vec![b"SCAN", cursor.as_bytes(), b"COUNT", count.as_bytes()];
-        if let Some(pattern) = &pattern {
-            args.extend([b"MATCH", pattern.as_slice()]);
-        }
-        if let Some(name) = of_type {
-            args.extend([b"TYPE", name.as_bytes()]);
-        }
-        let (to, partition) = (ReplyTo::Walk { walk: number }, remote::step_until(end));
-        let flags = RequestFlags::new(protocol, partition).of(database);
-        if is_remote {
-            if !self.parts.has_room(1) {
-                return Some(self.fail_walk(number, format!("-{BUSY}\r\n").as_bytes()));
+        let to = ReplyTo::Walk { walk: number };
+        if walk.merges_replicas {
+            match walk.plan_listing(core, step).and_then(|listing| self.admit(listing)) {
+                Ok(listing) => self.begin_listing(core, links, listing, to),
+                Err(text) => return Some(self.fail_walk(number, format!("-{text}\r\n").as_bytes())),
             }
-            let expected = Expected::Step { from, end };
-            self.parts.ask_for(core, links, peer, (Command::Scan, expected), (flags, &args), to);
-        } else {
-            self.run_on(core, peer.core, &Request::new(row, (protocol, asker), database, partition, &args), to);
+            return None;
         }
-        self.walks.get_mut(number).pattern = pattern;
+        walk.step = step;
+        walk.form = listing::form_for(core, peer);
+        if walk.form == CursorForm::Peer && !self.parts.has_room(1) {
+            return Some(self.fail_walk(number, format!("-{BUSY}\r\n").as_bytes()));
+        }
+        let query = walk.query.clone();
+        self.ask_step(core, links, peer, &query, step, to);
         None
     }
 
@@ -266,7 +303,7 @@ impl Routing {
         reply: &[u8],
     ) -> Option<(ReplyTo, Vec<u8>)> {
         let walk = self.walks.get_mut(number);
-        let (from, end, count) = walk.step;
+        let Step { from, end, count } = walk.step;
         let Some(step) = remote::read_step(reply, from, end, walk.form) else {
             return Some(self.fail_walk(number, reply));
         };

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use annulus::node::slot;
+use annulus_cluster::placement::route::Routes;
+use annulus_object::mutation::{Mutation, switch};
 
 use super::connections::{Client, array, bulk, context_in, integer};
 use super::scripted::{cluster, cluster_with, three_nodes};
@@ -12,7 +14,7 @@ use crate::nodes::machine::node_id;
 use crate::nodes::shape::Shape;
 
 /// One pipeline, because a node routes around a peer once that has failed to answer.
-const LISTINGS: &str = "DBSIZE; KEYS *; RANDOMKEY; SCAN 0 COUNT 100000";
+const LISTINGS: &str = "DBSIZE; RANDOMKEY; KEYS *; SCAN 0 COUNT 100000";
 
 impl World {
     /// All that a chain of cursors shows, or the error that ends it; and the number of commands.
@@ -57,6 +59,52 @@ fn fill<const NODES: usize>((mut world, clients): (World, [Client; NODES])) -> (
     }
     let keys = (0..200).filter(|number| number % 10 < 8).map(|number| format!("key:{number}"));
     (world, clients, sorted(keys.collect()))
+}
+
+/// Checks the replies to [`LISTINGS`] while the third node does not answer.
+fn assert_only_quorums_list(said: &[String], keys: &[String]) {
+    let error = format!("-NOQUORUM node {} core ", node_id(2));
+    assert!(said[..2].iter().all(|reply| reply.starts_with(&error)) && said[3].starts_with("*2 "), "{said:?}");
+    assert_eq!(sorted(texts(&said[2])), keys);
+}
+
+/// A node misses writes and deletes, and returns while their hints cannot reach it. Returns whether a listing is exact.
+fn lists_exactly_beside_a_stale_replica(seed: usize, bug: Option<Mutation>) -> bool {
+    let (mut world, clients, mut keys) = fill(cluster::<3>(2));
+    let [stale, writer, other] = [0, 1, 2].map(|node| (node + seed) % 3);
+    world.isolate(stale);
+    let deleted: Vec<_> = keys.drain(..40).collect();
+    let new: Vec<_> = (0..600).map(|number| format!("new:{seed}:{number}")).collect();
+    let writes = format!("DEL {}; MSET {} x", deleted.join(" "), new.join(" x "));
+    assert_eq!(world.ask(clients[writer], &writes), [":40", "+OK"]);
+    assert!(world.ask(clients[stale], "KEYS *; SCAN 0").iter().all(|reply| reply.starts_with("-NOQUORUM too few")));
+    world.mend_link(stale, other);
+    let is_up = |world: &World, node, peer| world.node(node).view.get().routes.is_up(node_id(peer));
+    world.run_to("the return", |world| is_up(world, other, stale) && is_up(world, stale, other)).unwrap();
+    let (client, _switched) = (clients[[other, stale][seed / 2 % 2]], switch(bug));
+    let found = match seed % 2 {
+        0 => world.scan(client, "COUNT 4").0.unwrap(),
+        _ => texts(&world.ask(client, "KEYS *")[0]),
+    };
+    sorted(found) == sorted([keys, new].concat())
+}
+
+#[test]
+fn a_stale_replica_neither_hides_a_new_key_nor_shows_a_deleted_one() {
+    (0..4).for_each(|seed| assert!(lists_exactly_beside_a_stale_replica(seed, None), "seed {seed}"));
+    for bug in
+        [Mutation::ListingDropsDisputedKeys, Mutation::ListingKeepsDisputedKeys, Mutation::ScanFollowsFarthestReplica]
+    {
+        assert!((0..4).any(|seed| !lists_exactly_beside_a_stale_replica(seed, Some(bug))), "{bug:?}");
+    }
+}
+
+#[test]
+fn a_cut_off_node_that_serves_lists_only_for_a_client_without_pr() {
+    let (mut world, clients, keys) = fill(cluster_with::<3>(1, &[("when-cut-off", "serve")]));
+    world.isolate(0);
+    assert_eq!(sorted(world.scan(clients[0], "COUNT 100").0.unwrap()), keys);
+    assert!(world.ask_last(clients[0], "DYN.CONSISTENCY R 2 PR 2; SCAN 0").starts_with("-NOQUORUM too few"));
 }
 
 /// The range of the keys `k:…`, as soon as its index is built.
@@ -190,9 +238,7 @@ fn a_node_that_is_missed_is_named_until_others_cover_what_it_did() {
     // On a core's port nobody else is asked.
     let own = world.core_client(0, 1);
     world.say(own, "DBSIZE");
-    for reply in world.ask(client, LISTINGS) {
-        assert!(reply.starts_with(&format!("-NOQUORUM node {} core ", node_id(2))), "{reply}");
-    }
+    assert_only_quorums_list(&world.ask(client, LISTINGS), &keys);
     assert!(world.receive(own, 1)[0].starts_with(':'));
     assert_eq!(world.ask(client, "SET after x; GET after"), ["+OK", &bulk("x")]);
     world.isolate(2);
@@ -218,8 +264,7 @@ fn a_node_that_says_nothing_keeps_nobody_waiting_for_long() {
     let client = clients[0];
     world.silence(2);
     let began = world.now;
-    let said = world.ask(client, LISTINGS);
-    assert!(said.iter().all(|reply| reply.starts_with("-NOQUORUM node ")), "{said:?}");
+    assert_only_quorums_list(&world.ask(client, LISTINGS), &keys);
     assert!(world.now - began < 6 * SECOND);
     world.reconnect();
     assert_eq!(sorted(texts(&world.ask(client, "KEYS *")[0])), keys);
