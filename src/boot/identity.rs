@@ -46,16 +46,10 @@ pub(super) fn identify(
     };
     let (mut file, mut meta, founded) = MetaFile::open_or_found(&config.data, newcomer).map_err(data)?;
     if !founded {
-        recognise(&mut meta, config).map_err(BootError::Data)?;
+        fit(&mut meta, config)?;
     }
     let lacks_files = !founded && lacks_files(config, &meta)?;
     meta.take_generation();
-    if meta.partitions != config.partitions {
-        return Err(BootError::Data(format!(
-            "this data directory was founded with {} partitions, the configuration says {}: the number is fixed at founding",
-            meta.partitions, config.partitions
-        )));
-    }
     // Rule S1: a node that may have lost acknowledged writes never assigns dots as the same actor again.
     let forgets = |durability| durability == Some(Durability::Memory);
     let may_have_lost = !meta.clean || lacks_files || forgets(meta.durability) || forgets(Some(config.durability));
@@ -64,12 +58,6 @@ pub(super) fn identify(
         tracing::info!(incarnation = meta.incarnation, clean = meta.clean, "a new incarnation");
     }
     let has_log = !log_layouts(config)?.is_empty();
-    if has_log && config.durability == Durability::Memory {
-        return Err(BootError::Data(format!(
-            "{} holds a durable log, which a node with memory durability would neither read nor keep: give it another --data, or serve with sync or interval",
-            config.data.display()
-        )));
-    }
     if lacks_files {
         meta.note_loss(Loss::Missing);
     } else if let Some(loss) = Loss::of_last_run(&meta, has_log).filter(|_| !founded) {
@@ -98,6 +86,24 @@ pub(super) fn identify(
     meta.clean = false;
     meta.durability = Some(config.durability);
     Ok((file, meta, migrate_from))
+}
+
+/// Checks that the configuration fits an existing directory.
+pub(super) fn fit(meta: &mut NodeMeta, config: &Config) -> Result<(), BootError> {
+    recognise(meta, config).map_err(BootError::Data)?;
+    if meta.partitions != config.partitions {
+        return Err(BootError::Data(format!(
+            "this data directory was founded with {} partitions, the configuration says {}: the number is fixed at founding",
+            meta.partitions, config.partitions
+        )));
+    }
+    if !log_layouts(config)?.is_empty() && config.durability == Durability::Memory {
+        return Err(BootError::Data(format!(
+            "{} holds a durable log, which a node with memory durability would neither read nor keep: give it another --data, or serve with sync or interval",
+            config.data.display()
+        )));
+    }
+    Ok(())
 }
 
 /// Whether files that the node had are missing. A standalone node has then already failed the preflight

@@ -151,12 +151,35 @@ fn restore_all(source: &Source, data: &Path, new_cluster: Option<&str>) -> Resul
     member.write(source, data)?;
     users.map_or(Ok(()), |users| users_file::write(data, &users)).map_err(at(data))?;
     node_meta::write_new(data, &member.meta).map_err(target)?;
+    verify(source, data).map_err(|error| {
+        let advice = "restore another snapshot, or start the node and read about damage in `annulus help operations`";
+        damaged(format!("it is restored, but has damage: {error}; {advice}"))
+    })?;
     let advice = member.advice(new_cluster).map(|advice| format!("\n{advice}")).unwrap_or_default();
     let cores = source.meta.cores;
     Ok(format!(
         "restored {files} partition files and {segments} segments of {cores} cores, {bytes} bytes, to {}\nthe node takes a new incarnation when it starts{advice}",
         data.display()
     ))
+}
+
+/// Checks the checksums of all records in the copies.
+fn verify(source: &Source, data: &Path) -> Result<(), RestoreError> {
+    for manifest in &source.manifests {
+        for file in &manifest.files {
+            let path = data.join(&file.path);
+            records::runs(&path, file.bytes, false)?
+                .iter()
+                .try_for_each(|run| records::of_run(&path, run, &mut |_| Ok(())))?;
+        }
+        for segment in &manifest.segments {
+            let path = data.join(&segment.path);
+            if records::of_segment(&path, &mut |_| Ok(()))?.is_none_or(|scanned| scanned.end < segment.written) {
+                return Err(RestoreError::Damaged { path, what: "a frame is damaged".to_owned() });
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Copies the first `bytes` of a file and makes the copy `length` long, with zeros that are really written: the log

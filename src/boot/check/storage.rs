@@ -48,8 +48,13 @@ pub(super) fn findings(config: &Config, ports: Ports) -> Vec<Finding> {
     let is_new = matches!(meta, Ok(None));
     if let Ok(Some(meta)) = &meta {
         findings.push(files(&config.data, meta));
-        // `annulus serve` reads the users itself.
-        findings.extend((ports == Ports::Probe).then(|| lost_users(config, meta)).flatten());
+        // `annulus serve` checks these itself.
+        if ports == Ports::Probe {
+            findings.extend(lost_users(config, meta));
+            let misfit = crate::boot::identity::fit(&mut meta.clone(), config).err();
+            findings
+                .extend(misfit.map(|why| Finding::fail("identity", why.to_string(), "give the node's own settings")));
+        }
     }
     findings.push(format(meta));
     let space = statvfs(&directory).map(|answer| Space {

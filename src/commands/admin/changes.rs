@@ -120,6 +120,11 @@ fn too_few_remain(view: &ClusterView, changes: &[(NodeId, MapChange)]) -> Option
 fn several(view: &ClusterView, words: &[&[u8]]) -> Result<Vec<(NodeId, MapChange)>, String> {
     const VERBS: &str =
         "ERR begin with JOIN, LEAVE, REMOVE or WEIGHT, and then name nodes: JOIN 10.0.0.4:7379 LEAVE 10.0.0.1:7379";
+    let is_verb =
+        |word: &&[u8]| ["join", "leave", "remove", "weight"].iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
+    if words.split(is_verb).skip(1).any(<[_]>::is_empty) {
+        return Err(VERBS.to_owned());
+    }
     let (mut changes, mut verb, mut words) = (Vec::new(), None, words.iter());
     while let Some(word) = words.next() {
         match word.to_ascii_lowercase().as_slice() {

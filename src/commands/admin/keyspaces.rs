@@ -122,6 +122,18 @@ pub(super) fn change(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer
     }
 }
 
+/// The warning that some members have not heard of a changed setting.
+pub(super) fn unconfirmed(view: &ClusterView, configured: &Configured, setting: &str) -> Option<String> {
+    let names: Vec<String> = configured.unaware.iter().take(NAMED_MAX).map(|node| name_of(view, *node)).collect();
+    let more = if configured.unaware.len() > NAMED_MAX { " and others" } else { "" };
+    (!names.is_empty()).then(|| {
+        format!(
+            "not confirmed yet by {}{more}, where the old {setting} applies until the change arrives",
+            names.join(", ")
+        )
+    })
+}
+
 /// The reply to a change: the policy that the prefix has now, and warnings.
 pub(super) fn write_changed(
     node: &Node,
@@ -137,14 +149,7 @@ pub(super) fn write_changed(
     };
     let (before, after) = (effective(&configured.before), effective(&configured.after));
     let mut warnings = advice::weakened(&before, &after);
-    if !configured.unaware.is_empty() {
-        let names: Vec<String> = configured.unaware.iter().take(NAMED_MAX).map(|node| name_of(&view, *node)).collect();
-        let more = if configured.unaware.len() > NAMED_MAX { " and others" } else { "" };
-        warnings.push(format!(
-            "not confirmed yet by {}{more}, where the old policy applies until the change arrives",
-            names.join(", ")
-        ));
-    }
+    warnings.extend(unconfirmed(&view, configured, "policy"));
     let list = |out: &mut Vec<u8>| {
         writer::array_header(out, warnings.len());
         warnings.iter().for_each(|text| writer::bulk(out, text.as_bytes()));

@@ -132,13 +132,17 @@ impl<D: Disk> Execution<D> {
         // Before the reply: its client may ask for another one at once.
         core.node.end_snapshot_part();
         core.counts.add(Metric::SnapshotsFailed, u64::from(result.is_err()));
+        let damaged = self.engine().statistics().partitions_damaged;
         answers.answer(core, to, |core, out| {
             match (result, verified) {
                 (Ok(report), Some(Ok(findings))) => admin::snapshot_fields(core.number, protocol, report)
                     .number("unverified_partitions", findings.unverified.len() as u64)
                     .number("torn_collections", findings.torn)
+                    .number("damaged_partitions", damaged)
                     .write(out),
-                (Ok(report), _) => admin::snapshot_part(core.number, protocol, report, out),
+                (Ok(report), _) => admin::snapshot_fields(core.number, protocol, report)
+                    .number("damaged_partitions", damaged)
+                    .write(out),
                 (Err(error), _) => writer::error(out, &snapshot::failure(core.number, &directory, error)),
             }
             Reply::Ready
