@@ -10,6 +10,7 @@
 
 mod certificates;
 mod client;
+mod legacy;
 mod link;
 mod pool;
 mod self_signed;

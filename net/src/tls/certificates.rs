@@ -136,6 +136,12 @@ fn parse_certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, Certif
     }
 }
 
+/// Certificates of any version in their given order, and their key.
+pub(super) fn parse_unchecked(certificates: &str, key: &str) -> Result<CertifiedKey, CertificateError> {
+    let key = provider().key_provider.load_private_key(parse_key(key)?);
+    Ok(CertifiedKey::new(parse_certificates(certificates)?, key.map_err(|_| CertificateError::UnsupportedKey)?))
+}
+
 fn parse_key(text: &str) -> Result<PrivateKeyDer<'static>, CertificateError> {
     let missing = if is_encrypted(text) { CertificateError::EncryptedKey } else { CertificateError::NoKey };
     PrivateKeyDer::from_pem_slice(trim_lines(text).as_bytes()).map_err(|_| missing)
@@ -146,7 +152,7 @@ fn is_encrypted(text: &str) -> bool {
 }
 
 /// `notBefore` and `notAfter` of a certificate in Unix seconds (RFC 5280, section 4.1).
-fn validity(certificate: &[u8]) -> ASN1Result<(i64, i64)> {
+pub(super) fn validity(certificate: &[u8]) -> ASN1Result<(i64, i64)> {
     fn time(reader: BERReader<'_, '_>) -> ASN1Result<i64> {
         Ok(match reader.lookahead_tag()? {
             TAG_UTCTIME => reader.read_utctime()?.datetime().unix_timestamp(),

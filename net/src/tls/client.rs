@@ -9,7 +9,9 @@ use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection};
 
-use super::{Authorities, CertificateChain, Session, provider};
+use super::certificates::parse_unchecked;
+use super::legacy::IssuerVerifier;
+use super::{Authorities, CertificateChain, CertificateError, PemPair, Session, provider};
 
 /// Makes TLS connections to servers that the authorities have certified.
 #[derive(Debug, Clone)]
@@ -26,6 +28,19 @@ impl Connector {
             Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&own.key)))),
             None => builder.with_no_client_auth(),
         }))
+    }
+
+    /// Accepts every certificate that the authorities have signed, whatever its version and its names.
+    pub fn legacy(trusted: &Authorities, own: Option<&PemPair>) -> Result<Self, CertificateError> {
+        let builder = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .expect("the provider has suites for both")
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(IssuerVerifier(trusted.clone())));
+        Ok(Self(Arc::new(match own.map(|own| parse_unchecked(&own.certificate, &own.key)).transpose()? {
+            Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
+            None => builder.with_no_client_auth(),
+        })))
     }
 
     /// Runs the handshake, within the socket's timeouts. The server's certificate must name `host`.
