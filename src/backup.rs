@@ -6,7 +6,8 @@
 //! ```text
 //! schedule, admin ─▶ run ─▶ partition: list a majority's versions, compare with the last run's index ─▶ layer ─▶ store
 //!                     │        └─▶ read the changed keys; collection: the changed pages of a large one
-//!                     └─▶ manifest, written last ─▶ retention                 contents: reads a run's keys again
+//!                     ├─▶ scrub: checks the layers of earlier runs
+//!                     └─▶ manifest, written last ─▶ retention       contents, salvage: read a run's keys again
 //! ```
 //!
 //! A run compares versions. Uploading files would store every replica, anew after each compaction. "Newer than the last
@@ -14,6 +15,7 @@
 //!
 //! ```text
 //! runs/RUN                   manifest: each partition's layers, the keyspaces and the users
+//! checkpoints/RUN            the manifest of an unfinished run
 //! data/PARTITION/RUN.index   layer: the entries that the run has changed or removed
 //! data/PARTITION/RUN.N       their contents
 //! ```
@@ -21,18 +23,22 @@
 //! Invariant: an object that a manifest names never changes, and is stored before the manifest.
 
 pub(crate) mod admin;
+mod backend;
 pub(crate) mod cluster;
 mod collection;
 pub(crate) mod contents;
 mod credentials;
-mod layer;
+pub(crate) mod layer;
 pub(crate) mod manifest;
 mod partition;
 pub(crate) mod retention;
 pub(crate) mod run;
+pub(crate) mod salvage;
 pub(crate) mod schedule;
+mod scrub;
 pub(crate) mod session;
 pub(crate) mod store;
+pub(crate) mod target;
 
 use std::time::SystemTime;
 
@@ -48,6 +54,14 @@ pub(crate) enum BackupError {
     /// A read from the cluster has failed. Other replicas may succeed.
     #[error("{0}")]
     Read(String),
+    /// One key cannot be read, although its replicas answer.
+    #[error("{0}")]
+    Key(String),
+    #[error(
+        "backup-to has the backups of another cluster, or of this one before it was rebuilt: restore them if you need \
+         them; then choose an empty place, or take this one over with `annulus admin backup now --force`"
+    )]
+    OtherCluster,
     /// Another attempt would fail too.
     #[error("{0}")]
     Refused(String),

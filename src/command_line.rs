@@ -7,24 +7,27 @@
 //! apart.
 
 pub mod admin;
+mod admin_options;
 pub mod dev;
 mod dev_options;
 pub mod forget_missing;
 pub mod help;
 pub mod restore;
 pub mod transfer;
+mod url;
 
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::command_line::admin::{Credentials, Question};
+use crate::command_line::admin::{BackupRequest, Credentials, Question};
 use crate::command_line::restore::Restore;
 use crate::config::{Config, Environment, Raw, Sources};
-use crate::node::telemetry::{alerts, dashboard};
+use admin_options::{ADMIN_QUESTIONS, AdminFlags};
 
 pub use crate::boot::exit::{EXIT_FAILED, EXIT_NO_MEMBER, EXIT_PREFLIGHT, EXIT_USAGE};
 
@@ -74,6 +77,8 @@ pub enum Invocation {
     Man(PathBuf),
     /// Show this text of the manual.
     Help(String),
+    /// List or verify backups, without a node.
+    Backups(BackupRequest),
 }
 
 /// Nothing to run: the text for the user (help included) and the exit code.
@@ -88,54 +93,6 @@ pub struct Refusal {
 const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed while running, 2 wrong flags or configuration, \
  3 the machine failed `annulus check`, 4 cannot go on as \
  a member of its cluster";
-
-const ADMIN_QUESTIONS: &str = "\
-Questions:
-  status                    whether the data is safe, the node, the members of its cluster, and each of its cores
-  status --check            the first line alone; the exit code is 1 unless every replica works
-  ring                      how the partitions are spread over the nodes
-  members                   the id, address and role of each member
-  join [--node ID|ADDRESS]  bootstrap a node into the ring: the one that is asked, or another
-  leave [--node ID|ADDRESS] decommission a node, and wait until its data has moved
-  remove NODE               take a dead node out of the ring, and rebalance
-  forget NODE               give a removed node up for good
-  weight NODE WEIGHT        set a node's share of the data; the default weight is 100
-  copies [NUMBER]           the replication factor, or change it and wait until the data has moved
-  plan CHANGES              the rebalance that several changes would cause: join NODE... leave NODE... weight NODE WEIGHT
-  apply NUMBER CHANGES      make the changes of a plan
-  keyspaces                 the policies for key prefixes, their use, and advice
-  keyspace set PREFIX FIELDS  give a prefix a policy, such as `preset timestamp ttl 30min`: see `annulus help keyspaces`
-  keyspace drop PREFIX      remove a policy; the keys stay
-  hints                     the hints that each core keeps for unreachable nodes
-  top [SECONDS] [--once]    load and latency of each node and core, each second: see `annulus help diagnosis`
-  top history [SECONDS [NODE]]  the same over time, for up to 15 minutes
-  hotkeys [cluster]         the keys that the clients of this node, or of all nodes, use most
-  slow [SECONDS]            the slowest recent requests of all nodes
-  key KEY [DATABASE]        a key's versions on each replica, and its hints
-  trace COMMAND KEY ...     run a command, and show the time of each step on each node
-  moves                     the replicas that a rebalance still has to move
-  sync [FIRST [LAST]]       anti-entropy: since when replicas are known to be equal, and the repairs
-  partitions [FIRST [LAST]] all partitions, one, or some
-  merkle [FIRST [LAST]]     the Merkle roots of all partitions, of one, or of some
-  scrub [places|now]        the scrub's progress, the damage that it has found, or start a full scrub
-  compaction pause|resume   pause or resume log flushes and compactions
-  backup now [full]         back the cluster up to the setting backup-to: see `annulus help backup`
-  backup list|verify        list the backups there, or read and check them
-  snapshot DIR              write a snapshot of the node to DIR, a path on its machine that is empty or not there
-  forget restore GIVE-UP-DATA  go on after a restore that may lack writes: see `annulus help snapshots`
-  salvage KEY [DATABASE]    keep the rest of a large collection that has lost pages
-  users [import FILE]       the users and their rules, or define those of a Redis ACL file: see `annulus help users`
-  reload                    read the TLS certificate and the cluster's secret again
-  help                      everything that the node can be asked
-Without a node:
-  restore SNAPSHOT --data DIR                make a data directory of a snapshot
-  restore SNAPSHOT --data DIR --cluster NAME the same for a node of a new cluster: disaster recovery, or a drill
-  restore SNAPSHOT --data DIR --partition N  add one partition of a snapshot to what a stopped node has of it
-  forget-missing --data DIR                  let a stopped node go on without files that are gone for good
-  alerts                                     print alert rules for Prometheus: see `annulus help alerts`
-  dashboard                                  print a dashboard for Grafana
-The password is read from --password-file, else from the environment variable ANNULUS_PASSWORD.
-More: annulus help administration";
 
 #[derive(Debug, Parser)]
 #[command(name = "annulus", version, about = "An always-writeable key-value store that Redis clients can use", after_help = help::overview())]
@@ -303,6 +260,9 @@ struct NodeFlags {
     /// The time between two backups [default: 1h]
     #[arg(long, value_name = "DURATION|never")]
     backup_every: Option<String>,
+    /// A time of day for backups, in UTC; with it, --backup-every is 1d by default [default: 00:00]
+    #[arg(long, value_name = "HH:MM")]
+    backup_at: Option<String>,
     /// How far back a restore can go [default: 7d]
     #[arg(long, value_name = "DURATION")]
     backup_keep: Option<String>,
@@ -318,6 +278,9 @@ struct NodeFlags {
     /// A file with aws_access_key_id and aws_secret_access_key
     #[arg(long, value_name = "FILE")]
     backup_credentials_file: Option<String>,
+    /// The authorities of the store's certificate, as PEM [default: the system's]
+    #[arg(long, value_name = "FILE")]
+    backup_ca_file: Option<String>,
     /// Take the store's credentials from this machine's EC2 instance role
     #[arg(long)]
     backup_instance_role: bool,
@@ -330,50 +293,6 @@ struct NodeFlags {
     /// Least severity that is logged: error, warn, info, debug or trace [default: info]
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
-}
-
-#[derive(Debug, Args)]
-struct AdminFlags {
-    /// Any port of the node for clients
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7379", value_parser = endpoint)]
-    endpoint: String,
-    /// File whose first line is the password
-    #[arg(long, value_name = "FILE")]
-    password_file: Option<PathBuf>,
-    #[command(flatten)]
-    credentials: Credentials,
-    /// Print JSON in one line instead of tables
-    #[arg(long)]
-    json: bool,
-    /// Only for join and leave: the node that is meant, by its id or its HOST:PORT [default: the one that is asked]
-    #[arg(long, value_name = "ID|ADDRESS")]
-    node: Option<String>,
-    /// Only for leave and copies: answer at once; a leaving node must not be stopped before `admin status` shows that it
-    /// hands nothing over
-    #[arg(long)]
-    no_wait: bool,
-    /// Only for leave and apply: go on although fewer members remain than a key has copies
-    #[arg(long)]
-    force: bool,
-    /// Only for restore and forget-missing: the data directory
-    #[arg(long, value_name = "DIR")]
-    data: Option<PathBuf>,
-    /// Only for restore: this partition alone
-    #[arg(long, value_name = "N", requires = "data")]
-    partition: Option<u16>,
-    /// Only for restore: make the node a member of a new cluster with this name, to recover from a disaster or for a
-    /// drill
-    #[arg(long, value_name = "NAME", requires = "data", conflicts_with = "partition", value_parser = crate::config::cluster_name)]
-    cluster: Option<String>,
-    /// Only for status: print the first line, and exit with 1 unless every key has all of its replicas in working order
-    #[arg(long)]
-    check: bool,
-    /// Only for top: print the figures once, and exit
-    #[arg(long)]
-    once: bool,
-    /// What to ask, and its arguments
-    #[arg(value_name = "QUESTION", required = true, allow_negative_numbers = true)]
-    words: Vec<String>,
 }
 
 /// Reads the process's arguments, the configuration file that they name, and the machine's own limits.
@@ -396,18 +315,19 @@ pub fn parse_from(
         Err(error) if error.kind() == clap::error::ErrorKind::DisplayVersion => return Ok(Invocation::Version),
         Err(error) => {
             let code = if error.use_stderr() { EXIT_USAGE } else { 0 };
-            return Err(Refusal { text: error.render().to_string().trim_end().to_owned(), code });
+            let advice = redis_advice(&error).unwrap_or_default();
+            return Err(Refusal { text: format!("{}{advice}", error.render().to_string().trim_end()), code });
         }
     };
-    let build = |flags: NodeFlags| -> Result<Box<Config>, Refusal> {
+    let build = |flags: NodeFlags, waits: bool| -> Result<Box<Config>, Refusal> {
         let sources = flags.sources()?;
         let environment =
             environment().map_err(|text| Refusal { text: format!("error: {text}"), code: EXIT_FAILED })?;
-        Config::build(&sources, &environment).map(Box::new).map_err(usage)
+        build_config(&sources, &environment, waits).map(Box::new)
     };
     match cli.command {
-        Command::Serve(flags) => build(flags).map(Invocation::Serve),
-        Command::Check(flags) => build(flags).map(Invocation::Check),
+        Command::Serve(flags) => build(flags, true).map(Invocation::Serve),
+        Command::Check(flags) => build(flags, false).map(Invocation::Check),
         Command::Admin(flags) => flags.invocation(),
         Command::Dev(flags) => Ok(Invocation::Dev(flags.request())),
         Command::Import(import) => Ok(Invocation::Import(import)),
@@ -418,91 +338,37 @@ pub fn parse_from(
     }
 }
 
-impl AdminFlags {
-    fn invocation(self) -> Result<Invocation, Refusal> {
-        let Self {
-            endpoint,
-            password_file,
-            credentials,
-            json,
-            node,
-            no_wait,
-            force,
-            data,
-            partition,
-            cluster,
-            check,
-            once,
-            mut words,
-        } = self;
-        let refused = |text: &str| Refusal { text: format!("error: {text}"), code: EXIT_USAGE };
-        if let Some(node) = node {
-            let is_change = matches!(words.as_slice(), [word] if ["join", "leave"].contains(&word.as_str()));
-            if !is_change || data.is_some() {
-                return Err(refused("--node is for join and leave alone, which take nothing else"));
-            }
-            words.push(node);
-        }
-        let leaves = words.first().is_some_and(|word| word.eq_ignore_ascii_case("leave"));
-        let may_wait = leaves || matches!(words.as_slice(), [word, _] if word.eq_ignore_ascii_case("copies"));
-        if no_wait && !may_wait {
-            return Err(refused("--no-wait is for leave alone, or for copies with a number"));
-        }
-        if may_wait && !no_wait {
-            words.push("WAIT".to_owned());
-        }
-        if force && !leaves && !words.first().is_some_and(|word| word.eq_ignore_ascii_case("apply")) {
-            return Err(refused("--force is for leave and apply alone"));
-        }
-        words.extend(force.then(|| "FORCE".to_owned()));
-        let is_plain = credentials == Credentials::default();
-        let is_word = |at: usize, name: &str| words.get(at).is_some_and(|word| word.eq_ignore_ascii_case(name));
-        let is_top = is_word(0, "top") && !is_word(1, "history");
-        match (words.iter().map(String::as_str).collect::<Vec<_>>().as_slice(), data) {
-            (_, None) if is_top && !check => Ok(Invocation::Top(admin::Top {
-                question: Question { endpoint, password_file, json, words },
-                credentials,
-                once,
-            })),
-            _ if once => Err(refused("--once is for top alone")),
-            ([status], None) if check && status.eq_ignore_ascii_case("status") => {
-                let question = Question { endpoint, password_file, json, words };
-                Ok(if is_plain {
-                    Invocation::CheckStatus(question)
-                } else {
-                    Invocation::CheckStatusAs(question, credentials)
-                })
-            }
-            _ if check => Err(refused("--check is for status alone")),
-            (["restore", snapshot], Some(data)) => Ok(match cluster {
-                Some(name) => Invocation::RestoreAsNewCluster { snapshot: snapshot.into(), data, name },
-                None => Invocation::Restore(Restore { snapshot: snapshot.into(), data, partition }),
-            }),
-            (["forget-missing"], Some(data)) if partition.is_none() && cluster.is_none() => {
-                Ok(Invocation::ForgetMissing(data))
-            }
-            (["forget-missing", ..], _) => Err(refused("forget-missing wants --data DIR and nothing else")),
-            (["restore", ..], _) => Err(refused("restore wants one SNAPSHOT and --data DIR")),
-            (_, Some(_)) => {
-                Err(refused("--data is for restore and forget-missing: everything else is asked of a running node"))
-            }
-            (["alerts"], None) => Ok(Invocation::Print(alerts::prometheus_rules())),
-            (["dashboard"], None) => Ok(Invocation::Print(dashboard::grafana_json())),
-            (["alerts" | "dashboard", ..], None) => Err(refused("alerts and dashboard take no argument")),
-            (_, None) => {
-                let question = Question { endpoint, password_file, json, words };
-                Ok(if is_plain { Invocation::Admin(question) } else { Invocation::AdminAs(question, credentials) })
-            }
-        }
+/// Our equivalent of an unknown flag or a file of `redis-server`.
+fn redis_advice(error: &clap::Error) -> Option<String> {
+    use clap::error::ContextKind::{InvalidArg, InvalidSubcommand, Usage};
+    let argument = error.get(InvalidArg).or(error.get(InvalidSubcommand))?.to_string();
+    if argument.ends_with(".conf") {
+        return Some(format!(
+            "\n`annulus check --config {argument}` names our equivalents of the keys in a redis.conf."
+        ));
     }
+    let usage = error.get(Usage)?.to_string();
+    let key = argument.strip_prefix("--").filter(|_| usage.contains(" serve") || usage.contains(" check"))?;
+    Some(format!("\n`{key}` is a key of Redis: {}", crate::config::redis::equivalent(key)?))
 }
 
-/// Checks the form; the host may be a name.
-fn endpoint(text: &str) -> Result<String, String> {
-    let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port);
-    match port.map(str::parse::<u16>) {
-        Some(Ok(_)) => Ok(text.to_owned()),
-        _ => Err("it has the form HOST:PORT".to_owned()),
+/// A node `waits` for the name on which it listens, because DNS may learn of a machine after it has booted.
+fn build_config(sources: &Sources, environment: &Environment, waits: bool) -> Result<Config, Refusal> {
+    const WAIT_MAX: Duration = Duration::from_secs(60);
+    let mut began = None;
+    loop {
+        let error = match Config::build(sources, environment) {
+            Err(error) if waits && error.is_unresolved_name() => error,
+            result => return result.map_err(usage),
+        };
+        if began.is_none() {
+            eprintln!("annulus: {error}; trying again for a minute");
+        }
+        if began.get_or_insert_with(Instant::now).elapsed() > WAIT_MAX {
+            // With this code a service manager starts the node again.
+            return Err(Refusal { code: EXIT_FAILED, ..usage(error) });
+        }
+        std::thread::sleep(Duration::from_secs(1));
     }
 }
 
@@ -568,6 +434,8 @@ impl NodeFlags {
             ("snapshot-root", self.snapshot_root),
             ("backup-to", self.backup_to),
             ("backup-every", self.backup_every),
+            ("backup-at", self.backup_at),
+            ("backup-ca-file", self.backup_ca_file),
             ("backup-keep", self.backup_keep),
             ("backup-rate", self.backup_rate),
             ("backup-endpoint", self.backup_endpoint),
@@ -594,7 +462,7 @@ impl NodeFlags {
     }
 }
 
-fn usage(error: crate::config::ConfigError) -> Refusal {
+fn usage(error: impl std::fmt::Display) -> Refusal {
     Refusal { text: format!("error: {error}"), code: EXIT_USAGE }
 }
 

@@ -8,6 +8,7 @@
 //! the flag.
 
 pub(crate) mod backup;
+pub(crate) mod client;
 mod cluster;
 mod console;
 pub mod cores;
@@ -18,6 +19,7 @@ mod limits;
 mod listing;
 mod parse;
 mod ports;
+pub(crate) mod redis;
 pub mod runtime;
 pub(crate) mod security;
 mod source;
@@ -208,6 +210,12 @@ impl Config {
     /// The base port that is announced to clients.
     pub fn announced_port(&self) -> u16 {
         self.announce_port.unwrap_or(self.listen.port())
+    }
+
+    /// The host to which cluster clients are sent, unless that is the address which each has reached.
+    pub(crate) fn announced_host(&self) -> Option<String> {
+        let listened = Some(self.listen.ip()).filter(|address| !address.is_unspecified());
+        self.announce_host.clone().or(listened.map(|address| address.to_string()))
     }
 
     /// The ports of this node.

@@ -1,6 +1,6 @@
 //! The `annulus` binary: parses the command line and calls what it asks for.
 
-use std::io::Write;
+use std::io::{ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
 
 use annulus::command_line::admin::{self, Credentials};
@@ -51,6 +51,7 @@ fn main() -> ExitCode {
         Invocation::RestoreAsNewCluster { snapshot, data, name } => {
             report(command_line::restore::run_as_new_cluster(&snapshot, &data, &name))
         }
+        Invocation::Backups(request) => report(request.run()),
         Invocation::ForgetMissing(data) => report(command_line::forget_missing::run(&data)),
         Invocation::Dev(request) => match annulus::command_line::dev::run(&request) {
             Ok(()) => ExitCode::SUCCESS,
@@ -65,6 +66,7 @@ fn main() -> ExitCode {
                 ExitCode::from(command_line::EXIT_FAILED)
             }
         },
+        Invocation::Help(text) if !std::io::stdout().is_terminal() => write(text.as_bytes(), 0),
         Invocation::Help(text) => {
             command_line::help::show(&text);
             ExitCode::SUCCESS
@@ -74,9 +76,7 @@ fn main() -> ExitCode {
         Invocation::Completions(shell) => {
             let mut script = Vec::new();
             command_line::write_completions(shell, &mut script);
-            // A closed pipe is the reader's choice.
-            let _ = std::io::stdout().lock().write_all(&script);
-            ExitCode::SUCCESS
+            write(&script, 0)
         }
     }
 }
@@ -111,7 +111,16 @@ fn fail(error: &impl std::fmt::Display, exit_code: u8) -> ExitCode {
 }
 
 fn print(text: &str, exit_code: u8) -> ExitCode {
-    // A closed pipe is the reader's choice.
-    let _ = writeln!(std::io::stdout().lock(), "{text}");
-    ExitCode::from(exit_code)
+    write(format!("{text}\n").as_bytes(), exit_code)
+}
+
+fn write(bytes: &[u8], exit_code: u8) -> ExitCode {
+    let mut out = std::io::stdout().lock();
+    match out.write_all(bytes).and_then(|()| out.flush()) {
+        // A closed pipe is the reader's choice.
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
+            fail(&format!("standard output: {error}"), command_line::EXIT_FAILED)
+        }
+        _ => ExitCode::from(exit_code),
+    }
 }

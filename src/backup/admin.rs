@@ -7,10 +7,11 @@ use std::time::Duration;
 use annulus_net::resp::{Protocol, writer};
 
 use super::manifest::Manifest;
-use super::schedule::{self, Extent};
-use super::store::Store;
-use super::{BackupError, contents};
+use super::run::RunMode;
+use super::store::{LONG_RETRY, SHORT_RETRY, Store};
+use super::{BackupError, contents, schedule};
 use crate::commands::fields::Fields;
+use crate::config::backup::Target;
 use crate::node::shared::admin_request::{BackupAction, Fulfilled};
 use crate::node::{Node, Phase};
 use crate::peers::core_inbox::CoreEvent;
@@ -57,32 +58,34 @@ pub(crate) fn begin(
 
 fn answer(node: &Node, action: BackupAction, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), BackupError> {
     let target = node.config.backup.target.as_ref().expect("the command has checked it");
-    match action {
-        BackupAction::Now => row(&schedule::run(node, target, Extent::Changes)?, protocol).write(out),
-        BackupAction::Full => row(&schedule::run(node, target, Extent::Everything)?, protocol).write(out),
-        BackupAction::List => list(&Store::open(target)?, protocol, out)?,
-        BackupAction::Verify => verify(&Store::open(target)?, protocol, out)?,
-    }
+    let mode = match action {
+        BackupAction::Now => RunMode::Incremental,
+        BackupAction::Full => RunMode::Full,
+        BackupAction::Force => RunMode::Forced,
+        BackupAction::List => return list(target, protocol, out),
+        BackupAction::Verify => return verify(target, protocol, out),
+    };
+    row(&schedule::run(node, target, mode)?, protocol).write(out);
     Ok(())
 }
 
 fn row(manifest: &Manifest, protocol: Protocol) -> Fields {
-    let bytes =
-        |is_counted: &dyn Fn(_) -> bool| manifest.layers().filter(|(_, run, _)| is_counted(*run)).map(|it| it.2).sum();
+    let new = manifest.layers().filter(|(layer, _)| layer.run.began_ms == manifest.run.began_ms);
     Fields::new(protocol)
         .text("run", manifest.run)
         .text("began", manifest.run.time())
         .number("seconds", manifest.ended_ms.saturating_sub(manifest.run.began_ms).div_ceil(1000))
         .number("keys", manifest.keys())
-        .number("bytes", bytes(&|_| true))
-        .number("new_bytes", bytes(&|run| run == manifest.run))
+        .number("bytes", manifest.layers().map(|(_, bytes)| bytes).sum())
+        .number("new_bytes", new.map(|(_, bytes)| bytes).sum())
+        .number("unreadable_keys", manifest.unreadable_keys())
 }
 
 /// Leaves out runs whose manifest is damaged, which VERIFY names.
-fn list(store: &Store, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), BackupError> {
-    let mut rows = Vec::new();
-    for run in Manifest::list(store)? {
-        match Manifest::read(store, run) {
+pub(crate) fn list(target: &Target, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), BackupError> {
+    let (store, mut rows) = (Store::open(target, SHORT_RETRY)?, Vec::new());
+    for run in Manifest::list(&store)? {
+        match Manifest::read(&store, run) {
             Err(BackupError::Damaged(..)) => {}
             manifest => rows.push(row(&manifest?, protocol)),
         }
@@ -92,16 +95,20 @@ fn list(store: &Store, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), Back
     Ok(())
 }
 
-fn verify(store: &Store, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), BackupError> {
-    let verified = contents::verify(store)?;
+pub(crate) fn verify(target: &Target, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), BackupError> {
+    let verified = contents::verify(&Store::open(target, LONG_RETRY)?)?;
     if verified.runs == 0 {
-        return Err(BackupError::Refused("backup-to has no backup".to_owned()));
+        return Err(BackupError::Refused(format!("{target} has no backup")));
     }
-    if !verified.faults.is_empty() {
-        let shown = verified.faults.iter().take(FAULTS_SHOWN).cloned().collect::<Vec<_>>().join("; ");
-        let advice = "`annulus admin backup now full` makes a backup that needs none of them";
-        return Err(BackupError::Refused(format!("damaged objects: {}; {shown}; {advice}", verified.faults.len())));
+    if let count @ 1.. = verified.damage.errors().len() {
+        let shown: Vec<_> = verified.damage.errors().take(FAULTS_SHOWN).map(|error| error.to_string()).collect();
+        let advice = match verified.fault_of_newest {
+            Some(BackupError::Damaged(..)) => "`annulus admin backup now full` makes a backup that needs none of them",
+            _ => "the newest run needs none of them",
+        };
+        return Err(BackupError::Refused(format!("damaged objects: {count}; {}; {advice}", shown.join("; "))));
     }
+    verified.fault_of_newest.map_or(Ok(()), Err)?;
     Fields::new(protocol).number("runs", verified.runs as u64).number("keys_of_newest", verified.keys).write(out);
     Ok(())
 }

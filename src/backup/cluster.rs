@@ -11,7 +11,16 @@ use crate::client::{Pipeline, Reply};
 use crate::commands::backup::wire::Dump;
 use crate::node::view::cluster_view::ClusterView;
 
+/// The errors that say nothing about a key.
+const TRANSIENT_ERRORS: [&str; 4] = ["BUSY", "NOQUORUM", "INDOUBT", "OOM"];
+
+pub(super) fn is_transient(error: &str) -> bool {
+    TRANSIENT_ERRORS.iter().any(|word| error.starts_with(word))
+}
+
 pub(crate) trait Cluster {
+    fn now_ms(&self) -> u64;
+
     fn view(&self) -> Arc<ClusterView>;
 
     /// Sends a pipeline, and returns all its replies. The commands change no data, so they may be repeated.
@@ -44,12 +53,15 @@ pub(super) fn majority(view: &ClusterView, partition: u16, attempt: usize) -> Re
     Ok(replicas)
 }
 
+/// A key's content, or the error reply.
+pub(super) type KeyRead = Result<Option<Dump>, String>;
+
 /// Builds a pipeline of reads that a majority answers.
 pub(super) struct KeyReads {
     pipeline: Pipeline,
     database: Option<u8>,
-    /// The position of each DUMP, and its stored name.
-    dumps: Vec<(usize, Vec<u8>)>,
+    /// The position of each DUMP.
+    dumps: Vec<usize>,
 }
 
 impl KeyReads {
@@ -65,22 +77,22 @@ impl KeyReads {
         if self.database.replace(database.number()) != Some(database.number()) {
             self.pipeline.push(&[b"SELECT", database.number().to_string().as_bytes()]);
         }
-        self.dumps.push((self.pipeline.len(), name.to_vec()));
+        self.dumps.push(self.pipeline.len());
         self.pipeline.push(&[&[&b"DYN.BACKUP"[..], b"DUMP", key], selection.as_slice()].concat());
     }
 
     /// Returns each key's content, and the bytes of all.
-    pub(super) fn send(self, cluster: &mut dyn Cluster) -> Result<(Vec<Option<Dump>>, usize), BackupError> {
-        let (mut dumps, mut bytes, mut names) = (Vec::new(), 0, self.dumps.iter().peekable());
+    pub(super) fn send(self, cluster: &mut dyn Cluster) -> Result<(Vec<KeyRead>, usize), BackupError> {
+        let (mut dumps, mut bytes, mut positions) = (Vec::new(), 0, self.dumps.iter().peekable());
         for (position, reply) in cluster.ask(&self.pipeline)?.into_iter().enumerate() {
-            match (reply, names.next_if(|(at, _)| *at == position)) {
-                (Reply::Error(why), Some((_, name))) => return Err(key_error(name, &why)),
+            match (reply, positions.next_if_eq(&&position)) {
+                (Reply::Error(why), Some(_)) => dumps.push(Err(why)),
                 (Reply::Error(why), None) => return Err(BackupError::Read(why)),
-                (Reply::Null, Some(_)) => dumps.push(None),
+                (Reply::Null, Some(_)) => dumps.push(Ok(None)),
                 (reply, Some(_)) => {
                     let reply = reply.into_bytes().ok_or_else(BackupError::unexpected_reply)?;
                     bytes += reply.len();
-                    dumps.push(Some(Dump::decode(&reply).ok_or_else(BackupError::unexpected_reply)?));
+                    dumps.push(Ok(Some(Dump::decode(&reply).ok_or_else(BackupError::unexpected_reply)?)));
                 }
                 (_, None) => {}
             }
@@ -93,5 +105,6 @@ impl KeyReads {
 pub(super) fn key_error(name: &[u8], why: &str) -> BackupError {
     let (database, key) = Database::split(name);
     let key = key[..key.len().min(200)].escape_ascii();
-    BackupError::Read(format!("key \"{key}\" of database {}: {why}", database.number()))
+    let text = format!("key \"{key}\" of database {}: {why}", database.number());
+    if is_transient(why) { BackupError::Read(text) } else { BackupError::Key(text) }
 }

@@ -176,7 +176,7 @@ impl TreeCopy {
         let numbers: BTreeSet<u64> = asked.iter().flat_map(path).collect();
         reads.add(name, Some(&wire::encode_selection(self.top.0.version, numbers)));
         let (mut dumps, reply_bytes) = reads.send(cluster)?;
-        let dump = dumps.remove(0);
+        let dump = dumps.remove(0).map_err(|why| cluster::key_error(name, &why))?;
         if let Some(Dump::Tree { nodes, .. }) = &dump {
             let size = |node: &Node| if let Node::Leaf(payload) = node { payload.len() } else { 0 };
             let sizes = nodes.iter().filter(|(id, _)| asked.contains(&id.number)).map(|(_, node)| size(node));

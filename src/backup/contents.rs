@@ -10,7 +10,7 @@ use annulus_object::Database;
 use annulus_rdb::{Limits, Value};
 
 use super::BackupError;
-use super::layer::{EntryId, Index, KeyContent, Layer};
+use super::layer::{Entry, EntryId, Index, KeyContent, Layer, LayerIndex};
 use super::manifest::Manifest;
 use super::store::Store;
 
@@ -32,6 +32,27 @@ impl BackedUpKey {
     }
 }
 
+/// Damaged objects, each with its first fault.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Damage(BTreeMap<String, &'static str>);
+
+impl Damage {
+    /// Turns damage into `None`, and passes other errors on.
+    pub(crate) fn note<T>(&mut self, result: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
+        match result {
+            Err(BackupError::Damaged(object, fault)) => {
+                self.0.entry(object).or_insert(fault);
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
+    }
+
+    pub(crate) fn errors(&self) -> impl ExactSizeIterator<Item = BackupError> {
+        self.0.iter().map(|(object, fault)| BackupError::Damaged(object.clone(), fault))
+    }
+}
+
 /// Visits the keys of a run's partition.
 pub(crate) fn read_partition<E: From<BackupError>>(
     store: &Store,
@@ -39,45 +60,62 @@ pub(crate) fn read_partition<E: From<BackupError>>(
     partition: usize,
     mut visit: impl FnMut(BackedUpKey) -> Result<(), E>,
 ) -> Result<(), E> {
-    let (mut index, mut layers) = (Index::default(), Vec::new());
-    for (position, (run, _)) in manifest.partitions[partition].layers.iter().enumerate() {
-        let layer = Layer { partition, run: *run };
-        let changes = layer.read_index(store)?;
-        index.add_layer(position, &changes);
-        layers.push((layer, changes.objects));
+    let layers = manifest.layers_of(partition);
+    let indexes = layers.iter().map(|layer| layer.read_index(store)).collect::<Result<Vec<_>, _>>()?;
+    let (layers, mut damage) = (Vec::from_iter(layers.into_iter().zip(&indexes)), Damage::default());
+    read_entries(store, &layers, Index::of(&layers), &mut damage, |_, key| visit(key))?;
+    damage.errors().next().map_or(Ok(()), |error| Err(error.into()))
+}
+
+/// Visits those keys of an index whose objects are intact. If it leaves one out, it notes damage.
+pub(super) fn read_entries<E: From<BackupError>>(
+    store: &Store,
+    layers: &[(Layer, &LayerIndex)],
+    mut index: Index,
+    damage: &mut Damage,
+    mut visit: impl FnMut(EntryId, BackedUpKey) -> Result<(), E>,
+) -> Result<(), E> {
+    if index.0.is_empty() {
+        return Ok(());
     }
     let (mut leaves, mut collections) = (BTreeMap::new(), Vec::new());
-    for (position, (layer, objects)) in layers.iter().enumerate() {
-        for number in 0..*objects {
+    for (position, (layer, changes)) in layers.iter().enumerate() {
+        for number in 0..changes.objects {
             let malformed = || BackupError::malformed(&layer.name(number));
-            layer.read_data(store, number, |id, fingerprint, content| {
-                if index.0.get(&id) != Some(&(fingerprint, position)) {
-                    return Ok(());
-                }
-                index.0.remove(&id);
+            let data = damage.note(store.get(&layer.name(number)))?.unwrap_or_default();
+            let entries = damage.note(layer.entries(number, &data))?.unwrap_or_default();
+            for Entry { id, content, .. } in entries.into_iter().filter(|entry| index.take(entry, position)) {
                 if !id.is_key() {
                     leaves.insert(id, content.to_vec());
-                    return Ok(());
+                    continue;
                 }
-                match KeyContent::decode(content).ok_or_else(malformed)? {
-                    (name, KeyContent::Siblings(siblings)) => {
+                match damage.note(KeyContent::decode(content).ok_or_else(malformed))? {
+                    Some((name, KeyContent::Siblings(siblings))) => {
                         let values = siblings.iter().map(|it| Some((decode(&it.payload)?, it.expires_at_ms)));
-                        visit(BackedUpKey::new(name, values.collect::<Option<_>>().ok_or_else(malformed)?))
+                        if let Some(values) = damage.note(values.collect::<Option<_>>().ok_or_else(malformed))? {
+                            visit(id, BackedUpKey::new(name, values))?;
+                        }
                     }
-                    (name, KeyContent::Pages { expires_at_ms, leaves }) => {
-                        collections.push((id, name.to_vec(), expires_at_ms, leaves, malformed()));
-                        Ok(())
+                    Some((name, KeyContent::Pages { expires_at_ms, leaves })) => {
+                        collections.push((id, position, name.to_vec(), expires_at_ms, leaves));
                     }
+                    None => {}
                 }
-            })?;
+            }
         }
     }
-    if let Some((_, position)) = index.0.values().next() {
-        return Err(BackupError::Damaged(layers[*position].0.name("index"), "names an entry that is missing").into());
+    let mut incomplete = index.0.values().next().map(|(_, position)| *position);
+    for (id, position, name, expires_at_ms, numbers) in collections {
+        match join(id, &numbers, &mut leaves) {
+            Some(value) => visit(id, BackedUpKey::new(&name, vec![(value, expires_at_ms)]))?,
+            None => incomplete = Some(position),
+        }
     }
-    collections.into_iter().try_for_each(|(id, name, expires_at_ms, numbers, malformed)| {
-        visit(BackedUpKey::new(&name, vec![(join(id, &numbers, &mut leaves).ok_or(malformed)?, expires_at_ms)]))
-    })
+    // Usually a damaged object is the cause, and is noted already.
+    if let Some(position) = incomplete.filter(|_| damage.0.is_empty()) {
+        damage.0.insert(layers[position].0.name("index"), "names an entry that is missing");
+    }
+    Ok(())
 }
 
 fn decode(payload: &[u8]) -> Option<Value> {
@@ -105,44 +143,36 @@ pub(crate) struct Verified {
     pub(crate) runs: usize,
     /// The keys of the newest run.
     pub(crate) keys: u64,
+    /// Why the newest run does not restore whole.
+    pub(crate) fault_of_newest: Option<BackupError>,
     /// The first fault in each damaged layer or manifest.
-    pub(crate) faults: BTreeSet<String>,
+    pub(crate) damage: Damage,
 }
 
 /// Decodes every key of the newest run, and checks the checksums of all other objects that a run needs.
 pub(crate) fn verify(store: &Store) -> Result<Verified, BackupError> {
     let (mut verified, mut checked) = (Verified::default(), BTreeSet::new());
-    let mut note = |result| match result {
-        Err(error @ BackupError::Damaged(..)) => {
-            verified.faults.insert(error.to_string());
-            Ok(false)
-        }
-        other => other.map(|()| true),
-    };
+    let Verified { runs, keys, fault_of_newest, damage } = &mut verified;
     for run in Manifest::list(store)?.into_iter().rev() {
-        verified.runs += 1;
-        let manifest = match Manifest::read(store, run) {
-            Ok(manifest) => manifest,
-            Err(error) => {
-                note(Err(error))?;
-                continue;
+        *runs += 1;
+        let manifest = damage.note(Manifest::read(store, run))?;
+        if let Some(manifest) = &manifest {
+            for partition in 0..manifest.partitions.len() {
+                let count = |_| {
+                    *keys += 1;
+                    Ok(())
+                };
+                let is_read = *runs == 1
+                    && damage.note(read_partition(store, manifest, partition, count))?.is_some()
+                    && manifest.partitions[partition].keys > 0;
+                for layer in manifest.layers_of(partition).into_iter().filter(|it| checked.insert(*it) && !is_read) {
+                    damage.note(layer.check(store))?;
+                }
             }
-        };
-        for (partition, backup) in manifest.partitions.iter().enumerate() {
-            let layers = backup.layers.iter().map(|(run, _)| Layer { partition, run: *run });
-            let count = |_| {
-                verified.keys += 1;
-                Ok(())
-            };
-            let is_read = verified.runs == 1 && note(read_partition(store, &manifest, partition, count))?;
-            for layer in layers.filter(|layer| checked.insert(*layer) && !is_read) {
-                note(check_layer(store, layer))?;
-            }
+        }
+        if *runs == 1 {
+            *fault_of_newest = damage.errors().next().or_else(|| manifest?.require_complete().err());
         }
     }
     Ok(verified)
-}
-
-fn check_layer(store: &Store, layer: Layer) -> Result<(), BackupError> {
-    (0..layer.read_index(store)?.objects).try_for_each(|number| layer.read_data(store, number, |_, _, _| Ok(())))
 }

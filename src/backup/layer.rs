@@ -106,15 +106,21 @@ impl KeyContent {
 
 /// Names a layer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Layer {
-    pub(super) partition: usize,
-    pub(super) run: RunId,
+pub(crate) struct Layer {
+    pub(crate) partition: usize,
+    pub(crate) run: RunId,
 }
 
 /// A layer's index object.
 pub(super) struct LayerIndex {
     pub(super) objects: u64,
     changes: Vec<(EntryId, u64)>,
+}
+
+impl LayerIndex {
+    pub(super) fn ids(&self) -> impl Iterator<Item = EntryId> {
+        self.changes.iter().map(|(id, _)| *id)
+    }
 }
 
 impl Layer {
@@ -124,7 +130,7 @@ impl Layer {
 
     /// The layer of an object below `data`.
     pub(super) fn of_object(name: &str) -> Option<Self> {
-        let (partition, file) = name.split_once('/')?;
+        let (partition, file) = name.strip_prefix("data/")?.split_once('/')?;
         Some(Self { partition: partition.parse().ok()?, run: RunId::parse(file.rsplit_once('.')?.0)? })
     }
 
@@ -136,19 +142,43 @@ impl Layer {
         parsed.map(|(objects, changes)| LayerIndex { objects, changes }).ok_or_else(|| BackupError::malformed(&name))
     }
 
-    /// Visits the id, the fingerprint and the content of each entry in a data object.
-    pub(super) fn read_data<E: From<BackupError>>(
-        self,
-        store: &Store,
-        number: u64,
-        mut visit: impl FnMut(EntryId, u64, &[u8]) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let name = self.name(number);
-        let content = store.get(&name)?;
-        let entries = Input::new(&content).all(|input| EntryId::take(input).zip(input.bytes()));
-        let entries = entries.ok_or_else(|| BackupError::malformed(&name))?;
-        entries.into_iter().try_for_each(|((id, fingerprint), content)| visit(id, fingerprint, content))
+    /// An index of the data objects before the first damaged one. It lacks the layer's removals.
+    pub(super) fn rebuild_index(self, store: &Store) -> Result<LayerIndex, BackupError> {
+        let (mut objects, mut changes) = (0, BTreeMap::new());
+        loop {
+            let data = match store.get(&self.name(objects)) {
+                Err(BackupError::Damaged(..)) => break,
+                data => data?,
+            };
+            let Ok(entries) = self.entries(objects, &data) else { break };
+            changes.extend(entries.into_iter().map(|entry| (entry.id, entry.fingerprint)));
+            objects += 1;
+        }
+        // Pages without their key are of a copy that did not end.
+        let is_valid = |(id, _): &(EntryId, u64)| changes.contains_key(&id.key());
+        Ok(LayerIndex { objects, changes: changes.clone().into_iter().filter(is_valid).collect() })
     }
+
+    /// Parses the data object with this number.
+    pub(super) fn entries(self, number: u64, data: &[u8]) -> Result<Vec<Entry<'_>>, BackupError> {
+        let entries = Input::new(data).all(|input| {
+            let (id, fingerprint) = EntryId::take(input)?;
+            Some(Entry { id, fingerprint, content: input.bytes()? })
+        });
+        entries.ok_or_else(|| BackupError::malformed(&self.name(number)))
+    }
+
+    /// Reads all its objects.
+    pub(super) fn check(self, store: &Store) -> Result<(), BackupError> {
+        (0..self.read_index(store)?.objects).try_for_each(|number| store.get(&self.name(number)).map(drop))
+    }
+}
+
+/// An entry of a data object.
+pub(super) struct Entry<'a> {
+    pub(super) id: EntryId,
+    pub(super) fingerprint: u64,
+    pub(super) content: &'a [u8],
 }
 
 /// The entries of some layers, each with its fingerprint and the position of its layer.
@@ -156,6 +186,17 @@ impl Layer {
 pub(super) struct Index(pub(super) BTreeMap<EntryId, (u64, usize)>);
 
 impl Index {
+    pub(super) fn of(layers: &[(Layer, &LayerIndex)]) -> Self {
+        let mut index = Self::default();
+        layers.iter().enumerate().for_each(|(position, (_, changes))| index.add_layer(position, changes));
+        index
+    }
+
+    /// Whether an entry of the layer at this position is the current one. It is then removed from the index.
+    pub(super) fn take(&mut self, entry: &Entry<'_>, position: usize) -> bool {
+        self.0.get(&entry.id) == Some(&(entry.fingerprint, position)) && self.0.remove(&entry.id).is_some()
+    }
+
     pub(super) fn add_layer(&mut self, position: usize, layer: &LayerIndex) {
         for (id, fingerprint) in &layer.changes {
             match *fingerprint {
@@ -201,6 +242,15 @@ impl<'a> LayerWriter<'a> {
         self.changes.extract_if(key.with_pages(), |id, _| !is_kept(*id)).for_each(drop);
         let gone = self.below.0.range(key.with_pages()).filter(|(id, _)| !is_kept(**id));
         self.changes.extend(gone.map(|(id, _)| (*id, REMOVED)));
+    }
+
+    /// Leaves a key as the layers below have it.
+    pub(super) fn revert(&mut self, key: EntryId) {
+        self.changes.extract_if(key.with_pages(), |_, _| true).for_each(drop);
+    }
+
+    pub(super) fn contains(&self, id: EntryId) -> bool {
+        self.changes.get(&id).map_or(self.below.0.contains_key(&id), |fingerprint| *fingerprint != REMOVED)
     }
 
     fn upload(&mut self) -> Result<(), BackupError> {

@@ -1,4 +1,6 @@
 //! A run's name and its manifest, which is one line of JSON. A run without a manifest is no backup.
+//!
+//! Release 37082b4a writes none of the fields that have a default, and ignores them.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -6,7 +8,8 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
-use super::store::Store;
+use super::layer::Layer;
+use super::store::{Store, UNREADABLE};
 
 pub(super) const FORMAT: u32 = 1;
 /// A run that claims to begin later than this from now was made with a wrong clock.
@@ -44,6 +47,19 @@ impl RunId {
         format!("runs/{self}")
     }
 
+    /// The name of the layer that an attempt at a partition writes.
+    pub(super) fn of_attempt(self, attempt: usize) -> Self {
+        Self { random: self.random.wrapping_add(attempt as u32), ..self }
+    }
+
+    /// The runs that have an object in a directory, the oldest first.
+    fn list(store: &Store, directory: &str) -> Result<Vec<Self>, BackupError> {
+        let objects = store.list(directory)?;
+        let mut runs: Vec<_> = objects.iter().filter_map(|(name, _)| Self::parse(name.split_once('/')?.1)).collect();
+        runs.sort_unstable();
+        Ok(runs)
+    }
+
     /// Whether a wrong clock has dated it. Otherwise it would stay the newest run.
     pub(crate) fn is_in_future(self, now_ms: u64) -> bool {
         self.began_ms > now_ms.saturating_add(SKEW_MS_MAX)
@@ -79,6 +95,24 @@ pub(crate) struct PartitionBackup {
     pub(super) digest: u64,
     /// The runs whose layers make it up, each with its bytes. The base comes first.
     pub(crate) layers: Vec<(RunId, u64)>,
+    #[serde(default, skip_serializing_if = "UnreadableKeys::is_empty")]
+    pub(crate) unreadable: UnreadableKeys,
+}
+
+/// The keys that a run could not read. It has those of their older versions that its layers have.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UnreadableKeys {
+    pub(crate) count: u64,
+    /// The first ones, each with its cause.
+    pub(crate) errors: Vec<String>,
+}
+
+impl UnreadableKeys {
+    pub(super) const ERRORS_MAX: usize = 10;
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +133,20 @@ pub(crate) struct ClusterFacts {
     /// The text of an ACL file, with the hashes of the passwords.
     #[serde(with = "base64_text")]
     pub(crate) users: Vec<u8>,
+    /// The deleted users, whose certificates stay refused, if certificates log clients in.
+    #[serde(default)]
+    pub(crate) deleted_users: Vec<String>,
+    /// The ids of its nodes.
+    #[serde(default)]
+    pub(crate) members: Vec<u64>,
+}
+
+impl ClusterFacts {
+    /// A cluster's id follows from its secret, so a rebuilt one has the same. But all its nodes have new ids.
+    pub(crate) fn is_same(&self, later: &Self) -> bool {
+        let is_unknown = self.members.is_empty() || later.members.is_empty();
+        self.id == later.id && (is_unknown || self.members.iter().any(|member| later.members.contains(member)))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,27 +156,46 @@ pub(crate) struct Manifest {
     pub(crate) ended_ms: u64,
     pub(crate) cluster: ClusterFacts,
     pub(crate) partitions: Vec<PartitionBackup>,
+    /// The first partition that the next run rereads.
+    #[serde(default)]
+    pub(super) scrub_next: usize,
 }
 
 impl Manifest {
     /// The runs that have a manifest, the oldest first.
     pub(crate) fn list(store: &Store) -> Result<Vec<RunId>, BackupError> {
-        let mut runs: Vec<_> = store.list("runs")?.iter().filter_map(|name| RunId::parse(name)).collect();
-        runs.sort_unstable();
-        Ok(runs)
+        RunId::list(store, "runs")
+    }
+
+    /// The newest manifest that is not damaged.
+    pub(super) fn newest(store: &Store, now_ms: u64) -> Result<Option<Self>, BackupError> {
+        let (future, past): (Vec<_>, Vec<_>) = Self::list(store)?.into_iter().partition(|run| run.is_in_future(now_ms));
+        let mut result = Ok(None);
+        for run in past.into_iter().rev().chain(future) {
+            match Self::read(store, run) {
+                // It may be intact, and another cluster's.
+                Err(error @ BackupError::Damaged(_, UNREADABLE)) => result = Err(error),
+                Err(error @ BackupError::Damaged(..)) => tracing::warn!(%error, "an earlier backup is damaged"),
+                other => return other.map(Some),
+            }
+        }
+        result
     }
 
     pub(crate) fn read(store: &Store, run: RunId) -> Result<Self, BackupError> {
+        Self::read_object(store, &run.manifest_name())
+    }
+
+    fn read_object(store: &Store, name: &str) -> Result<Self, BackupError> {
         #[derive(Deserialize)]
         struct Format {
             format: u32,
         }
-        let name = run.manifest_name();
-        let content = store.get(&name)?;
+        let content = store.get(name)?;
         if serde_json::from_slice(&content).is_ok_and(|Format { format }| format > FORMAT) {
             return Err(BackupError::Refused(format!("a newer version has written {name}: upgrade this one")));
         }
-        serde_json::from_slice(&content).map_err(|_| BackupError::malformed(&name))
+        serde_json::from_slice(&content).map_err(|_| BackupError::malformed(name))
     }
 
     pub(super) fn write(&self, store: &Store) -> Result<(), BackupError> {
@@ -139,11 +206,60 @@ impl Manifest {
         self.partitions.iter().map(|partition| partition.keys).sum()
     }
 
-    /// Each layer's partition, run and bytes.
-    pub(crate) fn layers(&self) -> impl Iterator<Item = (usize, RunId, u64)> {
-        let partitions = self.partitions.iter().enumerate();
-        partitions
-            .flat_map(|(number, partition)| partition.layers.iter().map(move |(run, bytes)| (number, *run, *bytes)))
+    pub(crate) fn unreadable_keys(&self) -> u64 {
+        self.partitions.iter().map(|partition| partition.unreadable.count).sum()
+    }
+
+    /// Fails if the run could not read some keys.
+    pub(crate) fn require_complete(&self) -> Result<(), BackupError> {
+        let errors = self.partitions.iter().flat_map(|partition| partition.unreadable.errors.iter().cloned());
+        let errors = errors.take(UnreadableKeys::ERRORS_MAX).collect::<Vec<_>>().join("; ");
+        match self.unreadable_keys() {
+            0 => Ok(()),
+            count => Err(BackupError::Key(format!("the run {} has all keys but {count}: {errors}", self.run))),
+        }
+    }
+
+    /// Each layer and its bytes.
+    pub(crate) fn layers(&self) -> impl Iterator<Item = (Layer, u64)> {
+        self.partitions.iter().enumerate().flat_map(|(partition, backup)| {
+            backup.layers.iter().map(move |&(run, bytes)| (Layer { partition, run }, bytes))
+        })
+    }
+
+    /// A partition's layers, the base first.
+    pub(super) fn layers_of(&self, partition: usize) -> Vec<Layer> {
+        self.partitions[partition].layers.iter().map(|&(run, _)| Layer { partition, run }).collect()
+    }
+}
+
+/// The saved progress of an unfinished run.
+pub(super) struct Checkpoint {
+    pub(super) run: RunId,
+    /// `None` if it is damaged.
+    pub(super) manifest: Option<Manifest>,
+}
+
+impl Checkpoint {
+    fn name(run: RunId) -> String {
+        format!("checkpoints/{run}")
+    }
+
+    /// The oldest comes first.
+    pub(super) fn list(store: &Store) -> Result<Vec<Self>, BackupError> {
+        let read = |run| match Manifest::read_object(store, &Self::name(run)) {
+            Err(BackupError::Damaged(..)) => Ok(Self { run, manifest: None }),
+            manifest => Ok(Self { run, manifest: Some(manifest?) }),
+        };
+        RunId::list(store, "checkpoints")?.into_iter().map(read).collect()
+    }
+
+    pub(super) fn write(store: &Store, manifest: &Manifest) -> Result<(), BackupError> {
+        store.put(&Self::name(manifest.run), serde_json::to_vec(manifest).expect("it has no map")).map(drop)
+    }
+
+    pub(super) fn delete(store: &Store, run: RunId) -> Result<(), BackupError> {
+        store.delete(&Self::name(run))
     }
 }
 

@@ -6,19 +6,24 @@
 //! Invariant: an entry has a fingerprint only if its content is at least as new as these versions. With differing lists
 //! the read may miss the newest, so the entry is [`UNCERTAIN`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_cluster::base::ids::NodeId;
 
 use super::BackupError;
 use super::cluster::{self, Cluster, KeyReads};
 use super::collection::{self, CopiedKey};
+use super::contents::Damage;
 use super::layer::{EntryId, Index, Layer, LayerWriter, UNCERTAIN};
-use super::manifest::PartitionBackup;
+use super::manifest::{PartitionBackup, UnreadableKeys};
 use super::store::Store;
 use crate::client::{Pipeline, Reply};
 use crate::commands::backup::wire::{self, Input};
 
+/// A partition is tried this often. That outlasts the failure detector, and a handoff.
+pub(super) const ATTEMPTS_MAX: usize = 15;
+/// After so many attempts with different replicas, the run goes on without the keys that cannot be read.
+const STRICT_ATTEMPTS: usize = 2;
 /// Each run reads the indexes of all layers. With more, the next layer takes the place of all above the base.
 const LAYERS_MAX: usize = 48;
 /// One pipeline reads so many keys, or so many bytes. A client's request may wait behind them.
@@ -42,6 +47,13 @@ pub(super) struct PartitionCopy<'a> {
     cluster: &'a mut dyn Cluster,
     partition: u16,
     replicas: Vec<NodeId>,
+    attempt: usize,
+    /// The listed keys that the backup does not have.
+    absent: usize,
+    /// The keys whose record some replica could not read, with its error.
+    damaged: BTreeMap<EntryId, String>,
+    skipped: BTreeSet<EntryId>,
+    unreadable: UnreadableKeys,
 }
 
 /// The layers on which the next one is built. Once the others outweigh the base, there is a new base.
@@ -54,8 +66,13 @@ fn layers_to_keep(last: &PartitionBackup) -> usize {
 }
 
 /// The index below the next layer, and its layers. Damaged ones are left out, so their keys are uploaded again.
-fn read_below(store: &Store, partition: usize, last: &PartitionBackup) -> Result<(Index, usize), BackupError> {
-    let (mut index, kept) = (Index::default(), layers_to_keep(last));
+fn read_below(
+    store: &Store,
+    partition: usize,
+    last: &PartitionBackup,
+    kept: usize,
+) -> Result<(Index, usize), BackupError> {
+    let mut index = Index::default();
     for (position, (run, _)) in last.layers[..kept].iter().enumerate() {
         match (Layer { partition, run: *run }).read_index(store) {
             Ok(layer) => index.add_layer(position, &layer),
@@ -72,7 +89,25 @@ fn read_below(store: &Store, partition: usize, last: &PartitionBackup) -> Result
 impl<'a> PartitionCopy<'a> {
     pub(super) fn new(cluster: &'a mut dyn Cluster, partition: u16, attempt: usize) -> Result<Self, BackupError> {
         let replicas = cluster::majority(&cluster.view(), partition, attempt)?;
-        Ok(Self { cluster, partition, replicas })
+        Ok(Self {
+            cluster,
+            partition,
+            replicas,
+            attempt,
+            absent: 0,
+            damaged: BTreeMap::new(),
+            skipped: BTreeSet::new(),
+            unreadable: UnreadableKeys::default(),
+        })
+    }
+
+    pub(super) fn shares_version_with(mut self, store: &Store, backup: &PartitionBackup) -> Result<bool, BackupError> {
+        let listed = self.list()?;
+        let layers = if listed.is_empty() { 0 } else { backup.layers.len() };
+        let (index, _) = read_below(store, self.partition.into(), backup, layers)?;
+        Ok(listed
+            .iter()
+            .any(|(id, key)| key.fingerprint != UNCERTAIN && index.0.get(id).is_some_and(|it| it.0 == key.fingerprint)))
     }
 
     pub(super) fn run(
@@ -89,13 +124,16 @@ impl<'a> PartitionCopy<'a> {
         } else if is_certain && digest == last.digest {
             return Ok(last.clone());
         }
-        let (below, kept) = read_below(store, layer.partition, last)?;
+        if !last.unreadable.is_empty() {
+            self.attempt = self.attempt.max(STRICT_ATTEMPTS);
+        }
+        let (below, kept) = read_below(store, layer.partition, last, layers_to_keep(last))?;
         let mut writer = LayerWriter::new(store, layer, &below);
         for gone in below.0.keys().filter(|id| id.is_key() && !listed.contains_key(id)) {
             writer.retain(*gone, |_| false);
         }
         // A stale replica may drop a key that the others have, so the next one is asked for its name.
-        let (mut absent, mut unnamed) = (0, Vec::new());
+        let mut unnamed = Vec::new();
         for holder in 0..self.replicas.len() {
             let is_due = |(id, key): &(&EntryId, &Listed)| {
                 usize::from(key.holder) == holder && !writer.has(**id, key.fingerprint)
@@ -103,22 +141,77 @@ impl<'a> PartitionCopy<'a> {
             let changed = listed.iter().filter(is_due).map(|(id, key)| (*id, key.fingerprint));
             let changed: Vec<_> = changed.chain(unnamed.drain(..)).collect();
             for keys in changed.chunks(BATCH_KEYS) {
-                absent += self.copy(self.replicas[holder], keys, &mut writer, &mut unnamed)?;
+                self.copy(self.replicas[holder], keys, &mut writer, &mut unnamed)?;
             }
         }
-        unnamed.iter().for_each(|(id, _)| writer.retain(*id, |_| false));
-        absent += unnamed.len();
+        for (id, _) in unnamed {
+            if let Some(why) = self.damaged.remove(&id) {
+                self.skip(id, BackupError::Key(format!("a key of partition {}: {why}", self.partition)), &mut writer)?;
+            } else {
+                writer.retain(id, |_| false);
+                self.absent += 1;
+            }
+        }
+        if !self.skipped.is_empty() && kept < last.layers.len() {
+            self.carry_skipped(store, last, &mut writer)?;
+        }
+        self.absent += self.skipped.iter().filter(|key| !writer.contains(**key)).count();
         let mut layers = last.layers[..kept].to_vec();
         layers.extend(writer.finish()?.map(|bytes| (layer.run, bytes)));
-        let digest = if is_certain && absent == 0 { digest } else { 0 };
-        Ok(PartitionBackup { keys: (listed.len() - absent) as u64, digest, layers })
+        let digest = if is_certain && self.absent == 0 && self.unreadable.is_empty() { digest } else { 0 };
+        Ok(PartitionBackup { keys: (listed.len() - self.absent) as u64, digest, layers, unreadable: self.unreadable })
+    }
+
+    /// Copies the last good versions of the skipped keys out of the layers that the new one replaces.
+    fn carry_skipped(
+        &self,
+        store: &Store,
+        last: &PartitionBackup,
+        writer: &mut LayerWriter<'_>,
+    ) -> Result<(), BackupError> {
+        let partition = self.partition.into();
+        let (mut index, intact) = read_below(store, partition, last, last.layers.len())?;
+        index.0.retain(|id, _| self.skipped.contains(&id.key()));
+        self.skipped.iter().for_each(|key| writer.retain(*key, |_| false));
+        for (position, &(run, _)) in last.layers[..intact].iter().enumerate() {
+            let layer = Layer { partition, run };
+            for number in 0..layer.read_index(store)?.objects {
+                let data = Damage::default().note(store.get(&layer.name(number)))?.unwrap_or_default();
+                for entry in layer.entries(number, &data)? {
+                    if index.take(&entry, position) {
+                        writer.write(entry.id, entry.fingerprint, entry.content)?;
+                    }
+                }
+            }
+        }
+        // A key that has lost an entry is left out whole.
+        index.0.keys().for_each(|id| writer.retain(id.key(), |_| false));
+        Ok(())
+    }
+
+    /// Goes on without a key, unless another attempt may read it.
+    fn skip(&mut self, key: EntryId, error: BackupError, writer: &mut LayerWriter<'_>) -> Result<(), BackupError> {
+        let is_among_first = self.unreadable.errors.len() < UnreadableKeys::ERRORS_MAX;
+        match error {
+            BackupError::Key(_) if self.attempt >= STRICT_ATTEMPTS => {}
+            // If many keys have no quorum, the fault is the cluster's.
+            BackupError::Read(_) if self.attempt + 1 == ATTEMPTS_MAX && is_among_first => {}
+            _ => return Err(error),
+        }
+        tracing::error!(%error, "a backup cannot read a key");
+        writer.revert(key);
+        self.skipped.insert(key);
+        self.unreadable.count += 1;
+        self.unreadable.errors.extend(is_among_first.then(|| error.to_string()));
+        Ok(())
     }
 
     fn ask_replica(&mut self, subcommand: &[u8], replica: NodeId, argument: &[u8]) -> Result<Vec<u8>, BackupError> {
         let (node, partition) = (replica.raw().to_string(), self.partition.to_string());
         let pipeline = Pipeline::of(&[b"DYN.BACKUP", subcommand, node.as_bytes(), partition.as_bytes(), argument]);
         match self.cluster.ask(&pipeline)?.remove(0) {
-            Reply::Error(why) => Err(BackupError::Read(why)),
+            Reply::Error(why) if cluster::is_transient(&why) => Err(BackupError::Read(why)),
+            Reply::Error(why) => Err(BackupError::Key(why)),
             reply => reply.into_bytes().ok_or_else(BackupError::unexpected_reply),
         }
     }
@@ -146,21 +239,31 @@ impl<'a> PartitionCopy<'a> {
         Ok(listed)
     }
 
-    /// Reads and writes the keys that a replica can name. Returns the number of those among them that do not exist.
+    /// Reads and writes the keys that a replica can name.
     fn copy(
         &mut self,
         holder: NodeId,
         keys: &[(EntryId, u64)],
         writer: &mut LayerWriter<'_>,
         unnamed: &mut Vec<(EntryId, u64)>,
-    ) -> Result<usize, BackupError> {
+    ) -> Result<(), BackupError> {
         let mut hashes = Vec::new();
         keys.iter().for_each(|(id, _)| wire::put_hash(&mut hashes, id.hash()));
-        let reply = self.ask_replica(b"KEYS", holder, &hashes)?;
+        let reply = match (self.ask_replica(b"KEYS", holder, &hashes), keys) {
+            (Err(BackupError::Key(why)), [(id, _)]) => {
+                self.damaged.insert(*id, why);
+                Vec::new()
+            }
+            // The error does not say which record is damaged.
+            (Err(BackupError::Key(_)), _) => {
+                return keys.chunks(1).try_for_each(|key| self.copy(holder, key, writer, unnamed));
+            }
+            (reply, _) => reply?,
+        };
         let names =
             Input::new(&reply).all(|it| Some((EntryId::of_key(it.hash()?), (it.number::<u64>()?, it.bytes()?))));
         let names: BTreeMap<_, _> = names.ok_or_else(BackupError::unexpected_reply)?.into_iter().collect();
-        let (mut batch, mut batch_bytes, mut absent) = (Vec::new(), 0, 0);
+        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
         for &(id, fingerprint) in keys {
             let Some(&(bytes, name)) = names.get(&id) else {
                 unnamed.push((id, fingerprint));
@@ -169,22 +272,25 @@ impl<'a> PartitionCopy<'a> {
             batch.push(CopiedKey { id, fingerprint, name });
             batch_bytes += bytes;
             if batch_bytes >= BATCH_BYTES {
-                (absent, batch_bytes) = (absent + self.read(&std::mem::take(&mut batch), writer)?, 0);
+                self.read(&std::mem::take(&mut batch), writer)?;
+                batch_bytes = 0;
             }
         }
-        Ok(absent + self.read(&batch, writer)?)
+        self.read(&batch, writer)
     }
 
-    /// Returns the number of keys that do not exist.
-    fn read(&mut self, keys: &[CopiedKey<'_>], writer: &mut LayerWriter<'_>) -> Result<usize, BackupError> {
+    fn read(&mut self, keys: &[CopiedKey<'_>], writer: &mut LayerWriter<'_>) -> Result<(), BackupError> {
         let mut reads = KeyReads::new(self.replicas.len());
         keys.iter().for_each(|key| reads.add(key.name, None));
         let (dumps, bytes) = reads.send(self.cluster)?;
         self.cluster.pace(bytes.max(keys.len() * READ_BYTES_MIN));
-        let mut absent = 0;
         for (key, dump) in keys.iter().zip(dumps) {
-            absent += usize::from(!collection::write_key(self.cluster, self.replicas.len(), key, dump, writer)?);
+            let dump = dump.map_err(|why| cluster::key_error(key.name, &why));
+            match dump.and_then(|dump| collection::write_key(self.cluster, self.replicas.len(), key, dump, writer)) {
+                Ok(exists) => self.absent += usize::from(!exists),
+                Err(error) => self.skip(key.id, error, writer)?,
+            }
         }
-        Ok(absent)
+        Ok(())
     }
 }

@@ -1,103 +1,193 @@
 //! One run: backs all partitions up, some at a time, and then writes the manifest.
+//!
+//! A run compares versions, so it may build on any earlier state of a partition. It saves its own states in a checkpoint,
+//! from which the next run resumes after a failure.
+//!
+//! Invariant: each attempt at a partition has object names of its own, so a delayed upload overwrites no later one.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard};
 
 use super::BackupError;
 use super::cluster::Cluster;
 use super::layer::Layer;
-use super::manifest::{ClusterFacts, FORMAT, Manifest, PartitionBackup, RunId};
-use super::partition::PartitionCopy;
+use super::manifest::{Checkpoint, ClusterFacts, FORMAT, Manifest, PartitionBackup, RunId};
+use super::partition::{ATTEMPTS_MAX, PartitionCopy};
+use super::scrub::{Scrub, StoredLayers};
 use super::store::Store;
 use crate::config::backup::RUN_TIME_MAX;
 
-/// A partition is tried this often. That outlasts the failure detector, and a handoff.
-const ATTEMPTS_MAX: usize = 15;
+const CHECKPOINT_EVERY_MS: u64 = 10_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RunMode {
+    Incremental,
+    /// The run uses no layer of earlier ones.
+    Full,
+    /// A full run that accepts a place with another cluster's backups, or one that has lost its own.
+    Forced,
+}
 
 pub(crate) struct Run<'a> {
     store: &'a Store,
     id: RunId,
-    cluster: ClusterFacts,
-    /// The partitions of the run on which this one builds.
-    last: Vec<PartitionBackup>,
+    scrub: Scrub,
+    /// The last run, if it has keys and names no members, as in release 37082b4a.
+    unproven: Option<Manifest>,
     /// The first partition that no worker has taken.
     next: AtomicUsize,
+    progress: Mutex<Progress>,
 }
 
-/// The newest manifest that is not damaged.
-fn newest_manifest(store: &Store, now_ms: u64) -> Result<Option<Manifest>, BackupError> {
-    let runs = Manifest::list(store)?;
-    let (future, past): (Vec<_>, Vec<_>) = runs.into_iter().partition(|run| run.is_in_future(now_ms));
-    for run in past.into_iter().rev().chain(future) {
-        match Manifest::read(store, run) {
-            Err(error @ BackupError::Damaged(..)) => tracing::warn!(%error, "an earlier backup is damaged"),
-            other => return other.map(Some),
-        }
+struct Progress {
+    /// The partitions that are not done have the state on which the run builds. `ended_ms` is the last checkpoint's time.
+    manifest: Manifest,
+    done: usize,
+    has_checkpoint: bool,
+}
+
+impl Progress {
+    /// A failure only costs the next run some uploads. Returns whether it has succeeded.
+    fn save(&mut self, store: &Store, now_ms: u64) -> bool {
+        self.manifest.ended_ms = now_ms;
+        self.has_checkpoint = true;
+        let saved = Checkpoint::write(store, &self.manifest);
+        saved.inspect_err(|error| tracing::warn!(%error, "a backup's checkpoint cannot be written")).is_ok()
     }
-    Ok(None)
+}
+
+fn warn_of_leftovers(deleted: Result<(), BackupError>) {
+    if let Err(error) = deleted {
+        tracing::warn!(%error, "the leftovers of a backup cannot be deleted now");
+    }
 }
 
 impl<'a> Run<'a> {
-    /// Begins a run on top of the newest one. The store must be this cluster's: the empty backups of a new cluster would
-    /// otherwise hide those that are to be restored into it, and retention would delete these.
+    /// Begins a run on top of the newest one, or of a later checkpoint. The store must be this cluster's: the empty backups
+    /// of a new cluster would otherwise hide those that are to be restored into it, and retention would delete these.
     pub(crate) fn begin(
         store: &'a Store,
         id: RunId,
         cluster: ClusterFacts,
         partitions: usize,
+        mode: RunMode,
     ) -> Result<Self, BackupError> {
-        let last = match newest_manifest(store, id.began_ms)? {
-            Some(last) if last.cluster.id != cluster.id || last.partitions.len() != partitions => {
-                return Err(BackupError::Refused(
-                    "backup-to has the backups of another cluster: choose an empty place".into(),
-                ));
-            }
-            Some(last) => last.partitions,
-            None => vec![PartitionBackup::default(); partitions],
+        let is_own = |other: &Manifest| other.cluster.is_same(&cluster) && other.partitions.len() == partitions;
+        let last = if mode == RunMode::Forced { None } else { Manifest::newest(store, id.began_ms)? };
+        if !last.as_ref().is_none_or(is_own) {
+            return Err(BackupError::OtherCluster);
+        }
+        let unproven = last.as_ref().filter(|last| last.cluster.members.is_empty() && last.keys() > 0).cloned();
+        let last_ms = last.as_ref().map_or(0, |last| last.run.began_ms);
+        // Retention keeps a checkpoint's layers a little longer than a run may take.
+        let is_usable = |saved: &Manifest| {
+            is_own(saved) && saved.run.began_ms > last_ms && check_time(saved.ended_ms, id.began_ms).is_ok()
         };
-        Ok(Self { store, id, cluster, last, next: AtomicUsize::new(0) })
+        let resumed = match mode {
+            RunMode::Incremental => Checkpoint::list(store)?.into_iter().filter_map(|it| it.manifest).rfind(is_usable),
+            RunMode::Full | RunMode::Forced => None,
+        };
+        let resumed_run = resumed.as_ref().map(|saved| saved.run);
+        let (partitions, scrub_next) = match resumed.or(last).filter(|_| mode == RunMode::Incremental) {
+            Some(base) => (base.partitions, base.scrub_next),
+            None => (vec![PartitionBackup::default(); partitions], 0),
+        };
+        let manifest = Manifest { format: FORMAT, run: id, ended_ms: id.began_ms, cluster, partitions, scrub_next };
+        let scrub = Scrub::plan(store, &manifest, if last_ms == 0 { 0 } else { id.began_ms.saturating_sub(last_ms) })?;
+        let mut progress = Progress { manifest, done: 0, has_checkpoint: false };
+        if let Some(run) = resumed_run {
+            tracing::info!(%run, "a backup resumes an unfinished run");
+            if progress.save(store, id.began_ms) {
+                warn_of_leftovers(Checkpoint::delete(store, run));
+            }
+        }
+        Ok(Self { store, id, scrub, unproven, next: AtomicUsize::new(0), progress: Mutex::new(progress) })
     }
 
-    /// Lets the run use no layer of earlier ones.
-    pub(crate) fn make_full(&mut self) {
-        self.last.fill(PartitionBackup::default());
+    /// A last run without members is this cluster's if this node is older than that run, or if both have the same version
+    /// of some key. A restore writes new versions.
+    pub(crate) fn check_origin(
+        &self,
+        cluster: &mut dyn Cluster,
+        member_since_ms: Option<u64>,
+    ) -> Result<(), BackupError> {
+        let is_in_doubt = |last: &&Manifest| member_since_ms.is_none_or(|since_ms| since_ms > last.ended_ms);
+        let Some(last) = self.unproven.as_ref().filter(is_in_doubt) else { return Ok(()) };
+        for (partition, backup) in (0..).zip(&last.partitions) {
+            if PartitionCopy::new(cluster, partition, 0)?.shares_version_with(self.store, backup)? {
+                return Ok(());
+            }
+        }
+        Err(BackupError::OtherCluster)
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().expect("a panic ends the process")
     }
 
     /// Backs partitions up until none is left. Several threads may call it, and a failure stops them all.
-    pub(crate) fn work(&self, cluster: &mut dyn Cluster) -> Result<Vec<(usize, PartitionBackup)>, BackupError> {
+    pub(crate) fn work(&self, cluster: &mut dyn Cluster) -> Result<(), BackupError> {
+        let partitions = self.progress().manifest.partitions.len();
         let taken = std::iter::repeat_with(|| self.next.fetch_add(1, Ordering::Relaxed));
-        let done =
-            taken.take_while(|partition| *partition < self.last.len()).map(|it| Ok((it, self.copy(cluster, it)?)));
-        done.collect::<Result<_, _>>().inspect_err(|_| self.next.store(self.last.len(), Ordering::Relaxed))
+        for partition in taken.take_while(|partition| *partition < partitions) {
+            let backup =
+                self.copy(cluster, partition).inspect_err(|_| self.next.store(partitions, Ordering::Relaxed))?;
+            let mut progress = self.progress();
+            progress.manifest.partitions[partition] = backup;
+            progress.done += 1;
+            if cluster.now_ms().abs_diff(progress.manifest.ended_ms) >= CHECKPOINT_EVERY_MS {
+                progress.save(self.store, cluster.now_ms());
+            }
+        }
+        Ok(())
     }
 
     fn copy(&self, cluster: &mut dyn Cluster, partition: usize) -> Result<PartitionBackup, BackupError> {
-        let (number, layer) =
-            (u16::try_from(partition).expect("at most 16384 partitions"), Layer { partition, run: self.id });
+        let mut last = self.progress().manifest.partitions[partition].clone();
+        self.scrub.drop_damaged(self.store, partition, &mut last)?;
         let mut attempt = 0;
         loop {
-            let copy = PartitionCopy::new(cluster, number, attempt);
+            let layer = Layer { partition, run: self.id.of_attempt(attempt) };
+            let copy = PartitionCopy::new(cluster, partition.try_into().expect("at most 16384 partitions"), attempt);
             attempt += 1;
-            match copy.and_then(|copy| copy.run(self.store, layer, &self.last[partition])) {
-                Err(BackupError::Read(_)) if attempt < ATTEMPTS_MAX => cluster.pause(),
+            match copy.and_then(|copy| copy.run(self.store, layer, &last)) {
+                Err(BackupError::Read(_) | BackupError::Key(_)) if attempt < ATTEMPTS_MAX => cluster.pause(),
                 result => return result,
             }
         }
     }
 
-    /// Writes the manifest, given the results of all workers.
-    pub(crate) fn finish(self, mut done: Vec<(usize, PartitionBackup)>, now_ms: u64) -> Result<Manifest, BackupError> {
-        done.sort_unstable_by_key(|(partition, _)| *partition);
-        assert!(done.iter().map(|(partition, _)| *partition).eq(0..self.last.len()), "a backup has every partition");
-        check_time(self.id, now_ms)?;
-        let partitions = done.into_iter().map(|(_, partition)| partition).collect();
-        let manifest = Manifest { format: FORMAT, run: self.id, ended_ms: now_ms, cluster: self.cluster, partitions };
+    /// Writes the manifest, or a checkpoint if a worker has failed. It deletes the objects of failed attempts.
+    pub(crate) fn finish(self, worked: Result<(), BackupError>, now_ms: u64) -> Result<Manifest, BackupError> {
+        let mut progress = self.progress();
+        let stored = StoredLayers::list(self.store).inspect(|stored| {
+            let needed: BTreeSet<_> = progress.manifest.layers().map(|(layer, _)| layer).collect();
+            let is_own = |layer: Layer| (0..ATTEMPTS_MAX).any(|attempt| layer.run == self.id.of_attempt(attempt));
+            warn_of_leftovers(stored.delete(self.store, |layer| is_own(layer) && !needed.contains(&layer)));
+        });
+        let result = worked.and(stored).and_then(|stored| self.commit(&progress, &stored, now_ms));
+        match result {
+            Ok(_) if progress.has_checkpoint => warn_of_leftovers(Checkpoint::delete(self.store, self.id)),
+            Err(_) if progress.done > 0 => _ = progress.save(self.store, now_ms),
+            _ => {}
+        }
+        result
+    }
+
+    fn commit(&self, progress: &Progress, stored: &StoredLayers, now_ms: u64) -> Result<Manifest, BackupError> {
+        assert_eq!(progress.done, progress.manifest.partitions.len(), "a backup has every partition");
+        check_time(self.id.began_ms, now_ms)?;
+        let manifest = Manifest { ended_ms: now_ms, scrub_next: self.scrub.next, ..progress.manifest.clone() };
+        // An object may have gone since the run began.
+        manifest.layers().try_for_each(|(layer, bytes)| stored.check(self.store, layer, bytes))?;
         manifest.write(self.store).map(|()| manifest)
     }
 }
 
 /// Refuses to go on with a run whose objects retention may delete.
-pub(super) fn check_time(run: RunId, now_ms: u64) -> Result<(), BackupError> {
-    match u128::from(now_ms.saturating_sub(run.began_ms)) < RUN_TIME_MAX.as_millis() {
+pub(super) fn check_time(began_ms: u64, now_ms: u64) -> Result<(), BackupError> {
+    match u128::from(now_ms.saturating_sub(began_ms)) < RUN_TIME_MAX.as_millis() {
         true => Ok(()),
         false => Err(BackupError::Refused("the run has taken a day: raise backup-rate".to_owned())),
     }

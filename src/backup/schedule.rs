@@ -1,4 +1,4 @@
-//! Starts runs: at each multiple of `backup-every`, on the reachable member with the lowest id.
+//! Starts runs: at each multiple of `backup-every` after `backup-at`, on the reachable member with the lowest id.
 //!
 //! No election is needed. Two runs at once, as during a network partition, write different objects, and both are valid.
 //! The store tells a member that takes over whether a run is due, and every member the age of the newest backup.
@@ -12,13 +12,14 @@ use annulus_cluster::placement::route::Routes;
 use annulus_object::keyspace::Keyspace;
 
 use super::manifest::{ClusterFacts, KeyspaceBackup, Manifest, RunId};
-use super::run::Run;
+use super::run::{Run, RunMode};
 use super::session::{Pacer, Session};
-use super::store::Store;
-use super::{BackupError, retention, unix_ms};
+use super::store::{LONG_RETRY, SHORT_RETRY, Store};
+use super::{BackupError, retention, target, unix_ms};
 use crate::commands::acl;
 use crate::commands::admin::keyspaces;
 use crate::config::backup::Target;
+use crate::node::shared::backups::BackupErrors;
 use crate::node::{Node, Phase};
 
 /// The protocol version since which a node answers DYN.BACKUP.
@@ -44,14 +45,14 @@ pub(crate) fn start(node: &Arc<Node>) {
 
 fn keep_schedule(node: &Node, target: &Target) {
     let (mut looked, mut not_before) = (None::<Instant>, Instant::now());
+    let mut newest = None;
     while node.phase() == Phase::Ready {
-        let is_due = || node.config.backup.every.is_some_and(|every| is_due(node, every));
+        let is_due = || is_due(node);
         if is_due() && Instant::now() >= not_before || looked.is_none_or(|looked| looked.elapsed() >= LOOK_EVERY) {
             looked = Some(Instant::now());
-            if let Err(error) = look(node, target) {
-                tracing::warn!(%error, "the backups cannot be listed");
-            }
-            if is_due() && Instant::now() >= not_before && run(node, target, Extent::Changes).is_err() {
+            look(node, target, &mut newest);
+            if is_due() && Instant::now() >= not_before && run(node, target, RunMode::Incremental).is_err() && is_due()
+            {
                 not_before = Instant::now() + RETRY_AFTER.min(node.config.backup.every.unwrap_or(RETRY_AFTER));
             }
         }
@@ -59,26 +60,41 @@ fn keep_schedule(node: &Node, target: &Target) {
     }
 }
 
-fn is_due(node: &Node, every: Duration) -> bool {
+fn is_due(node: &Node) -> bool {
     let view = node.view.get();
     let is_first = view.is_alone() || view.active().find(|member| member.is_up).is_some_and(|it| it.node == view.own);
-    let period = |unix_ms: u64| u128::from(unix_ms) / every.as_millis();
+    let period = |unix_ms: u64| node.config.backup.period(unix_ms);
     let is_ready = view.has_owners() && !view.is_settling;
     is_first && is_ready && period(node.backups.newest_ms.load(Ordering::Relaxed)) < period(unix_ms())
 }
 
-/// Learns the time of this cluster's newest backup.
-fn look(node: &Node, target: &Target) -> Result<(), BackupError> {
-    let (store, known_ms) = (Store::open(target)?, node.backups.newest_ms.load(Ordering::Relaxed));
-    let newest_ms = match Manifest::list(&store)?.into_iter().rfind(|run| !run.is_in_future(unix_ms())) {
-        Some(run) if run.began_ms == known_ms || Manifest::read(&store, run)?.cluster.id == cluster_id(node) => {
-            run.began_ms
+/// Learns the time of this cluster's newest backup, and the faults of the store. `newest` caches a manifest.
+fn look(node: &Node, target: &Target, newest: &mut Option<Manifest>) {
+    // A run in progress reports for itself.
+    let Ok(_no_run) = node.backups.running.try_lock() else { return };
+    let result = Store::open(target, SHORT_RETRY).and_then(|store| {
+        let run = Manifest::list(&store)?.into_iter().rfind(|run| !run.is_in_future(unix_ms()));
+        if run != newest.as_ref().map(|manifest| manifest.run) {
+            *newest = Manifest::newest(&store, unix_ms())?.filter(|manifest| !manifest.run.is_in_future(unix_ms()));
         }
-        _ => 0,
-    };
-    // A run may have ended meanwhile.
-    let _ = node.backups.newest_ms.compare_exchange(known_ms, newest_ms, Ordering::Relaxed, Ordering::Relaxed);
-    Ok(())
+        if let Some(own) = newest.as_ref().filter(|manifest| manifest.cluster.is_same(&facts_of(node))) {
+            return note_newest(node, own);
+        }
+        if node.backups.newest_ms.swap(0, Ordering::Relaxed) > 0 && newest.is_none() {
+            tracing::error!(%target, "all backups are gone");
+        }
+        target::check_mounted(&node.config, &store)?;
+        // A new node does not know the members yet.
+        if newest.is_some() && node.view.get().has_owners() { Err(BackupError::OtherCluster) } else { Ok(()) }
+    });
+    let error = result.inspect_err(|error| tracing::warn!(%error, "the backups have a fault")).err();
+    node.backups.errors().of_store = error.map(|error| error.to_string());
+}
+
+fn note_newest(node: &Node, manifest: &Manifest) -> Result<(), BackupError> {
+    node.backups.newest_ms.store(manifest.run.began_ms, Ordering::Relaxed);
+    target::note_backups(&node.config);
+    manifest.require_complete()
 }
 
 fn cluster_id(node: &Node) -> String {
@@ -91,64 +107,78 @@ pub(crate) fn facts_of(node: &Node) -> ClusterFacts {
         prefix: name.prefix().to_vec(),
         policy: keyspaces::words_of(policy, cut_off_after),
     };
-    let keyspaces = node.view.get().routes.keyspaces().entries().map(keyspace).collect();
-    ClusterFacts { id: cluster_id(node), keyspaces, users: acl::users_file(&node.users.table()) }
+    let (view, users) = (node.view.get(), node.users.table());
+    let deleted =
+        users.deleted().filter(|_| node.config.security.tls.as_ref().is_some_and(|tls| tls.certificate_logs_in));
+    ClusterFacts {
+        id: cluster_id(node),
+        keyspaces: view.routes.keyspaces().entries().map(keyspace).collect(),
+        users: acl::users_file(&users),
+        deleted_users: deleted.filter_map(|name| String::from_utf8(name.to_vec()).ok()).collect(),
+        members: view.members.iter().map(|member| member.node.raw()).collect(),
+    }
 }
 
-/// What a run uploads.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Extent {
-    Changes,
-    Everything,
-}
-
-/// Makes a run, after one that this node has in progress. Then it deletes old ones.
-pub(super) fn run(node: &Node, target: &Target, extent: Extent) -> Result<Manifest, BackupError> {
+/// Makes a run, after one that this node has in progress.
+pub(super) fn run(node: &Node, target: &Target, mode: RunMode) -> Result<Manifest, BackupError> {
     let _one_at_a_time = node.backups.running.lock().expect("a panic ends the process");
-    let result = Store::open(target).and_then(|store| {
-        let (began, result) = (Instant::now(), back_up(node, &store, extent));
+    let result = Store::open(target, LONG_RETRY).and_then(|store| {
+        let (began, result) = (Instant::now(), back_up(node, &store, mode));
         node.backups.uploaded_bytes.fetch_add(store.uploaded_bytes(), Ordering::Relaxed);
         let manifest = result?;
-        node.backups.newest_ms.store(manifest.run.began_ms, Ordering::Relaxed);
+        note_newest(node, &manifest)?;
         let (run, keys, uploaded_bytes) = (manifest.run, manifest.keys(), store.uploaded_bytes());
         tracing::info!(%run, keys, uploaded_bytes, took = ?began.elapsed(), "a backup is complete");
-        match retention::delete_old(&store, &node.config.backup, unix_ms()) {
-            Ok(0) => {}
-            Ok(runs) => tracing::info!(runs, "old backups were deleted"),
-            Err(error) => tracing::warn!(%error, "old backups cannot be deleted"),
-        }
         Ok(manifest)
     });
+    let of_run = result.as_ref().err().map(|error| (unix_ms(), error.to_string()));
+    *node.backups.errors() = BackupErrors { of_store: None, of_run };
     result.inspect_err(|error| {
         node.backups.failed.fetch_add(1, Ordering::Relaxed);
         tracing::error!(%error, "a backup has failed");
     })
 }
 
-fn back_up(node: &Node, store: &Store, extent: Extent) -> Result<Manifest, BackupError> {
+/// A time at which this node was in its cluster already, if one is known. A standalone node's id is proof enough.
+fn member_since_ms(node: &Node) -> Option<u64> {
+    if node.config.cluster.is_none() {
+        return Some(0);
+    }
+    let created = node.config.data.join(crate::node_meta::FILE_NAME).metadata().and_then(|file| file.created()).ok()?;
+    created.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis().try_into().ok()
+}
+
+fn back_up(node: &Node, store: &Store, mode: RunMode) -> Result<Manifest, BackupError> {
     if let Some(old) = node.view.get().older_than(SINCE_VERSION.into()) {
         return Err(BackupError::Refused(format!("a backup needs a newer version on node {old}: upgrade it")));
     }
     let random = getrandom::u32().map_err(|error| BackupError::Refused(format!("no random bytes: {error}")))?;
     let id = RunId { began_ms: unix_ms(), random };
-    let mut run = Run::begin(store, id, facts_of(node), node.map.partitions() as usize)?;
-    if extent == Extent::Everything {
-        run.make_full();
+    if mode != RunMode::Forced {
+        target::check_mounted(&node.config, store)?;
     }
+    let run = Run::begin(store, id, facts_of(node), node.map.partitions() as usize, mode)?;
     let pacer = Pacer::new(Instant::now());
+    run.check_origin(&mut Session::new(node, id, &pacer), member_since_ms(node))?;
     let work = || {
         // A failure only leaves the thread at the priority of the cores.
         let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
         run.work(&mut Session::new(node, id, &pacer))
     };
-    let done = std::thread::scope(|scope| {
+    let worked = std::thread::scope(|scope| {
         let start = |_| std::thread::Builder::new().name("backup".into()).spawn_scoped(scope, work);
         let workers = (0..WORKERS).map(start).collect::<Result<Vec<_>, _>>();
         let workers = workers.map_err(|error| BackupError::Refused(format!("a thread cannot be started: {error}")))?;
-        workers
-            .into_iter()
-            .map(|worker| worker.join().expect("a panic ends the process"))
-            .collect::<Result<Vec<_>, _>>()
-    })?;
-    run.finish(done.concat(), unix_ms())
+        workers.into_iter().try_for_each(|worker| worker.join().expect("a panic ends the process"))
+    });
+    let result = run.finish(worked, unix_ms());
+    // A store that has refused the run may be full.
+    if matches!(result, Ok(_) | Err(BackupError::Store(_))) {
+        match retention::delete_old(store, &node.config.backup, unix_ms()) {
+            Ok(0) => {}
+            Ok(runs) => tracing::info!(runs, "old backups were deleted"),
+            Err(error) => tracing::warn!(%error, "old backups cannot be deleted"),
+        }
+    }
+    result
 }

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use super::cluster::Cluster;
+use super::cluster::{self, Cluster};
 use super::manifest::RunId;
 use super::{BackupError, run, unix_ms};
 use crate::client::{Pipeline, Reply};
@@ -14,8 +14,7 @@ use crate::node::{Node, Phase};
 use crate::peers::core_inbox::CoreEvent;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
-/// A pipeline that meets one of these errors is sent again after each of the pauses, in milliseconds.
-const TRANSIENT_ERRORS: [&str; 4] = ["BUSY", "NOQUORUM", "INDOUBT", "OOM"];
+/// A pipeline that meets a transient error is sent again after each of these pauses, in milliseconds.
 const PAUSES_MS: [u64; 3] = [10, 100, 500];
 const PARTITION_PAUSE: Duration = Duration::from_secs(1);
 /// Time in which nothing was read is saved up to this much.
@@ -32,7 +31,7 @@ pub(super) struct Session<'a> {
 }
 
 fn is_transient(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if TRANSIENT_ERRORS.iter().any(|word| text.starts_with(word)))
+    matches!(reply, Reply::Error(text) if cluster::is_transient(text))
 }
 
 impl<'a> Session<'a> {
@@ -51,7 +50,7 @@ impl<'a> Session<'a> {
     }
 
     fn exchange(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>, BackupError> {
-        run::check_time(self.run, unix_ms())?;
+        run::check_time(self.run.began_ms, unix_ms())?;
         if self.node.phase() != Phase::Ready {
             return Err(BackupError::Refused("the node stops".to_owned()));
         }
@@ -67,6 +66,10 @@ impl<'a> Session<'a> {
 }
 
 impl Cluster for Session<'_> {
+    fn now_ms(&self) -> u64 {
+        unix_ms()
+    }
+
     fn view(&self) -> Arc<ClusterView> {
         self.node.view.get()
     }

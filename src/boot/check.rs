@@ -64,7 +64,7 @@ pub enum Ports {
     Skip,
 }
 
-/// Runs every test. Takes some milliseconds.
+/// Runs every test. Only that of the backups' store takes more than milliseconds.
 pub fn run(config: &Config, ports: Ports) -> Report {
     let mut findings = system::findings(config);
     findings.extend(storage::findings(config, ports));
@@ -73,6 +73,7 @@ pub fn run(config: &Config, ports: Ports) -> Report {
         findings.extend(config.ports().bound().into_iter().map(|(whose, address)| port(&whose, address, bind)));
         let bind = |address| UdpSocket::bind(address).map(drop);
         findings.extend(config.ports().gossip().map(|address| port("peers, UDP", address, bind)));
+        findings.extend(backup_target(config));
     }
     findings.extend(lent_ports(config, Path::new("/proc/sys/net/ipv4")));
     findings.extend(config.cluster.iter().flat_map(|cluster| secret(cluster, &config.data)));
@@ -143,6 +144,14 @@ impl fmt::Display for Report {
             true => write!(formatter, "a node cannot run here ({failures} failures, {warnings} warnings)"),
         }
     }
+}
+
+/// A node serves without its backups, so their fault is a warning.
+fn backup_target(config: &Config) -> Option<Finding> {
+    Some(match crate::backup::target::probe(config, config.backup.target.as_ref()?) {
+        Ok(text) => Finding::ok("backup", text),
+        Err(error) => Finding::warn("backup", error.to_string(), "correct that: see `annulus help backup`"),
+    })
 }
 
 fn port(whose: &str, address: SocketAddr, bind: impl FnOnce(SocketAddr) -> io::Result<()>) -> Finding {

@@ -28,7 +28,12 @@ pub(super) struct Security {
 impl Security {
     /// Reads the certificate, and the users as far as they can be read.
     pub(super) fn read(config: &Config) -> Result<Self, BootError> {
-        let tls = config.security.tls.as_ref().map(|tls| ClientTls::start(tls, config.core_count())).transpose();
+        let tls = config
+            .security
+            .tls
+            .as_ref()
+            .map(|tls| ClientTls::start(tls, config.announced_host(), config.core_count()))
+            .transpose();
         let security = Self { tls: tls.map_err(BootError::Secret)?, users: Arc::default() };
         let is_new = config.cluster.is_some() && !config.data.join(node_meta::FILE_NAME).exists();
         security.users.publish(match users_file::read(&config.data) {

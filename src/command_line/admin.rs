@@ -3,10 +3,12 @@
 //! Most requests are passed on as they are, and the reply is rendered by its shape. So a new subcommand needs no change
 //! here, unless it needs the long timeout.
 //!
-//! Invariant: the password is neither an argument nor printed.
+//! Invariant: the password is never printed.
 
+mod backups;
 mod client;
 mod credentials;
+mod flags;
 mod table;
 mod top;
 
@@ -21,9 +23,11 @@ use annulus_net::resp::reader::ReplyError;
 
 use crate::config::text_file;
 use crate::console::value::{self, Value};
+pub use backups::BackupRequest;
 use client::{ANSWER_TIMEOUT, CHECK_TIMEOUT};
 pub(crate) use client::{Client, open_stream};
 pub use credentials::Credentials;
+pub(crate) use flags::ClientFlags;
 pub use top::Top;
 
 /// The variable that holds the password when no file is named.
@@ -32,7 +36,8 @@ pub const PASSWORD_VARIABLE: &str = "ANNULUS_PASSWORD";
 const USERS_FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The fields of a snapshot's reply that must be 0, and the advice if one is not.
-const SNAPSHOT_FAULTS: [(&str, &str); 2] = [
+const SNAPSHOT_FAULTS: [(&str, &str); 3] = [
+    ("damaged_partitions", "it has the node's damaged records, which `annulus admin scrub places` names"),
     (
         "unverified_partitions",
         "a restore may lose data, because partitions move, no majority of their replicas answers, a member may still \
@@ -142,15 +147,24 @@ pub fn run_as(question: &Question, credentials: &Credentials) -> Result<String, 
 }
 
 /// Like [`run_as`]. Also returns false if the reply reports an error, as that of a failed traced command does, or a
-/// snapshot that is not whole. The faults of a snapshot are printed to standard error.
+/// snapshot or a survey that is not whole. Their faults are printed to standard error.
 pub fn run_and_judge(question: &Question, credentials: &Credentials) -> Result<(String, bool), AdminError> {
     let answer = ask(question, credentials, ANSWER_TIMEOUT)?;
-    let faults = snapshot_faults(&answer);
+    let mut faults = snapshot_faults(&answer);
+    // A traced command has run, and must not be repeated because a step is missing.
+    if let (Some(Value::List(missing)), None) = (answer.field("missing"), answer.field("reply")) {
+        faults.extend(incomplete(missing.len()));
+    }
     for fault in &faults {
         eprintln!("annulus: {fault}");
     }
     let has_succeeded = faults.is_empty() && answer.field("error").is_none_or(|error| *error == Value::Null);
     Ok((if question.json { answer.to_json() } else { table::render(&answer) }, has_succeeded))
+}
+
+/// The fault of a survey that some members have not answered.
+fn incomplete(silent: usize) -> Option<String> {
+    (silent > 0).then(|| format!("the report is incomplete: {silent} of the members did not answer"))
 }
 
 /// The faults that the reply to a snapshot reports, each with its remedy.
@@ -223,9 +237,10 @@ fn import_users(client: &mut Client, words: &[String]) -> Result<Value, AdminErr
 
 /// The password with which to log in; `None` for no login.
 pub(crate) fn password(file: Option<&Path>, credentials: &Credentials) -> Result<Option<Vec<u8>>, AdminError> {
-    let password = match file {
-        Some(path) => Some(read_password(path)?),
-        None => std::env::var_os(PASSWORD_VARIABLE).map(OsString::into_vec),
+    let password = match (file, &credentials.password) {
+        (Some(path), _) => Some(read_password(path)?),
+        (None, Some(password)) => Some(password.reveal().into()),
+        (None, None) => std::env::var_os(PASSWORD_VARIABLE).map(OsString::into_vec),
     };
     // A named user may have no password.
     Ok(password.or(credentials.user().map(|_| Vec::new())))

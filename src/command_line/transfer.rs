@@ -11,16 +11,16 @@ mod live;
 mod loader;
 mod progress;
 mod restore;
+mod rights;
 mod source;
 mod summary;
 mod verifier;
 
 use std::num::NonZeroU32;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use super::admin::{AdminError, Credentials};
-use super::{EXIT_FAILED, endpoint};
+use super::EXIT_FAILED;
+use super::admin::{AdminError, ClientFlags};
 use crate::commands::glob;
 pub use export::Export;
 pub use import::Import;
@@ -38,7 +38,7 @@ pub enum TransferError {
     /// A file, a key or the target's content is the cause.
     #[error("{0}")]
     Failed(String),
-    /// The report of a verification that has found differences. It belongs on standard output.
+    /// The report of a verification that has found differences, or of a restore with gaps. It belongs on standard output.
     #[error("{0}")]
     Different(String),
 }
@@ -65,14 +65,8 @@ impl TransferError {
 /// The flags that both commands have.
 #[derive(Debug, Clone, clap::Args)]
 struct CommonFlags {
-    /// The base port of any node
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7379", value_parser = endpoint)]
-    endpoint: String,
-    /// File whose first line is the password [default: the environment variable ANNULUS_PASSWORD]
-    #[arg(long, value_name = "FILE")]
-    password_file: Option<PathBuf>,
     #[command(flatten)]
-    credentials: Credentials,
+    client: ClientFlags,
     /// Only the keys that match this pattern, as in SCAN
     #[arg(long = "match", value_name = "PATTERN")]
     pattern: Option<String>,
@@ -104,6 +98,11 @@ impl DatabaseChoice {
 }
 
 impl CommonFlags {
+    /// The flags, with those of the environment and the file.
+    fn resolved(&self) -> Result<Self, AdminError> {
+        Ok(Self { client: self.client.clone().resolve().map_err(AdminError::Usage)?, ..self.clone() })
+    }
+
     /// The database into which the keys of another go; `None` if they are not selected.
     fn target_of(&self, database: u64) -> Option<u64> {
         self.database.map_or(Some(database), |choice| (choice.from == database).then_some(choice.to))

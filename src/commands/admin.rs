@@ -126,15 +126,17 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
 }
 
 fn backup(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
-    let words: Vec<_> = args[2..].iter().take(3).map(|word| word.to_ascii_lowercase()).collect();
+    let words: Vec<_> = args[2..].iter().take(4).map(|word| word.to_ascii_lowercase()).collect();
     let action = match words.iter().map(Vec::as_slice).collect::<Vec<_>>()[..] {
         [b"now"] => BackupAction::Now,
         [b"now", b"full"] => BackupAction::Full,
+        [b"now", b"force"] | [b"now", b"full", b"force"] => BackupAction::Force,
         [b"list"] => BackupAction::List,
         [b"verify"] => BackupAction::Verify,
         _ => {
-            return context
-                .refuse("ERR BACKUP takes NOW, NOW FULL, LIST or VERIFY; the target is the setting backup-to");
+            return context.refuse(
+                "ERR BACKUP takes NOW, NOW FULL, NOW FORCE, LIST or VERIFY; the target is the setting backup-to",
+            );
         }
     };
     if context.node.config.backup.target.is_none() {
@@ -189,8 +191,11 @@ fn write_hot_keys(context: &mut SessionCommand<'_>) {
 /// Checks that a snapshot can start, and marks it as in progress.
 fn may_snapshot(context: &SessionCommand<'_>, directory: &[u8]) -> Result<(), &'static str> {
     parse_directory(directory)?;
-    if context.client.user_name() != DEFAULT && context.node.config.security.snapshot_root.is_none() {
-        return Err("ERR only the user default may take a snapshot, unless the node has the setting snapshot-root");
+    let reads_all = context.client.restricted_user().is_none_or(|user| user.may_read(b"", false));
+    if (context.client.user_name() != DEFAULT || !reads_all) && context.node.config.security.snapshot_root.is_none() {
+        return Err(
+            "ERR only the user default may take a snapshot, and only with all keys, unless the node has the setting snapshot-root",
+        );
     }
     if context.node.config.durability == Durability::Memory {
         return Err("ERR with memory durability nothing is on disk that could be kept");
@@ -301,6 +306,9 @@ fn node_status(context: &SessionCommand<'_>) -> Fields {
         .number("plain_links", node.metrics.sum(Metric::LinksPlain))
         .number("secrets", node.secrets.get().map_or(0, |secrets| secrets.handshake().len() as u64))
         .number("links_to_renew", node.metrics.sum(Metric::LinksToRenew))
+        .optional("backup_to", node.config.backup.target.as_ref())
+        .count("backup_age_seconds", node.backups.age_s(context.now_ms))
+        .optional("backup_error", node.backups.error())
 }
 
 fn core_status<D: Disk>(part: &CorePart<'_, D>) -> Fields {

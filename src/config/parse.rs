@@ -166,6 +166,8 @@ pub(super) fn boolean(raw: &Raw) -> Result<bool, String> {
     }
 }
 
+pub(super) const UNRESOLVED: &str = "does not resolve";
+
 /// HOST:PORT, where the host is an address or a name that resolves. The first address that is local to this machine
 /// wins.
 pub(super) fn address(raw: &Raw) -> Result<SocketAddr, String> {
@@ -184,7 +186,12 @@ pub(super) fn address(raw: &Raw) -> Result<SocketAddr, String> {
     if let Ok(address) = text.parse::<SocketAddr>() {
         return Ok(address);
     }
-    let addresses = text.to_socket_addrs().map_err(|error| refusal(&format!(": {error}")))?;
+    let is_name =
+        host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c)) && host.contains(char::is_alphabetic);
+    let addresses = text.to_socket_addrs().map_err(|error| match is_name {
+        true => format!("the name `{host}` {UNRESOLVED}: {error}"),
+        false => refusal(&format!(": {error}")),
+    })?;
     let preferred = addresses
         .min_by_key(|address| UdpSocket::bind((address.ip(), 0)).is_err())
         .ok_or_else(|| refusal(": the name has no address"))?;

@@ -13,7 +13,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::keys;
 use super::limits::ConfigLimits;
-use super::text_file;
+use super::{parse, redis, text_file};
 
 /// Where a value was given.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,16 +60,7 @@ impl Sources {
     /// Reads a TOML file. Errors: unreadable, too large, not TOML, unknown keys, tables or other values that no key
     /// takes.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let name: Arc<str> = path.display().to_string().into();
-        let failed = |text: String| ConfigError::new("", Origin::File(Arc::clone(&name), 0), text);
-        let file = fs::File::open(path).map_err(|error| failed(format!("cannot be opened: {error}")))?;
-        let mut bytes = Vec::new();
-        let read = file.take(ConfigLimits::FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
-        read.map_err(|error| failed(format!("cannot be read: {error}")))?;
-        if bytes.len() as u64 > ConfigLimits::FILE_BYTES_MAX {
-            return Err(failed(format!("is larger than {} bytes", ConfigLimits::FILE_BYTES_MAX)));
-        }
-        Self::parse(&name, &text_file::decode(&bytes).map_err(|error| failed(error.to_string()))?)
+        Self::parse(&path.display().to_string(), &read_text(path)?)
     }
 
     /// Parses the text of a TOML file called `name`.
@@ -78,6 +69,9 @@ impl Sources {
         let at = |offset: usize| Origin::File(Arc::clone(&name), line_of(text, offset));
         let table = DeTable::parse(text).map_err(|error| {
             let offset = error.span().map_or(0, |span| span.start);
+            if let Some(advice) = redis::advice_for_file(text) {
+                return ConfigError::new("", at(offset), advice);
+            }
             let why = error.message().replace('\n', ", ");
             let hint = text.lines().nth(line_of(text, offset) - 1).and_then(text_file::typography);
             ConfigError::new("", at(offset), hint.map_or_else(|| why.clone(), |hint| format!("{why}; {hint}")))
@@ -127,7 +121,7 @@ impl Sources {
 }
 
 impl Raw {
-    fn from_toml(value: &DeValue<'_>) -> Result<Self, String> {
+    pub(super) fn from_toml(value: &DeValue<'_>) -> Result<Self, String> {
         match value {
             DeValue::String(text) => Ok(Self::Text(text.to_string())),
             DeValue::Boolean(value) => Ok(Self::Boolean(*value)),
@@ -159,6 +153,11 @@ impl Raw {
 impl ConfigError {
     pub(super) fn new(key: &str, origin: Origin, text: String) -> Self {
         Self { key: key.to_owned(), origin, text }
+    }
+
+    /// Whether a host name has no address, which may change.
+    pub(crate) fn is_unresolved_name(&self) -> bool {
+        self.text.contains(parse::UNRESOLVED)
     }
 
     /// The key, empty when the file as a whole is meant.
@@ -199,7 +198,23 @@ impl fmt::Display for Origin {
     }
 }
 
+pub(super) fn read_text(path: &Path) -> Result<String, ConfigError> {
+    let name: Arc<str> = path.display().to_string().into();
+    let failed = |text: String| ConfigError::new("", Origin::File(Arc::clone(&name), 0), text);
+    let file = fs::File::open(path).map_err(|error| failed(format!("cannot be opened: {error}")))?;
+    let mut bytes = Vec::new();
+    let read = file.take(ConfigLimits::FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
+    read.map_err(|error| failed(format!("cannot be read: {error}")))?;
+    if bytes.len() as u64 > ConfigLimits::FILE_BYTES_MAX {
+        return Err(failed(format!("is larger than {} bytes", ConfigLimits::FILE_BYTES_MAX)));
+    }
+    text_file::decode(&bytes).map_err(|error| failed(error.to_string()))
+}
+
 fn unknown_key(name: &str, origin: Origin) -> ConfigError {
+    if let Some(advice) = redis::equivalent(name) {
+        return ConfigError::new("", origin, format!("`{name}` is a key of Redis: {advice}"));
+    }
     let text = match keys::similar(name) {
         Some(similar) => format!("unknown key `{name}`; did you mean `{similar}`?"),
         None => format!("unknown key `{name}`"),
@@ -208,7 +223,7 @@ fn unknown_key(name: &str, origin: Origin) -> ConfigError {
 }
 
 /// The line, from 1, that holds the byte at `offset`.
-fn line_of(text: &str, offset: usize) -> usize {
+pub(super) fn line_of(text: &str, offset: usize) -> usize {
     let offset = offset.min(text.len());
     1 + text.as_bytes()[..offset].iter().filter(|byte| **byte == b'\n').count()
 }

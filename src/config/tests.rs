@@ -125,6 +125,8 @@ peer-encryption = "required"
 snapshot-root = "/backup"
 backup-to = "s3://bucket/shop/"
 backup-every = "90min"
+backup-at = "2:30"
+backup-ca-file = "/ca"
 backup-keep = "48h"
 backup-rate = "1MiB"
 backup-endpoint = "https://store:9000"
@@ -170,9 +172,11 @@ rescue = true
     let security = ["tls", "tls-auth-clients", "tls-ca-cert-file", "peer-encryption", "snapshot-root", "rescue"];
     let security = security.map(|key| config.security.value(key).unwrap()).join(" ");
     assert_eq!(security, "allowed optional /ca.crt required /backup true");
-    let backup = ["to", "every", "keep", "rate", "endpoint", "region", "credentials-file"];
+    let backup = ["to", "every", "keep", "rate", "endpoint", "region", "credentials-file", "at", "ca-file"];
     let backup = backup.map(|key| config.backup.value(&format!("backup-{key}")).unwrap()).join(" ");
-    assert_eq!(backup, "s3://bucket/shop 90min 2d 1MiB https://store:9000 eu-west-1 /keys");
+    assert_eq!(backup, "s3://bucket/shop 90min 2d 1MiB https://store:9000 eu-west-1 /keys 02:30 /ca");
+    let period_at = |minute: u64| config.backup.period((24 * 60 + minute) * 60_000);
+    assert!(period_at(149) < period_at(150) && period_at(150) == period_at(239));
     // No key of the table is left a default here, or this test does not know it.
     assert!(config.listing().iter().all(|(_, _, origin)| *origin != Origin::Default), "{:?}", config.listing());
 }

@@ -61,7 +61,9 @@ impl Node {
     /// Reads the certificate and the secrets again, and returns the reply. Blocks on the disk.
     pub(crate) fn reload(&self) -> Fulfilled {
         let certificate = self.tls.as_ref().map(|tls| {
-            tls.reload().map(|()| format!("the certificate is valid for {} more days", tls.days_left(unix_s())))
+            tls.reload()
+                .and_then(|()| tls.require_valid())
+                .map(|()| format!("the certificate is valid for {} more days", tls.days_left(unix_s())))
         });
         let secrets = self.config.cluster.as_ref().map(|cluster| {
             let secrets =

@@ -13,6 +13,7 @@ use crate::limits;
 use crate::node::Phase;
 use crate::node::shared::control_inbox::ControlSender;
 use crate::node::telemetry::metrics::Metric;
+use crate::node::view::health::TreeHealth;
 
 /// The phase of a core's graceful shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,6 +88,7 @@ impl<D: Disk> Shard<D> {
             self.look_at_skews();
             self.count_security();
             self.count_backups();
+            self.count_lasting_faults();
             self.publish_hot_keys();
         }
     }
@@ -186,12 +188,21 @@ impl<D: Disk> Shard<D> {
     fn count_backups(&mut self) {
         let (node, counts) = (&self.core.node, &mut self.core.counts);
         if self.core.number == 0 && node.config.backup.target.is_some() {
-            let newest_ms = Some(node.backups.newest_ms.load(Ordering::Relaxed)).filter(|at_ms| *at_ms > 0);
-            let age_ms = self.core.now.unix_ms.saturating_sub(newest_ms.unwrap_or(node.started_ms));
-            counts.set(Metric::BackupAgeSeconds, age_ms / 1000);
+            let uptime_s = self.core.now.unix_ms.saturating_sub(node.started_ms) / 1000;
+            counts.set(Metric::BackupAgeSeconds, node.backups.age_s(self.core.now.unix_ms).unwrap_or(uptime_s));
+            counts.set(Metric::BackupFailing, node.backups.error().is_some().into());
             counts.set(Metric::BackupIntervalSeconds, node.config.backup.every.map_or(0, |every| every.as_secs()));
             counts.set(Metric::BackupsFailed, node.backups.failed.load(Ordering::Relaxed));
             counts.set(Metric::BackupUploadedBytes, node.backups.uploaded_bytes.load(Ordering::Relaxed));
+        }
+    }
+
+    fn count_lasting_faults(&mut self) {
+        let core = &mut self.core;
+        if core.number == 0 {
+            let (view, is_torn) = (&core.cluster.view, core.node.health.condition().trees == TreeHealth::Torn);
+            core.counts.set(Metric::DataMissing, (is_torn || view.restore_spans_rebalance).into());
+            core.counts.set(Metric::MembersBlockingGc, view.members_blocking_gc().len() as u64);
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Backups of real nodes to a directory and to an S3 server, and `annulus import --backup`.
 
+mod bucket;
+
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -20,7 +22,7 @@ fn annulus(port: u16, words: &str) -> Output {
     command.env_remove("ANNULUS_PASSWORD").output().expect("it starts")
 }
 
-fn succeeds(port: u16, words: &str) -> String {
+pub(crate) fn succeeds(port: u16, words: &str) -> String {
     let output = annulus(port, words);
     assert!(output.status.success(), "{words}: {output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
@@ -206,8 +208,45 @@ fn damage_and_a_wrong_place_fail_only_the_backup() {
     assert!(fails(node.port, "admin backup verify").contains(&fault));
     assert!(fails(other.port, &restore).contains(&fault));
     assert_eq!(ask(&mut other.client(), "DBSIZE").integer(), 0);
-    succeeds(node.port, "admin backup now full");
-    assert!(succeeds(other.port, &restore).contains("imported 3 keys"));
+    let salvaged = annulus(other.port, &format!("{restore} --skip-damaged"));
+    let report = String::from_utf8_lossy(&salvaged.stdout);
+    assert!(salvaged.status.code() == Some(1) && report.contains("1 of 1 keys are lost"), "{salvaged:?}");
+    assert_eq!(ask(&mut other.client(), "DBSIZE").integer(), 2);
+    succeeds(node.port, "admin backup now");
+    assert!(succeeds(other.port, &format!("{restore} --replace")).contains("imported 3 keys"));
+    assert!(fails(node.port, "admin backup verify").contains("the newest run needs none of them"));
+
+    ask(&mut other.client(), "FLUSHALL");
+    succeeds(other.port, "admin backup now --force");
+    assert!(fails(other.port, &restore).contains("has 3 keys: choose one with --at"));
+}
+
+#[test]
+fn an_unmounted_directory_is_noticed_after_a_restart_and_is_read_without_a_node() {
+    let directory = Directory::new("backup-unmounted");
+    let [place, moved] = ["place", "moved"].map(|name| directory.path().join(name));
+    let flags = format!("--backup-to {} --backup-every never", place.display());
+    std::fs::create_dir(&place).unwrap();
+    let mut node = start(&directory, "node", &flags);
+    ask(&mut node.client(), "SET a 1");
+    let run = back_up(&mut node.client());
+    node.stop();
+    std::fs::rename(&place, &moved).and_then(|()| std::fs::create_dir(&place)).unwrap();
+    for (words, text) in [
+        ("admin backup list --backup moved", &run[..]),
+        ("admin backup verify --backup moved --json", "\"keys_of_newest\":1"),
+        ("check --data node --backup-to moved", "is writable; its newest run"),
+        (&format!("check --data node {flags}"), "has lost its backups"),
+    ] {
+        let output = Command::new(binary()).args(words.split(' ')).current_dir(directory.path()).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains(text), "{words}: {output:?}");
+    }
+    let node = start(&directory, "node", &flags);
+    wait_until("the metric", || Figures::of(&mut node.client()).get("backup_failing") == 1);
+    assert!(succeeds(node.port, "admin status").contains("has lost its backups"));
+    assert!(fails(node.port, "admin backup now").contains("has lost its backups") && files_below(&place).is_empty());
+    succeeds(node.port, "admin backup now --force");
+    assert!(!succeeds(node.port, "admin status").contains("Backups fail"));
 }
 
 #[test]
@@ -225,6 +264,8 @@ fn settings_that_could_lose_backups_or_ask_a_metadata_service_are_refused() {
         ("--backup-to here --backup-keep 1h", "at least 1d"),
         ("--backup-to here --backup-every 1s", "at most 100,000 runs are kept"),
         ("--backup-to here --backup-every 500ms", "at least 1s"),
+        ("--backup-to here --backup-at 24:00", "no time of day"),
+        ("--backup-to here --backup-at 2:00 --backup-every 7h", "divides a day"),
         ("--backup-to here --backup-rate 1KiB", "at least 64KiB"),
     ] {
         let (status, said) = with_flags(Options::new(directory.path()), directory.path(), flags).start_refused();
@@ -232,11 +273,16 @@ fn settings_that_could_lose_backups_or_ask_a_metadata_service_are_refused() {
     }
 }
 
-/// `ANNULUS_BLESS` writes the fixture if it does not exist.
 #[test]
-fn a_backup_of_the_first_format_is_restored() {
-    let (directory, fixture) =
-        (Directory::new("backup-fixture"), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-1"));
+fn a_backup_of_each_format_is_restored() {
+    for name in ["backup-1", "backup-2"] {
+        restore_fixture(&format!("{}/tests/fixtures/{name}", env!("CARGO_MANIFEST_DIR")));
+    }
+}
+
+/// `ANNULUS_BLESS` writes the fixture if it does not exist.
+fn restore_fixture(fixture: &str) {
+    let directory = Directory::new("backup-fixture");
     if std::env::var_os("ANNULUS_BLESS").is_some() && std::fs::create_dir(fixture).is_ok() {
         let node = start(&directory, "writer", &format!("--backup-to {fixture} --backup-every never"));
         for write in [write_first_part, write_second_part] {

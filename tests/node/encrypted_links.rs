@@ -137,3 +137,14 @@ fn turning_encryption_on_and_reloading_the_secret_lose_no_write() {
     cluster.wait_members(&[0, 1, 2], 3, 3);
     assert!(load.end().acknowledged() > 0);
 }
+
+#[test]
+fn the_log_and_the_status_name_a_member_with_a_stale_secret() {
+    let mut cluster = Cluster::start("stale-secret", 2);
+    cluster.stop(1);
+    write_secret(cluster.secret(), "the secret before the last change");
+    cluster.restart(1);
+    let name = format!("{} has another secret", cluster.places[1].port);
+    wait_until("the status", || crate::backup::succeeds(cluster.places[0].port, "admin status").contains(&name));
+    wait_until("the log", || cluster.node(0).said().contains("has another secret"));
+}

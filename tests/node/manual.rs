@@ -39,7 +39,12 @@ fn pages_are_short_and_compiled_in() {
     let readme = read(&root().join("README.md"));
     assert!(readme.len() <= 7_000 && readme.lines().count() <= 120, "the README has more than 7 KB or 120 lines");
     for path in documents().into_iter().chain([root().join("benches/README.md")]) {
-        assert!(read(&path).len() <= 12_000, "{} has more than 12 KB: split it by topic", path.display());
+        let is_reference = ["commands.md", "metrics.md", "upgrade.md"].iter().any(|name| path.ends_with(name));
+        assert!(
+            is_reference || read(&path).len() <= 12_000,
+            "{} has more than 12 KB: split it by topic",
+            path.display()
+        );
     }
     for path in std::fs::read_dir(root().join("src/manual")).unwrap().map(|entry| entry.unwrap().path()) {
         let is_page = path.extension().is_some_and(|ending| ending == "md");

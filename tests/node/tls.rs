@@ -140,10 +140,57 @@ fn a_client_certificate_logs_its_user_in() {
         options(&directory, &authority, "--tls-auth-clients yes --tls-ca-cert-file @/ca.crt --tls-auth-clients-user")
             .start();
     let client = |name| connect(node.port, &authority, Some(&issue(&authority, name))).expect("it connects");
+    for withdrawal in ["SETUSER gone off", "DELUSER gone"] {
+        let mut operator = client("nobody");
+        expect(&mut operator, b"ACL SETUSER gone on\r\n", b"+OK\r\n");
+        expect(&mut client("gone"), b"RESET\r\nGET k\r\n", b"+RESET\r\n-NOPERM");
+        expect(
+            &mut operator,
+            format!("ACL {withdrawal}\r\n").as_bytes(),
+            if withdrawal.ends_with("off") { b"+OK" } else { b":1" },
+        );
+        expect(&mut client("gone"), b"GET k\r\n", b"-NOAUTH");
+        expect(&mut client("gone"), b"RESET\r\nGET k\r\n", b"+RESET\r\n-NOAUTH");
+        expect(&mut client("gone"), b"AUTH default any\r\n", b"-WRONGPASS");
+    }
     expect(&mut client("nobody"), b"ACL SETUSER app on +acl|whoami\r\nACL SETUSER default off\r\n", b"+OK\r\n+OK\r\n");
     expect(&mut client("app"), b"ACL WHOAMI\r\n", b"$3\r\napp\r\n");
     expect(&mut client("nobody"), b"ACL WHOAMI\r\n", b"-NOAUTH");
     assert!(connect(node.port, &authority, None).and_then(|mut stream| stream.read(&mut [0])).is_err());
+}
+
+#[test]
+fn admin_takes_its_settings_from_flags_the_environment_and_a_file_in_that_order() {
+    let (directory, authority) = (Directory::new("tls-settings"), authority());
+    let (node, path) = (options(&directory, &authority, "--tls allowed").start(), directory.path());
+    let (mut client, endpoint) = (node.client(), format!("127.0.0.1:{}", node.port));
+    client.words("ACL SETUSER operator on >one +@admin").expect_ok();
+    client.words("CONFIG SET requirepass two").expect_ok();
+    let of_client =
+        format!("endpoint = '{endpoint}'\nuser = 'operator'\npassword-file = 'password'\ncacert = 'ca.crt'");
+    let of_node = format!("listen = '0.0.0.0:{}'\nrequirepass = 'two'", node.port);
+    for (name, text) in
+        [("client", &of_client[..]), ("node", &of_node), ("password", "one"), ("bad", "user = 'a'\nx = 1")]
+    {
+        write_secret(&path.join(name), text);
+    }
+    for (variables, flags, code) in [
+        ("", "--config %/client", 0),
+        ("CONFIG=%/node", "", 0),
+        ("CONFIG=%/client USER=default PASSWORD=two", "", 0),
+        ("CONFIG=%/client USER=default", "", 1),
+        ("CONFIG=%/client USER=default", "--user operator", 0),
+        ("CONFIG=%/node TLS=1", "", 1),
+        (&format!("ENDPOINT=rediss://operator:one@{endpoint}/0 CACERT=%/ca.crt"), "", 0),
+        ("CONFIG=%/bad", "", 2),
+    ] {
+        let [variables, flags] = [variables, flags].map(|text| text.replace('%', &path.to_string_lossy()));
+        let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
+        let mut command = Command::new(binary());
+        command.env_clear().envs(pairs.map(|(name, value)| (format!("ANNULUS_{name}"), value)));
+        let output = command.args(["admin", "status"]).args(flags.split_whitespace()).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{variables} {flags}: {output:?}");
+    }
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! A cluster of the last release's real server is upgraded to this build, node by node, under a verifying load.
 
 use crate::relayed_cluster::{Cluster, write_secret};
+use support::directory::Directory;
+use support::figures::fields;
+use support::node::Options;
 use support::resp::Client;
 use support::{release, wait_until};
 
@@ -45,6 +48,7 @@ fn check_rounds(client: &mut Client, round: usize) {
         assert!(found == expected, "{command} has {} elements after round {round}", found.len());
     }
     assert_eq!(read("GET round").bytes(), round.to_string().as_bytes());
+    assert_eq!(read("KEYS roun?").items().len(), 1);
     assert!(read("TTL round").integer() > 90_000);
     for user in 0..=round {
         read(&format!("AUTH user{user} password")).expect_ok();
@@ -58,14 +62,21 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load() {
         Ok(released) => released,
         Err(why) => return support::skip(&why),
     };
+    let backups = Directory::new("upgrade-backups");
+    let place = backups.path().to_string_lossy();
+    let with_backups = |options: Options| {
+        ["--backup-to", &place, "--backup-every", "never"].into_iter().fold(options, Options::argument)
+    };
     let mut cluster = Cluster::start_with("upgrade", NODES, |options, cluster| {
         if options.port == cluster.places[0].port {
             write_secret(cluster.secret(), SECRET_FILE);
         }
-        options.program(&released)
+        with_backups(options).program(&released)
     });
     cluster.wait_members(&[0, 1, 2], NODES, NODES);
     write_round(&mut cluster.client(0), 0);
+    write(&mut cluster.client(0), "SET constant 1");
+    write(&mut cluster.client(0), "DYN.ADMIN BACKUP NOW");
     let load = cluster.torture(LOAD);
     cluster.expect_load();
     // Node 0 is rolled back once.
@@ -78,11 +89,14 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load() {
         } else {
             cluster.stop(number)
         }
-        cluster.restart_with(number, |options| options.program(program));
+        cluster.restart_with(number, |options| with_backups(options).program(program));
         let running = std::fs::read_link(format!("/proc/{}/exe", cluster.node(number).id())).unwrap();
         assert_eq!(running, program.canonicalize().unwrap());
         cluster.wait_members(&[0, 1, 2], NODES, NODES);
         write_round(&mut cluster.client(round % NODES), round);
+        // Each version builds on the runs of the other.
+        let run = fields(&cluster.client(number).words("DYN.ADMIN BACKUP NOW"));
+        assert!(run["new_bytes"].integer() < run["bytes"].integer(), "{run:?}");
         for node in 0..NODES {
             check_rounds(&mut cluster.client(node), round);
         }
@@ -91,4 +105,7 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load() {
     assert!(load.end().acknowledged() > 300, "too few writes to show anything");
     cluster.wait_converged();
     (0..NODES).for_each(|number| cluster.node(number).expect_alive());
+    let restored = Options::new(&cluster.path().join("restored")).start();
+    crate::backup::succeeds(restored.port, &format!("import --backup {place}"));
+    check_rounds(&mut restored.client(), steps.len());
 }

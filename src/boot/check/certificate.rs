@@ -31,9 +31,7 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
         ..WARNING_DAYS => Finding::warn(NAME, format!("{path} expires in {days} days"), "renew it"),
         _ => Finding::ok(NAME, format!("{path} is valid for {days} more days")),
     }];
-    let listened =
-        Some(config.listen.ip()).filter(|address| !address.is_unspecified()).map(|address| address.to_string());
-    if let Some(host) = config.announce_host.clone().or(listened).filter(|host| !chain.names(host)) {
+    if let Some(host) = config.announced_host().filter(|host| !chain.names(host)) {
         let text = format!("{path} does not name {host}, to which cluster clients are sent");
         findings.push(Finding::warn(
             NAME,

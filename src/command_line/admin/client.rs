@@ -20,7 +20,7 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for `status --check`: a monitor has to learn soon that the node is frozen.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout for requests that copy data, and so take as long as the disk needs.
-const LONG_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+const LONG_TIMEOUT: Duration = Duration::from_secs(48 * 3600);
 /// The interval between progress polls during such a request.
 const WATCH_EVERY: Duration = Duration::from_secs(5);
 /// Maximum size of one reply.

@@ -36,11 +36,15 @@ pub struct Top {
 }
 
 impl Top {
-    /// Draws until Ctrl-C, or until the reader of a pipe has gone. It fails only if the first request does.
+    /// Draws until Ctrl-C, or until the reader of a pipe has gone. It fails if the first request does, or if a single
+    /// report lacks a member.
     pub fn run(&self) -> Result<(), AdminError> {
         let dial = dialer(&self.question, &self.credentials, CHECK_TIMEOUT)?;
         let ask = || self.ask(dial()?);
         let (mut out, mut began, mut reply) = (io::stdout().lock(), Instant::now(), Ok(ask()?));
+        let count = |name| reply.as_ref().ok()?.field("cluster")?.field(name)?.shown().parse::<usize>().ok();
+        let silent =
+            count("members").zip(count("answering")).map_or(0, |(all, answering)| all.saturating_sub(answering));
         let redraws = out.is_terminal() && !self.once && !self.question.json;
         loop {
             let size =
@@ -54,8 +58,11 @@ impl Top {
                 (Err(error), false) => format!("UNKNOWN. {error}"),
             };
             let clear = if redraws { "\x1b[H\x1b[J" } else { "" };
-            if out.write_all(format!("{clear}{text}\n").as_bytes()).is_err() || self.once {
-                return Ok(());
+            match out.write_all(format!("{clear}{text}\n").as_bytes()) {
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
+                Err(error) => return Err(AdminError::Refused(format!("standard output: {error}"))),
+                Ok(()) if self.once => return super::incomplete(silent).map(AdminError::Refused).map_or(Ok(()), Err),
+                Ok(()) => {}
             }
             std::thread::sleep(EVERY.saturating_sub(began.elapsed()));
             (began, reply) = (Instant::now(), ask().map_err(|error| error.to_string()));

@@ -113,15 +113,15 @@ impl<'a> Comparison<'a> {
         }
         for range in loader::split(loader::element_sizes(value), BATCH_BYTES) {
             let ends = [range.start, range.end - 1].map(|index| index.to_string());
-            let (command, arguments): (&[u8], Vec<&[u8]>) = match value {
-                Value::String(_) => (b"GET", Vec::new()),
-                Value::List(_) => (b"LRANGE", ends.iter().map(String::as_bytes).collect()),
-                Value::Set(all) => (b"SMISMEMBER", all[range.clone()].iter().map(Vec::as_slice).collect()),
-                Value::Hash(all) => (b"HMGET", all[range.clone()].iter().map(|(field, _)| &field[..]).collect()),
-                Value::SortedSet(all) => (b"ZMSCORE", all[range.clone()].iter().map(|(name, _)| &name[..]).collect()),
+            let arguments: Vec<&[u8]> = match value {
+                Value::String(_) => Vec::new(),
+                Value::List(_) => ends.iter().map(String::as_bytes).collect(),
+                Value::Set(all) => all[range.clone()].iter().map(Vec::as_slice).collect(),
+                Value::Hash(all) => all[range.clone()].iter().map(|(field, _)| &field[..]).collect(),
+                Value::SortedSet(all) => all[range.clone()].iter().map(|(name, _)| &name[..]).collect(),
             };
             self.element_bytes += sizes[range.clone()].iter().sum::<usize>();
-            self.add(at, &[&[command, key], &arguments[..]].concat(), Expected::Part(value, range))?;
+            self.add(at, &[&[read_command(value), key], &arguments[..]].concat(), Expected::Part(value, range))?;
         }
         self.add(at, &[b"PEXPIRETIME", key], Expected::Expiry(*expires_ms))
     }
@@ -186,5 +186,16 @@ fn is_part(value: &Value, range: Range<usize>, reply: &Reply) -> bool {
         (Value::String(string), _) => is(reply, string),
         (_, Reply::Array(items)) => items.len() == range.len() && range.zip(items).all(is_element),
         _ => false,
+    }
+}
+
+/// The command that reads a part of a value.
+pub(super) fn read_command(value: &Value) -> &'static [u8] {
+    match value {
+        Value::String(_) => b"GET",
+        Value::List(_) => b"LRANGE",
+        Value::Set(_) => b"SMISMEMBER",
+        Value::Hash(_) => b"HMGET",
+        Value::SortedSet(_) => b"ZMSCORE",
     }
 }

@@ -83,7 +83,7 @@ impl Backoff {
 #[derive(Clone)]
 pub(super) struct Login {
     pub(super) connector: Option<Connector>,
-    /// AUTH, or PING without a password.
+    /// AUTH, or PING without a password. Settings of the connection may follow, whose replies are ignored.
     pub(super) greeting: Pipeline,
 }
 
@@ -105,13 +105,13 @@ struct Socket {
 impl Connection {
     /// Connects and logs in. A failure here is not retried, because it is usually a wrong flag.
     pub(super) fn open(flags: &CommonFlags) -> Result<Self, AdminError> {
-        let user = flags.credentials.user().unwrap_or("default").as_bytes();
-        let greeting = match admin::password(flags.password_file.as_deref(), &flags.credentials)? {
+        let user = flags.client.credentials.user().unwrap_or("default").as_bytes();
+        let greeting = match admin::password(flags.client.password_file.as_deref(), &flags.client.credentials)? {
             Some(password) => Pipeline::of(&[b"AUTH", user, &password]),
             None => Pipeline::of(&[b"PING"]),
         };
-        let connector = flags.credentials.connector().map_err(AdminError::Usage)?;
-        let mut connection = Self::lazy(&flags.endpoint, Login { connector, greeting });
+        let connector = flags.client.credentials.connector().map_err(AdminError::Usage)?;
+        let mut connection = Self::lazy(&flags.client.endpoint(), Login { connector, greeting });
         connection.socket = Some(connection.connect()?);
         Ok(connection)
     }
@@ -234,6 +234,31 @@ impl Connection {
         };
         let endpoint = &self.endpoint;
         Err(TransferError::Failed(format!("{endpoint} serves only some slots: give --endpoint the node's port {port}")))
+    }
+
+    /// Lets a majority of complete replicas answer all reads and listings, whatever the node's and the keyspaces' quorums.
+    pub(super) fn read_from_majority(&mut self) -> Result<(), TransferError> {
+        let quorums = self.ask(0, &[b"DYN.CONSISTENCY"])?;
+        let (Some(Reply::Integer(n)), Some(Reply::Integer(r))) = (quorums.field("n"), quorums.field("r")) else {
+            let advice = "give the user +dyn.consistency";
+            if self.setting::<String>("when-cut-off").is_ok_and(|mode| mode == "serve") {
+                return Err(TransferError::Failed(format!("a node that is cut off would omit keys: {advice}")));
+            }
+            eprintln!("annulus: the node's own quorums apply; for those of a majority, {advice}");
+            return Ok(());
+        };
+        self.set_read_quorum((n / 2 + 1).max(*r), n / 2 + 1)
+    }
+
+    /// The quorum outlasts a reconnect.
+    pub(super) fn set_read_quorum(&mut self, r: i64, pr: i64) -> Result<(), TransferError> {
+        let (r, pr) = (r.to_string(), pr.to_string());
+        let words: [&[u8]; 5] = [b"DYN.CONSISTENCY", b"R", r.as_bytes(), b"PR", pr.as_bytes()];
+        self.login.greeting.push(&words);
+        match self.ask(0, &words)? {
+            Reply::Error(why) => Err(TransferError::Failed(format!("DYN.CONSISTENCY: {why}"))),
+            _ => Ok(()),
+        }
     }
 
     /// One step of a walk over the keys that the flags select.

@@ -30,6 +30,9 @@ pub struct Export {
     /// The RDB file; an existing one is replaced when the new one is whole
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    /// Do with one replica of each key, as after the loss of the others; acknowledged writes may then be missing
+    #[arg(long)]
+    allow_stale: bool,
     #[command(flatten)]
     common: CommonFlags,
 }
@@ -63,8 +66,13 @@ impl Export {
         }
         let mut partial = self.file.clone().into_os_string();
         partial.push(format!(".{}.partial", std::process::id()));
-        let mut connection = Connection::open(&self.common)?;
+        let mut connection = Connection::open(&self.common.resolved()?)?;
         connection.require_all_slots()?;
+        if self.allow_stale {
+            connection.set_read_quorum(1, 0)?;
+        } else {
+            connection.read_from_majority()?;
+        }
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
         let counts = self.write(connection, file.map_err(|error| self.failed(&error))?, partial.as_ref());
         let Counts { keys, with_siblings } = counts.inspect_err(|_| drop(fs::remove_file(&partial)))?;

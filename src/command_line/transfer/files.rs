@@ -54,7 +54,7 @@ impl Origin for Files<'_> {
     }
 
     fn write(&mut self) -> Result<Summary, TransferError> {
-        let (mut pass, Filter { flags, value_bytes_max }) = (self.pass("writing"), self.filter);
+        let (mut pass, Filter { flags, value_bytes_max, .. }) = (self.pass("writing"), self.filter);
         let (began, mut keys) = (Instant::now(), 0);
         for file in &self.files {
             // A loader ends before the next file begins, which may have the same keys.

@@ -3,6 +3,7 @@
 //! Invariant: nothing is written before a first pass has found every key supported, or skipped by request.
 
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::time::Instant;
 
 use serde_json::json;
@@ -11,16 +12,19 @@ use super::connection::Connection;
 use super::files::Files;
 use super::live::{self, FollowFlags, RunningServer};
 use super::restore::BackupFlags;
+use super::rights::RightsCheck;
 use super::source::{RefusedCommand, SourceFlags};
 use super::summary::{Filter, Summary, Tally};
-use super::{CommonFlags, TransferError};
+use super::{CommonFlags, DatabaseChoice, TransferError};
+use crate::client::Pipeline;
 use crate::command_line::admin::AdminError;
+use crate::config::RuntimeConfig;
 
 /// The flags of `annulus import`.
 #[derive(Debug, clap::Args)]
 pub struct Import {
-    /// A running Redis, Valkey or node of a Redis Cluster as redis://[USER@]HOST[:PORT], with TLS as rediss://; or RDB
-    /// files, such as one of each primary, in which the last of equal keys counts
+    /// A running Redis, Valkey or node of a Redis Cluster as redis://[USER@]HOST[:PORT][/DB], with TLS as rediss://; or
+    /// RDB files and append-only directories, such as one of each primary, in which the last of equal keys counts
     #[arg(value_name = "SOURCE", required_unless_present_any = ["finish", "backup"])]
     sources: Vec<PathBuf>,
     /// Write into databases that have keys, and replace the keys of the same name
@@ -59,6 +63,11 @@ pub(super) trait Origin {
     fn refused_commands(&mut self) -> Result<Option<Vec<RefusedCommand>>, TransferError> {
         Ok(None)
     }
+
+    /// Malformed forms of the admin commands that writing needs, for [`RightsCheck`].
+    fn admin_probes(&self) -> Pipeline {
+        Pipeline::default()
+    }
 }
 
 impl Import {
@@ -73,24 +82,63 @@ impl Import {
                 AdminError::Usage("--follow needs a running source, such as redis://HOST:PORT".to_owned()).into()
             );
         }
-        let mut target = Connection::open(&self.common)?;
-        target.require_all_slots()?;
-        let filter = Filter { flags: &self.common, value_bytes_max: target.setting("proto-max-bulk-len")? };
+        let flags = &self.flags(address.as_ref().and_then(|address| address.database))?;
+        let mut target = match Connection::open(flags) {
+            Err(error @ AdminError::Connect { .. })
+                if self.dry_run && address.is_none() && !flags.client.names_node() =>
+            {
+                eprintln!("annulus: only the source is checked, because {error}");
+                None
+            }
+            connection => Some(connection?),
+        };
+        let (mut value_bytes_max, mut rights) = (RuntimeConfig::default().bulk_bytes_max as usize, None);
+        if let Some(target) = &mut target {
+            target.require_all_slots()?;
+            value_bytes_max = target.setting("proto-max-bulk-len")?;
+            if self.dry_run {
+                rights = RightsCheck::open(flags, value_bytes_max, address.is_some())?.map(Mutex::new);
+            }
+        }
+        let filter = Filter { flags, value_bytes_max, rights: rights.as_ref() };
         // Each kind of source is chosen here.
         match (address, self.following.directory_to_follow()) {
             (Some(address), Some(directory)) => {
                 let server = RunningServer::open(&address, filter)?;
                 live::follow(server, &self.following, directory, self.skip_unsupported)
             }
-            (Some(address), None) => self.run_once(&mut RunningServer::open(&address, filter)?, &mut target),
+            (Some(address), None) => self.run_once(&mut RunningServer::open(&address, filter)?, filter, target),
             (None, _) => match self.backup.open(filter)? {
-                Some(mut backup) => self.run_once(&mut backup, &mut target),
-                None => self.run_once(&mut Files::open(&self.sources, filter)?, &mut target),
+                Some(mut backup) => self.run_once(&mut backup, filter, target),
+                None => self.run_once(&mut Files::open(&self.sources, filter)?, filter, target),
             },
         }
     }
 
-    fn run_once(&self, origin: &mut impl Origin, target: &mut Connection) -> Result<String, TransferError> {
+    /// The flags in force, given the database in the source's URL.
+    fn flags(&self, database: Option<u64>) -> Result<CommonFlags, AdminError> {
+        let mut flags = self.common.resolved()?;
+        match (database, flags.database) {
+            (Some(number), None) => {
+                eprintln!("annulus: the URL selects database {number}; without it, all databases are read");
+                let choice = DatabaseChoice::parse(&number.to_string());
+                flags.database = Some(choice.map_err(|why| AdminError::Usage(format!("give --db: {why}")))?);
+            }
+            (Some(number), Some(choice)) if number != choice.from => {
+                return Err(AdminError::Usage("the source's URL and --db select different databases".to_owned()));
+            }
+            _ => {}
+        }
+        Ok(flags)
+    }
+
+    /// Only a dry run may lack a target.
+    fn run_once(
+        &self,
+        origin: &mut dyn Origin,
+        filter: Filter<'_>,
+        target: Option<Connection>,
+    ) -> Result<String, TransferError> {
         let began = Instant::now();
         if self.verify_only {
             return self.report_verification(&origin.verify()?, began);
@@ -99,21 +147,27 @@ impl Import {
         let checked = origin.check().and_then(|summary| {
             require_supported(&summary.unsupported, self.skip_unsupported)?;
             let remedy = "--replace overwrites those of the same name";
-            require_empty(target, summary.databases.iter().copied().filter(|_| !self.replace), remedy)?;
+            if let Some(rights) = filter.rights {
+                rights.lock().expect("no reader panics").finish(&origin.admin_probes())?;
+            }
+            if let Some(mut target) = target.filter(|_| !self.replace) {
+                require_empty(&mut target, summary.databases.iter().copied(), remedy)?;
+            }
             Ok(summary)
         });
         let summary = checked.map_err(|error| {
             error.followed_by(&format!("Nothing was written.{}", command_lines(commands.as_deref())))
         })?;
         if self.dry_run {
-            return Ok(self.report(&summary, commands.as_deref(), began));
+            return unless_gaps(&summary, self.report(&summary, commands.as_deref(), began));
         }
         let written = origin.write().and_then(|summary| {
             require_supported(&summary.unsupported, self.skip_unsupported)?;
             Ok(summary)
         });
         let advice = "Some keys are written. Run the import again with --replace.";
-        Ok(self.report(&written.map_err(|error| error.followed_by(advice))?, None, began))
+        let summary = written.map_err(|error| error.followed_by(advice))?;
+        unless_gaps(&summary, self.report(&summary, None, began))
     }
 
     fn report(&self, summary: &Summary, commands: Option<&[RefusedCommand]>, began: Instant) -> String {
@@ -122,6 +176,7 @@ impl Import {
             let mut report = json!({
                 "dry_run": self.dry_run, "keys": keys, "databases": databases, "expired": expired,
                 "skipped": unsupported.counts(), "seconds": seconds,
+                "repeated": summary.repeated.counts().values().sum::<u64>(), "gaps": summary.gaps,
             });
             if let Some(commands) = commands {
                 report["refused_commands"] = commands.iter().map(|command| (&command.name, command.calls)).collect();
@@ -129,7 +184,8 @@ impl Import {
             return report.to_string();
         }
         let done = if self.dry_run { "would import" } else { "imported" };
-        let details = skipped_lines(unsupported) + &command_lines(commands);
+        let details =
+            summary.repeated.lines() + &skipped_lines(unsupported) + &command_lines(commands) + &gap_lines(summary);
         format!("{done} {keys} keys in {seconds:.1} s; {expired} more had expired{details}")
     }
 
@@ -148,6 +204,15 @@ impl Import {
         };
         if is_equal { Ok(text) } else { Err(TransferError::Different(text)) }
     }
+}
+
+/// A report with gaps has the exit code of a failure.
+fn unless_gaps(summary: &Summary, report: String) -> Result<String, TransferError> {
+    if summary.gaps.is_empty() { Ok(report) } else { Err(TransferError::Different(report)) }
+}
+
+fn gap_lines(Summary { gaps, .. }: &Summary) -> String {
+    if gaps.is_empty() { String::new() } else { format!("\nthe restore is incomplete:\n  {}", gaps.join("\n  ")) }
 }
 
 pub(super) fn require_supported(unsupported: &Tally, skips_unsupported: bool) -> Result<(), TransferError> {

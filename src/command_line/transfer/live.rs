@@ -78,6 +78,14 @@ impl<'a> RunningServer<'a> {
         Ok(summary)
     }
 
+    fn with_functions(&mut self, mut summary: Summary) -> Result<Summary, TransferError> {
+        if self.filter.flags.selects(b"") && self.filter.flags.target_of(0).is_some() {
+            (0..self.source.count_functions()?)
+                .for_each(|_| summary.unsupported.add(&Unsupported::Function.to_string(), b""));
+        }
+        Ok(summary)
+    }
+
     /// Like [`RunningServer::pass`], but fails if it may have missed a key.
     fn complete_pass(&mut self, label: &'static str, task: Task, scope: Scope) -> Result<Summary, TransferError> {
         self.source.refresh_topology()?;
@@ -94,12 +102,8 @@ impl<'a> RunningServer<'a> {
 
 impl Origin for RunningServer<'_> {
     fn check(&mut self) -> Result<Summary, TransferError> {
-        let mut summary = self.pass("checking", Task::Check, Scope::Source)?;
-        if self.filter.flags.selects(b"") && self.filter.flags.target_of(0).is_some() {
-            (0..self.source.count_functions()?)
-                .for_each(|_| summary.unsupported.add(&Unsupported::Function.to_string(), b""));
-        }
-        Ok(summary)
+        let summary = self.pass("checking", Task::Check, Scope::Source)?;
+        self.with_functions(summary)
     }
 
     fn write(&mut self) -> Result<Summary, TransferError> {
@@ -111,11 +115,14 @@ impl Origin for RunningServer<'_> {
                 differences.lines()
             )));
         }
-        Ok(summary)
+        self.with_functions(summary)
     }
 
     fn verify(&mut self) -> Result<Summary, TransferError> {
-        self.complete_pass("comparing", Task::Compare, Scope::Both)
+        self.target.read_from_majority()?;
+        self.copiers.read_from_majority()?;
+        let summary = self.complete_pass("comparing", Task::Compare, Scope::Both)?;
+        self.with_functions(summary)
     }
 
     fn refused_commands(&mut self) -> Result<Option<Vec<RefusedCommand>>, TransferError> {

@@ -13,20 +13,22 @@ use std::time::{Instant, SystemTime};
 
 use annulus_rdb::{Entry, Value};
 
-use super::TransferError;
 use super::connection::{Backoff, Connection};
 use super::import::Origin;
 use super::loader::{self, Loader, Record};
 use super::progress::Progress;
 use super::summary::{Filter, Summary, Verdict};
 use super::verifier::Verifier;
-use crate::backup::contents::{self, BackedUpKey};
+use super::{TransferError, shown};
+use crate::backup::contents::{self, BackedUpKey, Damage};
 use crate::backup::manifest::{Manifest, RunId};
-use crate::backup::store::Store;
+use crate::backup::salvage::Salvage;
+use crate::backup::store::{LONG_RETRY, Store};
 use crate::backup::{BackupError, unix_ms};
 use crate::client::{Pipeline, Reply};
 use crate::command_line::admin::AdminError;
 use crate::config::backup::{S3Access, Target};
+use crate::node::slot::SLOTS;
 
 /// The start of the year 9000.
 const NEVER_MS: i64 = 221_845_392_000_000;
@@ -45,6 +47,9 @@ pub(super) struct BackupFlags {
     /// Restore neither keyspaces nor users
     #[arg(long, requires = "backup")]
     keys_only: bool,
+    /// Go on past damage in the backup, with keys from older runs where they have them; the exit code is then 1
+    #[arg(long, requires = "backup", conflicts_with = "verify_only")]
+    skip_damaged: bool,
     #[command(flatten)]
     access: S3Access,
 }
@@ -68,7 +73,12 @@ impl RunChoice {
 
 impl From<BackupError> for TransferError {
     fn from(error: BackupError) -> Self {
-        Self::Failed(error.to_string())
+        match error {
+            BackupError::Damaged(..) | BackupError::Key(_) => {
+                Self::Failed(format!("{error}; --skip-damaged restores the rest"))
+            }
+            _ => Self::Failed(error.to_string()),
+        }
     }
 }
 
@@ -78,6 +88,9 @@ pub(super) struct Backup<'a> {
     filter: Filter<'a>,
     /// Whether keyspaces and users are restored too.
     is_whole: bool,
+    skips_damage: bool,
+    /// The faults of the newer manifests that were passed over.
+    skipped_runs: Vec<String>,
 }
 
 impl BackupFlags {
@@ -86,14 +99,14 @@ impl BackupFlags {
         let Some(place) = &self.backup else { return Ok(None) };
         let target =
             Target::parse(place, self.access.clone()).map_err(|why| AdminError::Usage(format!("--backup: {why}")))?;
-        let store = Store::open(&target)?;
+        let store = Store::open(&target, LONG_RETRY)?;
         let runs = Manifest::list(&store)?;
         let is_chosen = |run: &&RunId| match self.at {
             None => !run.is_in_future(unix_ms()),
             Some(RunChoice::Named(named)) => **run == named,
             Some(RunChoice::By(unix_s)) => run.began_ms / 1000 <= unix_s,
         };
-        let run = match (runs.iter().rfind(is_chosen), runs.first().zip(runs.last())) {
+        let mut run = match (runs.iter().rfind(is_chosen), runs.first().zip(runs.last())) {
             (Some(run), _) => *run,
             (None, None) => return Err(TransferError::Failed(format!("{target} has no backup"))),
             (None, Some((oldest, newest))) => {
@@ -103,11 +116,48 @@ impl BackupFlags {
                 return Err(TransferError::Failed(text));
             }
         };
-        let manifest = Manifest::read(&store, run)?;
+        let mut skipped_runs = Vec::new();
+        let manifest = loop {
+            match (Manifest::read(&store, run), runs.iter().rfind(|older| **older < run)) {
+                (Err(error @ BackupError::Damaged(..)), Some(older)) if self.skip_damaged => {
+                    skipped_runs.push(format!("{error}, so the run {older} takes its place"));
+                    run = *older;
+                }
+                (Err(error), None) => return Err(TransferError::Failed(error.to_string())),
+                (manifest, _) => break manifest?,
+            }
+        };
+        if !self.skip_damaged {
+            manifest.require_complete()?;
+        }
+        if self.at.is_none() {
+            require_unambiguous(&store, &runs, &manifest)?;
+        }
         eprintln!("annulus: the run {run} began at {}, and has {} keys", run.time(), manifest.keys());
         let is_whole = !self.keys_only && filter.flags.pattern.is_none() && filter.flags.database.is_none();
-        Ok(Some(Backup { store, manifest, filter, is_whole }))
+        Ok(Some(Backup { store, manifest, filter, is_whole, skips_damage: self.skip_damaged, skipped_runs }))
     }
+}
+
+/// Refuses to take an empty run by default if an older one has keys, as after a FLUSHALL or the loss of a cache. It warns
+/// if an older one has ten times as many.
+fn require_unambiguous(store: &Store, runs: &[RunId], newest: &Manifest) -> Result<(), TransferError> {
+    const RUNS_MAX: usize = 200;
+    for run in runs.iter().rev().filter(|run| **run < newest.run).take(RUNS_MAX) {
+        let keys = Damage::default().note(Manifest::read(store, *run))?.map_or(0, |older| older.keys());
+        if keys > 10 * newest.keys() {
+            let text = format!(
+                "the newest run has {}, but the run {run} has {keys} keys: choose one with --at",
+                newest.keys()
+            );
+            if newest.keys() == 0 {
+                return Err(TransferError::Failed(text));
+            }
+            eprintln!("annulus: {text}");
+            break;
+        }
+    }
+    Ok(())
 }
 
 impl Backup<'_> {
@@ -118,7 +168,7 @@ impl Backup<'_> {
         mut take: impl FnMut(Vec<Record>) -> Result<(), TransferError>,
     ) -> Result<Summary, TransferError> {
         let (mut progress, mut summary, mut done) = (Progress::new(label, self.manifest.keys()), Summary::default(), 0);
-        let mut visit = |BackedUpKey { database, key, siblings }| {
+        let mut visit = |BackedUpKey { database, key, siblings }, older_run: Option<RunId>| {
             done += 1;
             progress.update(done, summary.keys);
             let (mut records, mut has_expired) = (Vec::new(), false);
@@ -135,11 +185,56 @@ impl Backup<'_> {
             }
             summary.expired += u64::from(has_expired && records.is_empty());
             records.first().inspect(|record| summary.count_key(record.database));
+            if let Some(run) = older_run.filter(|_| has_expired || !records.is_empty()) {
+                summary.gaps.push(format!(
+                    "key {} of database {} is as of {}",
+                    shown(&key),
+                    database.number(),
+                    run.time()
+                ));
+            }
             if records.is_empty() { Ok(()) } else { take(records) }
         };
-        (0..self.manifest.partitions.len())
-            .try_for_each(|partition| contents::read_partition(&self.store, &self.manifest, partition, &mut visit))?;
+        if self.skips_damage {
+            let gaps = self.salvage(visit)?;
+            summary.gaps.splice(..0, gaps);
+        } else {
+            for partition in 0..self.manifest.partitions.len() {
+                contents::read_partition(&self.store, &self.manifest, partition, |key| visit(key, None))?;
+            }
+        }
         Ok(summary)
+    }
+
+    /// Visits all keys that some run has intact, and describes the others.
+    fn salvage(
+        &self,
+        mut visit: impl FnMut(BackedUpKey, Option<RunId>) -> Result<(), TransferError>,
+    ) -> Result<Vec<String>, TransferError> {
+        let (mut salvage, mut gaps) = (Salvage::new(&self.store, &self.manifest), self.skipped_runs.clone());
+        let slots = usize::from(SLOTS) / self.manifest.partitions.len().max(1);
+        for (partition, backup) in self.manifest.partitions.iter().enumerate() {
+            let mut found = 0;
+            salvage.read_partition(partition, |key, older_run| {
+                found += 1;
+                visit(key, older_run)
+            })?;
+            let place = format!("slots {} to {}", partition * slots, (partition + 1) * slots - 1);
+            if found < backup.keys {
+                gaps.push(format!(
+                    "{place}: at least {} of {} keys are lost, with their names",
+                    backup.keys - found,
+                    backup.keys
+                ));
+            }
+            if let count @ 1.. = backup.unreadable.count {
+                let errors = backup.unreadable.errors.join("; ");
+                gaps.push(format!(
+                    "{place}: {count} keys are older or missing, since the run could not read them: {errors}"
+                ));
+            }
+        }
+        Ok(salvage.damage.errors().map(|error| error.to_string()).chain(gaps).collect())
     }
 
     fn set_keyspaces(&self, target: &mut Connection) -> Result<(), TransferError> {
@@ -154,6 +249,26 @@ impl Backup<'_> {
                     "keyspace \"{prefix}\" db {database} {policy}: {why}; {advice}"
                 )));
             }
+        }
+        Ok(())
+    }
+
+    fn set_users(&self, target: &mut Connection) -> Result<(), TransferError> {
+        let mut ask = |words: &[&[u8]]| match target.ask(0, words)? {
+            Reply::Error(why) => Err(TransferError::Failed(format!("all keys are restored, but not the users: {why}"))),
+            reply => Ok(reply),
+        };
+        let cluster = &self.manifest.cluster;
+        for name in cluster.deleted_users.iter().map(String::as_bytes) {
+            // This leaves a tombstone.
+            if ask(&[b"ACL", b"GETUSER", name])? == Reply::Null {
+                ask(&[b"ACL", b"SETUSER", name])?;
+                ask(&[b"ACL", b"DELUSER", name])?;
+            }
+        }
+        if !cluster.users.is_empty() {
+            let said = ask(&[b"DYN.ADMIN", b"USERS", b"IMPORT", &cluster.users])?.into_bytes().unwrap_or_default();
+            eprintln!("annulus: {}", String::from_utf8_lossy(&said));
         }
         Ok(())
     }
@@ -185,11 +300,19 @@ fn persist(target: &mut Connection, keys: &[(u64, Vec<u8>)], batch_keys: usize) 
 
 impl Origin for Backup<'_> {
     fn check(&mut self) -> Result<Summary, TransferError> {
-        self.read("checking", |_| Ok(()))
+        let has_ttl = self.manifest.cluster.keyspaces.iter().any(|it| it.policy.iter().any(|word| word == "ttl"));
+        self.read("checking", |siblings| {
+            if let Some(rights) = self.filter.rights {
+                let commands = &mut rights.lock().expect("no reader panics").commands;
+                commands.extend(has_ttl.then_some(&b"PERSIST"[..]));
+                commands.extend([&b"DYN.GET"[..], b"DYN.PUT"].into_iter().filter(|_| siblings.len() > 1));
+            }
+            Ok(())
+        })
     }
 
     fn write(&mut self) -> Result<Summary, TransferError> {
-        let Filter { flags, value_bytes_max } = self.filter;
+        let Filter { flags, value_bytes_max, .. } = self.filter;
         let mut target = Connection::open(flags)?;
         if self.is_whole {
             self.set_keyspaces(&mut target)?;
@@ -219,12 +342,8 @@ impl Origin for Backup<'_> {
         });
         let summary = loader.finish().and(summary)?;
         persist(&mut target, &persistent, flags.batch_keys())?;
-        let users = &self.manifest.cluster.users;
-        if self.is_whole
-            && !users.is_empty()
-            && let Reply::Error(why) = target.ask(0, &[b"DYN.ADMIN", b"USERS", b"IMPORT", users])?
-        {
-            return Err(TransferError::Failed(format!("all keys are restored, but not the users: {why}")));
+        if self.is_whole {
+            self.set_users(&mut target)?;
         }
         Ok(summary)
     }
@@ -233,6 +352,17 @@ impl Origin for Backup<'_> {
         let mut verifier = Verifier::open(self.filter.flags)?;
         let summary = self.read("comparing", |mut siblings| verifier.add_present(siblings.swap_remove(0)))?;
         verifier.finish(summary)
+    }
+
+    fn admin_probes(&self) -> Pipeline {
+        let (mut probes, cluster) = (Pipeline::default(), &self.manifest.cluster);
+        for keyspace in cluster.keyspaces.iter().filter(|_| self.is_whole) {
+            probes.push(&[b"DYN.ADMIN", b"KEYSPACE", b"DRY-RUN", &keyspace.prefix]);
+        }
+        if self.is_whole && !cluster.users.is_empty() {
+            probes.push(&[b"DYN.ADMIN", b"USERS", b"DRY-RUN"]);
+        }
+        probes
     }
 }
 

@@ -62,6 +62,9 @@ impl Source {
             return Err(TransferError::Failed(format!("{} is a Sentinel: name the primary", address.endpoint)));
         }
         source.refresh_topology()?;
+        if let Err(error) = source.text_once(&address.endpoint, &address::NO_TOUCH) {
+            eprintln!("annulus: the import's reads count as uses for the source's LRU or LFU eviction: {error}");
+        }
         Ok(source)
     }
 
@@ -245,6 +248,9 @@ fn source_error(error: AdminError) -> TransferError {
             "the source: {text} (give its password with --source-password-file or in {}, and a user as redis://USER@HOST)",
             address::PASSWORD_VARIABLE
         ),
+        error @ AdminError::Connect { .. } if error.to_string().contains("certificate") => {
+            format!("the source: {error} (--source-legacy-tls accepts the certificates that redis-cli does)")
+        }
         error => format!("the source: {error}"),
     })
 }

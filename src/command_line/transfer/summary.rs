@@ -1,6 +1,7 @@
 //! Which of a source's keys the target can store, and the counts of an import.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 
 use annulus_engine::format::record;
 use annulus_object::Database;
@@ -8,6 +9,7 @@ use annulus_object::value::Element;
 use annulus_rdb::{Entry, Limits, Unsupported, Value};
 
 use super::loader::Record;
+use super::rights::RightsCheck;
 use super::{CommonFlags, DATABASES, now_ms, shown};
 
 /// The importer holds a few decoded values at a time, each of at most this size.
@@ -35,6 +37,8 @@ pub(super) struct Filter<'a> {
     pub(super) flags: &'a CommonFlags,
     /// The target's `proto-max-bulk-len`.
     pub(super) value_bytes_max: usize,
+    /// In a dry run, it gets each key that would be written.
+    pub(super) rights: Option<&'a Mutex<RightsCheck>>,
 }
 
 impl Filter<'_> {
@@ -54,7 +58,13 @@ impl Filter<'_> {
             Ok(_) if database >= DATABASES => "keys in databases above 15".to_owned(),
             Ok(_) if !can_name(database, &key) => "keys that are too long".to_owned(),
             Ok(value) if !self.has_room_for_each_element(&value) => Unsupported::TooLarge.to_string(),
-            Ok(value) => return Verdict::Write(Record { database, key, expires_ms, value }),
+            Ok(value) => {
+                let record = Record { database, key, expires_ms, value };
+                if let Some(rights) = self.rights {
+                    rights.lock().expect("no reader panics").add(&record);
+                }
+                return Verdict::Write(record);
+            }
         };
         Verdict::Unsupported(kind, key)
     }
@@ -81,11 +91,14 @@ pub(super) fn can_name(database: u64, key: &[u8]) -> bool {
 #[derive(Default)]
 pub(super) struct Summary {
     pub(super) keys: u64,
+    /// A line for each part of a backup that cannot be restored.
+    pub(super) gaps: Vec<String>,
     /// The target's databases into which the keys go.
     pub(super) databases: BTreeSet<u64>,
     pub(super) expired: u64,
     pub(super) unsupported: Tally,
     pub(super) differences: Tally,
+    pub(super) repeated: Tally,
 }
 
 impl Summary {

@@ -21,7 +21,8 @@ pub(super) struct Verifier<'a> {
 
 impl<'a> Verifier<'a> {
     pub(super) fn open(flags: &'a CommonFlags) -> Result<Self, TransferError> {
-        let (connection, began, differences) = (Connection::open(flags)?, Instant::now(), Tally::default());
+        let (mut connection, began, differences) = (Connection::open(flags)?, Instant::now(), Tally::default());
+        connection.read_from_majority()?;
         Ok(Self { flags, connection, began, seen: HashSet::new(), batch: Vec::new(), bytes: 0, differences })
     }
 

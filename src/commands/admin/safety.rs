@@ -12,7 +12,7 @@ use super::changes::name_of;
 use crate::commands::session::SessionCommand;
 use crate::node::telemetry::metrics::Metric;
 use crate::node::view::cluster_view::{ClusterView, MemberView};
-use crate::node::view::health::TreeHealth;
+use crate::node::view::health::{Fault, OTHER_SECRET, TreeHealth};
 
 /// Maximum nodes named in one sentence.
 const NAMES_MAX: usize = 4;
@@ -27,10 +27,20 @@ pub(super) fn fields(context: &SessionCommand<'_>) -> Fields {
     let deleted = context.node.metrics.sum(Metric::Tombstones);
     let told = tell(&view, (context.now_ms, deleted), context.node.config.cluster.is_some());
     // A standalone node has no control plane that would put its condition into the view.
-    let own = (context.node.health.condition().trees, view.own);
+    let condition = context.node.health.condition();
+    let own = (condition.trees, view.own);
+    let own_fault =
+        condition.is_damaged.then_some(Fault::Damaged).or(condition.refuses_writes.then_some(Fault::RefusesWrites));
+    let own_fault = own_fault.filter(|_| context.node.config.cluster.is_none());
     let (trees, reporter) = view.health.trees.map_or(own, |worst| worst.max(own));
-    let told = told.with_trees(trees, &name_of(&view, reporter)).with_restore(&view);
-    let held_back_by = forgetting_waits_for(&view).first().map(|member| name_of(&view, member.node));
+    let mut told = told.with_trees(trees, &name_of(&view, reporter)).with_restore(&view);
+    if let Some(fault) = own_fault {
+        told = Told { state: "NOT SAFE", text: format!("This node {}. {}", fault.predicate(), told.text) };
+    }
+    if context.node.backups.error().is_some() {
+        told.text += " Backups fail: see backup_error in the status.";
+    }
+    let held_back_by = view.members_blocking_gc().first().map(|member| name_of(&view, member.node));
     let seconds_left = view.seconds_left(context.now_ms);
     Fields::new(context.client.protocol)
         .text("state", told.state)
@@ -44,7 +54,10 @@ pub(super) fn fields(context: &SessionCommand<'_>) -> Fields {
         .signed("seconds_left", seconds_left.and_then(|seconds| i64::try_from(seconds).ok()))
         .number("deleted_keys_remembered", deleted)
         .text("forgetting_waits_for", held_back_by.as_deref().unwrap_or("-"))
-        .flag("healthy", is_healthy(&view) && trees == TreeHealth::Whole && !view.restore_spans_rebalance)
+        .flag(
+            "healthy",
+            is_healthy(&view) && own_fault.is_none() && trees == TreeHealth::Whole && !view.restore_spans_rebalance,
+        )
 }
 
 /// Whether every key has all of its replicas in working order, and no member is in doubt.
@@ -134,6 +147,8 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
     };
     let faults = view.health.faults.iter().take(NAMES_MAX);
     lines.extend(faults.map(|(node, fault)| format!("{} {}.", name_of(view, *node), fault.predicate())));
+    let strangers = view.health.with_other_secret.iter().take(NAMES_MAX);
+    lines.extend(strangers.map(|node| format!("{} {OTHER_SECRET}.", name_of(view, *node))));
     let slow = view.active().filter(|member| member.is_up && view.routes.is_demoted(member.node)).take(NAMES_MAX);
     lines.extend(slow.map(|member| format!("{} is slow: requests avoid it.", name_of(view, member.node))));
     lines.extend(not_restored(view));
@@ -219,17 +234,8 @@ fn away(view: &ClusterView, member: &MemberView, now_ms: u64) -> String {
     format!("{} has not answered for {}", name_of(view, member.node), duration(now_ms.saturating_sub(since_ms) / 1000))
 }
 
-/// The members that block tombstone purging: they are down, and may have older versions. Longest down first.
-fn forgetting_waits_for(view: &ClusterView) -> Vec<&MemberView> {
-    let keepers = view.routes.keepers();
-    let is_missed = |member: &&MemberView| member.silent_since_ms.is_some() && keepers.contains(&member.node);
-    let mut missed: Vec<&MemberView> = view.members.iter().filter(is_missed).collect();
-    missed.sort_by_key(|member| member.silent_since_ms);
-    missed
-}
-
 fn what_is_remembered(view: &ClusterView, (now_ms, deleted): (u64, u64)) -> Option<String> {
-    let missed = forgetting_waits_for(view);
+    let missed = view.members_blocking_gc();
     let first = missed.first().filter(|_| deleted > 0)?;
     let megabytes = (deleted * DELETED_KEY_BYTES).div_ceil(1_000_000);
     let (name, bring_back) = (name_of(view, first.node), how_to_bring_back(first));
@@ -250,8 +256,11 @@ fn what_helps(view: &ClusterView) -> Option<String> {
         return Some(what_completes(view));
     }
     // Other sentences name the members that have a fault or await their restore.
-    let is_stopped =
-        |node: &NodeId| !view.health.faults.contains_key(node) && !view.member(*node).is_some_and(awaits_restore);
+    let is_stopped = |node: &NodeId| {
+        !view.health.faults.contains_key(node)
+            && !view.health.with_other_secret.contains(node)
+            && !view.member(*node).is_some_and(awaits_restore)
+    };
     let stopped: Vec<NodeId> = view.safety.missed.iter().copied().filter(is_stopped).collect();
     (!stopped.is_empty()).then(|| format!("Start {}.", names(view, stopped.into_iter(), "or")))
 }
@@ -315,7 +324,6 @@ mod tests {
 
     use super::*;
     use crate::node::view::cluster_view::{CopiesChange, CopiesWait, Progress, example};
-    use crate::node::view::health::Fault;
 
     fn view(nodes: u8, down: &[u8]) -> ClusterView {
         let member = |number| example::member(number, 1, Role::Active, !down.contains(&number));

@@ -337,6 +337,7 @@ fn annulus(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("read_only_cores", metrics.sum(Metric::ReadOnly));
     lines.add("stalls", metrics.sum(Metric::Stalls));
     lines.add("backup_age_seconds", metrics.sum(Metric::BackupAgeSeconds));
+    lines.add("backup_failing", metrics.sum(Metric::BackupFailing));
     lines.add("backups_failed", metrics.sum(Metric::BackupsFailed));
     lines.add("backup_uploaded_bytes", metrics.sum(Metric::BackupUploadedBytes));
     lines.add("record_reads", metrics.sum(Metric::RecordReads));

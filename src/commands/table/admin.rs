@@ -24,7 +24,7 @@ static ADMIN: &[Row] = rows! { Server:
             "Makes the changes of a plan, all at once, unless members have been changed since. Replies when those that leave hold nothing any more. \
              FORCE is as for LEAVE.");
     "dyn.admin|backup" -3 () [ADMIN NOSCRIPT] "0.2.0"
-        => served(DynAdminBackup, Session, "<NOW [FULL] | LIST | VERIFY>", "O(N) for N keys",
+        => served(DynAdminBackup, Session, "<NOW [FULL] [FORCE] | LIST | VERIFY>", "O(N) for N keys",
             "Backs the cluster up to `backup-to`, lists the backups there, or reads and checks them.");
     "dyn.admin|compaction" 3 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminCompaction, Session, "<PAUSE | RESUME>", "O(N) for N cores",

@@ -49,6 +49,7 @@ const PARAMETERS: &[Parameter] = &[
         |config, _| yes_no(config.durability != Durability::Memory),
         "follows `durability`, which is fixed while the node runs",
     ),
+    fixed("backup-at", |config, _| config.backup.value("backup-at").unwrap_or_default(), RESTART),
     fixed("backup-every", |config, _| config.backup.value("backup-every").unwrap_or_default(), RESTART),
     fixed("backup-keep", |config, _| config.backup.value("backup-keep").unwrap_or_default(), RESTART),
     fixed("backup-rate", |config, _| config.backup.value("backup-rate").unwrap_or_default(), RESTART),

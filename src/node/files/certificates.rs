@@ -85,12 +85,27 @@ pub(crate) fn unix_s() -> i64 {
 
 struct InForce {
     settings: ServerSettings,
-    not_after_s: i64,
+    chain: CertificateChain,
+}
+
+/// Why a new certificate must not replace the one in force. Clients are sent to `host`.
+fn objection(new: &CertificateChain, old: &CertificateChain, host: Option<&str>, now_s: i64) -> Option<String> {
+    if new.not_after_s < now_s {
+        return Some("the certificate has expired".to_owned());
+    }
+    if new.not_before_s > now_s {
+        let from = SystemTime::UNIX_EPOCH + Duration::from_secs(new.not_before_s.unsigned_abs());
+        let from = humantime::format_rfc3339_seconds(from);
+        return Some(format!("the certificate is not valid yet, and will be taken at {from}"));
+    }
+    let lost = host.filter(|host| old.not_after_s >= now_s && old.names(host) && !new.names(host))?;
+    Some(format!("the certificate does not name {lost}, as the old one does; a restart takes it anyway"))
 }
 
 /// A node's TLS for clients: the certificate in force, and the threads for handshakes.
 pub(crate) struct ClientTls {
     config: TlsConfig,
+    host: Option<String>,
     /// The files in force. The lock lets one reload run at a time, and no core takes it.
     files: Mutex<PemFiles>,
     in_force: Mutex<InForce>,
@@ -105,14 +120,14 @@ impl std::fmt::Debug for ClientTls {
 
 impl ClientTls {
     /// Reads the files, and starts the threads. They end soon after the result is dropped.
-    pub(crate) fn start(config: &TlsConfig, cores: u16) -> Result<Arc<Self>, String> {
+    pub(crate) fn start(config: &TlsConfig, host: Option<String>, cores: u16) -> Result<Arc<Self>, String> {
         let files = PemFiles::read(config)?;
         let (chain, settings) = files.parse(config)?;
         let no_thread = |error: io::Error| format!("a thread cannot be started: {error}");
         let pool =
             HandshakePool::start(usize::from(cores).div_ceil(4).min(HANDSHAKE_THREADS_MAX)).map_err(no_thread)?;
-        let in_force = Mutex::new(InForce { settings, not_after_s: chain.not_after_s });
-        let tls = Arc::new(Self { config: config.clone(), files: Mutex::new(files), in_force, pool });
+        let in_force = Mutex::new(InForce { settings, chain });
+        let tls = Arc::new(Self { config: config.clone(), host, files: Mutex::new(files), in_force, pool });
         let watched = Arc::downgrade(&tls);
         let watch = move || {
             let mut errors = [None, None];
@@ -137,21 +152,32 @@ impl ClientTls {
     /// Reads the files again. New connections use them if they have changed. Blocks on the disk.
     pub(crate) fn reload(&self) -> Result<(), String> {
         let mut files = self.files.lock().expect("a panic ends the process");
-        let new = PemFiles::read(&self.config)?;
+        let (mut new, mut result) = (PemFiles::read(&self.config)?, Ok(()));
+        if new.certificates != files.certificates {
+            let (chain, _) = new.parse(&self.config)?;
+            if let Some(why) = objection(&chain, &self.in_force().chain, self.host.as_deref(), unix_s()) {
+                result = Err(format!("tls-cert-file: {}: {why}", self.config.cert_file.display()));
+                // The clients' authorities may change all the same.
+                new = PemFiles { certificates: files.certificates.clone(), key: files.key.clone(), ..new };
+            }
+        }
         if new != *files {
             let (chain, settings) = new.parse(&self.config)?;
-            if new.certificates != files.certificates && chain.not_after_s < unix_s() {
-                return Err(format!("tls-cert-file: {}: the certificate has expired", self.config.cert_file.display()));
-            }
-            (*files, *self.in_force()) = (new, InForce { settings, not_after_s: chain.not_after_s });
+            (*files, *self.in_force()) = (new, InForce { settings, chain });
             tracing::info!(days_left = self.days_left(unix_s()), "the TLS certificate was reloaded");
         }
-        Ok(())
+        result
+    }
+
+    /// Fails if clients refuse the certificate in force for its dates.
+    pub(crate) fn require_valid(&self) -> Result<(), String> {
+        let chain = &self.in_force().chain;
+        objection(chain, chain, None, unix_s()).map_or(Ok(()), Err)
     }
 
     /// The whole days until the certificate in force expires.
     pub(crate) fn days_left(&self, unix_s: i64) -> u64 {
-        u64::try_from((self.in_force().not_after_s - unix_s) / (24 * 3600)).unwrap_or(0)
+        u64::try_from((self.in_force().chain.not_after_s - unix_s) / (24 * 3600)).unwrap_or(0)
     }
 
     /// Begins a new client's handshake: see [`HandshakePool::begin`].
@@ -166,5 +192,26 @@ impl ClientTls {
     /// The settings for a new connection.
     pub(crate) fn settings(&self) -> ServerSettings {
         self.in_force().settings.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use annulus_net::tls::SelfSignedAuthority;
+
+    use super::*;
+
+    #[test]
+    fn a_certificate_that_clients_would_refuse_replaces_no_good_one() {
+        let authority = SelfSignedAuthority::generate().unwrap();
+        let [old, new] = ["db1", "db2"].map(|name| {
+            let pair = authority.issue(&[name]).unwrap();
+            CertificateChain::parse(&pair.certificate, &pair.key).unwrap()
+        });
+        let why = |host, now_s| objection(&new, &old, Some(host), now_s).unwrap_or_default();
+        assert!(why("db2", new.not_before_s - 1).contains("not valid yet"));
+        assert!(why("db2", new.not_after_s + 1).contains("has expired"));
+        assert!(why("db1", new.not_before_s).contains("does not name db1"));
+        assert_eq!([why("db2", new.not_before_s), why("neither", new.not_before_s)], ["", ""]);
     }
 }

@@ -61,6 +61,8 @@ pub enum BackupAction {
     List,
     /// Reads and checks all objects of all runs.
     Verify,
+    /// A full run into a place that has the backups of another cluster, or has lost its own.
+    Force,
 }
 
 /// An admin request in flight.

@@ -1,7 +1,7 @@
 //! The state that a node's backup threads share with each other and with the metrics.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard};
 
 #[derive(Debug, Default)]
 pub(crate) struct Backups {
@@ -14,4 +14,33 @@ pub(crate) struct Backups {
     pub(crate) running: Mutex<()>,
     /// The DYN.ADMIN BACKUP requests in progress.
     pub(crate) requests: AtomicUsize,
+    errors: Mutex<BackupErrors>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct BackupErrors {
+    /// The fault that the last look at the store has found.
+    pub(crate) of_store: Option<String>,
+    /// The time and the error of this node's last run, if that has failed.
+    pub(crate) of_run: Option<(u64, String)>,
+}
+
+impl Backups {
+    /// No holder blocks, so a core may take it.
+    pub(crate) fn errors(&self) -> MutexGuard<'_, BackupErrors> {
+        self.errors.lock().expect("a panic ends the process")
+    }
+
+    /// The fault that lasts now. A later run of any node ends that of a failed run.
+    pub(crate) fn error(&self) -> Option<String> {
+        let errors = self.errors();
+        let of_run = errors.of_run.as_ref().filter(|(at_ms, _)| *at_ms >= self.newest_ms.load(Ordering::Relaxed));
+        errors.of_store.as_ref().or(of_run.map(|(_, text)| text)).cloned()
+    }
+
+    /// The age of the newest backup, if one is known.
+    pub(crate) fn age_s(&self, now_ms: u64) -> Option<u64> {
+        let newest_ms = self.newest_ms.load(Ordering::Relaxed);
+        (newest_ms > 0).then(|| now_ms.saturating_sub(newest_ms) / 1000)
+    }
 }

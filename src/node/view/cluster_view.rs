@@ -154,6 +154,15 @@ impl ClusterView {
         self.members.get(at)
     }
 
+    /// The members that block tombstone purging: they are down, and may have older versions. Longest down first.
+    pub(crate) fn members_blocking_gc(&self) -> Vec<&MemberView> {
+        let keepers = self.routes.keepers();
+        let is_missed = |member: &&MemberView| member.silent_since_ms.is_some() && keepers.contains(&member.node);
+        let mut missed: Vec<&MemberView> = self.members.iter().filter(is_missed).collect();
+        missed.sort_by_key(|member| member.silent_since_ms);
+        missed
+    }
+
     /// Estimated seconds until the rebalance ends, from its rate so far; `None` until 5% of the partitions have moved.
     pub fn seconds_left(&self, now_ms: u64) -> Option<u64> {
         let Progress { since_ms, most } = self.progress?;

@@ -1,24 +1,28 @@
 //! Backups of simulated nodes into a store in memory: under seeded faults, of busy collections, and their retention.
 
+mod faults;
+mod store;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use annulus_cluster::placement::route::Routes;
 use annulus_rdb::Value;
-use object_store::memory::InMemory;
 
 use super::nodes::{Fleet, context_in};
 use super::*;
 use crate::backup::cluster;
 use crate::backup::manifest::{Manifest, RunId};
-use crate::backup::run::Run;
-use crate::backup::store::Store;
+use crate::backup::run::{Run, RunMode};
+use crate::backup::store::{LONG_RETRY, Store};
 use crate::backup::{BackupError, contents, retention, schedule};
 use crate::client::{Pipeline, Reply};
 use crate::config::backup::BackupConfig;
 use crate::node::view::cluster_view::ClusterView;
 
 const DAY_MS: u64 = 86_400_000;
+/// A run gets an error for a key with this value.
+const UNREADABLE: &str = "unreadable";
 
 /// The siblings of each key, by database and name.
 type Keys = BTreeMap<(u8, String), Vec<Value>>;
@@ -34,11 +38,16 @@ enum Bug {
 struct Reader<'a> {
     fleet: &'a mut Fleet,
     at: (usize, usize),
+    now_ms: u64,
     bug: Option<Bug>,
     meanwhile: &'a mut dyn FnMut(&mut Fleet),
 }
 
 impl cluster::Cluster for Reader<'_> {
+    fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
     fn view(&self) -> Arc<ClusterView> {
         self.fleet.nodes[self.at.0].node.view.get()
     }
@@ -62,7 +71,10 @@ impl cluster::Cluster for Reader<'_> {
             let output = &mut self.fleet.nodes[node].clients[client].output;
             if let Ok(replies) = pipeline.read_replies(&mut &output[..]) {
                 output.clear();
-                return Ok(replies);
+                let is_unreadable =
+                    |it: &Reply| matches!(it, Reply::Bytes(dump) if after(dump, UNREADABLE.as_bytes()).is_some());
+                let fail = |reply| if is_unreadable(&reply) { Reply::Error("ERR injected".into()) } else { reply };
+                return Ok(replies.into_iter().map(fail).collect());
             }
         }
         panic!("a command got no reply");
@@ -74,17 +86,23 @@ impl cluster::Cluster for Reader<'_> {
 }
 
 struct Backups {
+    objects: Arc<store::MemoryStore>,
     store: Store,
+    /// So many are backed up. The first has the keys with the tag `{06S}`.
+    partitions: usize,
+    /// They take the place of the fleet's.
+    members: Option<Vec<u64>>,
     now_ms: u64,
     bug: Option<Bug>,
 }
 
 impl Backups {
     fn new() -> Self {
-        Self { store: Store::new(Arc::new(InMemory::new()), "memory".into()).unwrap(), now_ms: START_MS, bug: None }
+        let objects = Arc::new(store::MemoryStore::default());
+        let store = Store::new(objects.clone(), "memory".into(), LONG_RETRY);
+        Self { objects, store, partitions: 1, members: None, now_ms: START_MS, bug: None }
     }
 
-    /// Only the first partition is backed up, which has the keys with the tag `{06S}`.
     fn run_during(
         &mut self,
         fleet: &mut Fleet,
@@ -92,11 +110,15 @@ impl Backups {
         meanwhile: &mut dyn FnMut(&mut Fleet),
     ) -> Result<Manifest, BackupError> {
         self.now_ms += 1;
-        let (id, facts) = (RunId { began_ms: self.now_ms, random: 7 }, schedule::facts_of(&fleet.nodes[node].node));
-        let run = Run::begin(&self.store, id, facts, 1)?;
+        let (id, mut facts) = (RunId { began_ms: self.now_ms, random: 7 }, schedule::facts_of(&fleet.nodes[node].node));
+        facts.members = self.members.clone().unwrap_or(facts.members);
+        self.store = Store::new(self.objects.clone(), "memory".into(), LONG_RETRY);
+        let run = Run::begin(&self.store, id, facts, self.partitions, RunMode::Incremental)?;
         let at = (node, fleet.nodes[node].connect(0));
-        let done = run.work(&mut Reader { fleet, at, bug: self.bug, meanwhile })?;
-        run.finish(done, self.now_ms)
+        let mut reader = Reader { fleet, at, now_ms: self.now_ms, bug: self.bug, meanwhile };
+        run.check_origin(&mut reader, None)?;
+        let worked = run.work(&mut reader);
+        run.finish(worked, self.now_ms)
     }
 
     fn run(&mut self, fleet: &mut Fleet, node: usize) -> Manifest {
@@ -104,15 +126,34 @@ impl Backups {
     }
 
     fn keys(&self, manifest: &Manifest) -> Keys {
+        self.try_keys(manifest).unwrap()
+    }
+
+    fn try_keys(&self, manifest: &Manifest) -> Result<Keys, BackupError> {
         let mut keys = Keys::new();
-        let add = |key: contents::BackedUpKey| {
-            let name = (key.database.number(), String::from_utf8(key.key).unwrap());
-            assert!(keys.insert(name, key.siblings.into_iter().map(|(value, _)| value).collect()).is_none());
+        let mut add = |key| {
+            let (name, values) = entry_of(key);
+            assert!(keys.insert(name, values).is_none());
             Ok::<_, BackupError>(())
         };
-        contents::read_partition(&self.store, manifest, 0, add).unwrap();
+        (0..self.partitions)
+            .try_for_each(|partition| contents::read_partition(&self.store, manifest, partition, &mut add))?;
         assert_eq!(keys.len() as u64, manifest.keys());
-        keys
+        Ok(keys)
+    }
+}
+
+fn entry_of(key: contents::BackedUpKey) -> ((u8, String), Vec<Value>) {
+    ((key.database.number(), String::from_utf8(key.key).unwrap()), key.siblings.into_iter().map(|it| it.0).collect())
+}
+
+fn keeping(days: u64) -> BackupConfig {
+    BackupConfig {
+        target: None,
+        every: None,
+        at: Duration::ZERO,
+        keep: Duration::from_millis(days * DAY_MS),
+        rate_bytes: 0,
     }
 }
 
@@ -322,7 +363,7 @@ fn a_run_uploads_only_the_changes_until_they_outweigh_the_base() {
 #[test]
 fn retention_keeps_all_that_a_kept_run_needs_and_nothing_else() {
     let (mut fleet, mut backups, mut history) = (Fleet::new(1, 1), Backups::new(), Vec::new());
-    let keep = &BackupConfig { target: None, every: None, keep: Duration::from_millis(3 * DAY_MS), rate_bytes: 0 };
+    let keep = &keeping(3);
     for day in 0..12 {
         write(&mut fleet, 0, &format!("SET {{06S}}{} {day}", day % 3));
         let manifest = backups.run(&mut fleet, 0);
@@ -359,7 +400,8 @@ fn damage_is_named_and_the_next_run_does_without_a_damaged_index() {
     assert_eq!(backups.keys(&manifest).len(), 2);
     let verified = contents::verify(&backups.store).unwrap();
     assert_eq!((verified.runs, verified.keys), (2, 2));
-    assert_eq!(Vec::from_iter(verified.faults), [format!("the object {index} is missing")]);
+    assert_eq!(Vec::from_iter(verified.damage.errors()), [BackupError::Damaged(index, "is missing")]);
+    assert_eq!(verified.fault_of_newest, None);
 }
 
 #[test]

@@ -270,11 +270,52 @@ fn a_single_import_checks_first_and_logs_in_over_tls() {
     fails(&import("--skip-unsupported --follow --state state"), 1, "database 0 has keys already");
 
     let url = source.url();
-    fails(&run(&format!("import {}", url.replace("//", "//mover:secret@"))), 2, "--source-password-file");
+    let with_login = format!("import {}/5 --dry-run --replace", url.replace("redis://", "valkey://mover:secret@"));
+    assert!(succeeds(&run(&with_login)).starts_with("would import 1 keys"));
+    node.client().words("ACL SETUSER weak on nopass ~a +config|get +client|info +@read +set").expect_ok();
+    for text in ["access a key: 1 (\"s\")", "the 'restore' command", "the 'select' command"] {
+        fails(&run(&format!("{with_login} --user weak")), 1, text);
+    }
     for flags in
         ["--scan", "--state s", "--dry-run --state s", "--follow", "--finish --state s", "--source-cacert ca", "f"]
     {
         fails(&run(&format!("import {url} {flags}")), 2, "");
     }
     fails(&run("import file.rdb --follow --state s"), 2, "needs a running source");
+}
+
+#[test]
+fn a_source_keeps_its_eviction_order_and_may_close_idle_clients() {
+    let (directory, node) = standalone("follow-idle");
+    let policy = "--maxmemory-policy allkeys-lfu --lfu-log-factor 0 --lfu-decay-time 0";
+    let Some(source) = SourceServer::start("redis-server", directory.path(), policy) else { return };
+    let uses = source.run("ZADD scores 1 ann; SET cold 1; OBJECT FREQ cold");
+    let mut follower = Follower::start(directory.path(), node.port, &source, "");
+    follower.wait_compared();
+    source.run("CLIENT KILL TYPE normal; ZUNIONSTORE total 1 scores");
+    wait_until("the change", || node.client().words("EXISTS total").integer() == 1);
+    assert!(source.text("INFO stats").contains("sync_full:1\r"));
+    assert_eq!(source.run("OBJECT FREQ cold"), uses);
+}
+
+#[test]
+fn a_certificate_of_version_1_is_accepted_by_a_flag_and_only_from_its_authority() {
+    let (directory, node) = standalone("import-legacy");
+    let files = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/tls");
+    let (cert, key) = (format!("{files}/version-1.crt"), format!("{files}/rsa.pkcs8"));
+    let tls = format!(
+        "--tls-port $SPARE --tls-cert-file {cert} --tls-key-file {key} --tls-ca-cert-file {files}/version-1-root.crt"
+    );
+    let Some(source) = SourceServer::start("valkey-server", directory.path(), &tls) else { return };
+    let import = |authority: &str, flags: &str| {
+        let words = format!("import rediss://127.0.0.1:{} --source-cacert {files}/{authority}{flags}", source.port + 1);
+        command(directory.path(), node.port, &words).output().unwrap()
+    };
+    fails(&import("version-1-root.crt", ""), 1, "--source-legacy-tls");
+    let legacy = format!(" --source-legacy-tls --source-cert {cert} --source-key {key}");
+    for version in ["TLSv1.2", "TLSv1.3"] {
+        source.run(&format!("CONFIG SET tls-protocols {version}"));
+        succeeds(&import("version-1-root.crt", &legacy));
+        fails(&import("root.crt", &legacy), 1, "UnknownIssuer");
+    }
 }

@@ -71,6 +71,10 @@ impl<'a> Copiers<'a> {
         Ok(Self { filter, copiers: (0..COPIERS).map(copier).collect::<Result<_, TransferError>>()? })
     }
 
+    pub(super) fn read_from_majority(&mut self) -> Result<(), TransferError> {
+        self.copiers.iter_mut().try_for_each(|copier| copier.target.read_from_majority())
+    }
+
     /// The number of keys that keeps all copiers busy.
     pub(super) fn round_keys(&self) -> usize {
         COPIERS * self.filter.flags.batch_keys()

@@ -127,7 +127,9 @@ impl Listener {
     }
 
     pub(super) fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, AdminError> {
-        Ok(self.connection.send_once(0, &Pipeline::of(words))?.remove(0))
+        // A source with a `timeout` has closed the connection since the last question.
+        let mut send = || self.connection.send_once(0, &Pipeline::of(words));
+        Ok(send().or_else(|_| send())?.remove(0))
     }
 
     pub(super) fn broken(&self, error: io::Error) -> AdminError {

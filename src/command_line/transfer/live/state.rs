@@ -38,7 +38,8 @@ impl State {
             TryLockError::Error(error) => failed(path, error),
         })?;
         let database = flags.database.map(|choice| format!("{}:{}", choice.from, choice.to));
-        let arguments = json!({ "source": source, "endpoint": flags.endpoint, "match": flags.pattern, "db": database });
+        let arguments =
+            json!({ "source": source, "endpoint": flags.client.endpoint(), "match": flags.pattern, "db": database });
         Ok(Self { path: path.to_owned(), directory, arguments })
     }
 

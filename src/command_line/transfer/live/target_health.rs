@@ -1,7 +1,7 @@
 //! Decides when a fault of the target calls for another comparison.
 //!
-//! A node that has restarted may have lost acknowledged writes, unless its durability is `sync`. And SCAN asks one replica,
-//! so a comparison beside a missing or stale one can overlook a key that the source has deleted.
+//! A node that has restarted may have lost acknowledged writes, unless its durability is `sync`. And a comparison
+//! can overlook a key that only a missing replica has, although the source has deleted it.
 
 use crate::client::Reply;
 use crate::command_line::transfer::TransferError;

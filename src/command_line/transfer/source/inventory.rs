@@ -29,9 +29,13 @@ impl Source {
         let mut keyspaces = Vec::new();
         for (endpoint, info) in self.info_of_primaries("keyspace")? {
             // Some hosted services list no databases.
-            if info.fields().next().is_none() && flags.target_of(0).is_some() {
-                let keys = self.connection(&endpoint).count_keys(0)?;
-                keyspaces.push(Keyspace { endpoint: endpoint.clone(), database: 0, keys });
+            for database in flags.database_pairs().iter().map(|pair| pair.from).filter(|_| info.fields().count() == 0) {
+                let keys = match self.connection(&endpoint).count_keys(database) {
+                    // A source may have only database 0.
+                    Err(_) if database > 0 => break,
+                    keys => keys?,
+                };
+                keyspaces.push(Keyspace { endpoint: endpoint.clone(), database, keys });
             }
             keyspaces.extend(info.fields().filter_map(|(name, counts)| {
                 let database = name.strip_prefix("db")?.parse().ok().filter(|from| flags.target_of(*from).is_some())?;
@@ -45,6 +49,9 @@ impl Source {
     pub(in super::super) fn count_functions(&mut self) -> Result<usize, TransferError> {
         let endpoint = self.topology.primaries[0].clone();
         let reply = self.connection(&endpoint).ask(0, &[b"FUNCTION", b"LIST"])?;
+        if reply.describe().starts_with("NOPERM") {
+            eprintln!("annulus: the source may have functions, which are not copied: {}", reply.describe());
+        }
         Ok(if let Reply::Array(libraries) = reply { libraries.len() } else { 0 })
     }
 

@@ -117,6 +117,10 @@ impl Source {
             return Err(AdminError::Refused(format!("LOADING {endpoint} still loads its data")));
         }
         if info.field("cluster_enabled") != Some("1") {
+            if info.field("master_link_status") == Some("down") {
+                let advice = "name its primary, or promote it with REPLICAOF NO ONE";
+                return Err(AdminError::Refused(format!("ERR {endpoint} is a replica without its link: {advice}")));
+            }
             return Ok(Topology { is_replica: info.field("role") == Some("slave"), ..Topology::single(endpoint) });
         }
         let nodes = self.text_once(endpoint, &[b"CLUSTER", b"NODES"])?;

@@ -10,7 +10,9 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
         severity: Page,
         metrics: "last_turn_ms",
         condition: Query {
-            value: "(up$node and on (job, instance) last_over_time($metric$node[1d]))",
+            // The metric tells a node from other targets. Once it is too old, the alert's own series does.
+            value: "(up$node and on (job, instance) (last_over_time($metric$node[1d]) or \
+                    last_over_time(ALERTS{alertname='AnnulusNodeUnreachable'}[1d])))",
             comparison: "== 0",
             words: "cannot be scraped",
         },
@@ -24,6 +26,14 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
         condition: Above(0),
         minutes: 0,
         action: "take no node down; start the nodes that `annulus admin status` names",
+    },
+    Alert {
+        name: "DataMissing",
+        severity: Page,
+        metrics: "data_missing",
+        condition: Above(0),
+        minutes: 0,
+        action: "`annulus admin status` names the remedy",
     },
     Alert {
         name: "ReadOnly",
@@ -44,7 +54,7 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
     Alert {
         name: "MemberFails",
         severity: Warning,
-        metrics: "members_down members_faulty",
+        metrics: "members_down members_faulty members_blocking_gc",
         condition: Above(0),
         minutes: 5,
         action: "`annulus admin status` names the member and its fault",
@@ -85,7 +95,12 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
         name: "DiskFails",
         severity: Warning,
         metrics: "log_write_failures_total record_read_failures_total compactions_failed_total scrub_damage_total records_repaired_total",
-        condition: Grows,
+        // A failing disk shows its faults only now and then.
+        condition: Query {
+            value: "sum by (job, instance) (increase($metric$node[1d]))",
+            comparison: "> 0",
+            words: "has grown within a day",
+        },
         minutes: 0,
         action: "read the log, check the disk",
     },
@@ -132,6 +147,14 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
         condition: Above(0),
         minutes: 5,
         action: "[find the slow node](latency.md#find-the-slow-node)",
+    },
+    Alert {
+        name: "BackupFails",
+        severity: Warning,
+        metrics: "backup_failing",
+        condition: Above(0),
+        minutes: 15,
+        action: "`annulus admin status` shows the [error](backup.md#when-a-run-fails)",
     },
     Alert {
         name: "BackupOld",
@@ -195,7 +218,7 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
         metrics: "tombstones",
         condition: Query {
             value: "sum by (job, instance) (delta($metric$node[1h]))",
-            comparison: "> 0 and sum by (job, instance) (increase(annulus_floors_raised_total[1h])) == 0 and max by (job, instance) (annulus_members_down) > 0",
+            comparison: "> 0 and sum by (job, instance) (increase(annulus_floors_raised_total[1h])) == 0 and max by (job, instance) (annulus_members_blocking_gc) > 0",
             words: "has grown within an hour, while a member is down and no GC horizon has risen",
         },
         minutes: 0,

@@ -243,6 +243,9 @@ metrics! {
     Gauge CartCacheBytes "cart_cache_bytes" "Memory of the carts written in the last minute";
     Counter CartRepairs "cart_repairs" "Cached carts that a read lacked";
     Counter Suspicions "suspicions" "Times that a peer was suspected because it answered no ping";
+    Gauge BackupFailing "backup_failing" "1 on core 0 while the status has a `backup_error`";
+    Gauge DataMissing "data_missing" "1 on core 0 while a collection has lost pages, or a restore may lack writes";
+    Gauge MembersBlockingGc "members_blocking_gc" "Silent members, removed ones too, for which tombstone GC waits, on core 0";
 }
 
 /// Commands by what they are about.
