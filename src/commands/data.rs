@@ -1,6 +1,6 @@
 //! Commands on keys, and the helpers that they share: integers, versions of a key, and the replies to a refused write.
 
-pub(super) mod bitmap;
+pub(crate) mod bitmap;
 pub(crate) mod blocking;
 pub mod changes;
 pub(super) mod dump;
@@ -9,7 +9,7 @@ pub(crate) mod elements;
 pub mod expiry;
 pub(super) mod float;
 pub(super) mod hash;
-pub(super) mod hyperloglog;
+pub(crate) mod hyperloglog;
 pub mod keys;
 pub(super) mod list;
 pub(crate) mod range;
@@ -18,7 +18,7 @@ pub mod scripts;
 pub(super) mod set;
 pub(crate) mod several_keys;
 pub(super) mod sort;
-pub(super) mod sorted_set;
+pub(crate) mod sorted_set;
 pub mod strings;
 
 use std::cmp::Reverse;

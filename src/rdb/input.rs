@@ -42,7 +42,8 @@ impl<R: BufRead> Input<R> {
         Ok(self.checksum.clone().finalize())
     }
 
-    fn consume(&mut self) -> Result<(), Fault> {
+    /// Advances the source past the bytes that have been read.
+    pub(crate) fn consume(&mut self) -> Result<(), Fault> {
         if self.position > 0 {
             self.checksum.update(self.source.fill_buf()?.get(..self.position).ok_or(Fault::Cut)?);
             self.source.consume(self.position);

@@ -32,6 +32,9 @@ pub struct Reader<R> {
     family: Family,
     version: u16,
     database: u64,
+    /// Other data may follow the checksum.
+    is_preamble: bool,
+    is_aof_base: bool,
     /// The end of the file or the first error, which every later call returns again.
     outcome: Option<Result<(), ReadError>>,
 }
@@ -42,7 +45,19 @@ impl<R: BufRead> Reader<R> {
         let mut input = Input::new(input);
         let (family, version) = header(&mut input)
             .map_err(|fault| ReadError { offset: if fault == Fault::Cut { input.offset() } else { 0 }, fault })?;
-        Ok(Self { input, limits, family, version, database: 0, outcome: None })
+        Ok(Self { input, limits, family, version, database: 0, is_preamble: false, is_aof_base: false, outcome: None })
+    }
+
+    /// As [`Reader::new`], for the start of an append-only file. Once [`Reader::next_entry`] has returned `None`,
+    /// `input` is at the first byte after the RDB data.
+    pub fn preamble(input: R, limits: Limits) -> Result<Self, ReadError> {
+        Ok(Self { is_preamble: true, ..Self::new(input, limits)? })
+    }
+
+    /// Whether the server has marked the data as the base or preamble of an append-only file. This is known after the
+    /// first call of [`Reader::next_entry`].
+    pub fn is_aof_base(&self) -> bool {
+        self.is_aof_base
     }
 
     /// Returns `None` only after the end marker and a right checksum. A checksum of zero means that the server computed
@@ -84,7 +99,7 @@ impl<R: BufRead> Reader<R> {
                 opcode::EXPIRY_SECONDS => expires_ms = Some(i64::from(i32::from_le_bytes(input.array()?)) * 1000),
                 opcode::EXPIRY_MS => expires_ms = Some(i64::from_le_bytes(input.array()?)),
                 opcode::RESIZE_DATABASE => input.skip_lengths(2)?,
-                opcode::AUX => input.skip_string().and_then(|()| input.skip_string())?,
+                opcode::AUX => self.read_aux_field()?,
                 opcode::FREQUENCY => input.skip(1)?,
                 opcode::IDLE => input.skip_lengths(1)?,
                 opcode::MODULE_AUX => skip::module_value(input)?,
@@ -104,6 +119,16 @@ impl<R: BufRead> Reader<R> {
                 }
             }
         }
+    }
+
+    fn read_aux_field(&mut self) -> Result<(), Fault> {
+        match self.input.string("aof-preamble".len())?.as_deref() {
+            Some(b"aof-base" | b"aof-preamble") => {
+                self.is_aof_base = self.input.string(1)?.is_some_and(|flag| flag == b"1")
+            }
+            _ => self.input.skip_string()?,
+        }
+        Ok(())
     }
 
     /// Gives `None` for an empty collection.
@@ -126,6 +151,9 @@ impl<R: BufRead> Reader<R> {
             if stored != 0 && stored != computed {
                 return Err(Fault::Checksum { stored, computed });
             }
+        }
+        if self.is_preamble {
+            return self.input.consume();
         }
         let end = self.offset();
         if self.input.is_at_end()? || self.ends_in_transfer_mark()? {

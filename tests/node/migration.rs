@@ -1,5 +1,6 @@
 //! `annulus import` and `annulus export`, DUMP and RESTORE, on real nodes.
 
+mod files;
 mod live;
 mod source_server;
 

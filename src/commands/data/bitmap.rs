@@ -1,6 +1,6 @@
 //! Strings as arrays of bits. Bit 0 is the highest bit of the first byte, and bits beyond the end are 0.
 
-mod bitfield;
+pub(crate) mod bitfield;
 mod search;
 
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};

@@ -6,9 +6,10 @@
 mod encoding;
 mod estimate;
 
+use crate::commands::Args;
 use crate::commands::call::{Call, Stop};
 use crate::commands::draft::Computed;
-use crate::commands::several_keys::inputs::{self, Input};
+use crate::commands::several_keys::inputs;
 use crate::commands::several_keys::{KeyLayout::Fixed, KeyUsage::Combine};
 use crate::commands::table::Access::{Exact, Read};
 use crate::commands::table::access::{ACCESS, INSERT, RO, RW};
@@ -35,15 +36,16 @@ pub(crate) static ROWS: &[Row] = rows! { Hyperloglog:
 };
 
 fn pfadd(call: &mut Call<'_>) -> Result<(), Stop> {
-    let old = call.key.string()?.map(Sketch::parse).transpose()?;
-    let sketch = old.unwrap_or(Sketch::EMPTY);
-    let new = match sketch.raised(call.args[2..].iter().map(|element| Register::of(element)))? {
-        Some(new) => new,
-        None if old.is_none() => sketch.with_sparse(&[]),
-        None => return call.reply.integer(0),
-    };
+    let Some(new) = added(call.key.string()?, &call.args[2..])? else { return call.reply.integer(0) };
     store(call, new)?;
     call.reply.integer(1)
+}
+
+/// The sketch after PFADD; `None` if it does not change.
+pub(crate) fn added(old: Option<&[u8]>, elements: Args<'_>) -> Result<Option<Computed>, Stop> {
+    let sketch = old.map_or(Ok(Sketch::EMPTY), Sketch::parse)?;
+    let raised = sketch.raised(elements.iter().map(|element| Register::of(element)))?;
+    Ok(raised.or_else(|| old.is_none().then(|| sketch.with_sparse(&[]))))
 }
 
 fn pfcount(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -54,18 +56,17 @@ fn pfcount(call: &mut Call<'_>) -> Result<(), Stop> {
     };
     match cached {
         Some(cardinality) => call.reply.integer(cardinality),
-        None => call.reply.integer(estimate::cardinality(&SketchUnion::of(&stored)?.ranks)),
+        None => call
+            .reply
+            .integer(estimate::cardinality(&SketchUnion::of(stored.iter().map(|input| input.string()))?.ranks)),
     }
 }
 
 fn pfmerge(call: &mut Call<'_>) -> Result<(), Stop> {
     let stored = inputs::read(&mut call.key, call.others, &call.args[1..])?;
-    let union = SketchUnion::of(&stored)?;
+    let union = SketchUnion::of(stored.iter().map(|input| input.string()))?;
     let old = stored[0].string()?;
-    let sketch = old.map_or(Ok(Sketch::EMPTY), Sketch::parse)?;
-    let registers = union.ranks.iter().enumerate().filter(|(_, rank)| **rank > 0);
-    let registers: Vec<_> = registers.map(|(index, &rank)| Register { index, rank }).collect();
-    let new = if union.has_dense_input { sketch.with_dense(&registers) } else { sketch.with_sparse(&registers) };
+    let new = union.encode(old)?;
     if old != Some(&new[..]) {
         store(call, new)?;
     }
@@ -80,20 +81,28 @@ fn store(call: &mut Call<'_>, sketch: Computed) -> Result<(), Stop> {
 }
 
 /// The maximum of each register over several sketches.
-struct SketchUnion {
+pub(crate) struct SketchUnion {
     ranks: Vec<u8>,
     has_dense_input: bool,
 }
 
 impl SketchUnion {
-    fn of(inputs: &[Input<'_>]) -> Result<Self, Stop> {
+    pub(crate) fn of<'a>(inputs: impl Iterator<Item = Result<Option<&'a [u8]>, Stop>>) -> Result<Self, Stop> {
         let (mut ranks, mut has_dense_input) = (vec![0; REGISTERS], false);
         for input in inputs {
-            let Some(string) = input.string()? else { continue };
+            let Some(string) = input? else { continue };
             let sketch = Sketch::parse(string)?;
             has_dense_input |= sketch.is_dense();
             sketch.for_each_register(|Register { index, rank }| ranks[index] = rank.max(ranks[index]))?;
         }
         Ok(Self { ranks, has_dense_input })
+    }
+
+    /// The sketch that PFMERGE stores in place of `old`.
+    pub(crate) fn encode(&self, old: Option<&[u8]>) -> Result<Computed, Stop> {
+        let sketch = old.map_or(Ok(Sketch::EMPTY), Sketch::parse)?;
+        let registers = self.ranks.iter().enumerate().filter(|(_, rank)| **rank > 0);
+        let registers: Vec<_> = registers.map(|(index, &rank)| Register { index, rank }).collect();
+        Ok(if self.has_dense_input { sketch.with_dense(&registers) } else { sketch.with_sparse(&registers) })
     }
 }

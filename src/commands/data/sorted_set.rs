@@ -1,7 +1,7 @@
 //! Sorted sets. Members are stored in order, so a rank is a position and a range is found by binary search.
 
-mod algebra;
-mod members;
+pub(crate) mod algebra;
+pub(crate) mod members;
 mod pop;
 pub(crate) mod range;
 pub(crate) mod score;

@@ -3,7 +3,8 @@
 //! The arithmetic has 128 bits, so an overflow is a sum outside the field's range.
 
 use super::{BAD_OFFSET, checked_offset};
-use crate::commands::call::{Call, ReplyWriter, SYNTAX_ERROR, Stop};
+use crate::commands::Args;
+use crate::commands::call::{Call, NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
 use crate::commands::data::parse_integer;
 
 const BAD_TYPE: &str =
@@ -106,24 +107,24 @@ impl FieldOperation {
         !matches!(self.action, FieldAction::Get)
     }
 
-    /// Runs the operation on a value that is long enough for a write.
-    fn apply(&self, value: &mut [u8], reply: &mut ReplyWriter<'_>) -> Result<(), Stop> {
+    /// Runs the operation on a value that is long enough for a write, and returns its reply.
+    fn apply(&self, value: &mut [u8]) -> Option<i128> {
         let old = self.field.read(value);
         let wanted = match self.action {
-            FieldAction::Get => return reply.integer(old),
+            FieldAction::Get => return Some(old),
             FieldAction::Set(number) if self.field.is_signed => number.into(),
             // As in Redis, a negative number is too large for an unsigned field.
             FieldAction::Set(number) => number.cast_unsigned().into(),
             FieldAction::Increment(increment) => old + i128::from(increment),
         };
-        let Some(new) = self.field.fit(wanted, self.overflow) else { return reply.null() };
+        let new = self.field.fit(wanted, self.overflow)?;
         self.field.write(value, new);
-        reply.integer(if matches!(self.action, FieldAction::Set(_)) { old } else { new })
+        Some(if matches!(self.action, FieldAction::Set(_)) { old } else { new })
     }
 }
 
 pub(super) fn bitfield(call: &mut Call<'_>) -> Result<(), Stop> {
-    let operations = parse(call)?;
+    let operations = parse(call.args, call.scope.value_bytes_max)?;
     let writes = operations.iter().filter(|operation| operation.is_write());
     let Some(length) = writes.map(|write| write.field.end_byte()).max() else { return read(call, &operations) };
     if length > call.scope.value_bytes_max {
@@ -135,7 +136,10 @@ pub(super) fn bitfield(call: &mut Call<'_>) -> Result<(), Stop> {
     call.key.edit_string(length, |string| {
         for operation in &operations {
             let old = operation.field.read(string);
-            operation.apply(string, &mut call.reply)?;
+            match operation.apply(string) {
+                Some(number) => call.reply.integer(number)?,
+                None => call.reply.null()?,
+            }
             has_changed |= operation.field.read(string) != old;
         }
         Ok(())
@@ -147,7 +151,7 @@ pub(super) fn bitfield(call: &mut Call<'_>) -> Result<(), Stop> {
 }
 
 pub(super) fn bitfield_ro(call: &mut Call<'_>) -> Result<(), Stop> {
-    let operations = parse(call)?;
+    let operations = parse(call.args, call.scope.value_bytes_max)?;
     if operations.iter().any(FieldOperation::is_write) {
         return Err("ERR BITFIELD_RO only supports the GET subcommand".into());
     }
@@ -160,9 +164,18 @@ fn read(call: &mut Call<'_>, operations: &[FieldOperation]) -> Result<(), Stop> 
     operations.iter().try_for_each(|operation| call.reply.integer(operation.field.read(value)))
 }
 
-fn parse(call: &Call<'_>) -> Result<Vec<FieldOperation>, Stop> {
+/// Applies the writes of a BITFIELD command to a string outside the store.
+pub(crate) fn write_fields(args: Args<'_>, string: &mut Vec<u8>, value_bytes_max: usize) -> Result<(), Stop> {
+    for write in parse(args, value_bytes_max)?.into_iter().filter(FieldOperation::is_write) {
+        string.resize(string.len().max(write.field.end_byte()), 0);
+        write.apply(string);
+    }
+    Ok(())
+}
+
+fn parse(args: Args<'_>, value_bytes_max: usize) -> Result<Vec<FieldOperation>, Stop> {
     let (mut operations, mut overflow, mut at) = (Vec::new(), OverflowPolicy::Wrap, 2);
-    while let [name, rest @ ..] = &call.args[at..] {
+    while let [name, rest @ ..] = &args[at..] {
         let is = |word: &str, arguments| name.eq_ignore_ascii_case(word.as_bytes()) && rest.len() >= arguments;
         if is("OVERFLOW", 1) {
             overflow = match rest[0].to_ascii_uppercase().as_slice() {
@@ -177,13 +190,13 @@ fn parse(call: &Call<'_>) -> Result<Vec<FieldOperation>, Stop> {
         if !(is("GET", 2) || is("SET", 3) || is("INCRBY", 3)) {
             return Err(SYNTAX_ERROR.into());
         }
-        let field = BitField::parse(rest[0], rest[1], call.scope.value_bytes_max)?;
+        let field = BitField::parse(rest[0], rest[1], value_bytes_max)?;
         let (action, length) = if is("GET", 2) {
             (FieldAction::Get, 3)
         } else if is("SET", 3) {
-            (FieldAction::Set(call.integer(at + 3)?), 4)
+            (FieldAction::Set(parse_integer(rest[2]).ok_or(NOT_AN_INTEGER)?), 4)
         } else {
-            (FieldAction::Increment(call.integer(at + 3)?), 4)
+            (FieldAction::Increment(parse_integer(rest[2]).ok_or(NOT_AN_INTEGER)?), 4)
         };
         operations.push(FieldOperation { field, action, overflow });
         at += length;

@@ -11,26 +11,26 @@ use crate::commands::elements::{cardinality_limit, is};
 use crate::commands::several_keys::inputs::{self, InputCollection};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum SetOperation {
+pub(crate) enum SetOperation {
     Union,
     Intersection,
     Difference,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Aggregate {
+pub(crate) enum Aggregate {
     Sum,
     Min,
     Max,
 }
 
 impl Aggregate {
-    fn parse(name: &[u8]) -> Result<Self, Stop> {
+    pub(crate) fn parse(name: &[u8]) -> Result<Self, Stop> {
         let all = [("SUM", Self::Sum), ("MIN", Self::Min), ("MAX", Self::Max)];
         Ok(all.into_iter().find(|(known, _)| is(name, known)).ok_or(SYNTAX_ERROR)?.1)
     }
 
-    fn apply(self, total: f64, score: f64) -> f64 {
+    pub(crate) fn apply(self, total: f64, score: f64) -> f64 {
         match self {
             Self::Sum => zero_if_nan(total + score),
             Self::Min if score < total => score,
@@ -40,7 +40,7 @@ impl Aggregate {
     }
 }
 
-fn zero_if_nan(score: f64) -> f64 {
+pub(crate) fn zero_if_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 

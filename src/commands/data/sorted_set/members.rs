@@ -12,18 +12,18 @@ use crate::commands::elements::{self, End, is};
 
 /// The options of ZADD, by their names.
 #[derive(Debug, Default, Clone, Copy)]
-struct AddOptions {
+pub(crate) struct AddOptions {
     nx: bool,
     xx: bool,
     gt: bool,
     lt: bool,
     ch: bool,
-    incr: bool,
+    pub(crate) incr: bool,
 }
 
 impl AddOptions {
     /// Reads the leading options, and returns the scores and members behind them.
-    fn parse<'a>(&mut self, mut args: Args<'a>) -> Result<Args<'a>, Stop> {
+    pub(crate) fn parse<'a>(&mut self, mut args: Args<'a>) -> Result<Args<'a>, Stop> {
         while let [option, rest @ ..] = args {
             match option {
                 _ if is(option, "NX") => self.nx = true,
@@ -49,7 +49,7 @@ impl AddOptions {
         }
     }
 
-    fn allows(self, old: Option<f64>, new: f64) -> bool {
+    pub(crate) fn allows(self, old: Option<f64>, new: f64) -> bool {
         old.map_or(!self.xx, |old| !(self.nx || self.gt && new <= old || self.lt && new >= old))
     }
 

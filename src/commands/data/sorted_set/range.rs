@@ -164,16 +164,36 @@ impl<'a> RangeQuery<'a> {
 
     /// The positions of the selected members, ascending.
     fn positions(&self, set: Elements<'a>) -> Result<Range<usize>, Stop> {
-        let all = self.bounds.positions(set)?;
+        Ok(self.select(self.bounds.positions(set)?, set.len()))
+    }
+
+    /// Applies the direction and the limit to the positions within the bounds.
+    fn select(&self, all: Range<usize>, length: usize) -> Range<usize> {
         if let Bounds::Rank(_) = self.bounds {
-            return Ok(if self.from == End::Front { all } else { set.len() - all.end..set.len() - all.start });
+            return if self.from == End::Front { all } else { length - all.end..length - all.start };
         }
         // A negative offset selects nothing, and a negative count everything.
         let skipped = usize::try_from(self.offset).unwrap_or(usize::MAX).min(all.len());
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).min(all.len() - skipped);
         let start = if self.from == End::Front { all.start + skipped } else { all.end - skipped - count };
-        Ok(start..start + count)
+        start..start + count
     }
+}
+
+/// The positions that ZRANGESTORE with these arguments, at least five, selects among `length` members in any storage.
+/// `partition_point` counts the leading members whose score and label satisfy a predicate.
+pub(crate) fn selected_positions(
+    args: Args<'_>,
+    length: usize,
+    partition_point: impl Fn(&dyn Fn(f64, &[u8]) -> bool) -> usize,
+) -> Result<Range<usize>, Stop> {
+    let query = RangeQuery::parse(args, true, None, None)?;
+    let [start, end] = match query.bounds {
+        Bounds::Rank([start, stop]) => return Ok(query.select(elements::positions(start, stop, length), length)),
+        Bounds::Score(cuts) => cuts.map(|cut| partition_point(&|score, _| cut.follows(&score))),
+        Bounds::Lex(cuts) => cuts.map(|cut| partition_point(&|_, label| cut.follows(&label))),
+    };
+    Ok(query.select(start..end.max(start), length))
 }
 
 fn read(call: &mut Call<'_>, kind: Option<RangeKind>, from: Option<End>) -> Result<(), Stop> {

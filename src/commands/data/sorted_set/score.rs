@@ -12,7 +12,7 @@ use crate::commands::float;
 const INTEGER_MAX: f64 = (1u64 << 62) as f64;
 
 /// Parses a score, a weight or an element to sort. Overflow and underflow to zero are errors.
-pub(in crate::commands) fn parse(text: &[u8]) -> Option<f64> {
+pub(crate) fn parse(text: &[u8]) -> Option<f64> {
     float::parse(text).filter(|number| *number != 0.0 || float::is_zero(text))
 }
 
