@@ -51,7 +51,7 @@ fn main() -> ExitCode {
         Invocation::RestoreAsNewCluster { snapshot, data, name } => {
             report(command_line::restore::run_as_new_cluster(&snapshot, &data, &name))
         }
-        Invocation::Backups(request) => report(request.run()),
+        Invocation::Backups(request) => report_admin(request.run()),
         Invocation::ForgetMissing(data) => report(command_line::forget_missing::run(&data)),
         Invocation::Dev(request) => match annulus::command_line::dev::run(&request) {
             Ok(()) => ExitCode::SUCCESS,

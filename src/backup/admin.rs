@@ -81,12 +81,14 @@ fn row(manifest: &Manifest, protocol: Protocol) -> Fields {
         .number("unreadable_keys", manifest.unreadable_keys())
 }
 
-/// Leaves out runs whose manifest is damaged, which VERIFY names.
+/// A run whose manifest is damaged has the field `error` instead of its figures.
 pub(crate) fn list(target: &Target, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), BackupError> {
     let (store, mut rows) = (Store::open(target, SHORT_RETRY)?, Vec::new());
     for run in Manifest::list(&store)? {
         match Manifest::read(&store, run) {
-            Err(BackupError::Damaged(..)) => {}
+            Err(error @ BackupError::Damaged(..)) => {
+                rows.push(Fields::new(protocol).text("run", run).text("began", run.time()).text("error", error));
+            }
             manifest => rows.push(row(&manifest?, protocol)),
         }
     }

@@ -16,6 +16,7 @@ use super::collection::{self, CopiedKey};
 use super::contents::Damage;
 use super::layer::{EntryId, Index, Layer, LayerWriter, UNCERTAIN};
 use super::manifest::{PartitionBackup, UnreadableKeys};
+use super::run::RunMode;
 use super::store::Store;
 use crate::client::{Pipeline, Reply};
 use crate::commands::backup::wire::{self, Input};
@@ -115,19 +116,21 @@ impl<'a> PartitionCopy<'a> {
         store: &Store,
         layer: Layer,
         last: &PartitionBackup,
+        mode: RunMode,
     ) -> Result<PartitionBackup, BackupError> {
         let listed = self.list()?;
         let digest = wire::fingerprint(listed.iter().flat_map(|(id, key)| [id.hash(), key.fingerprint.into()]));
         let is_certain = listed.values().all(|key| key.fingerprint != UNCERTAIN);
         if listed.is_empty() {
             return Ok(PartitionBackup::default());
-        } else if is_certain && digest == last.digest {
+        } else if is_certain && digest == last.digest && mode == RunMode::Incremental {
             return Ok(last.clone());
         }
         if !last.unreadable.is_empty() {
             self.attempt = self.attempt.max(STRICT_ATTEMPTS);
         }
-        let (below, kept) = read_below(store, layer.partition, last, layers_to_keep(last))?;
+        let kept = if mode == RunMode::Incremental { layers_to_keep(last) } else { 0 };
+        let (below, kept) = read_below(store, layer.partition, last, kept)?;
         let mut writer = LayerWriter::new(store, layer, &below);
         for gone in below.0.keys().filter(|id| id.is_key() && !listed.contains_key(id)) {
             writer.retain(*gone, |_| false);

@@ -23,7 +23,7 @@ const CHECKPOINT_EVERY_MS: u64 = 10_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RunMode {
     Incremental,
-    /// The run uses no layer of earlier ones.
+    /// The run needs no layer of earlier ones. It copies only unreadable keys from them.
     Full,
     /// A full run that accepts a place with another cluster's backups, or one that has lost its own.
     Forced,
@@ -32,6 +32,7 @@ pub(crate) enum RunMode {
 pub(crate) struct Run<'a> {
     store: &'a Store,
     id: RunId,
+    mode: RunMode,
     scrub: Scrub,
     /// The last run, if it has keys and names no members, as in release 37082b4a.
     unproven: Option<Manifest>,
@@ -89,7 +90,7 @@ impl<'a> Run<'a> {
             RunMode::Full | RunMode::Forced => None,
         };
         let resumed_run = resumed.as_ref().map(|saved| saved.run);
-        let (partitions, scrub_next) = match resumed.or(last).filter(|_| mode == RunMode::Incremental) {
+        let (partitions, scrub_next) = match resumed.or(last) {
             Some(base) => (base.partitions, base.scrub_next),
             None => (vec![PartitionBackup::default(); partitions], 0),
         };
@@ -102,7 +103,7 @@ impl<'a> Run<'a> {
                 warn_of_leftovers(Checkpoint::delete(store, run));
             }
         }
-        Ok(Self { store, id, scrub, unproven, next: AtomicUsize::new(0), progress: Mutex::new(progress) })
+        Ok(Self { store, id, mode, scrub, unproven, next: AtomicUsize::new(0), progress: Mutex::new(progress) })
     }
 
     /// A last run without members is this cluster's if this node is older than that run, or if both have the same version
@@ -151,7 +152,7 @@ impl<'a> Run<'a> {
             let layer = Layer { partition, run: self.id.of_attempt(attempt) };
             let copy = PartitionCopy::new(cluster, partition.try_into().expect("at most 16384 partitions"), attempt);
             attempt += 1;
-            match copy.and_then(|copy| copy.run(self.store, layer, &last)) {
+            match copy.and_then(|copy| copy.run(self.store, layer, &last, self.mode)) {
                 Err(BackupError::Read(_) | BackupError::Key(_)) if attempt < ATTEMPTS_MAX => cluster.pause(),
                 result => return result,
             }

@@ -74,15 +74,17 @@ fn look(node: &Node, target: &Target, newest: &mut Option<Manifest>) {
     let Ok(_no_run) = node.backups.running.try_lock() else { return };
     let result = Store::open(target, SHORT_RETRY).and_then(|store| {
         let run = Manifest::list(&store)?.into_iter().rfind(|run| !run.is_in_future(unix_ms()));
+        if run.map_or(0, |run| run.began_ms) < node.backups.newest_ms.load(Ordering::Relaxed) {
+            node.backups.errors().of_run = Some((unix_ms(), "the newest run has vanished from the store".to_owned()));
+            tracing::error!(%target, "the newest backup has vanished");
+        }
         if run != newest.as_ref().map(|manifest| manifest.run) {
             *newest = Manifest::newest(&store, unix_ms())?.filter(|manifest| !manifest.run.is_in_future(unix_ms()));
         }
         if let Some(own) = newest.as_ref().filter(|manifest| manifest.cluster.is_same(&facts_of(node))) {
             return note_newest(node, own);
         }
-        if node.backups.newest_ms.swap(0, Ordering::Relaxed) > 0 && newest.is_none() {
-            tracing::error!(%target, "all backups are gone");
-        }
+        node.backups.newest_ms.store(0, Ordering::Relaxed);
         target::check_mounted(&node.config, &store)?;
         // A new node does not know the members yet.
         if newest.is_some() && node.view.get().has_owners() { Err(BackupError::OtherCluster) } else { Ok(()) }

@@ -99,7 +99,7 @@ impl Store {
     }
 
     fn retry<T>(&self, request: impl Fn() -> Result<T, Fault>) -> Result<T, Fault> {
-        let (began, mut pause) = (self.objects.wait(Duration::ZERO), PAUSE_MIN);
+        let (began, mut pause, mut has_warned) = (self.objects.wait(Duration::ZERO), PAUSE_MIN, false);
         loop {
             let fault = match request() {
                 Ok(reply) => {
@@ -117,7 +117,8 @@ impl Store {
                 self.has_given_up.store(true, Ordering::Relaxed);
                 return Err(fault);
             }
-            if pause < PAUSE_MAX && pause * 2 >= PAUSE_MAX {
+            if !has_warned && self.objects.wait(Duration::ZERO) - began > PAUSE_MAX {
+                has_warned = true;
                 tracing::warn!(error = fault.text, ?retry_time, "the backup's store fails: the request is repeated");
             }
             pause = PAUSE_MAX.min(pause * 2);

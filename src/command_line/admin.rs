@@ -149,8 +149,11 @@ pub fn run_as(question: &Question, credentials: &Credentials) -> Result<String, 
 /// Like [`run_as`]. Also returns false if the reply reports an error, as that of a failed traced command does, or a
 /// snapshot or a survey that is not whole. Their faults are printed to standard error.
 pub fn run_and_judge(question: &Question, credentials: &Credentials) -> Result<(String, bool), AdminError> {
-    let answer = ask(question, credentials, ANSWER_TIMEOUT)?;
-    let mut faults = snapshot_faults(&answer);
+    Ok(judge(&ask(question, credentials, ANSWER_TIMEOUT)?, question.json))
+}
+
+fn judge(answer: &Value, json: bool) -> (String, bool) {
+    let mut faults = snapshot_faults(answer);
     // A traced command has run, and must not be repeated because a step is missing.
     if let (Some(Value::List(missing)), None) = (answer.field("missing"), answer.field("reply")) {
         faults.extend(incomplete(missing.len()));
@@ -158,8 +161,10 @@ pub fn run_and_judge(question: &Question, credentials: &Credentials) -> Result<(
     for fault in &faults {
         eprintln!("annulus: {fault}");
     }
-    let has_succeeded = faults.is_empty() && answer.field("error").is_none_or(|error| *error == Value::Null);
-    Ok((if question.json { answer.to_json() } else { table::render(&answer) }, has_succeeded))
+    let rows = if let Value::List(rows) = answer { rows } else { std::slice::from_ref(answer) };
+    let has_succeeded =
+        faults.is_empty() && rows.iter().all(|row| row.field("error").is_none_or(|it| *it == Value::Null));
+    (if json { answer.to_json() } else { table::render(answer) }, has_succeeded)
 }
 
 /// The fault of a survey that some members have not answered.

@@ -307,7 +307,7 @@ fn node_status(context: &SessionCommand<'_>) -> Fields {
         .number("secrets", node.secrets.get().map_or(0, |secrets| secrets.handshake().len() as u64))
         .number("links_to_renew", node.metrics.sum(Metric::LinksToRenew))
         .optional("backup_to", node.config.backup.target.as_ref())
-        .count("backup_age_seconds", node.backups.age_s(context.now_ms))
+        .count("backup_age_s", node.backups.age_s(context.now_ms))
         .optional("backup_error", node.backups.error())
 }
 

@@ -110,3 +110,10 @@ fn prometheus_runs_every_query_and_alerts_for_faults() {
     node.kill();
     wait_until("an alert for the dead node", || prometheus.active().contains("AnnulusNodeUnreachable"));
 }
+
+#[test]
+fn rules_that_cannot_be_written_are_a_failure() {
+    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+    let output = Command::new(binary()).args(["admin", "alerts"]).stdout(full).output().unwrap();
+    assert!(output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains("standard output"));
+}

@@ -2,6 +2,7 @@
 
 mod bucket;
 
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -28,7 +29,7 @@ pub(crate) fn succeeds(port: u16, words: &str) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn fails(port: u16, words: &str) -> String {
+pub(crate) fn fails(port: u16, words: &str) -> String {
     let output = annulus(port, words);
     assert!(!output.status.success(), "{words}: {output:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
@@ -219,6 +220,12 @@ fn damage_and_a_wrong_place_fail_only_the_backup() {
     ask(&mut other.client(), "FLUSHALL");
     succeeds(other.port, "admin backup now --force");
     assert!(fails(other.port, &restore).contains("has 3 keys: choose one with --at"));
+    std::fs::write(files_below(&place.join("runs")).into_iter().min().unwrap(), "damaged").unwrap();
+    let list = annulus(other.port, "admin backup list");
+    assert!(
+        list.status.code() == Some(1) && String::from_utf8_lossy(&list.stdout).contains("wrong checksum"),
+        "{list:?}"
+    );
 }
 
 #[test]
@@ -247,6 +254,28 @@ fn an_unmounted_directory_is_noticed_after_a_restart_and_is_read_without_a_node(
     assert!(fails(node.port, "admin backup now").contains("has lost its backups") && files_below(&place).is_empty());
     succeeds(node.port, "admin backup now --force");
     assert!(!succeeds(node.port, "admin status").contains("Backups fail"));
+}
+
+#[test]
+fn a_damaged_record_is_reported_and_stops_no_other_key() {
+    let directory = Directory::new("backup-record");
+    let (path, value) = (directory.path().display(), "v".repeat(2000));
+    let flags = format!("--backup-to {path} --backup-every never");
+    let mut node = start(&directory, "node", &flags);
+    ask(&mut node.client(), &format!("MSET victim {value} other 1"));
+    // After a start the record is not in memory.
+    node.stop();
+    let node = start(&directory, "node", &flags);
+    let (file, at) = crate::scrub::record_below(directory.path().join("node"));
+    std::fs::File::options().write(true).open(file).and_then(|file| file.write_all_at(b"V", at)).unwrap();
+    assert!(node.client().words("KEYS *").error().is_some_and(|text| text.contains("cannot read a record")));
+    assert!(fails(node.port, &format!("export {path}/all.rdb")).contains("cannot read a record"));
+    assert!(succeeds(node.port, &format!("export {path}/all.rdb --allow-stale")).contains("exported 1 keys"));
+    assert!(fails(node.port, "admin backup now").contains("has all keys but 1"));
+    let other = start(&directory, "other", "");
+    assert!(fails(other.port, &format!("import --backup {path}")).contains("--skip-damaged"));
+    fails(other.port, &format!("import --backup {path} --skip-damaged"));
+    assert_eq!(strings(&ask(&mut other.client(), "KEYS *")), ["other"]);
 }
 
 #[test]

@@ -64,6 +64,12 @@ fn rot_is_named_while_the_node_runs() {
     let (offset, bytes) = (place["offset"].as_u64().expect("a number"), place["bytes"].as_u64().expect("a number"));
     assert!((offset..offset + bytes).contains(&at), "{place} {at}");
     wait_until("it is logged", || node.said().contains("damage on the disk"));
+
+    wait_until("the status", || ask(&node, "status")["safety"]["healthy"] == false);
+    let copies = Directory::new("scrub-snapshot");
+    let fails = |words: &str| crate::backup::fails(node.port, &words.replace('@', &copies.path().to_string_lossy()));
+    assert!(fails("admin snapshot @/snapshot").contains("damaged_partitions is"));
+    assert!(fails("admin restore @/snapshot --data @/data").contains("it is restored, but has damage"));
 }
 
 #[test]
@@ -92,7 +98,7 @@ fn rot_is_repaired_from_the_other_replicas() {
 }
 
 /// Where the middle of some value lies.
-fn record_below(directory: PathBuf) -> (PathBuf, u64) {
+pub(crate) fn record_below(directory: PathBuf) -> (PathBuf, u64) {
     let marks = [b'v'; 500];
     let found = files_below(&directory).into_iter().find_map(|path| {
         let bytes = std::fs::read(&path).expect("a file can be read");

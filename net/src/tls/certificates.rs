@@ -4,12 +4,13 @@
 //! Invariant: no error shows any part of a key.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
-use webpki::EndEntityCert;
+use webpki::{EndEntityCert, KeyUsage};
 use yasna::tags::TAG_UTCTIME;
 use yasna::{ASN1Result, BERReader, Tag};
 
@@ -85,6 +86,15 @@ impl CertificateChain {
         let (not_before_s, not_after_s) =
             validity(&certificates[leaf]).map_err(|why| invalid(leaf, why.to_string()))?;
         Ok(Self { key: Arc::new(CertifiedKey::new(chain, Arc::clone(&key))), not_before_s, not_after_s })
+    }
+
+    /// Whether the certificate's extended key usage, if it has one, includes servers.
+    pub fn is_for_servers(&self) -> bool {
+        let certificate = EndEntityCert::try_from(&self.key.cert[0]).expect("it was parsed before");
+        let time = UnixTime::since_unix_epoch(Duration::from_secs(self.not_after_s.unsigned_abs()));
+        // The usage is checked before the search for an issuer.
+        let path = certificate.verify_for_usage(&[], &[], &[], time, KeyUsage::server_auth(), None, None);
+        !matches!(path, Err(webpki::Error::RequiredEkuNotFoundContext(_)))
     }
 
     /// Whether a client that connects to this host name or address accepts the certificate's names.

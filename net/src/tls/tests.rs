@@ -33,6 +33,13 @@ fn keys_of_every_format_and_chains_in_any_order_are_read() {
 }
 
 #[test]
+fn a_certificate_may_be_for_clients_only() {
+    let chains =
+        ["rsa.crt", "client-only.crt"].map(|name| CertificateChain::parse(&fixture(name), &fixture("rsa.pkcs8")));
+    assert_eq!(chains.map(|chain| chain.unwrap().is_for_servers()), [true, false]);
+}
+
+#[test]
 fn unusable_files_are_refused_with_the_cause() {
     let (certificate, key) = (fixture("rsa.crt"), fixture("rsa.pkcs8"));
     for (certificate, key, error) in [

@@ -2,8 +2,8 @@
 
 use annulus_net::resp::Protocol;
 
-use super::table;
 use super::value::Value;
+use super::{AdminError, judge};
 use crate::backup::admin::{list, verify};
 use crate::config::backup::Target;
 
@@ -16,11 +16,10 @@ pub struct BackupRequest {
 }
 
 impl BackupRequest {
-    /// Returns the text to print, as for a node's reply.
-    pub fn run(&self) -> Result<String, String> {
+    /// Returns the text to print, and whether it reports no damage.
+    pub fn run(&self) -> Result<(String, bool), AdminError> {
         let (answer, mut reply) = (if self.verifies { verify } else { list }, Vec::new());
-        answer(&self.target, Protocol::Resp3, &mut reply).map_err(|error| error.to_string())?;
-        let reply = Value::read(&reply);
-        Ok(if self.json { reply.to_json() } else { table::render(&reply) })
+        answer(&self.target, Protocol::Resp3, &mut reply).map_err(|error| AdminError::Refused(error.to_string()))?;
+        Ok(judge(&Value::read(&reply), self.json))
     }
 }

@@ -30,7 +30,8 @@ pub struct Export {
     /// The RDB file; an existing one is replaced when the new one is whole
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Do with one replica of each key, as after the loss of the others; acknowledged writes may then be missing
+    /// Do with one replica of each key, as after the loss of the others; acknowledged writes and damaged keys may
+    /// then be missing
     #[arg(long)]
     allow_stale: bool,
     #[command(flatten)]
@@ -70,6 +71,7 @@ impl Export {
         connection.require_all_slots()?;
         if self.allow_stale {
             connection.set_read_quorum(1, 0)?;
+            eprintln!("annulus: with --allow-stale the file may lack acknowledged writes, and damaged keys");
         } else {
             connection.read_from_majority()?;
         }

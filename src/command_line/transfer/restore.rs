@@ -20,7 +20,7 @@ use super::progress::Progress;
 use super::summary::{Filter, Summary, Verdict};
 use super::verifier::Verifier;
 use super::{TransferError, shown};
-use crate::backup::contents::{self, BackedUpKey, Damage};
+use crate::backup::contents::{self, BackedUpKey};
 use crate::backup::manifest::{Manifest, RunId};
 use crate::backup::salvage::Salvage;
 use crate::backup::store::{LONG_RETRY, Store};
@@ -144,7 +144,15 @@ impl BackupFlags {
 fn require_unambiguous(store: &Store, runs: &[RunId], newest: &Manifest) -> Result<(), TransferError> {
     const RUNS_MAX: usize = 200;
     for run in runs.iter().rev().filter(|run| **run < newest.run).take(RUNS_MAX) {
-        let keys = Damage::default().note(Manifest::read(store, *run))?.map_or(0, |older| older.keys());
+        let keys = match Manifest::read(store, *run) {
+            Err(BackupError::Damaged(..)) if newest.keys() > 0 => continue,
+            Err(error @ BackupError::Damaged(..)) => {
+                return Err(TransferError::Failed(format!(
+                    "the newest run is empty, and {error}: choose one with --at"
+                )));
+            }
+            older => older?.keys(),
+        };
         if keys > 10 * newest.keys() {
             let text = format!(
                 "the newest run has {}, but the run {run} has {keys} keys: choose one with --at",

@@ -160,7 +160,7 @@ impl Consistency {
         self.counts[count as usize] = nodes;
     }
 
-    fn said(self, count: Count) -> Option<u8> {
+    pub(crate) fn said(self, count: Count) -> Option<u8> {
         Some(self.counts[count as usize]).filter(|nodes| *nodes != UNSAID)
     }
 

@@ -337,7 +337,6 @@ fn annulus(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("read_only_cores", metrics.sum(Metric::ReadOnly));
     lines.add("stalls", metrics.sum(Metric::Stalls));
     lines.add("backup_age_seconds", metrics.sum(Metric::BackupAgeSeconds));
-    lines.add("backup_failing", metrics.sum(Metric::BackupFailing));
     lines.add("backups_failed", metrics.sum(Metric::BackupsFailed));
     lines.add("backup_uploaded_bytes", metrics.sum(Metric::BackupUploadedBytes));
     lines.add("record_reads", metrics.sum(Metric::RecordReads));
@@ -348,6 +347,7 @@ fn annulus(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("link_sent_bytes", metrics.sum(Metric::LinkSentBytes));
     lines.add("core_collection_copied_bytes", annulus_object::value::work::copied_bytes());
     lines.add("core_collection_visited_pages", annulus_object::value::work::visited_pages());
+    lines.add("backup_failing", metrics.sum(Metric::BackupFailing));
 }
 
 /// As Redis shows sizes: `1.50M`.

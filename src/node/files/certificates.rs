@@ -98,6 +98,9 @@ fn objection(new: &CertificateChain, old: &CertificateChain, host: Option<&str>,
         let from = humantime::format_rfc3339_seconds(from);
         return Some(format!("the certificate is not valid yet, and will be taken at {from}"));
     }
+    if !new.is_for_servers() {
+        return Some("the certificate's extendedKeyUsage lacks serverAuth".to_owned());
+    }
     let lost = host.filter(|host| old.not_after_s >= now_s && old.names(host) && !new.names(host))?;
     Some(format!("the certificate does not name {lost}, as the old one does; a restart takes it anyway"))
 }
@@ -169,7 +172,7 @@ impl ClientTls {
         result
     }
 
-    /// Fails if clients refuse the certificate in force for its dates.
+    /// Fails if clients refuse the certificate in force.
     pub(crate) fn require_valid(&self) -> Result<(), String> {
         let chain = &self.in_force().chain;
         objection(chain, chain, None, unix_s()).map_or(Ok(()), Err)

@@ -21,7 +21,7 @@ pub(crate) struct Backups {
 pub(crate) struct BackupErrors {
     /// The fault that the last look at the store has found.
     pub(crate) of_store: Option<String>,
-    /// The time and the error of this node's last run, if that has failed.
+    /// The time and the error of this node's last run, if that has failed or the newest run has vanished.
     pub(crate) of_run: Option<(u64, String)>,
 }
 

@@ -24,6 +24,7 @@ use super::object::ReadObject;
 use super::request::{Reply, ReplyTo, Request};
 use super::{Answers, Execution, Fetched, Reading};
 use crate::commands::backup::wire;
+use crate::commands::consistency::Count;
 use crate::commands::data::parse_integer;
 use crate::commands::table::{Command, Row};
 use crate::commands::{glob, scan_options};
@@ -193,10 +194,10 @@ impl Scan {
             records: Vec::new(),
             missing: 0,
             attempts: 0,
-            // With several replicas, another one lists the key. A peer's request does not carry its client's PR.
+            // With several replicas, another one lists the key. `PR 0` asks for whatever can be read.
             is_strict: core.cluster.view.copies == 1
-                && (matches!(to, ReplyTo::Peer { .. })
-                    || request.asker.consistency.quorum(&core.cluster.quorums, 1).pr > 0),
+                && request.command() != Command::RandomKey
+                && request.asker.consistency.said(Count::Pr) != Some(0),
             has_failed: false,
         }
     }
@@ -518,7 +519,8 @@ impl<D: Disk> Execution<D> {
         match scan.kind {
             _ if scan.has_failed => {
                 let node = core.cluster.view.own;
-                writer::error(out, &format!("ERR node {node} cannot read a record: see `annulus admin scrub places`"));
+                let advice = "`annulus admin scrub now` and `scrub places` find it";
+                writer::error(out, &format!("ERR node {node} cannot read a record: {advice}"));
             }
             Kind::RandomKey if scan.found_count == 0 => writer::null(out, scan.protocol),
             Kind::RandomKey => out.extend_from_slice(&scan.found),

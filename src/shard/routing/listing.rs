@@ -136,7 +136,9 @@ impl Listing {
         let quorum = self.query.asker.consistency.quorum(&core.cluster.quorums, view.copies);
         let complete = nodes.iter().filter(|node| view.routes.is_complete_replica(partition, **node));
         let current = complete.clone().filter(|node| !view.health.is_behind(**node)).count();
-        let is_sloppy = self.error.is_none() && core.cluster.reachable >= quorum.r.into();
+        // A partial replica stands in for no other one.
+        let partial = nodes.len() - complete.clone().count();
+        let is_sloppy = self.error.is_none() && core.cluster.reachable >= usize::from(quorum.r) + partial;
         let has_r = current > 0 && (complete.count() >= quorum.r.into() || is_sloppy);
         let has_all = nodes.len() == view.routes.owners(partition).len();
         !nodes.is_empty() && current >= quorum.pr.into() && (has_r || has_all || self.does_with_any)

@@ -90,6 +90,7 @@ struct Backups {
     store: Store,
     /// So many are backed up. The first has the keys with the tag `{06S}`.
     partitions: usize,
+    mode: RunMode,
     /// They take the place of the fleet's.
     members: Option<Vec<u64>>,
     now_ms: u64,
@@ -100,7 +101,7 @@ impl Backups {
     fn new() -> Self {
         let objects = Arc::new(store::MemoryStore::default());
         let store = Store::new(objects.clone(), "memory".into(), LONG_RETRY);
-        Self { objects, store, partitions: 1, members: None, now_ms: START_MS, bug: None }
+        Self { objects, store, partitions: 1, mode: RunMode::Incremental, members: None, now_ms: START_MS, bug: None }
     }
 
     fn run_during(
@@ -113,7 +114,7 @@ impl Backups {
         let (id, mut facts) = (RunId { began_ms: self.now_ms, random: 7 }, schedule::facts_of(&fleet.nodes[node].node));
         facts.members = self.members.clone().unwrap_or(facts.members);
         self.store = Store::new(self.objects.clone(), "memory".into(), LONG_RETRY);
-        let run = Run::begin(&self.store, id, facts, self.partitions, RunMode::Incremental)?;
+        let run = Run::begin(&self.store, id, facts, self.partitions, self.mode)?;
         let at = (node, fleet.nodes[node].connect(0));
         let mut reader = Reader { fleet, at, now_ms: self.now_ms, bug: self.bug, meanwhile };
         run.check_origin(&mut reader, None)?;

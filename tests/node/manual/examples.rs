@@ -159,11 +159,11 @@ impl Reader {
                 self.stop();
                 self.run(&words, &[]);
             }
+            ["annulus", "help" | "version", ..] | ["annulus", "admin", .., "--backup", _] => self.run(&words, &[]),
             ["annulus", "admin" | "import" | "export", ..] => {
                 self.serve();
                 self.run(&words, &["--endpoint", &address]);
             }
-            ["annulus", "help" | "version", ..] => self.run(&words, &[]),
             ["annulus", "dev", "kill" | "pause" | "cut" | "slow", node, ..] => {
                 self.run(&words, &[]);
                 self.hurt.push((*node).to_owned());

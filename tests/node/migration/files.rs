@@ -147,7 +147,8 @@ fn with_cardinalities(mut contents: Contents, port: u16) -> Contents {
 }
 
 fn replays_like(program: &str) {
-    let (target, seed) = (Target::start(&format!("aof-{program}")), Random::seed_from_environment());
+    let target = Target::start(&format!("aof-{program}"));
+    let seed = std::env::var("ANNULUS_SEED").map_or(2, |seed| seed.parse().expect("a seed is a number"));
     eprintln!("ANNULUS_SEED={seed}");
     let mut random = Random::new(seed);
     let preamble = choose(&mut random, "yes no", ' ');
@@ -203,6 +204,10 @@ fn a_part_of_an_append_only_directory_does_not_pass_as_the_whole() {
     target.import("single.gz", 0, "imported 2 keys");
     target.import("d --verify-only", 0, "are equal");
     target.import("d/a.manifest --verify-only", 0, "are equal");
+    source.run("SAVE");
+    target.import(".", 1, "name the one that is current");
+    target.write("d/a.3.incr.aof", resp("SET later 1"));
+    target.import("d", 1, "has later writes");
 }
 
 #[test]
@@ -267,6 +272,7 @@ fn a_gzipped_file_is_checked_to_its_end_and_repeated_keys_count_once() {
     assert!(target.contents().is_empty());
     target.write("packed", whole);
     target.write("other", resp("SET a other"));
+    target.import("plain other packed --dry-run", 0, "keys in several sources, of which the last counts: 5 (");
     target.import("plain other packed", 0, "imported 5 keys");
     assert!(target.contents() == contents);
 }

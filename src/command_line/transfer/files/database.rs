@@ -133,5 +133,5 @@ pub(super) fn unsigned(text: &[u8]) -> Option<usize> {
 
 /// `None` for an odd number of words.
 pub(super) fn pairs<T>(words: &[T]) -> Option<&[[T; 2]]> {
-    words.len().is_multiple_of(2).then(|| words.as_chunks().0)
+    words.len().is_multiple_of(2).then_some(words.as_chunks().0)
 }

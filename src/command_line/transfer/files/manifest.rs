@@ -24,7 +24,12 @@ pub(super) fn find(path: &Path) -> Result<Option<PathBuf>, TransferError> {
     }
     let mut found = manifests_in(path);
     if found.is_empty() {
-        found.extend(children(path).map_err(|error| failed(path, error))?.iter().flat_map(|child| manifests_in(child)));
+        let children = children(path).map_err(|error| failed(path, error))?;
+        found.extend(children.iter().flat_map(|child| manifests_in(child)));
+        // Either may be stale, depending on the server's `appendonly`.
+        if let Some((rdb, aof)) = children.iter().find(|child| has_extension(child, "rdb")).zip(found.first()) {
+            return Err(failed(path, format!("it holds both {rdb:?} and {aof:?}: name the one that is current")));
+        }
     }
     match &found[..] {
         [] => Err(failed(path, "it is no regular file, and holds no readable AOF manifest: name an RDB or AOF file")),
@@ -49,6 +54,17 @@ pub(super) fn read(manifest: &Path) -> Result<Vec<PathBuf>, TransferError> {
             }
             _ => return Err(failed(manifest, format!("line {number} of the manifest is damaged"))),
         }
+    }
+    // A server creates an increment just before it lists it, but writes to it only afterwards.
+    let is_unlisted = |path: &PathBuf| {
+        let name = path.file_name()?.to_str()?.strip_prefix(manifest.file_stem()?.to_str()?)?;
+        let sequence: i64 = name.strip_prefix('.')?.strip_suffix(".incr.aof")?.parse().ok()?;
+        Some(sequence > last_sequence && path.metadata().ok()?.len() > 0)
+    };
+    if let Some(later) =
+        children(&manifest.with_file_name(".")).iter().flatten().find(|it| is_unlisted(it) == Some(true))
+    {
+        return Err(failed(manifest, format!("it does not list {later:?}, which has later writes: copy both again")));
     }
     let files: Vec<_> = base.into_iter().chain(increments).map(|name| manifest.with_file_name(name)).collect();
     if files.is_empty() { Err(failed(manifest, "the manifest lists no file")) } else { Ok(files) }
@@ -87,7 +103,11 @@ fn parse_line(line: &[u8]) -> Option<(u8, i64, PathBuf)> {
 }
 
 fn is_manifest(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "manifest")
+    has_extension(path, "manifest")
+}
+
+fn has_extension(path: &Path, wanted: &str) -> bool {
+    path.extension().is_some_and(|extension| extension == wanted)
 }
 
 fn manifests_in(directory: &Path) -> Vec<PathBuf> {

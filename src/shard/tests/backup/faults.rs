@@ -188,13 +188,14 @@ fn an_unreadable_key_keeps_its_last_version_and_is_reported() {
     write(&mut fleet, 0, "MSET {06S}a old {06S}b old");
     backups.run(&mut fleet, 0);
     for round in 0..8 {
+        backups.mode = if round == 7 { RunMode::Full } else { RunMode::Incremental };
         write(&mut fleet, 0, &format!("MSET {{06S}}a {UNREADABLE} {{06S}}b {round} {{06S}}c {UNREADABLE}"));
         let manifest = backups.run(&mut fleet, 0);
         assert_eq!(
             Vec::from_iter(backups.keys(&manifest).into_values()),
             [[string("old")], [string(&round.to_string())]]
         );
-        assert!(manifest.partitions[0].layers.len() <= 3);
+        assert!(manifest.partitions[0].layers.len() <= if round == 7 { 1 } else { 3 });
         let error = contents::verify(&backups.store).unwrap().fault_of_newest.unwrap().to_string();
         assert!(error.contains("all keys but 2") && error.contains("key \"{06S}c\" of database 0: ERR"), "{error}");
     }

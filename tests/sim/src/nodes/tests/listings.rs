@@ -100,6 +100,21 @@ fn a_stale_replica_neither_hides_a_new_key_nor_shows_a_deleted_one() {
 }
 
 #[test]
+fn a_stale_replica_and_an_empty_one_are_no_quorum() {
+    let (mut world, clients, _) = fill(cluster::<3>(1));
+    world.isolate(2);
+    assert_eq!(world.ask(clients[0], "SET missed x"), ["+OK"]);
+    world.halt(0);
+    world.crash(1, SECOND, true);
+    world.machines[1].replace_disk();
+    world.mend_link(1, 2);
+    world.run_to("the return", |world| world.node(2).view.get().routes.is_up(node_id(1))).unwrap();
+    world.run_for(5 * SECOND);
+    let said = world.ask(clients[2], "GET missed; KEYS *; SCAN 0");
+    assert!(said.iter().all(|reply| reply.starts_with("-NOQUORUM")), "{said:?}");
+}
+
+#[test]
 fn a_cut_off_node_that_serves_lists_only_for_a_client_without_pr() {
     let (mut world, clients, keys) = fill(cluster_with::<3>(1, &[("when-cut-off", "serve")]));
     world.isolate(0);
