@@ -89,7 +89,8 @@ fn prometheus_runs_every_query_and_alerts_for_faults() {
     let prometheus =
         Prometheus { _process: Process::spawn_logged(command, "Prometheus", &path.join("log")).unwrap(), port };
 
-    wait_until("an alert for the missing backups", || prometheus.active().contains("AnnulusBackupOld"));
+    let of_backups = ["AnnulusBackupFails", "AnnulusBackupOld"];
+    wait_until("the alerts for the backups", || of_backups.iter().all(|name| prometheus.active().contains(*name)));
     let rules = prometheus.get("rules")["groups"][0]["rules"].as_array().unwrap().clone();
     assert!(rules.len() > 40 && rules.iter().all(|rule| rule["health"] != "err"), "{rules:?}");
     // Without TLS, the panel of the certificate is empty.
@@ -101,7 +102,7 @@ fn prometheus_runs_every_query_and_alerts_for_faults() {
     let of_machine = ["AnnulusDiskNearlyFull", "AnnulusStalls", "AnnulusCoreBusy"];
     assert_eq!(
         Vec::from_iter(prometheus.active().iter().filter(|name| !of_machine.contains(&name.as_str()))),
-        ["AnnulusBackupOld"]
+        of_backups
     );
 
     let mut clients = [node.client(), node.client()];

@@ -115,11 +115,15 @@ fn a_part_of_a_reply_travels_up_to_16_mib_and_beyond_that_an_error() {
     let mut fleet = Fleet::new(2, 1);
     let client = fleet.nodes[0].connect(0);
     let asker = PeerCore { node: node_id(0), core: 0 };
-    assert_eq!(fleet.ask((0, client), "KEYS *"), ["*0|"]);
+    fleet.turn();
+    let coverage = fleet.nodes[0].cores[0].shard.core.cluster.coverage();
+    let elsewhere = (0..).find(|partition| !coverage.covers(*partition)).unwrap();
+    let command = format!("CLUSTER GETKEYSINSLOT {} 1", 16 * elsewhere);
+    assert_eq!(fleet.ask((0, client), &command), ["*0|"]);
     for (token, bytes) in [(2, REMOTE_REPLY_BYTES_MAX), (3, REMOTE_REPLY_BYTES_MAX + 1)] {
         // The question is lost, and answered nevertheless.
         fleet.silent.insert(1);
-        fleet.nodes[0].say(client, "KEYS *");
+        fleet.nodes[0].say(client, &command);
         for _ in 0..3 {
             fleet.turn();
         }
