@@ -9,17 +9,20 @@ pub mod admin;
 pub(crate) mod call;
 pub mod connection;
 pub mod data;
+pub(crate) mod detached;
 pub(crate) mod draft;
 mod draft_tree;
 pub mod error_replies;
 pub mod failures;
 pub(crate) mod fields;
 pub mod glob;
+pub(crate) mod growth;
 pub mod packed;
 pub(crate) mod paged;
 pub mod server;
 pub mod session;
 pub mod table;
+pub(crate) mod transaction;
 pub mod unit;
 
 // A module in a folder also has a short path, which released programs use.

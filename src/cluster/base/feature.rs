@@ -28,6 +28,8 @@ pub enum Feature {
     WrittenObjects,
     /// A keyspace has the field `cut-off-after`.
     CutOffAfter,
+    /// Intents, commit records, and the validation of a prepared round.
+    Transactions,
 }
 
 impl Feature {
@@ -43,6 +45,7 @@ impl Feature {
             | Self::CumulativeWrites
             | Self::WrittenObjects
             | Self::CutOffAfter
+            | Self::Transactions
             | Self::AnchorLists
             | Self::RestoredRings
             | Self::ExpiredKeyScans => 10,

@@ -21,7 +21,7 @@ use annulus_object::{Dot, Fullness};
 use super::Observers;
 use super::deferred::fold_into_tree;
 use super::growth::GrowthCheck;
-use super::long_command::{DetachedKey, LongCommand};
+use super::long_command::LongCommand;
 use super::object::ReadObject;
 use super::own_writes::OwnWrites;
 use super::paxos::Round;
@@ -31,6 +31,7 @@ use super::task::{Job, Task};
 use super::task_queues::TaskQueues;
 use super::trees::{TreeSource, Trees, UnfinishedReply, paging};
 use crate::commands::call::{self, NotLoaded, ReplyWriter, Scope, Stop};
+use crate::commands::detached::DetachedKey;
 use crate::commands::draft::{Change, Draft, Source};
 use crate::commands::failures;
 use crate::commands::paged::OpenTree;
@@ -155,7 +156,7 @@ impl<'a, D: Disk> Batch<'a, D> {
     #[inline]
     pub(super) fn run(&mut self, core: &mut Core, request: &Request<'_>, out: &mut Vec<u8>) -> Result<(), NotLoaded> {
         let (mode, object, waiters) = (self.mode, self.source.object, self.consult_observers(request));
-        let mut growth = self.fullness.map(|fullness| GrowthCheck::new(self, fullness));
+        let mut growth = self.fullness.map(|fullness| GrowthCheck::new(core, self, fullness));
         let finished = self.finished.take();
         let command = |core: &mut Core, draft: &mut Draft<'_>, out: &mut Vec<u8>| match finished {
             None => run_handler(core, request, draft, waiters, out),

@@ -8,44 +8,44 @@
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_engine::{Disk, Durability};
-use annulus_object::{Fullness, value};
+use annulus_object::Fullness;
 
 use super::batch::Batch;
 use super::trees::paging;
 use crate::commands::call::NotLoaded;
 use crate::commands::draft::{Change, Draft, Source};
 use crate::commands::failures;
+use crate::commands::growth::GrowthLimit;
 use crate::shard::core::Core;
 
 /// The check of one command of a full batch.
 pub(super) struct GrowthCheck {
-    fullness: Fullness,
-    /// The key has no index entry, not even a tombstone's.
-    is_new_key: bool,
-    are_values_in_memory: bool,
-    /// Hashes and sets stay packed at any size.
-    merges: bool,
+    limit: GrowthLimit,
     /// Earlier commands of the batch have edited the key's tree.
     has_tree_edits: bool,
     has_refused: bool,
 }
 
-/// Whether a change needs no room, whichever limit is reached.
-pub(super) fn only_removes(change: &Change) -> bool {
-    let Change::Set { value: new, .. } = change else { return true };
-    change.collection_type().is_some() && (value::only_removes(new.bytes(&[])) || value::is_hidden(new.bytes(&[])))
+impl<D: Disk> Batch<'_, D> {
+    /// The rule for its next command at a fullness.
+    pub(super) fn growth_limit(&self, core: &Core, fullness: Fullness) -> GrowthLimit {
+        let (engine, key) = (&*self.source.key.engine, self.source.key.key);
+        let is_stored = self.source.object.map_or_else(|| engine.has_entry(key), |object| object.latest().is_some());
+        GrowthLimit {
+            fullness,
+            is_new_key: !is_stored && !matches!(self.change, Change::Set { .. }),
+            are_values_in_memory: engine.durability() == Durability::Memory,
+            merges: self.source.merges,
+            packed_bytes_max: paging(core).packed_bytes_max(),
+        }
+    }
 }
 
 impl GrowthCheck {
     #[cold]
-    pub(super) fn new<D: Disk>(batch: &Batch<'_, D>, fullness: Fullness) -> Self {
-        let (engine, key) = (&*batch.source.key.engine, batch.source.key.key);
-        let is_stored = batch.source.object.map_or_else(|| engine.has_entry(key), |object| object.latest().is_some());
+    pub(super) fn new<D: Disk>(core: &Core, batch: &Batch<'_, D>, fullness: Fullness) -> Self {
         Self {
-            fullness,
-            is_new_key: !is_stored && !matches!(batch.change, Change::Set { .. }),
-            are_values_in_memory: engine.durability() == Durability::Memory,
-            merges: batch.source.merges,
+            limit: batch.growth_limit(core, fullness),
             has_tree_edits: batch.change.is_of_tree(),
             has_refused: false,
         }
@@ -68,7 +68,7 @@ impl GrowthCheck {
         }
         let result = command(core, &mut Draft::new(draft, &[], now_ms), out);
         self.has_refused = match &result {
-            Ok(change) => self.refuses(core, change),
+            Ok(change) => self.limit.refuses(change),
             // Only growth waits for a checkpoint, and the pops behind it would wait too.
             Err(NotLoaded) => draft.tree().is_some_and(|open| open.obstacle.is_log_full),
         };
@@ -86,21 +86,12 @@ impl GrowthCheck {
             additions.truncate(additions_before);
         }
         out.truncate(reply_start);
-        failures::write(out, Failure::of_fullness(self.fullness));
+        failures::write(out, Failure::of_fullness(self.limit.fullness));
         Ok(Change::None)
     }
 
     /// The limit that has refused the command, if one has.
     pub(super) fn refusal(self) -> Option<Fullness> {
-        self.has_refused.then_some(self.fullness)
-    }
-
-    /// The engine's rule. With values on the disk, only a key or a page needs memory.
-    fn refuses(&self, core: &Core, change: &Change) -> bool {
-        let needs_memory = change.collection().map_or(change.is_of_tree(), |new| {
-            let stays_packed = self.merges && new.of_type().is_mergeable();
-            self.are_values_in_memory || !stays_packed && new.packed().len() > paging(core).packed_bytes_max()
-        });
-        !only_removes(change) && (self.fullness == Fullness::Disk || self.is_new_key || needs_memory)
+        self.has_refused.then_some(self.limit.fullness)
     }
 }

@@ -18,7 +18,6 @@ use annulus_object::value;
 
 use super::batch::{Batch, CommitMode, Missing};
 use super::executor::Blocked;
-use super::growth::only_removes;
 use super::key_queue::{Mode, Position, Waiting};
 use super::paxos::Round;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
@@ -29,6 +28,7 @@ use super::{Answers, Applied, Execution, Fetched, Reading};
 use crate::commands::call::{self, Stop};
 use crate::commands::data::{self, Outcome, Version, version_of};
 use crate::commands::draft::{Change, Metadata, NewValue, Rivals, Source, Value, rivals_among};
+use crate::commands::growth::only_removes;
 use crate::commands::paged::OpenTree;
 use crate::commands::table::{Access, Group};
 use crate::commands::{Args, failures};

@@ -9,9 +9,10 @@ use super::paxos::Round;
 use super::request::Target;
 use super::task::{Job, Task};
 use super::task_queues::BatchState;
-use super::trees::{Trees, UNREADABLE};
+use super::trees::Trees;
 use super::{Answers, Execution, Reading};
 use crate::commands::consistency::Asker;
+use crate::commands::detached::UNREADABLE;
 use crate::commands::paged::{OpenTree, Unavailable};
 use crate::shard::core::Core;
 

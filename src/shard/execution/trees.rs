@@ -51,7 +51,7 @@ use long_replies::LongReplies;
 pub(super) use long_replies::UnfinishedReply;
 pub(super) use records::RecordOperation;
 use records::Records;
-pub(super) use source::{TreeSource, UNREADABLE};
+pub(super) use source::TreeSource;
 use sweeper::Sweeper;
 use throttle::Throttle;
 pub(super) use verifier::SnapshotFindings;

@@ -14,12 +14,13 @@ use annulus_engine::Disk;
 
 use super::batch::CommitMode;
 use super::deferred::Folded;
-use super::long_command::{DetachedKey, LongCommand};
+use super::long_command::LongCommand;
 use super::object::{ReadObject, without_evicted, without_flushed};
 use super::paxos::Round;
 use super::request::{Parked, Reply, Request};
 use super::task_queues::BatchState;
 use super::{Answers, Execution};
+use crate::commands::detached::DetachedKey;
 use crate::commands::{failures, unit};
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;

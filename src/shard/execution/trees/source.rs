@@ -10,6 +10,7 @@ use super::fetch::{WINDOW_BYTES, supply_from_memory};
 use crate::commands::Args;
 use crate::commands::call::Stop;
 use crate::commands::data::Version;
+use crate::commands::detached::UNREADABLE;
 use crate::commands::draft::{Change, Content, Metadata, NewValue, Rivals, Source, Value};
 use crate::commands::paged::{OpenTree, Pagination, Paging};
 use crate::shard::core::Core;
@@ -19,9 +20,6 @@ use crate::shard::execution::standalone::{EngineKey, Unwritten};
 
 /// The most pages that a run of a command loads. `fetch` loads further ones in steps.
 const LOADED_AT_ONCE: usize = 256;
-
-pub(in crate::shard::execution) const UNREADABLE: &str =
-    "ERR the collection is damaged, or was written by a newer version: upgrade this node, or DEL it";
 
 /// A key in the engine or as its replicas returned it, and its tree.
 pub(in crate::shard::execution) struct TreeSource<'a, D: Disk> {
