@@ -10,7 +10,7 @@ use crate::model::{Action, Condition, Ttl};
 use crate::resp::{COMPARE_AND_DELETE, COMPARE_AND_SET, Command, Reply};
 
 /// The beginnings of the errors that mean that a command had no effect.
-const REFUSALS: [&str; 12] = [
+pub(crate) const REFUSALS: [&str; 12] = [
     "NOQUORUM",
     "BUSY",
     "MISCONF",

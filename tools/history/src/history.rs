@@ -48,6 +48,7 @@ struct Connection {
     unparsed: Vec<u8>,
     is_lost: bool,
     has_refused_select: bool,
+    errors: usize,
 }
 
 /// Everything that clients sent and received. All times count from one instant on one true clock, and events
@@ -124,6 +125,11 @@ impl History {
         self.connections[connection.0].pending.len()
     }
 
+    /// The number of the connection's replies that were errors.
+    pub fn errors(&self, connection: ConnectionId) -> usize {
+        self.connections[connection.0].errors
+    }
+
     /// The number of requests that were sent.
     pub fn requests(&self) -> usize {
         self.records.len()
@@ -169,6 +175,7 @@ impl History {
         let record = &mut self.records[index];
         let is_select = record.request.commands[0][0].eq_ignore_ascii_case(b"SELECT");
         state.has_refused_select |= is_select && matches!(reply, Reply::Error(_));
+        state.errors += usize::from(matches!(reply, Reply::Error(_)));
         record.replies.push(reply);
         if record.replies.len() == record.request.commands.len() {
             record.replied = Some(now);

@@ -21,6 +21,8 @@
 //! check(&history, Level::Strict, clock_slack)?;
 //! ```
 //!
+//! [`transactions`] has the workloads on several keys, with a contract and a checker of their own.
+//!
 //! # The contract
 //!
 //! Each key is checked by itself against a sequential model of Redis strings. NOQUORUM, BUSY, MISCONF, OOM,
@@ -93,6 +95,7 @@ mod resp;
 mod search;
 #[cfg(test)]
 mod tests;
+pub mod transactions;
 mod value;
 mod workload;
 

@@ -2,6 +2,14 @@
 
 use std::fmt;
 
+macro_rules! run_calls {
+    () => {
+        "local replies = {} for i, call in ipairs(ARGV) do local words = {} \
+         for word in string.gmatch(call, '[^,]+') do words[#words + 1] = word end \
+         replies[i] = redis.call(unpack(words)) end"
+    };
+}
+
 /// Arrays nest at most this deep in a reply.
 const DEPTH_MAX: usize = 8;
 /// Sets the key to `ARGV[2]` if its value is `ARGV[1]`.
@@ -10,9 +18,24 @@ pub(crate) const COMPARE_AND_SET: &str =
 /// Deletes the key if its value is `ARGV[1]`.
 pub(crate) const COMPARE_AND_DELETE: &str =
     "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end return redis.call('del', KEYS[1])";
+/// Runs each argument as a command with commas for spaces, and returns the replies.
+pub(crate) const CALLS: &str = concat!(run_calls!(), " return replies");
+/// The same for one key. It is another script, because a node remembers which scripts touch further keys.
+pub(crate) const CALL: &str = concat!(run_calls!(), " return {replies[1]}");
+/// Sets its key and runs the commands, unless the key exists.
+pub(crate) const ONCE: &str = concat!("if redis.call('setnx', KEYS[1], 1) == 0 then return end ", run_calls!());
+/// Moves `ARGV[1]` from the first account to the second, if the first has as much.
+const TRANSFER: &str = "if tonumber(redis.call('get', KEYS[1]) or 0) < tonumber(ARGV[1]) then return 0 end \
+    redis.call('decrby', KEYS[1], ARGV[1]) redis.call('incrby', KEYS[2], ARGV[1]) return 1";
 /// The words that stand for the scripts in a request's text.
-const SCRIPTS: [(&str, &str); 2] =
-    [("<compare-and-set>", COMPARE_AND_SET), ("<compare-and-delete>", COMPARE_AND_DELETE)];
+const SCRIPTS: [(&str, &str); 6] = [
+    ("<compare-and-set>", COMPARE_AND_SET),
+    ("<compare-and-delete>", COMPARE_AND_DELETE),
+    ("<calls>", CALLS),
+    ("<call>", CALL),
+    ("<once>", ONCE),
+    ("<transfer>", TRANSFER),
+];
 
 /// A command's name and arguments.
 pub type Command = Vec<Vec<u8>>;
@@ -25,8 +48,8 @@ pub struct Request {
 }
 
 impl Request {
-    /// Splits `text` into commands at semicolons, and each command into arguments at spaces. The words
-    /// `<compare-and-set>` and `<compare-and-delete>` stand for the two Lua scripts that the checker knows.
+    /// Splits `text` into commands at semicolons, and each command into arguments at spaces. Words such as
+    /// `<compare-and-set>` stand for the Lua scripts that the checkers know. `EVAL <calls> 0 GET,a INCR,b` runs any commands.
     pub fn parse(text: &str) -> Self {
         let argument = |word: &str| {
             SCRIPTS.iter().find(|(name, _)| *name == word).map_or(word, |(_, script)| script).as_bytes().to_vec()
