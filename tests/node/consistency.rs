@@ -1,4 +1,4 @@
-//! The consistency workload of `annulus-load torture` on three real nodes, one of which is killed and restarted.
+//! The workloads of `annulus-load torture` that record a history, on three real nodes of which one fails and returns.
 
 use support::directory::Directory;
 use support::figures::Figures;
@@ -17,7 +17,7 @@ const PHASE_COMMANDS: u64 = 1_500;
 /// is back. So a phase also ends after this many connections, several times as many as its rounds open.
 const PHASE_CONNECTIONS: u64 = 100;
 
-fn await_phase(port: u16) {
+fn await_phase(port: u16, length: u64) {
     let mut client = Client::connect(port);
     let mut served = || {
         let stats = Figures::of_section(&mut client, "stats");
@@ -28,7 +28,7 @@ fn await_phase(port: u16) {
     wait_until("the load goes on", || {
         looks += 1;
         let (commands, connections) = served();
-        commands >= commands_before + looks + PHASE_COMMANDS || connections >= connections_before + PHASE_CONNECTIONS
+        commands >= commands_before + looks + length || connections >= connections_before + PHASE_CONNECTIONS
     });
 }
 
@@ -41,11 +41,29 @@ fn histories_have_a_legal_order_while_a_node_is_killed() {
     let cluster = LocalCluster::start(&directory.path().join("cluster"), port, 3);
     let load = Torture::start(&[port, port + 100, port + 200], directory.path(), LOAD);
     for command in ["kill 2", "heal 2"] {
-        await_phase(port);
+        await_phase(port, PHASE_COMMANDS);
         cluster.tell(command);
     }
-    await_phase(port);
+    await_phase(port, PHASE_COMMANDS);
     let outcome = load.end();
     assert!(outcome.count("acknowledged") >= 300, "the load completed no round");
     assert!(outcome.count("undecided") * 10 <= outcome.count("keys"), "too many searches exceeded their budget");
+}
+
+#[test]
+fn transactions_are_strictly_serializable_while_a_node_is_killed() {
+    Torture::prepare();
+    let _alone = machine::alone();
+    let directory = Directory::new("serializable");
+    let port = free_ports();
+    let cluster = LocalCluster::start(&directory.path().join("cluster"), port, 3);
+    let options = "--workload bank,list-append --seconds 120";
+    let load = Torture::start(&[port, port + 100, port + 200], directory.path(), options);
+    for command in ["kill 2", "heal 2"] {
+        await_phase(port, PHASE_COMMANDS / 3);
+        cluster.tell(command);
+    }
+    await_phase(port, PHASE_COMMANDS / 3);
+    let outcome = load.end();
+    assert!(outcome.count("acknowledged") > outcome.count("refused") + outcome.count("in_doubt"));
 }

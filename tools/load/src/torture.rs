@@ -5,7 +5,7 @@
 //! records connectivity in [`reach`], [`verify`] reads the final state, and [`verdict`] checks it.
 //! [`service_level`] counts the failed and late requests of each fault.
 //!
-//! [`consistency`] is a workload with clients and a verdict of its own. It shares the faults.
+//! [`consistency`] has the workloads with clients and a verdict of their own. They share the faults.
 
 mod client;
 mod consistency;
@@ -57,7 +57,13 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode, Box<dyn std::error::Err
         cart_policy.transpose().map_err(|failure| format!("the carts' keyspace cannot be created: {failure}"))?;
     let shared = start(&settings, format!("{:x}", unix_ns / 1_000_000))?;
     let passed = if let Some(consistency) = &settings.consistency {
-        let load = under_faults(&settings, &shared, || consistency::run(consistency, &shared, settings.skew));
+        let load = under_faults(&settings, &shared, || {
+            if consistency.has_bank || consistency.has_list_append {
+                consistency::transactions::run(consistency, &shared, settings.settle)
+            } else {
+                consistency::run(consistency, &shared, settings.skew)
+            }
+        });
         let report = load.result.with_faults(load.faults);
         write_json(options, &report)?;
         report.write(&mut std::io::stdout().lock())?;

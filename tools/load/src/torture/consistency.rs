@@ -5,6 +5,7 @@
 
 mod report;
 mod round;
+pub(crate) mod transactions;
 
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The options that only this workload has, or that it reads differently.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
+    /// Either of these runs [`transactions`] instead of commands on one key.
+    pub has_bank: bool,
+    pub has_list_append: bool,
     /// The contract to check.
     pub level: Level,
     /// Whether some rounds send FLUSHALL and FLUSHDB.
@@ -36,7 +40,7 @@ pub(crate) struct Settings {
 
 /// Runs and checks rounds until the run is over.
 pub(crate) fn run(settings: &Settings, shared: &Shared, clock_slack: Duration) -> Report {
-    let mut report = Report::new(shared, settings.level);
+    let mut report = Report::new(shared, settings);
     let mut number = 0;
     while !shared.is_over() {
         let options = WorkloadOptions {

@@ -24,6 +24,7 @@ const SECONDS_MAX: f64 = 24.0 * 3600.0;
 /// More clients on a few keys have more orders than the checker can search.
 const CONSISTENCY_CLIENTS_MAX: u32 = 16;
 const CONSISTENCY_KEYS_MAX: u32 = 100;
+const HISTORY_WORKLOADS: &str = "consistency, bank or list-append";
 /// The defaults of --clients, --keys and --clock-skew.
 const CLIENTS: u32 = 12;
 const KEYS: u32 = 8;
@@ -41,11 +42,13 @@ const REPLICAS: usize = 3;
 enum WorkloadName {
     Durability(Kind),
     Consistency,
+    Bank,
+    ListAppend,
 }
 
 impl ValueEnum for WorkloadName {
     fn value_variants<'a>() -> &'a [Self] {
-        use WorkloadName::{Consistency, Durability};
+        use WorkloadName::{Bank, Consistency, Durability, ListAppend};
         &[
             Durability(Kind::Set),
             Durability(Kind::Siblings),
@@ -54,6 +57,8 @@ impl ValueEnum for WorkloadName {
             Durability(Kind::Cart),
             Durability(Kind::Queue),
             Consistency,
+            Bank,
+            ListAppend,
         ]
     }
 
@@ -64,6 +69,12 @@ impl ValueEnum for WorkloadName {
                 PossibleValue::new("consistency")
                     .help("Pipelines of mixed commands, whose history must have a legal order; runs by itself"),
             ),
+            Self::Bank => {
+                Some(PossibleValue::new("bank").help("Transfers, moves and renames, whose totals must not change"))
+            }
+            Self::ListAppend => {
+                Some(PossibleValue::new("list-append").help("Transactions that must be strictly serializable"))
+            }
         }
     }
 }
@@ -104,7 +115,7 @@ pub(crate) struct Options {
     /// What is tried; set, siblings, register and delete unless told
     #[arg(long, value_enum, value_name = "W,…", value_delimiter = ',')]
     workload: Vec<WorkloadName>,
-    /// The contract of the consistency workload; sloppy with --faults on more than three nodes, else strict
+    /// The contract of consistency and list-append; sloppy with --faults on more than three nodes, else strict
     #[arg(long, value_enum)]
     level: Option<LevelName>,
     /// Let the consistency workload send FLUSHALL and FLUSHDB, which DELETE ALL KEYS of the cluster
@@ -113,10 +124,10 @@ pub(crate) struct Options {
     /// Seconds of load
     #[arg(long, value_name = "S", default_value_t = 30.0)]
     seconds: f64,
-    /// Clients, each on a thread, tied to the nodes in turn; 12 unless told, or 2 to 5 for consistency
+    /// Clients, each on a thread, tied to the nodes in turn; 12 unless told, 2 to 5 for consistency, 10 for bank and list-append
     #[arg(long, value_name = "C")]
     clients: Option<u32>,
-    /// Keys in use at a time, of each workload; 8 unless told, or 2 to 6 for consistency
+    /// Keys in use at a time, of each workload; 8 unless told, or 2 to 6 for consistency, bank and list-append
     #[arg(long, value_name = "K")]
     keys: Option<u32>,
     /// Attempts a second over all clients; as fast as answers come unless told
@@ -257,8 +268,8 @@ impl Options {
             if nodes < REPLICAS {
                 return Err(format!("--service-level: needs at least {REPLICAS} nodes"));
             }
-            if self.workload.contains(&WorkloadName::Consistency) {
-                return Err("--service-level: cannot be combined with --workload consistency".to_owned());
+            if self.records_history() {
+                return Err(format!("--service-level: cannot be combined with --workload {HISTORY_WORKLOADS}"));
             }
             let faults = if faults.is_empty() { SERVICE_FAULTS.to_vec() } else { faults.clone() };
             let length = Duration::from_secs_f64(within("fault-seconds", self.fault_seconds, 0.1, 3600.0)?);
@@ -284,16 +295,23 @@ impl Options {
         within("clients", self.clients.unwrap_or(default), least, CLIENTS_MAX)
     }
 
+    fn records_history(&self) -> bool {
+        self.workload.iter().any(|name| !matches!(name, WorkloadName::Durability(_)))
+    }
+
     fn consistency(&self, nodes: usize) -> Result<Option<consistency::Settings>, String> {
-        if !self.workload.contains(&WorkloadName::Consistency) {
-            return match (self.level, self.flush) {
-                (Some(_), _) => Err("--level: needs --workload consistency".to_owned()),
-                (None, true) => Err("--flush: needs --workload consistency".to_owned()),
-                (None, false) => Ok(None),
-            };
+        let is_consistency = self.workload.contains(&WorkloadName::Consistency);
+        if self.flush && !is_consistency {
+            return Err("--flush: needs --workload consistency".to_owned());
         }
-        if self.workload.iter().any(|name| *name != WorkloadName::Consistency) {
+        if !self.records_history() {
+            return self.level.map_or(Ok(None), |_| Err(format!("--level: needs --workload {HISTORY_WORKLOADS}")));
+        }
+        if is_consistency && self.workload.iter().any(|name| *name != WorkloadName::Consistency) {
             return Err("--workload: consistency cannot be combined with other workloads".to_owned());
+        }
+        if !self.kinds().is_empty() {
+            return Err("--workload: bank and list-append can be combined only with each other".to_owned());
         }
         let count = |option, value: Option<u32>, most| {
             value.map(|value| within(option, value, 1, most).map(|value| value as usize)).transpose()
@@ -305,7 +323,13 @@ impl Options {
                 Some(LevelName::Strict) | None => Level::Strict,
             },
             allows_flush: self.flush,
-            clients: count("clients", self.clients, CONSISTENCY_CLIENTS_MAX)?,
+            has_bank: self.workload.contains(&WorkloadName::Bank),
+            has_list_append: self.workload.contains(&WorkloadName::ListAppend),
+            clients: count(
+                "clients",
+                self.clients,
+                if is_consistency { CONSISTENCY_CLIENTS_MAX } else { CLIENTS_MAX },
+            )?,
             keys: count("keys", self.keys, CONSISTENCY_KEYS_MAX)?,
             rate: self.rate,
         }))
@@ -378,6 +402,8 @@ mod tests {
             ("--endpoints 127.0.0.1:1 --workload consistency --clients 17", "--clients"),
             ("--endpoints 127.0.0.1:1 --flush", "--flush"),
             ("--endpoints 127.0.0.1:1 --level strict", "--level"),
+            ("--endpoints 127.0.0.1:1 --workload bank,set", "--workload"),
+            ("--endpoints 127.0.0.1:1 --workload list-append --flush", "--flush"),
             ("--workload sets", "sets"),
         ] {
             let error = settings(options).unwrap_err();

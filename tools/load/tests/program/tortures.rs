@@ -99,3 +99,12 @@ fn an_open_loop_keeps_its_rate_and_its_time() {
     assert_eq!(number("/availability/apart"), 0.0);
     assert!(number("/elapsed_s") < 10.0);
 }
+
+#[test]
+fn a_cluster_without_transactions_fails_their_workloads() {
+    for workload in ["bank", "list-append"] {
+        let (code, report, said) = torture(Wrong::Nothing, &format!("--count 50 --workload {workload}"));
+        assert_eq!((code, report["unread_rounds"].as_u64()), (Some(1), Some(1)), "{said}");
+        assert!(said.contains("-ERR unknown command"), "{said}");
+    }
+}

@@ -17,6 +17,7 @@ const LISTED_MAX: usize = 100;
 pub(crate) struct Report {
     run: String,
     seed: u64,
+    workload: &'static str,
     level: &'static str,
     nodes: usize,
     /// The duration of the load in seconds.
@@ -25,6 +26,8 @@ pub(crate) struct Report {
     /// The error that ended the fault driver early.
     fault_driver: Option<String>,
     rounds: u64,
+    /// The rounds of transactions whose final reads never succeeded.
+    pub unread_rounds: usize,
     acknowledged: u64,
     refused: u64,
     in_doubt: u64,
@@ -48,8 +51,14 @@ struct Finding {
 
 impl Report {
     /// A report without rounds.
-    pub(crate) fn new(shared: &Shared, level: Level) -> Self {
-        let level = match level {
+    pub(crate) fn new(shared: &Shared, settings: &super::Settings) -> Self {
+        let workload = match (settings.has_bank, settings.has_list_append) {
+            (false, false) => "consistency",
+            (true, false) => "bank",
+            (false, true) => "list-append",
+            (true, true) => "bank and list-append",
+        };
+        let level = match settings.level {
             Level::Strict => "strict",
             Level::LastWriterWins => "last-writer-wins",
             Level::Sloppy => "sloppy",
@@ -58,6 +67,7 @@ impl Report {
         Self {
             run: shared.keys.run.clone(),
             seed: shared.seed,
+            workload,
             level,
             nodes: shared.endpoints.len(),
             ..Self::default()
@@ -100,6 +110,8 @@ impl Report {
         let violated: u64 = self.violated.values().sum();
         if violated > 0 {
             Some(format!("{violated} of {} rounds break the contract", self.rounds))
+        } else if self.unread_rounds > 0 {
+            Some(format!("the keys of {} rounds cannot be read after the faults", self.unread_rounds))
         } else if self.acknowledged == 0 || self.undecided == self.keys {
             Some("no acknowledged command was checked, so nothing is shown".to_owned())
         } else {
@@ -115,8 +127,8 @@ impl Report {
                 writeln!(out, "{}\n", first.excerpt)?;
             }
         }
-        let Self { level, nodes, seed, rounds, elapsed_s, .. } = self;
-        writeln!(out, "consistency, level {level}: {rounds} rounds in {elapsed_s:.1} s on {nodes} nodes, seed {seed}")?;
+        let Self { workload, level, nodes, seed, rounds, elapsed_s, .. } = self;
+        writeln!(out, "{workload}, level {level}: {rounds} rounds in {elapsed_s:.1} s on {nodes} nodes, seed {seed}")?;
         let faults: Vec<String> = self.faults.iter().map(|(fault, count)| format!("{count} {fault}")).collect();
         writeln!(out, "faults: {}", if faults.is_empty() { "none".to_owned() } else { faults.join(", ") })?;
         let Self { acknowledged, refused, in_doubt, messages, keys, undecided, .. } = self;

@@ -1,4 +1,4 @@
-//! One round of the consistency workload: a thread for each client, and one for the subscriber.
+//! One round of a workload with a history: a thread for each client, and one for the subscriber if there is one.
 //!
 //! Invariant: a request is recorded before it is written, and a reply after it is read. Each recorded interval
 //! therefore contains the true one, and a slow thread can hide a violation but never cause one.
@@ -15,26 +15,28 @@ use annulus_net::tls::Stream;
 use crate::endpoints::connect_within;
 use crate::torture::client::Shared;
 
-/// A round's clients stop after this many requests.
+/// The length of a round of the consistency workload.
 const REQUESTS: usize = 400;
 /// A node that takes longer to accept a connection and answer PING is skipped.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 /// The longest time for which the subscriber does not notice the end of the round.
 const SUBSCRIBER_POLL: Duration = Duration::from_millis(5);
 
-struct Recorder {
-    workload: Workload,
+struct Recorder<W> {
+    workload: W,
     history: History,
 }
 
-struct Round<'a> {
+pub(super) struct Round<'a, W> {
     shared: &'a Shared,
     epoch: Instant,
     /// Requests a second over all clients.
     rate: Option<f64>,
+    /// The clients stop after this many requests.
+    requests: usize,
     /// The node of client 0. It changes from round to round.
     first_node: usize,
-    recorder: Mutex<Recorder>,
+    recorder: Mutex<Recorder<W>>,
     clients_have_finished: AtomicBool,
 }
 
@@ -47,17 +49,11 @@ struct Connection {
 pub(crate) fn run(shared: &Shared, seed: u64, options: &WorkloadOptions, rate: Option<f64>) -> History {
     let workload = Workload::new(seed, options);
     let clients = workload.clients();
-    let round = &Round {
-        shared,
-        epoch: Instant::now(),
-        rate,
-        first_node: (seed % shared.endpoints.len() as u64) as usize,
-        recorder: Mutex::new(Recorder { workload, history: History::default() }),
-        clients_have_finished: AtomicBool::new(false),
-    };
+    let round = &Round::new(shared, seed, workload, rate, REQUESTS);
     std::thread::scope(|scope| {
         scope.spawn(move || round.run_subscriber(clients));
-        let threads: Vec<_> = (0..clients).map(|client| scope.spawn(move || round.run_client(client))).collect();
+        let threads: Vec<_> =
+            (0..clients).map(|client| scope.spawn(move || round.run_client(client, Workload::next_pipeline))).collect();
         let results: Vec<_> = threads.into_iter().map(|thread| thread.join()).collect();
         round.clients_have_finished.store(true, Ordering::Relaxed);
         assert!(results.iter().all(Result::is_ok), "a client does not panic");
@@ -66,38 +62,13 @@ pub(crate) fn run(shared: &Shared, seed: u64, options: &WorkloadOptions, rate: O
         // The history has the failure.
         let _ = round.exchange(&mut connection, Workload::final_reads);
     }
-    std::mem::take(&mut round.recorder().history)
+    round.take_history()
 }
 
-impl Round<'_> {
-    fn run_client(&self, client: usize) {
-        while let Some(mut connection) = self.connect(client) {
-            loop {
-                if !self.wait_for_turn() {
-                    return;
-                }
-                if self.exchange(&mut connection, Workload::next_pipeline).is_err() {
-                    break;
-                }
-            }
-        }
-    }
+/// Makes a connection's next requests.
+type Generator<W> = fn(&mut W, &History, ConnectionId) -> Vec<Request>;
 
-    /// Waits until the rate allows the next pipeline. False when the round is over.
-    fn wait_for_turn(&self) -> bool {
-        loop {
-            let sent = self.recorder().history.requests();
-            if sent >= REQUESTS || self.shared.is_over() {
-                return false;
-            }
-            let due = self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(sent as f64 / rate));
-            match due.checked_sub(self.epoch.elapsed()) {
-                Some(early) => std::thread::sleep(early.min(CONNECT_TIMEOUT)),
-                None => return true,
-            }
-        }
-    }
-
+impl Round<'_, Workload> {
     /// Reads the key of each message at once, through another node. A lost connection ends the subscriber.
     fn run_subscriber(&self, client: usize) -> Option<()> {
         let (mut subscriber, mut reader) = (self.connect(client)?, self.connect(client + 1)?);
@@ -115,6 +86,60 @@ impl Round<'_> {
             };
         }
         Some(())
+    }
+}
+
+impl<'a, W> Round<'a, W> {
+    pub(super) fn new(shared: &'a Shared, seed: u64, workload: W, rate: Option<f64>, requests: usize) -> Self {
+        Self {
+            shared,
+            epoch: Instant::now(),
+            rate,
+            requests,
+            first_node: (seed % shared.endpoints.len() as u64) as usize,
+            recorder: Mutex::new(Recorder { workload, history: History::default() }),
+            clients_have_finished: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn take_history(&self) -> History {
+        std::mem::take(&mut self.recorder().history)
+    }
+
+    /// Sends requests through one node after the other, until a node serves them all.
+    pub(super) fn is_served(&self, generate: Generator<W>) -> bool {
+        let mut connections = self.shared.endpoints.iter().filter_map(|endpoint| self.connect_to(*endpoint, 0).ok());
+        connections.any(|mut connection| {
+            self.exchange(&mut connection, generate).is_ok() && self.recorder().history.errors(connection.id) == 0
+        })
+    }
+
+    pub(super) fn run_client(&self, client: usize, generate: Generator<W>) {
+        while let Some(mut connection) = self.connect(client) {
+            loop {
+                if !self.wait_for_turn() {
+                    return;
+                }
+                if self.exchange(&mut connection, generate).is_err() {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Waits until the rate allows the next pipeline. False when the round is over.
+    fn wait_for_turn(&self) -> bool {
+        loop {
+            let sent = self.recorder().history.requests();
+            if sent >= self.requests || self.shared.is_over() {
+                return false;
+            }
+            let due = self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(sent as f64 / rate));
+            match due.checked_sub(self.epoch.elapsed()) {
+                Some(early) => std::thread::sleep(early.min(CONNECT_TIMEOUT)),
+                None => return true,
+            }
+        }
     }
 
     /// Connects to the client's own node, or else to the next one that answers.
@@ -142,7 +167,7 @@ impl Round<'_> {
     fn exchange(
         &self,
         connection: &mut Connection,
-        generate: impl FnOnce(&mut Workload, &History, ConnectionId) -> Vec<Request>,
+        generate: impl FnOnce(&mut W, &History, ConnectionId) -> Vec<Request>,
     ) -> io::Result<Vec<Message>> {
         let id = connection.id;
         let bytes: Vec<u8> = {
@@ -176,7 +201,7 @@ impl Round<'_> {
         }
     }
 
-    fn recorder(&self) -> MutexGuard<'_, Recorder> {
+    fn recorder(&self) -> MutexGuard<'_, Recorder<W>> {
         self.recorder.lock().expect("no thread panics with the recorder")
     }
 }
