@@ -38,6 +38,7 @@ pub(crate) mod suite;
 pub(crate) mod table;
 mod torture;
 mod training;
+mod transactions;
 mod verdict;
 pub(crate) mod wire;
 mod zones;
@@ -258,6 +259,7 @@ fn run_suite(context: &Context, suite: &Suite, arguments: &Arguments) -> Results
             Part::Moving(plan) => moving::run(context, &plan),
             Part::Admission => admission::run(context),
             Part::Copying => copying::run(context),
+            Part::Transactions => transactions::run(context),
             Part::Zones => zones::run(context),
             Part::Exchange(plan) => exchange::run(context, &plan),
             Part::Floor { part, bytes } => {

@@ -8,7 +8,7 @@
 //!
 //! Invariant: a script, or a whole run, that made no check fails.
 
-mod install;
+pub(crate) mod install;
 mod server;
 
 use crate::shell;

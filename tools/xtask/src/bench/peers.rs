@@ -37,7 +37,8 @@ const KEY: &str = "key:__rand_int__";
 const MGET: &[&str] = &["MGET", KEY, KEY, KEY, KEY, KEY, KEY, KEY, KEY, KEY, KEY];
 const EVAL: &[&str] = &["EVAL", "return redis.call('INCR', KEYS[1])", "1", "counter:__rand_int__"];
 const HSET: &[&str] = &["HSET", "hash:__rand_int__", "field", "__rand_int__"];
-const AOF: &[&str] = &["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"];
+pub(super) const AOF: &[&str] =
+    &["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"];
 
 pub(crate) fn parts(_: &Options) -> Vec<Part> {
     blocks().map(Part::Loads).into()

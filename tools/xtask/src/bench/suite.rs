@@ -20,6 +20,7 @@ use super::results::Metric::{
 use super::results::Results;
 use super::security;
 use super::server::{Product, Setup};
+use super::transactions;
 use super::verdict;
 use super::zones;
 
@@ -87,6 +88,7 @@ pub(crate) enum Part {
     Moving(Moving),
     Admission,
     Copying,
+    Transactions,
     Zones,
     Exchange(Exchange),
 }
@@ -95,7 +97,9 @@ impl Part {
     /// Whether the part runs in rounds, and the seconds per run; `None` if runs end when their work is done.
     pub(crate) fn pace(&self, options: &Options) -> (bool, Option<u32>) {
         match self {
-            Part::Loads(_) | Part::Restart { .. } | Part::Floor { .. } | Part::Zones => (true, Some(options.seconds)),
+            Part::Loads(_) | Part::Restart { .. } | Part::Floor { .. } | Part::Zones | Part::Transactions => {
+                (true, Some(options.seconds))
+            }
             Part::Overwrite(_) | Part::Admission => (false, None),
             Part::Compaction(plan) => (true, Some(plan.seconds)),
             Part::Outage(plan) => (true, Some(plan.seconds)),
@@ -250,6 +254,10 @@ pub(crate) const SUITES: &[Suite] = &[
     Suite {
         verdict: zones::verdict,
         ..suite("zones", "A cluster stretched over three data centres, and the loss of one", |_| vec![Part::Zones])
+    },
+    Suite {
+        verdict: transactions::verdict,
+        ..suite("transactions", "Bull, MULTI and LMOVE beside Redis", |_| vec![Part::Transactions])
     },
     suite("floor", "What the raw machine can do, beside a node", floor),
 ];
