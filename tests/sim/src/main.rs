@@ -13,6 +13,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use sim::campaign::campaign_with;
 use sim::faults::Kinds;
+use sim::nodes::TRANSACTION_SEEDS;
 use sim::shape::Work;
 use sim::{Options, Report, StoreKind, VersionChoice, scale};
 
@@ -38,6 +39,9 @@ struct Arguments {
     /// Runs whole nodes, spoken to in RESP, and checks their clients' history; members join and leave, too
     #[arg(long, conflicts_with_all = ["moving", "expiring", "claiming", "set", "store", "scale"])]
     nodes: bool,
+    /// With --nodes: every run has transactions on several keys. Adds 1,000,000,000 to a lower seed
+    #[arg(long, requires = "nodes")]
+    transactions: bool,
     /// Members join, leave, die and get other weights, too
     #[arg(long)]
     moving: bool,
@@ -167,7 +171,10 @@ impl Arguments {
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let mut arguments = Arguments::parse();
+    if arguments.transactions {
+        arguments.seed = TRANSACTION_SEEDS.start + arguments.seed % TRANSACTION_SEEDS.start;
+    }
     #[cfg(feature = "mutations")]
     if (arguments.hunt || arguments.mutation.is_some()) && !annulus_cluster::base::mutation::COMPILED_IN {
         eprintln!("this build has no deliberate bugs: --hunt and --mutation need --profile sim instead of --release");
@@ -243,7 +250,11 @@ fn many(arguments: &Arguments, options: &Options) -> ExitCode {
         print!("{}", report.story);
         return conclude(&report);
     }
-    match summary.gates_with(options, arguments.versions()) {
+    let gates = match summary.nodes {
+        Some(nodes) if TRANSACTION_SEEDS.contains(&arguments.seed) => nodes.transaction_gates(),
+        _ => summary.gates_with(options, arguments.versions()),
+    };
+    match gates {
         Ok(()) => ExitCode::SUCCESS,
         Err(gate) => {
             println!("the campaign proves nothing: {gate}");

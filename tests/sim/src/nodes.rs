@@ -38,6 +38,7 @@ mod status_check;
 mod tally;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod trees;
 mod upgrade;
 mod wiretap;
@@ -68,6 +69,7 @@ use wiretap::Wiretap;
 
 pub use faults::KINDS;
 pub use tally::NodeTally;
+pub use transactions::TRANSACTION_SEEDS;
 pub(crate) use upgrade::mixed_kinds;
 
 /// A run with more events than this has a loop that never sleeps.
@@ -149,8 +151,9 @@ struct World {
 
 /// Runs a seed. A panic counts as a violation.
 pub(crate) fn run(seed: u64, options: &Options, versions: VersionChoice) -> Report {
-    let mut world =
-        if versions.is_mixed(seed, options) { World::mixed(seed, options) } else { World::new(seed, options) };
+    let is_mixed = versions.is_mixed(seed, options);
+    let mut world = World::with_transactions(seed, options, is_mixed)
+        .unwrap_or_else(|| if is_mixed { World::mixed(seed, options) } else { World::new(seed, options) });
     let violation = match catch_unwind(AssertUnwindSafe(|| world.run())) {
         Ok(result) => result.err(),
         Err(panic) => Some(Violation::new(Promise::Assertions, None, crate::panic_text(panic.as_ref()))),

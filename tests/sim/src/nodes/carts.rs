@@ -128,7 +128,11 @@ impl World {
             return;
         }
         let cart = random.weighted(&[2, 1]);
-        let drawn = all[cart].draw(random);
+        let mut drawn = all[cart].draw(random);
+        if self.shape.transactions.is_some() && random.one_in(3) {
+            let commands = drawn.command.trim_start_matches("MULTI; ").trim_end_matches("; EXEC");
+            drawn.command = format!("MULTI; {commands}; EVAL <calls> 2 orders stock INCR,orders DECR,stock; EXEC");
+        }
         let client = known.map_or_else(|| self.add_visitor(node).0, |known| known.client);
         if known.is_none() && is_flapping {
             self.send_command(client, "DYN.CONSISTENCY PR 0 PW 0", Purpose::Setup);
@@ -257,7 +261,7 @@ impl World {
     }
 
     /// Checks every reply so far, and that every node comes to show all writes.
-    fn check_cart_histories(&mut self) -> Result<(), Violation> {
+    pub(super) fn check_cart_histories(&mut self) -> Result<(), Violation> {
         let (least_ms, most_ms) = self.faults.clock_errors_ms;
         let clock_slack = (most_ms.abs_diff(least_ms) + 1) * MILLISECOND;
         for cart in 0..self.carts.all.len() {

@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use annulus_history::transactions::TransactionWorkload;
 use annulus_history::{ConnectionId, History, Request, Workload, WorkloadOptions};
 use annulus_net::resp::reader;
 
@@ -97,6 +98,8 @@ struct Client {
 pub(super) struct Clients {
     random: Random,
     workload: Workload,
+    /// Replaces `workload` in a run with transactions.
+    transactions: Option<TransactionWorkload>,
     pub history: History,
     all: Vec<Client>,
     connections_made: usize,
@@ -112,9 +115,13 @@ impl Clients {
         let options =
             WorkloadOptions { prefix: KEY_PREFIX.to_owned(), keys, short_expiry, ..WorkloadOptions::default() };
         let workload = Workload::new(seed, &options);
-        let roles = std::iter::repeat_n(Role::Worker, workload.clients()).chain([Role::Subscriber, Role::Follower]);
-        let all = roles.map(Client::new).collect();
-        Self { random, workload, history: History::default(), all, connections_made: 0, active: 0..0 }
+        let roles = match shape.transactions {
+            Some(mode) => vec![Role::Worker; mode.workers()],
+            None => [vec![Role::Worker; workload.clients()], vec![Role::Subscriber, Role::Follower]].concat(),
+        };
+        let all = roles.into_iter().map(Client::new).collect();
+        let transactions = shape.transactions.map(|mode| mode.workload(seed));
+        Self { random, workload, transactions, history: History::default(), all, connections_made: 0, active: 0..0 }
     }
 
     /// A request that waits for its reply, in words.
@@ -167,6 +174,7 @@ impl World {
             return Some(connection.recorded);
         }
         let mut serving = self.serving_nodes();
+        serving.retain(|node| !self.is_yet_to_join(*node));
         serving.truncate(self.shape.client_nodes);
         let node = *(!serving.is_empty()).then(|| self.clients.random.pick(&serving))?;
         Some(self.connect(client, node))
@@ -227,7 +235,8 @@ impl World {
     }
 
     pub(super) fn burst(&mut self) {
-        if !self.clients.active.contains(&self.now) || self.shape.is_cache || self.shape.has_collections {
+        let has_workers = self.shape.transactions.is_some() || !(self.shape.is_cache || self.shape.has_collections);
+        if !self.clients.active.contains(&self.now) || !has_workers {
             return;
         }
         for client in 0..self.clients.all.len() {
@@ -264,7 +273,10 @@ impl World {
         }
         state.pipelines_left -= 1;
         let Some(connection) = self.connection_of(client) else { return };
-        let mut requests = self.clients.workload.next_pipeline(&self.clients.history, connection);
+        let mut requests = match &mut self.clients.transactions {
+            Some(transactions) => transactions.next_pipeline(),
+            None => self.clients.workload.next_pipeline(&self.clients.history, connection),
+        };
         self.policies.adapt(&mut requests);
         self.keep_supported(&mut requests);
         if requests.is_empty() {
@@ -305,7 +317,10 @@ impl World {
     /// A new client reads every key through a node. Returns that client.
     pub(super) fn read_every_key(&mut self, node: usize) -> usize {
         let (client, connection) = self.add_visitor(node);
-        let requests = self.clients.workload.final_reads(&self.clients.history, connection);
+        let requests = match &mut self.clients.transactions {
+            Some(transactions) => transactions.final_reads(),
+            None => self.clients.workload.final_reads(&self.clients.history, connection),
+        };
         self.send_requests(client, requests, Purpose::History);
         client
     }

@@ -136,7 +136,7 @@ impl Machine {
 
     /// A tree has all its pages in one partition. In tiny files their overhead counts as garbage, and compaction never ends.
     pub(crate) fn for_shape(mut self, shape: &Shape) -> Self {
-        if shape.trees.is_some() {
+        if shape.trees.is_some() || shape.transactions.is_some() && shape.has_small_pages {
             self.sizes.limits.partition_file_bytes_max = Limits::PRODUCTION.partition_file_bytes_max;
         }
         self

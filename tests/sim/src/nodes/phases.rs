@@ -32,6 +32,9 @@ impl World {
         } else {
             self.found()?;
         }
+        if let Some(mode) = shape.transactions {
+            return self.run_transactions(mode);
+        }
         if self.upgrade.is_mixed() {
             return self.run_upgrade();
         }
@@ -236,7 +239,7 @@ impl World {
     }
 
     /// The contract that the run has to keep.
-    fn level(&self) -> Level {
+    pub(super) fn level(&self) -> Level {
         let is_sloppy = self.wiretap.has_seen_fallback || self.has_written_without_majority || self.upgrade.is_mixed();
         self.level_of_policies().max(if is_sloppy { Level::Sloppy } else { Level::Strict })
     }

@@ -88,6 +88,7 @@ impl Policies {
             && !shape.keeps_defaults
             && !shape.is_cache
             && !shape.has_collections
+            && shape.transactions.is_none()
             && !shape.changes_copies
             && !shape.checks_status;
         let families = [Family::Majorities, Family::WriteAll, Family::Lww, Family::Interval, Family::Any];

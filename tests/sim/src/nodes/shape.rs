@@ -2,6 +2,7 @@
 
 use annulus_cluster::base::limits::ControlLimits;
 
+use super::transactions::TransactionMode;
 use super::trees::TreeMode;
 use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::faults::{Kind, Kinds};
@@ -150,6 +151,8 @@ pub(super) struct Shape {
     pub has_collections: bool,
     /// The clients use large collections.
     pub trees: Option<TreeMode>,
+    /// The clients send transactions on several keys.
+    pub transactions: Option<TransactionMode>,
     /// A page holds a few elements.
     pub has_small_pages: bool,
     /// The time between two log writes in [`TreeMode::Interval`].
@@ -226,6 +229,7 @@ impl Shape {
             is_cache: false,
             has_collections: false,
             trees: None,
+            transactions: None,
             has_small_pages: false,
             interval_ms: 200,
             last_fault: LAST

@@ -105,6 +105,14 @@ impl NodeTally {
         if self.acknowledged == 0 { Err("no operation was acknowledged".to_owned()) } else { Ok(()) }
     }
 
+    /// The reason why a campaign of transactions alone proves nothing.
+    pub fn transaction_gates(&self) -> Result<(), String> {
+        first_unmet(&[
+            (self.acknowledged > self.refused + self.in_doubt, "most transactions failed"),
+            (self.strict_runs >= self.sloppy_runs, "most runs were checked as sloppy"),
+        ])
+    }
+
     /// The reason why the clients and the faults of a campaign prove nothing, whatever its scenarios.
     pub(crate) fn workload_gates(&self, kinds: Kinds, injected: &Injected) -> Result<(), String> {
         if let Some(kind) = super::KINDS.iter().find(|kind| kinds.has(*kind) && injected.of(*kind) == 0) {

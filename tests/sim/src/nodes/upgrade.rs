@@ -95,7 +95,7 @@ impl World {
         upgraded
     }
 
-    fn schedule_upgrade(&mut self) {
+    pub(super) fn schedule_upgrade(&mut self) {
         let pause = self.upgrade.pause(self.shape.duration);
         self.after(pause, Event::Upgrade);
     }
@@ -126,7 +126,7 @@ impl World {
     }
 
     /// Upgrades the remaining nodes of a healed cluster. Then it must have all data, and serve all features.
-    fn finish_upgrade(&mut self) -> Result<(), Violation> {
+    pub(super) fn finish_upgrade(&mut self) -> Result<(), Violation> {
         while let Some(node) = self.upgrade.next_node() {
             self.upgrade_node(node);
             self.heal()?;

@@ -25,9 +25,15 @@ const FREE_BYTES: u64 = 256 << 20;
 const WAVES: usize = 8;
 
 /// The fault's state in one run.
-pub(super) struct FullNodes {
+pub(in crate::nodes) struct FullNodes {
     random: Random,
     changes_at: Instant,
+}
+
+impl FullNodes {
+    pub(in crate::nodes) fn new(random: Random, changes_at: Instant) -> Self {
+        Self { random, changes_at }
+    }
 }
 
 impl World {
@@ -66,7 +72,7 @@ impl World {
     }
 
     /// Changes the set of full nodes, if that is due.
-    pub(super) fn step_full_nodes(&mut self, fault: &mut FullNodes) {
+    pub(in crate::nodes) fn step_full_nodes(&mut self, fault: &mut FullNodes) {
         if self.now < fault.changes_at {
             return;
         }

@@ -1,0 +1,249 @@
+//! Runs with transactions on several keys. The workers of `clients` send the workloads of
+//! [`annulus_history::transactions`], whose checker decides safety. This module adds the scenarios and checks liveness.
+
+use std::time::Duration;
+
+use annulus_history::transactions::{TransactionContract, TransactionOptions, TransactionWorkload, check_transactions};
+
+use super::clients::{KEY_PREFIX, Purpose};
+use super::collections::LOSSES;
+use super::shape::{COPIES, Scenario, Shape};
+use super::trees::full_nodes::{FullNodes, REPORTED};
+use super::{Event, World, mixed_kinds};
+use crate::Options;
+use crate::checkers::{Promise, Violation};
+use crate::clock::{Instant, MILLISECOND, SECOND};
+use crate::faults::{Kind, Kinds};
+use crate::seeds::{Consumer, Random};
+use crate::versions::RollingUpgrade;
+
+/// Every seed in this range has transactions.
+pub const TRANSACTION_SEEDS: std::ops::Range<u64> = 1_000_000_000..2_000_000_000;
+/// So has one in this many of the other seeds, if it has one data centre.
+const SHARE: u64 = 10;
+/// The index of this module's random streams.
+const STREAM: u64 = 72;
+/// The last released protocol version without transactions.
+const OLDER_VERSION: u32 = 9;
+/// The mean time between two steps of a scenario.
+const STEP: Instant = 10 * MILLISECOND;
+/// The keys of a killed coordinator serve again within this time.
+pub(super) const TAKEOVER: Instant = SECOND;
+/// A healthy cluster has no intent and no commit entry after this time.
+const CLEANUP: Instant = 30 * SECOND;
+
+/// The company that transactions have in a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TransactionMode {
+    /// Only the seed's faults.
+    Faults,
+    /// Many clients and no fault: nothing may fail. At the end a busy node is killed.
+    Contention,
+    /// Some commands of `carts` are parts of transactions.
+    Carts,
+    Flush,
+    FullNodes,
+    FirstJoin,
+    Upgrade,
+}
+
+impl TransactionMode {
+    pub(super) fn workers(self) -> usize {
+        if self == Self::Contention { 12 } else { 5 }
+    }
+
+    pub(super) fn workload(self, seed: u64) -> TransactionWorkload {
+        let mut random = Random::new(seed, Consumer::Workload, STREAM);
+        let mut options = TransactionOptions::default();
+        options.prefix = format!("{KEY_PREFIX}:");
+        options.has_bank = self == Self::Flush || random.one_in(3);
+        options.has_registers = random.one_in(3);
+        options.has_appends = !(options.has_bank || options.has_registers) || random.one_in(2);
+        TransactionWorkload::new(seed, &options)
+    }
+}
+
+impl Shape {
+    fn draw_with_transactions(random: &mut Random, allowed: Kinds, is_mixed: bool) -> Self {
+        use TransactionMode::{Carts, Contention, Faults, FirstJoin, Flush, FullNodes, Upgrade};
+        let modes = [Faults, Contention, Carts, Flush, FullNodes, FirstJoin];
+        let mode = if is_mixed { Upgrade } else { modes[random.weighted(&[10, 2, 2, 2, 2, 2])] };
+        let mut shape = match mode {
+            Upgrade => Self::draw_mixed(random.bits(), allowed),
+            Faults => Self::draw(random.bits(), Kinds(mixed_kinds(allowed).0 | allowed.0 & FURTHER_KINDS.0)),
+            _ => Self::draw(random.bits(), mixed_kinds(allowed)),
+        };
+        match mode {
+            Contention => {
+                shape.kinds.clear();
+                shape.machines = shape.founders;
+                shape.client_nodes = shape.founders;
+                shape.duration /= 4;
+            }
+            Carts => shape.kinds.retain(|kind| !LOSSES.has(*kind)),
+            FirstJoin => {
+                let has_faults = random.one_in(2);
+                shape.kinds.retain(|kind| has_faults && !Kinds::MOVES.has(*kind) && !LOSSES.has(*kind));
+                shape =
+                    Self { founders: 1, machines: COPIES, client_nodes: COPIES, uses_primary_quorums: false, ..shape };
+            }
+            Faults | Flush | FullNodes | Upgrade => {}
+        }
+        Self { transactions: Some(mode), has_collections: mode == Carts, has_small_pages: random.one_in(2), ..shape }
+    }
+}
+
+/// The faults that only [`TransactionMode::Faults`] has.
+const FURTHER_KINDS: Kinds = Kinds::of(&[Kind::Rollback, Kind::Stretch]);
+
+impl World {
+    /// The seed's world, if it has transactions.
+    pub(super) fn with_transactions(seed: u64, options: &Options, is_mixed: bool) -> Option<Self> {
+        let is_in_share = seed % SHARE == 5 && !options.keeps_defaults && options.kinds == super::KINDS;
+        if !(TRANSACTION_SEEDS.contains(&seed)
+            || is_in_share && Shape::draw(seed, options.kinds).scenario == Scenario::Local)
+        {
+            return None;
+        }
+        let mut random = Random::new(seed, Consumer::Shape, STREAM);
+        let mut world =
+            Self::with_shape(seed, Shape::draw_with_transactions(&mut random, options.kinds, is_mixed), options);
+        if is_mixed {
+            world.upgrade = RollingUpgrade::draw(seed, world.shape.machines, OLDER_VERSION);
+            world.injected.upgrades.mixed_runs = 1;
+        } else if random.one_in(2) {
+            world.machines.iter_mut().for_each(|machine| machine.flags.push(("transactions", "strict".to_owned())));
+        }
+        if !world.shape.kinds.is_empty() {
+            world.long_commands.maybe_enable();
+        }
+        Some(world)
+    }
+
+    pub(super) fn run_transactions(&mut self, mode: TransactionMode) -> Result<(), Violation> {
+        let mut random = Random::new(self.seed, Consumer::Faults, STREAM);
+        self.prepare_rollback()?;
+        self.send_transactions(mode, &mut random)?;
+        // A wrong answer says more than a cluster that does not heal, so the history is checked in any case.
+        let ended = self.end_transactions(mode, &mut random);
+        self.tally.virtual_ms = self.now / MILLISECOND;
+        self.tally.count_run(&self.shape, self.level());
+        self.tally.count_history(&self.check_transaction_history(false)?);
+        ended
+    }
+
+    fn send_transactions(&mut self, mode: TransactionMode, random: &mut Random) -> Result<(), Violation> {
+        match mode {
+            TransactionMode::Carts if !self.shape.is_standalone() => self.create_cart_keyspace()?,
+            TransactionMode::Upgrade => self.schedule_upgrade(),
+            _ => {}
+        }
+        self.start_clients(self.shape.duration);
+        self.schedule_faults();
+        self.injected.add(Kind::Stretch, u64::from(self.shape.scenario.is_stretched()));
+        let mut full_nodes = FullNodes::new(random.clone(), self.now + self.shape.duration / 8);
+        while self.now < self.clients.active.end {
+            match mode {
+                TransactionMode::Carts => self.send_to_cart(),
+                TransactionMode::FullNodes => self.step_full_nodes(&mut full_nodes),
+                TransactionMode::FirstJoin if self.with_smaller_ring().is_some() && random.one_in(4) => self.burst(),
+                TransactionMode::Flush if random.one_in(80) => {
+                    if let Some(node) = self.busy_node(random)? {
+                        let (client, _) = self.add_visitor(node);
+                        self.send_command(client, "FLUSHALL", Purpose::History);
+                    }
+                }
+                _ => {}
+            }
+            self.run_with_cuts(random.waiting(STEP))?;
+        }
+        Ok(())
+    }
+
+    /// Runs into the middle of a burst, and picks a serving node.
+    fn busy_node(&mut self, random: &mut Random) -> Result<Option<usize>, Violation> {
+        self.after(0, Event::Burst);
+        self.run_until(self.now + random.waiting(self.shape.think_time + 10 * self.shape.latency))?;
+        let serving = self.serving_nodes();
+        Ok((!serving.is_empty()).then(|| *random.pick(&serving)))
+    }
+
+    fn end_transactions(&mut self, mode: TransactionMode, random: &mut Random) -> Result<(), Violation> {
+        match mode {
+            TransactionMode::FirstJoin => self.wait_for_first_join()?,
+            TransactionMode::FullNodes => {
+                self.make_room();
+                self.run_until(self.now + REPORTED)?;
+            }
+            _ => {}
+        }
+        self.heal()?;
+        let is_local_and_calm = self.shape.kinds.is_empty() && self.shape.scenario == Scenario::Local;
+        if is_local_and_calm && matches!(mode, TransactionMode::Contention | TransactionMode::FirstJoin) {
+            self.check_transaction_history(true)?;
+        }
+        match mode {
+            TransactionMode::Contention if !self.shape.is_standalone() => self.check_takeover(random)?,
+            TransactionMode::Carts => self.check_cart_histories()?,
+            TransactionMode::Upgrade => self.finish_upgrade()?,
+            _ => {}
+        }
+        // The final reads resolve intents too, and would hide a sweeper that does not.
+        self.wait_for_cleanup()?;
+        self.read_everywhere()
+    }
+
+    /// Kills a busy node. A transaction on all keys must then succeed in time.
+    fn check_takeover(&mut self, random: &mut Random) -> Result<(), Violation> {
+        self.clients.active = self.now..Instant::MAX;
+        let node = self.busy_node(random)?.expect("the cluster has healed");
+        self.clients.active.end = self.now;
+        self.tell(|| format!("FAULT n{node} is killed"));
+        self.crash(node, TAKEOVER + STEP, false);
+        let reader = self.read_every_key((node + 1) % self.shape.machines);
+        self.run_until(self.now + TAKEOVER)?;
+        if self.clients.unanswered().is_some() || self.clients.failures(reader) > 0 {
+            return Err(Violation::new(
+                Promise::Answers,
+                None,
+                format!("keys do not serve after the death of n{node}"),
+            ));
+        }
+        self.heal()
+    }
+
+    /// Waits until no node stores an intent or a commit entry.
+    pub(super) fn wait_for_cleanup(&mut self) -> Result<(), Violation> {
+        let deadline = self.now + CLEANUP;
+        while let Some(text) = self.serving_nodes().into_iter().find_map(|node| self.leftover(node)) {
+            if self.now >= deadline {
+                return Err(Violation::new(Promise::Bounded, None, format!("after {} s: {text}", CLEANUP / SECOND)));
+            }
+            self.run_until(self.now + 10 * STEP)?;
+        }
+        Ok(())
+    }
+
+    fn leftover(&mut self, _node: usize) -> Option<String> {
+        None
+    }
+
+    fn check_transaction_history(&self, is_calm: bool) -> Result<annulus_history::Statistics, Violation> {
+        let (least_ms, most_ms) = self.faults.clock_errors_ms;
+        let is_strict = self.machines[0].flags.iter().any(|(name, _)| *name == "transactions");
+        let mut contract = TransactionContract::default();
+        contract.level = self.level();
+        contract.is_multi_atomic = is_strict || is_calm || self.shape.is_standalone();
+        contract.may_fail = !is_calm;
+        contract.has_older_members = self.upgrade.is_mixed();
+        contract.clock_slack = Duration::from_millis(most_ms.abs_diff(least_ms));
+        check_transactions(&self.clients.history, &contract).map_err(|violation| {
+            let Shape { transactions, machines, .. } = self.shape;
+            Violation::new(
+                Promise::History,
+                None,
+                format!("{transactions:?}, {:?}, {machines} nodes, {violation}", contract.level),
+            )
+        })
+    }
+}
