@@ -99,6 +99,14 @@ pub(crate) const SUBSCRIBER_BACKLOG_BYTES: usize = 1 << 20;
 pub(crate) const SUBSCRIBER_SEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes of one transaction's commands and watched keys, with 64 more for each argument: about a million small SETs.
 pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
+/// Keys that one transaction names or touches. A batch with so many takes no further transaction.
+pub(crate) const TRANSACTION_KEYS_MAX: usize = 10_000;
+/// Bytes of the values that one transaction writes. A large collection counts with its redo log.
+pub(crate) const TRANSACTION_CHANGE_BYTES_MAX: usize = 30 << 20;
+/// Bytes of the changes, or of the replies, at which a batch takes no further transaction.
+pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;
+/// The product of the lengths of the strings that LCS compares. Its table has two bytes for each.
+pub(crate) const LCS_CELLS_MAX: usize = 1 << 25;
 /// Bytes of the replies to a transaction's commands on one key.
 pub const UNIT_REPLY_BYTES_MAX: usize = 128 << 20;
 /// Bytes that a transaction adds to a large collection before it is ended. Only scripts can add so many, even to a sorted

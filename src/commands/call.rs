@@ -34,6 +34,9 @@ use super::table::{Access, Row};
 /// The code of a data command.
 pub(crate) type Handler = fn(&mut Call<'_>) -> Result<(), Stop>;
 
+/// A handler, or the part of a command that concerns one of its keys.
+pub(super) type Step<'s> = dyn FnMut(&mut Call<'_>) -> Result<(), Stop> + 's;
+
 /// Redis' error for an argument or a value that must be an integer.
 pub(crate) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 /// Redis' error for options that are unknown or contradict each other.
@@ -100,6 +103,8 @@ pub(crate) struct CollectionState {
     pub(crate) reply: Vec<u8>,
     /// A script has stopped at the end of its time on the core.
     pub(crate) needs_thread: bool,
+    /// A script has stopped at a call that only a transaction serves, such as one on another key.
+    pub(crate) needs_transaction: bool,
 }
 
 impl CollectionState {
@@ -110,6 +115,7 @@ impl CollectionState {
             additions: self.additions.as_ref().map(|_| Vec::new()),
             reply: Vec::new(),
             needs_thread: false,
+            needs_transaction: false,
             ..*self
         }
     }
@@ -140,7 +146,7 @@ pub(crate) struct Scope<'a> {
 }
 
 impl Scope<'_> {
-    fn reborrow(&mut self) -> Scope<'_> {
+    pub(super) fn reborrow(&mut self) -> Scope<'_> {
         let Self { key_name, now_ms, default_expiry_ms, value_bytes_max, caller, .. } = *self;
         let (hits, misses, collections) = (&mut *self.hits, &mut *self.misses, &mut *self.collections);
         let scripts = self.scripts.as_deref_mut();
@@ -255,6 +261,31 @@ pub(crate) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
+    #[inline(always)]
+    pub(super) fn new(
+        row: &'static Row,
+        args: Args<'a>,
+        source: &'a mut dyn Source,
+        others: &'a mut [OtherKey<'a>],
+        scope: Scope<'a>,
+        reply: ReplyWriter<'a>,
+    ) -> Self {
+        let reply_start = reply.out.len();
+        let key = Draft::new(source, args, scope.now_ms).with_default_expiry(scope.default_expiry_ms);
+        Self { row, args, key, others, reply, scope, reply_start, edits_in_steps: false }
+    }
+
+    /// Completes a run that has succeeded.
+    #[inline(always)]
+    fn complete(&mut self, access: Access) {
+        self.key.close_empty_tree();
+        match self.key.was_found() {
+            Some(true) if access == Access::Read => *self.scope.hits += 1,
+            Some(false) if access == Access::Read => *self.scope.misses += 1,
+            _ => {}
+        }
+    }
+
     /// The key as the client named it. The arguments may have its stored name.
     pub(crate) fn key_name(&self) -> &'a [u8] {
         Database::split(self.scope.key_name.expect("the command has a key")).1
@@ -311,12 +342,16 @@ impl<'a> Call<'a> {
 
     /// Replaces the key, whatever it holds, by a packed collection. An empty one deletes the key.
     pub(crate) fn store(&mut self, packed: Vec<u8>) -> Result<(), Stop> {
+        self.store_within(packed, self.scope.value_bytes_max)
+    }
+
+    pub(super) fn store_within(&mut self, packed: Vec<u8>, bytes_max: usize) -> Result<(), Stop> {
         let collection = value::collection_of(&packed).expect("the command has packed it");
         let has_tags = matches!(collection.of_type(), CollectionType::Set | CollectionType::Hash);
-        if has_tags && packed.len() <= self.scope.value_bytes_max {
+        if has_tags && packed.len() <= bytes_max {
             self.scope.note_added(collection.iter().map(|element| element.label), Edit::Set);
         }
-        self.key.set_to_collection(packed, self.scope.value_bytes_max)
+        self.key.set_to_collection(packed, bytes_max)
     }
 
     /// The argument at an index, as an integer.
@@ -368,26 +403,29 @@ pub(crate) fn run_on_keys<'a>(
 ) -> Result<Change, NotLoaded> {
     let command = row.data.as_ref().expect("only data commands are run on a key");
     let (reply_start, random) = (reply.out.len(), scope.collections.random);
-    let key = Draft::new(source, args, scope.now_ms).with_default_expiry(scope.default_expiry_ms);
-    let mut call = Call { row, args, key, others, reply, scope, reply_start, edits_in_steps: false };
+    let mut call = Call::new(row, args, source, others, scope, reply);
     if let Err(stop) = (command.handler)(&mut call).and_then(|()| call.key.commit_expiry_of_tree())
-        && let Err(stop) = run_again(&mut call, stop, random)
+        && let Err(stop) = run_again(&mut call, &mut { command.handler }, stop, random)
     {
         return stopped(stop, call.reply.out, reply_start);
     }
-    call.key.close_empty_tree();
-    match call.key.was_found() {
-        Some(true) if command.access == Access::Read => *call.scope.hits += 1,
-        Some(false) if command.access == Access::Read => *call.scope.misses += 1,
-        _ => {}
+    call.complete(command.access);
+    Ok(call.key.into_change())
+}
+
+/// Runs a step of a command in a transaction, and returns its change of the key.
+pub(super) fn run_step(mut call: Call<'_>, step: &mut Step<'_>) -> Result<Change, Stop> {
+    let random = call.scope.collections.random;
+    if let Err(stop) = step(&mut call).and_then(|()| call.key.commit_expiry_of_tree()) {
+        run_again(&mut call, step, stop, random)?;
     }
+    call.complete(call.row.data.as_ref().expect("it is a data command").access);
     Ok(call.key.into_change())
 }
 
 /// Rolls a stopped run back, and repeats it while it lacks only pages that the source can load.
 #[cold]
-fn run_again(call: &mut Call<'_>, mut stop: Stop, random: u64) -> Result<(), Stop> {
-    let handler = call.row.data.as_ref().expect("it has run").handler;
+fn run_again(call: &mut Call<'_>, handler: &mut Step<'_>, mut stop: Stop, random: u64) -> Result<(), Stop> {
     for _ in 0..RUNS_MAX {
         call.roll_back();
         let (source, missing): (&mut dyn Source, _) = match stop {
@@ -403,6 +441,7 @@ fn run_again(call: &mut Call<'_>, mut stop: Stop, random: u64) -> Result<(), Sto
         let is_undone = !(call.scope.is_nested && call.edits_in_steps);
         if !is_undone
             || call.scope.collections.needs_thread
+            || call.scope.collections.needs_transaction
             || !source.tree().is_some_and(|open| open.obstacle.is_none())
         {
             return Err(Stop::NotLoaded);

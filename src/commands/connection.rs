@@ -119,10 +119,7 @@ impl NoDatabase {
 
 /// The database that SELECT chooses with this argument.
 pub fn database_named(node: &Node, argument: &[u8]) -> Result<Database, NoDatabase> {
-    let index = parse_integer(argument).and_then(|index| i32::try_from(index).ok());
-    let index = index.ok_or(NoDatabase::Wrong("ERR value is not an integer or out of range"))?;
-    let database = u8::try_from(index).ok().and_then(Database::new);
-    let database = database.ok_or(NoDatabase::Wrong("ERR DB index is out of range"))?;
+    let database = super::data::parse_database(argument).map_err(NoDatabase::Wrong)?;
     let old = if database == Database::ZERO { None } else { node.view.get().older_than(DATABASES_SINCE_VERSION) };
     old.map_or(Ok(database), |node| Err(NoDatabase::OldMember(node)))
 }

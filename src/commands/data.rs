@@ -26,7 +26,7 @@ use std::cmp::Reverse;
 use annulus_engine::{Commit, Refusal};
 use annulus_net::resp::writer;
 use annulus_object::value::tree::RootId;
-use annulus_object::{ObjectView, SiblingRef};
+use annulus_object::{Database, ObjectView, SiblingRef};
 use smallvec::SmallVec;
 
 #[doc(hidden)]
@@ -108,4 +108,10 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let add = |sum: u64, digit: &u8| digit.is_ascii_digit().then(|| sum * 10 + u64::from(digit - b'0'));
     let amount = digits.iter().try_fold(0, add)?;
     if digits.len() == text.len() { i64::try_from(amount).ok() } else { 0_i64.checked_sub_unsigned(amount) }
+}
+
+/// Parses the number of a database. The error is the reply.
+pub(super) fn parse_database(text: &[u8]) -> Result<Database, &'static str> {
+    let index = parse_integer(text).and_then(|index| i32::try_from(index).ok()).ok_or(super::call::NOT_AN_INTEGER)?;
+    u8::try_from(index).ok().and_then(Database::new).ok_or("ERR DB index is out of range")
 }

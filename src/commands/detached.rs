@@ -27,6 +27,10 @@ pub(crate) struct DetachedKey {
 }
 
 impl DetachedKey {
+    pub(super) fn absent(pagination: Pagination) -> Self {
+        Self { pagination: Some(pagination), ..Self::default() }
+    }
+
     /// Copies a key, and opens its tree. The caller moves that here.
     pub(crate) fn of(source: &mut dyn Source) -> Self {
         let (is_unreadable, pagination) = (source.content().is_err(), source.pagination());

@@ -358,9 +358,7 @@ impl<'a> Draft<'a> {
         if let Change::Set { value: value @ NewValue::Tree(_), .. } = &mut self.change
             && let Some(open) = self.source.tree().filter(|open| open.tree.is_empty())
         {
-            let mut empty = Collection::empty(open.tree.of_type()).packed().to_vec();
-            value::set_only_removes(&mut empty, true);
-            *value = NewValue::Collection(empty);
+            *value = NewValue::emptied(open.tree.of_type());
         }
     }
 
@@ -456,6 +454,17 @@ impl<'a> Draft<'a> {
         };
     }
 
+    /// As [`Draft::delete`], but a collection stays as an empty one, which keeps its receipts and marks.
+    pub(super) fn clear(&mut self) -> Result<(), Stop> {
+        match self.value()?.map(|old| (TypedValue::of(old.bytes).collection_type(), old.expires_at_ms)) {
+            Some((Some(of_type), expires_at_ms)) => {
+                self.change = Change::Set { value: NewValue::emptied(of_type), expires_at_ms }
+            }
+            _ => self.delete(),
+        }
+        Ok(())
+    }
+
     /// Drops the pending change.
     pub(crate) fn discard(&mut self) {
         self.change = Change::None;
@@ -539,10 +548,7 @@ impl Source for Draft<'_> {
 
     #[inline]
     fn pending_collection(&mut self) -> Option<&mut Vec<u8>> {
-        match &mut self.change {
-            Change::Set { value: NewValue::Collection(packed), .. } if !value::is_hidden(packed) => Some(packed),
-            _ => None,
-        }
+        self.change.pending_collection()
     }
 
     fn draft_tree(&mut self) -> Option<&mut DraftTree> {
@@ -554,12 +560,7 @@ impl Source for Draft<'_> {
     }
 
     fn pending_string(&mut self) -> Option<&mut Computed> {
-        match &mut self.change {
-            Change::Set { value: NewValue::Copied(bytes) | NewValue::Derived(bytes), .. } => {
-                Some(bytes).filter(|bytes| !value::is_typed(bytes))
-            }
-            _ => None,
-        }
+        self.change.pending_string()
     }
 
     fn pagination(&self) -> Option<Pagination> {
@@ -587,7 +588,7 @@ impl Source for Draft<'_> {
 
 /// A key's content after the change of a command with these arguments.
 #[inline]
-fn content_after<'v>(
+pub(super) fn content_after<'v>(
     change: &'v Change,
     args: Args<'v>,
     source: &'v mut dyn Source,

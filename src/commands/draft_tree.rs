@@ -54,6 +54,11 @@ impl DraftTree {
         if self.tree.is_empty() { Collection::empty(self.tree.of_type()).packed() } else { &self.summary.header }
     }
 
+    /// An upper bound of the packed size.
+    pub(super) fn packed_bytes(&self) -> usize {
+        self.summary.packed_bytes
+    }
+
     pub(super) fn pack(&self) -> Vec<u8> {
         let mut packed = Elements::Paged(&self.tree).to_packed().expect("all pages are in memory");
         value::set_only_removes(&mut packed, value::only_removes(&self.summary.header));

@@ -29,6 +29,11 @@ impl Packed {
         }
     }
 
+    /// The number of arguments.
+    pub(crate) fn count(&self) -> usize {
+        self.ends.len()
+    }
+
     /// Bytes of all arguments.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.len()

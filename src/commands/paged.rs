@@ -67,7 +67,7 @@ impl Paging {
 }
 
 /// Decides which of a key's packed collections get pages when they are committed.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Pagination {
     pub(crate) paging: Paging,
     /// The longest value that a record holds.

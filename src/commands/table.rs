@@ -58,7 +58,7 @@ static ROWS: [&[Row]; 27] = [
     super::set::ROWS,
     super::sorted_set::ROWS,
     super::sort::ROWS,
-    super::keys::SAME_KEY_ROWS,
+    super::keys::COPY_ROWS,
     collections::STREAM,
     super::bitmap::ROWS,
     super::hyperloglog::ROWS,

@@ -3,20 +3,60 @@
 //!
 //! This module runs transactions on copies of their keys. `shard::execution::transaction` locks and commits those.
 
+mod key_table;
+mod layers;
+mod listings;
+mod multi_call;
+mod runner;
 mod workspace;
 
 use std::sync::Arc;
 
+use annulus_engine::format::record::KEY_BYTES_MAX;
 use annulus_net::resp::Protocol;
 use annulus_object::Database;
 use annulus_script::Script;
 
 use super::consistency::Asker;
-use super::data::Version;
+use super::data::{Version, parse_database};
 use super::packed::Packed;
-use super::table::Row;
+use super::table::{Route, Row};
+use super::{Args, keys, scripts, several_keys};
 
+pub(crate) use multi_call::{MultiCall, MultiHandler};
 pub(crate) use workspace::{KeyResult, KeyUse, LockedKey, Needs, Workspace};
+
+/// The ways in which a command can run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// It names at most one key, or its number of keys is invalid. A script may still turn out to need a transaction.
+    OneKey,
+    /// It has several keys, and can also run key by key (rule TX17).
+    PerKey,
+    AtomicOnly,
+}
+
+/// The form of a command whose arity was checked.
+pub(crate) fn form(row: &Row, args: Args<'_>) -> Form {
+    if row.route == Route::Script {
+        let has_several = scripts::declared_keys(args).is_ok() && scripts::key_of(args).is_err();
+        return if has_several { Form::AtomicOnly } else { Form::OneKey };
+    }
+    match (row.several_keys(), row.keys_in(args)) {
+        (Some(several), Ok(keys)) if several.handler_in_transaction(row, args, &keys).is_some() => Form::AtomicOnly,
+        (Some(_), Ok(keys)) if several_keys::are_same(args, &keys) => Form::OneKey,
+        (_, Ok(keys)) if keys.len() > 1 => Form::PerKey,
+        _ => Form::OneKey,
+    }
+}
+
+/// The database of the key at an index of the arguments.
+fn database_of_key(row: &Row, args: Args<'_>, at: usize, selected: Database) -> Database {
+    match (row.name, at) {
+        ("copy", 2) => keys::copy_options(args, selected).map_or(selected, |(database, _)| database),
+        _ => selected,
+    }
+}
 
 /// A data command or a script whose arity, key lengths and permissions were checked. Keys are as the client named them.
 pub(crate) struct Statement {
@@ -49,8 +89,14 @@ impl Transaction {
         let mut keys: Vec<_> = watched.iter().map(|(name, _)| name.clone()).collect();
         for Statement { row, database, args, .. } in &statements {
             let args = args.arguments();
-            keys.extend(row.key_accesses(&args).into_iter().map(|(at, _)| database.name(args[at])));
+            let name = |(at, _)| database_of_key(row, &args, at, *database).name(args[at]);
+            keys.extend(row.key_accesses(&args).into_iter().map(name));
+            if row.name == "move" {
+                keys.extend(parse_database(args[2]).map(|database| database.name(args[1])));
+            }
         }
+        // A name may be too long in another database. The command reports that.
+        keys.retain(|name| name.len() <= KEY_BYTES_MAX);
         keys.sort_unstable();
         keys.dedup();
         Self { statements, watched, keys, protocol, asker, has_per_key_form: false, is_traced: false }

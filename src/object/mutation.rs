@@ -652,6 +652,14 @@ mutations! {
     ListingKeepsDisputedKeys = "listing-keeps-disputed-keys",
     /// SCAN goes on where the replica with the fewest keys has stopped.
     ScanFollowsFarthestReplica = "scan-follows-farthest-replica",
+
+    Narrow:
+    /// A pass counts although a key that it took for absent exists (TX15).
+    GuessNotChecked = "guess-not-checked",
+    /// The messages of a discarded pass are published too (TX15).
+    PublishFromDiscardedPass = "publish-from-discarded-pass",
+    /// A script's key is guessed and locked before its user's rules are checked (TX25).
+    GuessBeforePermission = "guess-before-permission",
 }
 
 /// Whether this build has the deliberate bugs.

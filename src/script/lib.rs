@@ -47,6 +47,11 @@ pub trait Host {
 
     /// Called every few thousand instructions, and at each tick of a [`Watchdog`]. `true` aborts the script.
     fn is_overdue(&mut self) -> bool;
+
+    /// The first state of `math.random`, for a run that may be repeated. Without one each run has other numbers.
+    fn random_seed(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// The client's input to one run of a script.

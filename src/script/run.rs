@@ -72,7 +72,7 @@ impl Run {
         body: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
         self.protocol.set(Protocol::Resp2);
-        self.random.set(None);
+        self.random.set(host.random_seed());
         self.failed_line.set(None);
         self.is_overdue.set(false);
         self.steps.set(0);

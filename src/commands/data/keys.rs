@@ -1,17 +1,21 @@
 //! Commands on a key of any type. A command on several keys runs here one key at a time.
 
+mod copy;
+
 use annulus_object::value::{CollectionType, Element, Elements, TypedValue};
 
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::data::parse_integer;
 use crate::commands::draft::{Content, Source};
 use crate::commands::several_keys::KeyLayout::Fixed;
-use crate::commands::several_keys::KeyUsage::SameOnly;
+use crate::commands::several_keys::KeyUsage::{Atomic, Move};
+use crate::commands::several_keys::needs_transaction;
 use crate::commands::table::Access::{Delete, Exact, Read};
 use crate::commands::table::Gather::Sum;
 use crate::commands::table::Route::Gather;
-use crate::commands::table::access::{ACCESS, DELETE, RM, RO, RW};
+use crate::commands::table::access::{ACCESS, DELETE, RM, RO, RW, UPDATE};
 use crate::commands::table::{Row, rows};
+pub(crate) use copy::copy_options;
 
 /// Bytes of a key's slot in the index, free slots included, rounded up: at most 33 per key.
 const INDEX_BYTES_PER_KEY: usize = 33;
@@ -21,6 +25,7 @@ const EXPIRY_BYTES: usize = 48;
 const SAMPLES: usize = 5;
 
 pub(crate) const NO_SUCH_KEY: &str = "ERR no such key";
+const COPIED: &str = "O(N) for N bytes";
 const MULTI_SHARD_SUM: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
 
 pub(crate) static ROWS: &[Row] = rows! { Generic:
@@ -42,13 +47,20 @@ pub(crate) static ROWS: &[Row] = rows! { Generic:
         .access(RO);
 };
 
-pub(crate) static SAME_KEY_ROWS: &[Row] = rows! { Generic:
+pub(crate) static COPY_ROWS: &[Row] = rows! { Generic:
     "rename" 3 (1 2 1) [WRITE] "1.0.0"
-        => data(rename, Exact, "key newkey", "O(1)", "Checks that a key exists; refused unless both keys are the same.")
-        .access(RW | ACCESS | DELETE).several(SameOnly, Fixed);
+        => data(rename, Exact, "key newkey", COPIED, "Renames a key, and replaces the one with the new name.")
+        .access(RW | ACCESS | DELETE).several(Move, Fixed).in_transaction(copy::rename);
     "renamenx" 3 (1 2 1) [WRITE FAST] "1.0.0"
-        => data(renamenx, Exact, "key newkey", "O(1)", "Returns 0 for a key that exists; refused unless both keys are the same.")
-        .access(RW | ACCESS | DELETE).several(SameOnly, Fixed);
+        => data(renamenx, Exact, "key newkey", COPIED, "Renames a key, unless the new name exists.")
+        .access(RW | ACCESS | DELETE).several(Move, Fixed).in_transaction(copy::rename);
+    "copy" -3 (1 2 1) [WRITE DENYOOM] "6.2.0"
+        => data(needs_transaction, Exact, "source destination [DB destination-db] [REPLACE]", COPIED,
+            "Copies a value and its expiry to another key.")
+        .access(RO | ACCESS).several(Atomic, Fixed).in_transaction(copy::copy);
+    "move" 3 (1 1 1) [WRITE FAST] "1.0.0"
+        => data(needs_transaction, Exact, "key db", COPIED, "Moves a key to another database, unless it exists there.")
+        .access(RW | ACCESS | UPDATE).several(Atomic, Fixed).in_transaction(copy::move_to_database);
 };
 
 pub(crate) fn del(call: &mut Call<'_>) -> Result<(), Stop> {

@@ -3,15 +3,16 @@
 use annulus_object::value::CollectionType::List;
 use annulus_object::value::{Element, Elements};
 
-use crate::commands::blocking;
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::elements::{self, End, at_least, is};
 use crate::commands::keys::NO_SUCH_KEY;
 use crate::commands::several_keys::KeyLayout::{Counted, Fixed};
-use crate::commands::several_keys::KeyUsage::{FirstNonEmpty, SameOnly};
+use crate::commands::several_keys::KeyUsage::{FirstNonEmpty, Move};
 use crate::commands::table::Access::{Exact, Read};
 use crate::commands::table::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
 use crate::commands::table::{self, Row, rows};
+use crate::commands::transaction::MultiCall;
+use crate::commands::{Args, blocking};
 
 const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
 const EACH: &str = "O(log N) for each element, in a list of N";
@@ -77,20 +78,20 @@ pub(crate) static ROWS: &[Row] = rows! { List:
         => data(ltrim, Exact, "key start stop", EACH, "Keeps only a range of a list.")
         .access(RW | DELETE);
     "lmove" 5 (1 2 1) [WRITE DENYOOM] "6.2.0"
-        => data(lmove, Exact, "source destination <LEFT | RIGHT> <LEFT | RIGHT>", ONE,
-            "Rotates a list; refused unless both keys are the same.")
-        .access(RW | ACCESS | DELETE).several(SameOnly, Fixed);
+        => data(rotate, Exact, "source destination <LEFT | RIGHT> <LEFT | RIGHT>", ONE,
+            "Moves an element from one list to another.")
+        .access(RW | ACCESS | DELETE).several(Move, Fixed).in_transaction(move_element);
     "blmove" 6 (1 2 1) [WRITE DENYOOM BLOCKING] "6.2.0"
-        => data(lmove, Exact, "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout", ONE,
-            "Rotates a list, or waits for one; refused unless both keys are the same.")
-        .access(RW | ACCESS | DELETE).several(SameOnly, Fixed);
+        => data(rotate, Exact, "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout", ONE,
+            "Moves an element from one list to another, or waits for one.")
+        .access(RW | ACCESS | DELETE).several(Move, Fixed).in_transaction(move_element);
     "rpoplpush" 3 (1 2 1) [WRITE DENYOOM] "1.2.0"
-        => data(rpoplpush, Exact, "source destination", ONE, "Rotates a list; refused unless both keys are the same.")
-        .access(RW | ACCESS | DELETE).several(SameOnly, Fixed).deprecated("6.2.0", "`LMOVE`");
+        => data(rotate, Exact, "source destination", ONE, "Moves the last element of a list to the head of another.")
+        .access(RW | ACCESS | DELETE).several(Move, Fixed).in_transaction(move_element).deprecated("6.2.0", "`LMOVE`");
     "brpoplpush" 4 (1 2 1) [WRITE DENYOOM BLOCKING] "2.2.0"
-        => data(rpoplpush, Exact, "source destination timeout", ONE,
-            "Rotates a list, or waits for one; refused unless both keys are the same.")
-        .access(RW | ACCESS | DELETE).several(SameOnly, Fixed).deprecated("6.2.0", "`BLMOVE`");
+        => data(rotate, Exact, "source destination timeout", ONE,
+            "Moves an element from one list to another, or waits for one.")
+        .access(RW | ACCESS | DELETE).several(Move, Fixed).in_transaction(move_element).deprecated("6.2.0", "`BLMOVE`");
 };
 
 fn lpush(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -305,16 +306,33 @@ fn lpos(call: &mut Call<'_>) -> Result<(), Stop> {
     matches.try_for_each(|position| call.reply.integer(position))
 }
 
-fn lmove(call: &mut Call<'_>) -> Result<(), Stop> {
-    rotate(call, End::parse(call.args[3], ENDS)?, End::parse(call.args[4], ENDS)?)
+/// The ends of a move: where it pops, and where it pushes.
+fn ends_of_move(row: &Row, args: Args<'_>) -> Result<(End, End), Stop> {
+    let ends = match args {
+        [_, _, _, from, to, ..] => (End::parse(from, ENDS)?, End::parse(to, ENDS)?),
+        _ => (End::Back, End::Front),
+    };
+    blocking::timeout_ms(row, args).map(|_| ends)
 }
 
-fn rpoplpush(call: &mut Call<'_>) -> Result<(), Stop> {
-    rotate(call, End::Back, End::Front)
+/// A move between different lists.
+fn move_element(call: &mut MultiCall<'_, '_>) -> Result<(), Stop> {
+    let (from, to) = ends_of_move(call.row, call.args)?;
+    let label = call.on_key(call.args[1], |source| {
+        let list = source.key.collection(List)?;
+        Ok(list.range(from.positions(1, list.len()))?.next().map(|element| element.label.to_vec()))
+    })?;
+    let Some(label) = label else { return call.reply.null() };
+    call.on_key(call.args[2], |destination| {
+        let mut list = destination.edit(List, &[&label])?;
+        Ok(list.insert(to.positions(0, list.len()).start, std::iter::once(Element::bare(&label)))?)
+    })?;
+    call.on_key(call.args[1], |source| take(source, from, None))
 }
 
-fn rotate(call: &mut Call<'_>, from: End, to: End) -> Result<(), Stop> {
-    blocking::timeout_ms(call.row, call.args)?;
+/// A move within one list.
+fn rotate(call: &mut Call<'_>) -> Result<(), Stop> {
+    let (from, to) = ends_of_move(call.row, call.args)?;
     let list = call.key.collection(List)?;
     let (source, length) = (from.positions(1, list.len()), list.len());
     let Some(label) = list.range(source.clone())?.next().map(|element| element.label.to_vec()) else {

@@ -1,38 +1,33 @@
-//! EVAL and SCRIPT: scripts on one key, and which commands they may call. The crate `script` is the interpreter.
+//! EVAL and SCRIPT: the script cache, and scripts on one key. The crate `script` is the interpreter.
 //!
 //! A script is a data command on a draft of its key. In a cluster it runs in a CASPaxos round, perhaps more than once
-//! before its write is sent. So it may call nothing that has an effect beyond the draft.
+//! before its write is sent. At a call that reaches beyond the draft it stops, and runs again as a transaction.
 //!
 //! Invariant: a script that raises an error, or runs for too long, changes nothing.
+
+pub(in crate::commands) mod host;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_net::resp::{Protocol, reader, writer};
+use annulus_net::resp::{reader, writer};
 use annulus_object::Database;
-use annulus_script::{Call as ScriptCall, Ended, Host, Interpreter, Script, sha, sha_from_hex, sha_to_hex};
-use rustix::time::{ClockId, clock_gettime};
+use annulus_script::{Call as ScriptCall, Ended, Interpreter, Script, sha, sha_from_hex, sha_to_hex};
 use smallvec::SmallVec;
 
 use crate::commands::acl::cache::UserCache;
-use crate::commands::call::{Call, Scope, Stop};
+use crate::commands::call::{Call, ReplyWriter, Scope, Stop};
 use crate::commands::data::parse_integer;
 use crate::commands::draft::Source;
 use crate::commands::draft_tree::PackedWork;
-use crate::commands::table::{self, Command, Row, flag};
+use crate::commands::table::{Command, Row};
 use crate::commands::{Args, server, session};
 use crate::node::shared::scripts::{Came, KnownScripts};
-use crate::node::shared::users::UserId;
+use host::{RunState, ScriptKeys};
 
 /// The index of EVAL's first key argument.
 pub const KEY_ARGUMENT: usize = 3;
-
-/// A script that lacks pages of its key is ended after this time, and as long again as it has run before.
-const VOID_RUN: Duration = Duration::from_millis(2);
-
-/// A script of this length stays on the core, however long others have run.
-const SLICE_MIN: Duration = Duration::from_micros(250);
 
 const RECENT_MAX: usize = 8;
 
@@ -47,7 +42,7 @@ pub struct Scripts {
     /// [`KnownScripts::removals`] when they were found.
     removals: u64,
     /// The users of the clients whose scripts run on this core.
-    users: UserCache,
+    pub(in crate::commands) users: UserCache,
     /// `busy-reply-threshold`.
     pub time_max_ms: u32,
     /// The time that scripts have left in this event-loop iteration. One that needs over half of it is repeated on a
@@ -189,44 +184,26 @@ pub(crate) fn eval(call: &mut Call<'_>) -> Result<(), Stop> {
 
 fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     let (args, command) = (call.args, call.row.command().expect("the row is served"));
-    let index = scripts.find_recent(command, args)?;
-    let script = &scripts.recent[index].1;
+    let script = scripts.find(command, args)?;
     let count = declared_keys(args).expect("routing has checked the keys").len();
     // The arguments may have the key's stored name.
     let key = call.scope.key_name.map(|name| Database::split(name).1);
     let keys: SmallVec<[&[u8]; 2]> = key.map_or_else(SmallVec::new, |key| SmallVec::from_elem(key, count));
     let input = ScriptCall { keys: &keys, arguments: &args[KEY_ARGUMENT + count..], protocol: call.reply.protocol };
-    let (may_write, threshold) =
-        (script.may_write() && call.row.writes(), Duration::from_millis(scripts.time_max_ms.into()));
-    let time_max = scripts.slice.map_or(threshold, |slice| (slice / 2).max(SLICE_MIN).min(threshold));
     let mut out = std::mem::take(call.reply.out);
-    let users = &mut scripts.users;
-    let mut host = Caller {
-        call,
-        users,
-        key,
-        may_write,
-        time_max,
-        began: None,
-        spent: Duration::ZERO,
-        lacks_pages: false,
-        has_written: false,
-        packed_work: PackedWork::default(),
-    };
-    let ended = scripts.interpreter.run(script, input, &mut host, &mut out);
-    let Caller { lacks_pages, has_written, spent, .. } = host;
-    if !spent.is_zero() {
-        scripts.slice = scripts.slice.map(|slice| slice.saturating_sub(spent));
-    }
+    let mut own =
+        OneKey { call, key, state: RunState::Certain, has_written: false, packed_work: PackedWork::default() };
+    let run = host::run(scripts, &script, own.call.row, input, &mut own, &mut out);
+    let OneKey { state, has_written, .. } = own;
     (*call.reply.out, call.reply.protocol) = (out, input.protocol);
-    if lacks_pages {
+    if state != RunState::Certain {
         return Err(Stop::NotLoaded);
     }
-    if matches!(ended, Ended::Overdue) && time_max < threshold {
+    if run.is_cut_short {
         call.scope.collections.needs_thread = true;
         return Err(Stop::NotLoaded);
     }
-    if !matches!(ended, Ended::Returned) {
+    if run.ended != Ended::Returned {
         call.roll_back();
         if let Some(draft) = call.key.draft_tree() {
             draft.roll_back();
@@ -238,103 +215,58 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Runs the commands that a script calls.
-struct Caller<'c, 'a> {
+/// The only key of a script, if it has one.
+struct OneKey<'c, 'a> {
     call: &'c mut Call<'a>,
-    users: &'c mut UserCache,
     key: Option<&'c [u8]>,
-    may_write: bool,
-    time_max: Duration,
-    /// The thread's CPU time when the interpreter first asked. Most scripts end before that, and save the system call.
-    began: Option<Duration>,
-    /// The time from then until it last asked.
-    spent: Duration,
-    /// A command could not run, so this run is void. It goes on for a moment, to find further pages that it needs.
-    lacks_pages: bool,
+    state: RunState,
     /// The script has called a command that may write.
     has_written: bool,
     packed_work: PackedWork,
 }
 
-impl Host for Caller<'_, '_> {
-    fn call(&mut self, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>) {
-        self.call.reply.protocol = protocol;
-        std::mem::swap(self.call.reply.out, out);
-        if let Err(text) = self.run(args) {
-            writer::error(self.call.reply.out, text);
-        }
-        std::mem::swap(self.call.reply.out, out);
+impl ScriptKeys for OneKey<'_, '_> {
+    const VOID_RUN: Duration = Duration::from_millis(2);
+
+    fn scope(&self) -> &Scope<'_> {
+        &self.call.scope
     }
 
-    fn may_call(&mut self, args: &[&[u8]]) -> Result<bool, &'static str> {
-        let row = table::resolve(args[0], args.get(1).copied());
-        let row = row.map_err(|_| "ERR Invalid command passed to redis.acl_check_cmd()")?;
-        if !row.check_arity(args.len()) {
-            return Err("ERR Wrong number of args for redis.acl_check_cmd()");
-        }
-        let id = self.call.scope.caller.user;
-        Ok(id == UserId::UNRESTRICTED || self.users.by_id(id).is_some_and(|user| user.check(row, args).is_ok()))
+    fn state(&self) -> RunState {
+        self.state
     }
 
-    fn is_overdue(&mut self) -> bool {
-        let now = thread_cpu_time();
-        self.spent = now.saturating_sub(*self.began.get_or_insert(now));
-        self.spent > self.time_max
-    }
-}
-
-/// This clock stands still while the thread waits for a CPU, so a busy machine or a CPU quota ends no script.
-fn thread_cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
-}
-
-impl Caller<'_, '_> {
-    /// The error is the reply.
-    fn run(&mut self, args: Args<'_>) -> Result<(), &'static str> {
-        let row = table::resolve(args[0], args.get(1).copied());
-        let row = row.map_err(|_| "ERR Unknown Redis command called from script")?;
-        if !row.check_arity(args.len()) {
-            return Err("ERR Wrong number of args calling Redis command from script");
-        }
-        let Scope { caller, now_ms, .. } = self.call.scope;
-        if caller.user != UserId::UNRESTRICTED
-            && let Err(text) = self.users.check_in_script(caller, row, args, now_ms)
+    fn run_data(&mut self, row: &'static Row, args: Args<'_>, reply: ReplyWriter<'_>) -> Result<(), Stop> {
+        let positions = row.keys_in(args)?;
+        if positions.is_empty()
+            || positions.iter().any(|at| Some(args[*at]) != self.key)
+            || row.several_keys().is_some_and(|several| several.handler_in_transaction(row, args, &positions).is_some())
         {
-            writer::error(self.call.reply.out, &text);
-            return Ok(());
-        }
-        let is_on_keys = row.data.is_some() && !row.has(flag::NOSCRIPT);
-        match (row.command(), args) {
-            (None, _) => table::refused(self.call.reply.out, row),
-            (Some(Command::Time), _) => server::write_time(self.call.reply.out, self.call.scope.now_ms),
-            (Some(Command::Ping), [_]) => writer::simple(self.call.reply.out, "PONG"),
-            (Some(Command::Ping | Command::Echo), [_, text]) => writer::bulk(self.call.reply.out, text),
-            _ if is_on_keys => self.run_on_key(row, args)?,
-            _ => return Err("ERR This Redis command is not allowed from script"),
-        }
-        Ok(())
-    }
-
-    fn run_on_key(&mut self, row: &'static Row, args: Args<'_>) -> Result<(), &'static str> {
-        if row.writes() && !self.may_write {
-            return Err("ERR Write commands are not allowed from read-only scripts.");
+            return Err(self.escalate());
         }
         self.has_written |= row.writes();
-        let positions = match row.keys_in(args) {
-            Ok(positions) => positions,
-            Err(text) => {
-                writer::error(self.call.reply.out, &text);
-                return Ok(());
-            }
-        };
-        let named = || positions.iter().map(|at| args[*at]);
-        let times = named().count();
-        if times == 0 || named().any(|name| Some(name) != self.key) {
-            return Err("ERR Script attempted to access a non local key: a script has one key in Annulus, KEYS[1]");
-        }
-        if args.iter().any(|argument| argument.len() > self.call.scope.value_bytes_max) {
-            return Err("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
-        }
+        self.call.reply.protocol = reply.protocol;
+        std::mem::swap(self.call.reply.out, reply.out);
+        let result = self.run_on_key(row, args, positions.len());
+        std::mem::swap(self.call.reply.out, reply.out);
+        Ok(result?)
+    }
+
+    fn run_keyless(&mut self, _: &'static Row, _: Args<'_>, _: ReplyWriter<'_>) -> Result<(), Stop> {
+        Err(self.escalate())
+    }
+}
+
+impl OneKey<'_, '_> {
+    /// Ends the run at a call that needs a transaction. After a missing page the call may be a mistake of this run.
+    fn escalate(&mut self) -> Stop {
+        self.call.scope.collections.needs_transaction |= self.state == RunState::Certain;
+        self.state = RunState::Halted;
+        Stop::NotLoaded
+    }
+
+    /// The error is the reply.
+    fn run_on_key(&mut self, row: &'static Row, args: Args<'_>, times: usize) -> Result<(), &'static str> {
         // A command of several keys may name the one key several times.
         match row.command() {
             Some(Command::MGet) => self.get_repeatedly(times)?,
@@ -375,9 +307,7 @@ impl Caller<'_, '_> {
     fn run_once(&mut self, row: &'static Row, args: Args<'_>) {
         self.packed_work.before_command(&mut self.call.key, args);
         if self.call.run_nested(row.on_one_key(), args).is_err() {
-            if !std::mem::replace(&mut self.lacks_pages, true) {
-                self.time_max = self.time_max.min(2 * self.spent + VOID_RUN);
-            }
+            self.state = RunState::Speculative;
             writer::null(self.call.reply.out, self.call.reply.protocol);
         }
     }

@@ -7,15 +7,17 @@ use annulus_object::value::CollectionType::Set;
 use annulus_object::value::or_map::Edit;
 use annulus_object::value::{Element, pack};
 
+use crate::commands::Args;
 use crate::commands::call::{Call, ReplyWriter, SYNTAX_ERROR, Stop};
 use crate::commands::elements::{self, End};
 use crate::commands::several_keys::KeyLayout::{Counted, Fixed};
-use crate::commands::several_keys::KeyUsage::{Combine, SameOnly};
+use crate::commands::several_keys::KeyUsage::{Combine, Move};
 use crate::commands::several_keys::ReadPattern::{Difference, Intersection};
 use crate::commands::several_keys::inputs::{self, InputCollection};
 use crate::commands::table::Access::{Exact, Merge, Read};
 use crate::commands::table::access::{ACCESS, DELETE, INSERT, OW, RO, RW, UPDATE};
 use crate::commands::table::{Row, rows};
+use crate::commands::transaction::MultiCall;
 
 const SEARCH: &str = "O(log N) for each member, in a set of N";
 const ALL: &str = "O(N) for N bytes of all sets";
@@ -54,17 +56,16 @@ pub(crate) static ROWS: &[Row] = rows! { Set:
             "Returns some members, and the cursor with which to go on.")
         .access(RO | ACCESS).tips(RANDOM);
     "smove" 4 (1 2 1) [WRITE FAST] "1.0.0"
-        => data(sismember, Exact, "source destination member", SEARCH,
-            "Returns whether a set has a member; refused unless both keys are the same.")
-        .access(RW | ACCESS | DELETE).several(SameOnly, Fixed);
+        => data(sismember, Exact, "source destination member", SEARCH, "Moves a member from one set to another.")
+        .access(RW | ACCESS | DELETE).several(Move, Fixed).in_transaction(smove);
     "sinter" -2 (1 -1 1) [READONLY] "1.0.0"
-        => data(sinter, Read, "key [key ...]", INTERSECTION, "Returns the intersection of sets, each read on its own.")
+        => data(sinter, Read, "key [key ...]", INTERSECTION, "Returns the intersection of sets.")
         .access(RO | ACCESS).tips(UNORDERED).several(Combine, Fixed).reads(Intersection);
     "sintercard" -3 () [READONLY MOVABLEKEYS] "7.0.0"
         => data(sintercard, Read, "numkeys key [key ...] [LIMIT limit]", INTERSECTION, "Counts the members of an intersection.")
         .access(RO | ACCESS).several(Combine, Counted(1)).reads(Intersection);
     "sunion" -2 (1 -1 1) [READONLY] "1.0.0"
-        => data(sunion, Read, "key [key ...]", ALL, "Returns the union of sets, each read on its own.")
+        => data(sunion, Read, "key [key ...]", ALL, "Returns the union of sets.")
         .access(RO | ACCESS).tips(UNORDERED).several(Combine, Fixed);
     "sdiff" -2 (1 -1 1) [READONLY] "1.0.0"
         => data(sdiff, Read, "key [key ...]", DIFFERENCE, "Returns the members of the first set that no other has.")
@@ -89,14 +90,41 @@ fn write_set<'e>(
 }
 
 fn sadd(call: &mut Call<'_>) -> Result<(), Stop> {
-    let (labels, mut new) = (&call.args[2..], 0);
+    let new = add(call, &call.args[2..])?;
+    call.reply.integer(new)
+}
+
+/// Returns the number of new members.
+#[inline]
+fn add(call: &mut Call<'_>, labels: Args<'_>) -> Result<usize, Stop> {
+    let mut new = 0;
     if elements::has_any(call.key.collection(Set)?, labels, false)? || call.scope.collections.additions.is_some() {
         let mut set = call.edit_by_label(Set, labels, labels.len())?;
         new = labels.iter().filter(|label| set.put(Element::bare(label))).count();
         set.finish()?;
     }
     call.scope.note_added(labels.iter().copied(), Edit::Set);
-    call.reply.integer(new)
+    Ok(new)
+}
+
+/// A move between different sets.
+fn smove(call: &mut MultiCall<'_, '_>) -> Result<(), Stop> {
+    let (from, to, label) = (call.args[1], call.args[2], call.args[3]);
+    // As in Redis, a missing source goes before a destination of the wrong type.
+    if !call.exists(call.database(), from)? {
+        return call.reply.integer(0);
+    }
+    let is_member = call.on_key(from, |source| Ok(source.key.collection(Set)?.get(label)?.is_some()))?;
+    call.on_key(to, |destination| destination.key.collection(Set).map(drop))?;
+    if is_member {
+        call.on_key(to, |destination| add(destination, &[label]))?;
+        call.on_key(from, |source| {
+            let mut set = source.edit_by_label(Set, &[], 1)?;
+            set.remove(label);
+            Ok(set.finish()?)
+        })?;
+    }
+    call.reply.integer(is_member)
 }
 
 fn srem(call: &mut Call<'_>) -> Result<(), Stop> {

@@ -1,7 +1,7 @@
 //! Data commands that may name several keys: where the keys are, and how a handler gets their values.
 //!
-//! Such a command runs on one key like any other: on its destination, or else on its first key. Routing reads the other
-//! keys before, one by one as MGET does. So the command is atomic on its own key only.
+//! Such a command runs on one key like any other: on its destination, or else on its first key. A transaction lends it the
+//! other keys. In per-key mode routing reads them before, one by one as MGET does.
 //!
 //! * `inputs`: how a handler reads all its keys, whatever their sources are.
 //! * `plan`: which parts of the other keys routing reads.
@@ -13,10 +13,11 @@ pub(crate) mod plan;
 
 use smallvec::SmallVec;
 
-use crate::commands::Args;
 use crate::commands::call::{Call, NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
 use crate::commands::data::parse_integer;
 use crate::commands::table::Row;
+use crate::commands::transaction::MultiHandler;
+use crate::commands::{Args, sort};
 
 /// The indexes of a command's keys among its arguments. The command runs on the first.
 pub(crate) type KeyPositions = SmallVec<[usize; 4]>;
@@ -28,8 +29,10 @@ pub(crate) enum KeyUsage {
     Combine,
     /// It pops from the first that has elements.
     FirstNonEmpty,
-    /// It would change two keys at once, and is refused.
-    SameOnly,
+    /// It moves data from the first to the second, in a transaction.
+    Move,
+    /// It always needs a transaction.
+    Atomic,
 }
 
 /// The elements that a command needs of the keys that it combines.
@@ -61,9 +64,29 @@ pub(crate) struct SeveralKeys {
     pub(crate) usage: KeyUsage,
     pub(crate) layout: KeyLayout,
     pub(crate) pattern: ReadPattern,
+    pub(crate) in_transaction: Option<MultiHandler>,
+}
+
+/// The one-key handler of a command with [`KeyUsage::Atomic`].
+pub(crate) fn needs_transaction(call: &mut Call<'_>) -> Result<(), Stop> {
+    Err(format!("ERR {} does not run key by key", call.row.title()).into())
 }
 
 impl SeveralKeys {
+    /// The handler of a command that only a transaction serves with these arguments.
+    pub(crate) fn handler_in_transaction(
+        &self,
+        row: &Row,
+        args: Args<'_>,
+        positions: &[usize],
+    ) -> Option<MultiHandler> {
+        self.in_transaction.filter(|_| match self.usage {
+            KeyUsage::Atomic => true,
+            KeyUsage::Move => !are_same(args, positions),
+            KeyUsage::Combine | KeyUsage::FirstNonEmpty => sort::option_with_pattern(row, args).is_some(),
+        })
+    }
+
     /// The index of the first key among the arguments.
     pub(crate) fn first_key(&self, row: &Row) -> usize {
         match (row.keys, self.layout) {

@@ -1,14 +1,15 @@
 //! Strings: values read and written as a whole, and parts of them read.
 
+mod lcs;
 mod options;
 
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::expiry::{self, From, Unit};
+use crate::commands::several_keys::{KeyLayout::Fixed, KeyUsage::Atomic, needs_transaction};
 use crate::commands::table::Access::{self, Exact, Overwrite, Read};
 use crate::commands::table::Gather::{AllOk, Positions};
 use crate::commands::table::Route::{Gather, Rounds};
 use crate::commands::table::access::{ACCESS, DELETE, INSERT, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
-use crate::commands::table::refusals::COMPARISON;
 use crate::commands::table::{Promise, Row, rows};
 use options::{Expiry, Options, OptionsOf};
 
@@ -69,7 +70,10 @@ pub(crate) static ROWS: &[Row] = rows! { String:
         => data(setnx, Exact, "key value [key value ...]", "O(N) for N keys",
             "Sets several keys, one after the other, if none of them is there.")
         .access(OW | INSERT).route(Rounds).promise(Promise::NewKeys);
-    "lcs" -3 (1 2 1) [READONLY] "7.0.0" => refused(COMPARISON);
+    "lcs" -3 (1 2 1) [READONLY] "7.0.0"
+        => data(needs_transaction, Read, "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]",
+            "O(N M) for strings of N and M bytes", "Returns the longest common subsequence of two strings.")
+        .access(RO | ACCESS).several(Atomic, Fixed).in_transaction(lcs::lcs);
 };
 
 fn get(call: &mut Call<'_>) -> Result<(), Stop> {

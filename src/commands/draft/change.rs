@@ -25,6 +25,13 @@ pub(crate) enum NewValue {
 }
 
 impl NewValue {
+    /// A collection that has lost all its elements.
+    pub(super) fn emptied(of_type: CollectionType) -> Self {
+        let mut empty = Collection::empty(of_type).packed().to_vec();
+        value::set_only_removes(&mut empty, true);
+        Self::Collection(empty)
+    }
+
     /// Records that a collection has gained elements, unless it has lost them all again.
     pub(super) fn note_growth(&mut self) {
         match self {
@@ -65,6 +72,25 @@ pub(crate) enum Change {
 }
 
 impl Change {
+    /// See [`super::Source::pending_collection`].
+    #[inline]
+    pub(crate) fn pending_collection(&mut self) -> Option<&mut Vec<u8>> {
+        match self {
+            Self::Set { value: NewValue::Collection(packed), .. } if !value::is_hidden(packed) => Some(packed),
+            _ => None,
+        }
+    }
+
+    /// See [`super::Source::pending_string`].
+    pub(crate) fn pending_string(&mut self) -> Option<&mut Computed> {
+        match self {
+            Self::Set { value: NewValue::Copied(bytes) | NewValue::Derived(bytes), .. } => {
+                Some(bytes).filter(|bytes| !value::is_typed(bytes))
+            }
+            _ => None,
+        }
+    }
+
     /// The collection that it writes.
     #[inline]
     pub(crate) fn collection(&self) -> Option<Collection<'_>> {

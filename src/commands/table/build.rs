@@ -8,6 +8,7 @@ use super::{Command, Group, Keys, Promise, Route, Row, Service, category};
 use crate::commands::Args;
 use crate::commands::call::Handler;
 use crate::commands::several_keys::{KeyLayout, KeyUsage, ReadPattern, SeveralKeys};
+use crate::commands::transaction::MultiHandler;
 
 /// An array of rows of one group. An empty `()` means no keys at fixed positions.
 macro_rules! rows {
@@ -142,13 +143,20 @@ impl Row {
     /// A data command that may name several keys.
     pub(in crate::commands) const fn several(mut self, usage: KeyUsage, layout: KeyLayout) -> Self {
         self.data.as_mut().expect("a data command").several =
-            Some(SeveralKeys { usage, layout, pattern: ReadPattern::Whole });
+            Some(SeveralKeys { usage, layout, pattern: ReadPattern::Whole, in_transaction: None });
         self.route(Route::SeveralKeys)
     }
 
     /// A command on several keys that needs only some of their elements.
     pub(in crate::commands) const fn reads(mut self, pattern: ReadPattern) -> Self {
         self.data.as_mut().expect("a data command").several.as_mut().expect("it has several keys").pattern = pattern;
+        self
+    }
+
+    /// The handler for the forms of a command on several keys that need a transaction.
+    pub(in crate::commands) const fn in_transaction(mut self, handler: MultiHandler) -> Self {
+        let several = self.data.as_mut().expect("a data command").several.as_mut().expect("it has several keys");
+        several.in_transaction = Some(handler);
         self
     }
 

@@ -3,7 +3,7 @@
 use super::access::RO;
 use super::build::rows;
 use super::category::{CONNECTION, DANGEROUS, KEYSPACE};
-use super::refusals::{MIGRATION, MOVES, STATISTICS_OF_KEYS, TWO_KEYS};
+use super::refusals::{MIGRATION, STATISTICS_OF_KEYS};
 use super::{Access, Command::*, Gather::*, Promise, Route::*, Row};
 use crate::commands::keys::object_encoding;
 
@@ -36,8 +36,6 @@ pub(super) static ROWS: &[Row] = rows! { Generic:
     "object" -2 () [] "2.2.3"
         => served(Object, Session, "", "Depends on the subcommand.", "Describes a value.").container(OBJECT);
 
-    "copy" -3 (1 2 1) [WRITE DENYOOM] "6.2.0" => refused(TWO_KEYS);
-    "move" 3 (1 1 1) [WRITE FAST] "1.0.0" => refused(MOVES);
     "migrate" -6 (3 3 1) [WRITE MOVABLEKEYS] "2.6.0"
         => refused(MIGRATION).categories_instead(KEYSPACE | DANGEROUS);
 };

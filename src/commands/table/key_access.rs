@@ -35,9 +35,9 @@ impl Row {
         let (first, others) = match self.several_keys().map(|several| (several.usage, several.layout)) {
             Some((_, KeyLayout::StoreOption)) if positions.len() > 1 => (OW | UPDATE, RO | ACCESS),
             Some((KeyUsage::Combine, _)) => (first, RO | ACCESS),
-            Some((KeyUsage::SameOnly, _)) if self.is_on_collection() => (first, RW | INSERT),
-            Some((KeyUsage::SameOnly, _)) => (first, OW | UPDATE),
-            Some((KeyUsage::FirstNonEmpty, _)) | None => (first, first),
+            Some((KeyUsage::Move, _)) if self.is_on_collection() => (first, RW | INSERT),
+            Some((KeyUsage::Move | KeyUsage::Atomic, _)) if self.writes() => (first, OW | UPDATE),
+            _ => (first, first),
         };
         positions.into_iter().enumerate().map(|(index, at)| (at, if index == 0 { first } else { others })).collect()
     }

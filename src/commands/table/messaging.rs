@@ -60,19 +60,19 @@ pub(super) static TRANSACTION: &[Row] = rows! { Transactions:
 
 pub(super) static SCRIPTING: &[Row] = rows! { Scripting:
     "eval" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "2.6.0"
-        => data(scripts::eval, Access::Exact, "script numkeys [key] [arg [arg ...]]", "That of the script.",
-            "Runs a Lua script on one key: all of its changes are made, or none.")
+        => data(scripts::eval, Access::Exact, "script numkeys [key [key ...]] [arg [arg ...]]", "That of the script.",
+            "Runs a Lua script on any keys: all of its changes are made, or none.")
         .access(RW | ACCESS | UPDATE).route(Route::Script);
     "eval_ro" -3 () [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0"
-        => data(scripts::eval, Access::Read, "script numkeys [key] [arg [arg ...]]", "That of the script.",
-            "Runs a Lua script that only reads its key.")
+        => data(scripts::eval, Access::Read, "script numkeys [key [key ...]] [arg [arg ...]]", "That of the script.",
+            "Runs a Lua script that only reads.")
         .access(RO | ACCESS).route(Route::Script);
     "evalsha" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "2.6.0"
-        => data(scripts::eval, Access::Exact, "sha1 numkeys [key] [arg [arg ...]]", "That of the script.",
+        => data(scripts::eval, Access::Exact, "sha1 numkeys [key [key ...]] [arg [arg ...]]", "That of the script.",
             "Runs a script that this node knows, as EVAL does.")
         .access(RW | ACCESS | UPDATE).route(Route::Script);
     "evalsha_ro" -3 () [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0"
-        => data(scripts::eval, Access::Read, "sha1 numkeys [key] [arg [arg ...]]", "That of the script.",
+        => data(scripts::eval, Access::Read, "sha1 numkeys [key [key ...]] [arg [arg ...]]", "That of the script.",
             "Runs a script that this node knows, as EVAL_RO does.")
         .access(RO | ACCESS).route(Route::Script);
     "fcall" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0" => refused(FUNCTIONS);

@@ -15,7 +15,7 @@ macro_rules! refusals {
     };
 }
 
-// The hidden ones are of commands that are served now. They stay for programs written against release 0.1.0.
+// The hidden ones are of commands that are served now. They stay for programs written against earlier releases.
 refusals! {
     /// Commands that need a CASPaxos round, while a member is too old to be an acceptor.
     OLD_MEMBER: "a member of the cluster runs an older version, and could change the key in between";
@@ -25,12 +25,12 @@ refusals! {
         "upgrade all members, or let it be done in two steps with relaxed-commands = yes";
     /// Collections, while a member is too old to store them.
     OLD_FORMAT: "a member of the cluster runs an older version, which stores only strings"; "upgrade all members, then send it again";
-    /// LCS.
+    #[doc(hidden)]
     COMPARISON: "values are not compared in the store"; "GET both values and compare them in the client";
-    /// Commands that change two keys as one.
+    #[doc(hidden)]
     TWO_KEYS: "two keys live on different cores and replicas and do not change together";
         "read the old key, write the new one, then remove the old";
-    /// MOVE.
+    #[doc(hidden)]
     MOVES: "a key of another database is another key, and two keys do not change together";
         "GET the key, SET it in the other database, then DEL it here";
     /// SWAPDB.
@@ -91,7 +91,7 @@ refusals! {
     SKETCHES: "only plain strings are stored"; "keep the sketch of a library in the client as a value";
     /// Geographic indexes.
     PLACES: "distances are not computed in the store"; "keep geohashes as the scores of a sorted set";
-    /// SORT with a pattern after BY or GET.
+    #[doc(hidden)]
     SORT_PATTERNS: "a pattern names keys on other cores and nodes"; "read those keys with MGET, and sort in the client";
     /// PFDEBUG and PFSELFTEST.
     HYPERLOGLOG_TESTS: "clients cannot reach into the server"; "GET the value, which has Redis' encoding";

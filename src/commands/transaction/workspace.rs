@@ -1,18 +1,34 @@
 //! Runs a batch of transactions in order, on the keys that its coordinator has locked (rule TX15).
 //!
-//! Invariant: the keys hold the changes of exactly those transactions that have ended, which are a prefix of the batch.
+//! After a guessed key or a missing page a pass goes on speculatively, to find all that the batch needs. If it has lacked no
+//! page and all guesses prove right, its results count. Otherwise the next pass repeats those transactions.
+//!
+//! Invariant: the results have the changes of exactly those transactions that have ended, which are a prefix of the batch.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use annulus_base::random;
 use annulus_object::Database;
+use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::or_map::Edits;
 
+use super::key_table::KeyTable;
+use super::layers::{LayeredKey, Level, LockState};
+use super::listings::Listing;
+use super::runner::{Halt, Runner, Totals};
 use super::{Ending, Refusal, Transaction};
-use crate::commands::call::Scope;
+use crate::commands::call::{CollectionState, Scope};
 use crate::commands::detached::DetachedKey;
-use crate::commands::draft::Change;
+use crate::commands::draft::{Change, Source};
 use crate::commands::growth::GrowthLimit;
 use crate::commands::paged::OpenTree;
+use crate::limits;
+
+/// A pass that has found its missing pages in redo logs is repeated this often before other work gets its turn.
+const PASSES_AT_ONCE: usize = 32;
+/// A batch whose scripts have run for longer commits, and so releases its locks.
+const SCRIPT_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// A copy of a locked key.
 #[derive(Default)]
@@ -60,53 +76,227 @@ pub(crate) struct KeyResult {
     pub(crate) writers: Vec<u64>,
 }
 
+/// What the transactions up to some point have used.
+#[derive(Debug, Clone, Copy, Default)]
+struct Prefix {
+    length: usize,
+    totals: Totals,
+    /// Those that the core has not counted yet.
+    hits: u64,
+    misses: u64,
+}
+
 /// The transactions and keys of one attempt of a batch. It may move to another thread.
-pub(crate) struct Workspace {}
+#[derive(Default)]
+pub(crate) struct Workspace {
+    transactions: Vec<Arc<Transaction>>,
+    seed: u64,
+    table: KeyTable,
+    listings: Vec<Listing>,
+    /// Those of the ended transactions, followed by speculated ones.
+    endings: Vec<Ending>,
+    ended: Prefix,
+    speculated: Prefix,
+}
 
 impl Workspace {
     /// `seed` makes the random elements of each pass the same.
     pub(crate) fn new(transactions: Vec<Arc<Transaction>>, seed: u64) -> Self {
-        todo!()
+        Self { transactions, seed, ..Self::default() }
     }
 
     /// Adds a key. If it could not be locked, the transactions that touch it end with the refusal.
-    pub(crate) fn insert(&mut self, name: &[u8], key: Result<LockedKey, Refusal>) {
-        todo!()
+    pub(crate) fn insert(&mut self, name: &[u8], mut key: Result<LockedKey, Refusal>) {
+        let index = self.table.index_of(name);
+        let old = &mut self.table.keys[index];
+        assert_eq!(old.usage(), KeyUse::Unused, "an ended transaction keeps its keys");
+        if let (LockState::Guessed, Ok(locked)) = (&old.state, &mut key)
+            && (locked.behaves_like(&old.locked) || mutated(Mutation::GuessNotChecked))
+        {
+            old.state = LockState::Locked;
+            std::mem::swap(&mut old.locked, locked);
+            self.table.guesses -= 1;
+            return;
+        }
+        self.discard_speculation();
+        self.table.set(index, key);
     }
 
     /// Removes a key, while no transaction has ended. Returns its tree.
     pub(crate) fn remove(&mut self, name: &[u8]) -> Option<Box<OpenTree>> {
-        todo!()
+        self.discard_speculation();
+        let mut key = std::mem::take(&mut self.table.keys[*self.table.indexes.get(name)?]);
+        assert_eq!(key.usage(), KeyUse::Unused, "an ended transaction keeps its keys");
+        key.clear_obstacle();
+        key.locked.source.tree
     }
 
     /// Lends out a tree with its obstacle, and without the edits of transactions that have not ended.
     pub(crate) fn take_tree(&mut self, name: &[u8]) -> Box<OpenTree> {
-        todo!()
+        self.discard_speculation();
+        self.table.named(name).locked.source.tree.take().expect("a pass has asked for the tree")
     }
 
     /// Takes that tree back. With a refusal, the transactions that still meet an obstacle in it end with that.
     pub(crate) fn put_tree(&mut self, name: &[u8], tree: Box<OpenTree>, refusal: Option<Refusal>) {
-        todo!()
+        let key = self.table.named(name);
+        key.locked.source.tree = Some(tree);
+        key.tree_refusal = refusal;
     }
 
     /// Supplies the keys that match a pattern, as clients name them.
     pub(crate) fn add_listing(&mut self, database: Database, pattern: &[u8], keys: Arc<[Vec<u8>]>) {
-        todo!()
+        self.listings.push(Listing { database, pattern: pattern.to_vec(), keys });
     }
 
     /// Runs a pass from the first transaction that has not ended. `lock` may supply a further key at once. Returns `None`
     /// if all have ended, or as many as fit one commit.
-    pub(crate) fn run(&mut self, scope: Scope<'_>, lock: &mut dyn FnMut(&[u8]) -> Option<LockedKey>) -> Option<Needs> {
-        todo!()
+    pub(crate) fn run(
+        &mut self,
+        mut scope: Scope<'_>,
+        lock: &mut dyn FnMut(&[u8]) -> Option<LockedKey>,
+    ) -> Option<Needs> {
+        if self.table.is_certain() {
+            self.accept_speculation(&mut scope);
+        }
+        let is_on_core = scope.scripts.as_ref().is_some_and(|scripts| scripts.slice.is_some());
+        for _ in 0..PASSES_AT_ONCE {
+            self.discard_speculation();
+            self.table.keys.iter_mut().filter(|key| key.lacks_pages).for_each(LayeredKey::clear_obstacle);
+            let halt = self.pass(&mut scope, lock, is_on_core.then_some(0));
+            if self.table.is_certain() {
+                self.discard_speculation();
+                let needs = halt.and_then(|halt| self.needs_of(halt));
+                if needs.is_none() && !is_on_core {
+                    self.table.keys.iter_mut().for_each(LayeredKey::prepare_commit);
+                }
+                return needs;
+            }
+            let keys = self.table.names(|key| matches!(key.state, LockState::Guessed));
+            let trees =
+                self.table.names(|key| key.locked.source.tree.as_ref().is_some_and(|open| !open.obstacle.is_none()));
+            // Otherwise the redo logs have supplied all missing pages.
+            if !keys.is_empty() || !trees.is_empty() {
+                return Some(Needs { keys, trees, ..Needs::default() });
+            }
+        }
+        Some(Needs { trees: self.table.names(|key| key.lacks_pages), ..Needs::default() })
+    }
+
+    /// Runs transactions until the batch is full, or one halts.
+    fn pass(
+        &mut self,
+        scope: &mut Scope<'_>,
+        lock: &mut dyn FnMut(&[u8]) -> Option<LockedKey>,
+        mut work: Option<usize>,
+    ) -> Option<Halt> {
+        let collections = &mut CollectionState::default();
+        while let Some(transaction) = self.transactions.get(self.speculated.length).filter(|_| !self.is_full()) {
+            let mut next = self.speculated;
+            let Prefix { length, totals, hits, misses } = &mut next;
+            let runner = Runner {
+                transaction,
+                table: &mut self.table,
+                lock,
+                listings: &self.listings,
+                scope: Scope {
+                    caller: transaction.asker.into(),
+                    hits,
+                    misses,
+                    collections,
+                    waiters: 0,
+                    ..scope.reborrow()
+                },
+                totals,
+                work: work.as_mut(),
+                progress: Default::default(),
+            };
+            let mut ending = match runner.run(random::mix(self.seed.wrapping_add(*length as u64))) {
+                Ok(ending) => ending,
+                Err(Halt::Refused(refusal)) if self.table.is_certain() => Ending::Refused(refusal),
+                Err(halt) => return Some(halt),
+            };
+            if mutated(Mutation::PublishFromDiscardedPass)
+                && let (Some(Ending::Done { messages: old, .. }), Ending::Done { messages, .. }) =
+                    (self.endings.get_mut(*length), &mut ending)
+            {
+                messages.append(old);
+            }
+            self.endings.truncate(*length);
+            self.endings.push(ending);
+            self.speculated = Prefix { length: self.endings.len(), ..next };
+            if self.table.is_certain() {
+                self.accept_speculation(scope);
+            }
+        }
+        None
+    }
+
+    /// Whether further transactions should wait for the next batch.
+    fn is_full(&self) -> bool {
+        let Prefix { length, totals, .. } = self.speculated;
+        length > 0
+            && (totals.is_commit_due
+                || totals.change_bytes.max(totals.reply_bytes) >= limits::BATCH_BYTES_MAX
+                || totals.script_time > SCRIPT_TIME_MAX
+                || self.table.undeclared.max(self.table.used[Level::Ended as usize].len())
+                    >= limits::TRANSACTION_KEYS_MAX)
+    }
+
+    /// What the next transaction needs; `None` if the ended ones have to commit first.
+    fn needs_of(&mut self, halt: Halt) -> Option<Needs> {
+        match halt {
+            Halt::Listing(database, pattern) => Some(Needs { listing: Some((database, pattern)), ..Needs::default() }),
+            Halt::Thread => Some(Needs { thread: true, ..Needs::default() }),
+            Halt::Checkpoint(index) if self.ended.length == 0 => {
+                let key = &mut self.table.keys[index];
+                key.lacks_pages = true;
+                key.tree().expect("it has a redo log").obstacle.is_log_full = true;
+                Some(Needs { trees: self.table.names(|key| key.lacks_pages), ..Needs::default() })
+            }
+            Halt::Checkpoint(_) | Halt::NextBatch => None,
+            Halt::Refused(_) => unreachable!("a certain refusal ends its transaction"),
+        }
+    }
+
+    fn accept_speculation(&mut self, scope: &mut Scope<'_>) {
+        if self.speculated.length > self.ended.length {
+            self.table.release(Level::Speculated, Level::Ended);
+            *scope.hits += std::mem::take(&mut self.speculated.hits);
+            *scope.misses += std::mem::take(&mut self.speculated.misses);
+            self.ended = self.speculated;
+        }
+    }
+
+    fn discard_speculation(&mut self) {
+        self.table.discard_speculation();
+        self.speculated = self.ended;
     }
 
     /// The number of transactions that have ended.
     pub(crate) fn ended(&self) -> usize {
-        todo!()
+        self.ended.length
     }
 
     /// Returns the endings so far, and every key that is locked. No tree may be lent out.
-    pub(crate) fn finish(self) -> (Vec<Ending>, Vec<KeyResult>) {
-        todo!()
+    pub(crate) fn finish(mut self) -> (Vec<Ending>, Vec<KeyResult>) {
+        self.discard_speculation();
+        self.endings.truncate(self.ended.length);
+        let KeyTable { indexes, mut keys, .. } = self.table;
+        let results = indexes.into_iter().filter_map(|(name, index)| {
+            matches!(keys[index].state, LockState::Locked).then(|| std::mem::take(&mut keys[index]).into_result(name))
+        });
+        (self.endings, results.collect())
+    }
+}
+
+impl LockedKey {
+    /// Whether commands have the same effect on it as on the guess that it is absent.
+    fn behaves_like(&mut self, guess: &Self) -> bool {
+        matches!(self.source.content(), Ok(None))
+            && self.source.pagination() == guess.source.pagination()
+            && self.default_ttl_ms == 0
+            && !self.tracks_additions
+            && self.growth_limit.is_none()
     }
 }

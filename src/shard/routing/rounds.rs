@@ -125,10 +125,12 @@ impl<D: Disk> Dispatch<'_, D> {
         };
         let are_same = several_keys::are_same(args, &positions);
         match row.several_keys().expect("its route says so").usage {
-            KeyUsage::SameOnly if !are_same => self.refuse_with(|out| table::refuse(out, &row.title(), &TWO_KEYS)),
+            KeyUsage::Move | KeyUsage::Atomic if !are_same => {
+                self.refuse_with(|out| table::refuse(out, &row.title(), &TWO_KEYS))
+            }
             _ if are_same && !row.has(table::flag::BLOCKING) => self.route_key(row, args, raw),
             KeyUsage::Combine => self.begin_combine(row, args, positions),
-            KeyUsage::FirstNonEmpty | KeyUsage::SameOnly => self.begin_pop(row, args, positions),
+            KeyUsage::FirstNonEmpty | KeyUsage::Move | KeyUsage::Atomic => self.begin_pop(row, args, positions),
         }
     }
 

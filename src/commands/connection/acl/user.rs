@@ -283,6 +283,11 @@ impl User {
         self.all_selectors().any(|selector| allows(selector, prefix, Permissions::READ))
     }
 
+    /// Whether one selector allows a command and reads of all keys.
+    pub(crate) fn may_read_all_with(&self, row: &Row, args: Args<'_>) -> bool {
+        self.all_selectors().any(|it| it.check(row, args).is_ok() && it.allows_prefix(b"", Permissions::READ))
+    }
+
     /// Whether the user may run a subcommand of ACL.
     pub(crate) fn may_run_acl(&self, subcommand: &[u8]) -> bool {
         self.all_selectors().any(|selector| selector.allows_acl(subcommand))

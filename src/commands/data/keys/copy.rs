@@ -1,0 +1,111 @@
+//! RENAME, COPY and MOVE. Two keys have different replicas, so each command copies the value.
+//!
+//! Invariant: only the elements and the expiry are copied. Receipts, marks and element versions stay with their key.
+
+use annulus_object::Database;
+use annulus_object::value::{CollectionType, Elements, TypedValue, pack};
+
+use super::NO_SUCH_KEY;
+use crate::commands::Args;
+use crate::commands::call::{SYNTAX_ERROR, Stop};
+use crate::commands::data::parse_database;
+use crate::commands::draft::{Computed, Source};
+use crate::commands::elements::is;
+use crate::commands::transaction::MultiCall;
+use crate::limits;
+
+const SAME_KEY: &str = "ERR source and destination objects are the same";
+
+/// RENAME and RENAMENX of different keys.
+pub(super) fn rename(call: &mut MultiCall<'_, '_>) -> Result<(), Stop> {
+    let (database, args, replaces) = (call.database(), call.args, call.row.name == "rename");
+    if !call.exists(database, args[1])? {
+        return Err(NO_SUCH_KEY.into());
+    }
+    let is_moved = move_value(call, database, args[2], replaces)?;
+    if replaces { call.reply.ok() } else { call.reply.integer(is_moved) }
+}
+
+pub(super) fn move_to_database(call: &mut MultiCall<'_, '_>) -> Result<(), Stop> {
+    let is_moved = move_value(call, parse_database(call.args[2])?, call.args[1], false)?;
+    call.reply.integer(is_moved)
+}
+
+pub(super) fn copy(call: &mut MultiCall<'_, '_>) -> Result<(), Stop> {
+    let (database, replaces) = copy_options(call.args, call.database())?;
+    let is_copied = copy_value(call, database, call.args[2], replaces)?;
+    call.reply.integer(is_copied)
+}
+
+/// The database of COPY's destination, and whether it has REPLACE.
+pub(crate) fn copy_options(args: Args<'_>, mut database: Database) -> Result<(Database, bool), Stop> {
+    let (mut options, mut replaces) = (args[3..].iter(), false);
+    while let Some(option) = options.next() {
+        if is(option, "REPLACE") {
+            replaces = true;
+        } else {
+            database = parse_database(options.next().filter(|_| is(option, "DB")).ok_or(SYNTAX_ERROR)?)?;
+        }
+    }
+    Ok((database, replaces))
+}
+
+fn move_value(call: &mut MultiCall<'_, '_>, database: Database, to: &[u8], replaces: bool) -> Result<bool, Stop> {
+    let is_copied = copy_value(call, database, to, replaces)?;
+    if is_copied {
+        call.on_key(call.args[1], |source| source.key.clear())?;
+    }
+    Ok(is_copied)
+}
+
+/// Copies the command's first key. Returns whether it has done so.
+fn copy_value(call: &mut MultiCall<'_, '_>, database: Database, to: &[u8], replaces: bool) -> Result<bool, Stop> {
+    let from = call.args[1];
+    if (database, to) == (call.database(), from) {
+        return Err(SAME_KEY.into());
+    }
+    let may_write = !call.exists(database, to)? || replaces;
+    let found = call.on_key(from, |source| {
+        Ok(source.key.value()?.map(|value| (TypedValue::of(value.bytes).collection_type(), value.expires_at_ms)))
+    })?;
+    let Some((of_type, expires_at_ms)) = found.filter(|_| may_write) else { return Ok(false) };
+    let mut value = match of_type {
+        None => call.on_key(from, |source| Ok(source.key.string()?.unwrap_or_default().to_vec()))?,
+        Some(of_type) => {
+            let bytes_max = call.on_key_in(database, to, |destination| {
+                let pageable =
+                    destination.key.pagination().map_or(0, |pagination| pagination.pageable_bytes_max(of_type));
+                Ok(pageable.max(destination.scope.value_bytes_max).min(limits::TRANSACTION_CHANGE_BYTES_MAX))
+            })?;
+            let elements = call.size_of(from)?;
+            call.spend(elements)?;
+            call.on_key(from, |source| pack_within(source.key.collection(of_type)?, of_type, bytes_max))?
+        }
+    };
+    // This step lacks no page, so it runs once.
+    call.on_key_in(database, to, |destination| {
+        match of_type {
+            None => destination.key.set_to_string(Computed::from_vec(std::mem::take(&mut value))),
+            Some(_) => destination.store_within(std::mem::take(&mut value), usize::MAX)?,
+        }
+        if expires_at_ms != 0 {
+            destination.key.set_expiry(expires_at_ms);
+        }
+        Ok(true)
+    })
+}
+
+/// Packs the elements. It reads ranges of growing length, so that a collection that is too large is not loaded whole.
+fn pack_within(elements: Elements<'_>, of_type: CollectionType, bytes_max: usize) -> Result<Vec<u8>, Stop> {
+    let (mut bytes, mut done) = (elements.len() * size_of::<u32>(), 0);
+    while done < elements.len() && bytes <= bytes_max {
+        let end = elements.len().min(4 * done + 4096);
+        bytes += elements.range(done..end)?.map(|element| element.label.len() + element.value.len()).sum::<usize>();
+        done = end;
+    }
+    let packed = (bytes <= bytes_max).then(|| elements.range(0..done).map(|all| pack(of_type, all))).transpose()?;
+    packed.filter(|packed| packed.len() <= bytes_max).ok_or_else(|| {
+        let (name, advice) = (of_type.name(), "nothing was changed: copy its elements in parts");
+        format!("ERR RENAME, COPY and MOVE copy a {name} of at most {bytes_max} bytes; {advice}").into()
+    })
+}

@@ -1,0 +1,113 @@
+//! The keys of a batch: which are locked or guessed, and which were used since each savepoint.
+
+use std::collections::BTreeMap;
+
+use super::layers::{LEVELS, LayeredKey, Level, LockState};
+use super::{LockedKey, Refusal};
+use crate::commands::detached::DetachedKey;
+use crate::commands::draft::Source;
+use crate::commands::paged::{Pagination, Paging};
+
+/// The page size of a guessed key's draft tree, while no locked key has shown the setting.
+const GUESSED_PAGING: Paging = Paging { page_bytes: crate::config::ConfigLimits::PAGE_BYTES as usize };
+
+#[derive(Default)]
+pub(super) struct KeyTable {
+    /// The index of each stored name.
+    pub(super) indexes: BTreeMap<Vec<u8>, usize>,
+    pub(super) keys: Vec<LayeredKey>,
+    /// The keys with a savepoint at each level.
+    pub(super) used: [Vec<usize>; LEVELS],
+    /// The number of guessed keys.
+    pub(super) guesses: usize,
+    /// The speculated results are wrong even if the guesses are right. The pass goes on only to find keys and pages.
+    pub(super) is_void: bool,
+    /// Counts the keys that passes have added, those with long names several times.
+    pub(super) undeclared: usize,
+    pagination: Option<Pagination>,
+}
+
+impl KeyTable {
+    /// Whether the results so far depend on no guess and no missing page.
+    pub(super) fn is_certain(&self) -> bool {
+        self.guesses == 0 && !self.is_void
+    }
+
+    pub(super) fn index_of(&mut self, name: &[u8]) -> usize {
+        self.indexes.get(name).copied().unwrap_or_else(|| {
+            self.indexes.insert(name.to_vec(), self.keys.len());
+            self.keys.push(LayeredKey::default());
+            self.keys.len() - 1
+        })
+    }
+
+    pub(super) fn named(&mut self, name: &[u8]) -> &mut LayeredKey {
+        &mut self.keys[self.indexes[name]]
+    }
+
+    /// The names of some keys, in ascending order.
+    pub(super) fn names(&self, is_wanted: impl Fn(&LayeredKey) -> bool) -> Vec<Vec<u8>> {
+        self.indexes.iter().filter(|(_, index)| is_wanted(&self.keys[**index])).map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(super) fn set(&mut self, index: usize, key: Result<LockedKey, Refusal>) {
+        self.keys[index] = match key {
+            Ok(key) => LayeredKey::new(LockState::Locked, key),
+            Err(refusal) => LayeredKey::new(LockState::Refused(refusal), LockedKey::default()),
+        };
+        self.pagination = self.pagination.or(self.keys[index].pagination());
+    }
+
+    pub(super) fn guess(&mut self, index: usize, root_bytes_max: usize) {
+        let pagination =
+            self.pagination.unwrap_or(Pagination { paging: GUESSED_PAGING, root_bytes_max, merges: false });
+        let source = DetachedKey::absent(pagination);
+        self.keys[index] = LayeredKey::new(LockState::Guessed, LockedKey { source, ..LockedKey::default() });
+        self.guesses += 1;
+    }
+
+    /// Prepares a key for the commands of the transaction, or of its script.
+    pub(super) fn enter(&mut self, index: usize, top: Level) {
+        for level in [Level::Speculated, Level::Transaction, Level::Script].into_iter().take(top as usize) {
+            self.enter_level(index, level);
+        }
+    }
+
+    fn enter_level(&mut self, index: usize, level: Level) {
+        if self.keys[index].enter(level) {
+            self.used[level as usize].push(index);
+        }
+    }
+
+    /// Merges the changes of a level into the one below it.
+    pub(super) fn release(&mut self, level: Level, below: Level) {
+        while let Some(index) = self.used[level as usize].pop() {
+            self.enter_level(index, below);
+            self.keys[index].release(level, below);
+        }
+    }
+
+    pub(super) fn can_roll_back(&self, level: Level) -> bool {
+        self.used[level as usize].iter().all(|index| self.keys[*index].can_roll_back(level))
+    }
+
+    /// Drops the changes of the top level. Its keys still count as read in the level below.
+    pub(super) fn roll_back(&mut self, level: Level) {
+        self.is_void |= !self.can_roll_back(level);
+        for index in self.used[level as usize].drain(..) {
+            self.keys[index].roll_back(level);
+        }
+    }
+
+    /// Returns to the last transaction that has ended. No tree was committed since, so all loaded pages stay valid.
+    pub(super) fn discard_speculation(&mut self) {
+        assert!(self.can_roll_back(Level::Speculated), "the edits of ended transactions are committed");
+        self.roll_back(Level::Speculated);
+        if std::mem::take(&mut self.guesses) > 0 {
+            for key in self.keys.iter_mut().filter(|key| matches!(key.state, LockState::Guessed)) {
+                key.state = LockState::Unknown;
+            }
+        }
+        self.is_void = false;
+    }
+}

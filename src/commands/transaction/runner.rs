@@ -1,0 +1,364 @@
+//! Runs one transaction on the keys of its batch: WATCH, its statements and scripts, and its limits.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use annulus_base::random;
+use annulus_cluster::data_plane::effect::Failure;
+use annulus_net::resp::writer;
+use annulus_object::Database;
+use annulus_script::{Call as ScriptCall, Ended};
+
+use super::key_table::KeyTable;
+use super::layers::{Level, LockState};
+use super::listings::{self, Listing};
+use super::{Ending, LockedKey, MultiCall, Refusal, RefusalKind, Statement, Transaction};
+use crate::commands::call::{self, ReplyWriter, Scope, Stop};
+use crate::commands::data::parse_database;
+use crate::commands::draft::Source;
+use crate::commands::growth::GrowthLimit;
+use crate::commands::packed::Packed;
+use crate::commands::scripts::host::{self, RunState, ScriptKeys};
+use crate::commands::table::{Command, Route, Row};
+use crate::commands::{Args, failures, messages, scan_options, scripts, sort};
+use crate::limits;
+use crate::node::telemetry::logging::panics;
+
+/// A pass with more arguments and elements leaves the core.
+const CORE_WORK_MAX: usize = 1 << 15;
+/// A value counts as one element for each so many bytes.
+pub(crate) const ELEMENT_BYTES: usize = 16;
+/// The memory of a message beside its arguments.
+const MESSAGE_BYTES: usize = 128;
+
+/// Why a transaction stops without an effect.
+#[derive(Debug)]
+pub(super) enum Halt {
+    Refused(Refusal),
+    Listing(Database, Vec<u8>),
+    Thread,
+    /// The redo log of the key with this index is full.
+    Checkpoint(usize),
+    /// Its changes do not fit the commit of the earlier transactions.
+    NextBatch,
+}
+
+impl Halt {
+    pub(super) fn at_limit(text: &str) -> Self {
+        let mut reply = Vec::new();
+        writer::error(&mut reply, &format!("ERR {text}; nothing was changed: send smaller transactions"));
+        Self::Refused(Refusal { kind: RefusalKind::Limit, reply })
+    }
+
+    fn too_many_keys() -> Self {
+        Self::at_limit(&format!("a transaction has at most {} keys", limits::TRANSACTION_KEYS_MAX))
+    }
+
+    pub(super) fn when_full(limit: GrowthLimit) -> Self {
+        Self::Refused(Refusal {
+            kind: RefusalKind::Other,
+            reply: failures::reply(Failure::of_fullness(limit.fullness)),
+        })
+    }
+}
+
+/// Sums over the transactions of a batch.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Totals {
+    pub(super) change_bytes: usize,
+    pub(super) reply_bytes: usize,
+    pub(super) script_time: Duration,
+    /// A packed collection should get its pages before further transactions copy it.
+    pub(super) is_commit_due: bool,
+}
+
+/// What a transaction has produced so far.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    pub(super) database: Database,
+    pub(super) level: Level,
+    pub(super) halt: Option<Halt>,
+    pub(super) change_bytes: usize,
+    /// With those of its messages.
+    reply_bytes: usize,
+    replies: Vec<Vec<u8>>,
+    messages: Vec<(usize, Packed)>,
+    /// A script has failed, and only a rollback of the transaction undoes its edits of a tree.
+    must_restart: bool,
+}
+
+pub(super) struct Runner<'r> {
+    pub(super) transaction: &'r Transaction,
+    pub(super) table: &'r mut KeyTable,
+    pub(super) lock: &'r mut dyn FnMut(&[u8]) -> Option<LockedKey>,
+    pub(super) listings: &'r [Listing],
+    pub(super) scope: Scope<'r>,
+    pub(super) totals: &'r mut Totals,
+    /// The arguments and elements that the pass has handled; `None` if it may take any time.
+    pub(super) work: Option<&'r mut usize>,
+    pub(super) progress: Progress,
+}
+
+impl Runner<'_> {
+    /// Adds the transaction's changes to the speculated ones, unless it halts.
+    pub(super) fn run(mut self, seed: u64) -> Result<Ending, Halt> {
+        let result = self.run_to_end(seed).map_err(|_| self.progress.halt.take().expect("it has halted"));
+        match result {
+            Ok(_) => self.table.release(Level::Transaction, Level::Speculated),
+            Err(_) => self.table.roll_back(Level::Transaction),
+        }
+        result
+    }
+
+    fn run_to_end(&mut self, seed: u64) -> Result<Ending, Stop> {
+        if self.transaction.keys.len() > limits::TRANSACTION_KEYS_MAX {
+            return Err(self.halt(Halt::too_many_keys()));
+        }
+        if self.has_watch_failed()? {
+            return Ok(Ending::WatchFailed);
+        }
+        let work = |Statement { row, args, .. }: &Statement| match row.name {
+            "restore" => args.bytes() / ELEMENT_BYTES,
+            _ => args.count(),
+        };
+        self.spend(self.transaction.statements.iter().map(work).sum())?;
+        let mut failed = BTreeMap::new();
+        while let Some(statement) = self.transaction.statements.get(self.progress.replies.len()) {
+            let index = self.progress.replies.len();
+            self.scope.collections.random = random::mix(seed.wrapping_add(index as u64));
+            let reply: Vec<u8> = failed.get(&index).cloned().unwrap_or_else(|| self.run_statement(statement));
+            self.check_limits(reply.len())?;
+            if !self.progress.must_restart {
+                self.progress.reply_bytes += reply.len();
+                self.progress.replies.push(reply);
+            } else if failed.len() < limits::UNIT_RESTARTS_MAX {
+                failed.insert(index, reply);
+                self.table.roll_back(Level::Transaction);
+                self.progress = Progress::default();
+            } else {
+                let text = format!("more than {} scripts have failed after writing a large collection", failed.len());
+                return Err(self.halt(Halt::at_limit(&text)));
+            }
+        }
+        self.seal()?;
+        let Progress { replies, messages, .. } = std::mem::take(&mut self.progress);
+        Ok(Ending::Done { replies, messages })
+    }
+
+    fn has_watch_failed(&mut self) -> Result<bool, Stop> {
+        let mut has_failed = false;
+        for (name, version) in &self.transaction.watched {
+            let index = self.enter(name)?;
+            let key = &mut self.table.keys[index];
+            // A guess has no version.
+            self.table.is_void |= matches!(key.state, LockState::Guessed);
+            has_failed |= key.is_changed() || key.version().as_ref() != Ok(version);
+        }
+        Ok(has_failed)
+    }
+
+    /// Checks the finished transaction against full nodes and the size of a commit.
+    fn seal(&mut self) -> Result<(), Stop> {
+        let (mut added_bytes, mut is_commit_due) = (0, false);
+        for index in &self.table.used[Level::Transaction as usize] {
+            let key = &mut self.table.keys[*index];
+            added_bytes += key.seal(self.transaction.asker.client);
+            let change = key.change(Level::Transaction);
+            is_commit_due |= key.pagination().is_some_and(|pagination| pagination.is_due(change));
+            if let Some(limit) = key.locked.growth_limit.filter(|limit| key.may_grow && limit.refuses(change)) {
+                return Err(self.halt(Halt::when_full(limit)));
+            }
+        }
+        if self.totals.change_bytes > 0 && self.totals.change_bytes + added_bytes > limits::BATCH_BYTES_MAX {
+            return Err(self.halt(Halt::NextBatch));
+        }
+        self.totals.change_bytes += added_bytes;
+        self.totals.reply_bytes += self.progress.reply_bytes;
+        self.totals.is_commit_due |= is_commit_due;
+        Ok(())
+    }
+
+    /// Stops the transaction. The first reason counts.
+    pub(super) fn halt(&mut self, halt: Halt) -> Stop {
+        self.progress.halt.get_or_insert(halt);
+        Stop::NotLoaded
+    }
+
+    /// Fails if the transaction has halted, or exceeds a limit with the reply that is being written.
+    pub(super) fn check_limits(&mut self, reply_bytes: usize) -> Result<(), Stop> {
+        let change_bytes_max = match self.transaction.has_per_key_form {
+            true => limits::UNIT_ADDED_BYTES_MAX,
+            false => limits::TRANSACTION_CHANGE_BYTES_MAX,
+        };
+        let (what, most) = if self.progress.halt.is_some() {
+            return Err(Stop::NotLoaded);
+        } else if self.progress.change_bytes > change_bytes_max {
+            ("changes", change_bytes_max)
+        } else if self.progress.reply_bytes + reply_bytes > limits::UNIT_REPLY_BYTES_MAX {
+            ("replies and messages", limits::UNIT_REPLY_BYTES_MAX)
+        } else {
+            return Ok(());
+        };
+        Err(self.halt(Halt::at_limit(&format!("the {what} of the transaction exceed {} MiB", most >> 20))))
+    }
+
+    /// Counts the arguments or elements that come next, and halts if they are too many for the core.
+    pub(super) fn spend(&mut self, elements: usize) -> Result<(), Stop> {
+        let Some(work) = &mut self.work else { return Ok(()) };
+        **work += elements;
+        if **work > CORE_WORK_MAX { Err(self.halt(Halt::Thread)) } else { Ok(()) }
+    }
+
+    /// The index of a key, which is locked or guessed if it is new.
+    pub(super) fn find(&mut self, name: &[u8]) -> Result<usize, Stop> {
+        let known = self.table.keys.len();
+        let index = self.table.index_of(name);
+        if matches!(self.table.keys[index].state, LockState::Unknown) {
+            // Later transactions and wrong guesses add keys too.
+            self.table.undeclared += usize::from(index == known) * (1 + name.len() / 1024);
+            if self.table.undeclared > 4 * limits::TRANSACTION_KEYS_MAX {
+                return Err(self.halt(Halt::too_many_keys()));
+            }
+            match (self.lock)(name) {
+                Some(key) => self.table.set(index, Ok(key)),
+                None => self.table.guess(index, self.scope.value_bytes_max),
+            }
+        }
+        Ok(index)
+    }
+
+    /// As [`Runner::find`], for a key that the transaction reads or writes now.
+    pub(super) fn enter(&mut self, name: &[u8]) -> Result<usize, Stop> {
+        let index = self.find(name)?;
+        if let LockState::Refused(refusal) = &self.table.keys[index].state {
+            return Err(self.halt(Halt::Refused(refusal.clone())));
+        }
+        self.table.enter(index, self.progress.level);
+        if self.table.used[Level::Transaction as usize].len() > limits::TRANSACTION_KEYS_MAX {
+            return Err(self.halt(Halt::too_many_keys()));
+        }
+        Ok(index)
+    }
+
+    fn run_statement(&mut self, statement: &Statement) -> Vec<u8> {
+        let (row, args, mut out) = (statement.row, statement.args.arguments(), Vec::new());
+        panics::enter_command(row.name);
+        self.progress.database = statement.database;
+        let reply = ReplyWriter { out: &mut out, protocol: self.transaction.protocol };
+        let scripts = self.scope.scripts.take().expect("a transaction is not inside a script");
+        let result = if row.route == Route::Script {
+            let result = self.run_script(scripts, statement, &args, reply.out);
+            self.scope.scripts = Some(scripts);
+            result
+        } else {
+            let permission = sort::check_patterns(&mut scripts.users, self.scope.caller, row, &args);
+            self.scope.scripts = Some(scripts);
+            permission.and_then(|()| self.run_data(row, &args, reply))
+        };
+        if let Err(stop) = result {
+            let has_reply = call::stopped(stop, &mut out, 0).is_ok();
+            assert!(
+                has_reply || self.table.is_void || self.progress.halt.is_some(),
+                "a stopped command does not count"
+            );
+        }
+        out
+    }
+
+    fn run_script(
+        &mut self,
+        scripts: &mut scripts::Scripts,
+        statement: &Statement,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Stop> {
+        let keys = scripts::declared_keys(args)?;
+        let command = statement.row.command().expect("the row is served");
+        let script = statement.script.clone().map_or_else(|| scripts.find(command, args), Ok)?;
+        let arguments = &args[scripts::KEY_ARGUMENT + keys.len()..];
+        let input = ScriptCall { keys, arguments, protocol: self.transaction.protocol };
+        let published = self.progress.messages.len();
+        self.progress.level = Level::Script;
+        let run = host::run(scripts, &script, statement.row, input, self, out);
+        self.progress.level = Level::Transaction;
+        self.totals.script_time += run.spent;
+        if run.is_cut_short {
+            self.halt(Halt::Thread);
+        }
+        if run.ended == Ended::Returned {
+            self.table.release(Level::Script, Level::Transaction);
+        } else if self.table.can_roll_back(Level::Script) {
+            let used = self.table.used[Level::Script as usize].clone();
+            self.table.roll_back(Level::Script);
+            for index in used {
+                self.table.keys[index].count_bytes(&mut self.progress.change_bytes);
+            }
+            self.progress.messages.truncate(published);
+        } else {
+            self.table.release(Level::Script, Level::Transaction);
+            self.progress.must_restart = self.table.is_certain();
+            self.table.is_void = !self.progress.must_restart;
+        }
+        Ok(())
+    }
+
+    /// KEYS, or a SCAN that returns all matches at once.
+    fn list(&mut self, row: &Row, args: Args<'_>, mut reply: ReplyWriter<'_>) -> Result<(), Stop> {
+        let (mut pattern, database) = (args[1], self.progress.database);
+        if row.command() == Some(Command::Scan) {
+            pattern = scan_options::parse(args)?.pattern.unwrap_or(b"*");
+            if scan_options::wanted_type(args).is_some() {
+                return Err("ERR SCAN in a script has no option TYPE: call TYPE for each key".into());
+            }
+            reply.array(2)?;
+            reply.bulk(b"0")?;
+        }
+        let listed = listings::matching(self.listings, self.table, database, pattern).map(|keys| {
+            writer::array_header(reply.out, keys.len());
+            keys.into_iter().for_each(|key| writer::bulk(reply.out, key));
+        });
+        listed.map_err(|pattern| self.halt(Halt::Listing(database, pattern)))
+    }
+}
+
+impl ScriptKeys for Runner<'_> {
+    const VOID_RUN: Duration = Duration::from_millis(50);
+
+    fn scope(&self) -> &Scope<'_> {
+        &self.scope
+    }
+
+    fn state(&self) -> RunState {
+        match self.progress.halt {
+            Some(_) => RunState::Halted,
+            None if self.table.is_certain() => RunState::Certain,
+            None => RunState::Speculative,
+        }
+    }
+
+    fn random_seed(&self) -> Option<u64> {
+        Some(self.scope.collections.random)
+    }
+
+    fn run_data(&mut self, row: &'static Row, args: Args<'_>, reply: ReplyWriter<'_>) -> Result<(), Stop> {
+        MultiCall { row, args, reply, runner: self }.run()
+    }
+
+    fn run_keyless(&mut self, row: &'static Row, args: Args<'_>, mut reply: ReplyWriter<'_>) -> Result<(), Stop> {
+        match row.command() {
+            Some(Command::Keys | Command::Scan) => self.list(row, args, reply),
+            Some(Command::Select) => {
+                self.progress.database = parse_database(args[1])?;
+                reply.ok()
+            }
+            _ => {
+                messages::refusal_of_name(args[1]).map_or(Ok(()), Err)?;
+                let message = Packed::of(args);
+                self.progress.reply_bytes += message.bytes() + MESSAGE_BYTES;
+                self.progress.messages.push((self.progress.replies.len(), message));
+                self.check_limits(0)?;
+                reply.integer(0)
+            }
+        }
+    }
+}
