@@ -333,6 +333,9 @@ impl Replica {
     ) {
         let is_acceptor =
             is_acceptor(turn, key.partition, asked.fingerprint) && !turn.common.drain.includes(key.partition);
+        if asked.request.is_lock() {
+            turn.common.acceptor.reserve_for_lock();
+        }
         if is_acceptor && let Err(clock) = turn.common.acceptor.give((&*turn.store, turn.now.unix_ms), key.hash, ballot)
         {
             turn.reply(from, asked, &Message::Ahead { clock });

@@ -7,6 +7,7 @@
 
 mod carts;
 mod forwarded;
+mod locks;
 mod silent_peers;
 
 use annulus_object::{Actor, Context, Database, Fullness};
@@ -114,6 +115,7 @@ impl Shard {
             acceptor: Acceptor::default(),
             leases: Leases::default(),
             drain: Drain::default(),
+            contentions: Default::default(),
             awaits_clocks: false,
             cluster_time: Default::default(),
             silent_acceptors: Nodes::new(),
@@ -346,22 +348,6 @@ impl Shard {
         self.parts.requests.hurry();
     }
 
-    /// Renews the lease of the CASPaxos round that the client `claim` has prepared, and extends the deadlines of the
-    /// rounds that wait for its key. Call it about every 100 ms. It does nothing for a round that has ended: that
-    /// round's write fails with `NotCoordinating`. The effects are only messages.
-    pub fn renew_lease(
-        &mut self,
-        now: Now,
-        claim: ClientToken,
-        hash: u128,
-        store: &mut dyn Store,
-        routes: &dyn Routes,
-        effects: &mut Effects,
-    ) {
-        let context = &mut EventContext { now, store, routes, effects, common: &mut self.common };
-        self.parts.requests.renew_lease(context, Origin::Client(claim), hash, 0);
-    }
-
     /// Rebalance progress: the numbers of partitions that this core is bootstrapping, and handing off.
     #[must_use]
     pub fn custody(&self) -> (usize, usize) {
@@ -529,7 +515,7 @@ impl Parts {
             return false;
         };
         horizons.for_each(|(partition, horizon)| turn.store.raise_eviction_horizon(partition, horizon));
-        let is_release = matches!(message, Message::Release { .. });
+        let is_release = matches!(message, Message::Release { .. } | Message::Lock { .. });
         turn.common.silent_acceptors.retain(|silent| *silent != from);
         if mutated(Mutation::RequestEndsSilence) {
             self.end_silence(turn, from);
@@ -577,7 +563,7 @@ impl Parts {
             Message::ForwardGet { hash, key, quorum, deadline_ms, own_last, claims, is_last_resort } => {
                 let key = Key { bytes: key, partition, hash };
                 let origin = origin(from, &header);
-                let options = RequestOptions::default();
+                let options = RequestOptions::default().with_if(RequestOptions::IS_LOCK, header.request.is_lock());
                 let command = GetCommand { origin, key, own_last, quorum, options, deadline_us: 0, writes: 0 };
                 self.on_forward_get(turn, command, header.fingerprint, deadline_ms, (claims, is_last_resort));
             }
@@ -588,6 +574,7 @@ impl Parts {
             Message::LeaseExtended { hash, transfer_us } => {
                 turn.common.leases.on_reported(hash, turn.now.steady_us + u64::from(transfer_us), from);
             }
+            Message::Lock { hash, signal } => self.on_lock_signal(turn, from, &header, hash, signal),
             Message::LowRead => {
                 let (low, keepers) = (turn.store.low(), mark_of(turn.routes));
                 turn.reply(from, &header, &Message::LowReply { low, keepers });
@@ -599,19 +586,20 @@ impl Parts {
             Message::ClockReply { unix_ms } if header.session == turn.common.session => {
                 self.on_clock_reply(turn, from, header.request, unix_ms);
             }
-            reply => self.on_reply(turn, from, &header, &reply),
+            reply => return self.on_reply(turn, from, &header, &reply),
         }
         is_release
     }
 
-    /// Dispatches a reply to one of this core's requests.
-    fn on_reply(&mut self, turn: &mut EventContext<'_>, from: NodeId, header: &Header, reply: &Message<'_>) {
+    /// Dispatches a reply to one of this core's requests. Returns true if it may release a Paxos round.
+    fn on_reply(&mut self, turn: &mut EventContext<'_>, from: NodeId, header: &Header, reply: &Message<'_>) -> bool {
         let id = Handle::of_request(header.request)
             .filter(|_| header.session == turn.common.session || mutated(Mutation::StaleReplyAccepted));
         let Some(id) = id else {
             turn.common.counters.late_replies += 1;
-            return;
+            return false;
         };
+        let is_validation = self.requests.is_validating(id);
         self.end_silence(turn, from);
         turn.common.silent.on_answer(from, header.request, turn.now.steady_us);
         let timing = if matches!(reply, Message::WriteReply(_)) { Timing::Write } else { Timing::Read };
@@ -653,6 +641,7 @@ impl Parts {
             }
             _ => turn.common.counters.bad_messages += 1,
         }
+        is_validation
     }
 }
 

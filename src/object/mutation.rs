@@ -541,6 +541,12 @@ mutations! {
     PartialAcceptorRevives = "partial-acceptor-revives",
     /// A request keeps its quorum when the ring grows to the replication factor (N3).
     QuorumOfSmallerRing = "quorum-of-smaller-ring",
+    /// A validation counts an acceptor that has promised a higher ballot (TX3).
+    ValidationIgnoresPromise = "validation-ignores-promise",
+    /// A validation overlooks a plain version that its round has not read (TX4).
+    ValidationIgnoresVersions = "validation-ignores-versions",
+    /// A validation counts promises under another routes fingerprint than that of its prepare (TX22).
+    ValidationIgnoresRoutes = "validation-ignores-routes",
 
     Narrow:
     /// A full node does not tell the others, so they go on admitting growth.

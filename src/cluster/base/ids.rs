@@ -54,6 +54,12 @@ pub struct RequestId(pub u64);
 impl RequestId {
     /// The id of a message that belongs to no request of its sender.
     pub const NONE: Self = Self(0);
+    /// Marks the prepare of a transaction's lock. Since version 10.
+    pub(crate) const LOCK_BIT: u64 = 1 << 59;
+
+    pub(crate) const fn is_lock(self) -> bool {
+        self.0 & Self::LOCK_BIT != 0
+    }
 }
 
 /// Identifies one run of one core, uniquely in the cluster. Replies echo it, so a reply to a request from before a

@@ -37,6 +37,8 @@ impl RequestOptions {
     pub const HAS_RECEIPT: Self = Self(16);
     /// The deadline was extended.
     const IS_EXTENDED: Self = Self(32);
+    /// The prepare takes a transaction's lock: see [`crate::paxos::Contention`].
+    pub const IS_LOCK: Self = Self(64);
 
     /// These options, and `other` if the condition holds.
     #[inline]

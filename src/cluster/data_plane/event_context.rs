@@ -3,6 +3,8 @@
 //!
 //! Invariant: an avoided replica is still sent its writes; requests only do not wait for it.
 
+use std::collections::VecDeque;
+
 use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::{Clock, Dot, ObjectView};
 
@@ -27,6 +29,7 @@ use crate::data_plane::retry_budget::RetryBudget;
 use crate::data_plane::store::Store;
 use crate::data_plane::suspicion::Suspicion;
 use crate::gc::clocks::ClusterTime;
+use crate::paxos::Contention;
 use crate::paxos::acceptor::Acceptor;
 use crate::paxos::drain::Drain;
 use crate::paxos::lease::Leases;
@@ -44,6 +47,8 @@ pub(crate) struct Common {
     pub(crate) acceptor: Acceptor,
     pub(crate) leases: Leases,
     pub(crate) drain: Drain,
+    /// See [`crate::shard::Shard::next_contention`].
+    pub(crate) contentions: VecDeque<(u128, Contention)>,
     /// The core has just started, and a majority of members have not reported their clocks yet.
     pub(crate) awaits_clocks: bool,
     pub(crate) cluster_time: ClusterTime,

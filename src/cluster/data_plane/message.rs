@@ -27,6 +27,7 @@ use annulus_object::{Clock, DecodeError, Dot, Fullness, ObjectView, SiblingRef, 
 use crate::base::ids::{Fingerprint, NodeId, PartitionId, RequestId, Session};
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::Quorum;
+use crate::paxos::Contention;
 
 mod decode;
 mod digests;
@@ -238,6 +239,23 @@ pub enum Message<'a> {
         /// The receiver may acknowledge the write before its commit.
         is_early: bool,
     },
+    /// Concerns a transaction's lock, between a client's node and the acceptor that proposes its round. Since version 10.
+    Lock {
+        /// The key's keyed hash.
+        hash: u128,
+        /// The request or notice.
+        signal: LockSignal,
+    },
+}
+
+/// The content of a [`Message::Lock`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LockSignal {
+    /// Validate and end the round that the receiver runs for the sender. The reply is a [`Message::ForwardReply`].
+    Validate,
+    /// The round that the sender runs for the receiver is contended. No reply.
+    Contended(Contention),
 }
 
 impl<'a> Message<'a> {
@@ -461,6 +479,7 @@ mod kind {
     pub(super) const LEASE_EXTENDED: u8 = 36;
     pub(super) const FULLNESS: u8 = 37;
     pub(super) const WRITE_IF_ROOM: u8 = 38;
+    pub(super) const LOCK: u8 = 39;
 }
 
 /// Bits of the flags; each kind uses some.
@@ -499,6 +518,8 @@ const FAILURES: [Failure; 9] = [
     Failure::DiskFull,
 ];
 const FULLNESSES: [Option<Fullness>; 3] = [None, Some(Fullness::Memory), Some(Fullness::Disk)];
+const LOCK_SIGNALS: [LockSignal; 3] =
+    [LockSignal::Validate, LockSignal::Contended(Contention::Blocked), LockSignal::Contended(Contention::Awaited)];
 const NOT_CARRIED_OUT: [NotCarriedOut; 3] =
     [NotCarriedOut::NotOwner, NotCarriedOut::NotCoordinating, NotCarriedOut::Expired];
 /// The detail byte of a forward's reply: failures are numbered from `FAILED`, `NotCarriedOut` reasons from `NOT`.

@@ -45,6 +45,8 @@ use crate::replica::{counts_as_owner, is_owner};
 
 /// Promises per generation; there are two. Of evicted promises only the highest ballot is remembered.
 const KEPT_MAX: usize = 1 << 14;
+/// A generation grows by its promises to locks, up to this many: a core holds thousands of locks at once.
+const LOCKS_MAX: usize = 2 * KEPT_MAX;
 /// After a restart, ballots begin this many milliseconds ahead of the wall clock. That protects the promises of a store
 /// that persists no clock.
 const AHEAD_MS: u64 = 250;
@@ -168,6 +170,8 @@ struct Promise {
 pub(crate) struct Acceptor {
     newer: KeyMap<Promise>,
     older: KeyMap<Promise>,
+    /// The prepares of locks since `newer` began.
+    locks: usize,
     /// Any ballot at or below this clock may have been promised to another proposer.
     forgotten: Option<Clock>,
 }
@@ -180,6 +184,11 @@ impl Acceptor {
             let ahead = Clock::from_unix_ms((unix_ms + AHEAD_MS).min(CLOCK_LAST.unix_ms()), 0);
             if mutated(Mutation::PromisesForgotten) { Clock::ZERO } else { store.clock().max(ahead) }
         })
+    }
+
+    /// Makes room for the promise to a lock.
+    pub(crate) fn reserve_for_lock(&mut self) {
+        self.locks = LOCKS_MAX.min(self.locks + 1);
     }
 
     /// A majority has accepted the write of a ballot.
@@ -226,7 +235,8 @@ impl Acceptor {
         {
             return Err(known.clock);
         }
-        if self.newer.len() >= KEPT_MAX {
+        if self.newer.len() >= KEPT_MAX + self.locks {
+            self.locks = 0;
             std::mem::swap(&mut self.older, &mut self.newer);
             let newest = self.newer.drain().map(|(_, promise)| promise.ballot.clock).max();
             self.forgotten = self.forgotten.max(newest);
@@ -260,6 +270,16 @@ mod tests {
         }
         assert!(promises.newer.len() + promises.older.len() <= 2 * KEPT_MAX);
         assert!(promises.give((&store, 0), 7, ballot(109, 1)).is_err(), "nobody knows the promise any more");
+    }
+
+    #[test]
+    fn locks_do_not_evict_each_others_promises() {
+        let (store, mut promises) = (Stamps(Actor::new(1, 1), 100), Acceptor::default());
+        assert!((1..KEPT_MAX).all(|key| promises.give((&store, 0), !(key as u128), ballot(110, 1)).is_ok()));
+        for key in (0..LOCKS_MAX).chain(0..LOCKS_MAX) {
+            promises.reserve_for_lock();
+            assert_eq!(promises.give((&store, 0), key as u128, ballot(120, 1)), Ok(()));
+        }
     }
 
     #[cfg(feature = "mutations")]

@@ -19,10 +19,12 @@
 //! Invariant: the result includes everything that a majority of acceptors had when they promised, and all of that is
 //! older than the ballot.
 
+mod contention;
 mod forwarding;
 mod held;
 mod queued;
 mod suspects;
+mod validation;
 
 use annulus_object::{Actor, Clock, Dot, Fullness, ObjectView, SiblingRef};
 use smallvec::SmallVec;
@@ -44,7 +46,8 @@ use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::latency::Timing;
 use crate::data_plane::message::{ForwardOutcome, Message};
 use crate::data_plane::versions::VersionsView;
-use crate::paxos::acceptor::{acceptors, is_acceptor, majority_of, quorum_size};
+use crate::paxos::Contention;
+use crate::paxos::acceptor::{acceptors, can_prepare, is_acceptor, majority_of, quorum_size};
 use crate::paxos::lease::lease_us;
 use crate::paxos::unanimous::{is_unanimous, other_holders, without_purged};
 use crate::paxos::unsynced::{SyncState, UnsyncedVersions};
@@ -74,6 +77,8 @@ pub(crate) enum Phase {
     Held,
     /// The write was forwarded to the acceptor that proposes it.
     Writing,
+    /// The prepare was sent again, to confirm that the key is unchanged.
+    Validating,
 }
 
 /// One CASPaxos round.
@@ -123,6 +128,10 @@ pub(crate) struct Proposer {
     waiting: Nodes,
     /// The acceptors that have promised a higher ballot while the round is held.
     preempted_at: Nodes,
+    /// The contention that its client was last told of.
+    contention: Option<Contention>,
+    /// An acceptor that counts for the validation has a plain version that the round has not read.
+    has_unread: bool,
     resolver: ReadResolver,
     /// Whether the resolver has the local copy. If not: the number of local reads in flight, and their merged result,
     /// which is `None` once one has failed.
@@ -161,6 +170,7 @@ impl Proposer {
         self.sender_mark = sender_mark;
         self.options = command.options;
         self.progress_us = None;
+        self.contention = None;
         self.began_us = now_us;
         (self.deletes, self.is_last_resort) = (deletes, deletes && command.origin.is_forward());
         (self.origin, self.partition, self.hash) = (command.origin, key.partition, key.hash);
@@ -182,6 +192,7 @@ impl Proposer {
         self.follow_lease(turn);
         self.quorum = turn.current_quorum(self.quorum);
         self.fullness = None;
+        self.contention = None;
         turn.refresh_fullness();
         let node = turn.common.node;
         if turn.common.awaits_clocks && !self.origin.is_forward() {
@@ -247,13 +258,12 @@ impl Proposer {
             // They are no acceptors, so they reply with their versions and promise nothing.
             self.unread_holders.extend_from_slice(other_holders(turn.routes, self.partition));
         }
-        let prepare = Message::Claim { ballot, hash: self.hash, key: &self.key };
-        let message = turn.write_message(self.partition, id.request(), &prepare);
+        let message = self.write_prepare(turn, id, ballot);
         let timeouts = acceptors.iter().map(|acceptor| turn.timeout_us(*acceptor, Timing::Write));
         self.late_us = turn.now.steady_us + timeouts.max().expect("this node is an acceptor");
         for acceptor in acceptors.iter().chain(&self.unread_holders).copied().filter(|acceptor| *acceptor != node) {
             self.waiting.push(acceptor);
-            turn.wait_for(acceptor, id.request(), None);
+            turn.wait_for(acceptor, self.prepare_request(id), None);
             turn.send(acceptor, self.partition, &message);
         }
         self.wake_us = self.deadline_us.min(self.late_us);
@@ -319,6 +329,9 @@ impl Proposer {
         (from, mark): (NodeId, Fingerprint),
         (is_acceptor, versions): (bool, VersionsView<'_>),
     ) {
+        if self.phase == Phase::Validating {
+            return self.on_validation_reply(turn, from, (is_acceptor && self.has_mark(mark)).then_some(versions));
+        }
         if !self.is_answered_by(from) {
             turn.common.counters.late_replies += 1;
             return;
@@ -340,7 +353,9 @@ impl Proposer {
 
     /// Handles a rejected prepare: the acceptor has promised a higher ballot.
     pub(crate) fn on_ahead(&mut self, turn: &mut EventContext<'_>, from: NodeId, clock: Clock) {
-        if self.is_answered_by(from) {
+        if self.phase == Phase::Validating {
+            self.on_validation_reply(turn, from, None);
+        } else if self.is_answered_by(from) {
             turn.common.counters.claims_again += 1;
             self.begin_anew(clock);
         } else if self.phase == Phase::Held {
@@ -407,8 +422,8 @@ impl Proposer {
             self.phase = Phase::Done;
             return true;
         }
-        let was_written = self.phase == Phase::Writing && self.waiting.contains(&node);
-        let was_waiting = self.is_answered_by(node) || was_written;
+        let was_ending = matches!(self.phase, Phase::Writing | Phase::Validating) && self.waiting.contains(&node);
+        let was_waiting = self.is_answered_by(node) || was_ending;
         let was_fetched = self.phase == Phase::Asking && self.resolver.is_fetched(node);
         if was_fetched {
             self.lose(node);
@@ -574,7 +589,9 @@ impl Proposer {
     /// Fails the round, because the retry budget is exhausted.
     pub(crate) fn give_up(&mut self, turn: &mut EventContext<'_>) {
         assert!(self.awaits_nodes(), "only a waiting round gives up");
-        self.fail(turn, Failure::NoReplicas);
+        // One transaction may have more locks than the budget allows to wait.
+        let is_crowded = self.is_lock() && can_prepare(turn.routes, turn.common.node, self.partition, self.quorum);
+        self.fail(turn, if is_crowded { Failure::Busy } else { Failure::NoReplicas });
     }
 
     /// Resets the backoff, because other acceptors may reply now. Returns true if the round waits.
@@ -600,6 +617,7 @@ impl Proposer {
                 self.fail(turn, Failure::InDoubt)
             }
             Phase::Writing => {}
+            Phase::Validating => self.conclude_validation(turn),
             _ if now_us >= self.deadline_us => {
                 let is_contended = self.progress_us.is_some_and(|progress_us| now_us < progress_us + lease_us(turn));
                 self.fail(turn, if is_contended { Failure::Busy } else { Failure::NoReplicas });

@@ -16,6 +16,7 @@ mod fullness;
 mod horizons;
 mod latency;
 mod leases;
+mod locks;
 mod merging;
 #[path = "support/objects.rs"]
 mod objects;

@@ -187,6 +187,7 @@ fn describe(message: &Message<'_>) -> Described {
         Message::LowRead => plain("up to when have you no hints?".to_owned()),
         Message::LowReply { low, .. } => plain(format!("none up to {low:?}")),
         Message::Claim { ballot, .. } => plain(format!("promise it to {ballot:?}; which versions have you?")),
+        Message::Lock { signal, .. } => plain(format!("lock: {signal:?}")),
         Message::RenewLease { .. } => plain("renew the lease".to_owned()),
         Message::LeaseExtended { .. } => plain("the lease is extended".to_owned()),
         Message::Release { .. } => plain("it stays as it is".to_owned()),

@@ -6,13 +6,14 @@
 use annulus_object::{Clock, Fullness};
 
 use super::Requests;
-use crate::base::ids::{Fingerprint, NodeId};
-use crate::base::slab::Handle;
+use crate::base::ids::{Fingerprint, NodeId, PartitionId};
+use crate::base::slab::{Handle, Kind};
 use crate::coordinator::get::GetCommand;
 use crate::coordinator::put::PutCommand;
 use crate::data_plane::effect::Failure;
 use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::ForwardOutcome;
+use crate::paxos::Contention;
 use crate::paxos::drain::Drain;
 use crate::paxos::proposer::{Phase, Proposer, QueueHead};
 
@@ -96,6 +97,57 @@ impl Requests {
         assert!(!put.is_unstamped(), "a Paxos write gets a dot or fails at once");
         self.after_round(turn, round_id);
         self.after_put(turn, id);
+    }
+
+    /// Validates the requester's round, and answers `origin`.
+    pub(crate) fn on_validate(
+        &mut self,
+        context: &mut EventContext<'_>,
+        requester: Origin,
+        origin: Origin,
+        partition: PartitionId,
+        hash: u128,
+    ) {
+        let holder = self.lease_holder(context, hash, requester);
+        let Some(id) = holder.filter(|id| self.proposers.get(*id).is_some_and(|held| held.expects_write(origin)))
+        else {
+            return context.answer_failed((origin, partition), Failure::NotCoordinating);
+        };
+        let id = self.renew_round(id);
+        self.proposers.get(id).expect("it is held").validate(context, id, origin);
+        self.after_round(context, id);
+    }
+
+    /// Whether a request is a round that is being validated.
+    #[inline]
+    pub(crate) fn is_validating(&mut self, id: Handle) -> bool {
+        id.kind == Kind::Claim && self.proposers.get(id).is_some_and(|proposer| proposer.phase == Phase::Validating)
+    }
+
+    /// Handles the notice of the acceptor that a round was forwarded to.
+    pub(crate) fn on_contention(
+        &mut self,
+        context: &mut EventContext<'_>,
+        from: NodeId,
+        hash: u128,
+        contention: Contention,
+    ) {
+        let head = self.queue.ahead(queue_of(hash)).and_then(|id| self.proposers.get(id));
+        if let Some(head) = head.filter(|head| head.is_proposed_by(from)) {
+            head.report(context, contention);
+            self.report_contention(context, hash);
+        }
+    }
+
+    /// Tells a key's lock and the rounds behind it of each other.
+    fn report_contention(&mut self, context: &mut EventContext<'_>, hash: u128) {
+        let queue = queue_of(hash);
+        let head = self.queue.ahead(queue).and_then(|id| self.proposers.get(id));
+        let Some(head) = head.filter(|head| head.blocks_queue() && self.queue.has_behind(queue)) else { return };
+        head.report(context, Contention::Awaited);
+        for waiter in self.queue.behind(queue) {
+            self.proposers.get(waiter).expect("it is queued").report(context, Contention::Blocked);
+        }
     }
 
     /// Ends the requester's round without a write.
@@ -203,6 +255,10 @@ impl Requests {
             self.queue.note_prepared(queue_of(proposer.hash));
         }
         self.proposer_timers.set(id.slot(), proposer.wake_us);
+        if proposer.phase == Phase::Queued || proposer.blocks_queue() {
+            let hash = proposer.hash;
+            self.report_contention(turn, hash);
+        }
     }
 
     /// Gives a round a new handle, and keeps its place in the queue.

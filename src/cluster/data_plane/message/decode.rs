@@ -5,7 +5,8 @@ use annulus_object::{Actor, Clock, ContextView, Dot, ObjectView, Write};
 
 use super::{
     DigestReplies, DigestRequests, ExchangeMessage, FAILURES, FULLNESSES, ForwardOutcome, ForwardPut, HEADER_BYTES,
-    Header, Message, MessageError, NOT_CARRIED_OUT, REFUSALS, VERSION, WriteOutcome, digests, flag, kind, outcome,
+    Header, LOCK_SIGNALS, Message, MessageError, NOT_CARRIED_OUT, REFUSALS, VERSION, WriteOutcome, digests, flag, kind,
+    outcome,
 };
 use crate::base::ids::{Fingerprint, NodeId, RequestId, Session};
 use crate::base::limits::CLOCK_LAST;
@@ -157,6 +158,10 @@ impl<'a> Parts<'a> {
                 let hash = self.reader.u128()?;
                 let ballot = read_dot(&mut self.reader)?.ok_or(MessageError::Field)?;
                 Ok(Message::Claim { ballot, hash, key: self.key()? })
+            }
+            kind::LOCK => {
+                let signal = numbered(&LOCK_SIGNALS, std::mem::take(&mut self.detail))?;
+                Ok(Message::Lock { hash: self.reader.u128()?, signal })
             }
             kind::RELEASE => Ok(Message::Release { hash: self.reader.u128()? }),
             kind::RENEW_LEASE => Ok(Message::RenewLease { hash: self.reader.u128()?, transfer_us: self.reader.u32()? }),

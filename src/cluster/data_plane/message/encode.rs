@@ -23,6 +23,7 @@
 //! ahead           clock u64                                                     no rest
 //! release         hash u128                                                     no rest
 //! renew lease, lease extended   hash u128 │ transfer time u32                   no rest
+//! lock            hash u128; detail: 0 validate, 1 blocked, 2 awaited           no rest
 //! eviction horizons           nothing                                           no rest
 //! digest read, digest reply   nothing                                           rest: see `digests.rs`
 //! ```
@@ -32,8 +33,8 @@
 use annulus_object::Dot;
 
 use super::{
-    FAILURES, FULLNESSES, ForwardOutcome, ForwardPut, HEADER_BYTES, Header, Message, NOT_CARRIED_OUT, REFUSALS,
-    VERSION, WriteOutcome, flag, kind, outcome,
+    FAILURES, FULLNESSES, ForwardOutcome, ForwardPut, HEADER_BYTES, Header, LOCK_SIGNALS, Message, NOT_CARRIED_OUT,
+    REFUSALS, VERSION, WriteOutcome, flag, kind, outcome,
 };
 use crate::data_plane::effect::Reach;
 use crate::data_plane::event::Quorum;
@@ -124,6 +125,7 @@ impl Message<'_> {
             Message::LowReply { .. } => (kind::HINT_WATERMARK_REPLY, 0, 0),
             Message::Claim { .. } => (kind::PREPARE, 0, 0),
             Message::Ahead { .. } => (kind::AHEAD, 0, 0),
+            Message::Lock { signal, .. } => (kind::LOCK, 0, number(&LOCK_SIGNALS, signal)),
             Message::Release { .. } => (kind::RELEASE, 0, 0),
             Message::RenewLease { .. } => (kind::RENEW_LEASE, 0, 0),
             Message::LeaseExtended { .. } => (kind::LEASE_EXTENDED, 0, 0),
@@ -150,6 +152,7 @@ impl Message<'_> {
             | Message::Ahead { .. }
             | Message::RenewLease { .. }
             | Message::LeaseExtended { .. }
+            | Message::Lock { .. }
             | Message::Release { .. } => (&[], &[]),
             Message::VersionReply { versions, .. } => (&[], versions),
             Message::BundleRead(digest_requests) => (&[], digest_requests.0),
@@ -199,7 +202,7 @@ impl Message<'_> {
                 put_dot(Some(*ballot), out);
             }
             Message::Ahead { clock } => out.extend_from_slice(&clock.raw().to_le_bytes()),
-            Message::Release { hash } => out.extend_from_slice(&hash.to_le_bytes()),
+            Message::Release { hash } | Message::Lock { hash, .. } => out.extend_from_slice(&hash.to_le_bytes()),
             Message::RenewLease { hash, transfer_us } | Message::LeaseExtended { hash, transfer_us } => {
                 out.extend_from_slice(&hash.to_le_bytes());
                 out.extend_from_slice(&transfer_us.to_le_bytes());

@@ -66,6 +66,9 @@ fn visit_all(visit: &mut dyn FnMut(Message<'_>)) {
     visit(Message::Release { hash });
     visit(Message::RenewLease { hash, transfer_us: 0 });
     visit(Message::LeaseExtended { hash, transfer_us: 8_000_000 });
+    for signal in super::LOCK_SIGNALS {
+        visit(Message::Lock { hash, signal });
+    }
     visit(Message::ClockRead);
     visit(Message::EvictionHorizons);
     visit(Message::LowRead);

@@ -75,8 +75,8 @@ impl Proposer {
             claims: true,
             is_last_resort: self.is_last_resort,
         };
-        let message = turn.write_message(self.partition, id.request(), &prepare);
-        turn.wait_for(first, id.request(), None);
+        let message = turn.write_message(self.partition, self.prepare_request(id), &prepare);
+        turn.wait_for(first, self.prepare_request(id), None);
         turn.send(first, self.partition, &message);
         self.await_acceptor(turn, first);
     }
@@ -140,7 +140,13 @@ impl Proposer {
                 self.phase = Phase::Done;
                 turn.answer_written_beside(asker, dot, context, newest);
             }
-            (Phase::Writing, ForwardOutcome::NotCarriedOut(_)) => self.fail(turn, Failure::NotCoordinating),
+            (Phase::Validating, ForwardOutcome::Found { reach, .. }) => {
+                self.phase = Phase::Done;
+                turn.answer_found(asker, &[], reach);
+            }
+            (Phase::Writing | Phase::Validating, ForwardOutcome::NotCarriedOut(_)) => {
+                self.fail(turn, Failure::NotCoordinating)
+            }
             (_, ForwardOutcome::Failed(failure)) => self.fail(turn, failure),
             _ => turn.common.counters.bad_messages += 1,
         }

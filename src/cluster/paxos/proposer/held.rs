@@ -48,7 +48,7 @@ impl Proposer {
         self.extended_to_us = passed_us;
         match self.phase {
             Phase::Held => self.wake_us = self.wake_us.max(lease_end_us),
-            Phase::Writing => {}
+            Phase::Writing | Phase::Validating => {}
             _ if mutated(Mutation::WaitersIgnoreLease) => {}
             Phase::Done | Phase::Queued | Phase::Again | Phase::Asking | Phase::Waiting => {
                 // If the holder has died, this round prepares when the lease ends.
@@ -99,8 +99,7 @@ impl Proposer {
         if context.common.acceptor.give((&*context.store, context.now.unix_ms), self.hash, ballot).is_err() {
             return;
         }
-        let prepare = Message::Claim { ballot, hash: self.hash, key: &self.key };
-        let message = context.write_message(self.partition, id.request(), &prepare);
+        let message = self.write_prepare(context, id, ballot);
         for acceptor in self.other_acceptors(context) {
             context.send(acceptor, self.partition, &message);
         }
@@ -118,7 +117,7 @@ impl Proposer {
         }
     }
 
-    fn other_acceptors(&self, context: &EventContext<'_>) -> impl Iterator<Item = NodeId> + use<> {
+    pub(super) fn other_acceptors(&self, context: &EventContext<'_>) -> impl Iterator<Item = NodeId> + use<> {
         let own = context.common.node;
         acceptors(context, self.partition, self.quorum.n).into_iter().filter(move |acceptor| *acceptor != own)
     }

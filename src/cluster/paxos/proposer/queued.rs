@@ -23,7 +23,7 @@ pub(crate) enum QueueHead {
 impl Proposer {
     pub(crate) fn as_queue_head(&self) -> QueueHead {
         match (self.phase, self.through) {
-            (Phase::Held, _) => QueueHead::Held,
+            (Phase::Held | Phase::Validating, _) => QueueHead::Held,
             (Phase::Asking, Some(_)) => QueueHead::Forwarded,
             _ => QueueHead::Other,
         }

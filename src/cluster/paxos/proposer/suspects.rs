@@ -106,7 +106,7 @@ impl Proposer {
     /// Stops waiting for a suspected proposer, or for the object of a suspected acceptor.
     fn leave_suspects(&mut self, context: &mut EventContext<'_>, id: Handle) -> bool {
         match (self.phase, self.through) {
-            (Phase::Asking | Phase::Held, Some(proposer)) if context.is_suspected(proposer) => {
+            (Phase::Asking | Phase::Held | Phase::Validating, Some(proposer)) if context.is_suspected(proposer) => {
                 self.send_release(context, id);
                 self.on_unreachable(proposer)
             }
@@ -114,6 +114,10 @@ impl Proposer {
                 let is_over = self.options.has(RequestOptions::HAS_RECEIPT)
                     || self.options.has(RequestOptions::ENDS_WHEN_CUT_OFF) && context.is_cut_off(proposer, &self.key);
                 is_over && self.on_unreachable(proposer)
+            }
+            (Phase::Validating, None) => {
+                self.waiting.retain(|acceptor| !context.is_suspected(*acceptor));
+                true
             }
             (Phase::Asking, None) => {
                 let mut is_due = false;

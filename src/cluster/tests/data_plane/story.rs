@@ -104,6 +104,7 @@ pub(crate) fn message(bytes: &[u8]) -> String {
         },
         Message::Claim { ballot, key, .. } => format!("promise {} to {ballot:?}", text(key)),
         Message::Ahead { clock } => format!("promised up to {clock:?}"),
+        Message::Lock { signal, .. } => format!("lock: {signal:?}"),
         Message::RenewLease { .. } => "renew lease".to_owned(),
         Message::LeaseExtended { .. } => "lease extended".to_owned(),
         Message::Release { .. } => "release".to_owned(),

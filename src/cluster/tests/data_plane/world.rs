@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use annulus_cluster::base::ids::{ClientToken, Home, NodeId, PartitionId, Session};
 use annulus_cluster::base::limits::{Limits, carrying_us};
+use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::effect::{Answer, Effect, Effects, Failure};
 use annulus_cluster::data_plane::event::{Event, Get, Key, Now, Put, Quorum, StoreFailure};
 use annulus_cluster::rebalance::replica_states::Finding;
@@ -98,6 +99,7 @@ pub(crate) struct World {
     pub quorum: Quorum,
     pub limits: Limits,
     next_client: u64,
+    options: RequestOptions,
     effects: Effects,
     /// Prints what happens.
     is_loud: bool,
@@ -157,6 +159,7 @@ impl World {
             quorum: Quorum { n: 3, r: 2, w: 2, pr: 0, pw: 0, dw: 2 },
             limits,
             next_client: 0,
+            options: RequestOptions::default(),
             effects: Effects::default(),
             is_loud: std::env::var_os("ANNULUS_STORY").is_some(),
             cuts: BTreeSet::new(),
@@ -308,6 +311,21 @@ impl World {
         effects.list().iter().for_each(|effect| self.carry_out(index, effect, &effects));
     }
 
+    pub(crate) fn lock(&mut self, index: usize, key_bytes: &[u8]) -> u64 {
+        self.options = RequestOptions::IS_LOCK;
+        self.prepare(index, key_bytes)
+    }
+
+    pub(crate) fn validate(&mut self, index: usize, key_bytes: &[u8], round: u64) -> u64 {
+        self.next_client += 1;
+        let (now, token, mut effects) = (self.now(index), ClientToken(self.next_client), Effects::default());
+        let Node { shard, store, ring, .. } = &mut self.nodes[index];
+        let shard = shard.as_mut().unwrap();
+        shard.validate_round(now, ClientToken(round), token, hash(key_bytes), store, ring, &mut effects);
+        effects.list().iter().for_each(|effect| self.carry_out(index, effect, &effects));
+        token.0
+    }
+
     pub(crate) fn prepare_to_delete(&mut self, index: usize, key_bytes: &[u8]) -> u64 {
         self.read(index, key_bytes, None, Event::PrepareToDelete)
     }
@@ -439,7 +457,7 @@ impl World {
         let Some(shard) = at.shard.as_mut() else { return };
         let mut effects = std::mem::take(&mut self.effects);
         effects.clear();
-        shard.handle(now, event, &mut at.store, &at.ring, &mut effects);
+        shard.handle_with(now, event, std::mem::take(&mut self.options), &mut at.store, &at.ring, &mut effects);
         effects.list().iter().for_each(|effect| self.carry_out(index, effect, &effects));
         let is_whole = |effect: &Effect| matches!(effect, Effect::Report { finding: Finding::Whole, .. });
         let has_news = effects.list().iter().any(is_whole);

@@ -65,9 +65,10 @@ impl Wiretap {
                 self.keys_by_hash.insert(hash, index);
                 Some(index)
             }
-            Message::Release { hash } | Message::RenewLease { hash, .. } | Message::LeaseExtended { hash, .. } => {
-                self.keys_by_hash.get(&hash).copied()
-            }
+            Message::Release { hash }
+            | Message::Lock { hash, .. }
+            | Message::RenewLease { hash, .. }
+            | Message::LeaseExtended { hash, .. } => self.keys_by_hash.get(&hash).copied(),
             Message::BundleRead(_) => {
                 let mut keys =
                     Unverified::with_horizons(bytes).0.likely_bundle()?.map(|(_, hash)| self.keys_by_hash.get(&hash));

@@ -38,6 +38,7 @@ const LEASES: u32 = 10;
 const WRITTEN_OBJECTS: u32 = 10;
 const FULLNESS: u32 = 10;
 const ANCHOR_LISTS: u32 = 10;
+const TRANSACTIONS: u32 = 10;
 
 /// Checks a message for the node `to`, which speaks `version`.
 pub(crate) fn check(from: usize, to: usize, version: u32, channel: Channel, bytes: &[u8]) -> Result<(), Violation> {
@@ -104,6 +105,7 @@ fn of_message(message: &Message<'_>) -> u32 {
         Message::LowRead | Message::LowReply { .. } | Message::ClockRead | Message::ClockReply { .. } => PURGE_TIMES,
         Message::Claim { .. } | Message::Release { .. } | Message::Ahead { .. } => PAXOS,
         Message::EvictionHorizons => EVICTION,
+        Message::Lock { .. } => TRANSACTIONS,
         Message::RenewLease { .. } | Message::LeaseExtended { .. } => LEASES,
     }
 }

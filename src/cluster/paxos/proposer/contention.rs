@@ -1,0 +1,70 @@
+//! A round that is a transaction's lock, or waits for one: see [`Contention`].
+//!
+//! Invariant: a round reports each contention once, and none unless a lock is involved.
+
+use annulus_object::Dot;
+
+use super::{Phase, Proposer};
+use crate::base::feature::Feature;
+use crate::base::ids::{NodeId, RequestId};
+use crate::base::slab::Handle;
+use crate::data_plane::cut_off::RequestOptions;
+use crate::data_plane::effect::Span;
+use crate::data_plane::event_context::{EventContext, Origin};
+use crate::data_plane::message::{LockSignal, Message};
+use crate::paxos::Contention;
+
+impl Proposer {
+    pub(super) fn is_lock(&self) -> bool {
+        self.options.has(RequestOptions::IS_LOCK)
+    }
+
+    /// The request id of a prepare, which tells its receiver whether the round is a lock.
+    pub(super) fn prepare_request(&self, id: Handle) -> RequestId {
+        RequestId(id.request().0 | if self.is_lock() { RequestId::LOCK_BIT } else { 0 })
+    }
+
+    /// Encodes the prepare of a ballot that this node has just promised.
+    pub(super) fn write_prepare(&self, context: &mut EventContext<'_>, id: Handle, ballot: Dot) -> Span {
+        if self.is_lock() {
+            context.common.acceptor.reserve_for_lock();
+        }
+        let prepare = Message::Claim { ballot, hash: self.hash, key: &self.key };
+        context.write_message(self.partition, self.prepare_request(id), &prepare)
+    }
+
+    /// Whether the rounds behind this one wait for a lock.
+    pub(crate) fn blocks_queue(&self) -> bool {
+        match self.phase {
+            Phase::Held => self.is_lock(),
+            Phase::Asking => self.contention == Some(Contention::Blocked),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn is_proposed_by(&self, acceptor: NodeId) -> bool {
+        self.through == Some(acceptor)
+    }
+
+    /// Tells the round's client of a contention, unless that is known or does not fit the round's phase.
+    pub(crate) fn report(&mut self, context: &mut EventContext<'_>, contention: Contention) {
+        let applies = match contention {
+            Contention::Blocked => matches!(self.phase, Phase::Queued | Phase::Asking),
+            Contention::Awaited => self.phase == Phase::Held && self.is_lock(),
+        };
+        if !applies || self.contention.replace(contention) == Some(contention) {
+            return;
+        }
+        match self.origin {
+            Origin::Client(_) if context.common.contentions.len() < context.common.limits.requests_max => {
+                context.common.contentions.push_back((self.hash, contention));
+            }
+            Origin::Forward { from, .. } if context.routes.supports_with(from, Feature::Transactions) => {
+                let notice = Message::Lock { hash: self.hash, signal: LockSignal::Contended(contention) };
+                let message = context.write_message(self.partition, RequestId::NONE, &notice);
+                context.send(from, self.partition, &message);
+            }
+            Origin::Client(_) | Origin::Forward { .. } => {}
+        }
+    }
+}
