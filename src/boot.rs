@@ -54,7 +54,7 @@ pub mod parent;
 mod peers;
 mod security;
 
-use self::core::CoreStart;
+use self::core::{CoreStart, RecoveredRedo};
 use self::files::Files;
 use self::health::Health;
 use self::loading::Loading;
@@ -381,6 +381,7 @@ fn start_cores(
 ) -> Result<Vec<JoinHandle<()>>, BootError> {
     let node = &start.node;
     let doorbells: Doorbells = (0..node.map.cores()).map(|_| OnceLock::new()).collect();
+    let redo: RecoveredRedo = (0..node.map.cores()).map(|_| OnceLock::new()).collect();
     let meshes = Mesh::for_cores(node.map.cores());
     let mut base = Some(base);
     let mut threads = Vec::new();
@@ -392,6 +393,7 @@ fn start_cores(
             doorbells: Arc::clone(&doorbells),
             listener,
             base: base.take(),
+            redo: Arc::clone(&redo),
             gate: watchdog.gate(core),
         };
         let thread = std::thread::Builder::new()

@@ -40,6 +40,7 @@ use crate::transfer::{Records, Transfers};
 use crate::work::{Work, WorkKind};
 use crate::write::dots::DotGenerator;
 use crate::write::flush_all::FlushAllState;
+use crate::write::redo::RedoState;
 use crate::write::waiting_merges::WaitingMerges;
 use crate::write::{PendingWrite, PendingWrites};
 use crate::{ReadError, Statistics};
@@ -100,6 +101,7 @@ pub struct Engine<D: Disk> {
     /// Merges that wait for a disk read of the stored record.
     pub(crate) waiting_merges: WaitingMerges,
     pub(crate) flush_all: FlushAllState,
+    pub(crate) redo: RedoState,
     pub(crate) wal: WriteAheadLog<D::File>,
     pub(crate) partition_files: PartitionFiles<D::File>,
     /// The running compaction.
@@ -149,6 +151,7 @@ impl<D: Disk> Engine<D> {
             pending: PendingWrites::new(),
             waiting_merges: WaitingMerges::default(),
             flush_all: FlushAllState::default(),
+            redo: RedoState::default(),
             wal: WriteAheadLog::new(&config),
             partition_files: PartitionFiles::new(&partitions),
             compaction: None,
@@ -371,6 +374,7 @@ impl<D: Disk> Engine<D> {
             + self.memory_store.bytes()
             + self.pending.table.bytes()
             + self.waiting_merges.bytes()
+            + self.redo.unstored_bytes
             + self.pacing.memory_bytes
             + self.received.memory_bytes()
             + self.scrub.memory_bytes()

@@ -396,6 +396,14 @@ impl<D: Disk> Engine<D> {
         while self.wal.instances[instance].in_flight.is_none()
             && !self.wal.instances[instance].can_write(&self.wal.segments)
         {
+            if self.wal.atomic.depend_on(instance) {
+                if self.wal.atomic.is_in_doubt {
+                    self.become_read_only();
+                }
+                self.fail_all_waiting();
+                any = true;
+                break;
+            }
             let waiting = self.wal.instances[instance].pop_waiting().expect("a frame that cannot be written waits");
             self.roll_back_frame(commit_of(instance, waiting.ordinal), waiting.payload(), waiting.records);
             any |= waiting.records > 0;
@@ -429,11 +437,7 @@ impl<D: Disk> Engine<D> {
             return;
         }
         self.events.push_back(Event::ReadOnly);
-        for instance in 0..self.wal.instances.len() {
-            while let Some(waiting) = self.wal.instances[instance].pop_waiting() {
-                self.roll_back_frame(commit_of(instance, waiting.ordinal), waiting.payload(), waiting.records);
-            }
-        }
+        self.fail_all_waiting();
     }
 
     /// Whether the disk's state allows new values now.

@@ -9,6 +9,7 @@ use crate::config::Config;
 use crate::disk::File;
 use crate::log::instance::{Commit, LARGE, LogInstance, SMALL, SegmentIdentity};
 use crate::log::segments::{SegmentState, Segments};
+use crate::write::atomic::AtomicFrames;
 
 /// A core's write-ahead log: one instance for small records, one for large ones, and the segments of both.
 pub(crate) struct WriteAheadLog<F> {
@@ -22,6 +23,9 @@ pub(crate) struct WriteAheadLog<F> {
     pub(crate) next_segment_number: u32,
     /// Per instance: the newest commit that is written without waiting for the interval.
     pub(crate) hurried: [Option<Commit>; 2],
+    pub(crate) atomic: AtomicFrames,
+    /// The smallest clock of this core's records in redo records that are not deleted, in any core's log.
+    pub(crate) redo_from: Clock,
 }
 
 impl<F: File> WriteAheadLog<F> {
@@ -40,6 +44,8 @@ impl<F: File> WriteAheadLog<F> {
             identity,
             preparing: [false; 2],
             hurried: [None; 2],
+            atomic: AtomicFrames::default(),
+            redo_from: Clock::MAX,
             next_segment_number: 0,
         }
     }
@@ -59,9 +65,9 @@ impl<F: File> WriteAheadLog<F> {
         self.instances[usize::from(commit.instance)].is_open(commit.ordinal)
     }
 
-    /// The smallest clock that crash recovery would replay from the log, ignoring the segments in `but`.
+    /// The smallest clock that crash recovery would replay from the log or a redo record, ignoring the segments in `but`.
     pub(crate) fn replayed_from(&self, but: &[u16]) -> Clock {
-        self.instances.iter().map(|log| log.min_clock(&self.segments, but)).min().expect("there are two instances")
+        self.instances.iter().map(|log| log.min_clock(&self.segments, but)).fold(self.redo_from, Clock::min)
     }
 
     /// Advances the log tail past the oldest segments that are no longer needed.

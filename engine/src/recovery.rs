@@ -17,6 +17,7 @@ mod merge;
 mod migrate;
 mod partitions;
 mod progress;
+mod redo;
 mod runs;
 mod unmerged;
 
@@ -36,6 +37,7 @@ use self::partitions::tail_of;
 pub use files::is_file_name;
 pub(crate) use migrate::MovedHint;
 pub use progress::Progress;
+pub use redo::redo_records;
 use unmerged::UnmergedKeys;
 
 /// Each incarnation of the node has its own range of segment sequences.
@@ -129,6 +131,7 @@ impl<D: Disk> Engine<D> {
         engine.merge_unmerged(false).await?;
         engine.compact_before_start(below_marker).await?;
         engine.prepare_first().await?;
+        engine.recover_redo().await?;
         // Only damage that appears between two reads of one recovery could violate this.
         debug_assert_eq!(
             engine.counted_entries(),

@@ -324,6 +324,11 @@ impl<D: Disk> Engine<D> {
         Ok(())
     }
 
+    /// Whether a snapshot has begun, and has yet to take its cut.
+    pub fn awaits_cut(&self) -> bool {
+        self.snapshots.current.as_ref().is_some_and(|job| job.stage <= SnapshotStage::WaitingFrame)
+    }
+
     /// Aborts the snapshot in progress, if any.
     pub fn abandon_snapshot(&mut self) {
         if let Some(job) = self.snapshots.current.take() {

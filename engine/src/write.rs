@@ -13,12 +13,14 @@
 //! Every record of a key includes the state of the key's earlier records, so the later of two records replaces the
 //! other.
 
+pub(crate) mod atomic;
 pub(crate) mod commit;
 pub(crate) mod dots;
 pub(crate) mod flush_all;
 pub(crate) mod fullness;
 pub(crate) mod merge;
 pub(crate) mod pending;
+pub(crate) mod redo;
 mod reserve;
 pub(crate) mod trees;
 pub(crate) mod waiting_merges;
@@ -383,8 +385,16 @@ impl<D: Disk> Engine<D> {
             self.pending.added_keys = 0;
             return commit;
         }
+        let record = Rc::from(&*place);
+        self.add_pending(key, record, commit, counted);
+        commit
+    }
+
+    /// Makes a record visible as its key's newest.
+    #[inline(always)]
+    fn add_pending(&mut self, key: &Key<'_>, record: Rc<[u8]>, commit: Commit, counted: &KeyPresence) {
         self.pending.writes_databases |= Database::split(key.bytes).0 != Database::ZERO;
-        let record: Rc<[u8]> = Rc::from(&*place);
+        let bytes = record.len();
         let view = RecordRef::checked_before(&record);
         let counts = !view.deletes() && !view.is_hidden();
         let write = PendingWrite { commit, partition: key.partition, record, earlier: None };
@@ -401,7 +411,6 @@ impl<D: Disk> Engine<D> {
         } else {
             self.pending.added_keys += i64::from(counts) - i64::from(counted.counts);
         }
-        commit
     }
 
     /// Records that a replica acknowledges a write without waiting for its commit: see [`Engine::has_unwritten`].
@@ -440,6 +449,9 @@ impl<D: Disk> Engine<D> {
         };
         let is_put_off = self.now_us.saturating_sub(self.pacing.write_began_us[instance]) < self.pacing.write_delay_us;
         if !self.wal.instances[instance].is_due(self.now_us, eager) || (is_put_off && !self.closing) {
+            return;
+        }
+        if instance == usize::from(LARGE) && self.awaits_atomic_frame() {
             return;
         }
         match self.next_write(instance) {

@@ -4,7 +4,7 @@
 //! Invariant: a core serves only after every core has recovered and their clocks are stored.
 
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use annulus_engine as engine;
@@ -44,6 +44,9 @@ pub(super) fn prepare_process() {
     let _ = signal_hook::flag::register(signal_hook::consts::SIGXFSZ, Arc::default());
 }
 
+/// By core: the redo records in its store, once it has recovered.
+pub(super) type RecoveredRedo = Arc<[OnceLock<Option<engine::Redo>>]>;
+
 /// The start parameters of one core.
 pub(super) struct CoreStart {
     pub start: Start,
@@ -51,6 +54,7 @@ pub(super) struct CoreStart {
     pub doorbells: Doorbells,
     pub listener: OwnedFd,
     pub base: Option<OwnedFd>,
+    pub redo: RecoveredRedo,
     pub gate: Gate,
 }
 
@@ -85,12 +89,13 @@ impl CoreStart {
     }
 
     async fn serve(self) -> Result<Ended, String> {
-        let Self { start, mesh, doorbells, listener, base, gate } = self;
+        let Self { start, mesh, doorbells, listener, base, redo, gate } = self;
         let core = mesh.core();
         let (ring, inbox, bell) = new_ring(&start.node, core, &RingLimits::PRODUCTION, &doorbells)?;
         let disk = RingDisk::new(&start.node.config.data, start.inventory.clone()).with_helper(Helper::ringing(bell));
         let mut engine =
             engine::Engine::open(disk.clone(), engine_config(&start, core)).await.map_err(|error| error.to_string())?;
+        replay_redo(core, &mut engine, redo).await;
         log_recovery(core, &engine);
         let clock = engine.clock();
         let damaged = !engine.recovery().corruption.is_empty();
@@ -118,6 +123,17 @@ impl CoreStart {
             driver.listen(BASE_LISTENER, base);
         }
         driver.run().await.map_err(|error| format!("its ring failed: {error}"))
+    }
+}
+
+/// Completes the transactions that the last run has committed, when all cores have read their redo records (rule TX13).
+async fn replay_redo(core: u16, engine: &mut engine::Engine<RingDisk>, all: RecoveredRedo) {
+    assert!(all[usize::from(core)].set(engine.take_recovered_redo()).is_ok(), "a core starts once");
+    while all.iter().any(|redo| redo.get().is_none()) {
+        glommio::timer::sleep(LOADING_POLL).await;
+    }
+    for redo in all.iter().filter_map(OnceLock::get).flatten() {
+        engine.apply_redo(redo);
     }
 }
 

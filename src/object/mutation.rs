@@ -666,6 +666,24 @@ mutations! {
     PublishFromDiscardedPass = "publish-from-discarded-pass",
     /// A script's key is guessed and locked before its user's rules are checked (TX25).
     GuessBeforePermission = "guess-before-permission",
+    /// The records of a transaction on one core may be in two log frames (TX11).
+    FrameSplit = "frame-split",
+    /// The log goes on behind a transaction's frame whose write has failed (TX11).
+    AtomicFrameSkipped = "atomic-frame-skipped",
+    /// A large record becomes durable before the transaction that it follows (TX11).
+    AtomicFrameOvertaken = "atomic-frame-overtaken",
+    /// A redo record is logged before the writes that its transaction has read are durable (TX12).
+    LentBeforeDurable = "lent-before-durable",
+    /// The keys of a redo record are unlocked before it is durable (TX12).
+    ReturnedBeforeDurable = "returned-before-durable",
+    /// A failed log write takes back a record of a committed transaction (TX12).
+    AppliedRecordRolledBack = "applied-record-rolled-back",
+    /// A redo record is deleted before its owners have stored its records (TX13).
+    RedoDroppedEarly = "redo-dropped-early",
+    /// A tombstone is dropped while a redo record has an older value of its key (TX13).
+    TombstoneDroppedUnderRedo = "tombstone-dropped-under-redo",
+    /// A standalone node flushes, takes a snapshot or joins others amid its transactions (TX20).
+    BarrierWithoutDrain = "barrier-without-drain",
 }
 
 /// Whether this build has the deliberate bugs.

@@ -6,6 +6,7 @@
 //! type 0        the bytes of a string that begins with the marker itself
 //! types 1 to 4  a list, set, hash or sorted set: see `collection`; then sections
 //! types 5, 6    a page and the anchor of a large collection: see `tree`
+//! type 9        a chunk of a redo record: see `redo`
 //! section       tag u8 │ bytes u32 │ contents       1 receipts, 2 versions of elements, 3 deferred changes, 4 tree, 5 redo log,
 //!                                                   6 lifetime and marks, 7 the runs that were folded into a tree
 //! flags         1 the write only removed elements; 2 a deferred write; 4 the root of a tree; 8 stable; 16 cumulative
@@ -24,6 +25,7 @@ mod edit;
 mod elements;
 pub mod or_map;
 mod receipts;
+pub mod redo;
 #[cfg(test)]
 mod tests;
 pub mod tree;
@@ -46,6 +48,7 @@ const STABLE: u8 = 8;
 const CUMULATIVE: u8 = 16;
 const PAGE_TYPE: u8 = 5;
 const ANCHOR_TYPE: u8 = 6;
+const REDO_TYPE: u8 = 9;
 
 /// The type of a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -166,7 +169,15 @@ pub fn is_hidden(stored: &[u8]) -> bool {
 #[inline]
 #[must_use]
 pub fn is_internal(stored: &[u8]) -> bool {
-    is_typed(stored) && matches!(stored.get(TYPE_AT), Some(&(PAGE_TYPE | ANCHOR_TYPE)))
+    is_typed(stored) && matches!(stored.get(TYPE_AT), Some(&(PAGE_TYPE | ANCHOR_TYPE | REDO_TYPE)))
+}
+
+/// Whether a stored value is an intent, a commit record or a chunk of a redo record. A release without transactions must
+/// refuse it.
+#[inline]
+#[must_use]
+pub fn is_transactional(stored: &[u8]) -> bool {
+    is_typed(stored) && matches!(stored.get(TYPE_AT), Some(7..=REDO_TYPE))
 }
 
 /// Whether a stored value is the root of a large collection.

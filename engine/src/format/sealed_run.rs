@@ -53,8 +53,10 @@ pub const FORMAT_DATABASES: u32 = 5;
 pub const FORMAT_TYPED: u32 = 6;
 /// The format of a run with a value in the cumulative format.
 const FORMAT_CUMULATIVE: u32 = 7;
+/// A run with an intent, a commit record or a redo record.
+const FORMAT_TRANSACTIONAL: u32 = 8;
 /// The newest format that is read.
-pub const FORMAT_NEWEST: u32 = FORMAT_CUMULATIVE;
+pub const FORMAT_NEWEST: u32 = FORMAT_TRANSACTIONAL;
 /// Bytes of a partition file's header; runs begin and end at multiples of it.
 pub const RUN_BLOCK_BYTES: usize = crate::format::frame::BLOCK_BYTES;
 /// Bytes of an entry of the footer.

@@ -142,6 +142,27 @@ impl LogInstance {
         (commit, &mut last.buffer.as_mut_slice()[start..])
     }
 
+    /// Makes sure that the last frame has room for records of `bytes`, and returns its commit.
+    pub(crate) fn reserve(&mut self, bytes: usize, now_us: u64, limits: &Limits) -> Commit {
+        if !self.fits_last(bytes, limits) {
+            self.begin_frame(now_us);
+        }
+        Commit { instance: self.instance, ordinal: self.waiting.back().expect("pushed above or there").ordinal }
+    }
+
+    /// Queues a frame whose write has failed again, before all others.
+    pub(crate) fn requeue(&mut self, failed: &InFlightFrame, mut buffer: AlignedBuffer) {
+        let InFlightFrame { ordinal, records, min_clock, payload_bytes, .. } = *failed;
+        buffer.resize(PAYLOAD_START + payload_bytes);
+        self.waiting_bytes += payload_bytes;
+        self.waiting.push_front(WaitingFrame { ordinal, buffer, records, began_us: 0, min_clock });
+    }
+
+    /// The ordinal of the next frame to be written.
+    pub(crate) fn first_waiting(&self) -> Option<u64> {
+        self.waiting.front().map(|frame| frame.ordinal)
+    }
+
     /// Queues an empty frame to persist its header fields, unless a frame is already queued or in flight.
     pub(crate) fn append_nothing(&mut self, now_us: u64) {
         if self.waiting.is_empty() && self.in_flight.is_none() {

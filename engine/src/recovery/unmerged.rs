@@ -149,7 +149,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Reads a record again that recovery has seen; `None` if it is no longer readable.
-    async fn read_record(
+    pub(super) async fn read_record(
         &self,
         (partition, hash): (u16, IndexHash),
         (place, bytes): RecordLocation,
@@ -173,7 +173,7 @@ impl<D: Disk> Engine<D> {
         Ok(record.map(|record| record.bytes().to_vec()))
     }
 
-    fn file_of(&self, partition: u16, place: Place) -> (D::File, String, u64) {
+    pub(super) fn file_of(&self, partition: u16, place: Place) -> (D::File, String, u64) {
         if place.is_cold() {
             let file = self.partition_files.set(partition).file(place.file);
             return (file.file.clone(), file.path.clone(), file.bytes);

@@ -34,6 +34,7 @@ impl<D: Disk> Engine<D> {
                 let written = self.wal.instances[instance].on_written(&mut self.wal.segments);
                 self.pacing.commit_weight = weight(written.records as usize, written.payload_bytes);
                 self.dots.kept_clock = self.dots.kept_clock.max(written.clock_ceiling);
+                self.wal.atomic.on_durable(commit_of(instance, written.ordinal));
                 self.events.push_back(Event::Durable(commit_of(instance, written.ordinal)));
                 let (records, log_tail) = (written.records, written.log_tail);
                 self.wal.instances[instance].unentered = Some((written, buffer));
@@ -46,9 +47,14 @@ impl<D: Disk> Engine<D> {
                 let failed = self.wal.instances[instance].on_failed(&mut self.wal.segments);
                 tracing::error!(core = self.config.core, segment = %self.wal.segments.get(failed.file).path, %error, "a log write failed");
                 self.counts.write_failures += 1;
-                self.roll_back_frame(commit_of(instance, failed.ordinal), failed.payload(&buffer), failed.records);
+                if self.wal.atomic.depend_on(instance) {
+                    self.wal.atomic.is_in_doubt = true;
+                    self.wal.instances[instance].requeue(&failed, buffer);
+                } else {
+                    self.roll_back_frame(commit_of(instance, failed.ordinal), failed.payload(&buffer), failed.records);
+                    self.wal.instances[instance].recycle_buffer(buffer, &self.config.limits);
+                }
                 self.note_failure();
-                self.wal.instances[instance].recycle_buffer(buffer, &self.config.limits);
             }
         }
         self.maybe_commit(instance);
@@ -238,6 +244,7 @@ impl<D: Disk> Engine<D> {
         );
         debug_assert!(self.pending.iter().all(|(_, write)| write.commit != commit), "a failed write is not visible");
         self.hints.prune_dropped(&self.wal.instances);
+        self.on_frame_failed(commit);
         self.recount_pending();
         self.events.push_back(Event::Failed(commit));
     }

@@ -32,7 +32,7 @@ impl<D: Disk> Engine<D> {
         self.open_commit(key).map(|commit| self.hurry(commit))
     }
 
-    fn hurry(&mut self, commit: Commit) -> Commit {
+    pub(super) fn hurry(&mut self, commit: Commit) -> Commit {
         let hurried = &mut self.wal.hurried[usize::from(commit.instance)];
         *hurried = Some(commit).max(*hurried);
         commit

@@ -18,6 +18,9 @@ pub(super) const TAG_VALUE_DOT: u16 = 3;
 const TAG_TYPED: u16 = 5;
 /// Takes the place of `TAG_TYPED` if a value has the cumulative format. A reader that ignored it would drop writes.
 const TAG_CUMULATIVE: u16 = 6;
+/// Takes the place of both if a value is an intent, a commit record or a redo record. A reader that ignored it would lose a
+/// part of a transaction.
+const TAG_TRANSACTIONAL: u16 = 7;
 /// The purge time; empty if equal to the expiry time. Skippable: a reader that ignores it keeps the version forever,
 /// which only costs space.
 pub(super) const TAG_PURGE_TIME: u16 = TAG_SKIPPABLE | 4;
@@ -102,7 +105,13 @@ pub(super) fn encode(fields: &RecordFields<'_>, mut out: &mut [u8]) {
     }
     let (rest, typed) = rest.split_at_mut(rest.len() - typed_bytes(fields));
     if !typed.is_empty() {
-        let tag = if has_value(fields, value::is_cumulative) { TAG_CUMULATIVE } else { TAG_TYPED };
+        let tag = if has_value(fields, value::is_transactional) {
+            TAG_TRANSACTIONAL
+        } else if has_value(fields, value::is_cumulative) {
+            TAG_CUMULATIVE
+        } else {
+            TAG_TYPED
+        };
         typed.copy_from_slice(&field_header(tag, 0));
     }
     let (context, value_dot) = rest.split_at_mut(context_bytes(fields));
@@ -147,8 +156,10 @@ pub(super) fn check(bytes: &[u8], kind: Kind, floor: Clock, own: (Actor, Clock))
             }
             TAG_VALUE_DOT if kind == Kind::Value => check_value_dot(bytes, own)?,
             TAG_PURGE_TIME if is_end(bytes, kind, expires_at_ms) => {}
-            TAG_TYPED | TAG_CUMULATIVE if matches!(kind, Kind::Value | Kind::Siblings) && bytes.is_empty() => {}
-            TAG_EXPIRY | TAG_CONTEXT | TAG_VALUE_DOT | TAG_TYPED | TAG_CUMULATIVE | TAG_PURGE_TIME => {
+            TAG_TYPED | TAG_CUMULATIVE | TAG_TRANSACTIONAL
+                if matches!(kind, Kind::Value | Kind::Siblings) && bytes.is_empty() => {}
+            TAG_EXPIRY | TAG_CONTEXT | TAG_VALUE_DOT | TAG_TYPED | TAG_CUMULATIVE | TAG_TRANSACTIONAL
+            | TAG_PURGE_TIME => {
                 return Err(RecordError::Field(tag));
             }
             _ if tag & TAG_SKIPPABLE != 0 => {}

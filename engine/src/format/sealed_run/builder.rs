@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 use annulus_object::{Actor, Clock, Database, Version, value};
 
 use super::{
-    ENTRY_BYTES, FORMAT_CUMULATIVE, FORMAT_DATABASES, FORMAT_ENDS, FORMAT_PLAIN, FORMAT_SIBLINGS, FORMAT_TYPED,
-    FORMAT_VALUE_DOTS, FooterEntry, PartitionFileHeader, RUN_BLOCK_BYTES, Replayed, TRAILER_BYTES, Trailer,
+    ENTRY_BYTES, FORMAT_CUMULATIVE, FORMAT_DATABASES, FORMAT_ENDS, FORMAT_PLAIN, FORMAT_SIBLINGS, FORMAT_TRANSACTIONAL,
+    FORMAT_TYPED, FORMAT_VALUE_DOTS, FooterEntry, PartitionFileHeader, RUN_BLOCK_BYTES, Replayed, TRAILER_BYTES,
+    Trailer,
 };
 use crate::disk::buffer::AlignedBuffer;
 use crate::format::record::{Kind, RecordRef};
@@ -71,6 +72,7 @@ pub struct FooterBuilder {
     has_databases: bool,
     has_typed: bool,
     has_cumulative: bool,
+    has_transactional: bool,
     tells_expiry: bool,
     clocks: Option<(Clock, Clock)>,
 }
@@ -104,6 +106,7 @@ impl FooterBuilder {
             has_databases: false,
             has_typed: false,
             has_cumulative: false,
+            has_transactional: false,
             tells_expiry: false,
             clocks: None,
         }
@@ -138,6 +141,7 @@ impl FooterBuilder {
         if record.is_typed() {
             self.has_typed = true;
             self.has_cumulative |= record.siblings().any(|it| it.value.is_some_and(value::is_cumulative));
+            self.has_transactional |= record.siblings().any(|it| it.value.is_some_and(value::is_transactional));
         }
         self.has_databases |= database != Database::ZERO;
         let mut flags = if record.deletes() { Flags::TOMBSTONE } else { Flags::NONE };
@@ -215,6 +219,7 @@ impl FooterBuilder {
         }
         Encoded {
             format: match (self.has_siblings, self.has_value_dots, self.has_ends) {
+                _ if self.has_transactional => FORMAT_TRANSACTIONAL,
                 _ if self.has_cumulative => FORMAT_CUMULATIVE,
                 _ if self.has_typed => FORMAT_TYPED,
                 _ if self.has_databases => FORMAT_DATABASES,

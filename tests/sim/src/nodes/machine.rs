@@ -297,7 +297,11 @@ impl Machine {
             );
             (engine, mesh)
         };
-        let engines: Vec<_> = Mesh::for_cores(self.cores).into_iter().map(open).collect();
+        let mut engines: Vec<_> = Mesh::for_cores(self.cores).into_iter().map(open).collect();
+        let redo: Vec<_> = engines.iter_mut().filter_map(|(engine, _)| engine.take_recovered_redo()).collect();
+        for (engine, _) in &mut engines {
+            redo.iter().for_each(|redo| engine.apply_redo(redo));
+        }
         meta.clock = engines.iter().map(|(engine, _)| engine.clock().raw()).fold(meta.clock, u64::max);
         remove_layouts_but(&self.disk, meta.layout);
         engines
