@@ -142,9 +142,12 @@ impl Requests {
     /// Tells a key's lock and the rounds behind it of each other.
     fn report_contention(&mut self, context: &mut EventContext<'_>, hash: u128) {
         let queue = queue_of(hash);
-        let head = self.queue.ahead(queue).and_then(|id| self.proposers.get(id));
-        let Some(head) = head.filter(|head| head.blocks_queue() && self.queue.has_behind(queue)) else { return };
-        head.report(context, Contention::Awaited);
+        let Some(id) = self.queue.ahead(queue).filter(|_| self.queue.has_behind(queue)) else { return };
+        let Some(head) = self.proposers.get(id).filter(|head| head.blocks_queue()) else { return };
+        if head.phase == Phase::Held {
+            head.report(context, Contention::Awaited);
+            self.proposer_timers.set(id.slot(), head.wake_us);
+        }
         for waiter in self.queue.behind(queue) {
             self.proposers.get(waiter).expect("it is queued").report(context, Contention::Blocked);
         }

@@ -13,8 +13,20 @@ use crate::data_plane::effect::Span;
 use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::{LockSignal, Message};
 use crate::paxos::Contention;
+use crate::paxos::lease::lease_us;
+
+/// A lock that nobody waits for lasts so many leases, so that thousands of locks need few renewals.
+const UNCONTENDED_LEASES: u64 = 20;
 
 impl Proposer {
+    /// How long the round holds its key after its prepare or a renewal.
+    pub(super) fn hold_us(&self, context: &EventContext<'_>) -> u64 {
+        match self.is_lock() && self.contention != Some(Contention::Awaited) {
+            true => lease_us(context).max(UNCONTENDED_LEASES * context.common.limits.claim_us),
+            false => lease_us(context),
+        }
+    }
+
     pub(super) fn is_lock(&self) -> bool {
         self.options.has(RequestOptions::IS_LOCK)
     }
@@ -54,6 +66,9 @@ impl Proposer {
         };
         if !applies || self.contention.replace(contention) == Some(contention) {
             return;
+        }
+        if contention == Contention::Awaited {
+            self.wake_us = context.now.steady_us + lease_us(context);
         }
         match self.origin {
             Origin::Client(_) if context.common.contentions.len() < context.common.limits.requests_max => {

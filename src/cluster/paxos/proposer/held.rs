@@ -25,7 +25,7 @@ impl Proposer {
             None => context.common.leases.end_transfer(self.hash, now_us),
         }
         self.phase = Phase::Held;
-        self.wake_us = now_us + lease_us(context);
+        self.wake_us = now_us + self.hold_us(context);
         self.preempted_at.clear();
     }
 
@@ -47,7 +47,7 @@ impl Proposer {
         let lease_end_us = passed_us + lease_us(context);
         self.extended_to_us = passed_us;
         match self.phase {
-            Phase::Held => self.wake_us = self.wake_us.max(lease_end_us),
+            Phase::Held => self.wake_us = self.wake_us.max(passed_us + self.hold_us(context)),
             Phase::Writing | Phase::Validating => {}
             _ if mutated(Mutation::WaitersIgnoreLease) => {}
             Phase::Done | Phase::Queued | Phase::Again | Phase::Asking | Phase::Waiting => {

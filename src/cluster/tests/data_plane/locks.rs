@@ -67,6 +67,21 @@ fn a_lock_and_its_waiter_hear_of_each_other_and_a_validation_hands_over_at_once(
 }
 
 #[test]
+fn a_lock_outlasts_its_lease_until_a_round_waits_for_it() {
+    for holder in [0, 3] {
+        let (mut world, lock) = locked_by(holder);
+        world.wait(3000);
+        assert_eq!(validate(&mut world, holder, lock), Validation::Valid);
+        let (mut world, lock) = locked_by(holder);
+        world.wait(3000);
+        let waiting = world.prepare(1, b"k");
+        world.wait(500);
+        assert!(matches!(world.told[&waiting], ClientReply::Found { .. }));
+        assert_eq!(validate(&mut world, holder, lock), Validation::Failed);
+    }
+}
+
+#[test]
 fn notices_begin_when_a_lock_is_granted() {
     let mut world = World::new(4);
     let plain = world.prepare(0, b"k");
