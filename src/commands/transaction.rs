@@ -8,6 +8,8 @@ mod layers;
 mod listings;
 mod multi_call;
 mod runner;
+#[cfg(test)]
+mod tests;
 mod workspace;
 
 use std::sync::Arc;

@@ -1,0 +1,244 @@
+//! The workspace on a store in memory. `tests/commands` and `tests/matrix` compare the replies with Redis.
+
+mod store;
+
+use std::time::Duration;
+
+use annulus_base::random::SplitMix64;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::users::UserTable;
+use annulus_object::mutation::{self, Mutation};
+use annulus_object::{Fullness, value};
+
+use super::*;
+use crate::commands::acl::{cache::UserCache, change};
+use crate::commands::draft::Source;
+use crate::commands::growth::GrowthLimit;
+use crate::node::files::users_file::StoredUsers;
+use crate::node::shared::users::{SharedUsers, UserAction, UserChange, UserId};
+use store::{Store, show, transaction};
+
+/// Checks a property, and that a deliberate bug breaks it.
+#[track_caller]
+fn holds_without(bug: Mutation, holds: impl Fn() -> bool) {
+    assert!(holds());
+    if mutation::COMPILED_IN {
+        let _switched = mutation::switch(Some(bug));
+        assert!(!holds(), "{bug:?} is not caught");
+    }
+}
+
+#[test]
+fn forms() {
+    for (commands, expected) in [
+        ("GET a; DEL a; RENAME a a; SINTER a a; EVAL x 2 a a; EVAL x 9 a; SORT a BY nosort GET #", Form::OneKey),
+        ("MGET a b; MSETNX a 1 b 2; SINTER a b; BLPOP a b 0; SORT a STORE b", Form::PerKey),
+        ("RENAME a b; COPY a a; MOVE a 1; LCS a a; EVAL x 2 a b; SORT a BY w*; SORT_RO a GET x", Form::AtomicOnly),
+    ] {
+        for Statement { row, args, .. } in transaction(commands).statements {
+            assert_eq!(form(row, &args.arguments()), expected, "{}", row.name);
+        }
+    }
+    const fn is_send<T: Send>() {}
+    is_send::<Workspace>();
+}
+
+#[test]
+fn one_pass_finds_the_keys_of_all_transactions() {
+    let mut store = Store::new(1024);
+    let add = || transaction("lua local id = r('incr', 'id') r('hset', 'job' .. id, 'f', 1) return id");
+    assert_eq!(store.run([add(), add(), add()]), [":1|", ":2|", ":3|"]);
+    assert_eq!(store.supplied.iter().map(|needs| needs.keys.len()).collect::<Vec<_>>(), [4]);
+}
+
+#[test]
+fn a_wrong_guess_repeats_the_pass() {
+    let run = || {
+        let mut store = Store::new(1024);
+        store.ask("SET a 5");
+        store.ask("lua r('publish', 'news', 'x') return r('incr', 'a')") == ":6|!"
+    };
+    holds_without(Mutation::GuessNotChecked, run);
+    holds_without(Mutation::PublishFromDiscardedPass, run);
+}
+
+#[test]
+fn a_guess_neither_hangs_a_script_nor_hides_a_default_expiry() {
+    let mut store = Store::new(1024);
+    store.ask("SET a 5");
+    assert_eq!(store.ask("lua while not r('get', 'a') do end return 1"), ":1|");
+    store.default_ttl_ms = 7000;
+    assert_eq!(store.ask("lua r('set', 'new', 1) return r('ttl', 'new')"), ":7|");
+}
+
+#[test]
+fn a_forbidden_key_is_neither_guessed_nor_locked() {
+    let action = UserAction::Import("user u on >secret +@all ~mine".into());
+    let import = UserChange { token: 0, action, default_password: None, allows_nopass: false };
+    let mut table = UserTable::default();
+    let (edits, _) = change::edits(&import, &table).unwrap();
+    table.merge(&table.prepare(&edits, NodeId::new(1), 1).unwrap());
+    let users = Arc::new(SharedUsers::default());
+    users.publish(StoredUsers { table, is_incomplete: false });
+    let is_denied = |text| {
+        let (mut store, mut transaction) = (Store::new(1024), transaction(text));
+        store.ask("RPUSH mine 1");
+        store.scripts.users = UserCache::new(Arc::clone(&users));
+        transaction.asker.user = UserId::of(b"u");
+        store.run([transaction])[0].contains("ACL") && store.supplied.is_empty()
+    };
+    holds_without(Mutation::GuessBeforePermission, || is_denied("lua return r('get', 'other')"));
+    assert!(is_denied("SORT mine GET other*") && is_denied("lua return r('sort', 'mine', 'by', 'other*')"));
+    assert!(is_denied("lua r('rename', 'mine', 'other')") && is_denied("lua r('publish', 'news', 'x')"));
+}
+
+#[test]
+fn a_failed_script_changes_nothing_but_its_reads_are_validated() {
+    let mut store = Store::new(1024);
+    let text = "SET a 1; lua r('incr', 'a') r('incr', 'b') r('publish', 'news', 'x') error('no'); MGET a";
+    let mut workspace = store.begin(&[transaction(text).into()]);
+    workspace.insert(b"b", Ok(store.lock(b"b")));
+    workspace.insert(b"c", Ok(store.lock(b"c")));
+    assert!(store.pass(&mut workspace).is_none());
+    let (endings, keys) = workspace.finish();
+    assert!(show(&endings[0]).ends_with("*1|$1|1|"));
+    assert_eq!(keys.iter().map(|key| key.usage).collect::<Vec<_>>(), [KeyUse::Written, KeyUse::Read, KeyUse::Unused]);
+}
+
+#[test]
+fn an_unreachable_key_fails_only_its_transactions() {
+    let mut store = Store::new(1024);
+    let texts = ["INCR a", "INCR a; lua redis.pcall('get', 'far')", "INCR a"];
+    let mut workspace = store.begin(&texts.map(|text| transaction(text).into()));
+    assert_eq!(store.pass(&mut workspace).unwrap().keys, [b"far"]);
+    workspace.insert(b"far", Err(Refusal { kind: RefusalKind::NoQuorum, reply: "-NOQUORUM".into() }));
+    assert!(store.pass(&mut workspace).is_none());
+    assert_eq!(workspace.finish().0.iter().map(show).collect::<Vec<_>>(), [":1|", "-NOQUORUM", ":2|"]);
+}
+
+#[test]
+fn watch_sees_stored_changes_and_those_of_its_batch() {
+    let mut store = Store::new(1024);
+    let watched = vec![(b"a".to_vec(), store.lock(b"a").source.version().unwrap())];
+    let watching = || Transaction { watched: watched.clone(), ..transaction("INCR b") };
+    let batch = [transaction("DEL a"), watching(), transaction("SET a 1; DEL a"), watching()];
+    assert_eq!(store.run(batch), [":0|", ":1|", "+OK|:1|", "WatchFailed"]);
+    assert_eq!(store.run([watching()]), ["WatchFailed"]);
+}
+
+#[test]
+fn listings_show_the_changes_of_the_batch() {
+    let mut store = Store::new(1024);
+    store.ask("MSET k1 1 k2 2 other 3");
+    let texts = ["RENAME k1 k3", "lua return r('keys', 'k*')", "DEL k2; lua return r('scan', 0, 'match', 'k*')"];
+    assert_eq!(store.run(texts.map(transaction))[1..], ["*2|$2|k2|$2|k3|", ":1|*2|$1|0|*1|$2|k3|"]);
+    assert_eq!(store.ask("lua local n = 0 for i = 99, 1, -1 do n = n + #r('keys', 'k' .. i) end return n"), ":1|");
+    assert!(store.supplied.len() < 12);
+}
+
+#[test]
+fn a_full_node_refuses_growth_but_serves_moves() {
+    let mut store = Store::new(1024);
+    store.ask("RPUSH jobs a b c");
+    store.growth_limit = Some(GrowthLimit {
+        fullness: Fullness::Disk,
+        is_new_key: false,
+        are_values_in_memory: false,
+        merges: false,
+        packed_bytes_max: 16 << 10,
+    });
+    let texts = ["LPOP jobs; lua r('set', 'new', 1)", "COPY jobs new", "LMOVE jobs active LEFT LEFT", "LPOP jobs"];
+    let replies = store.run(texts.map(transaction));
+    assert!(replies[0].starts_with('-') && replies[0] == replies[1], "{replies:?}");
+    assert_eq!(replies[2..], ["$1|a|", "$1|b|"]);
+}
+
+#[test]
+fn a_moved_collection_leaves_a_record_for_its_receipts() {
+    for text in ["RENAME a b", "MOVE a 1", "LMOVE a b LEFT LEFT"] {
+        let mut store = Store::new(1024);
+        store.ask("RPUSH a x");
+        store.ask(text);
+        assert!(store.records[&b"a"[..]].value.as_deref().is_some_and(value::is_hidden), "{text}");
+    }
+}
+
+#[test]
+fn a_transaction_past_a_limit_changes_nothing() {
+    let mut store = Store::new(1024);
+    let touch = |keys| format!("lua for i = 1, {keys} do r('set', i, 1) end");
+    assert!(store.ask(&touch(10_001)).contains("at most 10000 keys"));
+    assert_eq!(store.ask("EXISTS 1"), ":0|");
+    assert_eq!(store.ask(&touch(10_000)), "$-1|");
+
+    let large = "SETRANGE a 11000000 x; COPY a b; COPY a c";
+    assert!(store.ask(large).contains("exceed 30 MiB"));
+    assert_eq!(store.run([Transaction { has_per_key_form: true, ..transaction(large) }]), [":11000001|:1|:1|"]);
+    store.batches = 0;
+    store.run(["COPY a d", "COPY a e"].map(transaction));
+    assert_eq!(store.batches, 2);
+
+    store.ask("lua for i = 1, 300 do r('rpush', 'list', string.rep('x', 100)) end");
+    store.pagination.root_bytes_max = 20_000;
+    assert!(store.ask("RENAME list new").contains("at most 16000 bytes"));
+    assert_eq!(store.ask("LLEN list; EXISTS new"), ":300|:0|");
+}
+
+#[test]
+fn long_work_leaves_the_core() {
+    for long in ["lua for i = 1, 3e6 do end", "SETRANGE x 2100 x; LCS x x LEN"] {
+        let mut store = Store::new(1024);
+        store.scripts.slice = Some(Duration::ZERO);
+        assert!(store.ask(&format!("INCR a; {long}; INCR a")).ends_with(":2|"));
+        assert!(store.supplied[0].thread);
+    }
+}
+
+/// `l`, `s`, `z` and `n` are one of a few keys, `#` is a number, and `*` is many pairs of them.
+const COMMANDS: &str = "RPUSH l *,RPUSH l *,LPUSH l #,LPOP l #,LREM l 0 #,LINDEX l #,LMOVE l l LEFT RIGHT,RENAME l l,\
+    LMPOP 2 l l RIGHT,COPY l l REPLACE,EXPIRE l #,PERSIST l,TTL l,DEL l s,SADD s *,SADD s *,SREM s *,SMOVE s s #,\
+    SINTERCARD 2 s s,SDIFFSTORE s s s,RENAMENX s s,SORT s STORE l,ZADD z *,ZREM z *,ZPOPMIN z #,ZUNIONSTORE z 2 z s,\
+    ZRANGESTORE z z 1 #,EXPIRE z #,INCR n,APPEND n #,GETDEL n,MSETNX n # n #,EXPIRE n #,RPOPLPUSH l n";
+
+fn random_command(random: &mut SplitMix64) -> String {
+    let commands: Vec<_> = COMMANDS.split(',').collect();
+    let words = commands[random.below(commands.len() as u64) as usize].split(' ').map(|word| match word {
+        "l" | "s" | "z" | "n" => format!("{word}{}", random.below(2)),
+        "#" => random.below(60).to_string(),
+        "*" => (0..2 + 2 * random.below(30)).map(|_| random.below(90).to_string()).collect::<Vec<_>>().join(" "),
+        _ => word.to_owned(),
+    });
+    words.collect::<Vec<_>>().join(" ")
+}
+
+fn random_statement(random: &mut SplitMix64) -> String {
+    let Some(end) = ["return replies", "error('no')"].get(random.below(4) as usize) else {
+        return random_command(random);
+    };
+    let calls = (0..=random.below(5)).map(|_| format!("r('{}')", random_command(random).replace(' ', "','")));
+    format!("lua local replies = {{{}}} {end}", calls.collect::<Vec<_>>().join(","))
+}
+
+#[test]
+fn batches_on_cold_trees_equal_single_statements_on_packed_values() {
+    let state = "LRANGE l@ 0 -1; SORT s@; ZRANGE z@ 0 -1 WITHSCORES; DUMP n@; TTL l@; TTL z@; TTL n@";
+    let mut fetches = 0;
+    for seed in 0..10 {
+        let (random, mut paged, mut packed) = (&mut SplitMix64::new(seed), Store::new(8), Store::new(4096));
+        for _ in 0..20 {
+            let mut statements = || (0..=random.below(5)).map(|_| random_statement(random)).collect();
+            let batch: Vec<Vec<String>> = (0..=seed % 5).map(|_| statements()).collect();
+            for (texts, replies) in batch.iter().zip(paged.run(batch.iter().map(|it| transaction(&it.join("; "))))) {
+                assert_eq!(replies, texts.iter().map(|text| packed.ask(text)).collect::<String>(), "{seed}: {batch:?}");
+            }
+            fetches += paged.supplied.iter().map(|needs| needs.trees.len()).sum::<usize>();
+            for read in ["0", "1"].map(|number| state.replace('@', number)) {
+                assert_eq!(paged.ask(&read), packed.ask(&read), "{seed}: {batch:?}");
+            }
+            if random.below(3) == 0 {
+                paged.checkpoint_all();
+            }
+        }
+    }
+    assert!(fetches > 100);
+}
