@@ -26,6 +26,7 @@ pub mod placement;
 pub mod rebalance;
 mod replica;
 pub mod shard;
+pub mod transaction;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -127,6 +127,14 @@ impl Context {
         live.into_iter().for_each(|dot| self.insert(dot));
     }
 
+    /// A part of this context that covers none of these dots.
+    #[must_use]
+    pub fn without(&self, dots: &[Dot]) -> Context {
+        let below = |clock: Clock, dot: &Dot| clock.min(dot.clock.previous());
+        let lower = |&(actor, clock)| (actor, dots.iter().filter(|dot| dot.actor == actor).fold(clock, below));
+        Context::from_parts(dots.iter().fold(self.floor(), below), self.entries().iter().map(lower))
+    }
+
     /// Adds every dot of `other`: set union.
     pub fn merge(&mut self, other: &Context) {
         self.raise_floor(other.floor);

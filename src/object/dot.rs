@@ -104,6 +104,11 @@ impl Clock {
         self.checked_next().expect("the clock has not run out")
     }
 
+    /// The clock before it, or zero.
+    pub(crate) const fn previous(self) -> Clock {
+        Clock(self.0.saturating_sub(1))
+    }
+
     /// The next larger clock, or `None` at [`Clock::MAX`].
     #[must_use]
     pub const fn checked_next(self) -> Option<Clock> {

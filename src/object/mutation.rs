@@ -652,6 +652,44 @@ mutations! {
     SuspectKeepsLease = "suspect-keeps-lease",
     /// A write is forwarded to a replica that has not replied recently.
     ForwardWithoutPing = "forward-without-ping",
+    /// A blocked batch keeps all its locks (TX1).
+    LocksNeverYield = "locks-never-yield",
+    /// A batch that changes one key writes it without an intent (TX2).
+    LoneWriteSkipsIntent = "lone-write-skips-intent",
+    /// A batch does not validate the keys that it has only read (TX3).
+    ReadsNotValidated = "reads-not-validated",
+    /// A batch trusts its declared reads although it has locked further keys since (TX3).
+    ValidationBeforeLastLock = "validation-before-last-lock",
+    /// A batch relies on a state that may not be chosen (TX3).
+    UnchosenReadNotRewritten = "unchosen-read-not-rewritten",
+    /// A batch commits beside a SET that it has not read (TX4).
+    PlainWriteIgnored = "plain-write-ignored",
+    /// A batch commits although an intent has failed (TX5).
+    CommitBeforeIntents = "commit-before-intents",
+    /// A batch commits after a reader has closed its commit record (TX5).
+    CommitIgnoresClosed = "commit-ignores-closed",
+    /// A commit in doubt counts as an abort (TX6).
+    DoubtCountsAsAbort = "doubt-counts-as-abort",
+    /// A commit whose entry was swept counts as an abort (TX6).
+    ForgottenCountsAsAbort = "forgotten-counts-as-abort",
+    /// A reader rolls an intent back and leaves the commit record open (TX7).
+    AbortWithoutClosing = "abort-without-closing",
+    /// A reader trusts an entry that may not be chosen (TX7).
+    OutcomeFromQuorumRead = "outcome-from-quorum-read",
+    /// A coordinator reports a batch that it does not know as aborted (TX7).
+    RestartAnswersAborted = "restart-answers-aborted",
+    /// The image of an intent is as new as the intent (TX8).
+    ImageGetsNewBirth = "image-gets-new-birth",
+    /// A plain read shows the before-image of any intent (TX9).
+    GetShowsBefore = "get-shows-before",
+    /// A plain read shows the after-image of any intent (TX9).
+    GetShowsAfter = "get-shows-after",
+    /// A plain read takes an unlisted batch for aborted (TX9).
+    GetTrustsMissingEntry = "get-trusts-missing-entry",
+    /// An entry is removed although a key's cleanup has failed (TX10).
+    EntryDroppedEarly = "entry-dropped-early",
+    /// A cleanup trusts a state that may not be chosen (TX10).
+    CleanupTrustsQuorumRead = "cleanup-trusts-quorum-read",
     /// KEYS and SCAN leave out a key that some replica lacks.
     ListingDropsDisputedKeys = "listing-drops-disputed-keys",
     /// KEYS and SCAN show a deleted key that some replica still has.

@@ -6,7 +6,7 @@
 //! | purge time | the version | it stays until |
 //! |---|---|---|
 //! | 2^46 + its expiry | is *retained*: a collection that expires | the GC horizon has passed its expiry, and no deferred write remains |
-//! | 2^47 | is *pinned*: a deferred write, or a collection with metadata to collect | a Paxos round replaces it |
+//! | 2^47 | is *pinned*: a deferred write, a collection with metadata to collect, an intent, or a commit record with entries | a Paxos round replaces it |
 //!
 //! Invariant: replicas with the same versions up to a GC horizon purge the same ones.
 
@@ -24,7 +24,10 @@ const CLOCK_SKEW_MS: u64 = 60_000;
 #[inline]
 #[must_use]
 pub fn purge_time_of(write: &Write<'_>) -> Option<u64> {
-    let stored = write.value.filter(|stored| value::is_cumulative(stored))?;
+    let stored = write.value.filter(|stored| value::is_typed(stored))?;
+    if !value::is_cumulative(stored) {
+        return value::transaction::awaits_cleanup(stored).then_some(PINNED_MS);
+    }
     if value::is_deferred(stored) || or_map::next_collection(stored).is_some() {
         return Some(PINNED_MS);
     }

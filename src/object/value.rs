@@ -6,6 +6,7 @@
 //! type 0        the bytes of a string that begins with the marker itself
 //! types 1 to 4  a list, set, hash or sorted set: see `collection`; then sections
 //! types 5, 6    a page and the anchor of a large collection: see `tree`
+//! types 7, 8    an intent and a commit record: see `transaction`
 //! type 9        a chunk of a redo record: see `redo`
 //! section       tag u8 │ bytes u32 │ contents       1 receipts, 2 versions of elements, 3 deferred changes, 4 tree, 5 redo log,
 //!                                                   6 lifetime and marks, 7 the runs that were folded into a tree
@@ -28,6 +29,7 @@ mod receipts;
 pub mod redo;
 #[cfg(test)]
 mod tests;
+pub mod transaction;
 pub mod tree;
 pub mod work;
 
@@ -48,6 +50,8 @@ const STABLE: u8 = 8;
 const CUMULATIVE: u8 = 16;
 const PAGE_TYPE: u8 = 5;
 const ANCHOR_TYPE: u8 = 6;
+const INTENT_TYPE: u8 = 7;
+const COMMIT_RECORD_TYPE: u8 = 8;
 const REDO_TYPE: u8 = 9;
 
 /// The type of a collection.
@@ -169,7 +173,7 @@ pub fn is_hidden(stored: &[u8]) -> bool {
 #[inline]
 #[must_use]
 pub fn is_internal(stored: &[u8]) -> bool {
-    is_typed(stored) && matches!(stored.get(TYPE_AT), Some(&(PAGE_TYPE | ANCHOR_TYPE | REDO_TYPE)))
+    is_typed(stored) && matches!(stored.get(TYPE_AT), Some(&(PAGE_TYPE | ANCHOR_TYPE | COMMIT_RECORD_TYPE | REDO_TYPE)))
 }
 
 /// Whether a stored value is an intent, a commit record or a chunk of a redo record. A release without transactions must
@@ -177,7 +181,7 @@ pub fn is_internal(stored: &[u8]) -> bool {
 #[inline]
 #[must_use]
 pub fn is_transactional(stored: &[u8]) -> bool {
-    is_typed(stored) && matches!(stored.get(TYPE_AT), Some(7..=REDO_TYPE))
+    is_typed(stored) && matches!(stored.get(TYPE_AT), Some(INTENT_TYPE..=REDO_TYPE))
 }
 
 /// Whether a stored value is the root of a large collection.
@@ -198,6 +202,13 @@ pub fn is_stable(stored: &[u8]) -> bool {
 /// Marks a root that a checkpoint follows as [stable](is_stable).
 pub fn set_stable(root: &mut [u8]) {
     root[FLAGS_AT] |= STABLE;
+}
+
+/// Whether a stored value is a [`transaction::Intent`].
+#[inline]
+#[must_use]
+pub fn is_intent(stored: &[u8]) -> bool {
+    is_typed(stored) && stored.get(TYPE_AT) == Some(&INTENT_TYPE)
 }
 
 /// Whether a stored value holds changes that are yet to be folded into its key's collection: see [`or_map`].

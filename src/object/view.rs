@@ -20,7 +20,7 @@ use crate::{Actor, CONTEXT_ENTRIES_MAX, Clock, Context, DecodeError, Dot, read_c
 
 const FORMAT_PLAIN: u8 = 1;
 const FORMAT_VALUE_DOTS: u8 = 2;
-const FORMAT_ENDS: u8 = 3;
+pub(crate) const FORMAT_ENDS: u8 = 3;
 const TOMBSTONE: u8 = 1;
 const HAS_VALUE_DOT: u8 = 2;
 const ENDS: u8 = 4;

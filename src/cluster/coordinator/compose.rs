@@ -216,7 +216,8 @@ pub(crate) fn compose(
     let (at, place) = ((turn.now.unix_ms, above), (write.key.partition, is_owner, lost_by));
     let stamped = match ballot.filter(|_| !mutated(Mutation::BallotIsNoDot)) {
         Some(ballot) if ballot.clock > above => Ok(ballot),
-        Some(_) => Err(NotNow),
+        // The unused dot lifts the next round's ballot above the context.
+        Some(_) => common.dots.stamp(turn.store, at, place, turn.effects).and(Err(NotNow)),
         None => common.dots.stamp(turn.store, at, place, turn.effects),
     };
     let mut dot = stamped.map_err(|NotNow| Obstacle::NotNow)?;
