@@ -38,6 +38,7 @@ pub mod slab;
 #[cfg(test)]
 mod tests;
 mod tracer;
+mod transactions;
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -82,8 +83,8 @@ use routing::forwarded::Forwarded;
 use routing::mesh::{self, Batch, Mesh};
 
 pub use core::{Now, Outbox, SteadyClock};
-pub use execution::long_command::LongCommand;
 pub use execution::replication::Life;
+pub use execution::worker::LongJob;
 pub use housekeeping::Progress;
 
 /// Maximum number of another core's requests whose keys are prefetched together.
@@ -380,6 +381,9 @@ impl<D: Disk> Shard<D> {
             self.retry_stalled();
         }
         for core in self.routing.mesh.others() {
+            while let Some(envelopes) = self.routing.mesh.next_envelopes(core) {
+                self.execution.transactions.receive(envelopes);
+            }
             while let Some(message) = self.routing.mesh.next_replies(core) {
                 let mesh::Message::Batch(batch) = message else {
                     unreachable!("only batches of replies are sent as replies")
@@ -489,12 +493,12 @@ impl<D: Disk> Shard<D> {
     }
 
     /// A command for a separate thread. It comes back through [`Shard::on_long_command`] before the next one is due.
-    pub fn next_long_command(&mut self) -> Option<Box<LongCommand>> {
+    pub fn next_long_command(&mut self) -> Option<LongJob> {
         self.execution.worker.next.take()
     }
 
     /// Handles a long command that has run.
-    pub fn on_long_command(&mut self, command: Box<LongCommand>) {
+    pub fn on_long_command(&mut self, command: LongJob) {
         let (core, execution, mut way) = self.layers();
         execution.on_long_command(core, &mut way, command);
     }
@@ -592,6 +596,7 @@ impl<D: Disk> Shard<D> {
         for _ in 0..LOST_ROUNDS_MAX {
             let (core, execution, mut way) = self.layers();
             execution.carry_out(core, &mut way);
+            self.step_transactions();
             let Some(node) = self.links.peers.next_lost() else { return };
             self.execution.tell(&self.core, Event::Unreachable { peer: node });
             self.core.tell_control(ToControl::Unreachable { peer: node });
@@ -637,6 +642,7 @@ impl<D: Disk> Shard<D> {
         self.retry_stalled();
         self.execution.retry_scan_reads();
         self.take_ended();
+        self.step_transactions();
         self.go_on_with_rounds();
         self.pace_publishers();
         self.resume_sessions();
@@ -675,6 +681,7 @@ impl<D: Disk> Shard<D> {
         let is_flushed = is_flushed && !self.clients.awaits_sends() && !self.routing.parts.windows.needs_work();
         let is_due = self.routing.has_due() || self.routing.has_ended_round() || !self.core.emptyings.is_empty();
         let is_due = is_due || self.execution.observers.waiters.has_due() || self.execution.trees.has_due();
+        let is_due = is_due || self.execution.transactions.has_due();
         if !is_flushed || self.clients.has_ready() || is_due || self.execution.engine().is_expiring() {
             return Duration::ZERO;
         }

@@ -3,17 +3,17 @@
 use std::sync::mpsc;
 use std::thread::{Builder, JoinHandle};
 
-use crate::shard::LongCommand;
+use crate::shard::LongJob;
 
 pub(super) enum WorkerThread {
-    Running(JoinHandle<Box<LongCommand>>),
+    Running(JoinHandle<LongJob>),
     /// The system has refused a thread, so the command has run on the core.
-    Done(Box<LongCommand>),
+    Done(LongJob),
 }
 
 impl WorkerThread {
-    pub(super) fn start(mut command: Box<LongCommand>) -> Self {
-        let (sender, receiver) = mpsc::channel::<Box<LongCommand>>();
+    pub(super) fn start(mut command: LongJob) -> Self {
+        let (sender, receiver) = mpsc::channel::<LongJob>();
         let thread =
             Builder::new().name("long-command".into()).stack_size(annulus_script::STACK_BYTES).spawn(move || {
                 // Without this timer a script still checks its time limit by counting instructions.
@@ -39,7 +39,7 @@ impl WorkerThread {
         !matches!(self, Self::Running(thread) if !thread.is_finished())
     }
 
-    pub(super) fn join(self) -> Box<LongCommand> {
+    pub(super) fn join(self) -> LongJob {
         match self {
             Self::Running(thread) => thread.join().expect("a panic ends the process"),
             Self::Done(command) => command,

@@ -22,9 +22,10 @@ mod folds;
 mod growth;
 mod inspection;
 mod key_queue;
-pub(super) mod long_command;
+mod long_command;
 mod merging;
 mod object;
+mod operations;
 pub mod own_writes;
 mod paxos;
 mod purge;
@@ -41,12 +42,13 @@ mod suspects;
 mod suspension;
 mod task;
 mod task_queues;
+pub(in crate::shard) mod transaction;
 mod trees;
 pub(in crate::shard) mod waiters;
 pub mod waiting;
 mod watches;
 mod window;
-mod worker;
+pub(super) mod worker;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -72,9 +74,9 @@ use cart_cache::CartCache;
 use folds::Folds;
 use key_queue::KeyQueues;
 use merging::ProposerIds;
+use operations::Operations;
 use own_writes::OwnWrites;
 use purge::Purge;
-use quorum::Operations;
 use replication::{Life, Replication};
 use request::{Parked, Reply, ReplyTo, Request};
 use scan::Scans;
@@ -198,6 +200,7 @@ pub struct Execution<D: Disk> {
     pub(super) cart_cache: CartCache,
     pub(super) local: LocalBatches,
     pub(super) trees: Trees,
+    pub(super) transactions: transaction::Transactions,
     pub(super) worker: Worker,
     pub(super) observers: Observers,
     proposer_ids: ProposerIds,
@@ -235,6 +238,7 @@ impl<D: Disk> Execution<D> {
             cart_cache: CartCache::new(core.node.config.memory_limit_bytes / u64::from(core.map.cores())),
             local: LocalBatches::default(),
             trees,
+            transactions: transaction::Transactions::new(core, life.session),
             observers: Observers::default(),
             proposer_ids: ProposerIds::default(),
             worker: Worker::new(),
@@ -265,6 +269,7 @@ impl<D: Disk> Execution<D> {
             && self.tasks.is_empty()
             && self.trees.is_idle()
             && self.worker.is_idle()
+            && self.transactions.is_idle()
     }
 
     /// The current time: the wall clock, unless that is far from the time on which a majority of members agrees.

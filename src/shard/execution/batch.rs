@@ -156,7 +156,7 @@ impl<'a, D: Disk> Batch<'a, D> {
     #[inline]
     pub(super) fn run(&mut self, core: &mut Core, request: &Request<'_>, out: &mut Vec<u8>) -> Result<(), NotLoaded> {
         let (mode, object, waiters) = (self.mode, self.source.object, self.consult_observers(request));
-        let mut growth = self.fullness.map(|fullness| GrowthCheck::new(core, self, fullness));
+        let mut growth = self.fullness.map(|fullness| GrowthCheck::new(self, fullness));
         let finished = self.finished.take();
         let command = |core: &mut Core, draft: &mut Draft<'_>, out: &mut Vec<u8>| match finished {
             None => run_handler(core, request, draft, waiters, out),
@@ -343,7 +343,8 @@ impl<'a, D: Disk> Batch<'a, D> {
                 // A root that cannot be opened stays as it is.
                 _ => Ok(()),
             },
-            Job::Purge | Job::Fold(_) | Job::Fence(..) => Ok(()),
+            Job::Purge | Job::Fold(_) | Job::Fence(..) | Job::Cleanup(_) => Ok(()),
+            Job::Lock(_) => unreachable!("the coordinator runs the commands"),
         }
     }
 

@@ -101,7 +101,8 @@ impl<D: Disk> Execution<D> {
         let (id, hash) = (request.queue(), request.the_key().hash);
         // The engine knows nothing of other nodes or contexts.
         if !core.cluster.is_alone || matches!(request.row.route, Route::Protocol) || request.carries_context() {
-            if !self.local.open.is_empty() && matches!(self.tasks.state(hash), Some(BatchState::Open(_))) {
+            let may_be_held = core.cluster.is_alone || !self.local.open.is_empty();
+            if may_be_held && matches!(self.tasks.state(hash), Some(BatchState::Open(_) | BatchState::Locked)) {
                 return Err(if self.queues.is_free(id, position) { Blocked::NoRoom } else { Blocked::Behind });
             }
             return self.start_replicated(core, request, position, to, out);
@@ -110,8 +111,8 @@ impl<D: Disk> Execution<D> {
         match self.tasks.state(hash) {
             None | Some(BatchState::Open(_)) if !is_free => Err(Blocked::Behind),
             Some(BatchState::Open(_)) => self.join_local(core, request, to, out),
-            // A read need not wait for the tasks of other connections.
-            Some(_) if !is_free || request.access() != Access::Read => {
+            // A read need not wait for the tasks of other connections. But a transaction may show on other cores already.
+            Some(state) if !is_free || request.access() != Access::Read || matches!(state, BatchState::Locked) => {
                 if position == Position::Last && !self.has_room_to_wait() {
                     return Err(Blocked::NoRoom);
                 }

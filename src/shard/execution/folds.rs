@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use annulus_cluster::paxos::acceptor::are_enough;
 use annulus_engine::{Disk, Key, PinnedKey, ScanEntry};
+use annulus_object::value::transaction::{CommitRecord, Intent};
 use annulus_object::value::{self, or_map};
 use annulus_object::{Clock, ObjectView, SiblingRef, encode_object};
 
@@ -122,10 +123,16 @@ impl<D: Disk> Execution<D> {
         let (key, mut bytes) =
             (Key { bytes: record.key(), partition: record.partition(), hash: record.hash() }, vec![]);
         encode_object(&record.context(), record.siblings(), &mut bytes);
+        if Intent::is_in(&bytes) {
+            return self.transactions.sweep_intent(&key);
+        }
         let bytes = without_evicted(&bytes, self.engine().eviction_horizon(key.partition));
         let bytes = without_flushed(&bytes, core.cluster.view.dead);
         let object = ReadObject::new(&bytes, core.now.unix_ms);
         let is_first = reachable_replicas(core, key.partition).next() == Some(core.cluster.view.own);
+        if let Some(record) = object.shown().and_then(|shown| CommitRecord::decode(shown.value?)).filter(|_| is_first) {
+            return self.transactions.sweep_record(core, key.partition, record);
+        }
         let is_due = object.next_collection().is_some_and(|due| due <= self.horizon_for_folds(core, key.partition));
         let has_garbage = is_due && !object.has_rivals() || object.has_obsolete_pinned();
         if object.deferred().next().is_some() || is_first && has_garbage {

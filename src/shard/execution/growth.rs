@@ -11,7 +11,7 @@ use annulus_engine::{Disk, Durability};
 use annulus_object::Fullness;
 
 use super::batch::Batch;
-use super::trees::paging;
+use super::trees::TreeSource;
 use crate::commands::call::NotLoaded;
 use crate::commands::draft::{Change, Draft, Source};
 use crate::commands::failures;
@@ -26,29 +26,26 @@ pub(super) struct GrowthCheck {
     has_refused: bool,
 }
 
-impl<D: Disk> Batch<'_, D> {
-    /// The rule for its next command at a fullness.
-    pub(super) fn growth_limit(&self, core: &Core, fullness: Fullness) -> GrowthLimit {
-        let (engine, key) = (&*self.source.key.engine, self.source.key.key);
-        let is_stored = self.source.object.map_or_else(|| engine.has_entry(key), |object| object.latest().is_some());
+impl<D: Disk> TreeSource<'_, D> {
+    /// The rule for a change of the stored key at a fullness.
+    pub(super) fn growth_limit(&self, fullness: Fullness) -> GrowthLimit {
+        let (engine, key) = (&*self.key.engine, self.key.key);
         GrowthLimit {
             fullness,
-            is_new_key: !is_stored && !matches!(self.change, Change::Set { .. }),
+            is_new_key: !self.object.map_or_else(|| engine.has_entry(key), |object| object.latest().is_some()),
             are_values_in_memory: engine.durability() == Durability::Memory,
-            merges: self.source.merges,
-            packed_bytes_max: paging(core).packed_bytes_max(),
+            merges: self.merges,
+            packed_bytes_max: self.paging.packed_bytes_max(),
         }
     }
 }
 
 impl GrowthCheck {
     #[cold]
-    pub(super) fn new<D: Disk>(core: &Core, batch: &Batch<'_, D>, fullness: Fullness) -> Self {
-        Self {
-            limit: batch.growth_limit(core, fullness),
-            has_tree_edits: batch.change.is_of_tree(),
-            has_refused: false,
-        }
+    pub(super) fn new<D: Disk>(batch: &Batch<'_, D>, fullness: Fullness) -> Self {
+        let mut limit = batch.source.growth_limit(fullness);
+        limit.is_new_key &= !matches!(batch.change, Change::Set { .. });
+        Self { limit, has_tree_edits: batch.change.is_of_tree(), has_refused: false }
     }
 
     /// Runs a command. If it grows the key, the limit's error replaces its reply, and it changes nothing.

@@ -13,7 +13,7 @@ use crate::node::telemetry::logging::panics;
 use crate::shard::core::{Core, new_interpreter};
 
 /// A command that would hold its core for too long. It does no I/O.
-pub struct LongCommand {
+pub(super) struct LongCommand {
     pub(super) command: Parked,
     pub(super) key: DetachedKey,
     /// The script without a key, which its transaction may have flushed by now.
@@ -56,8 +56,7 @@ impl LongCommand {
         })
     }
 
-    /// Runs the command. The thread needs a stack of [`annulus_script::STACK_BYTES`].
-    pub fn run(&mut self) {
+    pub(super) fn run(&mut self) {
         let (command, mut scripts) = (&self.command, new_interpreter(&self.node, self.script_ms_max));
         scripts.pinned = self.script.take();
         panics::enter_command(command.row.name);

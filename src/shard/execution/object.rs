@@ -144,7 +144,7 @@ impl<'a> ReadObject<'a> {
         self.view.map_or(Clock::ZERO, |view| view.context().highest())
     }
 
-    fn siblings(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
+    pub(super) fn siblings(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
         self.view.into_iter().flat_map(ObjectView::siblings)
     }
 

@@ -15,6 +15,7 @@
 //!
 //! Invariant: the commands of a key run in arrival order, and none runs again once its write was sent.
 
+mod accept;
 mod failures;
 
 use std::collections::VecDeque;
@@ -24,39 +25,38 @@ use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::effect::{Failure, Reach};
-use annulus_cluster::data_plane::event::{Event, Get, Put};
+use annulus_cluster::data_plane::event::{Event, Get};
 use annulus_cluster::paxos::acceptor::read_reaches_acceptors;
 use annulus_cluster::placement::route::Routes;
+use annulus_cluster::transaction::decision::Outcome;
 use annulus_engine::{AnchorId, Disk, Key};
 use annulus_object::keyspace::{Conflicts, Policy};
-use annulus_object::value::{self, Outcome, Receipt, or_map};
-use annulus_object::{Actor, Context, Dot, Fullness, Write};
+use annulus_object::value::{self, Receipt};
+use annulus_object::{Dot, Fullness, Write};
 
 use super::acceptors::{Majority, has_majority, must_wait_for_acceptors, round_options};
 use super::batch::{Batch, CommitMode, Missing};
 use super::conflict::Conflict;
-use super::deferred::defer;
-use super::folds::collected;
 use super::merging::{WriteId, has_versions};
 use super::object::ReadObject;
+use super::operations::WriteFacts;
 use super::own_writes::OwnWrite;
-use super::quorum::{WriteFacts, Written, get_request, put_request, read_quorum};
+use super::quorum::{Written, get_request, read_quorum};
 use super::read_your_writes::misses_own_write;
-use super::receipts::{Doubt, history_clock};
+use super::receipts::Doubt;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::standalone::EngineKey;
-use super::suspects::request_options;
 use super::task::{Job, Origin, Task, take_batch};
 use super::task_queues::BatchState;
+use super::transaction::CleanupWaiter;
 use super::trees::{OwnedKey, PendingCheckpoint, UnfinishedReply};
 use super::worker::RUN_NS_MAX;
 use super::{Answers, Execution};
 use crate::commands::consistency::Asker;
-use crate::commands::draft::{Change, NewValue};
+use crate::commands::draft::Change;
 use crate::commands::table::refusals::{OLD_MEMBER, OLD_MEMBER_OR_RELAXED};
 use crate::commands::table::{self, Access, Command};
 use crate::commands::unit;
-use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
 /// Maximum number of rounds that the first command of a key attempts.
@@ -93,6 +93,10 @@ pub(super) struct Round {
     pub(super) long_reply: Option<Box<UnfinishedReply>>,
     /// The round confirms that the key has dropped the tree of this anchor, so its pages may be freed.
     fence: Option<Box<AnchorId>>,
+    /// The outcome of the intent that its prepare has found.
+    pub(super) intent: Option<Outcome>,
+    /// Its write leaves siblings that it has read.
+    pub(super) keeps_siblings: bool,
 }
 
 /// The result of a batch, with a tree as its encoded root.
@@ -132,12 +136,19 @@ impl Round {
             checkpoint: None,
             long_reply: None,
             fence: None,
+            intent: None,
+            keeps_siblings: false,
         }
     }
 
     #[inline]
     pub(super) fn target(&self) -> Target<'_> {
         self.tasks[0].target()
+    }
+
+    /// Whether its write replaces an intent whose image is checkpointed next, and so has to be stable (rule P1).
+    pub(super) fn precedes_checkpoint(&self, object: &ReadObject<'_>) -> bool {
+        self.intent.is_some() && object.shown().and_then(|shown| shown.value).is_some_and(value::is_stable)
     }
 
     /// Whether another round can settle its write after a doubt.
@@ -150,7 +161,7 @@ impl Round {
 /// Whether a task only removes, so that a full disk takes its write.
 fn only_removes(task: &Task) -> bool {
     let removes = |command: &Parked| unit::only_removes_elements(command.row, &command.arguments());
-    matches!(task.job, Job::Run(Access::Delete) | Job::Checkpoint | Job::Fence(..))
+    matches!(task.job, Job::Run(Access::Delete) | Job::Checkpoint | Job::Fence(..) | Job::Lock(_) | Job::Cleanup(_))
         || task.is_on_collection && task.command().is_some_and(removes)
 }
 
@@ -179,7 +190,7 @@ fn refuse_beside_old_member(request: &Request<'_>, out: &mut Vec<u8>) {
 
 /// The write that a change needs, if any.
 #[inline]
-fn write_for<'a>(
+pub(super) fn write_for<'a>(
     target: Target<'_>,
     object: &ReadObject<'a>,
     change: &'a Change,
@@ -253,6 +264,21 @@ impl<D: Disk> Execution<D> {
             let hash = self.tasks.due.pop_front().expect("a key is due");
             self.begin_batch(core, answers, hash);
         }
+        if !self.tasks.due.is_empty() && !self.transactions.is_idle() {
+            self.begin_urgent_batches(core, answers);
+        }
+    }
+
+    #[cold]
+    fn begin_urgent_batches(&mut self, core: &mut Core, answers: &mut impl Answers) {
+        let mut others = VecDeque::new();
+        while let Some(hash) = self.tasks.due.pop_front() {
+            match self.transactions.is_urgent(hash) && self.replication.has_room() {
+                true => self.begin_batch(core, answers, hash),
+                false => others.push_back(hash),
+            }
+        }
+        self.tasks.due = others;
     }
 
     /// Chooses the mode of a key's next batch, and loads the key.
@@ -314,7 +340,8 @@ impl<D: Disk> Execution<D> {
         let get = Get { deadline_us, ..get_request(core, token, target, awaited) };
         let prepare = if only_removes(&round.tasks[0]) { Event::PrepareToDelete } else { Event::Claim };
         let event = if round.mode == CommitMode::Paxos { prepare(get) } else { Event::Get(get) };
-        self.tell_with(core, event, round_options(core, target));
+        let is_lock = matches!(round.tasks[0].job, Job::Lock(_));
+        self.tell_with(core, event, round_options(core, target).with_if(RequestOptions::IS_LOCK, is_lock));
         self.operations.keep_round(token, round);
     }
 
@@ -362,11 +389,16 @@ impl<D: Disk> Execution<D> {
         }
         if let Some(doubt) = &round.doubt {
             let outcome = doubt.settle(&self.receipts_of(core, partition, &object), &mut round.tasks, core.now_us());
-            if outcome == Outcome::Unknown {
+            if outcome == value::Outcome::Unknown {
                 self.release(core, &round);
                 return self.give_up_in_doubt(core, answers, &round);
             }
-            round.has_applied = outcome == Outcome::Applied;
+            round.has_applied = outcome == value::Outcome::Applied;
+        }
+        match round.tasks[0].job {
+            Job::Lock(_) => return self.grant_lock(core, answers, round, Some((object, reach)), None),
+            Job::Cleanup(CleanupWaiter::Read(token)) => self.transactions.on_reread_found(token, object.encoded()),
+            _ => {}
         }
         self.run_and_commit(core, answers, round, object, reach);
     }
@@ -429,134 +461,7 @@ impl<D: Disk> Execution<D> {
         round.fullness = batch.fullness;
         batch.source.is_copy = matches!(round.tasks[0].job, Job::Checkpoint) && !object.is_folded();
         batch.run_tasks(core, round, &mut self.tasks, &self.own_writes)?;
-        // Without Paxos the read may be stale, so a value that is not derived from it counts as new.
-        let keeps_birth =
-            round.mode == CommitMode::Paxos || matches!(batch.change, Change::Set { value: NewValue::Derived(_), .. });
-        let value_dot = batch.birth.filter(|_| keeps_birth).map(|birth| match object.shown() {
-            Some(root) if batch.source.is_copy => root.value_dot_of_copy(),
-            // An older build would sort the value dot of a change below that of a copy.
-            _ if !core.cluster.view.routes.supports(Feature::ValueDots) => birth,
-            _ => Dot::of_change(birth.clock, core.now.unix_ms),
-        });
-        if let Some(mut root) = batch.source.encode_root(core, &batch.change, value_dot)
-            && let Change::Set { value: new, .. } = &mut batch.change
-        {
-            if let Some(checkpoint) = root.checkpoint {
-                value::set_stable(&mut root.stored);
-                round.checkpoint = Some(Box::new((*checkpoint, value_dot)));
-            }
-            *new = NewValue::Collection(root.stored);
-        }
-        Ok(WriteSet { change: batch.change, value_dot, tree_map: batch.tree_map })
-    }
-
-    /// Gives a collection its stored form: with versions and a receipt, or as a deferred write.
-    fn encode(
-        &mut self,
-        core: &mut Core,
-        round: &mut Round,
-        object: &ReadObject<'_>,
-        write_set: &mut WriteSet,
-        additions: Option<or_map::Edits>,
-    ) {
-        if let Some(edits) = additions.as_ref().filter(|_| round.mode == CommitMode::Paxos) {
-            self.add_versions(core, round, object, write_set, edits);
-        }
-        let (target, change) = (round.tasks[0].target(), &mut write_set.change);
-        if round.has_applied {
-            // Only deferred writes have changed the tree. The receipt of the earlier write stays.
-            if let Change::Set { value: NewValue::Collection(stored), .. } = change {
-                self.receipts_of(core, target.key.partition, object).append_to(stored);
-            }
-            return;
-        }
-        round.sent = if *change == Change::None { Sent::NoChange } else { Sent::Other };
-        if round.mode == CommitMode::Paxos {
-            let receipt = self.seal(core, target.key.partition, object, change);
-            round.sent = receipt.map_or(round.sent, |receipt| Sent::Collection(receipt, core.now_us()));
-        } else if round.mode == CommitMode::Deferred
-            && let Some(deferred) = defer(core, target.policy, object, change, &additions.unwrap_or_default())
-        {
-            round.sent = Sent::Deferred;
-            core.counts.add(Metric::WritesDeferred, u64::from(deferred != Change::None));
-            *write_set = WriteSet { change: deferred, value_dot: None, tree_map: None };
-        }
-    }
-
-    /// Sends a round's write, or ends the round if it needs none.
-    fn commit(
-        &mut self,
-        core: &mut Core,
-        answers: &mut impl Answers,
-        mut round: Round,
-        object: &ReadObject<'_>,
-        reach: Reach,
-        WriteSet { change, value_dot, .. }: WriteSet,
-    ) {
-        let has = |is_job: fn(Job) -> bool| round.tasks.iter().any(|task| is_job(task.job));
-        let is_cleanup = has(|job| matches!(job, Job::Resolve(_)))
-            || has(|job| matches!(job, Job::Purge)) && !object.is_persistent()
-            || has(|job| matches!(job, Job::Fold(_))) && object.has_obsolete_pinned();
-        let must_clean = is_cleanup && object.has_hidden_values() && !mutated(Mutation::ReplacedValueStays);
-        // Only a Paxos round rewrites a collection (rule G1). It also fences a write in doubt, and folds deferred ones.
-        let must_clean = match round.mode == CommitMode::Paxos {
-            true => must_clean || round.doubt.is_some() || object.is_folded(),
-            false => {
-                must_clean
-                    && object.collection_type().is_none()
-                    && object.merging_map().is_none()
-                    && !object.is_folded()
-            }
-        };
-        // Only a write of this round proves that the state which its commands saw is committed.
-        let is_observed = has(|job| matches!(job, Job::Run(_)));
-        let must_commit =
-            round.mode == CommitMode::Paxos && is_observed && reach != Reach::Owners && object.latest().is_some();
-        round.fence = match round.tasks[0].job {
-            Job::Fence(anchor, tree) => Self::is_fence(tree, object).then(|| Box::new(anchor)),
-            _ => None,
-        };
-        let must_fence = round.fence.is_some() && !(reach == Reach::Owners && object.is_lasting_paxos_write());
-        let changed = write_for(round.target(), object, &change, value_dot);
-        let knows_births = core.cluster.view.routes.supports(Feature::ValueDots);
-        let rewrite = || if knows_births { object.rewrite_with_birth() } else { object.rewrite() };
-        let collected = match round.tasks[0].job {
-            Job::Fold(horizon) => collected(object, horizon, self.engine().clock()),
-            _ => None,
-        };
-        let changed = changed.or_else(|| Some(Write { value: Some(collected.as_ref()?), ..rewrite() }));
-        let Some(write) = changed.or_else(|| (must_clean || must_commit || must_fence).then(rewrite)) else {
-            self.release(core, &round);
-            return self.on_committed(core, answers, round, None);
-        };
-        // Under last-writer-wins the fence of an absent key must not count as a new delete.
-        let write = match round.tasks[0].job {
-            Job::Fence(_, tree) if object.latest().is_none() => {
-                Write { value_dot: Some(Dot::new(tree.birth(), Actor::CLAIMS)), ..write }
-            }
-            _ => write,
-        };
-        assert!(round.mode >= CommitMode::Quorum, "a batch of reads writes nothing");
-        round.tells_old_version = changed.is_none() && round.tasks[0].tells_version();
-        let replaces = !matches!(round.sent, Sent::Deferred) || mutated(Mutation::DeferredWriteReplaces);
-        let (target, mut context) = (round.target(), if replaces { object.context() } else { Context::default() });
-        if must_fence {
-            // A write that covers more than it has read is not purged before the GC horizon passes it.
-            let past = history_clock(self.engine(), core, target.key.partition, object);
-            context.insert(Dot::new(past.next(), Actor::CLAIMS));
-        }
-        self.tasks.of(round.hash).begin_commit(core);
-        let token = self.operations.begin_round(core, target, WriteFacts::of(&write));
-        let put = Put { context: Some(&context), ..put_request(core, token, target, write) };
-        // A command that cannot go on without a majority gains nothing from an early doubt.
-        let is_exact = round.tasks.iter().all(|task| task.needs_majority() && task.command().is_some());
-        let options = if is_exact { request_options(core, target) } else { round_options(core, target) };
-        let options = options.with_if(RequestOptions::HAS_RECEIPT, round.can_settle());
-        self.tell_with(core, round.prepare.map_or(Event::Put(put), |claim| Event::ClaimedPut { claim, put }), options);
-        if mutated(Mutation::CheckpointBeforeCommit) {
-            self.checkpoint_after(core, &mut round, Dot::new(object.highest(), Actor::CLAIMS));
-        }
-        self.operations.keep_round(token, round);
+        Ok(batch.take_write_set(core, round, &object))
     }
 
     /// Starts the checkpoint of a round's root, whose write has this dot.
@@ -591,6 +496,12 @@ impl<D: Disk> Execution<D> {
             if round.tells_old_version && round.mode == CommitMode::Paxos {
                 self.observers.watches.on_rewrite(round.hash, written.own.dot);
             }
+        }
+        if let Job::Cleanup(waiter) = round.tasks[0].job {
+            self.on_key_rewritten(core, round.hash);
+            self.transactions.on_cleanup_ended(round.hash, waiter, true);
+        } else if written.is_some() && round.mode == CommitMode::Paxos {
+            self.on_key_rewritten(core, round.hash);
         }
         if let Some(anchor) = &round.fence {
             self.on_fenced(core, **anchor);

@@ -4,8 +4,6 @@
 //! coordinator lacked, that version may have been acknowledged earlier, and must be replaced too. The reply then waits
 //! for a round in `paxos` that resolves the conflict (rule S16).
 //!
-//! This module also keeps the table of all requests in flight in the replication protocol.
-//!
 //! Invariant: a read that lacks its connection's last write ends with an error, not with an older value.
 
 use annulus_cluster::base::ids::{ClientToken, NodeId};
@@ -13,9 +11,10 @@ use annulus_cluster::base::limits::carrying_us;
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::{Disk, Key};
-use annulus_net::resp::{Protocol, writer};
+use annulus_engine::Disk;
+use annulus_net::resp::writer;
 use annulus_object::keyspace::Policy;
+use annulus_object::value::transaction::Intent;
 use annulus_object::{Dot, Write, lww, value};
 
 use super::batch::{Batch, CommitMode, Missing};
@@ -23,95 +22,21 @@ use super::conflict::Conflict;
 use super::deferred::Folded;
 use super::key_queue::QueueId;
 use super::object::{ReadObject, blind_write, without_evicted, without_flushed};
+use super::operations::{BlindWrite, CartRead, Operation, Purpose, Reader, WriteFacts};
 use super::own_writes::OwnWrite;
-use super::paxos::Round;
 use super::read_your_writes::{is_cart, misses_own_write};
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::standalone::EngineKey;
 use super::suspects::request_options;
-use super::trees::{OwnedKey, RecordOperation};
-use super::window::{AdmissionWindow, RequestClass};
+use super::task::Job;
+use super::trees::OwnedKey;
 use super::{Answers, Execution};
 use crate::commands::call::{self, ReplyWriter};
 use crate::commands::consistency::{Asker, Bounds};
 use crate::commands::draft::Change;
 use crate::commands::dynamo::{self, Circumstances, Parsed, Wanted};
-use crate::commands::table::Row;
-use crate::limits;
 use crate::node::telemetry::logging::panics;
 use crate::shard::core::Core;
-use crate::shard::slab::Slab;
-
-/// The command that waits for a quorum read.
-enum Reader {
-    /// GET needs no copy of its arguments.
-    Get {
-        row: &'static Row,
-        protocol: Protocol,
-        with_context: bool,
-    },
-    Command(Box<Parked>),
-    DynGet,
-}
-
-/// The read of a cart, which is repeated after a repair.
-struct CartRead {
-    reader: Reader,
-    key: OwnedKey,
-    asker: Asker,
-    policy: Policy,
-    repairs: u8,
-}
-
-/// A blind write and its reply.
-struct BlindWrite {
-    command: Parked,
-    reply: ReplyBytes,
-}
-
-/// The purpose of a request to the protocol.
-enum Purpose {
-    Read(Reader, Option<OwnWrite>),
-    CartRead(Box<CartRead>),
-    /// `None` for DYN.PUT and DYN.DEL, which reply with the key's context.
-    Write(Option<Box<BlindWrite>>),
-    /// The round is filled in after the request was passed to the protocol, because the request borrows from it.
-    Round(Option<Round>),
-    /// A page or an anchor. It is filled in like a round.
-    Record(Option<Box<RecordOperation>>),
-    /// A read of a watched key that is absent.
-    Reread,
-}
-
-/// A request in flight in the protocol.
-struct Operation {
-    to: ReplyTo,
-    client: u64,
-    partition: u16,
-    hash: u128,
-    written: WriteFacts,
-    purpose: Purpose,
-    class: RequestClass,
-    began_us: u64,
-    is_reserved: bool,
-    is_lww: bool,
-    is_cart: bool,
-}
-
-/// The facts of a write that are needed after its value was sent.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct WriteFacts {
-    value_bytes: usize,
-    /// When the key stops having this value, in Unix milliseconds: 0 for never, and 1 for a delete.
-    absent_from_ms: u64,
-}
-
-impl WriteFacts {
-    pub(super) fn of(write: &Write<'_>) -> Self {
-        let absent_from_ms = if write.value.is_some() { write.expires_at_ms } else { OwnWrite::DELETED };
-        Self { value_bytes: write.value_bytes(), absent_from_ms }
-    }
-}
 
 /// An acknowledged write.
 #[derive(Debug, Clone, Copy)]
@@ -129,120 +54,6 @@ impl Written<'_> {
         out.extend_from_slice(reply);
         ReplyBytes::from_vec(out)
     }
-}
-
-/// One core's requests in flight in the protocol.
-#[derive(Default)]
-pub(super) struct Operations {
-    all: Slab<Operation>,
-    /// Bytes of the values that they write.
-    value_bytes: usize,
-    pub(super) window: AdmissionWindow,
-    /// The requests that are in the reserve, which is outside the window.
-    reserved: usize,
-    /// The requests for pages and anchors, which have a limit of their own.
-    records: usize,
-    /// Requests that begin now go into the reserve.
-    pub(super) uses_reserve: bool,
-}
-
-impl Operations {
-    #[inline]
-    pub(super) fn adjust_window(&mut self, now_us: u64) {
-        self.window.maybe_adjust(now_us, self.in_window());
-    }
-
-    #[inline]
-    fn in_window(&self) -> usize {
-        self.all.len() - self.reserved - self.records
-    }
-
-    /// Whether `count` more requests may begin.
-    #[inline]
-    pub(super) fn has_room_for(&self, count: usize) -> bool {
-        let (used, size) = match self.uses_reserve {
-            true => (self.reserved, limits::RESERVED_COMMANDS_MAX),
-            false => (self.in_window(), self.window.size()),
-        };
-        used + count <= size && self.value_bytes < limits::REPLICATED_VALUE_BYTES_MAX
-    }
-
-    #[inline]
-    fn insert(
-        &mut self,
-        core: &Core,
-        target: Target<'_>,
-        to: ReplyTo,
-        written: WriteFacts,
-        purpose: Purpose,
-    ) -> ClientToken {
-        self.value_bytes += written.value_bytes;
-        let (client, Key { partition, hash, .. }) = (target.asker.client, target.key);
-        let class = match (&purpose, quorum(core, target.asker, target.policy)) {
-            (Purpose::Read(..) | Purpose::CartRead(_), Quorum { r: 1, .. }) => RequestClass::ReadOne,
-            (Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Reread, _) => RequestClass::Read,
-            (Purpose::Write(_), Quorum { w: 1, .. }) => RequestClass::WriteOne,
-            (Purpose::Write(_), _) => RequestClass::Write,
-            (Purpose::Round(_) | Purpose::Record(_), _) => RequestClass::Round,
-        };
-        let is_reserved = self.uses_reserve;
-        self.reserved += usize::from(is_reserved);
-        self.window.on_begun(self.all.len() + 1 - self.reserved - self.records);
-        let (began_us, is_lww) = (core.now_us(), target.policy.is_lww());
-        let is_cart = is_cart(core, target.policy);
-        let operation =
-            Operation { to, client, partition, hash, written, purpose, class, began_us, is_reserved, is_lww, is_cart };
-        ClientToken(self.all.insert(operation).into())
-    }
-
-    /// Begins the read or the write of a round, for its first command. [`Operations::keep_round`] follows.
-    pub(super) fn begin_round(&mut self, core: &Core, first: Target<'_>, written: WriteFacts) -> ClientToken {
-        self.insert(core, first, ReplyTo::Nobody, written, Purpose::Round(None))
-    }
-
-    pub(super) fn begin_reread(&mut self, core: &Core, target: Target<'_>) -> ClientToken {
-        self.insert(core, target, ReplyTo::Nobody, WriteFacts::default(), Purpose::Reread)
-    }
-
-    pub(super) fn keep_round(&mut self, token: ClientToken, round: Round) {
-        self.all.get_mut(number_of(token)).purpose = Purpose::Round(Some(round));
-    }
-
-    /// Begins a request for a page or an anchor. [`Operations::keep_record`] follows.
-    pub(super) fn begin_record(&mut self, core: &Core, key: &Key<'_>) -> ClientToken {
-        self.records += 1;
-        let operation = Operation {
-            to: ReplyTo::Nobody,
-            client: 0,
-            partition: key.partition,
-            hash: key.hash,
-            written: WriteFacts::default(),
-            purpose: Purpose::Record(None),
-            class: RequestClass::Round,
-            began_us: core.now_us(),
-            is_reserved: false,
-            is_lww: false,
-            is_cart: false,
-        };
-        ClientToken(self.all.insert(operation).into())
-    }
-
-    pub(super) fn keep_record(&mut self, token: ClientToken, record: RecordOperation) {
-        self.all.get_mut(number_of(token)).purpose = Purpose::Record(Some(Box::new(record)));
-    }
-
-    #[inline]
-    fn remove(&mut self, token: ClientToken) -> Operation {
-        let operation = self.all.remove(number_of(token));
-        self.reserved -= usize::from(operation.is_reserved);
-        self.records -= usize::from(matches!(operation.purpose, Purpose::Record(_)));
-        self.value_bytes -= operation.written.value_bytes;
-        operation
-    }
-}
-
-fn number_of(token: ClientToken) -> u32 {
-    u32::try_from(token.0).expect("a token is the number of an operation")
 }
 
 impl<D: Disk> Execution<D> {
@@ -387,7 +198,16 @@ impl<D: Disk> Execution<D> {
         (token, answer): (ClientToken, &Answer),
         effects: &Effects,
     ) {
+        if let Answer::Found { object, reach: reach @ (Reach::Owners | Reach::Nodes) } = answer
+            && Intent::is_in(effects.bytes(object))
+            && self.on_intent_found(core, answers, token, effects.bytes(object), *reach)
+        {
+            return;
+        }
         let operation = self.operations.remove(token);
+        if let Purpose::Transaction(request) = operation.purpose {
+            return self.on_transaction_answer(core, request, token, answer, effects);
+        }
         let has_failed = matches!(answer, Answer::Failed(_) | Answer::Found { reach: Reach::Fewer, .. });
         if !has_failed && !matches!(operation.purpose, Purpose::Record(_)) {
             self.operations.window.on_completed(operation.class, core.now_us() - operation.began_us);
@@ -401,13 +221,7 @@ impl<D: Disk> Execution<D> {
             // The client asked for R replicas.
             Answer::Found { reach: Reach::Fewer, .. } => self.on_failed(core, answers, operation, Failure::ReadTimeout),
             Answer::Found { object, reach } => {
-                // A replica may have replied before it knew the eviction horizon that another reply has brought.
-                let horizon = self.engine().eviction_horizon(operation.partition);
-                let object = without_evicted(effects.bytes(object), horizon);
-                let object = without_flushed(&object, core.cluster.view.dead);
-                // The replicas may not have merged the siblings yet.
-                let object = if operation.is_lww { lww::without_losers(object) } else { object };
-                self.on_found(core, answers, (token, operation), &object, *reach);
+                self.on_object(core, answers, (token, operation), effects.bytes(object), *reach);
             }
             Answer::Written { dot, is_alone, context } => {
                 let written = written(*dot, *is_alone, context);
@@ -420,11 +234,36 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    fn on_failed(&mut self, core: &mut Core, answers: &mut impl Answers, operation: Operation, failure: Failure) {
+    /// Handles the object of a read, which has no intent.
+    #[inline]
+    pub(super) fn on_object(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        (token, operation): (ClientToken, Operation),
+        object: &[u8],
+        reach: Reach,
+    ) {
+        // A replica may have replied before it knew the eviction horizon that another reply has brought.
+        let object = without_evicted(object, self.engine().eviction_horizon(operation.partition));
+        let object = without_flushed(&object, core.cluster.view.dead);
+        // The replicas may not have merged the siblings yet.
+        let object = if operation.is_lww { lww::without_losers(object) } else { object };
+        self.on_found(core, answers, (token, operation), &object, reach);
+    }
+
+    pub(super) fn on_failed(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        operation: Operation,
+        failure: Failure,
+    ) {
         let Operation { to, client, hash, purpose, .. } = operation;
         match purpose {
             Purpose::Round(round) => self.on_round_failed(core, answers, round.expect("it was kept"), failure),
             Purpose::Record(record) => self.on_record_ended(core, *record.expect("it was kept"), None),
+            Purpose::Transaction(_) => unreachable!("it was handed on"),
             Purpose::Reread => self.observers.watches.on_reread_failed(),
             Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Write(_) => {
                 self.fail(core, answers, QueueId::new(client, hash), to, failure)
@@ -466,7 +305,8 @@ impl<D: Disk> Execution<D> {
             Purpose::Round(round) => {
                 let round = round.expect("it was kept");
                 let Some(round) = self.repair_before_round(core, round, &object, reach, began_us) else { return };
-                if round.tasks[0].needs_version() && !core.cluster.is_alone {
+                let may_be_watched = self.observers.has_interest && matches!(round.tasks[0].job, Job::Lock(_));
+                if (may_be_watched || round.tasks[0].needs_version()) && !core.cluster.is_alone {
                     let read = self.read_point(core, partition, began_us);
                     self.observers.watches.on_read(core, hash, &object, read);
                 }
@@ -480,6 +320,7 @@ impl<D: Disk> Execution<D> {
             Purpose::Record(record) => {
                 return self.on_record_found(core, (token, *record.expect("it was kept")), bytes, reach);
             }
+            Purpose::Transaction(_) => unreachable!("it was handed on"),
             Purpose::Write(_) => unreachable!("a write is answered with its dot"),
         };
         if !matches!(reader, Reader::Command(_)) {
@@ -554,10 +395,11 @@ impl<D: Disk> Execution<D> {
     ) {
         let Operation { to, client, hash, purpose, is_cart, .. } = operation;
         let blind = match purpose {
+            Purpose::Transaction(_) => unreachable!("it was handed on"),
             Purpose::Write(blind) => blind,
             Purpose::Round(round) => {
                 let mut round = round.expect("it was kept");
-                if beside.is_some() {
+                if beside.is_some() && !round.keeps_siblings {
                     self.clean_after(&mut round);
                 }
                 return self.on_committed(core, answers, round, Some(written));

@@ -275,6 +275,13 @@ impl<D: Disk> Execution<D> {
         self.carry_out_stores(core.protocol_now());
     }
 
+    /// Ends a prepared round, and answers `token` with whether its read still holds.
+    pub(super) fn validate_round(&mut self, core: &Core, prepare: ClientToken, token: ClientToken, hash: u128) {
+        let (Replication { shard, effects, .. }, now) = (&mut self.replication, core.protocol_now());
+        shard.validate_round(now, prepare, token, hash, &mut self.store, &*core.cluster.view.routes, effects);
+        self.carry_out_stores(now);
+    }
+
     /// Gives an object to the nodes that answer the next read of its key.
     pub(super) fn repair(&mut self, core: &Core, key: &Key<'_>, object: ObjectView<'_>) {
         let Replication { shard, effects, .. } = &mut self.replication;
@@ -337,6 +344,9 @@ impl<D: Disk> Execution<D> {
             }
             self.replication.suspects.follow(core, &self.replication.shard);
             if self.replication.is_carried_out() {
+                while let Some((hash, contention)) = self.replication.shard.next_contention() {
+                    self.on_contention(hash, contention);
+                }
                 return;
             }
             // Answers let further commands start, which adds new effects.

@@ -71,6 +71,10 @@ impl<'a, D: Disk> EngineKey<'a, D> {
         Self { engine, key, now_ms, fetched: None, is_pinned: false, is_admitted: false, after: None, plan: None }
     }
 
+    pub(super) fn with_fetched(self, fetched: Option<&'a Fetched>) -> Self {
+        Self { fetched, ..self }
+    }
+
     #[inline]
     fn record(&mut self) -> Result<Option<RecordRef<'_>>, Stop> {
         let fetched = match self.fetched {
@@ -150,12 +154,14 @@ impl<'a, D: Disk> EngineKey<'a, D> {
     }
 }
 
-/// Stops at a record with a deferred write, which a node that has left its cluster may have. Only a round folds it.
+/// Stops at a record with a deferred write or an intent, which a node from a cluster may have. Only a round replaces it.
 #[inline]
 fn without_deferred(record: Option<RecordRef<'_>>) -> Result<Option<RecordRef<'_>>, Stop> {
+    let is_pending =
+        |stored: &[u8]| value::is_typed(stored) && (value::is_deferred(stored) || value::is_intent(stored));
     let has_deferred = |record: &RecordRef<'_>| match record.kind() {
-        Kind::Siblings => record.siblings().any(|sibling| sibling.value.is_some_and(value::is_deferred)),
-        _ => value::is_deferred(record.body()),
+        Kind::Siblings => record.siblings().any(|sibling| sibling.value.is_some_and(is_pending)),
+        _ => is_pending(record.body()),
     };
     if record.as_ref().is_some_and(has_deferred) { Err(Stop::NotLoaded) } else { Ok(record) }
 }
@@ -342,7 +348,7 @@ impl<D: Disk> Execution<D> {
                 let mut open = OpenBatch { key: OwnedKey::of(key), change, tree, conflicts, replies: Vec::new() };
                 local.keep_reply(&mut open, to, &out[reply_start..]);
                 local.open.push(key.hash);
-                self.tasks.open(key.hash, open);
+                self.tasks.begin(key.hash, BatchState::Open(Box::new(open)));
                 core.count_call(request.row, request.args, &out[reply_start..]);
                 return Ok(Reply::Later);
             }
@@ -497,6 +503,9 @@ impl<D: Disk> Execution<D> {
         assert!(core.cluster.is_alone, "a member writes only through its replicas");
         let mut round =
             Round::new(hash, take_batch(&mut self.tasks.of(hash).waiting, CommitMode::Local), CommitMode::Local);
+        if let Job::Lock(_) = round.tasks[0].job {
+            return self.grant_lock(core, answers, round, None, fetched);
+        }
         let target = round.tasks[0].target();
         let (name, conflicts) = (OwnedKey::of(&target.key), target.policy.conflicts);
         let key = name.borrow();

@@ -14,6 +14,7 @@ use super::{Answers, Execution, Reading};
 use crate::commands::consistency::Asker;
 use crate::commands::detached::UNREADABLE;
 use crate::commands::paged::{OpenTree, Unavailable};
+use crate::commands::transaction::{Refusal, RefusalKind};
 use crate::shard::core::Core;
 
 /// The most fetches of one command. A script may need a few for each element that it reads.
@@ -89,19 +90,10 @@ impl<D: Disk> Execution<D> {
             self.tasks.of(hash).tree = Some(open);
             return self.tasks.retry(hash, round.tasks);
         }
-        if round.tasks[0].stops.fetches == 0 {
-            // The pages of earlier commands must not count against this one.
-            open.distrust_check();
-            self.trees.cache.adopt_pages(&mut open);
-        }
-        if let Some(text) = self.reason_to_give_up(&round.tasks[0], &open) {
-            if text == TORN {
-                self.trees.audit(&round.tasks[0].target().key);
-            }
+        if let Err(text) = self.prepare_fetch(core, &round.tasks[0], &mut open) {
             self.trees.cache.put(hash, open);
             return self.refuse_first(core, answers, &mut round, &text);
         }
-        self.read_ahead(core, &round.tasks[0], &mut open);
         let together = if round.doubt.is_some() { round.tasks.len() } else { 1 };
         for task in round.tasks.iter_mut().take(together).filter(|_| !is_log_full) {
             task.stops.count_fetch(core);
@@ -122,6 +114,23 @@ impl<D: Disk> Execution<D> {
         self.trees.cache.put(hash, open);
         let Some(checkpoint) = checkpoint else { return self.trees.await_checkpoint(tree) };
         self.tasks.retry(hash, [checkpoint].into());
+    }
+
+    /// Checks that a task may wait for its tree's obstacle, and adds the pages to read ahead. The error is the task's.
+    pub(super) fn prepare_fetch(&mut self, core: &Core, task: &Task, open: &mut OpenTree) -> Result<(), String> {
+        if task.stops.fetches == 0 {
+            // The pages of earlier commands must not count against this one.
+            open.distrust_check();
+            self.trees.cache.adopt_pages(open);
+        }
+        if let Some(text) = self.reason_to_give_up(task, open) {
+            if text == TORN {
+                self.trees.audit(&task.target().key);
+            }
+            return Err(text);
+        }
+        self.read_ahead(core, task, open);
+        Ok(())
     }
 
     /// A script or a transaction whose steps depend on each other finds one missing page in a run, and then begins again.
@@ -154,6 +163,8 @@ impl<D: Disk> Execution<D> {
         if let Some(command) = self.tasks.end_task(task) {
             core.count_call(command.row, &command.arguments(), &error);
             self.finish(core, answers, command.queue(), command.to, &error);
+        } else {
+            self.on_job_failed(task, Refusal { kind: RefusalKind::Other, reply: error });
         }
         self.tasks.end_batch(round.hash);
     }

@@ -11,6 +11,7 @@ use super::batch::CommitMode;
 use super::conflict::Conflict;
 use super::long_command::LongCommand;
 use super::request::{Parked, ReplyBytes, ReplyTo, Request, Target};
+use super::transaction::{BatchRef, CleanupWaiter};
 use super::trees::OwnedKey;
 use crate::commands::consistency::Asker;
 use crate::commands::table::Access;
@@ -33,6 +34,10 @@ pub(super) enum Job {
     Checkpoint,
     /// Commit the key's state, if that lacks the tree of this anchor.
     Fence(AnchorId, TreeId),
+    /// Lend the key to a batch of transactions.
+    Lock(BatchRef),
+    /// Commit the key's state without an intent or a deferred write.
+    Cleanup(CleanupWaiter),
 }
 
 #[derive(Debug)]
@@ -90,12 +95,13 @@ pub(super) struct Task {
 impl Task {
     #[inline]
     pub(super) fn new(origin: Origin, job: Job) -> Self {
-        let needs_own_round = matches!(job, Job::Fold(_) | Job::Checkpoint | Job::Fence(..));
+        let needs_own_round =
+            matches!(job, Job::Fold(_) | Job::Checkpoint | Job::Fence(..) | Job::Lock(_) | Job::Cleanup(_));
         Self {
             origin,
             job,
             least_mode: if needs_own_round { CommitMode::Paxos } else { CommitMode::Quorum },
-            is_local: matches!(job, Job::Checkpoint),
+            is_local: matches!(job, Job::Checkpoint | Job::Lock(_)),
             is_solo: needs_own_round,
             is_on_collection: false,
             is_long: false,

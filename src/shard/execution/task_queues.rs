@@ -3,7 +3,8 @@
 //! ```text
 //! a task ─▶ Due ─▶ Loading ─┬─▶ Committing ─┬─▶ Due while tasks wait; otherwise the queue is removed
 //!                    ⇅      ├─▶ Suspended ──┤
-//!                  Running  └───────────────┤
+//!                  Running  ├─▶ Locked ─────┤
+//!                           └───────────────┤
 //! a standalone write of a busy key ─▶ Open ─┘
 //! ```
 //!
@@ -11,6 +12,7 @@
 
 use std::collections::VecDeque;
 
+use annulus_cluster::paxos::Contention;
 use annulus_object::KeyMap;
 
 use super::acceptors::Majority;
@@ -39,6 +41,8 @@ pub(super) enum BatchState {
     Suspended,
     /// Commands join the batch as they arrive.
     Open(Box<OpenBatch>),
+    /// A batch of transactions holds the key.
+    Locked,
     Committing,
 }
 
@@ -52,6 +56,8 @@ pub(super) struct TaskQueue {
     pub(super) deadline_us: u64,
     extensions: u8,
     pub(super) majority: Majority,
+    /// The last notice about the current round.
+    pub(super) contention: Option<Contention>,
     /// Tasks whose write ended in doubt. The next round is theirs.
     pub(super) in_doubt: Option<Box<(VecDeque<Task>, Doubt)>>,
     /// The key's tree, with the pages that were fetched for the first task.
@@ -61,14 +67,17 @@ pub(super) struct TaskQueue {
 impl TaskQueue {
     #[inline]
     pub(super) fn enter(&mut self, next: BatchState) {
-        use BatchState::{Committing, Due, Loading, Open, Running, Suspended};
+        use BatchState::{Committing, Due, Loading, Locked, Open, Running, Suspended};
         let is_legal = matches!(
             (&self.state, &next),
-            (Due | Running, Loading)
-                | (Loading, Running | Suspended | Committing)
-                | (Loading | Suspended | Committing | Open(_), Due)
+            (Due | Running | Locked, Loading)
+                | (Loading, Running | Suspended | Locked | Committing)
+                | (Loading | Suspended | Locked | Committing | Open(_), Due)
         );
         assert!(is_legal, "a batch cannot go from {:?} to {next:?}", self.state);
+        if matches!(next, Due) {
+            self.contention = None;
+        }
         self.state = next;
     }
 
@@ -125,8 +134,9 @@ impl TaskQueues {
         self.keys.get_mut(&hash).expect("a key has its queue until its last batch has ended")
     }
 
-    pub(super) fn open(&mut self, hash: u128, batch: OpenBatch) {
-        let queue = TaskQueue { state: BatchState::Open(Box::new(batch)), ..TaskQueue::default() };
+    /// Begins a batch of a free key at once.
+    pub(super) fn begin(&mut self, hash: u128, state: BatchState) {
+        let queue = TaskQueue { state, ..TaskQueue::default() };
         assert!(self.keys.insert(hash, queue).is_none(), "a key has one batch at a time");
     }
 

@@ -19,6 +19,7 @@ use super::object::{ReadObject, without_evicted, without_flushed};
 use super::paxos::Round;
 use super::request::{Parked, Reply, Request};
 use super::task_queues::BatchState;
+use super::transaction::LongPass;
 use super::{Answers, Execution};
 use crate::commands::detached::DetachedKey;
 use crate::commands::{failures, unit};
@@ -45,7 +46,35 @@ struct HeldRound {
     renewal_us: u64,
 }
 
+/// Work that would hold its core for too long. It does no I/O.
+pub struct LongJob(Work);
+
+enum Work {
+    Command(Box<LongCommand>),
+    Pass(Box<LongPass>),
+}
+
+impl LongJob {
+    /// Runs it. The thread needs a stack of [`annulus_script::STACK_BYTES`].
+    pub fn run(&mut self) {
+        match &mut self.0 {
+            Work::Command(command) => command.run(),
+            Work::Pass(pass) => pass.run(),
+        }
+    }
+}
+
+impl std::fmt::Debug for LongJob {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.0 {
+            Work::Command(command) => command.fmt(formatter),
+            Work::Pass(_) => formatter.write_str("transactions"),
+        }
+    }
+}
+
 enum Waiting {
+    Pass(Box<LongPass>),
     Batch(u128),
     /// A script without a key.
     Script(Box<LongCommand>),
@@ -53,7 +82,7 @@ enum Waiting {
 
 pub(in crate::shard) struct Worker {
     /// The command that the driver has yet to start.
-    pub(in crate::shard) next: Option<Box<LongCommand>>,
+    pub(in crate::shard) next: Option<LongJob>,
     pub(in crate::shard) arguments_max: usize,
     is_busy: bool,
     held: Option<Box<HeldRound>>,
@@ -101,10 +130,14 @@ impl Worker {
         Reply::Later
     }
 
-    fn start(&mut self, core: &mut Core, command: Box<LongCommand>) {
+    pub(super) fn queue_pass(&mut self, pass: Box<LongPass>) {
+        self.waiting.push_back(Waiting::Pass(pass));
+    }
+
+    fn start(&mut self, core: &mut Core, work: Work) {
         assert!(!std::mem::replace(&mut self.is_busy, true), "the thread runs one command at a time");
         core.counts.add(Metric::LongCommands, 1);
-        self.next = Some(command);
+        self.next = Some(LongJob(work));
     }
 }
 
@@ -128,7 +161,7 @@ impl<D: Disk> Execution<D> {
         let (read_ms, renewal_us) = (object.now_ms, core.now_us());
         let object = object.encoded().to_vec();
         self.worker.held = Some(Box::new(HeldRound { round, object, reach, read_ms, renewal_us }));
-        self.worker.start(core, command);
+        self.worker.start(core, Work::Command(command));
     }
 
     /// Repeats a released round when the thread is free.
@@ -155,17 +188,18 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Gives a free thread to the command that has waited longest.
-    fn pass_thread(&mut self, core: &mut Core) {
+    pub(super) fn pass_thread(&mut self, core: &mut Core) {
         let worker = &mut self.worker;
         match worker.waiting.pop_front_if(|_| !worker.is_busy && worker.reserved.is_none()) {
             None => {}
+            Some(Waiting::Pass(pass)) => worker.start(core, Work::Pass(pass)),
             Some(Waiting::Batch(hash)) => {
                 worker.reserved = Some((hash, core.now_us() + core.timeout_us()));
                 self.tasks.retry(hash, VecDeque::new());
             }
             Some(Waiting::Script(script)) => {
                 worker.script_bytes -= script.command.bytes();
-                worker.start(core, script);
+                worker.start(core, Work::Command(script));
             }
         }
     }
@@ -175,9 +209,13 @@ impl<D: Disk> Execution<D> {
         &mut self,
         core: &mut Core,
         answers: &mut impl Answers,
-        mut done: Box<LongCommand>,
+        LongJob(work): LongJob,
     ) {
         assert!(std::mem::take(&mut self.worker.is_busy), "the thread had a command");
+        let mut done = match work {
+            Work::Command(command) => command,
+            Work::Pass(pass) => return self.on_long_pass(core, *pass),
+        };
         let Some(held) = self.worker.held.take() else {
             let mut reply = Vec::new();
             done.finish(core, &mut reply).expect("a script without a key lacks nothing");

@@ -3,6 +3,7 @@
 //!
 //! All requests that one event-loop iteration has for another core travel as one [`Batch`], and so do the replies.
 //! Requests and replies have separate queues, so that a core which accepts no more requests can still receive replies.
+//! The messages of transactions have a third, because the requests may wait for a transaction's lock.
 //!
 //! A request is a RESP command behind a header with the sender's token, the reply's RESP version, and the client. A
 //! reply is RESP behind the token.
@@ -20,6 +21,7 @@ use rtrb::{Consumer, Producer, RingBuffer};
 use crate::commands::consistency::Asker;
 use crate::limits;
 use crate::shard::execution::request::Reply;
+use crate::shard::execution::transaction::Envelope;
 
 /// The requests or replies of one iteration for one core.
 #[derive(Debug, Default)]
@@ -201,9 +203,12 @@ struct Neighbour {
     requests_in: Consumer<Message>,
     replies_out: Producer<Message>,
     replies_in: Consumer<Message>,
+    envelopes_out: Producer<Vec<Envelope>>,
+    envelopes_in: Consumer<Vec<Envelope>>,
     /// The batches that this iteration collects.
     requests: Batch,
     replies: Batch,
+    envelopes: Vec<Envelope>,
     /// Emptied batches, to be filled again.
     spare: Vec<Vec<u8>>,
     /// The number of entries pushed to `requests_out` so far.
@@ -230,6 +235,17 @@ impl Neighbour {
         while let Some((_, requests)) = self.untaken.pop_front_if(|(entry, _)| *entry < taken) {
             self.requests_taken = requests;
         }
+    }
+
+    /// Returns whether it has pushed any.
+    #[inline]
+    fn flush_envelopes(&mut self) -> bool {
+        let pushes = !self.envelopes.is_empty() && !self.envelopes_out.is_full();
+        if pushes {
+            let pushed = self.envelopes_out.push(std::mem::take(&mut self.envelopes));
+            assert!(pushed.is_ok(), "a slot was free and this core is the only sender");
+        }
+        pushes
     }
 
     #[inline]
@@ -260,6 +276,9 @@ impl Mesh {
             ends[from][to].replies_out = Some(replies_out);
             ends[to][from].requests_in = Some(requests_in);
             ends[to][from].replies_in = Some(replies_in);
+            let (envelopes_out, envelopes_in) = RingBuffer::new(limits::MESH_QUEUE_MESSAGES);
+            ends[from][to].envelopes_out = Some(envelopes_out);
+            ends[to][from].envelopes_in = Some(envelopes_in);
         }
         let mesh_of = |(core, row): (usize, Vec<Ends>)| Self {
             core: u16::try_from(core).expect("counted in u16"),
@@ -349,7 +368,8 @@ impl Mesh {
         let mut fits = true;
         for core in self.others() {
             let neighbour = self.neighbour(core);
-            let mut any = false;
+            let mut any = neighbour.flush_envelopes();
+            fits &= neighbour.envelopes.is_empty();
             let Neighbour { requests, replies, requests_out, replies_out, spare, .. } = neighbour;
             let had_requests = !requests.is_empty();
             for (batch, queue) in [(&mut *requests, requests_out), (replies, replies_out)] {
@@ -387,6 +407,14 @@ impl Mesh {
         self.neighbour(core).replies_in.pop().ok()
     }
 
+    pub(in crate::shard) fn send_envelope(&mut self, core: u16, envelope: Envelope) {
+        self.neighbour(core).envelopes.push(envelope);
+    }
+
+    pub(in crate::shard) fn next_envelopes(&mut self, core: u16) -> Option<Vec<Envelope>> {
+        self.neighbour(core).envelopes_in.pop().ok()
+    }
+
     /// Keeps a batch's memory for later.
     pub fn recycle(&mut self, core: u16, batch: Batch) {
         let mut bytes = batch.bytes;
@@ -402,14 +430,19 @@ impl Mesh {
         !self.has_replies() && self.neighbours.iter().flatten().all(|neighbour| neighbour.requests_in.is_empty())
     }
 
-    /// True when replies have arrived.
+    /// True when replies or messages of transactions have arrived.
     pub fn has_replies(&self) -> bool {
-        self.neighbours.iter().flatten().any(|neighbour| !neighbour.replies_in.is_empty())
+        self.neighbours
+            .iter()
+            .flatten()
+            .any(|neighbour| !neighbour.replies_in.is_empty() || !neighbour.envelopes_in.is_empty())
     }
 
     /// True when nothing waits for a place in a queue.
     pub fn is_flushed(&self) -> bool {
-        self.neighbours.iter().flatten().all(|neighbour| neighbour.requests.is_empty() && neighbour.replies.is_empty())
+        self.neighbours.iter().flatten().all(|neighbour| {
+            neighbour.requests.is_empty() && neighbour.replies.is_empty() && neighbour.envelopes.is_empty()
+        })
     }
 }
 
@@ -419,6 +452,8 @@ struct Ends {
     requests_in: Option<Consumer<Message>>,
     replies_out: Option<Producer<Message>>,
     replies_in: Option<Consumer<Message>>,
+    envelopes_out: Option<Producer<Vec<Envelope>>>,
+    envelopes_in: Option<Consumer<Vec<Envelope>>>,
 }
 
 impl Ends {
@@ -429,6 +464,9 @@ impl Ends {
             requests_in: self.requests_in?,
             replies_out: self.replies_out?,
             replies_in: self.replies_in?,
+            envelopes_out: self.envelopes_out?,
+            envelopes_in: self.envelopes_in?,
+            envelopes: Vec::new(),
             requests: Batch::default(),
             replies: Batch::default(),
             spare: Vec::new(),

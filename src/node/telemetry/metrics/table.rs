@@ -239,6 +239,13 @@ metrics! {
     Counter CheckpointsFailed "checkpoints_failed" "Checkpoints that have failed; a later write repeats them";
     Counter TreesFreed "large_collections_freed" "Deleted or expired large collections of which nothing is left";
     Counter LongCommands "long_commands" "Runs of scripts and large commands on a separate thread";
+    Counter TransactionCommits "transaction_commits" "Transactions that have taken effect";
+    Counter TransactionAborts "transaction_aborts" "Transactions that were refused, or whose WATCH has failed";
+    Counter TransactionRetries "transaction_retries" "Transactions that ran again after an aborted attempt";
+    Counter TransactionsInDoubt "transactions_in_doubt" "Transactions that ended with INDOUBT";
+    Counter TransactionBatches "transaction_batches" "Batches of transactions, each with one commit";
+    Counter TransactionRecoveries "transaction_recoveries" "Outcomes of intents that were looked up without their coordinator";
+    Counter TransactionRaces "transaction_races" "Keys with a concurrent plain write that a repeated transaction has tolerated";
     Gauge PinnedKeys "pinned_keys" "Keys and hints with deferred writes, or with merge metadata that awaits the GC horizon";
     Gauge CartCacheBytes "cart_cache_bytes" "Memory of the carts written in the last minute";
     Counter CartRepairs "cart_repairs" "Cached carts that a read lacked";

@@ -18,6 +18,7 @@ use crate::shard::execution::acceptors::{Majority, has_majority, hears_quorum, i
 use crate::shard::execution::batch::CommitMode;
 use crate::shard::execution::receipts::Doubt;
 use crate::shard::execution::task::{Job, Task};
+use crate::shard::execution::transaction::refusal_of;
 use crate::shard::execution::{Answers, Execution};
 
 const TOO_MANY_DEFERRED: &[u8] = b"-NOQUORUM the key has taken as many writes as it may without a majority of its replicas; nothing was changed: check which nodes are down\r\n";
@@ -143,7 +144,7 @@ impl<D: Disk> Execution<D> {
     }
 
     pub(super) fn fail_task(&mut self, core: &mut Core, answers: &mut impl Answers, task: &Task, failure: Failure) {
-        let Some(command) = self.tasks.end_task(task) else { return };
+        let Some(command) = self.tasks.end_task(task) else { return self.on_job_failed(task, refusal_of(failure)) };
         let (id, to) = (command.queue(), command.to);
         match (task.job, failure) {
             (Job::Resolve(conflict), _) if conflict.is_harmless() => self.finish(core, answers, id, to, &task.reply),

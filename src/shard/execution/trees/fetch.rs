@@ -18,6 +18,7 @@ use crate::commands::paged::{Obstacle, OpenTree, Unavailable};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
+use crate::shard::execution::task_queues::BatchState;
 
 /// The most reads of one fetch that are queued or in flight.
 const WINDOW: usize = 128;
@@ -144,6 +145,9 @@ impl<D: Disk> Execution<D> {
         let Fetch { mut open, ranks, next_rank, .. } = self.trees.fetches.remove(&hash).expect("it was found");
         if !ranks.is_empty() {
             open.checked = Some((open.tree.root_id(), ranks.start..next_rank));
+        }
+        if let BatchState::Locked = self.tasks.of(hash).state {
+            return self.transactions.on_tree_fetched(hash, open, None);
         }
         self.tasks.of(hash).tree = Some(open);
         self.tasks.retry(hash, Default::default());

@@ -257,6 +257,11 @@ fn are_all_replicas_up(core: &Core, partition: u16) -> bool {
         || reachable_replicas(core, partition).count() == core.cluster.view.routes.owners(partition).len()
 }
 
+/// The quorum of an internal CASPaxos register.
+pub(in crate::shard::execution) fn majority_quorum(core: &Core, partition: u16) -> Quorum {
+    quorum(core, partition, Readers::Majority)
+}
+
 /// The settings R and W are for clients. Pages need a majority, whatever these say.
 fn quorum(core: &Core, partition: u16, readers: Readers) -> Quorum {
     let Quorum { n, dw, .. } = core.quorum(Default::default(), &Policy::DEFAULT);

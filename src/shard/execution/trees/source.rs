@@ -27,7 +27,7 @@ pub(in crate::shard::execution) struct TreeSource<'a, D: Disk> {
     /// Takes the place of the engine's copy.
     pub(in crate::shard::execution) object: Option<ReadObject<'a>>,
     trees: &'a mut Trees,
-    paging: Paging,
+    pub(in crate::shard::execution) paging: Paging,
     open: Option<Box<OpenTree>>,
     /// `open` is known to be of the key's root.
     is_current: bool,

@@ -14,7 +14,7 @@ use annulus::node::shared::control_inbox::ToControl;
 use annulus::node::shared::users::UserChange;
 use annulus::node_meta;
 use annulus::peers::core_inbox::CoreEvent;
-use annulus::shard::{LongCommand, Now, Progress, Shard};
+use annulus::shard::{LongJob, Now, Progress, Shard};
 use annulus_engine::disk::memory::{MemoryDisk, block_on};
 use annulus_engine::{OperationId, Work};
 use annulus_net::ring::ConnectionId;
@@ -59,7 +59,7 @@ pub(super) enum Input {
     Segment(SocketId, Segment),
     Sent(ConnectionId, Vec<u8>),
     Closed(ConnectionId),
-    LongCommand(Box<LongCommand>),
+    LongCommand(LongJob),
     Core(CoreEvent),
     Disk(OperationId),
     Work(Box<Work<MemoryDisk>>),

@@ -1,0 +1,232 @@
+//! The table of a core's requests in flight in the replication protocol.
+
+use annulus_cluster::base::ids::ClientToken;
+use annulus_cluster::data_plane::event::Quorum;
+use annulus_engine::{Disk, Key};
+use annulus_net::resp::Protocol;
+use annulus_object::Write;
+use annulus_object::keyspace::Policy;
+
+use super::own_writes::OwnWrite;
+use super::paxos::Round;
+use super::quorum::quorum;
+use super::read_your_writes::is_cart;
+use super::request::{Parked, ReplyBytes, ReplyTo, Target};
+use super::transaction::TransactionRequest;
+use super::trees::{OwnedKey, RecordOperation};
+use super::window::{AdmissionWindow, RequestClass};
+use crate::commands::consistency::{Asker, Consistency};
+use crate::commands::table::Row;
+use crate::limits;
+use crate::shard::core::Core;
+use crate::shard::slab::Slab;
+
+/// The command that waits for a quorum read.
+pub(super) enum Reader {
+    /// GET needs no copy of its arguments.
+    Get {
+        row: &'static Row,
+        protocol: Protocol,
+        with_context: bool,
+    },
+    Command(Box<Parked>),
+    DynGet,
+}
+
+/// The read of a cart, which is repeated after a repair.
+pub(super) struct CartRead {
+    pub(super) reader: Reader,
+    pub(super) key: OwnedKey,
+    pub(super) asker: Asker,
+    pub(super) policy: Policy,
+    pub(super) repairs: u8,
+}
+
+/// A blind write and its reply.
+pub(super) struct BlindWrite {
+    pub(super) command: Parked,
+    pub(super) reply: ReplyBytes,
+}
+
+/// The purpose of a request to the protocol.
+pub(super) enum Purpose {
+    Read(Reader, Option<OwnWrite>),
+    CartRead(Box<CartRead>),
+    /// `None` for DYN.PUT and DYN.DEL, which reply with the key's context.
+    Write(Option<Box<BlindWrite>>),
+    /// The round is filled in after the request was passed to the protocol, because the request borrows from it.
+    Round(Option<Round>),
+    /// A page or an anchor. It is filled in like a round.
+    Record(Option<Box<RecordOperation>>),
+    /// A read of a watched key that is absent.
+    Reread,
+    Transaction(TransactionRequest),
+}
+
+/// A request in flight in the protocol.
+pub(super) struct Operation {
+    pub(super) to: ReplyTo,
+    pub(super) client: u64,
+    pub(super) consistency: Consistency,
+    pub(super) partition: u16,
+    pub(super) hash: u128,
+    pub(super) written: WriteFacts,
+    pub(super) purpose: Purpose,
+    pub(super) class: RequestClass,
+    pub(super) began_us: u64,
+    is_reserved: bool,
+    pub(super) is_lww: bool,
+    pub(super) is_cart: bool,
+}
+
+/// The facts of a write that are needed after its value was sent.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct WriteFacts {
+    value_bytes: usize,
+    /// When the key stops having this value, in Unix milliseconds: 0 for never, and 1 for a delete.
+    pub(super) absent_from_ms: u64,
+}
+
+impl WriteFacts {
+    pub(super) fn of(write: &Write<'_>) -> Self {
+        let absent_from_ms = if write.value.is_some() { write.expires_at_ms } else { OwnWrite::DELETED };
+        Self { value_bytes: write.value_bytes(), absent_from_ms }
+    }
+}
+
+/// One core's requests in flight in the protocol.
+#[derive(Default)]
+pub(super) struct Operations {
+    all: Slab<Operation>,
+    /// Bytes of the values that they write.
+    value_bytes: usize,
+    pub(super) window: AdmissionWindow,
+    /// The requests that are in the reserve, which is outside the window.
+    reserved: usize,
+    /// The requests for pages, anchors and transactions, which have limits of their own.
+    records: usize,
+    /// Requests that begin now go into the reserve.
+    pub(super) uses_reserve: bool,
+}
+
+impl Operations {
+    #[inline]
+    pub(super) fn adjust_window(&mut self, now_us: u64) {
+        self.window.maybe_adjust(now_us, self.in_window());
+    }
+
+    #[inline]
+    fn in_window(&self) -> usize {
+        self.all.len() - self.reserved - self.records
+    }
+
+    /// Whether `count` more requests may begin.
+    #[inline]
+    pub(super) fn has_room_for(&self, count: usize) -> bool {
+        let (used, size) = match self.uses_reserve {
+            true => (self.reserved, limits::RESERVED_COMMANDS_MAX),
+            false => (self.in_window(), self.window.size()),
+        };
+        used + count <= size && self.value_bytes < limits::REPLICATED_VALUE_BYTES_MAX
+    }
+
+    #[inline]
+    pub(super) fn insert(
+        &mut self,
+        core: &Core,
+        target: Target<'_>,
+        to: ReplyTo,
+        written: WriteFacts,
+        purpose: Purpose,
+    ) -> ClientToken {
+        self.value_bytes += written.value_bytes;
+        let (client, Key { partition, hash, .. }) = (target.asker.client, target.key);
+        let class = match (&purpose, quorum(core, target.asker, target.policy)) {
+            (Purpose::Read(..) | Purpose::CartRead(_), Quorum { r: 1, .. }) => RequestClass::ReadOne,
+            (Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Reread, _) => RequestClass::Read,
+            (Purpose::Write(_), Quorum { w: 1, .. }) => RequestClass::WriteOne,
+            (Purpose::Write(_), _) => RequestClass::Write,
+            (Purpose::Round(_) | Purpose::Record(_) | Purpose::Transaction(_), _) => RequestClass::Round,
+        };
+        let is_reserved = self.uses_reserve;
+        self.reserved += usize::from(is_reserved);
+        self.window.on_begun(self.all.len() + 1 - self.reserved - self.records);
+        let (began_us, is_lww) = (core.now_us(), target.policy.is_lww());
+        let (is_cart, consistency) = (is_cart(core, target.policy), target.asker.consistency);
+        let operation = Operation {
+            to,
+            client,
+            consistency,
+            partition,
+            hash,
+            written,
+            purpose,
+            class,
+            began_us,
+            is_reserved,
+            is_lww,
+            is_cart,
+        };
+        ClientToken(self.all.insert(operation).into())
+    }
+
+    /// Begins the read or the write of a round, for its first command. [`Operations::keep_round`] follows.
+    pub(super) fn begin_round(&mut self, core: &Core, first: Target<'_>, written: WriteFacts) -> ClientToken {
+        self.insert(core, first, ReplyTo::Nobody, written, Purpose::Round(None))
+    }
+
+    pub(super) fn begin_reread(&mut self, core: &Core, target: Target<'_>) -> ClientToken {
+        self.insert(core, target, ReplyTo::Nobody, WriteFacts::default(), Purpose::Reread)
+    }
+
+    pub(super) fn keep_round(&mut self, token: ClientToken, round: Round) {
+        self.all.get_mut(number_of(token)).purpose = Purpose::Round(Some(round));
+    }
+
+    /// Begins a request for a page or an anchor. [`Operations::keep_record`] follows.
+    pub(super) fn begin_record(&mut self, core: &Core, key: &Key<'_>) -> ClientToken {
+        self.records += 1;
+        let operation = Operation {
+            to: ReplyTo::Nobody,
+            client: 0,
+            consistency: Consistency::default(),
+            partition: key.partition,
+            hash: key.hash,
+            written: WriteFacts::default(),
+            purpose: Purpose::Record(None),
+            class: RequestClass::Round,
+            began_us: core.now_us(),
+            is_reserved: false,
+            is_lww: false,
+            is_cart: false,
+        };
+        ClientToken(self.all.insert(operation).into())
+    }
+
+    pub(super) fn keep_record(&mut self, token: ClientToken, record: RecordOperation) {
+        self.all.get_mut(number_of(token)).purpose = Purpose::Record(Some(Box::new(record)));
+    }
+
+    pub(super) fn begin_transaction(&mut self, core: &Core, key: &Key<'_>, request: TransactionRequest) -> ClientToken {
+        let token = self.begin_record(core, key);
+        self.get_mut(token).purpose = Purpose::Transaction(request);
+        token
+    }
+
+    pub(super) fn get_mut(&mut self, token: ClientToken) -> &mut Operation {
+        self.all.get_mut(number_of(token))
+    }
+
+    #[inline]
+    pub(super) fn remove(&mut self, token: ClientToken) -> Operation {
+        let operation = self.all.remove(number_of(token));
+        self.reserved -= usize::from(operation.is_reserved);
+        self.records -= usize::from(matches!(operation.purpose, Purpose::Record(_) | Purpose::Transaction(_)));
+        self.value_bytes -= operation.written.value_bytes;
+        operation
+    }
+}
+
+fn number_of(token: ClientToken) -> u32 {
+    u32::try_from(token.0).expect("a token is the number of an operation")
+}

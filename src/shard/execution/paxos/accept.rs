@@ -1,0 +1,194 @@
+//! The accept phase of a round: encodes its batch's change, decides whether a write is needed, and sends it.
+
+use annulus_cluster::base::feature::Feature;
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::cut_off::RequestOptions;
+use annulus_cluster::data_plane::effect::Reach;
+use annulus_cluster::data_plane::event::{Event, Put};
+use annulus_cluster::placement::route::Routes;
+use annulus_engine::Disk;
+use annulus_object::value::{self, or_map};
+use annulus_object::{Actor, Context, Dot, Write};
+
+use super::{Round, Sent, WriteSet, write_for};
+use crate::commands::draft::{Change, NewValue};
+use crate::node::telemetry::metrics::Metric;
+use crate::shard::core::Core;
+use crate::shard::execution::acceptors::round_options;
+use crate::shard::execution::batch::{Batch, CommitMode};
+use crate::shard::execution::deferred::defer;
+use crate::shard::execution::folds::collected;
+use crate::shard::execution::object::ReadObject;
+use crate::shard::execution::operations::WriteFacts;
+use crate::shard::execution::quorum::put_request;
+use crate::shard::execution::receipts::history_clock;
+use crate::shard::execution::suspects::request_options;
+use crate::shard::execution::task::{Job, Task};
+use crate::shard::execution::transaction::rewrite_keeping_siblings;
+use crate::shard::execution::{Answers, Execution};
+
+/// Whether a round without a change has to make its key's value the only sibling.
+#[inline]
+fn must_clean(round: &Round, object: &ReadObject<'_>) -> bool {
+    let has = |is_job: fn(Job) -> bool| round.tasks.iter().any(|task| is_job(task.job));
+    let is_cleanup = has(|job| matches!(job, Job::Resolve(_)))
+        || has(|job| matches!(job, Job::Purge)) && !object.is_persistent()
+        || has(|job| matches!(job, Job::Fold(_))) && object.has_obsolete_pinned();
+    let must_clean = is_cleanup && object.has_hidden_values() && !mutated(Mutation::ReplacedValueStays);
+    // Only a Paxos round rewrites a collection (rule G1). It also fences a write in doubt, and folds deferred ones.
+    match round.mode == CommitMode::Paxos {
+        true => must_clean || round.doubt.is_some() || object.is_folded(),
+        false => {
+            must_clean && object.collection_type().is_none() && object.merging_map().is_none() && !object.is_folded()
+        }
+    }
+}
+
+/// Only a write of this round proves that the state which it has seen is committed.
+#[inline]
+fn must_commit(core: &Core, round: &Round, object: &ReadObject<'_>, reach: Reach) -> bool {
+    let needs_proof = |task: &Task| match task.job {
+        Job::Run(_) => reach != Reach::Owners,
+        // The engine of a standalone node also stops at a deferred write that has expired.
+        Job::Cleanup(_) => {
+            core.cluster.is_alone || reach != Reach::Owners && !mutated(Mutation::CleanupTrustsQuorumRead)
+        }
+        _ => false,
+    };
+    round.intent.is_some()
+        || round.mode == CommitMode::Paxos && round.tasks.iter().any(needs_proof) && object.latest().is_some()
+}
+
+impl<D: Disk> Batch<'_, D> {
+    /// Takes its change, with a tree as its encoded root.
+    #[inline]
+    pub(in crate::shard::execution) fn take_write_set(
+        &mut self,
+        core: &Core,
+        round: &mut Round,
+        object: &ReadObject<'_>,
+    ) -> WriteSet {
+        // Without Paxos the read may be stale, so a value that is not derived from it counts as new.
+        let keeps_birth =
+            round.mode == CommitMode::Paxos || matches!(self.change, Change::Set { value: NewValue::Derived(_), .. });
+        let value_dot = self.birth.filter(|_| keeps_birth).map(|birth| match object.shown() {
+            Some(root) if self.source.is_copy => root.value_dot_of_copy(),
+            // An older build would sort the value dot of a change below that of a copy.
+            _ if !core.cluster.view.routes.supports(Feature::ValueDots) => birth,
+            _ => Dot::of_change(birth.clock, core.now.unix_ms),
+        });
+        if let Some(mut root) = self.source.encode_root(core, &self.change, value_dot)
+            && let Change::Set { value: new, .. } = &mut self.change
+        {
+            round.checkpoint = root.checkpoint.map(|checkpoint| Box::new((*checkpoint, value_dot)));
+            let is_image = matches!(round.tasks[0].job, Job::Lock(_));
+            if round.checkpoint.is_some() || !is_image && round.precedes_checkpoint(object) {
+                value::set_stable(&mut root.stored);
+            }
+            *new = NewValue::Collection(root.stored);
+        }
+        WriteSet { change: std::mem::take(&mut self.change), value_dot, tree_map: self.tree_map.take() }
+    }
+}
+
+impl<D: Disk> Execution<D> {
+    /// Gives a collection its stored form: with versions and a receipt, or as a deferred write.
+    pub(in crate::shard::execution) fn encode(
+        &mut self,
+        core: &mut Core,
+        round: &mut Round,
+        object: &ReadObject<'_>,
+        write_set: &mut WriteSet,
+        additions: Option<or_map::Edits>,
+    ) {
+        if let Some(edits) = additions.as_ref().filter(|_| round.mode == CommitMode::Paxos) {
+            self.add_versions(core, round, object, write_set, edits);
+        }
+        let (target, change) = (round.tasks[0].target(), &mut write_set.change);
+        if round.has_applied {
+            // Only deferred writes have changed the tree. The receipt of the earlier write stays.
+            if let Change::Set { value: NewValue::Collection(stored), .. } = change {
+                self.receipts_of(core, target.key.partition, object).append_to(stored);
+            }
+            return;
+        }
+        round.sent = if *change == Change::None { Sent::NoChange } else { Sent::Other };
+        if round.mode == CommitMode::Paxos {
+            let receipt = self.seal(core, target.key.partition, object, change);
+            round.sent = receipt.map_or(round.sent, |receipt| Sent::Collection(receipt, core.now_us()));
+        } else if round.mode == CommitMode::Deferred
+            && let Some(deferred) = defer(core, target.policy, object, change, &additions.unwrap_or_default())
+        {
+            round.sent = Sent::Deferred;
+            core.counts.add(Metric::WritesDeferred, u64::from(deferred != Change::None));
+            *write_set = WriteSet { change: deferred, value_dot: None, tree_map: None };
+        }
+    }
+
+    /// Sends a round's write, or ends the round if it needs none.
+    pub(super) fn commit(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        mut round: Round,
+        object: &ReadObject<'_>,
+        reach: Reach,
+        WriteSet { change, value_dot, .. }: WriteSet,
+    ) {
+        round.fence = match round.tasks[0].job {
+            Job::Fence(anchor, tree) => Self::is_fence(tree, object).then(|| Box::new(anchor)),
+            _ => None,
+        };
+        let must_fence = round.fence.is_some() && !(reach == Reach::Owners && object.is_lasting_paxos_write());
+        let changed = write_for(round.target(), object, &change, value_dot);
+        let knows_births = core.cluster.view.routes.supports(Feature::ValueDots);
+        let rewrite = || if knows_births { object.rewrite_with_birth() } else { object.rewrite() };
+        let collected = match round.tasks[0].job {
+            Job::Fold(horizon) => collected(object, horizon, self.engine().clock()),
+            _ => None,
+        };
+        let changed = changed.or_else(|| Some(Write { value: Some(collected.as_ref()?), ..rewrite() }));
+        let (write, sparing) = match changed {
+            Some(write) => (write, None),
+            None if must_fence || must_clean(&round, object) => (rewrite(), None),
+            None if !must_commit(core, &round, object, reach) => {
+                self.release(core, &round);
+                return self.on_committed(core, answers, round, None);
+            }
+            None if round.intent.is_some() || matches!(round.tasks[0].job, Job::Cleanup(_)) => {
+                rewrite_keeping_siblings(object)
+            }
+            None => (rewrite(), None),
+        };
+        round.keeps_siblings = sparing.is_some();
+        // Under last-writer-wins the fence of an absent key must not count as a new delete.
+        let write = match round.tasks[0].job {
+            Job::Fence(_, tree) if object.latest().is_none() => {
+                Write { value_dot: Some(Dot::new(tree.birth(), Actor::CLAIMS)), ..write }
+            }
+            _ => write,
+        };
+        assert!(round.mode >= CommitMode::Quorum, "a batch of reads writes nothing");
+        round.tells_old_version = changed.is_none() && round.tasks[0].tells_version();
+        let replaces = !matches!(round.sent, Sent::Deferred) || mutated(Mutation::DeferredWriteReplaces);
+        let target = round.target();
+        let mut context = if replaces { sparing.unwrap_or_else(|| object.context()) } else { Context::default() };
+        if must_fence {
+            // A write that covers more than it has read is not purged before the GC horizon passes it.
+            let past = history_clock(self.engine(), core, target.key.partition, object);
+            context.insert(Dot::new(past.next(), Actor::CLAIMS));
+        }
+        self.tasks.of(round.hash).begin_commit(core);
+        let token = self.operations.begin_round(core, target, WriteFacts::of(&write));
+        let put = Put { context: Some(&context), ..put_request(core, token, target, write) };
+        // A command that cannot go on without a majority gains nothing from an early doubt.
+        let is_exact = round.tasks.iter().all(|task| task.needs_majority() && task.command().is_some());
+        let options = if is_exact { request_options(core, target) } else { round_options(core, target) };
+        let options = options.with_if(RequestOptions::HAS_RECEIPT, round.can_settle());
+        self.tell_with(core, round.prepare.map_or(Event::Put(put), |claim| Event::ClaimedPut { claim, put }), options);
+        if mutated(Mutation::CheckpointBeforeCommit) {
+            self.checkpoint_after(core, &mut round, Dot::new(object.highest(), Actor::CLAIMS));
+        }
+        self.operations.keep_round(token, round);
+    }
+}

@@ -1,0 +1,284 @@
+//! Locks and commits the keys of transactions: two-phase locking, and in a cluster two-phase commit over CASPaxos. The rules
+//! TX are in `src/cluster/README.md`.
+//!
+//! One core of the client's node, the *coordinator*, runs a batch of transactions on copies of their keys. The cores of those
+//! keys on the same node are its *participants*.
+//!
+//! ```text
+//! coordinator   scheduler ─▶ coordinator: lock, run ─┬─▶ two_phase ─▶ commit_records ─▶ reply
+//!                                 │                  └─▶ local_commit, standalone
+//! participant                   locks                    intents ─────────────────────▶ cleanup
+//! any reader    intent_reads ─▶ outcomes ─▶ the coordinator, or else commit_records
+//! ```
+//!
+//! Invariant: every transaction ends once, and runs again only if its earlier attempts cannot take effect.
+
+mod cleanup;
+mod commit_records;
+mod coordinator;
+mod intent_reads;
+mod intents;
+mod local_commit;
+mod locks;
+mod long_pass;
+mod message;
+mod outcomes;
+mod scheduler;
+mod two_phase;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use annulus_cluster::base::ids::ClientToken;
+use annulus_cluster::data_plane::effect::{Answer, Effects, Failure};
+use annulus_engine::{Disk, Key, keyed_hash};
+use annulus_net::resp::writer;
+use annulus_object::Database;
+
+use super::task::{Job, Task};
+use super::trees::OwnedKey;
+use super::{Answers, Execution};
+use crate::commands::failures;
+use crate::commands::transaction::{Ending, Refusal, RefusalKind, Transaction};
+use crate::node::slot;
+use crate::shard::core::Core;
+use message::{Mailbox, Message};
+
+pub(super) use cleanup::CleanupWaiter;
+pub(super) use intents::rewrite_keeping_siblings;
+pub(super) use long_pass::LongPass;
+pub(super) use message::BatchRef;
+pub(in crate::shard) use message::Envelope;
+pub(in crate::shard) use outcomes::is_outcome_frame;
+pub(in crate::shard) use scheduler::Pause;
+
+/// The interval between two checks of the timers.
+const TICK_US: u64 = 2_000;
+/// The most times that a step begins batches, so that other work gets its turn.
+const WAVES_MAX: usize = 8;
+
+/// The phases of a traced transaction, each with its start by the steady clock, in nanoseconds.
+pub(in crate::shard) type Timeline = Vec<(&'static str, u64)>;
+
+/// An event for the routing layer.
+pub(in crate::shard) enum TransactionEvent {
+    /// On the core that has submitted the transaction.
+    Ended { ticket: u64, ending: Ending, timeline: Timeline },
+    /// On the coordinator: a script needs the keys that match a pattern. [`Execution::on_listing`] takes them.
+    List { token: u64, database: Database, pattern: Vec<u8> },
+}
+
+/// A request of this module in the replication protocol.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum TransactionRequest {
+    /// The intent, validation or rewrite of the locked key with this hash.
+    Vote(u128),
+    /// The prepare or the accept of this partition's commit record.
+    CommitRecord(u16),
+}
+
+/// The transactions of one core.
+pub(in crate::shard) struct Transactions {
+    mailbox: Mailbox,
+    events: VecDeque<TransactionEvent>,
+    scheduler: scheduler::Scheduler,
+    batches: coordinator::Batches,
+    locks: locks::Locks,
+    records: commit_records::CommitRecords,
+    outcomes: outcomes::Outcomes,
+    reads: intent_reads::IntentReads,
+    cleanups: cleanup::Cleanups,
+    /// Some part may have work. The event loop tests only this and the mailbox.
+    is_active: bool,
+    next_tick_us: u64,
+}
+
+impl Transactions {
+    /// `session` differs between all runs of all cores.
+    pub(super) fn new(core: &Core, session: u64) -> Self {
+        Self {
+            mailbox: Mailbox::new(core.number),
+            events: VecDeque::new(),
+            scheduler: Default::default(),
+            batches: Default::default(),
+            locks: Default::default(),
+            records: commit_records::CommitRecords::new(session),
+            outcomes: Default::default(),
+            reads: Default::default(),
+            cleanups: Default::default(),
+            is_active: false,
+            next_tick_us: 0,
+        }
+    }
+
+    pub(in crate::shard) fn next_event(&mut self) -> Option<TransactionEvent> {
+        self.events.pop_front()
+    }
+
+    /// Whether the core must not sleep.
+    #[inline]
+    pub(in crate::shard) fn has_due(&self) -> bool {
+        self.mailbox.has_messages()
+            || self.is_active && (self.scheduler.is_due || self.batches.has_due() || self.records.is_due)
+    }
+
+    #[inline]
+    pub(in crate::shard) fn is_idle(&self) -> bool {
+        !self.is_active && !self.mailbox.has_messages()
+    }
+
+    /// Whether this core coordinates a batch.
+    pub(in crate::shard) fn has_batches(&self) -> bool {
+        !self.batches.is_empty()
+    }
+
+    /// Whether a batch holds or awaits a key of this core.
+    #[inline]
+    pub(in crate::shard) fn has_locks(&self) -> bool {
+        !self.locks.is_empty()
+    }
+
+    /// Whether this core has yet to replace an intent, or waits for another core to do so.
+    pub(in crate::shard) fn has_uncleaned(&self) -> bool {
+        !self.cleanups.is_empty()
+    }
+
+    fn has_work(&self) -> bool {
+        let is_quiet =
+            self.scheduler.is_empty() && self.records.is_idle() && self.outcomes.is_idle() && self.reads.is_empty();
+        !is_quiet || self.has_batches() || self.has_locks() || self.has_uncleaned()
+    }
+}
+
+/// The key with a stored name. It may be another core's.
+fn locate<'a>(name: &'a [u8], partitions: u32, hash_key: &[u8; 16]) -> Key<'a> {
+    let partition = slot::partition(slot::of_key(Database::split(name).1), partitions);
+    Key { bytes: name, partition, hash: keyed_hash(hash_key, name) }
+}
+
+fn key_of<'a>(core: &Core, name: &'a [u8]) -> Key<'a> {
+    locate(name, core.map.partitions(), &core.hash_key)
+}
+
+fn owned_key(core: &Core, name: &[u8]) -> OwnedKey {
+    OwnedKey::of(&key_of(core, name))
+}
+
+fn refusal(kind: RefusalKind, text: &str) -> Refusal {
+    let mut reply = Vec::new();
+    writer::error(&mut reply, text);
+    Refusal { kind, reply }
+}
+
+/// The refusal after a failed round. An intent in doubt has no effect without a commit.
+pub(super) fn refusal_of(failure: Failure) -> Refusal {
+    let (kind, failure) = match failure {
+        Failure::InDoubt | Failure::NoReplicas | Failure::NotCoordinating => {
+            (RefusalKind::NoQuorum, Failure::NoReplicas)
+        }
+        Failure::ReadTimeout => (RefusalKind::NoQuorum, failure),
+        _ => (RefusalKind::Other, failure),
+    };
+    Refusal { kind, reply: failures::reply(failure) }
+}
+
+impl<D: Disk> Execution<D> {
+    /// Sends a transaction to its coordinator. Those of one client from one core to one coordinator run in order.
+    pub(in crate::shard) fn submit(
+        &mut self,
+        core: &mut Core,
+        coordinator: u16,
+        transaction: Arc<Transaction>,
+        ticket: u64,
+    ) {
+        self.transactions.mailbox.send(coordinator, Message::Submit { transaction, origin: core.number, ticket });
+    }
+
+    /// Answers a [`TransactionEvent::List`]. The error is the transaction's reply.
+    pub(in crate::shard) fn on_listing(&mut self, token: u64, keys: Result<Vec<Vec<u8>>, Vec<u8>>) {
+        self.transactions.mailbox.send_to_self(Message::Listed { number: token, keys });
+    }
+
+    /// Handles this core's messages and timers, and advances its batches.
+    pub(in crate::shard) fn step_transactions(&mut self, core: &mut Core, answers: &mut impl Answers) {
+        core.unpublished = true;
+        if core.now_us() >= self.transactions.next_tick_us {
+            self.transactions.next_tick_us = core.now_us() + TICK_US;
+            self.transactions.batches.tick(core);
+            self.transactions.records.is_due = true;
+            self.renew_locks(core);
+            self.tick_outcomes(core, answers);
+            self.tick_intent_reads(core, answers);
+        }
+        for _ in 0..WAVES_MAX {
+            while let Some(message) = self.transactions.mailbox.next_own() {
+                self.on_message(core, answers, message);
+            }
+            self.schedule_batches(core);
+            if !self.transactions.batches.has_due() {
+                break;
+            }
+            self.advance_batches(core);
+        }
+        self.begin_cleanups(core);
+        self.begin_record_rounds(core);
+        self.transactions.is_active = self.transactions.has_work();
+    }
+
+    fn on_message(&mut self, core: &mut Core, answers: &mut impl Answers, message: Message) {
+        let transactions = &mut self.transactions;
+        match message {
+            Message::Submit { transaction, origin, ticket } => {
+                transactions.scheduler.push(core, transaction, origin, ticket)
+            }
+            Message::Event(event) => transactions.events.push_back(event),
+            Message::Listed { number, keys } => self.on_listed(core, number, keys),
+            Message::Lock(request) => self.on_lock(core, &request),
+            Message::Locked { number, key, grant } => self.on_locked(core, number, &key.borrow(), grant),
+            Message::Contended { number, hash, contention } => {
+                transactions.batches.on_contention(number, hash, contention)
+            }
+            Message::Fetch { hash, tree } => self.on_fetch(core, answers, hash, tree),
+            Message::Fetched { number, hash, tree, refusal } => {
+                transactions.batches.on_fetched(number, hash, tree, refusal)
+            }
+            Message::Unlock { hash, tree } => self.unlock(core, hash, tree),
+            Message::Local(message) => self.on_local_message(core, message),
+            Message::Prepare { id, hash, result } => self.on_prepare(core, id, hash, *result),
+            Message::Voted { number, hash, vote } => self.on_voted(core, number, hash, vote),
+            Message::Decided { number, decision } => self.on_decided(core, number, decision),
+            Message::Finish { id, hash, decision } => self.on_finish(core, id, hash, decision),
+            Message::Clean { key, batch } => transactions.cleanups.push(key, CleanupWaiter::Entry(batch)),
+            Message::Cleaned { number, is_clean } => self.on_cleaned(core, number, is_clean),
+            Message::Inquire { id, origin } => self.on_inquire(core, answers, id, origin),
+            Message::Resolved { id, outcome } => self.on_resolved(core, answers, id, outcome),
+            Message::Inquired { id, outcome } => self.on_inquired(core, answers, id, outcome),
+            Message::Reread { token, is_chosen } => self.on_intent_reread(core, answers, token, is_chosen),
+        }
+    }
+
+    pub(super) fn on_transaction_answer(
+        &mut self,
+        core: &mut Core,
+        request: TransactionRequest,
+        token: ClientToken,
+        answer: &Answer,
+        effects: &Effects,
+    ) {
+        match request {
+            TransactionRequest::Vote(hash) => self.on_vote_answer(core, hash, answer, effects),
+            TransactionRequest::CommitRecord(partition) => {
+                self.on_record_answer(core, partition, token, answer, effects)
+            }
+        }
+    }
+
+    /// Reports the failure of a task without a client.
+    pub(super) fn on_job_failed(&mut self, task: &Task, refusal: Refusal) {
+        match task.job {
+            Job::Lock(batch) => self.transactions.refuse_lock(batch, &task.target().key, refusal),
+            Job::Cleanup(waiter) => self.transactions.on_cleanup_ended(task.target().key.hash, waiter, false),
+            _ => {}
+        }
+    }
+}

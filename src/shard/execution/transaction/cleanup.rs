@@ -1,0 +1,229 @@
+//! Replaces intents by their images, and then removes their entry from its commit record (rule TX10). The participants do
+//! that after each decision. The sweeper does it for coordinators that have died: the scan of pinned keys finds their records.
+//!
+//! Invariant: an entry is removed only after a round on each of its keys, begun after the commit, has chosen a state without
+//! its intent.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use annulus_cluster::base::ids::ClientToken;
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_engine::{Disk, Key};
+use annulus_object::Dot;
+use annulus_object::value::transaction::{BatchId, CommitRecord};
+
+use super::commit_records::RecordChange;
+use super::message::{BatchRef, Message};
+use super::{Transactions, owned_key};
+use crate::commands::consistency::Asker;
+use crate::limits;
+use crate::shard::core::Core;
+use crate::shard::execution::Execution;
+use crate::shard::execution::paxos::Round;
+use crate::shard::execution::request::Target;
+use crate::shard::execution::task::{Job, Task};
+use crate::shard::execution::trees::{OwnedKey, PendingCheckpoint};
+
+/// A cleanup waits this long for the key's next write, which makes it needless, and so much longer while the key is busy.
+const DELAY_US: u64 = 5_000;
+const BUSY_DELAY_US: u64 = 100_000;
+const IN_FLIGHT_MAX: usize = 256;
+
+/// Who learns the result of a cleanup.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::shard::execution) enum CleanupWaiter {
+    Nobody,
+    Entry(BatchRef),
+    /// A plain read, which takes the round's object (rule TX9).
+    Read(ClientToken),
+}
+
+struct Delayed {
+    key: OwnedKey,
+    waiter: CleanupWaiter,
+    since_us: u64,
+    due_us: u64,
+}
+
+/// The checkpoint of an after-image. While the intent is stored, a crash or a snapshot may need the before-image's pages
+/// (rule TX23).
+struct DeferredCheckpoint {
+    key: OwnedKey,
+    checkpoint: PendingCheckpoint,
+    dot: Dot,
+    birth: Dot,
+}
+
+/// An entry whose keys are being cleaned.
+struct Entry {
+    id: BatchId,
+    keys: usize,
+    /// `None` after a failure, which leaves the entry to the sweeper.
+    removal: Option<RecordChange>,
+}
+
+#[derive(Default)]
+pub(super) struct Cleanups {
+    /// By the hashes of their keys.
+    delayed: BTreeMap<u128, Delayed>,
+    checkpoints: BTreeMap<u128, DeferredCheckpoint>,
+    timers: VecDeque<(u64, u128)>,
+    ready: VecDeque<(OwnedKey, CleanupWaiter)>,
+    in_flight: usize,
+    /// By the numbers of their batches.
+    entries: BTreeMap<u64, Entry>,
+    awaited_keys: usize,
+    /// The entries that the last scan has found in each partition's record.
+    scanned: BTreeMap<u16, BTreeSet<BatchId>>,
+}
+
+impl Cleanups {
+    pub(super) fn is_empty(&self) -> bool {
+        self.delayed.is_empty() && self.ready.is_empty() && self.in_flight == 0 && self.entries.is_empty()
+    }
+
+    /// Whether further batches have to wait. Each commit writes the names of all keys that await their cleanup.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.awaited_keys >= limits::TRANSACTION_KEYS_MAX
+    }
+
+    /// Schedules the cleanup of a key that is still locked, so that all its later rounds follow the decision.
+    pub(super) fn schedule(&mut self, core: &Core, key: &Key<'_>, waiter: CleanupWaiter) {
+        let (since_us, due_us) = (core.now_us(), core.now_us() + DELAY_US);
+        self.timers.push_back((due_us, key.hash));
+        if let Some(earlier) =
+            self.delayed.insert(key.hash, Delayed { key: OwnedKey::of(key), waiter, since_us, due_us })
+        {
+            self.push(earlier.key, earlier.waiter);
+        }
+    }
+
+    /// Keeps the checkpoint of a committed intent with this dot until the intent is replaced.
+    pub(super) fn defer_checkpoint(&mut self, round: &mut Round, dot: Dot) {
+        if let Some((checkpoint, birth)) = round.checkpoint.take().map(|boxed| *boxed) {
+            let key = OwnedKey::of(&round.target().key);
+            self.checkpoints
+                .insert(round.hash, DeferredCheckpoint { key, checkpoint, dot, birth: birth.unwrap_or(dot) });
+        }
+    }
+
+    pub(super) fn push(&mut self, key: OwnedKey, waiter: CleanupWaiter) {
+        self.ready.push_back((key, waiter));
+    }
+
+    /// The task of a cleanup, which the caller queues.
+    pub(super) fn task(&mut self, core: &Core, key: Key<'_>, waiter: CleanupWaiter) -> Task {
+        self.in_flight += 1;
+        let target = Target { key, asker: Asker::internal(), policy: core.cluster.keyspaces.policy(key.bytes) };
+        Task::internal(target, Job::Cleanup(waiter))
+    }
+
+    pub(super) fn await_keys(&mut self, number: u64, id: BatchId, keys: usize, removal: RecordChange) {
+        self.awaited_keys += keys;
+        self.entries.insert(number, Entry { id, keys, removal: Some(removal) });
+    }
+}
+
+impl Transactions {
+    pub(in crate::shard::execution) fn on_cleanup_ended(&mut self, hash: u128, waiter: CleanupWaiter, is_clean: bool) {
+        self.cleanups.checkpoints.remove(&hash);
+        self.cleanups.in_flight -= 1;
+        self.report_cleanup(waiter, is_clean);
+    }
+
+    fn report_cleanup(&mut self, waiter: CleanupWaiter, is_clean: bool) {
+        match waiter {
+            CleanupWaiter::Nobody => {}
+            CleanupWaiter::Entry(BatchRef { core, number }) => {
+                self.mailbox.send(core, Message::Cleaned { number, is_clean })
+            }
+            CleanupWaiter::Read(token) => self.mailbox.send_to_self(Message::Reread { token, is_chosen: is_clean }),
+        }
+    }
+
+    /// Resolves an intent that the scan has found.
+    pub(in crate::shard::execution) fn sweep_intent(&mut self, key: &Key<'_>) {
+        let is_known = self.is_urgent(key.hash) || self.cleanups.delayed.contains_key(&key.hash);
+        if !is_known && self.cleanups.ready.len() < limits::TRANSACTION_KEYS_MAX {
+            self.cleanups.push(OwnedKey::of(key), CleanupWaiter::Nobody);
+            self.is_active = true;
+        }
+    }
+
+    /// Sweeps the entries that two scans in a row have found.
+    pub(in crate::shard::execution) fn sweep_record(&mut self, core: &Core, partition: u16, record: CommitRecord) {
+        let mut found: BTreeSet<_> = record.entries.into_keys().filter(|id| id.partition() == partition).collect();
+        for entry in self.cleanups.entries.values() {
+            found.remove(&entry.id);
+        }
+        let scanned = self.cleanups.scanned.entry(partition).or_default();
+        for id in found.intersection(scanned) {
+            self.records.request(core, *id, RecordChange::Sweep);
+            self.is_active = true;
+        }
+        *scanned = found;
+    }
+}
+
+impl<D: Disk> Execution<D> {
+    /// Observes a round of this core that has chosen a state without any earlier intent.
+    #[inline]
+    pub(in crate::shard::execution) fn on_key_rewritten(&mut self, core: &Core, hash: u128) {
+        let transactions = &mut self.transactions;
+        if !transactions.is_active {
+            return;
+        }
+        if let Some(delayed) = transactions.cleanups.delayed.remove(&hash) {
+            transactions.report_cleanup(delayed.waiter, true);
+        }
+        if let Some(DeferredCheckpoint { key, checkpoint, dot, birth }) =
+            transactions.cleanups.checkpoints.remove(&hash)
+        {
+            self.trees.begin_checkpoint(core, &key.borrow(), checkpoint, (dot, birth));
+        }
+    }
+
+    pub(super) fn begin_cleanups(&mut self, core: &Core) {
+        let (cleanups, now_us) = (&mut self.transactions.cleanups, core.now_us());
+        while let Some((due_us, hash)) = cleanups.timers.pop_front_if(|(due_us, _)| *due_us <= now_us) {
+            let Some(delayed) = cleanups.delayed.get_mut(&hash).filter(|delayed| delayed.due_us == due_us) else {
+                continue;
+            };
+            if self.tasks.state(hash).is_some() && now_us < delayed.since_us + BUSY_DELAY_US {
+                delayed.due_us = now_us + DELAY_US;
+                cleanups.timers.push_back((delayed.due_us, hash));
+            } else if let Some(Delayed { key, waiter, .. }) = cleanups.delayed.remove(&hash) {
+                cleanups.push(key, waiter);
+            }
+        }
+        while let Some((key, waiter)) = cleanups.ready.pop_front_if(|_| cleanups.in_flight < IN_FLIGHT_MAX) {
+            self.tasks.push(cleanups.task(core, key.borrow(), waiter));
+        }
+    }
+
+    /// Cleans the keys of an entry that is chosen.
+    pub(super) fn sweep_entry(&mut self, core: &Core, id: BatchId, names: &[Vec<u8>]) {
+        let transactions = &mut self.transactions;
+        let batch = BatchRef { core: core.number, number: transactions.batches.next_number() };
+        transactions.cleanups.await_keys(batch.number, id, names.len(), RecordChange::Forget);
+        for key in names.iter().map(|name| owned_key(core, name)) {
+            transactions.mailbox.send(core.map.core_of(key.borrow().partition), Message::Clean { key, batch });
+        }
+    }
+
+    pub(super) fn on_cleaned(&mut self, core: &Core, number: u64, is_clean: bool) {
+        let Transactions { cleanups, records, scheduler, .. } = &mut self.transactions;
+        scheduler.is_due |= cleanups.has_backlog();
+        cleanups.awaited_keys -= 1;
+        let entry = cleanups.entries.get_mut(&number).expect("an entry awaits its keys");
+        entry.keys -= 1;
+        if !is_clean && !mutated(Mutation::EntryDroppedEarly) {
+            entry.removal = None;
+        }
+        if entry.keys == 0
+            && let Some(Entry { id, removal: Some(removal), .. }) = cleanups.entries.remove(&number)
+        {
+            records.request(core, id, removal);
+        }
+    }
+}

@@ -1,0 +1,523 @@
+//! Takes a batch from its first lock to its commit, and repeats it after an abort (rules TX1 and TX15).
+//!
+//! ```text
+//! Waiting ─▶ Locking ⇄ pass, perhaps OnThread ─┬─▶ Voting ─▶ Committing ─▶ reply
+//!    ▲                                         └─▶ Listing      │ abort
+//!    └────────────────────────────────────────────────┴─────────┘
+//! ```
+//!
+//! Invariant: an attempt releases no key that an ended transaction has used, unless it discards all its results.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use annulus_cluster::paxos::Contention;
+use annulus_cluster::transaction::lock_set::LockSet;
+use annulus_engine::{Disk, Key};
+use annulus_object::{Clock, Database};
+
+use super::locks::{Grant, LockRequest};
+use super::message::{BatchRef, Message};
+use super::scheduler::Pending;
+use super::two_phase::Votes;
+use super::{LongPass, TransactionEvent, key_of, refusal};
+use crate::commands::call::Scope;
+use crate::commands::paged::OpenTree;
+use crate::commands::transaction::{Ending, KeyResult, KeyUse, LockedKey, Needs, Refusal, RefusalKind, Workspace};
+use crate::node::telemetry::metrics::Metric;
+use crate::shard::core::Core;
+use crate::shard::execution::Execution;
+use crate::shard::execution::trees::OwnedKey;
+
+/// After so many passes the transactions that have ended commit without the others.
+const PASSES_MAX: u32 = 4;
+/// Later attempts tolerate concurrent plain writes and expiries, which could otherwise starve a batch (rule TX4).
+pub(super) const STRICT_ATTEMPTS: u32 = 3;
+/// A batch is refused after so many aborts, or so many request timeouts after its first.
+const ABORTS_MAX: u32 = 32;
+const RETRY_TIMEOUTS: u64 = 4;
+/// The random delay after the first abort is below this. It doubles up to five times.
+const BACKOFF_US: u64 = 2_000;
+/// A batch that gets no lock for this long suspects a deadlock. The time doubles whenever it passes.
+const LOCK_TIMEOUT_US: u64 = 100_000;
+const COPIED_BYTES_MAX: usize = 256 << 20;
+const LISTINGS_MAX: usize = 100;
+
+const TOO_LARGE: &str =
+    "ERR the values of a transaction's keys exceed 256 MiB; nothing was changed: use fewer keys at once";
+const TOO_MANY_LISTINGS: &str = "ERR a transaction lists keys by at most 100 patterns; nothing was changed";
+const CHANGED_MEANWHILE: &str = "BUSY the keys of this transaction keep changing; nothing was changed: send it again";
+
+pub(super) enum Phase {
+    /// The next attempt begins at this time.
+    Waiting(u64),
+    Locking(Box<Workspace>),
+    OnThread,
+    Listing(Database, Vec<u8>),
+    Voting(Votes),
+    /// A standalone node writes the changes.
+    Committing,
+}
+
+/// The state of one attempt of a batch.
+#[derive(Default)]
+pub(super) struct Attempt {
+    /// The keys that it has asked for, by their hashes.
+    pub(super) keys: BTreeMap<u128, OwnedKey>,
+    locks: LockSet,
+    lock_timeouts: u32,
+    progress_us: u64,
+    /// The trees that it has lent out.
+    fetches: usize,
+    pub(super) passes: u32,
+    /// The time of its commands, from its first pass on.
+    now_ms: Option<u64>,
+    first_expiry_ms: Option<u64>,
+    last_read_ms: u64,
+    /// The highest clock of the versions that it has read.
+    pub(super) highest: Clock,
+    copied_bytes: usize,
+    has_local_lock: bool,
+    has_paxos_lock: bool,
+    /// Its further locks do not wait for a majority to return.
+    fails_fast: bool,
+    endings: Vec<Ending>,
+}
+
+impl Attempt {
+    fn want(&mut self, key: &Key<'_>) {
+        if self.keys.insert(key.hash, OwnedKey::of(key)).is_none() {
+            self.locks.want(key.hash);
+        }
+    }
+
+    fn accept(&mut self, hash: u128, grant: Grant) -> LockedKey {
+        self.locks.on_answer(hash, true);
+        self.first_expiry_ms = self.first_expiry_ms.into_iter().chain(grant.expires_at_ms).min();
+        self.last_read_ms = self.last_read_ms.max(grant.read_ms);
+        self.highest = self.highest.max(grant.highest);
+        self.copied_bytes += grant.bytes;
+        self.has_local_lock |= grant.is_local;
+        self.has_paxos_lock |= !grant.is_local;
+        grant.key
+    }
+
+    /// Whether there is no instant at which all its keys were as it has read them.
+    fn has_expired_key(&self) -> bool {
+        self.first_expiry_ms.is_some_and(|expiry_ms| expiry_ms <= self.last_read_ms)
+    }
+}
+
+/// The keys of a database that match a pattern.
+type Listing = (Database, Vec<u8>, Arc<[Vec<u8>]>);
+
+/// Transactions that share their locks and their commit.
+pub(super) struct TransactionBatch {
+    /// Each attempt has a new one.
+    pub(super) number: u64,
+    pub(super) phase: Phase,
+    pub(super) attempt: Attempt,
+    pub(super) members: Vec<Pending>,
+    resources: Vec<u128>,
+    clients: Arc<[u64]>,
+    seed: u64,
+    pub(super) aborts: u32,
+    deadline_us: Option<u64>,
+    listings: Vec<Listing>,
+    /// Its passes run on a separate thread.
+    is_long: bool,
+}
+
+impl TransactionBatch {
+    fn workspace(&mut self) -> &mut Workspace {
+        let Phase::Locking(workspace) = &mut self.phase else { unreachable!("the batch is locking") };
+        workspace
+    }
+
+    fn take_workspace(&mut self, next: Phase) -> Box<Workspace> {
+        let Phase::Locking(workspace) = std::mem::replace(&mut self.phase, next) else {
+            unreachable!("the batch is locking")
+        };
+        workspace
+    }
+
+    pub(super) fn trace(&mut self, core: &Core, phase: &'static str) {
+        for member in &mut self.members {
+            member.trace(core, phase);
+        }
+    }
+
+    /// An attempt also locks the undeclared keys that the one before it has used.
+    fn begin_attempt(&mut self, core: &Core) {
+        let used =
+            std::mem::replace(&mut self.attempt, Attempt { progress_us: core.now_us(), ..Attempt::default() }).keys;
+        for key in self.members.iter().flat_map(|member| &member.keys).chain(used.values()) {
+            self.attempt.want(&key.borrow());
+        }
+        let transactions: Vec<_> = self.members.iter().map(|member| Arc::clone(&member.transaction)).collect();
+        self.attempt.fails_fast = transactions.iter().all(|transaction| {
+            transaction.has_per_key_form && !transaction.statements.iter().any(|statement| statement.row.writes())
+        });
+        let mut workspace = Workspace::new(transactions, self.seed);
+        for (database, pattern, keys) in &self.listings {
+            workspace.add_listing(*database, pattern, Arc::clone(keys));
+        }
+        self.phase = Phase::Locking(Box::new(workspace));
+        self.trace(core, "lock");
+    }
+}
+
+/// The batches that a core coordinates, by their numbers.
+#[derive(Default)]
+pub(super) struct Batches {
+    all: BTreeMap<u64, Box<TransactionBatch>>,
+    due: BTreeSet<u64>,
+    last_number: u64,
+}
+
+impl Batches {
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub(super) fn has_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    pub(super) fn take(&mut self, number: u64) -> Box<TransactionBatch> {
+        self.all.remove(&number).expect("a batch awaits its answers")
+    }
+
+    pub(super) fn keep(&mut self, batch: Box<TransactionBatch>) {
+        self.all.insert(batch.number, batch);
+    }
+
+    pub(super) fn begin(&mut self, core: &mut Core, members: Vec<Pending>, resources: Vec<u128>) {
+        let clients = members.iter().filter(|_| !core.cluster.is_alone).map(|member| member.transaction.asker.client);
+        let batch = TransactionBatch {
+            number: 0,
+            phase: Phase::Waiting(0),
+            attempt: Attempt::default(),
+            clients: clients.collect::<BTreeSet<_>>().into_iter().collect(),
+            members,
+            resources,
+            seed: core.next_random(),
+            aborts: 0,
+            deadline_us: None,
+            listings: Vec::new(),
+            is_long: false,
+        };
+        core.counts.add(Metric::TransactionBatches, 1);
+        self.restart(Box::new(batch), 0);
+    }
+
+    /// Schedules the next attempt of a batch that holds no lock.
+    fn restart(&mut self, mut batch: Box<TransactionBatch>, at_us: u64) {
+        batch.number = self.next_number();
+        batch.phase = Phase::Waiting(at_us);
+        self.due.insert(batch.number);
+        self.keep(batch);
+    }
+
+    /// A batch that still collects locks. It is advanced next.
+    fn locking(&mut self, number: u64) -> Option<&mut TransactionBatch> {
+        let batch = self.all.get_mut(&number).filter(|batch| matches!(batch.phase, Phase::Locking(_)))?;
+        self.due.insert(number);
+        Some(batch)
+    }
+
+    pub(super) fn on_contention(&mut self, number: u64, hash: u128, contention: Contention) {
+        if let Some(batch) = self.all.get_mut(&number) {
+            batch.attempt.locks.on_contention(hash, contention);
+            self.due.insert(number);
+        }
+    }
+
+    pub(super) fn on_fetched(&mut self, number: u64, hash: u128, tree: Box<OpenTree>, refusal: Option<Refusal>) {
+        let batch = self.locking(number).expect("a batch awaits its trees");
+        let key = batch.attempt.keys[&hash].clone();
+        batch.attempt.fetches -= 1;
+        batch.workspace().put_tree(key.borrow().bytes, tree, refusal);
+    }
+
+    pub(super) fn tick(&mut self, core: &Core) {
+        for (number, batch) in &mut self.all {
+            let attempt = &mut batch.attempt;
+            let timeout_us = (LOCK_TIMEOUT_US + 8 * core.round_trip_us) << attempt.lock_timeouts.min(3);
+            match batch.phase {
+                Phase::Waiting(_) => {}
+                Phase::Locking(_) if core.now_us() >= attempt.progress_us + timeout_us => {
+                    attempt.locks.on_timeout();
+                    attempt.lock_timeouts += 1;
+                    attempt.progress_us = core.now_us();
+                }
+                _ => continue,
+            }
+            self.due.insert(*number);
+        }
+    }
+}
+
+impl<D: Disk> Execution<D> {
+    pub(super) fn send_to_participant(&mut self, core: &Core, key: &Key<'_>, message: Message) {
+        self.transactions.mailbox.send(core.map.core_of(key.partition), message);
+    }
+
+    pub(super) fn send_unlock(&mut self, core: &Core, key: &Key<'_>, tree: Option<Box<OpenTree>>) {
+        self.send_to_participant(core, key, Message::Unlock { hash: key.hash, tree });
+    }
+
+    pub(super) fn on_locked(&mut self, core: &Core, number: u64, key: &Key<'_>, grant: Result<Box<Grant>, Refusal>) {
+        let Some(batch) = self.transactions.batches.locking(number) else {
+            if let Ok(grant) = grant {
+                self.send_unlock(core, key, grant.key.source.tree);
+            }
+            return;
+        };
+        let attempt = &mut batch.attempt;
+        attempt.progress_us = core.now_us();
+        if let Err(refusal) = &grant {
+            attempt.locks.on_answer(key.hash, false);
+            attempt.fails_fast |= refusal.kind == RefusalKind::NoQuorum;
+        }
+        let locked = grant.map(|grant| attempt.accept(key.hash, *grant));
+        batch.workspace().insert(key.bytes, locked);
+    }
+
+    pub(super) fn advance_batches(&mut self, core: &mut Core) {
+        for number in std::mem::take(&mut self.transactions.batches.due) {
+            let Some(mut batch) = self.transactions.batches.all.remove(&number) else { continue };
+            if matches!(batch.phase, Phase::Waiting(at_us) if at_us <= core.now_us()) {
+                batch.begin_attempt(core);
+            }
+            match batch.phase {
+                Phase::Locking(_) => self.advance(core, batch),
+                _ => self.transactions.batches.keep(batch),
+            }
+        }
+    }
+
+    fn advance(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>) {
+        self.request_locks(core, &mut batch);
+        if batch.attempt.fetches > 0 {
+            return self.transactions.batches.keep(batch);
+        }
+        let has_ended = batch.workspace().ended() > 0;
+        while let Some(hash) = batch.attempt.locks.next_to_yield() {
+            if has_ended {
+                return self.commit_batch(core, batch);
+            }
+            let key = batch.attempt.keys[&hash].clone();
+            self.send_unlock(core, &key.borrow(), batch.workspace().remove(key.borrow().bytes));
+        }
+        match batch.attempt.copied_bytes > COPIED_BYTES_MAX {
+            true if has_ended => self.commit_batch(core, batch),
+            true => {
+                self.unlock_all(core, &mut batch, Phase::Committing);
+                self.split_batch(core, batch, &refusal(RefusalKind::Limit, TOO_LARGE));
+            }
+            false if batch.attempt.locks.is_complete() => self.run_pass(core, batch),
+            false => self.transactions.batches.keep(batch),
+        }
+    }
+
+    fn request_locks(&mut self, core: &Core, batch: &mut TransactionBatch) {
+        let (own, asker) = (BatchRef { core: core.number, number: batch.number }, batch.members[0].transaction.asker);
+        let mut lender = self.lender(core, own);
+        let mut requests = Vec::new();
+        while batch.attempt.copied_bytes <= COPIED_BYTES_MAX
+            && let Some(hash) = batch.attempt.locks.next_request()
+        {
+            let key = batch.attempt.keys[&hash].clone();
+            match lender.try_lock(&key.borrow()).map(|grant| batch.attempt.accept(hash, grant)) {
+                Some(locked) => batch.workspace().insert(key.borrow().bytes, Ok(locked)),
+                None => requests.push(key),
+            }
+        }
+        for key in requests {
+            let (to, clients) = (core.map.core_of(key.borrow().partition), Arc::clone(&batch.clients));
+            let request = LockRequest { batch: own, key, asker, clients, fails_fast: batch.attempt.fails_fast };
+            self.transactions.mailbox.send(to, Message::Lock(request));
+        }
+    }
+
+    fn run_pass(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>) {
+        batch.trace(core, "run");
+        let mut workspace = batch.take_workspace(Phase::OnThread);
+        let attempt = &mut batch.attempt;
+        attempt.passes += 1;
+        // No command may see a key that has expired.
+        let last_ms = attempt.first_expiry_ms.map_or(u64::MAX, |expiry_ms| expiry_ms - 1);
+        let now_ms = *attempt.now_ms.insert(attempt.now_ms.unwrap_or(core.now.unix_ms).min(last_ms));
+        if batch.is_long {
+            self.worker.queue_pass(LongPass::new(core, batch.number, workspace, now_ms));
+            self.pass_thread(core);
+            return self.transactions.batches.keep(batch);
+        }
+        let mut lender = self.lender(core, BatchRef { core: core.number, number: batch.number });
+        let lock = &mut |name: &[u8]| {
+            let key = lender.locate(name).filter(|_| attempt.copied_bytes <= COPIED_BYTES_MAX)?;
+            let grant = lender.try_lock(&key)?;
+            attempt.keys.insert(key.hash, OwnedKey::of(&key));
+            Some(attempt.accept(key.hash, grant))
+        };
+        core.start_timing();
+        let needs = workspace.run(Scope { now_ms, ..core.scope(None) }, lock);
+        batch.phase = Phase::Locking(workspace);
+        self.after_pass(core, batch, needs);
+    }
+
+    pub(super) fn after_pass(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>, needs: Option<Needs>) {
+        let has_ended = batch.workspace().ended() > 0;
+        let is_slow = |needs: &Needs| needs.thread || needs.listing.is_some() || batch.attempt.passes >= PASSES_MAX;
+        let Some(needs) = needs.filter(|needs| !(has_ended && is_slow(needs))) else {
+            return self.commit_batch(core, batch);
+        };
+        if let Some((database, pattern)) = needs.listing {
+            self.unlock_all(core, &mut batch, Phase::Listing(database, pattern.clone()));
+            batch.trace(core, "list");
+            self.transactions.mailbox.send_to_self(Message::Event(TransactionEvent::List {
+                token: batch.number,
+                database,
+                pattern,
+            }));
+            return self.transactions.batches.keep(batch);
+        }
+        let trees: Vec<_> = needs.trees.iter().map(|name| (name, batch.workspace().take_tree(name))).collect();
+        if has_ended && trees.iter().any(|(_, tree)| tree.obstacle.is_log_full) {
+            for (name, tree) in trees {
+                batch.workspace().put_tree(name, tree, None);
+            }
+            return self.commit_batch(core, batch);
+        }
+        for (name, tree) in trees {
+            let key = key_of(core, name);
+            if tree.obstacle.is_log_full {
+                batch.workspace().remove(name);
+                batch.attempt.locks.on_requeued(key.hash);
+            } else {
+                batch.attempt.fetches += 1;
+            }
+            self.send_to_participant(core, &key, Message::Fetch { hash: key.hash, tree });
+        }
+        for name in &needs.keys {
+            batch.attempt.want(&key_of(core, name));
+        }
+        batch.is_long |= needs.thread;
+        batch.attempt.progress_us = core.precise_ns() / 1000;
+        batch.trace(core, "lock");
+        self.transactions.batches.due.insert(batch.number);
+        self.transactions.batches.keep(batch);
+    }
+
+    pub(super) fn on_listed(&mut self, core: &mut Core, number: u64, keys: Result<Vec<Vec<u8>>, Vec<u8>>) {
+        let mut batch = self.transactions.batches.take(number);
+        let Phase::Listing(database, pattern) = &batch.phase else { unreachable!("the batch has asked for it") };
+        let refusal = match keys {
+            Ok(_) if batch.listings.len() >= LISTINGS_MAX => refusal(RefusalKind::Limit, TOO_MANY_LISTINGS),
+            Ok(keys) => {
+                batch.listings.push((*database, pattern.clone(), keys.into()));
+                return self.transactions.batches.restart(batch, 0);
+            }
+            Err(reply) => Refusal { kind: RefusalKind::Other, reply },
+        };
+        self.transactions.scheduler.put_back(batch.members.split_off(1));
+        self.end_batch(core, *batch, Some(&Ending::Refused(refusal)));
+    }
+
+    fn unlock_all(&mut self, core: &Core, batch: &mut TransactionBatch, next: Phase) {
+        for KeyResult { name, tree, .. } in batch.take_workspace(next).finish().1 {
+            self.send_unlock(core, &key_of(core, &name), tree);
+        }
+    }
+
+    /// Commits the transactions that have ended, and returns the others to the scheduler.
+    fn commit_batch(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>) {
+        let attempt = &batch.attempt;
+        // The cores of a node learn of its first peer one by one.
+        let has_joined = if core.cluster.is_alone { attempt.has_paxos_lock } else { attempt.has_local_lock };
+        if has_joined || attempt.has_expired_key() && batch.aborts < STRICT_ATTEMPTS {
+            self.unlock_all(core, &mut batch, Phase::Committing);
+            return self.retry_batch(core, batch, None);
+        }
+        let (endings, results) = batch.take_workspace(Phase::Committing).finish();
+        assert!(!endings.is_empty(), "a batch makes progress");
+        self.transactions.scheduler.put_back(batch.members.split_off(endings.len()));
+        batch.attempt.endings = endings;
+        let mut used = Vec::with_capacity(results.len());
+        for result in results {
+            let key = key_of(core, &result.name);
+            match result.usage {
+                KeyUse::Unused => self.send_unlock(core, &key, result.tree),
+                KeyUse::Read | KeyUse::Written => used.push((OwnedKey::of(&key), result)),
+            }
+        }
+        if used.is_empty() {
+            self.end_batch(core, *batch, None);
+        } else if core.cluster.is_alone {
+            batch.trace(core, "commit");
+            let own = BatchRef { core: core.number, number: batch.number };
+            self.transactions.batches.keep(batch);
+            self.commit_locally(core, own, used);
+        } else {
+            self.begin_voting(core, batch, used);
+        }
+    }
+
+    /// Repeats a batch that has had no effect and holds no lock, or else refuses it. Without a `reason`, a key has changed.
+    pub(super) fn retry_batch(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>, reason: Option<Refusal>) {
+        let deadline_us = *batch.deadline_us.get_or_insert(core.now_us() + RETRY_TIMEOUTS * core.timeout_us());
+        if batch.aborts >= ABORTS_MAX || batch.aborts >= STRICT_ATTEMPTS && core.now_us() >= deadline_us {
+            let reason = reason.unwrap_or_else(|| refusal(RefusalKind::Other, CHANGED_MEANWHILE));
+            return self.end_batch(core, *batch, Some(&Ending::Refused(reason)));
+        }
+        core.counts.add(Metric::TransactionRetries, batch.members.len() as u64);
+        let delay_us = if batch.aborts == 0 { 0 } else { core.next_random() % (BACKOFF_US << batch.aborts.min(5)) };
+        batch.aborts += 1;
+        batch.trace(core, "retry");
+        self.transactions.batches.restart(batch, core.now_us() + delay_us);
+    }
+
+    /// Repeats the first half of such a batch, so that only a transaction that is at fault gets the refusal.
+    pub(super) fn split_batch(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>, refusal: &Refusal) {
+        if batch.members.len() == 1 {
+            return self.end_batch(core, *batch, Some(&Ending::Refused(refusal.clone())));
+        }
+        self.transactions.scheduler.put_back(batch.members.split_off(batch.members.len() / 2));
+        batch.attempt.keys.clear();
+        self.transactions.batches.restart(batch, 0);
+    }
+
+    /// Lets the next batch with the same keys or clients begin, while this one waits for the disk.
+    pub(super) fn on_batch_released(&mut self, number: u64) {
+        let batch = self.transactions.batches.all.get_mut(&number).expect("a batch awaits its commit");
+        self.transactions.scheduler.release(&std::mem::take(&mut batch.resources));
+    }
+
+    /// Ends a standalone batch. With a `failure`, all its transactions end so.
+    pub(super) fn on_batch_decided(&mut self, core: &mut Core, number: u64, failure: Option<&Ending>) {
+        let batch = self.transactions.batches.take(number);
+        match failure {
+            Some(Ending::Refused(refusal)) if !batch.resources.is_empty() => self.split_batch(core, batch, refusal),
+            _ => self.end_batch(core, *batch, failure),
+        }
+    }
+
+    pub(super) fn end_batch(&mut self, core: &mut Core, batch: TransactionBatch, failure: Option<&Ending>) {
+        let mut endings = batch.attempt.endings.into_iter();
+        for member in batch.members {
+            let ending = failure.cloned().or_else(|| endings.next()).expect("a committed transaction has ended");
+            self.transactions.end(core, member, ending);
+        }
+        self.transactions.scheduler.release(&batch.resources);
+    }
+}

@@ -1,0 +1,220 @@
+//! The participant's vote in a cluster: it writes an intent for a changed key, and validates one that was only read (rules
+//! TX2 to TX4).
+//!
+//! Invariant: a key with an intent stays locked on its core until the decision.
+
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::cut_off::RequestOptions;
+use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
+use annulus_cluster::data_plane::event::{Event, Put};
+use annulus_cluster::transaction::decision::{Decision, Outcome};
+use annulus_engine::Disk;
+use annulus_object::value::transaction::{BatchId, Intent};
+use annulus_object::{Actor, Clock, Context, Dot, Write, value};
+
+use super::locks::HeldLock;
+use super::message::Message;
+use super::outcomes::outcome_of;
+use super::{CleanupWaiter, TransactionRequest};
+use crate::commands::consistency::Asker;
+use crate::commands::transaction::KeyResult;
+use crate::shard::core::Core;
+use crate::shard::execution::Execution;
+use crate::shard::execution::batch::{Batch, CommitMode};
+use crate::shard::execution::deferred::Folded;
+use crate::shard::execution::object::{ReadObject, without_evicted, without_flushed};
+use crate::shard::execution::own_writes::OwnWrite;
+use crate::shard::execution::paxos::{Round, WriteSet, write_for};
+use crate::shard::execution::quorum::{Written, put_request};
+use crate::shard::execution::request::Target;
+use crate::shard::execution::standalone::EngineKey;
+use crate::shard::execution::suspects::request_options;
+use crate::shard::execution::trees::OwnedKey;
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Vote {
+    pub(super) failure: Option<Failure>,
+    /// An acceptor has a plain version that the batch has not read.
+    pub(super) has_unread: bool,
+    /// The key may have an intent, so the participant awaits the decision.
+    pub(super) has_intent: bool,
+}
+
+/// A participant's intent.
+pub(super) struct Voting {
+    writers: Vec<u64>,
+    /// See [`OwnWrite::absent_from_ms`].
+    absent_from_ms: u64,
+    dot: Option<Dot>,
+}
+
+/// A tombstone that discards no write under last-writer-wins.
+const NO_VALUE: Write<'static> =
+    Write { value_dot: Some(Dot::new(Clock::ZERO.next(), Actor::CLAIMS)), ..Write::DELETE };
+
+/// The write that commits an object's state. If clients have yet to choose between siblings, it comes with a context that
+/// spares them.
+pub(in crate::shard::execution) fn rewrite_keeping_siblings<'a>(
+    object: &ReadObject<'a>,
+) -> (Write<'a>, Option<Context>) {
+    let live = || object.siblings().filter(|sibling| sibling.is_live(object.now_ms));
+    let own = live().find(|sibling| sibling.dot.actor == Actor::CLAIMS);
+    // An older value must not outlast a SET that expires (rule S16).
+    if !object.has_rivals() || object.is_folded() || own.is_some() && !object.is_persistent() {
+        return (object.latest().map_or(NO_VALUE, |_| object.rewrite_with_birth()), None);
+    }
+    let kept: Vec<Dot> = live().map(|sibling| sibling.dot).filter(|dot| dot.actor != Actor::CLAIMS).collect();
+    let mut context = object.context().without(&kept);
+    for sibling in object.siblings().filter(|sibling| sibling.dot.actor == Actor::CLAIMS) {
+        context.insert(sibling.dot);
+    }
+    let write = own.map_or(NO_VALUE, |own| Write {
+        value: own.value,
+        expires_at_ms: own.expires_at_ms,
+        value_dot: Some(own.value_dot_of_copy()),
+    });
+    (write, Some(context))
+}
+
+impl<D: Disk> Execution<D> {
+    pub(super) fn on_prepare(&mut self, core: &mut Core, id: Option<BatchId>, hash: u128, mut result: KeyResult) {
+        let mut held = self.transactions.locks.take(hash);
+        let HeldLock { round, object, reach, read_ms, voting, .. } = &mut *held;
+        let object = ReadObject::new(object, *read_ms);
+        let folded = Folded::of(&object, *read_ms);
+        let (object, writers) = (object.with(folded.as_ref()), std::mem::take(&mut result.writers));
+        let WriteSet { change, value_dot, .. } = self.encode_result(core, round, object, result);
+        let after = write_for(round.target(), &object, &change, value_dot);
+        if self.has_vanished(core, round, &object, after) {
+            return self.vote(core, held, Vote { failure: Some(Failure::Busy), ..Vote::default() });
+        }
+        let (before, sparing) = rewrite_keeping_siblings(&object);
+        round.keeps_siblings = sparing.is_some();
+        let context = sparing.unwrap_or_else(|| object.context());
+        let is_chosen = (*reach == Reach::Owners || object.latest().is_none())
+            && !matches!(round.intent, Some(Outcome::Unlisted(_)));
+        match (after, id) {
+            (Some(after), Some(id)) => {
+                let mut intent = Intent::new(id, round.target().key.bytes, object.context(), before, after).encode();
+                if round.precedes_checkpoint(&object) {
+                    value::set_stable(&mut intent);
+                }
+                // As in any round, only a new value competes with a plain write that has arrived since the prepare.
+                let birth = after.value_dot.or(object.visible().map(|shown| shown.made_by())).map(|birth| birth.clock);
+                let birth = birth.or(round.keeps_siblings.then(|| object.highest()));
+                let value_dot = birth.map(|birth| Dot::of_change(birth, core.now.unix_ms));
+                let absent_from_ms = after.value.map_or(OwnWrite::DELETED, |_| after.expires_at_ms);
+                *voting = Some(Voting { writers, absent_from_ms, dot: None });
+                self.write_under_lock(core, round, Write { value_dot, ..Write::value(&intent, 0) }, &context);
+            }
+            (Some(after), None) => {
+                assert!(mutated(Mutation::LoneWriteSkipsIntent), "a batch with changes has an id");
+                self.write_under_lock(core, round, after, &context);
+            }
+            (None, _) if !is_chosen && !mutated(Mutation::UnchosenReadNotRewritten) => {
+                self.write_under_lock(core, round, before, &context);
+            }
+            (None, _) if mutated(Mutation::ReadsNotValidated) => return self.vote(core, held, Vote::default()),
+            (None, _) => {
+                let token =
+                    self.operations.begin_transaction(core, &round.target().key, TransactionRequest::Vote(hash));
+                self.validate_round(core, round.prepare.take().expect("a lock votes once"), token, hash);
+            }
+        }
+        self.transactions.locks.keep(held);
+    }
+
+    /// Gives a change the stored form that a round of its own would, and leaves its tree to the cache.
+    fn encode_result(
+        &mut self,
+        core: &mut Core,
+        round: &mut Round,
+        object: ReadObject<'_>,
+        result: KeyResult,
+    ) -> WriteSet {
+        let name = OwnedKey::of(&round.target().key);
+        let key = name.borrow();
+        let stored = EngineKey::new(self.store.engine_mut(), &key, core.now.unix_ms);
+        let mut batch = Batch::new(core, CommitMode::Paxos, stored, &mut self.trees, &mut self.observers);
+        batch.source.object = Some(object);
+        batch.source.merges = result.additions.is_some();
+        batch.source.resume(result.tree);
+        batch.birth = object.visible().map(|shown| shown.made_by());
+        batch.change = result.change;
+        let mut write_set = batch.take_write_set(core, round, &object);
+        drop(batch);
+        self.encode(core, round, &object, &mut write_set, result.additions);
+        write_set
+    }
+
+    /// Whether a value was flushed or evicted since its lock, or has expired and would come back.
+    fn has_vanished(&self, core: &Core, round: &Round, object: &ReadObject<'_>, after: Option<Write<'_>>) -> bool {
+        let Some(shown) = object.visible() else { return false };
+        let current = without_evicted(object.encoded(), self.engine().eviction_horizon(round.target().key.partition));
+        let lives_on =
+            |after: Write<'_>| after.value.is_some() && !(1..=core.now.unix_ms).contains(&after.expires_at_ms);
+        *without_flushed(&current, core.cluster.view.dead) != *object.encoded()
+            || !shown.is_live(core.now.unix_ms) && after.is_some_and(lives_on)
+    }
+
+    fn write_under_lock(&mut self, core: &Core, round: &mut Round, write: Write<'_>, context: &Context) {
+        let (claim, target) = (round.prepare.take().expect("a lock votes once"), round.target());
+        let token = self.operations.begin_transaction(core, &target.key, TransactionRequest::Vote(round.hash));
+        let put = Put { context: Some(context), ..put_request(core, token, target, write) };
+        // A doubt only aborts the batch.
+        let options = request_options(core, target).with_if(RequestOptions::HAS_RECEIPT, true);
+        self.tell_with(core, Event::ClaimedPut { claim, put }, options);
+    }
+
+    pub(super) fn on_vote_answer(&mut self, core: &Core, hash: u128, answer: &Answer, effects: &Effects) {
+        let mut held = self.transactions.locks.take(hash);
+        let (dot, context, beside) = match answer {
+            Answer::Failed(failure) => {
+                return self.vote(core, held, Vote { failure: Some(*failure), ..Vote::default() });
+            }
+            Answer::Found { reach, .. } => {
+                return self.vote(core, held, Vote { has_unread: *reach != Reach::Owners, ..Vote::default() });
+            }
+            Answer::Written { dot, context, .. } => (*dot, context, None),
+            Answer::WrittenBeside { dot, context, newest } => (*dot, context, Some(*newest)),
+        };
+        self.on_key_rewritten(core, hash);
+        let has_unread = beside.is_some_and(|newest| !ReadObject::new(&held.object, held.read_ms).covers(newest));
+        if has_unread {
+            self.clean_after(&mut held.round);
+        }
+        if let Some(voting) = &mut held.voting {
+            voting.dot = Some(dot);
+            // The clients may get their replies before this core gets the decision.
+            let (own, target) =
+                (OwnWrite { dot, is_alone: true, absent_from_ms: voting.absent_from_ms }, held.round.target());
+            for client in &voting.writers {
+                let target = Target { asker: Asker { client: *client, ..target.asker }, ..target };
+                self.note_own_write(core, target, Written { own, context: effects.bytes(context) });
+            }
+        }
+        self.vote(core, held, Vote { has_unread, ..Vote::default() });
+    }
+
+    fn vote(&mut self, core: &Core, held: Box<HeldLock>, vote: Vote) {
+        let vote = Vote { has_intent: held.voting.is_some(), ..vote };
+        let message = Message::Voted { number: held.batch.number, hash: held.round.hash, vote };
+        self.transactions.mailbox.send(held.batch.core, message);
+        if vote.has_intent { self.transactions.locks.keep(held) } else { self.end_lock(core, &held) }
+    }
+
+    pub(super) fn on_finish(&mut self, core: &Core, id: BatchId, hash: u128, decision: Decision) {
+        let mut held = self.transactions.locks.take(hash);
+        let mut waiter = CleanupWaiter::Nobody;
+        if decision == Decision::Committed {
+            waiter = CleanupWaiter::Entry(held.batch);
+            match held.voting.as_ref().and_then(|voting| voting.dot) {
+                Some(dot) => self.transactions.cleanups.defer_checkpoint(&mut held.round, dot),
+                None => assert!(mutated(Mutation::CommitBeforeIntents), "a commit follows all its intents"),
+            }
+        }
+        self.transactions.outcomes.remember(id, outcome_of(decision));
+        self.transactions.cleanups.schedule(core, &held.round.target().key, waiter);
+        self.end_lock(core, &held);
+    }
+}

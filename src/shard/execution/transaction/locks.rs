@@ -1,0 +1,405 @@
+//! The participant's side of a lock (rule TX1). A lock is a task in its key's queue. It loads the key like any batch, lends
+//! a copy to the coordinator, and keeps the queue waiting. In a cluster it is a prepared CASPaxos round.
+//!
+//! Invariant: every request is answered once, and only the coordinator ends a lock that it was granted.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use annulus_cluster::data_plane::effect::{Failure, Reach};
+use annulus_cluster::paxos::Contention;
+use annulus_engine::{Disk, Key};
+use annulus_object::keyspace::{Conflicts, Keyspaces, Policy};
+use annulus_object::{Clock, Dot, Fullness};
+use smallvec::SmallVec;
+
+use super::intents::Voting;
+use super::message::{BatchRef, Message};
+use super::{CleanupWaiter, Transactions, locate, refusal, refusal_of};
+use crate::commands::call::{self, NotLoaded, Stop};
+use crate::commands::consistency::Asker;
+use crate::commands::detached::DetachedKey;
+use crate::commands::draft::Source;
+use crate::commands::paged::{OpenTree, Paging};
+use crate::commands::transaction::{LockedKey, Refusal, RefusalKind};
+use crate::node::core_map::CoreMap;
+use crate::shard::core::Core;
+use crate::shard::execution::acceptors::has_majority;
+use crate::shard::execution::batch::{CommitMode, Missing};
+use crate::shard::execution::merging::has_versions;
+use crate::shard::execution::object::ReadObject;
+use crate::shard::execution::paxos::Round;
+use crate::shard::execution::request::Target;
+use crate::shard::execution::standalone::EngineKey;
+use crate::shard::execution::task::{Job, Task};
+use crate::shard::execution::task_queues::BatchState;
+use crate::shard::execution::trees::{OwnedKey, TreeSource, paging};
+use crate::shard::execution::{Answers, Execution, Fetched};
+
+/// The interval between the renewals of an awaited lock.
+pub(super) const RENEWAL_US: u64 = 100_000;
+/// Other locks are renewed at about this many per interval, but each at least every so many intervals.
+const RENEWALS_MAX: u64 = 256;
+const INTERVALS_MAX: u64 = 20;
+
+pub(super) struct LockRequest {
+    pub(super) batch: BatchRef,
+    pub(super) key: OwnedKey,
+    pub(super) asker: Asker,
+    /// The read has to show the last writes of these clients.
+    pub(super) clients: Arc<[u64]>,
+    pub(super) fails_fast: bool,
+}
+
+/// A granted lock, as the coordinator sees it.
+pub(super) struct Grant {
+    pub(super) key: LockedKey,
+    pub(super) bytes: usize,
+    pub(super) expires_at_ms: Option<u64>,
+    pub(super) read_ms: u64,
+    pub(super) highest: Clock,
+    pub(super) is_local: bool,
+}
+
+impl Grant {
+    /// Copies a key, and moves its tree.
+    fn of<D: Disk>(
+        source: &mut TreeSource<'_, D>,
+        policy: &Policy,
+        fullness: Option<Fullness>,
+        read_ms: u64,
+    ) -> Result<Self, Stop> {
+        let object = source.object;
+        source.merges = policy.conflicts == Conflicts::Merge || object.is_some_and(|object| has_versions(&object));
+        let (bytes, expires_at_ms) = source.value()?.map_or((0, 0), |value| (value.bytes.len(), value.expires_at_ms));
+        let mut key = LockedKey {
+            source: DetachedKey::of(source),
+            default_ttl_ms: policy.default_expiry_ms(read_ms).saturating_sub(read_ms),
+            tracks_additions: source.merges && object.is_some(),
+            growth_limit: fullness.map(|fullness| source.growth_limit(fullness)),
+        };
+        key.source.tree = source.take_tree();
+        let highest = object.map_or(source.key.engine.clock(), |object| object.highest());
+        let expires_at_ms = (expires_at_ms != 0).then_some(expires_at_ms);
+        Ok(Self { key, bytes, expires_at_ms, read_ms, highest, is_local: object.is_none() })
+    }
+}
+
+/// A granted lock, as the participant sees it.
+pub(super) struct HeldLock {
+    pub(super) batch: BatchRef,
+    pub(super) round: Round,
+    /// The result of the prepare, without an intent.
+    pub(super) object: Vec<u8>,
+    pub(super) reach: Reach,
+    pub(super) read_ms: u64,
+    pub(super) voting: Option<Voting>,
+    is_awaited: bool,
+    renewed_us: u64,
+}
+
+impl HeldLock {
+    fn new(batch: BatchRef, round: Round, read_ms: u64) -> Box<Self> {
+        let (object, reach) = (Vec::new(), Reach::Owners);
+        Box::new(Self { batch, round, object, reach, read_ms, voting: None, is_awaited: false, renewed_us: 0 })
+    }
+}
+
+#[derive(Default)]
+struct KeyLocks {
+    /// The batches that hold or await the key, in order.
+    batches: SmallVec<[BatchRef; 1]>,
+    held: Option<Box<HeldLock>>,
+}
+
+/// The locks on a core's keys, by their hashes.
+#[derive(Default)]
+pub(super) struct Locks {
+    keys: BTreeMap<u128, KeyLocks>,
+    next_renewal_us: u64,
+}
+
+impl Locks {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// Takes a held lock, until [`Locks::keep`] or [`Execution::end_lock`].
+    pub(super) fn take(&mut self, hash: u128) -> Box<HeldLock> {
+        self.keys.get_mut(&hash).and_then(|key| key.held.take()).expect("the coordinator holds the lock")
+    }
+
+    pub(super) fn keep(&mut self, held: Box<HeldLock>) {
+        let key = self.keys.get_mut(&held.round.hash).expect("the lock was requested");
+        assert!(key.held.replace(held).is_none(), "one batch holds a key");
+    }
+
+    fn remove(&mut self, hash: u128, batch: BatchRef) {
+        let Some(key) = self.keys.get_mut(&hash) else { return };
+        key.batches.retain(|other| *other != batch);
+        if key.batches.is_empty() {
+            self.keys.remove(&hash);
+        }
+    }
+}
+
+impl Transactions {
+    /// Whether a key's rounds bypass the admission window, which may be full of rounds that wait for the same batch.
+    pub(in crate::shard::execution) fn is_urgent(&self, hash: u128) -> bool {
+        self.locks.keys.contains_key(&hash) || self.reads.rereads_key(hash)
+    }
+
+    pub(super) fn refuse_lock(&mut self, batch: BatchRef, key: &Key<'_>, refusal: Refusal) {
+        self.locks.remove(key.hash, batch);
+        self.mailbox
+            .send(batch.core, Message::Locked { number: batch.number, key: OwnedKey::of(key), grant: Err(refusal) });
+    }
+
+    fn report(&mut self, batch: BatchRef, hash: u128, contention: Contention) {
+        self.mailbox.send(batch.core, Message::Contended { number: batch.number, hash, contention });
+    }
+
+    fn report_awaited(&mut self, hash: u128) {
+        if let Some(held) = self.locks.keys.get_mut(&hash).and_then(|key| key.held.as_mut())
+            && !std::mem::replace(&mut held.is_awaited, true)
+        {
+            let batch = held.batch;
+            self.report(batch, hash, Contention::Awaited);
+        }
+    }
+
+    /// Returns the tree of a locked key to its coordinator.
+    pub(in crate::shard::execution) fn on_tree_fetched(
+        &mut self,
+        hash: u128,
+        tree: Box<OpenTree>,
+        refusal: Option<Refusal>,
+    ) {
+        let BatchRef { core, number } = self.locks.keys[&hash].held.as_ref().expect("a lock outlasts its fetch").batch;
+        self.mailbox.send(core, Message::Fetched { number, hash, tree, refusal });
+    }
+}
+
+/// Locks the free keys of a standalone coordinator's own core at once, also in the middle of a script.
+pub(super) struct Lender<'a, D: Disk> {
+    execution: &'a mut Execution<D>,
+    batch: BatchRef,
+    /// `None` in a cluster.
+    keyspaces: Option<Arc<Keyspaces>>,
+    map: CoreMap,
+    paging: Paging,
+    now_ms: u64,
+}
+
+impl<D: Disk> Lender<'_, D> {
+    pub(super) fn locate<'n>(&self, name: &'n [u8]) -> Option<Key<'n>> {
+        self.keyspaces.is_some().then(|| locate(name, self.map.partitions(), &self.execution.engine().hash_key()))
+    }
+
+    pub(super) fn try_lock(&mut self, key: &Key<'_>) -> Option<Grant> {
+        let Execution { store, trees, tasks, observers, transactions, .. } = &mut *self.execution;
+        let policy = self.keyspaces.as_ref()?.policy(key.bytes);
+        if self.map.core_of(key.partition) != self.batch.core || tasks.state(key.hash).is_some() {
+            return None;
+        }
+        let fullness = store.engine().fullness();
+        let mut source = TreeSource::new(EngineKey::new(store.engine_mut(), key, self.now_ms), trees, self.paging);
+        source.generation = observers.watches.generation(key.hash);
+        let grant = Grant::of(&mut source, policy, fullness, self.now_ms).ok()?;
+        let task = Task::internal(Target { key: *key, asker: Asker::internal(), policy }, Job::Lock(self.batch));
+        let held = HeldLock::new(self.batch, Round::new(key.hash, [task].into(), CommitMode::Local), self.now_ms);
+        tasks.begin(key.hash, BatchState::Locked);
+        transactions.locks.keys.insert(key.hash, KeyLocks { batches: [self.batch].into(), held: Some(held) });
+        Some(grant)
+    }
+}
+
+impl<D: Disk> Execution<D> {
+    pub(super) fn lender(&mut self, core: &Core, batch: BatchRef) -> Lender<'_, D> {
+        let keyspaces = core.cluster.is_alone.then(|| Arc::clone(&core.cluster.keyspaces));
+        Lender {
+            execution: self,
+            batch,
+            keyspaces,
+            map: core.map.clone(),
+            paging: paging(core),
+            now_ms: core.now.unix_ms,
+        }
+    }
+
+    pub(super) fn on_lock(&mut self, core: &Core, request: &LockRequest) {
+        let (batch, key) = (request.batch, request.key.borrow());
+        let writes =
+            request.clients.iter().filter_map(|client| Some((self.own_writes.last(*client, key.hash)?.dot, *client)));
+        let asker = Asker { client: writes.max().map_or(request.asker.client, |(_, client)| client), ..request.asker };
+        let target = Target { key, asker, policy: core.cluster.keyspaces.policy(key.bytes) };
+        if request.fails_fast && !core.cluster.is_alone && !has_majority(core, target) {
+            return self.transactions.refuse_lock(batch, &key, refusal_of(Failure::NoReplicas));
+        }
+        self.tasks.push(Task::internal(target, Job::Lock(batch)));
+        let batches = &mut self.transactions.locks.keys.entry(key.hash).or_default().batches;
+        batches.push(batch);
+        if batches.len() > 1 || self.tasks.of(key.hash).contention == Some(Contention::Blocked) {
+            self.transactions.report(batch, key.hash, Contention::Blocked);
+            self.transactions.report_awaited(key.hash);
+        }
+    }
+
+    /// Handles a notice about a key's current round.
+    pub(in crate::shard::execution) fn on_contention(&mut self, hash: u128, contention: Contention) {
+        if self.tasks.state(hash).is_none() {
+            return;
+        }
+        self.tasks.of(hash).contention = Some(contention);
+        match (contention, self.transactions.locks.keys.get(&hash).map(|key| key.batches[0])) {
+            (Contention::Blocked, Some(first)) => self.transactions.report(first, hash, contention),
+            (Contention::Blocked, None) => {}
+            (Contention::Awaited, _) => self.transactions.report_awaited(hash),
+        }
+    }
+
+    /// Grants the lock of a round: on the object that it has prepared, or else on the engine's record.
+    pub(in crate::shard::execution) fn grant_lock(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        round: Round,
+        prepared: Option<(ReadObject<'_>, Reach)>,
+        fetched: Option<&Fetched>,
+    ) {
+        let Job::Lock(batch) = round.tasks[0].job else { unreachable!("the round is a lock") };
+        let (hash, object) = (round.hash, prepared.map(|(object, _)| object));
+        let grant = match self.copy_key(core, &round, object, fetched) {
+            Ok(Ok(grant)) => grant,
+            Ok(Err(refusal)) => {
+                self.release(core, &round);
+                self.on_job_failed(&round.tasks[0], refusal);
+                return self.tasks.end_batch(hash);
+            }
+            Err(missing) => return self.postpone_lock(core, answers, round, missing),
+        };
+        let key = OwnedKey::of(&round.target().key);
+        let mut held = HeldLock::new(batch, round, core.now.unix_ms);
+        if let Some((object, reach)) = prepared {
+            held.object = object.encoded().to_vec();
+            held.reach = reach;
+            held.renewed_us = core.now_us();
+        }
+        let (queue, transactions) = (self.tasks.of(hash), &mut self.transactions);
+        queue.enter(BatchState::Locked);
+        transactions.locks.keep(held);
+        transactions
+            .mailbox
+            .send(batch.core, Message::Locked { number: batch.number, key, grant: Ok(Box::new(grant)) });
+        if queue.contention == Some(Contention::Awaited) || transactions.locks.keys[&hash].batches.len() > 1 {
+            transactions.report_awaited(hash);
+        }
+    }
+
+    fn copy_key(
+        &mut self,
+        core: &Core,
+        round: &Round,
+        object: Option<ReadObject<'_>>,
+        fetched: Option<&Fetched>,
+    ) -> Result<Result<Grant, Refusal>, Missing> {
+        if object.is_some_and(|object| object.needs_fold()) {
+            return Err(Missing::Fold);
+        }
+        let (Target { key, policy, .. }, stops, now_ms) = (round.target(), round.tasks[0].stops, core.now.unix_ms);
+        let fullness = match round.prepare {
+            Some(prepare) => self.replication.fullness_of_round(prepare, key.hash),
+            None => self.engine().fullness(),
+        };
+        let stored = EngineKey::new(self.store.engine_mut(), &key, now_ms).with_fetched(fetched);
+        let mut source = TreeSource::new(stored, &mut self.trees, paging(core));
+        source.object = object;
+        source.generation = self.observers.watches.generation(key.hash);
+        source.never_waits = stops.has_waited;
+        source.awaited_patch = stops.oldest_patch;
+        match Grant::of(&mut source, policy, fullness, now_ms) {
+            Ok(mut grant) => {
+                let value_dot =
+                    |object: ReadObject<'_>| Some(Dot::of_change(object.visible()?.made_by().clock, now_ms));
+                grant.key.source.new_id = object.map(|object| source.new_id(core, value_dot(object)));
+                Ok(Ok(grant))
+            }
+            Err(stop) => {
+                let mut reply = Vec::new();
+                let missing = |NotLoaded| source.key.plan.take().map_or(Missing::Fold, Missing::Record);
+                call::stopped(stop, &mut reply, 0).map_err(missing)?;
+                Ok(Err(Refusal { kind: RefusalKind::Other, reply }))
+            }
+        }
+    }
+
+    fn postpone_lock(&mut self, core: &mut Core, answers: &mut impl Answers, mut round: Round, missing: Missing) {
+        self.release(core, &round);
+        if !matches!(missing, Missing::Fold) {
+            self.suspend(core, answers, round, missing);
+        } else if self.discard_run(core, answers, &mut round) {
+            let fold = self.transactions.cleanups.task(core, round.target().key, CleanupWaiter::Nobody);
+            round.tasks.push_front(fold);
+            self.tasks.retry(round.hash, round.tasks);
+        }
+    }
+
+    /// Fetches pages under the lock, or a busy tree could change before each pass. A checkpoint needs a round of its own.
+    pub(super) fn on_fetch(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        hash: u128,
+        mut tree: Box<OpenTree>,
+    ) {
+        let mut held = self.transactions.locks.take(hash);
+        if tree.obstacle.is_log_full {
+            self.tasks.of(hash).enter(BatchState::Loading);
+            return self.postpone_lock(core, answers, held.round, Missing::Tree(tree, None));
+        }
+        let task = &mut held.round.tasks[0];
+        core.start_timing();
+        let (prepared, partition) = (self.prepare_fetch(core, task, &mut tree), task.target().key.partition);
+        task.stops.count_fetch(core);
+        self.transactions.locks.keep(held);
+        match prepared {
+            Ok(()) => self.fetch(hash, partition, tree),
+            Err(text) => self.transactions.on_tree_fetched(hash, tree, Some(refusal(RefusalKind::Other, &text))),
+        }
+    }
+
+    /// Ends a lock, and takes back its tree.
+    pub(super) fn unlock(&mut self, core: &Core, hash: u128, tree: Option<Box<OpenTree>>) {
+        if let Some(tree) = tree {
+            self.trees.cache.put(hash, tree);
+        }
+        let held = self.transactions.locks.take(hash);
+        self.end_lock(core, &held);
+    }
+
+    pub(super) fn end_lock(&mut self, core: &Core, held: &HeldLock) {
+        self.release(core, &held.round);
+        self.transactions.locks.remove(held.round.hash, held.batch);
+        self.tasks.end_batch(held.round.hash);
+    }
+
+    pub(super) fn renew_locks(&mut self, core: &Core) {
+        let (locks, now_us) = (&mut self.transactions.locks, core.now_us());
+        if now_us < locks.next_renewal_us || core.cluster.is_alone {
+            return;
+        }
+        locks.next_renewal_us = now_us + RENEWAL_US / 4;
+        let intervals = (1 + locks.keys.len() as u64 / RENEWALS_MAX).min(INTERVALS_MAX);
+        let mut due = Vec::new();
+        for held in locks.keys.values_mut().filter_map(|key| key.held.as_mut()) {
+            if now_us >= held.renewed_us + RENEWAL_US * if held.is_awaited { 1 } else { intervals } {
+                held.renewed_us = now_us;
+                due.extend(held.round.prepare.map(|prepare| (prepare, held.round.hash)));
+            }
+        }
+        for (prepare, hash) in due {
+            self.renew_lease(core, prepare, hash);
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! The messages between a coordinator and the other cores of its node. A core also sends them to itself.
+//!
+//! Invariant: the messages from one core to another arrive in order, and none is lost or waits for capacity.
+
+use std::collections::VecDeque;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use annulus_cluster::base::ids::ClientToken;
+use annulus_cluster::paxos::Contention;
+use annulus_cluster::transaction::decision::{Decision, Outcome};
+use annulus_object::value::transaction::BatchId;
+
+use super::intents::Vote;
+use super::local_commit::LocalMessage;
+use super::locks::{Grant, LockRequest};
+use super::{TransactionEvent, Transactions};
+use crate::commands::paged::OpenTree;
+use crate::commands::transaction::{KeyResult, Refusal, Transaction};
+use crate::shard::execution::trees::OwnedKey;
+
+/// An attempt of a batch, within its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::shard::execution) struct BatchRef {
+    pub(super) core: u16,
+    pub(super) number: u64,
+}
+
+/// A `number` is that of an attempt on the receiving core, which may have ended it. A `hash` is that of a key.
+#[rustfmt::skip]
+pub(super) enum Message {
+    Submit { transaction: Arc<Transaction>, origin: u16, ticket: u64 },
+    Event(TransactionEvent),
+    Listed { number: u64, keys: Result<Vec<Vec<u8>>, Vec<u8>> },
+    Lock(LockRequest),
+    Locked { number: u64, key: OwnedKey, grant: Result<Box<Grant>, Refusal> },
+    Contended { number: u64, hash: u128, contention: Contention },
+    /// If the tree needs a checkpoint, the key is released for that, and `Locked` follows in place of `Fetched`.
+    Fetch { hash: u128, tree: Box<OpenTree> },
+    Fetched { number: u64, hash: u128, tree: Box<OpenTree>, refusal: Option<Refusal> },
+    Unlock { hash: u128, tree: Option<Box<OpenTree>> },
+    Local(LocalMessage),
+    /// A batch without changes has no id.
+    Prepare { id: Option<BatchId>, hash: u128, result: Box<KeyResult> },
+    Voted { number: u64, hash: u128, vote: Vote },
+    /// The result of the batch's round on its commit record; `None` if no write was sent.
+    Decided { number: u64, decision: Option<Decision> },
+    Finish { id: BatchId, hash: u128, decision: Decision },
+    Clean { key: OwnedKey, batch: BatchRef },
+    Cleaned { number: u64, is_clean: bool },
+    /// To the core of the batch's commit record, which learns the outcome as `Resolved`, and answers with `Inquired`.
+    Inquire { id: BatchId, origin: u16 },
+    Resolved { id: BatchId, outcome: Option<Outcome> },
+    Inquired { id: BatchId, outcome: Option<Outcome> },
+    /// The round that repeats a plain read has ended.
+    Reread { token: ClientToken, is_chosen: bool },
+}
+
+/// A message for another core. The released `Mesh`, which carries it, is unwind safe.
+pub(in crate::shard) struct Envelope(AssertUnwindSafe<Message>);
+
+pub(super) struct Mailbox {
+    core: u16,
+    own: VecDeque<Message>,
+    outgoing: Vec<(u16, Envelope)>,
+}
+
+impl Mailbox {
+    pub(super) fn new(core: u16) -> Self {
+        Self { core, own: VecDeque::new(), outgoing: Vec::new() }
+    }
+
+    pub(super) fn send(&mut self, to: u16, message: Message) {
+        match to == self.core {
+            true => self.own.push_back(message),
+            false => self.outgoing.push((to, Envelope(AssertUnwindSafe(message)))),
+        }
+    }
+
+    pub(super) fn send_to_self(&mut self, message: Message) {
+        self.own.push_back(message);
+    }
+
+    pub(super) fn next_own(&mut self) -> Option<Message> {
+        self.own.pop_front()
+    }
+
+    #[inline]
+    pub(super) fn has_messages(&self) -> bool {
+        !self.own.is_empty() || !self.outgoing.is_empty()
+    }
+}
+
+impl Transactions {
+    pub(in crate::shard) fn receive(&mut self, envelopes: Vec<Envelope>) {
+        self.mailbox.own.extend(envelopes.into_iter().map(|Envelope(AssertUnwindSafe(message))| message));
+    }
+
+    /// Takes the messages for other cores.
+    pub(in crate::shard) fn drain_outgoing(&mut self) -> impl Iterator<Item = (u16, Envelope)> {
+        self.mailbox.outgoing.drain(..)
+    }
+}

@@ -1,0 +1,159 @@
+//! Groups a coordinator's waiting transactions into batches (rules TX14 and TX16). A transaction waits while a batch has
+//! its client or one of its declared keys. All that need not wait share the next batch.
+//!
+//! Invariant: no transaction overtakes one with the same client or a common declared key.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+
+use annulus_engine::Disk;
+use annulus_object::BuildPassThrough;
+
+use super::message::Message;
+use super::{Timeline, TransactionEvent, Transactions, owned_key};
+use crate::commands::transaction::{Ending, Transaction};
+use crate::limits;
+use crate::node::telemetry::metrics::Metric;
+use crate::shard::core::Core;
+use crate::shard::execution::Execution;
+use crate::shard::execution::trees::OwnedKey;
+
+const BATCH_TRANSACTIONS_MAX: usize = 256;
+/// The most batches that a core coordinates at once.
+const BATCHES_MAX: usize = 32;
+/// The search for the next batch ends once the skipped transactions have so many keys and clients.
+const SKIPPED_MAX: usize = 4096;
+
+/// Why a core begins no batch (rule TX20).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::shard) enum Pause {
+    Flush,
+    Snapshot,
+    Join,
+}
+
+/// A transaction that has not ended.
+pub(super) struct Pending {
+    pub(super) transaction: Arc<Transaction>,
+    pub(super) keys: Vec<OwnedKey>,
+    origin: u16,
+    ticket: u64,
+    timeline: Timeline,
+}
+
+impl Pending {
+    /// The hashes of its client and its declared keys.
+    pub(super) fn resources(&self) -> impl Iterator<Item = u128> {
+        let client = u128::from(self.transaction.asker.client).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835);
+        std::iter::once(client).chain(self.keys.iter().map(|key| key.borrow().hash))
+    }
+
+    pub(super) fn trace(&mut self, core: &Core, phase: &'static str) {
+        if self.transaction.is_traced {
+            self.timeline.push((phase, core.precise_ns()));
+        }
+    }
+}
+
+type Resources = HashSet<u128, BuildPassThrough>;
+
+#[derive(Default)]
+pub(super) struct Scheduler {
+    waiting: VecDeque<Pending>,
+    /// The resources of the batches.
+    busy: Resources,
+    pauses: Vec<Pause>,
+    pub(super) is_due: bool,
+}
+
+impl Scheduler {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(super) fn push(&mut self, core: &Core, transaction: Arc<Transaction>, origin: u16, ticket: u64) {
+        // The workspace refuses a transaction beyond the limit, which needs no lock for that.
+        let names = transaction.keys.iter().filter(|_| transaction.keys.len() <= limits::TRANSACTION_KEYS_MAX);
+        let keys = names.map(|name| owned_key(core, name)).collect();
+        let mut pending = Pending { transaction, keys, origin, ticket, timeline: Vec::new() };
+        pending.trace(core, "queue");
+        self.waiting.push_back(pending);
+        self.is_due = true;
+    }
+
+    /// Takes back transactions that a batch has not run.
+    pub(super) fn put_back(&mut self, transactions: Vec<Pending>) {
+        for pending in transactions.into_iter().rev() {
+            self.waiting.push_front(pending);
+        }
+    }
+
+    pub(super) fn release(&mut self, resources: &[u128]) {
+        for resource in resources {
+            self.busy.remove(resource);
+        }
+        self.is_due = true;
+    }
+
+    /// The next batch, with its resources.
+    fn next_batch(&mut self) -> Option<(Vec<Pending>, Vec<u128>)> {
+        let (mut batch, mut skipped, mut reserved) = (Vec::<Pending>::new(), Vec::new(), Resources::default());
+        let (mut keys, mut looks) = (0, 0);
+        while batch.len() < BATCH_TRANSACTIONS_MAX
+            && looks < SKIPPED_MAX
+            && let Some(next) = self.waiting.pop_front()
+        {
+            let consistency = next.transaction.asker.consistency;
+            if batch.first().is_none_or(|first| first.transaction.asker.consistency == consistency)
+                && keys + next.keys.len() <= limits::TRANSACTION_KEYS_MAX
+                && !next.resources().any(|resource| self.busy.contains(&resource) || reserved.contains(&resource))
+            {
+                keys += next.keys.len();
+                batch.push(next);
+            } else {
+                looks += 1 + next.keys.len();
+                reserved.extend(next.resources());
+                skipped.push(next);
+            }
+        }
+        self.put_back(skipped);
+        let resources = batch.iter().flat_map(Pending::resources).filter(|it| self.busy.insert(*it)).collect();
+        (!batch.is_empty()).then_some((batch, resources))
+    }
+}
+
+impl Transactions {
+    pub(in crate::shard) fn pause(&mut self, reason: Pause, is_paused: bool) {
+        let scheduler = &mut self.scheduler;
+        scheduler.is_due |= !is_paused && scheduler.pauses.contains(&reason);
+        scheduler.pauses.retain(|other| *other != reason);
+        scheduler.pauses.extend(is_paused.then_some(reason));
+    }
+
+    /// Sends a transaction's result to the core that has submitted it.
+    pub(super) fn end(&mut self, core: &mut Core, mut pending: Pending, ending: Ending) {
+        let metric = match ending {
+            Ending::Done { .. } => Metric::TransactionCommits,
+            Ending::WatchFailed | Ending::Refused(_) => Metric::TransactionAborts,
+            Ending::InDoubt(_) => Metric::TransactionsInDoubt,
+        };
+        core.counts.add(metric, 1);
+        pending.trace(core, "reply");
+        let Pending { origin, ticket, timeline, .. } = pending;
+        self.mailbox.send(origin, Message::Event(TransactionEvent::Ended { ticket, ending, timeline }));
+    }
+}
+
+impl<D: Disk> Execution<D> {
+    pub(super) fn schedule_batches(&mut self, core: &mut Core) {
+        let Transactions { scheduler, batches, cleanups, .. } = &mut self.transactions;
+        if !std::mem::take(&mut scheduler.is_due) || !scheduler.pauses.is_empty() || cleanups.has_backlog() {
+            return;
+        }
+        while batches.len() < BATCHES_MAX
+            && let Some((members, resources)) = scheduler.next_batch()
+        {
+            batches.begin(core, members, resources);
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! The coordinator's side of two-phase commit (rules TX2 to TX6).
+//!
+//! Invariant: a batch asks for its entry only after all its intents are chosen and all its reads are validated.
+
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::effect::Failure;
+use annulus_cluster::transaction::decision::Decision;
+use annulus_engine::Disk;
+use annulus_object::value::transaction::BatchId;
+
+use super::commit_records::RecordChange;
+use super::coordinator::{Phase, STRICT_ATTEMPTS, TransactionBatch};
+use super::intents::Vote;
+use super::message::Message;
+use super::outcomes::outcome_of;
+use super::{refusal, refusal_of};
+use crate::commands::transaction::{Ending, KeyResult, KeyUse, RefusalKind};
+use crate::node::telemetry::metrics::Metric;
+use crate::shard::core::Core;
+use crate::shard::execution::Execution;
+use crate::shard::execution::trees::OwnedKey;
+
+/// The most votes in flight.
+const WINDOW: usize = 256;
+/// The bytes of the names in one entry of a commit record.
+const NAME_BYTES_MAX: usize = 4 << 20;
+
+const TOO_LARGE: &str = "ERR a key's old and new value exceed one record together, or the names of the changed keys \
+    exceed 4 MiB; nothing was changed: make the transaction smaller";
+const IN_DOUBT: &[u8] =
+    b"-INDOUBT too few nodes have confirmed the commit in time; all of the transaction takes effect \
+    or none: read before retrying\r\n";
+
+/// Why a batch aborts.
+#[derive(Clone, Copy)]
+enum Veto {
+    Conflict,
+    Failed(Failure),
+}
+
+pub(super) struct Votes {
+    id: Option<BatchId>,
+    unsent: Vec<(OwnedKey, KeyResult)>,
+    in_flight: usize,
+    intents: Vec<OwnedKey>,
+    veto: Option<Veto>,
+}
+
+fn votes_of(phase: &mut Phase) -> &mut Votes {
+    let Phase::Voting(votes) = phase else { unreachable!("the batch is voting") };
+    votes
+}
+
+impl<D: Disk> Execution<D> {
+    pub(super) fn begin_voting(
+        &mut self,
+        core: &mut Core,
+        mut batch: Box<TransactionBatch>,
+        mut keys: Vec<(OwnedKey, KeyResult)>,
+    ) {
+        batch.attempt.keys = keys.iter().map(|(key, _)| (key.borrow().hash, key.clone())).collect();
+        if mutated(Mutation::ValidationBeforeLastLock) && batch.attempt.passes > 1 {
+            let declared = &batch.members[0].transaction.keys;
+            for (key, result) in keys.extract_if(.., |(_, it)| it.usage == KeyUse::Read && declared.contains(&it.name))
+            {
+                self.send_unlock(core, &key.borrow(), result.tree);
+            }
+        }
+        let written = || keys.iter().filter(|(_, result)| result.usage == KeyUse::Written);
+        let is_too_large = written().map(|(_, result)| result.name.len()).sum::<usize>() > NAME_BYTES_MAX;
+        let needs_id = written().count() > usize::from(mutated(Mutation::LoneWriteSkipsIntent));
+        let id = needs_id.then(|| self.new_batch_id(core, batch.attempt.highest));
+        if let Some(id) = id {
+            self.transactions.outcomes.begin_own(id);
+        }
+        let veto = is_too_large.then_some(Veto::Failed(Failure::TooLarge));
+        batch.phase = Phase::Voting(Votes { id, unsent: keys, in_flight: 0, intents: Vec::new(), veto });
+        batch.trace(core, "prepare");
+        self.continue_voting(core, batch);
+    }
+
+    pub(super) fn on_voted(&mut self, core: &mut Core, number: u64, hash: u128, vote: Vote) {
+        let mut batch = self.transactions.batches.take(number);
+        let votes = votes_of(&mut batch.phase);
+        votes.in_flight -= 1;
+
+        if vote.has_intent {
+            votes.intents.push(batch.attempt.keys[&hash].clone());
+        }
+        let is_strict = batch.aborts < STRICT_ATTEMPTS;
+        core.counts.add(Metric::TransactionRaces, (vote.has_unread && !is_strict).into());
+        let is_conflict = vote.has_unread && is_strict && !mutated(Mutation::PlainWriteIgnored);
+        let failure = vote.failure.filter(|_| !(vote.has_intent && mutated(Mutation::CommitBeforeIntents)));
+        votes.veto = votes.veto.or(failure.map(Veto::Failed)).or(is_conflict.then_some(Veto::Conflict));
+        self.continue_voting(core, batch);
+    }
+
+    fn continue_voting(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>) {
+        let votes = votes_of(&mut batch.phase);
+        while let Some((key, result)) = votes.unsent.pop_if(|_| votes.in_flight < WINDOW) {
+            let key = key.borrow();
+            if votes.veto.is_some() {
+                self.send_unlock(core, &key, result.tree);
+            } else {
+                votes.in_flight += 1;
+                self.send_to_participant(
+                    core,
+                    &key,
+                    Message::Prepare { id: votes.id, hash: key.hash, result: Box::new(result) },
+                );
+            }
+        }
+        match votes.id.filter(|_| !votes.intents.is_empty()) {
+            _ if votes.in_flight > 0 => {}
+            _ if votes.veto.is_some() => return self.decide(core, batch, Decision::Aborted),
+            None => return self.decide(core, batch, Decision::Committed),
+            Some(id) => {
+                let keys = votes.intents.iter().map(|key| key.borrow().bytes.to_vec()).collect();
+                let commit = RecordChange::Commit { number: batch.number, keys };
+                self.transactions.records.request(core, id, commit);
+                batch.trace(core, "commit");
+            }
+        }
+        self.transactions.batches.keep(batch);
+    }
+
+    pub(super) fn on_decided(&mut self, core: &mut Core, number: u64, decision: Option<Decision>) {
+        let mut batch = self.transactions.batches.take(number);
+        votes_of(&mut batch.phase).veto = decision.is_none().then_some(Veto::Failed(Failure::NoReplicas));
+        self.decide(core, batch, decision.unwrap_or(Decision::Aborted));
+    }
+
+    fn decide(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>, decision: Decision) {
+        let votes = votes_of(&mut batch.phase);
+        if let Some(id) = votes.id {
+            self.transactions.mailbox.send_to_self(Message::Resolved { id, outcome: outcome_of(decision) });
+            for key in votes.intents.iter().map(OwnedKey::borrow) {
+                self.send_to_participant(core, &key, Message::Finish { id, hash: key.hash, decision });
+            }
+            if decision == Decision::Committed && !votes.intents.is_empty() {
+                self.transactions.cleanups.await_keys(batch.number, id, votes.intents.len(), RecordChange::Remove);
+            }
+        }
+        match (decision, votes.veto) {
+            (Decision::Committed, _) => self.end_batch(core, *batch, None),
+            (Decision::InDoubt, _) => self.end_batch(core, *batch, Some(&Ending::InDoubt(IN_DOUBT.to_vec()))),
+            (Decision::Aborted, None | Some(Veto::Conflict)) => self.retry_batch(core, batch, None),
+            (Decision::Aborted, Some(Veto::Failed(failure))) => match failure {
+                Failure::TooLarge => self.split_batch(core, batch, &refusal(RefusalKind::Limit, TOO_LARGE)),
+                Failure::TooManySiblings | Failure::OutOfMemory | Failure::DiskFull => {
+                    self.split_batch(core, batch, &refusal_of(failure));
+                }
+                _ => self.retry_batch(core, batch, Some(refusal_of(failure))),
+            },
+        }
+    }
+}

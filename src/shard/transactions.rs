@@ -1,0 +1,38 @@
+//! Runs a core's transactions, and carries their messages to the other cores.
+
+use annulus_engine::Disk;
+
+use super::Shard;
+use super::execution::transaction::TransactionEvent;
+
+/// The most exchanges between transactions and the replication protocol before other work gets its turn.
+const STEPS_MAX: usize = 4;
+
+impl<D: Disk> Shard<D> {
+    #[inline]
+    pub(super) fn step_transactions(&mut self) {
+        if !self.execution.transactions.is_idle() {
+            self.run_transactions();
+        }
+    }
+
+    fn run_transactions(&mut self) {
+        for _ in 0..STEPS_MAX {
+            let (core, execution, mut way) = self.layers();
+            execution.step_transactions(core, &mut way);
+            while let Some(event) = self.execution.transactions.next_event() {
+                self.on_transaction_event(event);
+            }
+            let (core, execution, mut way) = self.layers();
+            execution.carry_out(core, &mut way);
+            for (to, envelope) in execution.transactions.drain_outgoing() {
+                way.routing.mesh.send_envelope(to, envelope);
+            }
+            if !execution.transactions.has_due() {
+                return;
+            }
+        }
+    }
+
+    fn on_transaction_event(&mut self, _event: TransactionEvent) {}
+}
