@@ -2,7 +2,7 @@
 
 use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::data_plane::event::Quorum;
-use annulus_engine::{Disk, Key};
+use annulus_engine::Key;
 use annulus_net::resp::Protocol;
 use annulus_object::Write;
 use annulus_object::keyspace::Policy;

@@ -6,6 +6,7 @@
 //!
 //! Invariant: a read that lacks its connection's last write ends with an error, not with an older value.
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::{ClientToken, NodeId};
 use annulus_cluster::base::limits::carrying_us;
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
@@ -15,7 +16,7 @@ use annulus_engine::Disk;
 use annulus_net::resp::writer;
 use annulus_object::keyspace::Policy;
 use annulus_object::value::transaction::Intent;
-use annulus_object::{Dot, Write, lww, value};
+use annulus_object::{Actor, Clock, Context, Dot, Write, lww, value};
 
 use super::batch::{Batch, CommitMode, Missing};
 use super::conflict::Conflict;
@@ -183,7 +184,7 @@ impl<D: Disk> Execution<D> {
                 context: Some(&seen.context),
                 own_last: seen.own,
                 is_repeatable: *is_repeatable,
-                ..put_request(core, token, request.target(), *write)
+                ..put_request(core, token, request.target(), dated_by_context(core, request, *write, &seen.context))
             },
         };
         self.tell_with(core, Event::Put(put), request_options(core, request.target()));
@@ -428,6 +429,24 @@ impl<D: Disk> Execution<D> {
             Some(newest) => self.resolve_conflict(blind.command, blind.reply, Conflict { own, newest }),
             None => self.finish(core, answers, id, to, &blind.reply),
         }
+    }
+}
+
+/// A delete with a context is only as new as the versions that it has seen, so that a rollback keeps later ones (rule TX18).
+fn dated_by_context<'a>(core: &Core, request: &Request<'_>, write: Write<'a>, seen: &Context) -> Write<'a> {
+    if write.value.is_some()
+        || request.policy.is_lww()
+        || core.cluster.is_alone
+        || !core.cluster.view.routes.supports(Feature::Transactions)
+    {
+        return write;
+    }
+    Write {
+        value_dot: Some(Dot::new(
+            Clock::from_unix_ms(seen.highest().unix_ms().min(core.now.unix_ms) + 1, 0),
+            Actor::CLAIMS,
+        )),
+        ..write
     }
 }
 

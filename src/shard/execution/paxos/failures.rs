@@ -1,6 +1,6 @@
 //! The end of a round whose read or write has failed: it is repeated, settled by its receipt, or answered with an error.
 //!
-//! Invariant: a round is repeated or refused only if it has sent no write.
+//! Invariant: a round is repeated or refused only if it has sent no client's write.
 
 use std::collections::VecDeque;
 
@@ -62,7 +62,8 @@ impl<D: Disk> Execution<D> {
             return self.end_tasks(round, |_, to, _| answers.reply(core, to, TOO_MANY_DEFERRED));
         }
         let (hash, first) = (round.hash, &round.tasks[0]);
-        let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy);
+        let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy)
+            || failure == Failure::InDoubt && matches!(first.job, Job::Cleanup(_));
         if failure == Failure::Busy || may_pass && is_bootstrapping(core, first.target()) {
             self.tasks.of(hash).extend_deadline(core);
         }

@@ -15,14 +15,15 @@ use annulus_object::value::transaction::{BatchId, CommitRecord};
 use super::commit_records::RecordChange;
 use super::message::{BatchRef, Message};
 use super::{Transactions, owned_key};
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::{Asker, Count};
 use crate::limits;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
+use crate::shard::execution::acceptors::has_majority;
 use crate::shard::execution::paxos::Round;
 use crate::shard::execution::request::Target;
 use crate::shard::execution::task::{Job, Task};
-use crate::shard::execution::trees::{OwnedKey, PendingCheckpoint};
+use crate::shard::execution::trees::{OwnedKey, PendingCheckpoint, majority_quorum};
 
 /// A cleanup waits this long for the key's next write, which makes it needless, and so much longer while the key is busy.
 const DELAY_US: u64 = 5_000;
@@ -114,8 +115,10 @@ impl Cleanups {
     /// The task of a cleanup, which the caller queues.
     pub(super) fn task(&mut self, core: &Core, key: Key<'_>, waiter: CleanupWaiter) -> Task {
         self.in_flight += 1;
-        let target = Target { key, asker: Asker::internal(), policy: core.cluster.keyspaces.policy(key.bytes) };
-        Task::internal(target, Job::Cleanup(waiter))
+        let (mut asker, majority) = (Asker::internal(), majority_quorum(core, key.partition).w);
+        asker.consistency.set(Count::R, majority);
+        asker.consistency.set(Count::W, majority);
+        Task::internal(Target { key, asker, policy: core.cluster.keyspaces.policy(key.bytes) }, Job::Cleanup(waiter))
     }
 
     pub(super) fn await_keys(&mut self, number: u64, id: BatchId, keys: usize, removal: RecordChange) {
@@ -196,8 +199,15 @@ impl<D: Disk> Execution<D> {
                 cleanups.push(key, waiter);
             }
         }
-        while let Some((key, waiter)) = cleanups.ready.pop_front_if(|_| cleanups.in_flight < IN_FLIGHT_MAX) {
-            self.tasks.push(cleanups.task(core, key.borrow(), waiter));
+        let transactions = &mut self.transactions;
+        while transactions.cleanups.in_flight < IN_FLIGHT_MAX
+            && let Some((key, waiter)) = transactions.cleanups.ready.pop_front()
+        {
+            let task = transactions.cleanups.task(core, key.borrow(), waiter);
+            match core.cluster.is_alone || has_majority(core, task.target()) {
+                true => self.tasks.push(task),
+                false => transactions.on_cleanup_ended(key.borrow().hash, waiter, false),
+            }
         }
     }
 

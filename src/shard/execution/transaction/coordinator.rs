@@ -41,6 +41,8 @@ const BACKOFF_US: u64 = 2_000;
 /// A batch that gets no lock for this long suspects a deadlock. The time doubles whenever it passes.
 const LOCK_TIMEOUT_US: u64 = 100_000;
 const COPIED_BYTES_MAX: usize = 256 << 20;
+/// The limit on keys bounds the sum of smaller values.
+const LARGE_VALUE_BYTES: usize = 1024;
 const LISTINGS_MAX: usize = 100;
 
 const TOO_LARGE: &str =
@@ -76,6 +78,8 @@ pub(super) struct Attempt {
     last_read_ms: u64,
     /// The highest clock of the versions that it has read.
     pub(super) highest: Clock,
+    /// The sizes of its large values, and their sum.
+    large_values: BTreeMap<u128, usize>,
     copied_bytes: usize,
     has_local_lock: bool,
     has_paxos_lock: bool,
@@ -96,7 +100,10 @@ impl Attempt {
         self.first_expiry_ms = self.first_expiry_ms.into_iter().chain(grant.expires_at_ms).min();
         self.last_read_ms = self.last_read_ms.max(grant.read_ms);
         self.highest = self.highest.max(grant.highest);
-        self.copied_bytes += grant.bytes;
+        if grant.bytes >= LARGE_VALUE_BYTES {
+            self.copied_bytes += grant.bytes;
+            self.copied_bytes -= self.large_values.insert(hash, grant.bytes).unwrap_or(0);
+        }
         self.has_local_lock |= grant.is_local;
         self.has_paxos_lock |= !grant.is_local;
         grant.key

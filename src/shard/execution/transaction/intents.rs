@@ -59,8 +59,11 @@ pub(in crate::shard::execution) fn rewrite_keeping_siblings<'a>(
 ) -> (Write<'a>, Option<Context>) {
     let live = || object.siblings().filter(|sibling| sibling.is_live(object.now_ms));
     let own = live().find(|sibling| sibling.dot.actor == Actor::CLAIMS);
-    // An older value must not outlast a SET that expires (rule S16).
-    if !object.has_rivals() || object.is_folded() || own.is_some() && !object.is_persistent() {
+    // An older value must not outlast a SET that expires (rule S16), nor hide a later copy of itself by a new dot.
+    let would_return = own.zip(object.shown()).is_some_and(|(own, shown)| {
+        !object.is_persistent() || shown.dot != own.dot && shown.made_by().clock == own.made_by().clock
+    });
+    if !object.has_rivals() || object.is_folded() || would_return {
         return (object.latest().map_or(NO_VALUE, |_| object.rewrite_with_birth()), None);
     }
     let kept: Vec<Dot> = live().map(|sibling| sibling.dot).filter(|dot| dot.actor != Actor::CLAIMS).collect();

@@ -150,6 +150,9 @@ impl<D: Disk> Execution<D> {
                 Failure::TooManySiblings | Failure::OutOfMemory | Failure::DiskFull => {
                     self.split_batch(core, batch, &refusal_of(failure));
                 }
+                _ if batch.aborts >= STRICT_ATTEMPTS && batch.members.len() > 1 => {
+                    self.split_batch(core, batch, &refusal_of(failure))
+                }
                 _ => self.retry_batch(core, batch, Some(refusal_of(failure))),
             },
         }
