@@ -14,6 +14,10 @@ pub const MOVED_EVERY_MS: u64 = 1000;
 pub(crate) const MOVED_FOLLOWS_MS: u64 = 100;
 /// Replies one client may have outstanding before its next commands wait.
 pub const SESSION_OUTSTANDING_MAX: usize = 4096;
+/// Transactions that one client may have in flight.
+pub(crate) const SESSION_TRANSACTIONS_MAX: usize = 1024;
+/// Bytes of the transactions that a core's clients have in flight. Above it further ones wait.
+pub(crate) const SUBMITTED_BYTES_MAX: usize = 64 << 20;
 /// Output bytes of one client above which its next commands wait until it has read some.
 pub const SESSION_OUTPUT_PAUSE_BYTES: usize = 4 << 20;
 /// Bytes of an incomplete request that each client may buffer, regardless of other clients' usage.

@@ -159,7 +159,7 @@ pub(crate) fn has_excerpts(row: &Row, args: Args<'_>) -> bool {
 }
 
 /// The commands of a unit, each with its arguments.
-fn commands(args: Args<'_>) -> impl Iterator<Item = (&'static Row, Args<'_>)> {
+pub(crate) fn commands(args: Args<'_>) -> impl Iterator<Item = (&'static Row, Args<'_>)> {
     let mut rest = &args[3..];
     std::iter::from_fn(move || {
         let (count, behind) = rest.split_first()?;
@@ -173,6 +173,22 @@ fn commands(args: Args<'_>) -> impl Iterator<Item = (&'static Row, Args<'_>)> {
 /// Whether a unit returns or checks its key's version.
 pub fn watches(args: Args<'_>) -> bool {
     !args[2].is_empty()
+}
+
+/// The version that a unit requires of its key.
+pub(crate) fn expected_version<'a>(args: Args<'a>) -> Option<&'a [u8]> {
+    args[2].strip_prefix(&[EXPECT])
+}
+
+/// The reply of a unit whose commands have run as a transaction.
+pub(crate) fn reply_of(replies: &[Vec<u8>]) -> Vec<u8> {
+    let mut out = Vec::new();
+    writer::array_header(&mut out, 1 + replies.len());
+    writer::bulk(&mut out, &[]);
+    for reply in replies {
+        writer::bulk(&mut out, reply);
+    }
+    out
 }
 
 /// Whether the reply of a unit has its key's version for later use.
@@ -200,7 +216,7 @@ fn run(call: &mut Call<'_>) -> Result<(), Stop> {
         return run_step(call);
     }
     let version = if watches(args) { call.key.version()? } else { Version::new() };
-    if args[2].strip_prefix(&[EXPECT]).is_some_and(|expected| *expected != *version) {
+    if expected_version(args).is_some_and(|expected| *expected != *version) {
         return call.reply.null();
     }
     writer::array_header(call.reply.out, 1 + commands(args).count());

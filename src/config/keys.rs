@@ -222,6 +222,11 @@ pub(super) const KEYS: &[Key] = &[
     ),
     key(
         "clients",
+        "transactions",
+        "`auto`, `strict` or `per-key`: which commands on several keys are [atomic](transactions.md)",
+    ),
+    key(
+        "clients",
         "sentinel-master",
         "the [master that SENTINEL names](sentinel.md): `any` node, one of this node's `zone`, or `self`",
     ),

@@ -90,6 +90,7 @@ fn value(config: &Config, key: &str) -> String {
         "subscriber-output-buffer-limit" => output_limit(runtime.subscriber_limit),
         "relaxed-commands" => runtime.relaxed_commands.to_string(),
         "command-order" => runtime.command_order.name().to_owned(),
+        "transactions" => runtime.transactions.name().to_owned(),
         "sentinel-master" => runtime.sentinel_master.name().to_owned(),
         "coalesce-requests" => parse::format_duration_or_zero(runtime.coalesce_requests),
         "shed-after" => parse::format_duration_or_zero(runtime.shed_after),

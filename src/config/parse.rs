@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::limits::ConfigLimits;
-use super::runtime::{CommandOrder, LogLevel, OutputLimit, SentinelMaster};
+use super::runtime::{CommandOrder, LogLevel, OutputLimit, SentinelMaster, TransactionMode};
 use super::source::Raw;
 use super::{Announce, Durability, WhenCutOff};
 
@@ -261,6 +261,11 @@ pub(super) fn when_cut_off(raw: &Raw) -> Result<WhenCutOff, String> {
 /// key or strict.
 pub(super) fn command_order(raw: &Raw) -> Result<CommandOrder, String> {
     one_of(raw, &CommandOrder::ALL, CommandOrder::name)
+}
+
+/// auto, strict or per-key.
+pub(super) fn transactions(raw: &Raw) -> Result<TransactionMode, String> {
+    one_of(raw, &TransactionMode::ALL, TransactionMode::name)
 }
 
 /// any, zone or self.

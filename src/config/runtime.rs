@@ -37,6 +37,8 @@ pub struct RuntimeConfig {
     pub relaxed_commands: bool,
     /// The order of a connection's commands, unless the connection asks for another.
     pub(crate) command_order: CommandOrder,
+    /// Which commands on several keys are atomic.
+    pub(crate) transactions: TransactionMode,
     /// The nodes that SENTINEL prefers as a client's master.
     pub(crate) sentinel_master: SentinelMaster,
     /// Under overload, commands that have waited this long are refused; zero = never.
@@ -90,6 +92,30 @@ impl CommandOrder {
     /// The order of that name, in any case.
     pub(crate) fn named(name: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|order| order.name().as_bytes().eq_ignore_ascii_case(name))
+    }
+}
+
+/// Which commands on several keys are atomic. Those that cannot run key by key always are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TransactionMode {
+    /// MULTI, MSETNX and combining commands, unless that would make them less available.
+    Auto,
+    /// All, also MSET, MGET and DEL.
+    Strict,
+    /// No others.
+    PerKey,
+}
+
+impl TransactionMode {
+    pub(crate) const ALL: [Self; 3] = [Self::Auto, Self::Strict, Self::PerKey];
+
+    /// As written in the configuration.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Auto => "auto",
+            Self::Strict => "strict",
+            Self::PerKey => "per-key",
+        }
     }
 }
 
@@ -153,6 +179,7 @@ impl Default for RuntimeConfig {
             },
             relaxed_commands: false,
             command_order: CommandOrder::Key,
+            transactions: TransactionMode::Auto,
             sentinel_master: SentinelMaster::Any,
             shed_after: Duration::ZERO,
             coalesce_requests: Duration::from_micros(100),
@@ -190,6 +217,7 @@ impl RuntimeConfig {
                 .unwrap_or(default.subscriber_limit),
             relaxed_commands: sources.get("relaxed-commands", parse::boolean)?.unwrap_or(default.relaxed_commands),
             command_order: sources.get("command-order", parse::command_order)?.unwrap_or(default.command_order),
+            transactions: sources.get("transactions", parse::transactions)?.unwrap_or(default.transactions),
             sentinel_master: sources.get("sentinel-master", parse::sentinel_master)?.unwrap_or(default.sentinel_master),
             shed_after: sources.get("shed-after", parse::shed_after)?.unwrap_or(default.shed_after),
             coalesce_requests: sources

@@ -89,6 +89,7 @@ busy-reply-threshold = 20
 latency-tracking = "no"
 relaxed-commands = true
 command-order = "strict"
+transactions = "per-key"
 sentinel-master = "zone"
 shed-after = "50ms"
 coalesce-requests = "20us"
@@ -154,6 +155,7 @@ rescue = true
     assert_eq!((runtime.latency_tracking, runtime.log_level), (false, LogLevel::Debug));
     assert!(runtime.relaxed_commands);
     assert_eq!(runtime.sentinel_master.name(), "zone");
+    assert_eq!(runtime.transactions.name(), "per-key");
     assert_eq!((runtime.command_order.name(), runtime.shed_after), ("strict", Duration::from_millis(50)));
     let output = OutputLimit { hard_bytes: 128 << 20, soft_bytes: 64 << 20, soft_seconds: 10 };
     assert_eq!(runtime.output_limit, output);

@@ -511,6 +511,14 @@ mutations! {
     Narrow:
     /// The commands behind a blocked pop run after their client has gone (B3).
     ClosedWaiterRunsOn = "closed-waiter-runs-on",
+    /// A pop takes from a later key without locking the earlier ones.
+    PopIgnoresEarlierKeys = "pop-ignores-earlier-keys",
+    /// A script that is repeated as a transaction loses its place on its declared key (TX16).
+    ScriptOvertaken = "script-overtaken",
+    /// A transaction has no order with the other commands of its connection (TX16).
+    TransactionUnordered = "transaction-unordered",
+    /// A transaction whose commit is in doubt runs again key by key (TX17).
+    PerKeyAfterDoubt = "per-key-after-doubt",
     /// A woken pop tries only the key that has woken it (B4).
     WokenPopSkipsKeys = "woken-pop-skips-keys",
 

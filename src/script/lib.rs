@@ -28,7 +28,7 @@ mod watchdog;
 
 pub use annulus_net::resp::Protocol;
 pub use interpreter::Interpreter;
-pub use script::{Script, Sha, sha, sha_from_hex, sha_to_hex};
+pub use script::{Footprint, Script, Sha, sha, sha_from_hex, sha_to_hex};
 pub use watchdog::Watchdog;
 
 /// The stack that a thread needs for the deepest recursion of a script. Only the part in use takes memory.

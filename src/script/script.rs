@@ -1,5 +1,7 @@
 //! A script as a node stores it: the source, its SHA-1 and the flags of its `#!lua` line.
 
+use std::sync::atomic::{AtomicU8, Ordering};
+
 /// The SHA-1 of a source. Clients name scripts by it.
 pub type Sha = [u8; 20];
 
@@ -29,6 +31,18 @@ pub fn sha_from_hex(hex: &[u8]) -> Option<Sha> {
     Some(sha)
 }
 
+/// What the host has learnt from a script's runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Footprint {
+    /// It has not run yet.
+    Unknown,
+    /// No run has needed more than its one declared key.
+    OneKey,
+    /// A run has needed more.
+    SeveralKeys,
+}
+
 /// A script that all cores can share. Each core compiles the script for itself.
 #[derive(Debug)]
 pub struct Script {
@@ -36,6 +50,7 @@ pub struct Script {
     source: Box<[u8]>,
     shebang_bytes: usize,
     may_write: bool,
+    footprint: AtomicU8,
 }
 
 impl Script {
@@ -50,7 +65,7 @@ impl Script {
         } else {
             (0, true)
         };
-        Ok(Self { sha: sha(source), source: source.into(), shebang_bytes, may_write })
+        Ok(Self { sha: sha(source), source: source.into(), shebang_bytes, may_write, footprint: AtomicU8::default() })
     }
 
     /// The SHA-1 of the whole source.
@@ -66,6 +81,20 @@ impl Script {
     /// `false` if the script has the flag `no-writes`. The host enforces the flag.
     pub fn may_write(&self) -> bool {
         self.may_write
+    }
+
+    /// The widest footprint that was recorded.
+    #[inline]
+    pub fn footprint(&self) -> Footprint {
+        [Footprint::Unknown, Footprint::OneKey, Footprint::SeveralKeys]
+            [usize::from(self.footprint.load(Ordering::Relaxed))]
+    }
+
+    /// Records the footprint of a run. Returns whether it is wider than all before.
+    #[inline]
+    pub fn widen_footprint(&self, footprint: Footprint) -> bool {
+        let new = footprint as u8;
+        self.footprint.load(Ordering::Relaxed) < new && self.footprint.fetch_max(new, Ordering::Relaxed) < new
     }
 
     /// The Lua code. The line feed of the `#!lua` line is kept, so that errors name the right line.

@@ -64,6 +64,9 @@ impl WayBack<'_> {
                 if let ReplyTo::Rounds { number } = merged.to() {
                     return self.routing.end_round(number, merged.into_parts());
                 }
+                if merged.to() == ReplyTo::Nobody {
+                    return self.routing.script_listings.on_gathered(gather, &merged);
+                }
                 if let ReplyTo::Listing { number } = merged.to() {
                     if let Some((to, keys)) =
                         self.routing.on_listing_replies(core, self.links, number, merged.into_parts())

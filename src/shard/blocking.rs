@@ -59,6 +59,9 @@ impl<D: Disk> Shard<D> {
         if signal.kind == SignalKind::Wake {
             return self.routing.wake(signal.waiter.client, signal.name);
         }
+        if signal.kind == SignalKind::Published {
+            return self.on_published(signal);
+        }
         let key = self.execution.key(signal.name, signal.partition(&self.core));
         let observers = &mut self.execution.observers;
         match signal.kind {
@@ -115,6 +118,7 @@ impl<D: Disk> Shard<D> {
     pub(super) fn tick_waiters(&mut self) {
         let Self { core, execution, links, .. } = self;
         execution.observers.waiters.tick(!core.cluster.is_alone, |key| watch_at_replica(core, links, key));
+        self.routing.script_listings.expire(self.core.now_us());
         self.unblock_closed();
     }
 

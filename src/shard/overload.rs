@@ -41,7 +41,10 @@ impl<D: Disk> Shard<D> {
 
     /// Whether the core can take another command of a client.
     pub(super) fn has_capacity(&self) -> bool {
-        !self.execution.is_stalled() && !self.execution.has_backlog() && !self.routing.mesh.any_congested()
+        !self.execution.is_stalled()
+            && !self.execution.has_backlog()
+            && !self.routing.mesh.any_congested()
+            && self.routing.may_submit()
     }
 
     /// Serves waiting sessions while there is capacity and time, and then sheds those that have waited too long.

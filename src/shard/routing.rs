@@ -7,7 +7,7 @@
 //!           ├─ peer_parts ▶ cores of other nodes
 //!           ├─ gather, wide, range: scatter-gather, one reply from many parts
 //!           ├─ surveys, traces: reports of all members, for operators
-//!           ├─ rounds: transactions, key by key
+//!           ├─ rounds: transactions, atomic or key by key as atomicity decides
 //!           └─ messages: to all subscribers, at the pace that flow_control allows
 //! ```
 //!
@@ -15,6 +15,7 @@
 //!
 //! Invariant: every command that waits here for its parts has a reserved reply slot, and ends once.
 
+mod atomicity;
 pub mod dispatch;
 pub(crate) mod flow_control;
 pub mod flushdb;
@@ -33,6 +34,7 @@ mod referral;
 pub mod remote;
 mod replica;
 pub mod rounds;
+mod script_listing;
 mod shedding;
 pub(in crate::shard) mod signal;
 mod surveys;
@@ -60,6 +62,7 @@ use mesh::{Mesh, RequestFlags};
 use peer_parts::PeerParts;
 use rounds::Rounds;
 use rounds::pop::BlockedClients;
+use script_listing::ScriptListings;
 use surveys::PendingSurvey;
 use traces::RunningTrace;
 use wide::Walk;
@@ -80,6 +83,10 @@ pub struct Routing {
     /// Multi-round commands, such as transactions. `ended_rounds` has their completed rounds, with the replies.
     rounds: Slab<Rounds>,
     ended_rounds: VecDeque<(u32, Vec<ReplyBytes>)>,
+    /// Those that wait for a transaction, by session and in order, and the bytes of these transactions.
+    submitted: BTreeMap<u32, VecDeque<u32>>,
+    submitted_bytes: usize,
+    pub(super) script_listings: ScriptListings,
     pub(super) blocked: BlockedClients,
     /// Command parts that other nodes run for this core, and that this core runs for them.
     pub parts: PeerParts,
@@ -107,6 +114,9 @@ impl Routing {
             flushdbs: Slab::default(),
             rounds: Slab::default(),
             ended_rounds: VecDeque::new(),
+            submitted: BTreeMap::new(),
+            submitted_bytes: 0,
+            script_listings: ScriptListings::default(),
             blocked: BlockedClients::default(),
             parts: PeerParts::default(),
             operations: Slab::default(),

@@ -10,12 +10,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use annulus_net::resp::writer;
 
+use crate::commands::Args;
 use crate::commands::client_state::ClientState;
 use crate::commands::data::Version;
 use crate::commands::packed::Packed;
 use crate::commands::session::{SessionCommand, ok};
 use crate::commands::table::{Command, Group, Route, Row, flag};
-use crate::commands::{Args, several_keys};
 use crate::limits;
 
 /// Bytes charged per argument or watched key, in addition to its length.
@@ -145,15 +145,10 @@ pub fn is_never_queued(command: Command) -> bool {
 
 /// Whether a command may be queued. Commands that must run exclusively, or that change how EXEC runs or replies, may
 /// not.
-pub fn may_queue(row: &Row, command: Command, args: Args<'_>) -> bool {
+pub fn may_queue(row: &Row, command: Command, _args: Args<'_>) -> bool {
     match command {
         Command::FlushAll | Command::FlushDb | Command::Hello | Command::Auth | Command::ClientReply => false,
         Command::AclSetUser | Command::AclDelUser => false,
-        Command::MSetNx => args.len() == 3,
-        // A wrong number of keys is reported by EXEC.
-        _ if row.route == Route::SeveralKeys => {
-            row.keys_in(args).ok().is_none_or(|keys| several_keys::are_same(args, &keys))
-        }
         _ if row.group == Group::Pubsub && row.route == Route::Messages => !row.has(flag::NOSCRIPT),
         _ => !row.has(flag::NO_MULTI) && !row.name.starts_with("dyn."),
     }

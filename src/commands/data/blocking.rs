@@ -11,9 +11,11 @@ use crate::commands::table::{self, Access, Command, Route, Row, flag, rows};
 use crate::commands::unit::{FIRST_COMMAND_AT, Unit};
 use crate::commands::{Args, float};
 
-/// A command of units only. Its arguments are a blocking pop, for which the batch counts the key's waiting clients.
+/// Commands of units only. Their arguments are a pop. For the first two the batch counts the key's waiting clients.
 pub(crate) static BEHIND_WAITERS: &[Row] = rows! { List:
     "pop-behind-waiters" -3 () [WRITE] "1.2.0" => data(pop_behind_waiters, Access::Exact, "", "", "");
+    "probe-behind-waiters" -3 () [WRITE] "1.2.0" => data(probe, Access::Exact, "", "", "");
+    "probe" -3 () [WRITE] "1.2.0" => data(probe, Access::Exact, "", "", "");
 };
 
 static SIGNAL: &[Row] = rows! { Connection:
@@ -48,17 +50,19 @@ pub(crate) fn timeout_ms(row: &Row, args: Args<'_>) -> Result<Option<u64>, Stop>
     }
 }
 
-/// The unit for a blocking pop's first attempt at a key.
-pub(crate) fn first_attempt(name: Vec<u8>, pop: Args<'_>) -> Unit {
+/// The unit for a pop's attempt at a key. A probe pops nothing, and replies [`READY`] instead. The first attempt of a
+/// blocking pop is behind the waiting clients.
+pub(crate) fn attempt(name: Vec<u8>, pop: Args<'_>, is_probe: bool, is_behind_waiters: bool) -> Unit {
+    let wrapper = if is_behind_waiters { Some(usize::from(is_probe)) } else { is_probe.then_some(2) };
     let mut unit = Unit::new(name);
-    unit.push(&[&[BEHIND_WAITERS[0].name.as_bytes()], pop].concat());
+    unit.push(&[wrapper.map(|index| BEHIND_WAITERS[index].name.as_bytes()).as_slice(), pop].concat());
     unit
 }
 
-/// The row of the pop, if these are the arguments of a [`first_attempt`].
+/// The row of the pop, if these are the arguments of an [`attempt`] behind the waiting clients.
 pub(crate) fn pop_of_first_attempt(unit: Args<'_>) -> Option<&'static Row> {
     match unit.get(FIRST_COMMAND_AT..)? {
-        [name, pop, ..] if *name == BEHIND_WAITERS[0].name.as_bytes() => table::resolve(pop, None).ok(),
+        [name, pop, ..] if name.ends_with(b"-behind-waiters") => table::resolve(pop, None).ok(),
         _ => None,
     }
 }
@@ -68,6 +72,18 @@ fn pop_behind_waiters(call: &mut Call<'_>) -> Result<(), Stop> {
     let Ok(row) = table::resolve(pop[0], None) else { unreachable!("a unit has checked commands") };
     Ok(call.run_nested(row, pop)?)
 }
+
+fn probe(call: &mut Call<'_>) -> Result<(), Stop> {
+    let is_sorted = table::lookup(call.args[1]).is_some_and(|pop| pop.group == table::Group::SortedSet);
+    if finds_nothing(call, if is_sorted { CollectionType::SortedSet } else { CollectionType::List })? {
+        // The pop checks its arguments.
+        return pop_behind_waiters(call);
+    }
+    call.reply.ok()
+}
+
+/// The reply of a probe that has found an element.
+pub(crate) const READY: &[u8] = b"+OK\r\n";
 
 /// The error of a first attempt that leaves all elements to the waiting clients. It never reaches a client.
 pub(crate) const RESERVED: &str = "ERR the elements are reserved for waiting clients";

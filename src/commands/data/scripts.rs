@@ -108,6 +108,11 @@ impl Scripts {
         Ok(0)
     }
 
+    /// The script that [`Scripts::find_recent`] has just found.
+    pub(crate) fn recent(&self, index: usize) -> &Script {
+        &self.recent[index].1
+    }
+
     fn by_digest(&self, digest: &[u8]) -> Option<Arc<Script>> {
         self.known.get(&sha_from_hex(digest)?)
     }

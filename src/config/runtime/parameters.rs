@@ -9,7 +9,7 @@ use annulus_object::Database;
 use super::super::limits::ConfigLimits as Limits;
 use super::super::source::Raw;
 use super::super::{Announce, Config, Durability, MaxmemoryPolicy, Password, parse};
-use super::{CommandOrder, LogLevel, OutputLimit, RuntimeConfig, SentinelMaster};
+use super::{CommandOrder, LogLevel, OutputLimit, RuntimeConfig, SentinelMaster, TransactionMode};
 
 /// How a parameter can be changed.
 #[derive(Clone, Copy)]
@@ -71,6 +71,7 @@ const PARAMETERS: &[Parameter] = &[
         },
     ),
     hot("command-order", |_, runtime| runtime.command_order.name().to_owned(), set_command_order),
+    hot("transactions", |_, runtime| runtime.transactions.name().to_owned(), set_transactions),
     immutable("databases", |_, _| Database::COUNT.to_string()),
     immutable("dir", |config, _| config.data.display().to_string()),
     fixed("durability", |config, _| config.durability.name().to_owned(), RESTART),
@@ -310,6 +311,12 @@ fn password_text(runtime: &RuntimeConfig) -> String {
 fn set_command_order(runtime: &mut RuntimeConfig, value: &str) -> Result<(), String> {
     runtime.command_order =
         CommandOrder::named(value.as_bytes()).ok_or("argument(s) must be one of the following: key, strict")?;
+    Ok(())
+}
+
+fn set_transactions(runtime: &mut RuntimeConfig, value: &str) -> Result<(), String> {
+    let named = TransactionMode::ALL.into_iter().find(|mode| mode.name().eq_ignore_ascii_case(value));
+    runtime.transactions = named.ok_or("argument(s) must be one of the following: auto, strict, per-key")?;
     Ok(())
 }
 

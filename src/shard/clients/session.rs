@@ -58,6 +58,8 @@ pub(crate) struct Barriers {
     pub(crate) exact_on_other_keys: u32,
     /// Behind a command that went to another core, or anywhere but to the executor.
     pub(crate) elsewhere: u32,
+    /// Behind a script or an EXEC, which may be repeated as a transaction.
+    pub(crate) script: u32,
     /// The barrier at which the client's next command waits.
     pub(crate) awaited: u32,
 }
@@ -79,6 +81,11 @@ pub struct Requester {
     pub alone: Option<Alone>,
     /// The earlier commands that later ones wait for.
     pub(crate) barriers: Barriers,
+    /// The number of its transactions in flight, and the core that coordinates them.
+    pub(crate) transactions: usize,
+    pub(crate) coordinator: u16,
+    /// The scripts that it was the first client of this node to run.
+    pub(crate) first_script_runs: u8,
     /// The commands that may run before other sessions are served.
     pub(crate) allowance: Allowance,
     /// No further command is run, and the connection is closed when every reply has been sent.
@@ -207,6 +214,9 @@ impl Session {
                 promises: PendingAcks::default(),
                 alone: None,
                 barriers: Barriers::default(),
+                transactions: 0,
+                coordinator: 0,
+                first_script_runs: 0,
                 allowance: Allowance::UNLIMITED,
                 closing: false,
             },

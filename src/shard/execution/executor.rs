@@ -18,7 +18,7 @@ use super::request::{Parked, Reply, ReplyTo, Request};
 use super::task::Task;
 use super::task_queues::BatchState;
 use super::trees::UnfinishedReply;
-use super::{Answers, Execution, Fetched};
+use super::{Answers, Execution, Fetched, escalation};
 use crate::commands::draft::{Change, Unloaded};
 use crate::commands::table::{Access, Command, Route};
 use crate::commands::{failures, unit};
@@ -281,6 +281,10 @@ impl<D: Disk> Execution<D> {
                     self.queues.retry_later(id);
                 }
                 return;
+            }
+            // Otherwise each script of a pipeline would take all later ones back from the key's tasks.
+            if escalation::is_likely(core, &first.command) {
+                self.queues.make_exclusive(id);
             }
         }
     }

@@ -4,6 +4,7 @@ use annulus_engine::{Disk, Key, Need};
 use annulus_net::resp::writer;
 use annulus_object::Database;
 use annulus_object::keyspace::Policy;
+use annulus_script::Footprint;
 use smallvec::SmallVec;
 
 use super::Routing;
@@ -154,8 +155,8 @@ impl<D: Disk> Dispatch<'_, D> {
             let of_database = table.list().iter().filter(|keyspace| keyspace.name.database() == database);
             return of_database.for_each(|keyspace| lower(&keyspace.policy));
         }
-        let keys =
-            row.keys_in(args).unwrap_or_default().into_iter().chain(row.key_argument()).filter_map(|at| args.get(at));
+        let positions = row.key_accesses(args).into_iter().map(|(at, _)| at).chain(row.key_argument());
+        let keys = positions.filter_map(|at| args.get(at));
         keys.for_each(|key| lower(table.policy_at(table.find_in(database, key))));
     }
 
@@ -202,17 +203,28 @@ impl<D: Disk> Dispatch<'_, D> {
             core.scripts.manage(command, args, &mut out);
         } else {
             // The client's next command may name the script by its digest, on any core.
-            match (scripts::key_of(args), core.scripts.find_recent(command, args)) {
+            let found = core.scripts.find_recent(command, args);
+            if found.as_ref().is_ok_and(|index| core.scripts.recent(*index).widen_footprint(Footprint::OneKey)) {
+                self.requester.first_script_runs = self.requester.first_script_runs.saturating_add(1);
+            }
+            match (scripts::key_of(args), found) {
                 (Err(text), _) => return self.refuse(text),
                 (_, Err(text)) => return self.refuse(&text),
                 (Ok(Some(_)), Ok(_)) => return self.route_known_key(row, args, known),
                 (Ok(None), Ok(_)) => {
                     core.collections.needs_thread = false;
+                    core.collections.needs_transaction = false;
                     let reply = ReplyWriter { out: &mut out, protocol: self.requester.client.protocol };
                     let scope = Scope { caller: self.requester.client.asker().into(), ..core.scope(None) };
                     if call::run(row, args, &mut Unloaded, scope, reply).is_err() {
-                        let script = Request::new(row, self.requester.client.reply_as(), Database::ZERO, 0, args);
-                        self.requester.answer(|to, out| self.execution.worker.queue_script(core, script.park(to), out));
+                        let client = &self.requester.client;
+                        let script = Request::new(row, client.reply_as(), client.database, 0, args);
+                        self.requester.answer(|to, out| {
+                            match std::mem::take(&mut core.collections.needs_transaction) {
+                                true => self.execution.escalate_keyless(core, script.park(to), out),
+                                false => self.execution.worker.queue_script(core, script.park(to), out),
+                            }
+                        });
                         return;
                     }
                 }
@@ -619,7 +631,10 @@ pub(super) fn check_keys(database: Database, row: &Row, args: Args<'_>) -> Resul
     if row.keys.is_some_and(|keys| !(args.len() - usize::from(keys.first)).is_multiple_of(keys.step.into())) {
         return Err(format!("ERR wrong number of arguments for '{}' command", row.name));
     }
-    let positions = row.keys_in(args)?;
+    let (positions, first) = match row.route {
+        Route::Script => ((scripts::KEY_ARGUMENT..).take(scripts::declared_keys(args)?.len()).collect(), None),
+        _ => (row.keys_in(args)?, row.key_argument()),
+    };
     if positions.len() > limits::GATHER_PARTS_MAX {
         return Err(format!(
             "ERR {} keys in one command; at most {} are taken",
@@ -629,7 +644,7 @@ pub(super) fn check_keys(database: Database, row: &Row, args: Args<'_>) -> Resul
     }
     let most = |key: &[u8]| key_bytes_max(database.stores_plainly(key));
     let is_long = |key: &&[u8]| key.len() > key_bytes_max(false) && key.len() > most(key);
-    match positions.into_iter().chain(row.key_argument()).map(|at| args[at]).find(is_long) {
+    match positions.into_iter().chain(first).map(|at| args[at]).find(is_long) {
         Some(key) => Err(format!("ERR a key has {} bytes; a key has at most {}", key.len(), most(key))),
         None => Ok(()),
     }

@@ -32,7 +32,7 @@ impl<D: Disk> Dispatch<'_, D> {
             return None;
         }
         let key = match row.route {
-            Route::Script => scripts::key_of(args).ok().flatten(),
+            Route::Script => scripts::declared_keys(args).ok().and_then(|keys| keys.first().copied()),
             _ => row.key_argument().and_then(|at| args.get(at).copied()),
         };
         Some(RequestLabel::new(&row.name, self.requester.client.database, key))

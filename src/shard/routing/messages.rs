@@ -22,15 +22,19 @@ use annulus_net::resp::writer;
 use smallvec::SmallVec;
 
 use super::dispatch::{Dispatch, request_head};
-use super::{flow_control, remote};
+use super::mesh::RequestFlags;
+use super::{Routing, flow_control, remote};
 use crate::commands::Args;
 use crate::commands::messages::{self, write_confirmation};
-use crate::commands::table::{Command, Gather, Row};
+use crate::commands::table::{self, Command, Gather, Row};
 use crate::node::shared::subscriptions::Kind;
 use crate::node::slot;
 use crate::node::view::cluster_view::MemberView;
 use crate::node::view::coverage::Extent;
 use crate::peers::core_inbox::PeerCore;
+use crate::shard::core::Core;
+use crate::shard::execution::request::{ReplyTo, Request};
+use crate::shard::links::Links;
 
 /// A sequence number this far behind the last one belongs to a new run of the sender: each run starts at a random
 /// number.
@@ -66,6 +70,39 @@ impl Order {
     }
 }
 
+impl Routing {
+    /// Runs the PUBLISH or SPUBLISH of a script that has committed. It has no reply.
+    pub(in crate::shard) fn publish_for_script(&mut self, core: &mut Core, links: &mut Links, args: Args<'_>) {
+        let request = Request::internal(table::lookup(args[0]).expect("the script's call was checked"), args);
+        self.publish_to_nodes(core, links, RequestFlags::new(request.protocol, 0), args);
+        let cores: SmallVec<[u16; 16]> = core.node.audience.cores().collect();
+        if cores.is_empty() {
+            return;
+        }
+        for target in cores {
+            self.run_on(core, target, &request, ReplyTo::Nobody);
+        }
+        self.parts.windows.count_local(core, flow_control::cost_of(args));
+        self.maybe_probe_locally(core);
+    }
+
+    /// Sends a published message to one core of every other node.
+    fn publish_to_nodes(&mut self, core: &mut Core, links: &mut Links, flags: RequestFlags, args: Args<'_>) {
+        if core.cluster.is_alone {
+            return;
+        }
+        let number = self.parts.order.next(|| core.next_random());
+        let mut message = Vec::new();
+        remote::encode_command(&mut message, number, flags, args);
+        let view = Arc::clone(&core.cluster.view);
+        let (own_core, message) = (core.number, Arc::new(message));
+        let others = view.members.iter().filter(|member| member.node != view.own && member.is_up);
+        for peer in others.filter_map(|member| receiver(member, own_core)) {
+            self.parts.windows.send(core, links, peer, &message);
+        }
+    }
+}
+
 impl<D: Disk> Dispatch<'_, D> {
     /// A command that publishes, subscribes or unsubscribes.
     pub(super) fn route_message(&mut self, row: &'static Row, args: Args<'_>) {
@@ -93,7 +130,7 @@ impl<D: Disk> Dispatch<'_, D> {
         if let Some(text) = messages::refusal_of_name(args[1]) {
             return self.refuse(&text);
         }
-        self.publish_to_nodes(args);
+        self.routing.publish_to_nodes(self.core, self.links, request_head(&self.requester.client, 0).0, args);
         let cores: SmallVec<[u16; 16]> = self.core.node.audience.cores().collect();
         if cores.is_empty() {
             return self.reply(|out| writer::integer(out, 0));
@@ -101,24 +138,6 @@ impl<D: Disk> Dispatch<'_, D> {
         self.route_every_core(row, Gather::Sum, cores.into_iter(), args);
         self.routing.parts.windows.count_local(self.core, flow_control::cost_of(args));
         self.routing.maybe_probe_locally(self.core);
-    }
-
-    /// Sends a published message to one core of every other node.
-    fn publish_to_nodes(&mut self, args: Args<'_>) {
-        let Self { core, routing, links, requester, .. } = self;
-        if core.cluster.is_alone {
-            return;
-        }
-        let number = routing.parts.order.next(|| core.next_random());
-        let (flags, _) = request_head(&requester.client, 0);
-        let mut message = Vec::new();
-        remote::encode_command(&mut message, number, flags, args);
-        let view = Arc::clone(&core.cluster.view);
-        let (own_core, message) = (core.number, Arc::new(message));
-        let others = view.members.iter().filter(|member| member.node != view.own && member.is_up);
-        for peer in others.filter_map(|member| receiver(member, own_core)) {
-            routing.parts.windows.send(core, links, peer, &message);
-        }
     }
 
     fn subscribe(&mut self, row: &'static Row, kind: Kind, names: Args<'_>) {

@@ -4,6 +4,9 @@
 //! |---|---|
 //! | PUBLISH, SPUBLISH, SCRIPT FLUSH, and an EXEC with one of them | all but PUBLISH and SPUBLISH |
 //! | a plain write, and an EXEC that writes | exact commands, deletes, and an EXEC that writes |
+//! | a transaction, a blocking move, a script's first run on the node | all but PUBLISH and SPUBLISH |
+//! | any | those three; but consecutive transactions are pipelined to one coordinator (rule TX16) |
+//! | a command on all keys | scripts and EXEC |
 //! | DYN.TRACE, DYN.ADMIN KEY; any, with strict order | all |
 //!
 //! A plain write does not wait here for exact commands on its own key: the key queue puts it behind them, and ends a
@@ -19,13 +22,15 @@
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::Disk;
 
+use super::atomicity::{AtomicOptions, Path};
 use super::dispatch::{Dispatch, Known};
-use crate::commands::Args;
 use crate::commands::client_state::ClientState;
 use crate::commands::table::{self, Access, Command, Route, Row, flag};
-use crate::config::runtime::CommandOrder;
+use crate::commands::{Args, transactions};
+use crate::config::runtime::{CommandOrder, TransactionMode};
+use crate::limits;
 use crate::node::telemetry::metrics::Metric;
-use crate::shard::clients::session::{Barriers, Blocked, Requester};
+use crate::shard::clients::session::{Alone, Barriers, Blocked, Requester};
 
 /// The properties of a command that decide what it waits for.
 #[derive(Debug, Clone, Copy, Default)]
@@ -36,6 +41,8 @@ struct Needs {
     commands: bool,
     /// The barrier behind exact commands.
     exact: bool,
+    /// The barrier behind scripts.
+    scripts: bool,
     /// The barrier behind all commands.
     all: bool,
 }
@@ -45,13 +52,14 @@ impl Needs {
         if row.command() != Some(Command::Exec) {
             let is_plain_write = row.access_class(args) == Some(Access::Overwrite) || is_versioned_write(row);
             let all = matches!(row.command(), Some(Command::DynTrace | Command::DynAdminKey));
-            return Self { window: publishes(row), commands: follows_all(row), exact: is_plain_write, all };
+            let scripts = is_on_all_keys(row);
+            return Self { window: publishes(row), commands: follows_all(row), exact: is_plain_write, scripts, all };
         }
         queued(client).fold(Self::default(), |needs, row| Self {
             window: needs.window || publishes(row),
             commands: needs.commands || follows_all(row),
             exact: needs.exact || may_write(row),
-            all: false,
+            ..needs
         })
     }
 }
@@ -62,6 +70,16 @@ fn publishes(row: &Row) -> bool {
 
 fn follows_all(row: &Row) -> bool {
     publishes(row) && !mutated(Mutation::PublishOvertakes) || row.command() == Some(Command::ScriptFlush)
+}
+
+fn is_on_all_keys(row: &Row) -> bool {
+    matches!(row.route, Route::EveryCore(_) | Route::Cursor | Route::Range)
+}
+
+/// Whether a command only opens a MULTI or joins its queue.
+fn is_only_queued(row: &Row, client: &mut ClientState) -> bool {
+    row.command() == Some(Command::Multi)
+        || transactions::open(client).is_some() && !row.command().is_some_and(transactions::is_never_queued)
 }
 
 fn is_versioned_write(row: &Row) -> bool {
@@ -110,16 +128,26 @@ impl<D: Disk> Dispatch<'_, D> {
             self.run(args, known);
             return Blocked::No;
         };
-        let Requester { client, replies, barriers, .. } = &*self.requester;
-        let mut is_writing_exec = false;
-        if replies.awaits_before(barriers.exact)
-            || matches!(row.route, Route::Messages | Route::Scripts | Route::Rounds | Route::Session)
-            || replies.awaits_before(barriers.any) && self.order() == CommandOrder::Strict
-        {
+        let Requester { client, replies, barriers, .. } = &mut *self.requester;
+        let (mut is_writing_exec, mut is_exclusive) = (false, false);
+        let is_plain = match row.route {
+            Route::OneKey => true,
+            Route::Gather(_) => self.core.runtime.transactions != TransactionMode::Strict,
+            _ => false,
+        };
+        let is_strict = || client.order.unwrap_or(self.core.runtime.command_order) == CommandOrder::Strict;
+        let may_wait =
+            !is_plain || replies.awaits_before(barriers.exact) || replies.awaits_before(barriers.any) && is_strict();
+        if may_wait && !is_only_queued(row, client) {
             let needs = Needs::of(row, args, client);
-            let blocked = self.why_waiting(needs, only_key(row, args));
-            if blocked != Blocked::No {
-                return blocked;
+            let path = if is_plain { Path::Routed } else { self.path_of(row, args) };
+            let blocked = self.why_waiting(needs, path, only_key(row, args));
+            match path {
+                _ if blocked != Blocked::No => return blocked,
+                Path::Atomic(options) => return self.run_transaction(row, args, options),
+                Path::Fallback => self.core.counts.add(Metric::TransactionFallbacks, 1),
+                Path::Exclusive => is_exclusive = true,
+                Path::Routed => {}
             }
             is_writing_exec = needs.exact && row.command() == Some(Command::Exec);
         }
@@ -142,6 +170,28 @@ impl<D: Disk> Dispatch<'_, D> {
             if is_exact {
                 self.raise_exact_barrier(only_key(row, args));
             }
+            if is_exclusive {
+                self.requester.alone = Some(Alone::Runs);
+            }
+        }
+        Blocked::No
+    }
+
+    /// Begins a transaction, and puts every barrier behind it.
+    #[inline(never)]
+    fn run_transaction(&mut self, row: &'static Row, args: Args<'_>, options: AtomicOptions) -> Blocked {
+        if !self.routing.may_submit() {
+            return Blocked::Busy;
+        }
+        let before = self.requester.transactions;
+        self.run_atomic(row, args, options);
+        if self.requester.transactions > before {
+            self.label_deferred(row, args);
+            self.raise_exact_barrier(None);
+            let barriers = &mut self.requester.barriers;
+            barriers.any = barriers.exact;
+            barriers.command = barriers.exact;
+            barriers.elsewhere = barriers.exact;
         }
         Blocked::No
     }
@@ -151,12 +201,18 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// Why a command with these needs may not run now. Records the barrier at which it waits.
-    fn why_waiting(&mut self, needs: Needs, key: Option<&[u8]>) -> Blocked {
-        let Requester { client, replies, barriers, .. } = &*self.requester;
-        // Each of these barriers is at or behind the next.
+    fn why_waiting(&mut self, needs: Needs, path: Path, key: Option<&[u8]>) -> Blocked {
+        let Requester { client, replies, barriers, transactions, .. } = &*self.requester;
+        let atomic = if let Path::Atomic(options) = path { Some(options) } else { None };
+        let is_pipelined = (1..limits::SESSION_TRANSACTIONS_MAX).contains(transactions)
+            && atomic.is_some_and(|options| !options.is_exclusive);
+        let meets_transaction = *transactions > 0 || atomic.is_some() || path == Path::Exclusive;
         let barrier = match needs {
             _ if needs.all || self.order() == CommandOrder::Strict => Some(barriers.any),
+            _ if is_pipelined => None,
+            _ if meets_transaction && !mutated(Mutation::TransactionUnordered) => Some(barriers.command),
             Needs { commands: true, .. } => Some(barriers.command),
+            Needs { scripts: true, .. } => Some(barriers.script),
             Needs { exact: true, .. } if is_exact_key(barriers, client, key) => Some(barriers.exact_on_other_keys),
             Needs { exact: true, .. } => Some(barriers.exact),
             _ => None,
@@ -166,7 +222,8 @@ impl<D: Disk> Dispatch<'_, D> {
             self.requester.barriers.awaited = barrier;
             return Blocked::Outstanding;
         }
-        if needs.window && self.routing.parts.windows.is_full() { Blocked::Window } else { Blocked::No }
+        let may_publish = needs.window || atomic.is_some_and(|options| options.has_script);
+        if may_publish && self.routing.parts.windows.is_full() { Blocked::Window } else { Blocked::No }
     }
 
     /// Whether a command on one key has run on the engine, and only its reply waits.
@@ -194,6 +251,9 @@ impl<D: Disk> Dispatch<'_, D> {
         barriers.any = behind;
         if !publishes(row) {
             barriers.command = behind;
+        }
+        if matches!(row.route, Route::Script | Route::Rounds) {
+            barriers.script = behind;
         }
         let is_on_keys = matches!(row.route, Route::OneKey | Route::Script | Route::Gather(_) | Route::Rounds);
         if !is_on_keys || self.core.counts.get(Metric::MeshSent) != before.mesh_sent {

@@ -5,7 +5,8 @@
 //! a round: units ─▶ their cores ─▶ all have answered ─▶ the next round, or the reply
 //! ```
 //!
-//! * `transaction`: the rounds of EXEC and WATCH.
+//! * `atomic`: a transaction, which takes the place of a round.
+//! * `transaction`: EXEC and WATCH, and their rounds in per-key mode.
 //! * `new_keys`: the rounds of MSETNX.
 //! * `combine`: commands that read several keys, such as SINTER.
 //! * `pop`: pops from the first of several keys, and blocking pops.
@@ -14,6 +15,7 @@
 //! Invariant: a command that has begun completes all its rounds, even if its client disconnects. The client's next
 //! command waits for that, unless the command has only one round.
 
+mod atomic;
 mod combine;
 mod new_keys;
 pub(in crate::shard) mod pop;
@@ -25,20 +27,22 @@ use annulus_net::resp::Protocol;
 use annulus_object::Database;
 
 use super::Routing;
+use super::atomicity::AtomicOptions;
 use super::dispatch::{Dispatch, Known, check_keys};
 use super::gather::Gather;
 use crate::commands::Args;
 use crate::commands::client_state::ReplyMode;
 use crate::commands::consistency::Asker;
 use crate::commands::packed::Packed;
-use crate::commands::several_keys::{self, KeyUsage};
-use crate::commands::table::refusals::TWO_KEYS;
+use crate::commands::several_keys::KeyUsage;
 use crate::commands::table::{self, Command, Gather as GatherKind, Row};
+use crate::commands::transaction::{Form, form};
 use crate::commands::unit::Unit;
 use crate::node::slot;
 use crate::shard::clients::replies::Says;
 use crate::shard::clients::session::Alone;
 use crate::shard::execution::request::{ReplyBytes, ReplyTo, Request};
+use atomic::{Purpose, Submitted};
 use combine::Combine;
 use new_keys::NewKeys;
 use pop::Pop;
@@ -52,10 +56,12 @@ pub struct Rounds {
     is_muted: bool,
     reply_as: (Protocol, Asker),
     job: Job,
+    submitted: Option<Box<Submitted>>,
 }
 
 enum Job {
-    Transaction(Plan),
+    Atomic(Purpose),
+    PerKey(Plan),
     NewKeys(NewKeys),
     Combine(Combine),
     Pop(Pop),
@@ -65,7 +71,7 @@ enum Job {
 /// The step after a round.
 enum Next {
     Round(Vec<Unit>),
-    /// The client is blocked.
+    /// The client is blocked, or a transaction is in flight.
     Wait,
     End(Ending),
 }
@@ -77,6 +83,8 @@ struct Ending {
     /// Commands without a key, which run now. The reply continues with each one's reply, then with the bytes paired
     /// with it.
     rest: Vec<(Packed, Vec<u8>)>,
+    /// The PUBLISH commands of scripts, each with the number of commands of `rest` that come before it.
+    messages: Vec<(usize, Packed)>,
     /// An error within the reply says that a write is in doubt.
     is_in_doubt: bool,
 }
@@ -109,7 +117,7 @@ impl<D: Disk> Dispatch<'_, D> {
     /// EXEC, WATCH, MSETNX or DYN.TRACE.
     pub(super) fn route_rounds(&mut self, row: &'static Row, args: Args<'_>) {
         match row.command() {
-            Some(Command::Exec) => self.exec(),
+            Some(Command::Exec) => self.exec(None),
             Some(Command::Watch) => self.watch(row, args),
             Some(Command::MSetNx) => self.set_new_keys(row, args),
             Some(Command::DynTrace) => self.trace(row, args),
@@ -123,15 +131,26 @@ impl<D: Disk> Dispatch<'_, D> {
             Ok(positions) => positions,
             Err(text) => return self.refuse(&text),
         };
-        let are_same = several_keys::are_same(args, &positions);
-        match row.several_keys().expect("its route says so").usage {
-            KeyUsage::Move | KeyUsage::Atomic if !are_same => {
-                self.refuse_with(|out| table::refuse(out, &row.title(), &TWO_KEYS))
+        match form(row, args) {
+            Form::OneKey if !row.has(table::flag::BLOCKING) => self.route_key(row, args, raw),
+            Form::PerKey if row.several_keys().is_some_and(|several| several.usage == KeyUsage::Combine) => {
+                let (job, first) = Combine::begin(self.requester.client.database, row, args);
+                self.begin_rounds(job, &first, true);
             }
-            _ if are_same && !row.has(table::flag::BLOCKING) => self.route_key(row, args, raw),
-            KeyUsage::Combine => self.begin_combine(row, args, positions),
-            KeyUsage::FirstNonEmpty | KeyUsage::Move | KeyUsage::Atomic => self.begin_pop(row, args, positions),
+            Form::AtomicOnly if !self.admit_transaction(row) => {}
+            Form::AtomicOnly if !row.has(table::flag::BLOCKING) => {
+                let options = AtomicOptions { is_exclusive: true, ..AtomicOptions::default() };
+                self.begin_statement(Purpose::Command, row, args, options);
+            }
+            _ => self.begin_pop(row, args, positions),
         }
+    }
+
+    /// The client as the parts of its command see it. Attributes belong to whole replies.
+    fn reply_as(&self) -> (Protocol, Asker) {
+        let (protocol, mut asker) = self.requester.client.reply_as();
+        asker.consistency.attributes = false;
+        (protocol, asker)
     }
 
     /// Begins a command. With `holds_client` the client's next command waits for its end.
@@ -142,14 +161,12 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// Reserves a command's reply slot, and returns the command's index.
     fn add_job(&mut self, job: Job, holds_client: bool) -> u32 {
+        let reply_as = self.reply_as();
         let requester = &mut *self.requester;
-        let mut reply_as = requester.client.reply_as();
-        // Attributes belong to whole replies.
-        reply_as.1.consistency.attributes = false;
         let (session, slot, is_muted) = (requester.index, requester.replies.reserve(), requester.client.is_muted());
         assert!(requester.alone.is_none(), "a client that is held runs no command");
         requester.alone = holds_client.then_some(Alone::Runs);
-        self.routing.rounds.insert(Rounds { session, slot, is_muted, reply_as, job })
+        self.routing.rounds.insert(Rounds { session, slot, is_muted, reply_as, job, submitted: None })
     }
 
     fn begin_round(&mut self, number: u32, units: &[Unit]) {
@@ -172,7 +189,11 @@ impl<D: Disk> Dispatch<'_, D> {
     /// Continues the client's command after a round. After the last round, returns the destination and the reply.
     pub(in crate::shard) fn go_on(&mut self, number: u32, replies: Vec<ReplyBytes>) -> Option<(ReplyTo, Vec<u8>)> {
         let next = match &mut self.routing.rounds.get_mut(number).job {
-            Job::Transaction(plan) => plan.next(replies, &mut self.requester.client),
+            Job::Atomic(purpose) => {
+                let purpose = std::mem::replace(purpose, Purpose::Command);
+                self.end_atomic(number, purpose)
+            }
+            Job::PerKey(plan) => plan.next(replies, &mut self.requester.client),
             Job::NewKeys(keys) => keys.next(&replies),
             Job::Combine(combine) => combine.next(self.core, &replies),
             Job::Trace => trace::end(&replies[0]),
@@ -193,6 +214,7 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         let to = ReplyTo::Session { session, slot };
         if ending.rest.is_empty() {
+            self.publish_messages(&ending, 0);
             return Some((to, if is_muted { Vec::new() } else { ending.reply }));
         }
         // A published message may be queued behind the reserved slot by now, and must not come between the parts of the
@@ -207,10 +229,20 @@ impl<D: Disk> Dispatch<'_, D> {
         let mode = if is_muted { ReplyMode::Off } else { ReplyMode::On };
         let before = std::mem::replace(&mut self.requester.client.reply_mode, mode);
         self.reply(|out| out.extend_from_slice(&ending.reply));
-        for (command, behind) in &ending.rest {
+        for (index, (command, behind)) in ending.rest.iter().enumerate() {
+            self.publish_messages(ending, index);
             self.run(&command.arguments(), Known::default());
             self.reply(|out| out.extend_from_slice(behind));
         }
+        self.publish_messages(ending, ending.rest.len());
         self.requester.client.reply_mode = before;
+    }
+
+    /// Publishes the messages of scripts that follow so many commands without a key.
+    fn publish_messages(&mut self, ending: &Ending, position: usize) {
+        let first = ending.messages.partition_point(|(at, _)| *at < position);
+        for (_, message) in ending.messages[first..].iter().take_while(|(at, _)| *at == position) {
+            self.routing.publish_for_script(self.core, self.links, &message.arguments());
+        }
     }
 }

@@ -32,6 +32,9 @@ pub(in crate::shard) enum SignalKind {
     Retain,
     /// To the key's core: the transaction of that WATCH has ended.
     Release,
+    /// To the client's core: an escalated script has published. In place of a client it has the token of the reply, and
+    /// in place of a name a RESP array of the reply and the messages.
+    Published,
 }
 
 /// A message about one key.
@@ -63,7 +66,8 @@ impl<'a> Signal<'a> {
             is_sorted: is_sorted == 1,
         };
         Some(Self {
-            kind: *[Wait, StillWaits, Leaves, Wake, Watch, Changed, Retain, Release].get(usize::from(kind))?,
+            kind: *[Wait, StillWaits, Leaves, Wake, Watch, Changed, Retain, Release, Published]
+                .get(usize::from(kind))?,
             waiter,
             name,
         })
@@ -78,8 +82,10 @@ impl<'a> Signal<'a> {
 impl Routing {
     /// Sends a signal within this node.
     pub(in crate::shard) fn signal(&mut self, core: &mut Core, signal: &Signal<'_>) {
-        let to =
-            if signal.kind == SignalKind::Wake { signal.waiter.core } else { core.map.core_of(signal.partition(core)) };
+        let to = match signal.kind {
+            SignalKind::Wake | SignalKind::Published => signal.waiter.core,
+            _ => core.map.core_of(signal.partition(core)),
+        };
         let row = blocking::signal_row();
         self.run_on(core, to, &Request::internal(row, &[row.name.as_bytes(), &signal.encode()]), ReplyTo::Nobody);
     }

@@ -91,7 +91,7 @@ pub(crate) fn traced_row(args: Args<'_>) -> Result<&'static Row, &'static str> {
     };
     let row = row_of(args).filter(has_one_key);
     row.ok_or(
-        "ERR DYN.TRACE takes a single-key command that does not block, such as GET, INCR or HSET; not MGET or SUNION",
+        "ERR DYN.TRACE takes a single-key command or an atomic one, such as GET, INCR or LMOVE; not MGET or BLPOP",
     )
 }
 

@@ -1,4 +1,4 @@
-//! MSETNX: sets several keys if none of them exists.
+//! MSETNX in per-key mode: sets several keys if none of them exists.
 //!
 //! ```text
 //! does any exist? ─▶ SETNX, key after key ─▶ 1
@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 
 use annulus_engine::Disk;
 use annulus_net::resp::reader;
+use annulus_object::Database;
 
 use super::{Job, Next};
 use crate::commands::Args;
@@ -63,20 +64,22 @@ impl<D: Disk> Dispatch<'_, D> {
         if keys > limits::NEW_KEYS_MAX {
             return self.refuse(&format!("ERR {keys} keys in one MSETNX; at most {} are taken", limits::NEW_KEYS_MAX));
         }
+        let (job, first) = NewKeys::begin(database, args);
+        self.begin_rounds(job, &first, true);
+    }
+}
+
+impl NewKeys {
+    /// The job of a checked command, and its first round.
+    pub(super) fn begin(database: Database, args: Args<'_>) -> (Job, Vec<Unit>) {
         // If a key is named twice, the last value counts.
         let pairs: BTreeMap<_, _> =
             args[1..].chunks(2).map(|pair| (database.name(pair[0]), pair[1].to_vec())).collect();
         // SETNX checks the first key by itself.
         let looks: Vec<Unit> = pairs.keys().skip(1).map(|name| unit(b"exists", name, &[])).collect();
-        self.begin_rounds(
-            Job::NewKeys(NewKeys { pairs: pairs.into_iter().collect(), step: NewKeysStep::Looks }),
-            &looks,
-            true,
-        );
+        (Job::NewKeys(Self { pairs: pairs.into_iter().collect(), step: NewKeysStep::Looks }), looks)
     }
-}
 
-impl NewKeys {
     /// Decides the next step from the replies of the current round.
     pub(super) fn next(&mut self, replies: &[ReplyBytes]) -> Next {
         let mut said = replies.iter().map(|reply| Ran::of(reply).last_reply());

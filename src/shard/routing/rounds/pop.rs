@@ -13,6 +13,9 @@
 //! A woken pop starts at its first key, because the order of the keys is their priority. It does so once until it waits
 //! again, so wake-ups for all keys cost linear time.
 //!
+//! An attempt that depends on a second key begins with a probe of its own key. If that finds an element, a transaction
+//! runs the move, or the pop with all keys up to that one. So only an element costs a transaction, and none in the first key.
+//!
 //! Invariant: a timeout, CLIENT UNBLOCK or a lost connection takes effect only between two attempts, and no attempt
 //! begins afterwards (rule B2). So a popped element always becomes the reply.
 
@@ -24,16 +27,20 @@ use annulus_net::resp::writer;
 use annulus_object::Database;
 use smallvec::SmallVec;
 
+use super::atomic::{ending_of, falls_back};
 use super::{Job, Next};
 use crate::commands::packed::Packed;
 use crate::commands::several_keys::{KeyLayout, KeyPositions, KeyUsage};
 use crate::commands::table::{Group, Row};
+use crate::commands::transaction::{Statement, Transaction};
 use crate::commands::unit::{Ran, Unit};
 use crate::commands::{Args, blocking};
+use crate::config::runtime::TransactionMode;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::execution::request::ReplyBytes;
 use crate::shard::execution::waiters::Waiter;
 use crate::shard::routing::Routing;
+use crate::shard::routing::atomicity::supports_transactions;
 use crate::shard::routing::dispatch::Dispatch;
 use crate::shard::routing::signal::{Signal, SignalKind};
 
@@ -96,6 +103,18 @@ impl UntriedKeys {
     }
 }
 
+/// The attempts of a pop that are transactions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Atomicity {
+    None,
+    /// Those at a key other than the first.
+    LaterKeys {
+        may_fall_back: bool,
+    },
+    /// All, because it moves an element to another key.
+    Move,
+}
+
 /// Such a pop in flight.
 pub(super) struct Pop {
     row: &'static Row,
@@ -103,10 +122,13 @@ pub(super) struct Pop {
     /// The command with only its first key, and that key's index among the arguments.
     on_first_key: Packed,
     key_at: usize,
-    /// The distinct stored names of its keys, and their indexes in the order of the names.
+    /// The distinct stored names of the keys that it pops, and their indexes in the order of the names.
     names: Vec<Vec<u8>>,
     by_name: Vec<usize>,
     untried: UntriedKeys,
+    atomicity: Atomicity,
+    /// The keys that had another type at their last attempt.
+    mistyped: BTreeSet<usize>,
     /// The key of the attempt in flight.
     trying: Option<(usize, Reason)>,
     /// The keys whose elements it has left to clients that waited before it.
@@ -137,12 +159,18 @@ impl BlockedClients {
     }
 }
 
+fn is_move(row: &Row) -> bool {
+    row.several_keys().is_some_and(|several| several.usage != KeyUsage::FirstNonEmpty)
+}
+
 /// A pop's arguments with only its first key.
 fn on_first_key(row: &Row, args: Args<'_>, positions: &[usize]) -> Packed {
     let several = row.several_keys().expect("its route says so");
     let mut args = args.to_vec();
     if several.usage == KeyUsage::FirstNonEmpty {
         args.drain(positions[0] + 1..positions[0] + positions.len());
+    } else {
+        args[positions[1]] = args[positions[0]];
     }
     if let KeyLayout::Counted(at) = several.layout {
         args[usize::from(at)] = b"1";
@@ -159,14 +187,38 @@ impl Pop {
     }
 
     fn attempt(&self, index: usize, reason: Reason) -> Unit {
-        let (args, name) = (self.on_key(index), &self.names[index]);
-        let several = self.row.several_keys().expect("its route says so");
-        if self.deadline_us.is_some() && reason == Reason::KeyOrder && several.usage == KeyUsage::FirstNonEmpty {
-            return blocking::first_attempt(name.clone(), &args);
+        let is_probe = self.atomicity == Atomicity::Move || index > 0 && self.atomicity != Atomicity::None;
+        let rotates = is_move(self.row) && self.atomicity == Atomicity::None;
+        let is_behind_waiters = !rotates && self.deadline_us.is_some() && reason == Reason::KeyOrder;
+        blocking::attempt(self.names[index].clone(), &self.on_key(index), is_probe, is_behind_waiters)
+    }
+
+    /// The statement that follows a successful probe.
+    fn statement(&self, index: usize) -> Statement {
+        let (row, database) = (self.row, Database::split(&self.names[index]).0);
+        if self.atomicity == Atomicity::Move {
+            return Statement { row, database, args: self.command.clone(), script: None };
         }
-        let mut unit = Unit::new(name.clone());
-        unit.push(&args);
-        unit
+        let earlier = (0..index).filter(|at| !self.reserved.contains(at) && !self.mistyped.contains(at));
+        let count = (earlier.clone().count() + 1).to_string();
+        let mut args = self.on_key(index).to_vec();
+        args.splice(self.key_at..self.key_at, earlier.map(|at| Database::split(&self.names[at]).1));
+        if let Some(KeyLayout::Counted(at)) = row.several_keys().map(|several| several.layout) {
+            args[usize::from(at)] = count.as_bytes();
+        }
+        Statement { row, database, args: Packed::of(&args), script: None }
+    }
+
+    /// Records the reply of an attempt. Returns whether the pop goes on.
+    fn has_found_nothing(&mut self, tried: usize, reply: &[u8], was_transaction: bool) -> bool {
+        let is_reserved = reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(blocking::RESERVED.as_bytes()));
+        // A client that waits goes on waiting if a key that it pops gets another type.
+        let is_mistyped = self.is_blocked && !was_transaction && reply.starts_with(b"-WRONGTYPE ");
+        for (keys, is_member) in [(&mut self.reserved, is_reserved), (&mut self.mistyped, is_mistyped)] {
+            keys.remove(&tried);
+            keys.extend(is_member.then_some(tried));
+        }
+        is_reserved || is_mistyped || matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
     }
 }
 
@@ -231,7 +283,18 @@ impl<D: Disk> Dispatch<'_, D> {
     pub(super) fn begin_pop(&mut self, row: &'static Row, args: Args<'_>, positions: KeyPositions) {
         let (database, mut seen) = (self.requester.client.database, BTreeSet::new());
         let keys = positions.iter().map(|at| args[*at]).filter(|key| seen.insert(*key));
-        let names: Vec<_> = keys.map(|key| database.name(key)).collect();
+        let mut names: Vec<_> = keys.map(|key| database.name(key)).collect();
+        let atomicity = match self.core.runtime.transactions {
+            _ if names.len() == 1 || mutated(Mutation::PopIgnoresEarlierKeys) && !is_move(row) => Atomicity::None,
+            _ if is_move(row) => Atomicity::Move,
+            TransactionMode::Strict if !self.admit_transaction(row) => return,
+            TransactionMode::Strict => Atomicity::LaterKeys { may_fall_back: false },
+            TransactionMode::Auto if supports_transactions(self.core) => Atomicity::LaterKeys { may_fall_back: true },
+            TransactionMode::Auto | TransactionMode::PerKey => Atomicity::None,
+        };
+        if atomicity == Atomicity::Move {
+            names.truncate(1);
+        }
         // The first attempt reports a bad timeout.
         let deadline_us = blocking::timeout_ms(row, args).ok().flatten().map(|ms| match ms {
             0 => u64::MAX,
@@ -250,6 +313,8 @@ impl<D: Disk> Dispatch<'_, D> {
             names,
             by_name,
             untried,
+            atomicity,
+            mistyped: BTreeSet::new(),
             trying,
             reserved: BTreeSet::new(),
             has_expired: false,
@@ -262,28 +327,46 @@ impl<D: Disk> Dispatch<'_, D> {
         self.begin_rounds(Job::Pop(pop), &[first], true);
     }
 
+    /// Takes the result of an attempt's unit or transaction. Returns `None` if the attempt has ended without an element.
+    fn continue_attempt(&mut self, number: u32, replies: &[ReplyBytes]) -> Option<Next> {
+        let (ended, reply_as) = (self.take_transaction(number), self.reply_as());
+        let pop = self.routing.pop(number);
+        let (tried, reason) = pop.trying?;
+        let is_over = pop.unblock.is_some() || self.requester.closing && pop.is_blocked;
+        if ended.as_ref().is_some_and(|(transaction, outcome, _)| falls_back(transaction, outcome)) {
+            self.core.counts.add(Metric::TransactionFallbacks, 1);
+            pop.atomicity = Atomicity::None;
+            return (!is_over).then(|| Next::Round(vec![pop.attempt(tried, reason)]));
+        }
+        let ending = ended.map(|(transaction, outcome, _)| ending_of(&transaction, outcome));
+        let reply = ending.as_ref().map_or_else(|| Ran::of(&replies[0]).last_reply(), |ending| &ending.reply);
+        let is_empty = pop.has_found_nothing(tried, reply, ending.is_some());
+        if reply == blocking::READY {
+            let mut transaction = Transaction::new(vec![pop.statement(tried)], Vec::new(), reply_as);
+            transaction.has_per_key_form = pop.atomicity == Atomicity::LaterKeys { may_fall_back: true };
+            if is_over {
+                return None;
+            }
+            self.submit(number, transaction);
+            return Some(Next::Wait);
+        }
+        let has_timed_out = pop.unblock.is_some() && mutated(Mutation::TimeoutDuringPop);
+        if !is_empty && !has_timed_out {
+            return Some(self.end_pop(number, reply));
+        }
+        if reason == Reason::Woken {
+            self.signal_keys(number, SignalKind::StillWaits, tried..tried + 1);
+        }
+        None
+    }
+
     /// Decides the next step of a pop, after an attempt or while it waits.
     pub(super) fn continue_pop(&mut self, number: u32, replies: &[ReplyBytes]) -> Next {
+        if let Some(next) = self.continue_attempt(number, replies) {
+            return next;
+        }
         let (pop, mut null) = (self.routing.pop(number), Vec::new());
         writer::null_array(&mut null, self.requester.client.protocol);
-        if let Some((tried, reason)) = pop.trying.take() {
-            let reply = Ran::of(&replies[0]).last_reply();
-            let is_null = matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
-            let is_reserved =
-                reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(blocking::RESERVED.as_bytes()));
-            pop.reserved.remove(&tried);
-            pop.reserved.extend(is_reserved.then_some(tried));
-            // A client that waits goes on waiting if the key gets another type.
-            let is_empty = is_null || is_reserved || pop.is_blocked && reply.starts_with(b"-WRONGTYPE ");
-            let has_timed_out = pop.unblock.is_some() && mutated(Mutation::TimeoutDuringPop);
-            if !is_empty && !has_timed_out {
-                return self.end_pop(number, reply);
-            }
-            if reason == Reason::Woken {
-                self.signal_keys(number, SignalKind::StillWaits, tried..tried + 1);
-            }
-        }
-        let pop = self.routing.pop(number);
         // Like Redis, a pop tries all its keys once also for a client that has closed its side of the connection.
         let is_gone = self.requester.closing && (pop.is_blocked || pop.untried.is_empty());
         match pop.unblock.or(is_gone.then_some(Unblock::Timeout)) {
@@ -293,7 +376,8 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         if let Some((index, reason)) = pop.trying {
             // The user may have lost its rights while the client waited. Checking all keys for each would be quadratic.
-            let checked = || if replies.is_empty() { pop.command.arguments() } else { pop.on_key(index) };
+            let checks_all = replies.is_empty() || pop.atomicity == Atomicity::Move;
+            let checked = || if checks_all { pop.command.arguments() } else { pop.on_key(index) };
             let user = self.requester.client.restricted_user();
             let Some(denial) = user.and_then(|user| user.check(pop.row, &checked()).err()) else {
                 return Next::Round(vec![pop.attempt(index, reason)]);

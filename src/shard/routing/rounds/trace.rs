@@ -1,15 +1,25 @@
 //! DYN.TRACE on the client's core: checks the traced command like any other, and passes it to the core of its key.
+//! The trace of a transaction shows the phases that its coordinator reports.
 //!
 //! Invariant: a trace runs after its connection's earlier commands and before its later ones, and WAIT covers its write.
 
+use std::sync::Arc;
+
 use annulus_engine::Disk;
 
+use super::atomic::Purpose;
 use super::{Ending, Job, Next};
 use crate::commands::Args;
-use crate::commands::survey::trace;
+use crate::commands::survey::Survey;
+use crate::commands::survey::trace::{self, Operation, Span, Traced};
 use crate::commands::table::{Gather as GatherKind, Route, Row};
+use crate::commands::transaction::Transaction;
 use crate::node::slot;
+use crate::shard::core::Core;
+use crate::shard::execution::escalation::coordinator_of;
 use crate::shard::execution::request::ReplyTo;
+use crate::shard::execution::transaction::Timeline;
+use crate::shard::routing::atomicity::{AtomicOptions, Path};
 use crate::shard::routing::dispatch::{Dispatch, check_keys};
 use crate::shard::routing::gather::Gather;
 use crate::shard::routing::traces::TraceOrigin;
@@ -17,7 +27,8 @@ use crate::shard::routing::traces::TraceOrigin;
 impl<D: Disk> Dispatch<'_, D> {
     pub(super) fn trace(&mut self, row: &'static Row, args: Args<'_>) {
         let (command, database) = (&args[1..], self.requester.client.database);
-        let traced = match trace::traced_row(command) {
+        let atomic = trace::row_of(command).filter(|row| matches!(self.path_of(row, command), Path::Atomic(_)));
+        let traced = match atomic.map_or_else(|| trace::traced_row(command), Ok) {
             Ok(_) if self.requester.client.transaction.is_some() => {
                 return self.refuse("ERR DYN.TRACE is not allowed after WATCH");
             }
@@ -30,13 +41,21 @@ impl<D: Disk> Dispatch<'_, D> {
         if let Err(text) = check_keys(database, traced, command) {
             return self.refuse(&text);
         }
+        let (arrived_us, dispatched_us) = (self.requester.replies.arrived_ns / 1000, self.core.precise_ns() / 1000);
+        let origin = TraceOrigin { core: self.core.number, arrived_us, dispatched_us };
+        if atomic.is_some() {
+            if self.admit_transaction(traced) {
+                let options = AtomicOptions { is_exclusive: true, ..AtomicOptions::default() };
+                self.begin_statement(Purpose::Trace(origin), traced, command, options);
+                self.requester.replies.exempt_last_from_timing();
+            }
+            return;
+        }
         if traced.route == Route::Protocol {
             self.lower_guarantee_by_options(traced, command);
         }
         let at = traced.key_argument().expect("a traced command has a key");
         let partition = slot::partition(slot::of_key(command[at]), self.core.map.partitions());
-        let (arrived_us, dispatched_us) = (self.requester.replies.arrived_ns / 1000, self.core.precise_ns() / 1000);
-        let origin = TraceOrigin { core: self.core.number, arrived_us, dispatched_us };
         let (origin, name) = (serde_json::to_vec(&origin).expect("three numbers"), database.name(command[at]));
         let part = [&[args[0], &origin], &command[..at], &[&name], &command[at + 1..]].concat();
         let to = (ReplyTo::Rounds { number: self.add_job(Job::Trace, true) }, self.requester.client.protocol);
@@ -47,5 +66,32 @@ impl<D: Disk> Dispatch<'_, D> {
 }
 
 pub(super) fn end(reply: &[u8]) -> Next {
-    Next::End(Ending { reply: reply.to_vec(), rest: Vec::new(), is_in_doubt: trace::is_in_doubt(reply) })
+    Next::End(Ending { reply: reply.to_vec(), is_in_doubt: trace::is_in_doubt(reply), ..Ending::default() })
+}
+
+/// The trace of a transaction that has ended with this reply. Each phase lasts until the next begins.
+pub(super) fn of_transaction(
+    core: &Core,
+    transaction: &Transaction,
+    origin: TraceOrigin,
+    timeline: &Timeline,
+    reply: Vec<u8>,
+) -> Vec<u8> {
+    let (coordinator, ended_us) = (coordinator_of(core, transaction), core.precise_ns() / 1000);
+    let waits = [
+        ("queue", "behind earlier commands", origin.core, origin.arrived_us),
+        ("core", "to the coordinator, and behind its batches", coordinator, origin.dispatched_us),
+    ];
+    let phases = timeline.iter().map(|(phase, at_ns)| (*phase, "transaction", coordinator, at_ns / 1000));
+    let (mut spans, mut end_us) = (Vec::new(), ended_us);
+    for (step, detail, core, start_us) in waits.into_iter().chain(phases).rev() {
+        let start_us = start_us.max(origin.arrived_us).min(end_us);
+        let (step, detail, duration_us) = (step.to_owned(), detail.to_owned(), Some(end_us - start_us));
+        spans.push(Span { operation: Operation::Wait, step, detail, core, start_us, duration_us });
+        end_us = start_us;
+    }
+    spans.reverse();
+    let (survey, mut out) = (Survey::new(Arc::clone(&core.cluster.view), transaction.protocol, None), Vec::new());
+    trace::write(&survey, &Traced { reply, arrived_us: origin.arrived_us, ended_us }, &spans, &mut out);
+    out
 }

@@ -1,5 +1,5 @@
-//! MULTI … EXEC, and WATCH: from queued commands to one unit for each key, and from the units' replies to the reply of
-//! EXEC.
+//! MULTI … EXEC, and WATCH. EXEC becomes a transaction (`atomic`), unless it has one key or runs in per-key mode. Then
+//! its [`Plan`] has one unit for each key, in these rounds:
 //!
 //! ```text
 //! 1  watched keys that are not written   have they changed?
@@ -8,8 +8,8 @@
 //! 4  commands without a key              last, so that a published message follows the writes
 //! ```
 //!
-//! Most transactions have only round 3. A transaction that writes two watched keys is refused: the second could turn
-//! out to have changed when the first is written already.
+//! Most plans have only round 3. No plan writes two watched keys: the second could turn out to have changed when the
+//! first is written already.
 //!
 //! Invariant: when EXEC replies null, nothing was written.
 
@@ -19,22 +19,22 @@ use annulus_engine::Disk;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
 
-use super::{Ending, Job, Next};
+use super::{Ending, Job, Next, atomic};
 use crate::commands::client_state::ClientState;
 use crate::commands::connection::database_named;
+use crate::commands::data::Version;
 use crate::commands::packed::Packed;
 use crate::commands::table::{Command, Gather as GatherKind, Route, Row, flag};
-use crate::commands::transactions::{self, Share, Transaction};
+use crate::commands::transaction::{Statement, Transaction};
+use crate::commands::transactions::{self, Share};
 use crate::commands::unit::{Ran, Unit};
 use crate::commands::{Args, scripts};
 use crate::shard::clients::replies::Says;
 use crate::shard::execution::request::{ReplyBytes, ReplyTo};
+use crate::shard::routing::atomicity::{AtomicOptions, is_statement, splits_by_key};
 use crate::shard::routing::dispatch::{Dispatch, check_keys, part_of};
 use crate::shard::routing::gather::Gather;
 use crate::shard::routing::signal::{Signal, SignalKind};
-
-const TWO_WATCHED: &str = "CROSSSLOT the transaction writes several keys that it watches, and two keys do not change as one; nothing was \
-                           changed: keep both values in one key, or watch one key that every such transaction writes";
 
 /// The index of a unit, and of a command in it.
 type Place = (usize, usize);
@@ -47,6 +47,77 @@ enum Source {
     Several(GatherKind, bool, Vec<Place>),
     /// A command without a key.
     Last(Packed),
+}
+
+/// A queued command at its EXEC.
+enum Queued {
+    Answered(Vec<u8>),
+    /// The transaction's next statement.
+    Statement,
+    Keyless(Packed),
+}
+
+/// An EXEC apart from its statements.
+pub(super) struct Exec {
+    commands: Vec<Queued>,
+    share: Share,
+}
+
+impl Exec {
+    /// The reply after the commit.
+    pub(super) fn end(self, replies: Vec<Vec<u8>>, mut messages: Vec<(usize, Packed)>) -> Ending {
+        let (mut ending, mut keyless_before) = (Ending::default(), Vec::with_capacity(replies.len()));
+        writer::array_header(&mut ending.reply, self.commands.len());
+        let mut replies = replies.into_iter();
+        for command in self.commands {
+            let out = ending.rest.last_mut().map_or(&mut ending.reply, |(_, behind)| behind);
+            match command {
+                Queued::Answered(reply) => out.extend(reply),
+                Queued::Keyless(command) => ending.rest.push((command, Vec::new())),
+                Queued::Statement => {
+                    out.extend(replies.next().expect("each statement has a reply"));
+                    keyless_before.push(ending.rest.len());
+                }
+            }
+        }
+        for (position, _) in &mut messages {
+            *position = keyless_before[*position];
+        }
+        Ending { messages, ..ending }
+    }
+
+    /// Splits it by key. `watched` is ordered by name.
+    pub(super) fn plan(self, statements: &[Statement], watched: &[(Vec<u8>, Version)], protocol: Protocol) -> Plan {
+        let (mut units, mut statements) = (Units::default(), statements.iter());
+        let place = |command| match command {
+            Queued::Answered(reply) => Source::Known(reply),
+            Queued::Keyless(command) => Source::Last(command),
+            Queued::Statement => {
+                let Statement { row, database, args: packed, script } = statements.next().expect("it was added");
+                let args = packed.arguments();
+                assert!(splits_by_key(row, &args), "only a transaction runs {}", row.name);
+                match script.is_some() && scripts::key_of(&args) == Ok(None) {
+                    true => Source::Last(packed.clone()),
+                    false => units.add(*database, row, &args),
+                }
+            }
+        };
+        let sources = self.commands.into_iter().map(place).collect();
+        for (name, version) in watched {
+            let unit = units.of(name.clone());
+            units.units[unit].expect_version(version);
+        }
+        let mut rounds = [true, true, false].map(|decides| Round { decides, ..Round::default() });
+        for (number, unit) in units.units.into_iter().enumerate() {
+            let is_watched = watched.binary_search_by_key(&&unit.name, |(name, _)| name).is_ok();
+            let round = &mut rounds[if is_watched { usize::from(unit.writes) } else { 2 }];
+            round.numbers.push(number);
+            round.units.push(unit);
+        }
+        assert!(rounds[1].units.len() <= 1, "only a transaction writes two watched keys");
+        let rounds = rounds.into_iter().filter(|round| !round.units.is_empty()).collect();
+        Plan::new(Purpose::Exec { _share: self.share }, protocol, sources, rounds)
+    }
 }
 
 /// The units of a transaction while they are put together.
@@ -100,7 +171,7 @@ enum Purpose {
     Watch(Vec<(usize, Vec<u8>)>),
 }
 
-/// A transaction in flight.
+/// An EXEC or a WATCH that runs key by key.
 pub(super) struct Plan {
     purpose: Purpose,
     protocol: Protocol,
@@ -184,16 +255,17 @@ impl<D: Disk> Dispatch<'_, D> {
     fn begin_watch(&mut self, mut units: Vec<Unit>, noted: Vec<(usize, Vec<u8>)>, source: Source) {
         noted.iter().for_each(|(unit, _)| units[*unit].tell_version());
         let round = Round { numbers: (0..units.len()).collect(), units, decides: true };
-        self.begin_plan(Purpose::Watch(noted), vec![source], VecDeque::from([round]));
+        let protocol = self.requester.client.protocol;
+        self.begin_plan(Plan::new(Purpose::Watch(noted), protocol, vec![source], VecDeque::from([round])));
     }
 
-    /// EXEC.
-    pub(super) fn exec(&mut self) {
+    /// EXEC: as a transaction with these options, or else key by key.
+    pub(super) fn exec(&mut self, atomic: Option<AtomicOptions>) {
         let client = &mut self.requester.client;
         let Some(transaction) = client.transaction.take_if(|transaction| transaction.queued.is_some()) else {
             return self.refuse("ERR EXEC without MULTI");
         };
-        let (Transaction { queued, is_aborted, watched, is_outdated, share }, protocol) =
+        let (transactions::Transaction { queued, is_aborted, watched, is_outdated, share }, protocol) =
             (*transaction, client.protocol);
         if is_aborted {
             return self.refuse("EXECABORT Transaction discarded because of previous errors.");
@@ -201,79 +273,76 @@ impl<D: Disk> Dispatch<'_, D> {
         if is_outdated {
             return self.reply(|out| writer::null_array(out, protocol));
         }
-        let (mut units, mut database) = (Units::default(), client.database);
-        let sources =
-            queued.into_iter().flatten().map(|(row, command)| self.place(&mut units, &mut database, row, command));
-        let sources = match sources.collect() {
-            Ok(sources) => sources,
+        let (mut statements, mut database) = (Vec::new(), client.database);
+        let check = |(row, command)| self.check_queued(&mut statements, &mut database, row, command);
+        let exec = match queued.into_iter().flatten().map(check).collect() {
+            Ok(commands) => Exec { commands, share },
             Err(text) => return self.refuse(&format!("EXECABORT Transaction discarded because of: {text}")),
         };
-        for (name, version) in &watched {
-            let unit = units.of(name.clone());
-            units.units[unit].expect_version(version);
-        }
-        let mut rounds = [true, true, false].map(|decides| Round { decides, ..Round::default() });
-        for (number, unit) in units.units.into_iter().enumerate() {
-            let round = &mut rounds[if watched.contains_key(&unit.name) { usize::from(unit.writes) } else { 2 }];
-            round.numbers.push(number);
-            round.units.push(unit);
-        }
-        if rounds[1].units.len() > 1 {
-            return self.refuse(TWO_WATCHED);
-        }
-        let rounds = rounds.into_iter().filter(|round| !round.units.is_empty()).collect();
-        self.begin_plan(Purpose::Exec { _share: share }, sources, rounds);
+        let watched: Vec<_> = watched.into_iter().collect();
+        let Some(options) = atomic else { return self.begin_plan(exec.plan(&statements, &watched, protocol)) };
+        self.begin_atomic(atomic::Purpose::Exec(exec), Transaction::new(statements, watched, self.reply_as()), options);
     }
 
-    /// Assigns a queued command to its units. An error is a refusal that Redis does not have, and aborts the
-    /// transaction before anything runs.
-    fn place(
+    /// Checks a queued command, and adds it to the statements if it is one. An error is a refusal that Redis does not
+    /// have, and aborts the transaction before anything runs.
+    fn check_queued(
         &mut self,
-        units: &mut Units,
+        statements: &mut Vec<Statement>,
         database: &mut Database,
         row: &'static Row,
         packed: Packed,
-    ) -> Result<Source, String> {
-        let (command, args) = (row.command().expect("refused rows are not queued"), &packed.arguments()[..]);
-        if let Some(reply) = self.denial_at_exec(row, args) {
-            return Ok(Source::Known(reply));
+    ) -> Result<Queued, String> {
+        let (command, args) = (row.command().expect("refused rows are not queued"), packed.arguments());
+        if let Some(reply) = self.denial_at_exec(row, &args) {
+            return Ok(Queued::Answered(reply));
         }
-        let mut reply = Vec::new();
+        let (mut reply, mut script) = (Vec::new(), None);
         match row.route {
-            Route::SeveralKeys if let Err(text) = row.keys_in(args) => writer::error(&mut reply, &text),
-            Route::OneKey | Route::Gather(_) | Route::Rounds | Route::SeveralKeys => {
-                check_keys(*database, row, args)?;
-                return Ok(units.add(*database, row, args));
-            }
+            Route::SeveralKeys if let Err(text) = row.keys_in(&args) => writer::error(&mut reply, &text),
             // A later command may name the script by its digest.
-            Route::Script => match (scripts::key_of(args)?, self.core.scripts.find(command, args)) {
-                (_, Err(text)) => writer::error(&mut reply, &text),
-                (None, Ok(_)) => {}
-                (Some(_), Ok(_)) => {
-                    check_keys(*database, row, args)?;
-                    return Ok(units.add(*database, row, args));
-                }
+            Route::Script => match scripts::declared_keys(&args).map(|_| self.core.scripts.find(command, &args))? {
+                Ok(found) => script = Some(found),
+                Err(text) => writer::error(&mut reply, &text),
             },
-            Route::Scripts if command == Command::ScriptLoad => self.core.scripts.manage(command, args, &mut reply),
+            Route::Scripts if command == Command::ScriptLoad => self.core.scripts.manage(command, &args, &mut reply),
             _ if command == Command::Select => {
                 *database = database_named(&self.core.node, args[1]).map_err(|why| why.text())?
             }
             _ => {}
         }
-        Ok(if reply.is_empty() { Source::Last(packed.clone()) } else { Source::Known(reply) })
+        if !reply.is_empty() {
+            return Ok(Queued::Answered(reply));
+        }
+        if !is_statement(row) {
+            return Ok(Queued::Keyless(packed.clone()));
+        }
+        check_keys(*database, row, &args)?;
+        drop(args);
+        statements.push(Statement { row, database: *database, args: packed, script });
+        Ok(Queued::Statement)
     }
 
-    fn begin_plan(&mut self, purpose: Purpose, sources: Vec<Source>, mut rounds: VecDeque<Round>) {
-        let has_last = sources.iter().any(|source| matches!(source, Source::Last(_)));
-        let holds_client = has_last || rounds.len() > 1 || matches!(purpose, Purpose::Watch(_));
-        let replies = vec![ReplyBytes::new(); rounds.iter().map(|round| round.units.len()).sum()];
-        let first = rounds.front_mut().map(|round| std::mem::take(&mut round.units)).unwrap_or_default();
-        let plan = Plan { purpose, protocol: self.requester.client.protocol, sources, rounds, replies };
-        self.begin_rounds(Job::Transaction(plan), &first, holds_client);
+    fn begin_plan(&mut self, plan: Plan) {
+        let has_last = plan.sources.iter().any(|source| matches!(source, Source::Last(_)));
+        let holds_client = has_last || plan.rounds.len() > 1 || matches!(plan.purpose, Purpose::Watch(_));
+        let (job, first) = plan.begin();
+        self.begin_rounds(job, &first, holds_client);
     }
 }
 
 impl Plan {
+    fn new(purpose: Purpose, protocol: Protocol, sources: Vec<Source>, rounds: VecDeque<Round>) -> Self {
+        let replies = vec![ReplyBytes::new(); rounds.iter().map(|round| round.units.len()).sum()];
+        Self { purpose, protocol, sources, rounds, replies }
+    }
+
+    /// Its job, and its first round.
+    pub(super) fn begin(mut self) -> (Job, Vec<Unit>) {
+        let first = self.rounds.front_mut().map(|round| std::mem::take(&mut round.units)).unwrap_or_default();
+        (Job::PerKey(self), first)
+    }
+
     /// Decides the next step from the replies of the current round.
     pub(super) fn next(&mut self, replies: Vec<ReplyBytes>, client: &mut ClientState) -> Next {
         let round = self.rounds.pop_front().unwrap_or_default();

@@ -1,0 +1,72 @@
+//! Passes the events of transactions to routing, and answers escalated scripts.
+//!
+//! Invariant: a script's messages leave its client's core before its reply, so the client's later messages follow them.
+
+use annulus_engine::Disk;
+use annulus_net::resp::{reader, writer};
+
+use super::Shard;
+use super::execution::Answers;
+use super::execution::escalation::{Escalated, FIRST_TICKET};
+use super::execution::request::ReplyTo;
+use super::execution::transaction::TransactionEvent;
+use super::execution::waiters::Waiter;
+use super::routing::signal::{Signal, SignalKind};
+use crate::commands::Args;
+
+/// The arguments of a PUBLISH, with its name.
+const MESSAGE_ARGUMENTS: usize = 3;
+
+impl<D: Disk> Shard<D> {
+    pub(super) fn on_transaction_event(&mut self, event: TransactionEvent) {
+        match event {
+            TransactionEvent::Ended { ticket: ticket @ FIRST_TICKET.., ending, .. } => {
+                self.core.start_timing();
+                let escalated = self.execution.end_escalated(&mut self.core, ticket, ending);
+                self.answer_escalated(&escalated);
+            }
+            TransactionEvent::Ended { ticket, ending, timeline } => {
+                self.routing.on_transaction_ended(ticket, ending, timeline);
+            }
+            TransactionEvent::List { token, database, pattern } => {
+                self.routing.list_for_script(&mut self.core, &mut self.links, token, database, pattern);
+            }
+        }
+    }
+
+    /// Gives the coordinator the listings that have ended.
+    #[inline]
+    pub(super) fn take_script_listings(&mut self) {
+        while let Some((token, keys)) = self.routing.script_listings.ended.pop_front() {
+            self.execution.on_listing(token, keys);
+        }
+    }
+
+    fn answer_escalated(&mut self, Escalated { to, reply, messages }: &Escalated) {
+        let messages: Vec<_> = messages.iter().flat_map(|message| message.arguments()).collect();
+        let (ReplyTo::Core { core, token }, false) = (*to, messages.is_empty()) else {
+            return self.publish_and_reply(&messages, *to, reply);
+        };
+        let mut encoded = Vec::new();
+        writer::array_header(&mut encoded, 1 + messages.len());
+        for item in std::iter::once(&reply[..]).chain(messages) {
+            writer::bulk(&mut encoded, item);
+        }
+        let waiter = Waiter { core, client: token, is_sorted: false };
+        self.routing.signal(&mut self.core, &Signal { kind: SignalKind::Published, waiter, name: &encoded });
+    }
+
+    pub(super) fn on_published(&mut self, signal: &Signal<'_>) {
+        let items = reader::array_items(signal.name).expect("a core has encoded it");
+        let items: Vec<_> = items.filter_map(reader::read_bulk).collect();
+        self.publish_and_reply(&items[1..], ReplyTo::from_token(signal.waiter.client), items[0]);
+    }
+
+    fn publish_and_reply(&mut self, messages: Args<'_>, to: ReplyTo, reply: &[u8]) {
+        let (core, _, mut way) = self.layers();
+        for message in messages.chunks(MESSAGE_ARGUMENTS) {
+            way.routing.publish_for_script(core, way.links, message);
+        }
+        way.reply(core, to, reply);
+    }
+}
