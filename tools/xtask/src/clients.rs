@@ -1,6 +1,7 @@
 //! `cargo xtask clients`: unmodified clients of other languages against nodes with two cores: first a standalone node,
 //! then a cluster of three, one of which is killed and restarted, then a cluster with TLS and users. On request
 //! `frameworks` runs web frameworks, and `exact` tests counters and locks on five nodes that are killed at random.
+//! `queues` runs job queues while the nodes without clients are killed in turn.
 //!
 //! [`install`] installs a client, [`server`] runs the nodes, and the scripts of `tools/clients` run and count the
 //! checks. A client that cannot be installed is a failure if it was asked for, or in an automatic run (`ANNULUS_CI`).
@@ -20,7 +21,7 @@ use support::process::Process;
 
 #[derive(clap::Args, Default)]
 pub(crate) struct Arguments {
-    /// Groups (libraries, frameworks, exact) or single checks, such as redis-py, django or locks; the libraries unless told
+    /// Groups (libraries, queues, frameworks, exact) or single checks, such as redis-py or locks; the first two unless told
     names: Vec<String>,
     /// Against the binary that the tests were built with, instead of a release build
     #[arg(long)]
@@ -28,16 +29,19 @@ pub(crate) struct Arguments {
     /// Against this binary; nothing is built
     #[arg(long, conflicts_with = "of_tests")]
     binary: Option<PathBuf>,
+    /// The number of jobs that each queue runs; 400 unless told
+    #[arg(long)]
+    jobs: Option<std::num::NonZeroU32>,
 }
 
 impl Arguments {
-    /// The libraries, against the binary that the tests were built with.
+    /// The default groups, against the binary that the tests were built with.
     pub(crate) fn of_tests() -> Self {
         Self { of_tests: true, ..Self::default() }
     }
 
     fn wanted(&self) -> Result<Vec<&'static Client>, String> {
-        let default = [GROUPS[0].0.to_owned()];
+        let default = [GROUPS[0].0, GROUPS[1].0].map(str::to_owned);
         let mut wanted = Vec::new();
         for name in if self.names.is_empty() { &default[..] } else { &self.names } {
             let before = wanted.len();
@@ -81,8 +85,9 @@ enum Servers {
     TlsCluster,
 }
 
-/// The first group runs with every change. The others take minutes, and run on request.
-const GROUPS: [(&str, &[Client]); 3] = [("libraries", LIBRARIES), ("frameworks", FRAMEWORKS), ("exact", EXACT)];
+/// The first two groups are the default. The others take minutes, and run on request.
+const GROUPS: [(&str, &[Client]); 4] =
+    [("libraries", LIBRARIES), ("queues", QUEUES), ("frameworks", FRAMEWORKS), ("exact", EXACT)];
 
 const LIBRARIES: &[Client] = &[
     Client {
@@ -100,6 +105,12 @@ const LIBRARIES: &[Client] = &[
         install: install::cli,
         runs: &[(Standalone, "redis_cli.sh"), (Cluster(3), "redis_cli_cluster.sh"), (TlsCluster, "redis_cli_tls.sh")],
     },
+];
+
+const QUEUES: &[Client] = &[
+    Client { name: "bull", install: install::queues, runs: &[(Cluster(3), "queues.py bull")] },
+    Client { name: "dramatiq", install: install::queues, runs: &[(Cluster(3), "queues.py dramatiq")] },
+    Client { name: "celery", install: install::queues, runs: &[(Cluster(3), "queues.py celery")] },
 ];
 
 const FRAMEWORKS: &[Client] = &[
@@ -137,7 +148,8 @@ pub(crate) fn run_for_results(arguments: &Arguments) -> Result<Vec<String>, Stri
         match install(&place) {
             Ok(interpreter) => {
                 for (run, &(servers, script)) in runs.iter().enumerate() {
-                    let (data, script) = (place.join(format!("data-{name}-{run}")), interpreter.command(script));
+                    let (data, mut script) = (place.join(format!("data-{name}-{run}")), interpreter.command(script));
+                    script.envs(arguments.jobs.map(|jobs| ("ANNULUS_JOBS", jobs.to_string())));
                     let (against, result) = match servers {
                         Standalone => ("one node".into(), with_node(&binary, &data, script)),
                         Cluster(nodes) => (format!("{nodes} nodes"), with_cluster(&binary, &data, nodes, script)),

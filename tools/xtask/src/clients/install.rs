@@ -50,6 +50,12 @@ pub(crate) fn python_for_campaign(place: &Path) -> Result<Interpreter, String> {
     Ok(Interpreter { seconds: CAMPAIGN_SECONDS, ..python(place)? })
 }
 
+/// Python's job queues, and Bull, which the Python script starts.
+pub(crate) fn queues(place: &Path) -> Result<Interpreter, String> {
+    node(place)?;
+    Ok(Interpreter { seconds: CAMPAIGN_SECONDS, ..python_with(place, "requirements-queues.txt")? })
+}
+
 /// A virtual environment with the pinned packages.
 fn python_with(place: &Path, requirements: &str) -> Result<Interpreter, String> {
     let environment = place.join("python");
@@ -82,7 +88,10 @@ pub(crate) fn node(place: &Path) -> Result<Interpreter, String> {
     if !shell::exists("npm") {
         apt("nodejs npm")?;
     }
-    shell::run(shell::command("npm", &["ci", "--no-audit", "--no-fund", "--silent"]).current_dir(&directory))?;
+    shell::run(
+        shell::command("npm", &["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--silent"])
+            .current_dir(&directory),
+    )?;
     Ok(Interpreter { directory, ..Interpreter::new("node") })
 }
 
