@@ -36,7 +36,7 @@ fn in_a_cluster_only_the_named_commands_wait() {
         ("SET a 1; PUBLISH m 1; PING", 2),
         ("GET a; SPUBLISH m 1", 1),
         ("SET a 1; SCRIPT FLUSH", 1),
-        ("SET a 1; MULTI; PUBLISH m 1; EXEC", 2),
+        ("SET a 1; MULTI; PUBLISH m 1; EXEC", 1),
         ("INCR a; SET b 1; GET c", 2),
         ("DEL a; MSET b 1 c 1", 1),
         ("DEL a b; SETEX c 90 1", 1),
@@ -54,6 +54,12 @@ fn in_a_cluster_only_the_named_commands_wait() {
         ("INCR a; SELECT 1; SET a 1", 1),
         ("INCR a; MULTI; GET b; EXEC", 0),
         ("MULTI; GET a; EXEC; SET b 1", 0),
+        ("GET a; COPY a b", 1),
+        ("COPY a b; GET c", 1),
+        ("COPY a b; COPY c d; MULTI; SET e 1; COPY e f; EXEC; EVAL return 2 a b", 0),
+        ("MULTI; INCR a; INCR b; EXEC; COPY a c", 1),
+        ("MULTI; SET a 1; SET b 1; EXEC; GET c", 0),
+        ("GET a; EVAL return(redis.call('INCR',KEYS[1])) 1 n; GET b", 0),
     ];
     for setup in ["PING", "CLIENT REPLY OFF"] {
         for (pipeline, expected) in cases {

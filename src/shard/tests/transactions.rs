@@ -1,6 +1,7 @@
 //! Transactions, scripts and MSETNX beside other clients, on several cores. `tests/commands` compares their
 //! replies with Redis.
 
+use super::nodes::Fleet;
 use super::*;
 
 fn last(mut replies: Vec<String>) -> String {
@@ -74,4 +75,49 @@ fn every_end_of_a_transaction_releases_its_watched_keys() {
         cluster.settle();
         assert_eq!(watching_cores(&cluster), 0, "{end}");
     }
+}
+
+#[test]
+fn the_setting_chooses_the_commands_that_are_transactions() {
+    let mut cluster = Cluster::new(2, 0);
+    let client = cluster.connect(0);
+    let commands =
+        ["COPY a b", "EVAL return 2 a b", "MSETNX a 1 b 2", "SINTER s t", "MGET a b", "DEL a b", "MSET a 1 b 2"];
+    for (mode, atomic) in [("per-key", 2), ("auto", 4), ("strict", 7)] {
+        cluster.expect(client, &format!("CONFIG SET transactions {mode}"), &["+OK|"]);
+        for (index, command) in commands.into_iter().enumerate() {
+            let trace = last(cluster.ask(client, &format!("DYN.TRACE {command}")));
+            assert_eq!(trace.contains("|transaction|"), index < atomic, "{mode}, {command}: {trace}");
+        }
+        assert_eq!(last(cluster.ask(client, "WATCH x y; MULTI; SET x 1; SET y 1; EXEC")), "*2|+OK|+OK|");
+    }
+    assert!(last(cluster.ask(client, "CONFIG SET transactions yes")).contains("auto, strict, per-key"));
+}
+
+#[test]
+fn a_deep_pipeline_of_transactions_ends_after_its_client_has_closed() {
+    let mut cluster = Cluster::new(2, 0);
+    let [client, other] = [0, 1].map(|core| cluster.connect(core));
+    let (a, b, count) = (key_of(0, 0), key_of(1, 0), crate::limits::SESSION_TRANSACTIONS_MAX + 10);
+    cluster.say(client, &format!("MULTI; INCR {a}; INCR {b}; EXEC;").repeat(count));
+    cluster.clients[client].fin = true;
+    cluster.turns(0, 3);
+    assert_eq!(cluster.cores[0].shard.clients.session(0).requester.transactions, count - 10);
+    cluster.settle();
+    assert_eq!(last(cluster.replies(client)), format!("*2|:{count}|:{count}|"));
+    assert!(last(cluster.ask(other, "INFO commandstats")).contains(&format!("cmdstat_exec:calls={count},")));
+    assert!(cluster.cores.iter().all(|core| core.shard.routing.is_idle()));
+}
+
+#[test]
+fn beside_an_older_member_only_new_forms_are_refused() {
+    let mut fleet = Fleet::new(3, 1);
+    fleet.old = Some(2);
+    fleet.publish();
+    let at = (0, fleet.nodes[0].connect(0));
+    assert_eq!(last(fleet.ask(at, "MULTI; SET a 1; SET b 1; EXEC; SINTER s t")), "*0|");
+    for command in ["RENAME a b", "BRPOPLPUSH s t 0", "MULTI; COPY a c; EXEC", "EVAL redis.call('del','a') 0"] {
+        assert!(last(fleet.ask(at, command)).contains("older version"), "{command}");
+    }
+    assert_eq!(fleet.ask(at, "EXISTS a b c"), [":2|"]);
 }

@@ -23,6 +23,7 @@ mod slow_rounds;
 mod snapshots;
 mod surveys;
 mod suspicion;
+mod transaction_routing;
 mod transactions;
 mod trees;
 mod users;

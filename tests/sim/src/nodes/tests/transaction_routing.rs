@@ -1,0 +1,133 @@
+//! The order of transactions within a connection, scripts that become transactions, and the per-key mode.
+
+use annulus::node::telemetry::metrics::Metric;
+use annulus_object::mutation::{Mutation, switch};
+
+use super::connections::array;
+use super::scripted::{cluster, cluster_with, three_nodes};
+use crate::clock::{MILLISECOND, SECOND};
+use crate::nodes::World;
+
+/// It needs a transaction if its argument is not its key.
+const PUSH_BOTH: &str = "EVAL return{redis.call('rpush',KEYS[1],'s'),redis.call('rpush',ARGV[1],'s')} 1";
+
+/// Whether a script that first touches another key in the middle of a pipeline keeps its place, from each core.
+fn keeps_its_place(world: &mut World) -> bool {
+    let scripts = [format!("{PUSH_BOTH} k other"), format!("MULTI; LLEN k; {PUSH_BOTH} k other; EXEC")];
+    (0..world.machines[0].cores).all(|core| {
+        let client = world.client(0, core);
+        scripts.iter().all(|script| {
+            world.ask(client, &format!("SELECT {core}; SCRIPT FLUSH; {PUSH_BOTH} k k; DEL k other"));
+            let pipeline = format!("RPUSH k a; RPUSH k b; {script}; RPUSH k c; {script}; RPUSH k d; LRANGE k 0 -1");
+            let list = world.ask_last(client, &pipeline);
+            assert_eq!(world.ask(client, "LLEN other"), [":2"]);
+            list == array(&["a", "b", "s", "c", "s", "d"])
+        })
+    })
+}
+
+#[test]
+fn an_escalated_script_keeps_its_place_on_its_declared_key() {
+    assert!(keeps_its_place(&mut cluster::<1>(2).0));
+    let (mut world, _) = cluster::<3>(2);
+    assert!(keeps_its_place(&mut world));
+    let _switched = switch(Some(Mutation::ScriptOvertaken));
+    assert!(!keeps_its_place(&mut world));
+}
+
+#[test]
+fn a_script_is_escalated_from_the_thread() {
+    let mut world = World::scripted(three_nodes());
+    world.long_commands.arguments_max = Some(4);
+    world.long_commands.fixed_duration = Some(MILLISECOND);
+    world.found().unwrap();
+    assert!(keeps_its_place(&mut world));
+    assert!(world.count(Metric::LongCommands) > 0);
+}
+
+fn pipeline_is_ordered<const NODES: usize>() -> bool {
+    let (mut world, clients) = cluster::<NODES>(2);
+    let moves =
+        "RPUSH a x; RPOPLPUSH a b; RENAME b c; MULTI; RPOPLPUSH c d; EXEC; BRPOPLPUSH d e 1; RENAME e f; LPOP f";
+    let first_run = format!("RPUSH o a; {PUSH_BOTH} k o; RPUSH o b; LRANGE o 0 -1");
+    world.ask_last(clients[0], moves) == "$1 x" && world.ask_last(clients[0], &first_run) == array(&["a", "s", "b"])
+}
+
+#[test]
+fn transactions_keep_their_order_with_the_other_commands_of_a_connection() {
+    assert!(pipeline_is_ordered::<1>() && pipeline_is_ordered::<3>());
+    let _switched = switch(Some(Mutation::TransactionUnordered));
+    assert!(!pipeline_is_ordered::<3>());
+}
+
+#[test]
+fn the_messages_of_scripts_keep_their_order_on_all_nodes() {
+    let (mut world, subscribers) = cluster::<3>(2);
+    world.race(&subscribers, |_| "SUBSCRIBE news".to_owned());
+    let publish = "EVAL redis.call('publish','news',ARGV[1])";
+    let pipeline = format!(
+        "SCRIPT FLUSH; PUBLISH news 0; {publish} 1 a 1; {publish} 2 a b 2; {publish} 2 c d 3; PUBLISH news 4; \
+         MULTI; {publish} 0 5; PUBLISH news 6; {publish} 1 a 7; EXEC; SCRIPT FLUSH; {publish} 0 8; PUBLISH news 9"
+    );
+    let expected: Vec<_> = (0..10).map(|number| array(&["message", "news", &number.to_string()])).collect();
+    for core in 0..2 {
+        let publisher = world.client(0, core);
+        world.ask(publisher, &pipeline);
+        for subscriber in subscribers {
+            assert_eq!(world.receive(subscriber, 10), expected);
+        }
+    }
+}
+
+#[test]
+fn a_script_lists_the_keys_of_all_cores_and_nodes() {
+    for mut world in [cluster::<1>(2).0, cluster::<4>(2).0] {
+        let client = world.client(0, 0);
+        world.ask(client, "SET k0 0; SELECT 2; MSET k1 1 k2 2 k3 3 k4 4 k5 5 other 6");
+        let count = "EVAL return#redis.call('keys','k*') 1 k1";
+        assert_eq!(world.ask(client, &format!("{count}; RENAME other k6; {count}")), [":5", "+OK", ":6"]);
+    }
+}
+
+#[test]
+fn without_a_majority_only_released_forms_run_key_by_key() {
+    let (mut world, [client, ..]) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
+    world.ask(client, "SADD s x; SADD t x");
+    world.isolate(0);
+    assert_eq!(world.ask_last(client, "MULTI; SET a 1; SET b 1; EXPIRE b 999; EXEC"), "*3 +OK +OK :1");
+    assert_eq!(world.count(Metric::TransactionFallbacks), 0, "no key needs a majority");
+    let said = world.ask(client, "MULTI; SET a 2; INCR n; EXEC; GET a; SINTER s t");
+    assert!(said[3].starts_with("*2 +OK -NOQUORUM "), "{said:?}");
+    assert_eq!(said[4..], ["$1 2", "*1 $1 x"]);
+    assert_eq!(world.count(Metric::TransactionFallbacks), 2);
+    for refused in ["MULTI; SET a 3; RENAME b c; EXEC", "CONFIG SET transactions strict; MSET a 3 b 3"] {
+        assert!(world.ask_last(client, refused).starts_with("-NOQUORUM "), "{refused}");
+    }
+    assert_eq!(world.ask(client, "GET a"), ["$1 2"]);
+}
+
+/// The reply to an EXEC whose coordinator is cut off after this time.
+fn exec_cut_off_after(delay: u64) -> String {
+    let (mut world, [client, ..]) = cluster::<3>(1);
+    world.say(client, "MULTI; INCR a; INCR b; EXEC");
+    world.run_for(delay);
+    world.cut(0, &[1, 2]);
+    world.receive(client, 4).remove(3)
+}
+
+#[test]
+fn a_commit_in_doubt_is_not_repeated_key_by_key() {
+    // A binary search for the moment between the intents and the commit.
+    let (mut early, mut late) = (0, SECOND / 32);
+    let in_doubt = loop {
+        assert!(early + 1 < late, "no cut leaves the commit in doubt");
+        let delay = u64::midpoint(early, late);
+        match exec_cut_off_after(delay) {
+            reply if reply.starts_with("-INDOUBT ") => break delay,
+            reply if reply == "*2 :1 :1" => late = delay,
+            _ => early = delay,
+        }
+    };
+    let _switched = switch(Some(Mutation::PerKeyAfterDoubt));
+    assert!(exec_cut_off_after(in_doubt).starts_with("*2 -NOQUORUM "), "the reply claims that nothing was changed");
+}
