@@ -38,6 +38,7 @@ pub mod slab;
 #[cfg(test)]
 mod tests;
 mod tracer;
+mod transaction_events;
 mod transactions;
 
 use std::net::SocketAddr;
@@ -643,6 +644,7 @@ impl<D: Disk> Shard<D> {
         self.execution.retry_scan_reads();
         self.take_ended();
         self.step_transactions();
+        self.take_script_listings();
         self.go_on_with_rounds();
         self.pace_publishers();
         self.resume_sessions();
@@ -682,6 +684,7 @@ impl<D: Disk> Shard<D> {
         let is_due = self.routing.has_due() || self.routing.has_ended_round() || !self.core.emptyings.is_empty();
         let is_due = is_due || self.execution.observers.waiters.has_due() || self.execution.trees.has_due();
         let is_due = is_due || self.execution.transactions.has_due();
+        let is_due = is_due || !self.routing.script_listings.ended.is_empty();
         if !is_flushed || self.clients.has_ready() || is_due || self.execution.engine().is_expiring() {
             return Duration::ZERO;
         }

@@ -129,6 +129,8 @@ pub(crate) enum Ending {
     Done {
         replies: Vec<Vec<u8>>,
         messages: Vec<(usize, Packed)>,
+        /// The duration of the run that has counted.
+        run_ns: u64,
     },
     /// A watched key has changed, so nothing has run.
     WatchFailed,

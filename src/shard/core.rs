@@ -220,7 +220,7 @@ pub struct Core {
     slow_threshold: SlowThreshold,
     /// The stopwatch's reading when this iteration began.
     pub(super) iteration_began_ns: u64,
-    stopwatch: SteadyClock,
+    pub(super) stopwatch: SteadyClock,
     /// When the current command began.
     command_started_ns: u64,
     random: u64,

@@ -17,6 +17,7 @@ mod batch;
 mod cart_cache;
 mod conflict;
 mod deferred;
+pub(super) mod escalation;
 mod executor;
 mod folds;
 mod growth;
@@ -71,6 +72,7 @@ use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 use admission::Iterations;
 use cart_cache::CartCache;
+use escalation::Escalations;
 use folds::Folds;
 use key_queue::KeyQueues;
 use merging::ProposerIds;
@@ -196,6 +198,7 @@ pub struct Execution<D: Disk> {
     pub(super) queues: KeyQueues,
     operations: Operations,
     tasks: TaskQueues,
+    escalations: Escalations,
     own_writes: OwnWrites,
     pub(super) cart_cache: CartCache,
     pub(super) local: LocalBatches,
@@ -234,6 +237,7 @@ impl<D: Disk> Execution<D> {
             queues: KeyQueues::default(),
             operations: Operations::default(),
             tasks: TaskQueues::default(),
+            escalations: Escalations::default(),
             own_writes: OwnWrites::default(),
             cart_cache: CartCache::new(core.node.config.memory_limit_bytes / u64::from(core.map.cores())),
             local: LocalBatches::default(),
@@ -267,6 +271,7 @@ impl<D: Disk> Execution<D> {
         self.replication.is_idle()
             && self.queues.is_empty()
             && self.tasks.is_empty()
+            && self.escalations.is_empty()
             && self.trees.is_idle()
             && self.worker.is_idle()
             && self.transactions.is_idle()
@@ -425,9 +430,9 @@ impl<D: Disk> Execution<D> {
 
     /// Whether a command on all keys has to wait. On a standalone node it must see the effects of earlier commands,
     /// including those that wait for a record. In a cluster, where they may wait for another node, it sees the current
-    /// state.
+    /// state. It waits for no escalated script, which may itself wait for a listing.
     pub fn must_wait_for_keys(&self, core: &Core) -> bool {
-        core.cluster.is_alone && !(self.queues.is_empty() && self.local.open.is_empty())
+        core.cluster.is_alone && !(self.queues.len() == self.escalations.held_queues && self.local.open.is_empty())
     }
 
     /// Holds back a reply until the commit that it depends on is durable.

@@ -21,7 +21,6 @@ impl<D: Disk> Shard<D> {
     pub(super) fn on_transaction_event(&mut self, event: TransactionEvent) {
         match event {
             TransactionEvent::Ended { ticket: ticket @ FIRST_TICKET.., ending, .. } => {
-                self.core.start_timing();
                 let escalated = self.execution.end_escalated(&mut self.core, ticket, ending);
                 self.answer_escalated(&escalated);
             }

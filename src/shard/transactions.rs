@@ -3,7 +3,6 @@
 use annulus_engine::Disk;
 
 use super::Shard;
-use super::execution::transaction::TransactionEvent;
 
 /// The most exchanges between transactions and the replication protocol before other work gets its turn.
 const STEPS_MAX: usize = 4;
@@ -33,6 +32,4 @@ impl<D: Disk> Shard<D> {
             }
         }
     }
-
-    fn on_transaction_event(&mut self, _event: TransactionEvent) {}
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use annulus_net::resp::{reader, writer};
 use annulus_object::Database;
-use annulus_script::{Call as ScriptCall, Ended, Interpreter, Script, sha, sha_from_hex, sha_to_hex};
+use annulus_script::{Call as ScriptCall, Ended, Footprint, Interpreter, Script, sha, sha_from_hex, sha_to_hex};
 use smallvec::SmallVec;
 
 use crate::commands::acl::cache::UserCache;
@@ -201,6 +201,9 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     let run = host::run(scripts, &script, own.call.row, input, &mut own, &mut out);
     let OneKey { state, has_written, .. } = own;
     (*call.reply.out, call.reply.protocol) = (out, input.protocol);
+    if state == RunState::Halted && call.scope.collections.needs_transaction {
+        script.widen_footprint(Footprint::SeveralKeys);
+    }
     if state != RunState::Certain {
         return Err(Stop::NotLoaded);
     }

@@ -142,7 +142,7 @@ impl Runner<'_> {
         }
         self.seal()?;
         let Progress { replies, messages, .. } = std::mem::take(&mut self.progress);
-        Ok(Ending::Done { replies, messages })
+        Ok(Ending::Done { replies, messages, run_ns: 0 })
     }
 
     fn has_watch_failed(&mut self) -> Result<bool, Stop> {

@@ -97,12 +97,18 @@ pub(crate) struct Workspace {
     endings: Vec<Ending>,
     ended: Prefix,
     speculated: Prefix,
+    /// Times the transactions, in nanoseconds.
+    stopwatch: Option<fn() -> u64>,
 }
 
 impl Workspace {
     /// `seed` makes the random elements of each pass the same.
     pub(crate) fn new(transactions: Vec<Arc<Transaction>>, seed: u64) -> Self {
         Self { transactions, seed, ..Self::default() }
+    }
+
+    pub(crate) fn with_stopwatch(self, stopwatch: fn() -> u64) -> Self {
+        Self { stopwatch: Some(stopwatch), ..self }
     }
 
     /// Adds a key. If it could not be locked, the transactions that touch it end with the refusal.
@@ -191,6 +197,7 @@ impl Workspace {
         mut work: Option<usize>,
     ) -> Option<Halt> {
         let collections = &mut CollectionState::default();
+        let stopwatch = self.stopwatch.unwrap_or(|| 0);
         while let Some(transaction) = self.transactions.get(self.speculated.length).filter(|_| !self.is_full()) {
             let mut next = self.speculated;
             let Prefix { length, totals, hits, misses } = &mut next;
@@ -211,11 +218,15 @@ impl Workspace {
                 work: work.as_mut(),
                 progress: Default::default(),
             };
+            let began_ns = stopwatch();
             let mut ending = match runner.run(random::mix(self.seed.wrapping_add(*length as u64))) {
                 Ok(ending) => ending,
                 Err(Halt::Refused(refusal)) if self.table.is_certain() => Ending::Refused(refusal),
                 Err(halt) => return Some(halt),
             };
+            if let Ending::Done { run_ns, .. } = &mut ending {
+                *run_ns = stopwatch().saturating_sub(began_ns);
+            }
             if mutated(Mutation::PublishFromDiscardedPass)
                 && let (Some(Ending::Done { messages: old, .. }), Ending::Done { messages, .. }) =
                     (self.endings.get_mut(*length), &mut ending)

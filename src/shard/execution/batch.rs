@@ -70,6 +70,8 @@ pub(super) enum Missing {
     Tree(Box<OpenTree>, Option<Commit>),
     /// A separate thread for this command.
     Thread(Box<LongCommand>),
+    /// A transaction for the script of its first task.
+    Transaction,
 }
 
 pub(super) struct Batch<'a, D: Disk> {
@@ -99,6 +101,7 @@ pub(super) fn run_handler(
 ) -> Result<Change, NotLoaded> {
     panics::enter_command(request.row.name);
     core.collections.needs_thread = false;
+    core.collections.needs_transaction = false;
     let (default_expiry_ms, caller) = (request.policy.default_expiry_ms(core.now.unix_ms), request.asker.into());
     let scope = Scope { default_expiry_ms, caller, waiters, ..core.scope(Some(request.the_key().bytes)) };
     call::run(request.row, request.args, source, scope, ReplyWriter { out, protocol: request.protocol })
@@ -218,11 +221,15 @@ impl<'a, D: Disk> Batch<'a, D> {
         let folds = self.mode == CommitMode::Paxos && self.source.object.is_some_and(|object| object.needs_fold());
         let is_inseparable = round.doubt.is_some() && (round.tasks.len() > 1 || folds);
         let slice = core.scripts.slice.take_if(|_| is_inseparable);
+        core.collections.needs_transaction = false;
         let ran = self.fold(core).and_then(|()| self.run_prefix(core, round, own_writes));
         let may_detach = core.scripts.slice.is_some();
         core.scripts.slice = core.scripts.slice.or(slice);
         let count = match ran {
             Ok(count) => count,
+            Err(NotLoaded) if std::mem::take(&mut core.collections.needs_transaction) => {
+                return Err(Missing::Transaction);
+            }
             Err(NotLoaded) if may_detach && folds && round.tasks[0].is_long => return Err(Missing::Fold),
             Err(NotLoaded) if may_detach && let Some(command) = self.detach(core, &mut round.tasks[0]) => {
                 queues.put_back(round.hash, round.tasks.split_off(1));

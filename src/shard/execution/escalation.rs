@@ -63,6 +63,12 @@ pub(in crate::shard) fn coordinator_of(core: &Core, transaction: &Transaction) -
     core.map.core_of(slot::partition(slot::of_key(&key[..colon.unwrap_or(key.len())]), core.map.partitions()))
 }
 
+/// Begins to time the command whose transaction has ended, so that its duration includes the run on the coordinator.
+pub(in crate::shard) fn start_timing_of(core: &mut Core, ending: &Ending) {
+    let run_ns = if let Ending::Done { run_ns, .. } = ending { *run_ns } else { 0 };
+    core.start_timing_at(core.stopwatch_ns().saturating_sub(run_ns));
+}
+
 /// Whether a command is a script that has needed a transaction before.
 pub(super) fn is_likely(core: &mut Core, command: &Parked) -> bool {
     command.row.route == Route::Script
@@ -179,6 +185,7 @@ impl<D: Disk> Execution<D> {
             self.escalations.held_queues -= 1;
             assert!(self.queues.end(id).is_empty(), "only a blind write supersedes others");
         }
+        start_timing_of(core, &ending);
         let mut result = Escalated { to: command.to, reply: Vec::new(), messages: Vec::new() };
         match ending {
             Ending::Done { mut replies, messages, .. } => {

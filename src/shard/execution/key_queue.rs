@@ -116,6 +116,17 @@ impl KeyQueues {
         self.queues.values().filter_map(|queue| queue.backlog.as_ref()).map(|backlog| backlog.waiting.len()).sum()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.queues.len()
+    }
+
+    /// Lets no further command start beside those that run.
+    pub(super) fn make_exclusive(&mut self, id: QueueId) {
+        if let Some(queue) = self.queues.get_mut(&id.0) {
+            queue.mode = Mode::Write;
+        }
+    }
+
     pub(super) fn waiting_bytes(&self) -> usize {
         self.waiting_bytes
     }

@@ -65,6 +65,7 @@ impl<D: Disk> Execution<D> {
                 round.tasks[0].is_local = false;
                 return self.tasks.retry(hash, round.tasks);
             }
+            Missing::Transaction => return self.escalate(core, answers, round),
             Missing::Thread(_) => unreachable!("a long command keeps its round"),
             Missing::Tree(open, _) => return self.wait_for_tree(core, answers, round, open),
         }

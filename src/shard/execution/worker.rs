@@ -218,7 +218,14 @@ impl<D: Disk> Execution<D> {
         };
         let Some(held) = self.worker.held.take() else {
             let mut reply = Vec::new();
-            done.finish(core, &mut reply).expect("a script without a key lacks nothing");
+            if done.finish(core, &mut reply).is_err() {
+                assert!(
+                    std::mem::take(&mut core.collections.needs_transaction),
+                    "a script without a key lacks no page"
+                );
+                return answers
+                    .answer(core, done.command.to, |core, out| self.escalate_keyless(core, done.command, out));
+            }
             core.count_call(done.command.row, &done.command.arguments(), &reply);
             return answers.reply(core, done.command.to, &reply);
         };

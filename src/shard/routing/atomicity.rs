@@ -29,8 +29,9 @@ use crate::config::runtime::TransactionMode;
 use crate::limits;
 use crate::shard::core::Core;
 
-/// A standalone node refuses no transaction of so few keys for a limit, so they need no fallback.
-const UNLIMITED_KEYS_MAX: usize = 32;
+/// A standalone node pipelines a MULTI up to this size, because it hardly ever meets a limit and needs the fallback.
+const PIPELINED_KEYS_MAX: usize = 32;
+const PIPELINED_BYTES_MAX: usize = 1 << 20;
 /// A connection that has brought so many new scripts makes one for each call. Its further ones are pipelined.
 const FIRST_RUNS_MAX: u8 = 64;
 
@@ -65,6 +66,7 @@ struct Shape {
     prefers_atomic: bool,
     has_script: bool,
     has_keyless_command: bool,
+    is_small_multi: bool,
 }
 
 pub(super) fn supports_transactions(core: &Core) -> bool {
@@ -125,6 +127,7 @@ impl Shape {
                 if scripts::key_of(&args) == Ok(None) {
                     // It may touch any keys, and would run last in per-key mode.
                     shape.keys = 2;
+                    shape.has_keyless_command = true;
                     shape.prefers_atomic = true;
                 }
             }
@@ -140,23 +143,24 @@ impl Shape {
             }
         }
         shape.keys += first_classes.len();
+        shape.is_small_multi = shape.keys <= PIPELINED_KEYS_MAX && shape.bytes <= PIPELINED_BYTES_MAX;
         shape.is_atomic_only |= written_watched.len() > 1;
         shape
     }
 
     fn path(&self, core: &Core) -> Path {
         let atomic = |may_fall_back| {
-            let is_exclusive = may_fall_back || self.has_keyless_command;
+            let is_exclusive =
+                self.has_keyless_command || may_fall_back && !(core.cluster.is_alone && self.is_small_multi);
             Path::Atomic(AtomicOptions { may_fall_back, is_exclusive, has_script: self.has_script })
         };
-        let fits = self.keys <= limits::BATCH_KEYS_MAX && self.bytes <= limits::BATCH_BYTES_MAX;
+        let fits = self.keys <= limits::TRANSACTION_KEYS_MAX && self.bytes <= limits::BATCH_BYTES_MAX;
         match core.runtime.transactions {
             _ if self.is_atomic_only => atomic(false),
             _ if self.keys <= 1 => Path::Routed,
             TransactionMode::Strict => atomic(false),
             TransactionMode::PerKey => Path::Routed,
             TransactionMode::Auto if !self.prefers_atomic => Path::Routed,
-            TransactionMode::Auto if core.cluster.is_alone && self.keys <= UNLIMITED_KEYS_MAX => atomic(false),
             TransactionMode::Auto if fits && supports_transactions(core) => atomic(true),
             TransactionMode::Auto => Path::Fallback,
         }

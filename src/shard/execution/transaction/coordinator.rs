@@ -165,7 +165,7 @@ impl TransactionBatch {
         self.attempt.fails_fast = transactions.iter().all(|transaction| {
             transaction.has_per_key_form && !transaction.statements.iter().any(|statement| statement.row.writes())
         });
-        let mut workspace = Workspace::new(transactions, self.seed);
+        let mut workspace = Workspace::new(transactions, self.seed).with_stopwatch(core.stopwatch);
         for (database, pattern, keys) in &self.listings {
             workspace.add_listing(*database, pattern, Arc::clone(keys));
         }

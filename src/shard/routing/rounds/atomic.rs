@@ -20,7 +20,8 @@ use crate::commands::transaction::{Ending as Outcome, RefusalKind, Statement, Tr
 use crate::commands::{Args, scripts};
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;
-use crate::shard::execution::escalation::coordinator_of;
+use crate::shard::clients::session::Alone;
+use crate::shard::execution::escalation::{coordinator_of, start_timing_of};
 use crate::shard::execution::transaction::Timeline;
 use crate::shard::routing::Routing;
 use crate::shard::routing::atomicity::{AtomicOptions, supports_transactions};
@@ -173,12 +174,14 @@ impl<D: Disk> Dispatch<'_, D> {
         self.routing.submitted_bytes -= bytes;
         self.requester.transactions -= 1;
         let (outcome, timeline) = ended.expect("a command goes on when its transaction has ended");
+        start_timing_of(self.core, &outcome);
         Some((transaction, outcome, timeline))
     }
 
     pub(super) fn end_atomic(&mut self, number: u32, purpose: Purpose) -> Next {
         let (transaction, outcome, timeline) = self.take_transaction(number).expect("the command has a transaction");
-        if falls_back(&transaction, &outcome) {
+        // A later transaction of the connection would have overtaken the fallback.
+        if falls_back(&transaction, &outcome) && self.requester.transactions == 0 {
             return self.fall_back(number, purpose, &transaction);
         }
         if let Purpose::Exec(exec) = purpose {
@@ -199,6 +202,7 @@ impl<D: Disk> Dispatch<'_, D> {
 
     fn fall_back(&mut self, number: u32, purpose: Purpose, transaction: &Transaction) -> Next {
         self.core.counts.add(Metric::TransactionFallbacks, 1);
+        self.requester.alone = Some(Alone::Runs);
         let Transaction { statements, watched, protocol, .. } = transaction;
         let (job, first) = if let Purpose::Exec(exec) = purpose {
             exec.plan(statements, watched, *protocol).begin()

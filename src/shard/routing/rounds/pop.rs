@@ -284,7 +284,8 @@ impl<D: Disk> Dispatch<'_, D> {
         let (database, mut seen) = (self.requester.client.database, BTreeSet::new());
         let keys = positions.iter().map(|at| args[*at]).filter(|key| seen.insert(*key));
         let mut names: Vec<_> = keys.map(|key| database.name(key)).collect();
-        let atomicity = match self.core.runtime.transactions {
+        let mode = self.core.runtime.transactions;
+        let atomicity = match mode {
             _ if names.len() == 1 || mutated(Mutation::PopIgnoresEarlierKeys) && !is_move(row) => Atomicity::None,
             _ if is_move(row) => Atomicity::Move,
             TransactionMode::Strict if !self.admit_transaction(row) => return,
