@@ -23,6 +23,7 @@ mod source;
 mod state;
 mod store;
 mod text;
+mod transactions;
 mod trees;
 mod typed;
 mod version;

@@ -4,6 +4,8 @@ use std::borrow::Cow;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use annulus_object::Database;
+use annulus_object::value::redo::RedoChunk;
+use annulus_object::value::transaction::CommitRecord;
 use annulus_object::value::tree::InternalName;
 
 use crate::failure::Failure;
@@ -54,6 +56,12 @@ pub(crate) fn excerpt(bytes: &[u8], most: usize) -> Cow<'static, str> {
 
 /// Formats a stored name as its key, plus its database unless that is 0.
 pub(crate) fn key(name: &[u8], most: usize) -> Cow<'static, str> {
+    if let Some(partition) = CommitRecord::partition_of(name) {
+        return format!("commit record of partition {partition}").into();
+    }
+    if let Some(slot) = RedoChunk::slot_of(name) {
+        return format!("redo slot {slot}").into();
+    }
     match InternalName::parse(name) {
         Some(InternalName::Page(tree, number)) => return format!("page {number} of tree {:032x}", tree.0).into(),
         Some(InternalName::Anchor(tree)) => return format!("anchor of tree {:032x}", tree.0).into(),

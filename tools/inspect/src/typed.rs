@@ -11,6 +11,7 @@ use annulus_object::value::{self, Collection, CollectionType, Element, TypedValu
 use serde_json::{Value, json};
 
 use crate::finding::{Findings, Site};
+use crate::transactions::Transactional;
 use crate::{text, trees};
 
 /// The contents of a stored value.
@@ -22,6 +23,7 @@ enum Contents<'a> {
     /// Its version, its height and the number of its entries.
     Page((TreeVersion, u8, usize)),
     Anchor(Anchor),
+    Transactional(Transactional<'a>),
     Unreadable,
 }
 
@@ -35,6 +37,9 @@ impl<'a> Contents<'a> {
             TypedValue::Collection(collection) if is_well_formed(collection) => Self::Collection(collection),
             TypedValue::Collection(_) => Self::Unreadable,
             TypedValue::Paged(_) => trees::open(stored).map_or(Self::Unreadable, |tree| Self::Root(Box::new(tree))),
+            TypedValue::Unknown if value::is_transactional(stored) => {
+                Transactional::of(stored).map_or(Self::Unreadable, Self::Transactional)
+            }
             TypedValue::Unknown => {
                 let anchor = || Anchor::decode(stored).map(Self::Anchor);
                 describe_page(stored).map(Self::Page).or_else(anchor).unwrap_or(Self::Unreadable)
@@ -56,10 +61,14 @@ fn is_well_formed(collection: Collection<'_>) -> bool {
         && value::pack(of_type, collection.iter())[PREFIX_BYTES..] == collection.packed()[PREFIX_BYTES..]
 }
 
+pub(crate) fn parses(stored: &[u8]) -> bool {
+    !matches!(Contents::of(stored), Contents::Unreadable)
+}
+
 /// Reports a record with a typed value that does not parse.
 pub(crate) fn verify(record: &RecordRef<'_>, site: impl FnOnce() -> Site, findings: &mut Findings) {
     let mut values = record.siblings().filter_map(|sibling| sibling.value);
-    if values.any(|stored| matches!(Contents::of(stored), Contents::Unreadable)) {
+    if !values.all(parses) {
         let key = text::key(record.key(), 200);
         let what = format!("the typed value of {key} does not parse: it is malformed, or a newer version wrote it");
         findings.damage(site(), what);
@@ -75,6 +84,7 @@ pub(crate) fn raw(stored: &[u8]) -> &[u8] {
 pub(crate) fn write(stored: &[u8], bytes_max: usize, out: &mut dyn Write) -> io::Result<()> {
     match Contents::of(stored) {
         Contents::String(string) => writeln!(out, "  value {}", text::excerpt(string, bytes_max)),
+        Contents::Transactional(value) => value.write(bytes_max, out),
         Contents::Unreadable => writeln!(out, "  typed value that does not parse {}", text::excerpt(stored, bytes_max)),
         Contents::Deferred(changes) => {
             let (name, (added, removed)) = (changes.of_type.name(), changes.counts());
@@ -127,6 +137,7 @@ fn write_elements(collection: Collection<'_>, bytes_max: usize, out: &mut dyn Wr
 pub(crate) fn add_json(stored: &[u8], version: &mut Value) {
     let (string, typed) = match Contents::of(stored) {
         Contents::String(string) => (Some(string), None),
+        Contents::Transactional(value) => (None, Some(value.to_json())),
         Contents::Unreadable => (Some(stored), Some(json!({ "type": "unknown" }))),
         Contents::Deferred(changes) => {
             let (added, removed) = changes.counts();

@@ -19,8 +19,9 @@ use crate::partition_file::to_usize;
 use crate::run::{RunRef, kind_of, seen_by};
 use crate::state::{Fate, Partition};
 use crate::store::Store;
+use crate::trees::TreeCheck;
+use crate::typed;
 use crate::version::{Place, Seen, hashes_of};
-use crate::{trees, typed};
 
 /// Counts of the items checked.
 #[derive(Clone, Copy, Debug, Default)]
@@ -94,6 +95,7 @@ fn verify(store: &mut Store, findings: &mut Findings) -> Result<Counts, Failure>
         counts.frames += instance.frames;
         counts.log_records += instance.records;
     }
+    let mut trees = TreeCheck::default();
     for number in store.partitions() {
         let mut partition = store.partition(number, false)?;
         findings.extend(std::mem::take(&mut partition.findings));
@@ -103,8 +105,9 @@ fn verify(store: &mut Store, findings: &mut Findings) -> Result<Counts, Failure>
             counts.runs += 1;
             counts.records += verify_run(&partition, run, findings);
         }
-        counts.trees += trees::verify(store, &partition, findings)?;
+        trees.add(store, &partition, findings)?;
     }
+    counts.trees = trees.finish(store, findings);
     Ok(counts)
 }
 
