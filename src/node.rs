@@ -32,6 +32,7 @@ use crate::node::shared::page_budget::PageBudget;
 use crate::node::shared::scripts::KnownScripts;
 use crate::node::shared::startup::Startup;
 use crate::node::shared::subscriptions::NodeSubscriptions;
+use crate::node::shared::transaction_gate::TransactionGate;
 use crate::node::shared::unauthenticated::UnauthenticatedClients;
 use crate::node::shared::users::{SharedUsers, UserChange};
 use crate::node::standalone_settings::SettingsLock;
@@ -99,6 +100,7 @@ pub struct Node {
     pub refilling: BootstrapProgress,
     /// The cores' progress in cluster-wide FLUSHALLs.
     pub flushes: Flushes,
+    pub(crate) transaction_gate: TransactionGate,
     /// Grows before a write is acknowledged with a smaller W or DW than it began with.
     pub(crate) shrunk_writes: Arc<AtomicU64>,
     /// The node's pub/sub subscribers.
@@ -195,6 +197,7 @@ impl Node {
             refilling: BootstrapProgress::new(map.partitions()),
             shrunk_writes: Arc::default(),
             flushes: Flushes::new(map.cores()),
+            transaction_gate: TransactionGate::default(),
             audience: NodeSubscriptions::new(map.cores()),
             scripts: Arc::new(KnownScripts::within(config.memory_limit_bytes)),
             databases: Databases::new(map.cores()),
@@ -388,7 +391,11 @@ impl Node {
     /// Starts a snapshot, with one part per core. Returns `false` if one is already in progress.
     pub fn begin_snapshot(&self) -> bool {
         let parts = self.map.cores();
-        self.snapshot_parts.compare_exchange(0, parts, Ordering::AcqRel, Ordering::Relaxed).is_ok()
+        let has_begun = self.snapshot_parts.compare_exchange(0, parts, Ordering::AcqRel, Ordering::Relaxed).is_ok();
+        if has_begun {
+            self.transaction_gate.close(parts.into());
+        }
+        has_begun
     }
 
     /// Records that a core's part has ended. The snapshot ends with the last part.

@@ -189,6 +189,9 @@ impl<D: Disk> Shard<D> {
             // A node that joins others may then write only through them.
             self.execution.local.is_closing = true;
             self.commit_open_batches(true);
+            if !self.execution.are_local_commits_drained(&self.core) {
+                return;
+            }
             if may_wait && newest.active().count() == 1 && self.execution.local.delays_join() {
                 return;
             }
@@ -696,7 +699,13 @@ impl<D: Disk> Shard<D> {
             return limits::PARTIAL_REPLIES_HOLD;
         }
         let is_waiting = has_waiting || self.execution.is_stalled() || !self.execution.engine().is_quiet();
-        if is_waiting || self.drain != Drain::No || !self.execution.is_idle() {
+        let is_joining = self.core.cluster.is_alone && self.execution.local.is_closing;
+        if is_waiting
+            || is_joining
+            || self.execution.awaits_cut()
+            || self.drain != Drain::No
+            || !self.execution.is_idle()
+        {
             return self.execution.sleep_at_most(&self.core, limits::TICK / 4);
         }
         if !self.core.cluster.is_alone || self.core.unpublished { limits::TICK } else { limits::IDLE_SLEEP }

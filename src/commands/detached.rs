@@ -48,6 +48,11 @@ impl DetachedKey {
         copy().expect("the key is loaded")
     }
 
+    /// Moves the stored value out.
+    pub(super) fn take_value(&mut self) -> Option<Vec<u8>> {
+        self.value.take().map(|(bytes, _)| bytes)
+    }
+
     /// Does the part of the commit that takes long after many edits.
     pub(crate) fn prepare_commit(&mut self, mut change: Change) -> Change {
         let paginated =

@@ -8,5 +8,6 @@ pub(crate) mod page_budget;
 pub mod scripts;
 pub(crate) mod startup;
 pub mod subscriptions;
+pub(crate) mod transaction_gate;
 pub(crate) mod unauthenticated;
 pub mod users;

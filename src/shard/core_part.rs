@@ -31,6 +31,10 @@ impl<D: Disk> Shard<D> {
             return self.run_unblock(request, to);
         }
         let Self { core, clients, execution, links, .. } = self;
+        let is_flush = matches!(command, Command::FlushAll | Command::FlushDb);
+        if is_flush && !execution.are_local_commits_drained(core) {
+            return assert_eq!(execution.stall(request.park(to)), Reply::Later);
+        }
         if command == Command::ConfigResetStat {
             figures::publish(core, execution, links);
         }
@@ -61,6 +65,9 @@ impl<D: Disk> Shard<D> {
         core.scripts.time_max_ms = core.runtime.script_ms_max;
         if core.runtime.log_level != level_before {
             core.outbox.log_level = Some(core.runtime.log_level);
+        }
+        if is_flush && !matches!(outcome, Outcome::Stall) {
+            core.node.transaction_gate.end_part();
         }
         match outcome {
             Outcome::Done(None) => {

@@ -464,6 +464,7 @@ impl<D: Disk> Execution<D> {
         self.store.engine_mut().set_time(core.now_us());
         self.store.tick(core.store_now());
         self.follow_admission();
+        self.tick_redo();
         self.tick_folds(core);
         self.reread_watched(core);
         self.cart_cache.expire(core.now.unix_ms, core.cluster.view.dead);
@@ -495,12 +496,14 @@ impl<D: Disk> Execution<D> {
         match event {
             engine::Event::Durable(commit) => {
                 self.on_commit_of_trees(commit, true);
+                self.transactions.on_log_commit(commit, true);
                 while let Some((to, reply)) = self.commits.pop_durable(commit) {
                     answers.reply(core, to, &reply);
                 }
             }
             engine::Event::Failed(commit) => {
                 self.on_commit_of_trees(commit, false);
+                self.transactions.on_log_commit(commit, false);
                 tracing::error!(
                     core = core.number,
                     commit = commit.ordinal,

@@ -152,7 +152,10 @@ impl<D: Disk> Shard<D> {
                 let are_gone = self.clients.is_empty() || self.has_abandoned_clients && self.execution.is_idle();
                 let is_empty = are_gone && mesh.is_flushed() && mesh.is_quiet();
                 // Other cores may still forward their clients' commands until all of them have reached this point.
-                if is_empty && self.core.node.core_has_drained(self.core.number) {
+                if is_empty
+                    && self.core.node.core_has_drained(self.core.number)
+                    && self.execution.are_local_commits_drained(&self.core)
+                {
                     self.execution.engine_mut().begin_close();
                     self.drain = Drain::Engine;
                 }

@@ -229,9 +229,10 @@ impl LayeredKey {
         self.writers.sort_unstable();
         self.writers.dedup();
         let usage = self.usage();
-        let Self { layers: [Layer { change, .. }, ..], locked, additions, writers, .. } = self;
+        let Self { layers: [Layer { change, .. }, ..], mut locked, additions, writers, .. } = self;
         assert!(!change.is_of_tree() || locked.source.tree.is_some(), "no tree is lent out");
-        KeyResult { name, usage, change, tree: locked.source.tree, additions, writers }
+        let kept_value = locked.source.take_value().filter(|_| matches!(change, Change::Expiry(_)));
+        KeyResult { name, usage, change, kept_value, tree: locked.source.tree, additions, writers }
     }
 
     /// The highest layer that replaces the value, or else the lowest.

@@ -70,6 +70,8 @@ pub(crate) struct KeyResult {
     pub(crate) usage: KeyUse,
     /// It refers to no argument and is no draft tree. It is `None` unless the key is written.
     pub(crate) change: Change,
+    /// The stored value, if only its expiry changes.
+    pub(crate) kept_value: Option<Vec<u8>>,
     pub(crate) tree: Option<Box<OpenTree>>,
     pub(crate) additions: Option<Edits>,
     /// The clients whose transactions have changed it.

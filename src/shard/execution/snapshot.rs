@@ -24,6 +24,15 @@ use crate::node::view::cluster_view::ClusterView;
 use crate::shard::core::Core;
 use hint_barrier::HintBarrier;
 
+/// The progress of a part's cut. A standalone node begins no transaction until all cores have theirs (rule TX20).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cut {
+    Preparing,
+    AwaitsTransactions,
+    Begun,
+    Taken,
+}
+
 /// A part in progress.
 pub(super) struct Part {
     directory: PathBuf,
@@ -31,6 +40,7 @@ pub(super) struct Part {
     to: ReplyTo,
     /// The cluster when the part began.
     view: Arc<ClusterView>,
+    cut: Cut,
     /// A member's wait for its hints, before the cut.
     barrier: Option<HintBarrier>,
     /// The partitions whose hints the cut may lack.
@@ -60,6 +70,7 @@ impl<D: Disk> Execution<D> {
             protocol,
             to,
             view,
+            cut: Cut::Preparing,
             barrier: None,
             hinted: BTreeSet::new(),
             verified: None,
@@ -72,7 +83,10 @@ impl<D: Disk> Execution<D> {
         match done {
             Done::Prepared(Err(error)) => self.end_snapshot(core, Err(error)),
             Done::Prepared(Ok(())) if is_draining => self.end_snapshot(core, Err("the node stops".to_owned())),
-            Done::Prepared(Ok(())) if core.cluster.is_alone => self.begin_cut(core),
+            Done::Prepared(Ok(())) if core.cluster.is_alone => {
+                self.snapshot.as_mut().expect("it was prepared for a part").cut = Cut::AwaitsTransactions;
+                self.continue_standalone_cut(core);
+            }
             Done::Prepared(Ok(())) => {
                 self.snapshot.as_mut().expect("it was prepared for a part").barrier = Some(HintBarrier::new(core));
                 self.tick_snapshot(core, answers);
@@ -83,6 +97,7 @@ impl<D: Disk> Execution<D> {
 
     /// Begins a member's cut once it has waited for its hints.
     pub(super) fn tick_snapshot(&mut self, core: &mut Core, answers: &mut impl Answers) {
+        self.continue_standalone_cut(core);
         let Some(part) = &mut self.snapshot else { return };
         let is_draining = core.node.phase() == Phase::Draining;
         let Some(barrier) = part.barrier.take_if(|barrier| is_draining || !barrier.poll(core, answers)) else { return };
@@ -91,6 +106,26 @@ impl<D: Disk> Execution<D> {
             true => self.end_snapshot(core, Err("the node stops".to_owned())),
             false => self.begin_cut(core),
         }
+    }
+
+    fn continue_standalone_cut(&mut self, core: &mut Core) {
+        let next = match self.snapshot.as_ref().map(|part| part.cut) {
+            Some(Cut::AwaitsTransactions) if self.are_local_commits_drained(core) => {
+                self.begin_cut(core);
+                Cut::Begun
+            }
+            Some(Cut::Begun) if !self.engine().awaits_cut() => {
+                core.node.transaction_gate.end_part();
+                Cut::Taken
+            }
+            _ => return,
+        };
+        self.snapshot.as_mut().expect("a part lasts until its reply").cut = next;
+    }
+
+    /// Whether this core's part keeps a standalone node's transactions waiting.
+    pub(in crate::shard) fn awaits_cut(&self) -> bool {
+        self.snapshot.as_ref().is_some_and(|part| matches!(part.cut, Cut::AwaitsTransactions | Cut::Begun))
     }
 
     fn begin_cut(&mut self, core: &mut Core) {
@@ -124,10 +159,13 @@ impl<D: Disk> Execution<D> {
     }
 
     fn answer_snapshot(&mut self, core: &mut Core, answers: &mut impl Answers, result: &PartResult) {
-        let Part { directory, protocol, to, view, hinted, mut verified, .. } =
+        let Part { directory, protocol, to, view, cut, hinted, mut verified, .. } =
             self.snapshot.take().expect("a part is answered once");
         if let Some(Ok(findings)) = &mut verified {
             findings.unverified.extend(moved_partitions(core, &view).chain(hinted));
+        }
+        if cut != Cut::Taken {
+            core.node.transaction_gate.end_part();
         }
         // Before the reply: its client may ask for another one at once.
         core.node.end_snapshot_part();

@@ -84,6 +84,7 @@ pub(in crate::shard) struct Transactions {
     scheduler: scheduler::Scheduler,
     batches: coordinator::Batches,
     locks: locks::Locks,
+    local: local_commit::LocalCommits,
     records: commit_records::CommitRecords,
     outcomes: outcomes::Outcomes,
     reads: intent_reads::IntentReads,
@@ -102,6 +103,7 @@ impl Transactions {
             scheduler: Default::default(),
             batches: Default::default(),
             locks: Default::default(),
+            local: Default::default(),
             records: commit_records::CommitRecords::new(session),
             outcomes: Default::default(),
             reads: Default::default(),
@@ -119,7 +121,8 @@ impl Transactions {
     #[inline]
     pub(in crate::shard) fn has_due(&self) -> bool {
         self.mailbox.has_messages()
-            || self.is_active && (self.scheduler.is_due || self.batches.has_due() || self.records.is_due)
+            || self.is_active
+                && (self.scheduler.is_due || self.batches.has_due() || self.records.is_due || self.local.is_due)
     }
 
     #[inline]
@@ -146,7 +149,7 @@ impl Transactions {
     fn has_work(&self) -> bool {
         let is_quiet =
             self.scheduler.is_empty() && self.records.is_idle() && self.outcomes.is_idle() && self.reads.is_empty();
-        !is_quiet || self.has_batches() || self.has_locks() || self.has_uncleaned()
+        !is_quiet || !self.local.is_idle() || self.has_batches() || self.has_locks() || self.has_uncleaned()
     }
 }
 
@@ -206,10 +209,12 @@ impl<D: Disk> Execution<D> {
             self.transactions.next_tick_us = core.now_us() + TICK_US;
             self.transactions.batches.tick(core);
             self.transactions.records.is_due = true;
+            self.transactions.local.is_due = true;
             self.renew_locks(core);
             self.tick_outcomes(core, answers);
             self.tick_intent_reads(core, answers);
         }
+        self.continue_local_commits(core);
         for _ in 0..WAVES_MAX {
             while let Some(message) = self.transactions.mailbox.next_own() {
                 self.on_message(core, answers, message);
@@ -222,6 +227,7 @@ impl<D: Disk> Execution<D> {
         }
         self.begin_cleanups(core);
         self.begin_record_rounds(core);
+        self.update_gate(core);
         self.transactions.is_active = self.transactions.has_work();
     }
 
@@ -243,7 +249,7 @@ impl<D: Disk> Execution<D> {
                 transactions.batches.on_fetched(number, hash, tree, refusal)
             }
             Message::Unlock { hash, tree } => self.unlock(core, hash, tree),
-            Message::Local(message) => self.on_local_message(core, message),
+            Message::Local(message) => self.on_local_message(core, answers, message),
             Message::Prepare { id, hash, result } => self.on_prepare(core, id, hash, *result),
             Message::Voted { number, hash, vote } => self.on_voted(core, number, hash, vote),
             Message::Decided { number, decision } => self.on_decided(core, number, decision),

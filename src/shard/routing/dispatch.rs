@@ -174,6 +174,9 @@ impl<D: Disk> Dispatch<'_, D> {
             Route::EveryCore(kind) => {
                 self.count_keys(row, args);
                 if self.core.cluster.is_alone {
+                    if row.command() == Some(Command::FlushAll) {
+                        self.core.node.transaction_gate.close(self.covered_cores().len());
+                    }
                     self.route_every_core(row, kind, self.covered_cores(), args);
                 } else {
                     self.route_wide(row, kind, args);

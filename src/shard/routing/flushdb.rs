@@ -151,6 +151,7 @@ impl Routing {
         let to = ReplyTo::Emptying { emptying: number };
         if core.cluster.is_alone {
             let cores = core.map.cores();
+            core.node.transaction_gate.close(cores.into());
             let parts = (usize::from(cores), true);
             let gather = self.gathers.insert(Gather::new(GatherKind::Sum, (to, protocol), parts, 0));
             let request = Request::new(row(b"flushdb"), (protocol, asker), database, 0, &[b"FLUSHDB"]);

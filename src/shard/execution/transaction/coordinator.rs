@@ -191,6 +191,11 @@ impl Batches {
         self.all.is_empty()
     }
 
+    /// Whether a batch may hold a lock, or commits.
+    pub(super) fn has_running(&self) -> bool {
+        self.all.values().any(|batch| !matches!(batch.phase, Phase::Waiting(_) | Phase::Listing(..)))
+    }
+
     pub(super) fn has_due(&self) -> bool {
         !self.due.is_empty()
     }
@@ -303,7 +308,9 @@ impl<D: Disk> Execution<D> {
     pub(super) fn advance_batches(&mut self, core: &mut Core) {
         for number in std::mem::take(&mut self.transactions.batches.due) {
             let Some(mut batch) = self.transactions.batches.all.remove(&number) else { continue };
-            if matches!(batch.phase, Phase::Waiting(at_us) if at_us <= core.now_us()) {
+            if matches!(batch.phase, Phase::Waiting(at_us) if at_us <= core.now_us())
+                && self.transactions.local.try_enter(core)
+            {
                 batch.begin_attempt(core);
             }
             match batch.phase {
@@ -508,15 +515,6 @@ impl<D: Disk> Execution<D> {
     pub(super) fn on_batch_released(&mut self, number: u64) {
         let batch = self.transactions.batches.all.get_mut(&number).expect("a batch awaits its commit");
         self.transactions.scheduler.release(&std::mem::take(&mut batch.resources));
-    }
-
-    /// Ends a standalone batch. With a `failure`, all its transactions end so.
-    pub(super) fn on_batch_decided(&mut self, core: &mut Core, number: u64, failure: Option<&Ending>) {
-        let batch = self.transactions.batches.take(number);
-        match failure {
-            Some(Ending::Refused(refusal)) if !batch.resources.is_empty() => self.split_batch(core, batch, refusal),
-            _ => self.end_batch(core, *batch, failure),
-        }
     }
 
     pub(super) fn end_batch(&mut self, core: &mut Core, batch: TransactionBatch, failure: Option<&Ending>) {

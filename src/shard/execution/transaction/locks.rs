@@ -95,13 +95,25 @@ pub(super) struct HeldLock {
     pub(super) read_ms: u64,
     pub(super) voting: Option<Voting>,
     is_awaited: bool,
+    /// A log write has failed since the key was copied.
+    is_stale: bool,
     renewed_us: u64,
 }
 
 impl HeldLock {
     fn new(batch: BatchRef, round: Round, read_ms: u64) -> Box<Self> {
         let (object, reach) = (Vec::new(), Reach::Owners);
-        Box::new(Self { batch, round, object, reach, read_ms, voting: None, is_awaited: false, renewed_us: 0 })
+        Box::new(Self {
+            batch,
+            round,
+            object,
+            reach,
+            read_ms,
+            voting: None,
+            is_awaited: false,
+            is_stale: false,
+            renewed_us: 0,
+        })
     }
 }
 
@@ -133,6 +145,16 @@ impl Locks {
     pub(super) fn keep(&mut self, held: Box<HeldLock>) {
         let key = self.keys.get_mut(&held.round.hash).expect("the lock was requested");
         assert!(key.held.replace(held).is_none(), "one batch holds a key");
+    }
+
+    pub(super) fn mark_stale(&mut self) {
+        for held in self.keys.values_mut().filter_map(|key| key.held.as_mut()) {
+            held.is_stale = true;
+        }
+    }
+
+    pub(super) fn is_stale(&self, hash: u128) -> bool {
+        self.keys[&hash].held.as_ref().is_some_and(|held| held.is_stale)
     }
 
     fn remove(&mut self, hash: u128, batch: BatchRef) {

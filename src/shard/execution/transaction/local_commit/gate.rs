@@ -1,0 +1,64 @@
+//! A core's use of the node's `TransactionGate` (rule TX20), and the cleanup of its redo records (rule TX13).
+
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_engine::Disk;
+
+use super::LocalCommits;
+use crate::shard::core::Core;
+use crate::shard::execution::Execution;
+
+/// Whether a FLUSHALL, a snapshot or the first join waits for the batches of a standalone node.
+fn is_awaited(core: &Core) -> bool {
+    core.node.transaction_gate.is_closed()
+        || core.node.view.newer_than(core.cluster.view.number).is_some_and(|view| !view.is_alone())
+}
+
+impl LocalCommits {
+    fn set_busy(&mut self, core: &Core, is_busy: bool) {
+        match (std::mem::replace(&mut self.is_busy, is_busy), is_busy) {
+            (false, true) => core.node.transaction_gate.enter(),
+            (true, false) => core.node.transaction_gate.leave(),
+            _ => {}
+        }
+    }
+
+    /// Whether a batch may begin to lock its keys.
+    pub(in crate::shard::execution::transaction) fn try_enter(&mut self, core: &Core) -> bool {
+        if !core.cluster.is_alone || mutated(Mutation::BarrierWithoutDrain) {
+            return true;
+        }
+        if is_awaited(core) {
+            return false;
+        }
+        self.set_busy(core, true);
+        !is_awaited(core)
+    }
+}
+
+impl<D: Disk> Execution<D> {
+    /// Call it before messages leave, so that a participant is counted before its coordinator no longer is.
+    pub(in crate::shard::execution::transaction) fn update_gate(&mut self, core: &Core) {
+        let has_work = || self.transactions.batches.has_running() || self.engine().is_cleaning_redo();
+        let is_busy = core.cluster.is_alone && has_work();
+        self.transactions.local.set_busy(core, is_busy);
+    }
+
+    /// Whether no core runs a standalone batch, and each has the records of earlier ones in its own log, if its disk takes them.
+    pub(in crate::shard) fn are_local_commits_drained(&self, core: &Core) -> bool {
+        core.node.transaction_gate.is_empty() && !self.engine().is_cleaning_redo()
+            || mutated(Mutation::BarrierWithoutDrain)
+    }
+
+    pub(in crate::shard::execution) fn tick_redo(&mut self) {
+        if self.engine().has_redo() {
+            self.engine_mut().clean_up_redo();
+            self.transactions.is_active = true;
+        }
+    }
+
+    pub(super) fn hasten_redo_cleanup(&mut self, core: &Core) {
+        if is_awaited(core) {
+            self.tick_redo();
+        }
+    }
+}
