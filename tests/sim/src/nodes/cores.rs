@@ -268,7 +268,12 @@ impl World {
         for (connection, buffer) in outbox.sends.drain(..) {
             let socket = self.running(id).socket(connection);
             self.tap_sent(id, socket, &buffer);
-            self.send(socket, &buffer);
+            let bytes = &buffer;
+            #[cfg(test)]
+            let bytes = &self.intercept(socket, bytes).unwrap_or_else(|| bytes.clone());
+            if !bytes.is_empty() {
+                self.send(socket, bytes);
+            }
             // As with the real ring, a send that the kernel takes at once wakes no core.
             self.running(id).inputs.push_back(Input::Sent(connection, buffer));
         }

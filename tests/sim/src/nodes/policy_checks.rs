@@ -3,7 +3,8 @@
 
 use annulus::node::slot;
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::Versions;
+use annulus_engine::disk::memory::MemoryDisk;
+use annulus_engine::{Engine, Versions};
 
 use super::clients::Purpose;
 use super::{Event, World};
@@ -213,10 +214,14 @@ impl World {
 
     pub(super) fn stored_versions(&mut self, node: usize, key: &str) -> Versions {
         let partition = self.partition_of(key);
-        let process = self.machines[node].process.as_mut().expect("the cluster has healed");
-        let core = &mut process.cores[usize::from(process.node.map.core_of(partition))];
-        let engine = core.shard.as_mut().expect("no turn is running").engine();
+        let engine = self.engine_of(node, partition);
         engine.versions(&engine.key(key.as_bytes(), partition))
+    }
+
+    pub(super) fn engine_of(&mut self, node: usize, partition: u16) -> &mut Engine<MemoryDisk> {
+        let process = self.machines[node].process.as_mut().expect("the node serves");
+        let core = &mut process.cores[usize::from(process.node.map.core_of(partition))];
+        core.shard.as_mut().expect("no turn is running").engine()
     }
 
     /// The replicas must have the same siblings, and the same context: it records the discarded writes.

@@ -9,6 +9,7 @@ mod connections;
 mod first_join;
 mod founding;
 mod full_nodes;
+pub(super) mod interception;
 mod keyspaces;
 mod listings;
 mod long_commands;
@@ -26,6 +27,7 @@ mod suspicion;
 mod transaction_routing;
 mod transactions;
 mod trees;
+mod two_phase_commit;
 mod users;
 mod watch;
 

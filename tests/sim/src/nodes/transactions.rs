@@ -3,12 +3,14 @@
 
 use std::time::Duration;
 
+use annulus::node::telemetry::metrics::Metric;
 use annulus_history::transactions::{TransactionContract, TransactionOptions, TransactionWorkload, check_transactions};
 
 use super::clients::{KEY_PREFIX, Purpose};
 use super::collections::LOSSES;
 use super::shape::{COPIES, Scenario, Shape};
 use super::trees::full_nodes::{FullNodes, REPORTED};
+use super::wiretap::shorten;
 use super::{Event, World, mixed_kinds};
 use crate::Options;
 use crate::checkers::{Promise, Violation};
@@ -122,6 +124,7 @@ impl World {
 
     pub(super) fn run_transactions(&mut self, mode: TransactionMode) -> Result<(), Violation> {
         let mut random = Random::new(self.seed, Consumer::Faults, STREAM);
+        self.wiretap.provisional.get_or_insert_default();
         self.prepare_rollback()?;
         self.send_transactions(mode, &mut random)?;
         // A wrong answer says more than a cluster that does not heal, so the history is checked in any case.
@@ -189,7 +192,7 @@ impl World {
             _ => {}
         }
         // The final reads resolve intents too, and would hide a sweeper that does not.
-        self.wait_for_cleanup()?;
+        self.wait_for_cleanup(&self.serving_nodes())?;
         self.read_everywhere()
     }
 
@@ -212,10 +215,10 @@ impl World {
         self.heal()
     }
 
-    /// Waits until no node stores an intent or a commit entry.
-    pub(super) fn wait_for_cleanup(&mut self) -> Result<(), Violation> {
+    /// Waits until none of these nodes stores an intent or a commit entry.
+    pub(super) fn wait_for_cleanup(&mut self, nodes: &[usize]) -> Result<(), Violation> {
         let deadline = self.now + CLEANUP;
-        while let Some(text) = self.serving_nodes().into_iter().find_map(|node| self.leftover(node)) {
+        while let Some(text) = nodes.iter().find_map(|node| self.leftover(*node)) {
             if self.now >= deadline {
                 return Err(Violation::new(Promise::Bounded, None, format!("after {} s: {text}", CLEANUP / SECOND)));
             }
@@ -224,8 +227,17 @@ impl World {
         Ok(())
     }
 
-    fn leftover(&mut self, _node: usize) -> Option<String> {
-        None
+    /// Names one. It is known from the wire, because the sweeper's own list may lack it.
+    pub(super) fn leftover(&mut self, node: usize) -> Option<String> {
+        let provisional = self.wiretap.provisional.take().expect("the run follows intents");
+        let found = provisional.iter().find_map(|((partition, key), dots)| {
+            let engine = self.engine_of(node, *partition);
+            let stored = engine.versions(&engine.key(key, *partition)).siblings;
+            let dot = stored.iter().map(|version| version.dot).find(|dot| dots.contains(dot))?;
+            Some(shorten(&format!("n{node} keeps an intent or a commit entry: {} {dot:?}", key.escape_ascii())))
+        });
+        self.wiretap.provisional = Some(provisional);
+        found
     }
 
     fn check_transaction_history(&self, is_calm: bool) -> Result<annulus_history::Statistics, Violation> {
@@ -234,6 +246,7 @@ impl World {
         let mut contract = TransactionContract::default();
         contract.level = self.level();
         contract.is_multi_atomic = is_strict || is_calm || self.shape.is_standalone();
+        contract.orders_plain_writes = self.count(Metric::TransactionRaces) == 0;
         contract.may_fail = !is_calm;
         contract.has_older_members = self.upgrade.is_mixed();
         contract.clock_slack = Duration::from_millis(most_ms.abs_diff(least_ms));

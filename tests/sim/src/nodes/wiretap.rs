@@ -8,8 +8,10 @@ use annulus_cluster::data_plane::message::{DigestReply, ForwardOutcome, ForwardP
 use annulus_cluster::data_plane::store::{Versions, VersionsView};
 use annulus_cluster::placement::route::Routes;
 use annulus_net::peer_frame::FrameDecoder;
+use annulus_object::value::is_intent;
+use annulus_object::value::transaction::{CommitRecord, Image, Intent};
 use annulus_object::value::tree::{InternalName, TreeId};
-use annulus_object::{Clock, Database, ObjectView};
+use annulus_object::{Clock, Database, Dot, ObjectView};
 
 use super::World;
 use super::cores::CoreId;
@@ -19,12 +21,18 @@ use super::shape::Scenario;
 use crate::clock::START_UNIX_MS;
 use crate::model::KeyIndex;
 
+type VersionsByKey = BTreeMap<(u16, Vec<u8>), BTreeSet<Dot>>;
+
 #[derive(Default)]
 pub(super) struct Wiretap {
     /// A coordinator has asked a node that was no replica, or was none itself.
     pub has_seen_fallback: bool,
     /// The trees whose anchor a node has written since a test began to look.
     pub anchored: Option<BTreeSet<TreeId>>,
+    /// The versions sent so far that are intents or have commit entries, by partition and key, in a run that follows them.
+    pub provisional: Option<VersionsByKey>,
+    #[cfg(test)]
+    pub interceptor: super::tests::interception::Interceptor,
     /// The rest is for the story only.
     decoders: BTreeMap<SocketId, FrameDecoder>,
     names: Vec<Vec<u8>>,
@@ -115,6 +123,18 @@ impl World {
                 }
             });
         }
+        if let Some(provisional) = &mut self.wiretap.provisional {
+            visit_messages(&mut FrameDecoder::new(), bytes, |header, message, _| {
+                let (Message::Write { key, object, .. } | Message::Repair { key, object, .. }) = message else {
+                    return;
+                };
+                for sibling in ObjectView::checked_before(object).siblings() {
+                    if sibling.value.is_some_and(is_provisional) {
+                        provisional.entry((header.partition, key.to_vec())).or_default().insert(sibling.dot);
+                    }
+                }
+            });
+        }
         if self.faults.aimed_cuts_until > self.now {
             let mut has_accept = false;
             visit_messages(&mut FrameDecoder::new(), bytes, |_, message, _| {
@@ -164,6 +184,10 @@ impl World {
     }
 }
 
+fn is_provisional(value: &[u8]) -> bool {
+    is_intent(value) || CommitRecord::decode(value).is_some_and(|record| !record.entries.is_empty())
+}
+
 /// Rewrites clocks and Unix times as the run's milliseconds.
 pub(super) fn shorten(text: &str) -> String {
     let start = format!("{:?}", Clock::from_unix_ms(START_UNIX_MS, 0));
@@ -210,7 +234,7 @@ fn describe(message: &Message<'_>) -> Option<String> {
             format!("DigestReply {}", digest_replies.iter().map(describe).collect::<Vec<_>>().join("; "))
         }
         Message::ForwardPut(ForwardPut { key, write, own_last, is_claimed, .. }) => {
-            let value = write.value.map_or("tombstone".to_owned(), name);
+            let value = describe_value(write.value);
             format!("ForwardPut {} {value} own_last={own_last:?} is_accept={is_claimed}", name(key))
         }
         Message::ForwardGet { key, own_last, claims, .. } => {
@@ -237,10 +261,23 @@ fn describe(message: &Message<'_>) -> Option<String> {
     })
 }
 
+fn describe_value(value: Option<&[u8]>) -> String {
+    let Some(value) = value else { return "tombstone".to_owned() };
+    if let Some(intent) = Intent::decode(value) {
+        let [before, after] = [Image::Before, Image::After].map(|image| describe_value(intent.image(image).value));
+        format!("intent of {:?} in p{}: {before} → {after}", intent.batch().clock(), intent.batch().partition())
+    } else if let Some(CommitRecord { closed, forgotten, entries, .. }) = CommitRecord::decode(value) {
+        let batches: Vec<Clock> = entries.keys().map(|batch| batch.clock()).collect();
+        format!("commits {batches:?} closed {closed:?} forgotten {forgotten:?}")
+    } else {
+        format!("\"{}\"", value.escape_ascii())
+    }
+}
+
 fn describe_object(bytes: &[u8]) -> String {
     let Ok(object) = ObjectView::check(bytes) else { return "nothing".to_owned() };
     let siblings = object.siblings().map(|sibling| {
-        let value = sibling.value.map_or("tombstone".to_owned(), |value| format!("\"{}\"", value.escape_ascii()));
+        let value = describe_value(sibling.value);
         let made_by = sibling.value_dot.map_or(String::new(), |dot| format!(" made by {dot:?}"));
         let expiry =
             if sibling.expires_at_ms > 0 { format!(" expires {}", sibling.expires_at_ms) } else { String::new() };

@@ -22,7 +22,7 @@ fn push(count: usize, bytes: usize) -> String {
 
 impl World {
     /// Each client repeats a command until `count` are sent. Returns the number that each has sent. None may fail.
-    fn repeat(&mut self, clients: &[Client], command: &str, count: usize) -> Outcome<Vec<usize>> {
+    pub(super) fn repeat(&mut self, clients: &[Client], command: &str, count: usize) -> Outcome<Vec<usize>> {
         let (mut sent, mut answered) = (vec![1; clients.len()], 0);
         clients.iter().for_each(|client| self.say(*client, command));
         self.run_to("all replies", |world| {

@@ -1,0 +1,112 @@
+//! Transactions beside checkpoints, the admission window, receipts, and writes without a majority.
+
+use annulus::node::telemetry::metrics::Metric;
+
+use super::Subject::{Record, X};
+use super::{AUDIT, Stage, TRANSFER};
+use crate::clock::{MILLISECOND, SECOND};
+use crate::nodes::tests::interception::MessageKind::{Accept, Prepare, Validate};
+use crate::nodes::transactions::TAKEOVER;
+
+/// The moves write several times the 16 KiB at which a redo log is full.
+#[test]
+fn lists_that_always_have_an_intent_are_checkpointed() {
+    for nodes in [&[0, 0][..], &[0, 1, 2]] {
+        let mut stage = Stage::with_flags([1, 2], &[("page-size", "64")]);
+        let jobs = (0..90).map(|job| format!("{job:0600}")).collect::<Vec<_>>().join(" ");
+        assert_eq!(stage.ask(0, &format!("DEL $x $y; RPUSH $x {jobs}")), "2 90");
+        let clients: Vec<_> = nodes.iter().map(|node| stage.world.client(*node, 0)).collect();
+        let began = stage.world.now;
+        stage.world.repeat(&clients, &format!("LMOVE {} LEFT RIGHT", stage.keys.join(" ")), 90).unwrap();
+        assert!(stage.world.now < began + 2 * SECOND, "a batch has waited for a timeout");
+        assert!(stage.world.count(Metric::Checkpoints) > 3);
+        assert_eq!(stage.ask(2, "LRANGE $y 0 -1; EXISTS $x"), format!("{jobs} 0"));
+    }
+}
+
+#[test]
+fn a_validation_does_not_queue_behind_a_batch_that_waits_for_its_intent() {
+    let mut stage = Stage::new([1, 1]);
+    let first = stage.begin_until(0, "EVAL <calls> 2 $x $y GET,$x INCRBY,$y,100", |_, it| it.kind == Validate);
+    stage.world.run_for(10 * MILLISECOND);
+    let second = stage.begin(2, TRANSFER);
+    // The first batch's lease on `$x` ends.
+    stage.world.run_for(500 * MILLISECOND);
+    stage.world.deliver_held();
+    let delivered = stage.world.now;
+    assert_eq!([stage.receive(second, 1), stage.receive(first, 1)], ["9 11", "9 111"]);
+    assert!(stage.world.now < delivered + 50 * MILLISECOND);
+}
+
+#[test]
+fn reads_that_fill_the_admission_window_delay_no_decision() {
+    const KEYS: usize = 300;
+    let on_all = |name: &str| (0..KEYS).map(|key| format!("{name}{{$x}}{key}")).collect::<Vec<_>>();
+    for (reader, value) in [(0, "1"), (1, "0")] {
+        let mut stage = Stage::new([1, 1]);
+        let script = format!("EVAL <calls> 0 {}", on_all("INCR,").join(" "));
+        stage.begin_until(0, &script, |subject, it| subject == Record && it.kind == Prepare);
+        let client = stage.begin(reader, &on_all("STRLEN ").join(";"));
+        stage.world.run_for(10 * MILLISECOND);
+        if reader != 0 {
+            stage.kill(0);
+        }
+        stage.world.deliver_held();
+        let deadline = stage.world.now + TAKEOVER;
+        assert_eq!(stage.receive(client, KEYS), [value; KEYS].join(" "));
+        assert!(stage.world.now < deadline);
+    }
+}
+
+#[test]
+fn a_script_that_finds_one_key_in_each_pass_ends_beside_busy_writers() {
+    let mut stage = Stage::new([1, 2]);
+    assert_eq!(stage.ask(0, "MSET a b b c c d d e e f f g g $x"), "+OK");
+    let chase = (0..7).fold("'a'".to_owned(), |key, _| format!("redis.call('get',{key})"));
+    let client = stage.begin(0, &format!("EVAL return(redis.call('incrby',{chase},100)) 0"));
+    let writers = [1, 2].map(|node| stage.world.client(node, 0));
+    let script = format!("EVAL <calls> 0 SET,a,b SET,d,e SET,g,{0} INCR,{0}", stage.keys[0]);
+    stage.world.repeat(&writers, &script, 60).unwrap();
+    assert_eq!(stage.world.replies(client).len(), 1);
+    assert_eq!(stage.ask(0, "GET $x"), "170");
+}
+
+#[test]
+fn receipts_stay_with_a_key_that_a_transaction_empties_or_replaces() {
+    for (in_doubt, transaction, reply, lists) in [
+        ("LPOP $x", "LMOVE $x $y LEFT RIGHT", "a", ["", "c b"]),
+        ("RPUSH $x d", "RENAME $x $y", "3", ["", "a b d"]),
+        ("RPUSH $x d", "RENAME $y $x", "3", ["c", ""]),
+    ] {
+        let mut stage = Stage::new([1, 1]);
+        assert_eq!(stage.ask(1, "DEL $x $y; RPUSH $y c; RPUSH $x a b"), "2 1 2");
+        let client = stage.begin_until(0, in_doubt, |_, it| it.from == 0 && it.kind == Accept);
+        stage.world.deliver_held();
+        stage.hold(|subject, it| subject == X && it.to == 0);
+        stage.world.run_to_held();
+        stage.ask(2, transaction);
+        stage.world.wait_for_cleanup(&[1, 2]).unwrap();
+        stage.world.lose_held();
+        assert_eq!(stage.receive(client, 1), reply, "{transaction}");
+        assert_eq!(["$x", "$y"].map(|key| stage.ask(1, &format!("LRANGE {key} 0 -1"))), lists, "{transaction}");
+    }
+}
+
+#[test]
+fn an_expire_of_a_before_image_erases_no_commit() {
+    for (transaction, values) in [(TRANSFER, "9 11"), ("EVAL <calls> 2 $x $y DEL,$x INCR,$y", "11")] {
+        for is_cleaned in [false, true] {
+            let mut stage = Stage::with_flags([2, 1], &[("when-cut-off", "serve")]);
+            stage.ask(0, transaction);
+            stage.world.cut(2, &[0, 1]);
+            if !is_cleaned {
+                stage.hold(|_, it| it.kind == Prepare);
+            }
+            stage.world.run_to_true_liveness();
+            assert_eq!(stage.ask(2, "GET $x; EXPIRE $x 500"), "10 1");
+            stage.world.mend().unwrap();
+            stage.world.lose_held();
+            assert_eq!(stage.ask(2, AUDIT), values, "{transaction}, cleaned: {is_cleaned}");
+        }
+    }
+}
