@@ -336,9 +336,10 @@ impl World {
             let delay = self.disk_time(id.node);
             self.after(delay, Event::Input(id, Input::Work(Box::new(work))));
         }
+        let stuck = (self.machines[id.node].stuck_log == Some(id.core)).then_some(OperationId(0));
         let (core, mut started) = (self.running(id), Vec::new());
         core.disk.visit_operations(|operation, _| {
-            if !core.disk_operations.contains(&operation) {
+            if !core.disk_operations.contains(&operation) && stuck != Some(operation) {
                 started.push(operation);
             }
         });

@@ -85,6 +85,8 @@ pub(super) struct Machine {
     /// Until then, every disk operation takes about so long.
     pub slow_disk: (Instant, Instant),
     pub fails_next_write: bool,
+    /// New writes to this core's small log do not end.
+    pub stuck_log: Option<u16>,
     /// Not even the control plane's files fit on the disk.
     pub has_no_space: bool,
     /// The metrics of the processes that have ended.
@@ -128,6 +130,7 @@ impl Machine {
             slow_turns: (0, 0),
             slow_disk: (0, 0),
             fails_next_write: false,
+            stuck_log: None,
             has_no_space: false,
             ended: Vec::new(),
             random,

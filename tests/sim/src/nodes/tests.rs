@@ -12,6 +12,7 @@ mod full_nodes;
 pub(super) mod interception;
 mod keyspaces;
 mod listings;
+mod local_commit;
 mod long_commands;
 mod merge_table;
 mod messages;
