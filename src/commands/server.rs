@@ -144,7 +144,8 @@ pub fn flush_part<D: Disk>(part: &mut CorePart<'_, D>, args: Args<'_>) -> Outcom
 /// FLUSHDB of database 0 on one core of a standalone node. Replies 0 after deleting everything, or 1 without deleting
 /// anything if other databases may have keys here.
 pub fn flush_alone_part<D: Disk>(part: &mut CorePart<'_, D>) -> Outcome {
-    if part.engine.has_databases() {
+    // A redo record that a failing core has left here may hold keys of any database. Its chunks are pinned.
+    if part.engine.has_databases() || part.engine.has_redo() && part.engine.pinned_count() > 0 {
         writer::integer(part.out, 1);
         return Outcome::Done(None);
     }

@@ -10,6 +10,7 @@ use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_cluster::paxos::Contention;
 use annulus_engine::{Disk, Key};
 use annulus_object::keyspace::{Conflicts, Keyspaces, Policy};
+use annulus_object::value::tree::TreeId;
 use annulus_object::{Clock, Dot, Fullness};
 use smallvec::SmallVec;
 
@@ -97,11 +98,13 @@ pub(super) struct HeldLock {
     is_awaited: bool,
     /// A log write has failed since the key was copied.
     is_stale: bool,
+    lent_tree: Option<TreeId>,
     renewed_us: u64,
 }
 
 impl HeldLock {
-    fn new(batch: BatchRef, round: Round, read_ms: u64) -> Box<Self> {
+    fn new(batch: BatchRef, round: Round, grant: &Grant) -> Box<Self> {
+        let (read_ms, lent_tree) = (grant.read_ms, grant.key.source.tree.as_ref().map(|open| open.tree.id()));
         let (object, reach) = (Vec::new(), Reach::Owners);
         Box::new(Self {
             batch,
@@ -112,6 +115,7 @@ impl HeldLock {
             voting: None,
             is_awaited: false,
             is_stale: false,
+            lent_tree,
             renewed_us: 0,
         })
     }
@@ -172,6 +176,11 @@ impl Transactions {
         self.locks.keys.contains_key(&hash) || self.reads.rereads_key(hash)
     }
 
+    /// Whether a batch holds a key with this tree. It may write the root again, even if the stored one has expired.
+    pub(in crate::shard::execution) fn holds_tree(&self, hash: u128, tree: TreeId) -> bool {
+        self.locks.keys.get(&hash).and_then(|key| key.held.as_ref()?.lent_tree) == Some(tree)
+    }
+
     pub(super) fn refuse_lock(&mut self, batch: BatchRef, key: &Key<'_>, refusal: Refusal) {
         self.locks.remove(key.hash, batch);
         self.mailbox
@@ -230,7 +239,7 @@ impl<D: Disk> Lender<'_, D> {
         source.generation = observers.watches.generation(key.hash);
         let grant = Grant::of(&mut source, policy, fullness, self.now_ms).ok()?;
         let task = Task::internal(Target { key: *key, asker: Asker::internal(), policy }, Job::Lock(self.batch));
-        let held = HeldLock::new(self.batch, Round::new(key.hash, [task].into(), CommitMode::Local), self.now_ms);
+        let held = HeldLock::new(self.batch, Round::new(key.hash, [task].into(), CommitMode::Local), &grant);
         tasks.begin(key.hash, BatchState::Locked);
         transactions.locks.keys.insert(key.hash, KeyLocks { batches: [self.batch].into(), held: Some(held) });
         Some(grant)
@@ -302,7 +311,7 @@ impl<D: Disk> Execution<D> {
             Err(missing) => return self.postpone_lock(core, answers, round, missing),
         };
         let key = OwnedKey::of(&round.target().key);
-        let mut held = HeldLock::new(batch, round, core.now.unix_ms);
+        let mut held = HeldLock::new(batch, round, &grant);
         if let Some((object, reach)) = prepared {
             held.object = object.encoded().to_vec();
             held.reach = reach;

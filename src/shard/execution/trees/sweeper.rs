@@ -257,7 +257,9 @@ impl<D: Disk> Execution<D> {
         }
         sweep.seen = None;
         let (owner, tree) = (sweep.owner.clone(), sweep.tree);
-        if core.cluster.is_alone {
+        if core.cluster.is_alone && self.transactions.holds_tree(owner.hash, tree) {
+            sweep.fences = 0;
+        } else if core.cluster.is_alone {
             sweeper.enter(id, Phase::Commit);
             let commit = self.store.engine_mut().hurry_commit(&owner.borrow());
             self.trees.records.await_commit(commit, Requester::Sweep(id));

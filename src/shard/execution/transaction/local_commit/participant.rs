@@ -7,6 +7,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::{Commit, Disk, Durability, Engine, Redo, Refusal, WriteBatch};
 use annulus_object::keyspace::Conflicts;
 use annulus_object::value;
+use annulus_object::value::tree::RootId;
 
 use super::{Failure, LocalMessage, Vote};
 use crate::commands::draft::{Change, NewValue};
@@ -111,11 +112,18 @@ impl Part {
         if engine.durability() != Durability::Memory {
             return Ok(());
         }
-        self.keys.iter().try_for_each(|staged| match (staged.key.borrow(), staged.write()) {
-            (_, None) => Ok(()),
-            (key, Some((None, _))) => engine.delete(&key, now_ms).map(drop),
-            (key, Some((Some(value), expiry_ms))) => engine.put_admitted(&key, value, expiry_ms, now_ms).map(drop),
-        })
+        for staged in &self.keys {
+            let (key, Some((value, expires_at_ms))) = (staged.key.borrow(), staged.write()) else { continue };
+            if let Some(value) = value {
+                engine.put_admitted(&key, value, expires_at_ms, now_ms)?;
+            }
+            // A cache may have evicted a tree's pages while its root was locked (rule P7).
+            let is_evicted = |root: RootId| root.tree.birth() <= engine.eviction_horizon(key.partition);
+            if value.is_none_or(|value| RootId::of(value).is_some_and(is_evicted)) {
+                engine.delete(&key, now_ms)?;
+            }
+        }
+        Ok(())
     }
 }
 

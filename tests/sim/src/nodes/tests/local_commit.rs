@@ -322,6 +322,20 @@ fn a_tombstone_outlasts_the_redo_record_of_its_key() {
 }
 
 #[test]
+fn a_tree_that_expires_while_it_is_locked_keeps_its_pages() {
+    let mut node = Standalone::with_jobs(durable());
+    // The root drops the patches of the stored pages.
+    node.ask("RPOPLPUSH p@0 p@0; PEXPIRE p@0 100");
+    node.block_log(1);
+    let transaction = node.begin("MULTI; SET a@1 1; PERSIST p@0; EXEC");
+    node.world.run_for(10 * SECOND);
+    node.world.machines[0].stuck_log = None;
+    assert_eq!(node.world.receive(transaction, 4)[3], "*2 +OK :1");
+    node.crash(3);
+    node.assert_each_job_once();
+}
+
+#[test]
 fn random_crashes_and_failed_writes_keep_each_job_once() {
     for (seed, shape) in (1..).zip([durable(), interval()]) {
         let (mut node, mut random) = (Standalone::with_jobs(shape), Random::new(seed, Consumer::Workload, 0));
