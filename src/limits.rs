@@ -164,6 +164,8 @@ pub const IDLE_SLEEP: Duration = Duration::from_millis(100);
 pub const BACKGROUND_SLEEP: Duration = Duration::from_micros(100);
 /// The same while that work is throttled. The executor then runs no more often than this.
 pub const GENTLE_SLEEP: Duration = Duration::from_micros(500);
+/// The longest time for which the proposal of a FLUSHALL pauses a member's transactions, in microseconds.
+pub(crate) const FLUSH_PAUSE_US: u64 = 5_000_000;
 /// Time between two runs of a core's housekeeping.
 pub const TICK: Duration = Duration::from_millis(20);
 /// Time before a listener that could not accept tries again.

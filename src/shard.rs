@@ -312,6 +312,9 @@ impl<D: Disk> Shard<D> {
         }
         let is_on_keys = request.key.is_some() || is_scan(request.row);
         let is_on_all_keys = request.key.is_none() && request.row.route != Route::Session;
+        if is_on_all_keys && self.execution.hold_listing(&self.core, request, to) {
+            return;
+        }
         let must_wait = is_on_all_keys && self.execution.must_wait_for_keys(&self.core);
         if must_wait || !is_on_keys && self.execution.is_stalled() {
             assert_eq!(self.execution.stall(request.park(to)), Reply::Later, "it runs when there is room");

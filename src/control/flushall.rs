@@ -13,7 +13,9 @@
 
 use std::collections::VecDeque;
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::flushall::{Flush, Going, Leading, above_all, by_birth, dead_to, question};
 use annulus_cluster::control_plane::membership::{Entry, Stamp};
 use annulus_cluster::control_plane::node::{NodeEvent, Refusal};
@@ -22,11 +24,14 @@ use annulus_object::Clock;
 
 use super::operations::Asker;
 use super::{Control, Host};
+use crate::limits;
 use crate::node::shared::admin_request::Fulfilled;
 use crate::node_meta;
 
 /// The timeout of a FLUSHALL: many times what live members need, and less than clients wait.
 const TIMEOUT_US: u64 = 4_000_000;
+/// A leader that overruns the timeout by this much commits nothing: the members are about to resume their transactions.
+const STALL_US: u64 = (limits::FLUSH_PAUSE_US - TIMEOUT_US) / 2;
 /// How long this node yields to another node's proposal before it overrides it.
 const YIELDS_US: u64 = 1_000_000;
 /// A cutoff may be at most this far ahead of the median of the members' clocks.
@@ -72,6 +77,10 @@ impl<H: Host> Control<H> {
         let mut flush = before;
         self.follow_flushes(&mut flush);
         self.lead_flush(&mut flush);
+        let is_abandoned = self.flushing.led.is_none() && flush.is_open(flush.dead);
+        if is_abandoned && self.has_transactions() && !mutated(Mutation::FlushNotWithdrawn) {
+            flush.withdraw();
+        }
         if flush != before {
             self.event(NodeEvent::Flush(flush));
         }
@@ -124,6 +133,9 @@ impl<H: Host> Control<H> {
             }
             (led.yields, led.leading) = (None, self.ask_flush(flush, led.only_alone));
         }
+        if !led.leading.is_decided() && now_us >= led.until_us + STALL_US {
+            return self.end_flush(led, Err(Refusal::FlushUnheard(self.own)));
+        }
         let (own, said) = (self.own, *flush);
         let map = self.control.map();
         let of = |node| if node == own { said } else { map.get(node).map_or(Flush::default(), |entry| entry.flush()) };
@@ -165,7 +177,12 @@ impl<H: Host> Control<H> {
         let said = self.control.map().flushes().chain([(self.own, *flush)]);
         let clock = above_all(said).max(Clock::from_unix_ms(self.now().unix_ms, 0));
         let clock = if self.control.holdings().knows_conflicts() { by_birth(clock) } else { clock };
-        Leading::begin(self.own, clock, flush, only_alone)
+        let leading = Leading::begin(self.own, clock, flush, only_alone);
+        if self.has_transactions() { leading.with_pause() } else { leading }
+    }
+
+    fn has_transactions(&self) -> bool {
+        self.control.holdings().supports(Feature::Transactions)
     }
 
     fn end_flush(&mut self, led: Led, result: Result<Fulfilled, Refusal>) {

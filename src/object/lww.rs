@@ -64,7 +64,9 @@ pub fn wins_over(winner: &SiblingRef<'_>, loser: &SiblingRef<'_>) -> bool {
     let stays = winner.ends_at_ms == 0 || recorded.is_some() || retention::outlives_expiry(winner.ends_at_ms);
     let outlasts = stays || (1..=winner.ends_at_ms).contains(&loser.ends_at_ms);
     // A deferred write is a change of its siblings, not their rival. An intent competes only once it is resolved.
-    let is_pending = |stored| crate::value::is_deferred(stored) || crate::value::is_intent(stored);
+    let is_pending = |stored| {
+        crate::value::is_deferred(stored) || crate::value::is_intent(stored) && !mutated(Mutation::LwwTakesIntent)
+    };
     is_newer
         && !winner.value.is_some_and(is_pending)
         && !loser.value.is_some_and(is_pending)

@@ -555,6 +555,30 @@ mutations! {
     ValidationIgnoresVersions = "validation-ignores-versions",
     /// A validation counts promises under another routes fingerprint than that of its prepare (TX22).
     ValidationIgnoresRoutes = "validation-ignores-routes",
+    /// A member runs transactions during a FLUSHALL (TX20).
+    TransactionsDuringFlush = "transactions-during-flush",
+    /// A FLUSHALL that deletes nothing does not say so, and transactions wait for its timeout (TX20).
+    FlushNotWithdrawn = "flush-not-withdrawn",
+    /// A listing takes an intent for a key (TX27).
+    ListingShowsIntent = "listing-shows-intent",
+    /// A listing takes the before-image of a committed intent (TX27).
+    ListingMissesCommit = "listing-misses-commit",
+    /// A snapshot keeps the intents of earlier transactions, whose commit entries a later snapshot lacks (TX27).
+    SnapshotKeepsIntents = "snapshot-keeps-intents",
+    /// A snapshot verifies no tree of an intent's images (TX23).
+    SnapshotIgnoresImages = "snapshot-ignores-images",
+    /// The sweeper takes an intent for the root of any tree (TX23).
+    IntentKeepsEveryTree = "intent-keeps-every-tree",
+    /// An after-image is checkpointed before its batch commits (TX23).
+    ImageCheckpointedEarly = "image-checkpointed-early",
+    /// Under last-writer-wins an intent discards its siblings (TX18).
+    LwwTakesIntent = "lww-takes-intent",
+    /// An intent expires with its after-image (TX19).
+    IntentExpires = "intent-expires",
+    /// The intents of an evicted commit record are rolled back (TX21).
+    EvictedRecordAborts = "evicted-record-aborts",
+    /// A transaction writes intents while a member runs an older version (TX28).
+    IntentsBesideOlderMember = "intents-beside-older-member",
 
     Narrow:
     /// A full node does not tell the others, so they go on admitting growth.

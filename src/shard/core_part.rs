@@ -60,6 +60,9 @@ impl<D: Disk> Shard<D> {
         };
         let outcome = session::core_part(command, &mut part, request.args);
         assert!(kill.is_empty() || is_about_clients(command), "other commands close no connection");
+        if command == Command::DbSize {
+            execution.discount_intents(core, request, &mut reply);
+        }
         core.note_failure(command, &reply);
         core.time_command(command, request.args);
         core.scripts.time_max_ms = core.runtime.script_ms_max;

@@ -39,6 +39,7 @@ pub mod request;
 pub mod scan;
 mod snapshot;
 pub(crate) mod standalone;
+mod stored_intents;
 mod suspects;
 mod suspension;
 mod task;
@@ -153,6 +154,7 @@ pub(super) enum Reading {
 pub(super) struct Observers {
     purge: Purge,
     folds: Folds,
+    intents: stored_intents::StoredIntents,
     pub(super) waiters: Waiters,
     pub(super) watches: Watches,
     /// Some key is awaited or watched. Commands test this instead of both tables.
@@ -175,6 +177,7 @@ impl Observers {
         if let Applied::Replicated(object) = write {
             self.purge.on_store(key, object);
             self.folds.on_store(key, object);
+            self.intents.on_store(key, object);
         }
         if self.has_interest {
             self.waiters.on_write(key.hash);

@@ -52,6 +52,11 @@ impl<D: Disk> Shard<D> {
         self.links.peers.tick(now / 1000);
         self.tick_links();
         self.follow_flushes();
+        for _ in 0..self.execution.tick_intents(&self.core) {
+            let listing = self.execution.resume_listing();
+            self.core.start_timing();
+            listing.with(|request| self.run_request(request, listing.to));
+        }
         self.routing.parts.windows.tick();
         let client_bytes = self.clients.buffer_bytes();
         let script_bytes = self.core.scripts.memory_bytes(self.core.map.cores());
@@ -105,7 +110,8 @@ impl<D: Disk> Shard<D> {
         let view = &self.core.cluster.view;
         let (proposal, dead) = (view.question, view.dead);
         let mut flush = self.flush;
-        if let Some(newer) = proposal.filter(|_| proposal > flush.heard) {
+        let has_transactions = self.execution.pause_for_flush(&self.core);
+        if let Some(newer) = proposal.filter(|_| proposal > flush.heard && !has_transactions) {
             self.execution.on_flush_begun(&self.core);
             let store = &mut self.execution.store;
             (flush.heard, flush.stamped) = (proposal, store.engine_mut().stamp_above(newer.clock));

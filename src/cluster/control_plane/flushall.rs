@@ -15,6 +15,10 @@
 //! Every earlier write is deleted, because each write acknowledged before the proposal is at or below the cutoff. No
 //! later write is lost, because by the time of the commit all members assign dots above the cutoff.
 //!
+//! A transaction must not carry a value across the cutoff (rule TX20). So a member ends its transactions before it
+//! acknowledges a proposal, and begins none until that is committed or withdrawn. The first round only does that: a
+//! transaction may get a dot from a member that has acknowledged already.
+//!
 //! FLUSHDB of database 0 uses the same protocol, unless a member has, or may have, keys in another database. Then this
 //! protocol deletes nothing, and the caller deletes key by key. A member reports such keys when it acknowledges the
 //! proposal; its later dots are above the cutoff.
@@ -45,6 +49,26 @@ pub struct Flush {
 }
 
 impl Flush {
+    /// Whether this node's proposal may still be committed, given the greatest committed cutoff.
+    #[must_use]
+    pub fn is_open(&self, dead: Clock) -> bool {
+        self.asks > dead && is_by_birth(self.asks)
+    }
+
+    /// Announces that this node will not commit its open proposal. Before version 10 that reads as a new proposal.
+    pub fn withdraw(&mut self) {
+        assert!(is_by_birth(self.asks), "the proposal is open");
+        self.asks = Clock::from_unix_ms(self.asks.unix_ms() + 1, WITHDRAWN);
+    }
+
+    /// The cutoff that this node has proposed last, also if it has withdrawn it.
+    fn proposal(&self) -> Clock {
+        match self.asks.logical() {
+            WITHDRAWN => Clock::from_unix_ms(self.asks.unix_ms().saturating_sub(1), BY_BIRTH),
+            _ => self.asks,
+        }
+    }
+
     /// Acknowledges a proposal, with the clock of this node's newest dot and whether it has keys in databases other
     /// than 0.
     pub fn hear(&mut self, proposal: Stamp, stamped: Clock, has_databases: bool) {
@@ -63,7 +87,7 @@ impl Flush {
 /// The newest proposal.
 pub fn question(said: impl Iterator<Item = (NodeId, Flush)>) -> Option<Stamp> {
     let asked = said.filter(|(_, flush)| flush.asks > Clock::ZERO);
-    asked.map(|(author, flush)| Stamp { clock: flush.asks, author }).max()
+    asked.map(|(author, flush)| Stamp { clock: flush.proposal(), author }).max()
 }
 
 /// A clock for a new proposal: above every proposed, acknowledged or committed cutoff. A forgotten node's proposal
@@ -84,6 +108,8 @@ pub fn dead_to(said: impl Iterator<Item = (NodeId, Flush)>) -> Clock {
 /// The logical counter of a flush marker that removes values by birth: the last of its millisecond, which no dot
 /// reaches.
 const BY_BIRTH: u16 = (1 << 14) - 1;
+/// The logical counter that withdraws the proposal of the millisecond before.
+const WITHDRAWN: u16 = BY_BIRTH - 1;
 
 /// The next flush marker at or above a clock that removes values by their birth (rule S15a).
 ///
@@ -111,9 +137,11 @@ pub struct Leading {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FlushStep {
-    /// First round: collecting each member's newest dot.
+    /// Members end their transactions.
+    Pausing,
+    /// Collecting each member's newest dot.
     Finding,
-    /// Second round: all members move their clocks above the newest dot.
+    /// All members move their clocks above the newest dot.
     Lifting,
     /// The cutoff is committed; members are deleting.
     Committed,
@@ -147,6 +175,12 @@ impl Leading {
             leading.tell(flush);
         }
         leading
+    }
+
+    /// Puts a round first in which the members end their transactions.
+    #[must_use]
+    pub fn with_pause(self) -> Self {
+        if self.is_decided() { self } else { Self { step: FlushStep::Pausing, ..self } }
     }
 
     /// The cutoff, proposed or committed.
@@ -186,10 +220,14 @@ impl Leading {
         }
         let newest = members.map(|node| (said(node).stamped, node)).max();
         let (newest, node) = newest.expect("the leader is a member");
-        if self.step == FlushStep::Finding && newest > latest {
+        if self.step != FlushStep::Lifting && newest > latest {
             return Going::Ahead(node);
         }
-        if self.step == FlushStep::Finding && newest > self.proposal.clock {
+        if self.step == FlushStep::Pausing {
+            self.step = FlushStep::Finding;
+            self.proposal.clock = by_birth(newest.max(self.proposal.clock.next()));
+            flush.asks = self.proposal.clock;
+        } else if self.step == FlushStep::Finding && newest > self.proposal.clock {
             let newest = if is_by_birth(self.proposal.clock) { by_birth(newest) } else { newest };
             (self.proposal.clock, self.step) = (newest, FlushStep::Lifting);
             flush.asks = newest;

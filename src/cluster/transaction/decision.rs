@@ -34,7 +34,7 @@ pub enum Outcome {
 /// The record that a round has read. A FLUSHALL or an eviction has removed the versions up to `horizon` (rule TX21).
 #[must_use]
 pub fn open(stored: Option<CommitRecord>, horizon: Clock) -> CommitRecord {
-    let is_lost = stored.is_none();
+    let is_lost = stored.is_none() && !mutated(Mutation::EvictedRecordAborts);
     let mut record = stored.unwrap_or_default();
     record.closed = record.closed.max(horizon);
     if is_lost {

@@ -135,6 +135,8 @@ pub struct ClusterView {
     pub dead: Clock,
     /// The marker of an undecided FLUSHALL that a member has not acknowledged.
     pub(crate) unheard_flush: Option<Clock>,
+    /// A member may still commit its proposal of a FLUSHALL.
+    pub(crate) has_open_flush: bool,
     /// The members that this node does not reach.
     pub(crate) unreachable: Arc<[NodeId]>,
     /// Faults of members that gossip still hears.
@@ -318,6 +320,7 @@ impl ClusterView {
             question,
             dead,
             unheard_flush: question.map(|request| request.clock).filter(|marker| is_unheard && *marker > dead),
+            has_open_flush: map.flushes().any(|(node, flush)| flush.is_open(dead) && may_write(node)),
             unreachable,
             health: Health::default(),
             oldest_version: map.settings().oldest_version(),

@@ -49,7 +49,7 @@ impl Folds {
     }
 }
 
-fn has_majority(core: &Core, partition: u16) -> bool {
+pub(super) fn has_majority(core: &Core, partition: u16) -> bool {
     let view = &core.cluster.view;
     are_enough(&*view.routes, view.own, partition, u8::try_from(view.copies).expect("replicas are few"))
 }
@@ -88,10 +88,18 @@ impl<D: Disk> Execution<D> {
             folds.cursor = self.store.engine().next_pinned(folds.cursor);
             match folds.cursor {
                 None => folds.next_scan_us = core.now_us() + SCAN_PAUSE_US,
-                Some(key) if has_majority(core, key.partition()) => self.read_pinned(core, key),
+                // The first scan also looks for the intents from before a restart.
+                Some(key) if folds.next_scan_us == 0 || has_majority(core, key.partition()) => {
+                    self.read_pinned(core, key)
+                }
                 Some(_) => {}
             }
         }
+    }
+
+    /// Whether the scan has examined the pinned keys from before this core's start.
+    pub(super) fn has_scanned_pinned(&self) -> bool {
+        self.observers.folds.next_scan_us > 0 && self.observers.folds.reads == 0
     }
 
     /// No deferred write can still reach a standalone node.
@@ -123,6 +131,10 @@ impl<D: Disk> Execution<D> {
         let (key, mut bytes) =
             (Key { bytes: record.key(), partition: record.partition(), hash: record.hash() }, vec![]);
         encode_object(&record.context(), record.siblings(), &mut bytes);
+        self.observers.intents.on_store(&key, &bytes);
+        if !has_majority(core, key.partition) {
+            return;
+        }
         if Intent::is_in(&bytes) {
             return self.transactions.sweep_intent(&key);
         }

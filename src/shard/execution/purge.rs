@@ -10,14 +10,18 @@
 
 use std::collections::BTreeMap;
 
+use annulus_cluster::control_plane::membership::Stamp;
 use annulus_cluster::data_plane::event::Event;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Disk, Key};
+use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::tree::InternalName;
 use annulus_object::{Clock, ObjectView};
 
 use super::Execution;
 use super::task::Job;
+use super::transaction::Pause;
+use crate::limits;
 use crate::shard::core::Core;
 
 /// How long rewrites are recorded after a FLUSHALL is announced: longer than the FLUSHALL or a write can be in flight.
@@ -51,6 +55,9 @@ pub(super) struct Purge {
     /// By the key's hash.
     keys: BTreeMap<u128, Rewritten>,
     bytes: usize,
+    /// The newest proposal of a FLUSHALL, and the latest end of the pause of transactions for it.
+    proposal: Option<Stamp>,
+    paused_until_us: Option<u64>,
 }
 
 /// Whether a name is that of a page or an anchor.
@@ -84,6 +91,22 @@ impl Purge {
 }
 
 impl<D: Disk> Execution<D> {
+    /// Pauses a member's transactions from the proposal of a FLUSHALL until it is withdrawn, or all cores of this node
+    /// have carried it out (rule TX20). Returns whether the acknowledgement has to wait for a batch.
+    pub(in crate::shard) fn pause_for_flush(&mut self, core: &Core) -> bool {
+        let (purge, view) = (&mut self.observers.purge, &core.cluster.view);
+        let is_new = std::mem::replace(&mut purge.proposal, view.question) != view.question;
+        if is_new && !core.cluster.is_alone && !mutated(Mutation::TransactionsDuringFlush) {
+            purge.paused_until_us = Some(core.now_us() + limits::FLUSH_PAUSE_US);
+        }
+        let Some(until_us) = purge.paused_until_us else { return false };
+        let is_paused =
+            core.now_us() < until_us && (view.has_open_flush || core.node.flushes.of_node().gone < view.dead);
+        purge.paused_until_us = is_paused.then_some(until_us);
+        self.transactions.pause(Pause::Flush, is_paused);
+        is_paused && self.transactions.has_batches()
+    }
+
     /// Starts recording rewrites, because a FLUSHALL has begun.
     pub(in crate::shard) fn on_flush_begun(&mut self, core: &Core) {
         (self.observers.purge.watches_to, self.observers.purge.since_us) = (Clock::MAX, core.now_us());

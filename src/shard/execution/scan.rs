@@ -16,7 +16,9 @@ use annulus_base::bytes::{put_bytes, put_varint};
 use annulus_engine::record::RecordRef;
 use annulus_engine::{Disk, KeyRange, RangeQuery, ReadPlan, Record, ScanEntry};
 use annulus_net::resp::{Protocol, writer};
+use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::TypedValue;
+use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::{Database, encode_object};
 
 use super::deferred::Folded;
@@ -97,17 +99,23 @@ fn listed_by(core: &Core, request: &Request<'_>) -> Option<PartitionSet> {
     PartitionSet::of_part(named.copied(), core.cluster.coverage.as_ref())
 }
 
-/// Whether a record's key exists, with the wanted type.
-fn is_listed(record: &RecordRef<'_>, of_type: Option<&str>, now_ms: u64) -> bool {
+/// Whether a record's key exists with the wanted type: if its intent is rolled back, and if that is committed.
+fn is_listed(record: &RecordRef<'_>, of_type: Option<&str>, now_ms: u64) -> [bool; 2] {
     let has_type = |stored: &[u8]| of_type.is_none_or(|name| TypedValue::of(stored).type_name() == name);
     if !record.is_typed() {
-        return record.is_shown(now_ms) && has_type(&[]);
+        return [record.is_shown(now_ms) && has_type(&[]); 2];
     }
+    let exists = |bytes: &[u8]| {
+        let object = ReadObject::new(bytes, now_ms);
+        let folded = Folded::of(&object, now_ms);
+        object.with(folded.as_ref()).visible().and_then(|visible| visible.value).is_some_and(has_type)
+    };
     let mut bytes = Vec::new();
     encode_object(&record.context(), record.siblings(), &mut bytes);
-    let object = ReadObject::new(&bytes, now_ms);
-    let folded = Folded::of(&object, now_ms);
-    object.with(folded.as_ref()).visible().and_then(|visible| visible.value).is_some_and(has_type)
+    match Intent::find(&bytes).filter(|_| !mutated(Mutation::ListingShowsIntent)) {
+        Some((dot, intent)) => [Image::Before, Image::After].map(|image| exists(&intent.resolve(&bytes, dot, image))),
+        None => [exists(&bytes); 2],
+    }
 }
 
 /// One walk.
@@ -243,12 +251,23 @@ impl Scan {
             let matches = self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key));
             let in_slot = self.slot.is_none_or(|slot| slot == slot::of_key(key)) && database == self.database;
             let is_full = matches!(self.kind, Kind::SlotKeys(most) if self.found_count >= most);
-            if matches && in_slot && !is_full && is_listed(&record.view(), self.of_type, now_ms) {
-                if self.kind != Kind::CountSlot {
-                    writer::bulk(&mut self.found, key);
-                }
-                self.found_count += 1;
+            if matches && in_slot && !is_full {
+                self.add(key, is_listed(&record.view(), self.of_type, now_ms));
             }
+        }
+    }
+
+    /// Adds a key that exists before or after its intent. A cluster's listing reads a key that it gets twice.
+    fn add(&mut self, key: &[u8], [before, after]: [bool; 2]) {
+        let times = match self.kind {
+            _ if mutated(Mutation::ListingMissesCommit) => usize::from(before),
+            _ if self.lists_expired => usize::from(before || after),
+            Kind::Scan | Kind::Keys if self.ends_walk && before != after => 2,
+            _ => usize::from(before),
+        };
+        self.found_count += times;
+        if self.kind != Kind::CountSlot {
+            (0..times).for_each(|_| writer::bulk(&mut self.found, key));
         }
     }
 }
@@ -344,10 +363,10 @@ impl<D: Disk> Execution<D> {
         }
         let is_wanted = &|partition| (from..end).contains(&partition) && is_covered(partition);
         let query = RangeQuery { range, is_wanted, is_reverse: false, count: usize::MAX, bytes_max: usize::MAX };
+        let undecided = self.observers.intents.undecided_keys(scan.database);
         for key in engine.keys_in_range(&query, core.now.unix_ms).ok()? {
             if scan.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, &key)) {
-                writer::bulk(&mut scan.found, &key);
-                scan.found_count += 1;
+                scan.add(&key, [true, !undecided.contains(&key[..])]);
             }
         }
         scan.budget = scan.budget.saturating_sub(names);

@@ -4,6 +4,7 @@
 //! Invariant: a part that was begun is answered once, and the node's snapshot state records its end before the reply.
 
 mod hint_barrier;
+mod intent_barrier;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -23,6 +24,7 @@ use crate::node::telemetry::metrics::Metric;
 use crate::node::view::cluster_view::ClusterView;
 use crate::shard::core::Core;
 use hint_barrier::HintBarrier;
+use intent_barrier::IntentBarrier;
 
 /// The progress of a part's cut. A standalone node begins no transaction until all cores have theirs (rule TX20).
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,7 +45,9 @@ pub(super) struct Part {
     cut: Cut,
     /// A member's wait for its hints, before the cut.
     barrier: Option<HintBarrier>,
-    /// The partitions whose hints the cut may lack.
+    /// Its wait for its intents, which follows.
+    intent_barrier: Option<IntentBarrier>,
+    /// The partitions whose hints or cleanups the cut may lack.
     hinted: BTreeSet<u16>,
     /// The result of a member's verification.
     verified: Option<Result<SnapshotFindings, &'static str>>,
@@ -72,6 +76,7 @@ impl<D: Disk> Execution<D> {
             view,
             cut: Cut::Preparing,
             barrier: None,
+            intent_barrier: None,
             hinted: BTreeSet::new(),
             verified: None,
         });
@@ -95,17 +100,24 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// Begins a member's cut once it has waited for its hints.
+    /// Begins a member's cut once it has waited for its hints and intents.
     pub(super) fn tick_snapshot(&mut self, core: &mut Core, answers: &mut impl Answers) {
         self.continue_standalone_cut(core);
         let Some(part) = &mut self.snapshot else { return };
         let is_draining = core.node.phase() == Phase::Draining;
-        let Some(barrier) = part.barrier.take_if(|barrier| is_draining || !barrier.poll(core, answers)) else { return };
-        part.hinted = barrier.hinted_partitions();
-        match is_draining {
-            true => self.end_snapshot(core, Err("the node stops".to_owned())),
-            false => self.begin_cut(core),
+        if let Some(barrier) = part.barrier.take_if(|barrier| is_draining || !barrier.poll(core, answers)) {
+            part.hinted = barrier.hinted_partitions();
+            part.intent_barrier = Some(IntentBarrier::new(core));
         }
+        let Some(mut barrier) = part.intent_barrier.take() else { return };
+        if is_draining {
+            return self.end_snapshot(core, Err("the node stops".to_owned()));
+        }
+        let unresolved = barrier.poll(core, self);
+        let part = self.snapshot.as_mut().expect("it was just seen");
+        let Some(unresolved) = unresolved else { return part.intent_barrier = Some(barrier) };
+        part.hinted.extend(unresolved);
+        self.begin_cut(core);
     }
 
     fn continue_standalone_cut(&mut self, core: &mut Core) {

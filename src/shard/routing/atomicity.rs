@@ -16,6 +16,7 @@ use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
 use annulus_object::Database;
 use annulus_object::keyspace::Conflicts;
+use annulus_object::mutation::{Mutation, mutated};
 use annulus_script::Footprint;
 
 use super::dispatch::Dispatch;
@@ -70,7 +71,9 @@ struct Shape {
 }
 
 pub(super) fn supports_transactions(core: &Core) -> bool {
-    core.cluster.is_alone || core.cluster.view.routes.supports(Feature::Transactions)
+    core.cluster.is_alone
+        || core.cluster.view.routes.supports(Feature::Transactions)
+        || mutated(Mutation::IntentsBesideOlderMember)
 }
 
 /// Whether a queued command is part of its transaction. The others run after the commit.

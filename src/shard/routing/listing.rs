@@ -1,6 +1,7 @@
 //! KEYS, and one step of SCAN, as quorum reads: every reachable replica lists its keys, and the lists are merged.
 //!
 //! A key that only some replicas have is either new or deleted. A read from all of them decides which, and repairs them.
+//! A replica asks for that read by listing a key twice: a transaction's intent creates or deletes it.
 //!
 //! Invariant: a key that some replica lists is left out only if such a read has found it absent.
 
@@ -192,6 +193,7 @@ impl Listing {
                 // The next step lists it.
                 _ if self.reached.is_some_and(|(least, most)| least < most && position() >= least) => {}
                 None => {}
+                Some(_) if same.windows(2).any(|pair| pair[0] == pair[1]) => self.disputed.push_back(key.to_vec()),
                 Some(nodes) if is_agreed(nodes) || mutated(Mutation::ListingKeepsDisputedKeys) => self.add(key),
                 Some(_) if mutated(Mutation::ListingDropsDisputedKeys) => {}
                 Some(_) => self.disputed.push_back(key.to_vec()),

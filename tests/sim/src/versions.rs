@@ -89,6 +89,14 @@ impl RollingUpgrade {
     }
 
     /// Whether the run began with an older version.
+    /// A cluster in which only one node has yet to be upgraded.
+    #[cfg(test)]
+    pub(crate) fn with_one_older(nodes: usize, older: usize, version: u32) -> Self {
+        let mut running = vec![NEWEST; nodes];
+        running[older] = version;
+        Self { installed: running.clone(), running, is_mixed: true, ..Self::none(1, nodes) }
+    }
+
     pub(crate) fn is_mixed(&self) -> bool {
         self.is_mixed
     }

@@ -2,6 +2,7 @@
 
 use super::{Member, ReplicaStates};
 use crate::base::feature::Feature;
+use crate::base::feature::Feature;
 use crate::base::ids::NodeId;
 
 /// The first protocol version whose nodes declare replica states.
@@ -57,6 +58,12 @@ impl ReplicaStates {
     #[must_use]
     pub fn knows_conflicts(&self) -> bool {
         self.all_speak(CONFLICTS_SINCE_VERSION)
+    }
+
+    /// Whether every member supports a feature.
+    #[must_use]
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.all_speak(feature.since_version())
     }
 
     /// The version of each member, removed ones included, ascending by node.

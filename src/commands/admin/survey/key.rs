@@ -50,6 +50,7 @@ impl Sibling {
     fn new(sibling: SiblingRef<'_>, now_ms: u64) -> Self {
         let (kind, text) = match sibling.value {
             None => ("tombstone", None),
+            Some(stored) if value::is_intent(stored) => ("intent", None),
             Some(stored) if value::is_deferred(stored) => ("deferred write", None),
             Some(stored) => (TypedValue::of(stored).type_name(), value_text(TypedValue::of(stored))),
         };

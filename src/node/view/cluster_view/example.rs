@@ -63,6 +63,7 @@ pub(crate) fn view(own: u8, number: u64, partitions: u16, copies: u8, members: &
         question: None,
         dead: Clock::ZERO,
         unheard_flush: None,
+        has_open_flush: false,
         unreachable: Default::default(),
         health: crate::node::view::health::Health::default(),
         oldest_version: 0,

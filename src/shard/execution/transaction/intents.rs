@@ -107,8 +107,14 @@ impl<D: Disk> Execution<D> {
                 let birth = birth.or(round.keeps_siblings.then(|| object.highest()));
                 let value_dot = birth.map(|birth| Dot::of_change(birth, core.now.unix_ms));
                 let absent_from_ms = after.value.map_or(OwnWrite::DELETED, |_| after.expires_at_ms);
+                let expires_at_ms = if mutated(Mutation::IntentExpires) { after.expires_at_ms } else { 0 };
                 *voting = Some(Voting { writers, absent_from_ms, dot: None });
-                self.write_under_lock(core, round, Write { value_dot, ..Write::value(&intent, 0) }, &context);
+                self.write_under_lock(
+                    core,
+                    round,
+                    Write { value_dot, ..Write::value(&intent, expires_at_ms) },
+                    &context,
+                );
             }
             (Some(after), None) => {
                 assert!(mutated(Mutation::LoneWriteSkipsIntent), "a batch with changes has an id");
@@ -185,6 +191,10 @@ impl<D: Disk> Execution<D> {
         let has_unread = beside.is_some_and(|newest| !ReadObject::new(&held.object, held.read_ms).covers(newest));
         if has_unread {
             self.clean_after(&mut held.round);
+        }
+        if mutated(Mutation::ImageCheckpointedEarly) {
+            self.transactions.cleanups.defer_checkpoint(&mut held.round, dot);
+            self.on_key_rewritten(core, hash);
         }
         if let Some(voting) = &mut held.voting {
             voting.dot = Some(dot);

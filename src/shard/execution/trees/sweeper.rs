@@ -20,6 +20,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::record::RecordRef;
 use annulus_engine::{AnchorId, Disk, Key, ScanEntry};
 use annulus_object::value::TypedValue;
+use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::value::tree::{Anchor, FIRST_PAGE, InternalName, RootId, TreeId};
 use annulus_object::{Clock, ObjectView, SiblingRef};
 
@@ -120,12 +121,16 @@ impl Sweeper {
     }
 }
 
-/// A value that a newer version has written may be a root too.
+/// A value that a newer version has written may be a root too, and an intent keeps the trees of both images.
 fn is_root_of(tree: TreeId, sibling: &SiblingRef<'_>) -> bool {
-    sibling.value.is_some_and(|value| match TypedValue::of(value) {
+    let is_root = |value: &[u8]| match TypedValue::of(value) {
         TypedValue::String(_) | TypedValue::Collection(_) => false,
         TypedValue::Paged(_) | TypedValue::Unknown => RootId::of(value).is_none_or(|root| root.tree == tree),
-    })
+    };
+    match sibling.value.and_then(Intent::decode).filter(|_| !mutated(Mutation::IntentKeepsEveryTree)) {
+        Some(intent) => [Image::Before, Image::After].into_iter().any(|it| intent.image(it).value.is_some_and(is_root)),
+        None => sibling.value.is_some_and(is_root),
+    }
 }
 
 /// Whether this node sweeps a partition.

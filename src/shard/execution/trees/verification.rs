@@ -11,6 +11,7 @@
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::{AnchorId, Disk, Key, ObjectFound, RecordRef, ScanEntry, Versions};
+use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::value::tree::{Anchor, InternalName, TreeWalk, VisitId};
 use annulus_object::{ObjectView, value};
 
@@ -71,6 +72,8 @@ pub(super) struct Verification {
     /// The owner's object in this pass.
     object: Vec<u8>,
     walk: Option<TreeWalk>,
+    /// The root in the after-image of that object's intent, until the before-image is verified. A restore may need either.
+    next_root: Option<Vec<u8>>,
     reads: usize,
     /// The size of the largest page so far in this core's store.
     page_bytes_max: usize,
@@ -91,6 +94,7 @@ impl Verification {
             phase,
             object: Vec::new(),
             walk: None,
+            next_root: None,
             reads: 0,
             page_bytes_max: 0,
             passes: 0,
@@ -127,6 +131,12 @@ impl Verification {
 
     fn walk(&mut self) -> &mut TreeWalk {
         self.walk.as_mut().expect("the owner has a root")
+    }
+
+    fn begin_walk(&mut self, root: &[u8]) -> Option<Verdict> {
+        self.walk = TreeWalk::begin(root, self.walk.take()).ok();
+        self.phase = Phase::ReadPages;
+        self.walk.is_none().then_some(Verdict::Unreachable)
     }
 
     /// Schedules another pass after a failed read, or gives up.
@@ -236,7 +246,10 @@ impl<D: Disk> Execution<D> {
                 }
                 (None, Some(anchor)) => {
                     execution.add_verified(job, key, anchor);
-                    return execution.add_owner(job);
+                    return match job.next_root.take().filter(|_| !job.walk().is_torn()) {
+                        Some(root) => job.begin_walk(&root),
+                        None => execution.add_owner(job),
+                    };
                 }
             }
             None
@@ -249,14 +262,26 @@ impl<D: Disk> Execution<D> {
         let own = self.object_in_memory(owner).filter(|own| versions(own).includes(&versions(object)));
         job.object = own.unwrap_or_else(|| object.to_vec());
         job.passes += 1;
-        let live = without_flushed(&job.object, core.cluster.view.dead);
-        let live = without_evicted(&live, self.store.engine().eviction_horizon(job.partition));
-        let shown = ReadObject::new(&live, core.now.unix_ms).shown().and_then(|shown| shown.value);
-        let earlier = job.walk.take();
-        let Some(root) = shown.filter(|stored| value::is_paged(stored)) else { return self.add_owner(job) };
-        job.walk = TreeWalk::begin(root, earlier).ok();
-        job.phase = Phase::ReadPages;
-        job.walk.is_none().then_some(Verdict::Unreachable)
+        let horizon = self.store.engine().eviction_horizon(job.partition);
+        let root_of = |object: &[u8]| {
+            let live = without_flushed(object, core.cluster.view.dead);
+            let live = without_evicted(&live, horizon);
+            let shown = ReadObject::new(&live, core.now.unix_ms).shown()?.value?;
+            value::is_paged(shown).then(|| shown.to_vec())
+        };
+        let roots = match Intent::find(&job.object).filter(|_| !mutated(Mutation::SnapshotIgnoresImages)) {
+            Some((dot, intent)) => {
+                [Image::Before, Image::After].map(|it| root_of(&intent.resolve(&job.object, dot, it)))
+            }
+            None => [root_of(&job.object), None],
+        };
+        let mut roots = roots.into_iter().flatten();
+        let Some(root) = roots.next() else {
+            job.walk = None;
+            return self.add_owner(job);
+        };
+        job.next_root = roots.next();
+        job.begin_walk(&root)
     }
 
     fn object_in_memory(&mut self, key: &Key<'_>) -> Option<Vec<u8>> {

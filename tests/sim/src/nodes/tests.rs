@@ -9,6 +9,7 @@ mod connections;
 mod first_join;
 mod founding;
 mod full_nodes;
+mod intents;
 pub(super) mod interception;
 mod keyspaces;
 mod listings;

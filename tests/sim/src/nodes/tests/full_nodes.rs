@@ -46,7 +46,7 @@ fn assert_refused(reply: &str, fullness: Fullness) {
 }
 
 /// Asserts that a deliberate bug makes a script fail with this text.
-fn assert_catches(script: fn(), mutation: Mutation, text: &str) {
+pub(super) fn assert_catches(script: fn(), mutation: Mutation, text: &str) {
     let _switched = switch(Some(mutation));
     let panic = crate::panic_text(catch_unwind(script).expect_err("the bug does harm").as_ref());
     assert!(panic.contains(text), "{panic}");

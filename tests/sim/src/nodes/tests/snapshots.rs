@@ -41,13 +41,13 @@ impl World {
         Ok(reply)
     }
 
-    fn verified_snapshot(&mut self, node: usize) -> Outcome {
+    pub(super) fn verified_snapshot(&mut self, node: usize) -> Outcome {
         let reply = self.snapshot(node)?;
         assert_eq!(total(&reply, "unverified_partitions") + total(&reply, "torn_collections"), 0, "{reply}");
         Ok(())
     }
 
-    fn expect_restored(&mut self, length: usize) -> Outcome {
+    pub(super) fn expect_restored(&mut self, length: usize) -> Outcome {
         self.mend()?;
         self.restore_all()?;
         self.expect_list(0..length)?;
@@ -58,7 +58,7 @@ impl World {
 
 /// Two replicas take their snapshots of a list with `length` elements. The third misses its growth to 100 elements; it
 /// is returned. With `has_root` it then gets the root alone.
-fn lagging_replica(length: usize, has_root: bool) -> Outcome<(World, usize)> {
+pub(super) fn lagging_replica(length: usize, has_root: bool) -> Outcome<(World, usize)> {
     let (mut world, [first, second, third]) = World::founded(three_nodes(), "k")?;
     match length {
         1 => _ = world.script(first, "RPUSH k 0")?,

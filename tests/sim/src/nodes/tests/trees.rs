@@ -77,7 +77,7 @@ impl World {
     }
 
     /// Restarts all nodes, so that none has an open tree.
-    fn restart_all(&mut self) -> Outcome {
+    pub(super) fn restart_all(&mut self) -> Outcome {
         self.serving_nodes().into_iter().for_each(|node| self.stop(node, MILLISECOND));
         self.heal()
     }

@@ -1,0 +1,97 @@
+//! Commands on all keys beside intents (rule TX27).
+
+use annulus_cluster::base::mutation::Mutation;
+
+use super::{Fate, assert_catches, prepared};
+use crate::clock::SECOND;
+use crate::nodes::World;
+use crate::nodes::tests::connections::{Client, array, bulk};
+use crate::nodes::tests::scripted::three_nodes;
+
+const SETUP: &str = "DYN.ADMIN KEYSPACE SET k: index ordered; SET k:a 1";
+
+/// The listings, each with its reply if this is the only key. The first three read all replicas.
+fn listings(key: &str) -> [(&'static str, String); 6] {
+    [
+        ("KEYS *", array(&[key])),
+        ("KEYS k:*", array(&[key])),
+        ("SCAN 0 COUNT 1000 TYPE string", format!("*2 $1 0 {}", array(&[key]))),
+        ("DBSIZE", ":1".to_owned()),
+        ("RANDOMKEY", bulk(key)),
+        ("DYN.RANGE [k: [k:z", array(&[key])),
+    ]
+}
+
+/// The coordinator of a RENAME has died, and the others know.
+fn orphaned(fate: Fate) -> (World, Client) {
+    let (mut world, [_, client, _]) = prepared(three_nodes(), SETUP);
+    world.orphan_intents("RENAME k:a k:b", &["k:a", "k:b"], fate);
+    world.ask(client, "DBSIZE");
+    world.run_for(SECOND / 2);
+    assert!((1..3).any(|node| world.has_intent(node, "k:b")), "the sweeper comes later");
+    (world, client)
+}
+
+#[test]
+fn a_listing_shows_a_transaction_right_after_its_reply() {
+    let script = || {
+        let (mut world, clients) = prepared(three_nodes(), SETUP);
+        for (listing, expected) in listings("k:b") {
+            for lister in clients {
+                world.say(clients[0], "RENAME k:a k:b");
+                assert_eq!(world.receive(clients[0], 1), ["+OK"]);
+                assert_eq!(world.ask_last(lister, listing), expected, "{listing} is wrong");
+                world.ask(clients[0], "RENAME k:b k:a");
+            }
+            assert_eq!(
+                world.ask_last(clients[0], &format!("RENAME k:a k:b; {listing}")),
+                expected,
+                "pipelined {listing}"
+            );
+            world.ask(clients[0], "RENAME k:b k:a");
+        }
+    };
+    assert_catches(script, Mutation::ListingMissesCommit, "is wrong");
+}
+
+#[test]
+fn no_listing_shows_an_aborted_key() {
+    let script = || {
+        let (mut world, client) = orphaned(Fate::Aborted);
+        assert!(world.ask_last(client, "DYN.ADMIN KEY k:b").contains(" intent "));
+        for (listing, expected) in listings("k:a").into_iter().rev() {
+            assert_eq!(world.ask_last(client, listing), expected, "{listing} is wrong");
+        }
+    };
+    assert_catches(script, Mutation::ListingShowsIntent, "is wrong");
+}
+
+#[test]
+fn an_export_and_a_backup_find_the_commit_of_a_dead_coordinator() {
+    let (mut world, client) = orphaned(Fate::Committed);
+    for (listing, expected) in &listings("k:b")[..3] {
+        assert_eq!(world.ask_last(client, listing), *expected, "{listing}");
+    }
+    let mut listed = 0;
+    for partition in 0..world.shape.partitions as u16 {
+        let engine = world.machines[1].process.as_mut().unwrap().cores[0].shard.as_mut().unwrap().engine();
+        engine.scan_versions(partition, 0, 100, 0, |_, _| listed += 1);
+    }
+    assert_eq!(listed, 2, "a backup reads both keys, and no commit record");
+    let dumps = "DYN.BACKUP DUMP k:a; DYN.BACKUP DUMP k:b; DUMP k:a; DUMP k:b";
+    let with_intents = world.ask(client, dumps);
+    assert!(with_intents.iter().all(|reply| reply.starts_with('$')), "{with_intents:?}");
+    world.run_to_cleanup();
+    assert_eq!(world.ask(client, dumps), with_intents);
+}
+
+#[test]
+fn flushdb_deletes_a_key_that_has_only_its_intent() {
+    let script = || {
+        let (mut world, [_, client, _]) = prepared(three_nodes(), "SET a 1");
+        world.orphan_intents("MOVE a 1", &["a"], Fate::Committed);
+        world.ask(client, "SELECT 1; DBSIZE");
+        assert_eq!(world.ask(client, "FLUSHDB; GET a"), ["+OK", "$-1"], "the key stays");
+    };
+    assert_catches(script, Mutation::ListingMissesCommit, "the key stays");
+}
