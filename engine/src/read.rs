@@ -269,7 +269,9 @@ impl<D: Disk> Engine<D> {
             });
         }
         let entry = self.visible(key.partition, IndexHash::of(key.hash), now_ms)?;
-        let needs_record = entry.has_siblings() || self.keydir.is_entry_hidden(key.partition, &entry);
+        let needs_record = entry.has_siblings()
+            || self.keydir.is_entry_hidden(key.partition, &entry)
+            || self.is_pinned(key.partition, entry.hash);
         let expires_at_ms = self.keydir.expires_at(key.partition, &entry).filter(|_| !needs_record).unwrap_or(0);
         let record_bytes = class_bytes(entry.size_class);
         Some(Description { clock: entry.clock, expires_at_ms, record_bytes, needs_record, after: None })

@@ -36,6 +36,11 @@ impl<D: Disk> Engine<D> {
         (!entry.is_only_tombstone() && !entry.is_gone()).then(|| self.scan_entry(key.partition, &entry))
     }
 
+    #[inline]
+    pub(crate) fn is_pinned(&self, partition: u16, hash: IndexHash) -> bool {
+        self.keydir.side.pinned.contains(&PinnedKey { partition, hash })
+    }
+
     /// The number of durable keys with a pinned version, hints included.
     pub fn pinned_count(&self) -> usize {
         self.keydir.side.pinned.len()
