@@ -42,8 +42,8 @@ pub(super) enum Vote {
 
 #[derive(Clone)]
 pub(super) enum Failure {
-    /// A failed log write may have taken back a value that the batch has read. It has changed nothing.
-    Stale,
+    /// The batch runs again: a participant lacks room, or a failed log write may have taken back a value that it has read.
+    Transient,
     Refused(engine::Refusal),
     InDoubt,
 }
@@ -178,7 +178,7 @@ impl<D: Disk> Execution<D> {
         let batch = self.transactions.batches.take(number);
         match self.transactions.local.coordinated.remove(&number).and_then(|ended| ended.failure) {
             None => self.end_batch(core, *batch, None),
-            Some(Failure::Stale) => self.retry_batch(core, batch, None),
+            Some(Failure::Transient) => self.retry_batch(core, batch, None),
             Some(Failure::InDoubt) => self.end_batch(core, *batch, Some(&Ending::InDoubt(FAILED_WRITE.to_vec()))),
             Some(Failure::Refused(why)) => {
                 let mut reply = Vec::new();

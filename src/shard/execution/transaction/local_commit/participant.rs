@@ -18,6 +18,9 @@ use crate::shard::execution::transaction::{BatchRef, Transactions};
 use crate::shard::execution::trees::{OwnedKey, PendingCheckpoint, TreeSource, paging};
 use crate::shard::execution::{Answers, Applied, Execution};
 
+/// With more bytes of prepared values, a core takes no further part: its engine cannot refuse them after the decision.
+const PREPARED_BYTES_MAX: usize = 128 << 20;
+
 /// By log instance: the newest commit that something depends on.
 type Dependencies = [Option<Commit>; 2];
 
@@ -59,6 +62,11 @@ enum Progress {
 }
 
 impl Part {
+    fn bytes(&self) -> usize {
+        let value_bytes = |staged: &StagedKey| Some(staged.write()?.0?.len());
+        self.keys.iter().map(|staged| staged.key.borrow().bytes.len() + value_bytes(staged).unwrap_or(0)).sum()
+    }
+
     /// Writes or prepares the records. A refusal changes nothing; after a stall the caller tries again.
     fn advance<D: Disk>(&mut self, engine: &mut Engine<D>, now_ms: u64) -> Result<Progress, Refusal> {
         let mut after = Dependencies::default();
@@ -138,6 +146,7 @@ pub(super) struct Participant {
     /// These wait for an earlier write, or for room in the log.
     stalled: Vec<Part>,
     prepared: Vec<Part>,
+    prepared_bytes: usize,
     /// These have unlocked their keys, and only their replies wait.
     undurable: Vec<(BatchRef, Dependencies)>,
 }
@@ -208,8 +217,10 @@ impl<D: Disk> Execution<D> {
     fn advance_part(&mut self, core: &Core, mut part: Part) {
         let batch = part.batch;
         let is_stale = part.keys.iter().any(|staged| self.transactions.locks.is_stale(staged.key.borrow().hash));
-        let progress = match is_stale {
-            true => Err(Failure::Stale),
+        // Two batches that waited for each other's room would deadlock.
+        let lacks_room = self.transactions.local.participant.prepared_bytes > PREPARED_BYTES_MAX;
+        let progress = match is_stale || lacks_room {
+            true => Err(Failure::Transient),
             false => part.advance(self.store.engine_mut(), core.now.unix_ms).map_err(Failure::Refused),
         };
         // The part may have written to the log, or hurried it.
@@ -219,6 +230,7 @@ impl<D: Disk> Execution<D> {
         match progress {
             Err(Failure::Refused(Refusal::Stall)) => return self.transactions.local.participant.stalled.push(part),
             Ok(Progress::Prepared(records)) => {
+                self.transactions.local.participant.prepared_bytes += part.bytes();
                 self.transactions.local.participant.prepared.push(part);
                 return self.send_local(batch.core, voted(Ok(Vote::Prepared(records))));
             }
@@ -249,6 +261,7 @@ impl<D: Disk> Execution<D> {
         let prepared = &mut self.transactions.local.participant.prepared;
         let at = prepared.iter().position(|part| part.batch == batch).expect("a prepared part awaits the decision");
         let (part, is_committed, mut has_failed) = (prepared.swap_remove(at), decision.is_ok(), false);
+        self.transactions.local.participant.prepared_bytes -= part.bytes();
         match decision {
             Ok(Some(redo)) => self.engine_mut().apply_redo(&redo),
             Ok(None) => has_failed = part.write_to_memory(self.engine_mut(), core.now.unix_ms).is_err(),
@@ -257,7 +270,7 @@ impl<D: Disk> Execution<D> {
                 self.engine_mut().refuse_writes();
                 self.take_ended(core, answers);
             }
-            Err(Failure::Stale | Failure::Refused(_)) => {}
+            Err(Failure::Transient | Failure::Refused(_)) => {}
         }
         self.unlock_part(core, part, is_committed && !has_failed);
         self.send_local(batch.core, LocalMessage::Finished { number: batch.number, has_failed });
