@@ -133,7 +133,9 @@ impl Batch<'_> {
         }
         let mut oracle = Oracle { cell, fixture, annulus, redis: self.redis };
         oracle.check_replies(&served, &served_replies).map_err(|why| format!("reply: {why}"))?;
-        if is_full && oracle::element_count(self.redis, &fixture.keys)? > elements_before {
+        if is_full
+            && oracle::element_count(self.redis, &fixture.keys)? > elements_before + i64::from(cell.case.is_move())
+        {
             return Err("a full node has taken new keys or elements".into());
         }
         Ok(work)

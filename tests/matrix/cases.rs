@@ -27,8 +27,6 @@ pub(crate) enum Check {
     WithContext(&'static str),
     /// No element is lost.
     Salvage,
-    /// The manual says that Annulus does not serve it.
-    Refused,
 }
 
 #[derive(Debug, PartialEq)]
@@ -60,7 +58,13 @@ impl Case {
     /// Whether a full node may refuse it.
     pub(crate) fn may_grow(&self) -> bool {
         let row = self.row();
-        row.has(flag::DENYOOM) || row.group == Group::Scripting && row.writes()
+        let is_served = self.is_move() && self.keys().len() > 1;
+        !is_served && (row.has(flag::DENYOOM) || row.group == Group::Scripting && row.writes())
+    }
+
+    /// Whether it moves elements to a key, which even a full node creates.
+    pub(crate) fn is_move(&self) -> bool {
+        self.text.contains("MOVE") || self.text.contains("RPOPLPUSH")
     }
 
     /// Its distinct keys without their `@`, in the order of the arguments.
@@ -108,6 +112,7 @@ pub(crate) static CASES: &[Case] = &[
     linear("APPEND @string text"),
     linear("APPEND @small-string $new"),
     linear("SETRANGE @string 3 $new"),
+    linear("LCS @string @small-string IDX WITHMATCHLEN"),
     logarithmic("INCR @number"),
     logarithmic("INCR @string"),
     logarithmic("INCRBY @number 7"),
@@ -135,9 +140,12 @@ pub(crate) static CASES: &[Case] = &[
     logarithmic("TOUCH @set @none"),
     logarithmic("TYPE @zset"),
     logarithmic("RENAME @hash @hash"),
-    logarithmic("RENAME @small-string @none").check(Refused),
+    linear("RENAME @zset @small-string"),
     logarithmic("RENAMENX @string @string"),
-    logarithmic("RENAMENX @small-string @none").check(Refused),
+    linear("RENAMENX @string @none"),
+    linear("COPY @hash @none"),
+    linear("COPY @list @small-set REPLACE"),
+    linear("MOVE @set 1"),
     logarithmic("EXPIRE @hash 5000"),
     linear("PEXPIRE @string 5000000 LT"),
     logarithmic("EXPIREAT @list 1"),
@@ -159,6 +167,7 @@ pub(crate) static CASES: &[Case] = &[
     linear("SORT @list ALPHA DESC LIMIT 1 5"),
     linear("SORT @set ALPHA STORE @none"),
     linear("SORT_RO @zset ALPHA"),
+    linear("SORT @list ALPHA LIMIT 0 3 GET # GET absent:*"),
     // Lists
     logarithmic("LPUSH @list $new"),
     logarithmic("RPUSH @list $new"),
@@ -182,13 +191,13 @@ pub(crate) static CASES: &[Case] = &[
     linear("LREM @list 0 $old"),
     linear("LTRIM @list 1 $half"),
     logarithmic("LMOVE @list @list LEFT RIGHT"),
-    logarithmic("LMOVE @small-list @none LEFT RIGHT").check(Refused),
+    logarithmic("LMOVE @list @none LEFT RIGHT"),
     logarithmic("BLMOVE @list @list RIGHT LEFT 0.001"),
-    logarithmic("BLMOVE @small-list @none RIGHT LEFT 0.001").check(Refused),
+    logarithmic("BLMOVE @small-list @list RIGHT LEFT 0.001"),
     logarithmic("RPOPLPUSH @list @list"),
-    logarithmic("RPOPLPUSH @small-list @none").check(Refused),
+    logarithmic("RPOPLPUSH @list @small-list"),
     logarithmic("BRPOPLPUSH @list @list 0.001"),
-    logarithmic("BRPOPLPUSH @small-list @none 0.001").check(Refused),
+    logarithmic("BRPOPLPUSH @list @none 0.001"),
     // Hashes
     logarithmic("HSET @hash $new 1"),
     logarithmic("HSET @hash field $new"),
@@ -221,7 +230,7 @@ pub(crate) static CASES: &[Case] = &[
     logarithmic("SRANDMEMBER @set 3").check(Random(1)),
     logarithmic("SSCAN @set 0 MATCH 0* COUNT 20").check(Scan(1)),
     logarithmic("SMOVE @set @set $old"),
-    logarithmic("SMOVE @small-set @none member").check(Refused),
+    logarithmic("SMOVE @set @small-set $old"),
     logarithmic("SINTER @small-set @set").check(Unordered(1)),
     linear("SINTER @set @set").check(Unordered(1)),
     logarithmic("SINTERCARD 2 @set @small-set LIMIT 2"),
@@ -279,6 +288,7 @@ pub(crate) static CASES: &[Case] = &[
     linear("EVAL_RO $script 1 @list LRANGE 0 -1"),
     linear("EVALSHA $sha 1 @string GETSET $new"),
     logarithmic("EVALSHA_RO $sha 1 @zset ZSCORE $old"),
+    logarithmic("EVAL $script 1 @list RPOPLPUSH @small-list"),
     // Commands that Redis does not have
     linear("DYN.GET @string").check(WithContext("GET")),
     linear("DYN.PUT @string $new").check(WithContext("SET")),

@@ -3,20 +3,17 @@
 use annulus::commands::table::{Group, Route};
 use support::resp::Reply;
 
-use crate::cases::Check;
 use crate::cell::{Cell, Condition, Mode};
 use crate::sizes::Shape;
 use crate::wire::{Command, command, is_error};
 
-/// The error of a case that is not served in the cell's mode: see `transactions.md` and `collections.md`.
+/// The error of a case that is not served in the cell's mode: see `transactions.md`.
 pub(crate) fn unserved(cell: &Cell) -> Option<&'static str> {
-    let (row, has_several_keys) = (cell.case.row(), cell.case.keys().len() > 1);
+    let row = cell.case.row();
     match cell.mode {
         Mode::Multi if row.name.starts_with("dyn.") => Some("EXECABORT"),
-        Mode::Multi if has_several_keys && !matches!(row.route, Route::Gather(_)) => Some("EXECABORT"),
-        Mode::Script if has_several_keys => Some("CROSSSLOT"),
         Mode::Script if row.name.starts_with("dyn.") || row.route == Route::Script => Some("not allowed from script"),
-        _ => (cell.case.check == Check::Refused).then_some("is not served by Annulus"),
+        _ => None,
     }
 }
 
@@ -33,6 +30,12 @@ pub(crate) fn is_at_limit(cell: &Cell, shape: Shape, command: &Command, reply: &
         let is_large_key = |word: &&str| word.starts_with('@') && *word != "@none" && !word.starts_with("@small");
         let keys = cell.case.text.split(' ').filter(is_large_key).count();
         return cell.mode == Mode::Script && cell.case.is_linear && shape.commands * keys * shape.bytes() > 60 << 20;
+    }
+    if is_error(reply, "RENAME, COPY and MOVE copy") {
+        return shape.bytes() > 12 << 20;
+    }
+    if is_error(reply, "the product of the lengths") {
+        return shape.bytes() * Shape::SMALL.bytes() > 1 << 25;
     }
     let sent_bytes: usize = command.iter().map(|argument| argument.len() + 16).sum();
     let copies = if cell.case.row().group == Group::SortedSet { 2 } else { 1 };

@@ -80,7 +80,6 @@ impl Oracle<'_> {
                 let counts: Vec<i64> = ours.items().iter().skip(1).step_by(2).map(Reply::integer).collect();
                 require(counts == [0, 0, self.fixture.shape.count as i64], ours)
             }
-            Check::Refused => require(false, ours),
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus::commands::table::flag;
 use support::random::Random;
 
-use crate::cases::{CASES, Case, Check};
+use crate::cases::{CASES, Case};
 use crate::cell::{Cell, Condition, Mode, Protocol, Topology};
 use crate::deployment::FULL_CORE_BYTES;
 use crate::differences;
@@ -59,12 +59,12 @@ fn case_count(extent: Extent, settings: Settings, size: Size) -> usize {
 }
 
 /// Whether a case can show something at a size that it does not show on small values.
-fn depends_on(case: &Case, settings: Settings, size: Size) -> bool {
+fn depends_on(case: &Case, size: Size) -> bool {
     match size {
         Size::TenfoldCommands => {
             !case.is_linear && case.row().writes() && !case.row().has(flag::BLOCKING) && case.keys().len() == 1
         }
-        _ => size.bytes(settings) < 1024 || case.check != Check::Refused,
+        _ => true,
     }
 }
 
@@ -73,7 +73,7 @@ fn is_worth_running(cell: &Cell) -> bool {
     match cell.size {
         Size::TenfoldCommands if cell.mode == Mode::Alone => false,
         _ if cell.condition == Condition::Full && bytes > FULL_BATCH_BYTES => false,
-        _ => bytes <= 512 || cell.case.check == Check::Refused || differences::unserved(cell).is_none(),
+        _ => bytes <= 512 || differences::unserved(cell).is_none(),
     }
 }
 
@@ -103,7 +103,7 @@ pub(crate) fn cells(seed: u64, extent: Extent) -> Vec<Cell> {
     let mut cells: Vec<Cell> = REGRESSIONS.iter().copied().map(Cell::parse).collect();
     for settings in Settings::ALL {
         for size in Size::all() {
-            let mut cases: Vec<&Case> = CASES.iter().filter(|case| depends_on(case, settings, size)).collect();
+            let mut cases: Vec<&Case> = CASES.iter().filter(|case| depends_on(case, size)).collect();
             cases.sort_by_cached_key(|_| random.bits());
             let chosen = cases.into_iter().take(case_count(extent, settings, size));
             cells.extend(chosen.map(|case| draw(&mut random, case, settings, size)));

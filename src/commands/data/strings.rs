@@ -68,7 +68,7 @@ pub(crate) static ROWS: &[Row] = rows! { String:
         .access(OW | INSERT).deprecated("2.6.12", "`SET` with the `NX` argument");
     "msetnx" -3 (1 -1 2) [WRITE DENYOOM] "1.0.1"
         => data(setnx, Exact, "key value [key value ...]", "O(N) for N keys",
-            "Sets several keys, one after the other, if none of them is there.")
+            "Sets several keys if none of them is there.")
         .access(OW | INSERT).route(Rounds).promise(Promise::NewKeys);
     "lcs" -3 (1 2 1) [READONLY] "7.0.0"
         => data(needs_transaction, Read, "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]",

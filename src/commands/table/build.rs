@@ -157,7 +157,7 @@ impl Row {
     pub(in crate::commands) const fn in_transaction(mut self, handler: MultiHandler) -> Self {
         let several = self.data.as_mut().expect("a data command").several.as_mut().expect("it has several keys");
         several.in_transaction = Some(handler);
-        self
+        if matches!(several.usage, KeyUsage::Atomic) { self.promise(Promise::Transaction) } else { self }
     }
 
     /// The HELP of a container.

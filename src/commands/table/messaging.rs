@@ -47,7 +47,7 @@ pub(super) static TRANSACTION: &[Row] = rows! { Transactions:
     "discard" 1 () [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] "2.0.0"
         => served(Discard, Session, "", "O(N) for N commands", "Drops the commands since MULTI, and ends all watching.");
     "exec" 1 () [NOSCRIPT LOADING STALE SKIP_SLOWLOG] "1.2.0"
-        => served(Exec, Rounds, "", "That of the commands.", "Runs the commands since MULTI: those of one key as one, each key by itself.")
+        => served(Exec, Rounds, "", "That of the commands.", "Runs the commands since MULTI.")
         .promise(Promise::Transaction);
     "multi" 1 () [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] "1.2.0"
         => served(Multi, Session, "", "O(1)", "Begins a transaction: the next commands wait for EXEC.");

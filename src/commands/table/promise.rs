@@ -15,9 +15,9 @@ pub enum Promise {
     Expiry,
     /// Writes with a context.
     Versioned,
-    /// Runs a CASPaxos round for each of several keys.
+    /// Creates several keys.
     NewKeys,
-    /// Runs other commands, key by key.
+    /// Runs commands on several keys.
     Transaction,
     /// Walks over keys.
     Listing,
@@ -93,15 +93,15 @@ impl Promise {
             },
             Self::NewKeys => Terms {
                 name: "new keys",
-                concurrent: "Of clients with a common key at most one gets 1; others can see some keys before the rest",
+                concurrent: "Of clients with a common key at most one gets 1. In per-key mode others can see some keys before the rest",
                 split: "Needs a majority for every key",
-                retry: "Some keys of the first attempt may have stayed, and the answer is then 0",
+                retry: "The answer is 0 if the first attempt has set a key",
             },
             Self::Transaction => Terms {
                 name: "transaction",
-                concurrent: "The commands of one key run as one; different keys do not",
-                split: "Each key needs what its commands need; some keys can fail while others are written",
-                retry: "Not safe: keys that succeeded are written again",
+                concurrent: "Strictly serializable. In [per-key mode](transactions.md) only the commands of one key run as one",
+                split: "Needs a majority for every key. In per-key mode some keys can fail while others are written",
+                retry: "Not safe: the commands can run twice",
             },
             Self::Listing => Terms {
                 name: "listing",
