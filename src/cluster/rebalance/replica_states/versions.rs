@@ -2,7 +2,6 @@
 
 use super::{Member, ReplicaStates};
 use crate::base::feature::Feature;
-use crate::base::feature::Feature;
 use crate::base::ids::NodeId;
 
 /// The first protocol version whose nodes declare replica states.
