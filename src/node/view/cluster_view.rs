@@ -302,6 +302,7 @@ impl ClusterView {
         let is_unreachable = |node: &NodeId| *node != own && !routes.is_up(*node);
         let unreachable: Arc<[NodeId]> = routes.keepers().iter().copied().filter(is_unreachable).collect();
         let may_write = |node| routes.is_up(node) || unreachable.contains(&node);
+        let has_open_flush = map.flushes().any(|(node, flush)| flush.is_open(dead) && may_write(node));
         let is_unheard = map.flushes().any(|(node, flush)| flush.heard < question && may_write(node));
         Self {
             number,
@@ -320,7 +321,7 @@ impl ClusterView {
             question,
             dead,
             unheard_flush: question.map(|request| request.clock).filter(|marker| is_unheard && *marker > dead),
-            has_open_flush: map.flushes().any(|(node, flush)| flush.is_open(dead) && may_write(node)),
+            has_open_flush,
             unreachable,
             health: Health::default(),
             oldest_version: map.settings().oldest_version(),
