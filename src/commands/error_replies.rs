@@ -148,8 +148,8 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
     },
     ErrorReply {
         begins: "CROSSSLOT",
-        why: "a script has several keys, or a transaction writes several keys that it watches",
-        remedy: "keep what changes together in one key: see [transactions](transactions.md)",
+        why: "SSUBSCRIBE names channels of several slots",
+        remedy: "send one command for each slot",
     },
     ErrorReply {
         begins: "NOSCRIPT",

@@ -198,6 +198,7 @@ fn sinter(call: &mut Call<'_>) -> Result<(), Stop> {
 
 fn sunion(call: &mut Call<'_>) -> Result<(), Stop> {
     combine(call, |sets| {
+        inputs::check_union(&sets)?;
         let (mut members, mut seen) = (Vec::new(), HashSet::new());
         for set in sets {
             members.extend(set.all()?.filter(|member| seen.insert(member.label)));

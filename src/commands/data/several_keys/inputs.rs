@@ -132,9 +132,23 @@ impl<'v> InputCollection<'v> {
         })
     }
 
+    /// Adds elements that were read here to the bytes that a command has read from its other keys, and limits those.
+    pub(crate) fn count(&self, read: impl Iterator<Item = Element<'v>>, bytes: &mut usize) -> Result<(), Stop> {
+        if self.other.is_some() {
+            *bytes += read.map(|element| element.label.len() + element.value.len()).sum::<usize>();
+        }
+        let most = limits::COMBINED_BYTES_MAX;
+        if *bytes > most {
+            return Err(format!("ERR the values of these keys exceed {} MiB: name fewer keys", most >> 20).into());
+        }
+        Ok(())
+    }
+
     /// Keeps those of the `members` whose presence in this collection is `is_present`.
-    fn filter(&self, members: &mut Vec<Element<'v>>, is_present: bool) -> Result<(), Stop> {
-        let mut found = self.find(members.iter().map(|member| member.label))?.into_iter();
+    fn filter(&self, members: &mut Vec<Element<'v>>, is_present: bool, bytes: &mut usize) -> Result<(), Stop> {
+        let found = self.find(members.iter().map(|member| member.label))?;
+        self.count(found.iter().flatten().copied(), bytes)?;
+        let mut found = found.into_iter();
         members.retain(|_| found.next().flatten().is_some() == is_present);
         Ok(())
     }
@@ -155,12 +169,18 @@ pub(crate) fn bounded_range(elements: Elements<'_>, ranks: Range<usize>) -> Resu
     Ok(range)
 }
 
+/// Fails if the sets together are too large for a union. A key counts each time that it is named.
+pub(crate) fn check_union(sets: &[InputCollection<'_>]) -> Result<(), Stop> {
+    let mut bytes = 0;
+    sets.iter().try_for_each(|set| set.count(set.all()?, &mut bytes))
+}
+
 /// The members of the smallest set that all others have.
 pub(crate) fn intersection(mut sets: Vec<InputCollection<'_>>) -> Result<Vec<Element<'_>>, Stop> {
     sets.sort_by_key(InputCollection::cardinality);
-    let mut members = sets[0].all()?.collect();
+    let (mut members, mut bytes) = (sets[0].all()?.collect(), 0);
     for set in &sets[1..] {
-        set.filter(&mut members, true)?;
+        set.filter(&mut members, true, &mut bytes)?;
     }
     Ok(members)
 }
@@ -168,12 +188,13 @@ pub(crate) fn intersection(mut sets: Vec<InputCollection<'_>>) -> Result<Vec<Ele
 /// The members of the first set that no other has. Each other set costs the lesser of its length and the first one's.
 pub(crate) fn difference(sets: Vec<InputCollection<'_>>) -> Result<Vec<Element<'_>>, Stop> {
     let mut members: Vec<_> = sets[0].all()?.collect();
-    let mut removed = HashSet::new();
+    let (mut removed, mut bytes) = (HashSet::new(), 0);
     for set in &sets[1..] {
         if set.elements.len() < members.len() {
+            set.count(set.all()?, &mut bytes)?;
             removed.extend(set.all()?.map(|member| member.label));
         } else {
-            set.filter(&mut members, false)?;
+            set.filter(&mut members, false, &mut bytes)?;
         }
     }
     members.retain(|member| !removed.contains(member.label));

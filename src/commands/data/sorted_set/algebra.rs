@@ -103,7 +103,7 @@ fn combine(call: &mut Call<'_>, operation: SetOperation) -> Result<(), Stop> {
         options = &rest[consumed..];
     }
     let mut result = match operation {
-        SetOperation::Union => union(&mut inputs, aggregate)?,
+        SetOperation::Union => inputs::check_union(&sets).and_then(|()| union(&mut inputs, aggregate))?,
         SetOperation::Intersection => intersection(&mut inputs, aggregate)?,
         SetOperation::Difference => {
             inputs::difference(sets)?.iter().map(|member| (member.score(), member.label)).collect()
@@ -138,8 +138,11 @@ fn union<'a>(inputs: &mut [WeightedSet<'a>], aggregate: Aggregate) -> Result<Vec
 fn intersection<'a>(inputs: &mut [WeightedSet<'a>], aggregate: Aggregate) -> Result<Vec<ScoredMember<'a>>, Stop> {
     inputs.sort_by_key(|input| input.members.cardinality());
     let mut result: Vec<_> = inputs[0].scored()?.collect();
+    let mut bytes = 0;
     for input in &inputs[1..] {
-        let mut found = input.members.find(result.iter().map(|(_, label)| *label))?.into_iter();
+        let found = input.members.find(result.iter().map(|(_, label)| *label))?;
+        input.members.count(found.iter().flatten().copied(), &mut bytes)?;
+        let mut found = found.into_iter();
         result.retain_mut(|(total, _)| {
             let Some(member) = found.next().flatten() else { return false };
             *total = aggregate.apply(*total, member.score() * input.weight);
