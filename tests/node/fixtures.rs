@@ -25,18 +25,26 @@ fn copy_fixture(to: &Path) {
     }
 }
 
-/// The options of a node on a snapshot of eight partitions, which is restored with these flags.
-pub(crate) fn restored(name: &str, flags: &[&str], directory: &Directory) -> Options {
+fn unpack(name: &str, directory: &Directory) {
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/{name}.tar.gz"));
     let unpacked = Command::new("tar").arg("-xzf").arg(archive).current_dir(directory.path()).status();
     assert!(unpacked.expect("tar is installed").success());
+}
+
+/// The options of a node on a snapshot of eight partitions, which is restored with these flags.
+pub(crate) fn restored(name: &str, flags: &[&str], directory: &Directory) -> Options {
+    unpack(name, directory);
     let (data, snapshot) = (directory.path().join("data"), directory.path().join(name));
     let restored =
         Command::new(binary()).args(["admin", "restore"]).arg(snapshot).arg("--data").arg(&data).args(flags).output();
     assert!(restored.as_ref().is_ok_and(|output| output.status.success()), "{restored:?}");
+    with_eight_partitions(&data, directory)
+}
+
+fn with_eight_partitions(data: &Path, directory: &Directory) -> Options {
     let configuration = directory.path().join("annulus.toml");
     std::fs::write(&configuration, "partitions = 8\n").expect("the configuration can be written");
-    Options::new(&data).argument("--config").argument(&configuration.to_string_lossy())
+    Options::new(data).argument("--config").argument(&configuration.to_string_lossy())
 }
 
 fn strings(reply: &Reply) -> Vec<String> {
@@ -100,4 +108,28 @@ fn a_node_serves_the_carts_of_the_fixture() {
         assert_eq!(client.words(&format!("PEXPIRETIME {key}")).integer(), 4_102_444_800_000, "{key}");
     }
     assert_eq!(strings(&client.words("SMEMBERS cart:set")), ["salt"]);
+}
+
+/// Each node of the fixture was killed right after its reply to one transaction. The standalone node has that only in a redo
+/// record. The member, which is the only replica, has intents and a commit record.
+#[test]
+fn a_node_completes_the_transaction_of_the_fixture() {
+    for (name, cores) in [("standalone", 2), ("standalone", 1), ("member", 1)] {
+        let directory = Directory::new("transactions-fixture");
+        unpack("transactions-1", &directory);
+        let mut options = with_eight_partitions(&directory.path().join("transactions-1").join(name), &directory);
+        if name == "member" {
+            let (secret, peers) = (directory.path().join("secret"), format!("127.0.0.1:{}", free_ports()));
+            crate::relayed_cluster::write_secret(&secret, "correct horse battery");
+            let flags = ["--cluster", "fixture", "--peer-listen", &peers, "--secret-file", &secret.to_string_lossy()];
+            options = flags.into_iter().fold(options, Options::argument);
+        }
+        let node = options.cores(cores).start();
+        let mut client = node.client();
+        assert_eq!(client.words("EXISTS old").integer(), 0, "{name}");
+        assert_eq!(client.words("GET new").bytes(), b"moved", "{name}");
+        assert_eq!(client.words("PEXPIRETIME new").integer(), 4_102_444_800_000, "{name}");
+        assert_eq!(strings(&client.words("LPOP waiting 9")), ["second"], "{name}");
+        assert_eq!(strings(&client.words("LPOP active 9")), ["first"], "{name}");
+    }
 }

@@ -84,3 +84,28 @@ fn a_partition_file_of_a_cluster_member_is_read() {
     let answer = inspect_in(&root, &["dump", "--json", "--all", "partitions"]).expect(0);
     assert_eq!(answer.text, fs::read_to_string(root.join("records.jsonl")).unwrap());
 }
+
+/// `tests/node/fixtures.rs` describes these directories.
+#[test]
+fn intents_commit_records_and_redo_records_are_shown() {
+    let directory = TempDir::new().unwrap();
+    let mut tar = std::process::Command::new("tar");
+    assert!(tar.arg("-xzf").arg(root("transactions-1.tar.gz")).current_dir(&directory).status().unwrap().success());
+    let root = directory.path().join("transactions-1");
+    let run = |arguments: &[&str]| inspect_in(&root, arguments).expect(0);
+    run(&["salvage", "standalone", "copy"]);
+    for name in ["standalone", "copy"] {
+        run(&["verify", name]).expect_text(&["sound", "redo records hold 4 writes"]);
+        run(&["dump", name]).expect_text(&["chunk 1 of 1", "\"old\": absent", "\"new\": value \"moved\""]);
+    }
+    run(&["verify", "member"]).expect_text(&["sound"]);
+    run(&["get", "member", "old"]).expect_text(&["intent of batch", "before: value \"moved\"", "after: absent"]);
+    run(&["dump", "member"]).expect_text(&["commit record of partition", "committed batch"]);
+    let typed = |name: &str, of_type: &str| {
+        let mut values = run(&["dump", "--json", name]).lines().into_iter().map(|line| line["value_typed"].clone());
+        values.find(|value| value["type"] == of_type).unwrap()
+    };
+    assert_eq!(typed("standalone", "redo_record")["writes"].as_array().unwrap().len(), 4);
+    assert_eq!(typed("member", "commit_record")["entries"][0]["batch"], typed("member", "intent")["batch"]);
+    assert_eq!(run(&["get", "--json", "member", "new"]).json()["value_typed"]["after"]["value"], "moved");
+}
