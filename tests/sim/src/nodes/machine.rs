@@ -216,9 +216,9 @@ impl Machine {
         flip_bits(&self.disk, &mut self.random)
     }
 
-    /// Takes an image of a running member.
+    /// Takes an image of a running node.
     pub(crate) fn take_image(&mut self) {
-        let files = self.control().expect("a member has a control plane").host().files.clone();
+        let files = self.control().map(|control| control.host().files.clone()).unwrap_or_default();
         let meta = self.process.as_ref().expect("it runs").meta.lock().expect("a panic ends the run").1.clone();
         self.image = Some((self.disk.copy(self.random.bits()), meta, files));
     }

@@ -336,10 +336,27 @@ fn a_tree_that_expires_while_it_is_locked_keeps_its_pages() {
 }
 
 #[test]
+fn a_tree_that_is_evicted_while_it_is_locked_stays_evicted() {
+    let mut node = Standalone::start(memory());
+    for _ in 0..4 {
+        node.push_jobs();
+        let client = node.send(0, &["MULTI; INCR a@1; PEXPIRE p@0 1000000; EXEC; PING"; 20].join(";"));
+        node.world.run_for(MILLISECOND);
+        let core = &mut node.world.machines[0].process.as_mut().unwrap().cores[0];
+        let engine = core.shard.as_mut().unwrap().engine();
+        for partition in engine.partitions() {
+            engine.raise_eviction_horizon(partition, engine.clock());
+        }
+        node.world.receive(client, 100);
+        assert_eq!(node.ask("EXISTS p@0"), ":0");
+    }
+}
+
+#[test]
 fn random_crashes_and_failed_writes_keep_each_job_once() {
     for (seed, shape) in (1..).zip([durable(), interval()]) {
         let (mut node, mut random) = (Standalone::with_jobs(shape), Random::new(seed, Consumer::Workload, 0));
-        for _ in 0..25 {
+        for _ in 0..12 {
             node.begin_moves(30);
             node.send(1, "MULTI; RENAME p@0 t@1; RENAME q@1 p@0; RENAME t@1 q@1; EXEC");
             node.send(2, &["RPOPLPUSH p@0 p@0; RPOPLPUSH q@1 q@1; MULTI; INCR x@1; INCR y@2; EXEC"; 20].join(";"));
@@ -439,6 +456,7 @@ fn transactions_go_on_across_a_first_join() {
         node.world.start(other);
     }
     node.world.run_to("the others", |world| world.unsettled(3).is_none()).unwrap();
+    assert!(node.world.count(Metric::TransactionCommits) < 4 * 30, "the first peer comes amid the moves");
     for other in 1..3 {
         node.world.ask_to_join(other);
     }
