@@ -467,6 +467,7 @@ impl<D: Disk> Execution<D> {
         self.store.engine_mut().set_time(core.now_us());
         self.store.tick(core.store_now());
         self.follow_admission();
+        self.local.is_gate_closed = core.cluster.is_alone && core.node.transaction_gate.is_closed();
         self.tick_redo();
         self.tick_folds(core);
         self.reread_watched(core);

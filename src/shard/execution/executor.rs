@@ -84,7 +84,7 @@ impl<D: Disk> Execution<D> {
     }
 
     pub(super) fn has_room_to_wait(&self) -> bool {
-        self.queues.waiting_bytes() + self.tasks.bytes < limits::QUEUED_COMMAND_BYTES_MAX
+        self.queues.waiting_bytes() + self.tasks.bytes < limits::QUEUED_COMMAND_BYTES_MAX || self.local.is_gate_closed
     }
 
     /// Starts a command on its back end. `fetched` is the record that its last run had to wait for.

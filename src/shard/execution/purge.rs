@@ -20,7 +20,6 @@ use annulus_object::{Clock, ObjectView};
 
 use super::Execution;
 use super::task::Job;
-use super::transaction::Pause;
 use crate::limits;
 use crate::shard::core::Core;
 
@@ -103,7 +102,7 @@ impl<D: Disk> Execution<D> {
         let is_paused =
             core.now_us() < until_us && (view.has_open_flush || core.node.flushes.of_node().gone < view.dead);
         purge.paused_until_us = is_paused.then_some(until_us);
-        self.transactions.pause(Pause::Flush, is_paused);
+        self.transactions.pause(is_paused);
         is_paused && self.transactions.has_batches()
     }
 

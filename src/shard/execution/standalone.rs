@@ -256,6 +256,8 @@ pub(in crate::shard) struct LocalBatches {
     pub(in crate::shard) has_unlogged: bool,
     /// The node has got a peer, so no further batch stays open. Until the core follows, it drops that peer's requests.
     pub(in crate::shard) is_closing: bool,
+    /// A FLUSHALL or a snapshot keeps transactions waiting. The commands behind them must not stall it in turn.
+    pub(super) is_gate_closed: bool,
 }
 
 impl LocalBatches {

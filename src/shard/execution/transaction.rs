@@ -50,7 +50,6 @@ pub(super) use long_pass::LongPass;
 pub(super) use message::BatchRef;
 pub(in crate::shard) use message::Envelope;
 pub(in crate::shard) use outcomes::is_outcome_frame;
-pub(in crate::shard) use scheduler::Pause;
 
 /// The interval between two checks of the timers.
 const TICK_US: u64 = 2_000;

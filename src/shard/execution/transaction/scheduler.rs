@@ -24,14 +24,6 @@ const BATCHES_MAX: usize = 32;
 /// The search for the next batch ends once the skipped transactions have so many keys and clients.
 const SKIPPED_MAX: usize = 4096;
 
-/// Why a core begins no batch (rule TX20).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::shard) enum Pause {
-    Flush,
-    Snapshot,
-    Join,
-}
-
 /// A transaction that has not ended.
 pub(super) struct Pending {
     pub(super) transaction: Arc<Transaction>,
@@ -62,7 +54,7 @@ pub(super) struct Scheduler {
     waiting: VecDeque<Pending>,
     /// The resources of the batches.
     busy: Resources,
-    pauses: Vec<Pause>,
+    is_paused: bool,
     pub(super) is_due: bool,
 }
 
@@ -123,11 +115,10 @@ impl Scheduler {
 }
 
 impl Transactions {
-    pub(in crate::shard) fn pause(&mut self, reason: Pause, is_paused: bool) {
-        let scheduler = &mut self.scheduler;
-        scheduler.is_due |= !is_paused && scheduler.pauses.contains(&reason);
-        scheduler.pauses.retain(|other| *other != reason);
-        scheduler.pauses.extend(is_paused.then_some(reason));
+    /// Lets a member's core begin no batch during a FLUSHALL (rule TX20).
+    pub(in crate::shard) fn pause(&mut self, is_paused: bool) {
+        self.scheduler.is_due |= self.scheduler.is_paused && !is_paused;
+        self.scheduler.is_paused = is_paused;
     }
 
     /// Sends a transaction's result to the core that has submitted it.
@@ -147,7 +138,7 @@ impl Transactions {
 impl<D: Disk> Execution<D> {
     pub(super) fn schedule_batches(&mut self, core: &mut Core) {
         let Transactions { scheduler, batches, cleanups, .. } = &mut self.transactions;
-        if !std::mem::take(&mut scheduler.is_due) || !scheduler.pauses.is_empty() || cleanups.has_backlog() {
+        if !std::mem::take(&mut scheduler.is_due) || scheduler.is_paused || cleanups.has_backlog() {
             return;
         }
         while batches.len() < BATCHES_MAX
