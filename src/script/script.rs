@@ -35,7 +35,7 @@ pub fn sha_from_hex(hex: &[u8]) -> Option<Sha> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Footprint {
-    /// It has not run yet.
+    /// No run has shown it yet.
     Unknown,
     /// No run has needed more than its one declared key.
     OneKey,
@@ -90,11 +90,12 @@ impl Script {
             [usize::from(self.footprint.load(Ordering::Relaxed))]
     }
 
-    /// Records the footprint of a run. Returns whether it is wider than all before.
+    /// Records the footprint of a run.
     #[inline]
-    pub fn widen_footprint(&self, footprint: Footprint) -> bool {
-        let new = footprint as u8;
-        self.footprint.load(Ordering::Relaxed) < new && self.footprint.fetch_max(new, Ordering::Relaxed) < new
+    pub fn widen_footprint(&self, footprint: Footprint) {
+        if self.footprint.load(Ordering::Relaxed) < footprint as u8 {
+            self.footprint.fetch_max(footprint as u8, Ordering::Relaxed);
+        }
     }
 
     /// The Lua code. The line feed of the `#!lua` line is kept, so that errors name the right line.

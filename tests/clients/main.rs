@@ -83,6 +83,17 @@ fn pipelines_keep_their_order_across_cores() -> RedisResult<()> {
 }
 
 #[test]
+fn the_slow_log_has_a_script_on_several_keys() -> RedisResult<()> {
+    let (_directory, node) = node("slow-transaction");
+    let (mut connection, script) = (connect(&node, false), "for i = 1, 2e6 do end");
+    redis::cmd("CONFIG").arg(&["SET", "slowlog-log-slower-than", "1000"]).exec(&mut connection)?;
+    redis::cmd("EVAL").arg(&[script, "2", "a", "b"]).exec(&mut connection)?;
+    let entries: Value = redis::cmd("SLOWLOG").arg("GET").query(&mut connection)?;
+    assert!(format!("{entries:?}").contains(script), "{entries:?}");
+    Ok(())
+}
+
+#[test]
 fn tokio_client_multiplexes() -> RedisResult<()> {
     let (_directory, node) = node("client-tokio");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();

@@ -203,6 +203,8 @@ fn run_script(call: &mut Call<'_>, scripts: &mut Scripts) -> Result<(), Stop> {
     (*call.reply.out, call.reply.protocol) = (out, input.protocol);
     if state == RunState::Halted && call.scope.collections.needs_transaction {
         script.widen_footprint(Footprint::SeveralKeys);
+    } else if state == RunState::Certain && run.ended == Ended::Returned {
+        script.widen_footprint(Footprint::OneKey);
     }
     if state != RunState::Certain {
         return Err(Stop::NotLoaded);

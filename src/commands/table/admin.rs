@@ -14,7 +14,7 @@ pub(super) static ROWS: &[Row] = rows! { Server:
         .container(ADMIN);
     "dyn.trace" -3 () [NOSCRIPT] "0.2.0"
         => served(DynTrace, Rounds, "command key [argument [argument ...]]", "That of the command.",
-            "Runs a command on one key, and returns its reply with the time of each step on each node.")
+            "Runs a single-key or an atomic command, and returns its reply with the time of each step.")
         .tips(&["nondeterministic_output"]);
 };
 

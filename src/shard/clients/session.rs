@@ -84,7 +84,7 @@ pub struct Requester {
     /// The number of its transactions in flight, and the core that coordinates them.
     pub(crate) transactions: usize,
     pub(crate) coordinator: u16,
-    /// The scripts that it was the first client of this node to run.
+    /// Its runs of scripts whose footprint was unknown.
     pub(crate) first_script_runs: u8,
     /// The commands that may run before other sessions are served.
     pub(crate) allowance: Allowance,

@@ -17,7 +17,7 @@ use annulus_engine::Disk;
 use annulus_object::Database;
 use annulus_object::keyspace::Conflicts;
 use annulus_object::mutation::{Mutation, mutated};
-use annulus_script::Footprint;
+use annulus_script::{Footprint, Script};
 
 use super::dispatch::Dispatch;
 use crate::commands::connection::database_named;
@@ -66,6 +66,7 @@ struct Shape {
     /// `auto` makes it a transaction.
     prefers_atomic: bool,
     has_script: bool,
+    has_new_script: bool,
     has_keyless_command: bool,
     is_small_multi: bool,
 }
@@ -101,10 +102,15 @@ fn needs_majority(core: &Core, row: &Row, class: Access, first: Access, conflict
     }
 }
 
-/// What the node knows about the keys that a script touches; `None` if it cannot run.
-fn footprint(core: &mut Core, row: &Row, args: Args<'_>) -> Option<Footprint> {
+/// The script of an EVAL; `None` if it cannot run.
+fn script_of<'c>(core: &'c mut Core, row: &Row, args: Args<'_>) -> Option<&'c Script> {
     let index = core.scripts.find_recent(row.command()?, args).ok()?;
-    Some(core.scripts.recent(index).footprint())
+    Some(core.scripts.recent(index))
+}
+
+/// Whether a script may call a command.
+fn has_calls(script: &Script) -> bool {
+    script.source().windows(4).any(|word| word == b"call")
 }
 
 impl Shape {
@@ -126,7 +132,9 @@ impl Shape {
             shape.is_atomic_only |= !splits_by_key(row, &args);
             if row.route == Route::Script {
                 shape.has_script = true;
-                shape.is_atomic_only |= footprint(core, row, &args) == Some(Footprint::SeveralKeys);
+                let footprint = script_of(core, row, &args).map(Script::footprint);
+                shape.is_atomic_only |= footprint == Some(Footprint::SeveralKeys);
+                shape.has_new_script |= footprint == Some(Footprint::Unknown);
                 if scripts::key_of(&args) == Ok(None) {
                     // It may touch any keys, and would run last in per-key mode.
                     shape.keys = 2;
@@ -157,12 +165,13 @@ impl Shape {
                 self.has_keyless_command || may_fall_back && !(core.cluster.is_alone && self.is_small_multi);
             Path::Atomic(AtomicOptions { may_fall_back, is_exclusive, has_script: self.has_script })
         };
+        let routed = if self.has_new_script { Path::Exclusive } else { Path::Routed };
         let fits = self.keys <= limits::TRANSACTION_KEYS_MAX && self.bytes <= limits::BATCH_BYTES_MAX;
         match core.runtime.transactions {
             _ if self.is_atomic_only => atomic(false),
-            _ if self.keys <= 1 => Path::Routed,
+            _ if self.keys <= 1 => routed,
             TransactionMode::Strict => atomic(false),
-            TransactionMode::PerKey => Path::Routed,
+            TransactionMode::PerKey => routed,
             TransactionMode::Auto if !self.prefers_atomic => Path::Routed,
             TransactionMode::Auto if fits && supports_transactions(core) => atomic(true),
             TransactionMode::Auto => Path::Fallback,
@@ -195,9 +204,15 @@ impl<D: Disk> Dispatch<'_, D> {
         if form(row, args) != Form::OneKey {
             return atomic;
         }
-        match footprint(self.core, row, args) {
-            Some(Footprint::SeveralKeys) if supports_transactions(self.core) => atomic,
-            Some(Footprint::Unknown) if self.requester.first_script_runs < FIRST_RUNS_MAX => Path::Exclusive,
+        let is_supported = supports_transactions(self.core);
+        let Some(script) = script_of(self.core, row, args) else { return Path::Routed };
+        match script.footprint() {
+            Footprint::SeveralKeys if is_supported => atomic,
+            // The last member may be upgraded before the script runs.
+            Footprint::SeveralKeys => Path::Exclusive,
+            Footprint::Unknown if self.requester.first_script_runs < FIRST_RUNS_MAX => Path::Exclusive,
+            // It has no key queue that would keep its place.
+            _ if args[2] == b"0" && has_calls(script) => Path::Exclusive,
             _ => Path::Routed,
         }
     }

@@ -207,7 +207,7 @@ impl<D: Disk> Dispatch<'_, D> {
         } else {
             // The client's next command may name the script by its digest, on any core.
             let found = core.scripts.find_recent(command, args);
-            if found.as_ref().is_ok_and(|index| core.scripts.recent(*index).widen_footprint(Footprint::OneKey)) {
+            if found.as_ref().is_ok_and(|index| core.scripts.recent(*index).footprint() == Footprint::Unknown) {
                 self.requester.first_script_runs = self.requester.first_script_runs.saturating_add(1);
             }
             match (scripts::key_of(args), found) {

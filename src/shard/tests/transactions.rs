@@ -121,3 +121,15 @@ fn beside_an_older_member_only_new_forms_are_refused() {
     }
     assert_eq!(fleet.ask(at, "EXISTS a b c"), [":2|"]);
 }
+
+#[test]
+fn beyond_the_key_limit_only_auto_runs_key_by_key() {
+    let mut cluster = Cluster::new(1, 0);
+    let client = cluster.connect(0);
+    let keys: String = (0..crate::limits::TRANSACTION_KEYS_MAX).map(|number| format!(" k{number}")).collect();
+    for (mode, reply) in [("strict", "-ERR a transaction has at most 10000 keys"), ("auto", "*2|:1|:0|")] {
+        let commands = format!("CONFIG SET transactions {mode}; MULTI; INCR n; EXISTS{keys}; EXEC");
+        let said = last(cluster.ask(client, &commands));
+        assert!(said.starts_with(reply), "{mode}: {said}");
+    }
+}

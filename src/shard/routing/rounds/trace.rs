@@ -80,7 +80,7 @@ pub(super) fn of_transaction(
     let (coordinator, ended_us) = (coordinator_of(core, transaction), core.precise_ns() / 1000);
     let waits = [
         ("queue", "behind earlier commands", origin.core, origin.arrived_us),
-        ("core", "to the coordinator, and behind its batches", coordinator, origin.dispatched_us),
+        ("core", "to the coordinator", coordinator, origin.dispatched_us),
     ];
     let phases = timeline.iter().map(|(phase, at_ns)| (*phase, "transaction", coordinator, at_ns / 1000));
     let (mut spans, mut end_us) = (Vec::new(), ended_us);

@@ -61,6 +61,20 @@ fn transactions_keep_their_order_with_the_other_commands_of_a_connection() {
 }
 
 #[test]
+fn concurrent_first_runs_and_keyless_scripts_keep_their_order() {
+    let (mut world, [first, ..]) = cluster::<3>(1);
+    let second = world.client(0, 0);
+    for (client, list) in [(first, "x"), (second, "y")] {
+        world.say(client, &format!("{PUSH_BOTH} k {list}; RPUSH {list} b"));
+    }
+    for client in [first, second] {
+        assert_eq!(world.receive(client, 2)[1], ":2");
+    }
+    let push = "EVAL return(ARGV[1])and(redis.call('rpush',ARGV[1],'s')) 0";
+    assert_eq!(world.ask_last(first, &format!("{push}; {push} z; RPUSH z b")), ":2");
+}
+
+#[test]
 fn the_messages_of_scripts_keep_their_order_on_all_nodes() {
     let (mut world, subscribers) = cluster::<3>(2);
     world.race(&subscribers, |_| "SUBSCRIBE news".to_owned());
