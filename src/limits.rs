@@ -103,7 +103,8 @@ pub(crate) const SUBSCRIBER_BACKLOG_BYTES: usize = 1 << 20;
 pub(crate) const SUBSCRIBER_SEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes of one transaction's commands and watched keys, with 64 more for each argument: about a million small SETs.
 pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
-/// Keys that one transaction names or touches. A batch with so many takes no further transaction.
+/// Keys that one transaction names, and keys that it touches beside those. A batch with so many takes no further
+/// transaction.
 pub(crate) const TRANSACTION_KEYS_MAX: usize = 10_000;
 /// Bytes of the values that one transaction writes. A large collection counts with its redo log.
 pub(crate) const TRANSACTION_CHANGE_BYTES_MAX: usize = 30 << 20;

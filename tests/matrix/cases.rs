@@ -59,7 +59,8 @@ impl Case {
     pub(crate) fn may_grow(&self) -> bool {
         let row = self.row();
         let is_served = self.is_move() && self.keys().len() > 1;
-        !is_served && (row.has(flag::DENYOOM) || row.group == Group::Scripting && row.writes())
+        let copies_string = self.text == "RENAMENX @string @none";
+        copies_string || !is_served && (row.has(flag::DENYOOM) || row.group == Group::Scripting && row.writes())
     }
 
     /// Whether it moves elements to a key, which even a full node creates.

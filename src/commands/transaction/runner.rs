@@ -234,7 +234,8 @@ impl Runner<'_> {
             return Err(self.halt(Halt::Refused(refusal.clone())));
         }
         self.table.enter(index, self.progress.level);
-        if self.table.used[Level::Transaction as usize].len() > limits::TRANSACTION_KEYS_MAX {
+        let keys_max = self.transaction.keys.len() + limits::TRANSACTION_KEYS_MAX;
+        if self.table.used[Level::Transaction as usize].len() > keys_max {
             return Err(self.halt(Halt::too_many_keys()));
         }
         Ok(index)

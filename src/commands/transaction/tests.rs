@@ -169,7 +169,7 @@ fn a_transaction_past_a_limit_changes_nothing() {
     let touch = |keys| format!("lua for i = 1, {keys} do r('set', i, 1) end");
     assert!(store.ask(&touch(10_001)).contains("at most 10000 keys"));
     assert_eq!(store.ask("EXISTS 1"), ":0|");
-    assert_eq!(store.ask(&touch(10_000)), "$-1|");
+    assert_eq!(store.ask(&(touch(10_000) + "; EXISTS named")), "$-1|:0|");
 
     let large = "SETRANGE a 11000000 x; COPY a b; COPY a c";
     assert!(store.ask(large).contains("exceed 30 MiB"));
