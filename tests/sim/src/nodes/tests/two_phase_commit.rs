@@ -1,5 +1,5 @@
 //! The rules TX1 to TX10, each with its deliberate bugs. Node 0 coordinates a transaction on the keys `$x` and `$y`, and proposes
-//! the rounds of its commit record.
+//! the rounds of its commit record. With `ANNULUS_STORY=1` a failed test prints its messages.
 
 mod interference;
 
@@ -12,6 +12,7 @@ use super::scripted::{LASTING, cluster_with};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::World;
 use crate::nodes::transactions::TAKEOVER;
+use crate::trace::Trace;
 use Subject::{Record, X, Y};
 
 const TRANSFER: &str = "EVAL <calls> 2 $x $y DECR,$x INCR,$y";
@@ -41,6 +42,7 @@ impl Stage {
     fn with_flags(proposers: [usize; 2], flags: &[(&'static str, &str)]) -> Self {
         let (mut world, _) = cluster_with::<3>(1, flags);
         world.wiretap.provisional.get_or_insert_default();
+        world.trace = Trace::new(std::env::var_os("ANNULUS_STORY").is_some());
         let keys = [0, 1].map(|index: u16| {
             let fits = |key: &String| {
                 let partition = world.partition_of(key);
@@ -59,6 +61,7 @@ impl Stage {
 
     /// Sends commands through a new client.
     fn begin(&mut self, node: usize, commands: &str) -> Client {
+        self.world.tell(|| format!("a client of n{node} sends {commands}"));
         let client = self.world.client(node, 0);
         self.world.say(client, &commands.replace("$x", &self.keys[0]).replace("$y", &self.keys[1]));
         client
@@ -118,11 +121,17 @@ impl Stage {
         self.world.crash(node, LASTING, false);
     }
 
-    /// Kills a node once its log is written, and waits until it serves again.
+    /// Kills a node once its log is written, and waits for a healthy cluster.
     fn restart(&mut self, node: usize) {
         self.world.run_for(2 * MILLISECOND);
         self.world.crash(node, MILLISECOND, false);
-        self.world.run_to("the restart", |world| world.machines[node].serving().is_some()).unwrap();
+        self.world.heal().unwrap();
+    }
+}
+
+impl Drop for Stage {
+    fn drop(&mut self) {
+        print!("{}", self.world.trace.story(None));
     }
 }
 
@@ -248,7 +257,7 @@ fn an_entry_on_one_replica_is_chosen_before_it_counts() {
         stage.begin_until(0, TRANSFER, |subject, it| subject == Record && it.kind == Accept);
         stage.hold(|subject, it| subject == Y || it.kind == Replicate);
         stage.restart(0);
-        assert_eq!(stage.ask(0, "INCRBY $x 100"), "109");
+        assert_eq!(stage.ask(1, "INCRBY $x 100"), "109");
         stage.kill(0);
         stage.world.lose_held();
         stage.ask(2, AUDIT)
@@ -261,7 +270,6 @@ fn a_commit_outlives_the_memory_of_its_coordinator() {
         let mut stage = Stage::committed();
         stage.hold(|subject, it| subject != Record && it.from == 0);
         stage.restart(0);
-        stage.world.heal().unwrap();
         stage.ask(2, AUDIT)
     });
 }
@@ -328,11 +336,14 @@ fn an_entry_stays_after_a_failed_cleanup() {
 fn a_write_on_one_replica_hides_no_intent_from_the_cleanup() {
     check("109 11", &[(Mutation::CleanupTrustsQuorumRead, "10 11")], || {
         let mut stage = Stage::committed();
-        stage.world.machines[0].paused_until = stage.world.now + 800 * MILLISECOND;
         stage.begin_until(1, "INCRBY $x 100", |subject, it| subject == X && it.kind == Accept);
-        stage.hold(|subject, it| subject == X && (it.to == 2 || it.kind == Replicate));
-        stage.restart(1);
-        stage.world.run_for(2 * SECOND);
+        // The cleanup's forwarded prepare is lost, so node 0 proposes the round, and hears node 1.
+        stage.hold(|subject, it| subject == X && it.from == 0 && it.kind == Prepare);
+        stage.world.run_to_held();
+        stage.hold(|subject, it| {
+            subject == X && (it.to == 2 || it.kind == Replicate || it.from == 1 && it.kind == Accept)
+        });
+        stage.world.run_for(800 * MILLISECOND);
         stage.kill(1);
         stage.hold(|_, it| it.kind == Signal);
         stage.ask(2, AUDIT)

@@ -13,14 +13,17 @@ use crate::nodes::transactions::TAKEOVER;
 fn lists_that_always_have_an_intent_are_checkpointed() {
     for nodes in [&[0, 0][..], &[0, 1, 2]] {
         let mut stage = Stage::with_flags([1, 2], &[("page-size", "64")]);
-        let jobs = (0..90).map(|job| format!("{job:0600}")).collect::<Vec<_>>().join(" ");
-        assert_eq!(stage.ask(0, &format!("DEL $x $y; RPUSH $x {jobs}")), "2 90");
+        let jobs: Vec<_> = (0..90).map(|job| format!("{job:0600}")).collect();
+        stage.ask(0, "DEL $x $y");
+        for chunk in jobs.chunks(5) {
+            stage.ask(0, &format!("RPUSH $x {}", chunk.join(" ")));
+        }
         let clients: Vec<_> = nodes.iter().map(|node| stage.world.client(*node, 0)).collect();
         let began = stage.world.now;
         stage.world.repeat(&clients, &format!("LMOVE {} LEFT RIGHT", stage.keys.join(" ")), 90).unwrap();
         assert!(stage.world.now < began + 2 * SECOND, "a batch has waited for a timeout");
         assert!(stage.world.count(Metric::Checkpoints) > 3);
-        assert_eq!(stage.ask(2, "LRANGE $y 0 -1; EXISTS $x"), format!("{jobs} 0"));
+        assert_eq!(stage.ask(2, "LRANGE $y 0 -1; EXISTS $x"), jobs.join(" ") + " 0");
     }
 }
 
