@@ -2,7 +2,9 @@
 
 import os
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
+IN_FLIGHT = 8
 URL = os.environ["QUEUE_URL"]
 RUNS = os.open(os.environ["QUEUE_RUNS"], os.O_WRONLY | os.O_APPEND)
 
@@ -30,6 +32,6 @@ def with_dramatiq():
 enqueue, start_worker = {"celery": with_celery, "dramatiq": with_dramatiq}[sys.argv[1]]()
 if sys.argv[2] == "work":
     start_worker()
-for line in sys.stdin:
-    for number in range(*map(int, line.split())):
-        enqueue(number)
+with ThreadPoolExecutor(IN_FLIGHT) as producers:
+    for line in sys.stdin:
+        list(producers.map(enqueue, range(*map(int, line.split()))))
