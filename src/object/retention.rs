@@ -26,7 +26,8 @@ const CLOCK_SKEW_MS: u64 = 60_000;
 pub fn purge_time_of(write: &Write<'_>) -> Option<u64> {
     let stored = write.value.filter(|stored| value::is_typed(stored))?;
     if !value::is_cumulative(stored) {
-        return value::transaction::awaits_cleanup(stored).then_some(PINNED_MS);
+        let is_exempt = mutated(Mutation::IntentExpires) && write.expires_at_ms != 0;
+        return (value::transaction::awaits_cleanup(stored) && !is_exempt).then_some(PINNED_MS);
     }
     if value::is_deferred(stored) || or_map::next_collection(stored).is_some() {
         return Some(PINNED_MS);

@@ -72,7 +72,8 @@ pub(super) struct Verification {
     /// The owner's object in this pass.
     object: Vec<u8>,
     walk: Option<TreeWalk>,
-    /// The root in the after-image of that object's intent, until the before-image is verified. A restore may need either.
+    /// The root in the before-image of that object's intent. A restore may need either image. This one is verified last,
+    /// because the after-image also takes pages that are too new for it.
     next_root: Option<Vec<u8>>,
     reads: usize,
     /// The size of the largest page so far in this core's store.
@@ -271,7 +272,7 @@ impl<D: Disk> Execution<D> {
         };
         let roots = match Intent::find(&job.object).filter(|_| !mutated(Mutation::SnapshotIgnoresImages)) {
             Some((dot, intent)) => {
-                [Image::Before, Image::After].map(|it| root_of(&intent.resolve(&job.object, dot, it)))
+                [Image::After, Image::Before].map(|it| root_of(&intent.resolve(&job.object, dot, it)))
             }
             None => [root_of(&job.object), None],
         };

@@ -80,7 +80,10 @@ impl World {
 
 /// One element goes back and forth between two lists, each of which it creates anew.
 fn move_during_flush() {
-    let (mut world, [mover, flusher, _]) = prepared(three_nodes(), "RPUSH a 1");
+    let (mut world, clients) = prepared(Shape { partitions: 1, ..three_nodes() }, "RPUSH a 1");
+    let replicas = world.replicas_of("a");
+    let (mover, flusher) = (clients[replicas[0]], clients[replicas[2]]);
+    world.delay_messages_of(replicas[2], 30 * MILLISECOND);
     world.say(flusher, "FLUSHALL");
     let mut moves = ["RENAME a b", "RENAME b a"].into_iter().cycle();
     let mut replies = Vec::new();
@@ -93,7 +96,7 @@ fn move_during_flush() {
     assert_eq!(replies, ["+OK"]);
     assert_eq!(world.ask(mover, "EXISTS a b; DBSIZE"), [":0"; 2], "a value has crossed the flush");
     let began = world.now;
-    assert_eq!(world.ask(flusher, "SET a 1; RENAME a b; GET b"), ["+OK", "+OK", "$1 1"]);
+    assert_eq!(world.ask(mover, "SET a 1; RENAME a b; GET b"), ["+OK", "+OK", "$1 1"]);
     assert!(world.now - began < SECOND);
 }
 
@@ -255,7 +258,7 @@ fn a_full_cluster_drains_a_queue_by_moves() {
             world.run_to_cleanup();
         }
     };
-    assert_catches(script, Mutation::AdmittedWriteRefused, "cleanup");
+    assert_catches(script, Mutation::AdmittedWriteRefused, "the queue is stuck");
 }
 
 /// A SET comes a little later each time, until it aborts the batch, whose next attempt fails its WATCH.

@@ -31,11 +31,11 @@ impl World {
         self.node(node).view.get().routes.is_up(node_id(other))
     }
 
-    fn delay_messages_of(&mut self, node: usize, slow_delay: Instant) {
+    pub(super) fn delay_messages_of(&mut self, node: usize, slow_delay: Instant) {
         self.network.links[node].fill(Link { slow_until: LASTING, slow_delay, ..Link::default() });
     }
 
-    fn snapshot(&mut self, node: usize) -> Outcome<String> {
+    pub(super) fn snapshot(&mut self, node: usize) -> Outcome<String> {
         let reply = self.take_snapshot(node, |world| world.run_until(world.now + MILLISECOND))?;
         assert!(reply.contains("unverified_partitions"), "{reply}");
         Ok(reply)

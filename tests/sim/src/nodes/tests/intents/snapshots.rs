@@ -21,9 +21,8 @@ fn a_restore_rolls_back_no_transaction_from_before_the_snapshots() {
         world.script(0, &format!("SET {from} 1")).unwrap();
         world.orphan_intents(&format!("RENAME {from} {to}"), &[&from, &to], Fate::Committed);
         world.start(0);
-        world.run_to_true_liveness();
         assert!(world.has_intent(2, &to), "the sweeper comes later");
-        world.verified_snapshot(2).unwrap();
+        world.snapshot(2).unwrap();
         world.run_to_cleanup();
         (0..2).for_each(|node| world.verified_snapshot(node).unwrap());
         world.restore_all().unwrap();
