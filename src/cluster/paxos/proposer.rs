@@ -422,6 +422,10 @@ impl Proposer {
             self.phase = Phase::Done;
             return true;
         }
+        if self.is_lock() && self.remote_holder().is_some_and(|(holder, _)| holder == node) {
+            self.phase = Phase::Done;
+            return true;
+        }
         let was_ending = matches!(self.phase, Phase::Writing | Phase::Validating) && self.waiting.contains(&node);
         let was_waiting = self.is_answered_by(node) || was_ending;
         let was_fetched = self.phase == Phase::Asking && self.resolver.is_fetched(node);

@@ -17,10 +17,16 @@ use crate::paxos::lease::lease_us;
 
 /// A lock that nobody waits for lasts so many leases, so that thousands of locks need few renewals.
 const UNCONTENDED_LEASES: u64 = 20;
+/// The lock of a node that seems to be down lasts this part of a lease.
+const DOWN_HOLDER_SHARE: u64 = 16;
 
 impl Proposer {
     /// How long the round holds its key after its prepare or a renewal.
     pub(super) fn hold_us(&self, context: &EventContext<'_>) -> u64 {
+        if self.is_lock() && self.remote_holder().is_some_and(|(holder, _)| !context.routes.is_up(holder)) {
+            // A batch that waits in key order would wait out one lease after the other.
+            return context.common.limits.claim_us / DOWN_HOLDER_SHARE + 2 * context.round_trip_us();
+        }
         match self.is_lock() && self.contention != Some(Contention::Awaited) {
             true => lease_us(context).max(UNCONTENDED_LEASES * context.common.limits.claim_us),
             false => lease_us(context),
@@ -68,7 +74,7 @@ impl Proposer {
             return;
         }
         if contention == Contention::Awaited {
-            self.wake_us = context.now.steady_us + lease_us(context);
+            self.wake_us = context.now.steady_us + self.hold_us(context);
         }
         match self.origin {
             Origin::Client(_) if context.common.contentions.len() < context.common.limits.requests_max => {
