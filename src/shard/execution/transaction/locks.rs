@@ -351,6 +351,15 @@ impl<D: Disk> Execution<D> {
         source.awaited_patch = stops.oldest_patch;
         match Grant::of(&mut source, policy, fullness, now_ms) {
             Ok(mut grant) => {
+                // An intent has the redo log twice.
+                let log_bytes_max = (source.key.engine.value_bytes_max() / 4).max(source.paging.checkpoint_bytes());
+                let may_wait = object.is_some() && !stops.has_waited && stops.checkpoints < 2;
+                if let Some(mut tree) =
+                    grant.key.source.tree.take_if(|open| may_wait && open.tree.log_bytes() > log_bytes_max)
+                {
+                    tree.obstacle.is_log_full = true;
+                    return Err(Missing::Tree(tree, None));
+                }
                 let value_dot =
                     |object: ReadObject<'_>| Some(Dot::of_change(object.visible()?.made_by().clock, now_ms));
                 grant.key.source.new_id = object.map(|object| source.new_id(core, value_dot(object)));
