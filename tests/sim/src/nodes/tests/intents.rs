@@ -142,17 +142,17 @@ fn the_sweeper_ends_the_transactions_of_a_dead_coordinator() {
 #[test]
 fn only_images_expire() {
     let script = || {
-        let transaction = "MULTI; INCR a; PEXPIRE a 2000; INCR b; PERSIST b; EXEC";
+        let transaction = "MULTI; INCR {b}a; PEXPIRE {b}a 2000; INCR b; PERSIST b; EXEC";
         for (fate, values) in [(Fate::Aborted, ["$1 1", "$-1"]), (Fate::Committed, ["$-1", "$1 2"])] {
-            let (mut world, _) = prepared(three_nodes(), "SET a 1; SET b 1 PX 3000");
-            world.orphan_intents(transaction, &["a", "b"], fate);
+            let (mut world, _) = prepared(three_nodes(), "SET {b}a 1; SET b 1 PX 3000");
+            world.orphan_intents(transaction, &["b"], fate);
             world.halt(1);
             world.halt(2);
             world.run_for(60 * SECOND);
             (0..3).for_each(|node| world.start(node));
             world.mend().unwrap();
             let client = world.client(1, 0);
-            assert_eq!(world.ask(client, "GET a; GET b"), values, "{fate:?}");
+            assert_eq!(world.ask(client, "GET {b}a; GET b"), values, "{fate:?}");
         }
     };
     assert_catches(script, Mutation::IntentExpires, "Aborted");
