@@ -71,7 +71,6 @@ const PARAMETERS: &[Parameter] = &[
         },
     ),
     hot("command-order", |_, runtime| runtime.command_order.name().to_owned(), set_command_order),
-    hot("transactions", |_, runtime| runtime.transactions.name().to_owned(), set_transactions),
     immutable("databases", |_, _| Database::COUNT.to_string()),
     immutable("dir", |config, _| config.data.display().to_string()),
     fixed("durability", |config, _| config.durability.name().to_owned(), RESTART),
@@ -154,6 +153,7 @@ const PARAMETERS: &[Parameter] = &[
     fixed("tls-ca-cert-file", |config, _| security(config, "tls-ca-cert-file"), SAME_FILE),
     fixed("tls-cert-file", |config, _| security(config, "tls-cert-file"), SAME_FILE),
     fixed("tls-key-file", |config, _| security(config, "tls-key-file"), SAME_FILE),
+    hot("transactions", |_, runtime| runtime.transactions.name().to_owned(), set_transactions),
 ];
 
 type Get = fn(&Config, &RuntimeConfig) -> String;

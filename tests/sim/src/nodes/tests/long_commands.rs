@@ -48,6 +48,8 @@ fn a_long_command_runs_once_and_only_writers_of_its_key_wait() {
 fn a_command_that_combines_large_keys_runs_on_the_thread() {
     let (mut world, clients) = cluster_with_limit(20);
     world.ask(clients[0], &format!("SADD large a{0} b{0}; SADD small a", "x".repeat(200)));
+    // The lowered limit does not apply to transactions.
+    world.ask(clients[1], "CONFIG SET transactions per-key");
     let commands = "SUNIONSTORE k large small; SINTERCARD 2 k large";
     assert_eq!(world.ask(clients[1], commands), [":3", ":2"]);
     assert_eq!(world.ask(clients[1], "SUNIONSTORE k small; SINTERCARD 2 k small"), [":1", ":1"]);
