@@ -79,6 +79,8 @@ pub(crate) struct Transaction {
     pub(crate) asker: Asker,
     /// Earlier releases run this form key by key (rule TX17).
     pub(crate) has_per_key_form: bool,
+    /// Each of its keys needs a majority in that form too. So after a missing one, the fallback could only tear it.
+    pub(crate) needs_majorities: bool,
     pub(crate) is_traced: bool,
 }
 
@@ -101,7 +103,16 @@ impl Transaction {
         keys.retain(|name| name.len() <= KEY_BYTES_MAX);
         keys.sort_unstable();
         keys.dedup();
-        Self { statements, watched, keys, protocol, asker, has_per_key_form: false, is_traced: false }
+        Self {
+            statements,
+            watched,
+            keys,
+            protocol,
+            asker,
+            has_per_key_form: false,
+            needs_majorities: false,
+            is_traced: false,
+        }
     }
 }
 

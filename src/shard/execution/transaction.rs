@@ -55,6 +55,8 @@ pub(in crate::shard) use outcomes::is_outcome_frame;
 const TICK_US: u64 = 2_000;
 /// The most times that a step begins batches, so that other work gets its turn.
 const WAVES_MAX: usize = 8;
+const NO_MAJORITY: &str =
+    "NOQUORUM too few nodes answer for this transaction; nothing was changed: check which nodes are down";
 
 /// The phases of a traced transaction, each with its start by the steady clock, in nanoseconds.
 pub(in crate::shard) type Timeline = Vec<(&'static str, u64)>;
@@ -174,14 +176,12 @@ fn refusal(kind: RefusalKind, text: &str) -> Refusal {
 
 /// The refusal after a failed round. An intent in doubt has no effect without a commit.
 pub(super) fn refusal_of(failure: Failure) -> Refusal {
-    let (kind, failure) = match failure {
-        Failure::InDoubt | Failure::NoReplicas | Failure::NotCoordinating => {
-            (RefusalKind::NoQuorum, Failure::NoReplicas)
+    match failure {
+        Failure::InDoubt | Failure::NoReplicas | Failure::NotCoordinating | Failure::ReadTimeout => {
+            refusal(RefusalKind::NoQuorum, NO_MAJORITY)
         }
-        Failure::ReadTimeout => (RefusalKind::NoQuorum, failure),
-        _ => (RefusalKind::Other, failure),
-    };
-    Refusal { kind, reply: failures::reply(failure) }
+        _ => Refusal { kind: RefusalKind::Other, reply: failures::reply(failure) },
+    }
 }
 
 impl<D: Disk> Execution<D> {

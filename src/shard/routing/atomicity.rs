@@ -52,6 +52,8 @@ pub(super) enum Path {
 pub(super) struct AtomicOptions {
     /// It runs key by key if it finds no majority or exceeds a limit.
     pub(super) may_fall_back: bool,
+    /// See `Transaction::needs_majorities`.
+    pub(super) needs_majorities: bool,
     /// No other command of the connection is in flight beside it.
     pub(super) is_exclusive: bool,
     pub(super) has_script: bool,
@@ -65,6 +67,7 @@ struct Shape {
     is_atomic_only: bool,
     /// `auto` makes it a transaction.
     prefers_atomic: bool,
+    needs_majorities: bool,
     has_script: bool,
     has_new_script: bool,
     has_keyless_command: bool,
@@ -119,6 +122,7 @@ impl Shape {
         let watched = multi.watched.keys().map(|name| Database::split(name));
         let mut first_classes: BTreeMap<_, _> = watched.map(|(of, key)| ((of.number(), key), Access::Exact)).collect();
         let mut written_watched = BTreeSet::new();
+        let mut exact_keys: BTreeSet<_> = first_classes.keys().copied().collect();
         for (row, packed) in multi.queued.iter().flatten() {
             let args = packed.arguments();
             if !is_statement(row) {
@@ -147,13 +151,20 @@ impl Shape {
                 let first = *first_classes.entry((database.number(), key)).or_insert(class);
                 let keyspaces = &core.cluster.keyspaces;
                 let conflicts = || keyspaces.policy_at(keyspaces.find_in(database, key)).conflicts;
-                shape.prefers_atomic = shape.prefers_atomic || needs_majority(core, row, class, first, conflicts());
+                if !core.cluster.is_alone && needs_majority(core, row, class, first, conflicts()) {
+                    shape.prefers_atomic = true;
+                    // The other classes may still run on a quorum.
+                    exact_keys
+                        .extend(matches!(class, Access::Exact | Access::Merge).then_some((database.number(), key)));
+                }
                 if row.writes() && !multi.watched.is_empty() && multi.watched.contains_key(&database.name(key)) {
                     written_watched.insert((database.number(), key));
                 }
             }
         }
         shape.keys += first_classes.len();
+        shape.needs_majorities =
+            exact_keys.len() == first_classes.len() && !shape.has_keyless_command && !core.runtime.relaxed_commands;
         shape.is_small_multi = shape.keys <= PIPELINED_KEYS_MAX && shape.bytes <= PIPELINED_BYTES_MAX;
         shape.is_atomic_only |= written_watched.len() > 1;
         shape
@@ -161,9 +172,10 @@ impl Shape {
 
     fn path(&self, core: &Core) -> Path {
         let atomic = |may_fall_back| {
-            let is_exclusive =
-                self.has_keyless_command || may_fall_back && !(core.cluster.is_alone && self.is_small_multi);
-            Path::Atomic(AtomicOptions { may_fall_back, is_exclusive, has_script: self.has_script })
+            let Self { needs_majorities, has_script, .. } = *self;
+            let is_pipelined = self.is_small_multi && (core.cluster.is_alone || needs_majorities);
+            let is_exclusive = self.has_keyless_command || may_fall_back && !is_pipelined;
+            Path::Atomic(AtomicOptions { may_fall_back, needs_majorities, is_exclusive, has_script })
         };
         let routed = if self.has_new_script { Path::Exclusive } else { Path::Routed };
         let fits = self.keys <= limits::TRANSACTION_KEYS_MAX && self.bytes <= limits::BATCH_BYTES_MAX;

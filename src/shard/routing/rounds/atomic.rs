@@ -47,7 +47,11 @@ pub(super) struct Submitted {
 pub(super) fn falls_back(transaction: &Transaction, outcome: &Outcome) -> bool {
     transaction.has_per_key_form
         && match outcome {
-            Outcome::Refused(refusal) => matches!(refusal.kind, RefusalKind::NoQuorum | RefusalKind::Limit),
+            Outcome::Refused(refusal) => match refusal.kind {
+                RefusalKind::NoQuorum => !transaction.needs_majorities,
+                RefusalKind::Limit => true,
+                RefusalKind::Other => false,
+            },
             Outcome::InDoubt(_) => mutated(Mutation::PerKeyAfterDoubt),
             Outcome::Done { .. } | Outcome::WatchFailed => false,
         }
@@ -146,6 +150,7 @@ impl<D: Disk> Dispatch<'_, D> {
 
     pub(super) fn begin_atomic(&mut self, purpose: Purpose, mut transaction: Transaction, options: AtomicOptions) {
         transaction.has_per_key_form = options.may_fall_back;
+        transaction.needs_majorities = options.needs_majorities;
         transaction.is_traced = matches!(purpose, Purpose::Trace(_));
         let number = self.add_job(Job::Atomic(purpose), options.is_exclusive);
         self.submit(number, transaction);

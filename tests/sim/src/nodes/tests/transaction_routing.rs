@@ -114,7 +114,11 @@ fn without_a_majority_only_released_forms_run_key_by_key() {
     assert!(said[3].starts_with("*2 +OK -NOQUORUM "), "{said:?}");
     assert_eq!(said[4..], ["$1 2", "*1 $1 x"]);
     assert_eq!(world.count(Metric::TransactionFallbacks), 2);
-    for refused in ["MULTI; SET a 3; RENAME b c; EXEC", "CONFIG SET transactions strict; MSET a 3 b 3"] {
+    for refused in [
+        "MULTI; DECR a; INCR n; EXEC",
+        "MULTI; SET a 3; RENAME b c; EXEC",
+        "CONFIG SET transactions strict; MSET a 3 b 3",
+    ] {
         assert!(world.ask_last(client, refused).starts_with("-NOQUORUM "), "{refused}");
     }
     assert_eq!(world.ask(client, "GET a"), ["$1 2"]);
