@@ -41,6 +41,8 @@ pub(crate) struct Requests {
     digest_reads: DigestReads,
     proposers: Slab<Proposer>,
     proposer_timers: Timers,
+    /// Some round may wait for the store to persist its clock.
+    may_await_clock: bool,
     forwards: Slab<Forward>,
     forward_timers: Timers,
     /// The forwarded writes that wait for the reply to a ping.
@@ -63,6 +65,7 @@ impl Requests {
             digest_reads: DigestReads::new(limits),
             proposers: Slab::new(Kind::Claim, max),
             proposer_timers: Timers::new(),
+            may_await_clock: false,
             forwards: Slab::new(Kind::Forward, max),
             forward_timers: Timers::new(),
             held_forwards: Vec::new(),

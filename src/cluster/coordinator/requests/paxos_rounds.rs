@@ -239,6 +239,7 @@ impl Requests {
         }
         let proposer = self.proposers.get(id).expect("it is in flight");
         proposer.schedule(turn);
+        self.may_await_clock |= proposer.awaits_clock();
         let may_wait = proposer.is_counted || turn.common.retry_budget.has_room(&turn.common.limits, 0);
         if proposer.awaits_nodes() && !may_wait {
             proposer.give_up(turn);
@@ -326,7 +327,7 @@ impl Requests {
 
     /// Wakes the rounds that wait for the store to persist its clock.
     pub(crate) fn resume_promises(&mut self) {
-        if self.proposers.len() > 0 {
+        if std::mem::take(&mut self.may_await_clock) {
             self.wake_proposers(|proposer| proposer.awaits_clock());
         }
     }

@@ -10,12 +10,13 @@ impl Requests {
     pub(crate) fn visit_awaited(&self, routes: &dyn Routes, visit: &mut impl FnMut(NodeId, PartitionId)) {
         let of_puts = self.puts.iter().flat_map(|put| put.awaited());
         let of_gets = self.gets.iter().flat_map(|get| get.awaited());
-        let holders = self.proposers.iter().filter_map(|proposer| proposer.remote_holder());
+        let rounds = || self.proposers.iter().filter(|proposer| !proposer.is_idle_lock());
+        let holders = rounds().filter_map(|proposer| proposer.remote_holder());
         for (node, partition) in of_puts.chain(of_gets).chain(holders).chain(self.digest_reads.awaited()) {
             visit(node, partition);
         }
         let of_forwards = self.forwards.iter().map(|forward| forward.key().partition);
-        for partition in of_forwards.chain(self.proposers.iter().map(|proposer| proposer.partition)) {
+        for partition in of_forwards.chain(rounds().map(|proposer| proposer.partition)) {
             for &replica in routes.owners(partition) {
                 visit(replica, partition);
             }

@@ -37,6 +37,12 @@ impl Proposer {
         self.options.has(RequestOptions::IS_LOCK)
     }
 
+    /// Whether it is a held lock that nobody waits for, and so awaits no node.
+    #[inline]
+    pub(crate) fn is_idle_lock(&self) -> bool {
+        self.phase == Phase::Held && self.is_lock() && self.contention != Some(Contention::Awaited)
+    }
+
     /// The request id of a prepare, which tells its receiver whether the round is a lock.
     pub(super) fn prepare_request(&self, id: Handle) -> RequestId {
         RequestId(id.request().0 | if self.is_lock() { RequestId::LOCK_BIT } else { 0 })
