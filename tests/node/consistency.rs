@@ -10,7 +10,8 @@ use support::torture::Torture;
 use support::wait_until;
 
 /// The test ends the load long before these 120 seconds.
-const LOAD: &str = "--workload consistency --flush --level strict --clock-skew 0 --seconds 120";
+/// The timeout is long because a FLUSHDB that outlasts it goes on deleting, also the keys of the next round.
+const LOAD: &str = "--workload consistency --flush --level strict --clock-skew 0 --seconds 120 --timeout 15000";
 /// The first node serves this many commands before the kill, with the third one down, and after its restart.
 const PHASE_COMMANDS: u64 = 1_500;
 /// A kill may leave a FLUSHALL in doubt. The load then only repeats it, on a new connection each time, until the node
