@@ -146,6 +146,8 @@ fn only_images_expire() {
         for (fate, values) in [(Fate::Aborted, ["$1 1", "$-1"]), (Fate::Committed, ["$-1", "$1 2"])] {
             let (mut world, _) = prepared(three_nodes(), "SET {b}a 1; SET b 1 PX 3000");
             world.orphan_intents(transaction, &["b"], fate);
+            // The intents reach the disks.
+            world.run_for(50 * MILLISECOND);
             world.halt(1);
             world.halt(2);
             world.run_for(60 * SECOND);

@@ -8,14 +8,14 @@ use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::tests::interception::MessageKind::{Accept, Prepare, Validate};
 use crate::nodes::transactions::TAKEOVER;
 
-/// The moves write several times the 16 KiB at which a redo log is full. One push of all jobs fills over half a record.
+/// The moves write several times the 16 KiB at which a redo log is full. One push of 60 jobs fills over half a record.
 #[test]
 fn lists_that_always_have_an_intent_are_checkpointed() {
-    for (nodes, jobs_per_push) in [(&[0, 0][..], 5), (&[0, 1, 2], 90)] {
+    for (nodes, jobs_per_push) in [(&[0, 0][..], 5), (&[0, 1, 2], 60)] {
         let mut stage = Stage::with_flags([1, 2], &[("page-size", "64")]);
         let jobs: Vec<_> = (0..90).map(|job| format!("{job:0600}")).collect();
         stage.ask(0, "DEL $x $y");
-        for chunk in jobs.chunks(jobs_per_push) {
+        for chunk in jobs.rchunks(jobs_per_push).rev() {
             stage.ask(0, &format!("RPUSH $x {}", chunk.join(" ")));
         }
         let clients: Vec<_> = nodes.iter().map(|node| stage.world.client(*node, 0)).collect();
