@@ -311,9 +311,9 @@ mutations! {
     WriteOvertakes = "write-overtakes",
     /// A command joins a Paxos round whose read began before the command arrived.
     LateCommandsShareRead = "late-commands-share-read",
+    Narrow:
     /// A SET is acknowledged although reads return an earlier value with a later timestamp (S16).
     HiddenSetStays = "hidden-set-stays",
-    Narrow:
     /// A SET leaves an earlier value beside itself, which comes back when the SET is deleted or expires (S16).
     ReplacedValueStays = "replaced-value-stays",
     Nodes:

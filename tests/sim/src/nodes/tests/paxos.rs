@@ -151,3 +151,22 @@ fn a_set_replaces_the_value_that_it_has_met() {
     let _on = switch(Some(Mutation::ReplacedValueStays));
     assert!(hidden_value_returns());
 }
+
+/// A SET follows one from a faster clock, which its node has missed. Returns whether a read ever shows the earlier value.
+fn earlier_value_hides_set() -> bool {
+    let (mut world, clients) = cluster::<3>(1);
+    world.cut(1, &[0]);
+    (0..6).any(|key| {
+        world.machines[1].clock.jump(world.now, 400);
+        assert_eq!(world.ask(clients[1], &format!("SET {key} earlier")), ["+OK"]);
+        world.ask(clients[0], &format!("SET {key} later")) == ["+OK"]
+            && world.ask_last(clients[2], &format!("GET {key}")) == bulk("earlier")
+    })
+}
+
+#[test]
+fn a_set_replaces_an_earlier_value_with_a_later_timestamp() {
+    assert!(!earlier_value_hides_set());
+    let _on = switch(Some(Mutation::HiddenSetStays));
+    assert!(earlier_value_hides_set());
+}
