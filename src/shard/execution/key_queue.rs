@@ -19,6 +19,12 @@ use annulus_object::KeyMap;
 
 use super::request::{Parked, ReplyTo};
 
+/// Spreads a client's id over the range of key hashes.
+#[inline]
+pub(super) fn client_hash(client: u64) -> u128 {
+    u128::from(client).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835)
+}
+
 /// A connection and a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct QueueId(u128);
@@ -27,7 +33,7 @@ impl QueueId {
     /// The key's hash is keyed and has 128 bits, so two pairs never get the same id.
     #[inline]
     pub(super) fn new(client: u64, key_hash: u128) -> Self {
-        Self(key_hash ^ u128::from(client).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835))
+        Self(key_hash ^ client_hash(client))
     }
 }
 

@@ -136,21 +136,10 @@ impl Transactions {
         !self.batches.is_empty()
     }
 
-    /// Whether a batch holds or awaits a key of this core.
-    #[inline]
-    pub(in crate::shard) fn has_locks(&self) -> bool {
-        !self.locks.is_empty()
-    }
-
-    /// Whether this core has yet to replace an intent, or waits for another core to do so.
-    pub(in crate::shard) fn has_uncleaned(&self) -> bool {
-        !self.cleanups.is_empty()
-    }
-
     fn has_work(&self) -> bool {
         let is_quiet =
             self.scheduler.is_empty() && self.records.is_idle() && self.outcomes.is_idle() && self.reads.is_empty();
-        !is_quiet || !self.local.is_idle() || self.has_batches() || self.has_locks() || self.has_uncleaned()
+        !is_quiet || !self.local.is_idle() || self.has_batches() || !self.locks.is_empty() || !self.cleanups.is_empty()
     }
 }
 

@@ -16,6 +16,7 @@ use crate::limits;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
+use crate::shard::execution::key_queue::client_hash;
 use crate::shard::execution::trees::OwnedKey;
 
 const BATCH_TRANSACTIONS_MAX: usize = 256;
@@ -36,7 +37,7 @@ pub(super) struct Pending {
 impl Pending {
     /// The hashes of its client and its declared keys.
     pub(super) fn resources(&self) -> impl Iterator<Item = u128> {
-        let client = u128::from(self.transaction.asker.client).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835);
+        let client = client_hash(self.transaction.asker.client);
         std::iter::once(client).chain(self.keys.iter().map(|key| key.borrow().hash))
     }
 
