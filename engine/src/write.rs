@@ -193,6 +193,7 @@ impl<D: Disk> Engine<D> {
     pub fn flush_all(&mut self, now_ms: u64) -> Result<Written, Refusal> {
         self.check_may_assign_dot()?;
         self.check_may_write(false, true)?;
+        self.redo.check_may_flush()?;
         let counted = KeyPresence { existed: true, known: true, counts: false, entry: None };
         let before = PriorState {
             counted,

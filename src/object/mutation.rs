@@ -579,6 +579,10 @@ mutations! {
     EvictedRecordAborts = "evicted-record-aborts",
     /// A transaction writes intents while a member runs an older version (TX28).
     IntentsBesideOlderMember = "intents-beside-older-member",
+    /// The scan of pinned keys skips those whose read finds the disk's queue full (TX10).
+    PinnedScanSkipsKeys = "pinned-scan-skips-keys",
+    /// A FLUSHALL deletes a redo record whose records a read-only core has not stored (TX13).
+    FlushDropsNeededRedo = "flush-drops-needed-redo",
 
     Narrow:
     /// A full node does not tell the others, so they go on admitting growth.

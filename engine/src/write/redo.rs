@@ -11,8 +11,8 @@
 
 use std::collections::VecDeque;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use annulus_object::Clock;
 use annulus_object::mutation::{Mutation, mutated};
@@ -40,11 +40,13 @@ struct Cleanup {
     /// The records that are not yet durable in their owners' logs.
     unstored: AtomicUsize,
     is_deleted: AtomicBool,
+    /// Why one of those owners could not store its records.
+    refusal: OnceLock<Refusal>,
 }
 
 impl Cleanup {
     fn new(records: usize) -> Arc<Self> {
-        Arc::new(Self { unstored: records.into(), is_deleted: false.into() })
+        Arc::new(Self { unstored: records.into(), is_deleted: false.into(), refusal: OnceLock::new() })
     }
 }
 
@@ -131,6 +133,14 @@ impl RedoState {
             self.next_slot = last.wrapping_add(1);
             self.recovered = Some(self.add(slots, records));
         }
+    }
+
+    /// Refuses a FLUSHALL while a redo record has the only durable copy of records that their owner cannot store. That
+    /// core would refuse its part, and lose them at the next restart.
+    pub(crate) fn check_may_flush(&self) -> Result<(), Refusal> {
+        let mut needed =
+            self.undeleted.iter().filter(|redo| !redo.is_obsolete() && !mutated(Mutation::FlushDropsNeededRedo));
+        needed.find_map(|redo| redo.cleanup.refusal.get().cloned()).map_or(Ok(()), Err)
     }
 
     /// The refusal of the last cleanup, unless it was only backpressure.
@@ -288,6 +298,9 @@ impl<D: Disk> Engine<D> {
             let before = applied.unstored.len();
             applied.unstored.retain(|bytes| !self.store_applied_record(bytes));
             applied.cleanup.unstored.fetch_sub(before - applied.unstored.len(), Ordering::Release);
+            if let Some(refusal) = self.redo.lasting_refusal().filter(|_| !applied.unstored.is_empty()) {
+                applied.cleanup.refusal.get_or_init(|| refusal.clone());
+            }
             let is_deleted = applied.cleanup.is_deleted.load(Ordering::Acquire);
             !applied.unstored.is_empty() || !is_deleted && !mutated(Mutation::TombstoneDroppedUnderRedo)
         });

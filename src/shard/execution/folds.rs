@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use annulus_cluster::paxos::acceptor::are_enough;
 use annulus_engine::{Disk, Key, PinnedKey, ScanEntry};
+use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::transaction::{CommitRecord, Intent};
 use annulus_object::value::{self, or_map};
 use annulus_object::{Clock, ObjectView, SiblingRef, encode_object};
@@ -85,15 +86,18 @@ impl<D: Disk> Execution<D> {
             if core.now_us() < folds.next_scan_us {
                 return;
             }
-            folds.cursor = self.store.engine().next_pinned(folds.cursor);
-            match folds.cursor {
+            let next = self.store.engine().next_pinned(folds.cursor);
+            match next {
                 None => folds.next_scan_us = core.now_us() + SCAN_PAUSE_US,
                 // The first scan also looks for the intents from before a restart.
                 Some(key) if folds.next_scan_us == 0 || has_majority(core, key.partition()) => {
-                    self.read_pinned(core, key)
+                    if !self.read_pinned(core, key) {
+                        return;
+                    }
                 }
                 Some(_) => {}
             }
+            self.observers.folds.cursor = next;
         }
     }
 
@@ -111,14 +115,15 @@ impl<D: Disk> Execution<D> {
         self.propose_job(core, key, Job::Fold(self.horizon_for_folds(core, key.partition)));
     }
 
-    fn read_pinned(&mut self, core: &Core, key: PinnedKey) {
+    /// Returns false if the disk takes no further read now. Skipping the key would skip it in every scan.
+    fn read_pinned(&mut self, core: &Core, key: PinnedKey) -> bool {
         match self.store.engine_mut().pinned_record(key) {
             None => {}
             Some(ScanEntry::InMemory(record)) => self.examine_pinned(core, &Ok(record)),
-            Some(ScanEntry::OnDisk(plan)) => {
-                self.observers.folds.reads += usize::from(self.start_read(&plan, Reading::Pinned));
-            }
+            Some(ScanEntry::OnDisk(plan)) if self.start_read(&plan, Reading::Pinned) => self.observers.folds.reads += 1,
+            Some(ScanEntry::OnDisk(_)) => return mutated(Mutation::PinnedScanSkipsKeys),
         }
+        true
     }
 
     pub(super) fn on_pinned_read(&mut self, core: &Core, record: &Fetched) {

@@ -138,6 +138,27 @@ fn the_sweeper_ends_the_transactions_of_a_dead_coordinator() {
     }
 }
 
+#[test]
+fn one_scan_finds_more_intents_than_the_disk_reads_at_once() {
+    let script = || {
+        let (mut world, _) = prepared(three_nodes(), "SET a 1");
+        let keys: Vec<_> = (0..40).map(|number| format!("{{k}}{number}")).collect();
+        let names: Vec<_> = keys.iter().map(String::as_str).collect();
+        world.orphan_intents(&format!("MSETNX {} 1", keys.join(" 1 ")), &names, Fate::Committed);
+        world.run_for(50 * MILLISECOND);
+        for node in 1..3 {
+            world.halt(node);
+            world.machines[node].sizes.limits.reads_max = 2;
+            world.machines[node].sizes.cache_bytes = 0;
+            world.start(node);
+        }
+        // The first scan may precede the majority, and the third would sweep the commit record.
+        world.run_for(8 * SECOND);
+        assert!(!names.iter().any(|key| world.has_intent(1, key)), "an intent stays");
+    };
+    assert_catches(script, Mutation::PinnedScanSkipsKeys, "an intent stays");
+}
+
 /// No node has a majority while one of the images expires.
 #[test]
 fn only_images_expire() {

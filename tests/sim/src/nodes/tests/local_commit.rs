@@ -415,6 +415,20 @@ fn no_job_moves_across_a_flush() {
 }
 
 #[test]
+fn a_flush_keeps_the_redo_record_of_a_read_only_core() {
+    assert_catches(Mutation::FlushDropsNeededRedo, "the write is lost", || {
+        let mut node = Standalone::start(durable());
+        node.ask("SET b@1 old");
+        assert_eq!(node.ask("MULTI; SET a@0 new; SET b@1 new; EXEC"), "*2 +OK +OK");
+        let cores = &mut node.world.machines[0].process.as_mut().unwrap().cores;
+        cores[1].shard.as_mut().unwrap().engine().refuse_writes();
+        assert!(node.ask("FLUSHALL").starts_with('-'));
+        node.crash(3);
+        assert_eq!(node.ask("GET b@1"), "$3 new", "the write is lost");
+    });
+}
+
+#[test]
 fn a_snapshot_has_each_transaction_whole() {
     assert_catches(Mutation::BarrierWithoutDrain, "not atomic", || {
         for shape in [durable(), interval()] {
