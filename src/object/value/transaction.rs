@@ -127,6 +127,12 @@ impl<'a> Intent<'a> {
         self.key
     }
 
+    /// The context that its batch has read. Other siblings outlast a commit.
+    #[must_use]
+    pub fn replaces(&self) -> &Context {
+        &self.replaces
+    }
+
     /// One of its images.
     #[must_use]
     pub fn image(&self, image: Image) -> Write<'a> {

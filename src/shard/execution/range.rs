@@ -36,18 +36,18 @@ impl<D: Disk> Execution<D> {
         if options.range.is_empty() {
             return Ok(Vec::new());
         }
-        let uncommitted = self.uncommitted_keys(request.database);
+        let absent = self.absent_keys(request.database);
         let query = RangeQuery {
             range: &options.range,
             is_wanted: &|partition| partitions.contains(partition),
             is_reverse: options.is_reverse,
-            count: options.count as usize + uncommitted.len(),
+            count: options.count as usize + absent.len(),
             bytes_max: limits::RANGE_BYTES_MAX,
         };
         let keys = self.engine_mut().keys_in_range(&query, core.now.unix_ms);
         let mut keys = keys.map_err(|reason| range::no_index(&reason, &place()))?;
         let is_too_long = keys.iter().map(Vec::len).sum::<usize>() > limits::RANGE_BYTES_MAX;
-        keys.retain(|key| !uncommitted.contains_key(key));
+        keys.retain(|key| !absent.contains_key(key));
         keys.truncate(options.count as usize);
         if is_too_long { Err(range::TOO_LONG.to_owned()) } else { Ok(keys) }
     }

@@ -24,6 +24,7 @@ use annulus_object::{Database, encode_object};
 use super::deferred::Folded;
 use super::object::ReadObject;
 use super::request::{Reply, ReplyTo, Request};
+use super::transaction::Transactions;
 use super::{Answers, Execution, Fetched, Reading};
 use crate::commands::backup::wire;
 use crate::commands::consistency::Count;
@@ -100,7 +101,7 @@ fn listed_by(core: &Core, request: &Request<'_>) -> Option<PartitionSet> {
 }
 
 /// Whether a record's key exists with the wanted type: if its intent is rolled back, and if that is committed.
-fn is_listed(record: &RecordRef<'_>, of_type: Option<&str>, now_ms: u64) -> [bool; 2] {
+fn is_listed(record: &RecordRef<'_>, of_type: Option<&str>, now_ms: u64, transactions: &Transactions) -> [bool; 2] {
     let has_type = |stored: &[u8]| of_type.is_none_or(|name| TypedValue::of(stored).type_name() == name);
     if !record.is_typed() {
         return [record.is_shown(now_ms) && has_type(&[]); 2];
@@ -113,10 +114,16 @@ fn is_listed(record: &RecordRef<'_>, of_type: Option<&str>, now_ms: u64) -> [boo
     let mut bytes = Vec::new();
     encode_object(&record.context(), record.siblings(), &mut bytes);
     match Intent::find(&bytes).filter(|_| !mutated(Mutation::ListingShowsIntent)) {
-        Some((dot, intent)) => [Image::Before, Image::After].map(|image| exists(&intent.resolve(&bytes, dot, image))),
+        Some((dot, intent)) => {
+            let decided = transactions.decided_image(intent.batch());
+            [Image::Before, Image::After].map(|image| exists(&intent.resolve(&bytes, dot, decided.unwrap_or(image))))
+        }
         None => [exists(&bytes); 2],
     }
 }
+
+/// After so many samples without a value, such as intents that delete, RANDOMKEY walks to the first key.
+const RANDOM_ATTEMPTS_MAX: u32 = 64;
 
 /// One walk.
 pub(in crate::shard) struct Scan {
@@ -215,6 +222,14 @@ impl Scan {
         if matches!(self.to, ReplyTo::Peer { .. }) { CursorForm::Peer } else { CursorForm::Client }
     }
 
+    fn has_all_wanted(&self) -> bool {
+        match self.kind {
+            Kind::RandomKey => self.found_count > 0,
+            Kind::SlotKeys(most) => self.found_count >= most,
+            _ => false,
+        }
+    }
+
     /// Whether the reply has reached its size limit.
     fn is_full(&self) -> bool {
         match self.kind {
@@ -237,7 +252,7 @@ impl Scan {
     }
 
     /// Adds the matching keys among the loaded records to the reply.
-    fn take_records(&mut self, now_ms: u64) {
+    fn take_records(&mut self, now_ms: u64, transactions: &Transactions) {
         assert_eq!(self.missing, 0, "the records of a step are taken together");
         let now_ms = if self.lists_expired { 0 } else { now_ms };
         for record in std::mem::take(&mut self.records).into_iter().flatten() {
@@ -250,9 +265,8 @@ impl Scan {
             let (database, key) = Database::split(record.key());
             let matches = self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key));
             let in_slot = self.slot.is_none_or(|slot| slot == slot::of_key(key)) && database == self.database;
-            let is_full = matches!(self.kind, Kind::SlotKeys(most) if self.found_count >= most);
-            if matches && in_slot && !is_full {
-                self.add(key, is_listed(&record.view(), self.of_type, now_ms));
+            if matches && in_slot && !self.has_all_wanted() {
+                self.add(key, is_listed(&record.view(), self.of_type, now_ms, transactions));
             }
         }
     }
@@ -424,7 +438,7 @@ impl<D: Disk> Execution<D> {
         if scan.missing > 0 {
             return Reply::Later;
         }
-        scan.take_records(core.now.unix_ms);
+        scan.take_records(core.now.unix_ms, &self.transactions);
         Reply::Ready
     }
 
@@ -432,18 +446,15 @@ impl<D: Disk> Execution<D> {
     /// budget.
     fn next_entries(&mut self, core: &mut Core, number: u32) -> (Option<Vec<ScanEntry>>, Option<Position>) {
         let scan = self.scans.walks.get_mut(number);
-        if scan.kind == Kind::RandomKey {
+        if scan.has_all_wanted() {
+            return (None, None);
+        }
+        if scan.kind == Kind::RandomKey && scan.attempts < RANDOM_ATTEMPTS_MAX {
             scan.attempts += 1;
-            if scan.found_count > 0 || scan.attempts > 64 {
-                return (None, None);
-            }
             let is_listed = |partition| scan.listed.as_ref().is_none_or(|listed| listed.contains(partition));
             let (random, now_ms) = (core.next_random(), core.now.unix_ms);
             let entry = self.store.engine_mut().random_entry(scan.database, random, now_ms, is_listed);
             return (entry.map(|entry| vec![entry]), None);
-        }
-        if matches!(scan.kind, Kind::SlotKeys(most) if scan.found_count >= most) {
-            return (None, None);
         }
         let has_enough = scan.budget == 0 || scan.looks_left == 0 || scan.partitions_left == 0 || scan.is_full();
         // A client that got the same cursor back would loop for ever.
@@ -526,7 +537,7 @@ impl<D: Disk> Execution<D> {
         assert!(scan.missing > 0, "a record that came was missing");
         scan.missing -= 1;
         if scan.missing == 0 {
-            scan.take_records(core.now.unix_ms);
+            scan.take_records(core.now.unix_ms, &self.transactions);
             let to = scan.to;
             answers.answer(core, to, |core, out| self.step_scan(core, number, out));
         }

@@ -4,7 +4,7 @@
 //! | command | an intent that creates or deletes its key |
 //! |---|---|
 //! | KEYS, SCAN | is listed twice, which makes the listing read the key |
-//! | DBSIZE, DYN.RANGE, RANDOMKEY, a slot's keys | is awaited if it is recent and came first; then its before-image counts |
+//! | DBSIZE, DYN.RANGE, RANDOMKEY, a slot's keys | counts as the image that its batch has decided; the listing first asks for that |
 //!
 //! Intents are noted as they arrive. The scan of pinned keys adds those from before a restart, or from a bootstrap.
 
@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use annulus_engine::{Disk, Key};
 use annulus_net::resp::writer;
 use annulus_object::mutation::{Mutation, mutated};
-use annulus_object::value::transaction::{Image, Intent};
-use annulus_object::{Database, Dot, ObjectView, value};
+use annulus_object::value::transaction::{BatchId, Image, Intent};
+use annulus_object::{Context, Database, Dot, KeyMap, ObjectView, value};
 
 use super::Execution;
 use super::request::{Parked, ReplyTo, Request};
@@ -28,6 +28,7 @@ use crate::shard::core::Core;
 const INTENTS_MAX: usize = 1 << 17;
 /// The most listings that wait. Further ones run at once.
 const HELD_MAX: usize = 1024;
+const KEPT_CAPACITY: usize = 1024;
 const PRUNE_INTERVAL_US: u64 = 250_000;
 
 #[derive(Debug)]
@@ -36,23 +37,29 @@ struct StoredIntent {
     dot: Dot,
     /// Its place in the order of arrival.
     number: u64,
-    stored_us: u64,
+    batch: BatchId,
+    replaces: Context,
     exists_before: bool,
     exists_after: bool,
+}
+
+/// A listing that waits for the outcomes of some batches.
+#[derive(Debug)]
+struct HeldListing {
+    command: Parked,
+    batches: BTreeSet<BatchId>,
+    deadline_us: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct StoredIntents {
     /// By the key's hash. The store may have replaced an intent since the last pruning.
-    table: BTreeMap<u128, StoredIntent>,
+    table: KeyMap<StoredIntent>,
     /// The number of intents so far.
     pub(super) arrivals: u64,
-    /// The listings that wait, each with the arrivals before it.
-    held: VecDeque<(u64, Parked)>,
+    held: VecDeque<HeldListing>,
     /// The next listing has waited already.
     is_resuming: bool,
-    /// The time of the last tick.
-    now_us: u64,
     pruned_us: u64,
 }
 
@@ -77,7 +84,8 @@ impl StoredIntents {
             key: OwnedKey::of(key),
             dot,
             number: self.arrivals,
-            stored_us: self.now_us,
+            batch: intent.batch(),
+            replaces: intent.replaces().clone(),
             exists_before: has_sibling || is_visible(intent.image(Image::Before).value),
             exists_after: is_visible(intent.image(Image::After).value),
         };
@@ -90,24 +98,21 @@ impl StoredIntents {
         let names = undecided.map(|intent| Database::split(intent.key.borrow().bytes));
         names.filter_map(|(of, key)| (of == database).then_some(key)).collect()
     }
-
-    /// The number of the first intent that listings wait for. They must reply within their sender's timeout.
-    fn first_awaited(&self, core: &Core) -> Option<u64> {
-        let recent = self.table.values().filter(|intent| core.now_us() < intent.stored_us + core.timeout_us() / 2);
-        recent.filter(|intent| intent.exists_before != intent.exists_after).map(|intent| intent.number).min()
-    }
 }
 
 impl<D: Disk> Execution<D> {
     /// Drops the intents that the store no longer has.
     fn prune_intents(&mut self) {
         let (intents, engine) = (&mut self.observers.intents, self.store.engine());
-        intents.pruned_us = intents.now_us;
         intents.table.retain(|_, intent| {
             let siblings = engine.versions(&intent.key.borrow()).siblings;
-            intent.exists_before |= siblings.iter().any(|version| version.dot != intent.dot && !version.deletes);
+            for other in siblings.iter().filter(|version| version.dot != intent.dot && !version.deletes) {
+                intent.exists_before = true;
+                intent.exists_after |= !intent.replaces.covers(other.dot);
+            }
             siblings.iter().any(|version| version.dot == intent.dot)
         });
+        intents.table.shrink_to(KEPT_CAPACITY.max(4 * intents.table.len()));
     }
 
     /// The keys that still have one of the first `arrivals` intents.
@@ -117,12 +122,20 @@ impl<D: Disk> Execution<D> {
         intents.filter(|intent| intent.number <= arrivals).map(|intent| intent.key.clone()).collect()
     }
 
-    /// The keys of a database that the store has only for an intent, with their partitions.
-    pub(super) fn uncommitted_keys(&mut self, database: Database) -> BTreeMap<Vec<u8>, u16> {
+    /// The keys of a database whose intents stand for no value, with their partitions.
+    pub(super) fn absent_keys(&mut self, database: Database) -> BTreeMap<Vec<u8>, u16> {
         self.prune_intents();
-        let intents = self.observers.intents.table.values().filter(|_| !mutated(Mutation::ListingShowsIntent));
+        let is_absent = |intent: &&StoredIntent| {
+            let exists = match self.transactions.decided_image(intent.batch) {
+                Some(Image::After) => intent.exists_after,
+                _ => intent.exists_before,
+            };
+            // The index goes by the newest sibling.
+            let newest = || self.engine().versions(&intent.key.borrow()).siblings.last().map(|version| version.dot);
+            !exists && newest() == Some(intent.dot) && !mutated(Mutation::ListingShowsIntent)
+        };
         let mut keys = BTreeMap::new();
-        for intent in intents.filter(|intent| !intent.exists_before) {
+        for intent in self.observers.intents.table.values().filter(is_absent) {
             let (of, key) = Database::split(intent.key.borrow().bytes);
             keys.extend((of == database).then(|| (key.to_vec(), intent.key.borrow().partition)));
         }
@@ -131,7 +144,7 @@ impl<D: Disk> Execution<D> {
 
     /// Takes those keys out of this core's reply to DBSIZE.
     pub(in crate::shard) fn discount_intents(&mut self, core: &Core, request: &Request<'_>, reply: &mut Vec<u8>) {
-        let keys = self.uncommitted_keys(request.database);
+        let keys = self.absent_keys(request.database);
         let Some(count) = parse_integer(reply[1..].trim_ascii_end()).filter(|_| !keys.is_empty()) else { return };
         let listed = PartitionSet::of_part(request.args.get(1).copied(), core.cluster.coverage.as_ref());
         let counted = keys.values().filter(|partition| listed.as_ref().is_none_or(|it| it.contains(**partition)));
@@ -139,7 +152,7 @@ impl<D: Disk> Execution<D> {
         writer::integer(reply, count.saturating_sub_unsigned(counted.count() as u64).max(0));
     }
 
-    /// Holds a command on all keys back if it has to wait for intents, and returns whether it did.
+    /// Holds a command on all keys back if it has to wait for outcomes, and returns whether it did.
     pub(in crate::shard) fn hold_listing(&mut self, core: &Core, request: &Request<'_>, to: ReplyTo) -> bool {
         use Command::{ClusterCountKeysInSlot, ClusterGetKeysInSlot, DbSize, DynRange, RandomKey};
         let asks_one_replica =
@@ -150,28 +163,34 @@ impl<D: Disk> Execution<D> {
         }
         self.prune_intents();
         let intents = &mut self.observers.intents;
-        let waits = intents.held.len() < HELD_MAX && intents.first_awaited(core).is_some();
+        let changing = intents.table.values().filter(|intent| intent.exists_before != intent.exists_after);
+        let mut batches: BTreeSet<_> = changing.map(|intent| intent.batch).collect();
+        batches.retain(|batch| self.transactions.inquire(core, *batch));
+        let waits = intents.held.len() < HELD_MAX && !batches.is_empty();
         if waits {
-            intents.held.push_back((intents.arrivals, request.park(to)));
+            // It must reply within its sender's timeout.
+            let deadline_us = core.now_us() + core.timeout_us() * 3 / 4;
+            intents.held.push_back(HeldListing { command: request.park(to), batches, deadline_us });
         }
         waits
     }
 
     /// Returns the number of held listings whose wait is over.
     pub(in crate::shard) fn tick_intents(&mut self, core: &Core) -> usize {
-        let intents = &mut self.observers.intents;
-        intents.now_us = core.now_us();
-        if intents.held.is_empty() && intents.now_us < intents.pruned_us + PRUNE_INTERVAL_US {
-            return 0;
+        if core.now_us() >= self.observers.intents.pruned_us + PRUNE_INTERVAL_US {
+            self.observers.intents.pruned_us = core.now_us();
+            self.prune_intents();
         }
-        self.prune_intents();
-        let first = self.observers.intents.first_awaited(core).unwrap_or(u64::MAX);
-        self.observers.intents.held.partition_point(|(arrivals, _)| *arrivals < first)
+        let is_over = |listing: &&HeldListing| {
+            core.now_us() >= listing.deadline_us
+                || !listing.batches.iter().any(|batch| self.transactions.is_inquiring(*batch))
+        };
+        self.observers.intents.held.iter().take_while(is_over).count()
     }
 
     /// Takes the first of them, which the caller runs at once.
     pub(in crate::shard) fn resume_listing(&mut self) -> Parked {
         self.observers.intents.is_resuming = true;
-        self.observers.intents.held.pop_front().expect("it was counted").1
+        self.observers.intents.held.pop_front().expect("it was counted").command
     }
 }

@@ -84,6 +84,33 @@ impl IntentReads {
 }
 
 impl Transactions {
+    /// The image that a batch's intents stand for, if this core knows the decision.
+    pub(in crate::shard::execution) fn decided_image(&self, id: BatchId) -> Option<Image> {
+        let Outcome::Decided(image) = self.outcomes.get(id)? else { return None };
+        (!mutated(Mutation::ListingMissesCommit)).then_some(image)
+    }
+
+    /// Asks for a batch's outcome, unless this core knows it. Returns whether an answer is to come.
+    pub(in crate::shard::execution) fn inquire(&mut self, core: &Core, id: BatchId) -> bool {
+        let asks = self.outcomes.get(id).is_none() && u32::from(id.partition()) < core.map.partitions();
+        if asks {
+            self.reads_awaiting(core, id);
+        }
+        asks
+    }
+
+    pub(in crate::shard::execution) fn is_inquiring(&self, id: BatchId) -> bool {
+        self.reads.waiting.contains_key(&id)
+    }
+
+    /// The reads that wait for a batch's outcome. The first call sends the inquiry.
+    fn reads_awaiting(&mut self, core: &Core, id: BatchId) -> &mut Vec<ParkedRead> {
+        self.reads.waiting.entry(id).or_insert_with(|| {
+            self.mailbox.send(core.map.core_of(id.partition()), Message::Inquire { id, origin: core.number });
+            Vec::new()
+        })
+    }
+
     /// Notes the object of a round that repeats a read.
     pub(in crate::shard::execution) fn on_reread_found(&mut self, token: ClientToken, object: &[u8]) {
         self.reads.repeated.get_mut(&token.0).expect("a read awaits its round").1 = object.to_vec();
@@ -119,15 +146,7 @@ impl<D: Disk> Execution<D> {
             _ if mode.is_none() && mutated(Mutation::GetShowsBefore) => self.show(core, answers, &read, Image::Before),
             _ if mode.is_none() && mutated(Mutation::GetShowsAfter) => self.show(core, answers, &read, Image::After),
             Some(outcome) => self.resume_read(core, answers, read, outcome),
-            None => {
-                let waiting = transactions.reads.waiting.entry(id).or_insert_with(|| {
-                    transactions
-                        .mailbox
-                        .send(core.map.core_of(id.partition()), Message::Inquire { id, origin: core.number });
-                    Vec::new()
-                });
-                waiting.push(read);
-            }
+            None => transactions.reads_awaiting(core, id).push(read),
         }
         true
     }

@@ -5,6 +5,7 @@ use annulus_cluster::base::mutation::Mutation;
 use super::{Fate, assert_catches, prepared};
 use crate::clock::SECOND;
 use crate::nodes::World;
+use crate::nodes::shape::Shape;
 use crate::nodes::tests::connections::{Client, array, bulk};
 use crate::nodes::tests::scripted::three_nodes;
 
@@ -67,10 +68,10 @@ fn no_listing_shows_an_aborted_key() {
 }
 
 #[test]
-fn an_export_and_a_backup_find_the_commit_of_a_dead_coordinator() {
+fn listings_and_a_backup_find_the_commit_of_a_dead_coordinator() {
     let (mut world, client) = orphaned(Fate::Committed);
-    for (listing, expected) in &listings("k:b")[..3] {
-        assert_eq!(world.ask_last(client, listing), *expected, "{listing}");
+    for (listing, expected) in listings("k:b").into_iter().rev() {
+        assert_eq!(world.ask_last(client, listing), expected, "{listing}");
     }
     let mut listed = 0;
     for partition in 0..world.shape.partitions as u16 {
@@ -94,4 +95,17 @@ fn flushdb_deletes_a_key_that_has_only_its_intent() {
         assert_eq!(world.ask(client, "FLUSHDB; GET a"), ["+OK", "$-1"], "the key stays");
     };
     assert_catches(script, Mutation::ListingMissesCommit, "the key stays");
+}
+
+#[test]
+fn listings_find_the_key_that_a_large_delete_leaves() {
+    let (mut world, [first, client, _]) = prepared(Shape { partitions: 1, ..three_nodes() }, SETUP);
+    let keys: Vec<_> = (0..400).map(|number| format!("k:{number}")).collect();
+    assert_eq!(world.ask(first, &format!("MSET {} 1", keys.join(" 1 "))), ["+OK"]);
+    world.orphan_intents(&format!("MULTI; INCR k:a; DEL {}; EXEC", keys.join(" ")), &["k:a"], Fate::Committed);
+    world.ask(client, "DBSIZE");
+    world.run_for(SECOND / 2);
+    for (listing, expected) in listings("k:a").into_iter().rev() {
+        assert_eq!(world.ask_last(client, listing), expected, "{listing}");
+    }
 }
