@@ -27,6 +27,8 @@ pub(crate) struct MultiCall<'c, 'r> {
     pub(crate) args: Args<'c>,
     pub(crate) reply: ReplyWriter<'c>,
     pub(super) runner: &'c mut Runner<'r>,
+    /// The transaction has added to a key of this command, so a move may carry new data.
+    pub(super) moves_growth: bool,
 }
 
 /// The other keys of a command that combines: each one's index in the table, and its name in the arguments.
@@ -102,7 +104,9 @@ impl MultiCall<'_, '_> {
         let (key, mut others) = borrow(&mut runner.table.keys, index, inputs);
         key.count_packed_work(runner.progress.level, args);
         // A queue has to drain on a full node too (rule TX26).
-        let may_grow = row.has(flag::DENYOOM) && row.several_keys().is_none_or(|keys| keys.usage != KeyUsage::Move);
+        let usage = row.several_keys().map(|keys| keys.usage);
+        self.moves_growth |= key.may_grow && row.writes() && matches!(usage, Some(KeyUsage::Move | KeyUsage::Atomic));
+        let may_grow = self.moves_growth || row.has(flag::DENYOOM) && usage != Some(KeyUsage::Move);
         key.may_grow |= may_grow;
         let ttl_ms = key.locked.default_ttl_ms;
         let default_expiry_ms = if ttl_ms == 0 { 0 } else { runner.scope.now_ms.saturating_add(ttl_ms) };

@@ -342,7 +342,7 @@ impl ScriptKeys for Runner<'_> {
     }
 
     fn run_data(&mut self, row: &'static Row, args: Args<'_>, reply: ReplyWriter<'_>) -> Result<(), Stop> {
-        MultiCall { row, args, reply, runner: self }.run()
+        MultiCall { row, args, reply, runner: self, moves_growth: false }.run()
     }
 
     fn run_keyless(&mut self, row: &'static Row, args: Args<'_>, mut reply: ReplyWriter<'_>) -> Result<(), Stop> {

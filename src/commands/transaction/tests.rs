@@ -151,6 +151,11 @@ fn a_full_node_refuses_growth_but_serves_moves() {
     let replies = store.run(texts.map(transaction));
     assert!(replies[0].starts_with('-') && replies[0] == replies[1], "{replies:?}");
     assert_eq!(replies[2..], ["$1|a|", "$1|b|"]);
+    for text in
+        ["HSET t f v; RENAME t new", "SET t v; MOVE t 1", "RPUSH t v; RPOPLPUSH t new", "SADD t v; SMOVE t new v"]
+    {
+        assert_eq!(store.run([transaction(text)]), replies[..1], "{text}");
+    }
 }
 
 #[test]
