@@ -86,6 +86,7 @@ struct State {
     compiled: BTreeMap<Sha, RegistryKey>,
     compiled_source_bytes: usize,
     sandbox: Sandbox,
+    tags: reply::Tags,
     run: Rc<Run>,
     thread: Thread,
     lua: Lua,
@@ -96,12 +97,14 @@ impl State {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
         let run = Rc::new(Run::new(memory_bytes_max.min(BUFFER_BYTES_MAX)));
         let sandbox = Sandbox::new(&lua, &run)?;
+        let tags = reply::Tags::new(&lua)?;
         run.install_hook(&lua)?;
         lua.set_memory_limit(memory_bytes_max)?;
         Ok(Self {
             compiled: BTreeMap::new(),
             compiled_source_bytes: 0,
             sandbox,
+            tags,
             run,
             thread: lua.current_thread(),
             lua,
@@ -129,7 +132,7 @@ impl State {
         let start = out.len();
         let result = self.run.with_host(&self.lua, &self.thread, host, || {
             let value: Value = self.sandbox.enter(&self.lua, &self.compiled[script.sha()], call)?;
-            reply::write(&self.run, &value, call.protocol, out)
+            reply::write(&self.run, &self.tags, &value, call.protocol, out)
         });
         let (ended, text) = match (self.run.is_overdue(), result) {
             (false, Ok(())) => return Ended::Returned,

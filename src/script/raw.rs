@@ -7,7 +7,7 @@
 use crate::{Call, Host};
 use mlua::{Lua, RegistryKey, Result, Value, ffi};
 use std::cell::Cell;
-use std::ffi::c_int;
+use std::ffi::{CStr, c_int};
 use std::ptr::NonNull;
 
 /// Lends a run's host to Lua functions, which outlive the run.
@@ -47,14 +47,40 @@ pub(crate) fn enter(lua: &Lua, enter: &RegistryKey, script: &RegistryKey, call: 
     // functions on its stack. The closure uses three slots, and holds only slices and numbers.
     unsafe {
         lua.exec_raw((enter, script), |state| {
-            for strings in [call.keys, call.arguments].as_slice() {
-                ffi::lua_createtable(state, c_int::try_from(strings.len()).unwrap_or(0), 0);
-                for (index, string) in (1..).zip(*strings) {
-                    ffi::lua_pushlstring(state, string.as_ptr().cast(), string.len());
-                    ffi::lua_rawseti(state, -2, index);
-                }
-            }
+            push_strings(state, call.keys);
+            push_strings(state, call.arguments);
             ffi::lua_call(state, 3, 2);
         })
+    }
+}
+
+/// An array of strings.
+pub(crate) fn strings(lua: &Lua, strings: &[&[u8]]) -> Result<Value> {
+    // SAFETY: as in `enter`.
+    unsafe { lua.exec_raw((), |state| push_strings(state, strings)) }
+}
+
+/// A table whose only field is a string, such as `{ok = "OK"}`.
+pub(crate) fn tagged_string(lua: &Lua, tag: &CStr, string: &[u8]) -> Result<Value> {
+    // SAFETY: as in `enter`.
+    unsafe {
+        lua.exec_raw((), |state| {
+            ffi::lua_createtable(state, 0, 1);
+            ffi::lua_pushlstring(state, string.as_ptr().cast(), string.len());
+            ffi::lua_setfield(state, -2, tag.as_ptr());
+        })
+    }
+}
+
+/// # Safety
+/// `state` runs a protected call, and has two free stack slots.
+unsafe fn push_strings(state: *mut ffi::lua_State, strings: &[&[u8]]) {
+    // SAFETY: the caller's promise. Lua copies each string, and the loop holds only slices and numbers.
+    unsafe {
+        ffi::lua_createtable(state, c_int::try_from(strings.len()).unwrap_or(0), 0);
+        for (index, string) in (1..).zip(strings) {
+            ffi::lua_pushlstring(state, string.as_ptr().cast(), string.len());
+            ffi::lua_rawseti(state, -2, index);
+        }
     }
 }

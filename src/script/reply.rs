@@ -1,14 +1,42 @@
 //! RESP replies to Lua values and back, by the rules of Redis 7. No conversion calls a metamethod.
 
 use crate::native::{Native, Shape, as_number};
+use crate::raw;
 use crate::run::Run;
 use crate::{Protocol, number};
 use annulus_net::resp::{reader, writer};
-use mlua::{Error, IntoLua, Lua, Result, Table, Value};
+use mlua::{Error, IntoLua, Lua, LuaString, Result, Table, Value};
 
 /// Maximum table nesting. Other cores must be able to parse the reply, also inside the reply to EXEC.
 const DEPTH_MAX: usize = reader::NESTING_MAX - 2;
 const STEPS_PER_ELEMENT: usize = 10;
+/// An array of up to so many strings is converted without a check of the time limit between them.
+const STRINGS_AT_ONCE: usize = 1024;
+
+/// The fields that give a returned table its type. Each lookup by a `&str` would cost a protected call.
+pub(crate) struct Tags {
+    err: LuaString,
+    ok: LuaString,
+    double: LuaString,
+    big_number: LuaString,
+    verbatim_string: LuaString,
+    map: LuaString,
+    set: LuaString,
+}
+
+impl Tags {
+    pub(crate) fn new(lua: &Lua) -> Result<Self> {
+        Ok(Self {
+            err: lua.create_string("err")?,
+            ok: lua.create_string("ok")?,
+            double: lua.create_string("double")?,
+            big_number: lua.create_string("big_number")?,
+            verbatim_string: lua.create_string("verbatim_string")?,
+            map: lua.create_string("map")?,
+            set: lua.create_string("set")?,
+        })
+    }
+}
 
 /// A table with one field, such as `{ok = "OK"}`.
 pub(crate) fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Result<Value> {
@@ -26,7 +54,7 @@ pub(crate) fn read(native: &Native<'_>, reply: &[u8]) -> Result<Value> {
         b'#' => Ok(Value::Boolean(line == b"t")),
         b':' => well_formed(reader::read_integer(reply)).map(Value::Integer),
         b'$' => native.string(well_formed(reader::read_bulk(reply))?),
-        b'+' => tagged(lua, "ok", native.string(line)?),
+        b'+' => raw::tagged_string(lua, c"ok", line),
         b'-' | b'!' => tagged(lua, "err", native.string(well_formed(reader::read_error(reply))?)?),
         b'(' => tagged(lua, "big_number", native.string(line)?),
         b',' => tagged(lua, "double", well_formed(String::from_utf8_lossy(line).parse::<f64>().ok())?),
@@ -41,6 +69,14 @@ pub(crate) fn read(native: &Native<'_>, reply: &[u8]) -> Result<Value> {
 }
 
 fn read_aggregate(native: &Native<'_>, kind: u8, items: reader::Items<'_>) -> Result<Value> {
+    if kind == b'*'
+        && items.len() <= STRINGS_AT_ONCE
+        && let Some(strings) = items.clone().map(reader::read_bulk).collect::<Option<Vec<_>>>()
+    {
+        native.run.spend(strings.len() * STEPS_PER_ELEMENT)?;
+        native.run.spend_bytes(strings.iter().map(|string| string.len()).sum())?;
+        return raw::strings(native.lua, &strings);
+    }
     let table = native.lua.create_table()?;
     let mut items = items.map(|item| read(native, item));
     match kind {
@@ -66,12 +102,13 @@ fn well_formed<T>(part: Option<T>) -> Result<T> {
 }
 
 /// Appends the value that a script has returned. After an error `out` may end with a part of the reply.
-pub(crate) fn write(run: &Run, value: &Value, protocol: Protocol, out: &mut Vec<u8>) -> Result<()> {
-    Writer { run, protocol, end_max: out.len() + run.buffer_bytes_max, out }.value(value, 0)
+pub(crate) fn write(run: &Run, tags: &Tags, value: &Value, protocol: Protocol, out: &mut Vec<u8>) -> Result<()> {
+    Writer { run, tags, protocol, end_max: out.len() + run.buffer_bytes_max, out }.value(value, 0)
 }
 
 struct Writer<'a> {
     run: &'a Run,
+    tags: &'a Tags,
     protocol: Protocol,
     end_max: usize,
     out: &'a mut Vec<u8>,
@@ -100,22 +137,22 @@ impl Writer<'_> {
     }
 
     fn table(&mut self, table: &Table, depth: usize) -> Result<()> {
-        if let Value::String(text) = table.raw_get("err")? {
+        if let Value::String(text) = table.raw_get(&self.tags.err)? {
             self.line(b'-', &text.as_bytes())
-        } else if let Value::String(text) = table.raw_get("ok")? {
+        } else if let Value::String(text) = table.raw_get(&self.tags.ok)? {
             self.line(b'+', &text.as_bytes())
-        } else if let Some(number) = as_number(&table.raw_get("double")?) {
+        } else if let Some(number) = as_number(&table.raw_get(&self.tags.double)?) {
             self.number(b',', number::reply_text(number).as_bytes())
-        } else if let Value::String(digits) = table.raw_get("big_number")? {
+        } else if let Value::String(digits) = table.raw_get(&self.tags.big_number)? {
             self.number(b'(', &digits.as_bytes())
-        } else if let Value::Table(fields) = table.raw_get("verbatim_string")?
+        } else if let Value::Table(fields) = table.raw_get(&self.tags.verbatim_string)?
             && let (Value::String(format), Value::String(text)) = (fields.raw_get("format")?, fields.raw_get("string")?)
         {
             self.verbatim(&format.as_bytes(), &text.as_bytes())
-        } else if let Value::Table(map) = table.raw_get("map")? {
+        } else if let Value::Table(map) = table.raw_get(&self.tags.map)? {
             writer::map_header(self.out, self.protocol, Shape::of(self.run, &map)?.pairs);
             map.for_each(|key, value| self.value(&key, depth).and_then(|()| self.value(&value, depth)))
-        } else if let Value::Table(set) = table.raw_get("set")? {
+        } else if let Value::Table(set) = table.raw_get(&self.tags.set)? {
             writer::set_header(self.out, self.protocol, Shape::of(self.run, &set)?.pairs);
             set.for_each(|member, _: Value| self.value(&member, depth))
         } else {
