@@ -35,15 +35,10 @@ impl DetachedKey {
     pub(crate) fn of(source: &mut dyn Source) -> Self {
         let (is_unreadable, pagination) = (source.content().is_err(), source.pagination());
         let mut copy = || -> Result<Self, Stop> {
-            let value = source.bytes()?.map(<[u8]>::to_vec).zip(source.metadata()?);
-            Ok(Self {
-                value,
-                version: source.version()?,
-                rivals: source.rivals()?,
-                pagination,
-                is_unreadable,
-                ..Self::default()
-            })
+            let absent = Self { version: source.version()?, pagination, is_unreadable, ..Self::default() };
+            let Some(bytes) = source.bytes()?.map(<[u8]>::to_vec) else { return Ok(absent) };
+            let value = source.metadata()?.map(|metadata| (bytes, metadata));
+            Ok(Self { value, rivals: source.rivals()?, ..absent })
         };
         copy().expect("the key is loaded")
     }

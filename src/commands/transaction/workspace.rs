@@ -113,6 +113,13 @@ impl Workspace {
         Self { stopwatch: Some(stopwatch), ..self }
     }
 
+    /// Makes room for the declared keys, and for a few others of each script.
+    pub(crate) fn reserve(&mut self, declared: usize) {
+        let has_script = |transaction: &&Arc<Transaction>| transaction.statements.iter().any(|it| it.script.is_some());
+        self.table.keys.reserve(declared + 3 * self.transactions.iter().filter(has_script).count());
+        self.endings.reserve(self.transactions.len());
+    }
+
     /// Adds a key. If it could not be locked, the transactions that touch it end with the refusal.
     pub(crate) fn insert(&mut self, name: &[u8], mut key: Result<LockedKey, Refusal>) {
         let index = self.table.index_of(name);
@@ -296,10 +303,13 @@ impl Workspace {
         self.discard_speculation();
         self.endings.truncate(self.ended.length);
         let KeyTable { indexes, mut keys, .. } = self.table;
-        let results = indexes.into_iter().filter_map(|(name, index)| {
-            matches!(keys[index].state, LockState::Locked).then(|| std::mem::take(&mut keys[index]).into_result(name))
-        });
-        (self.endings, results.collect())
+        let mut results = Vec::with_capacity(keys.len());
+        for (name, index) in indexes {
+            if matches!(keys[index].state, LockState::Locked) {
+                results.push(std::mem::take(&mut keys[index]).into_result(name));
+            }
+        }
+        (self.endings, results)
     }
 }
 

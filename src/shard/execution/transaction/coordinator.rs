@@ -8,13 +8,14 @@
 //!
 //! Invariant: an attempt releases no key that an ended transaction has used, unless it discards all its results.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use annulus_cluster::paxos::Contention;
 use annulus_cluster::transaction::lock_set::LockSet;
 use annulus_engine::{Disk, Key};
-use annulus_object::{Clock, Database};
+use annulus_object::{Clock, Database, KeyMap};
 
 use super::locks::{Grant, LockRequest};
 use super::message::{BatchRef, Message};
@@ -65,7 +66,7 @@ pub(super) enum Phase {
 #[derive(Default)]
 pub(super) struct Attempt {
     /// The keys that it has asked for, by their hashes.
-    pub(super) keys: BTreeMap<u128, OwnedKey>,
+    pub(super) keys: KeyMap<OwnedKey>,
     locks: LockSet,
     lock_timeouts: u32,
     progress_us: u64,
@@ -90,7 +91,8 @@ pub(super) struct Attempt {
 
 impl Attempt {
     fn want(&mut self, key: &Key<'_>) {
-        if self.keys.insert(key.hash, OwnedKey::of(key)).is_none() {
+        if let Entry::Vacant(entry) = self.keys.entry(key.hash) {
+            entry.insert(OwnedKey::of(key));
             self.locks.want(key.hash);
         }
     }
@@ -158,6 +160,7 @@ impl TransactionBatch {
     fn begin_attempt(&mut self, core: &Core) {
         let used =
             std::mem::replace(&mut self.attempt, Attempt { progress_us: core.now_us(), ..Attempt::default() }).keys;
+        self.attempt.keys.reserve(self.resources.len());
         for key in self.members.iter().flat_map(|member| &member.keys).chain(used.values()) {
             self.attempt.want(&key.borrow());
         }
@@ -166,6 +169,7 @@ impl TransactionBatch {
             transaction.has_per_key_form && !transaction.statements.iter().any(|statement| statement.row.writes())
         });
         let mut workspace = Workspace::new(transactions, self.seed).with_stopwatch(core.stopwatch);
+        workspace.reserve(self.attempt.keys.len());
         for (database, pattern, keys) in &self.listings {
             workspace.add_listing(*database, pattern, Arc::clone(keys));
         }

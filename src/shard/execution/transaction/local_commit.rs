@@ -86,8 +86,10 @@ impl<D: Disk> Execution<D> {
     pub(super) fn commit_locally(&mut self, core: &Core, batch: BatchRef, keys: Vec<(OwnedKey, KeyResult)>) {
         let is_read_only = keys.iter().all(|(_, result)| result.usage != KeyUse::Written);
         let mut by_core: BTreeMap<u16, Vec<_>> = BTreeMap::new();
+        let share = keys.len().div_ceil(core.map.cores().into());
         for key in keys {
-            by_core.entry(core.map.core_of(key.0.borrow().partition)).or_default().push(key);
+            let owner = core.map.core_of(key.0.borrow().partition);
+            by_core.entry(owner).or_insert_with(|| Vec::with_capacity(share)).push(key);
         }
         let cores = by_core.len();
         let coordination = Coordination { missing_votes: cores, unfinished: cores, ..Coordination::default() };

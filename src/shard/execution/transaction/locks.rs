@@ -3,7 +3,6 @@
 //!
 //! Invariant: every request is answered once, and only the coordinator ends a lock that it was granted.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use annulus_cluster::data_plane::effect::{Failure, Reach};
@@ -11,7 +10,7 @@ use annulus_cluster::paxos::Contention;
 use annulus_engine::{Disk, Key};
 use annulus_object::keyspace::{Conflicts, Keyspaces, Policy};
 use annulus_object::value::tree::TreeId;
-use annulus_object::{Clock, Dot, Fullness};
+use annulus_object::{Clock, Dot, Fullness, KeyMap};
 use smallvec::SmallVec;
 
 use super::intents::Voting;
@@ -42,6 +41,8 @@ pub(super) const RENEWAL_US: u64 = 100_000;
 /// Other locks are renewed at about this many per interval, but each at least every so many intervals.
 const RENEWALS_MAX: u64 = 64;
 const INTERVALS_MAX: u64 = 40;
+/// The table of locks keeps room for so many after a large transaction.
+const KEPT_CAPACITY: usize = 1024;
 
 pub(super) struct LockRequest {
     pub(super) batch: BatchRef,
@@ -131,7 +132,7 @@ struct KeyLocks {
 /// The locks on a core's keys, by their hashes.
 #[derive(Default)]
 pub(super) struct Locks {
-    keys: BTreeMap<u128, KeyLocks>,
+    keys: KeyMap<KeyLocks>,
     next_renewal_us: u64,
 }
 
@@ -166,6 +167,9 @@ impl Locks {
         key.batches.retain(|other| *other != batch);
         if key.batches.is_empty() {
             self.keys.remove(&hash);
+        }
+        if self.keys.is_empty() {
+            self.keys.shrink_to(KEPT_CAPACITY);
         }
     }
 }
