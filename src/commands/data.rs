@@ -95,6 +95,9 @@ pub fn refused(out: &mut Vec<u8>, refusal: &Refusal) -> Outcome {
 
 /// Parses a 64-bit decimal integer as Redis does: an optional minus, no plus, no leading zeros, nothing else.
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
+    if let [digit @ b'0'..=b'9'] = text {
+        return Some(i64::from(digit - b'0'));
+    }
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let plain = match digits {
         [b'0'] => digits.len() == text.len(),

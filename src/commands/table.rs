@@ -382,7 +382,7 @@ impl Row {
     /// Whether it can change what is stored.
     #[inline]
     pub fn writes(&self) -> bool {
-        self.has(flag::WRITE) || self.route == Route::Script && !self.has(flag::READONLY)
+        self.has(flag::WRITE) || matches!(self.route, Route::Script) && !self.has(flag::READONLY)
     }
 
     /// Positions of the keys among so many arguments, the name included. Positions past the end

@@ -40,8 +40,8 @@ pub(crate) enum Form {
 
 /// The form of a command whose arity was checked.
 pub(crate) fn form(row: &Row, args: Args<'_>) -> Form {
-    if row.route == Route::Script {
-        let has_several = scripts::declared_keys(args).is_ok() && scripts::key_of(args).is_err();
+    if matches!(row.route, Route::Script) {
+        let has_several = scripts::key_of(args).is_err() && scripts::declared_keys(args).is_ok();
         return if has_several { Form::AtomicOnly } else { Form::OneKey };
     }
     match (row.several_keys(), row.keys_in(args)) {

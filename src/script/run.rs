@@ -113,6 +113,7 @@ impl Run {
 
     /// Counts work that Lua's hook does not see. Fails if the script is overdue.
     #[inline]
+    #[inline]
     pub(crate) fn spend(&self, steps: usize) -> Result<()> {
         self.steps.set(self.steps.get().saturating_add(steps));
         if watchdog::take_tick() || self.steps.get() >= STEPS_PER_CHECK { self.check_time() } else { Ok(()) }
@@ -124,6 +125,7 @@ impl Run {
     }
 
     /// Asks the host now. Fails if the script is overdue.
+    #[cold]
     fn check_time(&self) -> Result<()> {
         self.steps.set(0);
         self.is_overdue.set(self.use_host(|host| host.is_overdue())?);

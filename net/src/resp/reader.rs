@@ -138,12 +138,9 @@ pub fn read_bulk(reply: &[u8]) -> Option<&[u8]> {
 
 /// Parses `reply` as exactly one error reply, and returns its text including the prefix.
 pub fn read_error(reply: &[u8]) -> Option<&[u8]> {
-    let element = element(reply, 0, usize::MAX).ok()??;
-    match reply.first()? {
-        b'-' if element.next == reply.len() => Some(&reply[1..reply.len() - 2]),
-        b'!' if element.next == reply.len() => element.body,
-        _ => None,
-    }
+    let kind = *reply.first().filter(|kind| matches!(kind, b'-' | b'!'))?;
+    let element = element(reply, 0, usize::MAX).ok()?.filter(|element| element.next == reply.len())?;
+    if kind == b'-' { Some(&reply[1..reply.len() - 2]) } else { element.body }
 }
 
 /// Iterates over the elements of an array, set, push or map (keys and values alternate). `None` unless `reply` is

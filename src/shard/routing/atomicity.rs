@@ -213,7 +213,7 @@ impl<D: Disk> Dispatch<'_, D> {
             return Path::Routed;
         }
         let atomic = Path::Atomic(AtomicOptions { has_script: true, ..AtomicOptions::default() });
-        if form(row, args) != Form::OneKey {
+        if args[2] != b"1" && form(row, args) != Form::OneKey {
             return atomic;
         }
         let is_supported = supports_transactions(self.core);

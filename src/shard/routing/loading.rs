@@ -13,9 +13,14 @@ use crate::commands::table::{Command, Row};
 
 impl<D: Disk> Dispatch<'_, D> {
     /// Replies to a command if the node loads and the command is not part of a handshake. Returns whether it did.
-    #[inline]
+    #[inline(always)]
     pub(super) fn answers_as_loading(&mut self, row: &Row) -> bool {
-        let Some(startup) = &self.core.node.loading else { return false };
+        self.core.node.loading.is_some() && self.answers_before_ready(row)
+    }
+
+    #[cold]
+    fn answers_before_ready(&mut self, row: &Row) -> bool {
+        let startup = self.core.node.loading.as_ref().expect("the node loads");
         match row.command() {
             // INFO needs no password here: `/health/ready` reports the same.
             Some(Command::Info) => {
