@@ -107,7 +107,7 @@ pub(crate) struct Arguments {
     /// The servers listen on free ports from this one upwards [default: from about 20000]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..32_000))]
     first_port: Option<u16>,
-    /// Write the results of the suite peers into README.md and benches/README.md; for plain release builds
+    /// Write the results of the suites peers and transactions into README.md and benches/README.md; for plain release builds
     #[arg(long, conflicts_with_all = ["quick", "pgo"])]
     update_docs: bool,
 }
@@ -163,10 +163,12 @@ impl Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     let programs = arguments.programs()?;
     if arguments.update_docs {
-        if !SUITES.iter().any(|suite| suite.name == peers::SUITE && arguments.is_wanted(suite)) {
-            return Err(format!("--update-docs needs the suite {}", peers::SUITE));
+        let wanted = SUITES.iter().filter(|suite| arguments.is_wanted(suite)).map(|suite| suite.name);
+        let published: Vec<_> = wanted.filter(|name| publish::SUITES.contains(name)).collect();
+        if published.is_empty() {
+            return Err(format!("--update-docs needs the suite {}", publish::SUITES.join(" or ")));
         }
-        publish::check(&programs, &shell::root())?;
+        published.iter().try_for_each(|suite| publish::check(suite, &programs, &shell::root()))?;
     }
     if !arguments.no_build {
         if arguments.pgo {
@@ -196,7 +198,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
         if let Some(failure) = &results.failure {
             println!("FAILED {}: {failure}", suite.name);
             failures.push(suite.name);
-        } else if arguments.update_docs && suite.name == peers::SUITE {
+        } else if arguments.update_docs && publish::SUITES.contains(&suite.name) {
             publish::write(&results, &shell::root())?;
         }
     }

@@ -1,18 +1,18 @@
-//! Writes the results of the suite `peers` between the markers in `benches/README.md` and `README.md`.
+//! Writes the results of the suites `peers` and `transactions` between their markers in `benches/README.md` and `README.md`.
 //!
-//! Invariant: only a complete run beside both peers is written, and the text outside the markers stays as it is.
+//! Invariant: only a complete run beside the peers is written, and the text outside the markers stays as it is.
 
 use super::aims::worst_ratio;
 use super::peers::{self, BENCHMARK, HEADLINE, LOAD, NODE, PEERS};
-use super::results::Metric::{self, CpuUs, P99Us, Throughput};
+use super::results::Metric::{self, CpuUs, P50Us, P99Us, Throughput};
 use super::results::{Results, Table};
 use super::server::Programs;
-use super::table::absolute;
+use super::table::{absolute, ratio};
+use super::transactions;
 use super::verdict::median;
 use std::path::Path;
 
-const BEGIN: &str = "<!-- bench peers -->\n";
-const END: &str = "<!-- end bench peers -->\n";
+pub(crate) const SUITES: [&str; 2] = [peers::SUITE, transactions::SUITE];
 const DETAILS_PAGE: &str = "benches/README.md";
 const FRONT_PAGE: &str = "README.md";
 const COLUMNS: [(Metric, &str); 3] = [(Throughput, "requests/s"), (CpuUs, "CPU µs"), (P99Us, "p99 µs")];
@@ -20,35 +20,53 @@ const COLUMNS: [(Metric, &str); 3] = [(Throughput, "requests/s"), (CpuUs, "CPU �
 const TIE_PERCENT: f64 = 5.0;
 
 /// Checks that the results can be written, before anything is measured.
-pub(crate) fn check(programs: &Programs, root: &Path) -> Result<(), String> {
-    if [&programs.redis, &programs.valkey, &programs.benchmark].iter().any(|program| program.is_none()) {
-        let needed = "valkey-server, redis-server and redis-benchmark on the path";
-        return Err(format!("--update-docs needs {needed}; {DETAILS_PAGE} says how to install them"));
+pub(crate) fn check(suite: &str, programs: &Programs, root: &Path) -> Result<(), String> {
+    let (is_installed, needed, pages) = match suite {
+        transactions::SUITE => (programs.redis.is_some(), "redis-server", &[DETAILS_PAGE][..]),
+        _ => (
+            programs.redis.is_some() && programs.valkey.is_some() && programs.benchmark.is_some(),
+            "valkey-server, redis-server and redis-benchmark",
+            &[DETAILS_PAGE, FRONT_PAGE][..],
+        ),
+    };
+    if !is_installed {
+        return Err(format!("--update-docs needs {needed} on the path; {DETAILS_PAGE} says how to install them"));
     }
-    [DETAILS_PAGE, FRONT_PAGE].iter().try_for_each(|page| updated(&root.join(page), "").map(drop))
+    pages.iter().try_for_each(|page| updated(&root.join(page), suite, "").map(drop))
 }
 
-/// Updates both pages below `root`.
+/// Updates the suite's pages below `root`.
 pub(crate) fn write(results: &Results, root: &Path) -> Result<(), String> {
-    let rows = rows(results)?;
-    for (page, text) in [(DETAILS_PAGE, details(results, &rows)), (FRONT_PAGE, headline(results, &rows))] {
+    let sections = if results.suite == transactions::SUITE {
+        vec![(DETAILS_PAGE, beside_first(results).ok_or("a server was not measured")?)]
+    } else {
+        let rows = rows(results)?;
+        vec![(DETAILS_PAGE, details(results, &rows)), (FRONT_PAGE, headline(results, &rows))]
+    };
+    for (page, text) in sections {
         let path = root.join(page);
-        std::fs::write(&path, updated(&path, &text)?).map_err(|error| format!("{}: {error}", path.display()))?;
+        let text = updated(&path, &results.suite, &text)?;
+        std::fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))?;
         println!("updated {page}");
     }
     Ok(())
 }
 
-fn updated(path: &Path, text: &str) -> Result<String, String> {
-    let page = std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    let missing = || format!("{} lacks the lines {} and {}", path.display(), BEGIN.trim(), END.trim());
-    between_markers(&page, text).ok_or_else(missing)
+fn markers(suite: &str) -> [String; 2] {
+    [format!("<!-- bench {suite} -->\n"), format!("<!-- end bench {suite} -->\n")]
 }
 
-fn between_markers(page: &str, text: &str) -> Option<String> {
-    let (before, rest) = page.split_once(BEGIN)?;
-    let (_, after) = rest.split_once(END)?;
-    Some([before, BEGIN, text, END, after].concat())
+fn updated(path: &Path, suite: &str, text: &str) -> Result<String, String> {
+    let page = std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let missing = || format!("{} lacks these lines:\n{}", path.display(), markers(suite).concat());
+    between_markers(&page, suite, text).ok_or_else(missing)
+}
+
+fn between_markers(page: &str, suite: &str, text: &str) -> Option<String> {
+    let [begin, end] = markers(suite);
+    let (before, rest) = page.split_once(&begin)?;
+    let (_, after) = rest.split_once(&end)?;
+    Some([before, &begin, text, &end, after].concat())
 }
 
 /// One case under one load tool.
@@ -94,12 +112,12 @@ fn rows(results: &Results) -> Result<Vec<Row<'_>>, String> {
     tables.iter().flat_map(Table::cases).map(row).collect()
 }
 
-/// The conditions, one table for each load tool, and the losses.
-fn details(results: &Results, rows: &[Row]) -> String {
+/// The versions, the machine and the rounds.
+fn conditions(results: &Results) -> Vec<String> {
     let Results { machine, rounds, seconds, .. } = results;
     let runs = || results.tables.iter().flat_map(|table| &table.runs);
     let doubtful = runs().filter(|run| !run.remarks.is_empty()).count();
-    let mut lines = vec![
+    vec![
         format!("* {}", machine.versions.join(", ")),
         format!("* {}, {} CPUs, Linux {}, {}", machine.cpu, machine.cpus, machine.kernel, machine.file_system),
         format!(
@@ -107,7 +125,33 @@ fn details(results: &Results, rows: &[Row]) -> String {
             machine.date,
             runs().count()
         ),
-    ];
+    ]
+}
+
+/// The conditions, and for each metric a table of medians with their ratios to the first server's.
+fn beside_first(results: &Results) -> Option<String> {
+    let (table, mut lines) = (results.tables.first()?, conditions(results));
+    let servers: Vec<&str> = table.contestants.iter().map(|server| server.name.as_str()).collect();
+    for (metric, title) in [(CpuUs, "CPU µs"), (Throughput, "per second"), (P50Us, "p50 µs")] {
+        lines.push(String::new());
+        lines.push(table_row(title, servers.iter().map(ToString::to_string)));
+        lines.push(format!("|---|{}", "--:|".repeat(servers.len())));
+        for case in table.cases() {
+            let figure = |server| median(&results.tables, case, server, metric).map(absolute);
+            let mut cells = vec![figure(servers[0])?];
+            for server in &servers[1..] {
+                let ratio = ratio(table, case, (server, servers[0]), metric)?.median;
+                cells.push(format!("{} ({ratio:.2})", figure(server)?));
+            }
+            lines.push(table_row(case, cells.into_iter()));
+        }
+    }
+    Some(lines.join("\n") + "\n\n")
+}
+
+/// The conditions, one table for each load tool, and the losses.
+fn details(results: &Results, rows: &[Row]) -> String {
+    let mut lines = conditions(results);
     for tool in [BENCHMARK, LOAD] {
         lines.push(String::new());
         lines.push(table_row(&format!("`{tool}`"), COLUMNS.iter().map(|(_, title)| format!("{title} | ratio"))));

@@ -257,7 +257,7 @@ pub(crate) const SUITES: &[Suite] = &[
     },
     Suite {
         verdict: transactions::verdict,
-        ..suite("transactions", "Bull, MULTI and LMOVE beside Redis", |_| vec![Part::Transactions])
+        ..suite(transactions::SUITE, "Bull, MULTI and LMOVE beside Redis", |_| vec![Part::Transactions])
     },
     suite("floor", "What the raw machine can do, beside a node", floor),
 ];

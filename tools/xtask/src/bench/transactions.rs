@@ -14,6 +14,7 @@ use crate::clients::install::{self, Interpreter};
 use crate::shell;
 use std::path::Path;
 
+pub(crate) const SUITE: &str = "transactions";
 const REDIS: &str = "redis";
 const ONE_CORE: &str = "1 core";
 const TWO_CORES: &str = "2 cores";

@@ -1,6 +1,8 @@
 use super::*;
 use crate::bench::machine::Machine;
 use crate::bench::results::{FORMAT, Run, Values};
+use crate::bench::runner::contestant;
+use crate::bench::server::{Product, Setup};
 use crate::shell;
 
 /// One round of the whole suite. `figures` gives a server's values for a case, in the order of `COLUMNS`.
@@ -107,17 +109,34 @@ fn an_incomplete_run_is_not_written() {
 
 #[test]
 fn only_the_text_between_the_markers_changes() {
-    let page = |text: &str| format!("before\n{BEGIN}{text}{END}after\n");
-    assert_eq!(between_markers(&page("old\n"), "new\n"), Some(page("new\n")));
-    assert_eq!(between_markers(&page(""), "new\n"), Some(page("new\n")));
-    assert_eq!(between_markers(&format!("{END}{BEGIN}"), "new\n"), None);
+    let [begin, end] = markers("a");
+    let page = |text: &str| format!("before\n{begin}{text}{end}after\n");
+    assert_eq!(between_markers(&page("old\n"), "a", "new\n"), Some(page("new\n")));
+    assert_eq!(between_markers(&page(""), "a", "new\n"), Some(page("new\n")));
+    assert_eq!(between_markers(&format!("{end}{begin}"), "a", "new\n"), None);
 }
 
 #[test]
 fn both_pages_have_their_markers_and_the_front_page_stays_short() {
     let results = results(|_, server| if server == NODE { [1e6, 100.0, 20_000.0] } else { [2e6, 50.0, 10_000.0] });
-    updated(&shell::root().join(DETAILS_PAGE), "").unwrap();
-    let page = updated(&shell::root().join(FRONT_PAGE), &headline(&results, &rows(&results).unwrap())).unwrap();
-    let section = page.split("\n## ").find(|section| section.contains(BEGIN)).unwrap();
+    for suite in SUITES {
+        updated(&shell::root().join(DETAILS_PAGE), suite, "").unwrap();
+    }
+    let page =
+        updated(&shell::root().join(FRONT_PAGE), peers::SUITE, &headline(&results, &rows(&results).unwrap())).unwrap();
+    let section = page.split("\n## ").find(|section| section.contains(&markers(peers::SUITE)[0])).unwrap();
     assert!(section.len() < 1_000, "{} bytes:\n{section}", section.len());
+}
+
+#[test]
+fn a_table_beside_one_peer_has_ratios_and_no_gap() {
+    let mut results = mixed();
+    results.tables[0].contestants =
+        ["redis", NODE].map(|name| contestant(&Setup::new(name, Product::Redis, &[]))).into();
+    assert_eq!(beside_first(&results), None);
+    for run in &mut results.tables[0].runs {
+        run.values.insert(P50Us, 100.0);
+    }
+    let text = beside_first(&results).unwrap();
+    assert!(text.contains("\n| EVAL P16, redis-benchmark | 4.00 | 6.00 (1.50) |\n"), "{text}");
 }
