@@ -384,8 +384,13 @@ impl Node {
 
     /// Records that a core has no client left. Returns true once that holds for every core.
     pub fn core_has_drained(&self, core: u16) -> bool {
-        self.drained[usize::from(core)].store(true, Ordering::Release);
-        self.drained.iter().all(|drained| drained.load(Ordering::Acquire))
+        self.drained[usize::from(core)].store(true, Ordering::SeqCst);
+        self.have_cores_drained()
+    }
+
+    /// Whether any core may end as soon as the transaction gate is empty.
+    pub(crate) fn have_cores_drained(&self) -> bool {
+        self.drained.iter().all(|drained| drained.load(Ordering::SeqCst))
     }
 
     /// Starts a snapshot, with one part per core. Returns `false` if one is already in progress.

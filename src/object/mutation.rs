@@ -583,6 +583,10 @@ mutations! {
     PinnedScanSkipsKeys = "pinned-scan-skips-keys",
     /// A FLUSHALL deletes a redo record whose records a read-only core has not stored (TX13).
     FlushDropsNeededRedo = "flush-drops-needed-redo",
+    /// Each attempt of a batch waits for a key that has no majority.
+    RetryAwaitsRefusedKey = "retry-awaits-refused-key",
+    /// A node runs the waiting transactions of the clients that its shutdown has cut off.
+    ShutdownRunsBacklog = "shutdown-runs-backlog",
 
     Narrow:
     /// A full node does not tell the others, so they go on admitting growth.

@@ -113,7 +113,6 @@ impl Run {
 
     /// Counts work that Lua's hook does not see. Fails if the script is overdue.
     #[inline]
-    #[inline]
     pub(crate) fn spend(&self, steps: usize) -> Result<()> {
         self.steps.set(self.steps.get().saturating_add(steps));
         if watchdog::take_tick() || self.steps.get() >= STEPS_PER_CHECK { self.check_time() } else { Ok(()) }

@@ -22,6 +22,8 @@ pub(super) enum Drain {
     No,
     /// Clients get their last replies.
     Clients,
+    /// Other cores may still forward their clients' commands. Work that begins now may wait for a core that has ended.
+    OtherCores,
     /// The log's buffers are being made durable.
     Engine,
     /// Nothing is left.
@@ -152,13 +154,16 @@ impl<D: Disk> Shard<D> {
     fn continue_drain(&mut self) {
         let before = self.drain;
         match self.drain {
-            Drain::Clients => {
+            Drain::Clients | Drain::OtherCores => {
                 let mesh = &self.routing.mesh;
                 // An abandoned client may wait for ever, for example for a control plane that stopped on a full disk.
-                let are_gone = self.clients.is_empty() || self.has_abandoned_clients && self.execution.is_idle();
-                let is_empty = are_gone && mesh.is_flushed() && mesh.is_quiet();
-                // Other cores may still forward their clients' commands until all of them have reached this point.
-                if is_empty
+                let is_idle = || self.execution.is_idle() && !self.routing.has_submitted();
+                if self.clients.is_empty() || self.has_abandoned_clients && is_idle() {
+                    self.drain = Drain::OtherCores;
+                }
+                if self.drain == Drain::OtherCores
+                    && mesh.is_flushed()
+                    && mesh.is_quiet()
                     && self.core.node.core_has_drained(self.core.number)
                     && self.execution.are_local_commits_drained(&self.core)
                 {
@@ -175,6 +180,7 @@ impl<D: Disk> Shard<D> {
     /// Abandons the clients that are still connected after the shutdown timeout.
     pub fn abandon_clients(&mut self) {
         self.has_abandoned_clients = true;
+        self.execution.transactions.close();
         self.clients.abandon_all(&mut self.core);
     }
 
@@ -187,7 +193,7 @@ impl<D: Disk> Shard<D> {
     pub fn progress(&self) -> Progress {
         match self.drain {
             Drain::No => Progress::Serve,
-            Drain::Clients | Drain::Engine => Progress::Drain,
+            Drain::Clients | Drain::OtherCores | Drain::Engine => Progress::Drain,
             Drain::Done => Progress::Ended,
         }
     }

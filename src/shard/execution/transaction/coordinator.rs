@@ -12,6 +12,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::paxos::Contention;
 use annulus_cluster::transaction::lock_set::LockSet;
 use annulus_engine::{Disk, Key};
@@ -133,6 +134,8 @@ pub(super) struct TransactionBatch {
     pub(super) aborts: u32,
     deadline_us: Option<u64>,
     listings: Vec<Listing>,
+    /// The keys that have lacked a majority. A retry that waited for them again could lose its other locks again.
+    unavailable: BTreeMap<u128, Refusal>,
     /// Its passes run on a separate thread.
     is_long: bool,
 }
@@ -230,6 +233,7 @@ impl Batches {
             aborts: 0,
             deadline_us: None,
             listings: Vec::new(),
+            unavailable: BTreeMap::new(),
             is_long: false,
         };
         core.counts.add(Metric::TransactionBatches, 1);
@@ -303,7 +307,10 @@ impl<D: Disk> Execution<D> {
         attempt.progress_us = core.now_us();
         if let Err(refusal) = &grant {
             attempt.locks.on_answer(key.hash, false);
-            attempt.fails_fast |= refusal.kind == RefusalKind::NoQuorum;
+            if refusal.kind == RefusalKind::NoQuorum {
+                attempt.fails_fast = true;
+                batch.unavailable.insert(key.hash, refusal.clone());
+            }
         }
         let locked = grant.map(|grant| attempt.accept(key.hash, *grant));
         batch.workspace().insert(key.bytes, locked);
@@ -356,6 +363,14 @@ impl<D: Disk> Execution<D> {
             && let Some(hash) = batch.attempt.locks.next_request()
         {
             let key = batch.attempt.keys[&hash].clone();
+            if let Some(refusal) = batch.unavailable.get(&hash).cloned()
+                && !mutated(Mutation::RetryAwaitsRefusedKey)
+            {
+                batch.attempt.fails_fast = true;
+                batch.attempt.locks.on_answer(hash, false);
+                batch.workspace().insert(key.borrow().bytes, Err(refusal));
+                continue;
+            }
             match lender.try_lock(&key.borrow()).map(|grant| batch.attempt.accept(hash, grant)) {
                 Some(locked) => batch.workspace().insert(key.borrow().bytes, Ok(locked)),
                 None => requests.push(key),

@@ -6,12 +6,13 @@
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::Disk;
 use annulus_object::BuildPassThrough;
 
 use super::message::Message;
-use super::{Timeline, TransactionEvent, Transactions, owned_key};
-use crate::commands::transaction::{Ending, Transaction};
+use super::{Timeline, TransactionEvent, Transactions, owned_key, refusal};
+use crate::commands::transaction::{Ending, RefusalKind, Transaction};
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
@@ -24,6 +25,8 @@ const BATCH_TRANSACTIONS_MAX: usize = 256;
 const BATCHES_MAX: usize = 32;
 /// The search for the next batch ends once the skipped transactions have so many keys and clients.
 const SKIPPED_MAX: usize = 4096;
+
+const SHUTTING_DOWN: &str = "TRYAGAIN the node is shutting down";
 
 /// A transaction that has not ended.
 pub(super) struct Pending {
@@ -56,6 +59,7 @@ pub(super) struct Scheduler {
     /// The resources of the batches.
     busy: Resources,
     is_paused: bool,
+    is_closed: bool,
     pub(super) is_due: bool,
 }
 
@@ -122,6 +126,11 @@ impl Transactions {
         self.scheduler.is_paused = is_paused;
     }
 
+    /// Refuses every transaction that is not in a batch, from now on. Their clients were cut off.
+    pub(in crate::shard) fn close(&mut self) {
+        self.scheduler.is_closed = !mutated(Mutation::ShutdownRunsBacklog);
+    }
+
     /// Sends a transaction's result to the core that has submitted it.
     pub(super) fn end(&mut self, core: &mut Core, mut pending: Pending, ending: Ending) {
         let metric = match ending {
@@ -138,6 +147,11 @@ impl Transactions {
 
 impl<D: Disk> Execution<D> {
     pub(super) fn schedule_batches(&mut self, core: &mut Core) {
+        while self.transactions.scheduler.is_closed
+            && let Some(pending) = self.transactions.scheduler.waiting.pop_front()
+        {
+            self.transactions.end(core, pending, Ending::Refused(refusal(RefusalKind::Other, SHUTTING_DOWN)));
+        }
         let Transactions { scheduler, batches, cleanups, .. } = &mut self.transactions;
         if !std::mem::take(&mut scheduler.is_due) || scheduler.is_paused || cleanups.has_backlog() {
             return;

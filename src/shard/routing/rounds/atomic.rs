@@ -79,6 +79,11 @@ impl Routing {
         self.submitted_bytes < limits::SUBMITTED_BYTES_MAX
     }
 
+    /// Whether a client of this core has a transaction in flight.
+    pub(in crate::shard) fn has_submitted(&self) -> bool {
+        self.submitted_bytes > 0
+    }
+
     /// Schedules the next step of the command whose transaction has ended. A connection's commands go on in order, so
     /// that their messages do.
     pub(in crate::shard) fn on_transaction_ended(&mut self, ticket: u64, outcome: Outcome, timeline: Timeline) {

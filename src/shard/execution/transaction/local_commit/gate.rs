@@ -7,9 +7,10 @@ use super::LocalCommits;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 
-/// Whether a FLUSHALL, a snapshot or the first join waits for the batches of a standalone node.
+/// Whether a FLUSHALL, a snapshot, a shutdown or the first join waits for the batches of a standalone node.
 fn is_awaited(core: &Core) -> bool {
     core.node.transaction_gate.is_closed()
+        || core.node.have_cores_drained()
         || core.node.view.newer_than(core.cluster.view.number).is_some_and(|view| !view.is_alone())
 }
 

@@ -1,11 +1,13 @@
-//! Transactions beside checkpoints, the admission window, receipts, and writes without a majority.
+//! Transactions beside checkpoints, the admission window, receipts, writes without a majority, and a shutdown.
 
 use annulus::node::telemetry::metrics::Metric;
+use annulus_cluster::base::mutation::Mutation;
 
-use super::Subject::{Record, X};
-use super::{AUDIT, Stage, TRANSFER};
+use super::Subject::{Record, X, Y};
+use super::{AUDIT, Stage, TRANSFER, check};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::tests::interception::MessageKind::{Accept, Prepare, Validate};
+use crate::nodes::tests::scripted::{LASTING, cluster_with};
 use crate::nodes::transactions::TAKEOVER;
 
 /// The moves write several times the 16 KiB at which a redo log is full. One push of 60 jobs fills over half a record.
@@ -112,4 +114,32 @@ fn an_expire_of_a_before_image_erases_no_commit() {
             assert_eq!(stage.ask(2, AUDIT), values, "{transaction}, cleaned: {is_cleaned}");
         }
     }
+}
+
+#[test]
+fn a_batch_waits_once_for_a_key_without_a_majority() {
+    check("21 -NOQUORUM, 1 s", &[(Mutation::RetryAwaitsRefusedKey, "21 -NOQUORUM, 2 s")], || {
+        let mut stage = Stage::new([0, 0]);
+        let (began, commands) = (stage.world.now, format!("EVAL <calls> 2 $x $y INCR,$x; {TRANSFER}"));
+        let client = stage.begin_until(0, &commands, |subject, _| subject == Y);
+        stage.world.run_for(10 * MILLISECOND);
+        stage.ask(2, "SET $x 20");
+        format!("{}, {} s", stage.receive(client, 2), (stage.world.now - began + SECOND / 2) / SECOND)
+    });
+}
+
+#[test]
+fn a_backlog_without_a_majority_does_not_prolong_a_shutdown() {
+    check("stopped", &[(Mutation::ShutdownRunsBacklog, "runs")], || {
+        let (mut world, _) = cluster_with::<3>(3, &[("shutdown-timeout", "100ms")]);
+        world.hold(|it| it.kind == Prepare);
+        for core in 0..3 {
+            let client = world.client(0, core);
+            world.say(client, &["RENAME a b"; 1000].join(";"));
+        }
+        world.run_for(100 * MILLISECOND);
+        world.stop(0, LASTING);
+        world.run_for(3 * SECOND);
+        if world.machines[0].process.is_some() { "runs" } else { "stopped" }.to_owned()
+    });
 }
