@@ -85,6 +85,9 @@ impl Batch<'_> {
         for client in [&mut client, &mut self.reader, &mut *self.redis] {
             store(client, &[wire::words(&format!("HELLO {}", cell.protocol as u8))])?;
         }
+        // Redis bounds the table of LCS by this setting. Annulus has a fixed bound, which needs less than Redis' default.
+        let limit = if cell.case.text.starts_with("LCS ") { 512 << 20 } else { cell.settings.argument_bytes() };
+        store(self.redis, &[wire::words(&format!("CONFIG SET proto-max-bulk-len {limit}"))])?;
         let mut work = Vec::new();
         for fixture in fixtures {
             work.extend(self.run_trial(cell, fixture, &mut client, fixtures.len() > 1)?);
