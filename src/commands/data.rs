@@ -63,12 +63,18 @@ pub(crate) fn has_expired(expires_at_ms: u64, now_ms: u64) -> bool {
     (1..=now_ms).contains(&expires_at_ms)
 }
 
+/// Whether one sibling is an unchanged copy of the other. A transaction may leave a copy beside its original (rule TX3).
+pub(crate) fn is_same_value(one: &SiblingRef<'_>, other: &SiblingRef<'_>) -> bool {
+    one.made_by() == other.made_by() && one.expires_at_ms == other.expires_at_ms && one.value == other.value
+}
+
 /// The siblings that have a value which has not expired, the newest first.
 pub fn live_siblings(object: &[u8], now_ms: u64) -> impl Iterator<Item = SiblingRef<'_>> {
     let view = (!object.is_empty()).then(|| ObjectView::checked_before(object));
     let mut siblings: SmallVec<[SiblingRef<'_>; 4]> = SmallVec::new();
     siblings.extend(view.into_iter().flat_map(|view| view.siblings()).filter(|sibling| sibling.is_live(now_ms)));
     siblings.sort_unstable_by_key(|sibling| Reverse(sibling.newness()));
+    siblings.dedup_by(|one, other| is_same_value(one, other));
     siblings.into_iter()
 }
 

@@ -76,7 +76,11 @@ pub(crate) fn rivals_among<'a>(
 ) -> Rivals {
     let is_string = |sibling: &SiblingRef<'_>| sibling.value.is_some_and(|stored| string_of(stored).is_ok());
     let Some(shown) = shown.filter(is_string) else { return Rivals::new() };
-    let mut rivals: Vec<_> = siblings.filter(|it| it.dot != shown.dot && it.is_live(now_ms) && is_string(it)).collect();
+    let mut rivals: Vec<_> = siblings
+        .filter(|it| {
+            it.dot != shown.dot && !super::data::is_same_value(it, &shown) && it.is_live(now_ms) && is_string(it)
+        })
+        .collect();
     rivals.sort_unstable_by_key(|rival| std::cmp::Reverse(rival.newness()));
     rivals.iter().map(|rival| (rival.value.unwrap_or_default().to_vec(), rival.expires_at_ms)).collect()
 }

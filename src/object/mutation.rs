@@ -587,6 +587,8 @@ mutations! {
     RetryAwaitsRefusedKey = "retry-awaits-refused-key",
     /// A node runs the waiting transactions of the clients that its shutdown has cut off.
     ShutdownRunsBacklog = "shutdown-runs-backlog",
+    /// A rewrite that keeps siblings relies on one of them for the key's value (TX3).
+    RewriteOmitsShownValue = "rewrite-omits-shown-value",
 
     Narrow:
     /// A full node does not tell the others, so they go on admitting growth.

@@ -32,7 +32,7 @@ use annulus_cluster::transaction::decision::Outcome;
 use annulus_engine::{AnchorId, Disk, Key};
 use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::value::{self, Receipt};
-use annulus_object::{Dot, Fullness, Write};
+use annulus_object::{Context, Dot, Fullness, Write};
 
 use super::acceptors::{Majority, has_majority, must_wait_for_acceptors, round_options};
 use super::batch::{Batch, CommitMode, Missing};
@@ -95,8 +95,8 @@ pub(super) struct Round {
     fence: Option<Box<AnchorId>>,
     /// The outcome of the intent that its prepare has found.
     pub(super) intent: Option<Outcome>,
-    /// Its write leaves siblings that it has read.
-    pub(super) keeps_siblings: bool,
+    /// The context that it has read, if its write leaves some of those siblings.
+    pub(super) spared: Option<Box<Context>>,
 }
 
 /// The result of a batch, with a tree as its encoded root.
@@ -137,7 +137,7 @@ impl Round {
             long_reply: None,
             fence: None,
             intent: None,
-            keeps_siblings: false,
+            spared: None,
         }
     }
 

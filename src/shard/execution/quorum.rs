@@ -400,7 +400,7 @@ impl<D: Disk> Execution<D> {
             Purpose::Write(blind) => blind,
             Purpose::Round(round) => {
                 let mut round = round.expect("it was kept");
-                if beside.is_some() && !round.keeps_siblings {
+                if beside.is_some_and(|newest| round.spared.as_ref().is_none_or(|read| !read.covers(newest))) {
                     self.clean_after(&mut round);
                 }
                 return self.on_committed(core, answers, round, Some(written));

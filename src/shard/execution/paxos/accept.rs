@@ -160,7 +160,7 @@ impl<D: Disk> Execution<D> {
             }
             None => (rewrite(), None),
         };
-        round.keeps_siblings = sparing.is_some();
+        round.spared = sparing.is_some().then(|| Box::new(object.context()));
         // Under last-writer-wins the fence of an absent key must not count as a new delete.
         let write = match round.tasks[0].job {
             Job::Fence(_, tree) if object.latest().is_none() => {

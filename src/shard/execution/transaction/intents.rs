@@ -17,6 +17,7 @@ use super::message::Message;
 use super::outcomes::outcome_of;
 use super::{CleanupWaiter, TransactionRequest};
 use crate::commands::consistency::Asker;
+use crate::commands::data::is_same_value;
 use crate::commands::transaction::KeyResult;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
@@ -53,30 +54,32 @@ const NO_VALUE: Write<'static> =
     Write { value_dot: Some(Dot::new(Clock::ZERO.next(), Actor::CLAIMS)), ..Write::DELETE };
 
 /// The write that commits an object's state. If clients have yet to choose between siblings, it comes with a context that
-/// spares them.
+/// spares the plain ones.
+///
+/// It always carries the shown value. It supersedes any write in doubt with a lower ballot, whose context may cover the spared
+/// siblings, so a later merge may leave only this write.
 pub(in crate::shard::execution) fn rewrite_keeping_siblings<'a>(
     object: &ReadObject<'a>,
 ) -> (Write<'a>, Option<Context>) {
-    let live = || object.siblings().filter(|sibling| sibling.is_live(object.now_ms));
-    let own = live().find(|sibling| sibling.dot.actor == Actor::CLAIMS);
-    // An older value must not outlast a SET that expires (rule S16), nor hide a later copy of itself by a new dot.
-    let would_return = own.zip(object.shown()).is_some_and(|(own, shown)| {
-        !object.is_persistent() || shown.dot != own.dot && shown.made_by().clock == own.made_by().clock
-    });
-    if !object.has_rivals() || object.is_folded() || would_return {
-        return (object.latest().map_or(NO_VALUE, |_| object.rewrite_with_birth()), None);
+    let write = object.latest().map_or(NO_VALUE, |_| object.rewrite_with_birth());
+    let Some(shown) = object.shown().filter(|_| object.has_rivals() && !object.is_folded()) else {
+        return (write, None);
+    };
+    let plain = || object.siblings().filter(|it| it.is_live(object.now_ms) && it.dot.actor != Actor::CLAIMS);
+    let originals = plain().filter(|sibling| is_same_value(sibling, &shown)).count();
+    let has_paxos_value = object
+        .siblings()
+        .any(|it| it.is_live(object.now_ms) && it.dot.actor == Actor::CLAIMS && !is_same_value(&it, &shown));
+    // An older value must not outlast a SET that expires (rule S16).
+    if originals == plain().count() || (originals == 0 || has_paxos_value) && !object.is_persistent() {
+        return (write, None);
     }
-    let kept: Vec<Dot> = live().map(|sibling| sibling.dot).filter(|dot| dot.actor != Actor::CLAIMS).collect();
+    let kept: Vec<Dot> = plain().map(|sibling| sibling.dot).collect();
     let mut context = object.context().without(&kept);
     for sibling in object.siblings().filter(|sibling| sibling.dot.actor == Actor::CLAIMS) {
         context.insert(sibling.dot);
     }
-    let write = own.map_or(NO_VALUE, |own| Write {
-        value: own.value,
-        expires_at_ms: own.expires_at_ms,
-        value_dot: Some(own.value_dot_of_copy()),
-    });
-    (write, Some(context))
+    (if originals > 0 && mutated(Mutation::RewriteOmitsShownValue) { NO_VALUE } else { write }, Some(context))
 }
 
 impl<D: Disk> Execution<D> {
@@ -92,7 +95,7 @@ impl<D: Disk> Execution<D> {
             return self.vote(core, held, Vote { failure: Some(Failure::Busy), ..Vote::default() });
         }
         let (before, sparing) = rewrite_keeping_siblings(&object);
-        round.keeps_siblings = sparing.is_some();
+        let keeps_siblings = sparing.is_some();
         let context = sparing.unwrap_or_else(|| object.context());
         let is_chosen = (*reach == Reach::Owners || object.latest().is_none())
             && !matches!(round.intent, Some(Outcome::Unlisted(_)));
@@ -104,7 +107,7 @@ impl<D: Disk> Execution<D> {
                 }
                 // As in any round, only a new value competes with a plain write that has arrived since the prepare.
                 let birth = after.value_dot.or(object.visible().map(|shown| shown.made_by())).map(|birth| birth.clock);
-                let birth = birth.or(round.keeps_siblings.then(|| object.highest()));
+                let birth = birth.or(keeps_siblings.then(|| object.highest()));
                 let value_dot = birth.map(|birth| Dot::of_change(birth, core.now.unix_ms));
                 let absent_from_ms = after.value.map_or(OwnWrite::DELETED, |_| after.expires_at_ms);
                 let expires_at_ms = if mutated(Mutation::IntentExpires) { after.expires_at_ms } else { 0 };

@@ -117,6 +117,16 @@ impl Stage {
         client
     }
 
+    /// Gives `$x` concurrent values, of which the last is the newest.
+    fn add_siblings(&mut self, values: &[&str]) {
+        for value in values {
+            let client = self.world.client(2, 0);
+            self.world.say_bytes(client, &["DYN.PUT", self.keys[0].as_str(), *value, "CONTEXT", ""].map(str::as_bytes));
+            assert!(!self.world.receive(client, 1)[0].starts_with('-'));
+            self.world.run_for(10 * MILLISECOND);
+        }
+    }
+
     fn kill(&mut self, node: usize) {
         self.world.crash(node, LASTING, false);
     }

@@ -6,7 +6,7 @@ use annulus_cluster::base::mutation::Mutation;
 use super::Subject::{Record, X, Y};
 use super::{AUDIT, Stage, TRANSFER, check};
 use crate::clock::{MILLISECOND, SECOND};
-use crate::nodes::tests::interception::MessageKind::{Accept, Prepare, Validate};
+use crate::nodes::tests::interception::MessageKind::{Accept, Prepare, Replicate, Validate};
 use crate::nodes::tests::scripted::{LASTING, cluster_with};
 use crate::nodes::transactions::TAKEOVER;
 
@@ -142,4 +142,36 @@ fn a_backlog_without_a_majority_does_not_prolong_a_shutdown() {
         world.run_for(3 * SECOND);
         if world.machines[0].process.is_some() { "runs" } else { "stopped" }.to_owned()
     });
+}
+
+#[test]
+fn a_superseded_write_in_doubt_takes_no_shown_value_along() {
+    let script = |siblings: &[&str]| {
+        let mut stage = Stage::new([0, 1]);
+        stage.add_siblings(siblings);
+        stage.hold(|_, it| it.from == 0 && matches!(it.kind, Accept | Replicate));
+        assert_eq!(stage.ask(0, "INCR $x"), "-INDOUBT");
+        stage.world.crash(0, 3 * SECOND, false);
+        stage.world.lose_held();
+        assert_eq!(stage.ask(1, AUDIT), "50 10");
+        stage.world.heal().unwrap();
+        stage.ask(0, AUDIT)
+    };
+    assert_eq!(script(&["50"]), "50 10");
+    check("50 10", &[(Mutation::RewriteOmitsShownValue, "10")], || script(&["40", "50"]));
+}
+
+#[test]
+fn transactions_that_read_a_key_keep_its_plain_siblings() {
+    let mut stage = Stage::new([0, 1]);
+    stage.ask(0, "DEL $x");
+    stage.add_siblings(&["30", "40"]);
+    assert_eq!(stage.ask(0, AUDIT), "40 10");
+    stage.add_siblings(&["50"]);
+    for node in 0..3 {
+        assert_eq!(stage.ask(node, AUDIT), "50 10");
+    }
+    let client = stage.begin(1, "DYN.GET $x");
+    let reply = stage.world.receive(client, 1).remove(0);
+    assert!(reply.ends_with("$2 50 $2 40 $2 30") && reply.matches("$2 50").count() == 1, "{reply}");
 }
