@@ -62,8 +62,10 @@ impl<D: Disk> Execution<D> {
             return self.end_tasks(round, |_, to, _| answers.reply(core, to, TOO_MANY_DEFERRED));
         }
         let (hash, first) = (round.hash, &round.tasks[0]);
+        // Its commands have changed nothing, so they can run again.
+        let only_replaces_intent = round.intent.is_some() && matches!(round.sent, Sent::NoChange);
         let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy)
-            || failure == Failure::InDoubt && matches!(first.job, Job::Cleanup(_));
+            || failure == Failure::InDoubt && (only_replaces_intent || matches!(first.job, Job::Cleanup(_)));
         if failure == Failure::Busy || may_pass && is_bootstrapping(core, first.target()) {
             self.tasks.of(hash).extend_deadline(core);
         }

@@ -175,3 +175,15 @@ fn transactions_that_read_a_key_keep_its_plain_siblings() {
     let reply = stage.world.receive(client, 1).remove(0);
     assert!(reply.ends_with("$2 50 $2 40 $2 30") && reply.matches("$2 50").count() == 1, "{reply}");
 }
+
+#[test]
+fn a_script_that_only_reads_runs_again_if_the_replacement_of_an_intent_is_in_doubt() {
+    let mut stage = Stage::new([1, 1]);
+    stage.begin_until(0, TRANSFER, |subject, _| subject == Record);
+    stage.kill(0);
+    stage.world.lose_held();
+    let client = stage.begin_until(1, "EVAL <calls> 1 $x GET,$x", |subject, it| subject == X && it.kind == Accept);
+    stage.world.lose_held();
+    stage.world.crash(2, MILLISECOND, false);
+    assert_eq!(stage.receive(client, 1), "10");
+}
