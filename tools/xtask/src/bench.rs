@@ -107,7 +107,7 @@ pub(crate) struct Arguments {
     /// The servers listen on free ports from this one upwards [default: from about 20000]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..32_000))]
     first_port: Option<u16>,
-    /// Write the results of the suites peers and transactions into README.md and benches/README.md; for plain release builds
+    /// Write the results of the suites peers and transactions into README.md and benches/; for plain release builds
     #[arg(long, conflicts_with_all = ["quick", "pgo"])]
     update_docs: bool,
 }

@@ -1,4 +1,4 @@
-//! Writes the results of the suites `peers` and `transactions` between their markers in `benches/README.md` and `README.md`.
+//! Writes the results of the suites `peers` and `transactions` between their markers in `benches/` and `README.md`.
 //!
 //! Invariant: only a complete run beside the peers is written, and the text outside the markers stays as it is.
 
@@ -14,6 +14,7 @@ use std::path::Path;
 
 pub(crate) const SUITES: [&str; 2] = [peers::SUITE, transactions::SUITE];
 const DETAILS_PAGE: &str = "benches/README.md";
+const TRANSACTIONS_PAGE: &str = "benches/transactions.md";
 const FRONT_PAGE: &str = "README.md";
 const COLUMNS: [(Metric, &str); 3] = [(Throughput, "requests/s"), (CpuUs, "CPU µs"), (P99Us, "p99 µs")];
 /// A smaller difference counts as a tie: rounds differ by more than this.
@@ -22,7 +23,7 @@ const TIE_PERCENT: f64 = 5.0;
 /// Checks that the results can be written, before anything is measured.
 pub(crate) fn check(suite: &str, programs: &Programs, root: &Path) -> Result<(), String> {
     let (is_installed, needed, pages) = match suite {
-        transactions::SUITE => (programs.redis.is_some(), "redis-server", &[DETAILS_PAGE][..]),
+        transactions::SUITE => (programs.redis.is_some(), "redis-server", &[TRANSACTIONS_PAGE][..]),
         _ => (
             programs.redis.is_some() && programs.valkey.is_some() && programs.benchmark.is_some(),
             "valkey-server, redis-server and redis-benchmark",
@@ -38,7 +39,7 @@ pub(crate) fn check(suite: &str, programs: &Programs, root: &Path) -> Result<(),
 /// Updates the suite's pages below `root`.
 pub(crate) fn write(results: &Results, root: &Path) -> Result<(), String> {
     let sections = if results.suite == transactions::SUITE {
-        vec![(DETAILS_PAGE, beside_first(results).ok_or("a server was not measured")?)]
+        vec![(TRANSACTIONS_PAGE, beside_first(results).ok_or("a server was not measured")?)]
     } else {
         let rows = rows(results)?;
         vec![(DETAILS_PAGE, details(results, &rows)), (FRONT_PAGE, headline(results, &rows))]

@@ -119,8 +119,8 @@ fn only_the_text_between_the_markers_changes() {
 #[test]
 fn both_pages_have_their_markers_and_the_front_page_stays_short() {
     let results = results(|_, server| if server == NODE { [1e6, 100.0, 20_000.0] } else { [2e6, 50.0, 10_000.0] });
-    for suite in SUITES {
-        updated(&shell::root().join(DETAILS_PAGE), suite, "").unwrap();
+    for (suite, page) in SUITES.into_iter().zip([DETAILS_PAGE, TRANSACTIONS_PAGE]) {
+        updated(&shell::root().join(page), suite, "").unwrap();
     }
     let page =
         updated(&shell::root().join(FRONT_PAGE), peers::SUITE, &headline(&results, &rows(&results).unwrap())).unwrap();
