@@ -589,6 +589,16 @@ mutations! {
     ShutdownRunsBacklog = "shutdown-runs-backlog",
     /// A rewrite that keeps siblings relies on one of them for the key's value (TX3).
     RewriteOmitsShownValue = "rewrite-omits-shown-value",
+    /// A transaction that reads a plain value writes it again, in the place of an older Paxos sibling (TX3).
+    ReadRewritesPlainValue = "read-rewrites-plain-value",
+    /// A delete of an older sibling also deletes an intent's image of the newest (TX18).
+    PartialDeleteDropsImage = "partial-delete-drops-image",
+    /// Commands that change nothing fail if the replacement of an intent ends in doubt.
+    IntentReplacementNotRepeated = "intent-replacement-not-repeated",
+    /// A round sends its accept although draining acceptors have not renewed their promises.
+    WithheldRenewalIgnored = "withheld-renewal-ignored",
+    /// A connection's next transaction overtakes the per-key fallback of the one before it (TX17).
+    FallbackOvertaken = "fallback-overtaken",
 
     Narrow:
     /// A full node does not tell the others, so they go on admitting growth.

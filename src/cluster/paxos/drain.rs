@@ -58,7 +58,8 @@ impl Drain {
 #[inline]
 pub(crate) fn expect_accept(context: &mut EventContext<'_>, partition: PartitionId, hash: u128) {
     let now_us = context.now.steady_us;
-    let until_us = now_us + context.common.limits.reroute_after_us + 3 * context.round_trip_us();
+    // A round that takes longer renews its promises before then, and so learns of the drain.
+    let until_us = now_us + context.common.limits.reroute_after_us * 3 / 2 + 3 * context.round_trip_us();
     let promises = &mut context.common.drain.promises;
     while promises.len() >= PROMISES_MAX || promises.front().is_some_and(|oldest| oldest.until_us <= now_us) {
         promises.pop_front();

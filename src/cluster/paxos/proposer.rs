@@ -126,8 +126,8 @@ pub(crate) struct Proposer {
     /// The acceptors that have promised, and those that have not replied.
     promised: Nodes,
     waiting: Nodes,
-    /// The acceptors that have promised a higher ballot while the round is held.
-    preempted_at: Nodes,
+    /// The acceptors that have promised a higher ballot, or withheld a renewal, while the round is held.
+    lost_promises: Nodes,
     /// The contention that its client was last told of.
     contention: Option<Contention>,
     /// An acceptor that counts for the validation has a plain version that the round has not read.
@@ -332,6 +332,10 @@ impl Proposer {
         if self.phase == Phase::Validating {
             return self.on_validation_reply(turn, from, (is_acceptor && self.has_mark(mark)).then_some(versions));
         }
+        // An acceptor that withholds a renewal may have other routes when the accept arrives. A lock's doubt is harmless.
+        if self.phase == Phase::Held && !is_acceptor && !self.is_lock() && !mutated(Mutation::WithheldRenewalIgnored) {
+            self.on_promise_lost(turn, from);
+        }
         if !self.is_answered_by(from) {
             turn.common.counters.late_replies += 1;
             return;
@@ -359,7 +363,7 @@ impl Proposer {
             turn.common.counters.claims_again += 1;
             self.begin_anew(clock);
         } else if self.phase == Phase::Held {
-            self.on_preempted(turn, from);
+            self.on_promise_lost(turn, from);
         }
     }
 

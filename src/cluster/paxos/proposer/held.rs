@@ -26,7 +26,7 @@ impl Proposer {
         }
         self.phase = Phase::Held;
         self.wake_us = now_us + self.hold_us(context);
-        self.preempted_at.clear();
+        self.lost_promises.clear();
     }
 
     fn extend_lease(&self, context: &mut EventContext<'_>, transfer_us: u32) {
@@ -122,12 +122,12 @@ impl Proposer {
         acceptors(context, self.partition, self.quorum.n).into_iter().filter(move |acceptor| *acceptor != own)
     }
 
-    /// Notes that an acceptor has promised a higher ballot, and ends the round if too few are left for its write.
-    pub(super) fn on_preempted(&mut self, context: &EventContext<'_>, acceptor: NodeId) {
-        if !self.preempted_at.contains(&acceptor) {
-            self.preempted_at.push(acceptor);
+    /// Notes that an acceptor may refuse the write, and ends the round if too few are left.
+    pub(super) fn on_promise_lost(&mut self, context: &EventContext<'_>, acceptor: NodeId) {
+        if !self.lost_promises.contains(&acceptor) {
+            self.lost_promises.push(acceptor);
         }
-        let others = self.other_acceptors(context).filter(|other| !self.preempted_at.contains(other));
+        let others = self.other_acceptors(context).filter(|other| !self.lost_promises.contains(other));
         if 1 + others.count() < self.needed() {
             self.phase = Phase::Done;
         }

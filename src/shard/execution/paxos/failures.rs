@@ -63,7 +63,9 @@ impl<D: Disk> Execution<D> {
         }
         let (hash, first) = (round.hash, &round.tasks[0]);
         // Its commands have changed nothing, so they can run again.
-        let only_replaces_intent = round.intent.is_some() && matches!(round.sent, Sent::NoChange);
+        let only_replaces_intent = round.intent.is_some()
+            && matches!(round.sent, Sent::NoChange)
+            && !mutated(Mutation::IntentReplacementNotRepeated);
         let may_pass = matches!(failure, Failure::NotCoordinating | Failure::NoReplicas | Failure::Busy)
             || failure == Failure::InDoubt && (only_replaces_intent || matches!(first.job, Job::Cleanup(_)));
         if failure == Failure::Busy || may_pass && is_bootstrapping(core, first.target()) {

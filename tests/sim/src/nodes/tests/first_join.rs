@@ -36,7 +36,15 @@ fn a_queue_is_served_while_the_new_replicas_are_partial() -> Outcome {
 
 /// Joins a node every `interval`, while each member has a busy client for each kind of command. Returns their errors.
 fn errors_while_growing(machines: usize, interval: Instant) -> Outcome<Vec<String>> {
-    let mut world = World::scripted(Shape { founders: 1, machines, partitions: 8, latency: 1_000, ..three_nodes() });
+    errors_of(founder_of(machines), interval, &["INCR shared", "INCR n#", "SET s# v", "GET absent#"])
+}
+
+fn founder_of(machines: usize) -> World {
+    World::scripted(Shape { founders: 1, machines, partitions: 8, latency: 1_000, ..three_nodes() })
+}
+
+fn errors_of(mut world: World, interval: Instant, commands: &[&str]) -> Outcome<Vec<String>> {
+    let machines = world.machines.len();
     world.found()?;
     (1..machines).for_each(|node| world.after(node as Instant * interval, Event::Join(node)));
     let (mut clients, mut errors, mut increments) = (Vec::new(), Vec::new(), 0);
@@ -45,7 +53,7 @@ fn errors_while_growing(machines: usize, interval: Instant) -> Outcome<Vec<Strin
     while !has_grown || !clients.is_empty() {
         assert!(world.now < deadline, "the cluster does not grow");
         for node in without_clients.extract_if(.., |node| !world.is_yet_to_join(*node)).collect::<Vec<_>>() {
-            for command in ["INCR shared", "INCR n#", "SET s# v", "GET absent#"] {
+            for &command in commands {
                 let client = world.client(node, 0);
                 world.say(client, "PING");
                 clients.push((node, client, command));
@@ -88,6 +96,25 @@ fn no_command_fails_while_one_node_grows() -> Outcome {
 fn routes_that_change_in_the_middle_of_a_round_leave_it_in_doubt() -> Outcome {
     let _on = switch(Some(Mutation::RoutesChangeMidRound));
     assert!(errors_while_growing(3, 300 * MILLISECOND)?.iter().any(|error| error.contains("-INDOUBT")));
+    Ok(())
+}
+
+#[test]
+fn a_round_that_outlasts_the_drain_of_its_acceptors_is_prepared_again() -> Outcome {
+    let doubts = || -> Outcome<usize> {
+        let mut count = 0;
+        for interval_ms in [100, 300, 700] {
+            let mut world = founder_of(5);
+            world.long_commands.arguments_max = Some(4);
+            world.long_commands.fixed_duration = Some(250 * MILLISECOND);
+            let errors = errors_of(world, interval_ms * MILLISECOND, &["BITFIELD b# INCRBY u32 0 1", "INCR shared"])?;
+            count += errors.iter().filter(|error| error.contains("-INDOUBT")).count();
+        }
+        Ok(count)
+    };
+    assert_eq!(doubts()?, 0);
+    let _on = switch(Some(Mutation::WithheldRenewalIgnored));
+    assert_ne!(doubts()?, 0);
     Ok(())
 }
 
