@@ -71,7 +71,7 @@ pub(in crate::shard::execution) fn rewrite_keeping_siblings<'a>(
         .siblings()
         .any(|it| it.is_live(object.now_ms) && it.dot.actor == Actor::CLAIMS && !is_same_value(&it, &shown));
     // An older value must not outlast a SET that expires (rule S16).
-    if originals == plain().count() || (originals == 0 || has_paxos_value) && !object.is_persistent() {
+    if originals == plain().count() || has_paxos_value && !object.is_persistent() {
         return (write, None);
     }
     let kept: Vec<Dot> = plain().map(|sibling| sibling.dot).collect();
@@ -80,6 +80,16 @@ pub(in crate::shard::execution) fn rewrite_keeping_siblings<'a>(
         context.insert(sibling.dot);
     }
     (if originals > 0 && mutated(Mutation::RewriteOmitsShownValue) { NO_VALUE } else { write }, Some(context))
+}
+
+/// Whether a plain value hides all Paxos writes. The prepare has spread that value to a majority, so a read needs no rewrite,
+/// which would replace a Paxos sibling.
+fn shows_plain_value(object: &ReadObject<'_>) -> bool {
+    let plain = object.shown().filter(|shown| shown.dot.actor != Actor::CLAIMS && shown.value_dot.is_none());
+    let Some(plain) = plain.filter(|_| !object.is_folded()) else { return false };
+    // A later delete may be in doubt, and hide a newer value.
+    object.siblings().all(|other| other.is_live(object.now_ms) || other.dot.clock < plain.dot.clock)
+        && !mutated(Mutation::ReadRewritesPlainValue)
 }
 
 impl<D: Disk> Execution<D> {
@@ -97,7 +107,7 @@ impl<D: Disk> Execution<D> {
         let (before, sparing) = rewrite_keeping_siblings(&object);
         let keeps_siblings = sparing.is_some();
         let context = sparing.unwrap_or_else(|| object.context());
-        let is_chosen = (*reach == Reach::Owners || object.latest().is_none())
+        let is_chosen = (*reach == Reach::Owners || object.latest().is_none() || shows_plain_value(&object))
             && !matches!(round.intent, Some(Outcome::Unlisted(_)));
         match (after, id) {
             (Some(after), Some(id)) => {

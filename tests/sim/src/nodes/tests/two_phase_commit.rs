@@ -127,6 +127,12 @@ impl Stage {
         }
     }
 
+    /// The concurrent values of `$x`, the newest first.
+    fn siblings(&mut self) -> String {
+        let reply = self.ask(1, "DYN.GET $x");
+        reply.split(' ').filter(|word| word.len() == 2).collect::<Vec<_>>().join(" ")
+    }
+
     fn kill(&mut self, node: usize) {
         self.world.crash(node, LASTING, false);
     }

@@ -6,6 +6,7 @@ use annulus_cluster::base::mutation::Mutation;
 use super::Subject::{Record, X, Y};
 use super::{AUDIT, Stage, TRANSFER, check};
 use crate::clock::{MILLISECOND, SECOND};
+use crate::nodes::tests::connections::context_in;
 use crate::nodes::tests::interception::MessageKind::{Accept, Prepare, Replicate, Validate};
 use crate::nodes::tests::scripted::{LASTING, cluster_with};
 use crate::nodes::transactions::TAKEOVER;
@@ -153,12 +154,17 @@ fn a_superseded_write_in_doubt_takes_no_shown_value_along() {
         assert_eq!(stage.ask(0, "INCR $x"), "-INDOUBT");
         stage.world.crash(0, 3 * SECOND, false);
         stage.world.lose_held();
-        assert_eq!(stage.ask(1, AUDIT), "50 10");
+        // The SET aborts the first attempt, whose intent is rolled back.
+        let script = "EVAL if(redis.call('get',KEYS[2])=='10')then(redis.call)('incr',KEYS[1])end 2 $x $y";
+        let client = stage.begin_until(1, script, |subject, it| subject == X && it.kind == Prepare);
+        assert_eq!(stage.ask(1, "SET $y 20"), "+OK");
+        stage.world.deliver_held();
+        stage.receive(client, 1);
         stage.world.heal().unwrap();
         stage.ask(0, AUDIT)
     };
-    assert_eq!(script(&["50"]), "50 10");
-    check("50 10", &[(Mutation::RewriteOmitsShownValue, "10")], || script(&["40", "50"]));
+    assert_eq!(script(&["50"]), "50 20");
+    check("50 20", &[(Mutation::RewriteOmitsShownValue, "20")], || script(&["40", "50"]));
 }
 
 #[test]
@@ -171,19 +177,44 @@ fn transactions_that_read_a_key_keep_its_plain_siblings() {
     for node in 0..3 {
         assert_eq!(stage.ask(node, AUDIT), "50 10");
     }
-    let client = stage.begin(1, "DYN.GET $x");
-    let reply = stage.world.receive(client, 1).remove(0);
-    assert!(reply.ends_with("$2 50 $2 40 $2 30") && reply.matches("$2 50").count() == 1, "{reply}");
+    assert_eq!(stage.siblings(), "50 40 30");
 }
 
 #[test]
 fn a_script_that_only_reads_runs_again_if_the_replacement_of_an_intent_is_in_doubt() {
-    let mut stage = Stage::new([1, 1]);
-    stage.begin_until(0, TRANSFER, |subject, _| subject == Record);
-    stage.kill(0);
-    stage.world.lose_held();
-    let client = stage.begin_until(1, "EVAL <calls> 1 $x GET,$x", |subject, it| subject == X && it.kind == Accept);
-    stage.world.lose_held();
-    stage.world.crash(2, MILLISECOND, false);
-    assert_eq!(stage.receive(client, 1), "10");
+    check("10", &[(Mutation::IntentReplacementNotRepeated, "-INDOUBT")], || {
+        let mut stage = Stage::new([1, 1]);
+        stage.begin_until(0, TRANSFER, |subject, _| subject == Record);
+        stage.kill(0);
+        stage.world.lose_held();
+        let client = stage.begin_until(1, "EVAL <calls> 1 $x GET,$x", |subject, it| subject == X && it.kind == Accept);
+        stage.world.lose_held();
+        stage.world.crash(2, MILLISECOND, false);
+        stage.receive(client, 1)
+    });
+}
+
+#[test]
+fn a_transaction_that_reads_a_key_keeps_an_older_paxos_sibling() {
+    check("50 10", &[(Mutation::ReadRewritesPlainValue, "50")], || {
+        let mut stage = Stage::new([0, 1]);
+        stage.add_siblings(&["50"]);
+        stage.restart(0);
+        assert_eq!(stage.ask(1, AUDIT), "50 10");
+        stage.siblings()
+    });
+}
+
+#[test]
+fn a_delete_that_has_not_seen_a_value_leaves_its_rollback() {
+    check("10 10", &[(Mutation::PartialDeleteDropsImage, "10")], || {
+        let mut stage = Stage::new([1, 1]);
+        let client = stage.begin(1, "SET $x 9; DYN.GET $x; INCR $x");
+        let stale = context_in(&stage.world.receive(client, 3)[1]);
+        stage.begin_until(0, TRANSFER, |subject, _| subject == Record);
+        stage.kill(0);
+        stage.world.lose_held();
+        assert!(!stage.ask(1, &format!("DYN.DEL $x CONTEXT {stale}")).starts_with('-'));
+        stage.ask(1, AUDIT)
+    });
 }
