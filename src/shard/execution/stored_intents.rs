@@ -26,8 +26,6 @@ use crate::shard::core::Core;
 
 /// The most intents in the table. Further ones count as keys.
 const INTENTS_MAX: usize = 1 << 17;
-/// The most listings that wait. Further ones run at once.
-const HELD_MAX: usize = 1024;
 const KEPT_CAPACITY: usize = 1024;
 const PRUNE_INTERVAL_US: u64 = 250_000;
 
@@ -57,6 +55,7 @@ pub(super) struct StoredIntents {
     table: KeyMap<StoredIntent>,
     /// The number of intents so far.
     pub(super) arrivals: u64,
+    /// Each has a reply slot, so the limit on a client's outstanding commands bounds them.
     held: VecDeque<HeldListing>,
     /// The next listing has waited already.
     is_resuming: bool,
@@ -166,7 +165,7 @@ impl<D: Disk> Execution<D> {
         let changing = intents.table.values().filter(|intent| intent.exists_before != intent.exists_after);
         let mut batches: BTreeSet<_> = changing.map(|intent| intent.batch).collect();
         batches.retain(|batch| self.transactions.inquire(core, *batch));
-        let waits = intents.held.len() < HELD_MAX && !batches.is_empty();
+        let waits = !batches.is_empty();
         if waits {
             // It must reply within its sender's timeout.
             let deadline_us = core.now_us() + core.timeout_us() * 3 / 4;

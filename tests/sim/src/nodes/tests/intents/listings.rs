@@ -103,8 +103,7 @@ fn listings_find_the_key_that_a_large_delete_leaves() {
     let keys: Vec<_> = (0..400).map(|number| format!("k:{number}")).collect();
     assert_eq!(world.ask(first, &format!("MSET {} 1", keys.join(" 1 "))), ["+OK"]);
     world.orphan_intents(&format!("MULTI; INCR k:a; DEL {}; EXEC", keys.join(" ")), &["k:a"], Fate::Committed);
-    world.ask(client, "DBSIZE");
-    world.run_for(SECOND / 2);
+    world.run_to("the outcome", |world| world.ask(client, "DBSIZE") == [":1"]).unwrap();
     for (listing, expected) in listings("k:a").into_iter().rev() {
         assert_eq!(world.ask_last(client, listing), expected, "{listing}");
     }
