@@ -81,6 +81,8 @@ pub(crate) struct Transaction {
     pub(crate) has_per_key_form: bool,
     /// Each of its keys needs a majority in that form too. So after a missing one, the fallback could only tear it.
     pub(crate) needs_majorities: bool,
+    /// Its connection may have submitted further transactions behind it.
+    pub(crate) is_pipelined: bool,
     pub(crate) is_traced: bool,
 }
 
@@ -111,8 +113,16 @@ impl Transaction {
             asker,
             has_per_key_form: false,
             needs_majorities: false,
+            is_pipelined: false,
             is_traced: false,
         }
+    }
+
+    /// Whether the coordinator holds back the connection's later transactions, until this one has run key by key.
+    pub(crate) fn suspends_pipeline(&self, ending: &Ending) -> bool {
+        self.is_pipelined
+            && self.has_per_key_form
+            && matches!(ending, Ending::Refused(Refusal { kind: RefusalKind::Limit, .. }))
     }
 }
 

@@ -68,7 +68,7 @@ pub(super) struct Totals {
     pub(super) change_bytes: usize,
     pub(super) reply_bytes: usize,
     pub(super) script_time: Duration,
-    /// A packed collection should get its pages before further transactions copy it.
+    /// No further transaction joins the commit, as when a packed collection should get its pages before they copy it.
     pub(super) is_commit_due: bool,
 }
 

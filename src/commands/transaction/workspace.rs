@@ -233,6 +233,13 @@ impl Workspace {
                 Err(Halt::Refused(refusal)) if self.table.is_certain() => Ending::Refused(refusal),
                 Err(halt) => return Some(halt),
             };
+            if transaction.suspends_pipeline(&ending) {
+                // It gets a batch of its own.
+                if *length > 0 {
+                    return Some(Halt::NextBatch);
+                }
+                totals.is_commit_due = true;
+            }
             if let Ending::Done { run_ns, .. } = &mut ending {
                 *run_ns = stopwatch().saturating_sub(began_ns);
             }

@@ -185,6 +185,11 @@ impl<D: Disk> Execution<D> {
         self.transactions.mailbox.send(coordinator, Message::Submit { transaction, origin: core.number, ticket });
     }
 
+    /// Lets a client's transactions go on: see [`Transaction::suspends_pipeline`].
+    pub(in crate::shard) fn resume_pipeline(&mut self, coordinator: u16, client: u64) {
+        self.transactions.mailbox.send(coordinator, Message::Resume { client });
+    }
+
     /// Answers a [`TransactionEvent::List`]. The error is the transaction's reply.
     pub(in crate::shard) fn on_listing(&mut self, token: u64, keys: Result<Vec<Vec<u8>>, Vec<u8>>) {
         self.transactions.mailbox.send_to_self(Message::Listed { number: token, keys });
@@ -225,6 +230,7 @@ impl<D: Disk> Execution<D> {
             Message::Submit { transaction, origin, ticket } => {
                 transactions.scheduler.push(core, transaction, origin, ticket)
             }
+            Message::Resume { client } => transactions.scheduler.resume(client),
             Message::Event(event) => transactions.events.push_back(event),
             Message::Listed { number, keys } => self.on_listed(core, number, keys),
             Message::Lock(request) => self.on_lock(core, &request),

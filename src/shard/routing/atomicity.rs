@@ -173,7 +173,8 @@ impl Shape {
     fn path(&self, core: &Core) -> Path {
         let atomic = |may_fall_back| {
             let Self { needs_majorities, has_script, .. } = *self;
-            let is_pipelined = self.is_small_multi && (core.cluster.is_alone || needs_majorities);
+            // In the fallback a script may need a transaction, which a suspended pipeline would hold back.
+            let is_pipelined = self.is_small_multi && !has_script && (core.cluster.is_alone || needs_majorities);
             let is_exclusive = self.has_keyless_command || may_fall_back && !is_pipelined;
             Path::Atomic(AtomicOptions { may_fall_back, needs_majorities, is_exclusive, has_script })
         };

@@ -57,6 +57,8 @@ pub struct Rounds {
     reply_as: (Protocol, Asker),
     job: Job,
     submitted: Option<Box<Submitted>>,
+    /// The coordinator holds back the client's later transactions until it ends.
+    resumes_pipeline: bool,
 }
 
 enum Job {
@@ -166,7 +168,15 @@ impl<D: Disk> Dispatch<'_, D> {
         let (session, slot, is_muted) = (requester.index, requester.replies.reserve(), requester.client.is_muted());
         assert!(requester.alone.is_none(), "a client that is held runs no command");
         requester.alone = holds_client.then_some(Alone::Runs);
-        self.routing.rounds.insert(Rounds { session, slot, is_muted, reply_as, job, submitted: None })
+        self.routing.rounds.insert(Rounds {
+            session,
+            slot,
+            is_muted,
+            reply_as,
+            job,
+            submitted: None,
+            resumes_pipeline: false,
+        })
     }
 
     fn begin_round(&mut self, number: u32, units: &[Unit]) {
@@ -208,7 +218,11 @@ impl<D: Disk> Dispatch<'_, D> {
                 return None;
             }
         };
-        let Rounds { session, slot, is_muted, .. } = self.routing.rounds.remove(number);
+        let Rounds { session, slot, is_muted, resumes_pipeline, reply_as: (_, asker), .. } =
+            self.routing.rounds.remove(number);
+        if resumes_pipeline {
+            self.execution.resume_pipeline(self.requester.coordinator, asker.client);
+        }
         if ending.is_in_doubt {
             self.requester.promises.on_reply(&mut self.requester.replies, Says::InDoubt);
         }

@@ -485,12 +485,14 @@ impl<D: Disk> Execution<D> {
         let (endings, results) = batch.take_workspace(Phase::Committing).finish();
         assert!(!endings.is_empty(), "a batch makes progress");
         self.transactions.scheduler.put_back(batch.members.split_off(endings.len()));
+        let falls_back = batch.members[0].transaction.suspends_pipeline(&endings[0]);
         batch.attempt.endings = endings;
         let mut used = Vec::with_capacity(results.len());
         for result in results {
             let key = key_of(core, &result.name);
             match result.usage {
                 KeyUse::Unused => self.send_unlock(core, &key, result.tree),
+                KeyUse::Read if falls_back => self.send_unlock(core, &key, result.tree),
                 KeyUse::Read | KeyUse::Written => used.push((OwnedKey::of(&key), result)),
             }
         }

@@ -30,6 +30,7 @@ pub(in crate::shard::execution) struct BatchRef {
 #[rustfmt::skip]
 pub(super) enum Message {
     Submit { transaction: Arc<Transaction>, origin: u16, ticket: u64 },
+    Resume { client: u64 },
     Event(TransactionEvent),
     Listed { number: u64, keys: Result<Vec<Vec<u8>>, Vec<u8>> },
     Lock(LockRequest),

@@ -1,9 +1,9 @@
 //! Groups a coordinator's waiting transactions into batches (rules TX14 and TX16). A transaction waits while a batch has
 //! its client or one of its declared keys. All that need not wait share the next batch.
 //!
-//! Invariant: no transaction overtakes one with the same client or a common declared key.
+//! Invariant: no transaction overtakes one with the same client, nor a waiting one with a common declared key.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
@@ -58,6 +58,8 @@ pub(super) struct Scheduler {
     waiting: VecDeque<Pending>,
     /// The resources of the batches.
     busy: Resources,
+    /// The clients that run a transaction key by key, each with its later transactions (rule TX17).
+    suspended: BTreeMap<u64, Vec<Pending>>,
     is_paused: bool,
     is_closed: bool,
     pub(super) is_due: bool,
@@ -85,6 +87,12 @@ impl Scheduler {
         }
     }
 
+    pub(super) fn resume(&mut self, client: u64) {
+        let transactions = self.suspended.remove(&client).unwrap_or_default();
+        self.put_back(transactions);
+        self.is_due = true;
+    }
+
     pub(super) fn release(&mut self, resources: &[u128]) {
         for resource in resources {
             self.busy.remove(resource);
@@ -101,7 +109,9 @@ impl Scheduler {
             && let Some(next) = self.waiting.pop_front()
         {
             let consistency = next.transaction.asker.consistency;
-            if batch.first().is_none_or(|first| first.transaction.asker.consistency == consistency)
+            if let Some(suspended) = self.suspended.get_mut(&next.transaction.asker.client) {
+                suspended.push(next);
+            } else if batch.first().is_none_or(|first| first.transaction.asker.consistency == consistency)
                 && keys + next.keys.len() <= limits::TRANSACTION_KEYS_MAX
                 && !next.resources().any(|resource| self.busy.contains(&resource) || reserved.contains(&resource))
             {
@@ -139,6 +149,9 @@ impl Transactions {
             Ending::InDoubt(_) => Metric::TransactionsInDoubt,
         };
         core.counts.add(metric, 1);
+        if pending.transaction.suspends_pipeline(&ending) && !mutated(Mutation::FallbackOvertaken) {
+            self.scheduler.suspended.entry(pending.transaction.asker.client).or_default();
+        }
         pending.trace(core, "reply");
         let Pending { origin, ticket, timeline, .. } = pending;
         self.mailbox.send(origin, Message::Event(TransactionEvent::Ended { ticket, ending, timeline }));

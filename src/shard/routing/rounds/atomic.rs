@@ -156,6 +156,7 @@ impl<D: Disk> Dispatch<'_, D> {
     pub(super) fn begin_atomic(&mut self, purpose: Purpose, mut transaction: Transaction, options: AtomicOptions) {
         transaction.has_per_key_form = options.may_fall_back;
         transaction.needs_majorities = options.needs_majorities;
+        transaction.is_pipelined = !options.is_exclusive;
         transaction.is_traced = matches!(purpose, Purpose::Trace(_));
         let number = self.add_job(Job::Atomic(purpose), options.is_exclusive);
         self.submit(number, transaction);
@@ -190,8 +191,10 @@ impl<D: Disk> Dispatch<'_, D> {
 
     pub(super) fn end_atomic(&mut self, number: u32, purpose: Purpose) -> Next {
         let (transaction, outcome, timeline) = self.take_transaction(number).expect("the command has a transaction");
-        // A later transaction of the connection would have overtaken the fallback.
-        if falls_back(&transaction, &outcome) && self.requester.transactions == 0 {
+        // No later transaction of the connection may overtake the fallback.
+        let is_suspended = transaction.suspends_pipeline(&outcome);
+        if falls_back(&transaction, &outcome) && (is_suspended || self.requester.transactions == 0) {
+            self.routing.rounds.get_mut(number).resumes_pipeline = is_suspended;
             return self.fall_back(number, purpose, &transaction);
         }
         if let Purpose::Exec(exec) = purpose {

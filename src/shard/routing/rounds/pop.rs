@@ -15,6 +15,7 @@
 //!
 //! An attempt that depends on a second key begins with a probe of its own key. If that finds an element, a transaction
 //! runs the move, or the pop with all keys up to that one. So only an element costs a transaction, and none in the first key.
+//! On a standalone node a woken move skips the probe, so that it locks its keys before the pushing client's next command.
 //!
 //! Invariant: a timeout, CLIENT UNBLOCK or a lost connection takes effect only between two attempts, and no attempt
 //! begins afterwards (rule B2). So a popped element always becomes the reply.
@@ -131,6 +132,8 @@ pub(super) struct Pop {
     mistyped: BTreeSet<usize>,
     /// The key of the attempt in flight.
     trying: Option<(usize, Reason)>,
+    /// That attempt is a transaction without a probe.
+    skips_probe: bool,
     /// The keys whose elements it has left to clients that waited before it.
     reserved: BTreeSet<usize>,
     /// Its deadline has come, and it makes its last attempts at those keys.
@@ -317,6 +320,7 @@ impl<D: Disk> Dispatch<'_, D> {
             atomicity,
             mistyped: BTreeSet::new(),
             trying,
+            skips_probe: false,
             reserved: BTreeSet::new(),
             has_expired: false,
             deadline_us,
@@ -328,9 +332,17 @@ impl<D: Disk> Dispatch<'_, D> {
         self.begin_rounds(Job::Pop(pop), &[first], true);
     }
 
+    fn submit_attempt(&mut self, number: u32, index: usize) -> Next {
+        let (reply_as, pop) = (self.reply_as(), self.routing.pop(number));
+        let mut transaction = Transaction::new(vec![pop.statement(index)], Vec::new(), reply_as);
+        transaction.has_per_key_form = pop.atomicity == Atomicity::LaterKeys { may_fall_back: true };
+        self.submit(number, transaction);
+        Next::Wait
+    }
+
     /// Takes the result of an attempt's unit or transaction. Returns `None` if the attempt has ended without an element.
     fn continue_attempt(&mut self, number: u32, replies: &[ReplyBytes]) -> Option<Next> {
-        let (ended, reply_as) = (self.take_transaction(number), self.reply_as());
+        let ended = self.take_transaction(number);
         let pop = self.routing.pop(number);
         let (tried, reason) = pop.trying?;
         let is_over = pop.unblock.is_some() || self.requester.closing && pop.is_blocked;
@@ -341,15 +353,13 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         let ending = ended.map(|(transaction, outcome, _)| ending_of(&transaction, outcome));
         let reply = ending.as_ref().map_or_else(|| Ran::of(&replies[0]).last_reply(), |ending| &ending.reply);
+        if std::mem::take(&mut pop.skips_probe) && reply.starts_with(b"-WRONGTYPE ") {
+            // Only the probe tells which key has the wrong type.
+            return (!is_over).then(|| Next::Round(vec![pop.attempt(tried, reason)]));
+        }
         let is_empty = pop.has_found_nothing(tried, reply, ending.is_some());
         if reply == blocking::READY {
-            let mut transaction = Transaction::new(vec![pop.statement(tried)], Vec::new(), reply_as);
-            transaction.has_per_key_form = pop.atomicity == Atomicity::LaterKeys { may_fall_back: true };
-            if is_over {
-                return None;
-            }
-            self.submit(number, transaction);
-            return Some(Next::Wait);
+            return (!is_over).then(|| self.submit_attempt(number, tried));
         }
         let has_timed_out = pop.unblock.is_some() && mutated(Mutation::TimeoutDuringPop);
         if !is_empty && !has_timed_out {
@@ -381,6 +391,10 @@ impl<D: Disk> Dispatch<'_, D> {
             let checked = || if checks_all { pop.command.arguments() } else { pop.on_key(index) };
             let user = self.requester.client.restricted_user();
             let Some(denial) = user.and_then(|user| user.check(pop.row, &checked()).err()) else {
+                if pop.atomicity == Atomicity::Move && reason == Reason::Woken && self.core.cluster.is_alone {
+                    pop.skips_probe = true;
+                    return self.submit_attempt(number, index);
+                }
                 return Next::Round(vec![pop.attempt(index, reason)]);
             };
             let (row, command, mut reply) = (pop.row, Packed::of(&checked()), Vec::new());

@@ -149,3 +149,37 @@ fn a_commit_in_doubt_is_not_repeated_key_by_key() {
     let _switched = switch(Some(Mutation::PerKeyAfterDoubt));
     assert!(exec_cut_off_after(in_doubt).starts_with("*2 -NOQUORUM "), "the reply claims that nothing was changed");
 }
+
+#[test]
+fn a_pipelined_multi_beyond_a_limit_runs_key_by_key_in_its_place() {
+    let order = || {
+        let (mut world, [client]) = cluster::<1>(2);
+        assert_eq!(world.ask(client, "SETRANGE a 50000 x; SETRANGE b 50000 x"), [":50001"; 2]);
+        let small = |element: &str| format!("MULTI; RPUSH log {element}; INCR n; EXEC");
+        let large = format!("MULTI; {}RPUSH log 2; EXEC", "GET a; GET b; ".repeat(1400));
+        let pipeline = format!("CLIENT REPLY OFF; {}; {large}; {}; CLIENT REPLY ON", small("1"), small("3"));
+        world.say(client, &pipeline);
+        world.receive(client, 1);
+        let order = world.ask_last(client, "LRANGE log 0 -1");
+        assert_eq!(world.count(Metric::TransactionFallbacks), 1);
+        order
+    };
+    assert_eq!(order(), array(&["1", "2", "3"]));
+    let _switched = switch(Some(Mutation::FallbackOvertaken));
+    assert_eq!(order(), array(&["1", "3", "2"]));
+}
+
+#[test]
+fn woken_moves_of_a_standalone_node_precede_the_next_command_of_the_pushing_client() {
+    let (mut world, [pusher]) = cluster::<1>(1);
+    for command in ["BRPOPLPUSH a b 0", "BRPOPLPUSH b c 0"] {
+        let (mover, blocked) = (world.client(0, 0), world.count(Metric::ClientsBlocked));
+        world.say(mover, command);
+        world.run_to_count(Metric::ClientsBlocked, blocked).unwrap();
+    }
+    assert_eq!(world.ask(pusher, "SET a text; DEL a"), ["+OK", ":1"]);
+    for (command, reply) in [("RPUSH a x", ":1"), ("LLEN a", ":0"), ("LLEN b", ":0"), ("LLEN c", ":1")] {
+        world.say(pusher, command);
+        assert_eq!(world.receive(pusher, 1), [reply], "{command}");
+    }
+}
