@@ -8,6 +8,7 @@
 //! types 5, 6    a page and the anchor of a large collection: see `tree`
 //! types 7, 8    an intent and a commit record: see `transaction`
 //! type 9        a chunk of a redo record: see `redo`
+//! type 10       a stream, with the body of a list: see `stream`
 //! section       tag u8 │ bytes u32 │ contents       1 receipts, 2 versions of elements, 3 deferred changes, 4 tree, 5 redo log,
 //!                                                   6 lifetime and marks, 7 the runs that were folded into a tree
 //! flags         1 the write only removed elements; 2 a deferred write; 4 the root of a tree; 8 stable; 16 cumulative
@@ -27,6 +28,7 @@ mod elements;
 pub mod or_map;
 mod receipts;
 pub mod redo;
+pub mod stream;
 #[cfg(test)]
 mod tests;
 pub mod transaction;
@@ -53,11 +55,12 @@ const ANCHOR_TYPE: u8 = 6;
 const INTENT_TYPE: u8 = 7;
 const COMMIT_RECORD_TYPE: u8 = 8;
 const REDO_TYPE: u8 = 9;
+const STREAM_TYPE: u8 = 10;
 
 /// The type of a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CollectionType {
-    /// Elements by position.
+    /// Elements by position. A [`stream`] has this layout too.
     List = 1,
     /// Distinct labels.
     Set = 2,
@@ -80,6 +83,12 @@ impl CollectionType {
             Self::Hash => "hash",
             Self::SortedSet => "zset",
         }
+    }
+
+    /// The layout of a stored type.
+    #[inline]
+    fn of_byte(byte: u8) -> Option<Self> {
+        Self::ALL.get(usize::from(byte).wrapping_sub(1)).copied().or((byte == STREAM_TYPE).then_some(Self::List))
     }
 
     /// Whether concurrent writes can be merged: see [`or_map`].
@@ -118,7 +127,7 @@ impl<'a> TypedValue<'a> {
         }
     }
 
-    /// The name that TYPE replies with.
+    /// The name of its layout. Only [`type_name`] tells a stream from a list.
     #[must_use]
     pub fn type_name(self) -> &'static str {
         match self {
@@ -146,6 +155,19 @@ impl<'a> TypedValue<'a> {
 #[must_use]
 pub fn is_typed(stored: &[u8]) -> bool {
     stored.starts_with(&MARKER)
+}
+
+/// Whether a stored value is a stream, packed or paged.
+#[inline]
+#[must_use]
+pub fn is_stream(stored: &[u8]) -> bool {
+    is_typed(stored) && stored.get(TYPE_AT) == Some(&STREAM_TYPE)
+}
+
+/// The name that TYPE replies with.
+#[must_use]
+pub fn type_name(stored: &[u8]) -> &'static str {
+    if is_stream(stored) { "stream" } else { TypedValue::of(stored).type_name() }
 }
 
 /// The stored form of a string, if that is not the string itself.

@@ -146,7 +146,7 @@ impl<'a> Collection<'a> {
     #[inline]
     pub(super) fn parse(stored: &'a [u8]) -> Option<Self> {
         let (header, rest) = stored.split_first_chunk::<HEADER_BYTES>()?;
-        let of_type = *CollectionType::ALL.get(usize::from(header[TYPE_AT]).checked_sub(1)?)?;
+        let of_type = CollectionType::of_byte(header[TYPE_AT])?;
         let count = u32::from_le_bytes(*header.last_chunk()?) as usize;
         let (fingerprints, rest) = rest.split_at_checked(if of_type == CollectionType::List { 0 } else { count })?;
         let (ends, rest) = rest.split_at_checked(4 * count)?;
@@ -163,6 +163,13 @@ impl<'a> Collection<'a> {
     #[must_use]
     pub fn of_type(&self) -> CollectionType {
         self.of_type
+    }
+
+    /// Whether it is a stream, and no list.
+    #[inline]
+    #[must_use]
+    pub fn is_stream(&self) -> bool {
+        self.packed[TYPE_AT] == super::STREAM_TYPE
     }
 
     /// Its stored form without sections.

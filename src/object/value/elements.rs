@@ -44,6 +44,22 @@ impl<'a> Elements<'a> {
         }
     }
 
+    /// Whether it is a stream, and no list.
+    #[inline]
+    #[must_use]
+    pub fn is_stream(self) -> bool {
+        match self {
+            Self::Packed(packed) => packed.is_stream(),
+            Self::Paged(tree) => tree.is_stream(),
+        }
+    }
+
+    /// The name that TYPE replies with.
+    #[must_use]
+    pub fn type_name(self) -> &'static str {
+        if self.is_stream() { "stream" } else { self.of_type().name() }
+    }
+
     /// The element with a label. A list has no lookup.
     #[inline]
     pub fn get(self, label: &[u8]) -> Result<Option<Element<'a>>, Missing> {
@@ -128,7 +144,11 @@ impl<'a> Elements<'a> {
 
     /// All elements as one packed value.
     pub fn to_packed(self) -> Result<Vec<u8>, Missing> {
-        Ok(pack(self.of_type(), self.range(0..self.len())?))
+        let mut packed = pack(self.of_type(), self.range(0..self.len())?);
+        if self.is_stream() {
+            super::stream::mark(&mut packed);
+        }
+        Ok(packed)
     }
 }
 

@@ -29,6 +29,7 @@ mod read;
 mod redo_log;
 mod root;
 mod salvage;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod walk;
@@ -73,6 +74,13 @@ pub struct PageId {
 pub struct Missing(pub Vec<PageId>);
 
 impl Missing {
+    /// The results of several reads, or the pages that any of them lack.
+    pub fn collect<T>(results: impl Iterator<Item = Result<T, Self>>) -> Result<Vec<T>, Self> {
+        let mut found = Vec::new();
+        Self::gather(results.map(|result| result.map(|value| found.push(value))))?;
+        Ok(found)
+    }
+
     /// Fails with the pages that any of several operations lack.
     pub fn gather(results: impl Iterator<Item = Result<(), Self>>) -> Result<(), Self> {
         let mut pages: Vec<_> = results.filter_map(Result::err).flat_map(|missing| missing.0).collect();
@@ -202,6 +210,7 @@ impl Nodes {
 pub struct Tree {
     id: TreeId,
     of_type: CollectionType,
+    is_stream: bool,
     sizes: PageSizes,
     version: TreeVersion,
     /// The number of elements below each top node.
@@ -226,6 +235,7 @@ impl Tree {
         let mut tree = Self {
             id,
             of_type,
+            is_stream: collection.is_stream(),
             sizes,
             version: 0,
             lengths: [0; 2],

@@ -189,7 +189,9 @@ impl Tree {
             self.free(number);
             return Pointers::new();
         }
-        let parts = node.parts(if node.height == 0 { self.sizes.leaf } else { self.sizes.inner }, fill);
+        let mut parts = node.parts(if node.height == 0 { self.sizes.leaf } else { self.sizes.inner }, fill);
+        self.join_header(node, &mut parts);
+        let order = self.separator_order(order);
         // The part with the most committed bytes stays in the page, so that the log need not hold them.
         let (view, changed) = (node.view(), &self.dirty[&number].changed);
         let committed_bytes = |part: &&Range<usize>| -> usize {

@@ -148,6 +148,12 @@ impl Node {
         id.version == UNCOMMITTED
     }
 
+    /// The position of an inner node's last child.
+    #[inline]
+    pub(super) fn last_child(&self) -> usize {
+        u32::from_le_bytes(self.packed[BODY_AT..].as_chunks::<4>().0[0]) as usize - 1
+    }
+
     /// The position of the child in which a sort key belongs.
     #[inline]
     pub(super) fn child_for(&self, key: &[u8]) -> usize {

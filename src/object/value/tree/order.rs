@@ -19,6 +19,8 @@ pub(super) enum Order {
     Position,
     /// By the hash of the label. Labels with equal hashes are ordered too, so crafted collisions unbalance nothing.
     Label,
+    /// The separators of a stream, whose tree is otherwise that of a list.
+    Bytes,
     Score,
 }
 
@@ -66,7 +68,7 @@ impl Order {
     #[inline]
     pub(super) fn prefix(self, element: Element<'_>) -> [u8; 8] {
         let number = match self {
-            Self::Position => 0,
+            Self::Position | Self::Bytes => 0,
             Self::Label => cursor_of(element.label) << UNUSED_HASH_BITS,
             Self::Score => {
                 // Adding 0 turns -0 into 0. Flipping the sign, and all bits of a negative number, makes the bits ascend.
@@ -79,7 +81,9 @@ impl Order {
 
     pub(super) fn key(self, element: Element<'_>) -> SortKey {
         let mut key = SortKey::new();
-        if self != Self::Position {
+        if self == Self::Bytes {
+            key.extend_from_slice(element.label);
+        } else if self != Self::Position {
             key.extend_from_slice(&self.prefix(element));
             key.extend_from_slice(element.label);
         }

@@ -66,7 +66,11 @@ impl Tree {
 
     /// Follows the children that `choose` picks. The path does not include the leaf's position yet.
     #[inline]
-    fn descend(&self, order: Order, mut choose: impl FnMut(&Node) -> usize) -> Result<(Path, &Node), Missing> {
+    pub(super) fn descend(
+        &self,
+        order: Order,
+        mut choose: impl FnMut(&Node) -> usize,
+    ) -> Result<(Path, &Node), Missing> {
         let (mut path, mut number, mut node) = (Path::new(), order.top(), self.top(order));
         while node.height > 0 {
             let position = choose(node);
@@ -159,7 +163,7 @@ impl Tree {
     }
 }
 
-fn with_position(mut path: Path, position: usize) -> Path {
+pub(super) fn with_position(mut path: Path, position: usize) -> Path {
     path.last_mut().expect("a path ends at a leaf").1 = position;
     path
 }

@@ -50,7 +50,7 @@ impl RootId {
 pub(in crate::value) fn type_of_root(stored: &[u8]) -> Option<CollectionType> {
     let [of_type, flags] = *stored.strip_prefix(&MARKER)?.first_chunk()?;
     let is_root = flags & !(ONLY_REMOVED | STABLE | CUMULATIVE) == PAGED;
-    CollectionType::ALL.into_iter().find(|known| *known as u8 == of_type && is_root)
+    CollectionType::of_byte(of_type).filter(|_| is_root)
 }
 
 /// The first bytes of a root. They stand for a root that is not encoded yet.
@@ -65,12 +65,23 @@ pub fn header_of_root(of_type: CollectionType) -> RootHeader {
 }
 
 impl Tree {
+    /// The header of its root.
+    #[inline]
+    #[must_use]
+    pub fn root_header(&self) -> RootHeader {
+        let mut header = header_of_root(self.of_type);
+        if self.is_stream {
+            crate::value::stream::mark(&mut header);
+        }
+        header
+    }
+
     /// The stored form of the root. There are no uncommitted edits (asserted).
     #[must_use]
     pub fn encode_root(&self) -> Vec<u8> {
         assert!(self.dirty.is_empty(), "a root is stored with the patches of all its edits");
         let mut stored = Vec::with_capacity(256 + 2 * self.sizes.top + self.log.bytes());
-        stored.extend(header_of_root(self.of_type));
+        stored.extend(self.root_header());
         Section::Tree.append(&mut stored, |out| {
             out.extend(self.id.0.to_le_bytes());
             put_version(out, self.version);
@@ -110,6 +121,7 @@ impl Tree {
             id,
             lengths: [0; 2],
             of_type,
+            is_stream: crate::value::is_stream(stored),
             sizes: sizes(of_type),
             version,
             next_page,

@@ -10,7 +10,8 @@ use super::node::{Fill, Node, Pointer};
 use super::order::{Order, SortKey};
 use super::root::decode_page;
 use super::{Missing, PageId, Tree, UNCOMMITTED};
-use crate::value::{Collection, CollectionType, Element, pack};
+use crate::value::stream::Stream;
+use crate::value::{Collection, CollectionType, Element, Elements, pack};
 
 const LOADED: &str = "a salvage has loaded all pages that exist";
 /// The most bytes of stale leaves that are copied into the redo log, which has to fit one record. Further ones count as lost.
@@ -213,7 +214,8 @@ impl Tree {
         };
         let mut tops = Vec::new();
         for &order in Order::all_of(self.of_type).iter().rev().filter(|order| self.top(**order).height > 0) {
-            let children = planner.children(self.top(order), Scope { order, low: &[], high: None, is_stale: false });
+            let scope = Scope { order: self.separator_order(order), low: &[], high: None, is_stale: false };
+            let children = planner.children(self.top(order), scope);
             planner.uses_copies = children.is_some();
             tops.extend(children.map(|children| (order, children)));
         }
@@ -233,6 +235,10 @@ impl Tree {
         if self.of_type == CollectionType::SortedSet {
             self.copy_members(Order::Label, Order::Score);
             self.copy_members(Order::Score, Order::Label);
+        }
+        if self.is_stream {
+            let repairs = Stream::new(Elements::Paged(self)).repairs().expect(LOADED);
+            repairs.apply_to_tree(self).expect(LOADED);
         }
         Ok(Salvaged { lost_pages: cut.len(), stale_elements })
     }
