@@ -169,6 +169,10 @@ pub const GENTLE_SLEEP: Duration = Duration::from_micros(500);
 pub(crate) const FLUSH_PAUSE_US: u64 = 5_000_000;
 /// Time between two runs of a core's housekeeping.
 pub const TICK: Duration = Duration::from_millis(20);
+/// Bytes of MONITOR's lines that wait for one core. Beyond them its monitors are closed.
+pub(crate) const MONITOR_QUEUE_BYTES_MAX: usize = 32 << 20;
+/// Bytes of MONITOR's lines for the calls of a node's unfinished scripts. A script takes at most half of those left.
+pub(crate) const MONITOR_TRACE_BYTES_MAX: usize = 16 << 20;
 /// Time before a listener that could not accept tries again.
 pub const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// Timeout of one system call in a snapshot's directory. Until it expires, the snapshot blocks log segment reuse.

@@ -71,7 +71,7 @@ pub static PAGES: &[Page] = pages! {
          fold, celery, sidekiq";
     "large-collections" "How do collections of millions of elements work, and how do I salvage one?"
         "page, b+tree, redo log, checkpoint, sweeper, salvage";
-    "collection-commands" "Which commands act on hashes, lists, sets and sorted sets?" "field, member, score";
+    "collection-commands" "Which commands act on hashes, lists, sets and sorted sets?" "field, member, score, geo, geospatial";
     "promises" "What does each command guarantee under concurrent writes, a network partition and a retry?"
         "guarantee, retry, split, idempotent";
     "ordering" "In which order do the commands of a pipeline take effect?"
@@ -88,6 +88,7 @@ pub static PAGES: &[Page] = pages! {
         "range, range query, prefix scan, ordered index, sorted keys, pagination, b-tree";
     "server-commands" "Which commands on connections, the server and the cluster are served?"
         "connection";
+    "differences" "Which settings and statistics differ from those of Redis and Valkey?" "compatibility";
     "refused-commands" "Which Redis commands are refused, and what do I use instead?"
         "refused, unsupported, stream";
     "errors" "Why did my SET answer `INDOUBT`? What do I do after another error?"

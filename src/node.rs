@@ -86,6 +86,8 @@ pub struct Node {
     pub metrics: Arc<NodeMetrics>,
     /// Command latencies, per core.
     pub latency: Box<[Latency]>,
+    pub(crate) slow_commands: Arc<std::sync::Mutex<telemetry::slow_commands::SlowCommands>>,
+    pub(crate) monitors: Arc<shared::monitors::MonitorFeed>,
     /// The cores' progress in recovery.
     pub progress: Arc<Progress>,
     /// The current cluster view. A standalone node is its only member.
@@ -198,6 +200,8 @@ impl Node {
             shrunk_writes: Arc::default(),
             flushes: Flushes::new(map.cores()),
             transaction_gate: TransactionGate::default(),
+            slow_commands: Arc::default(),
+            monitors: Arc::default(),
             audience: NodeSubscriptions::new(map.cores()),
             scripts: Arc::new(KnownScripts::within(config.memory_limit_bytes)),
             databases: Databases::new(map.cores()),

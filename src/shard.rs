@@ -25,6 +25,7 @@ mod delivery;
 pub mod execution;
 mod figures;
 mod housekeeping;
+mod interception;
 mod keyspaces;
 pub mod links;
 pub mod listeners;
@@ -586,6 +587,9 @@ impl<D: Disk> Shard<D> {
         assert!(self.execution.is_carried_out(), "all effects are carried out before the core sleeps");
         // A core that is shutting down may have no next iteration.
         self.links.flush(&mut self.core, more_comes && self.drain == Drain::No);
+        if self.core.interception.is_active {
+            self.step_interception();
+        }
         self.clients.flush(&mut self.core);
         let wakes = &mut self.core.outbox.wakes;
         if !self.routing.mesh.flush(|core| wakes.push(core)) {
@@ -597,7 +601,11 @@ impl<D: Disk> Shard<D> {
     pub fn sleep_at_most(&self) -> Duration {
         let until = |deadline_us: u64| Duration::from_micros(deadline_us.saturating_sub(self.core.now_us()));
         let write_due_us = self.execution.engine().delayed_write_due_us(self.core.now_us());
-        let deadlines = [self.routing.blocked.next_deadline_us(), write_due_us];
+        let deadlines = [
+            self.routing.blocked.next_deadline_us(),
+            write_due_us,
+            self.core.interception.deadline_us(self.core.now_us()),
+        ];
         deadlines.into_iter().flatten().map(until).fold(self.sleep_until_housekeeping(), Duration::min)
     }
 

@@ -20,6 +20,7 @@ use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Completion, Disk, File, OperationId};
 use crate::engine::{Engine, Event, Key};
 use crate::format::record::RecordRef;
+use crate::index::side_table::EXPIRY_MS_MAX;
 use crate::index::{Entry, IndexHash, Place, class_bytes};
 use crate::log::instance::Commit;
 use crate::log::segments::Segments;
@@ -269,10 +270,12 @@ impl<D: Disk> Engine<D> {
             });
         }
         let entry = self.visible(key.partition, IndexHash::of(key.hash), now_ms)?;
+        let expiry = self.keydir.expires_at(key.partition, &entry);
         let needs_record = entry.has_siblings()
+            || expiry == Some(EXPIRY_MS_MAX)
             || self.keydir.is_entry_hidden(key.partition, &entry)
             || self.is_pinned(key.partition, entry.hash);
-        let expires_at_ms = self.keydir.expires_at(key.partition, &entry).filter(|_| !needs_record).unwrap_or(0);
+        let expires_at_ms = expiry.filter(|_| !needs_record).unwrap_or(0);
         let record_bytes = class_bytes(entry.size_class);
         Some(Description { clock: entry.clock, expires_at_ms, record_bytes, needs_record, after: None })
     }

@@ -7,6 +7,7 @@ pub mod client_state;
 pub mod consistency;
 pub(crate) mod failed_setup;
 pub mod messages;
+pub(crate) mod pause;
 pub mod transactions;
 
 use annulus_cluster::base::ids::NodeId;

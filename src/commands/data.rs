@@ -8,6 +8,7 @@ pub mod dynamo;
 pub(crate) mod elements;
 pub mod expiry;
 pub(super) mod float;
+pub(super) mod geo;
 pub(super) mod hash;
 pub(crate) mod hyperloglog;
 pub mod keys;

@@ -4,6 +4,7 @@ pub mod cluster;
 pub mod describe;
 pub mod info;
 pub mod latency;
+pub(crate) mod monitor;
 pub mod sentinel;
 pub mod slowlog;
 
@@ -70,6 +71,7 @@ pub fn config_set_part<D: Disk>(part: &mut CorePart<'_, D>, args: Args<'_>) {
                 part.node.users.note_requirepass_change();
             }
             *part.runtime = changed;
+            part.node.users.log().entries_max = part.runtime.acl_log_entries_max as usize;
             part.slowlog.set_entries_max(part.runtime.slowlog_entries_max as usize);
             ok(part.out);
         }

@@ -1,5 +1,5 @@
-//! Every command of Redis 7.2, one row each: served, or refused with the reason and what to use instead; and our own,
-//! whose names begin with `dyn.`.
+//! Every command of Redis 8.8 and Valkey 9.1, one row each: served, or refused with the reason and what to use instead;
+//! and our own, whose names begin with `dyn.`.
 //!
 //! The row of a data command is its only declaration, and stands beside its handler in the file of its family. The code
 //! of other commands matches on [`Command`]. The rows are constants; nothing is built when a node starts.
@@ -26,6 +26,7 @@ pub mod refusals;
 mod server;
 #[cfg(test)]
 mod tests;
+mod unsupported;
 
 use super::several_keys::{KeyPositions, SeveralKeys};
 pub(super) use build::rows;
@@ -38,7 +39,7 @@ pub use readme::{check_readme, manual_tables, markdown};
 pub use refusals::Refusal;
 
 /// The rows by file, in the order in which COMMAND lists them.
-static ROWS: [&[Row]; 27] = [
+static ROWS: &[&[Row]] = &[
     super::strings::ROWS,
     super::changes::ROWS,
     super::keys::ROWS,
@@ -62,10 +63,14 @@ static ROWS: [&[Row]; 27] = [
     collections::STREAM,
     super::bitmap::ROWS,
     super::hyperloglog::ROWS,
-    collections::GEO,
+    super::data::geo::ROWS,
     messaging::MESSAGING,
     messaging::TRANSACTION,
     messaging::SCRIPTING,
+    unsupported::TYPES,
+    unsupported::STRING,
+    unsupported::STREAM,
+    unsupported::SERVER,
 ];
 
 /// A command's declaration, for clients and for routing.
@@ -424,7 +429,7 @@ impl Row {
 
     /// Whether it works on the elements of a collection.
     pub(crate) fn is_on_collection(&self) -> bool {
-        matches!(self.group, Group::List | Group::Set | Group::Hash | Group::SortedSet)
+        matches!(self.group, Group::List | Group::Set | Group::Hash | Group::SortedSet | Group::Geo)
     }
 
     /// The command that runs one key's part of a command on several keys.

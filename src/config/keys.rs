@@ -275,6 +275,7 @@ pub(super) const KEYS: &[Key] = &[
     ),
     key("observability", "slowlog-log-slower-than", "microseconds, -1 = none"),
     key("observability", "slowlog-max-len", "entries, up to 16384"),
+    key("observability", "acllog-max-len", "entries of ACL LOG, up to 4096"),
     key("observability", "latency-tracking", "time every command"),
 ];
 

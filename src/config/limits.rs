@@ -88,8 +88,10 @@ impl ConfigLimits {
     pub const MAXCLIENTS_MAX: u32 = 1_000_000;
     /// Descriptors that a node needs beside its clients' and its cores'.
     pub const DESCRIPTORS_RESERVED: u64 = 256;
-    /// Entries of ACL LOG.
-    pub(crate) const ACL_LOG_ENTRIES: usize = 128;
+    /// Default `acllog-max-len`.
+    pub(crate) const ACL_LOG_ENTRIES: u32 = 128;
+    /// Largest `acllog-max-len`.
+    pub(crate) const ACL_LOG_ENTRIES_MAX: u32 = 4096;
     /// Descriptors of a core: ring, event descriptors, segments of its log, listeners.
     pub const DESCRIPTORS_PER_CORE: u64 = 320;
     /// Descriptors of a partition: its file, and the one that a compaction replaces it by.

@@ -102,6 +102,7 @@ fn value(config: &Config, key: &str) -> String {
         "shutdown-timeout" => parse::format_duration(config.shutdown_timeout),
         "log-level" => runtime.log_level.name().to_owned(),
         "slowlog-log-slower-than" => runtime.slowlog_slower_than_us.to_string(),
+        "acllog-max-len" => runtime.acl_log_entries_max.to_string(),
         "slowlog-max-len" => runtime.slowlog_entries_max.to_string(),
         "latency-tracking" => runtime.latency_tracking.to_string(),
         other if other.starts_with("backup-") => config.backup.value(other).unwrap_or_else(|| "(none)".to_owned()),

@@ -51,6 +51,8 @@ pub struct RuntimeConfig {
     pub slowlog_slower_than_us: i64,
     /// Entries of the slow log.
     pub slowlog_entries_max: u32,
+    /// `acllog-max-len`.
+    pub(crate) acl_log_entries_max: u32,
     /// Latency of every command is measured.
     pub latency_tracking: bool,
     /// The lowest severity that is logged.
@@ -186,6 +188,7 @@ impl Default for RuntimeConfig {
             script_ms_max: Limits::SCRIPT_MS,
             slowlog_slower_than_us: Limits::SLOWLOG_US,
             slowlog_entries_max: Limits::SLOWLOG_ENTRIES,
+            acl_log_entries_max: Limits::ACL_LOG_ENTRIES,
             latency_tracking: true,
             log_level: LogLevel::Info,
         }
@@ -228,6 +231,7 @@ impl RuntimeConfig {
                 .get("slowlog-log-slower-than", parse::integer)?
                 .unwrap_or(default.slowlog_slower_than_us),
             slowlog_entries_max: sources.get("slowlog-max-len", parse::count)?.unwrap_or(default.slowlog_entries_max),
+            acl_log_entries_max: sources.get("acllog-max-len", parse::count)?.unwrap_or(default.acl_log_entries_max),
             latency_tracking: sources.get("latency-tracking", parse::boolean)?.unwrap_or(default.latency_tracking),
             log_level: sources.get("log-level", parse::log_level)?.unwrap_or(default.log_level),
         })
@@ -246,6 +250,7 @@ impl RuntimeConfig {
         within("page-size", self.page_bytes, Limits::PAGE_BYTES_MIN, Limits::PAGE_BYTES_MAX)?;
         within("busy-reply-threshold", self.script_ms_max.into(), 1, Limits::SCRIPT_MS_MAX.into())?;
         within("slowlog-max-len", self.slowlog_entries_max.into(), 0, Limits::SLOWLOG_ENTRIES_MAX.into())?;
+        within("acllog-max-len", self.acl_log_entries_max.into(), 0, Limits::ACL_LOG_ENTRIES_MAX.into())?;
         if self.slowlog_slower_than_us < -1 {
             return Err(("slowlog-log-slower-than", "microseconds, or -1 for none".to_owned()));
         }

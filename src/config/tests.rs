@@ -85,6 +85,7 @@ subscriber-output-buffer-limit = "64mb 16mb 5"
 shutdown-timeout = "3s"
 slowlog-log-slower-than = -1
 slowlog-max-len = 7
+acllog-max-len = 9
 busy-reply-threshold = 20
 latency-tracking = "no"
 relaxed-commands = true

@@ -4,6 +4,7 @@ pub mod admin_request;
 pub(crate) mod backups;
 pub mod control_inbox;
 pub mod flushes;
+pub(crate) mod monitors;
 pub(crate) mod page_budget;
 pub mod scripts;
 pub(crate) mod startup;

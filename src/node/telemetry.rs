@@ -12,4 +12,5 @@ pub(crate) mod load_history;
 pub mod logging;
 pub mod metrics;
 pub(crate) mod ordered_indexes;
+pub(crate) mod slow_commands;
 pub(crate) mod slow_requests;

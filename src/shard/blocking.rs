@@ -52,6 +52,7 @@ impl<D: Disk> Shard<D> {
             Err(text) => writer::error(&mut reply, text),
         }
         let (core, _, mut way) = self.layers();
+        super::core_part::count_part(core, request, to, &reply);
         way.reply(core, to, &reply);
     }
 

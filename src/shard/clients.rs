@@ -9,6 +9,7 @@
 
 pub(crate) mod fair_queue;
 pub mod input;
+mod interception;
 pub mod pending_acks;
 pub mod replies;
 pub mod session;
@@ -19,6 +20,7 @@ pub(crate) mod timing;
 #[doc(hidden)]
 pub use crate::compat::in_clients::*;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use annulus_net::limits::Limits as RespLimits;
@@ -50,6 +52,8 @@ pub struct Clients {
     pub(super) waiting: FairQueue,
     /// Sessions whose next command publishes, and waits for flow control.
     publishers: Vec<u32>,
+    /// Sessions that wait for the end of CLIENT PAUSE.
+    pub(super) paused: BTreeSet<u32>,
     /// Subscribers that have much to read.
     lagging: Vec<u32>,
     /// This iteration sends to a lagging subscriber.
@@ -223,6 +227,11 @@ impl Clients {
                 self.publishers.retain(|other| *other != index);
                 self.publishers.extend((blocked == Blocked::Window).then_some(index));
             }
+            if blocked == Blocked::Paused {
+                self.paused.insert(index);
+            } else if session.blocked == Blocked::Paused {
+                self.paused.remove(&index);
+            }
             session.blocked = blocked;
             self.pace_receiving(core, index);
         } else if std::mem::take(&mut session.paused) {
@@ -285,7 +294,7 @@ impl Clients {
                 session.blocked = session.requester.why_blocked();
                 self.ready.extend((session.blocked == Blocked::No).then_some(index));
             }
-            Blocked::No | Blocked::Busy | Blocked::Window => {}
+            Blocked::No | Blocked::Busy | Blocked::Window | Blocked::Paused => {}
         }
     }
 
@@ -372,6 +381,7 @@ impl Clients {
         }
         core.forget_subscriptions((index, &mut session.requester.client));
         self.waiting.remove(index);
+        self.paused.remove(&index);
         for list in [&mut self.publishers, &mut self.lagging] {
             list.retain(|other| *other != index);
         }
@@ -506,8 +516,11 @@ impl Clients {
         self.output_bytes = 0;
         for (index, session) in self.sessions.iter_mut() {
             let client = &session.requester.client;
-            // A subscriber may be silent for ever.
-            let may_idle = timeout_ms == 0 || client.subscriptions.is_some();
+            // A subscriber or a monitor may be silent for ever.
+            let may_idle = timeout_ms == 0
+                || client.subscriptions.is_some()
+                || client.is_monitor
+                || session.blocked == Blocked::Paused;
             if !may_idle && session.is_drained() && now.saturating_sub(client.last_ms) > timeout_ms {
                 idle.push(index);
             } else if cut_off_ms.is_some_and(|since_ms| client.connected_ms < since_ms)
@@ -538,5 +551,5 @@ fn input_bytes_max(core: &Core) -> usize {
 
 /// The output buffer limit of a client.
 fn output_limit(core: &Core, client: &ClientState) -> OutputLimit {
-    core.runtime.output_limit_of(client.subscriptions.is_some())
+    core.runtime.output_limit_of(client.subscriptions.is_some() || client.is_monitor)
 }

@@ -37,6 +37,7 @@ use crate::node::view::cluster_view::ClusterView;
 use crate::node::view::coverage::OwnCoverage;
 use crate::peers::DialRequest;
 use crate::shard::clients::timing::Completed;
+use crate::shard::interception::Interception;
 use crate::shard::listeners::Listeners;
 use crate::shard::tracer::Tracer;
 
@@ -217,6 +218,7 @@ pub struct Core {
     /// The users of this core's clients.
     pub(crate) users: UserCache,
     pub(super) tracer: Tracer,
+    pub(super) interception: Interception,
     slow_threshold: SlowThreshold,
     /// The stopwatch's reading when this iteration began.
     pub(super) iteration_began_ns: u64,
@@ -246,7 +248,7 @@ fn family_of(row: &Row, command: Command) -> Family {
         (Group::Pubsub, _) => Family::Message,
         (_, Command::Exec) => Family::Write,
         _ if row.writes() => Family::Write,
-        (Group::String | Group::Bitmap | Group::Hyperloglog, _) => Family::Read,
+        (Group::String | Group::Bitmap | Group::Hyperloglog | Group::Geo, _) => Family::Read,
         (Group::List | Group::Set | Group::Hash | Group::SortedSet, _) => Family::Read,
         _ => Family::Key,
     }
@@ -260,6 +262,7 @@ pub(super) fn quarter_of_memory(node: &Node) -> usize {
 pub(super) fn new_interpreter(node: &Node, time_max_ms: u32) -> Scripts {
     Scripts::new(Arc::clone(&node.scripts), time_max_ms)
         .with_memory_limit(quarter_of_memory(node))
+        .with_monitors(Arc::clone(&node.monitors))
         .with_users(UserCache::new(Arc::clone(&node.users)))
 }
 
@@ -315,7 +318,8 @@ impl Core {
     pub fn new(node: Arc<Node>, number: u16, stopwatch: SteadyClock) -> Self {
         assert!(number < node.map.cores(), "a core has a number below the node's number of cores");
         let runtime = node.config.runtime.clone();
-        let mut slowlog = SlowLog::new(number, node.map.cores());
+        node.users.log().entries_max = runtime.acl_log_entries_max as usize;
+        let mut slowlog = SlowLog::new(number, node.map.cores()).sharing(Arc::clone(&node.slow_commands));
         slowlog.set_entries_max(runtime.slowlog_entries_max as usize);
         Self {
             number,
@@ -345,6 +349,7 @@ impl Core {
             collections: CollectionState::default(),
             users: UserCache::new(Arc::clone(&node.users)),
             tracer: Tracer::new(number),
+            interception: Interception::default(),
             slow_threshold: SlowThreshold::default(),
             iteration_began_ns: 0,
             stopwatch,

@@ -2,6 +2,7 @@
 
 use annulus_engine::Disk;
 
+use super::core::Core;
 use super::execution::Answers;
 use super::execution::request::{Reply, ReplyTo, Request};
 use super::{Shard, figures};
@@ -20,6 +21,14 @@ fn tells_facts(command: Command) -> bool {
 /// Whether a command is about the core's clients.
 fn is_about_clients(command: Command) -> bool {
     matches!(command, Command::ClientList | Command::ClientKill)
+}
+
+/// Counts a command once: at its part on the client's core.
+pub(super) fn count_part(core: &mut Core, request: &Request<'_>, to: ReplyTo, reply: &[u8]) {
+    match to {
+        ReplyTo::Core { .. } => core.start_timing(),
+        _ => core.count_call(request.row, request.args, reply),
+    }
 }
 
 impl<D: Disk> Shard<D> {
@@ -63,8 +72,8 @@ impl<D: Disk> Shard<D> {
         if command == Command::DbSize {
             execution.discount_intents(core, request, &mut reply);
         }
-        core.note_failure(command, &reply);
-        core.time_command(command, request.args);
+        core.change_interception(command, request.args);
+        count_part(core, request, to, &reply);
         core.scripts.time_max_ms = core.runtime.script_ms_max;
         if core.runtime.log_level != level_before {
             core.outbox.log_level = Some(core.runtime.log_level);

@@ -74,8 +74,10 @@ impl Core {
         }
     }
 
-    /// Ends all subscriptions of a client that disconnects or is reset.
+    /// Ends all subscriptions and the MONITOR of a client that disconnects or is reset.
     pub fn forget_subscriptions(&mut self, (index, client): (u32, &mut ClientState)) {
+        self.end_script_trace(index, client);
+        self.set_monitor(index, client, false);
         for kind in Kind::ALL {
             messages::names(client, kind).iter().for_each(|name| self.unsubscribe((index, client), kind, name));
         }

@@ -21,6 +21,7 @@ pub(crate) mod flow_control;
 pub mod flushdb;
 pub mod forwarded;
 pub mod gather;
+mod interception;
 mod labels;
 mod listing;
 mod loading;

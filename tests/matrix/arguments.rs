@@ -19,7 +19,7 @@ const LONG_BYTES: usize = 1 << 16;
 
 /// Commands that end or change the connection, the node or its files on purpose, or wait without limit.
 const SPARED: &str = "shutdown quit reset hello auth multi exec discard flushall flushdb wait dyn.admin dyn.consistency \
-    client|kill client|reply client|pause config|set acl|setuser acl|deluser";
+    monitor client|kill client|reply client|pause config|set acl|setuser acl|deluser";
 
 fn extreme(random: &mut Random) -> Vec<u8> {
     let all: Vec<&str> = EXTREMES.split(' ').collect();

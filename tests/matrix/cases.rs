@@ -25,6 +25,8 @@ pub(crate) enum Check {
     NullIfAbsent,
     /// A causal context, and the effect of this command of Redis.
     WithContext(&'static str),
+    /// Valkey's DELIFEQ is DELEX with IFEQ in Redis.
+    DeleteIfEqual,
     /// No element is lost.
     Salvage,
 }
@@ -107,6 +109,11 @@ pub(crate) static CASES: &[Case] = &[
     linear("MSETNX @none $new @none-too text"),
     linear("MSETNX @none $new"),
     linear("SETNX @none $new"),
+    linear("MSETEX 2 @string $new @none text KEEPTTL"),
+    linear("SET @string $new IFNE text"),
+    linear("DELEX @string IFNE text"),
+    logarithmic("DELEX @hash"),
+    logarithmic("DELIFEQ @number $count").check(DeleteIfEqual),
     logarithmic("STRLEN @string"),
     linear("GETRANGE @string 1 -2"),
     logarithmic("SUBSTR @string -5 -1"),
@@ -129,6 +136,7 @@ pub(crate) static CASES: &[Case] = &[
     logarithmic("BITFIELD_RO @string GET u8 16"),
     linear("BITOP XOR @none @string @small-string"),
     linear("BITOP NOT @string @string"),
+    linear("BITOP ONE @none @small-string @string"),
     linear("PFADD @sketch $news"),
     logarithmic("PFCOUNT @sketch"),
     logarithmic("PFCOUNT @small-sketch @sketch"),
@@ -284,6 +292,18 @@ pub(crate) static CASES: &[Case] = &[
     linear("ZDIFF 2 @zset @small-zset"),
     logarithmic("ZDIFFSTORE @small-zset 2 @small-zset @zset"),
     linear("ZDIFFSTORE @small-zset 2 @zset @small-zset"),
+    // Geospatial indexes. The scores of `@zset` are positions in the south-west corner of the map.
+    logarithmic("GEOADD @zset 13.5 38.25 $new"),
+    logarithmic("GEOPOS @lex $old absent"),
+    linear("GEOHASH @zset absent $olds"),
+    logarithmic("GEODIST @zset $old $old km"),
+    linear("GEOSEARCH @zset FROMMEMBER $old BYBOX 100 100 km WITHHASH"),
+    logarithmic("GEOSEARCH @zset FROMLONLAT 13 38 BYRADIUS 100 km"),
+    linear("GEOSEARCHSTORE @none @zset FROMMEMBER $old BYRADIUS 100 km"),
+    linear("GEORADIUS @zset -180 -85 100 km STORE @zset"),
+    linear("GEORADIUS_RO @zset -180 -85 100 km COUNT 3 ANY"),
+    linear("GEORADIUSBYMEMBER @zset $old 3 m STORE @small-set"),
+    linear("GEORADIUSBYMEMBER_RO @zset $old 3 m").check(Unordered(1)),
     // Scripts
     logarithmic("EVAL $script 1 @list RPUSH $new"),
     linear("EVAL_RO $script 1 @list LRANGE 0 -1"),

@@ -38,7 +38,7 @@ pub(crate) fn is_at_limit(cell: &Cell, shape: Shape, command: &Command, reply: &
         return shape.bytes() * Shape::SMALL.bytes() > 1 << 25;
     }
     let sent_bytes: usize = command.iter().map(|argument| argument.len() + 16).sum();
-    let copies = if cell.case.row().group == Group::SortedSet { 2 } else { 1 };
+    let copies = if matches!(cell.case.row().group, Group::SortedSet | Group::Geo) { 2 } else { 1 };
     let bytes_max = cell.settings.argument_bytes();
     let limits = [
         ("OOM command not allowed", cell.condition == Condition::Full),

@@ -40,6 +40,7 @@ impl Oracle<'_> {
         let is_present = self.fixture.shape.count > 0;
         match self.cell.case.check {
             Check::Equal => same(ours, &self.run_on_redis(command)?),
+            Check::DeleteIfEqual => same(ours, &self.run_on_redis(&command!["DELEX", key, "IFEQ", command[2]])?),
             Check::Salvage if !is_present => require(is_error(ours, "no such key"), ours),
             _ if ours.error().is_some() => require(false, ours),
             Check::Unordered(width) => same(&sorted(ours.clone(), width), &sorted(self.run_on_redis(command)?, width)),

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use support::conversation::{Conversation, Server, matches_pattern};
 use support::directory::Directory;
-use support::figures::fields;
 use support::mirror::Mirror;
 use support::node::{Node, Options};
 use support::resp::{Client, Reply};
@@ -68,9 +67,9 @@ fn names(reply: &Reply) -> BTreeSet<String> {
     reply.items().iter().map(|name| String::from_utf8_lossy(name.bytes()).into_owned()).collect()
 }
 
-/// Whether no Redis server has a command: SENTINEL is another program's.
+/// Whether no Redis server has a command: SENTINEL is another program's, and two are Valkey's.
 fn is_own(name: &str) -> bool {
-    name.starts_with("dyn.") || name.starts_with("sentinel")
+    name.starts_with("dyn.") || name.starts_with("sentinel") || matches!(name, "delifeq" | "script|show")
 }
 
 /// What ends the conversation, blocks, or changes what comes after.
@@ -90,19 +89,27 @@ const NOT_ASKED: [&str; 13] = [
     "debug",
 ];
 
-/// Whether the command came after Redis 7.2, whose version a node announces, or belongs to a module.
-fn is_later_addition(redis: &mut Client, name: &str) -> bool {
-    let docs = fields(&redis.words(&format!("COMMAND DOCS {name}")).items()[1]);
-    if docs["group"].bytes() == b"module" {
-        return true;
+#[test]
+fn every_command_of_redis_and_valkey_is_served_or_refused_by_name() {
+    let directory = Directory::new("commands-refused");
+    let node = Options::new(&directory.path().join("annulus")).start();
+    let mut ours = node.client();
+    let served = names(&ours.words("COMMAND LIST"));
+    for program in ["redis-server", "valkey-server"] {
+        let Some(mirror) = Mirror::start_program(program, &directory) else { return };
+        let all = names(&Client::connect(mirror.port).words("COMMAND LIST"));
+        assert!(all.len() > 400, "{program} has {} commands", all.len());
+        for name in all.difference(&served) {
+            let title = name.replace('|', " ").to_uppercase();
+            let reply = ours.words(&title).to_string();
+            assert!(matches_pattern(&format!("-ERR {title} is not served by Annulus: *; *"), &reply), "{reply}");
+        }
     }
-    let since = String::from_utf8_lossy(docs["since"].bytes());
-    since.split('.').take(2).map(|part| part.parse::<u32>().expect("a version")).gt([7, 2])
 }
 
-/// Every command of Redis 7.2 is served or refused with a reason: none is unknown; and arity errors are Redis's.
+/// Redis knows every served command, and its arity errors are ours.
 #[test]
-fn every_redis_command_is_known() {
+fn arity_errors_agree_with_redis() {
     let Some((_directory, node, mirror)) = both("commands-all") else {
         return;
     };
@@ -112,21 +119,12 @@ fn every_redis_command_is_known() {
     assert!(all.len() > 200 && served.len() > 50, "{} and {}", all.len(), served.len());
     let mut wrong = Vec::new();
     let asked = |name: &&String| !NOT_ASKED.contains(&name.split('|').next().unwrap_or_default());
-    for name in all.iter().filter(asked) {
-        if !served.contains(name) && is_later_addition(&mut theirs, name) {
-            continue;
-        }
+    for name in all.intersection(&served).filter(asked) {
         // A subcommand is listed as `config|get`.
         let words: Vec<&[u8]> = name.split('|').map(str::as_bytes).collect();
         let (found, expected) = (ours.command(&words), theirs.command(&words));
         let text = found.to_string();
-        if text.contains("unknown command") {
-            wrong.push(format!("{name}: {text}"));
-        } else if !served.contains(name) {
-            if !matches_pattern("-ERR * is not served by Annulus: *; *", &text) && found != expected {
-                wrong.push(format!("{name} is neither listed nor refused: {text}"));
-            }
-        } else if expected.error().is_some_and(|error| error.contains("number of arguments")) && found != expected {
+        if expected.error().is_some_and(|error| error.contains("number of arguments")) && found != expected {
             wrong.push(format!("{name}: {text}\n  Redis: {expected}"));
         }
     }

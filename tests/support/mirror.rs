@@ -17,7 +17,12 @@ pub struct Mirror {
 impl Mirror {
     /// Starts the pinned version. Reports the test as skipped, and returns `None`, if that cannot be had.
     pub fn start(directory: &Directory) -> Option<Mirror> {
-        let program = conda_program("redis-server", "redis-server")?;
+        Self::start_program("redis-server", directory)
+    }
+
+    /// The same for `redis-server` or `valkey-server`.
+    pub fn start_program(name: &str, directory: &Directory) -> Option<Mirror> {
+        let program = conda_program(name, name)?;
         let port = free_ports();
         let mut command = Command::new(program);
         command
@@ -25,7 +30,7 @@ impl Mirror {
             .arg("--dir")
             .arg(directory.path())
             .stdout(Stdio::null());
-        let mirror = Mirror { _process: or_panic(Process::spawn(&mut command, "redis-server")), port };
+        let mirror = Mirror { _process: or_panic(Process::spawn(&mut command, name)), port };
         wait_until("redis-server to serve", || {
             Client::try_connect(port).is_ok_and(|mut client| client.try_command(&[b"PING"]).is_ok())
         });

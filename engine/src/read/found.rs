@@ -94,8 +94,8 @@ pub struct Description {
     pub expires_at_ms: u64,
     /// Bytes of its record, rounded up by at most 6.25 % and 256.
     pub record_bytes: usize,
-    /// The key has siblings, an empty collection or a pinned version such as an intent. Only the record shows whether a
-    /// value is visible, and when it expires.
+    /// The key has siblings, an empty collection, a pinned version such as an intent, or an expiry that the index
+    /// has clamped. Only the record shows whether a value is visible, and when it expires.
     pub needs_record: bool,
     /// The write that this depends on, while it is not durable.
     pub after: Option<Commit>,

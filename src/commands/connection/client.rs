@@ -172,7 +172,8 @@ impl Filter {
                 b"TYPE" => filter.take_type(value)?,
                 b"USER" => filter.user = Some(value.to_vec()),
                 b"MAXAGE" => {
-                    filter.age_s = Some(positive().ok_or("ERR maxage is not an integer or out of range")?);
+                    parse_integer(value).ok_or("ERR maxage is not an integer or out of range")?;
+                    filter.age_s = Some(positive().ok_or("ERR maxage should be greater than 0")?);
                 }
                 b"SKIPME" if value.eq_ignore_ascii_case(b"yes") => filter.not_id = own_id,
                 b"SKIPME" if value.eq_ignore_ascii_case(b"no") => filter.not_id = None,
@@ -280,6 +281,7 @@ fn describe(client: &ClientState, buffers: &Buffers, now_ms: u64, text: &mut Str
     let multi = queued.map_or(-1, |queued| queued.len().cast_signed());
     let multi_bytes = client.transaction.as_ref().map_or(0, |transaction| transaction.share.bytes());
     let marks = [
+        (client.is_monitor, 'O'),
         (queued.is_some(), 'x'),
         (client.is_blocked, 'b'),
         (is_subscriber, 'P'),

@@ -66,6 +66,10 @@ pub struct ClientState {
     pub has_written: bool,
     /// It waits in a blocking pop.
     pub(crate) is_blocked: bool,
+    /// `MONITOR`. Only the core changes it.
+    pub(crate) is_monitor: bool,
+    /// The number of its last command that was shown to the monitors.
+    pub(crate) last_monitored: u64,
     /// The weakest guarantee of its earlier writes, if below the current quorums.
     pub promised: Promised,
     /// `AUTH` was given or is not needed.
@@ -133,6 +137,8 @@ impl ClientState {
             order: None,
             has_written: false,
             is_blocked: false,
+            is_monitor: false,
+            last_monitored: 0,
             promised: Promised::default(),
             authenticated,
             user: None,

@@ -6,6 +6,7 @@ mod search;
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::changes::padded;
 use crate::commands::data::parse_integer;
+use crate::commands::draft::Computed;
 use crate::commands::several_keys::{self, KeyLayout::Fixed, KeyUsage::Combine};
 use crate::commands::table::Access::{Exact, Read};
 use crate::commands::table::access::{ACCESS, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
@@ -37,7 +38,8 @@ pub(crate) static ROWS: &[Row] = rows! { Bitmap:
             "O(N) for N fields", "Reads integers of any width within a value.")
         .access(RO | ACCESS);
     "bitop" -4 (2 -1 1) [WRITE DENYOOM] "2.6.0"
-        => data(bitop, Exact, "<AND | OR | XOR | NOT> destkey key [key ...]", "O(N) for N bytes of the values",
+        => data(bitop, Exact, "<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...]",
+            "O(N) for N bytes of the values",
             "Stores the result of a bitwise operation on values, and returns its length.")
         .access(OW | UPDATE).several(Combine, Fixed);
     "bitpos" -3 (1 1 1) [READONLY] "2.8.7"
@@ -78,19 +80,82 @@ fn checked_offset(offset: Option<i64>, value_bytes_max: usize) -> Result<usize, 
     Ok(offset.filter(|offset| offset / 8 < value_bytes_max).ok_or(BAD_OFFSET)?)
 }
 
+/// An operation of BITOP.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BitOperation {
+    And,
+    Or,
+    Xor,
+    Not,
+    /// The bits of the first source that no other has.
+    Diff,
+    /// The bits of the other sources that the first lacks.
+    Diff1,
+    /// The bits of the first source that another has too.
+    AndOr,
+    /// The bits that exactly one source has.
+    One,
+}
+
+impl BitOperation {
+    pub(crate) fn parse(name: &[u8], source_count: usize) -> Result<Self, Stop> {
+        Ok(match name.to_ascii_uppercase().as_slice() {
+            b"NOT" if source_count != 1 => return Err("ERR BITOP NOT must be called with a single source key.".into()),
+            name @ (b"DIFF" | b"DIFF1" | b"ANDOR") if source_count < 2 => {
+                let name = name.escape_ascii();
+                return Err(format!("ERR BITOP {name} must be called with at least two source keys.").into());
+            }
+            b"AND" => Self::And,
+            b"OR" => Self::Or,
+            b"XOR" => Self::Xor,
+            b"NOT" => Self::Not,
+            b"DIFF" => Self::Diff,
+            b"DIFF1" => Self::Diff1,
+            b"ANDOR" => Self::AndOr,
+            b"ONE" => Self::One,
+            _ => return Err(SYNTAX_ERROR.into()),
+        })
+    }
+
+    /// The result has the length of the longest source.
+    pub(crate) fn apply(self, sources: &[&[u8]]) -> Computed {
+        let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
+        let (mut result, others) = (padded(sources[0], length), &sources[1..]);
+        match self {
+            Self::And => {
+                result[sources.iter().map(|source| source.len()).min().unwrap_or(0)..].fill(0);
+                fold(&mut result, others, |byte, other| byte & other);
+            }
+            Self::Or => fold(&mut result, others, |byte, other| byte | other),
+            Self::Xor => fold(&mut result, others, |byte, other| byte ^ other),
+            Self::Not => fold(&mut result, sources, |_, byte| !byte),
+            Self::Diff => fold(&mut result, others, |byte, other| byte & !other),
+            Self::Diff1 => fold(&mut result, &[&Self::Or.apply(sources)], |first, any| any & !first),
+            Self::AndOr => fold(&mut result, &[&Self::Diff.apply(sources)], |first, only_first| first & !only_first),
+            Self::One => {
+                let mut seen = result.to_vec();
+                for source in others {
+                    for ((once, seen), byte) in result.iter_mut().zip(&mut seen).zip(*source) {
+                        *once = *once & !byte | byte & !*seen;
+                        *seen |= byte;
+                    }
+                }
+            }
+        }
+        result
+    }
+}
+
+fn fold(result: &mut [u8], sources: &[&[u8]], combine: impl Fn(u8, u8) -> u8) {
+    for source in sources {
+        for (byte, other) in result.iter_mut().zip(*source) {
+            *byte = combine(*byte, *other);
+        }
+    }
+}
+
 fn bitop(call: &mut Call<'_>) -> Result<(), Stop> {
-    let source_count = call.args.len() - 3;
-    let combine: fn(&mut [u8], &[u8]) = match call.args[1].to_ascii_uppercase().as_slice() {
-        b"AND" => |result, source| {
-            result[source.len()..].fill(0);
-            result.iter_mut().zip(source).for_each(|(byte, other)| *byte &= other);
-        },
-        b"OR" => |result, source| result.iter_mut().zip(source).for_each(|(byte, other)| *byte |= other),
-        b"XOR" => |result, source| result.iter_mut().zip(source).for_each(|(byte, other)| *byte ^= other),
-        b"NOT" if source_count == 1 => |result, _| result.iter_mut().for_each(|byte| *byte = !*byte),
-        b"NOT" => return Err("ERR BITOP NOT must be called with a single source key.".into()),
-        _ => return Err(SYNTAX_ERROR.into()),
-    };
+    let operation = BitOperation::parse(call.args[1], call.args.len() - 3)?;
     let stored = several_keys::inputs::read(&mut call.key, call.others, &call.args[3..])?;
     let sources = stored.into_iter().map(|input| input.string().map(Option::unwrap_or_default));
     let sources = sources.collect::<Result<Vec<_>, _>>()?;
@@ -98,10 +163,7 @@ fn bitop(call: &mut Call<'_>) -> Result<(), Stop> {
     if length > call.scope.value_bytes_max {
         return Err(TOO_LONG.into());
     }
-    let mut result = padded(sources[0], length);
-    // NOT applies to its only source. The other operations fold the remaining sources into the first.
-    let is_unary = call.args[1].eq_ignore_ascii_case(b"NOT");
-    sources[usize::from(!is_unary)..].iter().for_each(|source| combine(&mut result, source));
+    let result = operation.apply(&sources);
     match length {
         0 => call.key.delete(),
         _ => call.key.set_to_string(result),

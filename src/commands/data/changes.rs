@@ -66,10 +66,14 @@ fn add(call: &mut Call<'_>, increment: i64) -> Result<(), Stop> {
 }
 
 fn incrbyfloat(call: &mut Call<'_>) -> Result<(), Stop> {
-    let increment = Decimal::parse(call.args[2]).ok_or(NOT_A_FLOAT)?;
+    let overflow = "ERR increment would produce NaN or Infinity";
+    let is_infinite = |text: &[u8]| super::float::parse(text).is_some_and(f64::is_infinite);
+    let parse =
+        |text: &[u8]| Decimal::parse(text).ok_or_else(|| if is_infinite(text) { overflow } else { NOT_A_FLOAT });
+    let increment = parse(call.args[2])?;
     call.key.update(|old| {
-        let old = old.map_or(Some(Decimal::ZERO), Decimal::parse).ok_or(NOT_A_FLOAT)?;
-        let sum = old.plus(increment).ok_or("ERR increment would produce NaN or Infinity")?.to_string();
+        let old = old.map_or(Ok(Decimal::ZERO), parse)?;
+        let sum = old.plus(increment).ok_or(overflow)?.to_string();
         call.reply.bulk(sum.as_bytes())?;
         Ok(Computed::from_slice(sum.as_bytes()))
     })

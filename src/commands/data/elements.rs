@@ -276,20 +276,29 @@ pub(crate) fn write_pair(reply: &mut ReplyWriter<'_>, element: Element<'_>, valu
 pub(crate) fn scan(
     call: &mut Call<'_>,
     of_type: CollectionType,
-    write_value: Option<WriteElement>,
+    mut write_value: Option<WriteElement>,
 ) -> Result<(), Stop> {
     let cursor: u64 =
         std::str::from_utf8(call.args[2]).ok().and_then(|text| text.parse().ok()).ok_or("ERR invalid cursor")?;
     let collection = call.key.collection(of_type)?;
     let (mut pattern, mut count) = (None, 10);
     // As in Redis, the options of a missing key are not checked.
-    for option in call.args[3..].chunks(2).filter(|_| !collection.is_empty()) {
-        match option {
-            [name, text] if is(name, "MATCH") => pattern = Some(*text),
-            [name, text] if is(name, "COUNT") => {
+    let mut options = call.args[3..].iter().filter(|_| !collection.is_empty());
+    while let Some(option) = options.next() {
+        match option.to_ascii_uppercase().as_slice() {
+            b"MATCH" => pattern = Some(*options.next().ok_or(SYNTAX_ERROR)?),
+            b"COUNT" => {
+                let text = options.next().ok_or(SYNTAX_ERROR)?;
                 parse_integer(text).ok_or(crate::commands::call::NOT_AN_INTEGER)?;
                 count = at_least(1, text, SYNTAX_ERROR)?;
             }
+            b"NOVALUES" if call.row.name != "hscan" => {
+                return Err("ERR NOVALUES option can only be used in HSCAN".into());
+            }
+            b"NOSCORES" if call.row.name != "zscan" => {
+                return Err("ERR NOSCORES option can only be used in ZSCAN".into());
+            }
+            b"NOVALUES" | b"NOSCORES" => write_value = None,
             _ => return Err(SYNTAX_ERROR.into()),
         }
     }

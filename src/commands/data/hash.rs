@@ -68,7 +68,7 @@ pub(crate) static ROWS: &[Row] = rows! { Hash:
         => data(hrandfield, Read, "key [count [WITHVALUES]]", SEARCH, "Returns random fields.")
         .access(RO | ACCESS).tips(RANDOM);
     "hscan" -3 (1 1 1) [READONLY] "2.8.0"
-        => data(hscan, Read, "key cursor [MATCH pattern] [COUNT count]", "O(log N + COUNT) for N fields",
+        => data(hscan, Read, "key cursor [MATCH pattern] [COUNT count] [NOVALUES]", "O(log N + COUNT) for N fields",
             "Returns some fields with their values, and the cursor with which to go on.")
         .access(RO | ACCESS).tips(RANDOM);
 };

@@ -23,6 +23,7 @@ use crate::commands::draft::Source;
 use crate::commands::draft_tree::PackedWork;
 use crate::commands::table::{Command, Row};
 use crate::commands::{Args, server, session};
+use crate::node::shared::monitors::MonitorFeed;
 use crate::node::shared::scripts::{Came, KnownScripts};
 use host::{RunState, ScriptKeys};
 
@@ -43,6 +44,7 @@ pub struct Scripts {
     removals: u64,
     /// The users of the clients whose scripts run on this core.
     pub(in crate::commands) users: UserCache,
+    monitors: Arc<MonitorFeed>,
     /// `busy-reply-threshold`.
     pub time_max_ms: u32,
     /// The time that scripts have left in this event-loop iteration. One that needs over half of it is repeated on a
@@ -61,6 +63,7 @@ impl Scripts {
             recent: VecDeque::new(),
             removals: 0,
             users: UserCache::default(),
+            monitors: Arc::default(),
             time_max_ms,
             slice: None,
             pinned: None,
@@ -70,6 +73,11 @@ impl Scripts {
     /// Limits Lua's memory.
     pub(crate) fn with_memory_limit(self, bytes: usize) -> Self {
         Self { interpreter: Interpreter::with_memory_limit(bytes), ..self }
+    }
+
+    /// Lets MONITOR show the calls of scripts.
+    pub(crate) fn with_monitors(self, monitors: Arc<MonitorFeed>) -> Self {
+        Self { monitors, ..self }
     }
 
     /// Lets the scripts of restricted users run.

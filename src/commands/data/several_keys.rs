@@ -14,8 +14,8 @@ pub(crate) mod plan;
 use smallvec::SmallVec;
 
 use crate::commands::call::{Call, NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
-use crate::commands::data::parse_integer;
-use crate::commands::table::Row;
+use crate::commands::data::{geo, parse_integer};
+use crate::commands::table::{Group, Row};
 use crate::commands::transaction::MultiHandler;
 use crate::commands::{Args, sort};
 
@@ -43,7 +43,7 @@ pub(crate) enum ReadPattern {
     Intersection,
     /// The members that the first input has.
     Difference,
-    /// The range of ZRANGESTORE.
+    /// The range of ZRANGESTORE, or the area of a geospatial search.
     Range,
 }
 
@@ -54,6 +54,8 @@ pub(crate) enum KeyLayout {
     Fixed,
     /// At the row's positions, if it has any, and behind the argument with this index, which counts them.
     Counted(u8),
+    /// Behind the first argument, which counts them. Each has a value behind it.
+    CountedPairs,
     /// At the row's position, and behind the option STORE.
     StoreOption,
 }
@@ -92,6 +94,7 @@ impl SeveralKeys {
         match (row.keys, self.layout) {
             (Some(keys), _) => keys.first.into(),
             (None, KeyLayout::Counted(at)) => usize::from(at) + 1,
+            (None, KeyLayout::CountedPairs) => 2,
             (None, _) => unreachable!("{} says where its keys are", row.name),
         }
     }
@@ -105,6 +108,15 @@ impl SeveralKeys {
                 let first = usize::from(at) + 1;
                 positions.extend(first..first + self.count(row, args[first - 1], args.len() - first)?);
             }
+            KeyLayout::CountedPairs => {
+                let count = parse_integer(args[1]).filter(|count| (1..=i32::MAX.into()).contains(count));
+                let end = 2 + 2 * count.ok_or("ERR invalid numkeys value")? as usize;
+                if end > args.len() {
+                    return Err("ERR wrong number of key-value pairs".to_owned());
+                }
+                positions.extend((2..end).step_by(2));
+            }
+            KeyLayout::StoreOption if row.group == Group::Geo => positions.insert_many(0, geo::destination(row, args)),
             KeyLayout::StoreOption => positions.insert_many(0, destination(args)),
         }
         Ok(positions)

@@ -139,7 +139,7 @@ pub(crate) static ROWS: &[Row] = rows! { SortedSet:
             "Returns the rank of a member, by descending score.")
         .access(RO | ACCESS);
     "zscan" -3 (1 1 1) [READONLY] "2.8.0"
-        => data(members::zscan, Read, "key cursor [MATCH pattern] [COUNT count]", "O(log N + COUNT) for N members",
+        => data(members::zscan, Read, "key cursor [MATCH pattern] [COUNT count] [NOSCORES]", "O(log N + COUNT) for N members",
             "Iterates over members and their scores.")
         .access(RO | ACCESS);
     "zscore" 3 (1 1 1) [READONLY FAST] "1.2.0"

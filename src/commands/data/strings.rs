@@ -1,11 +1,13 @@
 //! Strings: values read and written as a whole, and parts of them read.
 
+mod conditional;
 mod lcs;
 mod options;
 
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::expiry::{self, From, Unit};
-use crate::commands::several_keys::{KeyLayout::Fixed, KeyUsage::Atomic, needs_transaction};
+use crate::commands::several_keys::KeyLayout::{CountedPairs, Fixed};
+use crate::commands::several_keys::{KeyUsage::Atomic, needs_transaction};
 use crate::commands::table::Access::{self, Exact, Overwrite, Read};
 use crate::commands::table::Gather::{AllOk, Positions};
 use crate::commands::table::Route::{Gather, Rounds};
@@ -21,12 +23,12 @@ pub(crate) static ROWS: &[Row] = rows! { String:
         => data(get, Read, "key", "O(1)", "Returns the value of a key.")
         .access(RO | ACCESS);
     "set" -3 (1 1 1) [WRITE DENYOOM] "1.0.0"
-        => data(set, Overwrite, "key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
-            PXAT unix-time-milliseconds | KEEPTTL]", "O(1)",
+        => data(set, Overwrite, "key value [NX | XX | IFEQ comparison | IFNE comparison] [GET] [EX seconds | \
+            PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]", "O(1)",
             "Sets the value of a key, whatever it held, and removes or sets its expiry; with NX or XX \
-            only a key that is not there, or is.")
+            only a key that is not there, or is; with IFEQ or IFNE only one that has this value, or has not.")
         .access(RW | ACCESS | UPDATE | VARIABLE_FLAGS)
-        .options(&[(&["NX", "XX", "GET"], Exact), (&["KEEPTTL"], Access::Expiry)]);
+        .options(&[(&["NX", "XX", "GET", "IFEQ", "IFNE"], Exact), (&["KEEPTTL"], Access::Expiry)]);
     "setex" 4 (1 1 1) [WRITE DENYOOM] "2.0.0"
         => data(setex, Overwrite, "key seconds value", "O(1)", "Sets the value of a key and its expiry in seconds.")
         .access(OW | UPDATE).deprecated("2.6.12", "`SET` with the `EX` argument");
@@ -70,6 +72,18 @@ pub(crate) static ROWS: &[Row] = rows! { String:
         => data(setnx, Exact, "key value [key value ...]", "O(N) for N keys",
             "Sets several keys if none of them is there.")
         .access(OW | INSERT).route(Rounds).promise(Promise::NewKeys);
+    "msetex" -4 () [WRITE DENYOOM MOVABLEKEYS] "8.4.0"
+        => data(needs_transaction, Exact, "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
+            EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]", "O(N) for N keys",
+            "Sets several keys and their expiry: all of them, or none.")
+        .access(OW | UPDATE).several(Atomic, CountedPairs).in_transaction(conditional::msetex);
+    "delex" -2 (1 1 1) [WRITE FAST] "8.4.0"
+        => data(conditional::delex, Exact, "key [IFEQ comparison | IFNE comparison]", "O(1)",
+            "Deletes a key; with IFEQ or IFNE only one that has this value, or has not.")
+        .access(RW | DELETE);
+    "delifeq" 3 (1 1 1) [WRITE FAST] "9.0.0"
+        => data(conditional::delifeq, Exact, "key value", "O(1)", "Deletes a key if it has this value.")
+        .access(RW | DELETE);
     "lcs" -3 (1 2 1) [READONLY] "7.0.0"
         => data(needs_transaction, Read, "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]",
             "O(N M) for strings of N and M bytes", "Returns the longest common subsequence of two strings.")
@@ -91,13 +105,9 @@ fn set(call: &mut Call<'_>) -> Result<(), Stop> {
 #[inline(never)]
 fn set_with_options(call: &mut Call<'_>) -> Result<(), Stop> {
     let options = Options::parse(call.args, 3, OptionsOf::Set).map_err(|_| SYNTAX_ERROR)?;
-    let expires_at_ms = match options.expiry {
-        Expiry::Given { argument, unit, from } => Some(expiry_argument(call, argument, unit, from)?),
-        Expiry::Keep => call.key.describe()?.map(|old| old.expires_at_ms),
-        Expiry::Unsaid | Expiry::Persist => None,
-    };
+    let expires_at_ms = new_expiry(call, options.expiry)?;
     let is_allowed = match options.only_if {
-        Some(must_exist) => call.key.describe()?.is_some() == must_exist,
+        Some(condition) => condition.holds(call)?,
         None => true,
     };
     match (options.get, is_allowed) {
@@ -109,6 +119,16 @@ fn set_with_options(call: &mut Call<'_>) -> Result<(), Stop> {
         call.key.set_to_argument(2, expires_at_ms);
     }
     Ok(())
+}
+
+/// The expiry of a key that is set; `None` for the default.
+#[inline(always)]
+fn new_expiry(call: &mut Call<'_>, option: Expiry) -> Result<Option<u64>, Stop> {
+    Ok(match option {
+        Expiry::Given { argument, unit, from } => Some(expiry_argument(call, argument, unit, from)?),
+        Expiry::Keep => call.key.describe()?.map(|old| old.expires_at_ms),
+        Expiry::Unsaid | Expiry::Persist => None,
+    })
 }
 
 fn expiry_argument(call: &Call<'_>, index: usize, unit: Unit, from: From) -> Result<u64, Stop> {

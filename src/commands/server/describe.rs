@@ -85,10 +85,11 @@ fn entry(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
 }
 
 fn key_specification(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
-    // The argument that counts the keys behind it.
+    // The argument that counts the keys behind it, and the step between them.
     let counted = match row.several_keys().map(|several| several.layout) {
-        Some(KeyLayout::Counted(at)) => Some(i64::from(at)),
-        _ => (row.route == table::Route::Script).then_some(2),
+        Some(KeyLayout::Counted(at)) => Some((i64::from(at), 1)),
+        Some(KeyLayout::CountedPairs) => Some((1, 2)),
+        _ => (row.route == table::Route::Script).then_some((2, 1)),
     };
     write::set_header(out, protocol, usize::from(row.keys.is_some()) + usize::from(counted.is_some()));
     let mut write_one = |access: u32, index: i64, kind: &str, fields: &[(&str, i64)]| {
@@ -106,9 +107,9 @@ fn key_specification(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
         let last = if last < 0 { last } else { last - first };
         write_one(row.access, first, "range", &[("lastkey", last), ("keystep", i64::from(keys.step)), ("limit", 0)]);
     }
-    if let Some(index) = counted {
+    if let Some((index, step)) = counted {
         let access = if row.keys.is_some() { access::RO | access::ACCESS } else { row.access };
-        write_one(access, index, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]);
+        write_one(access, index, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", step)]);
     }
 }
 

@@ -119,13 +119,15 @@ fn server(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("uptime_in_seconds", uptime_s);
     lines.add("uptime_in_days", uptime_s / 86_400);
     lines.add("io_threads_active", u8::from(node.map.cores() > 1));
+    lines.add("redis_git_sha1", "00000000");
 }
 
 fn clients(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("connected_clients", context.node.clients());
     lines.add("cluster_connections", 0);
     lines.add("maxclients", context.runtime.maxclients);
-    lines.add("blocked_clients", context.node.metrics.sum(Metric::ClientsBlocked));
+    let metrics = &context.node.metrics;
+    lines.add("blocked_clients", metrics.sum(Metric::ClientsBlocked) + metrics.sum(Metric::ClientsPaused));
     lines.add("tracking_clients", 0);
     lines.add("pubsub_clients", context.node.audience.clients());
 }

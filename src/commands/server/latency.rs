@@ -85,7 +85,12 @@ pub fn write_percentiles(text: &mut String, cores: &[Latency]) {
 
 /// Lines of INFO errorstats.
 pub fn write_error_statistics(text: &mut String, cores: &[Latency]) {
-    for (prefix, count) in errors(cores).filter(|(_, count)| *count > 0) {
+    let mut custom = BTreeMap::new();
+    for (prefix, count) in cores.iter().flat_map(|core| core.custom_errors().clone()) {
+        *custom.entry(prefix).or_default() += count;
+    }
+    let known = errors(cores).filter(|(_, count)| *count > 0).map(|(prefix, count)| (prefix.to_owned(), count));
+    for (prefix, count) in known.chain(custom) {
         write!(text, "errorstat_{prefix}:count={count}\r\n").expect("writing to a string");
     }
 }

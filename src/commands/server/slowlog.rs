@@ -1,20 +1,20 @@
-//! SLOWLOG: each core's log of recent slow commands.
+//! SLOWLOG: the node's log of recent slow commands.
 //!
-//! Only execution time is measured, not waiting time. Ids include the time, so that the entries of all cores can be
-//! merged in order.
+//! Only execution time is measured, not waiting time.
 //!
 //! Invariant: a bounded number of entries with a bounded number of bytes each; passwords are not kept.
 
-use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
 use annulus_object::Database;
 
-use crate::commands::Args;
 use crate::commands::data::parse_integer;
 use crate::commands::session::{Answer, CorePart, SessionCommand};
-use crate::commands::table::Gather;
+use crate::commands::table::{self, flag};
+use crate::commands::{Args, blocking, unit};
+use crate::node::telemetry::slow_commands::{Entry, SlowCommands};
 
 /// Arguments kept of a command, the last of which may tell how many more there were.
 const ARGUMENTS_MAX: usize = 32;
@@ -26,80 +26,79 @@ const ENTRIES_MAX_DEFAULT: usize = 128;
 const GET_COUNT_DEFAULT: i64 = 10;
 const REDACTED: &[u8] = b"(redacted)";
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Entry {
-    id: i64,
-    unix_s: u64,
-    micros: u64,
-    args: Vec<Vec<u8>>,
-}
-
-/// The slow commands of one core.
+/// One core's handle of the slow log.
 #[derive(Debug)]
 pub struct SlowLog {
     core: i64,
     cores: i64,
-    last_id: i64,
     entries_max: usize,
-    /// The newest first.
-    entries: VecDeque<Entry>,
+    shared: Arc<Mutex<SlowCommands>>,
 }
 
 impl SlowLog {
     /// An empty log of one core among `cores`.
     pub fn new(core: u16, cores: u16) -> Self {
         assert!(core < cores);
-        let entries_max = ENTRIES_MAX_DEFAULT;
-        Self { core: core.into(), cores: cores.into(), last_id: -1, entries_max, entries: VecDeque::new() }
+        Self { core: core.into(), cores: cores.into(), entries_max: ENTRIES_MAX_DEFAULT, shared: Arc::default() }
+    }
+
+    /// Lets it use the node's entries.
+    pub(crate) fn sharing(self, shared: Arc<Mutex<SlowCommands>>) -> Self {
+        Self { shared, ..self }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, SlowCommands> {
+        self.shared.lock().expect("a panic ends the process")
     }
 
     /// Sets the capacity, and drops the oldest entries beyond it.
     pub fn set_entries_max(&mut self, entries_max: usize) {
         self.entries_max = entries_max;
-        self.entries.truncate(entries_max);
+        self.lock().entries.truncate(entries_max);
     }
 
     /// Adds a command that was slow.
     #[cold]
     pub fn push(&mut self, now_ms: u64, micros: u64, args: Args<'_>) {
-        if self.entries_max == 0 {
+        if self.entries_max == 0 || is_attempt(args) {
             return;
         }
         let Some(args) = shorten(args) else { return };
-        self.entries.truncate(self.entries_max - 1);
-        let id = self.next_id(now_ms);
-        self.entries.push_front(Entry { id, unix_s: now_ms / 1000, micros, args });
+        let mut log = self.lock();
+        let id = self.next_id(log.last_id, now_ms);
+        log.last_id = id;
+        log.entries.truncate(self.entries_max - 1);
+        log.entries.push_front(Entry { id, unix_s: now_ms / 1000, micros, args });
     }
 
     /// The number of entries.
     pub fn len(&self) -> usize {
-        self.entries.len()
+        self.lock().entries.len()
     }
 
     /// True without entries.
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.lock().entries.is_empty()
     }
 
     /// Removes all entries. Ids are not reset.
     pub fn clear(&mut self) {
-        self.entries.clear();
+        self.lock().entries.clear();
     }
 
-    /// The next id: increasing on this core, roughly time-ordered across cores, and equal to the core's number modulo
-    /// the number of cores.
-    fn next_id(&mut self, now_ms: u64) -> i64 {
+    /// Ids follow the time, so they also grow across a restart. Modulo the number of cores, an id is its core's number.
+    fn next_id(&self, last_id: i64, now_ms: u64) -> i64 {
         let by_time = i64::try_from(now_ms).unwrap_or(0).saturating_mul(self.cores);
-        let least = by_time.max(self.last_id + 1);
-        self.last_id = least + (self.core - least).rem_euclid(self.cores);
-        self.last_id
+        let least = by_time.max(last_id + 1);
+        least + (self.core - least).rem_euclid(self.cores)
     }
 
     /// The newest entries as an array.
     fn write(&self, out: &mut Vec<u8>, count: usize) {
-        let count = count.min(self.entries.len());
+        let log = self.lock();
+        let count = count.min(log.entries.len());
         writer::array_header(out, count);
-        for entry in self.entries.iter().take(count) {
+        for entry in log.entries.iter().take(count) {
             let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
             writer::array_header(out, 6);
             writer::integer(out, entry.id);
@@ -112,6 +111,14 @@ impl SlowLog {
             writer::bulk(out, b"");
         }
     }
+}
+
+/// Whether it is one attempt of a blocking command. That command is logged when it ends.
+fn is_attempt(args: Args<'_>) -> bool {
+    args.len() > unit::FIRST_COMMAND_AT
+        && args[0] == table::unit().name.as_bytes()
+        && (blocking::pop_of_first_attempt(args).is_some()
+            || unit::commands(args).all(|(row, _)| row.has(flag::BLOCKING)))
 }
 
 /// The truncated and redacted arguments; `None` for AUTH and HELLO, which carry passwords.
@@ -155,12 +162,12 @@ fn parse_count(args: Args<'_>) -> Result<i64, &'static str> {
 /// SLOWLOG GET.
 pub fn get(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     match parse_count(args) {
-        Ok(count) => Answer::EveryCore(Gather::Newest(u32::try_from(count).unwrap_or(u32::MAX))),
+        Ok(_) => Answer::ThisCore,
         Err(text) => context.refuse(text),
     }
 }
 
-/// SLOWLOG GET on one core.
+/// SLOWLOG GET on the client's core.
 pub fn get_part<D: Disk>(part: &mut CorePart<'_, D>, args: Args<'_>) {
     let count = parse_count(args).expect("checked before it was sent to the cores");
     // −1 means all.
@@ -179,10 +186,10 @@ mod tests {
     fn ids_are_unique_over_cores_and_follow_time() {
         let mut logs: Vec<SlowLog> = (0..3).map(|core| SlowLog::new(core, 3)).collect();
         let mut ids = Vec::new();
-        for now_ms in [0, 1000, 1000, 1000, 999, 2000] {
+        for now_ms in [1, 1000, 1000, 1000, 999, 2000] {
             for log in &mut logs {
                 log.push(now_ms, 1, &args("GET x"));
-                ids.push(log.last_id);
+                ids.push(log.lock().last_id);
             }
         }
         let newest = &ids[ids.len() - 3..];

@@ -2,7 +2,7 @@
 
 use super::build::rows;
 use super::category::CONNECTION;
-use super::refusals::{LEADERLESS, NODE_FIGURES, OWN_PLACEMENT};
+use super::refusals::{HOT_KEYS, LEADERLESS, NODE_FIGURES, OWN_PLACEMENT};
 use super::{Command::*, Route::*, Row};
 
 const CHANGES_BY_ITSELF: &[&str] = &["nondeterministic_output"];
@@ -104,6 +104,13 @@ static CLUSTER: &[Row] = rows! { Cluster:
     "cluster|saveconfig" 2 () [ADMIN STALE NO_ASYNC_LOADING] "3.0.0" => refused(OWN_PLACEMENT);
     "cluster|set-config-epoch" 3 () [ADMIN STALE NO_ASYNC_LOADING] "3.0.0" => refused(OWN_PLACEMENT);
     "cluster|setslot" -4 () [ADMIN STALE NO_ASYNC_LOADING] "3.0.0" => refused(OWN_PLACEMENT);
+    "cluster|migration" -4 () [ADMIN STALE NO_ASYNC_LOADING] "8.4.0" => refused(OWN_PLACEMENT);
+    "cluster|syncslots" -3 () [ADMIN STALE NO_ASYNC_LOADING] "8.4.0" => refused(OWN_PLACEMENT);
+    "cluster|cancelslotmigrations" 2 () [ADMIN STALE NO_ASYNC_LOADING] "9.0.0" => refused(OWN_PLACEMENT);
+    "cluster|flushslot" -3 () [WRITE ADMIN NO_ASYNC_LOADING] "9.0.0" => refused(OWN_PLACEMENT);
+    "cluster|getslotmigrations" 2 () [ADMIN STALE NO_ASYNC_LOADING] "9.0.0" => refused(OWN_PLACEMENT);
+    "cluster|migrateslots" -4 () [ADMIN STALE NO_ASYNC_LOADING] "9.0.0" => refused(OWN_PLACEMENT);
+    "cluster|slot-stats" -4 () [LOADING STALE] "8.2.0" => refused(HOT_KEYS);
     "cluster|count-failure-reports" 3 () [ADMIN STALE] "3.0.0" => refused(NODE_FIGURES);
     "cluster|replicas" 3 () [ADMIN STALE] "5.0.0" => refused(NODE_FIGURES);
     "cluster|slaves" 3 () [ADMIN STALE] "3.0.0" => refused(NODE_FIGURES);

@@ -1,8 +1,8 @@
-//! Commands on streams and geographic indexes; all refused.
+//! Commands on streams; all refused.
 
 use super::Row;
 use super::build::rows;
-use super::refusals::{PLACES, STREAMS};
+use super::refusals::STREAMS;
 
 pub(super) static STREAM: &[Row] = rows! { Stream:
     "xack" -4 (1 1 1) [WRITE FAST] "5.0.0" => refused(STREAMS);
@@ -20,19 +20,6 @@ pub(super) static STREAM: &[Row] = rows! { Stream:
     "xrevrange" -4 (1 1 1) [READONLY] "5.0.0" => refused(STREAMS);
     "xsetid" -3 (1 1 1) [WRITE DENYOOM FAST] "5.0.0" => refused(STREAMS);
     "xtrim" -4 (1 1 1) [WRITE] "5.0.0" => refused(STREAMS);
-};
-
-pub(super) static GEO: &[Row] = rows! { Geo:
-    "geoadd" -5 (1 1 1) [WRITE DENYOOM] "3.2.0" => refused(PLACES);
-    "geodist" -4 (1 1 1) [READONLY] "3.2.0" => refused(PLACES);
-    "geohash" -2 (1 1 1) [READONLY] "3.2.0" => refused(PLACES);
-    "geopos" -2 (1 1 1) [READONLY] "3.2.0" => refused(PLACES);
-    "georadius" -6 (1 1 1) [WRITE DENYOOM MOVABLEKEYS] "3.2.0" => refused(PLACES);
-    "georadius_ro" -6 (1 1 1) [READONLY] "3.2.10" => refused(PLACES);
-    "georadiusbymember" -5 (1 1 1) [WRITE DENYOOM MOVABLEKEYS] "3.2.0" => refused(PLACES);
-    "georadiusbymember_ro" -5 (1 1 1) [READONLY] "3.2.10" => refused(PLACES);
-    "geosearch" -7 (1 1 1) [READONLY] "6.2.0" => refused(PLACES);
-    "geosearchstore" -8 (1 2 1) [WRITE DENYOOM] "6.2.0" => refused(PLACES);
 };
 
 static XGROUP: &[Row] = rows! { Stream:

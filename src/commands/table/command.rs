@@ -55,6 +55,7 @@ commands! {
     DynAdminBackup DynBackup DynBackupDump DynBackupKeys DynBackupVersions
     DynAdminKey DynAdminMoves DynAdminSlow DynAdminTop DynTrace
     Help Data
+    Monitor ClientPause ClientUnpause
 }
 
 impl Command {

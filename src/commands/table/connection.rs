@@ -1,7 +1,7 @@
 //! Commands on the connection, CLIENT's subcommands among them.
 
 use super::build::rows;
-use super::refusals::{CLIENT_CACHES, NO_FAILOVER};
+use super::refusals::{CLIENT_CACHES, LEADERLESS, MIGRATION};
 use super::{Command::*, Route::*, Row};
 
 const CHANGES_BY_ITSELF: &[&str] = &["nondeterministic_output"];
@@ -64,8 +64,13 @@ static CLIENT: &[Row] = rows! { Connection:
     "client|getredir" 2 () [NOSCRIPT LOADING STALE] "6.0.0" => refused(CLIENT_CACHES);
     "client|tracking" -3 () [NOSCRIPT LOADING STALE] "6.0.0" => refused(CLIENT_CACHES);
     "client|trackinginfo" 2 () [NOSCRIPT LOADING STALE] "6.2.0" => refused(CLIENT_CACHES);
-    "client|pause" -3 () [ADMIN NOSCRIPT LOADING STALE] "2.9.50" => refused(NO_FAILOVER);
-    "client|unpause" 2 () [ADMIN NOSCRIPT LOADING STALE] "6.2.0" => refused(NO_FAILOVER);
+    "client|pause" -3 () [ADMIN NOSCRIPT LOADING STALE] "2.9.50"
+        => served(ClientPause, Session, "timeout [WRITE | ALL]", "O(1)",
+            "Holds back the commands or the writes of this node's clients, for so many milliseconds.");
+    "client|unpause" 2 () [ADMIN NOSCRIPT LOADING STALE] "6.2.0"
+        => served(ClientUnpause, Session, "", "O(N) for N paused clients", "Ends a pause.");
+    "client|capa" -3 () [NOSCRIPT LOADING STALE ALLOW_BUSY] "8.0.0" => refused(LEADERLESS);
+    "client|import-source" 3 () [NOSCRIPT LOADING STALE] "8.1.0" => refused(MIGRATION);
     "client|unblock" -3 () [ADMIN NOSCRIPT LOADING STALE] "5.0.0"
         => served(ClientUnblock, Session, "client-id [TIMEOUT | ERROR]", "O(log N) for N blocked clients",
             "Ends the wait of a client of this node in a blocking pop.");

@@ -7,8 +7,8 @@
 use super::{Command, ROWS, Row, Service};
 use crate::node::telemetry::latency::COMMANDS_MAX;
 
-/// Twice as many as there are commands, so that most names are found at the first probe.
-const SLOTS: usize = 512;
+/// At least twice as many as there are commands, so that most names are found at the first probe.
+const SLOTS: usize = 1024;
 const NAME_BYTES_MAX: usize = 23;
 
 type Packed = [u64; 3];
@@ -103,7 +103,7 @@ const fn lower(word: u64) -> u64 {
 
 const fn home(name: Packed) -> usize {
     let mixed = name[0] ^ name[1].rotate_left(23) ^ name[2].rotate_left(41);
-    (mixed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 55) as usize % SLOTS
+    (mixed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (64 - SLOTS.ilog2())) as usize
 }
 
 const fn build() -> [Slot; SLOTS] {

@@ -51,7 +51,7 @@ fn table_of(row: &Row) -> &'static str {
     match row.group {
         Group::Pubsub => "message-commands",
         Group::Transactions | Group::Scripting => "transaction-commands",
-        Group::Hash | Group::List | Group::Set | Group::SortedSet => "collection-commands",
+        Group::Hash | Group::List | Group::Set | Group::SortedSet | Group::Geo => "collection-commands",
         _ if row.name.starts_with("dyn.admin|") => "admin-commands",
         _ if row.promise.is_some() => "data-commands",
         _ => "server-commands",

@@ -45,7 +45,7 @@ refusals! {
     STATISTICS_OF_KEYS: "values have no record of their use"; "use OBJECT ENCODING, MEMORY USAGE or DYN.ADMIN HOTKEYS";
     /// Tracking for caches in clients.
     CLIENT_CACHES: "the keys that clients cache are not tracked"; "let cached values expire in the client";
-    /// CLIENT PAUSE.
+    #[doc(hidden)]
     NO_FAILOVER: "no failover has to wait for clients to pause"; "stop the traffic at the clients";
     #[doc(hidden)]
     NOTHING_BLOCKS: "no command blocks"; "close a connection with CLIENT KILL";
@@ -67,8 +67,24 @@ refusals! {
     MEMORY_FIGURES: "the allocator has nothing to report or to purge"; "use INFO memory or MEMORY USAGE";
     /// MODULE.
     MODULES: "no code is loaded into the server"; "see COMMAND LIST for what is served";
-    /// MONITOR.
+    #[doc(hidden)]
     MONITORING: "a feed of all commands would slow every core"; "use SLOWLOG, LATENCY HISTOGRAM or INFO commandstats";
+    /// Redis 8's arrays.
+    ARRAYS: "arrays are not stored"; "use a list, or a hash with the indexes as its fields";
+    /// Redis 8's vector sets.
+    VECTOR_SETS: "vector sets are not stored"; "keep the vectors in a search engine";
+    /// DIGEST, IFDEQ and IFDNE.
+    DIGESTS: "values have no digests"; "compare the value itself, with IFEQ or IFNE";
+    /// INCREX.
+    BOUNDED_COUNTERS: "an increment has no bounds and no expiry"; "use INCRBY and EXPIRE in a script";
+    /// Redis 8's further commands on streams.
+    STREAM_EXTENSIONS: "streams have the features of Redis 7.2"; "use XACK, XDEL and XCLAIM, in a MULTI or a script";
+    /// CLUSTERSCAN.
+    SLOT_SCANS: "a cursor names no slot"; "use SCAN";
+    /// COMMANDLOG.
+    COMMAND_LOG: "large requests and replies are not logged"; "use SLOWLOG or DYN.ADMIN SLOW";
+    /// HOTKEYS and CLUSTER SLOT-STATS.
+    HOT_KEYS: "Redis' statistics of keys and slots are not kept"; "use DYN.ADMIN HOTKEYS or DYN.ADMIN PARTITIONS";
     /// LOLWUT.
     PICTURES: "the server draws no pictures"; "see INFO server for its version";
     /// CLUSTER's figures about one node.
@@ -89,7 +105,7 @@ refusals! {
     BITMAPS: "values are read and written as a whole"; "GET the value, use its bits in the client and SET it";
     #[doc(hidden)]
     SKETCHES: "only plain strings are stored"; "keep the sketch of a library in the client as a value";
-    /// Geographic indexes.
+    #[doc(hidden)]
     PLACES: "distances are not computed in the store"; "keep geohashes as the scores of a sorted set";
     #[doc(hidden)]
     SORT_PATTERNS: "a pattern names keys on other cores and nodes"; "read those keys with MGET, and sort in the client";

@@ -5,7 +5,7 @@ use super::build::rows;
 use super::category::{ADMIN, CONNECTION, DANGEROUS, KEYSPACE};
 use super::refusals::{
     CONFIGURATION_FILE, DURABLE_LOG, INTERNALS, LATENCY_EVENTS, LEADERLESS, MEMORY_FIGURES, MIGRATION, MODULES,
-    MONITORING, PICTURES, SWAPPED_DATABASES,
+    PICTURES, SWAPPED_DATABASES,
 };
 use super::{Command::*, Gather::*, Promise, Route::*, Row};
 
@@ -66,7 +66,8 @@ pub(super) static ROWS: &[Row] = rows! { Server:
     "slaveof" 3 () [ADMIN NOSCRIPT STALE NO_ASYNC_LOADING] "1.0.0" => refused(LEADERLESS);
     "sync" 1 () [ADMIN NOSCRIPT NO_ASYNC_LOADING NO_MULTI] "1.0.0" => refused(LEADERLESS);
     "lolwut" -1 () [READONLY FAST] "5.0.0" => refused(PICTURES);
-    "monitor" 1 () [ADMIN NOSCRIPT LOADING STALE] "1.0.0" => refused(MONITORING);
+    "monitor" 1 () [ADMIN NOSCRIPT LOADING STALE] "1.0.0"
+        => served(Monitor, Session, "", "O(1)", "Lets the connection see the commands of this node's clients.");
     "restore-asking" -4 (1 1 1) [WRITE DENYOOM ASKING] "3.0.0"
         => refused(MIGRATION).categories_instead(KEYSPACE | DANGEROUS);
     "swapdb" 3 () [WRITE FAST] "4.0.0" => refused(SWAPPED_DATABASES).categories_instead(KEYSPACE | DANGEROUS);

@@ -18,10 +18,6 @@ fn text(write: impl FnOnce(&mut Vec<u8>)) -> String {
 fn every_command_has_one_row() {
     let names: HashSet<&str> = with_subcommands().map(|row| row.name).collect();
     assert_eq!(names.len(), with_subcommands().count());
-    // Redis 7.2 has 241 commands and 129 subcommands; SENTINEL is another program's.
-    let of_redis = |row: &&Row| !row.name.starts_with("dyn.") && !row.name.starts_with("sentinel");
-    assert_eq!(all().filter(of_redis).count(), 241);
-    assert_eq!(with_subcommands().filter(of_redis).count(), 241 + 129);
     for name in ["set", "lpush", "zadd", "eval", "waitaof", "bitfield_ro", "georadiusbymember_ro"] {
         assert!(names.contains(name), "{name}");
     }

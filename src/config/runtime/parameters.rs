@@ -35,7 +35,13 @@ const SAME_FILE: &str = "is fixed while the node runs: replace the file, which i
 /// Every parameter, sorted by name.
 const PARAMETERS: &[Parameter] = &[
     fixed("acl-pubsub-default", |_, _| "resetchannels".to_owned(), "is fixed: give a user `allchannels` instead"),
-    fixed("acllog-max-len", |_, _| Limits::ACL_LOG_ENTRIES.to_string(), "is fixed"),
+    hot(
+        "acllog-max-len",
+        |_, runtime| runtime.acl_log_entries_max.to_string(),
+        |runtime, value| {
+            read_count(value, 0, Limits::ACL_LOG_ENTRIES_MAX).map(|value| runtime.acl_log_entries_max = value)
+        },
+    ),
     fixed("announce", |config, _| config.announce.name().to_owned(), RESTART),
     fixed("announce-host", |config, _| config.announce_host.clone().unwrap_or_default(), RESTART),
     fixed("announce-port", |config, _| config.announce_port.map_or_else(String::new, |port| port.to_string()), RESTART),

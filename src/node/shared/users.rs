@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use annulus_cluster::control_plane::users::{UserName, UserTable};
 
-use crate::config::ConfigLimits;
 use crate::node::files::users_file::StoredUsers;
 
 /// Equal denials within this time share an entry.
@@ -104,6 +103,8 @@ pub(crate) struct DenialLog {
     pub(crate) entries: VecDeque<LogEntry>,
     /// By [`DenialReason`].
     pub(crate) counts: [u64; 4],
+    /// `acllog-max-len`.
+    pub(crate) entries_max: usize,
     next_id: u64,
 }
 
@@ -119,7 +120,7 @@ impl DenialLog {
             }
         };
         self.entries.push_front(entry);
-        self.entries.truncate(ConfigLimits::ACL_LOG_ENTRIES);
+        self.entries.truncate(self.entries_max);
     }
 }
 

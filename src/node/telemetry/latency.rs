@@ -5,17 +5,21 @@
 //!
 //! Invariant: only the core that owns a [`Latency`] writes to it. Readers may see slightly stale values.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Commands that can be counted.
-pub const COMMANDS_MAX: usize = 320;
+pub const COMMANDS_MAX: usize = 448;
 /// The first bucket ends at 256 ns.
 const FIRST_OCTAVE: u32 = 8;
 /// The last bucket also holds everything from 64 s on.
 const LAST_OCTAVE: u32 = 35;
 const BUCKETS: usize = 1 + 4 * (LAST_OCTAVE - FIRST_OCTAVE + 1) as usize;
-/// Error prefixes that are counted by name; others together.
+/// The error prefixes of scripts that a core counts by name, and the length of one. Further ones count as `other`.
+const CUSTOM_PREFIXES_MAX: usize = 128;
+const CUSTOM_PREFIX_BYTES_MAX: usize = 64;
+/// The server's own error prefixes.
 const ERROR_PREFIXES: [&str; 22] = [
     "ERR",
     "BUSY",
@@ -54,6 +58,7 @@ struct Counts {
 struct Shared {
     commands: Box<[Counts]>,
     errors: [AtomicU64; ERROR_PREFIXES.len()],
+    custom_errors: Mutex<BTreeMap<String, u64>>,
 }
 
 /// The command statistics of one core. Clones share the counters.
@@ -103,7 +108,13 @@ impl Latency {
         let counts =
             |_| Counts { nanos: zero(), failed: zero(), rejected: zero(), buckets: std::array::from_fn(|_| zero()) };
         let commands = (0..COMMANDS_MAX).map(counts).collect();
-        Self { shared: Arc::new(Shared { commands, errors: std::array::from_fn(|_| zero()) }) }
+        Self {
+            shared: Arc::new(Shared {
+                commands,
+                errors: std::array::from_fn(|_| zero()),
+                custom_errors: Mutex::default(),
+            }),
+        }
     }
 
     /// Counts a run of a command.
@@ -140,7 +151,21 @@ impl Latency {
         let text = reply.strip_prefix(b"-").unwrap_or(reply);
         let prefix = text.split(|byte| byte.is_ascii_whitespace()).next().unwrap_or_default();
         let known = ERROR_PREFIXES.iter().position(|known| known.as_bytes() == prefix);
+        if known.is_none() && (1..=CUSTOM_PREFIX_BYTES_MAX).contains(&prefix.len()) {
+            // Other bytes could break a line of INFO.
+            let safe = |byte: &u8| if byte.is_ascii_alphanumeric() { char::from(*byte) } else { '_' };
+            let (name, mut custom) = (prefix.iter().map(safe).collect::<String>(), self.custom_errors());
+            if custom.len() < CUSTOM_PREFIXES_MAX || custom.contains_key(&name) {
+                *custom.entry(name).or_default() += 1;
+                return;
+            }
+        }
         add(&self.shared.errors[known.unwrap_or(ERROR_PREFIXES.len() - 1)], 1);
+    }
+
+    /// How often replies began with a word that [`errors`] does not know.
+    pub(crate) fn custom_errors(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        self.shared.custom_errors.lock().expect("a panic ends the process")
     }
 
     /// Resets all counters. Only the owning core may call this.
@@ -151,6 +176,7 @@ impl Latency {
             counts.buckets.iter().for_each(clear);
         }
         self.shared.errors.iter().for_each(clear);
+        self.custom_errors().clear();
     }
 }
 

@@ -31,6 +31,8 @@ pub enum Blocked {
     Outstanding,
     /// The command publishes, and a window of flow control is full.
     Window,
+    /// CLIENT PAUSE holds the command back.
+    Paused,
 }
 
 /// The state of a command that runs while no other command of its client is in flight.

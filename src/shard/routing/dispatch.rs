@@ -507,6 +507,7 @@ impl<D: Disk> Dispatch<'_, D> {
             Command::SentinelGetMasterAddrByName | Command::SentinelMaster | Command::SentinelMasters => {
                 self.refer_sentinel_client();
             }
+            Command::Monitor => self.core.set_monitor(self.requester.index, &mut self.requester.client, true),
             Command::Reset => {
                 self.core.forget_subscriptions((self.requester.index, &mut self.requester.client));
             }
@@ -525,7 +526,12 @@ impl<D: Disk> Dispatch<'_, D> {
             now_ms: core.now.unix_ms,
             out: &mut out,
         };
-        match session::run(command, &mut context, args) {
+        let answer = session::run(command, &mut context, args);
+        // Otherwise this core's part counts the call.
+        if !matches!(answer, Answer::EveryCore(_) | Answer::EveryCoreWith(..) | Answer::ThisCore) {
+            self.core.time_command(command, args);
+        }
+        match answer {
             Answer::Done => self.answer_with(command, &out),
             Answer::Promise(broken) => {
                 self.requester.promise(PendingAck { kept: ReplyBytes::from_slice(&out), broken });
@@ -555,7 +561,6 @@ impl<D: Disk> Dispatch<'_, D> {
                 self.core.outbox.shutdown = true;
             }
         }
-        self.core.time_command(command, args);
         self.routing.scratch = out;
     }
 

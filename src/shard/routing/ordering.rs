@@ -128,6 +128,11 @@ impl<D: Disk> Dispatch<'_, D> {
             self.run(args, known);
             return Blocked::No;
         };
+        if self.core.interception.is_active
+            && let Some(blocked) = self.intercept(row, args)
+        {
+            return blocked;
+        }
         let Requester { client, replies, barriers, .. } = &mut *self.requester;
         let (mut is_writing_exec, mut is_exclusive) = (false, false);
         let is_plain = match row.route {

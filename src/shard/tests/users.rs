@@ -77,8 +77,18 @@ fn attempts(row: &Row) -> Vec<Vec<String>> {
 
 #[test]
 fn no_admin_command_gives_a_user_more_than_its_rules_allow() {
-    // As in Redis, these exist to show and change users, to show others' commands, and to end connections.
-    let exempt = ["acl|setuser", "acl|deluser", "acl|list", "acl|getuser", "slowlog|get", "client|kill", "shutdown"];
+    // As in Redis, these exist to show and change users, to show others' commands, and to pause or end connections.
+    let exempt = [
+        "acl|setuser",
+        "acl|deluser",
+        "acl|list",
+        "acl|getuser",
+        "slowlog|get",
+        "monitor",
+        "client|pause",
+        "client|kill",
+        "shutdown",
+    ];
     let rows = served_rows().filter(|row| row.has(flag::ADMIN) || row.name.starts_with("dyn."));
     let mut tried = 0;
     for row in rows.filter(|row| !exempt.contains(&row.name)) {

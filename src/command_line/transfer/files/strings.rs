@@ -4,7 +4,7 @@ use annulus_rdb::Unsupported;
 
 use super::database::{Data, Database, edit, pairs, unsigned};
 use crate::commands::Args;
-use crate::commands::data::bitmap::bitfield;
+use crate::commands::data::bitmap::{BitOperation, bitfield};
 use crate::commands::data::hyperloglog::{self, SketchUnion};
 use crate::commands::data::parse_integer;
 
@@ -35,7 +35,8 @@ pub(super) fn write(database: &mut Database, name: &str, args: Args<'_>, bytes_m
         }
         ("BITFIELD", _) => bitfield::write_fields(args, edit!(database, key, String), bytes_max).ok()?,
         ("BITOP", [target, sources @ ..]) => {
-            let result = bit_operation(args[1], &read_all(database, sources)?)?;
+            let sources: Vec<_> = read_all(database, sources)?.into_iter().map(Option::unwrap_or_default).collect();
+            let result = BitOperation::parse(args[1], sources.len()).ok()?.apply(&sources).into_vec();
             if result.is_empty() {
                 database.items.remove(*target);
             } else {
@@ -118,31 +119,4 @@ fn span<'a>(
     let string = edit!(database, key, String);
     string.resize(string.len().max(end), 0);
     string.get_mut(start..end)
-}
-
-fn bit_operation(operation: &[u8], sources: &[Option<&[u8]>]) -> Option<Vec<u8>> {
-    fn any(bytes: &[u8]) -> u8 {
-        bytes.iter().fold(0, |any, byte| any | byte)
-    }
-    let combine: fn(u8, &[u8]) -> u8 = match &operation.to_ascii_uppercase()[..] {
-        b"AND" => |first, others| others.iter().fold(first, |all, byte| all & byte),
-        b"OR" => |first, others| first | any(others),
-        b"XOR" => |first, others| others.iter().fold(first, |odd, byte| odd ^ byte),
-        b"NOT" => |first, _| !first,
-        b"DIFF" => |first, others| first & !any(others),
-        b"DIFF1" => |first, others| !first & any(others),
-        b"ANDOR" => |first, others| first & any(others),
-        b"ONE" => |first, others| {
-            others.iter().fold((first, first), |(once, seen), byte| (once & !byte | byte & !seen, seen | byte)).0
-        },
-        _ => return None,
-    };
-    let length = sources.iter().flatten().map(|source| source.len()).max().unwrap_or(0);
-    let mut column = Vec::new();
-    let result = (0..length).map(|index| {
-        column.clear();
-        column.extend(sources.iter().map(|source| source.unwrap_or_default().get(index).copied().unwrap_or(0)));
-        combine(column[0], &column[1..])
-    });
-    Some(result.collect())
 }

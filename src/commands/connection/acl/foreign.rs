@@ -1,15 +1,7 @@
 //! The names in the rules of Redis 8.8 and Valkey 9.1 that the command table lacks. A rule for one is kept, and has no
 //! effect. Other unknown names are refused, because a misspelt `-flushall` would deny nothing.
 
-const NAMES: &str = "\
-    @array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk arcount ardel ardelrange arget argetrange \
-    argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring arscan arseek arset client|capa \
-    client|import-source clusterscan cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations \
-    cluster|migrateslots cluster|migration cluster|slot-stats cluster|syncslots commandlog commandlog|get \
-    commandlog|help commandlog|len commandlog|reset delex delifeq digest hexpire hexpireat hexpiretime hgetdel \
-    hgetex hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop hpersist hpexpire hpexpireat \
-    hpexpiretime hpttl hsetex httl increx msetex script|show trimslots vadd vcard vdim vemb vgetattr vinfo vismember \
-    vlinks vrandmember vrange vrem vsetattr vsim xackdel xcfgset xdelex xidmprecord xnack";
+const NAMES: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk";
 
 /// The prefixes of the commands of their own modules.
 const MODULES: &str = "_ft. bf. cf. cms. ft. json. search. tdigest. timeseries. topk. ts.";

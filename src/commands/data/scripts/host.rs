@@ -10,6 +10,7 @@ use rustix::time::{ClockId, clock_gettime};
 use super::Scripts;
 use crate::commands::acl::cache::UserCache;
 use crate::commands::call::{self, ReplyWriter, Scope, Stop};
+use crate::commands::server::monitor::ScriptCalls;
 use crate::commands::table::{self, Command, Row, flag};
 use crate::commands::{Args, server, sort};
 use crate::node::shared::users::UserId;
@@ -64,7 +65,11 @@ pub(crate) fn run(
     out: &mut Vec<u8>,
 ) -> ScriptRun {
     let threshold = Duration::from_millis(scripts.time_max_ms.into());
+    let (feed, scope) = (&*scripts.monitors, keys.scope());
+    let calls =
+        if feed.is_active() { ScriptCalls::begin(feed, scope.caller.client, input.keys, scope.now_ms) } else { None };
     let mut host = Caller {
+        calls,
         keys,
         users: &mut scripts.users,
         may_write: script.may_write() && row.writes(),
@@ -75,6 +80,9 @@ pub(crate) fn run(
         checks_max: usize::MAX,
     };
     let ended = scripts.interpreter.run(script, input, &mut host, out);
+    if let Some(calls) = host.calls.take().filter(|_| host.keys.state() == RunState::Certain) {
+        calls.end(feed);
+    }
     let spent = host.spent;
     if !spent.is_zero() {
         scripts.slice = scripts.slice.map(|slice| slice.saturating_sub(spent));
@@ -85,6 +93,8 @@ pub(crate) fn run(
 
 /// Runs the commands that a script calls.
 struct Caller<'c, K> {
+    /// For MONITOR.
+    calls: Option<Box<ScriptCalls>>,
     keys: &'c mut K,
     users: &'c mut UserCache,
     may_write: bool,
@@ -155,6 +165,9 @@ impl<K: ScriptKeys> Caller<'_, K> {
             }
             self.users.check_in_script(caller, row, args, now_ms)?;
             sort::check_patterns(self.users, caller, row, args)?;
+        }
+        if let Some(calls) = &mut self.calls {
+            calls.add(row, args);
         }
         let is_data = row.data.is_some() && !row.has(flag::NOSCRIPT);
         let publishes = matches!(row.command(), Some(Command::Publish | Command::SPublish));

@@ -15,10 +15,10 @@ use annulus_object::value::{self, Collection, Element, pack};
 use super::inputs::{Input, InputCollection, OtherKey};
 use crate::commands::Args;
 use crate::commands::call::{Call, Stop};
-use crate::commands::data::Version;
+use crate::commands::data::{Version, geo};
 use crate::commands::draft::{Content, Metadata, Source, Value};
 use crate::commands::sorted_set::range;
-use crate::commands::table::{Access, Row, rows};
+use crate::commands::table::{self, Access, Group, Row, rows};
 
 /// Commands of units only.
 pub(in crate::commands) static ROWS: &[Row] = rows! { Transactions:
@@ -40,7 +40,7 @@ pub(super) enum Selection<'a> {
     WholeIfSmall,
     /// The members that this collection has too.
     Members(Collection<'a>),
-    /// The members that ZRANGESTORE with these arguments selects.
+    /// The members that ZRANGESTORE or a geospatial search with these arguments stores.
     Range(Args<'a>),
 }
 
@@ -117,7 +117,10 @@ fn read_excerpt(call: &mut Call<'_>) -> Result<(), Stop> {
     };
     let content = call.key.read()?;
     match (Selection::of(call.args), content) {
-        (Selection::Range(args), _) => write(0, &range::pack_range(args, Input::own(content))?),
+        (Selection::Range(args), _) => match table::lookup(args[0]).filter(|row| row.group == Group::Geo) {
+            Some(row) => write(0, &geo::pack_matches(row, args, Input::own(content))?),
+            None => write(0, &range::pack_range(args, Input::own(content))?),
+        },
         (_, None) => {}
         (Selection::Whole, Some(content)) => write(0, &content.whole()?),
         (Selection::WholeIfSmall, Some(Content::Stored(stored))) if stored.len() <= SMALL_BYTES_MAX => write(0, stored),

@@ -202,7 +202,9 @@ impl ReadPlan {
         unit.push(&with_excerpts);
         match self.pattern {
             // The excerpt has just the selected members.
-            ReadPattern::Range => unit.push(&[args[0], args[1], args[2], b"0", b"-1"]),
+            ReadPattern::Range => {
+                unit.push(&[b"zrangestore", &own.name, &self.keys[self.first_input].name, b"0", b"-1"])
+            }
             _ => unit.push(&args),
         };
         unit

@@ -60,15 +60,16 @@ impl AddOptions {
 }
 
 pub(super) fn zadd(call: &mut Call<'_>) -> Result<(), Stop> {
-    add(call, AddOptions::default())
+    add(call, AddOptions::default(), &call.args[2..])
 }
 
 pub(super) fn zincrby(call: &mut Call<'_>) -> Result<(), Stop> {
-    add(call, AddOptions { incr: true, ..AddOptions::default() })
+    add(call, AddOptions { incr: true, ..AddOptions::default() }, &call.args[2..])
 }
 
-fn add(call: &mut Call<'_>, mut options: AddOptions) -> Result<(), Stop> {
-    let pairs = options.parse(&call.args[2..])?;
+/// `args` are those of ZADD behind the key.
+pub(in crate::commands) fn add(call: &mut Call<'_>, mut options: AddOptions, args: Args<'_>) -> Result<(), Stop> {
+    let pairs = options.parse(args)?;
     if options.incr {
         return increment(call, options, pairs);
     }

@@ -31,7 +31,7 @@ pub(in crate::commands) fn encode(score: f64) -> [u8; 8] {
 }
 
 /// Writes a score: a bulk string in RESP2, and a double in RESP3.
-pub(super) fn write(reply: &mut ReplyWriter<'_>, score: f64) -> Result<(), Stop> {
+pub(in crate::commands) fn write(reply: &mut ReplyWriter<'_>, score: f64) -> Result<(), Stop> {
     let (mut buffer, general);
     let integer = score as i64;
     let text = if (integer as f64).to_bits() == score.to_bits() && score.abs() <= INTEGER_MAX {

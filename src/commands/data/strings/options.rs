@@ -1,6 +1,8 @@
-//! The options of SET and GETEX.
+//! The options of SET, MSETEX and GETEX.
 //!
 //! Invariant: at most one expiry option applies. Its number is parsed elsewhere.
+
+use std::mem::discriminant;
 
 use crate::commands::Args;
 use crate::commands::expiry::{From, Unit};
@@ -30,14 +32,36 @@ impl Expiry {
     }
 }
 
-/// The options of SET or GETEX.
+/// The state that a key must have. A comparison has the index of its argument.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Condition {
+    Absent,
+    Present,
+    Equal(usize),
+    NotEqual(usize),
+    /// IFDEQ or IFDNE, which are refused.
+    Digest,
+}
+
+impl Condition {
+    /// `name` is in upper case.
+    pub(super) fn comparison(name: &[u8], argument: usize) -> Option<Self> {
+        match name {
+            b"IFEQ" => Some(Self::Equal(argument)),
+            b"IFNE" => Some(Self::NotEqual(argument)),
+            b"IFDEQ" | b"IFDNE" => Some(Self::Digest),
+            _ => None,
+        }
+    }
+}
+
+/// The options of one command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Options {
     pub(super) expiry: Expiry,
     /// GET: the old value is the reply.
     pub(super) get: bool,
-    /// NX or XX: whether the key has to be there.
-    pub(super) only_if: Option<bool>,
+    pub(super) only_if: Option<Condition>,
 }
 
 /// Unknown or conflicting options.
@@ -48,6 +72,7 @@ pub(super) struct BadSyntax;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OptionsOf {
     Set,
+    MSetEx,
     GetEx,
 }
 
@@ -66,19 +91,22 @@ impl Options {
                 (_, b"PX") => given(Unit::Milliseconds, From::Now)?,
                 (_, b"EXAT") => given(Unit::Seconds, From::Epoch)?,
                 (_, b"PXAT") => given(Unit::Milliseconds, From::Epoch)?,
-                (OptionsOf::Set, b"KEEPTTL") => Expiry::Keep,
+                (OptionsOf::Set | OptionsOf::MSetEx, b"KEEPTTL") => Expiry::Keep,
                 (OptionsOf::GetEx, b"PERSIST") => Expiry::Persist,
                 (OptionsOf::Set, b"GET") => {
                     options.get = true;
                     at += 1;
                     continue;
                 }
-                (OptionsOf::Set, name @ (b"NX" | b"XX")) => {
-                    let is_there = name == b"XX";
-                    if options.only_if.replace(is_there).is_some_and(|before| before != is_there) {
-                        return Err(BadSyntax);
-                    }
+                (OptionsOf::Set | OptionsOf::MSetEx, name @ (b"NX" | b"XX")) => {
+                    options.require(if name == b"XX" { Condition::Present } else { Condition::Absent })?;
                     at += 1;
+                    continue;
+                }
+                (OptionsOf::Set, name) => {
+                    args.get(at + 1).ok_or(BadSyntax)?;
+                    options.require(Condition::comparison(name, at + 1).ok_or(BadSyntax)?)?;
+                    at += 2;
                     continue;
                 }
                 _ => return Err(BadSyntax),
@@ -90,6 +118,14 @@ impl Options {
             at += 1;
         }
         Ok(options)
+    }
+
+    /// A condition may be repeated, and the last one counts.
+    fn require(&mut self, condition: Condition) -> Result<(), BadSyntax> {
+        match self.only_if.replace(condition) {
+            Some(before) if discriminant(&before) != discriminant(&condition) => Err(BadSyntax),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -121,8 +157,11 @@ mod tests {
             ("GET PX 10", Options { expiry: given(2, Unit::Milliseconds, From::Now), get: true, ..plain }),
             ("EXAT 10 GET", Options { expiry: given(1, Unit::Seconds, From::Epoch), get: true, ..plain }),
             ("PX 9 PX 10", Options { expiry: given(3, Unit::Milliseconds, From::Now), ..plain }),
-            ("nx EX 10", Options { expiry: given(2, Unit::Seconds, From::Now), only_if: Some(false), ..plain }),
-            ("XX XX GET", Options { get: true, only_if: Some(true), ..plain }),
+            (
+                "nx EX 10",
+                Options { expiry: given(2, Unit::Seconds, From::Now), only_if: Some(Condition::Absent), ..plain },
+            ),
+            ("XX XX GET", Options { get: true, only_if: Some(Condition::Present), ..plain }),
             ("PXAT 10", Options { expiry: given(1, Unit::Milliseconds, From::Epoch), ..plain }),
         ];
         for (text, expected) in good {

@@ -32,7 +32,12 @@ fn errors_by_prefix() {
     cores[0].record_rejection(None, b"-STRANGE\r\n");
     let mut text = String::new();
     write_error_statistics(&mut text, &cores);
-    assert_eq!(text, "errorstat_ERR:count=2\r\nerrorstat_other:count=1\r\n");
+    assert_eq!(text, "errorstat_ERR:count=2\r\nerrorstat_STRANGE:count=1\r\n");
+    for number in 0..130 {
+        cores[0].record_rejection(None, format!("-E:{number}\r\n").as_bytes());
+    }
+    write_error_statistics(&mut text, &cores);
+    assert!(text.contains("errorstat_other:count=3\r\nerrorstat_E_0:count=1\r\n"), "{text}");
 }
 
 #[test]

@@ -248,6 +248,8 @@ metrics! {
     Counter TransactionRecoveries "transaction_recoveries" "Outcomes of intents that were looked up without their coordinator";
     Counter TransactionRaces "transaction_races" "Keys with a concurrent plain write that a repeated transaction has tolerated";
     Gauge PinnedKeys "pinned_keys" "Keys and hints with deferred writes, or with merge metadata that awaits the GC horizon";
+    Gauge Monitors "monitors" "Clients that have sent MONITOR";
+    Gauge ClientsPaused "clients_paused" "Clients whose next command CLIENT PAUSE holds back";
     Gauge CartCacheBytes "cart_cache_bytes" "Memory of the carts written in the last minute";
     Counter CartRepairs "cart_repairs" "Cached carts that a read lacked";
     Counter Suspicions "suspicions" "Times that a peer was suspected because it answered no ping";

@@ -1,5 +1,6 @@
 //! A whole-node run depends on its seed alone, and its verdict is reported.
 
+mod additions;
 mod blocking;
 mod cart_expiry;
 mod cart_totals;
@@ -17,6 +18,7 @@ mod local_commit;
 mod long_commands;
 mod merge_table;
 mod messages;
+mod monitor;
 mod own_writes;
 mod paxos;
 mod replication;
