@@ -42,6 +42,8 @@ pub(crate) mod target;
 
 use std::time::SystemTime;
 
+use annulus_rdb::Spool;
+
 /// Why a backup cannot be made or read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BackupError {
@@ -79,4 +81,9 @@ impl BackupError {
 
 pub(crate) fn unix_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Holds a stream's entries during a restore, an import or an export: 32 MiB in memory, and the rest in an unnamed file.
+pub(crate) fn spool() -> Spool {
+    Spool::new(32 << 20, tempfile::tempfile)
 }

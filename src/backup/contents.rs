@@ -1,18 +1,20 @@
 //! Reads the keys of a run, for a restore and for `verify`.
 //!
-//! It holds one data object at a time, and the large collections of one partition.
+//! It holds one data object at a time, and the large collections of one partition. Large streams go into a temporary file.
 //!
 //! Invariant: a partition is read without an error only if each entry of its index was found.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
 
 use annulus_object::Database;
-use annulus_rdb::{Limits, Value};
+use annulus_rdb::stream::{self, Builder};
+use annulus_rdb::{Blob, ExpiringField, Limits, Value};
 
-use super::BackupError;
 use super::layer::{Entry, EntryId, Index, KeyContent, Layer, LayerIndex};
 use super::manifest::Manifest;
 use super::store::Store;
+use super::{BackupError, spool};
 
 /// The payloads have checksums and no compression.
 const LIMITS: Limits = Limits { element_bytes_max: usize::MAX / 2, value_bytes_max: usize::MAX / 2 };
@@ -79,6 +81,7 @@ pub(super) fn read_entries<E: From<BackupError>>(
         return Ok(());
     }
     let (mut leaves, mut collections) = (BTreeMap::new(), Vec::new());
+    let mut spool = spool();
     for (position, (layer, changes)) in layers.iter().enumerate() {
         for number in 0..changes.objects {
             let malformed = || BackupError::malformed(&layer.name(number));
@@ -86,7 +89,9 @@ pub(super) fn read_entries<E: From<BackupError>>(
             let entries = damage.note(layer.entries(number, &data))?.unwrap_or_default();
             for Entry { id, content, .. } in entries.into_iter().filter(|entry| index.take(entry, position)) {
                 if !id.is_key() {
-                    leaves.insert(id, content.to_vec());
+                    let leaf = content.to_vec();
+                    let leaf = if stream::is_part(&leaf) { spool.store(leaf) } else { Ok(leaf.into()) };
+                    leaves.insert(id, leaf.map_err(spool_error)?);
                     continue;
                 }
                 match damage.note(KeyContent::decode(content).ok_or_else(malformed))? {
@@ -106,9 +111,11 @@ pub(super) fn read_entries<E: From<BackupError>>(
     }
     let mut incomplete = index.0.values().next().map(|(_, position)| *position);
     for (id, position, name, expires_at_ms, numbers) in collections {
-        match join(id, &numbers, &mut leaves) {
-            Some(value) => visit(id, BackedUpKey::new(&name, vec![(value, expires_at_ms)]))?,
-            None => incomplete = Some(position),
+        let leaves = numbers.iter().map(|number| leaves.remove(&id.page(*number))).collect::<Option<_>>();
+        match leaves.ok_or_else(invalid).and_then(join) {
+            Ok(value) => visit(id, BackedUpKey::new(&name, vec![(value, expires_at_ms)]))?,
+            Err(error) if error.kind() == ErrorKind::InvalidData => incomplete = Some(position),
+            Err(error) => return Err(spool_error(error).into()),
         }
     }
     // Usually a damaged object is the cause, and is noted already.
@@ -122,19 +129,47 @@ fn decode(payload: &[u8]) -> Option<Value> {
     annulus_rdb::restore(payload, LIMITS).ok()
 }
 
-/// The collection that consists of some leaves.
-fn join(key: EntryId, numbers: &[u64], leaves: &mut BTreeMap<EntryId, Vec<u8>>) -> Option<Value> {
-    let mut parts = numbers.iter().map(|number| decode(&leaves.remove(&key.page(*number))?));
+fn invalid() -> io::Error {
+    ErrorKind::InvalidData.into()
+}
+
+fn spool_error(error: io::Error) -> BackupError {
+    BackupError::Refused(error.to_string())
+}
+
+/// The collection that consists of some leaves. If they are damaged, the error has the kind `InvalidData`.
+fn join(leaves: Vec<Blob>) -> io::Result<Value> {
+    if !stream::is_part(&leaves.first().ok_or_else(invalid)?.read()?) {
+        return join_payloads(leaves).ok_or_else(invalid);
+    }
+    let mut builder = Builder::new(spool());
+    for leaf in leaves {
+        stream::decode_part(&leaf.read()?).ok_or_else(invalid)?.into_iter().try_for_each(|item| builder.add(item))?;
+    }
+    Ok(Value::Stream(Box::new(builder.finish()?)))
+}
+
+fn join_payloads(leaves: Vec<Blob>) -> Option<Value> {
+    let mut parts = leaves.into_iter().map(|leaf| decode(&leaf.read().ok()?));
     let mut whole = parts.next()??;
     for part in parts {
         match (&mut whole, part?) {
             (Value::List(all), Value::List(more)) | (Value::Set(all), Value::Set(more)) => all.extend(more),
             (Value::Hash(all), Value::Hash(more)) => all.extend(more),
+            (Value::Hash(all), Value::ExpiringHash(more)) => {
+                whole = Value::ExpiringHash(persistent(std::mem::take(all)).chain(more).collect());
+            }
+            (Value::ExpiringHash(all), Value::Hash(more)) => all.extend(persistent(more)),
+            (Value::ExpiringHash(all), Value::ExpiringHash(more)) => all.extend(more),
             (Value::SortedSet(all), Value::SortedSet(more)) => all.extend(more),
             _ => return None,
         }
     }
     Some(whole)
+}
+
+fn persistent(pairs: Vec<(Vec<u8>, Vec<u8>)>) -> impl Iterator<Item = ExpiringField> {
+    pairs.into_iter().map(|(field, value)| (field, value, None))
 }
 
 /// The result of [`verify`].

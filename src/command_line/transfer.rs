@@ -13,6 +13,7 @@ mod progress;
 mod restore;
 mod rights;
 mod source;
+mod streams;
 mod summary;
 mod verifier;
 
@@ -28,6 +29,8 @@ pub use import::Import;
 const DATABASES: u64 = 16;
 /// An error shows so many bytes of a key.
 const KEY_BYTES_SHOWN: usize = 100;
+/// The target may have dropped a key or a field that expires within this time, because clocks differ.
+const CLOCK_SKEW_MS: i64 = 1000;
 
 /// Why an import or an export has failed.
 #[derive(Debug, thiserror::Error)]
@@ -134,6 +137,11 @@ impl CommonFlags {
 
 fn now_ms() -> i64 {
     crate::backup::unix_ms().cast_signed()
+}
+
+/// Whether the target may have dropped something with this expiry.
+fn may_have_expired(expires_ms: Option<u64>) -> bool {
+    expires_ms.is_some_and(|at_ms| at_ms.cast_signed() <= now_ms() + CLOCK_SKEW_MS)
 }
 
 /// A key's database and name in 16 bytes. Among 2^32 keys, two are equal with a probability of 2^-65.

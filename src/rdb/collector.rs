@@ -9,7 +9,7 @@ use crate::packed::Element;
 use crate::{Limits, Unsupported, Value};
 
 /// The memory of an element beside its bytes: a `Vec` and the allocator's share.
-const ELEMENT_OVERHEAD_BYTES: usize = 48;
+pub(crate) const ELEMENT_OVERHEAD_BYTES: usize = 48;
 
 /// The outcome of reading one well-formed value.
 pub(crate) enum Decoded {
@@ -24,20 +24,30 @@ pub(crate) struct Collector {
     /// The elements or members; in a hash, fields and values in turn.
     elements: Vec<Vec<u8>>,
     scores: Vec<f64>,
+    /// Empty, or one for each field.
+    expiries: Vec<Option<u64>>,
     /// Once this is set, the collector keeps nothing and decompresses nothing.
     refusal: Option<Unsupported>,
 }
 
 impl Collector {
     pub(crate) fn new(limits: Limits) -> Self {
-        Self { limits, bytes_left: limits.value_bytes_max, elements: Vec::new(), scores: Vec::new(), refusal: None }
+        Self {
+            limits,
+            bytes_left: limits.value_bytes_max,
+            elements: Vec::new(),
+            scores: Vec::new(),
+            expiries: Vec::new(),
+            refusal: None,
+        }
     }
 
     /// Drops the collection. The first reason is the one reported.
-    pub(crate) fn refuse(&mut self, reason: Unsupported) {
+    fn refuse(&mut self, reason: Unsupported) {
         self.refusal.get_or_insert(reason);
         self.elements = Vec::new();
         self.scores = Vec::new();
+        self.expiries = Vec::new();
     }
 
     /// Reads a string and adds it.
@@ -90,8 +100,15 @@ impl Collector {
         }
     }
 
+    /// Adds the expiry of the last field.
+    pub(crate) fn add_expiry(&mut self, expiry: Option<u64>) {
+        if self.refusal.is_none() {
+            self.expiries.push(expiry);
+        }
+    }
+
     pub(crate) fn finish(self, collection: Collection) -> Result<Decoded, Fault> {
-        let Self { elements, scores, refusal, .. } = self;
+        let Self { elements, scores, expiries, refusal, .. } = self;
         if let Some(reason) = refusal {
             return Ok(Decoded::Unsupported(reason));
         }
@@ -106,10 +123,7 @@ impl Collector {
             }
             Collection::Hash => {
                 check_distinct(elements.iter().step_by(2), "a hash has a duplicate field")?;
-                let mut pairs = Vec::with_capacity(elements.len() / 2);
-                let mut elements = elements.into_iter();
-                pairs.extend(std::iter::from_fn(|| elements.next().zip(elements.next())));
-                Value::Hash(pairs)
+                hash(elements, expiries)?
             }
             Collection::SortedSet => {
                 check_distinct(elements.iter(), "a sorted set has a duplicate member")?;
@@ -119,6 +133,20 @@ impl Collector {
                 Value::SortedSet(elements.into_iter().zip(scores).collect())
             }
         }))
+    }
+}
+
+fn hash(elements: Vec<Vec<u8>>, expiries: Vec<Option<u64>>) -> Result<Value, Fault> {
+    let mut pairs = Vec::with_capacity(elements.len() / 2);
+    let mut elements = elements.into_iter();
+    pairs.extend(std::iter::from_fn(|| elements.next().zip(elements.next())));
+    match expiries.iter().flatten().max() {
+        None => Ok(Value::Hash(pairs)),
+        Some(latest) if latest.cast_signed() < 0 => Err(Fault::Damaged("a field of a hash has an invalid expiry")),
+        Some(_) => {
+            let fields = pairs.into_iter().zip(expiries).map(|((field, value), expiry)| (field, value, expiry));
+            Ok(Value::ExpiringHash(fields.collect()))
+        }
     }
 }
 

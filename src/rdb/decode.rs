@@ -4,17 +4,14 @@ use std::io::BufRead;
 
 use crate::collector::{Collector, Decoded};
 use crate::error::Fault;
-use crate::format::{Collection, EarliestExpiry, Layout, Packing, ValueType};
+use crate::format::{Collection, EarliestExpiry, Layout, Packing, VALKEY_NO_EXPIRY, ValueType};
 use crate::input::Input;
 use crate::packed::{self, Element};
-use crate::{Limits, Unsupported, Value, skip};
+use crate::{Limits, Spool, Unsupported, Value, skip, stream};
 
 /// The two kinds of node in a quicklist of version 2.
 const NODE_PLAIN: u64 = 1;
 const NODE_PACKED: u64 = 2;
-
-/// Valkey's expiry of a field that has none. Redis writes zero.
-const VALKEY_NO_EXPIRY: i64 = -1;
 
 /// The meaning of an element in a packed encoding.
 #[derive(Clone, Copy)]
@@ -24,7 +21,12 @@ enum Role {
     Expiry,
 }
 
-pub(crate) fn value(input: &mut Input<impl BufRead>, value_type: ValueType, limits: Limits) -> Result<Decoded, Fault> {
+pub(crate) fn value(
+    input: &mut Input<impl BufRead>,
+    value_type: ValueType,
+    limits: Limits,
+    spool: &Spool,
+) -> Result<Decoded, Fault> {
     match value_type {
         ValueType::String => Ok(match input.string(limits.element_bytes_max.min(limits.value_bytes_max))? {
             Some(string) => Decoded::Value(Value::String(string)),
@@ -35,7 +37,7 @@ pub(crate) fn value(input: &mut Input<impl BufRead>, value_type: ValueType, limi
             decoder.read(layout)?;
             decoder.collector.finish(collection)
         }
-        ValueType::Stream(version) => skip::stream(input, version).map(|()| Decoded::Unsupported(Unsupported::Stream)),
+        ValueType::Stream(version) => stream::decode::stream(input, version, limits, spool.another()),
         ValueType::Module => skip::module_value(input).map(|()| Decoded::Unsupported(Unsupported::Module)),
         ValueType::Array => skip::array(input).map(|()| Decoded::Unsupported(Unsupported::Array)),
         ValueType::ModulePreRelease => Err(Fault::PreRelease(Unsupported::Module)),
@@ -50,11 +52,12 @@ struct CollectionDecoder<'a, R> {
 
 impl<R: BufRead> CollectionDecoder<'_, R> {
     fn read(&mut self, layout: Layout) -> Result<(), Fault> {
-        if let Layout::RedisExpiries(EarliestExpiry::Present) | Layout::RedisPackedExpiries(EarliestExpiry::Present) =
-            layout
-        {
-            self.input.skip(8)?;
-        }
+        let earliest_ms = match layout {
+            Layout::RedisExpiries(EarliestExpiry::Present) | Layout::RedisPackedExpiries(EarliestExpiry::Present) => {
+                Some(u64::from_le_bytes(self.input.array()?))
+            }
+            _ => None,
+        };
         match layout {
             Layout::Plain => self.counted(Self::plain_item),
             Layout::TextScores => self.counted(Self::member_and_text_score),
@@ -65,7 +68,7 @@ impl<R: BufRead> CollectionDecoder<'_, R> {
             },
             Layout::Quicklist => self.counted(|decoder| decoder.packed(Packing::Ziplist, &[Role::Kept])),
             Layout::Quicklist2 => self.counted(Self::quicklist_node),
-            Layout::RedisExpiries(_) => self.counted(Self::redis_field_with_expiry),
+            Layout::RedisExpiries(_) => self.counted(|decoder| decoder.redis_field_with_expiry(earliest_ms)),
             Layout::RedisPackedExpiries(_) => self.packed(Packing::Listpack, &[Role::Kept, Role::Kept, Role::Expiry]),
             Layout::ValkeyExpiries => self.counted(Self::valkey_field_with_expiry),
         }
@@ -104,18 +107,17 @@ impl<R: BufRead> CollectionDecoder<'_, R> {
         }
     }
 
-    fn redis_field_with_expiry(&mut self) -> Result<(), Fault> {
-        if self.input.length()? != 0 {
-            self.collector.refuse(Unsupported::FieldExpiries);
-        }
+    /// With an earliest expiry, the number 1 stands for it.
+    fn redis_field_with_expiry(&mut self, earliest_ms: Option<u64>) -> Result<(), Fault> {
+        let offset_ms = self.input.length()?.checked_sub(1);
+        self.collector.add_expiry(offset_ms.map(|offset_ms| offset_ms.saturating_add(earliest_ms.unwrap_or(1))));
         self.plain_item()
     }
 
     fn valkey_field_with_expiry(&mut self) -> Result<(), Fault> {
         self.plain_item()?;
-        if i64::from_le_bytes(self.input.array()?) != VALKEY_NO_EXPIRY {
-            self.collector.refuse(Unsupported::FieldExpiries);
-        }
+        let expiry = u64::from_le_bytes(self.input.array()?);
+        self.collector.add_expiry((expiry != VALKEY_NO_EXPIRY).then_some(expiry));
         Ok(())
     }
 
@@ -130,8 +132,10 @@ impl<R: BufRead> CollectionDecoder<'_, R> {
                 (Role::Kept, _) => self.collector.add_packed(element),
                 (Role::Score, Element::Integer(score)) => self.collector.add_score(score as f64),
                 (Role::Score, Element::Bytes(text)) => self.collector.add_score(parse_score(text)),
-                (Role::Expiry, Element::Integer(0)) => {}
-                (Role::Expiry, _) => self.collector.refuse(Unsupported::FieldExpiries),
+                (Role::Expiry, Element::Integer(0)) => self.collector.add_expiry(None),
+                (Role::Expiry, Element::Integer(at_ms)) => self.collector.add_expiry(Some(at_ms.cast_unsigned())),
+                // The collector refuses this number.
+                (Role::Expiry, Element::Bytes(_)) => self.collector.add_expiry(Some(u64::MAX)),
             }
             next = (next + 1) % roles.len();
         })?;

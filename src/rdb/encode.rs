@@ -2,16 +2,31 @@
 
 use std::io::{self, Write};
 
-use crate::Value;
-use crate::format::plain_type;
+use crate::format::{Family, REDIS_EXPIRY_MS_MAX, VALKEY_NO_EXPIRY, plain_type};
+use crate::{ExpiringField, Value, stream};
 
-pub(crate) fn type_byte(value: &Value) -> u8 {
+pub(crate) fn type_byte(value: &Value, family: Family) -> u8 {
     match value {
         Value::String(_) => plain_type::STRING,
         Value::List(_) => plain_type::LIST,
         Value::Set(_) => plain_type::SET,
         Value::Hash(_) => plain_type::HASH,
         Value::SortedSet(_) => plain_type::SORTED_SET,
+        Value::ExpiringHash(_) if family == Family::Valkey => plain_type::VALKEY_EXPIRING_HASH,
+        Value::ExpiringHash(_) => plain_type::REDIS_EXPIRING_HASH,
+        Value::Stream(stream) if stream::encode::needs_active_times(stream) => plain_type::STREAM_WITH_ACTIVE_TIMES,
+        Value::Stream(_) => plain_type::STREAM,
+    }
+}
+
+/// The first RDB version that has a type, and at least that of Redis 5.0.
+pub(crate) fn version_of(type_byte: u8) -> u16 {
+    match type_byte {
+        plain_type::STREAM => 10,
+        plain_type::STREAM_WITH_ACTIVE_TIMES => 11,
+        plain_type::REDIS_EXPIRING_HASH => 12,
+        plain_type::VALKEY_EXPIRING_HASH => 80,
+        _ => 9,
     }
 }
 
@@ -29,7 +44,7 @@ pub(crate) fn string(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
     out.write_all(bytes)
 }
 
-pub(crate) fn value(out: &mut impl Write, value: &Value) -> io::Result<()> {
+pub(crate) fn value(out: &mut impl Write, value: &Value, family: Family) -> io::Result<()> {
     match value {
         Value::String(bytes) => string(out, bytes),
         Value::List(elements) | Value::Set(elements) => {
@@ -47,5 +62,28 @@ pub(crate) fn value(out: &mut impl Write, value: &Value) -> io::Result<()> {
                 out.write_all(&score.to_le_bytes())
             })
         }
+        Value::ExpiringHash(fields) if family == Family::Valkey => valkey_fields(out, fields),
+        Value::ExpiringHash(fields) => redis_fields(out, fields),
+        Value::Stream(stream) => stream::encode::stream(out, stream),
     }
+}
+
+fn redis_fields(out: &mut impl Write, fields: &[ExpiringField]) -> io::Result<()> {
+    let earliest_ms = fields.iter().filter_map(|(_, _, expiry)| *expiry).fold(REDIS_EXPIRY_MS_MAX, u64::min);
+    out.write_all(&earliest_ms.to_le_bytes())?;
+    length(out, fields.len() as u64)?;
+    fields.iter().try_for_each(|(field, value, expiry)| {
+        length(out, expiry.map_or(0, |at_ms| at_ms.min(REDIS_EXPIRY_MS_MAX) - earliest_ms + 1))?;
+        string(out, field)?;
+        string(out, value)
+    })
+}
+
+fn valkey_fields(out: &mut impl Write, fields: &[ExpiringField]) -> io::Result<()> {
+    length(out, fields.len() as u64)?;
+    fields.iter().try_for_each(|(field, value, expiry)| {
+        string(out, field)?;
+        string(out, value)?;
+        out.write_all(&expiry.unwrap_or(VALKEY_NO_EXPIRY).to_le_bytes())
+    })
 }

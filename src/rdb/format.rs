@@ -5,11 +5,19 @@ use crc::{CRC_64_REDIS, Crc, Digest, Table};
 pub(crate) static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 pub(crate) type Checksum = Digest<'static, u64, Table<16>>;
 
-/// The line of servers that wrote the input. Type 22 and opcode 243 mean different things in the two. Valkey before
+/// Valkey's expiry of a field that has none. Redis writes zero.
+pub(crate) const VALKEY_NO_EXPIRY: u64 = u64::MAX;
+/// Redis loads no later expiry of a field. It is in the year 10889.
+pub(crate) const REDIS_EXPIRY_MS_MAX: u64 = (1 << 48) - 1;
+
+/// A line of servers. Type 22 and opcode 243 mean different things in the two. Valkey before
 /// version 9 writes Redis' format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Family {
+#[non_exhaustive]
+pub enum Family {
+    /// RDB versions 1 to 14.
     Redis,
+    /// RDB version 80.
     Valkey,
 }
 
@@ -48,6 +56,10 @@ pub(crate) mod plain_type {
     pub(crate) const SET: u8 = 2;
     pub(crate) const HASH: u8 = 4;
     pub(crate) const SORTED_SET: u8 = 5;
+    pub(crate) const STREAM: u8 = 19;
+    pub(crate) const STREAM_WITH_ACTIVE_TIMES: u8 = 21;
+    pub(crate) const VALKEY_EXPIRING_HASH: u8 = 22;
+    pub(crate) const REDIS_EXPIRING_HASH: u8 = 24;
 }
 
 /// The meaning of a type byte.
@@ -137,14 +149,16 @@ impl ValueType {
             16 => Self::Collection(Hash, Layout::Packed(Packing::Listpack)),
             17 => Self::Collection(SortedSet, Layout::Packed(Packing::Listpack)),
             18 => Self::Collection(List, Layout::Quicklist2),
-            19 => Self::Stream(StreamVersion::Counters),
+            plain_type::STREAM => Self::Stream(StreamVersion::Counters),
             20 => Self::Collection(Set, Layout::Packed(Packing::Listpack)),
-            21 => Self::Stream(StreamVersion::ActiveTimes),
-            22 if family == Family::Valkey => Self::Collection(Hash, Layout::ValkeyExpiries),
+            plain_type::STREAM_WITH_ACTIVE_TIMES => Self::Stream(StreamVersion::ActiveTimes),
+            plain_type::VALKEY_EXPIRING_HASH if family == Family::Valkey => {
+                Self::Collection(Hash, Layout::ValkeyExpiries)
+            }
             _ if family == Family::Valkey => return None,
             22 => Self::Collection(Hash, Layout::RedisExpiries(EarliestExpiry::Absent)),
             23 => Self::Collection(Hash, Layout::RedisPackedExpiries(EarliestExpiry::Absent)),
-            24 => Self::Collection(Hash, Layout::RedisExpiries(EarliestExpiry::Present)),
+            plain_type::REDIS_EXPIRING_HASH => Self::Collection(Hash, Layout::RedisExpiries(EarliestExpiry::Present)),
             25 => Self::Collection(Hash, Layout::RedisPackedExpiries(EarliestExpiry::Present)),
             26 => Self::Stream(StreamVersion::IdempotentProducers),
             27 => Self::Stream(StreamVersion::NackZones),

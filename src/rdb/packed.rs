@@ -4,7 +4,7 @@
 //! are malformed, possibly after some visits.
 
 mod intset;
-mod listpack;
+pub(crate) mod listpack;
 mod ziplist;
 mod zipmap;
 
@@ -18,6 +18,23 @@ const END: u8 = 0xFF;
 pub(crate) enum Element<'a> {
     Bytes(&'a [u8]),
     Integer(i64),
+}
+
+impl Element<'_> {
+    /// The length of its text.
+    pub(crate) fn length(self) -> usize {
+        match self {
+            Self::Bytes(bytes) => bytes.len(),
+            Self::Integer(integer) => integer.unsigned_abs().max(1).ilog10() as usize + 1 + usize::from(integer < 0),
+        }
+    }
+
+    pub(crate) fn to_vec(self) -> Vec<u8> {
+        match self {
+            Self::Bytes(bytes) => bytes.to_vec(),
+            Self::Integer(integer) => integer.to_string().into_bytes(),
+        }
+    }
 }
 
 pub(crate) fn walk<'a>(packing: Packing, bytes: &'a [u8], visit: impl FnMut(Element<'a>)) -> Result<(), Fault> {

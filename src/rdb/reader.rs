@@ -7,7 +7,7 @@ use crate::collector::Decoded;
 use crate::error::Fault;
 use crate::format::{Family, ValueType, opcode};
 use crate::input::Input;
-use crate::{Limits, ReadError, Unsupported, Value, decode, skip};
+use crate::{Limits, ReadError, Spool, Unsupported, Value, decode, skip};
 
 const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
 
@@ -29,6 +29,7 @@ pub struct Entry {
 pub struct Reader<R> {
     input: Input<R>,
     limits: Limits,
+    spool: Spool,
     family: Family,
     version: u16,
     database: u64,
@@ -45,13 +46,29 @@ impl<R: BufRead> Reader<R> {
         let mut input = Input::new(input);
         let (family, version) = header(&mut input)
             .map_err(|fault| ReadError { offset: if fault == Fault::Cut { input.offset() } else { 0 }, fault })?;
-        Ok(Self { input, limits, family, version, database: 0, is_preamble: false, is_aof_base: false, outcome: None })
+        Ok(Self {
+            input,
+            limits,
+            spool: Spool::in_memory(),
+            family,
+            version,
+            database: 0,
+            is_preamble: false,
+            is_aof_base: false,
+            outcome: None,
+        })
     }
 
     /// As [`Reader::new`], for the start of an append-only file. Once [`Reader::next_entry`] has returned `None`,
     /// `input` is at the first byte after the RDB data.
     pub fn preamble(input: R, limits: Limits) -> Result<Self, ReadError> {
         Ok(Self { is_preamble: true, ..Self::new(input, limits)? })
+    }
+
+    /// Gives each stream a spool like this one. Its entries then count against the limits only node by node.
+    #[must_use]
+    pub fn with_spool(self, spool: Spool) -> Self {
+        Self { spool, ..self }
     }
 
     /// Whether the server has marked the data as the base or preamble of an append-only file. This is known after the
@@ -135,7 +152,7 @@ impl<R: BufRead> Reader<R> {
     fn read_key(&mut self, type_byte: u8, expires_ms: Option<i64>) -> Result<Option<Entry>, Fault> {
         let value_type = ValueType::of_byte(self.family, type_byte).ok_or(Fault::UnknownType(type_byte))?;
         let key = self.input.string(self.limits.element_bytes_max)?;
-        let value = match decode::value(&mut self.input, value_type, self.limits)? {
+        let value = match decode::value(&mut self.input, value_type, self.limits, &self.spool)? {
             Decoded::EmptyCollection => return Ok(None),
             _ if key.is_none() => Err(Unsupported::TooLarge),
             Decoded::Value(value) => Ok(value),

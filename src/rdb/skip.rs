@@ -3,11 +3,7 @@
 use std::io::BufRead;
 
 use crate::error::Fault;
-use crate::format::StreamVersion;
 use crate::input::Input;
-
-const STREAM_ID_BYTES: u64 = 16;
-const TIME_BYTES: u64 = 8;
 
 /// Reads a count and that many items. `item` must consume at least one byte.
 fn counted<R: BufRead>(
@@ -17,49 +13,10 @@ fn counted<R: BufRead>(
     (0..input.length()?).try_for_each(|_| item(input))
 }
 
-pub(crate) fn stream(input: &mut Input<impl BufRead>, version: StreamVersion) -> Result<(), Fault> {
-    counted(input, |input| {
-        input.skip_string()?; // the ID on which the listpack's IDs are based
-        input.skip_string()
-    })?;
-    input.skip_lengths(3)?; // the number of entries, and the last ID
-    if version >= StreamVersion::Counters {
-        input.skip_lengths(5)?; // the first ID, the highest deleted ID, and the number of entries ever added
-    }
-    counted(input, |input| consumer_group(input, version))?;
-    if version >= StreamVersion::IdempotentProducers {
-        input.skip_lengths(2)?; // the duration and the size of the producers' history
-        counted(input, idempotent_producer)?;
-        input.skip_lengths(2)?; // the numbers of added and of duplicate requests
-    }
-    Ok(())
-}
-
-fn consumer_group(input: &mut Input<impl BufRead>, version: StreamVersion) -> Result<(), Fault> {
-    input.skip_string()?;
-    input.skip_lengths(2)?; // the last delivered ID
-    if version >= StreamVersion::Counters {
-        input.skip_lengths(1)?; // the number of entries read
-    }
-    counted(input, |input| {
-        input.skip(STREAM_ID_BYTES + TIME_BYTES)?; // a pending entry, its last delivery, and its number of deliveries
-        input.skip_lengths(1)
-    })?;
-    counted(input, |input| consumer(input, version))?;
-    if version >= StreamVersion::NackZones {
-        stream_ids(input)?;
-    }
-    Ok(())
-}
-
-fn consumer(input: &mut Input<impl BufRead>, version: StreamVersion) -> Result<(), Fault> {
-    input.skip_string()?;
-    input.skip(if version >= StreamVersion::ActiveTimes { 2 * TIME_BYTES } else { TIME_BYTES })?;
-    stream_ids(input)
-}
-
-fn stream_ids(input: &mut Input<impl BufRead>) -> Result<(), Fault> {
-    counted(input, |input| input.skip(STREAM_ID_BYTES))
+pub(crate) fn idempotent_producers(input: &mut Input<impl BufRead>) -> Result<(), Fault> {
+    input.skip_lengths(2)?; // the duration and the size of the producers' history
+    counted(input, idempotent_producer)?;
+    input.skip_lengths(2) // the numbers of added and of duplicate requests
 }
 
 fn idempotent_producer(input: &mut Input<impl BufRead>) -> Result<(), Fault> {

@@ -4,6 +4,7 @@ mod bad_input;
 mod encodings;
 mod fixtures;
 mod round_trip;
+mod streams;
 
 use std::io::BufRead;
 
@@ -53,6 +54,10 @@ fn strings(texts: &[&str]) -> Vec<Vec<u8>> {
 
 fn hash(pairs: &[(&str, &str)]) -> Value {
     Value::Hash(pairs.iter().map(|&(field, value)| (field.into(), value.into())).collect())
+}
+
+fn expiring_hash(fields: &[(&str, &str, Option<u64>)]) -> Value {
+    Value::ExpiringHash(fields.iter().map(|&(field, value, expiry)| (field.into(), value.into(), expiry)).collect())
 }
 
 fn sorted_set(pairs: &[(&str, f64)]) -> Value {

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::stream::Stream;
+
 /// A value without its encoding. A decoded collection is not empty, keeps the order of the input, and has neither a
 /// duplicate member or field nor a NaN score. A collection that is given to the encoder must be as valid.
 #[derive(Debug, Clone, PartialEq)]
@@ -16,14 +18,38 @@ pub enum Value {
     Hash(Vec<(Vec<u8>, Vec<u8>)>),
     /// Pairs of member and score, not necessarily sorted.
     SortedSet(Vec<(Vec<u8>, f64)>),
+    /// A hash in which at least one field has an expiry.
+    ExpiringHash(Vec<ExpiringField>),
+    /// A stream with its consumer groups. Unlike the other collections it may be empty.
+    Stream(Box<Stream>),
 }
 
-/// A kind of value that the decoder reads past. `Display` gives a plural noun phrase, such as "streams".
+/// A field, its value, and its expiry in milliseconds since 1970. The expiry is below 2^63, and may have passed.
+pub type ExpiringField = (Vec<u8>, Vec<u8>, Option<u64>);
+
+impl Value {
+    /// A [`Value::ExpiringHash`], or a [`Value::Hash`] if no field has an expiry.
+    pub fn of_fields(fields: Vec<ExpiringField>) -> Self {
+        if fields.iter().any(|(_, _, expiry)| expiry.is_some()) {
+            return Self::ExpiringHash(fields);
+        }
+        Self::Hash(fields.into_iter().map(|(field, value, _)| (field, value)).collect())
+    }
+
+    /// Drops the fields that have expired by a time. `None` if that empties a hash.
+    pub fn without_expired_fields(self, now_ms: u64) -> Option<Self> {
+        let Self::ExpiringHash(mut fields) = self else { return Some(self) };
+        fields.retain(|(_, _, expiry)| expiry.is_none_or(|at_ms| at_ms > now_ms));
+        (!fields.is_empty()).then(|| Self::of_fields(fields))
+    }
+}
+
+/// A kind of value that the decoder reads past. `Display` gives a plural noun phrase, such as "arrays".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Unsupported {
-    /// A stream, with its consumer groups.
+    /// No longer reported: see [`Value::Stream`].
     Stream,
-    /// A hash in which at least one field has an expiry.
+    /// No longer reported: see [`Value::ExpiringHash`].
     FieldExpiries,
     /// A value of a type that a module defines.
     Module,

@@ -41,7 +41,8 @@ fn in_order(mut value: Value) -> Value {
         Value::Set(members) => members.sort(),
         Value::Hash(fields) => fields.sort(),
         Value::SortedSet(members) => members.sort_by(|one, other| one.0.cmp(&other.0)),
-        Value::String(_) | Value::List(_) => {}
+        Value::ExpiringHash(fields) => fields.sort(),
+        Value::String(_) | Value::List(_) | Value::Stream(_) => {}
     }
     value
 }

@@ -1,6 +1,6 @@
 //! `annulus export FILE`: walks the keys with SCAN, and writes them as an RDB file.
 //!
-//! It reads collections with LRANGE, HGETALL and the like instead of DUMP, because those do not hold a core for long.
+//! It reads collections with LRANGE, SMEMBERS and the like instead of DUMP, because those do not hold a core for long.
 //!
 //! Invariant: the file gets its name only when it is whole and durable, and has no key twice, which Redis would refuse.
 
@@ -11,12 +11,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use annulus_rdb::{Value, Writer};
+use annulus_engine::format::record::KEY_BYTES_MAX;
+use annulus_rdb::{Family, Value, Writer};
 use serde_json::json;
 
 use super::connection::{Connection, ScanPage};
 use super::progress::Progress;
-use super::{CommonFlags, DATABASES, TransferError, fingerprint};
+use super::{CommonFlags, DATABASES, TransferError, fingerprint, streams};
 use crate::client::{Pipeline, Reply};
 
 /// The number of values that are in memory at a time.
@@ -34,8 +35,17 @@ pub struct Export {
     /// then be missing
     #[arg(long)]
     allow_stale: bool,
+    /// The server that is to load the file; it matters only for hashes with field expiries
+    #[arg(long = "for", value_name = "SERVER", value_enum, default_value = "redis")]
+    server: Server,
     #[command(flatten)]
     common: CommonFlags,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Server {
+    Redis,
+    Valkey,
 }
 
 /// An export in progress.
@@ -46,6 +56,8 @@ struct Exporter<'a> {
     progress: Progress,
     began: Instant,
     counts: Counts,
+    /// How hashes are read.
+    hash_type: KeyType,
 }
 
 #[derive(Default, Clone, Copy)]
@@ -53,6 +65,7 @@ struct Counts {
     keys: u64,
     /// The strings of which the file lacks older siblings.
     with_siblings: u64,
+    rdb_version: u16,
 }
 
 impl Export {
@@ -77,25 +90,39 @@ impl Export {
         }
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
         let counts = self.write(connection, file.map_err(|error| self.failed(&error))?, partial.as_ref());
-        let Counts { keys, with_siblings } = counts.inspect_err(|_| drop(fs::remove_file(&partial)))?;
+        let Counts { keys, with_siblings, rdb_version } = counts.inspect_err(|_| drop(fs::remove_file(&partial)))?;
         let seconds = began.elapsed().as_secs_f64();
         let siblings = match with_siblings {
             0 => String::new(),
             _ => format!("; {with_siblings} of them have siblings, and the file has only the value that GET shows"),
         };
+        let servers = match rdb_version {
+            ..=10 => "",
+            11 => "; it needs Redis 7.2 or Valkey",
+            12 => "; its field expiries need Redis 7.4, or an export with `--for valkey`",
+            _ => "; its field expiries need Valkey 9",
+        };
         Ok(match self.common.json {
-            true => json!({ "keys": keys, "keys_with_siblings": with_siblings, "seconds": seconds }).to_string(),
-            false => format!("exported {keys} keys to {} in {seconds:.1} s{siblings}", self.file.display()),
+            true => json!({ "keys": keys, "keys_with_siblings": with_siblings, "seconds": seconds, "rdb_version": rdb_version }).to_string(),
+            false => format!("exported {keys} keys to {} in {seconds:.1} s{siblings}{servers}", self.file.display()),
         })
     }
 
     fn write(&self, mut connection: Connection, file: File, partial: &Path) -> Result<Counts, TransferError> {
         let databases: Vec<_> = (0..DATABASES).filter_map(|from| Some((from, self.common.target_of(from)?))).collect();
         let total = databases.iter().map(|(from, _)| connection.count_keys(*from)).sum::<Result<u64, _>>()?;
-        let writer = Writer::new(BufWriter::with_capacity(1 << 20, file)).map_err(|error| self.failed(&error))?;
+        let family = match self.server {
+            Server::Redis => Family::Redis,
+            Server::Valkey => Family::Valkey,
+        };
+        let hash_type = KeyType::of_hashes(&mut connection)?;
+        let writer =
+            Writer::for_family(BufWriter::with_capacity(1 << 20, file), family).map_err(|error| self.failed(&error))?;
         let (progress, began) = (Progress::new("exporting", total), Instant::now());
-        let mut exporter = Exporter { export: self, connection, writer, progress, began, counts: Counts::default() };
+        let mut exporter =
+            Exporter { export: self, connection, writer, progress, began, counts: Counts::default(), hash_type };
         databases.into_iter().try_for_each(|(from, to)| exporter.copy_database(from, to))?;
+        exporter.counts.rdb_version = exporter.writer.version();
         let commit = || {
             exporter.writer.finish()?.into_inner()?.sync_all()?;
             fs::rename(partial, &self.file)?;
@@ -141,6 +168,12 @@ impl Exporter<'_> {
                 match replies.next().zip(replies.next()).expect("each command has a reply") {
                     (Reply::Error(text), _) if text.starts_with("WRONGTYPE") => others.push(key),
                     (Reply::Error(text), _) | (_, Reply::Error(text)) => return Err(TransferError::of_key(key, &text)),
+                    (first, expiry) if matches!(of_type, KeyType::Stream) => {
+                        match streams::read(&mut self.connection, from, key, first)? {
+                            Some(stream) => self.write_key(to, key, Some(Value::Stream(Box::new(stream))), &expiry)?,
+                            None => others.push(key),
+                        }
+                    }
                     (content, expiry) => {
                         self.counts.with_siblings += u64::from(of_type.has_siblings(&content));
                         self.write_key(to, key, of_type.parse(key, content)?, &expiry)?;
@@ -159,7 +192,7 @@ impl Exporter<'_> {
         let mut questions = Pipeline::default();
         keys.iter().for_each(|key| questions.push(&[b"TYPE", key]));
         let replies = self.connection.send(database, &questions)?;
-        keys.iter().zip(replies).map(|(key, reply)| KeyType::of(key, &reply)).collect()
+        keys.iter().zip(replies).map(|(key, reply)| KeyType::of(key, &reply, self.hash_type)).collect()
     }
 
     /// Writes a key, unless it was deleted since SCAN has returned it.
@@ -180,17 +213,33 @@ enum KeyType {
     List,
     Set,
     Hash,
+    ExpiringHash,
     SortedSet,
+    Stream,
 }
 
 impl KeyType {
-    fn of(key: &[u8], reply: &Reply) -> Result<Self, TransferError> {
+    /// A release without field expiries lacks DYN.HDUMP, and a user from that time may lack the right.
+    fn of_hashes(connection: &mut Connection) -> Result<Self, TransferError> {
+        // A key that is too long is refused without a read.
+        Ok(match connection.ask(0, &[b"DYN.HDUMP", &vec![0; KEY_BYTES_MAX + 1]])?.describe() {
+            text if text.starts_with("ERR unknown command") => Self::Hash,
+            text if text.starts_with("NOPERM") && text.ends_with("command") => {
+                eprintln!("annulus: the file will lack the expiries of hash fields: give the user +dyn.hdump");
+                Self::Hash
+            }
+            _ => Self::ExpiringHash,
+        })
+    }
+
+    fn of(key: &[u8], reply: &Reply, hash_type: Self) -> Result<Self, TransferError> {
         let Reply::Bytes(name) = reply else { return Err(TransferError::of_key(key, reply.describe())) };
         match &name[..] {
             b"string" | b"none" => Ok(Self::String),
             b"list" => Ok(Self::List),
             b"set" => Ok(Self::Set),
-            b"hash" => Ok(Self::Hash),
+            b"hash" => Ok(hash_type),
+            b"stream" => Ok(Self::Stream),
             b"zset" => Ok(Self::SortedSet),
             _ => Err(TransferError::of_key(key, &format!("its type is {}, which is unknown", name.escape_ascii()))),
         }
@@ -202,6 +251,8 @@ impl KeyType {
             Self::List => pipeline.push(&[b"LRANGE", key, b"0", b"-1"]),
             Self::Set => pipeline.push(&[b"SMEMBERS", key]),
             Self::Hash => pipeline.push(&[b"HGETALL", key]),
+            Self::ExpiringHash => pipeline.push(&[b"DYN.HDUMP", key]),
+            Self::Stream => pipeline.push(&[b"DYN.XDUMP", key]),
             Self::SortedSet => pipeline.push(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]),
         }
     }
@@ -227,6 +278,8 @@ impl KeyType {
             Self::List => reply.into_strings().map(Value::List),
             Self::Set => reply.into_strings().map(Value::Set),
             Self::Hash => reply.into_strings().map(|strings| Value::Hash(pairs(strings).collect())),
+            Self::ExpiringHash => parse_fields(reply),
+            Self::Stream => unreachable!("it takes several replies"),
             Self::SortedSet => reply
                 .into_strings()
                 .and_then(|strings| pairs(strings).map(scored).collect::<Option<_>>())
@@ -234,4 +287,16 @@ impl KeyType {
         };
         value.map(Some).ok_or_else(|| TransferError::of_key(key, "the node's reply has an unexpected form"))
     }
+}
+
+/// The hash in a reply to DYN.HDUMP.
+fn parse_fields(reply: Reply) -> Option<Value> {
+    let Reply::Array(items) = reply else { return None };
+    let mut fields = Vec::with_capacity(items.len() / 3);
+    let mut items = items.into_iter();
+    while let Some(field) = items.next() {
+        let (Reply::Bytes(value), Reply::Integer(expiry)) = items.next().zip(items.next())? else { return None };
+        fields.push((field.into_bytes()?, value, u64::try_from(expiry).ok()));
+    }
+    Some(Value::of_fields(fields))
 }

@@ -5,10 +5,12 @@
 mod aof;
 mod collections;
 mod database;
+mod hash;
 mod manifest;
 mod open_file;
 mod replay;
 mod sorted_set;
+mod stream;
 mod strings;
 
 use std::collections::HashMap;
@@ -25,6 +27,7 @@ use super::progress::Progress;
 use super::summary::{Filter, Summary, Verdict};
 use super::verifier::Verifier;
 use super::{TransferError, fingerprint};
+use crate::backup::spool;
 use open_file::{Format, OpenFile};
 use replay::Replay;
 
@@ -124,8 +127,9 @@ impl Pass<'_> {
     ) -> Result<(), TransferError> {
         match source {
             Source::Rdb(file) => {
-                let mut reader =
+                let reader =
                     Reader::new(file.contents(), self.filter.limits()).map_err(|error| failed(&file.path, error))?;
+                let mut reader = reader.with_spool(spool());
                 while let Some(entry) = reader.next_entry().map_err(|error| failed(&file.path, error))? {
                     if let Some(record) = self.count(self.filter.judge(entry), file.bytes_done(reader.offset()))
                         && take(record)?.is_break()

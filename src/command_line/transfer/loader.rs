@@ -6,16 +6,17 @@
 //!
 //! Invariant: the caller gives each key to a loader only once, so the order of the connections does not matter.
 
+use std::io;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
 use annulus_object::value::Element;
 use annulus_object::value::tree::cursor_of;
-use annulus_rdb::Value;
+use annulus_rdb::{ExpiringField, Value};
 
 use super::connection::{Backoff, Connection};
-use super::{CommonFlags, TransferError};
+use super::{CommonFlags, TransferError, may_have_expired, streams};
 use crate::client::{Pipeline, Reply};
 
 const CONNECTIONS: usize = 4;
@@ -164,14 +165,13 @@ pub(super) fn write_large(
 /// Writes a large collection once. Returns the failure after which it must begin anew.
 fn try_large(connection: &mut Connection, record: &Record, part_bytes: usize) -> Result<Option<String>, TransferError> {
     let Record { database, key, expires_ms, value } = record;
-    let (order, sizes) = (tree_order(value), element_sizes(value).collect::<Vec<_>>());
-    let parts = split(order.iter().map(|at| sizes[*at]), part_bytes);
-    let parts = parts.into_iter().map(|range| part(key, value, &order[range]));
+    let parts = parts(key, value, part_bytes);
     let count = Pipeline::of(&[commands_of(value).1, key]);
     let expiry = expires_ms.map(|at_ms| Pipeline::of(&[b"PEXPIREAT", key, at_ms.to_string().as_bytes()]));
     let mut last = 0;
-    for command in std::iter::once(Pipeline::of(&[b"DEL", key])).chain(parts).chain([count]) {
-        last = match connection.send_once(*database, &command).map(|mut replies| replies.remove(0)) {
+    for commands in std::iter::once(Ok(Pipeline::of(&[b"DEL", key]))).chain(parts).chain([Ok(count)]) {
+        let commands = commands.map_err(|error| TransferError::of_key(key, &error.to_string()))?;
+        last = match connection.send_once(*database, &commands).map(first_failure) {
             Ok(Reply::Integer(number)) => number,
             Ok(reply) if reply.transient_error().is_some() => return Ok(Some(reply.describe().to_owned())),
             Ok(reply) => return Err(TransferError::of_key(key, reply.describe())),
@@ -180,14 +180,46 @@ fn try_large(connection: &mut Connection, record: &Record, part_bytes: usize) ->
         };
     }
     // A part from a lost connection may have arrived after the DEL.
-    let wanted = order.len();
-    if usize::try_from(last) != Ok(wanted) {
-        return Ok(Some(TransferError::of_key(key, &format!("it has {last} elements, not {wanted}")).to_string()));
+    if !is_length_of(value, last) {
+        return Ok(Some(
+            TransferError::of_key(key, &format!("it has {last} elements, unlike the source's")).to_string(),
+        ));
     }
     match expiry.map(|command| connection.send(*database, &command)).transpose()?.as_deref() {
         Some([Reply::Error(text)]) => Err(TransferError::of_key(key, text)),
         _ => Ok(None),
     }
+}
+
+/// The first reply that is no integer, or else the first.
+fn first_failure(mut replies: Vec<Reply>) -> Reply {
+    replies.swap_remove(replies.iter().position(|reply| !matches!(reply, Reply::Integer(_))).unwrap_or(0))
+}
+
+/// Whether a node that has a collection may count so many elements now.
+pub(super) fn is_length_of(value: &Value, found: i64) -> bool {
+    let Ok(found) = usize::try_from(found) else { return false };
+    match value {
+        Value::Stream(stream) => stream.length() == found as u64,
+        Value::ExpiringHash(fields) => {
+            (fields.iter().filter(|field| !may_have_expired(field.2)).count()..=fields.len()).contains(&found)
+        }
+        _ => element_sizes(value).count() == found,
+    }
+}
+
+/// The commands that fill an absent key with a collection.
+fn parts<'a>(
+    key: &'a [u8],
+    value: &'a Value,
+    part_bytes: usize,
+) -> Box<dyn Iterator<Item = io::Result<Pipeline>> + 'a> {
+    if let Value::Stream(stream) = value {
+        return Box::new(streams::parts(key, stream, part_bytes));
+    }
+    let (order, sizes) = (tree_order(value), element_sizes(value).collect::<Vec<_>>());
+    let ranges = split(order.iter().map(|at| sizes[*at]), part_bytes);
+    Box::new(ranges.into_iter().map(move |range| Ok(part(key, value, &order[range]))))
 }
 
 /// The commands that add a collection's elements, and that count them.
@@ -198,16 +230,22 @@ pub(super) fn commands_of(value: &Value) -> (&'static [u8], &'static [u8]) {
         Value::Set(_) => (b"SADD", b"SCARD"),
         Value::Hash(_) => (b"HSET", b"HLEN"),
         Value::SortedSet(_) => (b"ZADD", b"ZCARD"),
+        Value::ExpiringHash(_) => (b"HSETEX", b"HLEN"),
+        Value::Stream(_) => (b"DYN.XLOAD", b"XLEN"),
     }
 }
 
-/// The bytes that each element takes in a node.
+/// The bytes that each element takes in a node. A string or a stream counts as one.
 pub(super) fn element_sizes(value: &Value) -> impl Iterator<Item = usize> {
     let lengths: Box<dyn Iterator<Item = usize>> = match value {
         Value::String(string) => Box::new(std::iter::once(string.len())),
         Value::List(elements) | Value::Set(elements) => Box::new(elements.iter().map(Vec::len)),
         Value::Hash(fields) => Box::new(fields.iter().map(|(field, value)| field.len() + value.len())),
         Value::SortedSet(members) => Box::new(members.iter().map(|(member, _)| member.len())),
+        Value::ExpiringHash(fields) => {
+            Box::new(fields.iter().map(|(field, value, _)| field.len() + value.len() + size_of::<u64>()))
+        }
+        Value::Stream(stream) => Box::new(std::iter::once(stream.bytes())),
     };
     lengths.map(|length| length + Element::OVERHEAD_BYTES)
 }
@@ -217,7 +255,8 @@ pub(super) fn element_sizes(value: &Value) -> impl Iterator<Item = usize> {
 fn tree_order(value: &Value) -> Vec<usize> {
     let mut order: Vec<usize> = (0..element_sizes(value).count()).collect();
     match value {
-        Value::String(_) | Value::List(_) => {}
+        Value::String(_) | Value::List(_) | Value::Stream(_) => {}
+        Value::ExpiringHash(fields) => order.sort_by_cached_key(|at| cursor_of(&fields[*at].0)),
         Value::Set(members) => order.sort_by_cached_key(|at| cursor_of(&members[*at])),
         Value::Hash(fields) => order.sort_by_cached_key(|at| cursor_of(&fields[*at].0)),
         Value::SortedSet(members) => order.sort_by_cached_key(|at| cursor_of(&members[*at].0)),
@@ -248,7 +287,8 @@ fn part(key: &[u8], value: &Value, positions: &[usize]) -> Pipeline {
     words = vec![commands_of(value).0, key];
     let positions = positions.iter().copied();
     match value {
-        Value::String(_) => unreachable!("a string is written whole"),
+        Value::String(_) | Value::Stream(_) => unreachable!("it has no positions"),
+        Value::ExpiringHash(fields) => return expiring_part(key, positions.map(|at| &fields[at]).collect()),
         Value::List(elements) | Value::Set(elements) => words.extend(positions.map(|at| &elements[at][..])),
         Value::Hash(fields) => words.extend(positions.flat_map(|at| [&fields[at].0[..], &fields[at].1])),
         Value::SortedSet(members) => {
@@ -257,4 +297,19 @@ fn part(key: &[u8], value: &Value, positions: &[usize]) -> Pipeline {
         }
     }
     Pipeline::of(&words)
+}
+
+/// One HSETEX for each expiry, so that no field is ever there without its own.
+fn expiring_part(key: &[u8], mut fields: Vec<&ExpiringField>) -> Pipeline {
+    let mut pipeline = Pipeline::default();
+    fields.sort_by_key(|field| field.2);
+    for fields in fields.chunk_by(|one, other| one.2 == other.2) {
+        let (expiry, count) = (fields[0].2.map(|at_ms| at_ms.to_string()), fields.len().to_string());
+        let mut words: Vec<&[u8]> = vec![b"HSETEX", key];
+        words.extend(expiry.iter().flat_map(|at_ms| [b"PXAT", at_ms.as_bytes()]));
+        words.extend([b"FIELDS", count.as_bytes()]);
+        words.extend(fields.iter().flat_map(|(field, value, _)| [&field[..], value]));
+        pipeline.push(&words);
+    }
+    pipeline
 }

@@ -67,6 +67,7 @@ impl RightsCheck {
         }
         if self.compares {
             self.commands.extend([super::comparison::read_command(value), b"PEXPIRETIME"]);
+            self.commands.extend(matches!(value, Value::ExpiringHash(_)).then_some(&b"HPEXPIRETIME"[..]));
             self.commands.extend((!matches!(value, Value::String(_))).then(|| loader::commands_of(value).1));
         }
         self.probes.push(&[b"SET", key, b"", if self.compares { b"GET" } else { b"DRY-RUN" }, b"DRY-RUN"]);

@@ -10,6 +10,7 @@ use annulus_rdb::{Entry, Limits, PayloadError};
 
 use super::connection::{Backoff, Connection};
 use super::{TransferError, now_ms};
+use crate::backup::spool;
 use crate::client::{Pipeline, Reply};
 use crate::command_line::admin::AdminError;
 pub(super) use address::{Address, SourceFlags};
@@ -207,7 +208,8 @@ impl Source {
             (Reply::Error(text), _) if is_unknown_database(&text) => Ok(None),
             (Reply::Null, Reply::Integer(_)) | (Reply::Bytes(_), Reply::Integer(-2)) => Ok(None),
             (Reply::Bytes(payload), Reply::Integer(expiry)) => {
-                let value = match annulus_rdb::restore(&payload, limits) {
+                let restored = annulus_rdb::restore_with_spool(&payload, limits, &spool());
+                let value = match restored.map_err(|error| TransferError::of_key(key, &error.to_string()))? {
                     Ok(value) => Ok(value),
                     Err(PayloadError::Unsupported(kind)) => Err(kind),
                     Err(error) => {

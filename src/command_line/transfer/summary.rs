@@ -11,6 +11,7 @@ use annulus_rdb::{Entry, Limits, Unsupported, Value};
 use super::loader::Record;
 use super::rights::RightsCheck;
 use super::{CommonFlags, DATABASES, now_ms, shown};
+use crate::backup::unix_ms;
 
 /// The importer holds a few decoded values at a time, each of at most this size.
 const DECODED_BYTES_MAX: usize = 4 << 30;
@@ -53,7 +54,12 @@ impl Filter<'_> {
         if expires_ms.is_some_and(|at_ms| at_ms <= now_ms()) {
             return Verdict::Expired;
         }
+        let Some(value) = value.map(|value| value.without_expired_fields(unix_ms())).transpose() else {
+            return Verdict::Expired;
+        };
         let kind = match value {
+            Ok(Value::Stream(_)) => Unsupported::Stream.to_string(),
+            Ok(Value::ExpiringHash(_)) => Unsupported::FieldExpiries.to_string(),
             Err(kind) => kind.to_string(),
             Ok(_) if database >= DATABASES => "keys in databases above 15".to_owned(),
             Ok(_) if !can_name(database, &key) => "keys that are too long".to_owned(),
@@ -70,13 +76,17 @@ impl Filter<'_> {
     }
 
     /// One write adds at most `proto-max-bulk-len` to a collection, and an element cannot be split. A sorted set's tree
-    /// has each member twice.
+    /// has each member twice, and a hash's the name of each field that expires.
     fn has_room_for_each_element(self, value: &Value) -> bool {
         let fits = |bytes: usize| bytes + 2 * Element::OVERHEAD_BYTES + COLLECTION_HEADER_BYTES <= self.value_bytes_max;
         match value {
             Value::String(_) => true,
             Value::List(elements) | Value::Set(elements) => elements.iter().all(|element| fits(element.len())),
             Value::Hash(fields) => fields.iter().all(|(field, value)| fits(field.len() + value.len())),
+            Value::ExpiringHash(fields) => {
+                fields.iter().all(|(field, value, _)| fits(2 * (field.len() + size_of::<u64>()) + value.len()))
+            }
+            Value::Stream(stream) => fits(stream.item_bytes_max()),
             Value::SortedSet(members) => members.iter().all(|(member, _)| fits(2 * (member.len() + SCORE_BYTES_MAX))),
         }
     }

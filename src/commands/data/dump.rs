@@ -106,6 +106,8 @@ fn restore(call: &mut Call<'_>) -> Result<(), Stop> {
         Value::Set(members) => call.store(pack(Set, members.iter().map(|label| Element::bare(label))))?,
         Value::Hash(fields) => call.store(pack(Hash, fields.iter().map(|(label, value)| Element { label, value })))?,
         Value::SortedSet(members) => call.store(pack_sorted_set(members))?,
+        Value::ExpiringHash(_) => return Err("ERR Annulus does not restore hashes with field expiries".into()),
+        Value::Stream(_) => return Err("ERR Annulus does not restore streams".into()),
     }
     if ttl_ms > 0 {
         call.key.set_expiry(expires_at_ms);

@@ -9,7 +9,7 @@ use crate::{Unsupported, dump};
 const HUGE: &[u8] = b"\x81\x7F\xFF\xFF\xFF\xFF\xFF\xFF\xFF";
 
 /// Changes one to three bytes, as the xorshift generator `state` decides.
-fn damage(bytes: &[u8], state: &mut u64) -> Vec<u8> {
+pub(super) fn damage(bytes: &[u8], state: &mut u64) -> Vec<u8> {
     let mut random = || {
         *state ^= *state << 13;
         *state ^= *state >> 7;
@@ -108,6 +108,8 @@ fn invalid_values_are_bad_data() {
         Value::Set(strings(&["a", "b", "a"])),
         hash(&[("a", "1"), ("a", "2")]),
         sorted_set(&[("a", 1.0), ("a", 2.0)]),
+        expiring_hash(&[("a", "1", Some(1)), ("a", "2", None)]),
+        expiring_hash(&[("a", "1", Some(1 << 63))]),
         sorted_set(&[("a", f64::NAN)]),
     ];
     for value in values {

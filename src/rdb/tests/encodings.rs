@@ -33,6 +33,7 @@ pub(super) fn samples() -> Vec<(Vec<u8>, Value)> {
     let texts = ziplist(&[&[b"\x41\x2C", long.as_bytes()].concat(), b"\x80\0\0\0\x01b"]);
     let zipmap = [b"\x02\x01a\x01\x021??\x01b\xFE\x2C\x01\0\0\0", long.as_bytes(), b"\xFF"].concat();
     let without_expiry = listpack(3, b"\x81a\x02\x01\x01\x00\x01");
+    let stream = crate::dump(&streams::sample(3));
     vec![
         (b"\x00\xC3\x07\x0A\x01ab\xA0\x01\x00c".into(), Value::String("ababababac".into())),
         (b"\x00\x81\0\0\0\0\0\0\0\x01a".into(), Value::String("a".into())),
@@ -58,6 +59,10 @@ pub(super) fn samples() -> Vec<(Vec<u8>, Value)> {
         (with_string(&[23], &without_expiry), hash(&[("a", "1")])),
         (b"\x18earliest\x01\x00\x01a\x011".into(), hash(&[("a", "1")])),
         (with_string(b"\x19earliest", &without_expiry), hash(&[("a", "1")])),
+        (b"\x16\x01\x07\x01a\x011".into(), expiring_hash(&[("a", "1", Some(7))])),
+        (b"\x18\x05\0\0\0\0\0\0\0\x01\x03\x01a\x011".into(), expiring_hash(&[("a", "1", Some(7))])),
+        (with_string(&[23], &listpack(3, b"\x81a\x02\x01\x01\x07\x01")), expiring_hash(&[("a", "1", Some(7))])),
+        (stream[..stream.len() - 10].into(), streams::sample(3)),
     ]
 }
 
@@ -87,17 +92,9 @@ fn the_version_chooses_the_table_of_types() {
 }
 
 #[test]
-fn older_streams_and_module_values_are_read_past() {
-    let group = |counter: &[u8], times: &[u8]| [b"\x01\x01g\0\0", counter, b"\0\x01\x01c", times, b"\0"].concat();
-    let cases = [
-        ([&b"\x0F\0\0\0\0"[..], &group(b"", &[0; 8])].concat(), Unsupported::Stream),
-        ([&[19][..], &[0; 9], &group(b"\0", &[0; 8])].concat(), Unsupported::Stream),
-        ([&[26][..], &[0; 9], &group(b"\0", &[0; 16]), &[0; 5]].concat(), Unsupported::Stream),
-        (b"\x07\x81moduleid\x01\x07\x02\x07\x03four\x04eighteen\x05\x01a\x00".into(), Unsupported::Module),
-    ];
-    for (body, reason) in cases {
-        assert_eq!(restore_body(&body), Err(PayloadError::Unsupported(reason)));
-    }
+fn module_values_are_read_past() {
+    let body = b"\x07\x81moduleid\x01\x07\x02\x07\x03four\x04eighteen\x05\x01a\x00";
+    assert_eq!(restore_body(body), Err(PayloadError::Unsupported(Unsupported::Module)));
 }
 
 #[test]

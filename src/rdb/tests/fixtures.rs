@@ -20,6 +20,9 @@ fn contents(file: &[u8], limits: Limits) -> Contents {
         match &mut entry.value {
             Ok(Value::Set(members)) => members.sort(),
             Ok(Value::Hash(pairs)) => pairs.sort(),
+            Ok(Value::ExpiringHash(fields)) => fields.sort(),
+            // `streams.rs` checks it.
+            Ok(Value::Stream(_)) => continue,
             _ => {}
         }
         contents.insert(String::from_utf8(entry.key).unwrap(), entry.value);
@@ -45,10 +48,9 @@ fn expected_with_field_expiries() -> Contents {
         ("large-hash", Ok(hash(&[("a", long)]))),
         ("small-zset", Ok(sorted_set(&[("a", f64::NEG_INFINITY), ("b", 1.5), ("c", 3.0)]))),
         ("large-zset", Ok(sorted_set(&[(long, f64::INFINITY)]))),
-        ("small-expiries", Err(Unsupported::FieldExpiries)),
-        ("large-expiries", Err(Unsupported::FieldExpiries)),
+        ("small-expiries", Ok(expiring_hash(&[("a", "1", Some(4_102_444_800_000)), ("b", "2", None)]))),
+        ("large-expiries", Ok(expiring_hash(&[("a", long, Some(4_102_444_800_000)), ("b", "2", None)]))),
         ("persisted", Ok(hash(&[("a", "1")]))),
-        ("stream", Err(Unsupported::Stream)),
         ("last", Ok(Value::String("v".into()))),
     ];
     contents.into_iter().map(|(key, value)| (key.into(), value)).collect()

@@ -1,7 +1,7 @@
 //! The decoder reads what the encoder writes.
 
 use super::*;
-use crate::{Writer, dump};
+use crate::{Family, Writer, dump};
 
 fn values() -> Vec<Value> {
     let mut values = [0, 1, 63, 64, 16_383, 16_384, 200_000].map(|length| Value::String(vec![0xC3; length])).to_vec();
@@ -55,4 +55,22 @@ fn a_file_without_keys_ends_and_stays_ended() {
 #[test]
 fn a_full_output_is_reported() {
     assert!(Writer::new(&mut [0; 17][..]).and_then(Writer::finish).is_err());
+}
+
+#[test]
+fn a_file_gets_the_lowest_version_that_holds_its_values() {
+    let expiring = expiring_hash(&[("a", "1", Some(9)), ("b", "2", None), ("c", "3", Some(1 << 47))]);
+    for (family, value, header) in [
+        (Family::Valkey, Value::Stream(Box::default()), "REDIS0010"),
+        (Family::Valkey, streams::sample(300), "REDIS0011"),
+        (Family::Redis, expiring.clone(), "REDIS0012"),
+        (Family::Valkey, expiring, "VALKEY080"),
+    ] {
+        let mut writer = Writer::for_family(std::io::Cursor::new(Vec::new()), family).unwrap();
+        writer.write_entry(0, b"k", None, &value).unwrap();
+        let bytes = writer.finish().unwrap().into_inner();
+        assert!(bytes.starts_with(header.as_bytes()));
+        assert_eq!(dump(read_all(&bytes[..], LIMITS).unwrap()[0].value.as_ref().unwrap()), dump(&value));
+        assert_eq!(Writer::new(Vec::new()).unwrap().write_entry(0, b"k", None, &value).is_ok(), header == "REDIS0010");
+    }
 }

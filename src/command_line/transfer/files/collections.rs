@@ -1,4 +1,4 @@
-//! Replays the commands on lists, sets, hashes and sorted sets. `rest` is the arguments after the first key, which the
+//! Replays the commands on lists, sets and sorted sets. `rest` is the arguments after the first key, which the
 //! caller deletes if it is left empty.
 
 use std::cmp::Ordering;
@@ -81,33 +81,6 @@ pub(super) fn set(database: &mut Database, name: &str, key: &[u8], rest: Args<'_
         ("SMOVE", [target, member]) => {
             let member = members.take(*member)?;
             edit!(database, target, Set).insert(member);
-        }
-        _ => return None,
-    }
-    Some(())
-}
-
-pub(super) fn hash(database: &mut Database, name: &str, key: &[u8], rest: Args<'_>) -> Option<()> {
-    let fields = edit!(database, key, Hash);
-    match (name, rest) {
-        ("HSETNX", [field, _]) if fields.contains_key(*field) => {}
-        ("HSET" | "HMSET" | "HSETNX", _) => {
-            fields.extend(pairs(rest)?.iter().map(|[field, value]| (field.to_vec(), value.to_vec())))
-        }
-        ("HDEL", names) | ("HGETDEL", [_, _, names @ ..]) => names.iter().for_each(|field| _ = fields.remove(*field)),
-        ("HINCRBY", [field, step]) => {
-            let old = fields.get(*field).map_or(Some(0), |old| parse_integer(old))?;
-            fields.insert(field.to_vec(), old.checked_add(parse_integer(step)?)?.to_string().into_bytes());
-        }
-        ("HSETEX", _) => {
-            let (before, after) = rest.split_at(rest.iter().position(|word| is(word, "FIELDS"))?);
-            let (entries, after) = after.get(2..)?.split_at_checked(unsigned(after[1])?.checked_mul(2)?)?;
-            let sets_no_expiry =
-                |option: &&[u8]| ["KEEPTTL", "FNX", "FXX", "NX", "XX"].iter().any(|name| is(option, name));
-            if !before.iter().chain(after).all(sets_no_expiry) {
-                return None;
-            }
-            hash(database, "HSET", key, entries)?;
         }
         _ => return None,
     }
@@ -327,7 +300,7 @@ fn look_up<'a>(database: &'a Database, pattern: &[u8], element: &'a [u8]) -> Opt
     match (database.get(&key), arrow) {
         (Some(Data::Unknown(_)), _) => None,
         (Some(Data::String(string)), None) => Some(Some(string)),
-        (Some(Data::Hash(fields)), Some(arrow)) => Some(fields.get(&tail[arrow + 2..]).map(Vec::as_slice)),
+        (Some(Data::Hash(fields)), Some(arrow)) => Some(fields.get(&tail[arrow + 2..]).map(|field| &field.value[..])),
         _ => Some(None),
     }
 }

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
-use annulus_rdb::{Limits, Unsupported, Value};
+use annulus_rdb::{ExpiringField, Limits, Unsupported, Value};
 
+use super::hash::Field;
 use super::sorted_set::SortedSet;
+use super::stream::ReplayedStream;
 use crate::commands::data::parse_integer;
 
 /// The target's limits apply after the replay, because a later command may remove what exceeds them.
@@ -15,8 +17,9 @@ pub(super) enum Data {
     String(Vec<u8>),
     List(VecDeque<Vec<u8>>),
     Set(BTreeSet<Vec<u8>>),
-    Hash(BTreeMap<Vec<u8>, Vec<u8>>),
+    Hash(BTreeMap<Vec<u8>, Field>),
     SortedSet(Box<SortedSet>),
+    Stream(Box<ReplayedStream>),
     /// An unsupported kind of keys, in the plural. The value is not tracked, so the key may even be gone.
     Unknown(String),
 }
@@ -27,12 +30,18 @@ impl Data {
             Ok(Value::String(string)) => Self::String(string),
             Ok(Value::List(elements)) => Self::List(elements.into()),
             Ok(Value::Set(members)) => Self::Set(members.into_iter().collect()),
-            Ok(Value::Hash(fields)) => Self::Hash(fields.into_iter().collect()),
+            Ok(Value::Hash(fields)) => Self::hash(fields.into_iter().map(|(name, value)| (name, value, None))),
+            Ok(Value::ExpiringHash(fields)) => Self::hash(fields.into_iter()),
+            Ok(Value::Stream(stream)) => Self::Stream(Box::new(ReplayedStream::of(&stream))),
             Ok(Value::SortedSet(members)) => {
                 Self::sorted_set(members.iter().map(|(label, score)| (&label[..], *score)))
             }
             Err(kind) => Self::Unknown(kind.to_string()),
         }
+    }
+
+    fn hash(fields: impl Iterator<Item = ExpiringField>) -> Self {
+        Self::Hash(fields.map(|(name, value, expires_ms)| (name, Field { value, expires_ms })).collect())
     }
 
     pub(super) fn sorted_set<'a>(members: impl Iterator<Item = (&'a [u8], f64)>) -> Self {
@@ -47,7 +56,10 @@ impl Data {
             Self::String(string) if string.len() <= string_bytes_max => Value::String(string.clone()),
             Self::List(elements) => Value::List(elements.iter().cloned().collect()),
             Self::Set(members) => Value::Set(members.iter().cloned().collect()),
-            Self::Hash(fields) => Value::Hash(fields.clone().into_iter().collect()),
+            Self::Hash(fields) => Value::of_fields(
+                fields.iter().map(|(name, it)| (name.clone(), it.value.clone(), it.expires_ms)).collect(),
+            ),
+            Self::Stream(stream) => Value::Stream(Box::new(stream.to_stream()?)),
             Self::SortedSet(set) => {
                 Value::SortedSet(set.iter().map(|(label, score)| (label.to_vec(), score)).collect())
             }
@@ -55,14 +67,14 @@ impl Data {
         })
     }
 
-    /// The number of elements of a collection.
+    /// The number of elements of a collection that is deleted with its last one.
     pub(super) fn cardinality(&self) -> Option<usize> {
         match self {
             Self::List(elements) => Some(elements.len()),
             Self::Set(members) => Some(members.len()),
             Self::Hash(fields) => Some(fields.len()),
             Self::SortedSet(set) => Some(set.len()),
-            Self::String(_) | Self::Unknown(_) => None,
+            Self::String(_) | Self::Stream(_) | Self::Unknown(_) => None,
         }
     }
 }

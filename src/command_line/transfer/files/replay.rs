@@ -11,10 +11,12 @@ use std::collections::BTreeMap;
 use annulus_rdb::{Entry, PayloadError, Unsupported};
 
 use super::database::{Data, Database, LIMITS, unsigned};
-use super::{Filter, Verdict, collections, strings};
+use super::{Filter, Verdict, collections, hash, stream, strings};
 use crate::commands::data::parse_integer;
 use crate::commands::elements::is;
 use crate::commands::{Args, table};
+
+const ARRAY_WRITES: [&str; 7] = ["ARSET", "ARMSET", "ARINSERT", "ARRING", "ARSEEK", "ARDEL", "ARDELRANGE"];
 
 pub(super) struct Replay {
     databases: BTreeMap<u64, Database>,
@@ -84,8 +86,8 @@ impl Replay {
             ("RENAME" | "RENAMENX" | "COPY", [from, to, options @ ..]) => self.transfer(&name, from, to, options)?,
             (name, [key, ..]) => {
                 let database = self.databases.entry(self.selected).or_default();
-                if let Some((kind, key)) = unsupported_write(name, args) {
-                    database.mark_unknown(key, kind);
+                if ARRAY_WRITES.contains(&name) {
+                    database.mark_unknown(key, Unsupported::Array);
                 } else if write(database, name, args, self.string_bytes_max).is_none() {
                     for key in written_keys(name, args).filter(|keys| !keys.is_empty())? {
                         database.mark_unknown(key, format_args!("keys whose {name} cannot be replayed"));
@@ -151,33 +153,19 @@ fn write(database: &mut Database, name: &str, args: Args<'_>, string_bytes_max: 
         ("ZRANGESTORE", _) => collections::store_range(database, args)?,
         _ if name.ends_with("STORE") => collections::combine(database, name, key, rest)?,
         _ if name.starts_with(['L', 'R']) => collections::list(database, name, key, rest)?,
-        _ if name.starts_with('H') => collections::hash(database, name, key, rest)?,
+        _ if name.starts_with('H') => hash::write(database, name, key, rest)?,
+        _ if name.starts_with('X') => stream::write(database, name, args)?,
         _ if name.starts_with('Z') => collections::sorted_set(database, name, key, rest)?,
         _ => strings::write(database, name, args, string_bytes_max)?,
     }
     Some(())
 }
 
-/// The kind and the key of a write that leaves a value which Annulus cannot store.
-fn unsupported_write<'a>(name: &str, args: Args<'a>) -> Option<(Unsupported, &'a [u8])> {
-    let kind = match name {
-        "XGROUP" => return Some((Unsupported::Stream, args.get(2)?)),
-        "XADD" | "XDEL" | "XDELEX" | "XTRIM" | "XSETID" | "XCFGSET" | "XIDMPRECORD" | "XACK" | "XACKDEL" | "XNACK"
-        | "XCLAIM" | "XAUTOCLAIM" => Unsupported::Stream,
-        "ARSET" | "ARMSET" | "ARINSERT" | "ARRING" | "ARSEEK" | "ARDEL" | "ARDELRANGE" => Unsupported::Array,
-        "HEXPIRE" | "HEXPIREAT" | "HPEXPIRE" | "HPEXPIREAT" | "HPERSIST" | "HGETEX" => Unsupported::FieldExpiries,
-        "HSETEX" if args[2..].iter().take_while(|word| !is(word, "FIELDS")).any(|word| is(word, "PXAT")) => {
-            Unsupported::FieldExpiries
-        }
-        _ => return None,
-    };
-    Some((kind, args[1]))
-}
-
 /// At least the keys that a command writes.
 fn written_keys<'a>(name: &str, args: Args<'a>) -> Option<Vec<&'a [u8]>> {
     Some(match name {
         "HSETEX" | "HGETDEL" | "INCREX" | "PFMERGE" | "RESTORE-ASKING" => vec![args[1]],
+        _ if name.starts_with('X') => vec![stream::key_of(name, args)?],
         "BITOP" => vec![*args.get(2)?],
         "MSETEX" => args[2..].iter().copied().step_by(2).take(unsigned(args[1])?).collect(),
         "SORT" | "GEORADIUS" | "GEORADIUSBYMEMBER" => {
