@@ -34,6 +34,7 @@ pub(crate) mod runner;
 mod scrape;
 mod security;
 pub(crate) mod server;
+mod streams;
 pub(crate) mod suite;
 pub(crate) mod table;
 mod torture;
@@ -262,6 +263,7 @@ fn run_suite(context: &Context, suite: &Suite, arguments: &Arguments) -> Results
             Part::Admission => admission::run(context),
             Part::Copying => copying::run(context),
             Part::Transactions => transactions::run(context),
+            Part::Streams => streams::run(context),
             Part::Zones => zones::run(context),
             Part::Exchange(plan) => exchange::run(context, &plan),
             Part::Floor { part, bytes } => {

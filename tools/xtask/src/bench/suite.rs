@@ -20,6 +20,7 @@ use super::results::Metric::{
 use super::results::Results;
 use super::security;
 use super::server::{Product, Setup};
+use super::streams;
 use super::transactions;
 use super::verdict;
 use super::zones;
@@ -89,6 +90,7 @@ pub(crate) enum Part {
     Admission,
     Copying,
     Transactions,
+    Streams,
     Zones,
     Exchange(Exchange),
 }
@@ -97,9 +99,12 @@ impl Part {
     /// Whether the part runs in rounds, and the seconds per run; `None` if runs end when their work is done.
     pub(crate) fn pace(&self, options: &Options) -> (bool, Option<u32>) {
         match self {
-            Part::Loads(_) | Part::Restart { .. } | Part::Floor { .. } | Part::Zones | Part::Transactions => {
-                (true, Some(options.seconds))
-            }
+            Part::Loads(_)
+            | Part::Restart { .. }
+            | Part::Floor { .. }
+            | Part::Zones
+            | Part::Transactions
+            | Part::Streams => (true, Some(options.seconds)),
             Part::Overwrite(_) | Part::Admission => (false, None),
             Part::Compaction(plan) => (true, Some(plan.seconds)),
             Part::Outage(plan) => (true, Some(plan.seconds)),
@@ -259,6 +264,7 @@ pub(crate) const SUITES: &[Suite] = &[
         verdict: transactions::verdict,
         ..suite(transactions::SUITE, "Bull, MULTI and LMOVE beside Redis", |_| vec![Part::Transactions])
     },
+    Suite { verdict: streams::verdict, ..suite("streams", "XADD beside RPUSH", |_| vec![Part::Streams]) },
     suite("floor", "What the raw machine can do, beside a node", floor),
 ];
 
