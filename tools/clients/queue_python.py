@@ -1,4 +1,4 @@
-"""The producer or a worker of `queues.py`. The arguments are celery or dramatiq, and produce or work."""
+"""The producer or a worker of `queues.py`. The arguments are a library, and produce or work."""
 
 import os
 import sys
@@ -29,7 +29,40 @@ def with_dramatiq():
     return actor(record, broker=broker).send, lambda: Worker(broker).start()
 
 
-enqueue, start_worker = {"celery": with_celery, "dramatiq": with_dramatiq}[sys.argv[1]]()
+def with_rq():
+    from redis import Redis
+    from rq import Queue, SimpleWorker
+
+    queue = Queue(connection=Redis.from_url(URL))
+    # The default worker forks for each job.
+    return (
+        lambda number: queue.enqueue("__main__.record", number),
+        lambda: SimpleWorker([queue], connection=queue.connection).work(logging_level="WARNING"),
+    )
+
+
+def with_consumer_group():
+    """Nothing claims or rereads pending entries, so a delivery that gets lost shows as a lost job."""
+    from redis import Redis, ResponseError
+
+    client = Redis.from_url(URL)
+
+    def work():
+        try:
+            client.xgroup_create("jobs", "workers", 0, mkstream=True)
+        except ResponseError as error:
+            assert "BUSYGROUP" in str(error), error
+        while True:
+            for _, entries in client.xreadgroup("workers", os.getpid(), {"jobs": ">"}, count=IN_FLIGHT, block=1000):
+                for _, fields in entries:
+                    record(int(fields[b"number"]))
+                assert client.xack("jobs", "workers", *(entry_id for entry_id, _ in entries)) == len(entries)
+
+    return lambda number: client.xadd("jobs", {"number": number}), work
+
+
+LIBRARIES = {"celery": with_celery, "consumer-group": with_consumer_group, "dramatiq": with_dramatiq, "rq": with_rq}
+enqueue, start_worker = LIBRARIES[sys.argv[1]]()
 if sys.argv[2] == "work":
     start_worker()
 with ThreadPoolExecutor(IN_FLIGHT) as producers:

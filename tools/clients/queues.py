@@ -1,6 +1,6 @@
 """A job queue runs each job once, while the nodes without clients are killed with SIGKILL in turn.
 
-Run by `cargo xtask clients queues [--jobs N]`; the argument is bull, celery or dramatiq. All clients use the first node.
+Run by `cargo xtask clients queues [--jobs N]`; the argument is one of LIBRARIES. All clients use the first node.
 A producer enqueues the ranges of numbers that it reads from its input. Two workers append each job's number to a file.
 """
 
@@ -23,11 +23,16 @@ WORKERS = 2
 # Each run appends a line of this length.
 LINE_BYTES = 10
 RUNS = Path(os.environ["ANNULUS_DIR"], "runs")
-# Each library's program, and the keys that hold its unfinished jobs.
+JAVASCRIPT = ["node", Path(sys.prefix, "../node/queue_bull.mjs")]
+PYTHON = [sys.executable, "queue_python.py"]
+# Each library's program, and whether a node has unfinished jobs of it.
 LIBRARIES = {
-    "bull": (["node", Path(sys.prefix, "../node/queue_bull.mjs")], ["bull:jobs:wait", "bull:jobs:active", "bull:jobs:failed"]),
-    "celery": ([sys.executable, "queue_python.py", "celery"], ["celery", "unacked", "unacked_index"]),
-    "dramatiq": ([sys.executable, "queue_python.py", "dramatiq"], ["dramatiq:default", "dramatiq:default.msgs"]),
+    "bull": (JAVASCRIPT, lambda node: node.exists("bull:jobs:wait", "bull:jobs:active", "bull:jobs:failed")),
+    "bullmq": (JAVASCRIPT, lambda node: node.zcard("bull:jobs:completed") != JOBS),
+    "celery": (PYTHON, lambda node: node.exists("celery", "unacked", "unacked_index")),
+    "consumer-group": (PYTHON, lambda node: node.xpending("jobs", "workers")["pending"] or node.xlen("jobs") != JOBS),
+    "dramatiq": (PYTHON, lambda node: node.exists("dramatiq:default", "dramatiq:default.msgs")),
+    "rq": (PYTHON, lambda node: node.exists("rq:queue:default", "rq:queue:default:intermediate", "rq:wip:default", "rq:failed:default")),
 }
 
 
@@ -52,19 +57,20 @@ def run_jobs(producer):
         print(f"{fault} {victim}: {runs()} jobs have run")
 
 
-def main(program, unfinished):
+def main(library):
+    program, has_unfinished = LIBRARIES[library]
     RUNS.touch()
     environment = os.environ | {"QUEUE_URL": "redis://%s:%d" % NODES[0], "QUEUE_RUNS": str(RUNS)}
     started, clients = time.monotonic(), []
     with contextlib.ExitStack() as cleanup:
         for role in ["produce"] + ["work"] * WORKERS:
-            client = subprocess.Popen([*program, role], env=environment, stdin=subprocess.PIPE, text=True)
+            client = subprocess.Popen([*program, library, role], env=environment, stdin=subprocess.PIPE, text=True)
             clients.append(cleanup.enter_context(client))
             cleanup.callback(client.kill)
         attempt("the jobs", lambda: run_jobs(clients[0]))
         # The library would deliver an unacknowledged job again later.
         node = redis.Redis(*NODES[0])
-        check(eventually(lambda: not node.exists(*unfinished)), "every job is acknowledged")
+        check(eventually(lambda: not has_unfinished(node)), "every job is acknowledged")
         check(all(client.poll() is None for client in clients), "no client has ended")
     counts = Counter(map(int, RUNS.read_text().split()))
     lost = [job for job in range(JOBS) if job not in counts]
@@ -75,5 +81,5 @@ def main(program, unfinished):
 
 
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-attempt(sys.argv[1], lambda: main(*LIBRARIES[sys.argv[1]]))
+attempt(sys.argv[1], lambda: main(sys.argv[1]))
 finish()

@@ -111,6 +111,9 @@ const QUEUES: &[Client] = &[
     Client { name: "bull", install: install::queues, runs: &[(Cluster(3), "queues.py bull")] },
     Client { name: "dramatiq", install: install::queues, runs: &[(Cluster(3), "queues.py dramatiq")] },
     Client { name: "celery", install: install::queues, runs: &[(Cluster(3), "queues.py celery")] },
+    Client { name: "bullmq", install: install::queues, runs: &[(Cluster(3), "queues.py bullmq")] },
+    Client { name: "rq", install: install::queues, runs: &[(Cluster(3), "queues.py rq")] },
+    Client { name: "consumer-group", install: install::queues, runs: &[(Cluster(3), "queues.py consumer-group")] },
 ];
 
 const FRAMEWORKS: &[Client] = &[

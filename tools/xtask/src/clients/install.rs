@@ -50,7 +50,7 @@ pub(crate) fn python_for_campaign(place: &Path) -> Result<Interpreter, String> {
     Ok(Interpreter { seconds: CAMPAIGN_SECONDS, ..python(place)? })
 }
 
-/// Python's job queues, and Bull, which the Python script starts.
+/// Python's job queues, and Bull and BullMQ, which the Python script starts.
 pub(crate) fn queues(place: &Path) -> Result<Interpreter, String> {
     node(place)?;
     Ok(Interpreter { seconds: CAMPAIGN_SECONDS, ..python_with(place, "requirements-queues.txt")? })
