@@ -30,7 +30,7 @@ use admin::salvage;
 pub(crate) use admin::{backup, survey};
 pub use connection::{acknowledged, acl, client, client_state, consistency, messages, transactions};
 use data::{bitmap, dump, float, hash, hyperloglog, list, set, sort, sorted_set};
-pub(crate) use data::{blocking, elements, range, several_keys};
+pub(crate) use data::{blocking, elements, range, several_keys, stream};
 pub use data::{changes, dynamo, expiry, keys, scan_options, scripts, strings};
 pub use server::{cluster, describe, info, latency, sentinel, slowlog};
 

@@ -136,6 +136,12 @@ pub(crate) const REFERRAL_EVERY_MS: u64 = 1_000;
 pub(crate) const OWN_WRITE_CHECKED: Duration = Duration::from_secs(60);
 /// Commands on one key that share a CASPaxos round.
 pub const SHARED_CLAIM_COMMANDS_MAX: usize = 1024;
+/// The name of a stream's group or consumer. Each pending entry stores both twice.
+pub(crate) const STREAM_NAME_BYTES_MAX: usize = 4096;
+/// The consumers of a group.
+pub(crate) const STREAM_CONSUMERS_MAX: usize = 1 << 20;
+/// The pending records that one XREADGROUP or XAUTOCLAIM writes. It delivers no further entries.
+pub(crate) const STREAM_DELIVERY_BYTES_MAX: usize = 8 << 20;
 /// How long such a batch may run before the remaining commands wait for the next round.
 pub const SHARED_CLAIM_RUNS: Duration = Duration::from_millis(1);
 /// Scripts in a node's cache.

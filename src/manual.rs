@@ -71,6 +71,7 @@ pub static PAGES: &[Page] = pages! {
          fold, celery, sidekiq";
     "large-collections" "How do collections of millions of elements work, and how do I salvage one?"
         "page, b+tree, redo log, checkpoint, sweeper, salvage";
+    "streams" "How do streams and consumer groups work in a cluster?" "stream, consumer group, pending entry, trimming";
     "collection-commands" "Which commands act on hashes, lists, sets and sorted sets?" "field, member, score, geo, geospatial";
     "promises" "What does each command guarantee under concurrent writes, a network partition and a retry?"
         "guarantee, retry, split, idempotent";

@@ -256,7 +256,7 @@ impl<D: Disk> Shard<D> {
         while let Some(parked) = self.routing.next_due() {
             let args = parked.arguments();
             let mut request = Request::of(&parked, &args);
-            if let (None, Some(at)) = (request.key, request.row.key_argument()) {
+            if let (None, Some(at)) = (request.key, request.row.key_argument_in(&args)) {
                 request.key = Some(self.execution.key(args[at], request.partition));
             }
             self.run_request(&request, parked.to);
@@ -361,7 +361,7 @@ impl<D: Disk> Shard<D> {
                 offset = next;
                 self.core.counts.add(Metric::MeshReceived, 1);
                 let mut forwarded = Forwarded::parse(asker, request);
-                forwarded.key = forwarded.row.key_argument().map(|at| {
+                forwarded.key = forwarded.row.key_argument_in(&forwarded.args).map(|at| {
                     let (key, partition) = (forwarded.args[at], request.flags.partition());
                     self.execution.key(key, partition)
                 });

@@ -95,6 +95,8 @@ pub(crate) struct CollectionState {
     /// The state of the generator for random elements. A command that is repeated starts from the same state, so that
     /// it needs the same pages.
     pub(crate) random: u64,
+    /// The setting `stream-node-max-entries`.
+    pub(crate) stream_block_entries: usize,
     /// While a round runs on a key whose writes are merged: the labels that its commands have added.
     pub(crate) additions: Option<Edits>,
     /// A script of a transaction has failed after it may have edited a tree. Only the transaction can undo that.
@@ -108,6 +110,11 @@ pub(crate) struct CollectionState {
 }
 
 impl CollectionState {
+    /// A new state with the same settings.
+    pub(crate) fn with_same_settings(&self) -> Self {
+        Self { stream_block_entries: self.stream_block_entries, ..Self::default() }
+    }
+
     /// The state in which the current command begins again on a separate thread.
     pub(crate) fn for_other_thread(&self, random: u64) -> Self {
         Self {
@@ -279,9 +286,10 @@ impl<'a> Call<'a> {
     #[inline(always)]
     fn complete(&mut self, access: Access) {
         self.key.close_empty_tree();
+        let is_read = || access == Access::Read || self.row.has(super::table::flag::READONLY);
         match self.key.was_found() {
-            Some(true) if access == Access::Read => *self.scope.hits += 1,
-            Some(false) if access == Access::Read => *self.scope.misses += 1,
+            Some(true) if is_read() => *self.scope.hits += 1,
+            Some(false) if is_read() => *self.scope.misses += 1,
             _ => {}
         }
     }

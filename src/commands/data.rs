@@ -20,6 +20,7 @@ pub(super) mod set;
 pub(crate) mod several_keys;
 pub(super) mod sort;
 pub(crate) mod sorted_set;
+pub(crate) mod stream;
 pub mod strings;
 
 use std::cmp::Reverse;

@@ -1,6 +1,6 @@
 //! A copy of a loaded key, for a command that runs on another core or on a separate thread.
 
-use annulus_object::value::tree::{Missing, TreeId, header_of_root};
+use annulus_object::value::tree::{Missing, TreeId};
 
 use super::call::Stop;
 use super::data::Version;
@@ -53,7 +53,7 @@ impl DetachedKey {
         let paginated =
             self.pagination.zip(self.new_id).and_then(|(pagination, id)| pagination.paginate(&change, || id));
         if let (Some(open), Change::Set { value, .. }) = (paginated, &mut change) {
-            *value = NewValue::Tree(header_of_root(open.tree.of_type()));
+            *value = NewValue::Tree(open.tree.root_header());
             self.tree = Some(open);
         }
         if let Some(open) = self.tree().filter(|_| change.is_of_tree()) {

@@ -6,6 +6,7 @@
 //! Invariant: no other client sees a change before the executor writes it.
 
 mod change;
+mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -13,7 +14,7 @@ use std::borrow::Cow;
 
 use annulus_object::SiblingRef;
 use annulus_object::mutation::{Mutation, mutated};
-use annulus_object::value::tree::{Missing, Tree, header_of_root};
+use annulus_object::value::tree::{Missing, Tree};
 use annulus_object::value::{self, Collection, CollectionMut, CollectionType, Elements, TypedValue};
 use smallvec::SmallVec;
 
@@ -59,7 +60,8 @@ impl<'a> Content<'a> {
         Ok(match self {
             Self::Stored(stored) => stored.into(),
             Self::Tree(tree) => {
-                value::pack(tree.of_type(), bounded_range(Elements::Paged(tree), 0..tree.len())?).into()
+                bounded_range(Elements::Paged(tree), 0..tree.len())?;
+                Elements::Paged(tree).to_packed()?.into()
             }
         })
     }
@@ -175,7 +177,9 @@ pub(crate) fn string_of(stored: &[u8]) -> Result<&[u8], Stop> {
 pub(crate) fn collection_of(stored: Option<&[u8]>, of_type: CollectionType) -> Result<Collection<'_>, Stop> {
     match stored.map(TypedValue::of) {
         None => Ok(Collection::empty(of_type)),
-        Some(TypedValue::Collection(collection)) if collection.of_type() == of_type => Ok(collection),
+        Some(TypedValue::Collection(collection)) if collection.of_type() == of_type && !collection.is_stream() => {
+            Ok(collection)
+        }
         Some(other) => Err(wrong_type(other)),
     }
 }
@@ -186,7 +190,7 @@ pub(super) fn elements_of(content: Option<Content<'_>>, of_type: CollectionType)
     match content {
         None => Ok(Elements::Packed(Collection::empty(of_type))),
         Some(Content::Stored(stored)) => collection_of(Some(stored), of_type).map(Elements::Packed),
-        Some(Content::Tree(tree)) if tree.of_type() == of_type => Ok(Elements::Paged(tree)),
+        Some(Content::Tree(tree)) if tree.of_type() == of_type && !tree.is_stream() => Ok(Elements::Paged(tree)),
         Some(Content::Tree(_)) => Err(WRONG_TYPE.into()),
     }
 }
@@ -196,6 +200,23 @@ fn wrong_type(found: TypedValue<'_>) -> Stop {
     match found {
         TypedValue::Unknown => "ERR the value was written by a newer version: upgrade this node".into(),
         _ => WRONG_TYPE.into(),
+    }
+}
+
+/// An edit of a collection that is about to begin: see [`Draft::edit`].
+#[derive(Clone, Copy)]
+struct EditPlan {
+    of_type: CollectionType,
+    is_stream: bool,
+    growth: usize,
+    /// A full node refuses it.
+    needs_room: bool,
+    bytes_max: usize,
+}
+
+impl EditPlan {
+    fn too_large(self) -> Stop {
+        too_large(if self.is_stream { "stream" } else { self.of_type.name() }, self.bytes_max)
     }
 }
 
@@ -267,14 +288,22 @@ impl<'a> Draft<'a> {
         growth: usize,
         bytes_max: usize,
     ) -> Result<Editor<'_>, Stop> {
+        self.edit_as(EditPlan { of_type, is_stream: false, growth, needs_room: growth > 0, bytes_max })
+    }
+
+    #[inline]
+    fn edit_as(&mut self, plan: EditPlan) -> Result<Editor<'_>, Stop> {
+        let EditPlan { of_type, growth, bytes_max, .. } = plan;
         let is_own = self.pending_collection().is_some();
         let is_shared = !is_own && self.change == Change::None && self.source.pending_collection().is_some();
         let default_expiry_ms = self.default_expiry_ms;
         let old = self.value()?;
         if let Some(Value { expires_at_ms, .. }) = old.filter(|old| value::is_paged(old.bytes)) {
-            return self.edit_tree(of_type, growth, bytes_max, expires_at_ms);
+            return self.edit_tree(plan, expires_at_ms);
         }
-        let packed = collection_of(old.map(|old| old.bytes), of_type)?.packed();
+        let stored = old.map(|old| old.bytes);
+        let packed =
+            if plan.is_stream { stream::packed_stream_of(stored) } else { collection_of(stored, of_type) }?.packed();
         let (bytes, expires_at_ms) = (packed.len() + growth, old.map_or(default_expiry_ms, |old| old.expires_at_ms));
         let copy = (!is_own && !is_shared).then(|| {
             let mut copy = Vec::with_capacity(packed.len() + growth.min(bytes_max));
@@ -282,7 +311,7 @@ impl<'a> Draft<'a> {
             copy
         });
         if growth > 0 && bytes > bytes_max && bytes > self.packed_bytes_max(of_type, growth, bytes_max) {
-            return Err(too_large(of_type, bytes_max));
+            return Err(plan.too_large());
         }
         if let Some(mut copy) = copy {
             value::set_only_removes(&mut copy, true);
@@ -292,7 +321,7 @@ impl<'a> Draft<'a> {
             Change::Set { value: NewValue::Collection(packed), .. } => packed,
             _ => self.source.pending_collection().expect("the collection is shared"),
         };
-        if growth > 0 {
+        if plan.needs_room {
             value::set_only_removes(packed, false);
         }
         Ok(Editor::Packed(CollectionMut::new(packed)))
@@ -320,24 +349,24 @@ impl<'a> Draft<'a> {
         }
     }
 
-    fn edit_tree(
-        &mut self,
-        of_type: CollectionType,
-        growth: usize,
-        bytes_max: usize,
-        expires_at_ms: u64,
-    ) -> Result<Editor<'_>, Stop> {
-        self.collection(of_type)?;
+    fn edit_tree(&mut self, plan: EditPlan, expires_at_ms: u64) -> Result<Editor<'_>, Stop> {
+        let EditPlan { of_type, growth, bytes_max, .. } = plan;
+        let mut header = match self.read()? {
+            Some(Content::Tree(tree)) if tree.of_type() == of_type && tree.is_stream() == plan.is_stream => {
+                tree.root_header()
+            }
+            Some(Content::Stored(stored)) => return Err(wrong_type(TypedValue::of(stored))),
+            _ => return Err(WRONG_TYPE.into()),
+        };
         if self.draft_tree().is_some() {
             let packed_bytes_max = self.packed_bytes_max(of_type, growth, bytes_max);
             let tree = self.draft_tree().and_then(|draft| draft.edit(growth, packed_bytes_max));
-            return tree.map(Editor::Paged).ok_or_else(|| too_large(of_type, bytes_max));
+            return tree.map(Editor::Paged).ok_or_else(|| plan.too_large());
         }
         if growth > 0 {
             self.tree().expect("it was just opened").reserve(growth, bytes_max)?;
         }
-        let mut header = header_of_root(of_type);
-        value::set_only_removes(&mut header, growth == 0);
+        value::set_only_removes(&mut header, !plan.needs_room);
         self.apply(Change::Set { value: NewValue::Tree(header), expires_at_ms }, &[]);
         Ok(Editor::Paged(&mut self.tree().expect("it was just opened").tree))
     }
@@ -345,8 +374,14 @@ impl<'a> Draft<'a> {
     /// Has the key's tree written, even without edits. `None` if the key has no tree.
     pub(crate) fn rewrite_tree(&mut self) -> Result<Option<&mut Tree>, Stop> {
         let Some(Content::Tree(tree)) = self.content()? else { return Ok(None) };
-        let of_type = tree.of_type();
-        let Editor::Paged(tree) = self.edit(of_type, 0, 0)? else { unreachable!("the key has a tree") };
+        let plan = EditPlan {
+            of_type: tree.of_type(),
+            is_stream: tree.is_stream(),
+            growth: 0,
+            needs_room: false,
+            bytes_max: 0,
+        };
+        let Editor::Paged(tree) = self.edit_as(plan)? else { unreachable!("the key has a tree") };
         Ok(Some(tree))
     }
 
@@ -371,7 +406,7 @@ impl<'a> Draft<'a> {
         let collection = value::collection_of(&packed).expect("the command has packed it");
         self.change = match collection.is_empty() {
             true => Change::Delete,
-            false if packed.len() > bytes_max => return Err(too_large(collection.of_type(), bytes_max)),
+            false if packed.len() > bytes_max => return Err(too_large(value::type_name(&packed), bytes_max)),
             false => Change::Set { value: NewValue::Collection(packed), expires_at_ms: self.default_expiry_ms },
         };
         Ok(())
@@ -610,7 +645,6 @@ pub(super) fn content_after<'v>(
 }
 
 #[cold]
-fn too_large(of_type: CollectionType, bytes_max: usize) -> Stop {
-    let name = of_type.name();
+fn too_large(name: &str, bytes_max: usize) -> Stop {
     format!("ERR this write of the {name} would exceed {bytes_max} bytes (proto-max-bulk-len); nothing was changed: add fewer elements at once").into()
 }

@@ -7,7 +7,7 @@
 //!
 //! Invariant: no draft tree leaves its transaction or script. So it needs no id, and never lacks a page.
 
-use annulus_object::value::tree::{RootHeader, Tree, TreeId, header_of_root};
+use annulus_object::value::tree::{RootHeader, Tree, TreeId};
 use annulus_object::value::{self, Collection, Elements};
 
 use super::Args;
@@ -42,10 +42,10 @@ impl Eq for DraftTree {}
 impl DraftTree {
     fn new(packed: &[u8], paging: Paging) -> Self {
         let collection = value::collection_of(packed).expect("a command has packed it");
-        let mut header = header_of_root(collection.of_type());
+        let tree = Tree::from_packed(TreeId(0), collection, paging.sizes(collection.of_type()));
+        let mut header = tree.root_header();
         value::set_only_removes(&mut header, value::only_removes(packed));
         let summary = Summary { header, packed_bytes: packed.len(), is_size_exact: true };
-        let tree = Tree::from_packed(TreeId(0), collection, paging.sizes(collection.of_type()));
         Self { tree, summary, at_savepoint: summary }
     }
 

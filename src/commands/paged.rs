@@ -90,7 +90,7 @@ impl Pagination {
     /// The tree for a packed collection that has outgrown one record. `new_id` gives its id, and the seed of its versions.
     pub(crate) fn paginate(self, change: &Change, new_id: impl FnOnce() -> (TreeId, u64)) -> Option<Box<OpenTree>> {
         let new = change.collection().filter(|new| !(self.merges && new.of_type().is_mergeable()))?;
-        if new.packed().len() <= self.paging.packed_bytes_max() || value::only_removes(new.packed()) {
+        if new.packed().len() <= self.paging.packed_bytes_max() || !may_have_grown(new) {
             return None;
         }
         let copies = 1 + usize::from(new.of_type() == CollectionType::SortedSet);
@@ -112,9 +112,14 @@ impl Pagination {
     pub(crate) fn is_due(self, change: &Change) -> bool {
         change.collection().is_some_and(|new| {
             let sizes = self.paging.log_bytes_max() / 2..=self.pageable_bytes_max(new.of_type());
-            sizes.contains(&new.packed().len()) && !value::only_removes(new.packed())
+            sizes.contains(&new.packed().len()) && may_have_grown(new)
         })
     }
+}
+
+/// The pending entries of a stream count as no growth for a full node, and need pages all the same.
+fn may_have_grown(new: value::Collection<'_>) -> bool {
+    new.is_stream() || !value::only_removes(new.packed())
 }
 
 /// Appends one element to a reply.

@@ -10,7 +10,6 @@
 mod admin;
 pub(super) mod build;
 mod cluster;
-mod collections;
 mod command;
 mod connection;
 mod data;
@@ -60,7 +59,7 @@ static ROWS: &[&[Row]] = &[
     super::sorted_set::ROWS,
     super::sort::ROWS,
     super::keys::COPY_ROWS,
-    collections::STREAM,
+    super::stream::ROWS,
     super::bitmap::ROWS,
     super::hyperloglog::ROWS,
     super::data::geo::ROWS,
@@ -404,7 +403,8 @@ impl Row {
         (usize::from(keys.first)..last + 1).step_by(usize::from(keys.step))
     }
 
-    /// The index of the key in a single-key command, or in one part of a multi-key command.
+    /// The index of the key in a single-key command, or in one part of a multi-key command. The options of XREAD and
+    /// XREADGROUP move it.
     pub fn key_argument(&self) -> Option<usize> {
         if self.route == Route::Script {
             return Some(super::scripts::KEY_ARGUMENT);
@@ -413,6 +413,16 @@ impl Row {
             return Some(several.first_key(self));
         }
         self.route.is_on_keys().then(|| usize::from(self.keys.expect("a data command has a key").first))
+    }
+
+    /// As [`Row::key_argument`], behind any options.
+    #[inline]
+    pub(crate) fn key_argument_in(&self, args: super::Args<'_>) -> Option<usize> {
+        match self.route {
+            Route::OneKey => self.keys.map(|keys| keys.first.into()),
+            _ if self.group == Group::Stream => self.keys_in(args).ok()?.first().copied(),
+            _ => self.key_argument(),
+        }
     }
 
     /// How a command on the route [`Route::SeveralKeys`] names and uses its keys.
@@ -429,7 +439,7 @@ impl Row {
 
     /// Whether it works on the elements of a collection.
     pub(crate) fn is_on_collection(&self) -> bool {
-        matches!(self.group, Group::List | Group::Set | Group::Hash | Group::SortedSet | Group::Geo)
+        matches!(self.group, Group::List | Group::Set | Group::Hash | Group::SortedSet | Group::Geo | Group::Stream)
     }
 
     /// The command that runs one key's part of a command on several keys.

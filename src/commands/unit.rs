@@ -22,6 +22,7 @@ use super::draft::Source;
 use super::draft_tree::PackedWork;
 use super::packed::Packed;
 use super::several_keys::excerpt::{self, READ_EXCERPT, WITH_EXCERPTS};
+use super::stream::read::LAST_ID;
 use super::table::{self, Access, Command, Row, rows};
 use crate::limits;
 
@@ -123,7 +124,8 @@ impl<'a> Ran<'a> {
 }
 
 fn row_of(args: Args<'_>) -> &'static Row {
-    let internal = || excerpt::ROWS.iter().chain(BEHIND_WAITERS).find(|row| row.name.as_bytes() == args[0]);
+    let internal =
+        || excerpt::ROWS.iter().chain(BEHIND_WAITERS).chain(LAST_ID).find(|row| row.name.as_bytes() == args[0]);
     table::resolve(args[0], args.get(1).copied()).ok().or_else(internal).expect("a unit has checked commands")
 }
 
@@ -131,6 +133,12 @@ fn row_of(args: Args<'_>) -> &'static Row {
 pub(crate) fn only_removes_elements(row: &Row, args: Args<'_>) -> bool {
     let adds_nothing = |row: &Row| row.is_on_collection() && !row.has(table::flag::DENYOOM);
     adds_nothing(row) || row.command() == Some(Command::Exec) && commands(args).all(|(row, _)| adds_nothing(row))
+}
+
+/// Whether a command, or each one in a unit, reads a stream. It needs a Paxos round, and is never in doubt.
+pub(crate) fn only_reads_stream(row: &Row, args: Args<'_>) -> bool {
+    let reads = |row: &Row| row.group == table::Group::Stream && !row.writes();
+    reads(row) || row.command() == Some(Command::Exec) && !watches(args) && commands(args).all(|(row, _)| reads(row))
 }
 
 /// Whether a command, or one in a unit, works on the elements of a collection.

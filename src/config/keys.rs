@@ -243,6 +243,11 @@ pub(super) const KEYS: &[Key] = &[
     ),
     key(
         "clients",
+        "stream-node-max-entries",
+        "`~` trims a [stream](streams.md#trimming) in blocks of at most this many entries",
+    ),
+    key(
+        "clients",
         "busy-reply-threshold",
         "milliseconds of CPU time after which a [script](transactions.md#scripts) is ended",
     ),

@@ -128,6 +128,8 @@ impl ConfigLimits {
     pub const OUTPUT_BYTES_MAX: u64 = 4096 * MIB;
     /// Default `slowlog-log-slower-than`, in microseconds.
     pub const SLOWLOG_US: i64 = 10_000;
+    /// Default `stream-node-max-entries`.
+    pub(crate) const STREAM_BLOCK_ENTRIES: u32 = 100;
     /// Default `busy-reply-threshold`.
     pub const SCRIPT_MS: u32 = 5000;
     /// Largest `busy-reply-threshold`.

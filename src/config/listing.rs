@@ -94,6 +94,7 @@ fn value(config: &Config, key: &str) -> String {
         "sentinel-master" => runtime.sentinel_master.name().to_owned(),
         "coalesce-requests" => parse::format_duration_or_zero(runtime.coalesce_requests),
         "shed-after" => parse::format_duration_or_zero(runtime.shed_after),
+        "stream-node-max-entries" => runtime.stream_block_entries.to_string(),
         "busy-reply-threshold" => runtime.script_ms_max.to_string(),
         "cores" => cores::format(&config.cores),
         "unpinned" => config.unpinned.to_string(),

@@ -47,6 +47,8 @@ pub struct RuntimeConfig {
     pub(crate) coalesce_requests: Duration,
     /// The timeout of a script, in milliseconds.
     pub script_ms_max: u32,
+    /// `stream-node-max-entries`.
+    pub(crate) stream_block_entries: u32,
     /// Commands that took at least this many microseconds are kept in the slow log; below 0 = none.
     pub slowlog_slower_than_us: i64,
     /// Entries of the slow log.
@@ -186,6 +188,7 @@ impl Default for RuntimeConfig {
             shed_after: Duration::ZERO,
             coalesce_requests: Duration::from_micros(100),
             script_ms_max: Limits::SCRIPT_MS,
+            stream_block_entries: Limits::STREAM_BLOCK_ENTRIES,
             slowlog_slower_than_us: Limits::SLOWLOG_US,
             slowlog_entries_max: Limits::SLOWLOG_ENTRIES,
             acl_log_entries_max: Limits::ACL_LOG_ENTRIES,
@@ -227,6 +230,9 @@ impl RuntimeConfig {
                 .get("coalesce-requests", parse::coalesce_requests)?
                 .unwrap_or(default.coalesce_requests),
             script_ms_max: sources.get("busy-reply-threshold", parse::count)?.unwrap_or(default.script_ms_max),
+            stream_block_entries: sources
+                .get("stream-node-max-entries", parse::count)?
+                .unwrap_or(default.stream_block_entries),
             slowlog_slower_than_us: sources
                 .get("slowlog-log-slower-than", parse::integer)?
                 .unwrap_or(default.slowlog_slower_than_us),
@@ -248,6 +254,7 @@ impl RuntimeConfig {
         within("tcp-keepalive", self.tcp_keepalive_s.into(), 0, Limits::SECONDS_MAX.into())?;
         within("proto-max-bulk-len", self.bulk_bytes_max, Limits::BULK_BYTES_MIN, Limits::BULK_BYTES_MAX)?;
         within("page-size", self.page_bytes, Limits::PAGE_BYTES_MIN, Limits::PAGE_BYTES_MAX)?;
+        within("stream-node-max-entries", self.stream_block_entries.into(), 1, u32::MAX.into())?;
         within("busy-reply-threshold", self.script_ms_max.into(), 1, Limits::SCRIPT_MS_MAX.into())?;
         within("slowlog-max-len", self.slowlog_entries_max.into(), 0, Limits::SLOWLOG_ENTRIES_MAX.into())?;
         within("acllog-max-len", self.acl_log_entries_max.into(), 0, Limits::ACL_LOG_ENTRIES_MAX.into())?;

@@ -87,6 +87,7 @@ slowlog-log-slower-than = -1
 slowlog-max-len = 7
 acllog-max-len = 9
 busy-reply-threshold = 20
+stream-node-max-entries = 50
 latency-tracking = "no"
 relaxed-commands = true
 command-order = "strict"
@@ -152,6 +153,7 @@ rescue = true
     assert!(runtime.requirepass.as_ref().unwrap().matches(b"secret"));
     assert_eq!((runtime.maxclients, runtime.timeout_s, runtime.tcp_keepalive_s), (20, 30, 0));
     assert_eq!(runtime.script_ms_max, 20);
+    assert_eq!(runtime.stream_block_entries, 50);
     assert_eq!((runtime.slowlog_slower_than_us, runtime.slowlog_entries_max), (-1, 7));
     assert_eq!((runtime.latency_tracking, runtime.log_level), (false, LogLevel::Debug));
     assert!(runtime.relaxed_commands);

@@ -774,6 +774,18 @@ mutations! {
     TombstoneDroppedUnderRedo = "tombstone-dropped-under-redo",
     /// A standalone node flushes, takes a snapshot or joins others amid its transactions (TX20).
     BarrierWithoutDrain = "barrier-without-drain",
+
+    Narrow:
+    /// A stream that has lost all its entries is deleted (ST1).
+    EmptyStreamVanishes = "empty-stream-vanishes",
+    /// XADD takes its id from the clock, also below the last id (ST2).
+    IdFromClock = "id-from-clock",
+    /// A stream's entries are read from a quorum, without a Paxos round (ST3).
+    StreamQuorumRead = "stream-quorum-read",
+    /// XREADGROUP moves the cursor, and adds no pending entries (ST4).
+    CursorWithoutPending = "cursor-without-pending",
+    /// Each attempt of a blocked XREAD resolves `$` anew (ST5).
+    DollarResolvedAgain = "dollar-resolved-again",
 }
 
 /// Whether this build has the deliberate bugs.

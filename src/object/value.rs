@@ -206,6 +206,13 @@ pub fn is_transactional(stored: &[u8]) -> bool {
     is_typed(stored) && matches!(stored.get(TYPE_AT), Some(INTENT_TYPE..=REDO_TYPE))
 }
 
+/// Whether a stored value came with protocol 10. An older release must refuse it.
+#[inline]
+#[must_use]
+pub fn needs_protocol_10(stored: &[u8]) -> bool {
+    is_transactional(stored) || is_stream(stored)
+}
+
 /// Whether a stored value is the root of a large collection.
 #[inline]
 #[must_use]

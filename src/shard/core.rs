@@ -249,7 +249,7 @@ fn family_of(row: &Row, command: Command) -> Family {
         (_, Command::Exec) => Family::Write,
         _ if row.writes() => Family::Write,
         (Group::String | Group::Bitmap | Group::Hyperloglog | Group::Geo, _) => Family::Read,
-        (Group::List | Group::Set | Group::Hash | Group::SortedSet, _) => Family::Read,
+        (Group::List | Group::Set | Group::Hash | Group::SortedSet | Group::Stream, _) => Family::Read,
         _ => Family::Key,
     }
 }
@@ -320,6 +320,8 @@ impl Core {
         let runtime = node.config.runtime.clone();
         node.users.log().entries_max = runtime.acl_log_entries_max as usize;
         let mut slowlog = SlowLog::new(number, node.map.cores()).sharing(Arc::clone(&node.slow_commands));
+        let mut collections = CollectionState::default();
+        collections.stream_block_entries = runtime.stream_block_entries as usize;
         slowlog.set_entries_max(runtime.slowlog_entries_max as usize);
         Self {
             number,
@@ -346,7 +348,7 @@ impl Core {
             hot_keys: HotKeys::default(),
             keyspace_usage: Vec::new(),
             completed: Completed::default(),
-            collections: CollectionState::default(),
+            collections,
             users: UserCache::new(Arc::clone(&node.users)),
             tracer: Tracer::new(number),
             interception: Interception::default(),

@@ -74,6 +74,7 @@ impl<D: Disk> Shard<D> {
         }
         core.change_interception(command, request.args);
         count_part(core, request, to, &reply);
+        core.collections.stream_block_entries = core.runtime.stream_block_entries as usize;
         core.scripts.time_max_ms = core.runtime.script_ms_max;
         if core.runtime.log_level != level_before {
             core.outbox.log_level = Some(core.runtime.log_level);

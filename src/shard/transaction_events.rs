@@ -51,7 +51,7 @@ impl<D: Disk> Shard<D> {
         for item in std::iter::once(&reply[..]).chain(messages) {
             writer::bulk(&mut encoded, item);
         }
-        let waiter = Waiter { core, client: token, is_sorted: false };
+        let waiter = Waiter { core, client: token, interest: Default::default() };
         self.routing.signal(&mut self.core, &Signal { kind: SignalKind::Published, waiter, name: &encoded });
     }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `@string`, `@list`, `@set`, `@hash`, `@zset` | a key of the trial's shape, with an expiry |
 //! | `@number`, `@sketch`, `@lex` | a counter; a HyperLogLog; a sorted set with equal scores |
+//! | `@stream` | a stream with ids from 1 on. The first half is pending for the consumer `ann` of the group `g` |
 //! | `@small-set` and the like | a key with five elements |
 //! | `@none`, `@none-too` | absent keys |
 //! | `$old`, `$olds` | the middle element; a list of stored elements |
@@ -70,6 +71,7 @@ impl Fixture {
                 return vec![command!["SET", key, text(0, bytes)]];
             }
             "number" => return vec![command!["SET", key, shape.count.to_string()]],
+            "stream" => return self.writes_of_stream(key, shape),
             "list" => "RPUSH",
             "set" => "SADD",
             "sketch" => "PFADD",
@@ -92,6 +94,16 @@ impl Fixture {
             write
         };
         indexes.chunks(CHUNK_BYTES / shape.element_bytes).map(write).collect()
+    }
+
+    fn writes_of_stream(&self, key: &str, shape: Shape) -> Vec<Command> {
+        let add = |index: usize| command!["XADD", key, (index + 1).to_string(), "f", self.stored_element(shape, index)];
+        let half = (shape.count / 2).max(1).to_string();
+        let group = [
+            command!["XGROUP", "CREATE", key, "g", "0"],
+            command!["XREADGROUP", "GROUP", "g", "ann", "COUNT", half, "STREAMS", key, ">"],
+        ];
+        (0..shape.count).map(add).chain(group).collect()
     }
 
     /// The length at which an element of the case's collection takes `element_bytes` when it is packed.

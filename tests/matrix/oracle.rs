@@ -42,6 +42,7 @@ impl Oracle<'_> {
             Check::Equal => same(ours, &self.run_on_redis(command)?),
             Check::DeleteIfEqual => same(ours, &self.run_on_redis(&command!["DELEX", key, "IFEQ", command[2]])?),
             Check::Salvage if !is_present => require(is_error(ours, "no such key"), ours),
+            Check::Strings if !is_present => same(ours, &self.run_on_redis(command)?),
             _ if ours.error().is_some() => require(false, ours),
             Check::Unordered(width) => same(&sorted(ours.clone(), width), &sorted(self.run_on_redis(command)?, width)),
             Check::Random(width) => self.check_random(command, ours, width),
@@ -70,6 +71,12 @@ impl Oracle<'_> {
                 let has_no_tree = paged == "skiplist" && shape.long_bytes > Some(BULK_BYTES_CEILING * 31 / 64);
                 let is_packed = has_no_tree || shape.bytes() <= self.cell.settings.packed_bytes();
                 same(ours, &Reply::Bulk(if is_packed { "listpack" } else { paged }.into()))
+            }
+            Check::Strings => {
+                let theirs = self.run_on_redis(command)?;
+                let (mut expected, found) = (strings(&theirs).into_iter(), strings(ours));
+                let has_same_end = expected.as_slice().last() == found.last();
+                require(has_same_end && found.iter().all(|string| expected.any(|other| other == *string)), ours)
             }
             Check::NullIfAbsent => require(ours.is_null() != is_present, ours),
             Check::WithContext(name) => {
@@ -128,6 +135,11 @@ pub(crate) fn check_state(annulus: &mut Client, redis: &mut Client, key: &str) -
     let (our_expiry, ours) = read_key(annulus, key, &of_type)?;
     let (their_expiry, theirs) = read_key(redis, key, &of_type)?;
     same(&ours, &theirs)?;
+    if of_type.to_string() == "+stream" {
+        for read in [command!["XINFO", "GROUPS", key], command!["XPENDING", key, "g"]] {
+            same(&ask(annulus, read.clone())?, &ask(redis, read)?)?;
+        }
+    }
     near(&our_expiry, &their_expiry, EXPIRY_TOLERANCE_MS)
 }
 
@@ -143,6 +155,7 @@ fn read_key(client: &mut Client, key: &str, of_type: &Reply) -> Verdict<(Reply, 
         "+string" if key.ends_with("sketch") => (command!["PFCOUNT", key], None),
         "+string" | "+none" => (command!["GET", key], None),
         "+list" => (command!["LRANGE", key, "0", "-1"], None),
+        "+stream" => (command!["XRANGE", key, "-", "+"], None),
         "+set" => (command!["SMEMBERS", key], Some(1)),
         "+hash" => (command!["HGETALL", key], Some(2)),
         "+zset" => (command!["ZRANGE", key, "0", "-1", "WITHSCORES"], None),
@@ -158,7 +171,7 @@ fn read_key(client: &mut Client, key: &str, of_type: &Reply) -> Verdict<(Reply, 
 
 /// The number of keys and of their collections' elements.
 pub(crate) fn element_count(redis: &mut Client, keys: &[String]) -> Verdict<i64> {
-    let counts = |key| ["EXISTS", "LLEN", "SCARD", "HLEN", "ZCARD"].map(|name| command![name, key]);
+    let counts = |key| ["EXISTS", "LLEN", "SCARD", "HLEN", "ZCARD", "XLEN"].map(|name| command![name, key]);
     let replies = wire::pipeline(redis, &keys.iter().flat_map(counts).collect::<Vec<_>>())?;
     Ok(replies.iter().filter(|reply| reply.error().is_none()).map(Reply::integer).sum())
 }

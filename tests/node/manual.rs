@@ -146,7 +146,7 @@ fn names_find_their_rows() {
     for (query, fact) in [
         ("incr", "Retry: Not safe"),
         ("client list", "open connections"),
-        ("XADD", "streams are not stored"),
+        ("SWAPDB", "the database is a part"),
         ("noquorum", "too few nodes"),
         ("--write-quorum", "a majority of N"),
         ("GC horizon", "gc_grace_seconds"),

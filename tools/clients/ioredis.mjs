@@ -45,7 +45,7 @@ async function plain() {
   check((await redis.info()).includes("loading:0"), "info");
   check((await redis.dbsize()) >= 1000, "dbsize");
   await expectError(redis.call("NOSUCH"), "unknown command", "unknown command");
-  if (!plainOnly) await expectError(redis.xadd("p1", "*", "f", 1), "not served", "refused command");
+  if (!plainOnly) await expectError(redis.swapdb(0, 1), "not served", "refused command");
   await transactions(redis, "");
   await watch(redis);
   await messages(redis, "");

@@ -153,7 +153,7 @@ def server(r, label):
     check(isinstance(r.slowlog_get(), list), f"{label} slowlog")
     expect_error(lambda: r.execute_command("NOSUCH"), "unknown command", f"{label} unknown command")
     if not PLAIN_ONLY:
-        expect_error(lambda: r.xadd("a", {"f": 1}), "not served", f"{label} refused command")
+        expect_error(lambda: r.swapdb(0, 1), "not served", f"{label} refused command")
 
 
 def messages(r, label):

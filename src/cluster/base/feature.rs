@@ -30,6 +30,8 @@ pub enum Feature {
     CutOffAfter,
     /// Intents, commit records, and the validation of a prepared round.
     Transactions,
+    /// Streams.
+    Streams,
 }
 
 impl Feature {
@@ -46,6 +48,7 @@ impl Feature {
             | Self::WrittenObjects
             | Self::CutOffAfter
             | Self::Transactions
+            | Self::Streams
             | Self::AnchorLists
             | Self::RestoredRings
             | Self::ExpiredKeyScans => 10,

@@ -7,6 +7,7 @@ use crate::commands::call::{Call, NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
 use crate::commands::data::parse_integer;
 use crate::commands::elements::is;
 use crate::commands::several_keys::KeyLayout;
+use crate::commands::stream::read::ReadOptions;
 use crate::commands::table::{self, Access, Command, Route, Row, flag, rows};
 use crate::commands::unit::{FIRST_COMMAND_AT, Unit};
 use crate::commands::{Args, float};
@@ -41,6 +42,9 @@ pub(crate) fn parse_unblock(args: Args<'_>) -> Result<(u64, bool), &'static str>
 /// The timeout of a blocking command in milliseconds, 0 for none. `None` for a command that does not block.
 pub(crate) fn timeout_ms(row: &Row, args: Args<'_>) -> Result<Option<u64>, Stop> {
     let Some(several) = row.several_keys().filter(|_| row.has(flag::BLOCKING)) else { return Ok(None) };
+    if several.layout == KeyLayout::Streams {
+        return Ok(ReadOptions::parse(row, args)?.block_ms);
+    }
     let text = args[if several.layout == KeyLayout::Fixed { args.len() - 1 } else { 1 }];
     let seconds = float::parse(text).ok_or("ERR timeout is not a float or out of range")?;
     match (seconds * 1000.0).ceil() {
@@ -48,6 +52,11 @@ pub(crate) fn timeout_ms(row: &Row, args: Args<'_>) -> Result<Option<u64>, Stop>
         ms if ms >= i64::MAX as f64 => Err("ERR timeout is out of range".into()),
         ms => Ok(Some(ms as u64)),
     }
+}
+
+/// Whether a command may wait. XREAD and XREADGROUP do so only with the option BLOCK.
+pub(crate) fn may_block(row: &Row, args: Args<'_>) -> bool {
+    timeout_ms(row, args) != Ok(None)
 }
 
 /// The unit for a pop's attempt at a key. A probe pops nothing, and replies [`READY`] instead. The first attempt of a

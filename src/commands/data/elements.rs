@@ -9,7 +9,7 @@ use annulus_object::value::{Collection, CollectionType, Element, Elements};
 
 use crate::commands::call::{Call, ReplyWriter, SYNTAX_ERROR, Scope, Stop};
 use crate::commands::data::parse_integer;
-use crate::commands::draft::Source;
+use crate::commands::draft::{Draft, Source};
 use crate::commands::paged::{LongReply, WriteElement};
 use crate::commands::{Args, blocking, glob};
 use crate::limits;
@@ -65,6 +65,12 @@ impl End {
     pub(crate) fn parse(argument: &[u8], [front, back]: [&str; 2]) -> Result<Self, Stop> {
         let ends = [(front, Self::Front), (back, Self::Back)];
         Ok(ends.into_iter().find(|(name, _)| is(argument, name)).ok_or(SYNTAX_ERROR)?.1)
+    }
+
+    /// Up to `count` of some ranks, at this end.
+    pub(crate) fn take(self, count: usize, ranks: Range<usize>) -> Range<usize> {
+        let taken = self.positions(count, ranks.len());
+        ranks.start + taken.start..ranks.start + taken.end
     }
 
     /// The positions of up to `count` elements at this end.
@@ -127,12 +133,23 @@ pub(crate) fn write_label(reply: &mut ReplyWriter<'_>, element: Element<'_>) -> 
 pub(crate) fn write_range(
     call: &mut Call<'_>,
     of_type: CollectionType,
+    range: (Range<usize>, End),
+    write: WriteElement,
+) -> Result<(), Stop> {
+    write_range_of(call, |key| key.collection(of_type), range, write)
+}
+
+/// As [`write_range`], for the collection that `read` returns.
+#[inline]
+pub(crate) fn write_range_of(
+    call: &mut Call<'_>,
+    read: impl for<'k> FnOnce(&'k mut Draft<'_>) -> Result<Elements<'k>, Stop>,
     (ranks, from): (Range<usize>, End),
     write: WriteElement,
 ) -> Result<(), Stop> {
     let open = call.key.tree().filter(|open| !open.never_waits);
     let short_max = open.map_or(usize::MAX, |open| open.paging.short_reply_max());
-    let collection = call.key.collection(of_type)?;
+    let collection = read(&mut call.key)?;
     // A tree stays open after a command has replaced it.
     if ranks.len() > short_max && !call.scope.is_nested && matches!(collection, Elements::Paged(_)) {
         let open = call.key.tree().expect("it is open");

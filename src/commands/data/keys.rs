@@ -2,7 +2,7 @@
 
 mod copy;
 
-use annulus_object::value::{CollectionType, Element, Elements, TypedValue};
+use annulus_object::value::{self, CollectionType, Element, Elements, TypedValue};
 
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::data::parse_integer;
@@ -43,7 +43,7 @@ pub(crate) static ROWS: &[Row] = rows! { Generic:
         => data(exists, Read, "key [key ...]", "O(N) for N keys", "Counts those of the keys that exist.")
         .access(RO).tips(MULTI_SHARD_SUM).route(Gather(Sum));
     "type" 2 (1 1 1) [READONLY FAST] "1.0.0"
-        => data(kind, Read, "key", "O(1)", "Returns the type of a value: string, list, set, hash, zset, or none.")
+        => data(kind, Read, "key", "O(1)", "Returns the type of a value: string, list, set, hash, zset, stream, or none.")
         .access(RO);
 };
 
@@ -74,7 +74,7 @@ fn exists(call: &mut Call<'_>) -> Result<(), Stop> {
 }
 
 fn kind(call: &mut Call<'_>) -> Result<(), Stop> {
-    call.reply.simple(call.key.stored()?.map_or("none", |stored| TypedValue::of(stored).type_name()))
+    call.reply.simple(call.key.stored()?.map_or("none", value::type_name))
 }
 
 fn rename(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -93,6 +93,7 @@ pub(crate) fn object_encoding(call: &mut Call<'_>) -> Result<(), Stop> {
         TypedValue::String(string) if parse_integer(string).is_some() => "int",
         TypedValue::String(string) if string.len() <= 44 => "embstr",
         TypedValue::String(_) | TypedValue::Unknown => "raw",
+        _ if value::is_stream(stored) => "stream",
         TypedValue::Collection(_) => "listpack",
         TypedValue::Paged(CollectionType::List) => "quicklist",
         TypedValue::Paged(CollectionType::Set | CollectionType::Hash) => "hashtable",

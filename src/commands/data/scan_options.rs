@@ -40,7 +40,7 @@ pub fn parse<'a>(args: Args<'a>) -> Result<ScanOptions<'a>, &'static str> {
 }
 
 fn type_name(argument: &[u8]) -> Option<&'static str> {
-    let mut names = CollectionType::ALL.map(CollectionType::name).into_iter().chain(["string"]);
+    let mut names = CollectionType::ALL.map(CollectionType::name).into_iter().chain(["string", "stream"]);
     names.find(|name| argument.eq_ignore_ascii_case(name.as_bytes()))
 }
 
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn options_in_any_order_and_what_is_none() {
         let all = ScanOptions { cursor: 7, pattern: Some(b"a*"), count: 3, any_type: false };
-        assert_eq!(parsed("SCAN 7 count 3 MATCH a* type stream"), Ok(all));
+        assert_eq!(parsed("SCAN 7 count 3 MATCH a* type vectorset"), Ok(all));
         let none = ScanOptions { cursor: 0, pattern: None, count: 10, any_type: true };
         assert_eq!(parsed("SCAN 0 MATCH * TYPE STRING"), Ok(none));
         for (text, error) in [

@@ -256,7 +256,9 @@ impl ScriptKeys for OneKey<'_, '_> {
 
     fn run_data(&mut self, row: &'static Row, args: Args<'_>, reply: ReplyWriter<'_>) -> Result<(), Stop> {
         let positions = row.keys_in(args)?;
-        if positions.is_empty()
+        // A read-only script has a quorum read of its key, which may show entries that are not chosen (rule ST3).
+        if row.group == crate::commands::table::Group::Stream && !self.call.row.writes()
+            || positions.is_empty()
             || positions.iter().any(|at| Some(args[*at]) != self.key)
             || row.several_keys().is_some_and(|several| several.handler_in_transaction(row, args, &positions).is_some())
         {

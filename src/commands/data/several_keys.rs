@@ -15,6 +15,7 @@ use smallvec::SmallVec;
 
 use crate::commands::call::{Call, NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
 use crate::commands::data::{geo, parse_integer};
+use crate::commands::stream::read::ReadOptions;
 use crate::commands::table::{Group, Row};
 use crate::commands::transaction::MultiHandler;
 use crate::commands::{Args, sort};
@@ -33,6 +34,8 @@ pub(crate) enum KeyUsage {
     Move,
     /// It always needs a transaction.
     Atomic,
+    /// It works on each of them, and needs a transaction for more than one.
+    Each,
 }
 
 /// The elements that a command needs of the keys that it combines.
@@ -58,6 +61,8 @@ pub(crate) enum KeyLayout {
     CountedPairs,
     /// At the row's position, and behind the option STORE.
     StoreOption,
+    /// In the first half of the arguments behind the option STREAMS.
+    Streams,
 }
 
 /// The part of a row that describes its keys.
@@ -84,6 +89,7 @@ impl SeveralKeys {
     ) -> Option<MultiHandler> {
         self.in_transaction.filter(|_| match self.usage {
             KeyUsage::Atomic => true,
+            KeyUsage::Each => positions.len() > 1,
             KeyUsage::Move => !are_same(args, positions),
             KeyUsage::Combine | KeyUsage::FirstNonEmpty => sort::option_with_pattern(row, args).is_some(),
         })
@@ -95,6 +101,7 @@ impl SeveralKeys {
             (Some(keys), _) => keys.first.into(),
             (None, KeyLayout::Counted(at)) => usize::from(at) + 1,
             (None, KeyLayout::CountedPairs) => 2,
+            (None, KeyLayout::Streams) => usize::from(row.arity.unsigned_abs()) - 2,
             (None, _) => unreachable!("{} says where its keys are", row.name),
         }
     }
@@ -104,6 +111,11 @@ impl SeveralKeys {
         let mut positions: KeyPositions = row.key_positions(args.len()).collect();
         match self.layout {
             KeyLayout::Fixed => {}
+            KeyLayout::Streams => match ReadOptions::parse(row, args) {
+                Ok(options) => positions.extend(options.keys),
+                Err(Stop::Error(text)) => return Err(text.into_owned()),
+                Err(_) => unreachable!("the options need no key"),
+            },
             KeyLayout::Counted(at) => {
                 let first = usize::from(at) + 1;
                 positions.extend(first..first + self.count(row, args[first - 1], args.len() - first)?);

@@ -85,6 +85,9 @@ fn entry(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
 }
 
 fn key_specification(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
+    if let Some(several) = row.several_keys().filter(|several| several.layout == KeyLayout::Streams) {
+        return stream_key_specification(out, protocol, row, several.first_key(row) - 1);
+    }
     // The argument that counts the keys behind it, and the step between them.
     let counted = match row.several_keys().map(|several| several.layout) {
         Some(KeyLayout::Counted(at)) => Some((i64::from(at), 1)),
@@ -111,6 +114,24 @@ fn key_specification(out: &mut Vec<u8>, protocol: Protocol, row: &Row) {
         let access = if row.keys.is_some() { access::RO | access::ACCESS } else { row.access };
         write_one(access, index, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", step)]);
     }
+}
+
+/// The keys follow the word STREAMS, which is at `start` or later.
+fn stream_key_specification(out: &mut Vec<u8>, protocol: Protocol, row: &Row, start: usize) {
+    write::set_header(out, protocol, 1);
+    write::map_header(out, protocol, 3);
+    bulk(out, "flags");
+    statuses(out, protocol, table::names(row.access, access::NAMES));
+    bulk(out, "begin_search");
+    write::map_header(out, protocol, 2);
+    field(out, "type", "keyword");
+    bulk(out, "spec");
+    write::map_header(out, protocol, 2);
+    field(out, "keyword", "STREAMS");
+    bulk(out, "startfrom");
+    write::integer(out, start as i64);
+    bulk(out, "find_keys");
+    specification(out, protocol, "range", &[("lastkey", -1), ("keystep", 1), ("limit", 2)]);
 }
 
 fn specification(out: &mut Vec<u8>, protocol: Protocol, kind: &str, fields: &[(&str, i64)]) {

@@ -56,6 +56,8 @@ commands! {
     DynAdminKey DynAdminMoves DynAdminSlow DynAdminTop DynTrace
     Help Data
     Monitor ClientPause ClientUnpause
+    XGroup XGroupCreate XGroupCreateConsumer XGroupDelConsumer XGroupDestroy XGroupSetId
+    XInfo XInfoConsumers XInfoGroups XInfoStream
 }
 
 impl Command {

@@ -2,7 +2,9 @@
 //!
 //! The access class decides how a cluster runs the command, and which guarantee the manual prints for it.
 
-use super::{Promise, Row};
+use annulus_object::mutation::{Mutation, mutated};
+
+use super::{Group, Promise, Row};
 use crate::commands::Args;
 use crate::commands::call::Handler;
 use crate::commands::several_keys::SeveralKeys;
@@ -20,7 +22,7 @@ pub(crate) enum Access {
     Expiry,
     /// Adds or removes elements of a hash or a set. It runs as `Exact` does, unless its keyspace has `conflicts merge`.
     Merge,
-    /// Writes depending on what it reads: a CASPaxos round, refused without a majority.
+    /// Writes depending on what it reads: a CASPaxos round, refused without a majority. So is a read of a stream.
     Exact,
 }
 
@@ -60,6 +62,7 @@ impl Row {
     pub(crate) fn access_class(&self, args: Args<'_>) -> Option<Access> {
         let command = self.data.as_ref()?;
         Some(match command.classify {
+            _ if mutated(Mutation::StreamQuorumRead) && self.group == Group::Stream && !self.writes() => Access::Read,
             Some(classify) => classify(args),
             None => self.deciding_option(args).map_or(command.access, |(_, access)| access),
         })
@@ -121,6 +124,9 @@ mod tests {
     fn only_commands_that_may_write_have_a_writing_access_class() {
         for row in table::all().flat_map(|row| std::iter::once(row).chain(row.subcommands)) {
             let Some(command) = &row.data else { continue };
+            if row.group == Group::Stream && !row.writes() {
+                continue;
+            }
             assert_eq!(command.access != Access::Read || !command.options.is_empty(), row.writes(), "{}", row.name);
         }
     }

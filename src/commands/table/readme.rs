@@ -12,7 +12,8 @@ pub fn manual_tables() -> Vec<(&'static str, String)> {
     let rows = |name: &'static str| served_rows().filter(move |row| table_of(row) == name);
     let mut tables = vec![("commands", markdown()), ("refused-commands", refused()), ("promises", promises())];
     tables.extend(["server-commands", "admin-commands"].map(|name| (name, plain(rows(name)))));
-    let with_promises = ["data-commands", "collection-commands", "message-commands", "transaction-commands"];
+    let with_promises =
+        ["data-commands", "collection-commands", "stream-commands", "message-commands", "transaction-commands"];
     tables.extend(with_promises.map(|name| (name, promising(rows(name)))));
     tables
 }
@@ -49,6 +50,7 @@ fn served_rows() -> impl Iterator<Item = &'static Row> {
 
 fn table_of(row: &Row) -> &'static str {
     match row.group {
+        Group::Stream => "stream-commands",
         Group::Pubsub => "message-commands",
         Group::Transactions | Group::Scripting => "transaction-commands",
         Group::Hash | Group::List | Group::Set | Group::SortedSet | Group::Geo => "collection-commands",

@@ -18,7 +18,7 @@ use super::layers::{LayeredKey, Level, LockState};
 use super::listings::Listing;
 use super::runner::{Halt, Runner, Totals};
 use super::{Ending, Refusal, Transaction};
-use crate::commands::call::{CollectionState, Scope};
+use crate::commands::call::Scope;
 use crate::commands::detached::DetachedKey;
 use crate::commands::draft::{Change, Source};
 use crate::commands::growth::GrowthLimit;
@@ -205,7 +205,7 @@ impl Workspace {
         lock: &mut dyn FnMut(&[u8]) -> Option<LockedKey>,
         mut work: Option<usize>,
     ) -> Option<Halt> {
-        let collections = &mut CollectionState::default();
+        let collections = &mut scope.collections.with_same_settings();
         let stopwatch = self.stopwatch.unwrap_or(|| 0);
         while let Some(transaction) = self.transactions.get(self.speculated.length).filter(|_| !self.is_full()) {
             let mut next = self.speculated;

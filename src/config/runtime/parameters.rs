@@ -145,6 +145,11 @@ const PARAMETERS: &[Parameter] = &[
     ),
     fixed("snapshot-root", |config, _| security(config, "snapshot-root"), RESTART),
     hot(
+        "stream-node-max-entries",
+        |_, runtime| runtime.stream_block_entries.to_string(),
+        |runtime, value| read_count(value, 1, u32::MAX).map(|value| runtime.stream_block_entries = value),
+    ),
+    hot(
         "tcp-keepalive",
         |_, runtime| runtime.tcp_keepalive_s.to_string(),
         |runtime, value| read_count(value, 0, Limits::SECONDS_MAX).map(|value| runtime.tcp_keepalive_s = value),

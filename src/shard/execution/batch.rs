@@ -35,7 +35,7 @@ use crate::commands::detached::DetachedKey;
 use crate::commands::draft::{Change, Draft, Source};
 use crate::commands::failures;
 use crate::commands::paged::OpenTree;
-use crate::commands::table::refusals::OLD_FORMAT;
+use crate::commands::table::refusals::{OLD_FORMAT, OLD_FORMAT_OF_STREAMS};
 use crate::commands::table::{self, Command};
 use crate::limits;
 use crate::node::telemetry::logging::panics;
@@ -408,6 +408,11 @@ fn refusal(
         let (title, mut error) = (request.row.title(), Vec::new());
         let subject = if request.command() == Command::Exec { "A collection" } else { &title };
         table::refuse(&mut error, subject, &OLD_FORMAT);
+        return Some(error);
+    }
+    if change.collection().is_some_and(|new| new.is_stream()) && !core.cluster.view.routes.supports(Feature::Streams) {
+        let mut error = Vec::new();
+        table::refuse(&mut error, "A stream", &OLD_FORMAT_OF_STREAMS);
         return Some(error);
     }
     let (Change::Expiry(new_ms) | Change::Set { expires_at_ms: new_ms, .. }) = *change else { return None };

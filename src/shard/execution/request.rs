@@ -278,7 +278,7 @@ impl Parked {
         let Request { row, protocol, asker, partition, database, key, policy, args } = *request;
         assert!(!args.is_empty(), "a command has a name");
         let key = key.map(|key| {
-            let argument = row.key_argument().expect("a command with a key says where the key is");
+            let argument = row.key_argument_in(args).expect("a command with a key says where the key is");
             assert_eq!(args[argument].len(), key.bytes.len(), "the key is one of the arguments");
             (argument, key.hash)
         });

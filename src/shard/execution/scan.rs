@@ -17,7 +17,7 @@ use annulus_engine::record::RecordRef;
 use annulus_engine::{Disk, KeyRange, RangeQuery, ReadPlan, Record, ScanEntry};
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::mutation::{Mutation, mutated};
-use annulus_object::value::TypedValue;
+use annulus_object::value;
 use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::{Database, encode_object};
 
@@ -102,7 +102,7 @@ fn listed_by(core: &Core, request: &Request<'_>) -> Option<PartitionSet> {
 
 /// Whether a record's key exists with the wanted type: if its intent is rolled back, and if that is committed.
 fn is_listed(record: &RecordRef<'_>, of_type: Option<&str>, now_ms: u64, transactions: &Transactions) -> [bool; 2] {
-    let has_type = |stored: &[u8]| of_type.is_none_or(|name| TypedValue::of(stored).type_name() == name);
+    let has_type = |stored: &[u8]| of_type.is_none_or(|name| value::type_name(stored) == name);
     if !record.is_typed() {
         return [record.is_shown(now_ms) && has_type(&[]); 2];
     }

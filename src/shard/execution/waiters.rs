@@ -5,9 +5,11 @@
 //! for each waiter. A node that is no replica of the key watches it at a replica. In a cluster the first waiter is also
 //! woken each second, so a lost message only delays (rule B1).
 //!
+//! Each consumer group of a stream has a queue of its own, and so has each XREAD client (rule ST5).
+//!
 //! Invariant: while a key has waiters, a change of it is followed by a wake-up.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::Key;
@@ -29,8 +31,19 @@ const WATCHED_MAX: usize = 1 << 16;
 pub(in crate::shard) struct Waiter {
     pub(in crate::shard) core: u16,
     pub(in crate::shard) client: u64,
-    /// It waits for a sorted set, not for a list.
-    pub(in crate::shard) is_sorted: bool,
+    pub(in crate::shard) interest: Interest,
+}
+
+/// What a client waits for. Clients with the same interest compete, and share a queue.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::shard) enum Interest {
+    #[default]
+    List,
+    SortedSet,
+    /// New entries of a stream, for the client with this id.
+    Entries(u64),
+    /// The same for the consumer group with this hash of its name. The deletion of the key ends the wait too.
+    Group(u64),
 }
 
 /// Why the first waiter of a queue should try again.
@@ -38,13 +51,15 @@ pub(in crate::shard) struct Waiter {
 enum Cause {
     #[default]
     None,
+    /// The key may have expired or been flushed.
+    Tick,
     /// The local store may have changed, and knows whether the key exists.
     Local,
     /// The key may have changed elsewhere.
     Remote,
 }
 
-/// The clients that wait for one type of a key.
+/// The clients with one interest in a key.
 #[derive(Debug, Default)]
 struct WaiterQueue {
     waiters: VecDeque<Waiter>,
@@ -57,8 +72,8 @@ struct WaiterQueue {
 struct AwaitedKey {
     name: Box<[u8]>,
     partition: u16,
-    /// For lists, and for sorted sets.
-    queues: [WaiterQueue; 2],
+    /// None is empty.
+    queues: BTreeMap<Interest, WaiterQueue>,
     /// Other nodes' cores, each with the end of its watch.
     watchers: Vec<(PeerCore, u64)>,
     has_changed: bool,
@@ -97,8 +112,9 @@ impl Waiters {
         }
         let awaited = self.keys.get(&request.the_key().hash).zip(blocking::pop_of_first_attempt(request.args));
         let Some((key, pop)) = awaited else { return 0 };
-        let waiters = &key.queues[usize::from(pop.group == Group::SortedSet)].waiters;
-        waiters.iter().take_while(|waiter| waiter.client != request.asker.client).count()
+        let interest = if pop.group == Group::SortedSet { Interest::SortedSet } else { Interest::List };
+        let Some(queue) = key.queues.get(&interest) else { return 0 };
+        queue.waiters.iter().take_while(|waiter| waiter.client != request.asker.client).count()
     }
 
     /// Observes a write that this core stores.
@@ -116,7 +132,7 @@ impl Waiters {
 
     fn note(&mut self, hash: u128, cause: Cause) {
         let Some(key) = self.keys.get_mut(&hash) else { return };
-        key.queues.iter_mut().for_each(|queue| queue.cause = queue.cause.max(cause));
+        key.queues.values_mut().for_each(|queue| queue.cause = queue.cause.max(cause));
         key.has_changed |= cause == Cause::Local;
         self.due.push(hash);
     }
@@ -132,24 +148,32 @@ impl Waiters {
         })
     }
 
-    /// Queues a client whose first attempt has found nothing. Returns whether it is the first of its queue.
+    /// Queues a client whose first attempt has found nothing. Returns whether a replica should be asked to watch.
     pub(in crate::shard) fn add(&mut self, key: &Key<'_>, waiter: Waiter) -> bool {
-        let queue = &mut self.entry(key).queues[usize::from(waiter.is_sorted)];
+        let queues = &mut self.entry(key).queues;
+        // A new watch would wake all readers of a stream.
+        let joins_watch = !queues.is_empty() && matches!(waiter.interest, Interest::Entries(_) | Interest::Group(_));
+        let queue = queues.entry(waiter.interest).or_default();
         let is_first = queue.waiters.is_empty();
         // A write may have come between the attempt and now.
-        queue.cause = if is_first { Cause::Local } else { queue.cause };
+        if is_first {
+            queue.cause = if joins_watch { Cause::Remote } else { Cause::Local };
+        }
         queue.waiters.push_back(waiter);
-        is_first
+        is_first && !joins_watch
     }
 
     /// Ends the attempt of a woken client. It keeps its place unless it `leaves`.
     pub(in crate::shard) fn end_attempt(&mut self, hash: u128, waiter: Waiter, leaves: bool) {
         let Some(key) = self.keys.get_mut(&hash) else { return };
-        let queue = &mut key.queues[usize::from(waiter.is_sorted)];
+        let Some(queue) = key.queues.get_mut(&waiter.interest) else { return };
         let was_woken = queue.woken.take_if(|(client, _)| *client == waiter.client).is_some();
         if leaves {
             queue.waiters.iter().position(|other| *other == waiter).and_then(|at| queue.waiters.remove(at));
             queue.cause = queue.cause.max(if was_woken { Cause::Remote } else { Cause::None });
+            if queue.waiters.is_empty() {
+                key.queues.remove(&waiter.interest);
+            }
         }
         self.due.push(hash);
     }
@@ -168,8 +192,11 @@ impl Waiters {
     pub(in crate::shard) fn tick(&mut self, retries: bool, mut visit: impl FnMut(&Key<'_>)) {
         for (hash, key) in &mut self.keys {
             self.due.push(*hash);
-            if retries && !mutated(Mutation::WakeIsLost) && key.queues.iter().any(|queue| !queue.waiters.is_empty()) {
-                key.queues.iter_mut().for_each(|queue| queue.cause = Cause::Remote);
+            for queue in key.queues.values_mut() {
+                queue.cause = queue.cause.max(Cause::Tick);
+            }
+            if retries && !mutated(Mutation::WakeIsLost) && !key.queues.is_empty() {
+                key.queues.values_mut().for_each(|queue| queue.cause = Cause::Remote);
                 visit(&Key { bytes: &key.name, partition: key.partition, hash: *hash });
             }
         }
@@ -182,26 +209,33 @@ impl Waiters {
         exists: impl Fn(&Key<'_>) -> bool,
         mut send: impl FnMut(&Key<'_>, Notice),
     ) {
-        for hash in std::mem::take(&mut self.due) {
+        let mut seen = BTreeSet::new();
+        for hash in std::mem::take(&mut self.due).into_iter().filter(|hash| seen.insert(*hash)) {
             let Some(awaited) = self.keys.get_mut(&hash) else { continue };
             let key = &Key { bytes: &awaited.name, partition: awaited.partition, hash };
             awaited.watchers.retain(|(_, until_us)| *until_us > now_us);
             if std::mem::take(&mut awaited.has_changed) && !awaited.watchers.is_empty() && exists(key) {
                 awaited.watchers.iter().for_each(|(peer, _)| send(key, Notice::Changed(*peer)));
             }
-            for queue in &mut awaited.queues {
+            for (interest, queue) in &mut awaited.queues {
                 // A client whose attempt is slow is passed over.
                 let slow =
                     queue.woken.filter(|(_, since_us)| now_us >= since_us + ATTEMPT_US).map(|(client, _)| client);
                 let next = queue.waiters.iter().find(|waiter| Some(waiter.client) != slow);
                 let Some(next) = next.filter(|_| queue.woken.is_none() || slow.is_some()) else { continue };
-                let cause = std::mem::take(&mut queue.cause);
-                if cause == Cause::Remote || cause == Cause::Local && exists(key) {
+                let is_group = matches!(interest, Interest::Group(_));
+                let is_due = match std::mem::take(&mut queue.cause) {
+                    Cause::None => false,
+                    Cause::Tick => is_group && !exists(key),
+                    Cause::Local => is_group || exists(key),
+                    Cause::Remote => true,
+                };
+                if is_due {
                     queue.woken = Some((next.client, now_us));
                     send(key, Notice::Wake(*next));
                 }
             }
-            if awaited.watchers.is_empty() && awaited.queues.iter().all(|queue| queue.waiters.is_empty()) {
+            if awaited.watchers.is_empty() && awaited.queues.is_empty() {
                 self.keys.remove(&hash);
             }
         }

@@ -20,10 +20,11 @@ use annulus_object::mutation::{Mutation, mutated};
 use annulus_script::{Footprint, Script};
 
 use super::dispatch::Dispatch;
+use crate::commands::blocking::may_block;
 use crate::commands::connection::database_named;
 use crate::commands::consistency::Count;
 use crate::commands::several_keys::KeyUsage;
-use crate::commands::table::{Access, Command, Route, Row, flag};
+use crate::commands::table::{Access, Command, Route, Row};
 use crate::commands::transaction::{Form, form};
 use crate::commands::{Args, scripts, transactions};
 use crate::config::runtime::TransactionMode;
@@ -231,7 +232,7 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     fn path_of_command(&self, row: &Row, args: Args<'_>) -> Path {
-        let is_atomic_only = match (form(row, args), row.has(flag::BLOCKING)) {
+        let is_atomic_only = match (form(row, args), may_block(row, args)) {
             (Form::OneKey, _) | (Form::PerKey, true) => return Path::Routed,
             (Form::AtomicOnly, true) => return Path::Exclusive,
             (form, false) => form == Form::AtomicOnly,

@@ -155,7 +155,7 @@ impl<D: Disk> Dispatch<'_, D> {
             let of_database = table.list().iter().filter(|keyspace| keyspace.name.database() == database);
             return of_database.for_each(|keyspace| lower(&keyspace.policy));
         }
-        let positions = row.key_accesses(args).into_iter().map(|(at, _)| at).chain(row.key_argument());
+        let positions = row.key_accesses(args).into_iter().map(|(at, _)| at).chain(row.key_argument_in(args));
         let keys = positions.filter_map(|at| args.get(at));
         keys.for_each(|key| lower(table.policy_at(table.find_in(database, key))));
     }
@@ -264,7 +264,7 @@ impl<D: Disk> Dispatch<'_, D> {
 
     /// One key: run here, or where the key's partition is.
     pub(super) fn route_key(&mut self, row: &'static Row, args: Args<'_>, raw: Option<&[u8]>) {
-        let at = row.key_argument().expect("a row on one key says where the key is");
+        let at = row.key_argument_in(args).expect("a row on one key says where the key is");
         let (key, database) = (args[at], self.requester.client.database);
         let is_plain = database.stores_plainly(key);
         if key.len() > key_bytes_max(is_plain) {
@@ -641,7 +641,7 @@ pub(super) fn check_keys(database: Database, row: &Row, args: Args<'_>) -> Resul
     }
     let (positions, first) = match row.route {
         Route::Script => ((scripts::KEY_ARGUMENT..).take(scripts::declared_keys(args)?.len()).collect(), None),
-        _ => (row.keys_in(args)?, row.key_argument()),
+        _ => (row.keys_in(args)?, row.key_argument_in(args)),
     };
     if positions.len() > limits::GATHER_PARTS_MAX {
         return Err(format!(

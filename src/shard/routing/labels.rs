@@ -33,7 +33,7 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         let key = match row.route {
             Route::Script => scripts::declared_keys(args).ok().and_then(|keys| keys.first().copied()),
-            _ => row.key_argument().and_then(|at| args.get(at).copied()),
+            _ => row.key_argument_in(args).and_then(|at| args.get(at).copied()),
         };
         Some(RequestLabel::new(&row.name, self.requester.client.database, key))
     }

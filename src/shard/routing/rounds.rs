@@ -31,6 +31,7 @@ use super::atomicity::AtomicOptions;
 use super::dispatch::{Dispatch, Known, check_keys};
 use super::gather::Gather;
 use crate::commands::Args;
+use crate::commands::blocking::may_block;
 use crate::commands::client_state::ReplyMode;
 use crate::commands::consistency::Asker;
 use crate::commands::packed::Packed;
@@ -134,13 +135,13 @@ impl<D: Disk> Dispatch<'_, D> {
             Err(text) => return self.refuse(&text),
         };
         match form(row, args) {
-            Form::OneKey if !row.has(table::flag::BLOCKING) => self.route_key(row, args, raw),
+            Form::OneKey if !may_block(row, args) => self.route_key(row, args, raw),
             Form::PerKey if row.several_keys().is_some_and(|several| several.usage == KeyUsage::Combine) => {
                 let (job, first) = Combine::begin(self.requester.client.database, row, args);
                 self.begin_rounds(job, &first, true);
             }
             Form::AtomicOnly if !self.admit_transaction(row) => {}
-            Form::AtomicOnly if !row.has(table::flag::BLOCKING) => {
+            Form::AtomicOnly if !may_block(row, args) => {
                 let options = AtomicOptions { is_exclusive: true, ..AtomicOptions::default() };
                 self.begin_statement(Purpose::Command, row, args, options);
             }

@@ -1,7 +1,7 @@
 //! The one-way messages of blocking pops and of WATCH, between the cores of a node and between nodes.
 //!
 //! ```text
-//! kind u8 │ is of a sorted set u8 │ core u16 │ client u64 │ the key's stored name            little-endian
+//! kind u8 │ interest u8 │ core u16 │ client u64 │ for a group: its hash u64 │ the key's stored name      little-endian
 //! ```
 
 use annulus_object::Database;
@@ -11,7 +11,7 @@ use crate::commands::blocking;
 use crate::node::slot;
 use crate::shard::core::Core;
 use crate::shard::execution::request::{ReplyTo, Request};
-use crate::shard::execution::waiters::Waiter;
+use crate::shard::execution::waiters::{Interest, Waiter};
 
 /// The meaning of a signal. The numbers of `Watch` and `Changed` are on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,23 +48,32 @@ pub(in crate::shard) struct Signal<'a> {
 impl<'a> Signal<'a> {
     /// A signal that concerns no blocked client.
     pub(in crate::shard) fn about(kind: SignalKind, name: &'a [u8]) -> Self {
-        Self { kind, waiter: Waiter { core: 0, client: 0, is_sorted: false }, name }
+        Self { kind, waiter: Waiter { core: 0, client: 0, interest: Interest::default() }, name }
     }
 
     pub(in crate::shard) fn encode(&self) -> Vec<u8> {
-        let Waiter { core, client, is_sorted } = self.waiter;
-        [&[self.kind as u8, is_sorted.into()][..], &core.to_le_bytes(), &client.to_le_bytes(), self.name].concat()
+        let Waiter { core, client, interest } = self.waiter;
+        let (tag, group): (u8, &[u8]) = match interest {
+            Interest::List => (0, &[]),
+            Interest::SortedSet => (1, &[]),
+            Interest::Entries(_) => (2, &[]),
+            Interest::Group(hash) => (3, &hash.to_le_bytes()),
+        };
+        [&[self.kind as u8, tag][..], &core.to_le_bytes(), &client.to_le_bytes(), group, self.name].concat()
     }
 
     pub(in crate::shard) fn decode(bytes: &'a [u8]) -> Option<Self> {
         use SignalKind::*;
-        let (&[kind, is_sorted, low, high], rest) = bytes.split_first_chunk()?;
-        let (client, name) = rest.split_first_chunk()?;
-        let waiter = Waiter {
-            core: u16::from_le_bytes([low, high]),
-            client: u64::from_le_bytes(*client),
-            is_sorted: is_sorted == 1,
+        let (&[kind, tag, low, high], rest) = bytes.split_first_chunk()?;
+        let (client, rest) = rest.split_first_chunk()?;
+        let client = u64::from_le_bytes(*client);
+        let (interest, name) = match tag {
+            0 => (Interest::List, rest),
+            1 => (Interest::SortedSet, rest),
+            2 => (Interest::Entries(client), rest),
+            _ => rest.split_first_chunk().map(|(hash, name)| (Interest::Group(u64::from_le_bytes(*hash)), name))?,
         };
+        let waiter = Waiter { core: u16::from_le_bytes([low, high]), client, interest };
         Some(Self {
             kind: *[Wait, StillWaits, Leaves, Wake, Watch, Changed, Retain, Release, Published]
                 .get(usize::from(kind))?,

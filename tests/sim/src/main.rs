@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use sim::campaign::campaign_with;
 use sim::faults::Kinds;
-use sim::nodes::TRANSACTION_SEEDS;
+use sim::nodes::{STREAM_SEEDS, TRANSACTION_SEEDS};
 use sim::shape::Work;
 use sim::{Options, Report, StoreKind, VersionChoice, scale};
 
@@ -42,6 +42,9 @@ struct Arguments {
     /// With --nodes: every run has transactions on several keys. Adds 1,000,000,000 to a lower seed
     #[arg(long, requires = "nodes")]
     transactions: bool,
+    /// With --nodes: every run has streams. Adds 10,000,000,000 to a lower seed
+    #[arg(long, requires = "nodes", conflicts_with = "transactions")]
+    streams: bool,
     /// Members join, leave, die and get other weights, too
     #[arg(long)]
     moving: bool,
@@ -172,6 +175,9 @@ impl Arguments {
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::parse();
+    if arguments.streams {
+        arguments.seed = STREAM_SEEDS.start + arguments.seed % STREAM_SEEDS.start;
+    }
     if arguments.transactions {
         arguments.seed = TRANSACTION_SEEDS.start + arguments.seed % TRANSACTION_SEEDS.start;
     }
@@ -251,6 +257,7 @@ fn many(arguments: &Arguments, options: &Options) -> ExitCode {
         return conclude(&report);
     }
     let gates = match summary.nodes {
+        Some(nodes) if STREAM_SEEDS.contains(&arguments.seed) => nodes.stream_gates(),
         Some(nodes) if TRANSACTION_SEEDS.contains(&arguments.seed) => nodes.transaction_gates(),
         _ => summary.gates_with(options, arguments.versions()),
     };

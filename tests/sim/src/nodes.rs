@@ -35,6 +35,7 @@ pub(crate) mod shop;
 mod slow_nodes;
 mod snapshots;
 mod status_check;
+mod streams;
 mod tally;
 #[cfg(test)]
 mod tests;
@@ -68,6 +69,7 @@ use shape::Shape;
 use wiretap::Wiretap;
 
 pub use faults::KINDS;
+pub use streams::STREAM_SEEDS;
 pub use tally::NodeTally;
 pub use transactions::TRANSACTION_SEEDS;
 pub(crate) use upgrade::mixed_kinds;
@@ -135,6 +137,7 @@ struct World {
     collections: CollectionClients,
     carts: carts::Carts,
     trees: trees::TreeClients,
+    streams: streams::StreamClients,
     probes: Probes,
     policies: Policies,
     ranges: Option<ranges::Ranges>,
@@ -152,7 +155,8 @@ struct World {
 /// Runs a seed. A panic counts as a violation.
 pub(crate) fn run(seed: u64, options: &Options, versions: VersionChoice) -> Report {
     let is_mixed = versions.is_mixed(seed, options);
-    let mut world = World::with_transactions(seed, options, is_mixed)
+    let mut world = World::with_streams(seed, options)
+        .or_else(|| World::with_transactions(seed, options, is_mixed))
         .unwrap_or_else(|| if is_mixed { World::mixed(seed, options) } else { World::new(seed, options) });
     let violation = match catch_unwind(AssertUnwindSafe(|| world.run())) {
         Ok(result) => result.err(),
@@ -220,6 +224,7 @@ impl World {
             collections: CollectionClients::default(),
             carts: carts::Carts::new(seed, &shape),
             trees: trees::TreeClients::default(),
+            streams: streams::StreamClients::default(),
             probes: Probes::default(),
             policies: Policies::new(seed, &shape),
             ranges: None,

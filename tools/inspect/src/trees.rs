@@ -65,7 +65,7 @@ impl TreeCheck {
             self.count += 1;
             let Some(page) = first_missing(store, partition, &mut tree)? else { continue };
             let key = text::key(record.key(), 200);
-            let what = format!("the {} {key} lacks page {}", tree.of_type().name(), page.number);
+            let what = format!("the {} {key} lacks page {}", annulus_object::value::type_name(stored), page.number);
             self.torn.push(TornTree { hash: record.hash(), clock: record.dot().clock, site: site(), what });
         }
         if let Some(site) = redo_site {

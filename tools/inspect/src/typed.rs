@@ -6,6 +6,7 @@ use std::io::{self, Write};
 
 use annulus_engine::RecordRef;
 use annulus_object::value::or_map::Changes;
+use annulus_object::value::stream::Record;
 use annulus_object::value::tree::{Anchor, Tree, TreeVersion, describe_page};
 use annulus_object::value::{self, Collection, CollectionType, Element, TypedValue};
 use serde_json::{Value, json};
@@ -58,7 +59,14 @@ fn is_well_formed(collection: Collection<'_>) -> bool {
     let bytes: usize = collection.iter().map(|element| element.label.len() + element.value.len()).sum();
     bytes <= collection.packed().len()
         && !collection.iter().any(lacks_score)
+        && (!collection.is_stream() || has_stream_records(collection))
         && value::pack(of_type, collection.iter())[PREFIX_BYTES..] == collection.packed()[PREFIX_BYTES..]
+}
+
+fn has_stream_records(stream: Collection<'_>) -> bool {
+    stream.iter().is_sorted_by_key(|record| record.label)
+        && stream.iter().all(|record| Record::decode(record).is_some())
+        && matches!(stream.iter().next_back().and_then(Record::decode), Some(Record::Header(_)))
 }
 
 pub(crate) fn parses(stored: &[u8]) -> bool {
@@ -93,7 +101,7 @@ pub(crate) fn write(stored: &[u8], bytes_max: usize, out: &mut dyn Write) -> io:
             began.map_or(Ok(()), |began| writeln!(out, "  part of a run that began at {began}"))
         }
         Contents::Root(tree) => {
-            let (name, count, id, log_bytes) = (tree.of_type().name(), tree.len(), tree.id().0, tree.log_bytes());
+            let (name, count, id, log_bytes) = (value::type_name(stored), tree.len(), tree.id().0, tree.log_bytes());
             let commit = tree.root_id().version >> 32;
             writeln!(
                 out,
@@ -115,7 +123,7 @@ pub(crate) fn write(stored: &[u8], bytes_max: usize, out: &mut dyn Write) -> io:
 
 fn write_elements(collection: Collection<'_>, bytes_max: usize, out: &mut dyn Write) -> io::Result<()> {
     let (of_type, count) = (collection.of_type(), collection.len());
-    writeln!(out, "  {}, {count} element{}", of_type.name(), if count == 1 { "" } else { "s" })?;
+    writeln!(out, "  {}, {count} element{}", value::type_name(collection.packed()), if count == 1 { "" } else { "s" })?;
     let mut bytes_left = bytes_max;
     for (position, element) in collection.iter().enumerate() {
         if bytes_left == 0 {
@@ -123,6 +131,9 @@ fn write_elements(collection: Collection<'_>, bytes_max: usize, out: &mut dyn Wr
         }
         let label = text::excerpt(element.label, bytes_max);
         match of_type {
+            _ if let Some(record) = Record::decode(element).filter(|_| collection.is_stream()) => {
+                writeln!(out, "    {}", record.describe(|string| text::excerpt(string, bytes_max).into_owned()))?;
+            }
             CollectionType::List | CollectionType::Set => writeln!(out, "    {label}")?,
             CollectionType::Hash => writeln!(out, "    {label} = {}", text::excerpt(element.value, bytes_max))?,
             CollectionType::SortedSet => writeln!(out, "    {label} score {}", element.score())?,
@@ -148,7 +159,7 @@ pub(crate) fn add_json(stored: &[u8], version: &mut Value) {
         Contents::Root(tree) => {
             let (id, commit) = (format!("{:032x}", tree.id().0), (tree.root_id().version >> 32) as u64);
             let root = json!({ "id": id, "commit": commit, "log_bytes": tree.log_bytes() });
-            (None, Some(json!({ "type": tree.of_type().name(), "count": tree.len(), "tree": root })))
+            (None, Some(json!({ "type": value::type_name(stored), "count": tree.len(), "tree": root })))
         }
         Contents::Page((version, height, entries)) => (
             None,
@@ -166,13 +177,14 @@ pub(crate) fn add_json(stored: &[u8], version: &mut Value) {
 
 fn collection_json(collection: Collection<'_>) -> Value {
     let element_json = |element: Element<'_>| match collection.of_type() {
+        _ if collection.is_stream() => json!(Record::decode(element).map(|record| record.describe(text::escape))),
         CollectionType::List | CollectionType::Set => json!(text::escape(element.label)),
         CollectionType::Hash => json!([text::escape(element.label), text::escape(element.value)]),
         // JSON has no number for an infinite score.
         CollectionType::SortedSet => json!([text::escape(element.label), element.score().to_string()]),
     };
     json!({
-        "type": collection.of_type().name(),
+        "type": value::type_name(collection.packed()),
         "count": collection.len(),
         "empty": collection.is_empty(),
         "elements": collection.iter().map(element_json).collect::<Value>(),

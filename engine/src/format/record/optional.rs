@@ -18,8 +18,8 @@ pub(super) const TAG_VALUE_DOT: u16 = 3;
 const TAG_TYPED: u16 = 5;
 /// Takes the place of `TAG_TYPED` if a value has the cumulative format. A reader that ignored it would drop writes.
 const TAG_CUMULATIVE: u16 = 6;
-/// Takes the place of both if a value is an intent, a commit record or a redo record. A reader that ignored it would lose a
-/// part of a transaction.
+/// Takes the place of both if a value is an intent, a commit record, a redo record or a stream. A reader that ignored it
+/// would lose a part of a transaction, or leave a stream out of a backup.
 const TAG_TRANSACTIONAL: u16 = 7;
 /// The purge time; empty if equal to the expiry time. Skippable: a reader that ignores it keeps the version forever,
 /// which only costs space.
@@ -105,7 +105,7 @@ pub(super) fn encode(fields: &RecordFields<'_>, mut out: &mut [u8]) {
     }
     let (rest, typed) = rest.split_at_mut(rest.len() - typed_bytes(fields));
     if !typed.is_empty() {
-        let tag = if has_value(fields, value::is_transactional) {
+        let tag = if has_value(fields, value::needs_protocol_10) {
             TAG_TRANSACTIONAL
         } else if has_value(fields, value::is_cumulative) {
             TAG_CUMULATIVE

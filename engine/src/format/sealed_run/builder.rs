@@ -141,7 +141,7 @@ impl FooterBuilder {
         if record.is_typed() {
             self.has_typed = true;
             self.has_cumulative |= record.siblings().any(|it| it.value.is_some_and(value::is_cumulative));
-            self.has_transactional |= record.siblings().any(|it| it.value.is_some_and(value::is_transactional));
+            self.has_transactional |= record.siblings().any(|it| it.value.is_some_and(value::needs_protocol_10));
         }
         self.has_databases |= database != Database::ZERO;
         let mut flags = if record.deletes() { Flags::TOMBSTONE } else { Flags::NONE };

@@ -52,7 +52,7 @@ impl Sibling {
             None => ("tombstone", None),
             Some(stored) if value::is_intent(stored) => ("intent", None),
             Some(stored) if value::is_deferred(stored) => ("deferred write", None),
-            Some(stored) => (TypedValue::of(stored).type_name(), value_text(TypedValue::of(stored))),
+            Some(stored) => (value::type_name(stored), value_text(TypedValue::of(stored))),
         };
         Self {
             dot: dot_text(sibling.dot.actor, sibling.dot.clock),
@@ -91,6 +91,10 @@ fn value_text(value: TypedValue<'_>) -> Option<String> {
             break;
         }
         text += if index == 0 { "" } else { ", " };
+        if collection.is_stream() {
+            text.extend(value::stream::Record::decode(element).map(|record| record.describe(printable)));
+            continue;
+        }
         text += &printable(element.label);
         match collection.of_type() {
             CollectionType::Hash => text += &format!(": {}", printable(element.value)),

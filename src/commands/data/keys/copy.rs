@@ -3,7 +3,7 @@
 //! Invariant: only the elements and the expiry are copied. Receipts, marks and element versions stay with their key.
 
 use annulus_object::Database;
-use annulus_object::value::{CollectionType, Elements, TypedValue, pack};
+use annulus_object::value::{self, Elements, TypedValue};
 
 use super::NO_SUCH_KEY;
 use crate::commands::Args;
@@ -79,7 +79,10 @@ fn copy_value(call: &mut MultiCall<'_, '_>, database: Database, to: &[u8], repla
             })?;
             let elements = call.size_of(from)?;
             call.spend(elements)?;
-            call.on_key(from, |source| pack_within(source.key.collection(of_type)?, of_type, bytes_max))?
+            call.on_key(from, |source| match source.key.bytes()?.is_some_and(value::is_stream) {
+                true => pack_within(source.key.stream()?.elements(), bytes_max),
+                false => pack_within(source.key.collection(of_type)?, bytes_max),
+            })?
         }
     };
     // This step lacks no page, so it runs once.
@@ -96,16 +99,16 @@ fn copy_value(call: &mut MultiCall<'_, '_>, database: Database, to: &[u8], repla
 }
 
 /// Packs the elements. It reads ranges of growing length, so that a collection that is too large is not loaded whole.
-fn pack_within(elements: Elements<'_>, of_type: CollectionType, bytes_max: usize) -> Result<Vec<u8>, Stop> {
+fn pack_within(elements: Elements<'_>, bytes_max: usize) -> Result<Vec<u8>, Stop> {
     let (mut bytes, mut done) = (elements.len() * size_of::<u32>(), 0);
     while done < elements.len() && bytes <= bytes_max {
         let end = elements.len().min(4 * done + 4096);
         bytes += elements.range(done..end)?.map(|element| element.label.len() + element.value.len()).sum::<usize>();
         done = end;
     }
-    let packed = (bytes <= bytes_max).then(|| elements.range(0..done).map(|all| pack(of_type, all))).transpose()?;
+    let packed = (bytes <= bytes_max).then(|| elements.to_packed()).transpose()?;
     packed.filter(|packed| packed.len() <= bytes_max).ok_or_else(|| {
-        let (name, advice) = (of_type.name(), "nothing was changed: copy its elements in parts");
+        let (name, advice) = (elements.type_name(), "nothing was changed: copy its elements in parts");
         format!("ERR RENAME, COPY and MOVE copy a {name} of at most {bytes_max} bytes; {advice}").into()
     })
 }

@@ -161,7 +161,7 @@ fn value(name: &str, token: Option<&str>) -> Argument {
 }
 
 fn is_token(word: &str) -> bool {
-    word.starts_with(|first: char| first.is_ascii_uppercase())
+    word.starts_with(|first: char| first.is_ascii_uppercase()) || matches!(word, "=" | "~" | "*" | "$")
 }
 
 impl Argument {

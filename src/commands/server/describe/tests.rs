@@ -70,14 +70,14 @@ fn entries_have_ten_elements() {
 fn refused_commands_are_described_too_so_that_clients_let_them_through() {
     let all = ask(Resp2, "COMMAND");
     assert_eq!(all, ask(Resp2, "COMMAND INFO"));
-    assert!(all.contains(r#"["get" 2"#) && all.contains("xadd") && all.contains("client|tracking"));
+    assert!(all.contains(r#"["get" 2"#) && all.contains("swapdb") && all.contains("client|tracking"));
     assert_eq!(ask(Resp2, "COMMAND COUNT"), table::all().count().to_string());
 }
 
 #[test]
 fn docs() {
     assert_eq!(
-        ask(Resp3, "COMMAND DOCS getset foo xadd"),
+        ask(Resp3, "COMMAND DOCS getset foo swapdb"),
         r#"{"getset" {"summary" "Sets the value of a key and returns the one before." "since" "1.0.0" "group" "string" "complexity" "O(1)" "doc_flags" ~(+deprecated) "deprecated_since" "6.2.0" "replaced_by" "`SET` with the `GET` argument" "arguments" [{"name" "key" "type" "key" "display_text" "key" "key_spec_index" 0} {"name" "value" "type" "string" "display_text" "value"}]}}"#
     );
     assert_eq!(ask(Resp2, "COMMAND DOCS foo"), "[]");

@@ -260,6 +260,22 @@ impl<'a> Record<'a> {
         }
     }
 
+    /// One line for an operator. `show` formats a client's string.
+    pub fn describe(self, show: impl Fn(&[u8]) -> String) -> String {
+        match self {
+            Self::Group(Group { name, last_delivered_id, .. }) => {
+                format!("group {} at {last_delivered_id}", show(name))
+            }
+            Self::Consumer(Consumer { group, name, .. }) => format!("consumer {} of {}", show(name), show(group)),
+            Self::Pending(Pending { group, id, deliveries, .. }) => {
+                format!("{id} pending in {} (delivery {deliveries})", show(group))
+            }
+            Self::Owned { group, consumer, id } => format!("{id} owned by {} of {}", show(consumer), show(group)),
+            Self::Entry(entry) => entry.strings().fold(entry.id.to_string(), |text, string| text + " " + &show(string)),
+            Self::Header(Header { last_id, entries_added, .. }) => format!("last id {last_id} ({entries_added} added)"),
+        }
+    }
+
     pub(super) fn key(self) -> Prefix {
         match self {
             Self::Group(group) => Prefix::groups().name(group.name),

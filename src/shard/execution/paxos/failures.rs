@@ -12,6 +12,7 @@ use annulus_object::keyspace::Conflicts;
 
 use super::{Round, Sent, only_removes};
 use crate::commands::table::Access;
+use crate::commands::unit;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::acceptors::{Majority, has_majority, hears_quorum, is_bootstrapping};
@@ -151,10 +152,12 @@ impl<D: Disk> Execution<D> {
     pub(super) fn fail_task(&mut self, core: &mut Core, answers: &mut impl Answers, task: &Task, failure: Failure) {
         let Some(command) = self.tasks.end_task(task) else { return self.on_job_failed(task, refusal_of(failure)) };
         let (id, to) = (command.queue(), command.to);
+        let is_read =
+            matches!(task.job, Job::Run(Access::Read)) || unit::only_reads_stream(command.row, &command.arguments());
         match (task.job, failure) {
             (Job::Resolve(conflict), _) if conflict.is_harmless() => self.finish(core, answers, id, to, &task.reply),
             (Job::Resolve(_), _) => self.fail(core, answers, id, to, Failure::InDoubt),
-            (Job::Run(Access::Read), Failure::InDoubt) => self.fail(core, answers, id, to, Failure::ReadTimeout),
+            (_, Failure::InDoubt) if is_read => self.fail(core, answers, id, to, Failure::ReadTimeout),
             _ => self.fail(core, answers, id, to, failure),
         }
     }

@@ -20,6 +20,8 @@
 //! Invariant: a timeout, CLIENT UNBLOCK or a lost connection takes effect only between two attempts, and no attempt
 //! begins afterwards (rule B2). So a popped element always becomes the reply.
 
+mod streams;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
@@ -39,7 +41,7 @@ use crate::commands::{Args, blocking};
 use crate::config::runtime::TransactionMode;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::execution::request::ReplyBytes;
-use crate::shard::execution::waiters::Waiter;
+use crate::shard::execution::waiters::{Interest, Waiter};
 use crate::shard::routing::Routing;
 use crate::shard::routing::atomicity::supports_transactions;
 use crate::shard::routing::dispatch::Dispatch;
@@ -114,6 +116,8 @@ enum Atomicity {
     },
     /// All, because it moves an element to another key.
     Move,
+    /// All, because it reads several streams.
+    Streams,
 }
 
 /// Such a pop in flight.
@@ -128,6 +132,11 @@ pub(super) struct Pop {
     by_name: Vec<usize>,
     untried: UntriedKeys,
     atomicity: Atomicity,
+    interest: Interest,
+    /// The positions of the `$` that the round in flight resolves.
+    unresolved: Vec<usize>,
+    /// The other keys whose wake-ups the attempt of a stream read answers.
+    also_woken: Vec<usize>,
     /// The keys that had another type at their last attempt.
     mistyped: BTreeSet<usize>,
     /// The key of the attempt in flight.
@@ -163,7 +172,7 @@ impl BlockedClients {
 }
 
 fn is_move(row: &Row) -> bool {
-    row.several_keys().is_some_and(|several| several.usage != KeyUsage::FirstNonEmpty)
+    row.several_keys().is_some_and(|several| several.usage == KeyUsage::Move)
 }
 
 /// A pop's arguments with only its first key.
@@ -172,7 +181,7 @@ fn on_first_key(row: &Row, args: Args<'_>, positions: &[usize]) -> Packed {
     let mut args = args.to_vec();
     if several.usage == KeyUsage::FirstNonEmpty {
         args.drain(positions[0] + 1..positions[0] + positions.len());
-    } else {
+    } else if several.usage == KeyUsage::Move {
         args[positions[1]] = args[positions[0]];
     }
     if let KeyLayout::Counted(at) = several.layout {
@@ -184,6 +193,9 @@ fn on_first_key(row: &Row, args: Args<'_>, positions: &[usize]) -> Packed {
 impl Pop {
     /// The command with one of its keys.
     fn on_key(&self, index: usize) -> SmallVec<[&[u8]; 4]> {
+        if self.row.group == Group::Stream {
+            return self.command.arguments();
+        }
         let mut args = self.on_first_key.arguments();
         args[self.key_at] = Database::split(&self.names[index]).1;
         args
@@ -192,14 +204,15 @@ impl Pop {
     fn attempt(&self, index: usize, reason: Reason) -> Unit {
         let is_probe = self.atomicity == Atomicity::Move || index > 0 && self.atomicity != Atomicity::None;
         let rotates = is_move(self.row) && self.atomicity == Atomicity::None;
-        let is_behind_waiters = !rotates && self.deadline_us.is_some() && reason == Reason::KeyOrder;
+        let takes_element = !rotates && self.row.group != Group::Stream;
+        let is_behind_waiters = takes_element && self.deadline_us.is_some() && reason == Reason::KeyOrder;
         blocking::attempt(self.names[index].clone(), &self.on_key(index), is_probe, is_behind_waiters)
     }
 
     /// The statement that follows a successful probe.
     fn statement(&self, index: usize) -> Statement {
         let (row, database) = (self.row, Database::split(&self.names[index]).0);
-        if self.atomicity == Atomicity::Move {
+        if matches!(self.atomicity, Atomicity::Move | Atomicity::Streams) {
             return Statement { row, database, args: self.command.clone(), script: None };
         }
         let earlier = (0..index).filter(|at| !self.reserved.contains(at) && !self.mistyped.contains(at));
@@ -216,7 +229,8 @@ impl Pop {
     fn has_found_nothing(&mut self, tried: usize, reply: &[u8], was_transaction: bool) -> bool {
         let is_reserved = reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(blocking::RESERVED.as_bytes()));
         // A client that waits goes on waiting if a key that it pops gets another type.
-        let is_mistyped = self.is_blocked && !was_transaction && reply.starts_with(b"-WRONGTYPE ");
+        let outlasts_key = self.is_blocked && !matches!(self.interest, Interest::Group(_));
+        let is_mistyped = outlasts_key && !was_transaction && reply.starts_with(b"-WRONGTYPE ");
         for (keys, is_member) in [(&mut self.reserved, is_reserved), (&mut self.mistyped, is_mistyped)] {
             keys.remove(&tried);
             keys.extend(is_member.then_some(tried));
@@ -289,6 +303,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let mut names: Vec<_> = keys.map(|key| database.name(key)).collect();
         let mode = self.core.runtime.transactions;
         let atomicity = match mode {
+            _ if row.group == Group::Stream && positions.len() > 1 => Atomicity::Streams,
             _ if names.len() == 1 || mutated(Mutation::PopIgnoresEarlierKeys) && !is_move(row) => Atomicity::None,
             _ if is_move(row) => Atomicity::Move,
             TransactionMode::Strict if !self.admit_transaction(row) => return,
@@ -308,8 +323,7 @@ impl<D: Disk> Dispatch<'_, D> {
         by_name.sort_unstable_by_key(|index| &names[*index]);
         let mut untried = UntriedKeys::default();
         untried.push_prefix(names.len());
-        let trying = untried.pop_front();
-        let pop = Pop {
+        let mut pop = Pop {
             row,
             command: Packed::of(args),
             on_first_key: on_first_key(row, args, &positions),
@@ -319,7 +333,10 @@ impl<D: Disk> Dispatch<'_, D> {
             untried,
             atomicity,
             mistyped: BTreeSet::new(),
-            trying,
+            trying: None,
+            interest: streams::interest_of(row, args, self.requester.client.id),
+            unresolved: Vec::new(),
+            also_woken: Vec::new(),
             skips_probe: false,
             reserved: BTreeSet::new(),
             has_expired: false,
@@ -328,6 +345,11 @@ impl<D: Disk> Dispatch<'_, D> {
             is_busy: true,
             unblock: None,
         };
+        if row.group == Group::Stream {
+            let first = pop.begin_resolving(database, args, &positions);
+            return self.begin_rounds(Job::Pop(pop), &first, true);
+        }
+        pop.trying = pop.untried.pop_front();
         let first = pop.attempt(0, Reason::KeyOrder);
         self.begin_rounds(Job::Pop(pop), &[first], true);
     }
@@ -365,14 +387,17 @@ impl<D: Disk> Dispatch<'_, D> {
         if !is_empty && !has_timed_out {
             return Some(self.end_pop(number, reply));
         }
-        if reason == Reason::Woken {
-            self.signal_keys(number, SignalKind::StillWaits, tried..tried + 1);
+        for woken in std::mem::take(&mut pop.also_woken).into_iter().chain((reason == Reason::Woken).then_some(tried)) {
+            self.signal_keys(number, SignalKind::StillWaits, woken..woken + 1);
         }
         None
     }
 
     /// Decides the next step of a pop, after an attempt or while it waits.
     pub(super) fn continue_pop(&mut self, number: u32, replies: &[ReplyBytes]) -> Next {
+        if let Err(error) = self.routing.pop(number).resolve(replies) {
+            return self.end_pop(number, error);
+        }
         if let Some(next) = self.continue_attempt(number, replies) {
             return next;
         }
@@ -391,6 +416,10 @@ impl<D: Disk> Dispatch<'_, D> {
             let checked = || if checks_all { pop.command.arguments() } else { pop.on_key(index) };
             let user = self.requester.client.restricted_user();
             let Some(denial) = user.and_then(|user| user.check(pop.row, &checked()).err()) else {
+                if pop.atomicity == Atomicity::Streams {
+                    pop.try_all_keys();
+                    return self.submit_attempt(number, index);
+                }
                 if pop.atomicity == Atomicity::Move && reason == Reason::Woken && self.core.cluster.is_alone {
                     pop.skips_probe = true;
                     return self.submit_attempt(number, index);
@@ -419,11 +448,7 @@ impl<D: Disk> Dispatch<'_, D> {
 
     fn signal_keys(&mut self, number: u32, kind: SignalKind, keys: std::ops::Range<usize>) {
         let pop = self.routing.pop(number);
-        let waiter = Waiter {
-            core: self.core.number,
-            client: self.requester.client.id,
-            is_sorted: pop.row.group == Group::SortedSet,
-        };
+        let waiter = Waiter { core: self.core.number, client: self.requester.client.id, interest: pop.interest };
         let names = std::mem::take(&mut pop.names);
         names[keys].iter().for_each(|name| self.routing.signal(self.core, &Signal { kind, waiter, name }));
         self.routing.pop(number).names = names;

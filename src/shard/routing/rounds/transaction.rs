@@ -143,7 +143,7 @@ impl Units {
     /// Adds a checked command on one key or several.
     fn add(&mut self, database: Database, row: &'static Row, args: Args<'_>) -> Source {
         let mut part = |at: usize| self.push(database.name(args[at]), &part_of((row, row.on_one_key()), args, at));
-        match (row.route, row.key_argument()) {
+        match (row.route, row.key_argument_in(args)) {
             (Route::Gather(kind), _) => {
                 Source::Several(kind, row.writes(), row.key_positions(args.len()).map(part).collect())
             }

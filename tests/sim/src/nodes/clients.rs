@@ -61,6 +61,8 @@ pub(super) enum Purpose {
     Cache(usize),
     /// The operation of this number on a collection.
     Collection(usize),
+    /// The operation of this number on a stream.
+    Stream(usize),
     /// The operation of the cart connection with this number.
     Cart(usize),
     /// An operation on a large collection, by its number.
@@ -396,6 +398,7 @@ impl World {
             Purpose::Cache(number) => self.on_cache_reply(number, reply),
             Purpose::Tree(number) => self.on_tree_reply(number, reply),
             Purpose::Collection(number) => self.on_collection_reply(number, reply),
+            Purpose::Stream(number) => self.streams.on_reply(number, reply, self.now),
             Purpose::Cart(place) => self.on_cart_reply(place, reply),
             Purpose::Listing => self.on_listing(reply),
             Purpose::Shop(request) => self.on_shop_reply(client, request, reply),

@@ -35,6 +35,9 @@ impl World {
         if let Some(mode) = shape.transactions {
             return self.run_transactions(mode);
         }
+        if super::STREAM_SEEDS.contains(&self.seed) {
+            return self.run_streams();
+        }
         if self.upgrade.is_mixed() {
             return self.run_upgrade();
         }

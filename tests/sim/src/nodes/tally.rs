@@ -105,6 +105,11 @@ impl NodeTally {
         if self.acknowledged == 0 { Err("no operation was acknowledged".to_owned()) } else { Ok(()) }
     }
 
+    /// The reason why a campaign of streams alone proves nothing.
+    pub fn stream_gates(&self) -> Result<(), String> {
+        first_unmet(&[(self.acknowledged > self.refused + self.in_doubt, "most commands failed")])
+    }
+
     /// The reason why a campaign of transactions alone proves nothing.
     pub fn transaction_gates(&self) -> Result<(), String> {
         first_unmet(&[

@@ -26,6 +26,7 @@ mod scripted;
 mod service_level;
 mod slow_rounds;
 mod snapshots;
+mod streams;
 mod surveys;
 mod suspicion;
 mod transaction_routing;

@@ -139,7 +139,7 @@ fn of_key(key: &[u8]) -> u32 {
 
 fn of_value(stored: Option<&[u8]>) -> u32 {
     since(COLLECTIONS, stored.is_some_and(value::is_typed))
-        .max(since(TRANSACTIONS, stored.is_some_and(value::is_transactional)))
+        .max(since(TRANSACTIONS, stored.is_some_and(value::needs_protocol_10)))
 }
 
 fn of_object(bytes: &[u8]) -> u32 {

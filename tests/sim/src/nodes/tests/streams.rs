@@ -1,0 +1,205 @@
+//! The rules of streams, each with its deliberate bug, and streams beside the other features.
+
+use annulus::node::telemetry::metrics::Metric;
+use annulus_cluster::base::mutation::Mutation;
+use annulus_object::Fullness;
+
+use super::connections::Client;
+use super::interception::MessageKind;
+use super::scripted::{cluster, cluster_with, three_nodes};
+use crate::clock::{Instant, MILLISECOND, SECOND};
+use crate::nodes::trees::full_nodes::REPORTED;
+use crate::nodes::{STREAM_SEEDS, World};
+use crate::versions::RollingUpgrade;
+use crate::{Options, run};
+
+/// A read has begun to wait by then, and a woken one has its reply.
+const BLOCKED: Instant = 100 * MILLISECOND;
+
+fn assert_catches(script: fn(), bug: Mutation, text: &str) {
+    script();
+    super::full_nodes::assert_catches(script, bug, text);
+}
+
+fn ids(reply: &str) -> Vec<&str> {
+    reply
+        .split(' ')
+        .filter(|word| word.starts_with(|first: char| first.is_ascii_digit()) && word.contains('-'))
+        .collect()
+}
+
+/// Gives the stream `s` the ids 1 to `count`, and the group `g` before them.
+fn fill(world: &mut World, client: Client, count: usize) {
+    let adds: String = (1..=count).map(|ms| format!("XADD s {ms} field value; ")).collect();
+    assert_eq!(world.ask_last(client, &format!("{adds}XGROUP CREATE s g 0")), "+OK");
+}
+
+#[test]
+fn an_emptied_stream_keeps_its_last_id() {
+    let script = || {
+        let (mut world, [client]) = cluster_with::<1>(1, &[("page-size", "32")]);
+        fill(&mut world, client, 60);
+        assert_eq!(world.ask(client, "XTRIM s MAXLEN 0; XADD s 60-* f v"), [":60", "$4 60-1"], "ids start again");
+    };
+    assert_catches(script, Mutation::EmptyStreamVanishes, "ids start again");
+}
+
+#[test]
+fn a_slow_clock_appends_above_the_last_id() {
+    let script = || {
+        let (mut world, [fast, slow, _]) = cluster::<3>(1);
+        world.machines[0].clock.jump(world.now, 400);
+        let added = [fast, slow].map(|client| world.ask_last(client, "XADD s * f v"));
+        let read = world.ask_last(slow, &format!("XREAD STREAMS s {}", ids(&added[0])[0]));
+        assert_eq!(ids(&read), ids(&added[1]), "the reader skips");
+    };
+    assert_catches(script, Mutation::IdFromClock, "the reader skips");
+}
+
+/// Only one replica stores entry 7, and its node reads after a restart. Then the others go on without it.
+fn read_beside_write_in_doubt(read: &str) {
+    let (mut world, [first, second, _]) = World::founded(three_nodes(), "s").unwrap();
+    world.script(first, "XADD s 5 f v").unwrap();
+    world.run_for(BLOCKED);
+    world.hold(|message| matches!(message.kind, MessageKind::Accept | MessageKind::Replicate));
+    world.begin(first, "XADD s 7 f v");
+    world.run_for(20 * MILLISECOND);
+    world.crash(first, MILLISECOND, false);
+    world.lose_held();
+    world.hold(|message| message.kind == MessageKind::Replicate);
+    world.run_for(SECOND);
+    let seen = world.script(first, read).unwrap().replace("\r\n", " ");
+    world.isolate(first);
+    let client = world.client(second, 0);
+    let all = world.ask_last(client, "XADD s 6 f v; XRANGE s - +");
+    assert!(ids(&all).starts_with(&ids(&seen)), "the reader skips: {seen}, and then {all}");
+}
+
+#[test]
+fn a_read_shows_only_chosen_entries() {
+    assert_catches(|| read_beside_write_in_doubt("XREAD STREAMS s 0"), Mutation::StreamQuorumRead, "the reader skips");
+    read_beside_write_in_doubt("XREAD STREAMS s other 0 0");
+    read_beside_write_in_doubt("EVAL_RO return(redis.call('XRANGE',KEYS[1],'-','+')) 1 s");
+}
+
+#[test]
+fn a_delivered_entry_outlasts_the_consumers_node() {
+    let script = || {
+        let (mut world, [dying, other, _]) = cluster::<3>(1);
+        fill(&mut world, other, 2);
+        assert_eq!(ids(&world.ask_last(dying, "XREADGROUP GROUP g a COUNT 1 STREAMS s >")), ["1-0"]);
+        world.lose_power(0);
+        world.heal().unwrap();
+        assert_eq!(ids(&world.ask_last(other, "XAUTOCLAIM s g b 10 0")), ["0-0", "1-0"], "a message is lost");
+    };
+    assert_catches(script, Mutation::CursorWithoutPending, "a message is lost");
+}
+
+#[test]
+fn a_write_wakes_all_readers_and_one_consumer_of_each_group() {
+    let script = || {
+        let (mut world, clients) = cluster::<4>(2);
+        world.ask(clients[0], "XADD s 1 f v; XGROUP CREATE s g $; XGROUP CREATE s h $; XGROUP CREATE t h $ MKSTREAM");
+        let replicas = world.replicas_of("s");
+        let outsider = (0..4).find(|node| !replicas.contains(node)).unwrap();
+        for (ms, node) in [(2, replicas[1]), (4, outsider)] {
+            let reads = [
+                "XREAD BLOCK 0 STREAMS s $",
+                "XREAD BLOCK 0 STREAMS t s $ $",
+                "XREADGROUP GROUP g a BLOCK 0 STREAMS s >",
+                "XREADGROUP GROUP h a BLOCK 0 STREAMS t s > >",
+                "XREADGROUP GROUP g b BLOCK 0 STREAMS s >",
+            ];
+            let [woken @ .., behind] = reads.map(|read| {
+                let client = world.client(node, 0);
+                world.say(client, read);
+                world.run_for(BLOCKED);
+                client
+            });
+            for (ms, served) in [(ms, &woken[..]), (ms + 1, &[behind])] {
+                world.ask(clients[0], &format!("XADD s {ms} f v"));
+                world.run_for(BLOCKED);
+                for client in served {
+                    assert_eq!(ids(&world.replies(*client).concat()), [format!("{ms}-0")], "an entry is skipped");
+                }
+            }
+            world.ask(clients[0], "XGROUP SETID s h $");
+        }
+    };
+    assert_catches(script, Mutation::DollarResolvedAgain, "an entry is skipped");
+}
+
+#[test]
+fn idle_readers_do_not_wake_each_other() {
+    let (mut world, clients) = cluster::<3>(1);
+    fill(&mut world, clients[0], 1);
+    world.ask(clients[0], "XGROUP SETID s g $");
+    world.isolate(2);
+    world.say(clients[0], "XREADGROUP GROUP g a BLOCK 0 STREAMS s >");
+    world.say(clients[1], "XREAD BLOCK 0 STREAMS s t $ $");
+    world.run_for(SECOND);
+    let before = world.count(Metric::Claims);
+    world.run_for(3 * SECOND);
+    assert!(world.count(Metric::Claims) - before <= 20);
+    assert!(world.ask_last(clients[2], "XRANGE s - +").starts_with("-NOQUORUM"));
+    world.script(1, "DEL s").unwrap();
+    assert!(world.receive(clients[0], 1)[0].starts_with("-NOGROUP"));
+    assert!(world.replies(clients[1]).is_empty());
+}
+
+#[test]
+fn consumers_drain_a_full_node() {
+    for (fullness, count) in [(Fullness::Memory, 60), (Fullness::Disk, 60), (Fullness::Disk, 15)] {
+        let (mut world, replicas) = World::founded(three_nodes(), "s").unwrap();
+        let client = world.client(0, 0);
+        fill(&mut world, client, count);
+        for node in replicas {
+            world.fill(node, fullness);
+        }
+        world.run_for(REPORTED);
+        let refused = world.ask_last(client, "XADD s * f v");
+        assert!(refused.starts_with("-OOM") || refused.starts_with("-MISCONF"), "{refused}");
+        let delivered = world.ask_last(client, "XREADGROUP GROUP g a STREAMS s >");
+        let replies = world.ask(client, &format!("XACK s g {}; XTRIM s MAXLEN 0", ids(&delivered).join(" ")));
+        assert_eq!(replies, vec![format!(":{count}"); 2], "{delivered}");
+    }
+}
+
+#[test]
+fn a_stream_in_a_cart_keyspace_needs_a_majority() {
+    let (mut world, [cut_off, other, _]) = cluster::<3>(1);
+    world.script(0, "DYN.ADMIN KEYSPACE SET s preset cart").unwrap();
+    world.wait_for_equal_keyspaces().unwrap();
+    fill(&mut world, other, 1);
+    world.isolate(0);
+    for command in ["XADD s 3 f v", "XADD s2 3 f v", "XRANGE s - +", "XREADGROUP GROUP g a STREAMS s >"] {
+        assert!(world.ask_last(cut_off, command).starts_with("-NOQUORUM"), "{command}");
+    }
+    world.ask(other, "XADD s 2 f v");
+    world.mend().unwrap();
+    assert_eq!(ids(&world.ask_last(cut_off, "XRANGE s - +")), ["1-0", "2-0"]);
+}
+
+#[test]
+fn streams_wait_for_the_last_upgrade() {
+    let mut world = World::scripted(three_nodes());
+    world.upgrade = RollingUpgrade::with_one_older(3, 2, 9);
+    world.found().unwrap();
+    let client = world.client(0, 0);
+    for command in ["XADD s 1 f v", "XGROUP CREATE s g 0 MKSTREAM", "EVAL redis.call('XADD',KEYS[1],1,1,1) 1 s"] {
+        assert!(world.ask_last(client, command).contains("upgrade all members"), "{command}");
+    }
+    world.upgrade.install(2);
+    world.stop(2, MILLISECOND);
+    world.heal().unwrap();
+    world.script(0, "XADD s 1 f v").unwrap();
+}
+
+#[test]
+fn seeds_with_streams_are_clean() {
+    for seed in STREAM_SEEDS.take(6) {
+        let report = run(seed, &Options::whole_nodes());
+        assert_eq!(report.violation, None, "seed {seed}");
+        assert!(report.nodes.unwrap().acknowledged > 20, "seed {seed}");
+    }
+}
