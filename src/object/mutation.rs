@@ -786,6 +786,12 @@ mutations! {
     CursorWithoutPending = "cursor-without-pending",
     /// Each attempt of a blocked XREAD resolves `$` anew (ST5).
     DollarResolvedAgain = "dollar-resolved-again",
+    /// HLEN counts the expired fields that are still stored (H1).
+    ExpiredFieldCounted = "expired-field-counted",
+    /// A node removes the fields that have expired by its own clock (H2).
+    FieldPurgedByOwnClock = "field-purged-by-own-clock",
+    /// The record of a hash outlives its last field (H3).
+    EmptyHashStays = "empty-hash-stays",
 }
 
 /// Whether this build has the deliberate bugs.

@@ -11,7 +11,8 @@
 //! type 10       a stream, with the body of a list: see `stream`
 //! section       tag u8 │ bytes u32 │ contents       1 receipts, 2 versions of elements, 3 deferred changes, 4 tree, 5 redo log,
 //!                                                   6 lifetime and marks, 7 the runs that were folded into a tree
-//! flags         1 the write only removed elements; 2 a deferred write; 4 the root of a tree; 8 stable; 16 cumulative
+//! flags         1 the write only removed elements; 2 a deferred write; 4 the root of a tree; 8 stable; 16 cumulative;
+//!               32 a hash with field expiries: see `field_expiry`
 //! ```
 //!
 //! Numbers are little endian. A store that predates collections could hold a string with the marker. That case is
@@ -25,6 +26,7 @@ mod collection;
 pub mod decimal;
 mod edit;
 mod elements;
+pub mod field_expiry;
 pub mod or_map;
 mod receipts;
 pub mod redo;
@@ -50,6 +52,7 @@ const DEFERRED: u8 = 2;
 const PAGED: u8 = 4;
 const STABLE: u8 = 8;
 const CUMULATIVE: u8 = 16;
+const FIELD_EXPIRIES: u8 = 32;
 const PAGE_TYPE: u8 = 5;
 const ANCHOR_TYPE: u8 = 6;
 const INTENT_TYPE: u8 = 7;

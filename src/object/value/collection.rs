@@ -13,7 +13,11 @@
 
 use std::ops::Range;
 
-use super::{BODY_AT, CUMULATIVE, CollectionType, DEFERRED, Elements, FLAGS_AT, Lookup, MARKER, ONLY_REMOVED, TYPE_AT};
+use super::field_expiry::SUMMARY_BYTES;
+use super::{
+    BODY_AT, CUMULATIVE, CollectionType, DEFERRED, Elements, FIELD_EXPIRIES, FLAGS_AT, Lookup, MARKER, ONLY_REMOVED,
+    TYPE_AT,
+};
 
 pub(super) const HEADER_BYTES: usize = BODY_AT + 4;
 const SCORE_BYTES: usize = 8;
@@ -25,7 +29,7 @@ pub(super) const SEARCHES_MAX: usize = 64;
 pub struct Element<'a> {
     /// The field of a hash, the member of a set, or the element of a list.
     pub label: &'a [u8],
-    /// The value of a field, or a score in little-endian bytes; else empty.
+    /// The [stored value](super::field_expiry::Field::of) of a field, or a score in little-endian bytes; else empty.
     pub value: &'a [u8],
 }
 
@@ -151,11 +155,15 @@ impl<'a> Collection<'a> {
         let (fingerprints, rest) = rest.split_at_checked(if of_type == CollectionType::List { 0 } else { count })?;
         let (ends, rest) = rest.split_at_checked(4 * count)?;
         let ends = ends.as_chunks().0;
-        let (elements, sections) =
+        let (elements, mut sections) =
             rest.split_at_checked(ends.last().map_or(0, |end| u32::from_le_bytes(*end) as usize))?;
+        match header[FLAGS_AT] & !(ONLY_REMOVED | DEFERRED | CUMULATIVE) {
+            0 => {}
+            FIELD_EXPIRIES if of_type == CollectionType::Hash => sections = sections.get(SUMMARY_BYTES..)?,
+            _ => return None,
+        }
         let packed = &stored[..stored.len() - sections.len()];
-        let is_known = header[FLAGS_AT] & !(ONLY_REMOVED | DEFERRED | CUMULATIVE) == 0;
-        is_known.then_some(Self { of_type, packed, fingerprints, ends, elements, sections })
+        Some(Self { of_type, packed, fingerprints, ends, elements, sections })
     }
 
     /// Its type.
@@ -271,6 +279,7 @@ impl<'a> Collection<'a> {
             packed.extend_from_slice(&self.elements[self.offset(start)..self.offset(end)]);
             start = end + 1;
         }
+        packed.extend_from_slice(self.summary_bytes());
         super::work::count_copy(packed.len());
         packed
     }

@@ -18,7 +18,7 @@ pub fn pack<'e>(of_type: CollectionType, elements: impl Iterator<Item = Element<
 /// A collection that is being edited.
 #[derive(Debug)]
 pub struct CollectionMut<'a> {
-    packed: &'a mut Vec<u8>,
+    pub(super) packed: &'a mut Vec<u8>,
 }
 
 impl<'a> CollectionMut<'a> {

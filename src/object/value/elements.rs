@@ -6,7 +6,7 @@ use std::ops::Range;
 use smallvec::{SmallVec, smallvec};
 
 use super::tree::{Missing, Tree};
-use super::{Collection, CollectionType, Element, pack};
+use super::{Collection, CollectionMut, CollectionType, Element, pack};
 
 /// A view of a collection.
 #[derive(Debug, Clone, Copy)]
@@ -147,6 +147,9 @@ impl<'a> Elements<'a> {
         let mut packed = pack(self.of_type(), self.range(0..self.len())?);
         if self.is_stream() {
             super::stream::mark(&mut packed);
+        }
+        if let Some(summary) = self.expiry_summary() {
+            CollectionMut::new(&mut packed).summarize_expiries(summary.key_expiry_ms());
         }
         Ok(packed)
     }

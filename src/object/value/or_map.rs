@@ -51,7 +51,10 @@ pub use self::run::{Joined, join};
 pub use self::update::{Addition, Edit, Edits, Update};
 use self::version::{ElementVersion, Writer, live, shown};
 use super::collection::HEADER_BYTES;
-use super::{CUMULATIVE, Collection, CollectionType, Element, FLAGS_AT, Section, collection_of, is_paged, pack};
+use super::field_expiry::key_expiry_ms;
+use super::{
+    CUMULATIVE, Collection, CollectionMut, CollectionType, Element, FLAGS_AT, Section, collection_of, is_paged, pack,
+};
 use crate::mutation::{Mutation, mutated};
 use crate::{Clock, DecodeError, Dot, SiblingRef, read_clock};
 
@@ -132,15 +135,16 @@ impl<'a> OrMap<'a> {
     #[must_use]
     pub fn of_version(version: &SiblingRef<'a>) -> Option<Self> {
         let mut map = Self::of(versioned_part(version.value?)?);
+        let expires_at_ms = key_expiry_ms(version.value?, version.expires_at_ms);
         if !map.is_cumulative {
             // The cause of its expiry is unknown, so the earlier of two expiries holds.
-            let weak = Lifetime::of_dot(version.made_by(), version.expires_at_ms);
+            let weak = Lifetime::of_dot(version.made_by(), expires_at_ms);
             map.lifetime = weak.set_by(Origin::Paxos, Cause::Shortened, 1);
         } else if map.lifetime.is_weak() {
             map.lifetime = map.lifetime.set_by(Origin::Paxos, Cause::Default, 1);
         }
         if !map.is_empty() {
-            map.lifetime = map.lifetime.until(version.expires_at_ms);
+            map.lifetime = map.lifetime.until(expires_at_ms);
         }
         Some(map)
     }
@@ -228,6 +232,8 @@ impl<'a> OrMap<'a> {
             .filter_map(|(label, versions)| Some((*label, shown(versions, self.is_cumulative)?, versions)));
         let present: Vec<_> = present.collect();
         let mut stored = pack(self.of_type, present.iter().map(|(label, value, _)| Element { label, value }));
+        // A hash keeps the field expiries that it had before its keyspace began to merge.
+        CollectionMut::new(&mut stored).summarize_expiries(self.expires_at_ms());
         Section::Versions.append(&mut stored, |out| {
             for (_, value, versions) in &present {
                 put_list(out, live(versions), |out, version| version.encode(value, out));

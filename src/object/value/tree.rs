@@ -23,6 +23,7 @@ mod checkpoint;
 mod copy;
 mod edit;
 mod eviction;
+mod expiry_index;
 mod node;
 mod order;
 mod read;
@@ -36,6 +37,7 @@ mod walk;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::field_expiry::ExpirySummary;
 use super::{Collection, CollectionType, or_map};
 use crate::mutation::{Mutation, mutated};
 use crate::{Clock, DecodeError, KeyMap};
@@ -46,8 +48,8 @@ use node::Node;
 use order::Order;
 pub use order::cursor_of;
 use redo_log::{ChangedRanges, RedoLog};
-pub(super) use root::type_of_root;
 pub use root::{RootHeader, RootId, describe_page, header_of_root, page_version};
+pub(super) use root::{summary_of_root, type_of_root};
 pub use salvage::Salvaged;
 pub use walk::{TreeWalk, VisitId};
 
@@ -218,6 +220,9 @@ pub struct Tree {
     /// The number of the next new page, and its value at the last commit.
     next_page: u64,
     committed_next_page: u64,
+    /// The summary of a hash with field expiries, and its value at the last commit.
+    expiries: Option<ExpirySummary>,
+    committed_expiries: Option<ExpirySummary>,
     log: RedoLog,
     /// The top nodes, and a cache of pages with the log and the edits applied.
     nodes: Nodes,
@@ -241,6 +246,8 @@ impl Tree {
             lengths: [0; 2],
             next_page: FIRST_PAGE,
             committed_next_page: FIRST_PAGE,
+            expiries: collection.expiry_summary(),
+            committed_expiries: None,
             log: RedoLog::default(),
             nodes: Nodes::default(),
             dirty: BTreeMap::new(),
@@ -249,6 +256,9 @@ impl Tree {
         for &order in Order::all_of(of_type) {
             tree.nodes.insert(order.top(), Node::empty(order.leaf_type(of_type), 0));
             tree.fill(order, collection);
+        }
+        if tree.expiries.is_some() {
+            tree.fill_index(collection);
         }
         tree
     }
@@ -347,6 +357,7 @@ impl Tree {
             }
         }
         (self.version, self.committed_next_page) = (version, self.next_page);
+        self.committed_expiries = self.expiries;
     }
 
     /// Drops the edits since the last commit.
@@ -358,6 +369,7 @@ impl Tree {
             }
         }
         self.next_page = self.committed_next_page;
+        self.expiries = self.committed_expiries;
         self.count_elements();
     }
 
@@ -369,6 +381,11 @@ impl Tree {
     pub fn trim_log(&mut self, checkpoint_version: TreeVersion) {
         assert!(checkpoint_version <= self.version, "a checkpoint is of this root or an earlier one");
         self.log.trim(if mutated(Mutation::TrimBeyondCheckpoint) { self.version } else { checkpoint_version });
+    }
+
+    /// The trees below its root.
+    fn orders(&self) -> &'static [Order] {
+        if self.expiring_fields() > 0 { &[Order::Label, Order::Score] } else { Order::all_of(self.of_type) }
     }
 
     fn top(&self, order: Order) -> &Node {

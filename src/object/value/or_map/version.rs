@@ -16,6 +16,7 @@ use annulus_base::bytes::Reader;
 use super::codec::{put_bytes, put_dot, read_bytes, read_dot};
 use crate::mutation::{Mutation, mutated};
 use crate::value::decimal::Decimal;
+use crate::value::field_expiry::Field;
 use crate::{DecodeError, Dot};
 
 const HAS_DETAILS: u8 = 128;
@@ -217,22 +218,30 @@ fn newest_value<'v>(versions: &'v [ElementVersion<'_>]) -> &'v [u8] {
 
 /// The newest value plus all totals, unless that value is no integer.
 pub(super) fn number(versions: &[ElementVersion<'_>]) -> Option<i128> {
-    Some(i128::from(integer(newest_value(versions))?) + live(versions).map(ElementVersion::amount).sum::<i128>())
+    Some(
+        i128::from(integer(Field::of(newest_value(versions)).value())?)
+            + live(versions).map(ElementVersion::amount).sum::<i128>(),
+    )
 }
 
 /// The value of an element with these versions, if it is present. A sum of integers saturates at 64 bits, and a value
 /// that is no number hides the totals.
 pub(super) fn shown<'v>(versions: &'v [ElementVersion<'_>], is_cumulative: bool) -> Option<Cow<'v, [u8]>> {
     live(versions).next()?;
+    let newest = || Field::of(newest_value(versions));
     let sum = || match number(versions) {
         Some(sum) => Some(sum.clamp(i64::MIN.into(), i64::MAX.into()).to_string()),
         // Older releases read that format, and must compute the same value.
         None if !is_cumulative => None,
         None => {
             let totals = Decimal::of_integer(live(versions).map(ElementVersion::amount).sum());
-            Some(Decimal::parse(newest_value(versions))?.plus(totals)?.to_string())
+            Some(Decimal::parse(newest().value())?.plus(totals)?.to_string())
         }
     };
     let sum = live(versions).any(ElementVersion::is_total).then(sum).flatten();
-    Some(sum.map_or_else(|| newest_value(versions).into(), |sum| sum.into_bytes().into()))
+    Some(match sum {
+        None => newest_value(versions).into(),
+        Some(sum) if newest().expires_at_ms() == 0 => sum.into_bytes().into(),
+        Some(sum) => Field::new(sum.as_bytes(), newest().expires_at_ms()).encode().into_owned().into(),
+    })
 }

@@ -62,6 +62,7 @@ impl Tree {
         assert!(ranks.is_sorted_by(|one, next| one < next), "the command has sorted the ranks");
         let (Some(&first), Some(&last)) = (ranks.first(), ranks.last()) else { return Ok(()) };
         assert!(last < self.len(), "the command has checked the ranks");
+        assert_eq!(self.expiring_fields(), 0, "fields that may expire are removed by label");
         if last - first < ranks.len() {
             return self.remove_range(first..last + 1);
         }

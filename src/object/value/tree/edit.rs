@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
+use super::expiry_index::score_of;
 use super::node::{FAN_OUT_MIN, Fill, Node, Pointer};
 use super::order::{Order, SortKey};
 use super::read::Path;
@@ -31,6 +32,9 @@ impl Tree {
         if self.of_type == CollectionType::SortedSet {
             let old_score = old.map(|old| old.score().to_le_bytes());
             self.move_member(element, old_score.as_ref().map(|value| Element { value, ..element }))?;
+        } else if self.of_type == CollectionType::Hash {
+            let old_score = old.and_then(score_of);
+            self.reindex(element.label, old_score, score_of(element))?;
         }
         self.splice_at(Order::Label, &path, usize::from(!is_new), std::iter::once(element), Fill::Evenly);
         Ok(is_new)
@@ -58,6 +62,9 @@ impl Tree {
         if self.of_type == CollectionType::SortedSet {
             let by_score = self.path_to(Order::Score, old)?.0;
             self.splice_at(Order::Score, &by_score, 1, std::iter::empty(), Fill::Evenly);
+        } else if self.expiring_fields() > 0 {
+            let old_score = score_of(old);
+            self.reindex(label, old_score, None)?;
         }
         self.splice_at(Order::Label, &path, 1, std::iter::empty(), Fill::Evenly);
         Ok(true)
@@ -89,6 +96,7 @@ impl Tree {
     /// that it removes whole are not read. The log grows by a patch for each page that it changes or frees.
     pub fn remove_range(&mut self, ranks: Range<usize>) -> Result<(), Missing> {
         assert!(ranks.end <= self.len(), "the command has checked the ranks");
+        assert_eq!(self.expiring_fields(), 0, "fields that may expire are removed by label");
         let (order, mut missing) = (Order::of_ranks(self.of_type), Missing::default());
         let by_label = if order == Order::Score { self.label_ranks(ranks.clone())? } else { Vec::new() };
         self.collect_missing_for_removal(self.top(order), ranks.clone(), &mut missing);

@@ -42,7 +42,7 @@ impl Tree {
     /// Whether any page is in memory.
     #[must_use]
     pub fn has_loaded_pages(&self) -> bool {
-        self.nodes.table.len() > super::Order::all_of(self.of_type).len()
+        self.nodes.table.len() > (0..FIRST_PAGE).filter(|top| self.nodes.get(*top).is_some()).count()
     }
 
     /// Unloads the pages that were not used lately, until about `bytes` are freed. Edited pages stay.

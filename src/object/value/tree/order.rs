@@ -62,7 +62,11 @@ impl Order {
 
     /// The type as which this tree's leaves are packed.
     pub(super) fn leaf_type(self, of_type: CollectionType) -> CollectionType {
-        if (self, of_type) == (Self::Label, CollectionType::SortedSet) { CollectionType::Hash } else { of_type }
+        match (self, of_type) {
+            (Self::Label, CollectionType::SortedSet) => CollectionType::Hash,
+            (Self::Score, _) => CollectionType::SortedSet,
+            _ => of_type,
+        }
     }
 
     #[inline]

@@ -108,7 +108,7 @@ impl Tree {
         Ok((with_position(path, position), found))
     }
 
-    fn rank_of_key(&self, order: Order, key: &[u8]) -> Result<usize, Missing> {
+    pub(super) fn rank_of_key(&self, order: Order, key: &[u8]) -> Result<usize, Missing> {
         let (first, leaf) = self.leaf_for(order, key)?;
         Ok(first + leaf.partition_point(|element| order.is_before(element, key)))
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! root   an empty collection with the flag "paged", and two sections:
-//!          tree   id u128 │ version │ next page number │ for each order: height u8, bytes, packed top node
+//!          tree   id u128 │ version │ next page number │ [summary of field expiries] │ for each order: height u8, bytes, packed top node
 //!          log    see `redo_log`
 //! page   marker 8 │ type 5 │ flags │ type of the collection u8 │ version │ height u8 │ packed node
 //! ```
@@ -20,8 +20,10 @@ use super::redo_log::RedoLog;
 use super::{FIRST_PAGE, Nodes, PageSizes, Tree, TreeId, TreeVersion};
 use crate::DecodeError;
 use crate::value::collection::{HEADER_BYTES, empty_header};
+use crate::value::field_expiry::{ExpirySummary, SUMMARY_BYTES};
 use crate::value::{
-    BODY_AT, CUMULATIVE, CollectionType, FLAGS_AT, MARKER, ONLY_REMOVED, PAGE_TYPE, PAGED, STABLE, Section, TYPE_AT,
+    BODY_AT, CUMULATIVE, CollectionType, FIELD_EXPIRIES, FLAGS_AT, MARKER, ONLY_REMOVED, PAGE_TYPE, PAGED, STABLE,
+    Section, TYPE_AT,
 };
 
 /// The flags of pages and anchors. A full node takes them, or its queues could not be drained.
@@ -49,8 +51,18 @@ impl RootId {
 #[inline]
 pub(in crate::value) fn type_of_root(stored: &[u8]) -> Option<CollectionType> {
     let [of_type, flags] = *stored.strip_prefix(&MARKER)?.first_chunk()?;
-    let is_root = flags & !(ONLY_REMOVED | STABLE | CUMULATIVE) == PAGED;
+    let is_root = flags & !(ONLY_REMOVED | STABLE | CUMULATIVE | FIELD_EXPIRIES) == PAGED;
     CollectionType::of_byte(of_type).filter(|_| is_root)
+}
+
+/// The summary of a root that has the flag for one.
+pub(in crate::value) fn summary_of_root(stored: &[u8]) -> Option<ExpirySummary> {
+    type_of_root(stored)?;
+    let reader = &mut Section::Tree.find_in(stored.get(HEADER_BYTES..)?)?;
+    let _id = reader.u128().ok()?;
+    let _version = read_version(reader).ok()?;
+    let _next_page = reader.varint::<u64>().ok()?;
+    ExpirySummary::decode(reader.take(SUMMARY_BYTES).ok()?)
 }
 
 /// The first bytes of a root. They stand for a root that is not encoded yet.
@@ -82,11 +94,18 @@ impl Tree {
         assert!(self.dirty.is_empty(), "a root is stored with the patches of all its edits");
         let mut stored = Vec::with_capacity(256 + 2 * self.sizes.top + self.log.bytes());
         stored.extend(self.root_header());
+        assert_eq!(self.expiries.is_some(), self.expiring_fields() > 0, "the summary follows the edits");
+        if self.expiries.is_some() {
+            stored[FLAGS_AT] |= FIELD_EXPIRIES;
+        }
         Section::Tree.append(&mut stored, |out| {
             out.extend(self.id.0.to_le_bytes());
             put_version(out, self.version);
             put_varint(out, self.next_page);
-            for top in Order::all_of(self.of_type).iter().map(|order| self.top(*order)) {
+            if let Some(summary) = self.expiries {
+                summary.encode(out);
+            }
+            for top in self.orders().iter().map(|order| self.top(*order)) {
                 out.push(top.height);
                 put_bytes(out, &top.packed[MARKER.len()..]);
             }
@@ -103,7 +122,11 @@ impl Tree {
         let (reader, mut nodes) = (&mut section(Section::Tree)?, Nodes::default());
         let id = TreeId(reader.u128()?);
         let (version, next_page) = (read_version(reader)?, reader.varint::<u64>()?);
-        for order in Order::all_of(of_type) {
+        let expiries = match stored[FLAGS_AT] & FIELD_EXPIRIES {
+            0 => None,
+            _ => ExpirySummary::decode(reader.take(SUMMARY_BYTES)?),
+        };
+        for order in Order::all_of(of_type).iter().chain(expiries.map(|_| &Order::Score)) {
             let (height, packed) = (reader.u8()?, [&MARKER, reader.bytes()?].concat());
             nodes.insert(order.top(), Node::new(version, height, packed).checked()?);
         }
@@ -126,13 +149,15 @@ impl Tree {
             version,
             next_page,
             committed_next_page: next_page,
+            expiries,
+            committed_expiries: expiries,
             log,
             nodes,
             dirty,
             has_all_ranks: false,
         };
         tree.count_elements();
-        Ok(tree)
+        if expiries.is_some() == (tree.expiring_fields() > 0) { Ok(tree) } else { Err(DecodeError::Field) }
     }
 
     /// Moves to another root. If that is of the same tree, the loaded pages stay. Those that differ are found to be missing
@@ -145,7 +170,10 @@ impl Tree {
         }
         std::mem::swap(&mut opened.nodes, &mut self.nodes);
         for number in 0..FIRST_PAGE {
-            self.nodes.remove(number).into_iter().for_each(|top| opened.nodes.insert(number, top));
+            match self.nodes.remove(number) {
+                Some(top) => opened.nodes.insert(number, top),
+                None => drop(opened.nodes.remove(number)),
+            }
         }
         for (freed, _) in opened.log.pages().filter(|(id, is_freed)| *is_freed && id.number >= FIRST_PAGE) {
             opened.nodes.remove(freed.number);

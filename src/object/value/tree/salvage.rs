@@ -116,7 +116,7 @@ impl Planner<'_> {
             self.missing.0.push(id);
             return None;
         }
-        let copy = self.copies.get(&id.number).filter(|_| self.uses_copies)?;
+        let copy = self.copies.get(&id.number).filter(|_| self.uses_copies && scope.order != Order::Score)?;
         let copy = decode_page(copy).ok().filter(|copy| copy.height == height)?;
         Some(match self.node(id, &copy, Scope { is_stale: true, ..scope })? {
             Repair::Keep(_) if self.tree.log.latest_version(id.number).is_some() => {
@@ -142,7 +142,7 @@ impl Planner<'_> {
             return (!children.is_empty()).then_some(Repair::Inner(node.height, children));
         }
         let leaf = node.view();
-        if scope.order == Order::Score {
+        if scope.order == Order::Score && self.tree.of_type == CollectionType::SortedSet {
             self.scored.extend(leaf.iter().map(|member| member.label.to_vec()));
         }
         if !scope.is_stale {
@@ -163,7 +163,7 @@ impl Planner<'_> {
 impl Tree {
     /// Calls `visit` with each loaded page that the root reaches. Fails with the others that it reaches.
     pub fn visit_pages(&self, mut visit: impl FnMut(PageId)) -> Result<(), Missing> {
-        let mut nodes: Vec<&Node> = Order::all_of(self.of_type).iter().map(|order| self.top(*order)).collect();
+        let mut nodes: Vec<&Node> = self.orders().iter().map(|order| self.top(*order)).collect();
         let mut missing = Missing::default();
         while let Some(node) = nodes.pop() {
             for pointer in (node.height > 0).then(|| node.pointers()).into_iter().flatten() {
@@ -213,10 +213,10 @@ impl Tree {
             stale_elements: 0,
         };
         let mut tops = Vec::new();
-        for &order in Order::all_of(self.of_type).iter().rev().filter(|order| self.top(**order).height > 0) {
+        for &order in self.orders().iter().rev().filter(|order| self.top(**order).height > 0) {
             let scope = Scope { order: self.separator_order(order), low: &[], high: None, is_stale: false };
             let children = planner.children(self.top(order), scope);
-            planner.uses_copies = children.is_some();
+            planner.uses_copies |= children.is_some();
             tops.extend(children.map(|children| (order, children)));
         }
         let Planner { mut taken, missing, stale_elements, .. } = planner;
@@ -235,6 +235,8 @@ impl Tree {
         if self.of_type == CollectionType::SortedSet {
             self.copy_members(Order::Label, Order::Score);
             self.copy_members(Order::Score, Order::Label);
+        } else if self.of_type == CollectionType::Hash {
+            self.repair_index();
         }
         if self.is_stream {
             let repairs = Stream::new(Elements::Paged(self)).repairs().expect(LOADED);

@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::node::Node;
-use super::order::Order;
 use super::root::decode_page;
 use super::{InternalName, PageId, PageSizes, Tree, TreeId, TreeVersion};
 use crate::DecodeError;
@@ -62,7 +61,7 @@ impl TreeWalk {
             missing_before,
             is_torn: false,
         };
-        for order in Order::all_of(walk.root.of_type) {
+        for order in walk.root.orders() {
             let top = walk.root.top(*order).clone();
             walk.want_children(&top, None, true);
         }
