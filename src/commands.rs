@@ -29,8 +29,8 @@ pub mod unit;
 use admin::salvage;
 pub(crate) use admin::{backup, survey};
 pub use connection::{acknowledged, acl, client, client_state, consistency, messages, transactions};
-use data::{bitmap, dump, float, hash, hyperloglog, list, set, sort, sorted_set};
-pub(crate) use data::{blocking, elements, range, several_keys, stream};
+use data::{bitmap, dump, float, hyperloglog, list, set, sort, sorted_set};
+pub(crate) use data::{blocking, elements, hash, range, several_keys, stream};
 pub use data::{changes, dynamo, expiry, keys, scan_options, scripts, strings};
 pub use server::{cluster, describe, info, latency, sentinel, slowlog};
 

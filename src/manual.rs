@@ -69,6 +69,8 @@ pub static PAGES: &[Page] = pages! {
     "collections" "How do hashes, lists, sets, job queues and merged carts work in a cluster?"
         "collection, hash, list, sorted set, bitmap, hyperloglog, job queue, blocking pop, receipt, deferred write, \
          fold, celery, sidekiq";
+    "field-expiry" "How do single fields of a hash expire?"
+        "field expiry, field ttl";
     "large-collections" "How do collections of millions of elements work, and how do I salvage one?"
         "page, b+tree, redo log, checkpoint, sweeper, salvage";
     "streams" "How do streams and consumer groups work in a cluster?" "stream, consumer group, pending entry, trimming";

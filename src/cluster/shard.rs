@@ -222,6 +222,12 @@ impl Shard {
         self.parts.clocks.judge(now)
     }
 
+    /// The time that the clocks of a majority of members have reached, in Unix milliseconds, once it is known.
+    #[must_use]
+    pub fn cluster_time_ms(&self, now: Now) -> Option<u64> {
+        self.common.cluster_time.at(now)
+    }
+
     /// Whether this core allows the node to keep assigning dots with this actor after a restart (rule S4).
     #[must_use]
     pub fn may_keep_actor(&self, actor: Actor) -> bool {

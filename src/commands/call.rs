@@ -26,6 +26,7 @@ use super::Args;
 use super::acl::cache::ScriptCaller;
 use super::data::parse_integer;
 use super::draft::{Change, Draft, Source};
+use super::hash::expiring::{self, ExpiryContext};
 use super::paged::{Editor, LabelEditor};
 use super::scripts::Scripts;
 use super::several_keys::inputs::OtherKey;
@@ -101,6 +102,7 @@ pub(crate) struct CollectionState {
     pub(crate) additions: Option<Edits>,
     /// A script of a transaction has failed after it may have edited a tree. Only the transaction can undo that.
     pub(super) has_failed_edits: bool,
+    pub(crate) field_expiry: ExpiryContext,
     /// The buffer for the replies of a round's commands.
     pub(crate) reply: Vec<u8>,
     /// A script has stopped at the end of its time on the core.
@@ -112,7 +114,7 @@ pub(crate) struct CollectionState {
 impl CollectionState {
     /// A new state with the same settings.
     pub(crate) fn with_same_settings(&self) -> Self {
-        Self { stream_block_entries: self.stream_block_entries, ..Self::default() }
+        Self { stream_block_entries: self.stream_block_entries, field_expiry: self.field_expiry, ..Self::default() }
     }
 
     /// The state in which the current command begins again on a separate thread.
@@ -355,11 +357,21 @@ impl<'a> Call<'a> {
 
     pub(super) fn store_within(&mut self, packed: Vec<u8>, bytes_max: usize) -> Result<(), Stop> {
         let collection = value::collection_of(&packed).expect("the command has packed it");
+        let has_field_expiries = collection.field_expiries().any(|expiry_ms| expiry_ms != 0);
+        if has_field_expiries {
+            expiring::check_allowed(self)?;
+        }
         let has_tags = matches!(collection.of_type(), CollectionType::Set | CollectionType::Hash);
         if has_tags && packed.len() <= bytes_max {
             self.scope.note_added(collection.iter().map(|element| element.label), Edit::Set);
         }
-        self.key.set_to_collection(packed, bytes_max)
+        self.key.set_to_collection(packed, bytes_max)?;
+        if has_field_expiries {
+            // The summary of a copy has the expiry of its source.
+            self.key.set_key_expiry(self.scope.default_expiry_ms)?;
+            expiring::finish(self)?;
+        }
+        Ok(())
     }
 
     /// The argument at an index, as an integer.

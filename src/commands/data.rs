@@ -9,7 +9,7 @@ pub(crate) mod elements;
 pub mod expiry;
 pub(super) mod float;
 pub(super) mod geo;
-pub(super) mod hash;
+pub(crate) mod hash;
 pub(crate) mod hyperloglog;
 pub mod keys;
 pub(super) mod list;

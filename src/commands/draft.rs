@@ -6,6 +6,7 @@
 //! Invariant: no other client sees a change before the executor writes it.
 
 mod change;
+mod field_expiry;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -475,7 +476,8 @@ impl<'a> Draft<'a> {
         })
     }
 
-    /// Sets the expiry of a key that exists, 0 for never. An expiry in the past deletes the key.
+    /// Sets the expiry of a record that exists, 0 for never. An expiry in the past deletes the key. A key that may hold a
+    /// hash needs [`Draft::set_key_expiry`].
     pub(crate) fn set_expiry(&mut self, expires_at_ms: u64) {
         match &mut self.change {
             _ if has_expired(expires_at_ms, self.now_ms) => self.delete(),

@@ -133,6 +133,8 @@ pub(crate) struct LongReply {
     pub(crate) ranks: Range<usize>,
     pub(crate) from: End,
     pub(crate) write: WriteElement,
+    /// It skips the fields of a hash that have expired at this time.
+    pub(crate) expired_at_ms: Option<u64>,
 }
 
 /// The reason why a command on a tree has stopped.
@@ -327,6 +329,14 @@ impl<'a> Editor<'a> {
         match self {
             Self::Packed(packed) => packed.view().len(),
             Self::Paged(tree) => tree.len(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_field_expiries(&self) -> bool {
+        match self {
+            Self::Packed(packed) => packed.has_expiry_summary(),
+            Self::Paged(tree) => tree.expiry_summary().is_some(),
         }
     }
 

@@ -55,6 +55,7 @@ static ROWS: &[&[Row]] = &[
     super::salvage::ROWS,
     super::list::ROWS,
     super::hash::ROWS,
+    super::hash::expiry::ROWS,
     super::set::ROWS,
     super::sorted_set::ROWS,
     super::sort::ROWS,

@@ -213,7 +213,7 @@ pub fn is_transactional(stored: &[u8]) -> bool {
 #[inline]
 #[must_use]
 pub fn needs_protocol_10(stored: &[u8]) -> bool {
-    is_transactional(stored) || is_stream(stored)
+    is_transactional(stored) || is_stream(stored) || has_flag(stored, FIELD_EXPIRIES)
 }
 
 /// Whether a stored value is the root of a large collection.

@@ -5,9 +5,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
 use annulus_base::random;
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::data_plane::cut_off::Suspects;
 use annulus_cluster::data_plane::event::{Now as ProtocolNow, Quorum};
+use annulus_cluster::placement::route::Routes;
 use annulus_net::ring::ConnectionId;
 use annulus_object::keyspace::{Keyspace, Keyspaces, Policy};
 
@@ -17,6 +19,7 @@ use crate::commands::acl::login::Login;
 use crate::commands::call::{CollectionState, Scope};
 use crate::commands::client_state::ClientState;
 use crate::commands::consistency::Consistency;
+use crate::commands::hash::expiring::ExpiryContext;
 use crate::commands::scripts::Scripts;
 use crate::commands::slowlog::SlowLog;
 use crate::commands::table::{self, Command, Group, Row};
@@ -122,6 +125,14 @@ pub struct Surroundings {
 }
 
 impl Surroundings {
+    /// The next tick brings the cluster time.
+    fn expiry_context(&self) -> ExpiryContext {
+        ExpiryContext {
+            has_old_member: !self.is_alone && !self.view.routes.supports(Feature::FieldExpiry),
+            cluster_time_ms: (!self.is_alone).then_some(0),
+        }
+    }
+
     fn new(view: Arc<ClusterView>, config: &Config, (map, core): (&CoreMap, u16)) -> Self {
         let is_alone = view.is_alone();
         let coverage = (!is_alone).then(|| OwnCoverage::of(&view, map, core));
@@ -323,13 +334,15 @@ impl Core {
         let mut collections = CollectionState::default();
         collections.stream_block_entries = runtime.stream_block_entries as usize;
         slowlog.set_entries_max(runtime.slowlog_entries_max as usize);
+        let cluster = Surroundings::new(node.view.get(), &node.config, (&node.map, number));
+        collections.field_expiry = cluster.expiry_context();
         Self {
             number,
             map: node.map.clone(),
             scripts: new_interpreter(&node, runtime.script_ms_max),
             transactions: Budget::new(quarter_of_memory(&node)),
             runtime,
-            cluster: Surroundings::new(node.view.get(), &node.config, (&node.map, number)),
+            cluster,
             now: Now::default(),
             wall_ms: 0,
             round_trip_us: 0,
@@ -392,6 +405,7 @@ impl Core {
                 false => tracing::info!("as many members answer again as R and W ask for"),
             }
         }
+        self.collections.field_expiry = now.expiry_context();
         std::mem::replace(&mut self.cluster, now)
     }
 

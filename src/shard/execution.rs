@@ -472,6 +472,10 @@ impl<D: Disk> Execution<D> {
         self.tick_folds(core);
         self.reread_watched(core);
         self.cart_cache.expire(core.now.unix_ms, core.cluster.view.dead);
+        if !core.cluster.is_alone {
+            let now = ProtocolNow { unix_ms: core.now.unix_ms, steady_us: core.now_us() };
+            core.collections.field_expiry.cluster_time_ms = self.replication.shard().cluster_time_ms(now).or(Some(0));
+        }
         self.tick_trees(core);
         self.tick_snapshot(core, answers);
         self.tick_verifier(core, answers);

@@ -38,11 +38,15 @@ pub(crate) fn is_at_limit(cell: &Cell, shape: Shape, command: &Command, reply: &
         return shape.bytes() * Shape::SMALL.bytes() > 1 << 25;
     }
     let sent_bytes: usize = command.iter().map(|argument| argument.len() + 16).sum();
-    let copies = if matches!(cell.case.row().group, Group::SortedSet | Group::Geo) { 2 } else { 1 };
+    // A field that expires is written with its value and its expiry, and again in the index.
+    let sets_expiries = cell.case.text.contains(" FIELDS ");
+    let sent_bytes = sent_bytes + usize::from(sets_expiries) * 8 * command.len();
+    let copies = if matches!(cell.case.row().group, Group::SortedSet | Group::Geo) || sets_expiries { 2 } else { 1 };
     let bytes_max = cell.settings.argument_bytes();
     let limits = [
         ("OOM command not allowed", cell.condition == Condition::Full),
         ("one write adds at most", copies * sent_bytes > bytes_max),
+        ("ERR this write of the hash", sets_expiries && copies * sent_bytes > bytes_max),
         ("ERR this write of the", cell.case.text.contains("STORE") && shape.bytes() > bytes_max),
     ];
     cell.case.may_grow() && limits.iter().any(|(text, is_reached)| *is_reached && is_error(reply, text))

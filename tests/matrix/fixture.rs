@@ -5,11 +5,13 @@
 //! | `@string`, `@list`, `@set`, `@hash`, `@zset` | a key of the trial's shape, with an expiry |
 //! | `@number`, `@sketch`, `@lex` | a counter; a HyperLogLog; a sorted set with equal scores |
 //! | `@stream` | a stream with ids from 1 on. The first half is pending for the consumer `ann` of the group `g` |
+//! | `@expiring` | a hash whose fields expire before its key, except for a long one |
 //! | `@small-set` and the like | a key with five elements |
 //! | `@none`, `@none-too` | absent keys |
 //! | `$old`, `$olds` | the middle element; a list of stored elements |
 //! | `$new`, `$news` | a new element or value, which differs in each command; a list of them |
 //! | `$fields`, `$scored` | that list with values; with scores |
+//! | `$length` | the length of these lists |
 //! | `$count`, `$half` | the number of stored elements; half of it |
 //! | `$dump` | Redis' DUMP of the first key |
 //! | `$script`, `$sha` | [`SCRIPT`]; its digest |
@@ -25,6 +27,7 @@ use crate::wire::{Command, command};
 pub(crate) const SCRIPT: &str = "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))";
 /// In the year 2223.
 const EXPIRY_MS: &str = "8000000000000";
+const FIELD_EXPIRY_MS: &str = "7000000000000";
 /// Bytes of the elements that one command stores.
 const CHUNK_BYTES: usize = 400_000;
 
@@ -72,6 +75,7 @@ impl Fixture {
             }
             "number" => return vec![command!["SET", key, shape.count.to_string()]],
             "stream" => return self.writes_of_stream(key, shape),
+            "expiring" => return [self.writes_of("hash", key, shape), self.field_expiries(key, shape)].concat(),
             "list" => "RPUSH",
             "set" => "SADD",
             "sketch" => "PFADD",
@@ -106,9 +110,18 @@ impl Fixture {
         (0..shape.count).map(add).chain(group).collect()
     }
 
+    fn field_expiries(&self, key: &str, shape: Shape) -> Vec<Command> {
+        let short = (0..shape.count).filter(|index| shape.long_bytes.is_none() || *index != shape.count / 2);
+        let fields: Command = short.map(|index| self.stored_element(shape, index)).collect();
+        let write = |fields: &[Vec<u8>]| {
+            [command!["HPEXPIREAT", key, FIELD_EXPIRY_MS, "FIELDS", fields.len().to_string()], fields.to_vec()].concat()
+        };
+        fields.chunks((CHUNK_BYTES / 2).div_ceil(shape.element_bytes)).map(write).collect()
+    }
+
     /// The length at which an element of the case's collection takes `element_bytes` when it is packed.
     fn label_bytes(&self) -> usize {
-        let overheads = [("@list", 4), ("@hash", 7), ("@zset", 13), ("@lex", 13)];
+        let overheads = [("@list", 4), ("@hash", 7), ("@expiring", 7), ("@zset", 13), ("@lex", 13)];
         let overhead = overheads.iter().find(|(key, _)| self.case.text.contains(key)).map_or(5, |(_, bytes)| *bytes);
         self.shape.element_bytes - overhead
     }
@@ -136,6 +149,7 @@ impl Fixture {
                 "$news" => command.extend((0..arguments).map(new)),
                 "$fields" => command.extend((0..arguments).flat_map(|index| [new(index), "value".into()])),
                 "$scored" => command.extend((0..arguments).flat_map(|index| [index.to_string().into(), new(index)])),
+                "$length" => command.push(arguments.to_string().into()),
                 "$count" => command.push(count.max(1).to_string().into()),
                 "$half" => command.push((count / 2).max(1).to_string().into()),
                 "$script" => command.push(SCRIPT.into()),

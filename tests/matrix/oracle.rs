@@ -140,7 +140,24 @@ pub(crate) fn check_state(annulus: &mut Client, redis: &mut Client, key: &str) -
             same(&ask(annulus, read.clone())?, &ask(redis, read)?)?;
         }
     }
+    if of_type.to_string() == "+hash" {
+        check_field_expiries(annulus, redis, key, theirs.items())?;
+    }
     near(&our_expiry, &their_expiry, EXPIRY_TOLERANCE_MS)
+}
+
+fn check_field_expiries(annulus: &mut Client, redis: &mut Client, key: &str, pairs: &[Reply]) -> Verdict {
+    for pairs in pairs.chunks(2000) {
+        let mut read = command!["HPEXPIRETIME", key, "FIELDS", (pairs.len() / 2).to_string()];
+        read.extend(pairs.iter().step_by(2).map(|field| field.bytes().to_vec()));
+        let (ours, theirs) = (ask(annulus, read.clone())?, ask(redis, read)?);
+        require(ours.items().len() == theirs.items().len(), &ours)?;
+        ours.items()
+            .iter()
+            .zip(theirs.items())
+            .try_for_each(|(ours, theirs)| near(ours, theirs, EXPIRY_TOLERANCE_MS))?;
+    }
+    Ok(())
 }
 
 fn value(redis: &mut Client, key: &str) -> Verdict<Reply> {

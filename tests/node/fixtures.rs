@@ -92,6 +92,25 @@ fn a_node_serves_the_collections_of_the_fixture() {
     }
 }
 
+/// Field `n` of both hashes has expired, expires in 2100, or has no expiry, by `n` modulo 3. The only field of `ending`
+/// expires before its key.
+#[test]
+fn a_node_serves_the_field_expiries_of_the_fixture() {
+    let directory = Directory::new("field-expiry-fixture");
+    let node = restored("field-expiry-1", &[], &directory).start();
+    let mut client = node.client();
+    for (key, live) in [("packed", 2), ("paged", 200)] {
+        let mut ask = |command: &str| client.words(&command.replace('@', key));
+        assert_eq!(ask("HLEN @").integer(), live, "{key}");
+        assert_eq!(strings(&ask("HVALS @")), vec!["v"; live as usize], "{key}");
+        let expiries = ask("HEXPIRETIME @ FIELDS 3 0 1 2");
+        assert_eq!(Vec::from_iter(expiries.items().iter().map(Reply::integer)), [-2, 4_102_444_800, -1], "{key}");
+        assert_eq!(ask("HSET @ 0 new 1 new").integer(), 1, "{key}");
+        assert_eq!(ask("TTL @").integer(), -1, "{key}");
+    }
+    assert_eq!(client.words("EXPIRETIME ending").integer(), 5_000_000_000);
+}
+
 /// The fixture is a snapshot of a member that was cut off. Both hashes have taken a run of deferred writes, which
 /// extends their expiry. One is folded and has its mark. The stored expiry of the other has passed.
 #[test]

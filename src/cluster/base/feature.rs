@@ -32,6 +32,8 @@ pub enum Feature {
     Transactions,
     /// Streams.
     Streams,
+    /// Hashes whose fields expire.
+    FieldExpiry,
 }
 
 impl Feature {
@@ -47,6 +49,7 @@ impl Feature {
             | Self::CumulativeWrites
             | Self::WrittenObjects
             | Self::CutOffAfter
+            | Self::FieldExpiry
             | Self::Transactions
             | Self::Streams
             | Self::AnchorLists

@@ -34,7 +34,7 @@ pub(crate) struct ClusterTime {
 }
 
 impl ClusterTime {
-    fn at(self, now: Now) -> Option<u64> {
+    pub(crate) fn at(self, now: Now) -> Option<u64> {
         self.ahead_ms.map(|ahead_ms| (now.steady_us / 1000).saturating_add_signed(ahead_ms))
     }
 

@@ -7,6 +7,7 @@ use annulus_object::value::tree::Salvaged;
 
 use crate::commands::call::{Call, Stop, WRONG_TYPE};
 use crate::commands::draft::{Content, Source};
+use crate::commands::hash::expiring;
 use crate::commands::keys::NO_SUCH_KEY;
 use crate::commands::paged::Unavailable;
 use crate::commands::table::Access::Exact;
@@ -35,8 +36,12 @@ fn salvage(call: &mut Call<'_>) -> Result<(), Stop> {
             salvaged = open.tree.salvage_with(&lost, &open.stale_copies)?;
             let kept = open.tree.len();
             lost_elements = before.saturating_sub(kept);
+            let has_field_expiries = open.tree.expiry_summary().is_some() || open.tree.expiring_fields() > 0;
             if salvaged.lost_pages() > 0 {
                 call.key.rewrite_tree()?;
+                if has_field_expiries {
+                    expiring::finish(call)?;
+                }
             }
             kept
         }

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use annulus_net::resp::Protocol;
+use annulus_object::value::field_expiry::Field;
 use annulus_object::value::tree::cursor_of;
 use annulus_object::value::{Collection, CollectionType, Element, Elements};
 
 use crate::commands::call::{Call, ReplyWriter, SYNTAX_ERROR, Scope, Stop};
 use crate::commands::data::parse_integer;
 use crate::commands::draft::{Draft, Source};
+use crate::commands::hash::expiring;
 use crate::commands::paged::{LongReply, WriteElement};
 use crate::commands::{Args, blocking, glob};
 use crate::limits;
@@ -117,7 +119,7 @@ pub(crate) fn has_any(collection: Elements<'_>, labels: Args<'_>, is_present: bo
     Ok(false)
 }
 
-/// Adds an element to a hash or a sorted set, or replaces the one with its label.
+/// Adds an element to a sorted set, or replaces the one with its label.
 pub(crate) fn put(call: &mut Call<'_>, of_type: CollectionType, element: Element<'_>) -> Result<(), Stop> {
     let mut map = call.edit_by_label(of_type, &[element.label, element.value], 1)?;
     map.put(element);
@@ -150,16 +152,20 @@ pub(crate) fn write_range_of(
     let open = call.key.tree().filter(|open| !open.never_waits);
     let short_max = open.map_or(usize::MAX, |open| open.paging.short_reply_max());
     let collection = read(&mut call.key)?;
+    let expired_at_ms = Some(call.scope.now_ms).filter(|now_ms| collection.has_expired_fields(*now_ms));
     // A tree stays open after a command has replaced it.
     if ranks.len() > short_max && !call.scope.is_nested && matches!(collection, Elements::Paged(_)) {
         let open = call.key.tree().expect("it is open");
         open.check_loaded(ranks.clone())?;
         let reply = call.reply.out[call.reply_start..].to_vec();
-        open.obstacle.long_reply = Some(LongReply { reply, ranks, from, write });
+        open.obstacle.long_reply = Some(LongReply { reply, ranks, from, write, expired_at_ms });
         return Err(Stop::NotLoaded);
     }
     let mut elements = collection.range(ranks)?;
     match from {
+        _ if let Some(now_ms) = expired_at_ms => elements
+            .filter(|element| Field::of(element.value).is_live(now_ms))
+            .try_for_each(|element| write(&mut call.reply, element)),
         End::Front => elements.try_for_each(|element| write(&mut call.reply, element)),
         End::Back => elements.rev().try_for_each(|element| write(&mut call.reply, element)),
     }
@@ -172,6 +178,7 @@ const BULK_LABELS_MIN: usize = 8;
 pub(crate) fn remove(call: &mut Call<'_>, of_type: CollectionType) -> Result<(), Stop> {
     let (labels, mut removed) = (&call.args[2..], 0);
     match call.key.collection(of_type)? {
+        hash if hash.expiry_summary().is_some() => removed = expiring::remove(call, labels)?,
         Elements::Paged(tree) if labels.len() >= BULK_LABELS_MIN => {
             let ranks = tree.ranks_of_labels(labels)?;
             removed = ranks.len();
@@ -218,8 +225,11 @@ pub(crate) fn random(
 ) -> Result<(), Stop> {
     if call.args.len() == 2 {
         let collection = call.key.collection(of_type)?;
-        let position = (!collection.is_empty()).then(|| call.scope.random_below(collection.len()));
-        let element = position.map(|position| collection.at(position)).transpose()?;
+        let element = match collection.live_len(call.scope.now_ms)? {
+            0 => None,
+            length if length < collection.len() => expiring::sample(&mut call.scope, collection, &[0])?.pop(),
+            length => Some(collection.at(call.scope.random_below(length))?),
+        };
         return call.reply.bulk_or_null(element.map(|element| element.label));
     }
     if values.is_none() && call.args.len() > 3 {
@@ -235,9 +245,13 @@ pub(crate) fn random(
         return Err("ERR value is out of range".into());
     }
     let collection = call.key.collection(of_type)?;
+    let length = collection.live_len(call.scope.now_ms)?;
     let chosen = match usize::try_from(count) {
-        Ok(count) => collection.at_all(&sample(&mut call.scope, count, collection.len()))?,
-        Err(_) if collection.is_empty() => Vec::new(),
+        Ok(count) => {
+            let ranks = sample(&mut call.scope, count, length);
+            at_random_ranks(&mut call.scope, collection, &ranks)?
+        }
+        Err(_) if length == 0 => Vec::new(),
         Err(_) => repeated_sample(&mut call.scope, count.unsigned_abs() as usize, collection)?,
     };
     let elements = chosen.into_iter();
@@ -245,6 +259,11 @@ pub(crate) fn random(
         Some(write_value) => write_pairs(&mut call.reply, elements, write_value),
         None => call.reply.labels(elements),
     }
+}
+
+/// The elements for random ranks below the number of live elements.
+fn at_random_ranks<'e>(scope: &mut Scope<'_>, from: Elements<'e>, ranks: &[usize]) -> Result<Vec<Element<'e>>, Stop> {
+    if from.has_expired_fields(scope.now_ms) { expiring::sample(scope, from, ranks) } else { Ok(from.at_all(ranks)?) }
 }
 
 /// Limits a reply that repeats elements.
@@ -261,7 +280,9 @@ pub(crate) fn check_reply_bytes(bytes: usize) -> Result<(), Stop> {
 fn repeated_sample<'e>(scope: &mut Scope<'_>, count: usize, from: Elements<'e>) -> Result<Vec<Element<'e>>, Stop> {
     let bytes = count.saturating_mul(16);
     check_reply_bytes(bytes)?;
-    let chosen = from.at_all(&(0..count).map(|_| scope.random_below(from.len())).collect::<Vec<_>>())?;
+    let length = from.live_len(scope.now_ms)?;
+    let ranks: Vec<usize> = (0..count).map(|_| scope.random_below(length)).collect();
+    let chosen = at_random_ranks(scope, from, &ranks)?;
     check_reply_bytes(chosen.iter().fold(bytes, |sum, element| sum + element.label.len() + element.value.len()))?;
     Ok(chosen)
 }
@@ -323,6 +344,9 @@ pub(crate) fn scan(
         Elements::Packed(packed) => scan_step(packed, cursor, count),
         Elements::Paged(tree) => tree.scan(cursor, count.min(SCANNED_IN_TREE_MAX))?,
     };
+    if collection.has_expired_fields(call.scope.now_ms) {
+        found.retain(|element| Field::of(element.value).is_live(call.scope.now_ms));
+    }
     found.retain(|element| pattern.is_none_or(|pattern| glob::matches(pattern, element.label)));
     call.reply.array(2)?;
     call.reply.bulk(next.to_string().as_bytes())?;

@@ -9,7 +9,7 @@ use crate::commands::table::access::{ACCESS, RO, RW, UPDATE};
 use crate::commands::table::{Row, rows};
 use crate::commands::{Args, keys};
 
-const CHANGES_BY_ITSELF: &[&str] = &["nondeterministic_output"];
+pub(super) const CHANGES_BY_ITSELF: &[&str] = &["nondeterministic_output"];
 
 pub(crate) static ROWS: &[Row] = rows! { Generic:
     "expire" -3 (1 1 1) [WRITE FAST] "1.0.0"
@@ -93,7 +93,7 @@ pub fn parse_expiry(argument: &[u8], unit: Unit, from: From, now_ms: u64, comman
 
 /// The conditions of EXPIRE.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Conditions {
+pub(super) struct Conditions {
     /// NX: only a key without expiry.
     without: bool,
     /// XX: only a key with one.
@@ -106,7 +106,7 @@ struct Conditions {
 
 impl Conditions {
     /// Parses the options after the number. The error is the reply.
-    fn parse(options: Args<'_>) -> Result<Self, String> {
+    pub(super) fn parse(options: Args<'_>) -> Result<Self, String> {
         let mut conditions = Self::default();
         for option in options {
             match option.to_ascii_uppercase().as_slice() {
@@ -127,7 +127,7 @@ impl Conditions {
     }
 
     /// Whether a key that expires at `current` (0 = never) may be given `wanted`.
-    fn allow(self, current: u64, wanted: i64) -> bool {
+    pub(super) fn allow(self, current: u64, wanted: i64) -> bool {
         let current = (current != 0).then(|| i64::try_from(current).unwrap_or(INSTANT_MAX));
         if (self.without && current.is_some()) || (self.with && current.is_none()) {
             return false;
@@ -164,9 +164,9 @@ fn set_expiry(call: &mut Call<'_>, unit: Unit, from: From) -> Result<(), Stop> {
     if expires_at_ms <= call.scope.now_ms && conditions == Conditions::default() {
         return keys::del(call);
     }
-    let is_allowed = call.key.describe()?.is_some_and(|old| conditions.allow(old.expires_at_ms, wanted));
+    let is_allowed = call.key.key_expiry()?.is_some_and(|old_ms| conditions.allow(old_ms, wanted));
     if is_allowed {
-        call.key.set_expiry(expires_at_ms);
+        call.key.set_key_expiry(expires_at_ms)?;
     }
     call.reply.integer(is_allowed)
 }
@@ -189,8 +189,8 @@ fn pexpiretime(call: &mut Call<'_>) -> Result<(), Stop> {
 
 /// Replies with −2 for a missing key, and −1 for a key without expiry.
 fn get_expiry(call: &mut Call<'_>, unit: Unit, from: From) -> Result<(), Stop> {
-    let Some(metadata) = call.key.describe()? else { return call.reply.integer(-2) };
-    let milliseconds = match (metadata.expires_at_ms, from) {
+    let Some(expires_at_ms) = call.key.key_expiry()? else { return call.reply.integer(-2) };
+    let milliseconds = match (expires_at_ms, from) {
         (0, _) => return call.reply.integer(-1),
         (at, From::Epoch) => at,
         (at, From::Now) => at.saturating_sub(call.scope.now_ms),
@@ -203,9 +203,9 @@ fn get_expiry(call: &mut Call<'_>, unit: Unit, from: From) -> Result<(), Stop> {
 }
 
 fn persist(call: &mut Call<'_>) -> Result<(), Stop> {
-    let has_expiry = call.key.describe()?.is_some_and(|old| old.expires_at_ms != 0);
+    let has_expiry = call.key.key_expiry()?.is_some_and(|old_ms| old_ms != 0);
     if has_expiry {
-        call.key.set_expiry(0);
+        call.key.set_key_expiry(0)?;
     }
     call.reply.integer(has_expiry)
 }

@@ -1,9 +1,14 @@
 //! Hashes.
 
+pub(crate) mod expiring;
+pub(crate) mod expiry;
+mod options;
+
 use annulus_net::resp::writer;
 use annulus_object::value::CollectionType::Hash;
 use annulus_object::value::Element;
 use annulus_object::value::decimal::Decimal;
+use annulus_object::value::field_expiry::Field;
 use annulus_object::value::or_map::Edit;
 
 use crate::commands::call::{Call, ReplyWriter, Stop};
@@ -15,6 +20,7 @@ use crate::commands::table::Access::{Exact, Merge, Read};
 use crate::commands::table::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
 use crate::commands::table::{self, Row, rows};
 use crate::commands::{elements, float};
+use expiring::live;
 
 const WHOLE: &str = "O(N) for N fields";
 const SEARCH: &str = "O(log N) for each field, in a hash of N";
@@ -74,38 +80,52 @@ pub(crate) static ROWS: &[Row] = rows! { Hash:
 };
 
 fn write_value(reply: &mut ReplyWriter<'_>, element: Element<'_>) -> Result<(), Stop> {
-    reply.bulk(element.value)
+    reply.bulk(Field::of(element.value).value())
+}
+
+/// Sets fields, and counts the new ones. Only a field that has an expiry is given one here.
+#[inline]
+fn put(call: &mut Call<'_>, pairs: &[[&[u8]; 2]], expires_at_ms: u64) -> Result<usize, Stop> {
+    let hash = call.edit_repeatedly(Hash, pairs.as_flattened(), pairs.len())?;
+    if hash.has_field_expiries() {
+        return expiring::put(call, pairs, expires_at_ms);
+    }
+    let mut hash = hash.by_label(pairs.len());
+    let mut new = 0;
+    for [label, value] in pairs {
+        new += usize::from(hash.put(Element { label, value: &Field::new(value, 0).encode() }));
+    }
+    hash.finish()?;
+    Ok(new)
 }
 
 fn hset(call: &mut Call<'_>) -> Result<(), Stop> {
-    let added = &call.args[2..];
-    let (pairs, []) = added.as_chunks::<2>() else {
+    let (pairs, []) = call.args[2..].as_chunks::<2>() else {
         table::wrong_arity(call.reply.out, call.row);
         return Ok(());
     };
-    let mut hash = call.edit_by_label(Hash, added, pairs.len())?;
-    let new = pairs.iter().filter(|[label, value]| hash.put(Element { label, value })).count();
-    hash.finish()?;
+    let new = put(call, pairs, 0)?;
     call.scope.note_added(pairs.iter().map(|[label, _]| *label), Edit::Set);
     if call.row.name == "hmset" { call.reply.ok() } else { call.reply.integer(new) }
 }
 
-/// The value of the field that the command names.
-fn field<'c>(call: &'c mut Call<'_>) -> Result<Option<&'c [u8]>, Stop> {
-    Ok(call.key.collection(Hash)?.get(call.args[2])?.map(|element| element.value))
+/// The field that the command names, unless it has expired.
+fn field<'c>(call: &'c mut Call<'_>) -> Result<Option<Field<'c>>, Stop> {
+    Ok(live(call.key.collection(Hash)?.get(call.args[2])?, call.scope.now_ms))
 }
 
-fn set_field(call: &mut Call<'_>, value: &[u8], edit: Edit) -> Result<(), Stop> {
+fn set_field(call: &mut Call<'_>, value: &[u8], expires_at_ms: u64, edit: Edit) -> Result<(), Stop> {
     let label = call.args[2];
-    elements::put(call, Hash, Element { label, value })?;
-    call.scope.note_added([label], edit);
+    put(call, &[[label, value]], expires_at_ms)?;
+    // The stored value of a field with an expiry is no number.
+    call.scope.note_added([label], if expires_at_ms == 0 { edit } else { Edit::Set });
     Ok(())
 }
 
 fn hsetnx(call: &mut Call<'_>) -> Result<(), Stop> {
     let is_new = field(call)?.is_none();
     if is_new {
-        set_field(call, call.args[3], Edit::Set)?;
+        set_field(call, call.args[3], 0, Edit::Set)?;
     }
     call.reply.integer(is_new)
 }
@@ -114,13 +134,17 @@ fn hdel(call: &mut Call<'_>) -> Result<(), Stop> {
     elements::remove(call, Hash)
 }
 
+fn value_and_expiry(field: Option<Field<'_>>) -> (Option<&[u8]>, u64) {
+    (field.map(Field::value), field.map_or(0, Field::expires_at_ms))
+}
+
 fn hincrby(call: &mut Call<'_>) -> Result<(), Stop> {
     let increment = call.integer(3)?;
-    let old = field(call)?;
+    let (old, expires_at_ms) = value_and_expiry(field(call)?);
     let edit = if old.is_some() { Edit::Increment(increment) } else { Edit::FirstIncrement(increment) };
     let old = old.map_or(Some(0), parse_integer).ok_or("ERR hash value is not an integer")?;
     let sum = old.checked_add(increment).ok_or("ERR increment or decrement would overflow")?;
-    set_field(call, sum.to_string().as_bytes(), edit)?;
+    set_field(call, sum.to_string().as_bytes(), expires_at_ms, edit)?;
     call.reply.integer(sum)
 }
 
@@ -128,17 +152,17 @@ fn hincrbyfloat(call: &mut Call<'_>) -> Result<(), Stop> {
     let is_infinite = |text: &[u8]| float::parse(text).is_some_and(f64::is_infinite);
     let error = if is_infinite(call.args[3]) { "ERR value is NaN or Infinity" } else { NOT_A_FLOAT };
     let increment = Decimal::parse(call.args[3]).ok_or(error)?;
-    let old = field(call)?;
+    let (old, expires_at_ms) = value_and_expiry(field(call)?);
     let overflow = "ERR increment would produce NaN or Infinity";
     let error = if old.is_some_and(is_infinite) { overflow } else { "ERR hash value is not a float" };
     let sum =
         old.map_or(Some(Decimal::ZERO), Decimal::parse).ok_or(error)?.plus(increment).ok_or(overflow)?.to_string();
-    set_field(call, sum.as_bytes(), Edit::Set)?;
+    set_field(call, sum.as_bytes(), expires_at_ms, Edit::Set)?;
     call.reply.bulk(sum.as_bytes())
 }
 
 fn hget(call: &mut Call<'_>) -> Result<(), Stop> {
-    call.reply.bulk_or_null(call.key.collection(Hash)?.get(call.args[2])?.map(|element| element.value))
+    call.reply.bulk_or_null(live(call.key.collection(Hash)?.get(call.args[2])?, call.scope.now_ms).map(Field::value))
 }
 
 fn hmget(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -146,7 +170,7 @@ fn hmget(call: &mut Call<'_>) -> Result<(), Stop> {
     let (hash, start) = (call.key.collection(Hash)?.lookup(labels.iter().copied())?, call.reply.out.len());
     call.reply.array(labels.len())?;
     for label in labels {
-        call.reply.bulk_or_null(hash.get(label)?.map(|element| element.value))?;
+        call.reply.bulk_or_null(live(hash.get(label)?, call.scope.now_ms).map(Field::value))?;
         // A field may be named many times.
         elements::check_reply_bytes(call.reply.out.len() - start)?;
     }
@@ -154,15 +178,18 @@ fn hmget(call: &mut Call<'_>) -> Result<(), Stop> {
 }
 
 fn hgetall(call: &mut Call<'_>) -> Result<(), Stop> {
-    let length = call.key.collection(Hash)?.len();
-    writer::map_header(call.reply.out, call.reply.protocol, length);
-    let write = |reply: &mut ReplyWriter<'_>, field: Element<'_>| reply.bulk(field.label).and(reply.bulk(field.value));
+    let hash = call.key.collection(Hash)?;
+    let length = hash.len();
+    writer::map_header(call.reply.out, call.reply.protocol, hash.live_len(call.scope.now_ms)?);
+    let write =
+        |reply: &mut ReplyWriter<'_>, field: Element<'_>| reply.bulk(field.label).and(write_value(reply, field));
     elements::write_range(call, Hash, (0..length, End::Front), write)
 }
 
 fn write_all(call: &mut Call<'_>, write: WriteElement) -> Result<(), Stop> {
-    let length = call.key.collection(Hash)?.len();
-    call.reply.array(length)?;
+    let hash = call.key.collection(Hash)?;
+    let length = hash.len();
+    call.reply.array(hash.live_len(call.scope.now_ms)?)?;
     elements::write_range(call, Hash, (0..length, End::Front), write)
 }
 
@@ -175,7 +202,7 @@ fn hvals(call: &mut Call<'_>) -> Result<(), Stop> {
 }
 
 fn hlen(call: &mut Call<'_>) -> Result<(), Stop> {
-    call.reply.integer(call.key.collection(Hash)?.len())
+    call.reply.integer(call.key.collection(Hash)?.live_len(call.scope.now_ms)?)
 }
 
 fn hexists(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -184,7 +211,7 @@ fn hexists(call: &mut Call<'_>) -> Result<(), Stop> {
 }
 
 fn hstrlen(call: &mut Call<'_>) -> Result<(), Stop> {
-    let length = field(call)?.map_or(0, <[u8]>::len);
+    let length = field(call)?.map_or(0, |field| field.value().len());
     call.reply.integer(length)
 }
 

@@ -1,6 +1,7 @@
 //! SORT and SORT_RO. A pattern that names other keys needs a transaction. ALPHA compares bytes whatever the locale.
 
 use annulus_object::value::CollectionType::{self, Hash, List, Set, SortedSet};
+use annulus_object::value::field_expiry::Field;
 use annulus_object::value::{Element, ElementRange, pack};
 
 use crate::commands::Args;
@@ -8,6 +9,7 @@ use crate::commands::acl::cache::{ScriptCaller, UserCache};
 use crate::commands::call::{Call, NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
 use crate::commands::data::parse_integer;
 use crate::commands::elements::is;
+use crate::commands::hash::expiring::live;
 use crate::commands::several_keys::KeyLayout::{Fixed, StoreOption};
 use crate::commands::several_keys::KeyUsage::Combine;
 use crate::commands::several_keys::inputs::{self, Input};
@@ -211,7 +213,9 @@ fn value_of(call: &mut MultiCall<'_, '_>, pattern: &[u8], label: &[u8]) -> Resul
     let value = call.on_key(&key, |call| {
         let value = match arrow {
             None => call.key.string()?,
-            Some(arrow) => call.key.collection(Hash)?.get(&rest[arrow + 2..])?.map(|field| field.value),
+            Some(arrow) => {
+                live(call.key.collection(Hash)?.get(&rest[arrow + 2..])?, call.scope.now_ms).map(Field::value)
+            }
         };
         Ok(value.map(<[u8]>::to_vec))
     });

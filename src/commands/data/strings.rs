@@ -126,7 +126,7 @@ fn set_with_options(call: &mut Call<'_>) -> Result<(), Stop> {
 fn new_expiry(call: &mut Call<'_>, option: Expiry) -> Result<Option<u64>, Stop> {
     Ok(match option {
         Expiry::Given { argument, unit, from } => Some(expiry_argument(call, argument, unit, from)?),
-        Expiry::Keep => call.key.describe()?.map(|old| old.expires_at_ms),
+        Expiry::Keep => call.key.key_expiry()?,
         Expiry::Unsaid | Expiry::Persist => None,
     })
 }

@@ -164,6 +164,13 @@ impl<'a> Collection<'a> {
 }
 
 impl CollectionMut<'_> {
+    /// Whether it is a hash that had field expiries before the edits.
+    #[inline]
+    #[must_use]
+    pub fn has_expiry_summary(&self) -> bool {
+        self.packed[FLAGS_AT] & FIELD_EXPIRIES != 0
+    }
+
     /// Updates the summary after edits, given the key's own expiry.
     pub fn summarize_expiries(&mut self, key_expiry_ms: u64) -> Option<ExpirySummary> {
         let (mut earliest_ms, mut latest_ms) = (u64::MAX, 0);

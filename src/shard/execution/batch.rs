@@ -15,6 +15,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Commit, Disk, ReadPlan};
+use annulus_object::value::field_expiry::ExpirySummary;
 use annulus_object::value::{TypedValue, tree};
 use annulus_object::{Dot, Fullness};
 
@@ -29,7 +30,7 @@ use super::request::{ReplyBytes, Request};
 use super::standalone::EngineKey;
 use super::task::{Job, Task};
 use super::task_queues::TaskQueues;
-use super::trees::{TreeSource, Trees, UnfinishedReply, paging};
+use super::trees::{TreeSource, Trees, UnfinishedReply, paging, remove_expired_fields};
 use crate::commands::call::{self, NotLoaded, ReplyWriter, Scope, Stop};
 use crate::commands::detached::DetachedKey;
 use crate::commands::draft::{Change, Draft, Source};
@@ -39,6 +40,7 @@ use crate::commands::table::refusals::{OLD_FORMAT, OLD_FORMAT_OF_STREAMS};
 use crate::commands::table::{self, Command};
 use crate::limits;
 use crate::node::telemetry::logging::panics;
+use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
 /// A long command that keeps lacking pages lets other rounds in after so many runs.
@@ -350,6 +352,16 @@ impl<'a, D: Disk> Batch<'a, D> {
                 // A root that cannot be opened stays as it is.
                 _ => Ok(()),
             },
+            // Only a client's write replaces siblings.
+            Job::ExpireFields if self.source.object.is_some_and(|it| it.is_folded() || it.has_hidden_values()) => {
+                Ok(())
+            }
+            Job::ExpireFields => {
+                let passed_ms = core.collections.field_expiry.passed_ms(core.now.unix_ms);
+                let removed = self.edit(core.now.unix_ms, |draft| remove_expired_fields(draft, passed_ms))?;
+                core.counts.add(Metric::FieldsSwept, removed as u64);
+                Ok(())
+            }
             Job::Purge | Job::Fold(_) | Job::Fence(..) | Job::Cleanup(_) => Ok(()),
             Job::Lock(_) => unreachable!("the coordinator runs the commands"),
         }
@@ -423,6 +435,7 @@ fn refusal(
     let may_defer = mode == CommitMode::Deferred
         && (!extends || may_extend())
         && !object.is_paged()
+        && typed.and_then(|typed| ExpirySummary::of(typed.value?)).is_none()
         && of_type.is_mergeable()
         && stored.is_none_or(|stored| stored == Some(of_type));
     (mode != CommitMode::Paxos && !may_defer && !mutated(Mutation::CollectionWithoutPaxos))

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_object::keyspace::Policy;
+use annulus_object::value::field_expiry::{ExpirySummary, key_expiry_ms};
 use annulus_object::value::or_map::{Changes, Edits, ExpiryEffect, OrMap, Update};
 use annulus_object::value::tree::Missing;
 use annulus_object::value::{self, Collection, Receipts};
@@ -66,7 +67,11 @@ impl Folded {
             true => map.encode(),
             false => Collection::empty(map.of_type()).packed().to_vec(),
         };
-        let expires_at_ms = if value::is_hidden(&value) { kept_until_ms(now_ms) } else { map.expires_at_ms() };
+        let expires_at_ms = match ExpirySummary::of(&value) {
+            Some(summary) => summary.record_expiry_ms(),
+            None if value::is_hidden(&value) => kept_until_ms(now_ms),
+            None => map.expires_at_ms(),
+        };
         Receipts::of_stored(stored, object.highest()).append_to(&mut value);
         let dot = object.latest().expect("the object has a deferred write");
         // A fold changes the value, so no delete that has not seen the deferred writes may drop it as a copy (rule S17).
@@ -94,14 +99,16 @@ pub(super) fn fold_into_tree(object: &ReadObject<'_>, draft: &mut Draft<'_>) -> 
     Missing::gather(labels.iter().map(|label| tree.get(label).map(|found| old.extend(found))))?;
     let old = value::pack(tree.of_type(), old.into_iter());
     let old = value::collection_of(&old).expect("it was just packed");
+    let root = SiblingRef { expires_at_ms: key_expiry_ms(root.value.unwrap_or_default(), root.expires_at_ms), ..root };
     let expires_at_ms = map.fold_beside_tree(&root, old, object.deferred(), object.now_ms);
     let folded = map.encode();
     let new = value::collection_of(&folded).expect("it was just packed");
     let kept: BTreeSet<&[u8]> = new.iter().map(|element| element.label).collect();
     new.iter().try_for_each(|element| tree.put(element).map(drop))?;
     labels.difference(&kept).try_for_each(|label| tree.remove(label).map(drop))?;
+    tree.summarize_expiries(expires_at_ms)?;
     draft.close_empty_tree();
-    draft.set_expiry(expires_at_ms);
+    draft.set_key_expiry(expires_at_ms)?;
     Ok(Some(folded))
 }
 

@@ -7,6 +7,7 @@ use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::Disk;
+use annulus_object::value::field_expiry::key_expiry_ms;
 use annulus_object::value::or_map::{self, Edits, OrMap, Update};
 use annulus_object::value::{self, Collection};
 
@@ -111,7 +112,8 @@ impl<D: Disk> Execution<D> {
         });
         round.write_id = Some(id);
         let default_expiry_ms = round.target().policy.default_expiry_ms(core.now.unix_ms);
-        map.commit(&Update::new(new, edits, id.tag, now_ms).expiring(*expires_at_ms, default_expiry_ms), id.proposer);
+        let expires_at_ms = key_expiry_ms(stored, *expires_at_ms);
+        map.commit(&Update::new(new, edits, id.tag, now_ms).expiring(expires_at_ms, default_expiry_ms), id.proposer);
         let is_needless = map.is_empty() && !map.has_marks();
         let mut encoded = if is_needless { Collection::empty(of_type).packed().to_vec() } else { map.encode() };
         value::set_only_removes(&mut encoded, value::only_removes(stored));

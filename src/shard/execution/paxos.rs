@@ -161,8 +161,15 @@ impl Round {
 /// Whether a task only removes, so that a full disk takes its write.
 fn only_removes(task: &Task) -> bool {
     let removes = |command: &Parked| unit::only_removes_elements(command.row, &command.arguments());
-    matches!(task.job, Job::Run(Access::Delete) | Job::Checkpoint | Job::Fence(..) | Job::Lock(_) | Job::Cleanup(_))
-        || task.is_on_collection && task.command().is_some_and(removes)
+    matches!(
+        task.job,
+        Job::Run(Access::Delete)
+            | Job::Checkpoint
+            | Job::ExpireFields
+            | Job::Fence(..)
+            | Job::Lock(_)
+            | Job::Cleanup(_)
+    ) || task.is_on_collection && task.command().is_some_and(removes)
 }
 
 /// Whether a command replies with the value that it replaces.

@@ -32,6 +32,8 @@ pub(super) enum Job {
     Fold(Clock),
     /// Write the key's root with a shorter redo log, or start the checkpoint for that.
     Checkpoint,
+    /// Remove some expired fields of a large hash.
+    ExpireFields,
     /// Commit the key's state, if that lacks the tree of this anchor.
     Fence(AnchorId, TreeId),
     /// Lend the key to a batch of transactions.
@@ -95,13 +97,15 @@ pub(super) struct Task {
 impl Task {
     #[inline]
     pub(super) fn new(origin: Origin, job: Job) -> Self {
-        let needs_own_round =
-            matches!(job, Job::Fold(_) | Job::Checkpoint | Job::Fence(..) | Job::Lock(_) | Job::Cleanup(_));
+        let needs_own_round = matches!(
+            job,
+            Job::Fold(_) | Job::Checkpoint | Job::ExpireFields | Job::Fence(..) | Job::Lock(_) | Job::Cleanup(_)
+        );
         Self {
             origin,
             job,
             least_mode: if needs_own_round { CommitMode::Paxos } else { CommitMode::Quorum },
-            is_local: matches!(job, Job::Checkpoint | Job::Lock(_)),
+            is_local: matches!(job, Job::Checkpoint | Job::ExpireFields | Job::Lock(_)),
             is_solo: needs_own_round,
             is_on_collection: false,
             is_long: false,

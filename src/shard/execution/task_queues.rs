@@ -10,7 +10,7 @@
 //!
 //! Invariant: a key has one batch at a time.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use annulus_cluster::paxos::Contention;
 use annulus_object::KeyMap;
@@ -117,6 +117,8 @@ pub(super) struct TaskQueues {
     pub(super) bytes: usize,
     /// Purges that have not ended.
     pub(super) purges: usize,
+    /// The keys that have a task with [`Job::ExpireFields`].
+    pub(super) expiring: BTreeSet<u128>,
 }
 
 impl TaskQueues {
@@ -144,6 +146,9 @@ impl TaskQueues {
         let hash = task.target().key.hash;
         self.bytes += task.command().map_or(0, Parked::bytes);
         self.purges += usize::from(matches!(task.job, Job::Purge | Job::Fold(_)));
+        if let Job::ExpireFields = task.job {
+            self.expiring.insert(hash);
+        }
         let queue = self.keys.entry(hash).or_insert_with(|| {
             self.due.push_back(hash);
             TaskQueue { waiting: VecDeque::with_capacity(1), ..TaskQueue::default() }
@@ -171,6 +176,9 @@ impl TaskQueues {
     pub(super) fn end_task<'t>(&mut self, task: &'t Task) -> Option<&'t Parked> {
         self.bytes -= task.command().map_or(0, Parked::bytes);
         self.purges -= usize::from(matches!(task.job, Job::Purge | Job::Fold(_)));
+        if let Job::ExpireFields = task.job {
+            self.expiring.remove(&task.target().key.hash);
+        }
         task.command()
     }
 

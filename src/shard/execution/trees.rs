@@ -24,6 +24,7 @@
 mod anchor_lists;
 mod cache;
 mod checkpoint;
+mod expired_fields;
 mod fetch;
 mod long_replies;
 mod prefetch;
@@ -46,6 +47,7 @@ use crate::shard::core::Core;
 use cache::TreeCache;
 use checkpoint::Checkpoints;
 pub(super) use checkpoint::PendingCheckpoint;
+pub(super) use expired_fields::remove_expired_fields;
 use fetch::Fetch;
 use long_replies::LongReplies;
 pub(super) use long_replies::UnfinishedReply;
@@ -176,6 +178,7 @@ impl<D: Disk> Execution<D> {
         core.collections.random = core.collections.random.wrapping_add(core.now.unix_ms);
         self.tick_checkpoints(core);
         self.tick_sweeper(core);
+        self.revisit_hashes(core);
         core.counts.set(Metric::OpenTreeBytes, self.trees.memory_bytes() as u64);
         core.counts.set(Metric::PageRecords, self.engine().hidden_records());
         core.counts.set(Metric::Trees, self.engine().anchor_count() as u64);

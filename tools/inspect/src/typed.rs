@@ -5,10 +5,11 @@
 use std::io::{self, Write};
 
 use annulus_engine::RecordRef;
+use annulus_object::value::field_expiry::{ExpirySummary, Field};
 use annulus_object::value::or_map::Changes;
 use annulus_object::value::stream::Record;
 use annulus_object::value::tree::{Anchor, Tree, TreeVersion, describe_page};
-use annulus_object::value::{self, Collection, CollectionType, Element, TypedValue};
+use annulus_object::value::{self, Collection, CollectionType, Element, Elements, TypedValue};
 use serde_json::{Value, json};
 
 use crate::finding::{Findings, Site};
@@ -60,7 +61,9 @@ fn is_well_formed(collection: Collection<'_>) -> bool {
     bytes <= collection.packed().len()
         && !collection.iter().any(lacks_score)
         && (!collection.is_stream() || has_stream_records(collection))
-        && value::pack(of_type, collection.iter())[PREFIX_BYTES..] == collection.packed()[PREFIX_BYTES..]
+        && Elements::Packed(collection)
+            .to_packed()
+            .is_ok_and(|again| again[PREFIX_BYTES..] == collection.packed()[PREFIX_BYTES..])
 }
 
 fn has_stream_records(stream: Collection<'_>) -> bool {
@@ -90,6 +93,10 @@ pub(crate) fn raw(stored: &[u8]) -> &[u8] {
 
 /// Prints a value, cut off after about `bytes_max` of its bytes.
 pub(crate) fn write(stored: &[u8], bytes_max: usize, out: &mut dyn Write) -> io::Result<()> {
+    if let Some(summary) = ExpirySummary::of(stored) {
+        let key = Some(summary.key_expiry_ms()).filter(|at_ms| *at_ms != 0).map_or("never".to_owned(), text::time);
+        writeln!(out, "  fields expire from {}; the key itself expires {key}", text::time(summary.earliest_ms()))?;
+    }
     match Contents::of(stored) {
         Contents::String(string) => writeln!(out, "  value {}", text::excerpt(string, bytes_max)),
         Contents::Transactional(value) => value.write(bytes_max, out),
@@ -135,7 +142,14 @@ fn write_elements(collection: Collection<'_>, bytes_max: usize, out: &mut dyn Wr
                 writeln!(out, "    {}", record.describe(|string| text::excerpt(string, bytes_max).into_owned()))?;
             }
             CollectionType::List | CollectionType::Set => writeln!(out, "    {label}")?,
-            CollectionType::Hash => writeln!(out, "    {label} = {}", text::excerpt(element.value, bytes_max))?,
+            CollectionType::Hash => {
+                let field = Field::of(element.value);
+                let value = text::excerpt(field.value(), bytes_max);
+                match field.expires_at_ms() {
+                    0 => writeln!(out, "    {label} = {value}")?,
+                    at_ms => writeln!(out, "    {label} = {value}, expires {}", text::time(at_ms))?,
+                }
+            }
             CollectionType::SortedSet => writeln!(out, "    {label} score {}", element.score())?,
         }
         bytes_left = bytes_left.saturating_sub((element.label.len() + element.value.len()).max(1));
@@ -173,13 +187,23 @@ pub(crate) fn add_json(stored: &[u8], version: &mut Value) {
     if let Some(typed) = typed {
         version["value_typed"] = typed;
     }
+    if let Some(summary) = ExpirySummary::of(stored) {
+        let expiries = json!({ "earliest_field_ms": summary.earliest_ms(), "key_ms": summary.key_expiry_ms() });
+        version["value_typed"]["with_expiries"] = expiries;
+    }
 }
 
 fn collection_json(collection: Collection<'_>) -> Value {
     let element_json = |element: Element<'_>| match collection.of_type() {
         _ if collection.is_stream() => json!(Record::decode(element).map(|record| record.describe(text::escape))),
         CollectionType::List | CollectionType::Set => json!(text::escape(element.label)),
-        CollectionType::Hash => json!([text::escape(element.label), text::escape(element.value)]),
+        CollectionType::Hash => {
+            let field = Field::of(element.value);
+            match field.expires_at_ms() {
+                0 => json!([text::escape(element.label), text::escape(field.value())]),
+                at_ms => json!([text::escape(element.label), text::escape(field.value()), at_ms]),
+            }
+        }
         // JSON has no number for an infinite score.
         CollectionType::SortedSet => json!([text::escape(element.label), element.score().to_string()]),
     };

@@ -2,6 +2,7 @@
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::placement::route::Routes;
+use annulus_object::value::field_expiry::Field;
 use annulus_object::value::{self, CollectionType, TypedValue};
 use annulus_object::{Actor, Clock, Database, ObjectView, SiblingRef};
 use serde::{Deserialize, Serialize};
@@ -97,7 +98,13 @@ fn value_text(value: TypedValue<'_>) -> Option<String> {
         }
         text += &printable(element.label);
         match collection.of_type() {
-            CollectionType::Hash => text += &format!(": {}", printable(element.value)),
+            CollectionType::Hash => {
+                let field = Field::of(element.value);
+                text += &format!(": {}", printable(field.value()));
+                if field.expires_at_ms() != 0 {
+                    text += &format!(" (expires at {})", field.expires_at_ms());
+                }
+            }
             CollectionType::SortedSet => text += &format!(": {}", element.score()),
             CollectionType::List | CollectionType::Set => {}
         }

@@ -66,7 +66,8 @@ fn copy_value(call: &mut MultiCall<'_, '_>, database: Database, to: &[u8], repla
     }
     let may_write = !call.exists(database, to)? || replaces;
     let found = call.on_key(from, |source| {
-        Ok(source.key.value()?.map(|value| (TypedValue::of(value.bytes).collection_type(), value.expires_at_ms)))
+        let of_type = source.key.bytes()?.map(|stored| TypedValue::of(stored).collection_type());
+        Ok(of_type.zip(source.key.key_expiry()?))
     })?;
     let Some((of_type, expires_at_ms)) = found.filter(|_| may_write) else { return Ok(false) };
     let mut value = match of_type {
@@ -92,7 +93,7 @@ fn copy_value(call: &mut MultiCall<'_, '_>, database: Database, to: &[u8], repla
             Some(_) => destination.store_within(std::mem::take(&mut value), usize::MAX)?,
         }
         if expires_at_ms != 0 {
-            destination.key.set_expiry(expires_at_ms);
+            destination.key.set_key_expiry(expires_at_ms)?;
         }
         Ok(true)
     })

@@ -152,7 +152,7 @@ fn value(name: &str, token: Option<&str>) -> Argument {
         "pattern" => "pattern",
         "count" | "cursor" | "end" | "first" | "index" | "last" | "milliseconds" | "protover" | "seconds" | "slot"
         | "start" => "integer",
-        "client-id" => "integer",
+        "client-id" | "numfields" => "integer",
         name if name.starts_with("unix-time") => "unix-time",
         _ => "string",
     };

@@ -238,6 +238,7 @@ metrics! {
     Counter Checkpoints "checkpoints" "Checkpoints of large collections that have succeeded";
     Counter CheckpointsFailed "checkpoints_failed" "Checkpoints that have failed; a later write repeats them";
     Counter TreesFreed "large_collections_freed" "Deleted or expired large collections of which nothing is left";
+    Counter FieldsSwept "hash_fields_swept" "Expired fields of large hashes that were removed in the background";
     Counter TransactionFallbacks "transaction_fallbacks" "Transactions that ran key by key: without a majority, beyond a limit, or beside an older member";
     Counter LongCommands "long_commands" "Runs of scripts and large commands on a separate thread";
     Counter TransactionCommits "transaction_commits" "Transactions that have taken effect";

@@ -1,5 +1,7 @@
 //! Trees against a flat model, on three replicas that miss checkpoints, with writes that fail.
 
+mod field_expiry;
+
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use annulus_engine::{Commit, Disk};
 use annulus_net::resp::Protocol;
+use annulus_object::value::field_expiry::Field;
 
 use crate::commands::call::ReplyWriter;
 use crate::commands::elements::End;
@@ -57,14 +58,16 @@ impl UnfinishedReply {
     }
 
     fn step(&mut self) {
-        let LongReply { reply, ranks, from, write } = &mut self.rest;
+        let LongReply { reply, ranks, from, write, expired_at_ms } = &mut self.rest;
         let count = self.open.paging.reply_step().min(ranks.len());
         let step = if *from == End::Front { ranks.start..ranks.start + count } else { ranks.end - count..ranks.end };
         *ranks = if *from == End::Front { step.end..ranks.end } else { ranks.start..step.start };
         let mut elements = self.open.tree.range(step).expect("the command has found all pages loaded");
         let (before, reply) = (reply.len(), &mut ReplyWriter { out: reply, protocol: self.protocol });
         while let Some(element) = if *from == End::Front { elements.next() } else { elements.next_back() } {
-            write(reply, element).expect("writing a reply never fails");
+            if expired_at_ms.is_none_or(|now_ms| Field::of(element.value).is_live(now_ms)) {
+                write(reply, element).expect("writing a reply never fails");
+            }
         }
         // Growing a long reply copies it in one step, so it gets room for the rest early.
         let step_bytes = reply.out.len() - before;

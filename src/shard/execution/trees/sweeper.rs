@@ -12,14 +12,17 @@
 //!
 //! A standalone node needs neither. It waits until the owner's state is durable.
 //!
+//! A visit also finds the expired fields of a live hash: see `expired_fields`.
+//!
 //! Invariant: the sweeper keeps its progress in memory only, and after a restart begins again.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::record::RecordRef;
 use annulus_engine::{AnchorId, Disk, Key, ScanEntry};
 use annulus_object::value::TypedValue;
+use annulus_object::value::field_expiry::ExpirySummary;
 use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::value::tree::{Anchor, FIRST_PAGE, InternalName, RootId, TreeId};
 use annulus_object::{Clock, ObjectView, SiblingRef};
@@ -74,6 +77,8 @@ struct Sweep {
     owner: OwnedKey,
     /// The owner's clock when it was last seen with the tree.
     seen: Option<Clock>,
+    /// The earliest expiry of a field at that time.
+    earliest_field_ms: Option<u64>,
     fences: u8,
     /// When the last fence was counted.
     fenced_us: u64,
@@ -88,6 +93,12 @@ struct Sweep {
     cycle: u64,
 }
 
+impl Sweep {
+    fn has_expired_fields(&self, core: &Core) -> bool {
+        self.earliest_field_ms.is_some_and(|at_ms| at_ms <= core.collections.field_expiry.passed_ms(core.now.unix_ms))
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Sweeper {
     sweeps: BTreeMap<AnchorId, Sweep>,
@@ -98,6 +109,8 @@ pub(super) struct Sweeper {
     busy: usize,
     /// Passes that go on in the next event-loop iteration.
     due: VecDeque<AnchorId>,
+    /// The hashes that have had a batch for their expired fields, and may need a further one.
+    revisits: BTreeSet<AnchorId>,
 }
 
 impl Sweeper {
@@ -142,8 +155,9 @@ impl<D: Disk> Execution<D> {
     /// Visits the next anchors.
     pub(super) fn tick_sweeper(&mut self, core: &Core) {
         for _ in 0..VISITS_PER_TICK {
+            let is_busy = self.is_sweeper_busy();
             let sweeper = &mut self.trees.sweeper;
-            if sweeper.busy >= BUSY_MAX || sweeper.cursor.is_none() && core.now_us() < sweeper.began_us + CYCLE_US {
+            if is_busy || sweeper.cursor.is_none() && core.now_us() < sweeper.began_us + CYCLE_US {
                 return;
             }
             if sweeper.cursor.is_none() {
@@ -152,6 +166,25 @@ impl<D: Disk> Execution<D> {
             }
             sweeper.cursor = self.store.engine().next_anchor(sweeper.cursor);
             if let Some(id) = sweeper.cursor.filter(|id| is_first_replica(core, id.partition)) {
+                self.visit(core, id);
+            }
+        }
+    }
+
+    fn is_sweeper_busy(&self) -> bool {
+        self.trees.sweeper.busy + self.tasks.expiring.len() >= BUSY_MAX
+    }
+
+    /// Goes on with the hashes whose batch has ended. One that has not changed waits for the next cycle.
+    pub(super) fn revisit_hashes(&mut self, core: &Core) {
+        for id in std::mem::take(&mut self.trees.sweeper.revisits) {
+            let Some(sweep) = self.trees.sweeper.sweeps.get(&id) else { continue };
+            let found = || self.store.engine().describe(&sweep.owner.borrow(), core.now.unix_ms);
+            if self.tasks.expiring.contains(&sweep.owner.hash) {
+                self.trees.sweeper.revisits.insert(id);
+            } else if !self.is_sweeper_busy()
+                && found().is_some_and(|it| !it.needs_record && Some(it.clock) != sweep.seen)
+            {
                 self.visit(core, id);
             }
         }
@@ -168,7 +201,7 @@ impl<D: Disk> Execution<D> {
         if sweep.fences < FENCES {
             let found = engine.describe(&owner.borrow(), core.now.unix_ms);
             let clock = found.filter(|found| !found.needs_record).map(|found| found.clock);
-            if clock.is_none() || std::mem::replace(&mut sweep.seen, clock) != clock {
+            if clock.is_none() || std::mem::replace(&mut sweep.seen, clock) != clock || sweep.has_expired_fields(core) {
                 sweeper.enter(id, Phase::ReadOwner);
                 self.trees.records.read(&owner.borrow(), Readers::One, requester);
             }
@@ -222,6 +255,7 @@ impl<D: Disk> Execution<D> {
             tree,
             owner: OwnedKey::of(&owner),
             seen: None,
+            earliest_field_ms: None,
             fences: 0,
             fenced_us: 0,
             swept_us: None,
@@ -258,7 +292,14 @@ impl<D: Disk> Execution<D> {
             || (!object.is_empty()).then(|| ObjectView::checked_before(object).siblings()).into_iter().flatten();
         let is_hidden = || siblings().any(|sibling| sibling.is_live(now_ms) && is_root_of(sweep.tree, &sibling));
         if shown.is_some_and(|shown| is_root_of(sweep.tree, &shown)) || core.cluster.is_alone && is_hidden() {
-            return sweep.fences = 0;
+            sweep.fences = 0;
+            sweep.earliest_field_ms = shown.and_then(|it| ExpirySummary::of(it.value?)).map(ExpirySummary::earliest_ms);
+            if sweep.has_expired_fields(core) && !self.tasks.expiring.contains(&sweep.owner.hash) {
+                let owner = sweep.owner.clone();
+                sweeper.revisits.insert(id);
+                self.propose_job(core, owner.borrow(), Job::ExpireFields);
+            }
+            return;
         }
         sweep.seen = None;
         let (owner, tree) = (sweep.owner.clone(), sweep.tree);

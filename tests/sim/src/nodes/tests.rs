@@ -7,6 +7,7 @@ mod cart_totals;
 mod carts;
 mod checkpoints;
 mod connections;
+mod field_expiry;
 mod first_join;
 mod founding;
 mod full_nodes;

@@ -134,6 +134,16 @@ fn verify_reports_a_typed_value_that_does_not_parse() {
 }
 
 #[test]
+fn field_expiries_are_verified_and_shown() {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/field-expiry-1.tar.gz");
+    let unpacked = TempDir::new().unwrap();
+    assert!(Command::new("tar").arg("-xzf").arg(archive).current_dir(&unpacked).status().unwrap().success());
+    let fixture = unpacked.path().join("field-expiry-1");
+    inspect(&["verify", text(&fixture)]).expect(0).expect_text(&["large collections checked: 1"]);
+    inspect(&["dump", text(&fixture)]).expect_text(&["\"1\" = \"v\", expires 2100-", "the key itself expires 2128-"]);
+}
+
+#[test]
 fn verify_checks_that_a_tree_has_its_pages() {
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/trees-1.tar.gz");
     let unpacked = TempDir::new().unwrap();
