@@ -14,7 +14,7 @@
 //! run" would miss late repairs, and deletes whose tombstones are purged.
 //!
 //! ```text
-//! runs/RUN                   manifest: each partition's layers, the keyspaces and the users
+//! runs/RUN                   manifest: each partition's layers, the keyspaces, the users and the function libraries
 //! checkpoints/RUN            the manifest of an unfinished run
 //! data/PARTITION/RUN.index   layer: the entries that the run has changed or removed
 //! data/PARTITION/RUN.N       their contents

@@ -148,6 +148,12 @@ pub const SHARED_CLAIM_RUNS: Duration = Duration::from_millis(1);
 pub const SCRIPTS_MAX: usize = 10_000;
 /// Total bytes of cached scripts.
 pub const SCRIPTS_BYTES_MAX: usize = 64 << 20;
+/// Function libraries in a cluster.
+pub(crate) const LIBRARIES_MAX: usize = 1000;
+/// Total bytes of function libraries.
+pub(crate) const LIBRARIES_BYTES_MAX: usize = 8 << 20;
+/// Functions in all libraries.
+pub(crate) const FUNCTIONS_MAX: usize = 10_000;
 /// How long a core spins for completions before it sleeps.
 pub const SPIN: Duration = Duration::from_micros(10);
 /// Maximum spin credit. A spin that finds work adds credit, one that finds none costs credit.

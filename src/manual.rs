@@ -81,6 +81,8 @@ pub static PAGES: &[Page] = pages! {
         "order, pipeline, pipelining, strict, overtake";
     "transactions" "What do MULTI, WATCH and Lua scripts guarantee?"
         "lua, script, atomic";
+    "functions" "How do I store Lua code in the cluster?"
+        "stored procedure, function library";
     "messages" "Which subscribers get a published message?"
         "pubsub, subscriber, channel, burst, backpressure, flow control";
     "databases" "What do SELECT, FLUSHDB, KEYS and SCAN cover?"

@@ -460,6 +460,12 @@ impl<D: Disk> Shard<D> {
     pub fn on_operated(&mut self, token: u64, result: Result<Fulfilled, NotDone>) {
         // The client's next command must see its change of users.
         self.follow_users();
+        if token == routing::functions::LibraryReads::TOKEN {
+            for waiter in self.routing.library_reads.end(&mut self.core, result.is_err()) {
+                self.clients.on_libraries_read(&mut self.core, waiter, matches!(result, Ok(Fulfilled::Made)));
+            }
+            return;
+        }
         let (to, protocol) = self.routing.end_operation(token);
         let (core, _, mut way) = self.layers();
         way.answer(core, to, |core, out| {

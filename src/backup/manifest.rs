@@ -139,6 +139,9 @@ pub(crate) struct ClusterFacts {
     /// The ids of its nodes.
     #[serde(default)]
     pub(crate) members: Vec<u64>,
+    /// The payload of FUNCTION DUMP; empty without libraries.
+    #[serde(default, with = "base64_text", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) libraries: Vec<u8>,
 }
 
 impl ClusterFacts {

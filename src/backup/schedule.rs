@@ -112,12 +112,14 @@ pub(crate) fn facts_of(node: &Node) -> ClusterFacts {
     let (view, users) = (node.view.get(), node.users.table());
     let deleted =
         users.deleted().filter(|_| node.config.security.tls.as_ref().is_some_and(|tls| tls.certificate_logs_in));
+    let functions = &node.users.get().functions;
     ClusterFacts {
         id: cluster_id(node),
         keyspaces: view.routes.keyspaces().entries().map(keyspace).collect(),
         users: acl::users_file(&users),
         deleted_users: deleted.filter_map(|name| String::from_utf8(name.to_vec()).ok()).collect(),
         members: view.members.iter().map(|member| member.node.raw()).collect(),
+        libraries: if functions.libraries.is_empty() { Vec::new() } else { functions.dump() },
     }
 }
 

@@ -7,7 +7,6 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::users::USERS_SINCE_VERSION;
 use annulus_net::handshake::{self, Gate, Keys};
 
 use super::BootError;
@@ -16,6 +15,7 @@ use crate::config::Config;
 use crate::config::security::PeerEncryption;
 use crate::env::driver::now;
 use crate::node::files::secrets::ClusterSecrets;
+use crate::node::files::users_file;
 use crate::node::view::announced::announced;
 use crate::node::{Node, Phase};
 use crate::node_meta::NodeMeta;
@@ -114,9 +114,9 @@ impl Links {
             Phase::Draining => Gate::Draining,
         };
         let of_node = Arc::clone(node);
-        let oldest_version = move || match of_node.users.get().stored.table.is_empty() {
-            true => of_node.view.get().oldest_version,
-            false => of_node.view.get().oldest_version.max(USERS_SINCE_VERSION),
+        let oldest_version = move || match &of_node.users.get().stored.table {
+            table if table.is_empty() => of_node.view.get().oldest_version,
+            table => of_node.view.get().oldest_version.max(users_file::version_needed(table) as u16),
         };
         let of_node = Arc::clone(node);
         let context = HandshakeContext {

@@ -7,6 +7,7 @@ mod connection;
 mod export;
 mod files;
 mod import;
+mod libraries;
 mod live;
 mod loader;
 mod progress;
@@ -119,6 +120,11 @@ impl CommonFlags {
 
     fn selects(&self, key: &[u8]) -> bool {
         self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern.as_bytes(), key))
+    }
+
+    /// Function libraries count as the empty key of database 0.
+    fn selects_libraries(&self) -> bool {
+        self.selects(b"") && self.target_of(0).is_some()
     }
 
     /// The number of keys in one pipeline. At a low rate, a full one would be a burst.

@@ -8,6 +8,7 @@ pub mod dynamo;
 pub(crate) mod elements;
 pub mod expiry;
 pub(super) mod float;
+pub(crate) mod functions;
 pub(super) mod geo;
 pub(crate) mod hash;
 pub(crate) mod hyperloglog;

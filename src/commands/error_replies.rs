@@ -159,7 +159,7 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
     ErrorReply { begins: "BUSYKEY", why: "RESTORE has found its key", remedy: "add REPLACE, or use another key" },
     ErrorReply {
         begins: "NOTBUSY",
-        why: "SCRIPT KILL found no script to end",
+        why: "SCRIPT KILL or FUNCTION KILL found nothing to end on this node",
         remedy: "nothing: a script that runs too long ends by itself",
     },
     ErrorReply {

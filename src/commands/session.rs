@@ -238,6 +238,7 @@ fn reply(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
         | Command::SlowLog
         | Command::PubSub
         | Command::Script
+        | Command::Function
         | Command::DynAdmin
         | Command::Cluster => {
             container_alone(context.out, args);

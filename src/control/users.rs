@@ -1,13 +1,16 @@
 //! Drives the replication of users ([`annulus_cluster::control_plane::users`]): this node's changes one after the other,
-//! the members' messages, and the file.
+//! the members' messages, and the file. Function libraries are in the same table.
 //!
 //! Invariant: the users are stored before a core, a member or a client learns of them.
 
 use std::collections::VecDeque;
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Role;
-use annulus_cluster::control_plane::users::{ChangeProgress, USERS_SINCE_VERSION, UserMembers, UserReplication};
+use annulus_cluster::control_plane::users::{
+    ChangeProgress, Namespace, USERS_SINCE_VERSION, UserMembers, UserReplication,
+};
 
 use super::operations::Asker;
 use super::{Control, Host};
@@ -15,10 +18,18 @@ use crate::commands::acl::change;
 use crate::node::Node;
 use crate::node::files::users_file::{self, StoredUsers};
 use crate::node::shared::admin_request::Fulfilled;
-use crate::node::shared::users::UserChange;
+use crate::node::shared::users::{UserAction, UserChange};
 
-const NO_QUORUM: &str = "NOQUORUM a change of users needs a majority of the members: nothing was changed";
-const IN_DOUBT: &str = "INDOUBT fewer than a majority of the members have confirmed the change of users: send it again";
+/// The reply to a change that has found no majority.
+fn failure(request: &UserChange, is_written: bool) -> Fulfilled {
+    let subject = request.subject();
+    change::error(&match is_written {
+        true => format!(
+            "INDOUBT fewer than a majority of the members have confirmed the change of {subject}: send it again"
+        ),
+        false => format!("NOQUORUM a change of {subject} needs a majority of the members: nothing was changed"),
+    })
+}
 
 /// The users, and the clients that wait for changes.
 #[derive(Debug)]
@@ -63,6 +74,7 @@ impl Users {
 impl<H: Host> Control<H> {
     fn user_members(&self) -> UserMembers {
         let mut members = UserMembers::default();
+        let needed = users_file::version_needed(self.users.replication.table());
         for (node, entry) in self.control.map().iter() {
             members.voters.extend((entry.role() == Role::Active && !self.awaits_map).then_some(node));
             if node != self.own {
@@ -70,7 +82,7 @@ impl<H: Host> Control<H> {
                 let knows_users = version >= Some(USERS_SINCE_VERSION.into());
                 members.has_older |= entry.role() == Role::Active && version.is_some() && !knows_users;
                 members.others.push(node);
-                members.reachable.extend((knows_users && self.control.is_up(node)).then_some(node));
+                members.reachable.extend((version >= Some(needed) && self.control.is_up(node)).then_some(node));
             }
         }
         members
@@ -93,7 +105,7 @@ impl<H: Host> Control<H> {
             self.users.replication.tick(self.host.now(), &members);
         }
         for (user, author) in self.users.replication.take_losers() {
-            tracing::warn!(user = %user.escape_ascii(), node = %author, "a change of a user has lost against a concurrent one");
+            tracing::warn!(user = %user.escape_ascii(), node = %author, "a change of a user or library has lost against a concurrent one");
         }
         for (to, bytes) in self.users.replication.take_messages() {
             let heard = self.control.detector().members().find(|member| member.node() == to);
@@ -103,25 +115,40 @@ impl<H: Host> Control<H> {
 
     /// Advances the first waiting change, and returns its result if it has ended.
     fn advance_user_change(&mut self, members: &UserMembers) -> Option<Fulfilled> {
-        let (now, older) = (self.now(), self.node.view.get().older_than(USERS_SINCE_VERSION.into()));
+        let now = self.now();
         let Users { replication, waiting, reply, .. } = &mut self.users;
         let (_, request) = waiting.front()?;
+        let is_read = request.action == UserAction::ReadLibraries;
+        let older = self.node.view.get().older_than(match request.namespace() {
+            Namespace::Users => USERS_SINCE_VERSION.into(),
+            _ => Feature::Functions.since_version(),
+        });
         if self.is_leaving {
             // The control plane may end before the next iteration.
-            return Some(change::error(if reply.take().is_some() { IN_DOUBT } else { NO_QUORUM }));
+            return Some(failure(request, reply.take().is_some()));
         }
         loop {
             match (replication.advance_change(now.steady_us, members), older) {
+                // Reads may be frequent, so their timeouts must not pile up.
+                (ChangeProgress::Idle, _) if is_read && !members.has_majority(self.own) => {
+                    return Some(failure(request, false));
+                }
                 (ChangeProgress::Idle, Some(node)) => {
-                    let text =
-                        format!("ERR users need all members to run this version, and node {node} is not upgraded yet");
+                    let text = format!(
+                        "ERR {} need all members to run this version, and node {node} is not upgraded yet",
+                        request.subject()
+                    );
                     return Some(change::error(&text));
                 }
                 (ChangeProgress::Idle, None) => replication.begin_change(now.steady_us),
                 (ChangeProgress::Waiting, _) => return None,
+                (ChangeProgress::Read, _) if is_read => return Some(Fulfilled::Made),
                 (ChangeProgress::Read, _) => {
                     let written = change::edits(request, replication.table()).and_then(|(edits, reply)| {
-                        replication.write(now, &edits).map(|()| reply).map_err(|limit| limit.to_string())
+                        replication
+                            .write_in(request.namespace(), now, &edits)
+                            .map(|()| reply)
+                            .map_err(|limit| limit.to_string())
                     });
                     match written {
                         Ok(result) => *reply = Some(result),
@@ -130,7 +157,7 @@ impl<H: Host> Control<H> {
                 }
                 (ChangeProgress::Stored, _) => return reply.take(),
                 (ChangeProgress::NoQuorum | ChangeProgress::InDoubt, _) => {
-                    return Some(change::error(if reply.take().is_some() { IN_DOUBT } else { NO_QUORUM }));
+                    return Some(failure(request, reply.take().is_some()));
                 }
             }
         }

@@ -792,6 +792,10 @@ mutations! {
     FieldPurgedByOwnClock = "field-purged-by-own-clock",
     /// The record of a hash outlives its last field (H3).
     EmptyHashStays = "empty-hash-stays",
+    /// A node that lacks a function refuses its call without reading the libraries of a majority.
+    FunctionRefusedLocally = "function-refused-locally",
+    /// A library keeps the local variables that a discarded run has set.
+    LibraryKeepsDiscardedRun = "library-keeps-discarded-run",
 }
 
 /// Whether this build has the deliberate bugs.

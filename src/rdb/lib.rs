@@ -21,6 +21,7 @@ mod decode;
 mod encode;
 mod error;
 mod format;
+mod functions;
 mod input;
 mod lzf;
 mod packed;
@@ -36,6 +37,7 @@ mod writer;
 
 pub use error::{PayloadError, ReadError};
 pub use format::Family;
+pub use functions::{dump_libraries, restore_libraries};
 pub use payload::{dump, restore, restore_with_spool};
 pub use reader::{Entry, Reader};
 pub use spool::{Blob, Spool};

@@ -44,7 +44,7 @@ pub fn restore_with_spool(payload: &[u8], limits: Limits, spool: &Spool) -> io::
     })
 }
 
-fn check_footer(payload: &[u8]) -> Option<(&[u8], Family)> {
+pub(crate) fn check_footer(payload: &[u8]) -> Option<(&[u8], Family)> {
     let (checked, checksum) = payload.split_last_chunk()?;
     let (body, version) = checked.split_last_chunk()?;
     let family = Family::of_version(u16::from_le_bytes(*version))?;

@@ -36,6 +36,7 @@ pub struct Reader<R> {
     /// Other data may follow the checksum.
     is_preamble: bool,
     is_aof_base: bool,
+    library: Option<Vec<u8>>,
     /// The end of the file or the first error, which every later call returns again.
     outcome: Option<Result<(), ReadError>>,
 }
@@ -55,6 +56,7 @@ impl<R: BufRead> Reader<R> {
             database: 0,
             is_preamble: false,
             is_aof_base: false,
+            library: None,
             outcome: None,
         })
     }
@@ -91,6 +93,11 @@ impl<R: BufRead> Reader<R> {
         self.outcome.insert(outcome).clone().map(|()| None)
     }
 
+    /// Takes the source of the last entry that was a function library, unless it exceeds [`Limits::element_bytes_max`].
+    pub fn take_library(&mut self) -> Option<Vec<u8>> {
+        self.library.take()
+    }
+
     /// The number of bytes that have been read.
     pub fn offset(&self) -> u64 {
         self.input.offset()
@@ -125,7 +132,7 @@ impl<R: BufRead> Reader<R> {
                 opcode::VALKEY_SLOT_IMPORT => skip::slot_import(input)?,
                 opcode::FUNCTION_PRE_RELEASE => return Err(Fault::PreRelease(Unsupported::Function)),
                 opcode::FUNCTION => {
-                    input.skip_string()?;
+                    self.library = input.string(self.limits.element_bytes_max)?;
                     let value = Err(Unsupported::Function);
                     return Ok(Some(Entry { database: self.database, key: Vec::new(), expires_ms: None, value }));
                 }

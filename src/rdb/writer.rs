@@ -62,6 +62,11 @@ impl<W: Write> Writer<W> {
         encode::value(&mut self.out, value, self.family)
     }
 
+    /// Adds a function library.
+    pub fn write_library(&mut self, source: &[u8]) -> io::Result<()> {
+        crate::functions::write_library(&mut self.out, source)
+    }
+
     /// Writes the end marker and the checksum, and flushes the output.
     pub fn finish(mut self) -> io::Result<W> {
         self.out.write_all(&[opcode::END])?;

@@ -3,7 +3,7 @@
 //! Redis raises two kinds: messages, which are strings, and error replies, which are tables with a field `err`.
 //! `mlua` raises a Rust error as a userdata, so [`caught`] converts the error before a script sees it.
 
-use crate::sandbox::{OWN_NAME, SCRIPT_NAME};
+use crate::sandbox::{LIBRARY_NAME, OWN_NAME, SCRIPT_NAME};
 use mlua::{Error, IntoLua, Lua, Result, Value};
 
 /// The text of a raised error is cut after this many bytes.
@@ -20,11 +20,15 @@ pub(crate) fn error_reply(text: impl AsRef<[u8]>) -> Error {
     Error::external(ErrorReply(shortened(text.as_ref())))
 }
 
-/// The line of the script that runs now.
-pub(crate) fn current_line(lua: &Lua) -> Option<usize> {
+/// The name and the line of the script that runs now.
+pub(crate) fn current_line(lua: &Lua) -> Option<(&'static str, usize)> {
     let line_at = |level| {
         lua.inspect_stack(level, |frame| {
-            frame.current_line().filter(|_| frame.source().source.as_deref() == Some(SCRIPT_NAME))
+            let source = frame.source().source;
+            [SCRIPT_NAME, LIBRARY_NAME]
+                .into_iter()
+                .find(|name| source.as_deref() == Some(*name))
+                .zip(frame.current_line())
         })
     };
     (0..FRAMES_MAX).map_while(line_at).flatten().next()
@@ -33,7 +37,7 @@ pub(crate) fn current_line(lua: &Lua) -> Option<usize> {
 /// A message that begins with the current line of the script, as the messages of Lua's own functions do.
 pub(crate) fn located(lua: &Lua, message: impl std::fmt::Display) -> Error {
     match current_line(lua) {
-        Some(line) => Error::runtime(format!("user_script:{line}: {message}")),
+        Some((name, line)) => Error::runtime(format!("{}:{line}: {message}", &name[1..])),
         None => Error::runtime(message),
     }
 }

@@ -1,10 +1,13 @@
 //! The Lua state of one core, its compiled functions, and one run from start to reply.
 
 use crate::run::Run;
-use crate::sandbox::{self, Sandbox};
-use crate::{Call, Ended, Host, Script, Sha, failure, reply, sha_to_hex};
+use crate::sandbox::{Entry, Sandbox};
+use crate::{
+    Call, Ended, FunctionInfo, FunctionLibrary, Host, Protocol, Script, Sha, failure, functions, reply, sha_to_hex,
+};
 use annulus_net::resp::writer;
-use mlua::{Lua, LuaOptions, RegistryKey, StdLib, Thread, Value};
+use mlua::{Lua, LuaOptions, RegistryKey, StdLib, Table, Thread, Value};
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -63,17 +66,36 @@ impl Interpreter {
         ended
     }
 
+    /// Checks a library by running its body, which calls no command. The error is the text of an error reply.
+    pub fn load_library(&mut self, source: &[u8], host: &mut dyn Host) -> Result<FunctionLibrary, String> {
+        let code = functions::code_of(source)?;
+        let functions = self.state()?.functions_of(code, host);
+        self.drop_large_state();
+        FunctionLibrary::new(source, &functions?).ok_or_else(|| "ERR No functions registered".to_owned())
+    }
+
+    /// Drops the local variables of a function's library: its next call runs the library's body again.
+    pub fn reset_library(&mut self, function: &Script) {
+        if let Some(compiled) = self.state.as_mut().and_then(|state| state.compiled.get_mut(function.sha())) {
+            compiled.callbacks.take();
+        }
+    }
+
     fn drop_large_state(&mut self) {
         if self.memory_bytes() > self.memory_bytes_max / IDLE_SHARE {
             self.state = None;
         }
     }
 
-    fn state_with(&mut self, script: &Script) -> Result<&State, String> {
-        let state = match &mut self.state {
+    fn state(&mut self) -> Result<&mut State, String> {
+        Ok(match &mut self.state {
             Some(state) => state,
             none => none.insert(State::new(self.memory_bytes_max).map_err(|error| failure::reply_text(&error))?),
-        };
+        })
+    }
+
+    fn state_with(&mut self, script: &Script) -> Result<&State, String> {
+        let state = self.state()?;
         state
             .compile(script)
             .map_err(|error| format!("ERR Error compiling script (new function): {}", failure::message(&error)))?;
@@ -81,9 +103,15 @@ impl Interpreter {
     }
 }
 
+struct Compiled {
+    chunk: RegistryKey,
+    /// The functions of a library by name, once its body has run.
+    callbacks: OnceCell<BTreeMap<String, RegistryKey>>,
+}
+
 struct State {
     /// Registry keys and not `Function`s: `mlua` has only 8,000 handles, and the arguments of a command need them.
-    compiled: BTreeMap<Sha, RegistryKey>,
+    compiled: BTreeMap<Sha, Compiled>,
     compiled_source_bytes: usize,
     sandbox: Sandbox,
     tags: reply::Tags,
@@ -115,7 +143,10 @@ impl State {
         if self.compiled.contains_key(script.sha()) {
             return Ok(());
         }
-        let function = sandbox::compile(&self.lua, script.code(), self.sandbox.globals())?;
+        let function = match script.function() {
+            None => self.sandbox.compile_script(&self.lua, script.code())?,
+            Some(_) => self.sandbox.compile_library(&self.lua, script.code())?,
+        };
         // Only clients that generate scripts fill the cache. Compiling the scripts in use again costs little beside
         // that.
         if self.compiled.len() >= CACHED_SCRIPTS_MAX || self.compiled_source_bytes >= CACHED_SOURCE_BYTES_MAX {
@@ -123,15 +154,56 @@ impl State {
             self.compiled_source_bytes = 0;
             self.lua.expire_registry_values();
         }
-        self.compiled.insert(*script.sha(), self.lua.create_registry_value(function)?);
+        let chunk = self.lua.create_registry_value(function)?;
+        self.compiled.insert(*script.sha(), Compiled { chunk, callbacks: OnceCell::new() });
         self.compiled_source_bytes += script.source().len();
         Ok(())
+    }
+
+    /// Runs a library's body, and converts each of its registrations.
+    fn run_body<T, C: FromIterator<T>>(
+        &self,
+        body: &RegistryKey,
+        convert: impl Fn(&Table) -> mlua::Result<T>,
+    ) -> mlua::Result<C> {
+        let call = Call { keys: &[], arguments: &[], protocol: Protocol::Resp2 };
+        let registrations: Table =
+            self.lua.convert(self.sandbox.enter(&self.lua, Entry::LibraryBody, body, call)?)?;
+        registrations.sequence_values::<Table>().map(|registration| convert(&registration?)).collect()
+    }
+
+    fn functions_of(&self, code: &[u8], host: &mut dyn Host) -> Result<Vec<FunctionInfo>, String> {
+        let body = self.sandbox.compile_library(&self.lua, code).and_then(|body| self.lua.create_registry_value(body));
+        let body = body.map_err(|error| format!("ERR Error compiling function: {}", failure::message(&error)))?;
+        let result =
+            self.run.with_host(&self.lua, &self.thread, host, || self.run_body(&body, FunctionInfo::of_registration));
+        result.map_err(|error| match self.run.is_overdue() {
+            true => "ERR Error registering functions: ERR FUNCTION LOAD timeout".to_owned(),
+            false => format!("ERR Error registering functions: {}", failure::reply_text(&error)),
+        })
+    }
+
+    fn call(&self, script: &Script, call: Call<'_>) -> mlua::Result<Value> {
+        let Compiled { chunk, callbacks } = &self.compiled[script.sha()];
+        let Some(function) = script.function() else {
+            return self.sandbox.enter(&self.lua, Entry::Script, chunk, call);
+        };
+        let callbacks = match callbacks.get() {
+            Some(callbacks) => callbacks,
+            None => {
+                let named = |it: &Table| Ok((it.raw_get::<String>("name")?, it.raw_get::<RegistryKey>("callback")?));
+                let registered = self.run_body(chunk, named)?;
+                callbacks.get_or_init(|| registered)
+            }
+        };
+        let callback = callbacks.get(function.name()).ok_or_else(|| mlua::Error::runtime("Function not found"))?;
+        self.sandbox.enter(&self.lua, Entry::Function, callback, call)
     }
 
     fn answer(&self, script: &Script, call: Call<'_>, host: &mut dyn Host, out: &mut Vec<u8>) -> Ended {
         let start = out.len();
         let result = self.run.with_host(&self.lua, &self.thread, host, || {
-            let value: Value = self.sandbox.enter(&self.lua, &self.compiled[script.sha()], call)?;
+            let value = self.call(script, call)?;
             reply::write(&self.run, &self.tags, &value, call.protocol, out)
         });
         let (ended, text) = match (self.run.is_overdue(), result) {
@@ -146,7 +218,8 @@ impl State {
 
     fn place_of_failure(&self, script: &Script) -> String {
         let hex = sha_to_hex(script.sha());
-        let place = |line| format!(" script: {}, on {}:{line}.", hex.escape_ascii(), sandbox::SCRIPT_NAME);
+        let name = script.function().map_or(&hex[..], |function| function.name().as_bytes());
+        let place = |(source, line)| format!(" script: {}, on {source}:{line}.", name.escape_ascii());
         self.run.failed_line.get().map(place).unwrap_or_default()
     }
 }

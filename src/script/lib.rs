@@ -1,6 +1,7 @@
 //! Runs the Lua scripts of Redis clients in a sandbox. The crate knows no command and no clock: a [`Host`] has both.
 //!
 //! * `script`: a source, its SHA-1 and its flags.
+//! * `functions`: the libraries of FUNCTION LOAD.
 //! * `interpreter`: the Lua state of one core, its compiled functions, and one run from start to reply.
 //! * `sandbox`: the globals that a script sees.
 //! * `run`: the connection from a running script to its host, and the time limit.
@@ -13,6 +14,7 @@
 //! * `library`: those functions.
 
 mod failure;
+mod functions;
 mod interpreter;
 mod library;
 mod native;
@@ -27,6 +29,7 @@ mod tests;
 mod watchdog;
 
 pub use annulus_net::resp::Protocol;
+pub use functions::{FunctionInfo, FunctionLibrary};
 pub use interpreter::Interpreter;
 pub use script::{Footprint, Script, Sha, sha, sha_from_hex, sha_to_hex};
 pub use watchdog::Watchdog;
@@ -51,6 +54,11 @@ pub trait Host {
     /// The first state of `math.random`, for a run that may be repeated. Without one each run has other numbers.
     fn random_seed(&self) -> Option<u64> {
         None
+    }
+
+    /// The CPU time since any fixed moment, for `os.clock`.
+    fn cpu_time(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
     }
 }
 

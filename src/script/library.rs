@@ -1,11 +1,12 @@
 //! The Lua functions that are written in Rust.
 //!
 //! * `redis`: commands, replies and the log.
-//! * `json`, `msgpack`, `structs`, `bit`: the libraries that Redis adds to Lua.
+//! * `json`, `json_settings`, `msgpack`, `structs`, `bit`: the libraries that Redis adds to Lua.
 //! * `string`, `pattern`, `random`: replacements for functions of Lua that would escape the limits of a run.
 
 mod bit;
 mod json;
+mod json_settings;
 mod msgpack;
 mod pattern;
 mod random;
@@ -15,6 +16,7 @@ mod structs;
 
 use crate::native::Library;
 use crate::run::Run;
+pub(crate) use json_settings::JsonSettings;
 use mlua::{Lua, Result, Table};
 use std::rc::Rc;
 
@@ -30,8 +32,10 @@ pub(crate) fn install(lua: &Lua, run: &Rc<Run>) -> Result<()> {
     };
     bit::install(&library("bit")?)?;
     json::install(&library("cjson")?)?;
+    json_settings::install(&library("cjson")?)?;
     msgpack::install(&library("cmsgpack")?)?;
     random::install(&library("math")?)?;
+    library("os")?.define("clock", |native| native.run.use_host(|host| host.cpu_time().as_secs_f64()))?;
     string::install(&library("string")?)?;
     structs::install(&library("struct")?)?;
     redis::install(&library("redis")?)

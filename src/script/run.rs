@@ -6,6 +6,7 @@
 //!
 //! Invariant: after a stop the host is not used again, and every function that catches errors raises the stop again.
 
+use crate::library::JsonSettings;
 use crate::raw::HostSlot;
 use crate::{Host, Protocol, watchdog};
 use annulus_net::resp::writer;
@@ -36,8 +37,10 @@ pub(crate) struct Run {
     pub protocol: Cell<Protocol>,
     /// The state of `math.random`, once the script has used it.
     pub random: Cell<Option<u64>>,
+    /// The settings of `cjson`.
+    pub json: Cell<JsonSettings>,
     /// The line of the error that the script did not catch.
-    pub failed_line: Cell<Option<usize>>,
+    pub failed_line: Cell<Option<(&'static str, usize)>>,
     /// The longest reply, command or string that Rust builds for a script. Lua does not count such buffers.
     pub buffer_bytes_max: usize,
     /// The script must end, whatever errors it catches.
@@ -64,15 +67,16 @@ impl Run {
     }
 
     /// Begins a run on the main `thread` of `lua`, and lends it `host` until `body` returns.
-    pub(crate) fn with_host(
+    pub(crate) fn with_host<T>(
         &self,
         lua: &Lua,
         thread: &Thread,
         host: &mut dyn Host,
-        body: impl FnOnce() -> Result<()>,
-    ) -> Result<()> {
+        body: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
         self.protocol.set(Protocol::Resp2);
         self.random.set(host.random_seed());
+        self.json.take();
         self.failed_line.set(None);
         self.is_overdue.set(false);
         self.steps.set(0);
@@ -87,7 +91,7 @@ impl Run {
         watchdog::set_hook_period(1);
     }
 
-    fn use_host<T>(&self, ask: impl FnOnce(&mut dyn Host) -> T) -> Result<T> {
+    pub(crate) fn use_host<T>(&self, ask: impl FnOnce(&mut dyn Host) -> T) -> Result<T> {
         self.raise_stop()?;
         self.host.with(ask).ok_or_else(|| Error::runtime("no script is running"))
     }

@@ -22,8 +22,8 @@ local function refuse_write()
   error(READ_ONLY, 2)
 end
 
-local function view_of(real)
-  local view = setmetatable({}, { __index = real, __newindex = refuse_write, __metatable = false })
+local function view_of(real, shown_metatable)
+  local view = setmetatable({}, { __index = real, __newindex = refuse_write, __metatable = shown_metatable or false })
   behind[view] = real
   return view
 end
@@ -82,6 +82,8 @@ local function is_outside(index, least)
 end
 
 function globals.unpack(t, first, last)
+  -- Arguments take room from the results.
+  if first == nil and last == nil then return unpack(t) end
   if first and (is_outside(first, -INDEX_MAX) or is_outside(last or #t, -INDEX_MAX)) then
     error("too many results to unpack", 2)
   end
@@ -146,17 +148,20 @@ string.dump = nil
 
 -- Sealing.
 
-for _, name in ipairs { "bit", "cjson", "cmsgpack", "coroutine", "math", "redis", "string", "struct", "table" } do
+for _, name in ipairs { "bit", "cjson", "cmsgpack", "coroutine", "math", "os", "redis", "string", "struct", "table" } do
   globals[name] = view_of(_G[name])
 end
-globals._G = view_of(globals)
+globals.server = globals.redis
+globals._G = view_of(globals, view_of {})
 getmetatable("").__metatable = view_of { __index = globals.string }
 
-setmetatable(globals, {
-  __index = function(_, name)
-    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-  end,
-})
+local function refuse_read(_, name)
+  error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+end
+
+local function strict(t) return setmetatable(t, { __index = refuse_read }) end
+
+strict(globals)
 
 local function enter(script, keys, arguments)
   globals.KEYS, globals.ARGV = keys, arguments
@@ -165,4 +170,6 @@ local function enter(script, keys, arguments)
   return has_returned, value
 end
 
-return globals._G, enter
+local shared = { globals = globals, view_of = view_of, strict = strict, refuse_write = refuse_write, note_line = note_line }
+
+return globals._G, enter, shared

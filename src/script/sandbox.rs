@@ -2,7 +2,7 @@
 
 use crate::native::{Library, Native};
 use crate::run::Run;
-use crate::script::SOURCE_BYTES_MAX;
+use crate::script::{FLAGS, SOURCE_BYTES_MAX};
 use crate::{Call, failure, library, raw};
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, RegistryKey, Result, Table, Value};
@@ -10,6 +10,8 @@ use std::rc::Rc;
 
 /// The name of every script in messages.
 pub(crate) const SCRIPT_NAME: &str = "@user_script";
+/// The same for function libraries.
+pub(crate) const LIBRARY_NAME: &str = "@user_function";
 /// The name of this crate's Lua code in messages.
 pub(crate) const OWN_NAME: &str = "@sandbox";
 
@@ -17,11 +19,22 @@ pub(crate) const OWN_NAME: &str = "@sandbox";
 const JUMP_WORDS: [&[u8]; 4] = [b"and", b"or", b"elseif", b"break"];
 const JUMP_WORDS_MAX: usize = 5000;
 
+/// What a run calls.
+#[derive(Clone, Copy)]
+pub(crate) enum Entry {
+    Script,
+    /// It returns the array of its registrations.
+    LibraryBody,
+    Function,
+}
+
 pub(crate) struct Sandbox {
     globals: Table,
-    enter: RegistryKey,
-    /// The parser of Lua 5.1 does not protect the name from the garbage collector (CVE-2025-49844). This handle does.
-    _script_name: LuaString,
+    library_globals: Table,
+    /// By [`Entry`].
+    enter: [RegistryKey; 3],
+    /// The parser of Lua 5.1 does not protect the name from the garbage collector (CVE-2025-49844). These handles do.
+    _names: [LuaString; 2],
 }
 
 impl Sandbox {
@@ -41,28 +54,36 @@ impl Sandbox {
             native.run.failed_line.set(failure::current_line(native.lua));
             Ok(failure::relocated(native.lua, native.value(1)))
         })?;
-        let (globals, enter) = lua.load(include_str!("sandbox.lua")).set_name(OWN_NAME).call(helpers.table)?;
-        Ok(Self { globals, enter, _script_name: lua.create_string(SCRIPT_NAME)? })
+        let load = |code: &'static str| lua.load(code).set_name(OWN_NAME);
+        let (globals, enter_script, shared): (_, _, Table) = load(include_str!("sandbox.lua")).call(helpers.table)?;
+        let (library_globals, enter_body, enter_function) =
+            load(include_str!("functions.lua")).call((shared, FLAGS))?;
+        let _names = [lua.create_string(SCRIPT_NAME)?, lua.create_string(LIBRARY_NAME)?];
+        Ok(Self { globals, library_globals, enter: [enter_script, enter_body, enter_function], _names })
     }
 
-    pub(crate) fn globals(&self) -> &Table {
-        &self.globals
+    pub(crate) fn compile_script(&self, lua: &Lua, code: &[u8]) -> Result<Function> {
+        compile(lua, SCRIPT_NAME, code, &self.globals)
+    }
+
+    pub(crate) fn compile_library(&self, lua: &Lua, code: &[u8]) -> Result<Function> {
+        compile(lua, LIBRARY_NAME, code, &self.library_globals)
     }
 
     /// Calls a compiled script and returns its first result.
-    pub(crate) fn enter(&self, lua: &Lua, script: &RegistryKey, call: Call<'_>) -> Result<Value> {
-        let (has_returned, value) = raw::enter(lua, &self.enter, script, call)?;
+    pub(crate) fn enter(&self, lua: &Lua, entry: Entry, script: &RegistryKey, call: Call<'_>) -> Result<Value> {
+        let (has_returned, value) = raw::enter(lua, &self.enter[entry as usize], script, call)?;
         if has_returned { Ok(value) } else { Err(failure::uncaught(lua, value)) }
     }
 }
 
 /// Compiles source text. Bytecode is refused, because Lua does not verify it.
-pub(crate) fn compile(lua: &Lua, code: &[u8], globals: &Table) -> Result<Function> {
+fn compile(lua: &Lua, name: &str, code: &[u8], globals: &Table) -> Result<Function> {
     let words = code.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
     if words.filter(|word| JUMP_WORDS.contains(word)).count() > JUMP_WORDS_MAX {
         return Err(Error::runtime(format!("more than {JUMP_WORDS_MAX} of the words and, or, elseif and break")));
     }
-    lua.load(code).set_name(SCRIPT_NAME).set_mode(ChunkMode::Text).set_environment(globals.clone()).into_function()
+    lua.load(code).set_name(name).set_mode(ChunkMode::Text).set_environment(globals.clone()).into_function()
 }
 
 fn load_string(native: &Native<'_>) -> Result<MultiValue> {
@@ -71,7 +92,7 @@ fn load_string(native: &Native<'_>) -> Result<MultiValue> {
         return Err(native.bad_argument(1, "source too long"));
     }
     native.run.spend(code.len())?;
-    match compile(native.lua, &code, &native.lua.convert(native.value(2))?) {
+    match compile(native.lua, SCRIPT_NAME, &code, &native.lua.convert(native.value(2))?) {
         Ok(function) => function.into_lua_multi(native.lua),
         Err(error) => (Value::Nil, failure::message(&error)).into_lua_multi(native.lua),
     }

@@ -1,5 +1,8 @@
 //! A script as a node stores it: the source, its SHA-1 and the flags of its `#!lua` line.
 
+use crate::FunctionInfo;
+use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 /// The SHA-1 of a source. Clients name scripts by it.
@@ -7,6 +10,10 @@ pub type Sha = [u8; 20];
 
 /// The time limit cannot interrupt the compiler, so its input is limited.
 pub(crate) const SOURCE_BYTES_MAX: usize = 128 << 10;
+
+const NO_WRITES: &str = "no-writes";
+/// The flags of scripts and functions. Stored libraries depend on their order.
+pub(crate) const FLAGS: [&str; 5] = [NO_WRITES, "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 /// The SHA-1 of `source`.
 pub fn sha(source: &[u8]) -> Sha {
@@ -43,12 +50,16 @@ pub enum Footprint {
     SeveralKeys,
 }
 
-/// A script that all cores can share. Each core compiles the script for itself.
+/// A script that all cores can share. Each core compiles the script for itself. A function is a script with the source
+/// and the SHA-1 of its library.
 #[derive(Debug)]
 pub struct Script {
     sha: Sha,
-    source: Box<[u8]>,
-    shebang_bytes: usize,
+    /// It ends with the source.
+    text: Arc<[u8]>,
+    /// The position of the `#!lua` line in it.
+    shebang: Range<usize>,
+    function: Option<FunctionInfo>,
     may_write: bool,
     footprint: AtomicU8,
 }
@@ -65,7 +76,25 @@ impl Script {
         } else {
             (0, true)
         };
-        Ok(Self { sha: sha(source), source: source.into(), shebang_bytes, may_write, footprint: AtomicU8::default() })
+        Ok(Self {
+            sha: sha(source),
+            text: source.into(),
+            shebang: 0..shebang_bytes,
+            function: None,
+            may_write,
+            footprint: AtomicU8::default(),
+        })
+    }
+
+    pub(crate) fn of_function(function: FunctionInfo, sha: Sha, text: Arc<[u8]>, shebang: Range<usize>) -> Self {
+        let may_write = function.flags().all(|flag| flag != NO_WRITES);
+        Self { sha, text, shebang, function: Some(function), may_write, footprint: AtomicU8::default() }
+    }
+
+    /// The function that it runs; `None` for a script of EVAL.
+    #[inline]
+    pub fn function(&self) -> Option<&FunctionInfo> {
+        self.function.as_ref()
     }
 
     /// The SHA-1 of the whole source.
@@ -75,7 +104,7 @@ impl Script {
 
     /// The source as the client sent it.
     pub fn source(&self) -> &[u8] {
-        &self.source
+        &self.text[self.shebang.start..]
     }
 
     /// `false` if the script has the flag `no-writes`. The host enforces the flag.
@@ -100,7 +129,7 @@ impl Script {
 
     /// The Lua code. The line feed of the `#!lua` line is kept, so that errors name the right line.
     pub(crate) fn code(&self) -> &[u8] {
-        &self.source[self.shebang_bytes..]
+        &self.text[self.shebang.end..]
     }
 }
 
@@ -115,8 +144,8 @@ fn allows_writes(shebang: &str) -> Result<bool, String> {
         let flags = word.strip_prefix("flags=").ok_or_else(|| format!("ERR Unknown lua shebang option: {word}"))?;
         for flag in flags.split_terminator(',') {
             match flag {
-                "no-writes" => may_write = false,
-                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                NO_WRITES => may_write = false,
+                _ if FLAGS.contains(&flag) => {}
                 _ => return Err(format!("ERR Unexpected flag in script shebang: {flag}")),
             }
         }

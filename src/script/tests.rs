@@ -254,9 +254,23 @@ fn every_reachable_table_is_read_only() {
           for _, inner in pairs(t) do walk(inner) end
         end
         walk(_G) walk(getmetatable('')) return seen[redis]";
-    let absent = "for name in ('os io debug require dofile loadfile getfenv setfenv newproxy print'):gmatch('%a+') do
+    let absent = "for name in ('io debug require dofile loadfile getfenv setfenv newproxy print'):gmatch('%a+') do
         assert(not rawget(_G, name), name) end return not string.dump";
     check(Ended::Returned, 100, &[(walk, ":1"), (absent, ":1")]);
+}
+
+#[test]
+fn settings_of_cjson_end_with_their_run() {
+    let cases = [
+        ("cjson.encode_sparse_array(true) return cjson.encode {[20] = 1}", r#"{"20":1}"#),
+        ("return {cjson.encode_sparse_array()}", "*3 $-1 :2 :10"),
+        ("cjson.encode_number_precision(3) return cjson.encode(math.pi)", "$4 3.14"),
+        ("cjson.encode_invalid_numbers('on') return cjson.encode {1 / 0, 1234.5}", "[inf,1234.5]"),
+        ("cjson.encode_max_depth(1) return {pcall(cjson.encode, {{}})}", "excessive nesting (2)"),
+        ("cjson.decode_max_depth(1) return {pcall(cjson.decode, '[[]]')}", "too many nested"),
+        ("return {pcall(cjson.decode_max_depth, 1001)}", "between 1 and 1000"),
+    ];
+    check(Ended::Returned, 100, &cases);
 }
 
 #[test]

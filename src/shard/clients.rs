@@ -184,6 +184,14 @@ impl Clients {
         }
     }
 
+    /// Resumes a session that has waited for the function libraries at this reply slot.
+    pub(crate) fn on_libraries_read(&mut self, core: &mut Core, (index, slot): (u32, u32), has_succeeded: bool) {
+        if let Some(read) = &mut self.sessions.get_mut(index).requester.library_read {
+            read.has_succeeded = Some(has_succeeded);
+        }
+        self.answer(core, (index, slot), |_, _| Reply::Ready);
+    }
+
     /// Buffers a session's unprocessed input, and records why it stopped. `rest` is newly received input that is not in
     /// the session's own buffer; `consumed` bytes of that buffer were run. At least `needed` more bytes will come.
     pub fn stop_input(

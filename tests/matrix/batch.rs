@@ -30,6 +30,7 @@ pub(crate) fn run(cells: &[Cell], redis: &mut Client) -> Vec<Outcome> {
     let Cell { settings, topology, condition, .. } = cells[0];
     let mut deployment = Deployment::start(settings, topology, condition);
     redis.words("FLUSHALL").expect_ok();
+    assert_eq!(crate::fixture::load_library(redis).error(), None);
     redis.words(&format!("CONFIG SET proto-max-bulk-len {}", settings.argument_bytes())).expect_ok();
     let mut fixtures: Vec<Verdict<_>> = cells.iter().enumerate().map(|(id, cell)| Ok(fixtures_of(cell, id))).collect();
     let mut writer = deployment.writer();

@@ -358,6 +358,8 @@ pub(crate) static CASES: &[Case] = &[
     linear("EVAL_RO $script 1 @list LRANGE 0 -1"),
     linear("EVALSHA $sha 1 @string GETSET $new"),
     logarithmic("EVALSHA_RO $sha 1 @zset ZSCORE $old"),
+    logarithmic("FCALL write 1 @list RPUSH $new"),
+    logarithmic("FCALL_RO read 1 @zset ZSCORE $old"),
     logarithmic("EVAL $script 1 @list RPOPLPUSH @small-list"),
     // Commands that Redis does not have
     linear("DYN.GET @string").check(WithContext("GET")),

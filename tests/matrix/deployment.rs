@@ -9,7 +9,7 @@ use support::resp::Client;
 use support::wait_until;
 
 use crate::cell::{Condition, Topology};
-use crate::fixture::SCRIPT;
+use crate::fixture::{SCRIPT, load_library};
 use crate::sizes::Settings;
 use crate::wire::is_error;
 
@@ -88,6 +88,7 @@ impl Deployment {
                 }
             }
             assert_eq!(client.command(&[b"SCRIPT", b"LOAD", SCRIPT.as_bytes()]).error(), None);
+            wait_until("the library", || load_library(&mut client).error().is_none());
         }
     }
 

@@ -25,6 +25,15 @@ use crate::wire::{Command, command};
 
 /// Runs the command in its arguments on its key.
 pub(crate) const SCRIPT: &str = "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))";
+
+/// Gives a server the functions `write` and `read`, which do the same.
+pub(crate) fn load_library(client: &mut Client) -> Reply {
+    let source = format!(
+        "#!lua name=matrix\nlocal function run(KEYS, ARGV) {SCRIPT} end redis.register_function('write', run) \
+         redis.register_function {{ function_name = 'read', callback = run, flags = {{ 'no-writes' }} }}"
+    );
+    client.command(&[b"FUNCTION", b"LOAD", b"REPLACE", source.as_bytes()])
+}
 /// In the year 2223.
 const EXPIRY_MS: &str = "8000000000000";
 const FIELD_EXPIRY_MS: &str = "7000000000000";

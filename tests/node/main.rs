@@ -19,6 +19,7 @@ mod durability;
 mod encrypted_links;
 mod engine_crash;
 mod fixtures;
+mod functions;
 mod http;
 mod keyspaces;
 mod large_collections;

@@ -34,6 +34,8 @@ pub enum Feature {
     Streams,
     /// Hashes whose fields expire.
     FieldExpiry,
+    /// The table of users also holds function libraries.
+    Functions,
 }
 
 impl Feature {
@@ -46,6 +48,7 @@ impl Feature {
             Self::UnanimousQuorum
             | Self::LeaseRenewal
             | Self::FullnessReports
+            | Self::Functions
             | Self::CumulativeWrites
             | Self::WrittenObjects
             | Self::CutOffAfter

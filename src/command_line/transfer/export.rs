@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::connection::{Connection, ScanPage};
 use super::progress::Progress;
-use super::{CommonFlags, DATABASES, TransferError, fingerprint, streams};
+use super::{CommonFlags, DATABASES, TransferError, fingerprint, libraries, streams};
 use crate::client::{Pipeline, Reply};
 
 /// The number of values that are in memory at a time.
@@ -66,6 +66,7 @@ struct Counts {
     /// The strings of which the file lacks older siblings.
     with_siblings: u64,
     rdb_version: u16,
+    libraries: usize,
 }
 
 impl Export {
@@ -90,7 +91,8 @@ impl Export {
         }
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
         let counts = self.write(connection, file.map_err(|error| self.failed(&error))?, partial.as_ref());
-        let Counts { keys, with_siblings, rdb_version } = counts.inspect_err(|_| drop(fs::remove_file(&partial)))?;
+        let Counts { keys, with_siblings, rdb_version, libraries } =
+            counts.inspect_err(|_| drop(fs::remove_file(&partial)))?;
         let seconds = began.elapsed().as_secs_f64();
         let siblings = match with_siblings {
             0 => String::new(),
@@ -103,8 +105,16 @@ impl Export {
             _ => "; its field expiries need Valkey 9",
         };
         Ok(match self.common.json {
-            true => json!({ "keys": keys, "keys_with_siblings": with_siblings, "seconds": seconds, "rdb_version": rdb_version }).to_string(),
-            false => format!("exported {keys} keys to {} in {seconds:.1} s{siblings}{servers}", self.file.display()),
+            true => json!({
+                "keys": keys, "keys_with_siblings": with_siblings, "seconds": seconds, "rdb_version": rdb_version,
+                "libraries": libraries,
+            })
+            .to_string(),
+            false => format!(
+                "exported {keys} keys to {} in {seconds:.1} s{siblings}{servers}{}",
+                self.file.display(),
+                libraries::report(libraries)
+            ),
         })
     }
 
@@ -121,6 +131,9 @@ impl Export {
         let (progress, began) = (Progress::new("exporting", total), Instant::now());
         let mut exporter =
             Exporter { export: self, connection, writer, progress, began, counts: Counts::default(), hash_type };
+        if self.common.selects_libraries() {
+            exporter.copy_libraries()?;
+        }
         databases.into_iter().try_for_each(|(from, to)| exporter.copy_database(from, to))?;
         exporter.counts.rdb_version = exporter.writer.version();
         let commit = || {
@@ -139,6 +152,14 @@ impl Export {
 }
 
 impl Exporter<'_> {
+    fn copy_libraries(&mut self) -> Result<(), TransferError> {
+        for source in self.connection.libraries()?.values() {
+            self.writer.write_library(source).map_err(|error| self.export.failed(&error))?;
+            self.counts.libraries += 1;
+        }
+        Ok(())
+    }
+
     fn copy_database(&mut self, from: u64, to: u64) -> Result<(), TransferError> {
         // SCAN may return a key twice.
         let mut seen = HashSet::new();

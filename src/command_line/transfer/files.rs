@@ -19,7 +19,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use annulus_rdb::Reader;
+use annulus_rdb::{Reader, Unsupported};
 
 use super::import::Origin;
 use super::loader::{Loader, Record};
@@ -90,7 +90,9 @@ impl Origin for Files<'_> {
         let (mut pass, mut verifier) = (self.pass("comparing"), Verifier::open(self.filter.flags)?);
         // Of equal keys, the last source's counts.
         for source in self.sources.iter().rev() {
+            let later = std::mem::take(&mut pass.summary.libraries);
             pass.read(source, |record| verifier.add_present(record).map(ControlFlow::Continue))?;
+            pass.summary.libraries.extend(later);
         }
         verifier.finish(pass.summary)
     }
@@ -131,7 +133,9 @@ impl Pass<'_> {
                     Reader::new(file.contents(), self.filter.limits()).map_err(|error| failed(&file.path, error))?;
                 let mut reader = reader.with_spool(spool());
                 while let Some(entry) = reader.next_entry().map_err(|error| failed(&file.path, error))? {
-                    if let Some(record) = self.count(self.filter.judge(entry), file.bytes_done(reader.offset()))
+                    if matches!(entry.value, Err(Unsupported::Function)) {
+                        self.add_library(&reader.take_library().unwrap_or_default());
+                    } else if let Some(record) = self.count(self.filter.judge(entry), file.bytes_done(reader.offset()))
                         && take(record)?.is_break()
                     {
                         break;
@@ -139,6 +143,7 @@ impl Pass<'_> {
                 }
             }
             Source::Aof { replay, bytes } => {
+                replay.libraries.values().for_each(|source| self.add_library(source));
                 let bytes_per_key = bytes / replay.key_count().max(1);
                 for (verdict, keys) in replay.verdicts(self.filter).zip(1..) {
                     if let Some(record) = self.count(verdict, keys * bytes_per_key)
@@ -151,6 +156,12 @@ impl Pass<'_> {
         }
         self.bytes_done += source.bytes();
         Ok(())
+    }
+
+    fn add_library(&mut self, source: &[u8]) {
+        if self.filter.flags.selects_libraries() {
+            self.summary.add_library(source);
+        }
     }
 
     /// Adds an entry to the summary, and returns it if it is to be written.

@@ -15,7 +15,7 @@ use super::restore::BackupFlags;
 use super::rights::RightsCheck;
 use super::source::{RefusedCommand, SourceFlags};
 use super::summary::{Filter, Summary, Tally};
-use super::{CommonFlags, DatabaseChoice, TransferError};
+use super::{CommonFlags, DatabaseChoice, TransferError, libraries};
 use crate::client::Pipeline;
 use crate::command_line::admin::AdminError;
 use crate::config::RuntimeConfig;
@@ -137,31 +137,44 @@ impl Import {
         &self,
         origin: &mut dyn Origin,
         filter: Filter<'_>,
-        target: Option<Connection>,
+        mut target: Option<Connection>,
     ) -> Result<String, TransferError> {
         let began = Instant::now();
         if self.verify_only {
-            return self.report_verification(&origin.verify()?, began);
+            let mut summary = origin.verify()?;
+            if let Some(target) = &mut target {
+                summary.compare_libraries(target)?;
+            }
+            return self.report_verification(&summary, began);
         }
         let commands = if self.dry_run { origin.refused_commands()? } else { None };
         let checked = origin.check().and_then(|summary| {
             require_supported(&summary.unsupported, self.skip_unsupported)?;
             let remedy = "--replace overwrites those of the same name";
             if let Some(rights) = filter.rights {
-                rights.lock().expect("no reader panics").finish(&origin.admin_probes())?;
+                let mut probes = origin.admin_probes();
+                if !summary.libraries.is_empty() && !self.skip_unsupported {
+                    probes.push(&[b"FUNCTION", b"RESTORE", b"DRY-RUN"]);
+                }
+                rights.lock().expect("no reader panics").finish(&probes)?;
             }
-            if let Some(mut target) = target.filter(|_| !self.replace) {
-                require_empty(&mut target, summary.databases.iter().copied(), remedy)?;
+            if let Some(target) = target.as_mut().filter(|_| !self.replace) {
+                require_empty(target, summary.databases.iter().copied(), remedy)?;
+                summary.require_new_libraries(target, remedy)?;
             }
             Ok(summary)
         });
         let summary = checked.map_err(|error| {
             error.followed_by(&format!("Nothing was written.{}", command_lines(commands.as_deref())))
         })?;
-        if self.dry_run {
+        let Some(mut target) = target.filter(|_| !self.dry_run) else {
             return unless_gaps(&summary, self.report(&summary, commands.as_deref(), began));
-        }
-        let written = origin.write().and_then(|summary| {
+        };
+        let has_libraries = summary.write_libraries(&mut target, self.skip_unsupported)?;
+        let written = origin.write().and_then(|mut summary| {
+            if !has_libraries {
+                summary.skip_libraries();
+            }
             require_supported(&summary.unsupported, self.skip_unsupported)?;
             Ok(summary)
         });
@@ -177,6 +190,7 @@ impl Import {
                 "dry_run": self.dry_run, "keys": keys, "databases": databases, "expired": expired,
                 "skipped": unsupported.counts(), "seconds": seconds,
                 "repeated": summary.repeated.counts().values().sum::<u64>(), "gaps": summary.gaps,
+                "libraries": summary.libraries.len(),
             });
             if let Some(commands) = commands {
                 report["refused_commands"] = commands.iter().map(|command| (&command.name, command.calls)).collect();
@@ -184,8 +198,11 @@ impl Import {
             return report.to_string();
         }
         let done = if self.dry_run { "would import" } else { "imported" };
-        let details =
-            summary.repeated.lines() + &skipped_lines(unsupported) + &command_lines(commands) + &gap_lines(summary);
+        let details = libraries::report(summary.libraries.len())
+            + &summary.repeated.lines()
+            + &skipped_lines(unsupported)
+            + &command_lines(commands)
+            + &gap_lines(summary);
         format!("{done} {keys} keys in {seconds:.1} s; {expired} more had expired{details}")
     }
 

@@ -24,8 +24,6 @@ mod state;
 mod target_health;
 mod walk;
 
-use annulus_rdb::Unsupported;
-
 use super::TransferError;
 use super::connection::Connection;
 use super::import::Origin;
@@ -79,9 +77,8 @@ impl<'a> RunningServer<'a> {
     }
 
     fn with_functions(&mut self, mut summary: Summary) -> Result<Summary, TransferError> {
-        if self.filter.flags.selects(b"") && self.filter.flags.target_of(0).is_some() {
-            (0..self.source.count_functions()?)
-                .for_each(|_| summary.unsupported.add(&Unsupported::Function.to_string(), b""));
+        if self.filter.flags.selects_libraries() {
+            self.source.libraries()?.values().for_each(|source| summary.add_library(source));
         }
         Ok(summary)
     }

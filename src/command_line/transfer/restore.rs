@@ -1,7 +1,7 @@
 //! A backup as the source of an import. Its keys are written anew, so the cluster may have any size.
 //!
 //! ```text
-//! keyspaces ─▶ keys ─▶ users
+//! function libraries ─▶ keyspaces ─▶ keys ─▶ users
 //! ```
 //!
 //! Keyspaces come first, because a cart is stored differently. Users come last, because they may lock this client out.
@@ -44,7 +44,7 @@ pub(super) struct BackupFlags {
     /// The last run that began by this time, such as 2027-01-31T02:00:00Z, or the run of this name [default: the newest]
     #[arg(long, value_name = "TIME|RUN", requires = "backup", value_parser = RunChoice::parse)]
     at: Option<RunChoice>,
-    /// Restore neither keyspaces nor users
+    /// Restore no keyspaces, users or function libraries
     #[arg(long, requires = "backup")]
     keys_only: bool,
     /// Go on past damage in the backup, with keys from older runs where they have them; the exit code is then 1
@@ -86,7 +86,7 @@ pub(super) struct Backup<'a> {
     store: Store,
     manifest: Manifest,
     filter: Filter<'a>,
-    /// Whether keyspaces and users are restored too.
+    /// Whether keyspaces, users and function libraries are restored too.
     is_whole: bool,
     skips_damage: bool,
     /// The faults of the newer manifests that were passed over.
@@ -175,7 +175,7 @@ impl Backup<'_> {
         label: &'static str,
         mut take: impl FnMut(Vec<Record>) -> Result<(), TransferError>,
     ) -> Result<Summary, TransferError> {
-        let (mut progress, mut summary, mut done) = (Progress::new(label, self.manifest.keys()), Summary::default(), 0);
+        let (mut progress, mut summary, mut done) = (Progress::new(label, self.manifest.keys()), self.libraries()?, 0);
         let mut visit = |BackedUpKey { database, key, siblings }, older_run: Option<RunId>| {
             done += 1;
             progress.update(done, summary.keys);
@@ -243,6 +243,17 @@ impl Backup<'_> {
             }
         }
         Ok(salvage.damage.errors().map(|error| error.to_string()).chain(gaps).collect())
+    }
+
+    /// A summary with only the function libraries.
+    fn libraries(&self) -> Result<Summary, TransferError> {
+        let (mut summary, payload) = (Summary::default(), &self.manifest.cluster.libraries);
+        if self.is_whole && !payload.is_empty() {
+            let sources = annulus_rdb::restore_libraries(payload, super::libraries::DECODED_BYTES_MAX)
+                .map_err(|error| TransferError::Failed(format!("the backup's function libraries: {error}")))?;
+            sources.iter().for_each(|source| summary.add_library(source));
+        }
+        Ok(summary)
     }
 
     fn set_keyspaces(&self, target: &mut Connection) -> Result<(), TransferError> {

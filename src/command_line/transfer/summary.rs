@@ -8,6 +8,7 @@ use annulus_object::Database;
 use annulus_object::value::Element;
 use annulus_rdb::{Entry, Limits, Unsupported, Value};
 
+use super::libraries::Libraries;
 use super::loader::Record;
 use super::rights::RightsCheck;
 use super::{CommonFlags, DATABASES, now_ms, shown};
@@ -109,6 +110,7 @@ pub(super) struct Summary {
     pub(super) unsupported: Tally,
     pub(super) differences: Tally,
     pub(super) repeated: Tally,
+    pub(super) libraries: Libraries,
 }
 
 impl Summary {

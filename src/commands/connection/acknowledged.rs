@@ -110,6 +110,14 @@ pub fn wait_aof(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     Answer::Promise(b"*2\r\n:0\r\n:0\r\n")
 }
 
+/// WAIT and WAITAOF in a script, whose writes no replica has yet. The error is the reply.
+pub(crate) fn wait_in_script(args: Args<'_>, out: &mut Vec<u8>) -> Result<(), &'static str> {
+    match &args[1..] {
+        wait @ [_, _] => check_wait(wait).map(|()| writer::integer(out, 0)),
+        wait_aof => check_wait_aof(wait_aof, Durability::Sync).map(|()| out.extend_from_slice(b"*2\r\n:0\r\n:0\r\n")),
+    }
+}
+
 /// Validates `numreplicas timeout`, with Redis' error texts.
 fn check_wait(arguments: Args<'_>) -> Result<(), &'static str> {
     let &[replicas, timeout] = arguments else { unreachable!("the arity was checked") };

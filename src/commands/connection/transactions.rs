@@ -149,6 +149,7 @@ pub fn may_queue(row: &Row, command: Command, _args: Args<'_>) -> bool {
     match command {
         Command::FlushAll | Command::FlushDb | Command::Hello | Command::Auth | Command::ClientReply => false,
         Command::AclSetUser | Command::AclDelUser | Command::Monitor => false,
+        _ if row.route == Route::Scripts => !row.writes(),
         _ if row.group == Group::Pubsub && row.route == Route::Messages => !row.has(flag::NOSCRIPT),
         _ => !row.has(flag::NO_MULTI) && !row.name.starts_with("dyn."),
     }

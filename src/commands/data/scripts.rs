@@ -1,4 +1,4 @@
-//! EVAL and SCRIPT: the script cache, and scripts on one key. The crate `script` is the interpreter.
+//! EVAL, FCALL and SCRIPT: the script cache, and scripts on one key. The crate `script` is the interpreter.
 //!
 //! A script is a data command on a draft of its key. In a cluster it runs in a CASPaxos round, perhaps more than once
 //! before its write is sent. At a call that reaches beyond the draft it stops, and runs again as a transaction.
@@ -9,6 +9,7 @@ pub(in crate::commands) mod host;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulus_net::resp::{reader, writer};
@@ -21,8 +22,10 @@ use crate::commands::call::{Call, ReplyWriter, Scope, Stop};
 use crate::commands::data::parse_integer;
 use crate::commands::draft::Source;
 use crate::commands::draft_tree::PackedWork;
+use crate::commands::elements::is;
 use crate::commands::table::{Command, Row};
 use crate::commands::{Args, server, session};
+use crate::node::shared::functions::FunctionCatalog;
 use crate::node::shared::monitors::MonitorFeed;
 use crate::node::shared::scripts::{Came, KnownScripts};
 use host::{RunState, ScriptKeys};
@@ -36,13 +39,13 @@ const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
 /// One core's Lua interpreter, and the node's script cache.
 pub struct Scripts {
-    interpreter: Interpreter,
-    known: Arc<KnownScripts>,
+    pub(super) interpreter: Interpreter,
+    pub(super) known: Arc<KnownScripts>,
     /// The scripts that this core has found last, and their digests as text. They need neither SHA-1 nor the node's lock.
     recent: VecDeque<([u8; 40], Arc<Script>)>,
     /// [`KnownScripts::removals`] when they were found.
     removals: u64,
-    /// The users of the clients whose scripts run on this core.
+    /// The users of the clients whose scripts run on this core, and the function libraries.
     pub(in crate::commands) users: UserCache,
     monitors: Arc<MonitorFeed>,
     /// `busy-reply-threshold`.
@@ -86,17 +89,25 @@ impl Scripts {
     }
 
     /// The memory of this core's Lua state, and its share of the sources that the node keeps.
-    pub(crate) fn memory_bytes(&self, cores: u16) -> usize {
-        self.interpreter.memory_bytes() + self.known.bytes() / usize::from(cores)
+    pub(crate) fn memory_bytes(&mut self, cores: u16) -> usize {
+        self.interpreter.memory_bytes() + (self.known.bytes() + self.functions().memory_bytes) / usize::from(cores)
     }
 
-    /// Finds the script of an EVAL or EVALSHA. A new one is compiled and cached for all cores. The error is the reply.
+    pub(crate) fn functions(&mut self) -> &FunctionCatalog {
+        self.users.functions()
+    }
+
+    /// Finds the script of an EVAL, EVALSHA or FCALL. A new one is compiled and cached for all cores.
+    /// The error is the reply.
     pub fn find(&mut self, command: Command, args: Args<'_>) -> Result<Arc<Script>, String> {
-        self.find_recent(command, args).map(|index| Arc::clone(&self.recent[index].1))
+        self.find_borrowed(command, args).cloned()
     }
 
-    /// As [`Scripts::find`], but returns the script's index among the recent ones.
-    pub(crate) fn find_recent(&mut self, command: Command, args: Args<'_>) -> Result<usize, String> {
+    /// As [`Scripts::find`], without the cost of a shared counter.
+    pub(crate) fn find_borrowed(&mut self, command: Command, args: Args<'_>) -> Result<&Arc<Script>, String> {
+        if matches!(command, Command::FCall | Command::FCallRo) {
+            return self.find_function(command, args[1]);
+        }
         let (removals, is_digest) = (self.known.removals(), matches!(command, Command::EvalSha | Command::EvalShaRo));
         if std::mem::replace(&mut self.removals, removals) != removals {
             self.recent.clear();
@@ -104,7 +115,7 @@ impl Scripts {
         let mut names =
             self.recent.iter().map(|(digest, script)| if is_digest { &digest[..] } else { script.source() });
         if let Some(index) = names.position(|name| name == args[1]) {
-            return Ok(index);
+            return Ok(&self.recent[index].1);
         }
         let script = match is_digest {
             _ if let Some(pinned) = self.pinned.take() => pinned,
@@ -113,12 +124,16 @@ impl Scripts {
         };
         self.recent.truncate(RECENT_MAX - 1);
         self.recent.push_front((sha_to_hex(script.sha()), script));
-        Ok(0)
+        Ok(&self.recent[0].1)
     }
 
-    /// The script that [`Scripts::find_recent`] has just found.
-    pub(crate) fn recent(&self, index: usize) -> &Script {
-        &self.recent[index].1
+    fn find_function(&mut self, command: Command, name: &[u8]) -> Result<&Arc<Script>, String> {
+        let function =
+            self.pinned.as_ref().or(self.users.functions().function(name)).ok_or("ERR Function not found")?;
+        if command == Command::FCallRo && function.may_write() {
+            return Err("ERR Can not execute a script with write flag using *_ro command.".into());
+        }
+        Ok(function)
     }
 
     fn by_digest(&self, digest: &[u8]) -> Option<Arc<Script>> {
@@ -130,6 +145,17 @@ impl Scripts {
         self.interpreter.compile(&script)?;
         self.known.insert(Arc::clone(&script), came);
         Ok(script)
+    }
+
+    /// SCRIPT KILL and FUNCTION KILL. The run has changed only drafts, so it may have written.
+    pub(super) fn kill(&self, command: Command, out: &mut Vec<u8>) {
+        match self.known.running.oldest(command == Command::FunctionKill) {
+            Some(running) => {
+                running.is_killed.store(true, Ordering::Relaxed);
+                session::ok(out);
+            }
+            None => writer::error(out, "NOTBUSY No scripts in execution right now."),
+        }
     }
 
     /// Answers a subcommand of SCRIPT.
@@ -148,8 +174,11 @@ impl Scripts {
                 session::ok(out);
             }
             Command::ScriptFlush => writer::error(out, "ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
-            // A script ends by itself at `busy-reply-threshold`.
-            Command::ScriptKill => writer::error(out, "NOTBUSY No scripts in execution right now."),
+            Command::ScriptKill => self.kill(command, out),
+            Command::ScriptShow => match self.by_digest(args[2]) {
+                Some(script) => writer::bulk(out, script.source()),
+                None => writer::error(out, "NOSCRIPT No matching script."),
+            },
             other => unreachable!("{other:?} is no subcommand of SCRIPT"),
         }
     }
@@ -157,7 +186,10 @@ impl Scripts {
 
 /// The keys that an EVAL declares. The error is the reply.
 pub fn declared_keys(args: Args<'_>) -> Result<Args<'_>, &'static str> {
-    let count = parse_integer(args[2]).ok_or("ERR value is not an integer or out of range")?;
+    let count = parse_integer(args[2]).ok_or_else(|| match args[0] {
+        name if is(name, "FCALL") || is(name, "FCALL_RO") => "ERR Bad number of keys provided",
+        _ => "ERR value is not an integer or out of range",
+    })?;
     let count = usize::try_from(count).map_err(|_| "ERR Number of keys can't be negative")?;
     args[KEY_ARGUMENT..].get(..count).ok_or("ERR Number of keys can't be greater than number of args")
 }

@@ -149,6 +149,11 @@ fn memory(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("maxmemory_policy", node.config.maxmemory_policy.effective().name());
     lines.add("mem_allocator", "mimalloc");
     lines.add("used_memory_lua", sum(Metric::ScriptBytes));
+    let functions = &node.users.get().functions;
+    lines.add("number_of_cached_scripts", node.scripts.count());
+    lines.add("number_of_functions", functions.function_count());
+    lines.add("number_of_libraries", functions.libraries.len());
+    lines.add("used_memory_functions", functions.memory_bytes);
 }
 
 fn persistence(lines: &mut Lines, context: &SessionCommand<'_>) {

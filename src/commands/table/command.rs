@@ -58,6 +58,8 @@ commands! {
     Monitor ClientPause ClientUnpause
     XGroup XGroupCreate XGroupCreateConsumer XGroupDelConsumer XGroupDestroy XGroupSetId
     XInfo XInfoConsumers XInfoGroups XInfoStream
+    FCall FCallRo Function FunctionDelete FunctionDump FunctionFlush FunctionKill FunctionList FunctionLoad
+    FunctionRestore FunctionStats ScriptShow
 }
 
 impl Command {

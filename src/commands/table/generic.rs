@@ -25,7 +25,7 @@ pub(super) static ROWS: &[Row] = rows! { Generic:
     "randomkey" 1 () [READONLY] "1.0.0"
         => served(RandomKey, EveryCore(AnyKey), "", "O(1)", "Returns a key chosen at random.")
         .tips(&["request_policy:all_shards", "nondeterministic_output"]).promise(Promise::Listing);
-    "wait" 3 () [NOSCRIPT] "3.0.0"
+    "wait" 3 () [] "3.0.0"
         => served(Wait, Session, "numreplicas timeout", "O(1)",
             "Returns how many other replicas have the connection's acknowledged writes. It never waits.")
         .categories_instead(CONNECTION).tips(&["request_policy:all_shards", "response_policy:agg_min"]);

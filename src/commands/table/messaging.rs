@@ -3,10 +3,11 @@
 use super::Access;
 use super::access::{ACCESS, NOT_KEY, RO, RW, UPDATE};
 use super::build::rows;
-use super::refusals::{DEBUGGER, FUNCTIONS};
+use super::refusals::DEBUGGER;
 use super::{Command, Command::*, Promise, Route, Route::*, Row};
 use crate::commands::scripts;
 
+const ALL_LIBRARIES: &str = "O(N) for N bytes of all libraries";
 const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
 pub(super) static MESSAGING: &[Row] = rows! { Pubsub:
@@ -75,10 +76,17 @@ pub(super) static SCRIPTING: &[Row] = rows! { Scripting:
         => data(scripts::eval, Access::Read, "sha1 numkeys [key [key ...]] [arg [arg ...]]", "That of the script.",
             "Runs a script that this node knows, as EVAL_RO does.")
         .access(RO | ACCESS).route(Route::Script);
-    "fcall" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0" => refused(FUNCTIONS);
+    "fcall" -3 () [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0"
+        => data(scripts::eval, Access::Exact, "function numkeys [key [key ...]] [arg [arg ...]]", "That of the function.",
+            "Runs a function of a library, as EVAL runs a script.")
+        .access(RW | ACCESS | UPDATE).route(Route::Script);
     "fcall_ro" -3 () [READONLY NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLEKEYS] "7.0.0"
-        => refused(FUNCTIONS);
-    "function" -2 () [] "7.0.0" => refused(FUNCTIONS).container(FUNCTION);
+        => data(scripts::eval, Access::Read, "function numkeys [key [key ...]] [arg [arg ...]]", "That of the function.",
+            "Runs a function that has the flag no-writes.")
+        .access(RO | ACCESS).route(Route::Script);
+    "function" -2 () [] "7.0.0"
+        => served(Function, Session, "", "Depends on the subcommand.", "A container for commands on function libraries.")
+        .container(FUNCTION);
     "script" -2 () [] "2.6.0"
         => served(Command::Script, Session, "", "Depends on the subcommand.", "A container for script cache commands.")
         .container(SCRIPT);
@@ -103,15 +111,26 @@ static PUBSUB: &[Row] = rows! { Pubsub:
 };
 
 static FUNCTION: &[Row] = rows! { Scripting:
-    "function|delete" 3 () [WRITE NOSCRIPT] "7.0.0" => refused(FUNCTIONS);
-    "function|dump" 2 () [NOSCRIPT] "7.0.0" => refused(FUNCTIONS);
-    "function|flush" -2 () [WRITE NOSCRIPT] "7.0.0" => refused(FUNCTIONS);
-    "function|help" 2 () [LOADING STALE] "7.0.0" => refused(FUNCTIONS);
-    "function|kill" 2 () [NOSCRIPT ALLOW_BUSY] "7.0.0" => refused(FUNCTIONS);
-    "function|list" -2 () [NOSCRIPT] "7.0.0" => refused(FUNCTIONS);
-    "function|load" -3 () [WRITE DENYOOM NOSCRIPT] "7.0.0" => refused(FUNCTIONS);
-    "function|restore" -3 () [WRITE DENYOOM NOSCRIPT] "7.0.0" => refused(FUNCTIONS);
-    "function|stats" 2 () [NOSCRIPT ALLOW_BUSY] "7.0.0" => refused(FUNCTIONS);
+    "function|delete" 3 () [WRITE NOSCRIPT] "7.0.0"
+        => served(FunctionDelete, Scripts, "library-name", ALL_LIBRARIES, "Deletes a library and its functions on all nodes.");
+    "function|dump" 2 () [NOSCRIPT] "7.0.0"
+        => served(FunctionDump, Scripts, "", ALL_LIBRARIES, "Returns all libraries in the format of Redis.");
+    "function|flush" -2 () [WRITE NOSCRIPT] "7.0.0"
+        => served(FunctionFlush, Scripts, "[ASYNC | SYNC]", ALL_LIBRARIES, "Deletes all libraries on all nodes.");
+    "function|help" 2 () [LOADING STALE] "7.0.0" => help();
+    "function|kill" 2 () [NOSCRIPT ALLOW_BUSY] "7.0.0"
+        => served(FunctionKill, Scripts, "", "O(1)", "Ends the function that has run longest on this node.")
+        .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]);
+    "function|list" -2 () [NOSCRIPT] "7.0.0"
+        => served(FunctionList, Scripts, "[LIBRARYNAME library-name-pattern] [WITHCODE]", ALL_LIBRARIES,
+            "Lists the libraries and their functions.");
+    "function|load" -3 () [WRITE DENYOOM NOSCRIPT] "7.0.0"
+        => served(FunctionLoad, Scripts, "[REPLACE] function-code", ALL_LIBRARIES, "Stores a library on all nodes.");
+    "function|restore" -3 () [WRITE DENYOOM NOSCRIPT] "7.0.0"
+        => served(FunctionRestore, Scripts, "serialized-value [FLUSH | APPEND | REPLACE]", ALL_LIBRARIES,
+            "Stores the libraries of a FUNCTION DUMP on all nodes: all of them, or none.");
+    "function|stats" 2 () [NOSCRIPT ALLOW_BUSY] "7.0.0"
+        => served(FunctionStats, Scripts, "", "O(1)", "Shows the function that has run longest on this node, and counts the libraries.");
 };
 
 static SCRIPT: &[Row] = rows! { Scripting:
@@ -123,7 +142,9 @@ static SCRIPT: &[Row] = rows! { Scripting:
         => served(ScriptFlush, Scripts, "[ASYNC | SYNC]", "O(N) for N scripts", "Lets this node forget its scripts.").tips(ALL_NODES);
     "script|help" 2 () [LOADING STALE] "5.0.0" => help();
     "script|kill" 2 () [NOSCRIPT ALLOW_BUSY] "2.6.0"
-        => served(ScriptKill, Scripts, "", "O(1)", "Answers NOTBUSY: a script that runs for too long ends by itself.");
+        => served(ScriptKill, Scripts, "", "O(1)", "Ends the script that has run longest on this node.");
     "script|load" 3 () [NOSCRIPT STALE] "2.6.0"
         => served(ScriptLoad, Scripts, "script", "O(N) for N bytes", "Gives this node a script, and returns its digest.").tips(ALL_NODES);
+    "script|show" 3 () [NOSCRIPT] "8.0.0"
+        => served(ScriptShow, Scripts, "sha1", "O(N) for N bytes", "Returns the source of a script that this node knows.");
 };

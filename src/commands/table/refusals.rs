@@ -114,7 +114,7 @@ refusals! {
     SORT_PATTERNS: "a pattern names keys on other cores and nodes"; "read those keys with MGET, and sort in the client";
     /// PFDEBUG and PFSELFTEST.
     HYPERLOGLOG_TESTS: "clients cannot reach into the server"; "GET the value, which has Redis' encoding";
-    /// FUNCTION and FCALL.
+    #[doc(hidden)]
     FUNCTIONS: "no code is stored in the cluster"; "send the code as a script, with EVAL or SCRIPT LOAD";
     /// SCRIPT DEBUG.
     DEBUGGER: "a script that waits would hold its core"; "use redis.log, or return what you want to see";

@@ -202,9 +202,9 @@ fn errors_in_redis_words() {
 
 #[test]
 fn refusals_name_the_command_and_the_way_out() {
-    let call = text(|out| refused(out, lookup(b"fcall").expect("known")));
-    assert!(call.starts_with("-ERR FCALL is not served by Annulus: no code is stored"), "{call}");
-    assert!(call.ends_with("with EVAL or SCRIPT LOAD\r\n"), "{call}");
+    let call = text(|out| refused(out, resolve(b"script", Some(b"debug")).expect("known")));
+    assert!(call.starts_with("-ERR SCRIPT DEBUG is not served by Annulus: a script that waits"), "{call}");
+    assert!(call.ends_with("what you want to see\r\n"), "{call}");
     let tracking = resolve(b"client", Some(b"tracking")).expect("known");
     assert!(text(|out| refused(out, tracking)).starts_with("-ERR CLIENT TRACKING is not served"));
     let option = text(|out| refuse(out, "SET NX", &refusals::OLD_MEMBER));
@@ -216,7 +216,7 @@ fn the_readme_is_checked() {
     let table = markdown();
     assert!(table.contains("| GET | `key` | Returns the value of a key. |\n"));
     assert!(table.contains("| CLIENT NO-EVICT | `<ON \\| OFF>` |"));
-    assert!(table.contains("FCALL, FCALL_RO, FUNCTION"));
+    assert!(table.contains("SCRIPT DEBUG"));
     assert!(table.lines().all(|line| line.is_empty() || line.starts_with('|') && line.ends_with('|')));
     let good = format!("# Title\n<!-- commands:begin -->\n\n{table}\n<!-- commands:end -->\nmore");
     assert_eq!(check_readme(&good), Ok(()));

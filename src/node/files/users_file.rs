@@ -4,17 +4,20 @@
 //! Its content, in the frame of `atomic_file`, is one byte (1 if the table is complete, else 0) and the table of
 //! `annulus_cluster::control_plane::users`.
 //!
+//! Format 2 is written only if the table has function libraries, so that a release without them refuses it.
+//!
 //! Invariant: `node.meta` records that the file exists before a change is confirmed, so its loss is noticed.
 
 use std::path::Path;
 use std::{fs, io};
 
-use annulus_cluster::control_plane::users::UserTable;
+use annulus_cluster::base::feature::Feature;
+use annulus_cluster::control_plane::users::{Namespace, USERS_SINCE_VERSION, UserTable};
 
 use super::atomic_file::{self, Kind, WholeFileError};
 use crate::node_meta::{self, SharedMeta};
 
-const KIND: Kind = Kind { name: "users", magic: *b"ANNLUSR\0", version: 1, bytes_max: 64 << 20 };
+const KIND: Kind = Kind { name: "users", magic: *b"ANNLUSR\0", version: 2, bytes_max: 64 << 20 };
 
 /// The file's content.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,6 +26,11 @@ pub struct StoredUsers {
     pub table: UserTable,
     /// The node is new or has lost the table, and waits for that of the members.
     pub is_incomplete: bool,
+}
+
+/// The first protocol version whose nodes can read a table.
+pub(crate) fn version_needed(table: &UserTable) -> u32 {
+    if table.uses(Namespace::Libraries) { Feature::Functions.since_version() } else { USERS_SINCE_VERSION.into() }
 }
 
 /// The users in `directory`; `None` where none were stored.
@@ -38,7 +46,8 @@ pub(crate) fn read(directory: &Path) -> Result<Option<StoredUsers>, WholeFileErr
 pub(crate) fn write(directory: &Path, users: &StoredUsers) -> io::Result<()> {
     let mut content = vec![u8::from(!users.is_incomplete)];
     users.table.encode(&mut content);
-    atomic_file::write(directory, &KIND, &content)
+    let version = if users.table.uses(Namespace::Libraries) { KIND.version } else { 1 };
+    atomic_file::write(directory, &Kind { version, ..KIND }, &content)
 }
 
 /// Records in `node.meta` that the file exists.

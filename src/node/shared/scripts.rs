@@ -10,6 +10,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use annulus_script::{Script, Sha};
 
+use super::running_scripts::RunningScripts;
 use crate::limits;
 
 /// How a script entered the cache.
@@ -26,6 +27,7 @@ pub enum Came {
 pub struct KnownScripts {
     kept: RwLock<Kept>,
     removals: AtomicU64,
+    pub(crate) running: RunningScripts,
 }
 
 impl Default for KnownScripts {
@@ -47,12 +49,20 @@ impl KnownScripts {
     /// For a node with this `memory-limit`, of which the sources get a sixteenth at most.
     pub(crate) fn within(memory_limit_bytes: u64) -> Self {
         let bytes_max = usize::try_from(memory_limit_bytes / 16).unwrap_or(usize::MAX).min(limits::SCRIPTS_BYTES_MAX);
-        Self { kept: RwLock::new(Kept { bytes_max, ..Kept::default() }), removals: AtomicU64::new(0) }
+        Self {
+            kept: RwLock::new(Kept { bytes_max, ..Kept::default() }),
+            removals: AtomicU64::new(0),
+            running: RunningScripts::default(),
+        }
     }
 
     /// A number that changes whenever a script leaves the cache.
     pub(crate) fn removals(&self) -> u64 {
         self.removals.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.kept.read().unwrap_or_else(PoisonError::into_inner).scripts.len()
     }
 
     /// The bytes of all sources.

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use annulus_cluster::control_plane::users::{UserName, UserTable};
+use annulus_cluster::control_plane::users::{Namespace, UserName, UserTable};
 
+use super::functions::{FunctionCatalog, LibraryChange};
 use crate::node::files::users_file::StoredUsers;
 
 /// Equal denials within this time share an entry.
@@ -27,7 +28,7 @@ impl UserId {
     }
 }
 
-/// A client's request to change users.
+/// A client's request to change users, or the function libraries in their table.
 #[derive(Clone, PartialEq, Eq)]
 pub struct UserChange {
     /// Returned with the result, to the same core.
@@ -37,6 +38,24 @@ pub struct UserChange {
     pub(crate) default_password: Option<[u8; 32]>,
     /// Whether a user may be enabled without a password.
     pub(crate) allows_nopass: bool,
+}
+
+impl UserChange {
+    pub(crate) fn of_libraries(token: u64, action: UserAction) -> Self {
+        Self { token, action, default_password: None, allows_nopass: false }
+    }
+
+    pub(crate) fn namespace(&self) -> Namespace {
+        match self.action {
+            UserAction::Set { .. } | UserAction::Delete(_) | UserAction::Import(_) => Namespace::Users,
+            UserAction::Libraries(_) | UserAction::ReadLibraries => Namespace::Libraries,
+        }
+    }
+
+    /// What it changes, in messages.
+    pub(crate) fn subject(&self) -> &'static str {
+        if self.namespace() == Namespace::Users { "users" } else { "functions" }
+    }
 }
 
 impl std::fmt::Debug for UserChange {
@@ -54,6 +73,10 @@ pub(crate) enum UserAction {
     Delete(Vec<UserName>),
     /// The text of an ACL file.
     Import(Vec<u8>),
+    /// FUNCTION LOAD, DELETE, FLUSH or RESTORE.
+    Libraries(LibraryChange),
+    /// Only the read of a majority with which every change begins.
+    ReadLibraries,
 }
 
 /// One version of the users.
@@ -62,6 +85,7 @@ pub(crate) struct PublishedUsers {
     pub(crate) version: u64,
     pub(crate) stored: StoredUsers,
     pub(crate) names: BTreeMap<UserId, UserName>,
+    pub(crate) functions: FunctionCatalog,
 }
 
 /// Why a request was denied.
@@ -138,8 +162,9 @@ impl SharedUsers {
     /// Makes the cores use these users from their next event-loop iteration on.
     pub fn publish(&self, stored: StoredUsers) {
         let names = stored.table.iter().map(|(name, _)| (UserId::of(name), Arc::clone(name))).collect();
+        let functions = self.get().functions.updated(&stored.table);
         let mut published = self.published.lock().expect("a panic ends the process");
-        *published = Arc::new(PublishedUsers { version: published.version + 1, stored, names });
+        *published = Arc::new(PublishedUsers { version: published.version + 1, stored, names, functions });
         self.version.store(published.version, Ordering::Release);
     }
 

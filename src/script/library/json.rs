@@ -1,14 +1,11 @@
-//! The table `cjson`, with the default settings of Redis.
+//! The table `cjson`.
 //!
 //! `serde_json` does not fit: `cjson` passes strings through that are not UTF-8, and scripts store such strings.
 
-use super::DEPTH_MAX;
+use super::JsonSettings;
 use crate::native::{Library, Native, Shape, as_number, type_name};
 use mlua::{Error, Result, Table, Value};
 
-const NUMBER_DIGITS: usize = 14;
-/// An array with a higher index must be at least half full.
-const SPARSE_INDEX_MAX: usize = 10;
 /// A byte, and the letter that stands for the byte after a backslash.
 const ESCAPES: [(u8, u8); 8] =
     [(b'"', b'"'), (b'\\', b'\\'), (b'/', b'/'), (8, b'b'), (12, b'f'), (b'\n', b'n'), (b'\r', b'r'), (b'\t', b't')];
@@ -17,7 +14,7 @@ pub(crate) fn install(library: &Library<'_>) -> Result<()> {
     library.table.raw_set("null", Value::NULL)?;
     library.define("encode", |native| {
         check_one_argument(native)?;
-        let mut encoder = Encoder { native, out: Vec::new() };
+        let mut encoder = Encoder { native, settings: native.run.json.get(), out: Vec::new() };
         encoder.value(native.value(1), 1)?;
         native.string(encoder.out)
     })?;
@@ -35,6 +32,7 @@ fn check_one_argument(native: &Native<'_>) -> Result<()> {
 
 struct Encoder<'a> {
     native: &'a Native<'a>,
+    settings: JsonSettings,
     out: Vec<u8>,
 }
 
@@ -44,14 +42,15 @@ impl Encoder<'_> {
             Value::Nil | Value::LightUserData(_) => self.put(b"null"),
             Value::Boolean(truth) => self.put(if *truth { b"true" } else { b"false" }),
             Value::String(string) => self.string(&string.as_bytes()),
-            Value::Table(_) if depth > DEPTH_MAX => {
+            Value::Table(_) if depth > self.settings.encode_depth => {
                 Err(self.native.error(format!("Cannot serialise, excessive nesting ({depth})")))
             }
             Value::Table(table) => match Shape::of(self.native.run, table)? {
                 Shape { last_index: None | Some(0), .. } => self.object(table, depth),
-                Shape { last_index: Some(last), pairs } if last <= SPARSE_INDEX_MAX.max(2 * pairs) => {
+                Shape { last_index: Some(last), pairs } if !self.settings.is_sparse(last, pairs) => {
                     self.array(table, last, depth)
                 }
+                _ if self.settings.converts_sparse => self.object(table, depth),
                 _ => Err(self.refuse(value, "excessively sparse array")),
             },
             _ => self.put(self.number(value, "type not supported")?.as_bytes()),
@@ -85,7 +84,9 @@ impl Encoder<'_> {
 
     fn number(&self, value: &Value, why_not_other: &str) -> Result<String> {
         match as_number(value) {
-            Some(number) if number.is_finite() => Ok(format_number(number, NUMBER_DIGITS)),
+            Some(number) if number.is_finite() || self.settings.encodes_invalid_numbers => {
+                Ok(format_number(number, self.settings.digits))
+            }
             Some(_) => Err(self.refuse(value, "must not be NaN or Inf")),
             None => Err(self.refuse(value, why_not_other)),
         }
@@ -123,7 +124,7 @@ struct Decoder<'a> {
 impl<'a> Decoder<'a> {
     fn value(&mut self, depth: usize) -> Result<Value> {
         match self.peek()? {
-            Some(b'[' | b'{') if depth > DEPTH_MAX => {
+            Some(b'[' | b'{') if depth > self.native.run.json.get().decode_depth => {
                 let at = self.at + 1;
                 Err(self.native.error(format!("Found too many nested data structures ({depth}) at character {at}")))
             }

@@ -1,4 +1,4 @@
-//! The table `redis`: commands, replies and the log.
+//! The table `redis`, which Valkey names `server`: commands, replies and the log.
 
 use crate::failure::error_reply;
 use crate::native::{Library, Native, as_number};
@@ -10,10 +10,11 @@ use annulus_net::resp::reader;
 use mlua::{BorrowedBytes, Result, Value};
 use smallvec::SmallVec;
 
-/// The version that the server names in INFO and HELLO.
+/// The version that the server names in INFO and HELLO. It is also the first one of Valkey.
 const VERSION: &str = "7.2.4";
 const CONSTANTS: &[(&str, i64)] = &[
     ("REDIS_VERSION_NUM", 0x07_02_04),
+    ("VALKEY_VERSION_NUM", 0x07_02_04),
     ("LOG_DEBUG", 0),
     ("LOG_VERBOSE", 1),
     ("LOG_NOTICE", 2),
@@ -29,6 +30,8 @@ const WRONG_ARGUMENTS: &str = "ERR wrong number or type of arguments";
 
 pub(crate) fn install(library: &Library<'_>) -> Result<()> {
     library.table.raw_set("REDIS_VERSION", VERSION)?;
+    library.table.raw_set("VALKEY_VERSION", VERSION)?;
+    library.table.raw_set("SERVER_NAME", "annulus")?;
     CONSTANTS.iter().try_for_each(|(name, value)| library.table.raw_set(*name, *value))?;
     library.define("call", |native| ask(native, Request::Call, |text| Err(error_reply(text))))?;
     library

@@ -66,6 +66,15 @@ pub(crate) struct Barriers {
     pub(crate) awaited: u32,
 }
 
+/// A read of the function libraries of a majority. See `routing/functions.rs`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LibraryRead {
+    /// The number of the client's commands before the one that needs it.
+    pub(crate) command: u64,
+    /// `None` until it ends.
+    pub(crate) has_succeeded: Option<bool>,
+}
+
 /// The part of a session that a running command uses: the client's state and its replies.
 #[derive(Debug)]
 pub struct Requester {
@@ -88,6 +97,7 @@ pub struct Requester {
     pub(crate) coordinator: u16,
     /// Its runs of scripts whose footprint was unknown.
     pub(crate) first_script_runs: u8,
+    pub(crate) library_read: Option<LibraryRead>,
     /// The commands that may run before other sessions are served.
     pub(crate) allowance: Allowance,
     /// No further command is run, and the connection is closed when every reply has been sent.
@@ -219,6 +229,7 @@ impl Session {
                 transactions: 0,
                 coordinator: 0,
                 first_script_runs: 0,
+                library_read: None,
                 allowance: Allowance::UNLIMITED,
                 closing: false,
             },

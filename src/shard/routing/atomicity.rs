@@ -108,8 +108,7 @@ fn needs_majority(core: &Core, row: &Row, class: Access, first: Access, conflict
 
 /// The script of an EVAL; `None` if it cannot run.
 pub(super) fn script_of<'c>(core: &'c mut Core, row: &Row, args: Args<'_>) -> Option<&'c Script> {
-    let index = core.scripts.find_recent(row.command()?, args).ok()?;
-    Some(core.scripts.recent(index))
+    core.scripts.find_borrowed(row.command()?, args).ok().map(|script| &**script)
 }
 
 /// Whether a script may call a command.

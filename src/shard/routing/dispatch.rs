@@ -203,11 +203,14 @@ impl<D: Disk> Dispatch<'_, D> {
         let (command, core) = (row.command().expect("refused rows were answered"), &mut *self.core);
         let mut out = Vec::new();
         if matches!(row.route, Route::Scripts) {
+            if row.name.starts_with("function|") {
+                return self.route_function(command, args);
+            }
             core.scripts.manage(command, args, &mut out);
         } else {
             // The client's next command may name the script by its digest, on any core.
-            let found = core.scripts.find_recent(command, args);
-            if found.as_ref().is_ok_and(|index| core.scripts.recent(*index).footprint() == Footprint::Unknown) {
+            let found = core.scripts.find_borrowed(command, args).map(|script| script.footprint());
+            if found == Ok(Footprint::Unknown) {
                 self.requester.first_script_runs = self.requester.first_script_runs.saturating_add(1);
             }
             match (scripts::key_of(args), found) {
@@ -584,7 +587,7 @@ impl<D: Disk> Dispatch<'_, D> {
         self.core.begin(self.requester.begin_alone());
     }
 
-    fn answer_with(&mut self, command: Command, reply: &[u8]) {
+    pub(super) fn answer_with(&mut self, command: Command, reply: &[u8]) {
         if !self.requester.client.is_muted() {
             if reply.first() == Some(&b'-') {
                 self.core.counts.add(Metric::CommandErrors, 1);

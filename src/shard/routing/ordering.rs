@@ -143,6 +143,10 @@ impl<D: Disk> Dispatch<'_, D> {
         let is_strict = || client.order.unwrap_or(self.core.runtime.command_order) == CommandOrder::Strict;
         let may_wait =
             !is_plain || replies.awaits_before(barriers.exact) || replies.awaits_before(barriers.any) && is_strict();
+        if may_wait && let Some(blocked) = self.await_libraries(row, args) {
+            return blocked;
+        }
+        let client = &mut self.requester.client;
         if may_wait && !is_only_queued(row, client) {
             let needs = Needs::of(row, args, client);
             let path = if is_plain { Path::Routed } else { self.path_of(row, args) };

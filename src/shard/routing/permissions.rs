@@ -55,19 +55,24 @@ impl<D: Disk> Dispatch<'_, D> {
         Some(reply)
     }
 
-    /// Sends a change of users off when the client's earlier commands have ended. Its later ones wait for the result.
     pub(super) fn change_users(&mut self, change: UserChange) {
-        if !self.routing.may_operate() {
-            return self.refuse(&NotDone::Busy.to_string());
-        }
         let shown = |name: &[u8]| name[..name.len().min(256)].escape_ascii().to_string();
         let (what, users): (_, Vec<_>) = match &change.action {
             UserAction::Set { name, .. } => ("set", vec![shown(name)]),
             UserAction::Delete(names) => ("delete", names.iter().take(16).map(|name| shown(name)).collect()),
             UserAction::Import(_) => ("import", Vec::new()),
+            UserAction::Libraries(_) | UserAction::ReadLibraries => unreachable!("ACL changes no library"),
         };
         let client = &self.requester.client;
         tracing::info!(peer = %client.peer, by = shown(client.user_name()), what, ?users, "a change of users was requested");
+        self.submit_change(change);
+    }
+
+    /// Sends a change off when the client's earlier commands have ended. Its later ones wait for the result.
+    pub(super) fn submit_change(&mut self, change: UserChange) {
+        if !self.routing.may_operate() {
+            return self.refuse(&NotDone::Busy.to_string());
+        }
         let (to, protocol) = (self.requester.reserve(), self.requester.client.protocol);
         let token = self.routing.begin_operation(to, protocol);
         self.requester.run_alone(Lone::ChangeUsers(Box::new(UserChange { token, ..change })));

@@ -215,7 +215,8 @@ impl Reader {
     fn ask(&mut self, request: &[&str], expected: Option<&str>) {
         let client = self.session.get_or_insert_with(|| Client::connect(self.port));
         let filled = request.iter().map(|word| if *word == "<context>" { self.context.as_str() } else { word });
-        let arguments: Vec<&[u8]> = filled.map(str::as_bytes).collect();
+        let unescaped: Vec<String> = filled.map(|word| word.replace("\\n", "\n")).collect();
+        let arguments: Vec<&[u8]> = unescaped.iter().map(String::as_bytes).collect();
         let mut reply = Reply::Null;
         // The test types faster than a person: nodes may not have found each other again, or built an index, yet. A
         // write that is to be refused ends in doubt until its node has noticed the fault.

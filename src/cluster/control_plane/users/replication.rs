@@ -23,7 +23,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{UserEdit, UserLimit, UserName, UserTable};
+use super::{Namespace, UserEdit, UserLimit, UserName, UserTable};
 use crate::base::checked_bytes::CheckedBytes;
 use crate::base::ids::NodeId;
 use crate::base::mutation::{Mutation, mutated};
@@ -63,6 +63,12 @@ pub struct UserMembers {
 impl UserMembers {
     fn majority(&self) -> usize {
         self.voters.len() / 2 + 1
+    }
+
+    /// Whether this node and the reachable ones are a majority.
+    #[must_use]
+    pub fn has_majority(&self, own: NodeId) -> bool {
+        self.count(|voter| *voter == own || self.reachable.contains(voter)) >= self.majority()
     }
 
     fn count(&self, is_counted: impl Fn(&NodeId) -> bool) -> usize {
@@ -261,7 +267,12 @@ impl UserReplication {
 
     /// Makes the edits of a change whose read has just ended.
     pub fn write(&mut self, now: Now, edits: &[UserEdit]) -> Result<(), UserLimit> {
-        let written = self.table.prepare(edits, self.own, now.unix_ms)?;
+        self.write_in(Namespace::Users, now, edits)
+    }
+
+    /// As [`UserReplication::write`], in any namespace.
+    pub fn write_in(&mut self, namespace: Namespace, now: Now, edits: &[UserEdit]) -> Result<(), UserLimit> {
+        let written = self.table.prepare_in(namespace, edits, self.own, now.unix_ms)?;
         self.table.merge(&written);
         self.begin_round(now.steady_us, Some(written));
         Ok(())

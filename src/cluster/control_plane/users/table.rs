@@ -1,4 +1,4 @@
-//! The users as a state-based CRDT: a map of last-writer-wins registers.
+//! The users and the function libraries as a state-based CRDT: a map of last-writer-wins registers.
 //!
 //! Registers compare by generation, then deletion, then stamp. Creating a deleted user again begins a new generation.
 //! So a delete wins over every change that has not seen it, and otherwise the later change wins.
@@ -9,8 +9,8 @@
 //! bytes  little endian
 //!     8  the purge horizon, a hybrid logical clock
 //!     4  registers
-//!        of each, ascending by name:
-//!    2+    length of the name, name
+//!        of each, ascending by name, the users first:
+//!    2+    length of the name, name; a library adds 0x8000 to the length, which protocol 9 refuses
 //!     8    generation
 //!    16    clock, author
 //!     8    the clock of the register that it replaced
@@ -37,6 +37,9 @@ use crate::control_plane::membership::Stamp;
 pub const NAME_BYTES_MAX: usize = 256;
 /// The longest rules of one user.
 pub const RULES_BYTES_MAX: usize = 64 << 10;
+/// The longest value of one function library.
+pub const LIBRARY_BYTES_MAX: usize = 512 << 10;
+const IS_LIBRARY: u16 = 0x8000;
 const USERS_MAX: usize = 10_000;
 /// The size of the encoding at which a table stops growing. It fits into one message.
 const TABLE_BYTES_MAX: usize = 16 << 20;
@@ -47,6 +50,25 @@ const TOMBSTONE_AGE_MS_MIN: u64 = 3_600_000;
 
 /// A user's name.
 pub type UserName = Arc<[u8]>;
+
+/// What a register holds. A library is stored like a user whose rules are its code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Namespace {
+    /// Those of ACL SETUSER.
+    Users,
+    /// Those of FUNCTION LOAD.
+    Libraries,
+}
+
+impl Namespace {
+    const fn value_bytes_max(self) -> usize {
+        match self {
+            Self::Users => RULES_BYTES_MAX,
+            Self::Libraries => LIBRARY_BYTES_MAX,
+        }
+    }
+}
 
 /// The new state of one user.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,6 +107,7 @@ pub enum UserLimit {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Register {
+    namespace: Namespace,
     generation: u64,
     stamp: Stamp,
     replaced: Clock,
@@ -102,7 +125,8 @@ impl Register {
     }
 
     fn encode(&self, name: &[u8], out: &mut Vec<u8>) {
-        out.extend_from_slice(&u16::try_from(name.len()).expect("a name is short").to_le_bytes());
+        let tag = if self.namespace == Namespace::Libraries { IS_LIBRARY } else { 0 };
+        out.extend_from_slice(&(u16::try_from(name.len()).expect("a name is short") | tag).to_le_bytes());
         out.extend_from_slice(name);
         for number in [self.generation, self.stamp.clock.raw(), self.stamp.author.raw(), self.replaced.raw()] {
             out.extend_from_slice(&number.to_le_bytes());
@@ -120,49 +144,69 @@ impl Register {
     }
 }
 
-/// Users and tombstones. The default has none.
+/// Users, function libraries and tombstones. The default has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UserTable {
-    registers: BTreeMap<UserName, Register>,
+    /// By [`Namespace`].
+    registers: [BTreeMap<UserName, Register>; 2],
     horizon: Clock,
     /// The exclusive or of the registers' hashes.
     hashes: u64,
 }
 
 impl UserTable {
-    /// Whether no user was ever changed.
+    const fn of(&self, namespace: Namespace) -> &BTreeMap<UserName, Register> {
+        &self.registers[namespace as usize]
+    }
+
+    fn all(&self) -> impl Iterator<Item = (&UserName, &Register)> {
+        self.registers.iter().flatten()
+    }
+
+    /// Whether a namespace has a value or a tombstone.
+    #[must_use]
+    pub fn uses(&self, namespace: Namespace) -> bool {
+        !self.of(namespace).is_empty()
+    }
+
+    /// The function libraries, ascending by name. A deleted one has no value.
+    pub fn libraries(&self) -> impl Iterator<Item = (&UserName, Option<&Arc<[u8]>>)> {
+        self.of(Namespace::Libraries).iter().map(|(name, register)| (name, register.rules.as_ref()))
+    }
+
+    /// Whether nothing was ever changed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.registers.is_empty() && self.horizon == Clock::ZERO
+        self.all().next().is_none() && self.horizon == Clock::ZERO
     }
 
     /// A user's rules, if it exists.
     #[must_use]
     pub fn rules(&self, name: &[u8]) -> Option<&Arc<[u8]>> {
-        self.registers.get(name)?.rules.as_ref()
+        self.of(Namespace::Users).get(name)?.rules.as_ref()
     }
 
     /// Whether a user of this name has been deleted. Once tombstones were purged, any unknown one may have been.
     #[must_use]
     pub fn may_be_deleted(&self, name: &[u8]) -> bool {
-        self.registers.get(name).map_or(self.horizon > Clock::ZERO, |register| register.rules.is_none())
+        self.of(Namespace::Users).get(name).map_or(self.horizon > Clock::ZERO, |register| register.rules.is_none())
     }
 
     /// The version of a user or its tombstone.
     #[must_use]
     pub fn version(&self, name: &[u8]) -> Option<UserVersion> {
-        let register = self.registers.get(name)?;
+        let register = self.of(Namespace::Users).get(name)?;
         Some(UserVersion { generation: register.generation, changed_ms: register.stamp.clock.unix_ms() })
     }
 
     /// The users with their rules, ascending by name.
     pub fn iter(&self) -> impl Iterator<Item = (&UserName, &Arc<[u8]>)> {
-        self.registers.iter().filter_map(|(name, register)| Some((name, register.rules.as_ref()?)))
+        self.of(Namespace::Users).iter().filter_map(|(name, register)| Some((name, register.rules.as_ref()?)))
     }
 
     /// The names of the tombstones.
     pub fn deleted(&self) -> impl Iterator<Item = &UserName> {
-        self.registers.iter().filter(|(_, register)| register.rules.is_none()).map(|(name, _)| name)
+        self.of(Namespace::Users).iter().filter(|(_, register)| register.rules.is_none()).map(|(name, _)| name)
     }
 
     /// Equal tables have equal digests.
@@ -173,16 +217,28 @@ impl UserTable {
 
     /// The registers that make these edits, for [`UserTable::merge`]. A user that is deleted already keeps its tombstone.
     pub fn prepare(&self, edits: &[UserEdit], author: NodeId, unix_ms: u64) -> Result<Self, UserLimit> {
-        let newest = self.registers.values().map(|register| register.stamp.clock).fold(self.horizon, Clock::max);
+        self.prepare_in(Namespace::Users, edits, author, unix_ms)
+    }
+
+    /// As [`UserTable::prepare`], in any namespace.
+    pub fn prepare_in(
+        &self,
+        namespace: Namespace,
+        edits: &[UserEdit],
+        author: NodeId,
+        unix_ms: u64,
+    ) -> Result<Self, UserLimit> {
+        let newest = self.all().map(|(_, register)| register.stamp.clock).fold(self.horizon, Clock::max);
         let stamp = Stamp { clock: newest.next().max(Clock::from_unix_ms(unix_ms, 0)), author };
         let mut delta = self.without_registers();
         for UserEdit { name, rules } in edits {
-            let register = match (self.registers.get(name), rules) {
+            let register = match (self.of(namespace).get(name), rules) {
                 (None, None) => continue,
                 (_, Some(_)) if name.len() > NAME_BYTES_MAX => return Err(UserLimit::Name),
-                (_, Some(rules)) if rules.len() > RULES_BYTES_MAX => return Err(UserLimit::Rules),
+                (_, Some(rules)) if rules.len() > namespace.value_bytes_max() => return Err(UserLimit::Rules),
                 (Some(old), None) if old.rules.is_none() => old.clone(),
                 (old, _) => Register {
+                    namespace,
                     generation: old.map_or(0, |old| old.generation + u64::from(old.rules.is_none())),
                     stamp,
                     replaced: old.map_or(Clock::ZERO, |old| old.stamp.clock),
@@ -201,8 +257,8 @@ impl UserTable {
     }
 
     fn bytes(&self) -> usize {
-        let rules: usize = self.iter().map(|(_, rules)| rules.len()).sum();
-        rules + self.registers.keys().map(|name| REGISTER_HEAD_BYTES + name.len()).sum::<usize>()
+        let value_bytes = |register: &Register| register.rules.as_ref().map_or(0, |rules| rules.len());
+        self.all().map(|(name, register)| REGISTER_HEAD_BYTES + name.len() + value_bytes(register)).sum()
     }
 
     /// A table with only this one's purge horizon.
@@ -212,7 +268,9 @@ impl UserTable {
 
     fn insert(&mut self, name: &UserName, register: Register) {
         self.hashes ^= register.hash(name);
-        self.hashes ^= self.registers.insert(Arc::clone(name), register).map_or(0, |old| old.hash(name));
+        self.hashes ^= self.registers[register.namespace as usize]
+            .insert(Arc::clone(name), register)
+            .map_or(0, |old| old.hash(name));
     }
 
     /// Takes every register that ranks higher in `other`. Returns the changes that have lost against a concurrent one,
@@ -220,8 +278,8 @@ impl UserTable {
     pub fn merge(&mut self, other: &Self) -> Vec<(UserName, NodeId)> {
         self.raise_horizon(other.horizon);
         let (mut losers, horizon) = (Vec::new(), self.horizon);
-        for (name, theirs) in other.registers.iter().filter(|(_, theirs)| !theirs.is_purged(horizon)) {
-            let ours = self.registers.get(name);
+        for (name, theirs) in other.all().filter(|(_, theirs)| !theirs.is_purged(horizon)) {
+            let ours = self.of(theirs.namespace).get(name);
             if ours.is_none_or(|ours| theirs.rank() > ours.rank()) {
                 let loser = ours.filter(|ours| ours.replaced == theirs.replaced && ours.rules != theirs.rules);
                 losers.extend(loser.map(|loser| (Arc::clone(name), loser.stamp.author)));
@@ -233,7 +291,7 @@ impl UserTable {
 
     /// Purges the old tombstones but the newest `kept`, once there are twice as many. All members must have this table.
     pub fn purge(&mut self, kept: usize, unix_ms: u64) {
-        let tombstones = self.registers.values().filter(|register| register.rules.is_none());
+        let tombstones = self.all().map(|(_, register)| register).filter(|register| register.rules.is_none());
         let mut clocks: Vec<Clock> = tombstones.map(|register| register.stamp.clock).collect();
         if clocks.len() > 2 * kept {
             let old = Clock::from_unix_ms(unix_ms.saturating_sub(TOMBSTONE_AGE_MS_MIN), 0);
@@ -248,8 +306,10 @@ impl UserTable {
     fn raise_horizon(&mut self, horizon: Clock) {
         if horizon > self.horizon {
             self.horizon = horizon;
-            for (name, purged) in self.registers.extract_if(.., |_, register| register.is_purged(horizon)) {
-                self.hashes ^= purged.hash(&name);
+            for registers in &mut self.registers {
+                for (name, purged) in registers.extract_if(.., |_, register| register.is_purged(horizon)) {
+                    self.hashes ^= purged.hash(&name);
+                }
             }
         }
     }
@@ -257,8 +317,8 @@ impl UserTable {
     /// Appends the encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.horizon.raw().to_le_bytes());
-        out.extend_from_slice(&u32::try_from(self.registers.len()).expect("the table is bounded").to_le_bytes());
-        self.registers.iter().for_each(|(name, register)| register.encode(name, out));
+        out.extend_from_slice(&u32::try_from(self.all().count()).expect("the table is bounded").to_le_bytes());
+        self.all().for_each(|(name, register)| register.encode(name, out));
     }
 
     /// Validates and decodes a table that fills untrusted bytes.
@@ -267,20 +327,25 @@ impl UserTable {
         let mut bytes = CheckedBytes::new(bytes);
         let clock = |bytes: &mut CheckedBytes<'_>| Clock::from_raw(bytes.u64()?).filter(|clock| *clock <= CLOCK_LAST);
         let mut table = Self { horizon: clock(&mut bytes)?, ..Self::default() };
+        let mut last = None;
         for _ in 0..bytes.u32()? {
-            let length = Some(usize::from(bytes.u16()?)).filter(|length| *length <= NAME_BYTES_MAX)?;
+            let tagged = bytes.u16()?;
+            let namespace = if tagged & IS_LIBRARY == 0 { Namespace::Users } else { Namespace::Libraries };
+            let length = Some(usize::from(tagged & !IS_LIBRARY)).filter(|length| *length <= NAME_BYTES_MAX)?;
             let name = UserName::from(bytes.take(length)?);
             let generation = bytes.u64().filter(|generation| *generation < u64::MAX / 2)?;
             let stamp = Stamp { clock: clock(&mut bytes)?, author: NodeId::checked(bytes.u64()?)? };
             let replaced = clock(&mut bytes)?;
             let rules = match bytes.u32()? {
                 DELETED => None,
-                length => Some(bytes.take(Some(length as usize).filter(|length| *length <= RULES_BYTES_MAX)?)?.into()),
+                length if length as usize > namespace.value_bytes_max() => return None,
+                length => Some(bytes.take(length as usize)?.into()),
             };
-            if table.registers.last_key_value().is_some_and(|(last, _)| *last >= name) {
+            let previous = last.replace((namespace, Arc::clone(&name)));
+            if previous >= last {
                 return None;
             }
-            table.insert(&name, Register { generation, stamp, replaced, rules });
+            table.insert(&name, Register { namespace, generation, stamp, replaced, rules });
         }
         bytes.rest().is_empty().then_some(table)
     }
@@ -303,6 +368,9 @@ mod tests {
         let (mut table, mut bytes) = (UserTable::default(), Vec::new());
         change(&mut table, &[edit("a", Some(b"on")), edit("b", Some(b""))], 5).unwrap();
         change(&mut table, &[edit("a", None)], 6).unwrap();
+        let library = table.prepare_in(Namespace::Libraries, &[edit("a", Some(b"code"))], NodeId::new(1), 7).unwrap();
+        table.merge(&library);
+        assert_eq!((table.rules(b"a"), table.libraries().count()), (None, 1));
         table.encode(&mut bytes);
         assert_eq!(UserTable::decode(&bytes), Some(table.clone()));
         for at in 0..bytes.len() {

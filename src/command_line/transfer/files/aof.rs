@@ -70,7 +70,7 @@ impl<R: BufRead> AofReader<R> {
         if matches!(self.input.fill_buf()?, [b'R' | b'V', ..]) {
             let mut reader = Reader::preamble(&mut self.input, LIMITS).map_err(io::Error::other)?;
             while let Some(entry) = reader.next_entry().map_err(io::Error::other)? {
-                replay.insert(entry);
+                replay.insert(entry, reader.take_library());
                 show(reader.offset(), replay);
             }
             self.offset = reader.offset();

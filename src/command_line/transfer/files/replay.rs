@@ -12,6 +12,7 @@ use annulus_rdb::{Entry, PayloadError, Unsupported};
 
 use super::database::{Data, Database, LIMITS, unsigned};
 use super::{Filter, Verdict, collections, hash, stream, strings};
+use crate::command_line::transfer::libraries::{self, Libraries};
 use crate::commands::data::parse_integer;
 use crate::commands::elements::is;
 use crate::commands::{Args, table};
@@ -21,26 +22,47 @@ const ARRAY_WRITES: [&str; 7] = ["ARSET", "ARMSET", "ARINSERT", "ARRING", "ARSEE
 pub(super) struct Replay {
     databases: BTreeMap<u64, Database>,
     selected: u64,
-    /// Libraries are not tracked by name, so only FUNCTION FLUSH clears this.
-    has_functions: bool,
+    pub(super) libraries: Libraries,
     /// No offset pads a string beyond this length.
     string_bytes_max: usize,
 }
 
 impl Replay {
     pub(super) fn new(string_bytes_max: usize) -> Self {
-        Self { databases: BTreeMap::new(), selected: 0, has_functions: false, string_bytes_max }
+        Self { databases: BTreeMap::new(), selected: 0, libraries: Libraries::new(), string_bytes_max }
     }
 
     pub(super) fn begin_file(&mut self) {
         self.selected = 0;
     }
 
-    pub(super) fn insert(&mut self, entry: Entry) {
+    pub(super) fn insert(&mut self, entry: Entry, library: Option<Vec<u8>>) {
         match entry.value {
-            Err(Unsupported::Function) => self.has_functions = true,
+            Err(Unsupported::Function) => self.put_library(library.unwrap_or_default()),
             value => self.database(entry.database).put(&entry.key, Data::of(value), entry.expires_ms),
         }
+    }
+
+    fn put_library(&mut self, source: Vec<u8>) {
+        self.libraries.insert(libraries::name_in(&source), source);
+    }
+
+    fn change_libraries(&mut self, words: Args<'_>) -> Option<()> {
+        match words {
+            [action, .., source] if is(action, "LOAD") => self.put_library(source.to_vec()),
+            [action, name] if is(action, "DELETE") => drop(self.libraries.remove(*name)),
+            [action, ..] if is(action, "FLUSH") => self.libraries.clear(),
+            [action, payload, policy @ ..] if is(action, "RESTORE") => {
+                if policy.iter().any(|policy| is(policy, "FLUSH")) {
+                    self.libraries.clear();
+                }
+                for source in annulus_rdb::restore_libraries(payload, libraries::DECODED_BYTES_MAX).ok()? {
+                    self.put_library(source);
+                }
+            }
+            _ => return None,
+        }
+        Some(())
     }
 
     pub(super) fn key_count(&self) -> u64 {
@@ -48,7 +70,7 @@ impl Replay {
     }
 
     pub(super) fn verdicts(&self, filter: Filter<'_>) -> impl Iterator<Item = Verdict> {
-        let keys = self.databases.iter().flat_map(move |(&database, keys)| {
+        self.databases.iter().flat_map(move |(&database, keys)| {
             keys.items.iter().map(move |(key, item)| {
                 let value = item.data.to_value(filter.value_bytes_max).ok_or(Unsupported::TooLarge);
                 let entry = Entry { database, key: key.clone(), expires_ms: item.expires_ms, value };
@@ -57,9 +79,7 @@ impl Replay {
                     (verdict, _) => verdict,
                 }
             })
-        });
-        let functions = Entry { database: 0, key: Vec::new(), expires_ms: None, value: Err(Unsupported::Function) };
-        keys.chain(self.has_functions.then(|| filter.judge(functions)))
+        })
     }
 
     /// Returns `None` if neither the command's effect nor its keys are known.
@@ -71,7 +91,7 @@ impl Replay {
         match (name.as_str(), &args[1..]) {
             // PFCOUNT changes only the cached cardinality.
             ("PING" | "PUBLISH" | "SPUBLISH" | "SCRIPT" | "PFCOUNT", _) => {}
-            ("FUNCTION", [action, ..]) => self.has_functions = !is(action, "FLUSH"),
+            ("FUNCTION", words) => self.change_libraries(words)?,
             ("SELECT", [number]) => self.selected = unsigned(number)? as u64,
             ("FLUSHALL", _) => self.databases.clear(),
             ("FLUSHDB", _) => *self.database(self.selected) = Database::default(),

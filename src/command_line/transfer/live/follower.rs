@@ -23,7 +23,7 @@ use super::walk::{Scope, Walk};
 use super::{Key, RunningServer, notifications, replication};
 use crate::command_line::transfer::import::{Origin, require_empty, require_supported, skipped_lines};
 use crate::command_line::transfer::progress::{Progress, StatusLine};
-use crate::command_line::transfer::summary::Tally;
+use crate::command_line::transfer::summary::{Summary, Tally};
 use crate::command_line::transfer::{TransferError, fingerprint, shown};
 
 const IDLE_PAUSE: Duration = Duration::from_millis(10);
@@ -170,7 +170,9 @@ impl Follower<'_> {
             self.watch_source()?;
             std::thread::sleep(IDLE_PAUSE);
         }
-        require_supported(&self.server.check()?.unsupported, self.skips_unsupported)?;
+        let summary = self.server.check()?;
+        require_supported(&summary.unsupported, self.skips_unsupported)?;
+        summary.require_new_libraries(&mut self.server.target, "delete it")?;
         // The first pass reads these keys anyway.
         self.changes.lock().queue = KeyQueue::default();
         self.begin_pass("writing", Task::Load, Scope::Source)
@@ -434,7 +436,20 @@ impl Follower<'_> {
             .try_for_each(|keys| self.run_round(Task::Copy, keys.to_vec(), usize::MAX))
     }
 
+    /// Libraries are copied only at the cut-over, so their changes need no feed.
+    fn copy_libraries(&mut self) -> Result<(), TransferError> {
+        let unsupported = std::mem::take(&mut self.skipped);
+        let mut summary = self.server.with_functions(Summary { unsupported, ..Summary::default() })?;
+        require_supported(&summary.unsupported, self.skips_unsupported)?;
+        if !summary.write_libraries(&mut self.server.target, self.skips_unsupported)? {
+            summary.skip_libraries();
+        }
+        self.skipped = summary.unsupported;
+        Ok(())
+    }
+
     fn conclude(&mut self, began: Instant) -> Result<Value, TransferError> {
+        self.copy_libraries()?;
         let pairs = self.server.filter.flags.database_pairs();
         let keys = pairs.iter().map(|pair| self.server.target.count_keys(pair.to)).sum::<Result<u64, _>>()?;
         let (seconds, skipped) = (began.elapsed().as_secs_f64(), skipped_lines(&self.skipped));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Source;
-use crate::client::Reply;
+use crate::command_line::transfer::libraries::Libraries;
 use crate::command_line::transfer::{CommonFlags, TransferError};
 use crate::commands::table::{self, Service};
 
@@ -45,14 +45,10 @@ impl Source {
         Ok(keyspaces)
     }
 
-    /// The number of function libraries; 0 if the source does not tell. All primaries of a cluster have the same.
-    pub(in super::super) fn count_functions(&mut self) -> Result<usize, TransferError> {
+    /// The function libraries. All primaries of a cluster have the same.
+    pub(in super::super) fn libraries(&mut self) -> Result<Libraries, TransferError> {
         let endpoint = self.topology.primaries[0].clone();
-        let reply = self.connection(&endpoint).ask(0, &[b"FUNCTION", b"LIST"])?;
-        if reply.describe().starts_with("NOPERM") {
-            eprintln!("annulus: the source may have functions, which are not copied: {}", reply.describe());
-        }
-        Ok(if let Reply::Array(libraries) = reply { libraries.len() } else { 0 })
+        self.connection(&endpoint).libraries()
     }
 
     /// The commands in the primaries' statistics that this program does not serve, the most frequent first.

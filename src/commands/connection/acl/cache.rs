@@ -9,6 +9,7 @@ use super::user::User;
 use crate::commands::Args;
 use crate::commands::consistency::Asker;
 use crate::commands::table::Row;
+use crate::node::shared::functions::FunctionCatalog;
 use crate::node::shared::users::{DenialReason, Denied, PublishedUsers, SharedUsers, UserId};
 
 /// The longest name of a key, channel or user in ACL LOG.
@@ -55,6 +56,12 @@ impl UserCache {
 
     pub(crate) fn table(&self) -> &UserTable {
         &self.published.stored.table
+    }
+
+    /// The node's newest function libraries.
+    pub(in crate::commands) fn functions(&mut self) -> &FunctionCatalog {
+        self.refresh();
+        &self.published.functions
     }
 
     /// Whether the node waits for the members' users.

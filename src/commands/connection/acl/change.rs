@@ -10,6 +10,7 @@ use annulus_net::resp::writer;
 
 use super::selector::has_spaces;
 use super::user::{DEFAULT, User, hash_password, words};
+use crate::commands::data::functions;
 use crate::commands::session::SessionCommand;
 use crate::node::Node;
 use crate::node::files::users_file::StoredUsers;
@@ -51,6 +52,8 @@ pub(crate) fn edits(change: &UserChange, table: &UserTable) -> Result<(Vec<UserE
             Ok((edits.collect(), Fulfilled::Reply(reply)))
         }
         UserAction::Import(text) => import(change, table, text),
+        UserAction::Libraries(change) => functions::change::edits(change, table),
+        UserAction::ReadLibraries => Ok((Vec::new(), Fulfilled::Made)),
     }
 }
 
@@ -120,7 +123,8 @@ pub fn change_standalone(
     let _one_at_a_time = node.settings_lock.0.lock().expect("a panic ends the process");
     let mut table = node.users.table();
     let prepared = edits(change, &table).and_then(|(edits, reply)| {
-        Ok((table.prepare(&edits, NodeId::new(node.node_id), unix_ms).map_err(|limit| limit.to_string())?, reply))
+        let written = table.prepare_in(change.namespace(), &edits, NodeId::new(node.node_id), unix_ms);
+        Ok((written.map_err(|limit| limit.to_string())?, reply))
     });
     let (written, reply) = match prepared {
         Ok((written, reply)) if written.is_empty() => return reply,

@@ -5,6 +5,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use annulus_cluster::control_plane::users::Namespace;
+
 use super::cache::UserCache;
 use super::user::{DEFAULT, PasswordHash, User, hash_password};
 use crate::commands::client;
@@ -160,7 +162,7 @@ impl SessionCommand<'_> {
 
     /// The reply to a failed login on a starting node, whose members may know the password.
     pub(crate) fn loading_refusal(&self, name: &[u8]) -> Option<String> {
-        let is_implicit = name == DEFAULT && self.users.table().is_empty() && !self.users.is_incomplete();
+        let is_implicit = name == DEFAULT && !self.users.table().uses(Namespace::Users) && !self.users.is_incomplete();
         self.node.loading.as_ref().filter(|_| self.node.config.cluster.is_some() && !is_implicit).map(|it| it.refusal())
     }
 }

@@ -1,5 +1,7 @@
 //! The server as a running script sees it: which commands it may call, and for how long it may run.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulus_net::resp::{Protocol, writer};
@@ -12,13 +14,18 @@ use crate::commands::acl::cache::UserCache;
 use crate::commands::call::{self, ReplyWriter, Scope, Stop};
 use crate::commands::server::monitor::ScriptCalls;
 use crate::commands::table::{self, Command, Row, flag};
-use crate::commands::{Args, server, sort};
+use crate::commands::{Args, acknowledged, server, sort};
+use crate::node::shared::running_scripts::{RunningScript, RunningScripts};
 use crate::node::shared::users::UserId;
 
 /// A script of this length stays on the core, however long others have run.
 const SLICE_MIN: Duration = Duration::from_micros(250);
 /// As [`ScriptKeys::VOID_RUN`], in checks of the time limit. There is one for about 20 commands.
 const VOID_CHECKS: usize = 256;
+/// A run of this length can be killed, and FUNCTION STATS shows it.
+const LISTED_AFTER: Duration = Duration::from_millis(10);
+/// It shows so many arguments, and so many bytes of each.
+const LISTED_MAX: usize = 128;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RunState {
@@ -68,7 +75,12 @@ pub(crate) fn run(
     let (feed, scope) = (&*scripts.monitors, keys.scope());
     let calls =
         if feed.is_active() { ScriptCalls::begin(feed, scope.caller.client, input.keys, scope.now_ms) } else { None };
+    let list = || list_run(&scripts.known.running, script, row, input);
+    let start = out.len();
     let mut host = Caller {
+        list: &list,
+        listed: None,
+        threshold,
         calls,
         keys,
         users: &mut scripts.users,
@@ -87,14 +99,37 @@ pub(crate) fn run(
     if !spent.is_zero() {
         scripts.slice = scripts.slice.map(|slice| slice.saturating_sub(spent));
     }
+    let is_interrupted = ended == Ended::Overdue || host.keys.state() != RunState::Certain;
+    if is_interrupted && script.function().is_some() && !mutated(Mutation::LibraryKeepsDiscardedRun) {
+        // Its variables may be half set, or hold the replies of a speculative run.
+        scripts.interpreter.reset_library(script);
+    }
+    if ended == Ended::Overdue && host.is_killed() {
+        let container = if script.function().is_some() { "FUNCTION" } else { "SCRIPT" };
+        out.truncate(start);
+        writer::error(out, &format!("ERR Script killed by user with {container} KILL..."));
+    }
     let had_less_time = host.time_max < threshold || host.keys.state() != RunState::Certain;
     ScriptRun { ended, is_cut_short: ended == Ended::Overdue && had_less_time, spent }
+}
+
+fn list_run(running: &RunningScripts, script: &Script, row: &Row, input: ScriptCall<'_>) -> Arc<RunningScript> {
+    let Some(function) = script.function() else { return running.add(RunningScript::default()) };
+    let key_count = input.keys.len().to_string();
+    let head = [row.name, function.name(), key_count.as_str()].map(str::as_bytes);
+    let arguments = head.iter().chain(input.keys).chain(input.arguments).take(LISTED_MAX);
+    let command = arguments.map(|argument| argument[..argument.len().min(LISTED_MAX)].to_vec()).collect();
+    running.add(RunningScript { function: Some(function.name().to_owned()), command, ..RunningScript::default() })
 }
 
 /// Runs the commands that a script calls.
 struct Caller<'c, K> {
     /// For MONITOR.
     calls: Option<Box<ScriptCalls>>,
+    list: &'c dyn Fn() -> Arc<RunningScript>,
+    listed: Option<Arc<RunningScript>>,
+    /// `busy-reply-threshold`. A run with less time is repeated if it needs more, so a kill would not end its script.
+    threshold: Duration,
     keys: &'c mut K,
     users: &'c mut UserCache,
     may_write: bool,
@@ -138,7 +173,14 @@ impl<K: ScriptKeys> Host for Caller<'_, K> {
         let now = thread_cpu_time();
         self.spent = now.saturating_sub(*self.began.get_or_insert(now));
         self.checks += 1;
-        self.spent > self.time_max || self.checks > self.checks_max || state == RunState::Halted
+        if self.spent > LISTED_AFTER && self.time_max == self.threshold {
+            self.listed.get_or_insert_with(self.list).cpu_ms.store(self.spent.as_millis() as u64, Ordering::Relaxed);
+        }
+        self.spent > self.time_max || self.checks > self.checks_max || state == RunState::Halted || self.is_killed()
+    }
+
+    fn cpu_time(&self) -> Duration {
+        thread_cpu_time()
     }
 
     fn random_seed(&self) -> Option<u64> {
@@ -147,11 +189,15 @@ impl<K: ScriptKeys> Host for Caller<'_, K> {
 }
 
 /// This clock stands still while the thread waits for a CPU, so a busy machine or a CPU quota ends no script.
-fn thread_cpu_time() -> Duration {
+pub(crate) fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
 impl<K: ScriptKeys> Caller<'_, K> {
+    fn is_killed(&self) -> bool {
+        self.listed.as_ref().is_some_and(|run| run.is_killed.load(Ordering::Relaxed))
+    }
+
     fn run(&mut self, args: Args<'_>, reply: ReplyWriter<'_>) -> Result<(), Stop> {
         let row = table::resolve(args[0], args.get(1).copied());
         let row = row.map_err(|_| "ERR Unknown Redis command called from script")?;
@@ -172,7 +218,8 @@ impl<K: ScriptKeys> Caller<'_, K> {
         let is_data = row.data.is_some() && !row.has(flag::NOSCRIPT);
         let publishes = matches!(row.command(), Some(Command::Publish | Command::SPublish));
         match (row.command(), args) {
-            (None, _) => table::refused(reply.out, row),
+            (None, _) if !row.has(flag::NOSCRIPT) => table::refused(reply.out, row),
+            (Some(Command::Wait | Command::WaitAof), _) => acknowledged::wait_in_script(args, reply.out)?,
             (Some(Command::Time), _) => server::write_time(reply.out, now_ms),
             (Some(Command::Ping), [_]) => writer::simple(reply.out, "PONG"),
             (Some(Command::Ping | Command::Echo), [_, text]) => writer::bulk(reply.out, text),

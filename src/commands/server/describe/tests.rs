@@ -117,8 +117,7 @@ fn keys_of_commands() {
     assert_eq!(ask(Resp2, "COMMAND GETKEYS get"), "-ERR Invalid number of arguments specified for command");
     assert_eq!(ask(Resp2, "COMMAND GETKEYS lpush k v"), r#"["k"]"#);
     assert_eq!(ask(Resp2, "COMMAND GETKEYS eval x 1 k a"), ask(Resp2, "COMMAND GETKEYS get k"));
-    let why = ask(Resp2, "COMMAND GETKEYS fcall x 1 k");
-    assert!(why.starts_with("-ERR FCALL is not served"), "{why}");
+    assert_eq!(ask(Resp2, "COMMAND GETKEYS fcall x 1 k"), r#"["k"]"#);
     for request in ["COMMAND GETKEYS foo a", "COMMAND GETKEYS client foo"] {
         assert_eq!(ask(Resp2, request), "-ERR Invalid command specified");
     }

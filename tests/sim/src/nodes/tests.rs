@@ -11,6 +11,7 @@ mod field_expiry;
 mod first_join;
 mod founding;
 mod full_nodes;
+mod functions;
 mod intents;
 pub(super) mod interception;
 mod keyspaces;

@@ -10,6 +10,7 @@ use annulus_cluster::base::limits::ControlLimits;
 use annulus_cluster::control_plane::control_message::{ControlMessage, Unchecked, health_report, referral, users_body};
 use annulus_cluster::control_plane::flushall::Flush;
 use annulus_cluster::control_plane::membership::Entry;
+use annulus_cluster::control_plane::users::{Namespace, UserTable};
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::data_plane::message::{
     ExchangeMessage, ExchangeRefusal, ForwardOutcome, Message, Refusal, Unverified, WriteOutcome,
@@ -34,6 +35,7 @@ const HEALTH: u32 = 7;
 const USERS: u32 = 8;
 const BACKUPS: u32 = 8;
 const SURVEYS: u32 = 9;
+const FUNCTIONS: u32 = 10;
 const LEASES: u32 = 10;
 const WRITTEN_OBJECTS: u32 = 10;
 const FULLNESS: u32 = 10;
@@ -154,8 +156,10 @@ fn of_control(bytes: &[u8]) -> u32 {
     if health_report(bytes).is_some() || referral(bytes).is_some() {
         return HEALTH;
     }
-    if users_body(bytes).is_some() {
-        return USERS;
+    if let Some(body) = users_body(bytes) {
+        // The table follows the flags, the round's number and the digest.
+        let table = UserTable::decode(&body[17..]).expect("a node sends valid messages");
+        return if table.uses(Namespace::Libraries) { FUNCTIONS } else { USERS };
     }
     match Unchecked(bytes).check(&ControlLimits::default()).expect("a node sends valid messages") {
         ControlMessage::AskMembers

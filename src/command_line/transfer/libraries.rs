@@ -1,0 +1,105 @@
+//! The function libraries of an import or export. A pass collects them in its summary, and one FUNCTION RESTORE writes
+//! them all.
+
+use std::collections::BTreeMap;
+
+use annulus_rdb::{Unsupported, dump_libraries};
+use annulus_script::{FunctionLibrary, Interpreter};
+
+use super::TransferError;
+use super::connection::Connection;
+use super::summary::Summary;
+use crate::client::Reply;
+use crate::commands::data::functions::LibraryLoader;
+
+/// The most that a payload of FUNCTION DUMP is decoded to.
+pub(super) const DECODED_BYTES_MAX: usize = 1 << 30;
+
+/// Sources by the names of their libraries.
+pub(super) type Libraries = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// The name of a library; empty if its first line is not valid.
+pub(super) fn name_in(source: &[u8]) -> Vec<u8> {
+    FunctionLibrary::name_in(source).unwrap_or_default().into_bytes()
+}
+
+/// A report's line about libraries, after a line break.
+pub(super) fn report(count: usize) -> String {
+    if count == 0 { String::new() } else { format!("\nfunction libraries: {count}") }
+}
+
+impl Connection {
+    /// The server's libraries. It has none if it does not know FUNCTION, or does not show them to this user.
+    pub(super) fn libraries(&mut self) -> Result<Libraries, TransferError> {
+        let reply = self.ask(0, &[b"FUNCTION", b"LIST", b"WITHCODE"])?;
+        if reply.describe().starts_with("NOPERM") {
+            eprintln!("annulus: the server may have functions, which are left out: {}", reply.describe());
+        }
+        let Reply::Array(listed) = reply else { return Ok(Libraries::new()) };
+        let parse = |library: &Reply| match (library.field("library_name"), library.field("library_code")) {
+            (Some(Reply::Bytes(name)), Some(Reply::Bytes(source))) => Ok((name.clone(), source.clone())),
+            _ => Err(TransferError::Failed("the reply to FUNCTION LIST has an unexpected form".to_owned())),
+        };
+        listed.iter().map(parse).collect()
+    }
+}
+
+impl Summary {
+    /// Adds a library of the source. One that a node would refuse counts as unsupported.
+    pub(super) fn add_library(&mut self, source: &[u8]) {
+        match LibraryLoader::begin().load(&mut Interpreter::default(), source) {
+            Ok(_) => drop(self.libraries.insert(name_in(source), source.to_vec())),
+            Err(_) => self.unsupported.add(&Unsupported::Function.to_string(), &name_in(source)),
+        }
+    }
+
+    /// Fails if a library would replace other code in the target.
+    pub(super) fn require_new_libraries(&self, target: &mut Connection, remedy: &str) -> Result<(), TransferError> {
+        if self.libraries.is_empty() {
+            return Ok(());
+        }
+        for (name, theirs) in target.libraries()? {
+            if self.libraries.get(&name).is_some_and(|ours| *ours != theirs) {
+                let name = name.escape_ascii();
+                return Err(TransferError::Failed(format!("the target has another function library {name}; {remedy}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores all libraries or none. Returns false if the target has refused them, and they may be skipped.
+    pub(super) fn write_libraries(&self, target: &mut Connection, may_skip: bool) -> Result<bool, TransferError> {
+        if self.libraries.is_empty() {
+            return Ok(true);
+        }
+        let payload = dump_libraries(self.libraries.values().map(Vec::as_slice));
+        let Reply::Error(why) = target.ask(0, &[b"FUNCTION", b"RESTORE", &payload, b"REPLACE"])? else {
+            return Ok(true);
+        };
+        let text = format!("the target refuses the function libraries: {why}");
+        if !may_skip {
+            return Err(TransferError::Failed(format!("{text}; --skip-unsupported leaves them out")));
+        }
+        eprintln!("annulus: {text}");
+        Ok(false)
+    }
+
+    /// Counts all libraries as unsupported.
+    pub(super) fn skip_libraries(&mut self) {
+        for name in std::mem::take(&mut self.libraries).keys() {
+            self.unsupported.add(&Unsupported::Function.to_string(), name);
+        }
+    }
+
+    /// Counts the libraries that the target lacks, or has with other code, as differences.
+    pub(super) fn compare_libraries(&mut self, target: &mut Connection) -> Result<(), TransferError> {
+        if self.libraries.is_empty() {
+            return Ok(());
+        }
+        let theirs = target.libraries()?;
+        for (name, _) in self.libraries.iter().filter(|(name, ours)| theirs.get(*name) != Some(*ours)) {
+            self.differences.add("function libraries that are missing or differ", name);
+        }
+        Ok(())
+    }
+}
