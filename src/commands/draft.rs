@@ -122,6 +122,11 @@ pub(crate) trait Source {
         None
     }
 
+    /// Whether it has only the part of a key that routing has read for the command.
+    fn is_excerpt(&self) -> bool {
+        false
+    }
+
     /// `None` if the source stores no trees.
     fn pagination(&self) -> Option<Pagination> {
         None

@@ -4,14 +4,14 @@ use std::ops::Range;
 
 use annulus_object::value::CollectionType::SortedSet;
 use annulus_object::value::tree::Missing;
-use annulus_object::value::{self, Element, Elements, pack};
+use annulus_object::value::{Element, Elements, pack};
 
 use super::geohash::{Area, Point};
 use super::query::{self, Order, Query};
 use super::{write_distance, write_point};
 use crate::commands::Args;
 use crate::commands::call::{Call, Stop};
-use crate::commands::several_keys::inputs::{self, Input};
+use crate::commands::several_keys::{excerpt, inputs::Input};
 use crate::commands::sorted_set::score;
 use crate::commands::table::Row;
 use crate::limits;
@@ -28,10 +28,7 @@ struct Match<'a> {
 /// GEOSEARCH, GEORADIUS and their variants.
 pub(super) fn search(call: &mut Call<'_>) -> Result<(), Stop> {
     if query::destination(call.row, call.args).is_some() {
-        let source = inputs::read(&mut call.key, call.others, &[call.args[query::source(call.row)]])?[0];
-        let packed = pack_matches(call.row, call.args, source)?;
-        call.reply.integer(value::collection_of(&packed).expect("it was just packed").len())?;
-        return call.store(packed);
+        return excerpt::store_range(call, query::source(call.row));
     }
     let index = call.key.collection(SortedSet)?;
     let (query, area) = Query::parse(call.row, call.args, index)?;

@@ -12,7 +12,7 @@
 use annulus_object::value::CollectionType::{Set, SortedSet};
 use annulus_object::value::{self, Collection, Element, pack};
 
-use super::inputs::{Input, InputCollection, OtherKey};
+use super::inputs::{self, Input, InputCollection, OtherKey};
 use crate::commands::Args;
 use crate::commands::call::{Call, Stop};
 use crate::commands::data::{Version, geo};
@@ -94,6 +94,10 @@ impl<'a> Excerpt<'a> {
 }
 
 impl Source for Excerpt<'_> {
+    fn is_excerpt(&self) -> bool {
+        true
+    }
+
     fn value(&mut self) -> Result<Option<Value<'_>>, Stop> {
         Ok(self.stored.map(|bytes| Value { bytes, expires_at_ms: 0 }))
     }
@@ -117,10 +121,7 @@ fn read_excerpt(call: &mut Call<'_>) -> Result<(), Stop> {
     };
     let content = call.key.read()?;
     match (Selection::of(call.args), content) {
-        (Selection::Range(args), _) => match table::lookup(args[0]).filter(|row| row.group == Group::Geo) {
-            Some(row) => write(0, &geo::pack_matches(row, args, Input::own(content))?),
-            None => write(0, &range::pack_range(args, Input::own(content))?),
-        },
+        (Selection::Range(args), _) => write(0, &select_range(args, Input::own(content))?),
         (_, None) => {}
         (Selection::Whole, Some(content)) => write(0, &content.whole()?),
         (Selection::WholeIfSmall, Some(Content::Stored(stored))) if stored.len() <= SMALL_BYTES_MAX => write(0, stored),
@@ -135,6 +136,24 @@ fn read_excerpt(call: &mut Call<'_>) -> Result<(), Stop> {
         },
     }
     Ok(())
+}
+
+/// The sorted set that ZRANGESTORE or a geospatial search makes of its source.
+fn select_range(args: Args<'_>, source: Input<'_>) -> Result<Vec<u8>, Stop> {
+    match table::lookup(args[0]).filter(|row| row.group == Group::Geo) {
+        Some(row) => geo::pack_matches(row, args, source),
+        None => range::pack_range(args, source),
+    }
+}
+
+/// Runs such a command, whose source is the argument at an index. An excerpt of the source is the result already.
+pub(in crate::commands) fn store_range(call: &mut Call<'_>, source_at: usize) -> Result<(), Stop> {
+    let packed = match call.others.first_mut().filter(|other| other.source.is_excerpt()) {
+        Some(other) => other.source.bytes()?.expect("the excerpt of a range has a collection").to_vec(),
+        None => select_range(call.args, inputs::read(&mut call.key, call.others, &[call.args[source_at]])?[0])?,
+    };
+    call.reply.integer(value::collection_of(&packed).expect("this node has packed it").len())?;
+    call.store(packed)
 }
 
 /// The members of a set whose labels are `wanted`, in an order in which they can be packed.

@@ -200,13 +200,7 @@ impl ReadPlan {
         let args = self.command.arguments();
         let mut unit = Unit::new(self.database.name(&own.name));
         unit.push(&with_excerpts);
-        match self.pattern {
-            // The excerpt has just the selected members.
-            ReadPattern::Range => {
-                unit.push(&[b"zrangestore", &own.name, &self.keys[self.first_input].name, b"0", b"-1"])
-            }
-            _ => unit.push(&args),
-        };
+        unit.push(&args);
         unit
     }
 }

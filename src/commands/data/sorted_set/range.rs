@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use annulus_object::value::CollectionType::SortedSet;
-use annulus_object::value::{self, Elements, pack};
+use annulus_object::value::{Elements, pack};
 
 use super::score;
 use crate::commands::Args;
@@ -11,6 +11,7 @@ use crate::commands::call::{Call, NOT_AN_INTEGER, SYNTAX_ERROR, Stop};
 use crate::commands::data::parse_integer;
 use crate::commands::elements::{self, End, is};
 use crate::commands::paged::WriteElement;
+use crate::commands::several_keys::excerpt;
 use crate::commands::several_keys::inputs::{self, Input};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -234,9 +235,7 @@ pub(in crate::commands) fn pack_range(args: Args<'_>, source: Input<'_>) -> Resu
 }
 
 pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), Stop> {
-    let packed = pack_range(call.args, inputs::read(&mut call.key, call.others, &call.args[2..3])?[0])?;
-    call.reply.integer(value::collection_of(&packed).expect("it was just packed").len())?;
-    call.store(packed)
+    excerpt::store_range(call, 2)
 }
 
 pub(super) fn zrange(call: &mut Call<'_>) -> Result<(), Stop> {
