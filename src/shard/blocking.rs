@@ -65,6 +65,7 @@ impl<D: Disk> Shard<D> {
         }
         let key = self.execution.key(signal.name, signal.partition(&self.core));
         let observers = &mut self.execution.observers;
+        let before = observers.waiters.blocking(key.hash);
         match signal.kind {
             SignalKind::Retain => observers.watches.retain(&key),
             SignalKind::Release => observers.watches.release(key.hash),
@@ -75,6 +76,8 @@ impl<D: Disk> Shard<D> {
             }
             kind => observers.waiters.end_attempt(key.hash, signal.waiter, kind == SignalKind::Leaves),
         }
+        let metrics = &self.core.node.metrics.cores()[usize::from(self.core.number)];
+        metrics.count_blocking_key(before, observers.waiters.blocking(key.hash));
         observers.update_interest();
     }
 

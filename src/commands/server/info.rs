@@ -130,6 +130,9 @@ fn clients(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("blocked_clients", metrics.sum(Metric::ClientsBlocked) + metrics.sum(Metric::ClientsPaused));
     lines.add("tracking_clients", 0);
     lines.add("pubsub_clients", context.node.audience.clients());
+    for (at, name) in ["total_blocking_keys", "total_blocking_keys_on_nokey"].into_iter().enumerate() {
+        lines.add(name, metrics.cores().iter().map(|core| core.blocking_keys()[at]).sum::<u64>());
+    }
 }
 
 fn memory(lines: &mut Lines, context: &SessionCommand<'_>) {

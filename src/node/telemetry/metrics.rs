@@ -57,6 +57,8 @@ pub struct CoreMetrics {
     values: [AtomicU64; METRIC_COUNT],
     /// The last watchdog beat, in milliseconds since the node started, plus one; 0 for none.
     last_turn: AtomicU64,
+    /// The keys for which clients wait, and those whose deletion would end a wait. They are published at once.
+    blocking_keys: [AtomicU64; 2],
     latencies: [Histogram; FAMILY_COUNT],
     requests: PublishedDurations,
     /// The CPU time of the core's thread, in microseconds.
@@ -156,10 +158,22 @@ impl NodeMetrics {
 }
 
 impl CoreMetrics {
+    /// Updates the counts of blocking keys, given the ones that a key belonged to and belongs to now.
+    pub(crate) fn count_blocking_key(&self, before: [bool; 2], after: [bool; 2]) {
+        for ((count, before), after) in self.blocking_keys.iter().zip(before).zip(after) {
+            count.store(count.load(Ordering::Relaxed) + u64::from(after) - u64::from(before), Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn blocking_keys(&self) -> [u64; 2] {
+        self.blocking_keys.each_ref().map(|count| count.load(Ordering::Relaxed))
+    }
+
     fn new() -> Self {
         Self {
             values: [const { AtomicU64::new(0) }; METRIC_COUNT],
             last_turn: AtomicU64::new(0),
+            blocking_keys: Default::default(),
             latencies: std::array::from_fn(|_| Histogram::new()),
             requests: PublishedDurations::new(),
             busy_us: AtomicU64::new(0),

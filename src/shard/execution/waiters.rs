@@ -117,6 +117,12 @@ impl Waiters {
         queue.waiters.iter().take_while(|waiter| waiter.client != request.asker.client).count()
     }
 
+    /// Whether clients wait for a key, and whether its deletion would end the wait of any.
+    pub(in crate::shard) fn blocking(&self, hash: u128) -> [bool; 2] {
+        let last = self.keys.get(&hash).and_then(|key| key.queues.keys().next_back());
+        [last.is_some(), matches!(last, Some(Interest::Group(_)))]
+    }
+
     /// Observes a write that this core stores.
     #[inline]
     pub(super) fn on_write(&mut self, hash: u128) {

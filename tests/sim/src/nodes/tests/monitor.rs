@@ -88,3 +88,18 @@ fn the_cores_share_one_slow_log_and_count_a_command_once() {
     assert_eq!(world.ask(client, "SLOWLOG LEN; SLOWLOG RESET; SLOWLOG LEN"), [":3", "+OK", ":1"]);
     assert!(world.ask_last(client, "INFO commandstats").contains("cmdstat_client|list:calls=1,"));
 }
+
+#[test]
+fn info_counts_the_keys_for_which_clients_wait() {
+    let (mut world, [client]) = cluster::<1>(2);
+    world.ask(client, "XGROUP CREATE s g $ MKSTREAM");
+    for command in ["BLPOP a b 0", "BLPOP a 0", "XREADGROUP GROUP g c BLOCK 0 STREAMS s >"] {
+        let waiter = world.client(0, 1);
+        world.say(waiter, command);
+    }
+    for (commands, keys, of_groups) in [("PING", 3, 1), ("DEL s", 2, 0), ("RPUSH b 1", 1, 0), ("RPUSH a 1", 0, 0)] {
+        world.ask(client, commands);
+        let info = world.ask_last(client, "INFO clients");
+        assert!(info.contains(&format!("keys:{keys} total_blocking_keys_on_nokey:{of_groups} ")), "{info}");
+    }
+}
