@@ -92,7 +92,8 @@ pub(crate) fn run(
         checks_max: usize::MAX,
     };
     let ended = scripts.interpreter.run(script, input, &mut host, out);
-    if let Some(calls) = host.calls.take().filter(|_| host.keys.state() == RunState::Certain) {
+    // A speculative run is the final one if its guesses were right.
+    if let Some(calls) = host.calls.take().filter(|_| host.keys.state() != RunState::Halted) {
         calls.end(feed);
     }
     let spent = host.spent;
