@@ -39,7 +39,10 @@ fn snapshots_backups_and_exports_hold_the_libraries() {
     let [data, snapshot, restored, backups, file] = ["data", "snapshot", "restored", "backups", "out.rdb"]
         .map(|name| directory.path().join(name).display().to_string());
     std::fs::create_dir(&backups).unwrap();
-    let flags = ["--backup-to", &backups, "--backup-every", "never"];
+    // Each comparison scans all partitions of all databases.
+    let configuration = directory.path().join("annulus.toml").display().to_string();
+    std::fs::write(&configuration, "partitions = 16\n").unwrap();
+    let flags = ["--config", &configuration, "--backup-to", &backups, "--backup-every", "never"];
     let source = flags.into_iter().fold(Options::new(data.as_ref()), Options::argument).start();
     assert_eq!(load(&mut source.client(), &library("one", "return 1")).bytes(), b"one");
     succeeds(source.port, &format!("admin snapshot {snapshot}"));
@@ -48,7 +51,7 @@ fn snapshots_backups_and_exports_hold_the_libraries() {
 
     let restore = Command::new(binary()).args(["admin", "restore", &snapshot, "--data", &restored]).output();
     assert!(restore.unwrap().status.success());
-    let target = Options::new(restored.as_ref()).start();
+    let target = Options::new(restored.as_ref()).argument("--config").argument(&configuration).start();
     let mut client = target.client();
     assert_eq!(client.words("FCALL one 0").integer(), 1);
     for import in [format!("import {file}"), format!("import --backup {backups}")] {
