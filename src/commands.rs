@@ -13,6 +13,7 @@ pub(crate) mod detached;
 pub(crate) mod draft;
 mod draft_tree;
 pub mod error_replies;
+pub(crate) mod events;
 pub mod failures;
 pub(crate) mod fields;
 pub mod glob;

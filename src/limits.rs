@@ -97,6 +97,8 @@ pub(crate) const MESSAGES_LINK_FRAMES_MAX: usize = 32 << 10;
 pub(crate) const MESSAGES_WINDOW_BYTES: u64 = 2 << 20;
 /// Bytes of other nodes' messages that wait for another core of this node, above which further ones are dropped.
 pub(crate) const MESSAGES_MESH_BYTES_MAX: usize = 64 << 20;
+/// Bytes of keyspace events that wait on a node, above which further ones are dropped.
+pub(crate) const EVENT_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Unread bytes of a subscriber above which publishers wait for it. Also the largest send to it.
 pub(crate) const SUBSCRIBER_BACKLOG_BYTES: usize = 1 << 20;
 /// The time within which a subscriber has to read one such send, or publishers do not wait for it.

@@ -85,6 +85,8 @@ pub static PAGES: &[Page] = pages! {
         "stored procedure, function library";
     "messages" "Which subscribers get a published message?"
         "pubsub, subscriber, channel, burst, backpressure, flow control";
+    "notifications" "How do clients hear that a key has changed or expired?"
+        "notify-keyspace-events, keyevent, expired, evicted";
     "databases" "What do SELECT, FLUSHDB, KEYS and SCAN cover?"
         "db";
     "cache" "How do I run a cache that evicts keys? How does that differ from Redis' LRU?"

@@ -27,6 +27,7 @@ use crate::node::reload::SharedSecrets;
 use crate::node::shared::admin_request::{NotDone, Operation};
 use crate::node::shared::backups::Backups;
 use crate::node::shared::control_inbox::{ControlSender, ToControl};
+use crate::node::shared::event_queue::EventQueue;
 use crate::node::shared::flushes::Flushes;
 use crate::node::shared::page_budget::PageBudget;
 use crate::node::shared::scripts::KnownScripts;
@@ -103,6 +104,7 @@ pub struct Node {
     /// The cores' progress in cluster-wide FLUSHALLs.
     pub flushes: Flushes,
     pub(crate) transaction_gate: TransactionGate,
+    pub(crate) events: EventQueue,
     /// Grows before a write is acknowledged with a smaller W or DW than it began with.
     pub(crate) shrunk_writes: Arc<AtomicU64>,
     /// The node's pub/sub subscribers.
@@ -202,6 +204,7 @@ impl Node {
             transaction_gate: TransactionGate::default(),
             slow_commands: Arc::default(),
             monitors: Arc::default(),
+            events: EventQueue::default(),
             audience: NodeSubscriptions::new(map.cores()),
             scripts: Arc::new(KnownScripts::within(config.memory_limit_bytes)),
             databases: Databases::new(map.cores()),

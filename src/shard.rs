@@ -29,6 +29,8 @@ mod interception;
 mod keyspaces;
 pub mod links;
 pub mod listeners;
+mod notifications;
+mod notifier;
 mod overload;
 mod peer_input;
 mod prefetch;
@@ -152,6 +154,7 @@ impl<D: Disk> Shard<D> {
             core,
         };
         shard.adopt_keyspaces();
+        shard.follow_event_classes();
         shard.follow_flushes();
         shard
     }
@@ -177,6 +180,7 @@ impl<D: Disk> Shard<D> {
         }
         if let Some(view) = self.core.node.view.newer_than(self.core.cluster.view.number) {
             self.follow_when_drained(&view);
+            self.follow_event_classes();
         }
     }
 
@@ -467,6 +471,9 @@ impl<D: Disk> Shard<D> {
             return;
         }
         let (to, protocol) = self.routing.end_operation(token);
+        if let Some(command) = self.routing.config_sets.remove(&token).filter(|_| result.is_ok()) {
+            return self.routing.configure_cores(&mut self.core, &command);
+        }
         let (core, _, mut way) = self.layers();
         way.answer(core, to, |core, out| {
             match result {
@@ -589,8 +596,12 @@ impl<D: Disk> Shard<D> {
         }
         // Operations that need no disk have already completed.
         self.take_ended();
+        if self.drain == Drain::No {
+            self.execution.step_removals(&mut self.core, None);
+        }
         self.settle_protocol();
         assert!(self.execution.is_carried_out(), "all effects are carried out before the core sleeps");
+        self.step_notifications();
         // A core that is shutting down may have no next iteration.
         self.links.flush(&mut self.core, more_comes && self.drain == Drain::No);
         if self.core.interception.is_active {
@@ -623,7 +634,7 @@ impl<D: Disk> Shard<D> {
         let is_flushed = is_flushed && !self.clients.awaits_sends() && !self.routing.parts.windows.needs_work();
         let is_due = self.routing.has_due() || self.routing.has_ended_round() || !self.core.emptyings.is_empty();
         let is_due = is_due || self.execution.observers.waiters.has_due() || self.execution.trees.has_due();
-        let is_due = is_due || self.execution.transactions.has_due();
+        let is_due = is_due || self.execution.transactions.has_due() || self.can_publish_events();
         let is_due = is_due || !self.routing.script_listings.ended.is_empty();
         if !is_flushed || self.clients.has_ready() || is_due || self.execution.engine().is_expiring() {
             return Duration::ZERO;

@@ -32,6 +32,7 @@ use crate::partition_files::PartitionFiles;
 use crate::partitions::Partitions;
 use crate::read::{ReadCaches, Reading, Record};
 use crate::recovery::{Recovery, RecoveryReport};
+use crate::removals::Removals;
 use crate::scrub::Scrub;
 use crate::scrub::repair::Damage;
 use crate::snapshot::{SnapshotError, SnapshotReport, Snapshots};
@@ -94,6 +95,7 @@ pub struct Engine<D: Disk> {
     pub(crate) ordered: OrderedIndexes,
     pub(crate) gc: GcState,
     pub(crate) eviction: Eviction,
+    pub(crate) removals: Removals,
     pub(crate) caches: ReadCaches,
     /// Empty unless the durability is `memory`.
     pub(crate) memory_store: MemoryStore,
@@ -146,6 +148,7 @@ impl<D: Disk> Engine<D> {
             ordered: OrderedIndexes::default(),
             gc: GcState::new(&partitions),
             eviction: Eviction::new(&partitions),
+            removals: Removals::default(),
             caches: ReadCaches::new(cache_bytes, config.limits.resident_bytes_max),
             memory_store: MemoryStore::new(),
             pending: PendingWrites::new(),

@@ -25,6 +25,7 @@ use crate::format::record::{self, RecordRef};
 use crate::hints::home_of;
 use crate::index::{Entry, Flags};
 use crate::partitions::Partitions;
+use crate::removals::RemovalCause;
 use crate::write::merge::fields_of;
 
 /// The entries whose clocks choose the target of a pass.
@@ -191,7 +192,11 @@ impl<D: Disk> Engine<D> {
             }
         });
         for entry in affected {
+            let reports = self.reports_removal(RemovalCause::Evicted, partition, &entry);
             if entry.clock <= horizon {
+                if reports {
+                    self.report_removal(RemovalCause::Evicted, partition, &entry, None);
+                }
                 self.remove_entry(partition, entry.hash);
                 continue;
             }
@@ -201,6 +206,10 @@ impl<D: Disk> Engine<D> {
                 self.rewrite_now(partition, &entry, |record| {
                     without_dead_values(record, horizon, |dot| versions.has(dot))
                 });
+                if reports && let Some(dead) = self.keydir.index.get(partition, entry.hash).filter(Entry::is_tombstone)
+                {
+                    self.report_removal(RemovalCause::Evicted, partition, &dead, None);
+                }
             }
             if let Some(entry) = self.keydir.index.get(partition, entry.hash).filter(Entry::has_siblings) {
                 self.purge_siblings(partition, &entry, |version| version.dot.clock <= horizon);

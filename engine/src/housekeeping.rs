@@ -16,6 +16,7 @@ use crate::engine::{Engine, Event};
 use crate::index::{Flags, IndexHash, Place};
 use crate::log::instance::LARGE;
 use crate::log::segments::{Segment, SegmentState};
+use crate::removals::RemovalCause;
 use crate::work::{Done, WorkDone, WorkError, WorkKind};
 use crate::write::commit_of;
 
@@ -136,19 +137,25 @@ impl<D: Disk> Engine<D> {
 
     /// Expires up to `most` due keys; returns whether there were any.
     pub(crate) fn expire_due(&mut self, most: usize) -> bool {
+        if self.config.is_alone && self.removals.has_backlog() {
+            return false;
+        }
         let mut due = Vec::new();
         self.keydir.side.due(self.now_ms, most, &mut due);
-        due.iter().for_each(|(partition, hash)| self.expire(*partition, *hash));
+        due.iter().for_each(|(partition, hash)| self.expire(*partition, *hash, None));
         !due.is_empty()
     }
 
     /// Marks a value, or the latest of several siblings, as expired. On a standalone node it becomes a tombstone, or is
     /// removed with memory durability. In a cluster, or beside siblings, it stays until its expiry time has passed on
     /// all nodes or a write replaces it.
-    pub(crate) fn expire(&mut self, partition: u16, hash: IndexHash) {
+    pub(crate) fn expire(&mut self, partition: u16, hash: IndexHash, name: Option<&[u8]>) {
         self.counts.expired += 1;
         let entry = self.keydir.index.get(partition, hash).expect("expiring keys are indexed");
         assert!(!entry.is_tombstone() || entry.has_siblings(), "a value expires once");
+        if self.reports_removal(RemovalCause::Expired, partition, &entry) {
+            self.report_removal(RemovalCause::Expired, partition, &entry, name);
+        }
         if !self.config.is_alone || entry.has_siblings() {
             self.keydir.side.note_expired(partition, hash);
             let updated = self.keydir.index.update(partition, hash, |entry| {

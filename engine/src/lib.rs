@@ -8,6 +8,7 @@
 //! * `ordered`: sorted names in memory, for ranges and prefix scans.
 //! * `compaction`: log flush and compaction of partition files. `gc`: tombstone GC and the purge of expired versions.
 //! * `admission`: the controller that gives background work its share of time. `eviction`: a cache at its limit.
+//! * `removals`: reports of expired and evicted keys.
 //! * `recovery`: opening a store. `scrub`: detection and repair of damaged records. [`snapshot`]: point-in-time copies.
 //! * [`merkle`]: Merkle trees for anti-entropy. `hints`: hinted handoff. `transfer`: partition handoff.
 //! * [`disk`]: the disk interface, and an in-memory disk that injects faults and builds crash images.
@@ -38,6 +39,7 @@ mod partition_files;
 mod partitions;
 mod read;
 mod recovery;
+mod removals;
 mod scrub;
 pub mod snapshot;
 mod statistics;
@@ -65,6 +67,7 @@ pub use ordered::{KeyRange, NoIndex, OrderedState, OrderedStatus, RangeQuery};
 pub use partition_files::{parse_partition_name, partition_path};
 pub use read::{Description, Found, Need, ObjectFound, ReadPlan, Record, ScanBatch, ScanEntry, WARM_STEPS};
 pub use recovery::{Corruption, Progress, RecoveryReport, is_file_name, redo_records};
+pub use removals::{Removal, RemovalCause, Removals};
 pub use scrub::{DamagedPlace, ScrubStatus};
 pub use snapshot::{SnapshotError, SnapshotReport};
 pub use statistics::{Counts, DiskLevel, PartitionStatus, Statistics};

@@ -612,7 +612,7 @@ impl<D: Disk> Engine<D> {
         let mut entry = Some(entry);
         let mut counts = entry.is_some_and(|entry| !entry.is_tombstone());
         if counts && entry.is_some_and(|entry| self.keydir.has_expired(key.partition, &entry, now_ms)) {
-            self.expire(key.partition, hash);
+            self.expire(key.partition, hash, Some(key.bytes));
             entry = self.keydir.index.get(key.partition, hash);
             counts = false;
         }

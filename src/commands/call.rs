@@ -26,6 +26,7 @@ use super::Args;
 use super::acl::cache::ScriptCaller;
 use super::data::parse_integer;
 use super::draft::{Change, Draft, Source};
+use super::events::{EventLog, EventSource};
 use super::hash::expiring::{self, ExpiryContext};
 use super::paged::{Editor, LabelEditor};
 use super::scripts::Scripts;
@@ -109,12 +110,18 @@ pub(crate) struct CollectionState {
     pub(crate) needs_thread: bool,
     /// A script has stopped at a call that only a transaction serves, such as one on another key.
     pub(crate) needs_transaction: bool,
+    pub(crate) events: EventLog,
 }
 
 impl CollectionState {
     /// A new state with the same settings.
     pub(crate) fn with_same_settings(&self) -> Self {
-        Self { stream_block_entries: self.stream_block_entries, field_expiry: self.field_expiry, ..Self::default() }
+        Self {
+            stream_block_entries: self.stream_block_entries,
+            field_expiry: self.field_expiry,
+            events: EventLog::new(self.events.classes),
+            ..Self::default()
+        }
     }
 
     /// The state in which the current command begins again on a separate thread.
@@ -125,6 +132,7 @@ impl CollectionState {
             reply: Vec::new(),
             needs_thread: false,
             needs_transaction: false,
+            events: EventLog::new(self.events.classes),
             ..*self
         }
     }
@@ -267,6 +275,9 @@ pub(crate) struct Call<'a> {
     pub(super) reply_start: usize,
     /// The handler may have made some of its edits when it stops.
     edits_in_steps: bool,
+    /// The position of its first keyspace event.
+    pub(super) events_start: usize,
+    pub(super) event_source: EventSource,
 }
 
 impl<'a> Call<'a> {
@@ -281,7 +292,18 @@ impl<'a> Call<'a> {
     ) -> Self {
         let reply_start = reply.out.len();
         let key = Draft::new(source, args, scope.now_ms).with_default_expiry(scope.default_expiry_ms);
-        Self { row, args, key, others, reply, scope, reply_start, edits_in_steps: false }
+        Self {
+            row,
+            args,
+            key,
+            others,
+            reply,
+            scope,
+            reply_start,
+            edits_in_steps: false,
+            events_start: 0,
+            event_source: EventSource::Derived,
+        }
     }
 
     /// Completes a run that has succeeded.
@@ -345,6 +367,7 @@ impl<'a> Call<'a> {
     /// Drops the command's change.
     pub(super) fn roll_back(&mut self) {
         self.key.discard();
+        self.scope.collections.events.recorded.truncate(self.events_start);
         if let Some(open) = self.key.tree().filter(|_| self.edits_in_steps && !self.scope.is_nested) {
             open.roll_back();
         }
@@ -391,6 +414,7 @@ impl<'a> Call<'a> {
         args: Args<'_>,
         others: &mut [OtherKey<'_>],
     ) -> Result<(), NotLoaded> {
+        self.event_source = EventSource::Nested;
         let mut others: Vec<_> = others.iter_mut().map(OtherKey::reborrow).collect();
         let reply = ReplyWriter { out: self.reply.out, protocol: self.reply.protocol };
         let change = run_on_keys(row, args, &mut self.key, &mut others, self.scope.reborrow(), reply)?;
@@ -424,6 +448,12 @@ pub(crate) fn run_on_keys<'a>(
     let command = row.data.as_ref().expect("only data commands are run on a key");
     let (reply_start, random) = (reply.out.len(), scope.collections.random);
     let mut call = Call::new(row, args, source, others, scope, reply);
+    if call.scope.collections.events.is_on() {
+        return match run_with_events(&mut call, &mut { command.handler }) {
+            Ok(()) => Ok(call.key.into_change()),
+            Err(stop) => stopped(stop, call.reply.out, reply_start),
+        };
+    }
     if let Err(stop) = (command.handler)(&mut call).and_then(|()| call.key.commit_expiry_of_tree())
         && let Err(stop) = run_again(&mut call, &mut { command.handler }, stop, random)
     {
@@ -435,12 +465,29 @@ pub(crate) fn run_on_keys<'a>(
 
 /// Runs a step of a command in a transaction, and returns its change of the key.
 pub(super) fn run_step(mut call: Call<'_>, step: &mut Step<'_>) -> Result<Change, Stop> {
+    match call.scope.collections.events.is_on() {
+        true => run_with_events(&mut call, step)?,
+        false => run_to_end(&mut call, step)?,
+    }
+    Ok(call.key.into_change())
+}
+
+#[inline]
+fn run_to_end(call: &mut Call<'_>, step: &mut Step<'_>) -> Result<(), Stop> {
     let random = call.scope.collections.random;
-    if let Err(stop) = step(&mut call).and_then(|()| call.key.commit_expiry_of_tree()) {
-        run_again(&mut call, step, stop, random)?;
+    if let Err(stop) = step(call).and_then(|()| call.key.commit_expiry_of_tree()) {
+        run_again(call, step, stop, random)?;
     }
     call.complete(call.row.data.as_ref().expect("it is a data command").access);
-    Ok(call.key.into_change())
+    Ok(())
+}
+
+#[cold]
+fn run_with_events(call: &mut Call<'_>, step: &mut Step<'_>) -> Result<(), Stop> {
+    let existed = call.begin_events()?;
+    run_to_end(call, step)?;
+    call.end_events(existed);
+    Ok(())
 }
 
 /// Rolls a stopped run back, and repeats it while it lacks only pages that the source can load.

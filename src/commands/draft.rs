@@ -234,12 +234,14 @@ pub(crate) struct Draft<'a> {
     default_expiry_ms: u64,
     change: Change,
     was_found: Option<bool>,
+    /// The command has begun an edit, which may be in place and so leave no `change`.
+    is_edited: bool,
 }
 
 impl<'a> Draft<'a> {
     #[inline]
     pub(crate) fn new(source: &'a mut dyn Source, args: Args<'a>, now_ms: u64) -> Self {
-        Self { source, args, now_ms, default_expiry_ms: 0, change: Change::None, was_found: None }
+        Self { source, args, now_ms, default_expiry_ms: 0, change: Change::None, was_found: None, is_edited: false }
     }
 
     /// This draft with an expiry for the values that are created without one.
@@ -300,6 +302,7 @@ impl<'a> Draft<'a> {
     #[inline]
     fn edit_as(&mut self, plan: EditPlan) -> Result<Editor<'_>, Stop> {
         let EditPlan { of_type, growth, bytes_max, .. } = plan;
+        self.is_edited = true;
         let is_own = self.pending_collection().is_some();
         let is_shared = !is_own && self.change == Change::None && self.source.pending_collection().is_some();
         let default_expiry_ms = self.default_expiry_ms;
@@ -468,6 +471,7 @@ impl<'a> Draft<'a> {
         if self.change == Change::None
             && let Some(pending) = self.source.pending_string()
         {
+            self.is_edited = true;
             pending.resize(length.max(pending.len()), 0);
             edit(pending).expect("an edit only writes its reply");
             if let Some(escaped) = value::escaped(pending) {
@@ -513,6 +517,7 @@ impl<'a> Draft<'a> {
 
     /// Drops the pending change.
     pub(crate) fn discard(&mut self) {
+        self.is_edited = false;
         self.change = Change::None;
     }
 
@@ -543,6 +548,14 @@ impl<'a> Draft<'a> {
                 self.change = Change::Set { value, expires_at_ms };
             }
         }
+    }
+
+    pub(super) fn change(&self) -> &Change {
+        &self.change
+    }
+
+    pub(super) fn is_changed(&self) -> bool {
+        self.is_edited || self.change != Change::None
     }
 
     /// Whether the key existed when the command read it; `None` if it has not read it.

@@ -8,6 +8,7 @@ pub(crate) mod monitor;
 pub mod sentinel;
 pub mod slowlog;
 
+use annulus_cluster::control_plane::membership::SettingChange;
 use annulus_engine::Disk;
 use annulus_net::resp::writer;
 use annulus_object::Database;
@@ -18,7 +19,9 @@ use super::data::{self, Outcome};
 use super::session::{Answer, CorePart, SessionCommand, ok, syntax_error};
 use super::table::{self, Gather};
 use crate::commands::glob;
+use crate::config::EventClasses;
 use crate::config::runtime::parameters;
+use crate::node::shared::admin_request::{AdminMode, AdminRequest};
 use crate::node::view::coverage::PartitionSet;
 
 /// CONFIG GET.
@@ -56,10 +59,29 @@ pub fn config_set(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
              now belongs to the cluster: use ACL SETUSER default resetpass >PASSWORD",
         );
     }
+    let sets_events = pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(EventClasses::SETTING.as_bytes()));
     match parameters::set(&context.node.config, context.runtime, &pairs) {
+        Ok(changed) if sets_events => set_event_classes(context, changed.event_classes),
         Ok(_) => Answer::EveryCore(Gather::AllOk),
         Err(text) => context.refuse(&text),
     }
+}
+
+/// Libraries set `notify-keyspace-events` through one node, so the membership map holds it.
+fn set_event_classes(context: &mut SessionCommand<'_>, classes: EventClasses) -> Answer {
+    let view = context.node.view.get();
+    if classes.has(EventClasses::NEW) && !view.is_alone() {
+        return context.refuse(
+            "ERR CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - a cluster has no class \
+             'n', because its SET does not read the key",
+        );
+    }
+    // Without the setting in the map, older versions may still join.
+    if classes == EventClasses::NONE && view.routes.event_classes().is_none() {
+        return Answer::EveryCore(Gather::AllOk);
+    }
+    let manner = AdminMode::Configure(SettingChange::EventClasses(classes.0));
+    Answer::Operate(AdminRequest { changes: Vec::new(), manner })
 }
 
 /// CONFIG SET on one core.

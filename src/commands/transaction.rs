@@ -24,6 +24,7 @@ use super::data::{Version, parse_database};
 use super::packed::Packed;
 use super::table::{Route, Row};
 use super::{Args, keys, scripts, several_keys};
+use crate::node::shared::event_queue::Events;
 
 pub(crate) use multi_call::{MultiCall, MultiHandler};
 pub(crate) use workspace::{KeyResult, KeyUse, LockedKey, Needs, Workspace};
@@ -150,6 +151,7 @@ pub(crate) enum Ending {
     Done {
         replies: Vec<Vec<u8>>,
         messages: Vec<(usize, Packed)>,
+        events: Events,
         /// The duration of the run that has counted.
         run_ns: u64,
     },

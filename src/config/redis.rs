@@ -30,6 +30,7 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ("daemonize supervised pidfile", "a node runs in the foreground: see `annulus help install`"),
     ("databases", "there are always 16"),
     ("lua-time-limit", "use `busy-reply-threshold`"),
+    ("notify-keyspace-events", "send CONFIG SET once, and the cluster stores it: see `annulus help notifications`"),
     ("unixsocket", "a node serves only TCP: use `listen`"),
 ];
 

@@ -9,6 +9,7 @@ mod tests;
 
 use std::time::Duration;
 
+use super::EventClasses;
 use super::Password;
 use super::limits::ConfigLimits as Limits;
 use super::parse;
@@ -39,6 +40,8 @@ pub struct RuntimeConfig {
     pub(crate) command_order: CommandOrder,
     /// Which commands on several keys are atomic.
     pub(crate) transactions: TransactionMode,
+    /// A copy of the cluster's `notify-keyspace-events`.
+    pub(crate) event_classes: EventClasses,
     /// The nodes that SENTINEL prefers as a client's master.
     pub(crate) sentinel_master: SentinelMaster,
     /// Under overload, commands that have waited this long are refused; zero = never.
@@ -184,6 +187,7 @@ impl Default for RuntimeConfig {
             relaxed_commands: false,
             command_order: CommandOrder::Key,
             transactions: TransactionMode::Auto,
+            event_classes: EventClasses::NONE,
             sentinel_master: SentinelMaster::Any,
             shed_after: Duration::ZERO,
             coalesce_requests: Duration::from_micros(100),
@@ -224,6 +228,7 @@ impl RuntimeConfig {
             relaxed_commands: sources.get("relaxed-commands", parse::boolean)?.unwrap_or(default.relaxed_commands),
             command_order: sources.get("command-order", parse::command_order)?.unwrap_or(default.command_order),
             transactions: sources.get("transactions", parse::transactions)?.unwrap_or(default.transactions),
+            event_classes: default.event_classes,
             sentinel_master: sources.get("sentinel-master", parse::sentinel_master)?.unwrap_or(default.sentinel_master),
             shed_after: sources.get("shed-after", parse::shed_after)?.unwrap_or(default.shed_after),
             coalesce_requests: sources

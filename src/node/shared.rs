@@ -3,6 +3,7 @@
 pub mod admin_request;
 pub(crate) mod backups;
 pub mod control_inbox;
+pub(crate) mod event_queue;
 pub mod flushes;
 pub(crate) mod functions;
 pub(crate) mod monitors;

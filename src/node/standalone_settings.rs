@@ -24,7 +24,9 @@ impl Node {
         assert!(self.control.is_none(), "only one thread numbers the views");
         let view = self.view.get();
         let keyspaces = Arc::new(settings.keyspaces_in_force(self.config.is_cache()));
-        let routes = Arc::new(RouteTable::clone(&view.routes).with_keyspaces(keyspaces));
+        let routes = Arc::new(
+            RouteTable::clone(&view.routes).with_keyspaces(keyspaces).with_event_classes(settings.event_classes()),
+        );
         self.view.publish(ClusterView { number: view.number + 1, routes, ..ClusterView::clone(&view) });
         self.wake_cores();
     }

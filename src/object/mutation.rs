@@ -754,6 +754,12 @@ mutations! {
     GuessNotChecked = "guess-not-checked",
     /// The messages of a discarded pass are published too (TX15).
     PublishFromDiscardedPass = "publish-from-discarded-pass",
+    /// A round publishes its keyspace events when its commands run (K1).
+    EventBeforeCommit = "event-before-commit",
+    /// A replica announces an expiry without asking the others (K2).
+    ExpiredByStaleReplica = "expired-by-stale-replica",
+    /// A cluster client gets a keyspace event at every primary (K3).
+    EventAtEveryPrimary = "event-at-every-primary",
     /// A script's key is guessed and locked before its user's rules are checked (TX25).
     GuessBeforePermission = "guess-before-permission",
     /// The records of a transaction on one core may be in two log frames (TX11).

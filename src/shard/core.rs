@@ -13,6 +13,7 @@ use annulus_cluster::placement::route::Routes;
 use annulus_net::ring::ConnectionId;
 use annulus_object::keyspace::{Keyspace, Keyspaces, Policy};
 
+use super::notifier::Notifier;
 use crate::commands::Args;
 use crate::commands::acl::cache::{ScriptCaller, UserCache};
 use crate::commands::acl::login::Login;
@@ -226,6 +227,7 @@ pub struct Core {
     /// The requests whose replies became ready in this iteration.
     pub(crate) completed: Completed,
     pub(crate) collections: CollectionState,
+    pub(super) notifier: Notifier,
     /// The users of this core's clients.
     pub(crate) users: UserCache,
     pub(super) tracer: Tracer,
@@ -362,6 +364,7 @@ impl Core {
             keyspace_usage: Vec::new(),
             completed: Completed::default(),
             collections,
+            notifier: Notifier::default(),
             users: UserCache::new(Arc::clone(&node.users)),
             tracer: Tracer::new(number),
             interception: Interception::default(),

@@ -82,6 +82,10 @@ impl<D: Disk> Shard<D> {
         if is_flush && !matches!(outcome, Outcome::Stall) {
             core.node.transaction_gate.end_part();
         }
+        if command == Command::ConfigSet {
+            self.follow_event_classes();
+        }
+        let Self { core, execution, .. } = self;
         match outcome {
             Outcome::Done(None) => {
                 let (core, _, mut way) = self.layers();

@@ -23,18 +23,23 @@ const PROBE_HOLD: Duration = Duration::from_millis(250);
 impl<D: Disk> Shard<D> {
     /// Delivers a message to this core's subscribers, and replies with their count.
     pub(super) fn deliver(&mut self, request: &Request<'_>, to: ReplyTo) {
-        let given = self.clients.deliver(&mut self.core, Message::of(request.row, request.args));
+        let given = self.deliver_here(request);
         self.answer_count(to, i64::try_from(given).expect("clients are far fewer"));
     }
 
-    /// Delivers a message from another node to all subscribers of this node.
+    fn deliver_here(&mut self, request: &Request<'_>) -> usize {
+        let partition = request.partition.checked_sub(1).filter(|it| u32::from(*it) < self.core.map.partitions());
+        self.clients.deliver_in(&mut self.core, Message::of(request.row, request.args), partition)
+    }
+
+    /// Delivers a keyspace event, or a message from another node, to all subscribers of this node.
     pub(super) fn deliver_from_peer(&mut self, request: &Request<'_>) {
         let cores: SmallVec<[u16; 16]> = self.core.node.audience.cores().collect();
         for core in cores {
             if core == self.core.number {
-                self.clients.deliver(&mut self.core, Message::of(request.row, request.args));
+                self.deliver_here(request);
             } else if self.routing.mesh.admit_published(core, flow_control::cost_of(request.args)) {
-                let head = (RequestFlags::new(request.protocol, 0), request.asker);
+                let head = (RequestFlags::new(request.protocol, request.partition), request.asker);
                 self.routing.send(&mut self.core, core, ReplyTo::Nobody, head, request.args);
             } else {
                 self.core.counts.add(Metric::MessagesDropped, 1);

@@ -34,6 +34,7 @@ mod quorum;
 mod range;
 mod read_your_writes;
 mod receipts;
+mod removals;
 pub mod replication;
 pub mod request;
 pub mod scan;
@@ -147,6 +148,8 @@ pub(super) enum Reading {
     Pinned,
     /// DYN.ADMIN KEY.
     Inspection(inspection::Inspection),
+    /// The name of a key that has expired.
+    Removal(engine::Removal),
 }
 
 /// The parts of a core that follow its writes.
@@ -210,6 +213,7 @@ pub struct Execution<D: Disk> {
     pub(super) worker: Worker,
     pub(super) observers: Observers,
     proposer_ids: ProposerIds,
+    removals: removals::RemovalChecks,
     pub(super) commits: CommitWaiters,
     pub(super) readings: Slab<Reading>,
     pub(super) scans: Scans,
@@ -248,6 +252,7 @@ impl<D: Disk> Execution<D> {
             transactions: transaction::Transactions::new(core, life.session),
             observers: Observers::default(),
             proposer_ids: ProposerIds::default(),
+            removals: removals::RemovalChecks::default(),
             worker: Worker::new(),
             commits: CommitWaiters::default(),
             readings: Slab::default(),
@@ -382,6 +387,7 @@ impl<D: Disk> Execution<D> {
         let reading = u32::try_from(token).expect("tokens are numbers of readings");
         match self.readings.remove(reading) {
             Reading::Scan { scan, place } => self.on_scan_read(core, answers, (scan, place), result),
+            Reading::Removal(removal) => self.removals.on_name_read(core, removal, result),
             Reading::Pinned => self.on_pinned_read(core, result),
             Reading::Anchor(anchor) => self.on_anchor_read(anchor, result),
             Reading::Verification(id) => self.on_verified_anchor(core, id, result),
@@ -470,6 +476,7 @@ impl<D: Disk> Execution<D> {
         self.local.is_gate_closed = core.cluster.is_alone && core.node.transaction_gate.is_closed();
         self.tick_redo();
         self.tick_folds(core);
+        self.tick_removals(core);
         self.reread_watched(core);
         self.cart_cache.expire(core.now.unix_ms, core.cluster.view.dead);
         if !core.cluster.is_alone {
@@ -505,6 +512,7 @@ impl<D: Disk> Execution<D> {
             engine::Event::Durable(commit) => {
                 self.on_commit_of_trees(commit, true);
                 self.transactions.on_log_commit(commit, true);
+                core.notifier.on_log_commit(commit, true);
                 while let Some((to, reply)) = self.commits.pop_durable(commit) {
                     answers.reply(core, to, &reply);
                 }
@@ -512,6 +520,7 @@ impl<D: Disk> Execution<D> {
             engine::Event::Failed(commit) => {
                 self.on_commit_of_trees(commit, false);
                 self.transactions.on_log_commit(commit, false);
+                core.notifier.on_log_commit(commit, false);
                 tracing::error!(
                     core = core.number,
                     commit = commit.ordinal,

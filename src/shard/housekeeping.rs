@@ -69,7 +69,11 @@ impl<D: Disk> Shard<D> {
         let page_bytes = self.core.node.page_budget.mean_bytes() + self.execution.trees.held_bytes();
         let cart_bytes = self.execution.cart_cache.bytes();
         self.core.counts.set(Metric::CartCacheBytes, cart_bytes as u64);
-        self.execution.engine_mut().set_outside_bytes(client_bytes + script_bytes + page_bytes + cart_bytes);
+        let event_bytes =
+            self.core.node.events.bytes() / usize::from(self.core.map.cores()) + self.engine().removals().bytes();
+        self.execution
+            .engine_mut()
+            .set_outside_bytes(client_bytes + script_bytes + page_bytes + cart_bytes + event_bytes);
         self.publish_keyspace_usage(&Arc::clone(&self.core.cluster.keyspaces));
         self.publish_ordered_indexes();
         figures::publish(&mut self.core, &self.execution, &self.links);

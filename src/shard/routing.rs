@@ -16,6 +16,7 @@
 //! Invariant: every command that waits here for its parts has a reserved reply slot, and ends once.
 
 mod atomicity;
+mod cluster_config;
 pub mod dispatch;
 pub(crate) mod flow_control;
 pub mod flushdb;
@@ -89,6 +90,8 @@ pub struct Routing {
     submitted: BTreeMap<u32, VecDeque<u32>>,
     submitted_bytes: usize,
     pub(super) script_listings: ScriptListings,
+    /// The CONFIG SETs that wait for the control plane, by the token of their operation.
+    pub(super) config_sets: BTreeMap<u64, Parked>,
     pub(super) blocked: BlockedClients,
     /// Command parts that other nodes run for this core, and that this core runs for them.
     pub parts: PeerParts,
@@ -120,6 +123,7 @@ impl Routing {
             submitted: BTreeMap::new(),
             submitted_bytes: 0,
             script_listings: ScriptListings::default(),
+            config_sets: BTreeMap::new(),
             blocked: BlockedClients::default(),
             parts: PeerParts::default(),
             operations: Slab::default(),

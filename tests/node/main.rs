@@ -28,6 +28,7 @@ mod manual;
 mod messages;
 mod migration;
 mod missing_files;
+mod notifications;
 mod overload;
 mod paxos;
 mod ranges;

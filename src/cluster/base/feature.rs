@@ -28,6 +28,8 @@ pub enum Feature {
     WrittenObjects,
     /// A keyspace has the field `cut-off-after`.
     CutOffAfter,
+    /// The settings have `notify-keyspace-events`, and a published message may name the partition of its key.
+    KeyspaceEvents,
     /// Intents, commit records, and the validation of a prepared round.
     Transactions,
     /// Streams.
@@ -53,6 +55,7 @@ impl Feature {
             | Self::WrittenObjects
             | Self::CutOffAfter
             | Self::FieldExpiry
+            | Self::KeyspaceEvents
             | Self::Transactions
             | Self::Streams
             | Self::AnchorLists

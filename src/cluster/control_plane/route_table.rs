@@ -65,6 +65,7 @@ pub struct RouteTable {
     zones: Vec<(NodeId, u16)>,
     demoted: Vec<NodeId>,
     keyspaces: Arc<Keyspaces>,
+    event_classes: Option<u16>,
 }
 
 /// A partition's range in `nodes`, and its state.
@@ -133,6 +134,7 @@ impl RouteTable {
             zones: Vec::new(),
             demoted: Vec::new(),
             keyspaces: Arc::default(),
+            event_classes: None,
         };
         // Indexed by position in the ring.
         let is_up: Vec<bool> = ring.loads().map(|(member, _)| table.is_up(member.node)).collect();
@@ -168,6 +170,18 @@ impl RouteTable {
     #[must_use]
     pub fn with_keyspaces(self, keyspaces: Arc<Keyspaces>) -> Self {
         Self { keyspaces, ..self }
+    }
+
+    /// This table with these bits of `notify-keyspace-events`.
+    #[must_use]
+    pub fn with_event_classes(self, event_classes: Option<u16>) -> Self {
+        Self { event_classes, ..self }
+    }
+
+    /// The bits of `notify-keyspace-events`; `None` if it was never set.
+    #[must_use]
+    pub fn event_classes(&self) -> Option<u16> {
+        self.event_classes
     }
 
     /// The keyspaces. Tables of one [`Routing`] share them until the cluster's settings change.
@@ -418,6 +432,7 @@ pub struct Routing {
     zones: Vec<(NodeId, u16)>,
     demoted: Vec<NodeId>,
     keyspaces: Arc<Keyspaces>,
+    event_classes: Option<u16>,
     /// The version of the settings from which `keyspaces` was built.
     settings: Option<EntryStamp>,
     /// The cluster is a cache, whose keys are all last-writer-wins.
@@ -442,6 +457,7 @@ impl Routing {
             zones: Vec::new(),
             demoted: Vec::new(),
             keyspaces: Arc::default(),
+            event_classes: None,
             settings: None,
             is_cache: false,
             table,
@@ -513,6 +529,7 @@ impl Routing {
         (self.zones, self.demoted) = (zones, demoted.to_vec());
         if self.settings != map.stamp(NodeId::SETTINGS) {
             self.settings = map.stamp(NodeId::SETTINGS);
+            self.event_classes = map.settings().event_classes();
             (self.keyspaces, self.is_stale) = (Arc::new(map.settings().keyspaces_in_force(self.is_cache)), true);
         }
     }
@@ -530,7 +547,7 @@ impl Routing {
             let table = RouteTable::after(earlier, (self.own, &self.ring, &self.up), holdings);
             debug_assert!(table == RouteTable::with_holdings(self.own, &self.ring, holdings, &self.up));
             let table = table.with_demoted(&self.demoted).with_keyspaces(Arc::clone(&self.keyspaces));
-            let table = RouteTable { zones: self.zones.clone(), ..table };
+            let table = RouteTable { zones: self.zones.clone(), event_classes: self.event_classes, ..table };
             (self.table, self.holdings) = (Arc::new(table), Some(holdings.clone()));
         }
         assert!(

@@ -70,6 +70,7 @@ fn pfmerge(call: &mut Call<'_>) -> Result<(), Stop> {
     if old != Some(&new[..]) {
         store(call, new)?;
     }
+    call.notify("pfadd", true);
     call.reply.ok()
 }
 

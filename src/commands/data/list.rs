@@ -121,6 +121,14 @@ fn push(call: &mut Call<'_>, end: End) -> Result<(), Stop> {
     call.reply.integer(length + added.len())
 }
 
+fn push_event(end: End) -> &'static str {
+    if end == End::Front { "lpush" } else { "rpush" }
+}
+
+fn pop_event(end: End) -> &'static str {
+    if end == End::Front { "lpop" } else { "rpop" }
+}
+
 /// Pops one element, or an array of up to `count`, from a list that exists.
 fn take(call: &mut Call<'_>, end: End, count: Option<usize>) -> Result<(), Stop> {
     let list = call.key.collection(List)?;
@@ -132,6 +140,7 @@ fn take(call: &mut Call<'_>, end: End, count: Option<usize>) -> Result<(), Stop>
     }
     if !positions.is_empty() {
         call.edit(List, &[])?.remove_range(positions)?;
+        call.notify(pop_event(end), true);
     }
     Ok(())
 }
@@ -216,6 +225,7 @@ fn ltrim(call: &mut Call<'_>) -> Result<(), Stop> {
     let (start, stop) = (call.integer(2)?, call.integer(3)?);
     let length = call.key.collection(List)?.len();
     let kept = elements::positions(start, stop, length);
+    call.notify("ltrim", length > 0);
     if kept.len() < length {
         let cuts = [kept.end..length, 0..kept.start].into_iter().filter(|cut| !cut.is_empty());
         let mut list = call.edit_repeatedly(List, &[], cuts.clone().count())?;
@@ -324,6 +334,7 @@ fn move_element(call: &mut MultiCall<'_, '_>) -> Result<(), Stop> {
     })?;
     let Some(label) = label else { return call.reply.null() };
     call.on_key(call.args[2], |destination| {
+        destination.notify(push_event(to), true);
         let mut list = destination.edit(List, &[&label])?;
         Ok(list.insert(to.positions(0, list.len()).start, std::iter::once(Element::bare(&label)))?)
     })?;
@@ -341,5 +352,7 @@ fn rotate(call: &mut Call<'_>) -> Result<(), Stop> {
     let mut list = call.edit_repeatedly(List, &[], 2)?;
     list.remove_range(source)?;
     list.insert(to.positions(0, length - 1).start, std::iter::once(Element::bare(&label)))?;
+    call.notify(push_event(to), true);
+    call.notify(pop_event(from), true);
     call.reply.bulk(&label)
 }

@@ -104,6 +104,7 @@ fn add(call: &mut Call<'_>, labels: Args<'_>) -> Result<usize, Stop> {
         set.finish()?;
     }
     call.scope.note_added(labels.iter().copied(), Edit::Set);
+    call.notify("sadd", new > 0);
     Ok(new)
 }
 

@@ -122,6 +122,7 @@ impl Runner<'_> {
             _ => args.count(),
         };
         self.spend(self.transaction.statements.iter().map(work).sum())?;
+        self.scope.collections.events.clear();
         let mut failed = BTreeMap::new();
         while let Some(statement) = self.transaction.statements.get(self.progress.replies.len()) {
             let index = self.progress.replies.len();
@@ -135,6 +136,7 @@ impl Runner<'_> {
                 failed.insert(index, reply);
                 self.table.roll_back(Level::Transaction);
                 self.progress = Progress::default();
+                self.scope.collections.events.clear();
             } else {
                 let text = format!("more than {} scripts have failed after writing a large collection", failed.len());
                 return Err(self.halt(Halt::at_limit(&text)));
@@ -142,7 +144,7 @@ impl Runner<'_> {
         }
         self.seal()?;
         let Progress { replies, messages, .. } = std::mem::take(&mut self.progress);
-        Ok(Ending::Done { replies, messages, run_ns: 0 })
+        Ok(Ending::Done { replies, messages, events: self.scope.collections.events.take(), run_ns: 0 })
     }
 
     fn has_watch_failed(&mut self) -> Result<bool, Stop> {
@@ -173,7 +175,7 @@ impl Runner<'_> {
             return Err(self.halt(Halt::NextBatch));
         }
         self.totals.change_bytes += added_bytes;
-        self.totals.reply_bytes += self.progress.reply_bytes;
+        self.totals.reply_bytes += self.progress.reply_bytes + self.scope.collections.events.recorded.bytes();
         self.totals.is_commit_due |= is_commit_due;
         Ok(())
     }
@@ -279,6 +281,7 @@ impl Runner<'_> {
         let arguments = &args[scripts::KEY_ARGUMENT + keys.len()..];
         let input = ScriptCall { keys, arguments, protocol: self.transaction.protocol };
         let published = self.progress.messages.len();
+        let events_start = self.scope.collections.events.recorded.bytes();
         self.progress.level = Level::Script;
         let run = host::run(scripts, &script, statement.row, input, self, out);
         self.progress.level = Level::Transaction;
@@ -295,6 +298,7 @@ impl Runner<'_> {
                 self.table.keys[index].count_bytes(&mut self.progress.change_bytes);
             }
             self.progress.messages.truncate(published);
+            self.scope.collections.events.recorded.truncate(events_start);
         } else {
             self.table.release(Level::Script, Level::Transaction);
             self.progress.must_restart = self.table.is_certain();
@@ -342,6 +346,8 @@ impl ScriptKeys for Runner<'_> {
     }
 
     fn run_data(&mut self, row: &'static Row, args: Args<'_>, reply: ReplyWriter<'_>) -> Result<(), Stop> {
+        let events = &mut self.scope.collections.events;
+        events.command_start = events.recorded.bytes();
         MultiCall { row, args, reply, runner: self, moves_growth: false }.run()
     }
 

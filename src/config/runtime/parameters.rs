@@ -10,6 +10,7 @@ use super::super::limits::ConfigLimits as Limits;
 use super::super::source::Raw;
 use super::super::{Announce, Config, Durability, MaxmemoryPolicy, Password, parse};
 use super::{CommandOrder, LogLevel, OutputLimit, RuntimeConfig, SentinelMaster, TransactionMode};
+use crate::config::EventClasses;
 
 /// How a parameter can be changed.
 #[derive(Clone, Copy)]
@@ -99,6 +100,11 @@ const PARAMETERS: &[Parameter] = &[
         "maxmemory-policy",
         |config, _| config.maxmemory_policy.effective().name().to_owned(),
         "is fixed while the node runs, and the same on every node: see `annulus help cache`",
+    ),
+    hot(
+        EventClasses::SETTING,
+        |_, runtime| runtime.event_classes.to_string(),
+        |runtime, value| EventClasses::parse(value).map(|value| runtime.event_classes = value),
     ),
     hot(
         "page-size",

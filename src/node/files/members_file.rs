@@ -4,7 +4,8 @@
 //! offset  bytes  (little endian)
 //!      0      8  magic "ANNLMAP\0"
 //!      8      4  CRC-32 of everything after this field
-//!     12      4  format version: 1; 2 if the map has settings; 3 if these have the rings of a restore, or a cut-off-after
+//!     12      4  format version: 1; 2 if the map has settings; 3 if these have the rings of a restore, a cut-off-after
+//!                or event classes
 //!     16      8  bytes of the map
 //!     24         the map, see `annulus_cluster::control_plane::membership`
 //! ```

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use annulus_cluster::control_plane::membership::Role;
+use annulus_object::mutation::{Mutation, mutated};
 
 use super::session::{Blocked, Requester};
 use super::{Clients, output_limit};
@@ -19,15 +20,37 @@ use crate::limits;
 use crate::node::shared::subscriptions::Kind;
 use crate::node::telemetry::metrics::Metric;
 use crate::node::view::cluster_view::{ClusterView, MemberView};
+use crate::node::view::coverage::Extent;
 use crate::shard::core::Core;
 use crate::shard::execution::request::Reply;
+
+/// Whether a port has the keyspace events of a partition (rule K3).
+fn shows_events(core: &Core, on_core_port: bool, partition: u16) -> bool {
+    let coverage = core.cluster.coverage.as_ref();
+    let is_primary = coverage.is_none_or(|coverage| coverage.all().core_of(partition).node == core.cluster.view.own);
+    match Extent::of(core.node.config.announce, on_core_port) {
+        _ if mutated(Mutation::EventAtEveryPrimary) => true,
+        Extent::Core => is_primary && core.map.core_of(partition) == core.number,
+        Extent::Node => is_primary,
+        Extent::Cluster => true,
+    }
+}
 
 impl Clients {
     /// Delivers a message to all subscribers of its channel, and returns the number of deliveries.
     pub fn deliver(&mut self, core: &mut Core, message: Message<'_>) -> usize {
+        self.deliver_in(core, message, None)
+    }
+
+    /// The same for a message that may be the event of a key in a `partition`.
+    pub(crate) fn deliver_in(&mut self, core: &mut Core, message: Message<'_>, partition: Option<u16>) -> usize {
         let (mut given, mut slow) = (0, Vec::new());
         for (kind, name, clients) in core.listeners.of(message) {
             for &index in clients {
+                let on_core_port = self.sessions.get_mut(index).requester.client.on_core_port;
+                if partition.is_some_and(|partition| !shows_events(core, on_core_port, partition)) {
+                    continue;
+                }
                 given += usize::from(self.push_message(core, index, message, (kind, name), &mut slow));
             }
         }

@@ -38,7 +38,9 @@ use crate::commands::failures;
 use crate::commands::paged::OpenTree;
 use crate::commands::table::refusals::{OLD_FORMAT, OLD_FORMAT_OF_STREAMS};
 use crate::commands::table::{self, Command};
+use crate::config::EventClasses;
 use crate::limits;
+use crate::node::shared::event_queue::Events;
 use crate::node::telemetry::logging::panics;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
@@ -176,6 +178,7 @@ impl<'a, D: Disk> Batch<'a, D> {
                 None => draft.apply(change, request.args),
                 Some(error) => {
                     *out = error;
+                    core.collections.events.clear();
                     // Such a batch refuses every change of a tree, so none has to stay.
                     draft.close_tree();
                 }
@@ -330,6 +333,9 @@ impl<'a, D: Disk> Batch<'a, D> {
     }
 
     fn run_task(&mut self, core: &mut Core, task: &mut Task) -> Result<(), NotLoaded> {
+        if matches!(task.job, Job::ExpireFields) {
+            task.events = Events::default();
+        }
         match task.job {
             Job::Run(_) => self.run_command(core, task),
             Job::Resolve(conflict) => {
@@ -360,6 +366,9 @@ impl<'a, D: Disk> Batch<'a, D> {
                 let passed_ms = core.collections.field_expiry.passed_ms(core.now.unix_ms);
                 let removed = self.edit(core.now.unix_ms, |draft| remove_expired_fields(draft, passed_ms))?;
                 core.counts.add(Metric::FieldsSwept, removed as u64);
+                if removed > 0 {
+                    task.events = core.event(EventClasses::HASH, "hexpired", self.source.key.key.bytes);
+                }
                 Ok(())
             }
             Job::Purge | Job::Fold(_) | Job::Fence(..) | Job::Cleanup(_) => Ok(()),
@@ -394,6 +403,10 @@ impl<'a, D: Disk> Batch<'a, D> {
         task.is_long |= core.collections.needs_thread;
         result?;
         task.reply = ReplyBytes::from_slice(&out);
+        task.events = core.collections.events.take();
+        if mutated(Mutation::EventBeforeCommit) {
+            core.notifier.commit(None, std::mem::take(&mut task.events));
+        }
         if out.capacity() <= 4096 {
             core.collections.reply = out;
         }

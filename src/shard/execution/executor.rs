@@ -22,6 +22,7 @@ use super::{Answers, Execution, Fetched, escalation};
 use crate::commands::draft::{Change, Unloaded};
 use crate::commands::table::{Access, Command, Route};
 use crate::commands::{failures, unit};
+use crate::config::EventClasses;
 use crate::limits;
 use crate::node::telemetry::keyspaces::KeyspaceUsage;
 use crate::shard::core::Core;
@@ -163,9 +164,11 @@ impl<D: Disk> Execution<D> {
         };
         let mode = self.queues.start(request.queue(), wanted, position).ok_or(Blocked::Behind)?;
         let combines = || unit::has_excerpts(request.row, request.args);
+        // The short path of GET does not keep the name of its key.
+        let reports_miss = || core.collections.events.classes.has(EventClasses::MISS) && !request.carries_context();
         let reply = match access {
             None => self.run_dynamo(core, request, to, out),
-            Some(Access::Read) if mode != Mode::Round && request.command() == Command::Get => {
+            Some(Access::Read) if mode != Mode::Round && request.command() == Command::Get && !reports_miss() => {
                 self.get(core, request, to)
             }
             // Such a command need not read its own key, so a blind run would do all its work.
@@ -262,7 +265,8 @@ impl<D: Disk> Execution<D> {
         mut fetched: Option<&Fetched>,
     ) {
         core.start_timing();
-        if !core.cluster.is_alone {
+        // A write that is skipped would lack its events.
+        if !core.cluster.is_alone && !core.collections.events.is_on() {
             self.supersede_writes(core, id);
         }
         while let Some(first) = self.queues.take_first(id) {

@@ -82,6 +82,7 @@ impl GrowthCheck {
         if let Some(additions) = &mut core.collections.additions {
             additions.truncate(additions_before);
         }
+        core.collections.events.clear();
         out.truncate(reply_start);
         failures::write(out, Failure::of_fullness(self.limit.fullness));
         Ok(Change::None)

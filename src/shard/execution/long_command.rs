@@ -83,6 +83,7 @@ impl LongCommand {
         core.hits += self.hits;
         core.misses += self.misses;
         core.collections.additions = self.collections.additions.take();
+        core.collections.events.recorded = self.collections.events.take();
         core.collections.needs_transaction = self.collections.needs_transaction;
         core.start_timing_at(self.began_ns);
         *out = std::mem::take(&mut self.reply);

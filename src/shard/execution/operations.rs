@@ -11,6 +11,7 @@ use super::own_writes::OwnWrite;
 use super::paxos::Round;
 use super::quorum::quorum;
 use super::read_your_writes::is_cart;
+use super::removals::RemovedKey;
 use super::request::{Parked, ReplyBytes, ReplyTo, Target};
 use super::transaction::TransactionRequest;
 use super::trees::{OwnedKey, RecordOperation};
@@ -18,6 +19,7 @@ use super::window::{AdmissionWindow, RequestClass};
 use crate::commands::consistency::{Asker, Consistency};
 use crate::commands::table::Row;
 use crate::limits;
+use crate::node::shared::event_queue::Events;
 use crate::shard::core::Core;
 use crate::shard::slab::Slab;
 
@@ -46,20 +48,24 @@ pub(super) struct CartRead {
 pub(super) struct BlindWrite {
     pub(super) command: Parked,
     pub(super) reply: ReplyBytes,
+    pub(super) events: Events,
 }
 
 /// The purpose of a request to the protocol.
 pub(super) enum Purpose {
     Read(Reader, Option<OwnWrite>),
     CartRead(Box<CartRead>),
-    /// `None` for DYN.PUT and DYN.DEL, which reply with the key's context.
-    Write(Option<Box<BlindWrite>>),
+    Write(Box<BlindWrite>),
+    /// DYN.PUT or DYN.DEL, which reply with the key's context.
+    VersionedWrite(Events),
     /// The round is filled in after the request was passed to the protocol, because the request borrows from it.
     Round(Option<Round>),
     /// A page or an anchor. It is filled in like a round.
     Record(Option<Box<RecordOperation>>),
     /// A read of a watched key that is absent.
     Reread,
+    /// A read of a key that this replica has expired or evicted.
+    Removal(Box<RemovedKey>),
     Transaction(TransactionRequest),
 }
 
@@ -143,9 +149,9 @@ impl Operations {
         let (client, Key { partition, hash, .. }) = (target.asker.client, target.key);
         let class = match (&purpose, quorum(core, target.asker, target.policy)) {
             (Purpose::Read(..) | Purpose::CartRead(_), Quorum { r: 1, .. }) => RequestClass::ReadOne,
-            (Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Reread, _) => RequestClass::Read,
-            (Purpose::Write(_), Quorum { w: 1, .. }) => RequestClass::WriteOne,
-            (Purpose::Write(_), _) => RequestClass::Write,
+            (Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Reread | Purpose::Removal(_), _) => RequestClass::Read,
+            (Purpose::Write(_) | Purpose::VersionedWrite(_), Quorum { w: 1, .. }) => RequestClass::WriteOne,
+            (Purpose::Write(_) | Purpose::VersionedWrite(_), _) => RequestClass::Write,
             (Purpose::Round(_) | Purpose::Record(_) | Purpose::Transaction(_), _) => RequestClass::Round,
         };
         let is_reserved = self.uses_reserve;
@@ -173,10 +179,6 @@ impl Operations {
     /// Begins the read or the write of a round, for its first command. [`Operations::keep_round`] follows.
     pub(super) fn begin_round(&mut self, core: &Core, first: Target<'_>, written: WriteFacts) -> ClientToken {
         self.insert(core, first, ReplyTo::Nobody, written, Purpose::Round(None))
-    }
-
-    pub(super) fn begin_reread(&mut self, core: &Core, target: Target<'_>) -> ClientToken {
-        self.insert(core, target, ReplyTo::Nobody, WriteFacts::default(), Purpose::Reread)
     }
 
     pub(super) fn keep_round(&mut self, token: ClientToken, round: Round) {

@@ -57,6 +57,7 @@ use crate::commands::draft::Change;
 use crate::commands::table::refusals::{OLD_MEMBER, OLD_MEMBER_OR_RELAXED};
 use crate::commands::table::{self, Access, Command};
 use crate::commands::unit;
+use crate::node::shared::event_queue::Events;
 use crate::shard::core::Core;
 
 /// Maximum number of rounds that the first command of a key attempts.
@@ -240,8 +241,8 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Holds back the reply of a blind write until a round has made it replace the versions that were there before it.
-    pub(super) fn resolve_conflict(&mut self, command: Parked, reply: ReplyBytes, conflict: Conflict) {
-        self.tasks.push(Task { reply, ..Task::new(Origin::Client(command), Job::Resolve(conflict)) });
+    pub(super) fn resolve_conflict(&mut self, command: Parked, reply: ReplyBytes, events: Events, conflict: Conflict) {
+        self.tasks.push(Task { reply, events, ..Task::new(Origin::Client(command), Job::Resolve(conflict)) });
     }
 
     /// Queues a round for which no client waits.
@@ -517,6 +518,7 @@ impl<D: Disk> Execution<D> {
             return self.tasks.retry(round.hash, round.tasks);
         }
         for task in &mut round.tasks {
+            core.notifier.commit(None, std::mem::take(&mut task.events));
             let Some((written, command)) = written.zip(task.command()) else { continue };
             self.note_own_write(core, command.target(), written);
             if matches!(task.job, Job::Run(_)) && command.carries_context() {

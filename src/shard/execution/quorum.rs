@@ -36,6 +36,7 @@ use crate::commands::call::{self, ReplyWriter};
 use crate::commands::consistency::{Asker, Bounds};
 use crate::commands::draft::Change;
 use crate::commands::dynamo::{self, Circumstances, Parsed, Wanted};
+use crate::config::EventClasses;
 use crate::node::telemetry::logging::panics;
 use crate::shard::core::Core;
 
@@ -114,16 +115,16 @@ impl<D: Disk> Execution<D> {
     #[inline]
     pub(super) fn write_blind(
         &mut self,
-        core: &Core,
+        core: &mut Core,
         request: &Request<'_>,
         change: &Change,
         reply: &[u8],
         to: ReplyTo,
     ) {
         let write = blind_write(change, request.args);
-        let blind = Box::new(BlindWrite { command: request.park(to), reply: ReplyBytes::from_slice(reply) });
-        let token =
-            self.operations.insert(core, request.target(), to, WriteFacts::of(&write), Purpose::Write(Some(blind)));
+        let events = core.collections.events.take();
+        let blind = Box::new(BlindWrite { command: request.park(to), reply: ReplyBytes::from_slice(reply), events });
+        let token = self.operations.insert(core, request.target(), to, WriteFacts::of(&write), Purpose::Write(blind));
         let put = self.blind_put(core, token, request, write);
         self.tell_with(core, Event::Put(put), request_options(core, request.target()));
     }
@@ -171,12 +172,21 @@ impl<D: Disk> Execution<D> {
         let Wanted::Write { write, seen, is_repeatable } = &parsed.wanted else {
             return self.begin_read(core, request, Reader::DynGet, to);
         };
+        let key = request.the_key().bytes;
+        let mut events = match write.value {
+            Some(_) => core.event(EventClasses::STRING, "set", key),
+            None => core.event(EventClasses::GENERIC, "del", key),
+        };
+        if write.expires_at_ms != 0 {
+            events.append(&mut core.event(EventClasses::GENERIC, "expire", key));
+        }
         let has_default_expiry = write.value.is_some() && write.expires_at_ms == 0;
         let default_expiry_ms = request.policy.default_expiry_ms(core.now.unix_ms);
         let write = &if has_default_expiry { Write { expires_at_ms: default_expiry_ms, ..*write } } else { *write };
         let escaped = write.value.and_then(value::escaped);
         let write = &Write { value: escaped.as_deref().or(write.value), ..*write };
-        let token = self.operations.insert(core, request.target(), to, WriteFacts::of(write), Purpose::Write(None));
+        let token =
+            self.operations.insert(core, request.target(), to, WriteFacts::of(write), Purpose::VersionedWrite(events));
         let put = match seen {
             None => self.blind_put(core, token, request, *write),
             // A write with a context replaces only the versions that came with it.
@@ -266,7 +276,8 @@ impl<D: Disk> Execution<D> {
             Purpose::Record(record) => self.on_record_ended(core, *record.expect("it was kept"), None),
             Purpose::Transaction(_) => unreachable!("it was handed on"),
             Purpose::Reread => self.observers.watches.on_reread_failed(),
-            Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Write(_) => {
+            Purpose::Removal(removed) => self.removals.on_replicas_read(core, *removed, None),
+            Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Write(_) | Purpose::VersionedWrite(_) => {
                 self.fail(core, answers, QueueId::new(client, hash), to, failure)
             }
         }
@@ -313,6 +324,9 @@ impl<D: Disk> Execution<D> {
                 }
                 return self.on_round_read(core, answers, round, object, reach);
             }
+            Purpose::Removal(removed) => {
+                return self.removals.on_replicas_read(core, *removed, (reach == Reach::Owners).then_some(object));
+            }
             Purpose::Reread if reach != Reach::Owners => return self.observers.watches.on_reread_failed(),
             Purpose::Reread => {
                 let read = self.read_point(core, partition, began_us);
@@ -322,7 +336,7 @@ impl<D: Disk> Execution<D> {
                 return self.on_record_found(core, (token, *record.expect("it was kept")), bytes, reach);
             }
             Purpose::Transaction(_) => unreachable!("it was handed on"),
-            Purpose::Write(_) => unreachable!("a write is answered with its dot"),
+            Purpose::Write(_) | Purpose::VersionedWrite(_) => unreachable!("a write is answered with its dot"),
         };
         if !matches!(reader, Reader::Command(_)) {
             self.queues.end(id);
@@ -380,6 +394,7 @@ impl<D: Disk> Execution<D> {
             return self.postpone(core, request, missing, command.to);
         }
         core.count_call(request.row, request.args, &out[reply_start..]);
+        core.notifier.commit(None, core.collections.events.take());
         self.queues.end(request.queue());
         Reply::Ready
     }
@@ -397,7 +412,11 @@ impl<D: Disk> Execution<D> {
         let Operation { to, client, hash, purpose, is_cart, .. } = operation;
         let blind = match purpose {
             Purpose::Transaction(_) => unreachable!("it was handed on"),
-            Purpose::Write(blind) => blind,
+            Purpose::Write(blind) => Some(blind),
+            Purpose::VersionedWrite(events) => {
+                core.notifier.commit(None, events);
+                None
+            }
             Purpose::Round(round) => {
                 let mut round = round.expect("it was kept");
                 if beside.is_some_and(|newest| round.spared.as_ref().is_none_or(|read| !read.covers(newest))) {
@@ -408,7 +427,7 @@ impl<D: Disk> Execution<D> {
             Purpose::Record(record) => {
                 return self.on_record_ended(core, *record.expect("it was kept"), Some(written.own.dot.clock));
             }
-            Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Reread => {
+            Purpose::Read(..) | Purpose::CartRead(_) | Purpose::Reread | Purpose::Removal(_) => {
                 unreachable!("a read is answered with an object")
             }
         };
@@ -426,8 +445,11 @@ impl<D: Disk> Execution<D> {
             blind.reply = written.with_attribute(hash, &blind.reply);
         }
         match beside {
-            Some(newest) => self.resolve_conflict(blind.command, blind.reply, Conflict { own, newest }),
-            None => self.finish(core, answers, id, to, &blind.reply),
+            Some(newest) => self.resolve_conflict(blind.command, blind.reply, blind.events, Conflict { own, newest }),
+            None => {
+                core.notifier.commit(None, blind.events);
+                self.finish(core, answers, id, to, &blind.reply);
+            }
         }
     }
 }

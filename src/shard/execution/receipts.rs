@@ -25,6 +25,7 @@ use super::object::ReadObject;
 use super::request::ReplyBytes;
 use super::task::Task;
 use crate::commands::draft::{Change, NewValue};
+use crate::node::shared::event_queue::Events;
 use crate::shard::core::Core;
 
 /// How long an emptied collection, and the receipts of an idle one, are kept.
@@ -41,7 +42,7 @@ pub(super) fn kept_until_ms(now_ms: u64) -> u64 {
 #[derive(Debug)]
 struct Attempt {
     receipt: Receipt,
-    replies: Vec<ReplyBytes>,
+    replies: Vec<(ReplyBytes, Events)>,
 }
 
 /// The writes of some tasks that ended in doubt.
@@ -61,7 +62,10 @@ impl Doubt {
     }
 
     pub(super) fn add(&mut self, receipt: Receipt, tasks: &VecDeque<Task>) {
-        self.attempts.push(Attempt { receipt, replies: tasks.iter().map(|task| task.reply.clone()).collect() });
+        self.attempts.push(Attempt {
+            receipt,
+            replies: tasks.iter().map(|task| (task.reply.clone(), task.events.clone())).collect(),
+        });
     }
 
     /// Decides by the key's receipts. If a write was applied, the tasks get its replies.
@@ -70,7 +74,10 @@ impl Doubt {
         let applied = with(Outcome::Applied).filter(|_| !mutated(Mutation::RetryIgnoresReceipt));
         if let Some(applied) = applied.or(self.attempts.last().filter(|_| mutated(Mutation::DoubtCountsAsApplied))) {
             assert_eq!(applied.replies.len(), tasks.len(), "tasks in doubt stay together");
-            tasks.iter_mut().zip(&applied.replies).for_each(|(task, reply)| task.reply.clone_from(reply));
+            for (task, (reply, events)) in tasks.iter_mut().zip(&applied.replies) {
+                task.reply.clone_from(reply);
+                task.events.clone_from(events);
+            }
             return Outcome::Applied;
         }
         let is_late = now_us - self.sent_us > CONCLUSIVE_US;

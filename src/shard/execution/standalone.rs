@@ -32,6 +32,7 @@ use crate::commands::growth::only_removes;
 use crate::commands::paged::OpenTree;
 use crate::commands::table::{Access, Group};
 use crate::commands::{Args, failures};
+use crate::node::shared::event_queue::Events;
 use crate::shard::core::Core;
 
 /// The number of recently written keys that are remembered.
@@ -239,6 +240,7 @@ pub(super) struct OpenBatch {
     tree: Option<Box<OpenTree>>,
     conflicts: Conflicts,
     replies: Vec<(ReplyTo, ReplyBytes)>,
+    events: Events,
 }
 
 /// The batches that wait for the end of an event-loop iteration, by the hashes of their keys.
@@ -290,6 +292,14 @@ enum Committed {
     After(Option<Commit>),
     /// Nothing was written, and this error is the reply.
     Refused(Vec<u8>),
+}
+
+impl Committed {
+    fn commit_events(&self, core: &mut Core, events: &mut Events) {
+        if let Self::After(after) = *self {
+            core.notifier.commit(after, std::mem::take(events));
+        }
+    }
 }
 
 impl<D: Disk> Batch<'_, D> {
@@ -347,7 +357,9 @@ impl<D: Disk> Execution<D> {
             {
                 let (change, tree) = (batch.change, batch.source.take_tree());
                 local.bytes += change.collection().map_or(0, |collection| collection.packed().len());
-                let mut open = OpenBatch { key: OwnedKey::of(key), change, tree, conflicts, replies: Vec::new() };
+                let events = core.collections.events.take();
+                let mut open =
+                    OpenBatch { key: OwnedKey::of(key), change, tree, conflicts, replies: Vec::new(), events };
                 local.keep_reply(&mut open, to, &out[reply_start..]);
                 local.open.push(key.hash);
                 self.tasks.begin(key.hash, BatchState::Open(Box::new(open)));
@@ -357,7 +369,12 @@ impl<D: Disk> Execution<D> {
             ran.and_then(|()| batch.commit(core, request.args))
         };
         let after = match committed {
-            Ok(Committed::After(after)) => after,
+            Ok(Committed::After(after)) => {
+                if !core.collections.events.recorded.is_empty() {
+                    self.commit_events(core, request, after);
+                }
+                after
+            }
             Ok(Committed::Refused(error)) => {
                 out.splice(reply_start.., error);
                 None
@@ -372,6 +389,13 @@ impl<D: Disk> Execution<D> {
         }
         self.commits.push(commit, to, &out[reply_start..]);
         Ok(Reply::Later)
+    }
+
+    /// Commits the events of a command that has run alone, behind the expiry that it may have met.
+    #[cold]
+    fn commit_events(&mut self, core: &mut Core, request: &Request<'_>, after: Option<Commit>) {
+        self.step_removals(core, request.key.as_ref());
+        core.notifier.commit(after.filter(|_| !is_acknowledged_early(request)), core.collections.events.take());
     }
 
     #[cold]
@@ -435,6 +459,8 @@ impl<D: Disk> Execution<D> {
             return Err(Blocked::NoRoom);
         }
         core.count_call(request.row, request.args, &out[reply_start..]);
+        self.local.bytes += core.collections.events.recorded.bytes();
+        open.events.append(&mut core.collections.events.recorded);
         self.local.keep_reply(open, to, &out[reply_start..]);
         Ok(Reply::Later)
     }
@@ -479,6 +505,7 @@ impl<D: Disk> Execution<D> {
             }
         };
         drop(batch);
+        committed.commit_events(core, &mut open.events);
         for (to, reply) in std::mem::take(&mut open.replies) {
             self.reply_after(core, answers, &committed, to, &reply);
         }
@@ -525,6 +552,9 @@ impl<D: Disk> Execution<D> {
             Ok(Committed::Refused(_)) if round.tasks.len() > 1 => self.retry_one_by_one(round),
             Ok(committed) => {
                 self.local.has_unlogged = true;
+                for task in &mut round.tasks {
+                    committed.commit_events(core, &mut task.events);
+                }
                 self.end_tasks(round, |this, to, reply| this.reply_after(core, answers, &committed, to, reply));
             }
         }

@@ -17,6 +17,7 @@ use crate::commands::consistency::Asker;
 use crate::commands::table::Access;
 use crate::commands::unit;
 use crate::limits;
+use crate::node::shared::event_queue::Events;
 use crate::shard::core::Core;
 
 /// The job of a task. Only the first two have a client.
@@ -89,6 +90,8 @@ pub(super) struct Task {
     pub(super) is_long: bool,
     pub(super) finished: Option<Box<LongCommand>>,
     pub(super) reply: ReplyBytes,
+    /// The keyspace events of the run that has made the reply.
+    pub(super) events: Events,
     pub(super) stops: Stops,
     /// How often its read has lacked a cached write of its cart.
     pub(super) repairs: u8,
@@ -111,6 +114,7 @@ impl Task {
             is_long: false,
             finished: None,
             reply: ReplyBytes::new(),
+            events: Events::default(),
             stops: Stops::default(),
             repairs: 0,
         }

@@ -25,8 +25,9 @@ use annulus_object::{Clock, Context, Dot, KeyMap};
 
 use super::Execution;
 use super::object::ReadObject;
+use super::operations::{Purpose, WriteFacts};
 use super::quorum::get_request;
-use super::request::Target;
+use super::request::{ReplyTo, Target};
 use super::trees::OwnedKey;
 use crate::commands::consistency::Asker;
 use crate::shard::core::Core;
@@ -232,11 +233,16 @@ impl<D: Disk> Execution<D> {
         while self.replication.has_room()
             && let Some(owned) = self.observers.watches.next_reread(core)
         {
-            let key = owned.borrow();
-            let target = Target { key, asker: Asker::internal(), policy: core.cluster.keyspaces.policy(key.bytes) };
-            let get = get_request(core, self.operations.begin_reread(core, target), target, None);
-            let replicas = get.quorum.r.max(get.quorum.n / 2 + 1);
-            self.tell(core, Event::Get(Get { quorum: Quorum { r: replicas, pr: replicas, ..get.quorum }, ..get }));
+            self.read_majority(core, owned.borrow(), Purpose::Reread);
         }
+    }
+
+    /// Begins a read for the node itself, from a majority of the key's replicas.
+    pub(super) fn read_majority(&mut self, core: &Core, key: Key<'_>, purpose: Purpose) {
+        let target = Target { key, asker: Asker::internal(), policy: core.cluster.keyspaces.policy(key.bytes) };
+        let token = self.operations.insert(core, target, ReplyTo::Nobody, WriteFacts::default(), purpose);
+        let get = get_request(core, token, target, None);
+        let replicas = get.quorum.r.max(get.quorum.n / 2 + 1);
+        self.tell(core, Event::Get(Get { quorum: Quorum { r: replicas, pr: replicas, ..get.quorum }, ..get }));
     }
 }

@@ -555,6 +555,7 @@ impl<D: Disk> Dispatch<'_, D> {
                 let to = self.requester.reserve();
                 self.give(self.core.number, row, 0, args, to);
             }
+            Answer::Operate(request) if command == Command::ConfigSet => self.configure_cluster(row, args, request),
             Answer::Operate(request) => self.operate(request),
             Answer::ChangeUsers(change) => self.change_users(change),
             Answer::Survey => self.route_survey(row, args),

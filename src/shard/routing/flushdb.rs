@@ -28,6 +28,7 @@ use super::gather::Gather;
 use super::wide::Walk;
 use crate::commands::Args;
 use crate::commands::consistency::Asker;
+use crate::commands::events::OF_FLUSHDB;
 use crate::commands::server::may_flush_with;
 use crate::commands::session::syntax_error;
 use crate::commands::table::{self, Gather as GatherKind, Row};
@@ -213,8 +214,9 @@ impl Routing {
         for (part, key) in (0..).zip(keys) {
             let name = database.name(key);
             let partition = slot::partition(slot::of_key(key), core.map.partitions());
-            let args: [&[u8]; 2] = [b"DEL", &name];
-            let request = Request::new(row(b"del"), (protocol, asker), database, partition, &args);
+            let args: [&[u8]; 3] = [b"DEL", &name, OF_FLUSHDB];
+            let args = &args[..if core.collections.events.is_on() { 3 } else { 2 }];
+            let request = Request::new(row(b"del"), (protocol, asker), database, partition, args);
             self.run_on(core, core.map.core_of(partition), &request, ReplyTo::Gather { gather, part });
         }
         None

@@ -9,6 +9,8 @@
 //! would miss messages until all nodes knew of it. A lost message is not resent. The reply does not wait for other
 //! nodes, but the next PUBLISH does if they are too far behind: see `flow_control`.
 //!
+//! The partition field of a message is 0, or for a keyspace event one more than the partition of its key.
+//!
 //! Invariant: a subscriber gets each message at most once, and those of one publisher in the order of their PUBLISH
 //! commands.
 
@@ -83,6 +85,13 @@ impl Routing {
             self.run_on(core, target, &request, ReplyTo::Nobody);
         }
         self.parts.windows.count_local(core, flow_control::cost_of(args));
+        self.maybe_probe_locally(core);
+    }
+
+    /// Sends the PUBLISH of a keyspace event to the other nodes. This node's subscribers have it already.
+    pub(in crate::shard) fn publish_event(&mut self, core: &mut Core, links: &mut Links, request: &Request<'_>) {
+        self.publish_to_nodes(core, links, RequestFlags::new(request.protocol, request.partition), request.args);
+        self.parts.windows.count_local(core, flow_control::cost_of(request.args));
         self.maybe_probe_locally(core);
     }
 

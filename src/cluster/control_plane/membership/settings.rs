@@ -9,12 +9,14 @@
 //! ```text
 //! bytes  little endian
 //!     2  registers
-//!        of each, the restored rings, the target and the step first, then the keyspaces ascending by database and prefix:
+//!        of each, the restored rings, the target, the step and the event classes first, then the keyspaces
+//!        ascending by database and prefix:
 //!     1    kind: 1 a keyspace, 2 a dropped keyspace, 3 the target of the replication factor, 4 its last step,
-//!          5 the restored rings, 6 a keyspace whose cut-off-after is not the default
+//!          5 the restored rings, 6 a keyspace whose cut-off-after is not the default, 7 the event classes
 //!    16    clock, author
 //!     9    of the restored rings: a digest (8), and 0 equal, 1 different or 2 accepted; nothing follows
 //!     1    of a target or a step: the factor, plus 128 if the step has ended on all members; nothing follows
+//!     2    of the event classes: the bits of `notify-keyspace-events`; nothing follows
 //!    2+    database (1), length of the prefix (1), prefix
 //!    18    of a keyspace: R, W, PR, PW, DW (1 each: a count, 253 majority, 254 all, 255 unset);
 //!          when-cut-off (1: 0 unset, 1 refuse, 2 serve), early acknowledgement (1), conflicts (1: 0 siblings, 1 lww, 2 merge),
@@ -54,6 +56,7 @@ const COPIES_TARGET: u8 = 3;
 const COPIES_STEP: u8 = 4;
 const RESTORED_RINGS: u8 = 5;
 const KEYSPACE_WITH_CUT_OFF: u8 = 6;
+const EVENT_CLASSES: u8 = 7;
 const STEP_ENDED: u8 = 128;
 const MAJORITY: u8 = 253;
 const ALL: u8 = 254;
@@ -78,6 +81,8 @@ pub enum SettingChange {
     AcceptRestore,
     /// Gives a keyspace a policy and a `cut-off-after`.
     KeyspaceWithCutOff(KeyspaceName, Policy, CutOffAfter),
+    /// Sets the bits of `notify-keyspace-events`.
+    EventClasses(u16),
 }
 
 impl SettingChange {
@@ -87,6 +92,7 @@ impl SettingChange {
             Self::KeyspaceWithCutOff(.., after) if after != CutOffAfter::DEFAULT => {
                 Feature::CutOffAfter.since_version()
             }
+            Self::EventClasses(_) => Feature::KeyspaceEvents.since_version(),
             _ => SETTINGS_SINCE_VERSION.into(),
         }
     }
@@ -99,6 +105,7 @@ pub struct Settings {
     keyspaces: BTreeMap<KeyspaceName, Register<Option<(Policy, CutOffAfter)>>>,
     copies_target: Option<Register<u8>>,
     copies_step: Option<Register<u8>>,
+    event_classes: Option<Register<u16>>,
     pub(super) restored_rings: Option<RestoredRings>,
 }
 
@@ -106,7 +113,10 @@ impl Settings {
     /// Whether no setting was ever made.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.keyspaces.is_empty() && self.copies_registers().next().is_none() && self.restored_rings.is_none()
+        self.keyspaces.is_empty()
+            && self.copies_registers().next().is_none()
+            && self.restored_rings.is_none()
+            && self.event_classes.is_none()
     }
 
     /// The oldest protocol version whose nodes understand these settings.
@@ -115,6 +125,7 @@ impl Settings {
         match self.restored_rings {
             Some(_) => Feature::RestoredRings.since_version() as u16,
             None if self.cut_offs().next().is_some() => Feature::CutOffAfter.since_version() as u16,
+            None if self.event_classes.is_some() => Feature::KeyspaceEvents.since_version() as u16,
             None if self.is_empty() => 0,
             None => SETTINGS_SINCE_VERSION,
         }
@@ -150,6 +161,12 @@ impl Settings {
         registers.into_iter().filter_map(|(kind, register)| Some((kind, register.as_ref()?)))
     }
 
+    /// The bits of `notify-keyspace-events`; `None` if it was never set.
+    #[must_use]
+    pub fn event_classes(&self) -> Option<u16> {
+        self.event_classes.as_ref().map(|register| register.value)
+    }
+
     /// Builds the lookup table of the keyspaces.
     #[must_use]
     pub fn keyspaces(&self) -> Keyspaces {
@@ -179,7 +196,10 @@ impl Settings {
             SettingChange::Keyspace(name, policy) => (name, policy),
             SettingChange::KeyspaceWithCutOff(name, policy, _) => (name, Some(policy)),
             SettingChange::Copies(copies) => return self.allow_copies(copies),
-            SettingChange::CopiesStep(_) | SettingChange::CopiesReached(_) | SettingChange::AcceptRestore => {
+            SettingChange::CopiesStep(_)
+            | SettingChange::CopiesReached(_)
+            | SettingChange::AcceptRestore
+            | SettingChange::EventClasses(_) => {
                 return Ok(());
             }
         };
@@ -220,6 +240,7 @@ impl Settings {
                 settings.copies_step = Some(Register { stamp, value: copies | STEP_ENDED });
             }
             SettingChange::AcceptRestore => settings.restored_rings = Some(RestoredRings::accepted(stamp)),
+            SettingChange::EventClasses(value) => settings.event_classes = Some(Register { stamp, value }),
         }
         settings
     }
@@ -228,6 +249,7 @@ impl Settings {
     pub(super) fn clock(&self) -> Clock {
         let copies = self.copies_registers().map(|(_, register)| register.stamp.clock);
         let others = copies.chain(self.restored_rings.map(|rings| rings.stamp.clock));
+        let others = others.chain(self.event_classes.as_ref().map(|register| register.stamp.clock));
         self.keyspaces.values().map(|register| register.stamp.clock).chain(others).fold(Clock::ZERO, Clock::max)
     }
 
@@ -235,6 +257,7 @@ impl Settings {
     pub(super) fn merge(&mut self, other: &Self) {
         self.copies_target = self.copies_target.take().max(other.copies_target.clone());
         self.copies_step = self.copies_step.take().max(other.copies_step.clone());
+        self.event_classes = self.event_classes.take().max(other.event_classes.clone());
         self.restored_rings = self.restored_rings.into_iter().chain(other.restored_rings).reduce(RestoredRings::merge);
         for (name, theirs) in &other.keyspaces {
             let ours = self.keyspaces.entry(*name).or_insert_with(|| theirs.clone());
@@ -254,8 +277,10 @@ impl Settings {
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        let registers =
-            usize::from(self.restored_rings.is_some()) + self.copies_registers().count() + self.keyspaces.len();
+        let registers = usize::from(self.restored_rings.is_some())
+            + self.copies_registers().count()
+            + usize::from(self.event_classes.is_some())
+            + self.keyspaces.len();
         out.extend_from_slice(&u16::try_from(registers).expect("registers are bounded").to_le_bytes());
         if let Some(rings) = self.restored_rings {
             out.push(RESTORED_RINGS);
@@ -265,6 +290,11 @@ impl Settings {
             out.push(kind);
             stamp.encode(out);
             out.push(*value);
+        }
+        if let Some(Register { stamp, value }) = &self.event_classes {
+            out.push(EVENT_CLASSES);
+            stamp.encode(out);
+            out.extend_from_slice(&value.to_le_bytes());
         }
         for (name, Register { stamp, value }) in &self.keyspaces {
             out.push(match value {
@@ -300,9 +330,13 @@ impl Settings {
                 settings.restored_rings = Some(RestoredRings::read(stamp, bytes)?);
                 continue;
             }
+            let is_before_classes = settings.event_classes.is_none() && settings.keyspaces.is_empty();
+            if kind == EVENT_CLASSES && is_before_classes {
+                settings.event_classes = Some(Register { stamp, value: bytes.u16()? });
+                continue;
+            }
             if let COPIES_TARGET | COPIES_STEP = kind {
-                let is_in_order =
-                    settings.keyspaces.is_empty() && settings.copies_registers().all(|(read, _)| read < kind);
+                let is_in_order = is_before_classes && settings.copies_registers().all(|(read, _)| read < kind);
                 let flags = if kind == COPIES_STEP { STEP_ENDED } else { 0 };
                 let value = bytes
                     .u8()

@@ -19,6 +19,7 @@ use annulus_object::value::{Element, Elements};
 use crate::commands::call::{Call, ReplyWriter, Scope, Stop};
 use crate::commands::draft::Source;
 use crate::commands::{Args, elements};
+use crate::config::EventClasses;
 
 /// A write removes up to so many expired fields of a large hash.
 const REMOVED_PER_WRITE: usize = 64;
@@ -62,7 +63,10 @@ pub(crate) fn check_allowed(call: &Call<'_>) -> Result<(), Stop> {
 /// Ends a command's edits. It may lack pages, so the command has set a savepoint.
 pub(crate) fn finish(call: &mut Call<'_>) -> Result<(), Stop> {
     let passed_ms = call.scope.collections.field_expiry.passed_ms(call.scope.now_ms);
-    call.key.finish_field_edits(passed_ms, REMOVED_PER_WRITE).map(drop)
+    if call.key.finish_field_edits(passed_ms, REMOVED_PER_WRITE)? > 0 {
+        call.record(EventClasses::HASH, "hexpired");
+    }
+    Ok(())
 }
 
 /// Sets fields, for which the caller has reserved room. Returns the number of those that were absent or expired.
@@ -124,6 +128,7 @@ pub(super) fn update<'a>(
     let now_ms = call.scope.now_ms;
     let hash = call.key.collection(Hash)?.lookup(fields.clone().map(|field| field[0]))?;
     let (mut plan, mut labels, mut edited) = (Plan::default(), Vec::new(), BTreeMap::new());
+    let mut events = FieldEvents::default();
     for arguments in fields {
         let label = arguments[0];
         let stored: Option<Field<'_>> = match edited.get(label) {
@@ -134,6 +139,7 @@ pub(super) fn update<'a>(
         let action = decide(arguments, old, &mut call.reply)?;
         // A field may be named many times.
         elements::check_reply_bytes(call.reply.out.len() - call.reply_start)?;
+        events.note(action, old, now_ms);
         let (new, grows) = match (action, old) {
             (Action::Keep, _) | (Action::Expire(_), None) => continue,
             (Action::Remove, _) => (None, false),
@@ -149,7 +155,40 @@ pub(super) fn update<'a>(
     for label in labels {
         plan.add(label, edited[label]);
     }
-    if plan.edits.is_empty() { Ok(()) } else { plan.apply(call) }
+    if !plan.edits.is_empty() {
+        plan.apply(call)?;
+        events.record(call);
+    }
+    Ok(())
+}
+
+/// The kinds of a command's edits. Each has one keyspace event.
+#[derive(Default)]
+struct FieldEvents {
+    sets: bool,
+    expires: bool,
+    persists: bool,
+    removes: bool,
+}
+
+impl FieldEvents {
+    fn note(&mut self, action: Action<'_>, old: Option<Field<'_>>, now_ms: u64) {
+        self.sets |= matches!(action, Action::Set(_));
+        match (action, old) {
+            (Action::Set(new), _) if !new.is_live(now_ms) => self.removes = true,
+            (Action::Keep | Action::Set(_), _) | (_, None) => {}
+            (Action::Expire(0), _) => self.persists = true,
+            (Action::Expire(at_ms), _) if at_ms > now_ms => self.expires = true,
+            (Action::Expire(_) | Action::Remove, _) => self.removes = true,
+        }
+    }
+
+    fn record(&self, call: &mut Call<'_>) {
+        call.notify("hset", self.sets);
+        call.notify("hexpire", self.expires);
+        call.notify("hpersist", self.persists);
+        call.notify("hdel", self.removes);
+    }
 }
 
 impl<'a> Plan<'a> {

@@ -197,6 +197,7 @@ fn hsetex(call: &mut Call<'_>) -> Result<(), Stop> {
         };
         Ok(Action::Set(Field::new(pair[1], at_ms)))
     })?;
+    call.notify("hexpire", matches!(expiry, Some(NewExpiry::At(at_ms)) if at_ms > call.scope.now_ms));
     call.reply.integer(1)
 }
 

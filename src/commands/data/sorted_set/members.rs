@@ -108,6 +108,7 @@ fn increment(call: &mut Call<'_>, options: AddOptions, pair: Args<'_>) -> Result
     }
     if old != Some(new) {
         elements::put(call, SortedSet, Element { label, value: &score::encode(new) })?;
+        call.notify("zincr", true);
     }
     score::write(&mut call.reply, new)
 }

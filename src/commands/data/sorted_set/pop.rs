@@ -80,6 +80,7 @@ fn take(call: &mut Call<'_>, end: End, count: usize, layout: Layout) -> Result<(
     drop(members);
     if count > 0 {
         call.edit(SortedSet, &[])?.remove_range(positions)?;
+        call.notify(if end == End::Front { "zpopmin" } else { "zpopmax" }, true);
     }
     Ok(())
 }

@@ -139,7 +139,9 @@ pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), Stop> {
         }
     }
     claims.write_claimed(&mut call.reply)?;
+    let is_new_consumer = claims.consumer.is_new;
     let edits = claims.into_edits();
+    call.notify("xgroup-createconsumer", is_new_consumer);
     apply(call, &edits)
 }
 
@@ -182,6 +184,8 @@ pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), Stop> {
     claims.write_claimed(reply)?;
     reply.array(claims.dropped.len())?;
     claims.dropped.iter().try_for_each(|id| ids::write(reply, *id))?;
+    let is_new_consumer = claims.consumer.is_new;
     let edits = claims.into_edits();
+    call.notify("xgroup-createconsumer", is_new_consumer);
     apply(call, &edits)
 }

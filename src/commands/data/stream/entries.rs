@@ -109,6 +109,8 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), Stop> {
             }
         }
     }
+    call.notify("xadd", true);
+    call.notify("xtrim", !trimmed.is_empty());
     ids::write(&mut call.reply, id)
 }
 

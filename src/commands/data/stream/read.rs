@@ -196,6 +196,8 @@ fn read(call: &mut Call<'_>, id: &[u8], options: &ReadOptions<'_>) -> Result<boo
             let is_served = after.is_some() || !edits.is_empty();
             let interval_ms = options.block_ms.map_or(NamedConsumer::SEEN_INTERVAL_MS, |_| BLOCKED_SEEN_INTERVAL_MS);
             consumer.note_seen(&mut edits, now_ms, interval_ms);
+            let is_new_consumer = consumer.is_new;
+            call.notify("xgroup-createconsumer", is_new_consumer);
             apply(call, &edits)?;
             is_served
         }

@@ -155,7 +155,10 @@ impl<D: Disk> Execution<D> {
         let is_read =
             matches!(task.job, Job::Run(Access::Read)) || unit::only_reads_stream(command.row, &command.arguments());
         match (task.job, failure) {
-            (Job::Resolve(conflict), _) if conflict.is_harmless() => self.finish(core, answers, id, to, &task.reply),
+            (Job::Resolve(conflict), _) if conflict.is_harmless() => {
+                core.notifier.commit(None, task.events.clone());
+                self.finish(core, answers, id, to, &task.reply);
+            }
             (Job::Resolve(_), _) => self.fail(core, answers, id, to, Failure::InDoubt),
             (_, Failure::InDoubt) if is_read => self.fail(core, answers, id, to, Failure::ReadTimeout),
             _ => self.fail(core, answers, id, to, failure),

@@ -142,7 +142,10 @@ impl Transactions {
     }
 
     /// Sends a transaction's result to the core that has submitted it.
-    pub(super) fn end(&mut self, core: &mut Core, mut pending: Pending, ending: Ending) {
+    pub(super) fn end(&mut self, core: &mut Core, mut pending: Pending, mut ending: Ending) {
+        if let Ending::Done { events, .. } = &mut ending {
+            core.notifier.commit(None, std::mem::take(events));
+        }
         let metric = match ending {
             Ending::Done { .. } => Metric::TransactionCommits,
             Ending::WatchFailed | Ending::Refused(_) => Metric::TransactionAborts,

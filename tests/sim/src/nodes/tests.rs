@@ -21,6 +21,7 @@ mod long_commands;
 mod merge_table;
 mod messages;
 mod monitor;
+mod notifications;
 mod own_writes;
 mod paxos;
 mod replication;

@@ -1,0 +1,69 @@
+//! A core's keyspace events from their commit until the end of the event-loop iteration: see `notifications`.
+//!
+//! Invariant: the events of a key keep their order, although the two logs of a core complete their writes in any order.
+
+use std::collections::BTreeSet;
+
+use annulus_engine::Commit;
+
+use super::core::Core;
+use crate::commands::events::EventLog;
+use crate::config::EventClasses;
+use crate::node::shared::event_queue::Events;
+
+#[derive(Debug, Default)]
+pub(crate) struct Notifier {
+    /// Each with the log write that it still waits for.
+    pending: Vec<(Option<Commit>, Events)>,
+    has_ready: bool,
+}
+
+impl Notifier {
+    /// Takes the events of a write that has succeeded, or does once the log write `after` is durable.
+    #[inline]
+    pub(super) fn commit(&mut self, after: Option<Commit>, events: Events) {
+        if !events.is_empty() {
+            self.pending.push((after, events));
+            self.has_ready |= after.is_none();
+        }
+    }
+
+    /// Releases the events of a log write, or drops them if it has failed.
+    pub(super) fn on_log_commit(&mut self, ended: Commit, is_durable: bool) {
+        self.has_ready = !self.pending.is_empty();
+        self.pending.retain_mut(|(after, _)| {
+            after.take_if(|commit| commit.instance == ended.instance && *commit <= ended).is_none() || is_durable
+        });
+    }
+
+    #[inline]
+    pub(super) fn has_ready(&self) -> bool {
+        self.has_ready
+    }
+
+    /// Takes the events that wait neither for the log nor for an earlier event of their key.
+    pub(super) fn take_ready(&mut self) -> Events {
+        self.has_ready = false;
+        let end = self.pending.iter().rposition(|(after, _)| after.is_none()).map_or(0, |last| last + 1);
+        let (mut ready, mut waiting_keys) = (Events::default(), BTreeSet::<&[u8]>::new());
+        for (after, events) in &mut self.pending[..end] {
+            if after.is_none() && !events.iter().any(|event| waiting_keys.contains(event.key)) {
+                ready.append(events);
+            } else {
+                waiting_keys.extend(Events::iter(events).map(|event| event.key));
+            }
+        }
+        drop(waiting_keys);
+        self.pending.retain(|(_, events)| !events.is_empty());
+        ready
+    }
+}
+
+impl Core {
+    /// An event that no handler records; none if its class is off.
+    pub(super) fn event(&self, class: EventClasses, name: &str, key: &[u8]) -> Events {
+        let mut log = EventLog::new(self.collections.events.classes);
+        log.record(class, name, key);
+        log.take()
+    }
+}

@@ -1,0 +1,312 @@
+//! Keyspace notifications: rules K1 to K3. `tests/node/notifications.rs` compares each command's events with Valkey's.
+
+use annulus::node::telemetry::metrics::Metric;
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::base::mutation::{Mutation, switch};
+use annulus_cluster::control_plane::membership::{Membership, SettingChange};
+
+use super::connections::{Client, array, integer};
+use super::interception::MessageKind;
+use super::scripted::{cluster, cluster_with, three_nodes};
+use crate::clock::{MILLISECOND, SECOND};
+use crate::nodes::World;
+use crate::nodes::shape::Shape;
+use crate::seeds::{Consumer, Random};
+
+const NONE: [&str; 0] = [];
+
+/// Turns classes on, and returns a subscriber at a node.
+fn listen(world: &mut World, node: usize, classes: &str) -> Client {
+    let client = world.client(node, 0);
+    if world.shape.is_standalone() {
+        // Its CONFIG SET would write a real file.
+        let letters = format!("E{}", classes.replace('A', "g$lshzxetd"));
+        let bits = letters.chars().map(|letter| 1_u16 << "g$lshzxetdnKEm".find(letter).unwrap()).sum();
+        let mut map = Membership::default();
+        map.configure(map.epoch().next(), NodeId::new(1), SettingChange::EventClasses(bits));
+        world.node(node).publish_settings(map.settings());
+        world.ask(client, "PSUBSCRIBE __key*");
+        return client;
+    }
+    assert_eq!(
+        world.ask(client, &format!("CONFIG SET notify-keyspace-events E{classes}; PSUBSCRIBE __key*"))[0],
+        "+OK"
+    );
+    client
+}
+
+/// The events that have arrived, each as its name and its key.
+fn heard(world: &mut World, subscriber: Client) -> Vec<String> {
+    let event = |message: &String| {
+        let words: Vec<_> = message.split_once("__:").expect(message).1.split(' ').collect();
+        format!("{} {}", words[0], words[2])
+    };
+    world.replies(subscriber).iter().map(event).collect()
+}
+
+fn each(count: usize, text: &str) -> Vec<String> {
+    (0..count).map(|number| text.replace('#', &format!("{number:04}"))).collect()
+}
+
+#[test]
+fn the_setting_belongs_to_the_cluster() {
+    let (mut world, [first, second, _]) = cluster::<3>(2);
+    let setting = |value| [array(&["notify-keyspace-events", value])];
+    for (classes, error) in [("En", "no class 'n'"), ("Eq", "Invalid event class")] {
+        let replies =
+            world.ask(first, &format!("CONFIG SET timeout 900 notify-keyspace-events {classes}; CONFIG GET timeout"));
+        assert!(replies[0].contains(error) && replies[1].ends_with(" 0"), "{replies:?}");
+    }
+    let replies = world.ask(first, "CONFIG SET timeout 900 notify-keyspace-events KEA; CONFIG GET notify* timeout");
+    assert_eq!(replies[1], array(&["notify-keyspace-events", "AKE", "timeout", "900"]));
+    assert_eq!(world.ask(second, "CONFIG GET notify*"), setting("AKE"));
+    assert_eq!(world.ask_last(second, "MULTI; CONFIG SET notify-keyspace-events Ex; EXEC"), "*1 +OK");
+    (0..3).for_each(|node| world.lose_power(node));
+    world.mend().unwrap();
+    let client = world.client(2, 0);
+    assert_eq!(world.ask(client, "CONFIG GET notify*"), setting("xE"));
+}
+
+fn check_commands<const NODES: usize>() {
+    let (mut world, clients) = cluster::<NODES>(2);
+    let subscriber = listen(&mut world, NODES - 1, "Am");
+    let large = format!("SET a {}; APPEND a 1; DEL a", "x".repeat(20_000));
+    for (commands, events) in [
+        ("SET a 1; SET a 2; SET a 3; RENAME a b; INCR a", "set a,set a,set a,rename_from a,rename_to b,incrby a"),
+        (&large, "set a,append a,del a"),
+        ("RPUSH l 1; LPUSH l 2; RPOP l; LPOP l; LPOP l", "rpush l,lpush l,rpop l,lpop l,del l"),
+        ("DYN.PUT a 1 EX 100; DYN.DEL a", "set a,expire a,del a"),
+        ("GET a; HGET a f; GET b", "keymiss a,keymiss a"),
+        ("SUNION a l", "keymiss a,keymiss l"),
+        ("EVAL redis.call('set','a',1)error() 1 a; EVAL redis.call('set','a',1)error() 2 a b", ""),
+        ("EVAL redis.call('incr','a')redis.call('incr','b') 1 a", "incrby a,incrby b"),
+        ("MULTI; INCR a; EVAL redis.call('del','a')error() 1 a; EXEC", "incrby a"),
+        ("MULTI; INCR b; EVAL redis.call('del','a')error() 1 a; EXEC", "incrby b"),
+        ("WATCH a; INCR a; MULTI; DEL a; EXEC", "incrby a"),
+        ("SELECT 1; SET a 1; FLUSHDB; SELECT 0; FLUSHALL", "set a"),
+    ] {
+        world.ask(clients[0], commands);
+        assert_eq!(heard(&mut world, subscriber).join(","), events, "{NODES} nodes: {commands:.80}");
+    }
+    let worker = world.client(0, 1);
+    world.say(worker, "BLMOVE l m LEFT LEFT 0");
+    world.run_for(100 * MILLISECOND);
+    world.ask(clients[0], "RPUSH l 1");
+    world.run_for(100 * MILLISECOND);
+    assert_eq!(heard(&mut world, subscriber), ["rpush l", "lpush m", "lpop l", "del l"]);
+}
+
+#[test]
+fn only_changes_that_stay_are_announced() {
+    check_commands::<1>();
+    check_commands::<3>();
+}
+
+#[test]
+fn commands_that_wait_for_pages_or_a_thread_are_announced_once() {
+    let mut world = World::scripted(three_nodes());
+    world.long_commands.arguments_max = Some(6);
+    world.found().unwrap();
+    let (subscriber, clients) = (listen(&mut world, 2, "A"), [0, 1].map(|node| world.client(node, 0)));
+    world.ask(clients[0], &format!("SADD s {}", each(600, "member#").join(" ")));
+    world.run_for(SECOND);
+    world.ask(clients[1], "MULTI; SADD s x; SREM s member0001; SREM s member0400; EXEC; EXPIRE s 100; SPOP s 600");
+    assert_eq!(heard(&mut world, subscriber), ["sadd s", "sadd s", "srem s", "srem s", "expire s", "spop s", "del s"]);
+}
+
+/// Two nodes write while links break and the third loses power. Returns whether the writer's node has announced exactly the
+/// acknowledged writes, and the other node some of them, both in order.
+fn holds_under_faults(seed: u64) -> bool {
+    let (mut world, clients) = cluster::<3>(2);
+    let mut random = Random::new(seed, Consumer::Faults, 0);
+    let subscribers = [0, 1].map(|node| listen(&mut world, node, "A"));
+    let forms = [
+        ("LPUSH l# x", "lpush l#"),
+        ("RPUSH l# x", "rpush l#"),
+        ("EVAL redis.call('rpush','l#',1) 2 l# shared", "rpush l#"),
+        ("SET s# 1", "set s#"),
+        ("INCR s#", "incrby s#"),
+    ];
+    let mut expected = Vec::new();
+    for _ in 0..6 {
+        let sent = [0, 1].map(|node| {
+            let drawn: Vec<_> = (0..8).map(|_| *random.pick(&forms)).collect();
+            drawn.iter().for_each(|(command, _)| world.say(clients[node], &command.replace('#', &node.to_string())));
+            drawn
+        });
+        world.run_for(random.below(8 * MILLISECOND));
+        match random.below(3) {
+            0 => world.lose_power(2),
+            1 => world.cut(0, &[1]),
+            _ => world.cut(1, &[0, 2]),
+        }
+        world.run_for(random.below(SECOND));
+        world.mend().unwrap();
+        for (node, sent) in sent.iter().enumerate() {
+            let replies = world.receive(clients[node], sent.len());
+            let done = sent.iter().zip(replies).filter(|(_, reply)| !reply.starts_with('-'));
+            expected.extend(done.map(|((_, event), _)| event.replace('#', &node.to_string())));
+        }
+    }
+    world.run_for(SECOND);
+    let events = subscribers.map(|subscriber| heard(&mut world, subscriber));
+    [(0, "l0"), (0, "s0"), (1, "l1"), (1, "s1")].into_iter().all(|(node, key)| {
+        let of_key = |event: &&String| event.ends_with(key);
+        let mut written = expected.iter().filter(of_key);
+        written.clone().eq(events[node].iter().filter(of_key))
+            && events[1 - node].iter().filter(of_key).all(|event| written.any(|write| write == event))
+    })
+}
+
+#[test]
+fn events_match_acknowledged_writes_under_seeded_faults() {
+    for seed in 1..=2 {
+        assert!(holds_under_faults(seed), "seed {seed}");
+    }
+    let _switched = switch(Some(Mutation::EventBeforeCommit));
+    assert!(!(1..=20).all(holds_under_faults));
+}
+
+fn check_expiry<const NODES: usize>() {
+    let (mut world, clients) = cluster::<NODES>(2);
+    world.ask(clients[0], &each(150, "SET cold# 1 EX 6").join("; "));
+    // After a restart the names are only on the disk.
+    (0..NODES).for_each(|node| world.lose_power(node));
+    world.mend().unwrap();
+    let (subscriber, client) = (listen(&mut world, 0, "x"), world.client(0, 0));
+    world.ask(client, "SET renewed 1 PX 500; PERSIST renewed; SET deleted 1 PX 500; DEL deleted");
+    world.ask(client, &each(150, "HSET hot# f v; PEXPIRE hot# 500").join("; "));
+    world.run_for(7 * SECOND);
+    let mut events = heard(&mut world, subscriber);
+    events.sort();
+    assert_eq!(events, [each(150, "expired cold#"), each(150, "expired hot#")].concat());
+    assert_eq!((world.count(Metric::KeyspaceEvents), world.count(Metric::KeyspaceEventsDropped)), (300, 0));
+}
+
+#[test]
+fn each_expiry_is_announced_once() {
+    check_expiry::<1>();
+    check_expiry::<3>();
+}
+
+#[test]
+fn an_expiry_precedes_the_write_that_meets_it() {
+    let (mut world, [client]) = cluster::<1>(1);
+    let subscriber = listen(&mut world, 0, "x$");
+    for _ in 0..5 {
+        world.say(client, "SET k 1 PX 10");
+        world.run_for(12 * MILLISECOND);
+        world.ask(client, "INCR k");
+        assert_eq!(heard(&mut world, subscriber), ["set k", "expired k", "incrby k"]);
+    }
+}
+
+#[test]
+fn expired_fields_are_announced_when_they_are_removed() {
+    let (mut world, _) = World::founded(three_nodes(), "large").unwrap();
+    let client = world.client(0, 0);
+    world.ask(client, &format!("HSET small f 1 g 1; HSET large f 1 {}", each(600, "field# 1").join(" ")));
+    let subscriber = listen(&mut world, 1, "h");
+    world.ask(client, "HPEXPIRE small 100 FIELDS 1 f");
+    world.ask(client, "HPEXPIRE large 100 FIELDS 1 f");
+    world.run_to_count(Metric::FieldsSwept, 0).unwrap();
+    world.run_for(SECOND);
+    world.ask(client, "HSET small g 2");
+    assert_eq!(
+        heard(&mut world, subscriber),
+        ["hexpire small", "hexpire large", "hexpired large", "hexpired small", "hset small"]
+    );
+}
+
+#[test]
+fn events_beyond_the_limit_are_dropped_and_counted() {
+    let (mut world, [client]) = cluster::<1>(1);
+    let subscriber = listen(&mut world, 0, "$");
+    world.close_client(subscriber);
+    world.run_for(SECOND);
+    world.say_bytes(
+        client,
+        &[b"EVAL", b"for i = 1, 1200 do redis.call('incr', KEYS[1]) end return 1", b"1", &[b'k'; 60_000]],
+    );
+    assert_eq!(world.receive(client, 1), [":1"]);
+    world.run_for(SECOND);
+    let dropped = world.count(Metric::KeyspaceEventsDropped);
+    assert!(dropped > 0);
+    assert_eq!(world.count(Metric::KeyspaceEvents) + dropped, 1200);
+}
+
+/// The events of a session whose first replica misses a write.
+fn events_at_stale_replica(write: &str) -> Vec<String> {
+    let (mut world, [first, second, _]) = World::founded(three_nodes(), "session").unwrap();
+    let (subscriber, client) = (listen(&mut world, second, "x"), world.client(second, 0));
+    world.ask(client, "SET session 1 PX 300");
+    world.hold(move |message| message.to == first && message.kind == MessageKind::Replicate);
+    world.ask(client, write);
+    world.run_for(SECOND);
+    heard(&mut world, subscriber)
+}
+
+#[test]
+fn a_stale_replica_ends_no_renewed_session() {
+    assert_eq!(events_at_stale_replica("SET session 2 EX 100"), NONE);
+    assert_eq!(events_at_stale_replica("DYN.DEL session"), NONE);
+    let _switched = switch(Some(Mutation::ExpiredByStaleReplica));
+    assert_eq!(events_at_stale_replica("SET session 2 EX 100"), ["expired session"]);
+}
+
+#[test]
+fn the_next_replica_announces_for_one_that_is_cut_off() {
+    let (mut world, [first, second, _]) = World::founded(three_nodes(), "session").unwrap();
+    let (subscriber, client) = (listen(&mut world, second, "x"), world.client(second, 0));
+    world.isolate(first);
+    world.ask(client, "SET session 1 PX 300");
+    world.run_for(SECOND);
+    assert_eq!(heard(&mut world, subscriber), ["expired session"]);
+}
+
+#[test]
+fn each_eviction_is_announced_once() {
+    for nodes in [1, 3] {
+        let mut world = World::scripted(Shape { founders: nodes, machines: nodes, is_cache: true, ..three_nodes() });
+        world.found().unwrap();
+        let (subscriber, client) = (listen(&mut world, 0, "e"), world.client(0, 0));
+        let keys = each(400, "key#");
+        for key in &keys {
+            world.say(client, &format!("SET {key} {}", "x".repeat(4000)));
+            assert_eq!(world.receive(client, 1), ["+OK"]);
+        }
+        world.run_for(SECOND);
+        let replies = world.ask(client, &each(keys.len(), "EXISTS key#").join("; "));
+        let gone = keys.iter().zip(replies).filter(|(_, reply)| integer(reply) == 0);
+        let expected: Vec<_> = gone.map(|(key, _)| format!("evicted {key}")).collect();
+        let mut events = heard(&mut world, subscriber);
+        events.sort();
+        assert!(!expected.is_empty());
+        assert_eq!(events, expected);
+    }
+}
+
+/// The events of 40 writes that a client gets which subscribes at every primary.
+fn events_at_all_primaries<const NODES: usize>(announce: &str) -> Vec<String> {
+    let (mut world, clients) = cluster_with::<NODES>(2, &[("announce", announce)]);
+    listen(&mut world, 0, "A");
+    let subscribers: Vec<_> = match announce {
+        "core" => (0..2 * NODES).map(|at| world.core_client(at / 2, at as u16 % 2)).collect(),
+        _ => (0..NODES).map(|node| world.client(node, 1)).collect(),
+    };
+    world.race(&subscribers, |_| "PSUBSCRIBE __key*".to_owned());
+    world.ask(clients[0], &each(40, "SET key# 1").join("; "));
+    let mut events: Vec<_> = subscribers.iter().flat_map(|client| heard(&mut world, *client)).collect();
+    events.sort();
+    events
+}
+
+#[test]
+fn a_cluster_client_gets_each_event_at_one_primary() {
+    for announce in ["core", "node"] {
+        assert_eq!(events_at_all_primaries::<1>(announce), each(40, "set key#"));
+        assert_eq!(events_at_all_primaries::<3>(announce), each(40, "set key#"));
+    }
+    let _switched = switch(Some(Mutation::EventAtEveryPrimary));
+    assert_eq!(events_at_all_primaries::<3>("core").len(), 6 * 40);
+}
