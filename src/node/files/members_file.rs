@@ -189,6 +189,18 @@ mod tests {
         assert_eq!(fs::read(directory.path().join(FILE_NAME)).unwrap(), stored);
     }
 
+    /// The fixture is that of a standalone node with `notify-keyspace-events Ex`.
+    #[test]
+    fn format_3_holds_event_classes() {
+        let (stored, directory) =
+            (include_bytes!("../../../tests/fixtures/members-3-events"), tempfile::tempdir().unwrap());
+        fs::write(directory.path().join(FILE_NAME), stored).unwrap();
+        let found = read(directory.path()).unwrap().unwrap();
+        assert_eq!(crate::config::EventClasses(found.settings().event_classes().unwrap()).to_string(), "xE");
+        write(directory.path(), &found).unwrap();
+        assert_eq!(fs::read(directory.path().join(FILE_NAME)).unwrap(), stored);
+    }
+
     #[test]
     fn a_map_without_settings_keeps_format_1() {
         let directory = tempfile::tempdir().unwrap();
