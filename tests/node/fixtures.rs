@@ -129,6 +129,26 @@ fn a_node_serves_the_carts_of_the_fixture() {
     assert_eq!(strings(&client.words("SMEMBERS cart:set")), ["salt"]);
 }
 
+/// The fixture is a snapshot. In two of its streams `ann` has got three entries, of which `bob` has claimed the last.
+#[test]
+fn a_node_serves_the_streams_of_the_fixture() {
+    let directory = Directory::new("streams-fixture");
+    let node = restored("streams-1", &[], &directory).start();
+    let mut client = node.client();
+    for (key, last) in [("packed", 5), ("paged", 300)] {
+        let mut ask = |command: &str| client.words(&command.replace('@', key)).to_string();
+        let entries: Vec<_> = (2..=last).map(|ms| format!(r#"*["{ms}-1", *["n", "{ms}"]]"#)).collect();
+        assert_eq!(ask("XRANGE @ - +"), format!("*[{}]", entries.join(", ")));
+        assert_eq!(ask("XPENDING @ g"), r#"*[:2, "2-1", "3-1", *[*["ann", "1"], *["bob", "1"]]]"#);
+        let info = ask("XINFO STREAM @ FULL");
+        assert!(info.contains(&format!(r#""max-deleted-entry-id", "1-1", "entries-added", :{last},"#)), "{info}");
+        assert!(info.contains(r#""entries-read", :3,"#) && info.contains(r#"*["3-1", "bob", :1000, :7]"#), "{info}");
+        assert!(ask("XREADGROUP GROUP g ann COUNT 1 STREAMS @ >").contains(&entries[2]));
+        assert_eq!(ask(&format!("XADD @ {last}-* n next")), format!(r#""{last}-2""#));
+    }
+    assert_eq!(client.words("XADD emptied 7-* n next").bytes(), b"7-8");
+}
+
 /// Each node of the fixture was killed right after its reply to one transaction. The standalone node has that only in a redo
 /// record. The member, which is the only replica, has intents and a commit record.
 #[test]

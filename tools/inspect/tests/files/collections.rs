@@ -5,6 +5,7 @@ use std::process::Command;
 
 use crate::support::*;
 use annulus_object::value::or_map::OrMap;
+use annulus_object::value::stream::{self, Entry, Group, Record, StreamId};
 use annulus_object::value::tree::{PageSizes, Tree, TreeId};
 use annulus_object::value::{self, Collection, CollectionType, Element, Receipt, Receipts};
 use serde_json::{Value, json};
@@ -96,6 +97,21 @@ fn collections_are_shown_by_their_elements() {
             assert_eq!(inspect(&["get", "--json", path, &key]).json()["value_typed"]["elements"], elements);
         }
     }
+}
+
+#[test]
+fn a_stream_is_shown_by_its_records() {
+    let (directory, mut entry) = (TempDir::new().unwrap(), Vec::new());
+    Entry::encode(StreamId::new(5, 1), &["item", "tea"], &mut entry);
+    let group = Record::Group(Group::new(b"g", StreamId::ZERO, None));
+    let stored = stream::pack([Record::decode(Element::bare(&entry)).unwrap(), group]);
+    let [in_file, in_log] = ["{file}s", "{log}s"].map(|key| record(key.as_bytes(), 80, &Says::Value(&stored)));
+    write(directory.path(), &[in_file], &[in_log]);
+    let path = text(directory.path());
+    inspect(&["verify", path]).expect(0);
+    inspect(&["get", path, "{file}s"]).expect(0).expect_text(&["stream, 3 elements", "5-1 \"item\" \"tea\""]);
+    let records = json!(["group g at 0-0", "5-1 item tea", "last id 5-1 (1 added)"]);
+    assert_eq!(inspect(&["get", "--json", path, "{log}s"]).json()["value_typed"]["elements"], records);
 }
 
 #[test]
