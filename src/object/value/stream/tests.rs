@@ -8,7 +8,7 @@ use super::*;
 use crate::value::tree::{PageSizes, Tree, TreeId};
 use crate::value::{CollectionMut, collection_of};
 
-const SIZES: PageSizes = PageSizes { leaf: 96, inner: 128, top: 64 };
+const SIZES: PageSizes = PageSizes { leaf: 96, inner: 400, top: 64 };
 
 struct Stored {
     tree: Tree,

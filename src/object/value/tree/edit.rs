@@ -198,7 +198,7 @@ impl Tree {
             return Pointers::new();
         }
         let mut parts = node.parts(if node.height == 0 { self.sizes.leaf } else { self.sizes.inner }, fill);
-        self.join_header(node, &mut parts);
+        self.adapt_split(node, fill, &mut parts);
         let order = self.separator_order(order);
         // The part with the most committed bytes stays in the page, so that the log need not hold them.
         let (view, changed) = (node.view(), &self.dirty[&number].changed);

@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use super::edit::LOADED;
-use super::node::{Fill, Node};
+use super::node::{FAN_OUT_MIN, Fill, Node};
 use super::order::Order;
 use super::read::{Path, with_position};
 use super::{Missing, Tree};
@@ -25,15 +25,19 @@ impl Tree {
         if self.is_stream { Order::Bytes } else { order }
     }
 
-    /// Keeps a stream's header in one part with the entry before it. Otherwise the next append would change two pages.
-    pub(super) fn join_header(&self, node: &Node, parts: &mut Vec<Range<usize>>) {
-        if let [.., before, last] = &mut parts[..]
-            && self.is_stream
-            && node.height == 0
-            && is_header(node.view().at(last.start))
-        {
+    /// Adapts the split of a stream's node to further appends.
+    pub(super) fn adapt_split(&self, node: &Node, fill: Fill, parts: &mut Vec<Range<usize>>) {
+        let (true, [.., before, last]) = (self.is_stream, &mut parts[..]) else { return };
+        if node.height == 0 && is_header(node.view().at(last.start)) {
+            // With the header alone in a leaf, the next append would change two.
             before.end = last.end;
             parts.pop();
+        } else if node.height > 0 && fill == Fill::FromFront && before.start == 0 {
+            // Full inner pages make up for the separators, which a list does not have.
+            while last.len() > FAN_OUT_MIN && node.packed.len() * (before.end + 2) <= self.sizes.inner * last.end {
+                before.end += 1;
+                last.start += 1;
+            }
         }
     }
 
