@@ -14,6 +14,11 @@ fn node_with(rules: &str) -> (Cluster, usize, usize) {
 
 /// The shortest command of a row, with `1` for every argument.
 fn example(row: &Row) -> String {
+    match row.name {
+        "xread" => return "xread STREAMS 1 1".to_owned(),
+        "xreadgroup" => return "xreadgroup GROUP 1 1 STREAMS 1 1".to_owned(),
+        _ => {}
+    }
     let arguments = usize::from(row.arity.unsigned_abs()) - row.name.split('|').count();
     format!("{}{}", row.name.replace('|', " "), " 1".repeat(arguments))
 }
