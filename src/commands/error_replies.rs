@@ -158,6 +158,12 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
     },
     ErrorReply { begins: "BUSYKEY", why: "RESTORE has found its key", remedy: "add REPLACE, or use another key" },
     ErrorReply {
+        begins: "NOGROUP",
+        why: "the stream or its consumer group does not exist",
+        remedy: "send XGROUP CREATE with MKSTREAM",
+    },
+    ErrorReply { begins: "BUSYGROUP", why: "XGROUP CREATE has found its group", remedy: "use that group" },
+    ErrorReply {
         begins: "NOTBUSY",
         why: "SCRIPT KILL or FUNCTION KILL found nothing to end on this node",
         remedy: "nothing: a script that runs too long ends by itself",

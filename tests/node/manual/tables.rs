@@ -104,7 +104,7 @@ fn every_command_on_data_makes_a_promise() {
 #[test]
 fn the_errors_are_those_in_the_sources() {
     /// Capital words that begin a text, and are neither an error nor a command.
-    const OTHER_WORDS: &[&str] = &["BEGIN", "CPU", "ERROR", "FROMMEMBER", "HELP", "HTTP", "STORE", "TLS"];
+    const OTHER_WORDS: &[&str] = &["BEGIN", "CPU", "ERROR", "FROMMEMBER", "GROUP", "HELP", "HTTP", "STORE", "TLS"];
     let mut sources = String::new();
     for directory in ["src", "net/src"].map(|name| root().join(name)) {
         for path in files_below(&directory).into_iter().map(|path| directory.join(path)) {
