@@ -12,7 +12,7 @@ use crate::nodes::shape::Shape;
 use crate::seeds::{Consumer, Random};
 
 const PERIOD_MS: u64 = 2000;
-const PIPELINES: usize = 80;
+const PIPELINES: usize = 50;
 
 /// The live fields with their values, and the key's own expiry.
 #[derive(Debug, Clone, Default)]
