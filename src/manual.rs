@@ -87,6 +87,8 @@ pub static PAGES: &[Page] = pages! {
         "pubsub, subscriber, channel, burst, backpressure, flow control";
     "notifications" "How do clients hear that a key has changed or expired?"
         "notify-keyspace-events, keyevent, expired, evicted";
+    "client-caching" "How do clients cache values under CLIENT TRACKING, and how stale can they be?"
+        "client-side caching, invalidation, bcast";
     "databases" "What do SELECT, FLUSHDB, KEYS and SCAN cover?"
         "db";
     "cache" "How do I run a cache that evicts keys? How does that differ from Redis' LRU?"

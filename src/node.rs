@@ -33,6 +33,7 @@ use crate::node::shared::page_budget::PageBudget;
 use crate::node::shared::scripts::KnownScripts;
 use crate::node::shared::startup::Startup;
 use crate::node::shared::subscriptions::NodeSubscriptions;
+use crate::node::shared::tracking::NodeTracking;
 use crate::node::shared::transaction_gate::TransactionGate;
 use crate::node::shared::unauthenticated::UnauthenticatedClients;
 use crate::node::shared::users::{SharedUsers, UserChange};
@@ -130,6 +131,7 @@ pub struct Node {
     pub(crate) tls: Option<Arc<ClientTls>>,
     pub(crate) secrets: SharedSecrets,
     pub(crate) unauthenticated: UnauthenticatedClients,
+    pub(crate) tracking: Arc<NodeTracking>,
     /// The placeholder still answers the clients. The cores serve only peers, who may have newer users.
     pub(crate) defers_clients: AtomicBool,
     pub(crate) settings_lock: SettingsLock,
@@ -219,6 +221,7 @@ impl Node {
             tls: None,
             secrets: SharedSecrets::default(),
             unauthenticated: UnauthenticatedClients::default(),
+            tracking: Arc::default(),
             defers_clients: AtomicBool::new(false),
             settings_lock: SettingsLock::default(),
             backups: Backups::default(),

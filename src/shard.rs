@@ -41,6 +41,7 @@ pub mod slab;
 #[cfg(test)]
 mod tests;
 mod tracer;
+mod tracking;
 mod transaction_events;
 mod transactions;
 mod view_change;
@@ -314,7 +315,7 @@ impl<D: Disk> Shard<D> {
         }
         for core in self.routing.mesh.others() {
             while let Some(envelopes) = self.routing.mesh.next_envelopes(core) {
-                self.execution.transactions.receive(envelopes);
+                self.on_envelopes(envelopes);
             }
             while let Some(message) = self.routing.mesh.next_replies(core) {
                 let mesh::Message::Batch(batch) = message else {
@@ -602,6 +603,7 @@ impl<D: Disk> Shard<D> {
         self.settle_protocol();
         assert!(self.execution.is_carried_out(), "all effects are carried out before the core sleeps");
         self.step_notifications();
+        self.step_tracking();
         // A core that is shutting down may have no next iteration.
         self.links.flush(&mut self.core, more_comes && self.drain == Drain::No);
         if self.core.interception.is_active {
@@ -635,6 +637,7 @@ impl<D: Disk> Shard<D> {
         let is_due = self.routing.has_due() || self.routing.has_ended_round() || !self.core.emptyings.is_empty();
         let is_due = is_due || self.execution.observers.waiters.has_due() || self.execution.trees.has_due();
         let is_due = is_due || self.execution.transactions.has_due() || self.can_publish_events();
+        let is_due = is_due || self.execution.observers.tracking.has_due;
         let is_due = is_due || !self.routing.script_listings.ended.is_empty();
         if !is_flushed || self.clients.has_ready() || is_due || self.execution.engine().is_expiring() {
             return Duration::ZERO;

@@ -104,6 +104,8 @@ pub(crate) struct CollectionState {
     /// A script of a transaction has failed after it may have edited a tree. Only the transaction can undo that.
     pub(super) has_failed_edits: bool,
     pub(crate) field_expiry: ExpiryContext,
+    /// The last client whose script on one key has called a read-only command, for CLIENT TRACKING.
+    pub(crate) script_reader: u64,
     /// The buffer for the replies of a round's commands.
     pub(crate) reply: Vec<u8>,
     /// A script has stopped at the end of its time on the core.

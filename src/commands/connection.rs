@@ -8,6 +8,7 @@ pub mod consistency;
 pub(crate) mod failed_setup;
 pub mod messages;
 pub(crate) mod pause;
+pub(crate) mod tracking;
 pub mod transactions;
 
 use annulus_cluster::base::ids::NodeId;
@@ -75,6 +76,7 @@ pub fn reset(context: &mut SessionCommand<'_>) -> Answer {
     client.reply_mode = ReplyMode::On;
     client.no_evict = false;
     client.no_touch = false;
+    client.stop_tracking();
     writer::simple(context.out, "RESET");
     Answer::Done
 }

@@ -204,6 +204,10 @@ fn reply(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) {
         Command::ClientSetInfo => client::set_info(context, args),
         Command::ClientInfo => client::info(context),
         Command::ClientReply => client::reply(context, args),
+        Command::ClientTracking => connection::tracking::switch(context, args),
+        Command::ClientCaching => connection::tracking::caching(context, args),
+        Command::ClientTrackingInfo => connection::tracking::info(context),
+        Command::ClientGetRedir => writer::integer(context.out, context.client.redirect_id()),
         Command::ClientNoEvict | Command::ClientNoTouch => client::no_use(command, context, args),
         Command::Command
         | Command::CommandCount

@@ -235,6 +235,7 @@ pub(super) const KEYS: &[Key] = &[
         "coalesce-requests",
         "how long a busy core may [let a request wait for others](latency.md#coalescing), up to 1 ms; 0 is never",
     ),
+    key("clients", "tracking-table-max-keys", "keys that a node [tracks](client-caching.md); 0 is no limit"),
     key(
         "clients",
         "shed-after",

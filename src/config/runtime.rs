@@ -48,6 +48,8 @@ pub struct RuntimeConfig {
     pub(crate) shed_after: Duration,
     /// How long a busy core may let a request wait for others; zero = not at all.
     pub(crate) coalesce_requests: Duration,
+    /// The keys that the node tracks for its clients; 0 = as many as fit the memory.
+    pub(crate) tracked_keys_max: u32,
     /// The timeout of a script, in milliseconds.
     pub script_ms_max: u32,
     /// `stream-node-max-entries`.
@@ -191,6 +193,7 @@ impl Default for RuntimeConfig {
             sentinel_master: SentinelMaster::Any,
             shed_after: Duration::ZERO,
             coalesce_requests: Duration::from_micros(100),
+            tracked_keys_max: 1_000_000,
             script_ms_max: Limits::SCRIPT_MS,
             stream_block_entries: Limits::STREAM_BLOCK_ENTRIES,
             slowlog_slower_than_us: Limits::SLOWLOG_US,
@@ -234,6 +237,7 @@ impl RuntimeConfig {
             coalesce_requests: sources
                 .get("coalesce-requests", parse::coalesce_requests)?
                 .unwrap_or(default.coalesce_requests),
+            tracked_keys_max: sources.get("tracking-table-max-keys", parse::count)?.unwrap_or(default.tracked_keys_max),
             script_ms_max: sources.get("busy-reply-threshold", parse::count)?.unwrap_or(default.script_ms_max),
             stream_block_entries: sources
                 .get("stream-node-max-entries", parse::count)?

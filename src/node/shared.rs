@@ -12,6 +12,7 @@ pub(crate) mod running_scripts;
 pub mod scripts;
 pub(crate) mod startup;
 pub mod subscriptions;
+pub(crate) mod tracking;
 pub(crate) mod transaction_gate;
 pub(crate) mod unauthenticated;
 pub mod users;

@@ -632,6 +632,24 @@ mutations! {
     Narrow:
     /// WATCH trusts that a member took no writes while it was cut off (X1).
     WatchIgnoresReturn = "watch-ignores-return",
+    /// A replica takes a watch without comparing the version that was read (C1).
+    WatchWithoutVersion = "watch-without-version",
+    /// A client reads on before the members know its prefix (C1).
+    ReadBeforePrefix = "read-before-prefix",
+    /// A tracking session goes on after a lost message (C2).
+    GapIgnored = "gap-ignored",
+    /// The lease of a tracking session never ends (C2).
+    SilenceIgnored = "silence-ignored",
+    /// A read is tracked although only a minority of replicas watches it (C2).
+    WatchAtMinority = "watch-at-minority",
+    /// A key stays tracked when its replicas change (C2).
+    WatchOutlivesReplica = "watch-outlives-replica",
+    /// An invalidation overtakes the reply of its read (C3).
+    InvalidationFirst = "invalidation-first",
+    /// A tracked key expires without an invalidation (C4).
+    ExpiryNotInvalidated = "expiry-not-invalidated",
+    /// A tracked key is evicted without an invalidation (C4).
+    EvictionNotInvalidated = "eviction-not-invalidated",
     /// A write is acknowledged although its replicas may have purged it already (X3).
     LateWriteAcknowledged = "late-write-acknowledged",
 

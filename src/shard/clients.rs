@@ -10,6 +10,7 @@
 pub(crate) mod fair_queue;
 pub mod input;
 mod interception;
+mod invalidations;
 pub mod pending_acks;
 pub mod replies;
 pub mod session;
@@ -31,6 +32,7 @@ use super::execution::request::Reply;
 use crate::commands::client_state::{ClientState, Listed};
 use crate::config::OutputLimit;
 use crate::limits;
+use crate::node::shared::tracking::ClientRef;
 use crate::node::telemetry::metrics::Metric;
 use fair_queue::{Allowance, FairQueue, Grant, Waiter};
 use replies::Says;
@@ -44,6 +46,7 @@ const BLOCKED_INPUT_BYTES: usize = 64 << 10;
 #[derive(Default)]
 pub struct Clients {
     pub(super) sessions: Sessions,
+    pub(super) held_pushes: invalidations::HeldPushes,
     /// Sessions that may have output to send at the end of the iteration.
     dirty: Vec<u32>,
     /// Sessions whose output waits a moment for replies that come behind it.
@@ -112,6 +115,7 @@ impl Clients {
         };
         let mut client = ClientState::new(core.node.next_client_id(), addresses, false, core.now.unix_ms);
         core.login(&mut client).reset();
+        core.node.tracking.on_connected(ClientRef { id: client.id, core: core.number });
         if !client.authenticated {
             core.node.unauthenticated.add(client.id, core.number);
         }
@@ -131,7 +135,7 @@ impl Clients {
 
     /// Memory of incomplete requests and unread replies.
     pub fn buffer_bytes(&self) -> usize {
-        self.input_bytes + self.output_bytes
+        self.input_bytes + self.output_bytes + self.held_pushes.bytes()
     }
 
     /// Whether a session may buffer `needed` more bytes of an incomplete request. Incomplete requests share a quarter
@@ -384,6 +388,7 @@ impl Clients {
         // Its output will never be read, so no send would unblock it.
         let session = self.sessions.get_mut(index);
         session.abandon();
+        core.node.tracking.on_closed(session.requester.client.id);
         if !session.requester.client.authenticated {
             core.node.unauthenticated.remove(session.requester.client.id);
         }
@@ -447,6 +452,7 @@ impl Clients {
     fn maybe_forget(&mut self, core: &mut Core, index: u32) {
         let session = self.sessions.get_mut(index);
         if session.is_finished() && !session.dirty && session.blocked == Blocked::No && !self.ready.contains(&index) {
+            core.untrack_prefixes(session.requester.client.id, &session.requester.client.tracked_prefixes());
             session.input = Vec::new();
             self.count_input(index);
             self.sessions.remove(index);

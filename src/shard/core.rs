@@ -1,6 +1,7 @@
 //! The state that all components of a core share: its index, the cluster view, the time of the event-loop iteration,
 //! the metrics and the outbox.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
@@ -44,6 +45,7 @@ use crate::shard::clients::timing::Completed;
 use crate::shard::interception::Interception;
 use crate::shard::listeners::Listeners;
 use crate::shard::tracer::Tracer;
+use crate::shard::tracking::TrackingNotice;
 
 /// From this round trip on, the deadline grows by so many round trips. A forwarded Paxos round takes four, and may
 /// wait for other rounds of its key.
@@ -232,6 +234,8 @@ pub struct Core {
     pub(crate) users: UserCache,
     pub(super) tracer: Tracer,
     pub(super) interception: Interception,
+    /// The messages of client tracking, each with its destination, which may be this core.
+    pub(super) tracking_notices: VecDeque<(u16, TrackingNotice)>,
     slow_threshold: SlowThreshold,
     /// The stopwatch's reading when this iteration began.
     pub(super) iteration_began_ns: u64,
@@ -368,6 +372,7 @@ impl Core {
             users: UserCache::new(Arc::clone(&node.users)),
             tracer: Tracer::new(number),
             interception: Interception::default(),
+            tracking_notices: VecDeque::new(),
             slow_threshold: SlowThreshold::default(),
             iteration_began_ns: 0,
             stopwatch,

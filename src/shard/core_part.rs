@@ -81,6 +81,10 @@ impl<D: Disk> Shard<D> {
         }
         if is_flush && !matches!(outcome, Outcome::Stall) {
             core.node.transaction_gate.end_part();
+            // The other replies say that nothing was deleted.
+            if matches!(&reply[..], b"+OK\r\n" | b":0\r\n") {
+                execution.observers.tracking.on_flushall(core);
+            }
         }
         if command == Command::ConfigSet {
             self.follow_event_classes();

@@ -45,6 +45,7 @@ mod suspects;
 mod suspension;
 mod task;
 mod task_queues;
+pub(super) mod tracking;
 pub(in crate::shard) mod transaction;
 mod trees;
 pub(in crate::shard) mod waiters;
@@ -160,7 +161,8 @@ pub(super) struct Observers {
     intents: stored_intents::StoredIntents,
     pub(super) waiters: Waiters,
     pub(super) watches: Watches,
-    /// Some key is awaited or watched. Commands test this instead of both tables.
+    pub(super) tracking: tracking::Tracking,
+    /// Some key is awaited, watched or tracked. Commands test this instead of the tables.
     has_interest: bool,
 }
 
@@ -184,6 +186,7 @@ impl Observers {
         }
         if self.has_interest {
             self.waiters.on_write(key.hash);
+            self.tracking.on_applied(key, write);
             // A delete changes nothing about a key that was absent.
             if !matches!(write, Applied::Local(Change::Delete)) {
                 self.watches.on_write(key.hash);
@@ -193,7 +196,7 @@ impl Observers {
 
     /// Call this after adding or removing a waiter or a watch.
     pub(super) fn update_interest(&mut self) {
-        self.has_interest = !self.waiters.is_empty() || !self.watches.is_empty();
+        self.has_interest = !self.waiters.is_empty() || !self.watches.is_empty() || self.tracking.has_interest();
     }
 }
 
@@ -521,6 +524,7 @@ impl<D: Disk> Execution<D> {
                 self.on_commit_of_trees(commit, false);
                 self.transactions.on_log_commit(commit, false);
                 core.notifier.on_log_commit(commit, false);
+                self.observers.tracking.invalidate_all(core, "a log write has failed");
                 tracing::error!(
                     core = core.number,
                     commit = commit.ordinal,

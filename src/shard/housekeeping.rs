@@ -71,9 +71,10 @@ impl<D: Disk> Shard<D> {
         self.core.counts.set(Metric::CartCacheBytes, cart_bytes as u64);
         let event_bytes =
             self.core.node.events.bytes() / usize::from(self.core.map.cores()) + self.engine().removals().bytes();
+        let tracking_bytes = self.execution.tick_tracking(&mut self.core);
         self.execution
             .engine_mut()
-            .set_outside_bytes(client_bytes + script_bytes + page_bytes + cart_bytes + event_bytes);
+            .set_outside_bytes(client_bytes + script_bytes + page_bytes + cart_bytes + event_bytes + tracking_bytes);
         self.publish_keyspace_usage(&Arc::clone(&self.core.cluster.keyspaces));
         self.publish_ordered_indexes();
         figures::publish(&mut self.core, &self.execution, &self.links);

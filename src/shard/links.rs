@@ -17,6 +17,7 @@ use crate::peers::{Channel, LinkState, LinkStatus, Peers, Unsent};
 
 /// The lane of published messages. Data lanes are numbered by partition.
 const MESSAGES_LANE: u32 = u32::MAX;
+const TRACKING_LANE: u32 = u32::MAX - 1;
 
 /// One core's peer connections, and the batching of their sends.
 pub struct Links {
@@ -77,6 +78,16 @@ impl Links {
     pub(crate) fn send_behind_messages(&mut self, core: &Core, peer: PeerCore, bytes: &[u8]) -> bool {
         let (address, now_us) = (core.cluster.address(peer.node), core.now_us());
         self.peers.send_in_lane(peer, address, (Channel::Command, MESSAGES_LANE), bytes, now_us).is_ok()
+    }
+
+    /// Sends a frame of client tracking behind all earlier ones. Its receiver notices a dropped one by the gap.
+    pub(super) fn send_tracking(&mut self, core: &Core, peer: PeerCore, bytes: &[u8]) {
+        if self.peers.queued_bytes(peer) < limits::MESSAGES_LINK_BYTES_MAX
+            && self.peers.queued_messages(peer) < limits::MESSAGES_LINK_FRAMES_MAX
+        {
+            let (address, lane) = (core.cluster.address(peer.node), (Channel::Signal, TRACKING_LANE));
+            let _ = self.peers.send_in_lane(peer, address, lane, bytes, core.now_us());
+        }
     }
 
     /// Moves the pending sends, closes and dials into the outbox. With `more_comes` the next iteration follows at once,

@@ -8,6 +8,7 @@ use annulus_net::ring::ConnectionId;
 use super::Shard;
 use super::execution::Answers;
 use super::execution::request::Request;
+use super::execution::tracking::is_tracking_frame;
 use super::execution::transaction::is_outcome_frame;
 use super::routing::flow_control;
 use crate::commands::consistency::Asker;
@@ -37,6 +38,9 @@ impl<D: Disk> Shard<D> {
         for (peer, channel, bytes) in later {
             match channel {
                 Channel::Command => self.on_peer_command(peer, &bytes),
+                Channel::Signal if is_tracking_frame(&bytes) => {
+                    self.execution.on_tracking_frame(&self.core, &mut self.links, peer, &bytes);
+                }
                 Channel::Signal if is_outcome_frame(&bytes) => {
                     let (core, execution, mut way) = self.layers();
                     execution.on_outcome_frame(core, &mut way, peer, &bytes);

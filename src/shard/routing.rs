@@ -42,6 +42,7 @@ mod shedding;
 pub(in crate::shard) mod signal;
 mod surveys;
 mod traces;
+mod tracking;
 pub mod wide;
 
 #[doc(hidden)]

@@ -3,11 +3,22 @@
 use annulus_engine::Disk;
 
 use super::Shard;
+use super::routing::mesh::CoreMessage;
 
 /// The most exchanges between transactions and the replication protocol before other work gets its turn.
 const STEPS_MAX: usize = 4;
 
 impl<D: Disk> Shard<D> {
+    /// Handles the messages of another core that never wait for capacity.
+    pub(super) fn on_envelopes(&mut self, messages: Vec<CoreMessage>) {
+        for message in messages {
+            match message {
+                CoreMessage::Transaction(envelope) => self.execution.transactions.receive(envelope),
+                CoreMessage::Tracking(notice) => self.on_tracking_notice(notice),
+            }
+        }
+    }
+
     #[inline]
     pub(super) fn step_transactions(&mut self) {
         if !self.execution.transactions.is_idle() {

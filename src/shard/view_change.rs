@@ -50,6 +50,7 @@ impl<D: Disk> Shard<D> {
         }
         self.follow_keyspaces(&before);
         self.execution.follow(&self.core);
+        self.execution.observers.tracking.follow_view(&self.core, &before);
         if self.core.cluster.is_cut_off && !before.is_cut_off {
             // Writes in flight are guaranteed only on as many replicas as are reachable now.
             let QuorumConfig { write, durable, .. } = self.core.cluster.quorums;

@@ -30,6 +30,8 @@ pub enum Feature {
     CutOffAfter,
     /// The settings have `notify-keyspace-events`, and a published message may name the partition of its key.
     KeyspaceEvents,
+    /// Replicas report the changes of the keys that clients cache.
+    Tracking,
     /// Intents, commit records, and the validation of a prepared round.
     Transactions,
     /// Streams.
@@ -56,6 +58,7 @@ impl Feature {
             | Self::CutOffAfter
             | Self::FieldExpiry
             | Self::KeyspaceEvents
+            | Self::Tracking
             | Self::Transactions
             | Self::Streams
             | Self::AnchorLists

@@ -285,6 +285,9 @@ fn describe(client: &ClientState, buffers: &Buffers, now_ms: u64, text: &mut Str
         (queued.is_some(), 'x'),
         (client.is_blocked, 'b'),
         (is_subscriber, 'P'),
+        (client.tracking.is_some(), 't'),
+        (client.tracking.as_ref().is_some_and(|tracking| tracking.is_redirect_broken), 'R'),
+        (client.tracking.as_ref().is_some_and(|tracking| tracking.is_broadcast()), 'B'),
         (client.no_evict, 'e'),
         (client.no_touch, 'T'),
         (buffers.is_closing, 'c'),
@@ -297,7 +300,7 @@ fn describe(client: &ClientState, buffers: &Buffers, now_ms: u64, text: &mut Str
         text,
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} multi={multi} qbuf={input} \
          qbuf-free={} argv-mem=0 multi-mem={multi_bytes} rbs=0 rbp=0 obl={output} oll=0 omem={output} tot-mem={} events=r cmd={} \
-         user={} redir=-1 resp={resp} lib-name={} lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={}",
+         user={} redir={} resp={resp} lib-name={} lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={}",
         client.id,
         client.peer,
         client.local,
@@ -313,6 +316,7 @@ fn describe(client: &ClientState, buffers: &Buffers, now_ms: u64, text: &mut Str
         buffers.input_capacity + output + size_of::<ClientState>(),
         if client.last_command.is_empty() { "NULL" } else { client.last_command },
         shown(client.user_name()),
+        client.redirect_id(),
         shown(&client.driver_name),
         shown(&client.driver_version),
         client.bytes_in,

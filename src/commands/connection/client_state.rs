@@ -12,6 +12,7 @@ use annulus_object::Database;
 use crate::commands::acl::login::Credential;
 use crate::commands::acl::user::{DEFAULT, User};
 use crate::commands::connection::failed_setup::FailedSetup;
+use crate::commands::connection::tracking::{TrackingState, TrackingTag};
 use crate::commands::consistency::{Asker, Consistency, Promised};
 use crate::commands::messages::Subscriptions;
 use crate::commands::table::Command;
@@ -90,6 +91,9 @@ pub struct ClientState {
     pub subscriptions: Option<Box<Subscriptions>>,
     /// `MULTI` and `WATCH`.
     pub transaction: Option<Box<Transaction>>,
+    /// `CLIENT TRACKING`, and its effect on the next command.
+    pub(crate) tracking: Option<Box<TrackingState>>,
+    pub(super) tracking_tag: TrackingTag,
     /// `CLIENT SETNAME`.
     pub name: Vec<u8>,
     /// `CLIENT SETINFO LIB-NAME`.
@@ -150,6 +154,8 @@ impl ClientState {
             astray: FailedSetup::default(),
             subscriptions: None,
             transaction: None,
+            tracking: None,
+            tracking_tag: TrackingTag::default(),
             name: Vec::new(),
             driver_name: Vec::new(),
             driver_version: Vec::new(),
@@ -191,7 +197,7 @@ impl ClientState {
     #[inline]
     pub fn asker(&self) -> Asker {
         let user = self.user.as_ref().map_or(UserId::UNRESTRICTED, |user| user.id);
-        Asker { client: self.id, consistency: self.consistency, user }
+        Asker { client: self.id, consistency: self.consistency, user, tracking: self.tracking_tag }
     }
 
     /// The protocol and client for which replies are written.
@@ -200,7 +206,7 @@ impl ClientState {
         (self.protocol, self.asker())
     }
 
-    /// Advances CLIENT REPLY SKIP after a command has run or was refused.
+    /// Advances CLIENT REPLY SKIP and CLIENT CACHING after a command has run or was refused.
     #[inline]
     pub fn end_command(&mut self) {
         self.reply_mode = match self.reply_mode {
@@ -208,6 +214,9 @@ impl ClientState {
             ReplyMode::SkipThis => ReplyMode::On,
             mode => mode,
         };
+        if self.tracking.is_some() {
+            self.end_tracked_command();
+        }
     }
 
     /// True when the current command is not to be answered.

@@ -7,6 +7,7 @@ use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::event::Quorum;
 use annulus_object::keyspace::{Policy, Replicas};
 
+use crate::commands::connection::tracking::TrackingTag;
 use crate::commands::data::parse_integer;
 use crate::config::{Config, Durability, QuorumConfig};
 use crate::node::shared::users::UserId;
@@ -245,16 +246,17 @@ pub struct Asker {
     pub consistency: Consistency,
     /// The user whose rules a script's calls must obey.
     pub(crate) user: UserId,
+    pub(crate) tracking: TrackingTag,
 }
 
 impl Asker {
     /// The node itself, in a request that no client has sent.
     pub(crate) fn internal() -> Self {
-        Self { client: 0, consistency: Consistency::default(), user: UserId::UNRESTRICTED }
+        Self { client: 0, consistency: Consistency::default(), user: UserId::UNRESTRICTED, tracking: TrackingTag(0) }
     }
 
     /// Bytes of [`Asker::to_bytes`].
-    pub const BYTES: usize = 16 + Consistency::BYTES;
+    pub const BYTES: usize = 18 + Consistency::BYTES;
 
     /// Encodes it for a message between the cores of a node.
     #[inline]
@@ -262,7 +264,8 @@ impl Asker {
         let mut bytes = [0; Self::BYTES];
         bytes[..8].copy_from_slice(&self.client.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.user.0.to_le_bytes());
-        bytes[16..].copy_from_slice(&self.consistency.to_bytes());
+        bytes[16..18].copy_from_slice(&self.tracking.0.to_le_bytes());
+        bytes[18..].copy_from_slice(&self.consistency.to_bytes());
         bytes
     }
 
@@ -270,12 +273,14 @@ impl Asker {
     #[inline]
     pub fn from_bytes(bytes: &[u8; Self::BYTES]) -> Self {
         let (client, rest) = bytes.split_first_chunk().expect("it begins with the client");
-        let (user, consistency) = rest.split_first_chunk().expect("the user follows");
+        let (user, rest) = rest.split_first_chunk().expect("the user follows");
+        let (tracking, consistency) = rest.split_first_chunk().expect("the tracking tag follows");
         let consistency = consistency.try_into().expect("the rest is what it has said");
         Self {
             client: u64::from_le_bytes(*client),
             consistency: Consistency::from_bytes(consistency),
             user: UserId(u64::from_le_bytes(*user)),
+            tracking: TrackingTag(u16::from_le_bytes(*tracking)),
         }
     }
 }
@@ -366,7 +371,7 @@ mod tests {
         let mut consistency = said(&[(Count::R, 1), (Count::Dw, 0)]);
         consistency.attributes = true;
         for consistency in [consistency, Consistency::default()] {
-            let asker = Asker { client: 1 << 40, consistency, user: UserId(7) };
+            let asker = Asker { client: 1 << 40, consistency, user: UserId(7), tracking: TrackingTag(9) };
             assert_eq!(Asker::from_bytes(&asker.to_bytes()), asker);
         }
     }

@@ -297,6 +297,9 @@ impl ScriptKeys for OneKey<'_, '_> {
             return Err(self.escalate());
         }
         self.has_written |= row.writes();
+        if !row.writes() {
+            self.call.scope.collections.script_reader = self.call.scope.caller.client;
+        }
         self.call.reply.protocol = reply.protocol;
         std::mem::swap(self.call.reply.out, reply.out);
         let result = self.run_on_key(row, args, positions.len());

@@ -128,7 +128,7 @@ fn clients(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("maxclients", context.runtime.maxclients);
     let metrics = &context.node.metrics;
     lines.add("blocked_clients", metrics.sum(Metric::ClientsBlocked) + metrics.sum(Metric::ClientsPaused));
-    lines.add("tracking_clients", 0);
+    lines.add("tracking_clients", context.node.tracking.clients.get());
     lines.add("pubsub_clients", context.node.audience.clients());
     for (at, name) in ["total_blocking_keys", "total_blocking_keys_on_nokey"].into_iter().enumerate() {
         lines.add(name, metrics.cores().iter().map(|core| core.blocking_keys()[at]).sum::<u64>());
@@ -221,6 +221,10 @@ fn statistics(lines: &mut Lines, context: &SessionCommand<'_>) {
     for (name, reason) in [("auth", Auth), ("cmd", Command), ("key", Key), ("channel", Channel)] {
         lines.add(&format!("acl_access_denied_{name}"), denials[reason as usize]);
     }
+    let tracking = &context.node.tracking;
+    lines.add("tracking_total_keys", tracking.keys.get());
+    lines.add("tracking_total_items", tracking.items.get());
+    lines.add("tracking_total_prefixes", tracking.prefixes.get());
 }
 
 fn replication(lines: &mut Lines, context: &SessionCommand<'_>) {

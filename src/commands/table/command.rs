@@ -60,6 +60,7 @@ commands! {
     XInfo XInfoConsumers XInfoGroups XInfoStream
     FCall FCallRo Function FunctionDelete FunctionDump FunctionFlush FunctionKill FunctionList FunctionLoad
     FunctionRestore FunctionStats ScriptShow
+    ClientCaching ClientGetRedir ClientTracking ClientTrackingInfo
 }
 
 impl Command {

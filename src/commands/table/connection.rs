@@ -1,7 +1,7 @@
 //! Commands on the connection, CLIENT's subcommands among them.
 
 use super::build::rows;
-use super::refusals::{CLIENT_CACHES, LEADERLESS, MIGRATION};
+use super::refusals::{LEADERLESS, MIGRATION};
 use super::{Command::*, Route::*, Row};
 
 const CHANGES_BY_ITSELF: &[&str] = &["nondeterministic_output"];
@@ -60,10 +60,6 @@ static CLIENT: &[Row] = rows! { Connection:
     "client|setname" 3 () [NOSCRIPT LOADING STALE] "2.6.9"
         => served(ClientSetName, Session, "connection-name", "O(1)", "Names the connection.");
 
-    "client|caching" 3 () [NOSCRIPT LOADING STALE] "6.0.0" => refused(CLIENT_CACHES);
-    "client|getredir" 2 () [NOSCRIPT LOADING STALE] "6.0.0" => refused(CLIENT_CACHES);
-    "client|tracking" -3 () [NOSCRIPT LOADING STALE] "6.0.0" => refused(CLIENT_CACHES);
-    "client|trackinginfo" 2 () [NOSCRIPT LOADING STALE] "6.2.0" => refused(CLIENT_CACHES);
     "client|pause" -3 () [ADMIN NOSCRIPT LOADING STALE] "2.9.50"
         => served(ClientPause, Session, "timeout [WRITE | ALL]", "O(1)",
             "Holds back the commands or the writes of this node's clients, for so many milliseconds.");
@@ -71,6 +67,16 @@ static CLIENT: &[Row] = rows! { Connection:
         => served(ClientUnpause, Session, "", "O(N) for N paused clients", "Ends a pause.");
     "client|capa" -3 () [NOSCRIPT LOADING STALE ALLOW_BUSY] "8.0.0" => refused(LEADERLESS);
     "client|import-source" 3 () [NOSCRIPT LOADING STALE] "8.1.0" => refused(MIGRATION);
+    "client|caching" 3 () [NOSCRIPT LOADING STALE] "6.0.0"
+        => served(ClientCaching, Session, "<YES | NO>", "O(1)", "Chooses whether the next command's keys are tracked.");
+    "client|getredir" 2 () [NOSCRIPT LOADING STALE] "6.0.0"
+        => served(ClientGetRedir, Session, "", "O(1)", "Returns the client that gets the connection's invalidations.");
+    "client|tracking" -3 () [NOSCRIPT LOADING STALE] "6.0.0"
+        => served(ClientTracking, Session,
+            "<ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
+            "O(N^2) for N prefixes", "Turns the invalidations for client-side caching on or off.");
+    "client|trackinginfo" 2 () [NOSCRIPT LOADING STALE] "6.2.0"
+        => served(ClientTrackingInfo, Session, "", "O(N) for N prefixes", "Returns the connection's tracking settings.");
     "client|unblock" -3 () [ADMIN NOSCRIPT LOADING STALE] "5.0.0"
         => served(ClientUnblock, Session, "client-id [TIMEOUT | ERROR]", "O(log N) for N blocked clients",
             "Ends the wait of a client of this node in a blocking pop.");

@@ -43,7 +43,9 @@ refusals! {
     SORTING: "only strings are stored, and there is no list or set to sort"; "sort in the client";
     /// OBJECT.
     STATISTICS_OF_KEYS: "values have no record of their use"; "use OBJECT ENCODING, MEMORY USAGE or DYN.ADMIN HOTKEYS";
-    /// Tracking for caches in clients.
+    /// CLIENT TRACKING, while a member is too old for it.
+    OLD_TRACKING: "a member of the cluster runs an older version, which reports no changes of keys"; "upgrade all members, then send it again";
+    #[doc(hidden)]
     CLIENT_CACHES: "the keys that clients cache are not tracked"; "let cached values expire in the client";
     #[doc(hidden)]
     NO_FAILOVER: "no failover has to wait for clients to pause"; "stop the traffic at the clients";

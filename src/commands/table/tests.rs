@@ -205,8 +205,6 @@ fn refusals_name_the_command_and_the_way_out() {
     let call = text(|out| refused(out, resolve(b"script", Some(b"debug")).expect("known")));
     assert!(call.starts_with("-ERR SCRIPT DEBUG is not served by Annulus: a script that waits"), "{call}");
     assert!(call.ends_with("what you want to see\r\n"), "{call}");
-    let tracking = resolve(b"client", Some(b"tracking")).expect("known");
-    assert!(text(|out| refused(out, tracking)).starts_with("-ERR CLIENT TRACKING is not served"));
     let option = text(|out| refuse(out, "SET NX", &refusals::OLD_MEMBER));
     assert!(option.starts_with("-ERR SET NX is not served by Annulus: a member"), "{option}");
 }

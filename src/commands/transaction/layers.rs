@@ -16,6 +16,7 @@ use crate::commands::draft::{
 };
 use crate::commands::draft_tree::{DraftTree, PackedWork};
 use crate::commands::paged::{OpenTree, Pagination};
+use crate::node::shared::tracking::ClientRef;
 
 /// Whose changes a layer has, from the bottom up.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -68,6 +69,8 @@ pub(super) struct LayeredKey {
     pub(super) may_grow: bool,
     /// A command of the current pass has lacked its pages.
     pub(super) lacks_pages: bool,
+    /// See [`KeyResult::readers`]. A rollback keeps them.
+    pub(super) readers: Vec<ClientRef>,
     writers: Vec<u64>,
     layers: [Layer; LEVELS],
     /// The layer that commands write.
@@ -229,10 +232,10 @@ impl LayeredKey {
         self.writers.sort_unstable();
         self.writers.dedup();
         let usage = self.usage();
-        let Self { layers: [Layer { change, .. }, ..], mut locked, additions, writers, .. } = self;
+        let Self { layers: [Layer { change, .. }, ..], mut locked, additions, readers, writers, .. } = self;
         assert!(!change.is_of_tree() || locked.source.tree.is_some(), "no tree is lent out");
         let kept_value = locked.source.take_value().filter(|_| matches!(change, Change::Expiry(_)));
-        KeyResult { name, usage, change, kept_value, tree: locked.source.tree, additions, writers }
+        KeyResult { name, usage, change, kept_value, tree: locked.source.tree, additions, readers, writers }
     }
 
     /// The highest layer that replaces the value, or else the lowest.

@@ -101,6 +101,14 @@ impl MultiCall<'_, '_> {
     fn run_step(&mut self, name: &[u8], inputs: &Inputs<'_>, step: &mut call::Step<'_>) -> Result<(), Stop> {
         let (row, args, runner) = (self.row, self.args, &mut *self.runner);
         let index = runner.enter(name)?;
+        if let Some(reader) = runner.transaction.asker.tracked_reader().filter(|_| !row.writes()) {
+            for index in inputs.iter().map(|(index, _)| *index).chain([index]) {
+                let readers = &mut runner.table.keys[index].readers;
+                if readers.last() != Some(&reader) {
+                    readers.push(reader);
+                }
+            }
+        }
         let (key, mut others) = borrow(&mut runner.table.keys, index, inputs);
         key.count_packed_work(runner.progress.level, args);
         // A queue has to drain on a full node too (rule TX26).

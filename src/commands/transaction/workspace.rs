@@ -24,6 +24,7 @@ use crate::commands::draft::{Change, Source};
 use crate::commands::growth::GrowthLimit;
 use crate::commands::paged::OpenTree;
 use crate::limits;
+use crate::node::shared::tracking::ClientRef;
 
 /// A pass that has found its missing pages in redo logs is repeated this often before other work gets its turn.
 const PASSES_AT_ONCE: usize = 32;
@@ -74,6 +75,8 @@ pub(crate) struct KeyResult {
     pub(crate) kept_value: Option<Vec<u8>>,
     pub(crate) tree: Option<Box<OpenTree>>,
     pub(crate) additions: Option<Edits>,
+    /// The clients that have read it under CLIENT TRACKING.
+    pub(crate) readers: Vec<ClientRef>,
     /// The clients whose transactions have changed it.
     pub(crate) writers: Vec<u64>,
 }

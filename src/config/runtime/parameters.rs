@@ -170,6 +170,11 @@ const PARAMETERS: &[Parameter] = &[
     fixed("tls-ca-cert-file", |config, _| security(config, "tls-ca-cert-file"), SAME_FILE),
     fixed("tls-cert-file", |config, _| security(config, "tls-cert-file"), SAME_FILE),
     fixed("tls-key-file", |config, _| security(config, "tls-key-file"), SAME_FILE),
+    hot(
+        "tracking-table-max-keys",
+        |_, runtime| runtime.tracked_keys_max.to_string(),
+        |runtime, value| read_count(value, 0, u32::MAX).map(|value| runtime.tracked_keys_max = value),
+    ),
     hot("transactions", |_, runtime| runtime.transactions.name().to_owned(), set_transactions),
 ];
 

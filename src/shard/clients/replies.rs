@@ -165,6 +165,11 @@ impl Replies {
         });
     }
 
+    /// The output, for a message that overtakes the outstanding replies.
+    pub(super) fn output_mut(&mut self) -> &mut Vec<u8> {
+        &mut self.output
+    }
+
     /// Reserves a slot for a deferred reply. [`Replies::fill`] takes its number.
     pub fn reserve(&mut self) -> u32 {
         let mut reserved = 0;

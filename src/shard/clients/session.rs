@@ -62,6 +62,8 @@ pub(crate) struct Barriers {
     pub(crate) elsewhere: u32,
     /// Behind a script or an EXEC, which may be repeated as a transaction.
     pub(crate) script: u32,
+    /// Behind a reply that has several slots.
+    pub(crate) reply_parts: u32,
     /// The barrier at which the client's next command waits.
     pub(crate) awaited: u32,
 }

@@ -2,6 +2,8 @@
 //!
 //! Invariant: an index is reused only after its session is finished.
 
+use std::collections::BTreeMap;
+
 use annulus_net::ring::ConnectionId;
 
 use super::session::Session;
@@ -12,6 +14,7 @@ pub struct Sessions {
     places: Vec<Option<Box<Session>>>,
     free: Vec<u32>,
     by_connection: Vec<Option<u32>>,
+    by_id: BTreeMap<u64, u32>,
 }
 
 impl Sessions {
@@ -23,6 +26,7 @@ impl Sessions {
             u32::try_from(self.places.len() - 1).expect("sessions are bounded by maxclients")
         });
         session.requester.index = index;
+        self.by_id.insert(session.requester.client.id, index);
         let before = self.places[index as usize].replace(Box::new(session));
         assert!(before.is_none(), "a free place has no session");
         let place = connection.index();
@@ -52,10 +56,17 @@ impl Sessions {
         self.places[index as usize].as_mut().expect("an index is used only until its session is finished")
     }
 
+    /// The session of a client, unless it is closing.
+    pub(super) fn open_with_id(&mut self, id: u64) -> Option<&mut Session> {
+        let index = *self.by_id.get(&id)?;
+        Some(self.get_mut(index)).filter(|session| !session.is_over())
+    }
+
     /// Frees the index of a finished session.
     pub fn remove(&mut self, index: u32) {
         let session = self.places[index as usize].take().expect("a session is removed once");
         assert!(session.is_finished(), "a late reply would reach the next client");
+        self.by_id.remove(&session.requester.client.id);
         self.free.push(index);
     }
 

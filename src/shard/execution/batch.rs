@@ -155,8 +155,11 @@ impl<'a, D: Disk> Batch<'a, D> {
         out: &mut Vec<u8>,
     ) -> Result<(), Missing> {
         let waiters = self.consult_observers(request);
-        self.change = run_handler(core, request, &mut self.source, waiters, out).map_err(|NotLoaded| self.missing())?;
-        Ok(())
+        let ran = run_handler(core, request, &mut self.source, waiters, out).map(|change| self.change = change);
+        if self.observers.may_track(request) {
+            self.track(core, request, false);
+        }
+        ran.map_err(|NotLoaded| self.missing())
     }
 
     /// Runs a command on the changes of those before it.
@@ -165,6 +168,10 @@ impl<'a, D: Disk> Batch<'a, D> {
         let (mode, object, waiters) = (self.mode, self.source.object, self.consult_observers(request));
         let mut growth = self.fullness.map(|fullness| GrowthCheck::new(self, fullness));
         let finished = self.finished.take();
+        if finished.is_some() {
+            core.collections.script_reader = request.asker.client;
+        }
+        let was_changed = !matches!(self.change, Change::None);
         let command = |core: &mut Core, draft: &mut Draft<'_>, out: &mut Vec<u8>| match finished {
             None => run_handler(core, request, draft, waiters, out),
             Some(mut command) => command.finish(core, out),
@@ -185,6 +192,9 @@ impl<'a, D: Disk> Batch<'a, D> {
             }
             Ok(())
         });
+        if self.observers.may_track(request) {
+            self.track(core, request, was_changed);
+        }
         if let Some(fullness) = growth.and_then(GrowthCheck::refusal) {
             self.source.key.engine.count_refusal(fullness);
         }
@@ -274,6 +284,9 @@ impl<'a, D: Disk> Batch<'a, D> {
         }
         task.stops.count_fetch(core);
         let waiters = task.command()?.with(|request| self.consult_observers(request));
+        // The calls of a script on the thread stay unknown, and its key may expire before it returns.
+        core.collections.script_reader = task.target().asker.client;
+        task.command()?.with(|request| self.track(core, request, true));
         let mut key = DetachedKey::of(&mut self.source);
         key.waiters = waiters;
         let value_dot = self.birth.map(|birth| Dot::of_change(birth.clock, core.now.unix_ms));

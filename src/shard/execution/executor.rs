@@ -166,9 +166,14 @@ impl<D: Disk> Execution<D> {
         let combines = || unit::has_excerpts(request.row, request.args);
         // The short path of GET does not keep the name of its key.
         let reports_miss = || core.collections.events.classes.has(EventClasses::MISS) && !request.carries_context();
+        let is_tracked = || {
+            self.observers.may_track(request) && self.observers.tracking.wants_read(request.asker, request.the_key())
+        };
         let reply = match access {
             None => self.run_dynamo(core, request, to, out),
-            Some(Access::Read) if mode != Mode::Round && request.command() == Command::Get && !reports_miss() => {
+            Some(Access::Read)
+                if mode != Mode::Round && request.command() == Command::Get && !reports_miss() && !is_tracked() =>
+            {
                 self.get(core, request, to)
             }
             // Such a command need not read its own key, so a blind run would do all its work.
@@ -208,6 +213,9 @@ impl<D: Disk> Execution<D> {
         core.count_call(request.row, request.args, &out[reply_start..]);
         if change == Change::None {
             return Some(Reply::Ready);
+        }
+        if request.asker.tracking.is_set() {
+            self.observers.track_blind_write(core, request);
         }
         self.write_blind(core, request, &change, &out[reply_start..], to);
         Some(Reply::Later)

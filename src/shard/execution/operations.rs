@@ -32,7 +32,8 @@ pub(super) enum Reader {
         with_context: bool,
     },
     Command(Box<Parked>),
-    DynGet,
+    /// It keeps its key only for client tracking.
+    DynGet(Option<Box<Parked>>),
 }
 
 /// The read of a cart, which is repeated after a repair.

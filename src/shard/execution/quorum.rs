@@ -30,6 +30,7 @@ use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::standalone::EngineKey;
 use super::suspects::request_options;
 use super::task::Job;
+use super::tracking::ReadVersion;
 use super::trees::OwnedKey;
 use super::{Answers, Execution};
 use crate::commands::call::{self, ReplyWriter};
@@ -170,7 +171,8 @@ impl<D: Disk> Execution<D> {
     fn begin_dynamo(&mut self, core: &Core, request: &Request<'_>, parsed: &Parsed<'_>, to: ReplyTo) -> Reply {
         let request = &Request { asker: Asker { consistency: parsed.consistency, ..request.asker }, ..*request };
         let Wanted::Write { write, seen, is_repeatable } = &parsed.wanted else {
-            return self.begin_read(core, request, Reader::DynGet, to);
+            let is_tracked = self.observers.tracking.wants_read(request.asker, request.the_key());
+            return self.begin_read(core, request, Reader::DynGet(is_tracked.then(|| Box::new(request.park(to)))), to);
         };
         let key = request.the_key().bytes;
         let mut events = match write.value {
@@ -362,11 +364,25 @@ impl<D: Disk> Execution<D> {
                 let reply = ReplyWriter { out, protocol };
                 call::run(row, &[], &mut object, core.scope(None), reply).expect("the object is here");
             }
-            Reader::Command(command) => return self.on_command_read(core, &command, object, out),
-            Reader::DynGet if object.visible().and(object.collection_type()).is_some() => {
+            Reader::Command(command) => {
+                if command.carries_context() {
+                    dynamo::write_found_attribute(out, bytes, hash);
+                }
+                return self.on_command_read(core, &command, object, out);
+            }
+            Reader::DynGet(_) if object.visible().and(object.collection_type()).is_some() => {
                 writer::error(out, call::WRONG_TYPE)
             }
-            Reader::DynGet => dynamo::write_found(out, bytes, hash, core.now.unix_ms),
+            Reader::DynGet(tracked) => {
+                if let Some(Target { key, asker, .. }) = tracked.as_deref().map(Parked::target) {
+                    self.observers.tracking.on_read(
+                        asker.tracked_reader(),
+                        &key,
+                        Some(ReadVersion::of_object(&object)),
+                    );
+                }
+                dynamo::write_found(out, bytes, hash, core.now.unix_ms);
+            }
         }
         Reply::Ready
     }
@@ -410,6 +426,9 @@ impl<D: Disk> Execution<D> {
         beside: Option<Dot>,
     ) {
         let Operation { to, client, hash, purpose, is_cart, .. } = operation;
+        if self.observers.has_interest {
+            self.observers.tracking.on_written(client, hash, written.own.dot);
+        }
         let blind = match purpose {
             Purpose::Transaction(_) => unreachable!("it was handed on"),
             Purpose::Write(blind) => Some(blind),

@@ -206,6 +206,7 @@ impl<D: Disk> Execution<D> {
                 Effect::Drop { partition } => store.drop_partition(*partition),
                 Effect::ReadRecords { token, partition, from } => store.read_records(*token, *partition, *from),
                 Effect::TakeRecords { token, partition, records } => {
+                    self.observers.tracking.reporter.on_ingesting(*token, *partition);
                     store.take_records(*token, *partition, effects.bytes(records));
                 }
                 Effect::Send { .. }
@@ -227,6 +228,9 @@ impl<D: Disk> Execution<D> {
         self.store.take_events(core.protocol_now());
         let mut bytes = std::mem::take(&mut self.replication.loaded);
         while let Some(ended) = self.store.next_ended(&mut bytes) {
+            if let Ended::Taken { token, .. } = ended {
+                self.observers.tracking.reporter.on_ingested(token);
+            }
             if let Some(event) = ended.event(&bytes) {
                 self.tell(core, event);
                 continue;

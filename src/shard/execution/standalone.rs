@@ -46,7 +46,7 @@ const OPEN_BYTES_MAX: usize = 64 << 20;
 pub(crate) struct EngineKey<'a, D: Disk> {
     pub(super) engine: &'a mut Engine<D>,
     pub(super) key: &'a Key<'a>,
-    now_ms: u64,
+    pub(super) now_ms: u64,
     /// The record that the previous run had to wait for.
     fetched: Option<&'a Fetched>,
     /// The command answers from `fetched`, even if the key was written since.
@@ -77,7 +77,7 @@ impl<'a, D: Disk> EngineKey<'a, D> {
     }
 
     #[inline]
-    fn record(&mut self) -> Result<Option<RecordRef<'_>>, Stop> {
+    pub(super) fn record(&mut self) -> Result<Option<RecordRef<'_>>, Stop> {
         let fetched = match self.fetched {
             None => None,
             Some(Err(error)) => return Err(format!("ERR reading the value failed: {error}").into()),

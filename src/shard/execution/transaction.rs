@@ -144,7 +144,7 @@ impl Transactions {
 }
 
 /// The key with a stored name. It may be another core's.
-fn locate<'a>(name: &'a [u8], partitions: u32, hash_key: &[u8; 16]) -> Key<'a> {
+pub(super) fn locate<'a>(name: &'a [u8], partitions: u32, hash_key: &[u8; 16]) -> Key<'a> {
     let partition = slot::partition(slot::of_key(Database::split(name).1), partitions);
     Key { bytes: name, partition, hash: keyed_hash(hash_key, name) }
 }
@@ -241,6 +241,9 @@ impl<D: Disk> Execution<D> {
             Message::Fetch { hash, tree } => self.on_fetch(core, answers, hash, tree),
             Message::Fetched { number, hash, tree, refusal } => {
                 transactions.batches.on_fetched(number, hash, tree, refusal)
+            }
+            Message::Track { hash, readers, is_written, noloop_writer } => {
+                self.on_track(core, hash, &readers, is_written, noloop_writer);
             }
             Message::Unlock { hash, tree } => self.unlock(core, hash, tree),
             Message::Local(message) => self.on_local_message(core, answers, message),

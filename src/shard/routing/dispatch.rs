@@ -512,10 +512,12 @@ impl<D: Disk> Dispatch<'_, D> {
             }
             Command::Monitor => self.core.set_monitor(self.requester.index, &mut self.requester.client, true),
             Command::Reset => {
+                self.core.untrack_prefixes(self.requester.client.id, &self.requester.client.tracked_prefixes());
                 self.core.forget_subscriptions((self.requester.index, &mut self.requester.client));
             }
             _ => {}
         }
+        let prefixes = (command == Command::ClientTracking).then(|| self.requester.client.tracked_prefixes());
         let core = &mut *self.core;
         let Requester { client, replies, connection, .. } = &mut *self.requester;
         let buffers = Buffers { connection: Some(*connection), output_bytes: replies.bytes(), ..Buffers::default() };
@@ -535,6 +537,7 @@ impl<D: Disk> Dispatch<'_, D> {
             self.core.time_command(command, args);
         }
         match answer {
+            Answer::Done if let Some(before) = &prefixes => self.answer_tracking(before, &out),
             Answer::Done => self.answer_with(command, &out),
             Answer::Promise(broken) => {
                 self.requester.promise(PendingAck { kept: ReplyBytes::from_slice(&out), broken });

@@ -3,7 +3,7 @@
 //!
 //! All requests that one event-loop iteration has for another core travel as one [`Batch`], and so do the replies.
 //! Requests and replies have separate queues, so that a core which accepts no more requests can still receive replies.
-//! The messages of transactions have a third, because the requests may wait for a transaction's lock.
+//! The messages of transactions and of client tracking have a third, because the requests may wait for long.
 //!
 //! A request is a RESP command behind a header with the sender's token, the reply's RESP version, and the client. A
 //! reply is RESP behind the token.
@@ -22,6 +22,7 @@ use crate::commands::consistency::Asker;
 use crate::limits;
 use crate::shard::execution::request::Reply;
 use crate::shard::execution::transaction::Envelope;
+use crate::shard::tracking::TrackingNotice;
 
 /// The requests or replies of one iteration for one core.
 #[derive(Debug, Default)]
@@ -164,6 +165,12 @@ pub enum Message {
     Client(std::os::fd::OwnedFd),
 }
 
+/// A message on the third queue.
+pub(in crate::shard) enum CoreMessage {
+    Transaction(Envelope),
+    Tracking(TrackingNotice),
+}
+
 /// Records whether a core sleeps, and how to wake it.
 #[derive(Debug)]
 pub struct Doorbell {
@@ -203,12 +210,12 @@ struct Neighbour {
     requests_in: Consumer<Message>,
     replies_out: Producer<Message>,
     replies_in: Consumer<Message>,
-    envelopes_out: Producer<Vec<Envelope>>,
-    envelopes_in: Consumer<Vec<Envelope>>,
+    envelopes_out: Producer<Vec<CoreMessage>>,
+    envelopes_in: Consumer<Vec<CoreMessage>>,
     /// The batches that this iteration collects.
     requests: Batch,
     replies: Batch,
-    envelopes: Vec<Envelope>,
+    envelopes: Vec<CoreMessage>,
     /// Emptied batches, to be filled again.
     spare: Vec<Vec<u8>>,
     /// The number of entries pushed to `requests_out` so far.
@@ -408,10 +415,14 @@ impl Mesh {
     }
 
     pub(in crate::shard) fn send_envelope(&mut self, core: u16, envelope: Envelope) {
-        self.neighbour(core).envelopes.push(envelope);
+        self.neighbour(core).envelopes.push(CoreMessage::Transaction(envelope));
     }
 
-    pub(in crate::shard) fn next_envelopes(&mut self, core: u16) -> Option<Vec<Envelope>> {
+    pub(in crate::shard) fn send_notice(&mut self, core: u16, notice: TrackingNotice) {
+        self.neighbour(core).envelopes.push(CoreMessage::Tracking(notice));
+    }
+
+    pub(in crate::shard) fn next_envelopes(&mut self, core: u16) -> Option<Vec<CoreMessage>> {
         self.neighbour(core).envelopes_in.pop().ok()
     }
 
@@ -452,8 +463,8 @@ struct Ends {
     requests_in: Option<Consumer<Message>>,
     replies_out: Option<Producer<Message>>,
     replies_in: Option<Consumer<Message>>,
-    envelopes_out: Option<Producer<Vec<Envelope>>>,
-    envelopes_in: Option<Consumer<Vec<Envelope>>>,
+    envelopes_out: Option<Producer<Vec<CoreMessage>>>,
+    envelopes_in: Option<Consumer<Vec<CoreMessage>>>,
 }
 
 impl Ends {

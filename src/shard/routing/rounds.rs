@@ -251,6 +251,8 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         self.publish_messages(ending, ending.rest.len());
         self.requester.client.reply_mode = before;
+        self.requester.client.reset_caching();
+        self.requester.barriers.reply_parts = self.requester.replies.next_slot();
     }
 
     /// Publishes the messages of scripts that follow so many commands without a key.

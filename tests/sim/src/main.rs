@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use sim::campaign::campaign_with;
 use sim::faults::Kinds;
-use sim::nodes::{STREAM_SEEDS, TRANSACTION_SEEDS};
+use sim::nodes::{STREAM_SEEDS, TRACKING_SEEDS, TRANSACTION_SEEDS};
 use sim::shape::Work;
 use sim::{Options, Report, StoreKind, VersionChoice, scale};
 
@@ -39,6 +39,9 @@ struct Arguments {
     /// Runs whole nodes, spoken to in RESP, and checks their clients' history; members join and leave, too
     #[arg(long, conflicts_with_all = ["moving", "expiring", "claiming", "set", "store", "scale"])]
     nodes: bool,
+    /// With --nodes: clients cache values under CLIENT TRACKING. Adds 4,000,000,000 to a lower seed
+    #[arg(long, requires = "nodes", conflicts_with = "transactions")]
+    tracking: bool,
     /// With --nodes: every run has transactions on several keys. Adds 1,000,000,000 to a lower seed
     #[arg(long, requires = "nodes")]
     transactions: bool,
@@ -178,6 +181,9 @@ fn main() -> ExitCode {
     if arguments.streams {
         arguments.seed = STREAM_SEEDS.start + arguments.seed % STREAM_SEEDS.start;
     }
+    if arguments.tracking {
+        arguments.seed = TRACKING_SEEDS.start + arguments.seed % TRANSACTION_SEEDS.start;
+    }
     if arguments.transactions {
         arguments.seed = TRANSACTION_SEEDS.start + arguments.seed % TRANSACTION_SEEDS.start;
     }
@@ -258,6 +264,7 @@ fn many(arguments: &Arguments, options: &Options) -> ExitCode {
     }
     let gates = match summary.nodes {
         Some(nodes) if STREAM_SEEDS.contains(&arguments.seed) => nodes.stream_gates(),
+        Some(nodes) if TRACKING_SEEDS.contains(&arguments.seed) => nodes.tracking_gates(),
         Some(nodes) if TRANSACTION_SEEDS.contains(&arguments.seed) => nodes.transaction_gates(),
         _ => summary.gates_with(options, arguments.versions()),
     };

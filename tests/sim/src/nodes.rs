@@ -39,6 +39,7 @@ mod streams;
 mod tally;
 #[cfg(test)]
 mod tests;
+mod tracking;
 mod transactions;
 mod trees;
 mod upgrade;
@@ -71,6 +72,7 @@ use wiretap::Wiretap;
 pub use faults::KINDS;
 pub use streams::STREAM_SEEDS;
 pub use tally::NodeTally;
+pub use tracking::TRACKING_SEEDS;
 pub use transactions::TRANSACTION_SEEDS;
 pub(crate) use upgrade::mixed_kinds;
 
@@ -156,6 +158,7 @@ struct World {
 pub(crate) fn run(seed: u64, options: &Options, versions: VersionChoice) -> Report {
     let is_mixed = versions.is_mixed(seed, options);
     let mut world = World::with_streams(seed, options)
+        .or_else(|| World::with_tracking(seed, options))
         .or_else(|| World::with_transactions(seed, options, is_mixed))
         .unwrap_or_else(|| if is_mixed { World::mixed(seed, options) } else { World::new(seed, options) });
     let violation = match catch_unwind(AssertUnwindSafe(|| world.run())) {

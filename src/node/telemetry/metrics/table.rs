@@ -248,6 +248,11 @@ metrics! {
     Counter TransactionBatches "transaction_batches" "Batches of transactions, each with one commit";
     Counter TransactionRecoveries "transaction_recoveries" "Outcomes of intents that were looked up without their coordinator";
     Counter TransactionRaces "transaction_races" "Keys with a concurrent plain write that a repeated transaction has tolerated";
+    Gauge TrackedKeys "tracked_keys" "Keys that this node's clients cache under CLIENT TRACKING";
+    Gauge TrackingBytes "tracking_bytes" "Memory of tracked keys and prefixes, also for other nodes";
+    Counter Invalidations "invalidations" "Invalidation messages for clients";
+    Counter TrackingEvictions "tracking_evictions" "Keys invalidated because a tracking table was full";
+    Counter TrackingFlushes "tracking_flushes" "Times that a core told clients to empty their caches";
     Gauge PinnedKeys "pinned_keys" "Keys and hints with deferred writes, or with merge metadata that awaits the GC horizon";
     Gauge Monitors "monitors" "Clients that have sent MONITOR";
     Gauge ClientsPaused "clients_paused" "Clients whose next command CLIENT PAUSE holds back";

@@ -488,8 +488,20 @@ impl<D: Disk> Execution<D> {
         let falls_back = batch.members[0].transaction.suspends_pipeline(&endings[0]);
         batch.attempt.endings = endings;
         let mut used = Vec::with_capacity(results.len());
-        for result in results {
+        let askers = batch.members.iter().map(|member| member.transaction.asker);
+        let noloop: BTreeSet<_> = askers.filter(|asker| asker.tracking.is_noloop()).map(|asker| asker.client).collect();
+        for mut result in results {
             let key = key_of(core, &result.name);
+            let noloop_writer =
+                result.writers.first().copied().filter(|first| result.writers.len() == 1 && noloop.contains(first));
+            if !result.readers.is_empty() || noloop_writer.is_some() {
+                let (readers, is_written) = (std::mem::take(&mut result.readers), result.usage == KeyUse::Written);
+                self.send_to_participant(
+                    core,
+                    &key,
+                    Message::Track { hash: key.hash, readers, is_written, noloop_writer },
+                );
+            }
             match result.usage {
                 KeyUse::Unused => self.send_unlock(core, &key, result.tree),
                 KeyUse::Read if falls_back => self.send_unlock(core, &key, result.tree),

@@ -23,6 +23,7 @@ use crate::commands::draft::Source;
 use crate::commands::paged::{OpenTree, Paging};
 use crate::commands::transaction::{LockedKey, Refusal, RefusalKind};
 use crate::node::core_map::CoreMap;
+use crate::node::shared::tracking::ClientRef;
 use crate::shard::core::Core;
 use crate::shard::execution::acceptors::has_majority;
 use crate::shard::execution::batch::{CommitMode, Missing};
@@ -33,6 +34,7 @@ use crate::shard::execution::request::Target;
 use crate::shard::execution::standalone::EngineKey;
 use crate::shard::execution::task::{Job, Task};
 use crate::shard::execution::task_queues::BatchState;
+use crate::shard::execution::tracking::ReadVersion;
 use crate::shard::execution::trees::{OwnedKey, TreeSource, paging};
 use crate::shard::execution::{Answers, Execution, Fetched};
 
@@ -61,6 +63,8 @@ pub(super) struct Grant {
     pub(super) read_ms: u64,
     pub(super) highest: Clock,
     pub(super) is_local: bool,
+    /// For client tracking, while the node has any.
+    version: Option<Box<ReadVersion>>,
 }
 
 impl Grant {
@@ -83,7 +87,7 @@ impl Grant {
         key.source.tree = source.take_tree();
         let highest = object.map_or(source.key.engine.clock(), |object| object.highest());
         let expires_at_ms = (expires_at_ms != 0).then_some(expires_at_ms);
-        Ok(Self { key, bytes, expires_at_ms, read_ms, highest, is_local: object.is_none() })
+        Ok(Self { key, bytes, expires_at_ms, read_ms, highest, is_local: object.is_none(), version: None })
     }
 }
 
@@ -100,6 +104,7 @@ pub(super) struct HeldLock {
     /// A log write has failed since the key was copied.
     is_stale: bool,
     lent_tree: Option<TreeId>,
+    version: Option<Box<ReadVersion>>,
     renewed_us: u64,
 }
 
@@ -117,6 +122,7 @@ impl HeldLock {
             is_awaited: false,
             is_stale: false,
             lent_tree,
+            version: grant.version.clone(),
             renewed_us: 0,
         })
     }
@@ -224,6 +230,7 @@ pub(super) struct Lender<'a, D: Disk> {
     keyspaces: Option<Arc<Keyspaces>>,
     map: CoreMap,
     paging: Paging,
+    has_tracking_clients: bool,
     now_ms: u64,
 }
 
@@ -241,7 +248,8 @@ impl<D: Disk> Lender<'_, D> {
         let fullness = store.engine().fullness();
         let mut source = TreeSource::new(EngineKey::new(store.engine_mut(), key, self.now_ms), trees, self.paging);
         source.generation = observers.watches.generation(key.hash);
-        let grant = Grant::of(&mut source, policy, fullness, self.now_ms).ok()?;
+        let version = observers.tracking.on_locked(&mut source, self.has_tracking_clients);
+        let grant = Grant { version, ..Grant::of(&mut source, policy, fullness, self.now_ms).ok()? };
         let task = Task::internal(Target { key: *key, asker: Asker::internal(), policy }, Job::Lock(self.batch));
         let held = HeldLock::new(self.batch, Round::new(key.hash, [task].into(), CommitMode::Local), &grant);
         tasks.begin(key.hash, BatchState::Locked);
@@ -259,6 +267,7 @@ impl<D: Disk> Execution<D> {
             keyspaces,
             map: core.map.clone(),
             paging: paging(core),
+            has_tracking_clients: core.node.tracking.clients.get() > 0,
             now_ms: core.now.unix_ms,
         }
     }
@@ -353,6 +362,7 @@ impl<D: Disk> Execution<D> {
         source.generation = self.observers.watches.generation(key.hash);
         source.never_waits = stops.has_waited;
         source.awaited_patch = stops.oldest_patch;
+        let version = self.observers.tracking.on_locked(&mut source, core.node.tracking.clients.get() > 0);
         match Grant::of(&mut source, policy, fullness, now_ms) {
             Ok(mut grant) => {
                 // An intent has the redo log twice.
@@ -367,7 +377,7 @@ impl<D: Disk> Execution<D> {
                 let value_dot =
                     |object: ReadObject<'_>| Some(Dot::of_change(object.visible()?.made_by().clock, now_ms));
                 grant.key.source.new_id = object.map(|object| source.new_id(core, value_dot(object)));
-                Ok(Ok(grant))
+                Ok(Ok(Grant { version, ..grant }))
             }
             Err(stop) => {
                 let mut reply = Vec::new();
@@ -411,6 +421,28 @@ impl<D: Disk> Execution<D> {
             Ok(()) => self.fetch(hash, partition, tree),
             Err(text) => self.transactions.on_tree_fetched(hash, tree, Some(refusal(RefusalKind::Other, &text))),
         }
+    }
+
+    /// Tracks a locked key for the clients that have read it.
+    pub(super) fn on_track(
+        &mut self,
+        core: &Core,
+        hash: u128,
+        readers: &[ClientRef],
+        is_written: bool,
+        noloop_writer: Option<u64>,
+    ) {
+        let held = self.transactions.locks.take(hash);
+        let key = held.round.target().key;
+        for reader in readers {
+            let version = held.version.as_deref().filter(|_| !is_written).cloned();
+            self.observers.tracking.on_read(Some(*reader), &key, version);
+        }
+        // In a cluster the intent and its cleanup are writes of the node.
+        if let Some(client) = noloop_writer.filter(|_| core.cluster.is_alone) {
+            self.observers.expect_own_write(core, client, &key);
+        }
+        self.transactions.locks.keep(held);
     }
 
     /// Ends a lock, and takes back its tree.

@@ -17,6 +17,7 @@ use super::locks::{Grant, LockRequest};
 use super::{TransactionEvent, Transactions};
 use crate::commands::paged::OpenTree;
 use crate::commands::transaction::{KeyResult, Refusal, Transaction};
+use crate::node::shared::tracking::ClientRef;
 use crate::shard::execution::trees::OwnedKey;
 
 /// An attempt of a batch, within its node.
@@ -40,6 +41,8 @@ pub(super) enum Message {
     Fetch { hash: u128, tree: Box<OpenTree> },
     Fetched { number: u64, hash: u128, tree: Box<OpenTree>, refusal: Option<Refusal> },
     Unlock { hash: u128, tree: Option<Box<OpenTree>> },
+    /// Precedes the commit of a key that clients have used under CLIENT TRACKING.
+    Track { hash: u128, readers: Vec<ClientRef>, is_written: bool, noloop_writer: Option<u64> },
     Local(LocalMessage),
     /// A batch without changes has no id.
     Prepare { id: Option<BatchId>, hash: u128, result: Box<KeyResult> },
@@ -93,8 +96,8 @@ impl Mailbox {
 }
 
 impl Transactions {
-    pub(in crate::shard) fn receive(&mut self, envelopes: Vec<Envelope>) {
-        self.mailbox.own.extend(envelopes.into_iter().map(|Envelope(AssertUnwindSafe(message))| message));
+    pub(in crate::shard) fn receive(&mut self, Envelope(AssertUnwindSafe(message)): Envelope) {
+        self.mailbox.own.push_back(message);
     }
 
     /// Takes the messages for other cores.

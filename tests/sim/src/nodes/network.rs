@@ -42,7 +42,6 @@ pub(super) enum Owner {
     Core(CoreId),
     Client(usize),
     /// A script, which reads the socket's backlog.
-    #[cfg(test)]
     Script,
 }
 
@@ -250,7 +249,6 @@ impl World {
                 _ if socket.is_closed => {}
                 Owner::Core(core) => self.give(core, Input::Segment(id, segment)),
                 Owner::Client(client) => self.on_client_segment(client, segment),
-                #[cfg(test)]
                 Owner::Script => socket.backlog.get_or_insert_default().push(segment),
             }
         }

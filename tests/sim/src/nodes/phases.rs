@@ -41,6 +41,9 @@ impl World {
         if self.upgrade.is_mixed() {
             return self.run_upgrade();
         }
+        if super::TRACKING_SEEDS.contains(&self.seed) {
+            return self.run_tracking();
+        }
         if let Some(mode) = shape.trees {
             self.prepare_rollback()?;
             return self.run_trees(mode);

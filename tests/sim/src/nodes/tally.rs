@@ -130,6 +130,15 @@ impl NodeTally {
         ])
     }
 
+    /// The reason why a campaign of clients with caches proves nothing.
+    pub fn tracking_gates(&self) -> Result<(), String> {
+        first_unmet(&[
+            (self.acknowledged > self.refused, "most commands failed"),
+            (self.messages > 0, "nothing was invalidated"),
+            (self.keys > 0, "no value stayed cached"),
+        ])
+    }
+
     /// The reason why a campaign with these kinds of faults proves nothing.
     pub(crate) fn campaign_gates(&self, kinds: Kinds, injected: &Injected) -> Result<(), String> {
         self.workload_gates(kinds, injected)?;

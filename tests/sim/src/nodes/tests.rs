@@ -32,6 +32,7 @@ mod snapshots;
 mod streams;
 mod surveys;
 mod suspicion;
+mod tracking;
 mod transaction_routing;
 mod transactions;
 mod trees;

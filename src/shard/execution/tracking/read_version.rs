@@ -1,0 +1,81 @@
+//! The version that a read has seen, and how long its value lasts if nothing is written.
+
+use annulus_base::random::mix;
+use annulus_engine::Disk;
+use annulus_object::value::tree::RootId;
+use annulus_object::{Clock, Context, Dot, SiblingRef};
+
+use crate::shard::execution::object::ReadObject;
+use crate::shard::execution::trees::TreeSource;
+
+/// The expiry of a value that has none.
+pub(super) const NEVER: u64 = u64::MAX;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Lifetime {
+    /// The first expiry of the key, or of one of its siblings.
+    pub(super) expires_at_ms: u64,
+    /// A cache evicts the value when its horizon reaches this clock.
+    pub(super) birth: Clock,
+}
+
+impl Lifetime {
+    pub(super) const ABSENT: Self = Self { expires_at_ms: NEVER, birth: Clock::MAX };
+
+    /// A stored expiry of 0 means none.
+    pub(super) fn new(stored_expiry_ms: u64, birth: Clock) -> Self {
+        Self { expires_at_ms: if stored_expiry_ms == 0 { NEVER } else { stored_expiry_ms }, birth }
+    }
+
+    pub(super) fn of<'a>(siblings: impl Iterator<Item = SiblingRef<'a>>, now_ms: u64) -> Self {
+        let of_sibling = |sibling: SiblingRef<'_>| {
+            let tree_birth = sibling.value.and_then(RootId::of).map_or(Clock::MAX, |root| root.tree.birth());
+            Self::new(sibling.expires_at_ms, sibling.made_by().clock.min(tree_birth))
+        };
+        siblings.filter(|sibling| sibling.is_live(now_ms)).map(of_sibling).fold(Self::ABSENT, Self::shorter)
+    }
+
+    pub(super) fn shorter(self, other: Self) -> Self {
+        Self { expires_at_ms: self.expires_at_ms.min(other.expires_at_ms), birth: self.birth.min(other.birth) }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::shard::execution) struct ReadVersion {
+    pub(super) context: Context,
+    /// A hash of the siblings' dots.
+    pub(super) digest: u64,
+    pub(super) lifetime: Lifetime,
+}
+
+pub(super) fn digest_of(dots: impl Iterator<Item = Dot>) -> u64 {
+    dots.fold(0, |digest, dot| mix(mix(digest ^ dot.clock.raw()) ^ dot.actor.raw()))
+}
+
+impl ReadVersion {
+    pub(in crate::shard::execution) fn of_object(object: &ReadObject<'_>) -> Self {
+        Self {
+            context: object.context(),
+            digest: digest_of(object.siblings().map(|sibling| sibling.dot)),
+            // The shown value includes deferred writes, which may shorten its expiry.
+            lifetime: Lifetime::of(object.siblings().chain(object.shown()), object.now_ms),
+        }
+    }
+
+    pub(super) fn of_source<D: Disk>(source: &mut TreeSource<'_, D>) -> Self {
+        if let Some(object) = &source.object {
+            return Self::of_object(object);
+        }
+        let stored = &mut source.key;
+        let (plan, now_ms) = (stored.plan.take(), stored.now_ms);
+        let lifetime = match stored.record() {
+            Ok(record) => record.map(|record| Lifetime::of(record.siblings(), now_ms)),
+            // The command needs only the index, or else it runs again.
+            Err(_) => stored.engine.describe(stored.key, now_ms).map(|it| Lifetime::new(it.expires_at_ms, it.clock)),
+        };
+        stored.plan = plan;
+        let versions = stored.engine.versions(stored.key);
+        let digest = digest_of(versions.siblings.iter().map(|version| version.dot));
+        Self { context: versions.context, digest, lifetime: lifetime.unwrap_or(Lifetime::ABSENT) }
+    }
+}

@@ -1,0 +1,132 @@
+//! Client tracking: tells clients when the values that they cache have changed. This file connects its three roles.
+//!
+//! ```text
+//! the client's core           the key's core on the client's node       the key's core on each replica
+//! clients/invalidations.rs ◀─ execution/tracking/tracker.rs ── watch ─▶ execution/tracking/reporter.rs
+//!                     notices                               ◀─ report ─
+//! ```
+//!
+//! A lost invalidation would leave a cache wrong for ever, so the watches are leases (Gray and Cheriton, 1989). A spurious
+//! invalidation is always allowed. A standalone core is its own only replica.
+//!
+//! * **C1** After a tracked read the tracker registers the key at the replicas, with the context that was read. A replica
+//!   reports once, when it has or stores a version beyond that context. So neither a write before the registration is
+//!   missed, nor one whose coordinator dies. Prefixes are registered at all members.
+//! * **C2** Messages are numbered, and a heartbeat follows them. After a gap, a restart, 2 s of silence or a FLUSHALL,
+//!   everything is invalidated; after a change of replicas, that partition. A read that no majority of replicas would watch
+//!   is invalidated at once.
+//! * **C3** An invalidation follows the replies that its client awaits, or the client would store an old value after it.
+//! * **C4** Expiry, eviction and a full table invalidate too, although nothing is written.
+
+use annulus_engine::Disk;
+use annulus_net::resp::writer;
+
+use super::Shard;
+use super::core::Core;
+use super::execution::Answers;
+use super::execution::request::ReplyTo;
+use super::housekeeping::Drain;
+use crate::commands::connection::tracking::Prefixes;
+use crate::node::shared::tracking::ClientRef;
+
+/// A message for a client.
+#[derive(Debug, Clone)]
+pub(super) enum Push {
+    Keys(Vec<Box<[u8]>>),
+    AllKeys,
+    /// The client with this id, to which it redirects, is gone.
+    RedirectBroken(u64),
+}
+
+/// Whose caches are invalidated as a whole.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum FlushScope {
+    BroadcastClients,
+    AllClients,
+}
+
+/// A message between the cores of a node. Those from one core to another arrive in order, and never wait for capacity.
+#[derive(Debug)]
+#[rustfmt::skip]
+pub(super) enum TrackingNotice {
+    /// To every core, which replies to `token` once the members know the prefixes.
+    Subscribe { client: ClientRef, prefixes: Prefixes, token: u64 },
+    Unsubscribe { client: ClientRef, prefixes: Prefixes },
+    Invalidate { client: u64, push: Push },
+    Broadcast { client: u64, keys: Vec<Box<[u8]>> },
+    Flush(FlushScope),
+    Redirect { origin: ClientRef, target: u64, push: Push },
+}
+
+impl Core {
+    pub(super) fn send_notice(&mut self, to: u16, notice: TrackingNotice) {
+        self.tracking_notices.push_back((to, notice));
+    }
+
+    /// Ends a client's subscriptions to these prefixes.
+    pub(super) fn untrack_prefixes(&mut self, id: u64, prefixes: &Prefixes) {
+        let client = ClientRef { id, core: self.number };
+        for to in (0..self.map.cores()).filter(|_| !prefixes.is_empty()) {
+            self.send_notice(to, TrackingNotice::Unsubscribe { client, prefixes: prefixes.clone() });
+        }
+    }
+}
+
+impl<D: Disk> Shard<D> {
+    /// Runs after an iteration's reads and writes, and before its output is sent.
+    #[inline]
+    pub(super) fn step_tracking(&mut self) {
+        if self.execution.observers.tracking.is_active || !self.core.tracking_notices.is_empty() {
+            self.run_tracking();
+        }
+    }
+
+    #[inline(never)]
+    fn run_tracking(&mut self) {
+        self.pass_notices();
+        for to in self.execution.step_tracking(&mut self.core, &mut self.links) {
+            let (core, _, mut way) = self.layers();
+            way.reply(core, to, writer::OK);
+        }
+        loop {
+            self.clients.release_pushes(&mut self.core);
+            if self.core.tracking_notices.is_empty() {
+                break;
+            }
+            self.pass_notices();
+        }
+        self.execution.observers.tracking.is_active |= !self.clients.held_pushes.is_empty();
+        // The core then wakes at every tick, for the expiries.
+        self.core.unpublished = true;
+    }
+
+    fn pass_notices(&mut self) {
+        while let Some((to, notice)) = self.core.tracking_notices.pop_front() {
+            if to == self.core.number {
+                self.on_tracking_notice(notice);
+            } else if self.drain == Drain::No || !self.core.node.have_cores_drained() {
+                self.routing.mesh.send_notice(to, notice);
+            }
+        }
+    }
+
+    pub(super) fn on_tracking_notice(&mut self, notice: TrackingNotice) {
+        let Self { core, clients, execution, .. } = self;
+        let tracking = &mut execution.observers.tracking;
+        tracking.is_active = true;
+        match notice {
+            TrackingNotice::Subscribe { client, prefixes, token } => {
+                let to = match client.core == core.number {
+                    true => ReplyTo::from_token(token),
+                    false => ReplyTo::Core { core: client.core, token },
+                };
+                tracking.tracker.subscribe(core, client, prefixes, to);
+            }
+            TrackingNotice::Unsubscribe { client, prefixes } => tracking.tracker.unsubscribe(client, prefixes),
+            TrackingNotice::Invalidate { client, push } => clients.invalidate(core, client, push),
+            TrackingNotice::Broadcast { client, keys } => clients.broadcast(core, client, keys),
+            TrackingNotice::Flush(scope) => clients.flush_caches(core, scope),
+            TrackingNotice::Redirect { origin, target, push } => clients.on_redirected(core, origin, target, push),
+        }
+    }
+}
