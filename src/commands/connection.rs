@@ -28,8 +28,8 @@ use acl::user::DEFAULT;
 use client_state::ReplyMode;
 use failed_setup::FailedSetup;
 
-/// The version of Redis whose replies are given.
-pub const REDIS_VERSION: &str = "7.2.4";
+/// The version of Redis that a node announces. redis-py refuses client-side caching below 7.4.
+pub const REDIS_VERSION: &str = "7.4.0";
 
 const NO_PASSWORD_SET: &str = "ERR AUTH <password> called without any password configured for the default user. Are you \
     sure your configuration is correct?";

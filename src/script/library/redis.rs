@@ -10,10 +10,12 @@ use annulus_net::resp::reader;
 use mlua::{BorrowedBytes, Result, Value};
 use smallvec::SmallVec;
 
-/// The version that the server names in INFO and HELLO. It is also the first one of Valkey.
-const VERSION: &str = "7.2.4";
+/// The version that the server names in INFO and HELLO.
+const VERSION: &str = "7.4.0";
+/// The first version of Valkey.
+const VALKEY_VERSION: &str = "7.2.4";
 const CONSTANTS: &[(&str, i64)] = &[
-    ("REDIS_VERSION_NUM", 0x07_02_04),
+    ("REDIS_VERSION_NUM", 0x07_04_00),
     ("VALKEY_VERSION_NUM", 0x07_02_04),
     ("LOG_DEBUG", 0),
     ("LOG_VERBOSE", 1),
@@ -30,7 +32,7 @@ const WRONG_ARGUMENTS: &str = "ERR wrong number or type of arguments";
 
 pub(crate) fn install(library: &Library<'_>) -> Result<()> {
     library.table.raw_set("REDIS_VERSION", VERSION)?;
-    library.table.raw_set("VALKEY_VERSION", VERSION)?;
+    library.table.raw_set("VALKEY_VERSION", VALKEY_VERSION)?;
     library.table.raw_set("SERVER_NAME", "annulus")?;
     CONSTANTS.iter().try_for_each(|(name, value)| library.table.raw_set(*name, *value))?;
     library.define("call", |native| ask(native, Request::Call, |text| Err(error_reply(text))))?;
