@@ -77,11 +77,13 @@ impl Tracking {
         asker.tracked_reader().is_some() || self.reporter.has_prefix_of(key)
     }
 
-    /// Observes a read. It has no version if it has seen uncommitted changes.
+    /// Observes a read. It has no version if it has seen uncommitted changes, and then NOLOOP does not hide their write.
     pub(super) fn on_read(&mut self, reader: Option<ClientRef>, key: &Key<'_>, version: Option<ReadVersion>) {
         self.is_active = true;
         if let Some(version) = &version {
             self.reporter.note_lifetime(key, version.lifetime);
+        } else {
+            self.tracker.noloop.forget(key.hash);
         }
         if let Some(reader) = reader {
             self.tracker.on_read(reader, key, version);
@@ -179,11 +181,11 @@ impl Observers {
     /// Observes a tracking client's write that has not loaded its key. A transaction may have read the new value.
     #[cold]
     pub(super) fn track_blind_write(&mut self, core: &Core, request: &Request<'_>) {
-        if has_read(request, true) {
-            self.tracking.on_read(request.asker.tracked_reader(), request.the_key(), None);
-        }
         if request.asker.tracking.is_noloop() {
             self.expect_own_write(core, request.asker.client, request.the_key());
+        }
+        if has_read(request, true) {
+            self.tracking.on_read(request.asker.tracked_reader(), request.the_key(), None);
         }
     }
 }
@@ -194,15 +196,15 @@ impl<D: Disk> Batch<'_, D> {
     pub(super) fn track(&mut self, core: &mut Core, request: &Request<'_>, was_changed: bool) {
         let (key, asker) = (request.the_key(), request.asker);
         let is_changed = !matches!(self.change, Change::None);
-        let has_called = std::mem::take(&mut core.collections.script_reader) == asker.client;
-        if self.observers.tracking.wants_read(asker, key) && has_read(request, has_called) {
-            let version = (!is_changed).then(|| ReadVersion::of_source(&mut self.source));
-            self.observers.tracking.on_read(asker.tracked_reader(), key, version);
-        }
         if is_changed && !was_changed && asker.tracking.is_noloop() {
             self.observers.expect_own_write(core, asker.client, key);
         } else if is_changed {
             self.observers.tracking.tracker.noloop.on_change(asker, key.hash);
+        }
+        let has_called = std::mem::take(&mut core.collections.script_reader) == asker.client;
+        if self.observers.tracking.wants_read(asker, key) && has_read(request, has_called) {
+            let version = (!is_changed).then(|| ReadVersion::of_source(&mut self.source));
+            self.observers.tracking.on_read(asker.tracked_reader(), key, version);
         }
     }
 }

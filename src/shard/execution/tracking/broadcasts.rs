@@ -1,6 +1,6 @@
 //! BCAST on a tracker: its clients' prefixes, and the reported keys that wait to be sent to them.
 //!
-//! Each replica reports a write, and a read may miss the write until the last one has it. So the reports of a key are
+//! Each replica reports a write, and a read may miss the write until the last one has it. So the reports of a write are
 //! combined into one invalidation, which follows the last of them.
 
 use std::collections::BTreeMap;
@@ -20,7 +20,6 @@ const GATHER_US: u64 = 40_000;
 
 struct Reported {
     key: OwnedKey,
-    cause: Cause,
     reports: usize,
     since_us: u64,
 }
@@ -28,20 +27,8 @@ struct Reported {
 #[derive(Default)]
 pub(super) struct Broadcasts {
     pub(super) prefixes: PrefixTable<ClientRef>,
-    waiting: BTreeMap<KeyId, Reported>,
-    due: BTreeMap<KeyId, Reported>,
-}
-
-impl Reported {
-    fn merge_into(self, all: &mut BTreeMap<KeyId, Self>) -> &mut Self {
-        let (cause, reports) = (self.cause, self.reports);
-        let merged = all.entry(id_of(&self.key.borrow())).or_insert(Self { reports: 0, ..self });
-        merged.reports += reports;
-        if merged.cause != cause {
-            merged.cause = Cause::Other;
-        }
-        merged
-    }
+    waiting: BTreeMap<(KeyId, Cause), Reported>,
+    due: BTreeMap<(KeyId, Cause), Reported>,
 }
 
 impl Broadcasts {
@@ -50,25 +37,22 @@ impl Broadcasts {
     }
 
     pub(super) fn on_report(&mut self, key: OwnedKey, cause: Cause, replicas: usize, since_us: u64) {
-        let id = id_of(&key.borrow());
-        let reports = Reported { key, cause, reports: 1, since_us }.merge_into(&mut self.waiting).reports;
-        if reports >= replicas
-            && let Some(reported) = self.waiting.remove(&id)
-        {
-            reported.merge_into(&mut self.due);
+        let change = (id_of(&key.borrow()), cause);
+        let reported = self.waiting.entry(change).or_insert(Reported { key, reports: 0, since_us });
+        reported.reports += 1;
+        if reported.reports >= replicas {
+            self.due.extend(self.waiting.remove_entry(&change));
         }
     }
 
     pub(super) fn tick(&mut self, now_us: u64) {
-        for (_, reported) in self.waiting.extract_if(.., |_, reported| now_us >= reported.since_us + GATHER_US) {
-            reported.merge_into(&mut self.due);
-        }
+        self.due.extend(self.waiting.extract_if(.., |_, reported| now_us >= reported.since_us + GATHER_US));
     }
 
     /// Sends one invalidation for each client and prefix.
     pub(super) fn send(&mut self, core: &mut Core) {
-        let mut messages = BTreeMap::<_, Vec<_>>::new();
-        for Reported { key, cause, .. } in std::mem::take(&mut self.due).into_values() {
+        let mut messages = BTreeMap::<_, Vec<Box<[u8]>>>::new();
+        for ((_, cause), Reported { key, .. }) in std::mem::take(&mut self.due) {
             let name = key.borrow().bytes;
             for (prefix, clients) in self.prefixes.matching(name) {
                 for client in clients.iter().filter(|client| cause != Cause::Client(client.id)) {
@@ -76,7 +60,8 @@ impl Broadcasts {
                 }
             }
         }
-        for ((client, _), keys) in messages {
+        for ((client, _), mut keys) in messages {
+            keys.dedup();
             core.send_notice(client.core, TrackingNotice::Broadcast { client: client.id, keys });
         }
     }

@@ -43,7 +43,7 @@ pub(super) enum WatchRequest {
 }
 
 /// Why a key is reported.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
     /// This is the only new version.
     Write(Dot),

@@ -2,18 +2,30 @@
 
 use annulus_base::random::mix;
 use annulus_engine::Disk;
+use annulus_object::value::field_expiry::ExpirySummary;
 use annulus_object::value::tree::RootId;
-use annulus_object::{Clock, Context, Dot, SiblingRef};
+use annulus_object::{Clock, Context, Dot, SiblingRef, value};
 
 use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::trees::TreeSource;
 
 /// The expiry of a value that has none.
 pub(super) const NEVER: u64 = u64::MAX;
+/// The root of a large hash names only its earliest field expiry. Until that field is removed, a read counts for this long.
+const UNKNOWN_EXPIRY_MS: u64 = 100;
+
+/// The time after `now_ms` at which the next field of a stored hash expires.
+fn next_field_expiry(stored: &[u8], now_ms: u64) -> Option<u64> {
+    match ExpirySummary::of(stored)?.earliest_ms() {
+        earliest_ms if earliest_ms > now_ms => Some(earliest_ms),
+        _ if value::is_paged(stored) => Some(now_ms + UNKNOWN_EXPIRY_MS),
+        _ => value::collection_of(stored)?.field_expiries().filter(|at_ms| *at_ms > now_ms).min(),
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Lifetime {
-    /// The first expiry of the key, or of one of its siblings.
+    /// The first expiry of the key, of a sibling or of a hash field.
     pub(super) expires_at_ms: u64,
     /// A cache evicts the value when its horizon reaches this clock.
     pub(super) birth: Clock,
@@ -30,7 +42,9 @@ impl Lifetime {
     pub(super) fn of<'a>(siblings: impl Iterator<Item = SiblingRef<'a>>, now_ms: u64) -> Self {
         let of_sibling = |sibling: SiblingRef<'_>| {
             let tree_birth = sibling.value.and_then(RootId::of).map_or(Clock::MAX, |root| root.tree.birth());
-            Self::new(sibling.expires_at_ms, sibling.made_by().clock.min(tree_birth))
+            let field_ms = sibling.value.and_then(|stored| next_field_expiry(stored, now_ms));
+            Self::new(sibling.expires_at_ms, sibling.made_by().clock)
+                .shorter(Self::new(field_ms.unwrap_or(0), tree_birth))
         };
         siblings.filter(|sibling| sibling.is_live(now_ms)).map(of_sibling).fold(Self::ABSENT, Self::shorter)
     }

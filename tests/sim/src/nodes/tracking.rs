@@ -165,6 +165,7 @@ impl Workload<'_> {
         let set = if is_hash { format!("HSET k{key} f {value}") } else { format!("SET k{key} {value}") };
         let kind = self.random.below(8);
         let commands = match kind {
+            0 if is_hash => format!("MULTI; {set} lasting 1; HPEXPIRE k{key} {TTL_MS} FIELDS 1 f; EXEC"),
             0 => format!("MULTI; {set}; PEXPIRE k{key} {TTL_MS}; EXEC"),
             1 => format!("MULTI; {set}; INCR other{key}; EXEC"),
             2 if !is_hash => format!("GETDEL k{key}"),

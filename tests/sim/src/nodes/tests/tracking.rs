@@ -66,6 +66,8 @@ const READS: &[(&str, &str)] = &[
     ("EXISTS @", "INCR @"),
     ("DYN.GET @", "SET @ 1"),
     ("HGETALL @", "HINCRBY @ f 1"),
+    ("XRANGE @ - +", "XADD @ * f v"),
+    ("XREAD STREAMS other @ 0 0", "XADD @ * f v"),
     ("SUNION other @", "SADD @ a b; SPOP @"),
     ("MULTI; PTTL @; LLEN @; EXEC", "RPUSH @ a"),
     ("MULTI; INCR counter; GET @; EXEC", "SET from 1; RENAME from @"),
@@ -252,6 +254,21 @@ fn an_expiry_invalidates() {
             assert!(!world.is_invalidated(reader, 200 * MILLISECOND));
             world.is_invalidated(reader, 400 * MILLISECOND)
         });
+    }
+}
+
+#[test]
+fn each_expiry_of_a_field_invalidates_its_hash() {
+    for (nodes, fields, options) in [(1, 3, ""), (1, 200, "BCAST"), (3, 3, "BCAST"), (3, 200, "")] {
+        let mut world = World::scripted(Shape { founders: nodes, machines: nodes, ..three_nodes() });
+        world.found().unwrap();
+        let (writer, pairs) = (world.client(0, 0), (0..fields).map(|field| format!("{field} v")).collect::<Vec<_>>());
+        world.ask(writer, &format!("HSET k {}; HPEXPIRE k 500 FIELDS 1 0; HPEXPIRE k 900 FIELDS 1 1", pairs.join(" ")));
+        let reader = world.tracking_client(0, options);
+        assert_eq!(world.ask(reader, "HGET k 0"), ["$1 v"]);
+        assert!(!world.is_invalidated(reader, 200 * MILLISECOND) && world.is_invalidated(reader, 300 * MILLISECOND));
+        world.say(reader, "HGET k 1");
+        assert!(world.is_invalidated(reader, 500 * MILLISECOND), "{nodes} {fields} {options}");
     }
 }
 
