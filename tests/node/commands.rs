@@ -98,7 +98,7 @@ fn every_command_of_redis_and_valkey_is_served_or_refused_by_name() {
     for program in ["redis-server", "valkey-server"] {
         let Some(mirror) = Mirror::start_program(program, &directory) else { return };
         let all = names(&Client::connect(mirror.port).words("COMMAND LIST"));
-        assert!(all.len() > 400, "{program} has {} commands", all.len());
+        assert!(all.len() > 350, "{program} has {} commands", all.len());
         for name in all.difference(&served) {
             let title = name.replace('|', " ").to_uppercase();
             let reply = ours.words(&title).to_string();

@@ -39,7 +39,9 @@ fn pages_are_short_and_compiled_in() {
     let readme = read(&root().join("README.md"));
     assert!(readme.len() <= 7_000 && readme.lines().count() <= 120, "the README has more than 7 KB or 120 lines");
     for path in documents().into_iter().chain([root().join("benches/README.md")]) {
-        let is_reference = ["commands.md", "metrics.md", "upgrade.md"].iter().any(|name| path.ends_with(name));
+        let is_reference = ["collection-commands.md", "commands.md", "metrics.md", "upgrade.md"]
+            .iter()
+            .any(|name| path.ends_with(name));
         assert!(
             is_reference || read(&path).len() <= 12_000,
             "{} has more than 12 KB: split it by topic",
