@@ -3,7 +3,7 @@
 pub(crate) mod bitmap;
 pub(crate) mod blocking;
 pub mod changes;
-pub(super) mod dump;
+pub(crate) mod dump;
 pub mod dynamo;
 pub(crate) mod elements;
 pub mod expiry;

@@ -169,7 +169,7 @@ impl Call<'_> {
 
 fn class_of(call: &Call<'_>) -> EventClasses {
     match (call.row.group, call.row.name) {
-        (_, "getex") => EventClasses::GENERIC,
+        (_, "getex" | "dyn.xload") => EventClasses::GENERIC,
         (Group::List, _) | (_, "sort") => EventClasses::LIST,
         (Group::String | Group::Bitmap | Group::Hyperloglog, _) => EventClasses::STRING,
         (Group::Set, _) => EventClasses::SET,
@@ -191,6 +191,7 @@ fn name_of(call: &Call<'_>) -> &'static str {
         "rename" | "renamenx" => "rename_to",
         "move" => "move_to",
         "copy" => "copy_to",
+        "dyn.xload" => "restore",
         "sort" => "sortstore",
         "lpushx" => "lpush",
         "rpushx" => "rpush",

@@ -35,13 +35,6 @@ impl Value {
         }
         Self::Hash(fields.into_iter().map(|(field, value, _)| (field, value)).collect())
     }
-
-    /// Drops the fields that have expired by a time. `None` if that empties a hash.
-    pub fn without_expired_fields(self, now_ms: u64) -> Option<Self> {
-        let Self::ExpiringHash(mut fields) = self else { return Some(self) };
-        fields.retain(|(_, _, expiry)| expiry.is_none_or(|at_ms| at_ms > now_ms));
-        (!fields.is_empty()).then(|| Self::of_fields(fields))
-    }
 }
 
 /// A kind of value that the decoder reads past. `Display` gives a plural noun phrase, such as "arrays".

@@ -29,6 +29,10 @@ pub(crate) enum Check {
     DeleteIfEqual,
     /// It has times or later fields. Its strings are among those of Redis, in their order.
     Strings,
+    /// The fields and values of a hash, each with a number.
+    Fields,
+    /// The length of a stream, which gets the group `new`.
+    NewGroup,
     /// No element is lost.
     Salvage,
 }
@@ -168,6 +172,10 @@ pub(crate) static CASES: &[Case] = &[
     logarithmic("PEXPIRETIME @set"),
     linear("DUMP @string").check(Dump),
     linear("DUMP @zset").check(Dump),
+    linear("DUMP @stream").check(Dump),
+    linear("DUMP @expiring").check(Dump),
+    linear("RESTORE @stream 0 $dump REPLACE"),
+    linear("RESTORE @expiring 5000000 $dump REPLACE"),
     linear("RESTORE @string 0 $dump REPLACE"),
     linear("RESTORE @hash 5000000 $dump REPLACE"),
     logarithmic("OBJECT ENCODING @list").check(Encoding("quicklist")),
@@ -366,6 +374,9 @@ pub(crate) static CASES: &[Case] = &[
     linear("DYN.PUT @string $new").check(WithContext("SET")),
     logarithmic("DYN.DEL @string").check(WithContext("DEL")),
     linear("DYN.SALVAGE @hash").check(Salvage),
+    linear("DYN.HDUMP @expiring").check(Fields),
+    linear("DYN.XDUMP @stream").check(NullIfAbsent),
+    logarithmic("DYN.XLOAD @stream $part").check(NewGroup),
     linear("DYN.BACKUP DUMP @hash").check(NullIfAbsent),
 ];
 

@@ -14,6 +14,7 @@
 //! | `$length` | the length of these lists |
 //! | `$count`, `$half` | the number of stored elements; half of it |
 //! | `$dump` | Redis' DUMP of the first key |
+//! | `$part` | a part of a stream with the group `new`, which has read nothing |
 //! | `$script`, `$sha` | [`SCRIPT`]; its digest |
 
 use support::resp::{Client, Reply};
@@ -161,6 +162,7 @@ impl Fixture {
                 "$length" => command.push(arguments.to_string().into()),
                 "$count" => command.push(count.max(1).to_string().into()),
                 "$half" => command.push((count / 2).max(1).to_string().into()),
+                "$part" => command.push(b"\xEEg\x03new\0\0\0".into()),
                 "$script" => command.push(SCRIPT.into()),
                 "$sha" => command.push(redis.command(&[b"SCRIPT", b"LOAD", SCRIPT.as_bytes()]).bytes().into()),
                 "$dump" => command.push(match redis.command(&[b"DUMP", self.keys[0].as_bytes()]) {

@@ -41,7 +41,7 @@ impl Oracle<'_> {
         match self.cell.case.check {
             Check::Equal => same(ours, &self.run_on_redis(command)?),
             Check::DeleteIfEqual => same(ours, &self.run_on_redis(&command!["DELEX", key, "IFEQ", command[2]])?),
-            Check::Salvage if !is_present => require(is_error(ours, "no such key"), ours),
+            Check::Salvage | Check::NewGroup if !is_present => require(is_error(ours, "no such key"), ours),
             Check::Strings if !is_present => same(ours, &self.run_on_redis(command)?),
             _ if ours.error().is_some() => require(false, ours),
             Check::Unordered(width) => same(&sorted(ours.clone(), width), &sorted(self.run_on_redis(command)?, width)),
@@ -77,6 +77,11 @@ impl Oracle<'_> {
                 let (mut expected, found) = (strings(&theirs).into_iter(), strings(ours));
                 let has_same_end = expected.as_slice().last() == found.last();
                 require(has_same_end && found.iter().all(|string| expected.any(|other| other == *string)), ours)
+            }
+            Check::Fields => require(strings(&sorted(ours.clone(), 3)) == strings(&value(self.redis, key)?), ours),
+            Check::NewGroup => {
+                ask(self.redis, command!["XGROUP", "CREATE", key, "new", "0", "ENTRIESREAD", "0"])?;
+                same(ours, &ask(self.redis, command!["XLEN", key])?)
             }
             Check::NullIfAbsent => require(ours.is_null() != is_present, ours),
             Check::WithContext(name) => {

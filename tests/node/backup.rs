@@ -43,7 +43,7 @@ fn with_flags(options: Options, directory: &Path, flags: &str) -> Options {
     flags.split_whitespace().fold(options, Options::argument)
 }
 
-fn start(directory: &Directory, name: &str, flags: &str) -> Node {
+pub(crate) fn start(directory: &Directory, name: &str, flags: &str) -> Node {
     with_flags(Options::new(&directory.path().join(name)), directory.path(), flags).start()
 }
 

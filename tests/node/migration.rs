@@ -3,6 +3,7 @@
 mod files;
 mod live;
 mod source_server;
+mod streams;
 
 use std::collections::BTreeMap;
 use std::path::Path;

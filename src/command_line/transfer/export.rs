@@ -317,7 +317,7 @@ fn parse_fields(reply: Reply) -> Option<Value> {
     let mut items = items.into_iter();
     while let Some(field) = items.next() {
         let (Reply::Bytes(value), Reply::Integer(expiry)) = items.next().zip(items.next())? else { return None };
-        fields.push((field.into_bytes()?, value, u64::try_from(expiry).ok()));
+        fields.push((field.into_bytes()?, value, (expiry > 0).then_some(expiry.cast_unsigned())));
     }
     Some(Value::of_fields(fields))
 }

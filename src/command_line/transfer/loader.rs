@@ -22,7 +22,7 @@ use crate::client::{Pipeline, Reply};
 const CONNECTIONS: usize = 4;
 /// The size at which a pipeline is sent, and of a part of a large collection.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
-const PART_ELEMENTS_MAX: usize = 5000;
+pub(super) const PART_ELEMENTS_MAX: usize = 5000;
 
 /// A key that is to be written.
 pub(super) struct Record {

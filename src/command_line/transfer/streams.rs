@@ -6,6 +6,7 @@ use annulus_rdb::stream::{Builder, Stream, decode_part, encode_part};
 
 use super::TransferError;
 use super::connection::Connection;
+use super::loader::PART_ELEMENTS_MAX;
 use crate::backup::spool;
 use crate::client::{Pipeline, Reply};
 
@@ -17,7 +18,7 @@ pub(super) fn parts(key: &[u8], stream: &Stream, part_bytes: usize) -> impl Iter
         let (mut part, mut bytes) = (Vec::new(), 0);
         while let Some(item) = items.next_if(|item| {
             bytes += item.as_ref().map_or(0, |item| item.bytes());
-            part.is_empty() || bytes <= part_bytes
+            part.is_empty() || (bytes <= part_bytes && part.len() < PART_ELEMENTS_MAX)
         }) {
             part.push(item);
         }

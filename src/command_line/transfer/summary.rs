@@ -13,6 +13,7 @@ use super::loader::Record;
 use super::rights::RightsCheck;
 use super::{CommonFlags, DATABASES, now_ms, shown};
 use crate::backup::unix_ms;
+use crate::commands::data::{dump, stream};
 
 /// The importer holds a few decoded values at a time, each of at most this size.
 const DECODED_BYTES_MAX: usize = 4 << 30;
@@ -55,12 +56,10 @@ impl Filter<'_> {
         if expires_ms.is_some_and(|at_ms| at_ms <= now_ms()) {
             return Verdict::Expired;
         }
-        let Some(value) = value.map(|value| value.without_expired_fields(unix_ms())).transpose() else {
+        let Some(value) = value.map(|value| dump::with_live_fields(value, unix_ms())).transpose() else {
             return Verdict::Expired;
         };
         let kind = match value {
-            Ok(Value::Stream(_)) => Unsupported::Stream.to_string(),
-            Ok(Value::ExpiringHash(_)) => Unsupported::FieldExpiries.to_string(),
             Err(kind) => kind.to_string(),
             Ok(_) if database >= DATABASES => "keys in databases above 15".to_owned(),
             Ok(_) if !can_name(database, &key) => "keys that are too long".to_owned(),
@@ -85,9 +84,9 @@ impl Filter<'_> {
             Value::List(elements) | Value::Set(elements) => elements.iter().all(|element| fits(element.len())),
             Value::Hash(fields) => fields.iter().all(|(field, value)| fits(field.len() + value.len())),
             Value::ExpiringHash(fields) => {
-                fields.iter().all(|(field, value, _)| fits(2 * (field.len() + size_of::<u64>()) + value.len()))
+                fields.iter().all(|(field, value, _)| fits(2 * (field.len() + SCORE_BYTES_MAX) + value.len()))
             }
-            Value::Stream(stream) => fits(stream.item_bytes_max()),
+            Value::Stream(stream) => fits(stream.item_bytes_max()) && stream::transfer::is_within_limits(stream),
             Value::SortedSet(members) => members.iter().all(|(member, _)| fits(2 * (member.len() + SCORE_BYTES_MAX))),
         }
     }

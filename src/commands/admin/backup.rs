@@ -2,18 +2,20 @@
 //!
 //! VERSIONS and KEYS ask one replica of a partition, and `shard/execution/backup.rs` answers them. DUMP is a data command.
 //!
-//! Invariant: a reply has values only in RDB's encoding, never in their stored form.
+//! Invariant: a reply has values only in the encodings of `annulus_rdb`, never in their stored form.
 
 pub(crate) mod wire;
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_object::value::tree::{Missing, NodeContent, Selection, Tree, TreeVersion};
+use annulus_rdb::stream::encode_part;
 
 use crate::commands::Args;
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::draft::{Content, Source};
 use crate::commands::dump::{unpack, value_of};
 use crate::commands::paged::OpenTree;
+use crate::commands::stream::transfer::items_of;
 use crate::commands::table::access::{ACCESS, RO};
 use crate::commands::table::{Access, Command, Route, Row, rows};
 use wire::{Dump, Input, Node, Sibling};
@@ -94,6 +96,7 @@ impl PageDump {
         let Self { since, ref numbers, expires_at_ms } = *self;
         let selection = Selection { since, numbers, bytes_max: PAGE_BYTES_MAX, missing_max: MISSING_PAGES_MAX };
         let nodes = tree.select_nodes(&selection)?.into_iter().map(|(id, content)| match content {
+            NodeContent::Leaf(records) if tree.is_stream() => (id, Node::Leaf(encode_part(items_of(records)))),
             NodeContent::Leaf(elements) => (id, Node::Leaf(annulus_rdb::dump(&unpack(elements)))),
             NodeContent::Inner(height, children) => (id, Node::Inner(height, children)),
         });
@@ -120,9 +123,9 @@ fn dump(call: &mut Call<'_>) -> Result<(), Stop> {
         [selection] => wire::decode_selection(selection, NUMBERS_MAX).ok_or(SYNTAX_ERROR)?,
         _ => return Err(SYNTAX_ERROR.into()),
     };
-    let Some(value) = call.key.value()? else { return call.reply.null() };
-    let expires_at_ms = value.expires_at_ms;
-    let reply = match call.key.content()?.expect("the key has a value") {
+    let Some(expires_at_ms) = call.key.key_expiry()? else { return call.reply.null() };
+    let Some(content) = call.key.content()? else { return call.reply.null() };
+    let reply = match content {
         Content::Stored(stored) => {
             let mut siblings = vec![Sibling { expires_at_ms, payload: annulus_rdb::dump(&value_of(stored)?) }];
             for (stored, expires_at_ms) in call.key.rivals()? {

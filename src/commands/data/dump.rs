@@ -3,17 +3,22 @@
 //! Invariant: RESTORE builds its value from decoded elements, so no client can forge a stored form or a tree's root.
 
 use annulus_object::value::CollectionType::{Hash, List, Set, SortedSet};
+use annulus_object::value::field_expiry::Field;
 use annulus_object::value::{Collection, Element, TypedValue, pack};
-use annulus_rdb::{Limits, PayloadError, Value};
+use annulus_rdb::{ExpiringField, Limits, PayloadError, Value};
 
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::draft::{Computed, string_of};
 use crate::commands::elements::is;
+use crate::commands::hash::options::EXPIRY_MS_MAX;
 use crate::commands::sorted_set::score;
+use crate::commands::stream::transfer;
 use crate::commands::table::Access::{Exact, Read};
 use crate::commands::table::access::{ACCESS, OW, RO, UPDATE};
 use crate::commands::table::category::{DANGEROUS, KEYSPACE};
 use crate::commands::table::{Row, rows};
+
+pub(crate) const BAD_DATA: &str = "ERR Bad data format";
 
 /// Decoded elements take at most this multiple of their packed size.
 const DECODED_FACTOR: usize = 4;
@@ -33,13 +38,25 @@ pub(crate) static ROWS: &[Row] = rows! { Generic:
 
 fn dump(call: &mut Call<'_>) -> Result<(), Stop> {
     let Some(content) = call.key.read()? else { return call.reply.null() };
-    let payload = annulus_rdb::dump(&value_of(&content.whole()?)?);
-    call.reply.bulk(&payload)
+    let value = with_live_fields(value_of(&content.whole()?)?, call.scope.now_ms);
+    call.reply.bulk_or_null(value.as_ref().map(annulus_rdb::dump).as_deref())
+}
+
+/// Drops the expired fields of a hash; `None` if those are all. An expiry of Valkey that is later than commands allow
+/// becomes the latest that they do.
+pub(crate) fn with_live_fields(value: Value, now_ms: u64) -> Option<Value> {
+    let Value::ExpiringHash(mut fields) = value else { return Some(value) };
+    fields.retain_mut(|(_, _, expiry)| {
+        *expiry = expiry.map(|at_ms| at_ms.min(EXPIRY_MS_MAX.cast_unsigned()));
+        expiry.is_none_or(|at_ms| at_ms > now_ms)
+    });
+    (!fields.is_empty()).then(|| Value::of_fields(fields))
 }
 
 /// Decodes a string or a packed collection.
 pub(crate) fn value_of(stored: &[u8]) -> Result<Value, Stop> {
     match TypedValue::of(stored) {
+        TypedValue::Collection(stream) if stream.is_stream() => Ok(Value::Stream(Box::new(transfer::unpack(stream)?))),
         TypedValue::Collection(collection) => Ok(unpack(collection)),
         _ => Ok(Value::String(string_of(stored)?.to_vec())),
     }
@@ -50,9 +67,14 @@ pub(crate) fn unpack(collection: Collection<'_>) -> Value {
     match collection.of_type() {
         List => Value::List(elements.map(|element| element.label.to_vec()).collect()),
         Set => Value::Set(elements.map(|element| element.label.to_vec()).collect()),
-        Hash => Value::Hash(elements.map(|field| (field.label.to_vec(), field.value.to_vec())).collect()),
+        Hash => Value::of_fields(elements.map(unpack_field).collect()),
         SortedSet => Value::SortedSet(elements.map(|member| (member.label.to_vec(), member.score())).collect()),
     }
+}
+
+fn unpack_field(element: Element<'_>) -> ExpiringField {
+    let field = Field::of(element.value);
+    (element.label.to_vec(), field.value().to_vec(), Some(field.expires_at_ms()).filter(|at_ms| *at_ms != 0))
 }
 
 #[derive(Default)]
@@ -100,17 +122,28 @@ fn restore(call: &mut Call<'_>) -> Result<(), Stop> {
     if i64::try_from(expires_at_ms).is_err() {
         return Err("ERR invalid expire time in 'restore' command".into());
     }
-    match decode(call.args[3], call.scope.value_bytes_max)? {
+    let Some(value) = with_live_fields(decode(call.args[3], call.scope.value_bytes_max)?, call.scope.now_ms) else {
+        // An empty collection deletes the key.
+        call.store(pack_hash(std::iter::empty()))?;
+        return call.reply.ok();
+    };
+    match value {
         Value::String(string) => call.key.set_to_string(Computed::from_vec(string)),
         Value::List(elements) => call.store(pack(List, elements.iter().map(|label| Element::bare(label))))?,
         Value::Set(members) => call.store(pack(Set, members.iter().map(|label| Element::bare(label))))?,
-        Value::Hash(fields) => call.store(pack(Hash, fields.iter().map(|(label, value)| Element { label, value })))?,
+        Value::Hash(fields) => {
+            call.store(pack_hash(fields.iter().map(|(label, value)| (&label[..], Field::new(value, 0)))))?
+        }
         Value::SortedSet(members) => call.store(pack_sorted_set(members))?,
-        Value::ExpiringHash(_) => return Err("ERR Annulus does not restore hashes with field expiries".into()),
-        Value::Stream(_) => return Err("ERR Annulus does not restore streams".into()),
+        Value::ExpiringHash(fields) => {
+            let fields =
+                fields.iter().map(|(label, value, expiry)| (&label[..], Field::new(value, expiry.unwrap_or(0))));
+            call.store(pack_hash(fields))?;
+        }
+        Value::Stream(stream) => call.store(transfer::pack(&stream)?)?,
     }
     if ttl_ms > 0 {
-        call.key.set_expiry(expires_at_ms);
+        call.key.set_key_expiry(expires_at_ms)?;
     }
     call.reply.ok()
 }
@@ -120,9 +153,14 @@ fn decode(payload: &[u8], bytes_max: usize) -> Result<Value, Stop> {
     let limits = Limits { element_bytes_max: bytes_max, value_bytes_max };
     annulus_rdb::restore(payload, limits).map_err(|error| match error {
         PayloadError::VersionOrChecksum => "ERR DUMP payload version or checksum are wrong".into(),
-        PayloadError::BadData => "ERR Bad data format".into(),
+        PayloadError::BadData => BAD_DATA.into(),
         PayloadError::Unsupported(kind) => format!("ERR Annulus does not restore {kind}").into(),
     })
+}
+
+fn pack_hash<'a>(fields: impl Iterator<Item = (&'a [u8], Field<'a>)>) -> Vec<u8> {
+    let fields: Vec<_> = fields.map(|(label, field)| (label, field.encode())).collect();
+    pack(Hash, fields.iter().map(|(label, value)| Element { label, value }))
 }
 
 fn pack_sorted_set(members: Vec<(Vec<u8>, f64)>) -> Vec<u8> {

@@ -2,7 +2,7 @@
 
 pub(crate) mod expiring;
 pub(crate) mod expiry;
-mod options;
+pub(super) mod options;
 
 use annulus_net::resp::writer;
 use annulus_object::value::CollectionType::Hash;
@@ -77,6 +77,9 @@ pub(crate) static ROWS: &[Row] = rows! { Hash:
         => data(hscan, Read, "key cursor [MATCH pattern] [COUNT count] [NOVALUES]", "O(log N + COUNT) for N fields",
             "Returns some fields with their values, and the cursor with which to go on.")
         .access(RO | ACCESS).tips(RANDOM);
+    "dyn.hdump" 2 (1 1 1) [READONLY NOSCRIPT] "0.2.0"
+        => data(hdump, Read, "key", WHOLE, "Internal: returns each field, its value and its expiry, for an export.")
+        .access(RO | ACCESS).tips(&["nondeterministic_output_order"]);
 };
 
 fn write_value(reply: &mut ReplyWriter<'_>, element: Element<'_>) -> Result<(), Stop> {
@@ -184,6 +187,18 @@ fn hgetall(call: &mut Call<'_>) -> Result<(), Stop> {
     let write =
         |reply: &mut ReplyWriter<'_>, field: Element<'_>| reply.bulk(field.label).and(write_value(reply, field));
     elements::write_range(call, Hash, (0..length, End::Front), write)
+}
+
+/// The expiry is in Unix milliseconds, and 0 for never.
+fn hdump(call: &mut Call<'_>) -> Result<(), Stop> {
+    let hash = call.key.collection(Hash)?;
+    let length = hash.len();
+    call.reply.array(3 * hash.live_len(call.scope.now_ms)?)?;
+    elements::write_range(call, Hash, (0..length, End::Front), |reply, field| {
+        reply.bulk(field.label)?;
+        write_value(reply, field)?;
+        reply.integer(Field::of(field.value).expires_at_ms())
+    })
 }
 
 fn write_all(call: &mut Call<'_>, write: WriteElement) -> Result<(), Stop> {

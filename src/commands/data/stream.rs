@@ -17,6 +17,7 @@ mod info;
 mod lag;
 mod pending;
 pub(crate) mod read;
+pub(crate) mod transfer;
 mod trim;
 
 use annulus_object::value::stream::{Edits, Entry};
@@ -28,7 +29,7 @@ use crate::commands::several_keys::KeyLayout::Streams;
 use crate::commands::several_keys::KeyUsage::Each;
 use crate::commands::table::Access::{Exact, Read};
 use crate::commands::table::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
-use crate::commands::table::{Command, Route, Row, flag, rows};
+use crate::commands::table::{Command, Route, Row, category, flag, rows};
 
 const ONE: &str = "O(log N) for N entries";
 const EACH: &str = "O(log N) for each entry, in a stream of N";
@@ -91,6 +92,12 @@ pub(crate) static ROWS: &[Row] = rows! { Stream:
         .access(RW | DELETE).tips(&["nondeterministic_output"]);
     "xinfo" -2 () [] "5.0.0"
         => served(Command::XInfo, Route::Session, "", VARIES, "Describes streams.").container(XINFO);
+    "dyn.xdump" -2 (1 1 1) [READONLY NOSCRIPT] "0.2.0"
+        => data(transfer::xdump, Read, "key [cursor]", RANGE, "Internal: returns the next part of a stream, for an export.")
+        .access(RO | ACCESS).tips(&["nondeterministic_output"]);
+    "dyn.xload" 3 (1 1 1) [WRITE DENYOOM NOSCRIPT] "0.2.0"
+        => data(transfer::xload, Exact, "key part", EACH, "Internal: adds a part of a stream, for an import.")
+        .access(RW | UPDATE).categories_instead(category::STREAM | category::DANGEROUS);
 };
 
 static XGROUP: &[Row] = rows! { Stream:

@@ -95,7 +95,7 @@ impl<'a> Stream<'a> {
     }
 
     /// The number of records below these bytes.
-    fn rank(self, key: &[u8]) -> Result<usize, Missing> {
+    pub fn rank(self, key: &[u8]) -> Result<usize, Missing> {
         match self.elements {
             Elements::Packed(packed) => Ok(packed.partition_point(|record| record.label < key)),
             Elements::Paged(tree) => tree.rank_of_record(key),
@@ -138,6 +138,12 @@ impl<'a> Stream<'a> {
     /// The id of the entry or pending entry at a rank.
     pub fn id_at(self, rank: usize) -> Result<StreamId, Missing> {
         Ok(Record::decode(self.elements.at(rank)?).and_then(Record::id).unwrap_or_default())
+    }
+
+    /// The key of the record at a rank. [`Stream::rank`] finds its place again, also after edits.
+    pub fn key_at(self, rank: usize) -> Result<Vec<u8>, Missing> {
+        let element = self.elements.at(rank)?;
+        Ok(Record::decode(element).map_or_else(|| element.label.to_vec(), |record| record.key().bytes().to_vec()))
     }
 
     fn get(self, key: &Prefix) -> Result<Option<Record<'a>>, Missing> {

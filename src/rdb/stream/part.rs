@@ -21,6 +21,9 @@ use crate::error::Fault;
 use crate::input::Input;
 
 const MARKER: u8 = 0xEE;
+/// Bounds the memory of a decoded part: the words of its entries, where each item counts as some more.
+const WORDS_MAX: u64 = 1 << 22;
+const WORDS_PER_ITEM: u64 = 4;
 
 /// Tells a part from a DUMP payload.
 pub fn is_part(bytes: &[u8]) -> bool {
@@ -36,12 +39,13 @@ pub fn encode_part(items: impl IntoIterator<Item = Item>) -> Vec<u8> {
     part
 }
 
-/// Decodes a part, which may be a client's. `None` if it is malformed.
+/// Decodes a part, which may be a client's. `None` if it is malformed, or has millions of words.
 pub fn decode_part(part: &[u8]) -> Option<Vec<Item>> {
     let mut input = Input::new(part.strip_prefix(&[MARKER])?);
-    let mut items = Vec::new();
+    let (mut items, mut words_left) = (Vec::new(), WORDS_MAX);
     while !input.is_at_end().ok()? {
-        items.push(read_item(&mut input).ok()?);
+        words_left = words_left.checked_sub(WORDS_PER_ITEM)?;
+        items.push(read_item(&mut input, &mut words_left).ok()?);
     }
     Some(items)
 }
@@ -83,7 +87,7 @@ fn write_item(out: &mut Vec<u8>, item: &Item) -> io::Result<()> {
     }
 }
 
-fn read_item(input: &mut Input<&[u8]>) -> Result<Item, Fault> {
+fn read_item(input: &mut Input<&[u8]>, words_left: &mut u64) -> Result<Item, Fault> {
     const MALFORMED: Fault = Fault::Damaged("an item of a stream is malformed");
     let string = |input: &mut Input<&[u8]>| input.length().and_then(|length| input.bytes(length));
     let time = |input: &mut Input<&[u8]>| unless_negative(input.length()?).ok_or(MALFORMED);
@@ -96,6 +100,7 @@ fn read_item(input: &mut Input<&[u8]>) -> Result<Item, Fault> {
         b'e' => {
             let id = decode::id(input)?;
             let words = input.length()?.checked_mul(2).filter(|words| *words > 0 && id > 0).ok_or(MALFORMED)?;
+            *words_left = words_left.checked_sub(words).ok_or(MALFORMED)?;
             Item::Entry(id, (0..words).map(|_| string(input)).collect::<Result<_, _>>()?)
         }
         b'g' => Item::Group(string(input)?, decode::cursor(input)?),

@@ -15,8 +15,8 @@ use super::source_server::SourceServer;
 use super::{Contents, command, exported, save, values};
 
 /// `$` and a letter is a key: string, number, list, set (`e`), hash, sorted set, one with equal scores (`x`),
-/// HyperLogLog (`p`), or one of a type that is chosen for the whole command (`k`). `%` and a letter is a member, index,
-/// count or float. `|` separates alternatives, and `+` words. A server may refuse a command.
+/// HyperLogLog (`p`), stream (`t`), or one of a type that is chosen for the whole command (`k`). `%` and a letter is a member,
+/// index, count or float. `|` separates alternatives, and `+` words. A server may refuse a command.
 ///
 /// One write of each BITFIELD succeeds: otherwise a server pads the string, but logs nothing.
 const WRITES: &str = "SET $s %m |NX|XX|GET|IFEQ+1|IFNE+1 |KEEPTTL|EX+9999|PXAT+4102444800000|PXAT+1; SETEX $s 9999 %m;
@@ -32,7 +32,12 @@ const WRITES: &str = "SET $s %m |NX|XX|GET|IFEQ+1|IFNE+1 |KEEPTTL|EX+9999|PXAT+4
     BLMOVE $l $l LEFT RIGHT 1; LMPOP|BLMPOP+1 2 $l $l LEFT|RIGHT COUNT %c;
     SADD $e %m %m %m %m; SREM $e %m %m; SPOP $e |%c; SMOVE $e $e %m; SUNIONSTORE|SINTERSTORE|SDIFFSTORE $e $e $e;
     HSET|HMSET $h %m %i %m %m; HSETNX|HINCRBY|HDEL $h %m %i; HINCRBYFLOAT $h %m %f; HGETDEL $h FIELDS 1 %m;
-    HSETEX $h |FNX|FXX |KEEPTTL FIELDS 1 %m %m;
+    HSETEX $h |FNX|FXX |KEEPTTL|EX+9999 FIELDS 1 %m %m; HEXPIRE $h 0|7777|99999 |NX|XX|GT|LT FIELDS 3 %m %m %m;
+    HPERSIST $h FIELDS 2 %m %m; HGETEX $h PERSIST|EX+6666 FIELDS 2 %m %m;
+    XADD $t |NOMKSTREAM |MAXLEN+%c|MAXLEN+~+%c|MINID+%m %m|* f %m; XTRIM $t MAXLEN|MINID |~|= %c; XDEL $t %c %m;
+    XREADGROUP GROUP g a|b COUNT %c |NOACK STREAMS $t >; XACK $t g %c %m; XCLAIM|XAUTOCLAIM $t g a|b 0 %c |JUSTID;
+    XGROUP CREATE|SETID $t g|other %m |ENTRIESREAD+0; XGROUP CREATECONSUMER|DELCONSUMER $t g a|b;
+    XGROUP DESTROY $t g|other; XSETID $t %m |ENTRIESADDED+20+MAXDELETEDID+%c;
     ZADD $z |NX|XX|GT|LT+CH %f %m %i %m %f|inf %m; ZADD $z |GT INCR %f %m; ZINCRBY $z %f %m; ZREM $z %m;
     GEOADD $z %f %f %m;
     ZPOPMIN|ZPOPMAX $z |%c; BZPOPMIN|BZPOPMAX $z $z 1; ZMPOP|BZMPOP+1 2 $z $z MIN|MAX COUNT %c;
@@ -47,7 +52,8 @@ const WRITES: &str = "SET $s %m |NX|XX|GET|IFEQ+1|IFNE+1 |KEEPTTL|EX+9999|PXAT+4
     RESTORE $l 0|9999999 %d |REPLACE; EVAL redis.call('incr',KEYS[1])redis.call('spop',KEYS[2]) 2 $n $e";
 const FIRST_WRITES: &str = "SELECT 0|1; RPUSH $l %m %m %m %m %m; SADD $e %m %m %m %m %m; HSET $h %m 1 %m 2 %m 3;
     ZADD $z %f %m %f %m %i %m %i %m; ZADD $x 0 %m 0 %m 0 %m; SET $s %m; SET weight:3|weight:5 %i;
-    HSET row:2|row:7 f %i";
+    HSET row:2|row:7 f %i; XADD $t 1 f %m; XADD $t 2 f %m; XADD $t 3 g %m; XGROUP CREATE $t g 0;
+    XREADGROUP GROUP g a COUNT %c STREAMS $t >";
 
 struct Target {
     node: Node,
@@ -103,7 +109,7 @@ fn choose<'a>(random: &mut Random, choices: &'a str, separator: char) -> &'a str
 }
 
 fn send(client: &mut Client, random: &mut Random, template: &str, group: u64) {
-    let any_type = choose(random, "s n l e h z x p", ' ');
+    let any_type = choose(random, "s n l e h z x p t", ' ');
     let words: Vec<_> =
         template.split_whitespace().flat_map(|word| choose(random, word, '|').split_terminator('+')).collect();
     let expand = |word: &str| match word {
@@ -152,8 +158,10 @@ fn replays_like(program: &str) {
     eprintln!("ANNULUS_SEED={seed}");
     let mut random = Random::new(seed);
     let preamble = choose(&mut random, "yes no", ' ');
-    let flags =
-        format!("--appendonly yes --appendfsync no --aof-timestamp-enabled yes --aof-use-rdb-preamble {preamble}");
+    let flags = format!(
+        "--appendonly yes --appendfsync no --aof-timestamp-enabled yes --aof-use-rdb-preamble {preamble} \
+         --enable-debug-command local"
+    );
     let Some(source) = SourceServer::start(program, target.directory.path(), &flags) else { return };
     write_randomly(&source, &mut random, 0..20);
     source.run("SELECT 2; SET flushed 1; BGREWRITEAOF");
@@ -166,12 +174,19 @@ fn replays_like(program: &str) {
     source.run("XADD stream * f v; XGROUP CREATE stream g 0; XREADGROUP GROUP g c STREAMS stream >; RENAME stream s");
     source.run("HSET h f v; HEXPIRE h 9999 FIELDS 1 f; HSETEX h2 EX 9999 FIELDS 1 f v; XADD gone * f v; DEL gone");
 
-    let said = target.import(". --skip-unsupported", 0, "streams: 1 (\"s\")");
-    assert!(said.contains("field expiries: 2") && !said.contains("replayed") && !said.contains("warning"), "{said}");
-    let wanted = with_cardinalities(source.contents(), source.port);
+    let said = target.import(".", 0, "imported");
+    assert!(!said.contains("replayed") && !said.contains("warning"), "{said}");
+    let mut wanted = with_cardinalities(source.contents(), source.port);
+    // A server logs no consumer that has only polled, so its own replay is the reference for streams.
+    source.run("DEBUG LOADAOF");
+    wanted.extend(source.contents().into_iter().filter(|(_, (_, value))| matches!(value, Value::Stream(_))));
     let found = with_cardinalities(target.contents(), target.node.port);
     for key in wanted.keys().chain(found.keys()) {
-        assert_eq!(found.get(key), wanted.get(key), "{} {}", key.0, key.1.escape_ascii());
+        match (found.get(key), wanted.get(key)) {
+            (Some((expiry, Value::Stream(found))), Some((wanted_expiry, Value::Stream(wanted))))
+                if expiry == wanted_expiry && found.is_replica_of(wanted) => {}
+            (found, wanted) => assert_eq!(found, wanted, "{} {}", key.0, key.1.escape_ascii()),
+        }
     }
 }
 
@@ -244,6 +259,7 @@ fn a_command_that_cannot_be_replayed_is_reported() {
         ("GEORADIUS g 0 0 1 km STORE near; ZUNIONSTORE u 1 near", "ZUNIONSTORE cannot be replayed: 1 (\"u\")"),
         ("ZADD z 1 b 2 a; ZREMRANGEBYLEX z [a [a", "ZREMRANGEBYLEX cannot be replayed: 1"),
         ("SADD s a b; SORT s BY w* ALPHA STORE l", "SORT cannot be replayed: 1 (\"l\")"),
+        ("XADD s 1 f v; XTRIM s MAXLEN 0 ACKED", "XTRIM cannot be replayed: 1 (\"s\")"),
         ("SETRANGE k 9223372036854775807 v", "too large: 1"),
         ("FUNCTION LOAD code", "functions: 1"),
         ("JSON.SET k $ 1", "at byte 0: the command \"JSON.SET\""),

@@ -213,8 +213,8 @@ fn a_flush_or_an_unsupported_key_stops_the_follower() {
     let mut follower = follow("");
     follower.wait_compared();
     follow("").expect_exit(1, "another import is running");
-    source.run("SELECT 2; SET k v; FLUSHDB; SELECT 1; DEL 1; XADD 1 * f v");
-    follower.expect_exit(1, "streams: 1 (\"1\")");
+    source.run("SELECT 2; SET k v; FLUSHDB; SELECT 1; DEL 1; ARSET 1 0 v");
+    follower.expect_exit(1, "arrays: 1 (\"1\")");
 
     source.run("FLUSHALL");
     follow("").expect_exit(1, "has only 0 keys in database 1");
@@ -248,21 +248,20 @@ fn a_single_import_checks_first_and_logs_in_over_tls() {
     let Some(source) = SourceServer::start("valkey-server", path, tls) else { return };
     source.run("ACL SETUSER mover on >secret ~* +@read +@connection +info +function|list");
     source.run("SET a 1 EX 9999; ZADD z -inf m; XADD events * f v; HSETEX h EX 9999 FIELDS 1 f v; SELECT 5; SADD s 1");
+    source.run("SETRANGE huge 20000000 x; SWAPDB 8 9");
     let run = |words: &str| command(path, node.port, words).output().unwrap();
     let url = format!("rediss://mover@127.0.0.1:{}", source.port + 1);
     let import =
         |flags: &str| run(&format!("import {url} --source-cacert ca --source-cert cert --source-key key {flags}"));
     fails(&import("--dry-run"), 1, "--source-password-file");
     let import = |flags: &str| import(&format!("--source-password-file word {flags}"));
-    for text in
-        ["streams: 1 (\"events\")", "hashes with field expiries: 1", "XADD: 1 (use a list", "Nothing was written"]
-    {
+    for text in ["too large: 1 (\"huge\")", "SWAPDB: 1 (", "Nothing was written"] {
         fails(&import("--dry-run"), 1, text);
     }
-    assert!(succeeds(&import("--dry-run --skip-unsupported --json")).contains("\"XADD\":1"));
+    assert!(succeeds(&import("--dry-run --skip-unsupported --json")).contains("\"SWAPDB\":1"));
     assert!(exported(path, node.port).is_empty());
 
-    assert!(succeeds(&import("--skip-unsupported")).starts_with("imported 3 keys"));
+    assert!(succeeds(&import("--skip-unsupported")).starts_with("imported 5 keys"));
     assert_equal(&source.contents(), &exported(path, node.port));
     assert!(succeeds(&import("--skip-unsupported --verify-only")).contains("are equal"));
     source.run("DEL a");

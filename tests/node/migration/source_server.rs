@@ -73,13 +73,16 @@ impl SourceServer {
 }
 
 /// `A` and `B` stand for two keys of one slot. A command that is refused, as with WRONGTYPE, changes nothing.
-const WRITES: [&str; 18] = [
+const WRITES: [&str; 21] = [
     "INCR A",
     "MSET A 1 B 2",
     "RPUSH A 3 1 2",
     "LMOVE A B LEFT RIGHT",
     "SORT A STORE B",
     "HINCRBY A field 1",
+    "HEXPIRE A 9999 FIELDS 1 field",
+    "XADD A MAXLEN 3 * field 1",
+    "XGROUP CREATE A group 0",
     "SADD A 1 2 3",
     "SPOP A",
     "ZINCRBY A 0.1 member",

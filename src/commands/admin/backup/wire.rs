@@ -123,7 +123,7 @@ impl Sibling {
 /// A node of a large collection's tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Node {
-    /// Its elements, as DUMP would return a collection of them.
+    /// Its elements, as DUMP would return a collection of them. Those of a stream are a part: see [`annulus_rdb::stream`].
     Leaf(Vec<u8>),
     /// Its height, and its children.
     Inner(u8, Vec<PageId>),

@@ -8,7 +8,7 @@ use crate::commands::elements::{at_least, is};
 use crate::commands::expiry::{Conditions, From, Unit, instant};
 
 /// The latest expiry of a field in Redis, in the year 4199.
-const EXPIRY_MS_MAX: i64 = (1 << 46) - 1;
+pub(crate) const EXPIRY_MS_MAX: i64 = (1 << 46) - 1;
 const REPEATED_FIELDS: &str = "ERR FIELDS keyword specified multiple times";
 const NO_FIELDS: &str = "ERR missing FIELDS argument";
 

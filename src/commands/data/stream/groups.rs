@@ -34,7 +34,15 @@ fn existing(stream: Stream<'_>) -> Result<Stream<'_>, Stop> {
     if stream.exists() { Ok(stream) } else { Err(KEY_REQUIRED.into()) }
 }
 
-fn check_name(name: &[u8]) -> Result<(), Stop> {
+pub(super) fn check_consumers(count: usize) -> Result<(), Stop> {
+    let most = limits::STREAM_CONSUMERS_MAX;
+    if count > most {
+        return Err(format!("ERR a group has at most {most} consumers: remove some with XGROUP DELCONSUMER").into());
+    }
+    Ok(())
+}
+
+pub(super) fn check_name(name: &[u8]) -> Result<(), Stop> {
     let most = limits::STREAM_NAME_BYTES_MAX;
     if name.len() > most {
         return Err(format!("ERR the name of a group or a consumer has at most {most} bytes").into());
@@ -64,10 +72,7 @@ impl<'a> NamedConsumer<'a> {
             return Ok(Self { record, is_new: false });
         }
         check_name(name)?;
-        let most = limits::STREAM_CONSUMERS_MAX;
-        if stream.ranks(&Prefix::consumers(group))?.len() >= most {
-            return Err(format!("ERR a group has at most {most} consumers: remove some with XGROUP DELCONSUMER").into());
-        }
+        check_consumers(stream.ranks(&Prefix::consumers(group))?.len() + 1)?;
         Ok(Self { record: Consumer::new(group, name, 0, None), is_new: true })
     }
 
