@@ -323,3 +323,18 @@ fn restore_fixture(fixture: &str) {
     succeeds(node.port, &format!("import --backup {fixture} --at 2100-01-01T00:00:00Z"));
     assert_both_parts(&mut node.client());
 }
+
+/// The fixture has a paged stream, whose leaves are parts, and a hash with a field expiry.
+#[test]
+fn a_stored_backup_with_a_stream_is_restored() {
+    let directory = Directory::new("backup-fixture-stream");
+    let node = start(&directory, "node", "");
+    let fixture = format!("{}/tests/fixtures/backup-3", env!("CARGO_MANIFEST_DIR"));
+    succeeds(node.port, &format!("import --backup {fixture} --at 2100-01-01T00:00:00Z"));
+    let client = &mut node.client();
+    assert_eq!(ask(client, "XLEN s").integer(), 99);
+    assert_eq!(strings(&ask(client, "XRANGE s 100 +").items()[0].items()[1]), ["f".to_owned(), "v".repeat(200)]);
+    assert_eq!(ask(client, "XPENDING s g - + 9 ann").items().len(), 2);
+    assert_eq!(ask(client, "XINFO GROUPS s").items()[0].items()[7].bytes(), b"2-0");
+    assert_eq!(ask(client, "HPEXPIRETIME {s}h FIELDS 1 f").items()[0].integer(), IN_2100_MS);
+}
