@@ -16,14 +16,12 @@
 //! Invariant: the object includes everything that this node had of the key when the dot was assigned.
 
 use annulus_object::value::or_map::{self, Changes, Joined};
-use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::{
     Actor, CONTEXT_ENTRIES_MAX, Clock, Context, Dot, ObjectView, SiblingRef, Version, Write, encode_object, lww,
     retention, value,
 };
 use smallvec::SmallVec;
 
-use crate::base::feature::Feature;
 use crate::base::limits::{CLOCK_LAST, Limits};
 use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::dot_assignment::NotNow;
@@ -260,13 +258,6 @@ pub(crate) fn compose(
     let (ends_at_ms, acknowledge_by) = match replaced.end_with(write, dot, earliest_purge_ms) {
         _ if let Some(ends_at_ms) = retention::purge_time_of(&write.wanted) => (ends_at_ms, None),
         0 if records_birth => (lww::purge_time_of(&write.wanted, dot), None),
-        0 if value.is_none()
-            && turn.routes.supports(Feature::Transactions)
-            && spares_shown(write, loaded, &stays, turn.now) =>
-        {
-            let oldest = Write { value_dot: Some(Dot::new(Clock::ZERO.next(), dot.actor)), ..Write::DELETE };
-            (lww::purge_time_of(&oldest, dot), None)
-        }
         0 => (0, None),
         ends_at_ms => (ends_at_ms, Some(common.cluster_time.acknowledge_by(turn.now, ends_at_ms))),
     };
@@ -302,21 +293,6 @@ fn join_run(limits: &Limits, new: &[u8], dot: Dot, loaded: ObjectView<'_>, stays
     let is_large = deferred.map(<[u8]>::len).sum::<usize>() > limits.object_bytes_max / DEFERRED_SHARE;
     let changes = Changes::of(new).filter(|_| siblings.len() >= limits.siblings_max || is_large)?;
     Some(or_map::join(changes, dot, &siblings))
-}
-
-/// Whether a delete leaves the key's value, and removes at most older siblings. Its tombstone then records the earliest
-/// birth, because an intent's image yields to any later delete (rule TX18).
-fn spares_shown(write: &WriteRef<'_>, loaded: Option<ObjectView<'_>>, stays: &[Dot], now: Now) -> bool {
-    let Some((loaded, context)) = loaded.zip(write.context) else { return false };
-    let copies_deleted_value = |mut sibling: SiblingRef<'_>| {
-        if let Some(intent) = sibling.value.and_then(Intent::decode) {
-            sibling.value_dot = intent.image(Image::Before).value_dot;
-        }
-        sibling.is_copy_seen_by(context)
-    };
-    annulus_object::shown(loaded.siblings(), now.unix_ms).is_some_and(|shown| stays.contains(&shown.dot))
-        && !loaded.siblings().any(copies_deleted_value)
-        && !mutated(Mutation::PartialDeleteDropsImage)
 }
 
 /// Applies deliberate bugs to the write, if any are enabled.

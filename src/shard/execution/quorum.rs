@@ -9,6 +9,7 @@
 use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::{ClientToken, NodeId};
 use annulus_cluster::base::limits::carrying_us;
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_cluster::placement::route::Routes;
@@ -479,6 +480,7 @@ fn dated_by_context<'a>(core: &Core, request: &Request<'_>, write: Write<'a>, se
         || request.policy.is_lww()
         || core.cluster.is_alone
         || !core.cluster.view.routes.supports(Feature::Transactions)
+        || mutated(Mutation::PartialDeleteDropsImage)
     {
         return write;
     }
