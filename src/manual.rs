@@ -86,7 +86,7 @@ pub static PAGES: &[Page] = pages! {
     "messages" "Which subscribers get a published message?"
         "pubsub, subscriber, channel, burst, backpressure, flow control";
     "notifications" "How do clients hear that a key has changed or expired?"
-        "notify-keyspace-events, keyevent, expired, evicted";
+        "notify-keyspace-events, keyevent, expired, keyspace notifications, keyspace events";
     "client-caching" "How do clients cache values under CLIENT TRACKING, and how stale can they be?"
         "client-side caching, invalidation, bcast";
     "databases" "What do SELECT, FLUSHDB, KEYS and SCAN cover?"
@@ -99,7 +99,7 @@ pub static PAGES: &[Page] = pages! {
         "connection";
     "differences" "Which settings and statistics differ from those of Redis and Valkey?" "compatibility";
     "refused-commands" "Which Redis commands are refused, and what do I use instead?"
-        "refused, unsupported, stream";
+        "refused, unsupported";
     "errors" "Why did my SET answer `INDOUBT`? What do I do after another error?"
         "indoubt, in doubt";
     "configuration" "How do I configure a node? What do its exit codes mean?"

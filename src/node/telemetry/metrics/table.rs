@@ -253,9 +253,9 @@ metrics! {
     Counter Invalidations "invalidations" "Invalidation messages for clients";
     Counter TrackingEvictions "tracking_evictions" "Keys invalidated because a tracking table was full";
     Counter TrackingFlushes "tracking_flushes" "Times that a core told clients to empty their caches";
-    Gauge PinnedKeys "pinned_keys" "Keys and hints with deferred writes, or with merge metadata that awaits the GC horizon";
     Gauge Monitors "monitors" "Clients that have sent MONITOR";
     Gauge ClientsPaused "clients_paused" "Clients whose next command CLIENT PAUSE holds back";
+    Gauge PinnedKeys "pinned_keys" "Keys and hints with deferred writes, or with merge metadata that awaits the GC horizon";
     Gauge CartCacheBytes "cart_cache_bytes" "Memory of the carts written in the last minute";
     Counter CartRepairs "cart_repairs" "Cached carts that a read lacked";
     Counter Suspicions "suspicions" "Times that a peer was suspected because it answered no ping";
