@@ -280,6 +280,14 @@ impl<D: Disk> Engine<D> {
         Some(Description { clock: entry.clock, expires_at_ms, record_bytes, needs_record, after: None })
     }
 
+    /// Whether a key whose [`Description`] has an expiry may be a hash with field expiries. The answer is exact for a
+    /// record that may need a disk read.
+    pub fn may_have_field_expiries(&self, key: &Key<'_>) -> bool {
+        self.is_memory()
+            || self.pending.get(key.hash).is_some()
+            || self.keydir.side.get(key.partition, IndexHash::of(key.hash)).is_some_and(|row| row.has_field_expiries)
+    }
+
     /// Starts a disk read, which completes with [`Event::Read`]. Returns `false` if too many reads are in flight: retry
     /// later. If the plan's segment has been reused, the key's current record is read instead.
     pub fn start_read(&mut self, plan: &ReadPlan, token: u64) -> bool {

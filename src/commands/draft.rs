@@ -46,6 +46,16 @@ pub(crate) struct Metadata {
     pub(crate) expires_at_ms: u64,
     /// An estimate of the size of its record.
     pub(crate) record_bytes: usize,
+    /// TTL shows `expires_at_ms`. Otherwise the value decides: see [`Draft::key_expiry`].
+    pub(crate) is_key_expiry: bool,
+}
+
+impl Metadata {
+    /// Of a key whose value is in memory.
+    #[inline]
+    pub(crate) fn new(expires_at_ms: u64, record_bytes: usize) -> Self {
+        Self { expires_at_ms, record_bytes, is_key_expiry: expires_at_ms == 0 }
+    }
 }
 
 /// A value, or the tree that it is the root of.
@@ -587,10 +597,10 @@ impl Source for Draft<'_> {
     fn metadata(&mut self) -> Result<Option<Metadata>, Stop> {
         Ok(match self.change {
             Change::None => self.source.metadata()?,
-            Change::Expiry(expires_at_ms) => self.source.metadata()?.map(|old| Metadata { expires_at_ms, ..old }),
-            Change::Set { expires_at_ms, .. } => {
-                self.bytes()?.map(|new| Metadata { expires_at_ms, record_bytes: new.len() })
+            Change::Expiry(expires_at_ms) => {
+                self.source.metadata()?.map(|old| Metadata::new(expires_at_ms, old.record_bytes))
             }
+            Change::Set { expires_at_ms, .. } => self.bytes()?.map(|new| Metadata::new(expires_at_ms, new.len())),
             Change::Delete | Change::SetAndDelete => None,
         })
     }

@@ -209,11 +209,18 @@ pub fn is_transactional(stored: &[u8]) -> bool {
     is_typed(stored) && matches!(stored.get(TYPE_AT), Some(INTENT_TYPE..=REDO_TYPE))
 }
 
+/// Whether a stored value is a hash with field expiries, packed or paged.
+#[inline]
+#[must_use]
+pub fn has_field_expiries(stored: &[u8]) -> bool {
+    has_flag(stored, FIELD_EXPIRIES)
+}
+
 /// Whether a stored value came with protocol 10. An older release must refuse it.
 #[inline]
 #[must_use]
 pub fn needs_protocol_10(stored: &[u8]) -> bool {
-    is_transactional(stored) || is_stream(stored) || has_flag(stored, FIELD_EXPIRIES)
+    is_transactional(stored) || is_stream(stored) || has_field_expiries(stored)
 }
 
 /// Whether a stored value is the root of a large collection.

@@ -140,6 +140,8 @@ impl Flags {
     pub const HIDES: Flags = Flags(1 << 5);
     /// In a cache, whose store has no older records to hide: the value is older than its version.
     pub(crate) const REWRITE: Flags = Flags::HIDES;
+    /// Only in the footer of a run: the record expires, and is a hash with field expiries.
+    pub(crate) const FIELD_EXPIRIES: Flags = Flags::HIDES;
     /// The key is purged. The entry only hides older records of it on this disk, until compaction finds none. No real
     /// version has all three flags: `EXPIRED` is cleared when `SPENT` is set.
     pub const GONE: Flags = Flags(Flags::TOMBSTONE.0 | Flags::EXPIRED.0 | Flags::SPENT.0);

@@ -7,7 +7,7 @@
 //! ```text
 //! w0  hash high 64
 //! w1  instant in Unix ms 48 (0 = never) │ database 4 │ bare 1 │ ends 1 │ expired 1 │ filled 1 │ hash low 8
-//! w2  hidden 1 │ number of the details in the slab, plus one (0 = none)
+//! w2  hidden 1 │ field expiries 1 │ number of the details in the slab, plus one (0 = none)
 //! ```
 //!
 //! `instant` is the expiry time. With `ends` it is also the purge time; with `bare` it is only the purge time, and
@@ -53,6 +53,8 @@ const BARE: u64 = 1 << 11;
 const DATABASE_SHIFT: u32 = 12;
 /// In the third word: the key counts for [`Database::HIDDEN`].
 const HIDDEN: u64 = 1 << 63;
+/// In the third word: see [`Extra::has_field_expiries`].
+const FIELD_EXPIRIES: u64 = 1 << 62;
 
 const _: () = assert!(Database::COUNT <= 1 << (16 - DATABASE_SHIFT), "a row has four bits for the database");
 
@@ -74,6 +76,8 @@ pub(crate) struct Extra<'a> {
     pub siblings: &'a [Version],
     /// The database of the key. [`Database::ZERO`] also for a sole tombstone, which counts in no database.
     pub database: Database,
+    /// The only version expires, and is a hash with field expiries. The key's own expiry is then in the value.
+    pub has_field_expiries: bool,
 }
 
 impl Extra<'_> {
@@ -146,7 +150,7 @@ struct Packed([u64; 3]);
 
 impl Packed {
     fn new(hash: IndexHash, extra: &Extra<'_>, details: Option<u64>) -> Packed {
-        let number = details.map_or(0, |number| number + 1);
+        let number = details.map_or(0, |number| number + 1) | if extra.has_field_expiries { FIELD_EXPIRIES } else { 0 };
         let expired = if extra.has_expired { EXPIRED } else { 0 };
         let (instant, flags) = match (extra.expires_at_ms, extra.ends_at_ms) {
             (0, purge_time) if purge_time > 0 => (purge_time, HAS_PURGE_TIME | BARE),
@@ -179,7 +183,11 @@ impl Packed {
     }
 
     fn details(self) -> Option<u64> {
-        (self.0[2] & !HIDDEN).checked_sub(1)
+        (self.0[2] & !(HIDDEN | FIELD_EXPIRIES)).checked_sub(1)
+    }
+
+    fn has_field_expiries(self) -> bool {
+        self.0[2] & FIELD_EXPIRIES != 0
     }
 
     fn database(self) -> Database {
@@ -299,6 +307,7 @@ impl SideTable {
             has_expired: slot.has(EXPIRED),
             ends_at_ms: if slot.has(HAS_PURGE_TIME) { slot.instant() } else { 0 },
             database: slot.database(),
+            has_field_expiries: slot.has_field_expiries(),
             ..Extra::default()
         };
         if let Some(details) = self.details_of(slot) {
@@ -325,6 +334,7 @@ impl SideTable {
         let may = row.details().is_none()
             && row.is_expiring()
             && row.database() == extra.database
+            && row.has_field_expiries() == extra.has_field_expiries
             && (row.instant()..=EXPIRY_MS_MAX).contains(&expires_at_ms);
         if may {
             row.0[1] = expires_at_ms << 16

@@ -31,6 +31,8 @@ pub(crate) struct FieldsView<'a> {
     pub(crate) is_tombstone: bool,
     /// The database that the key counts for, see [`RecordRef::database`].
     pub(crate) database: Database,
+    /// See [`Extra::has_field_expiries`].
+    pub(crate) has_field_expiries: bool,
 }
 
 /// The lists of a record: the entries of its context, and its siblings.
@@ -52,16 +54,18 @@ impl RecordLists {
 
 impl<'a> FieldsView<'a> {
     pub(crate) fn of_record(record: &RecordRef<'_>, lists: &'a RecordLists) -> Self {
+        let expires_at_ms = record.expires_at_ms();
         Self {
             hash: record.hash(),
             dot: record.dot(),
             floor: record.floor(),
-            expires_at_ms: record.expires_at_ms(),
+            expires_at_ms,
             ends_at_ms: record.single_ends_at_ms(),
             context: &lists.context,
             siblings: lists.siblings.as_deref(),
             is_tombstone: record.deletes(),
             database: record.database(),
+            has_field_expiries: expires_at_ms != 0 && record.has_field_expiries(),
         }
     }
 
@@ -78,6 +82,7 @@ impl<'a> FieldsView<'a> {
             siblings: found.siblings.as_deref(),
             is_tombstone: entry.is_tombstone(),
             database: found.database,
+            has_field_expiries: entry.flags.contains(Flags::FIELD_EXPIRIES),
         }
     }
 
@@ -121,7 +126,7 @@ impl KeyDirectory {
         let extra = self.side.get(partition, entry.hash).expect("siblings are in the side table");
         assert!(extra.siblings.len() == purged.len() + left.len(), "each sibling stays or goes");
         let Some(latest) = left.last().copied() else { return false };
-        let (actor, context, database) = (extra.actor, extra.context.to_vec(), extra.database);
+        let context = extra.context.to_vec();
         // If the latest sibling's expiry time is unknown, its purge time is an upper bound.
         let is_newest_left = extra.siblings.last().is_some_and(|newest| newest.dot == latest.dot);
         let (expires_at_ms, has_expired) = match is_newest_left {
@@ -131,8 +136,7 @@ impl KeyDirectory {
             false if latest.ends_at_ms == retention::PINNED_MS => (0, false),
             false => (latest.ends_at_ms, false),
         };
-        let rest =
-            Extra { expires_at_ms, has_expired, ends_at_ms: 0, actor, context: &context, siblings: left, database };
+        let rest = Extra { expires_at_ms, has_expired, ends_at_ms: 0, context: &context, siblings: left, ..extra };
         self.side.set(partition, entry.hash, rest);
         if !is_newest_left {
             let flags = entry.flags.without(Flags::TOMBSTONE).without(Flags::EXPIRED);
@@ -158,15 +162,13 @@ impl KeyDirectory {
             None => *version,
         };
         let siblings: SmallVec<[Version; 2]> = extra.siblings.iter().map(learn).collect();
-        let (actor, context, ends_at_ms) = (extra.actor, extra.context.to_vec(), extra.ends_at_ms);
-        let database = extra.database;
+        let context = extra.context.to_vec();
         let newest = siblings.last().map_or(0, |newest| newest.expires_at_ms);
         let (expires_at_ms, has_expired) = match extra.expires_at_ms {
             0 => (newest, false),
             known => (known, extra.has_expired),
         };
-        let learnt =
-            Extra { expires_at_ms, has_expired, ends_at_ms, actor, context: &context, siblings: &siblings, database };
+        let learnt = Extra { expires_at_ms, has_expired, context: &context, siblings: &siblings, ..extra };
         self.side.set(partition, hash, learnt);
     }
 
@@ -203,9 +205,17 @@ impl KeyDirectory {
             Err(_) => (ACTOR_IN_SIDE_TABLE, Some((record.dot.actor, record.floor))),
         };
         let siblings = record.siblings.unwrap_or_default();
-        let (expires_at_ms, ends_at_ms) = (record.expires_at_ms, record.ends_at_ms);
-        let (context, database) = (record.context, record.database);
-        let extra = Extra { expires_at_ms, has_expired: false, ends_at_ms, actor, context, siblings, database };
+        let FieldsView { expires_at_ms, ends_at_ms, context, database, has_field_expiries, .. } = *record;
+        let extra = Extra {
+            expires_at_ms,
+            has_expired: false,
+            ends_at_ms,
+            actor,
+            context,
+            siblings,
+            database,
+            has_field_expiries,
+        };
         let mut flags = if record.is_tombstone { Flags::TOMBSTONE } else { Flags::NONE };
         if record.siblings.is_some() {
             flags = flags.with(Flags::SIBLINGS);

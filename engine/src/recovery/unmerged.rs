@@ -76,6 +76,7 @@ impl<D: Disk> Engine<D> {
             siblings: Some(&versions.siblings),
             is_tombstone: latest.is_none_or(|latest| latest.deletes),
             database: if latest.is_some() { database } else { Database::ZERO },
+            has_field_expiries: false,
         };
         self.enter(partition, &view, place, bytes);
     }

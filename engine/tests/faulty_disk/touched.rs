@@ -3,6 +3,8 @@
 use crate::support::{Node, partition_of, tiny};
 use annulus_engine::disk::memory::MemoryDisk;
 use annulus_engine::{Durability, Engine, Merge, ObjectFound};
+use annulus_object::value::field_expiry::Field;
+use annulus_object::value::{self, CollectionMut, CollectionType, Element};
 use annulus_object::{Actor, Clock, Context, Dot, Object, ObjectView, Sibling};
 
 fn dot(clock: u64, actor: u64) -> Dot {
@@ -163,4 +165,24 @@ fn a_standalone_store_shows_the_newest_live_sibling() {
         "what is shown is deleted"
     );
     assert_eq!(node.read(b"deleted").unwrap(), None);
+}
+
+#[test]
+fn the_index_knows_a_hash_with_field_expiries_after_each_recovery() {
+    let mut node = Node::among_others(Durability::Sync, tiny());
+    let expires_at_ms = node.now_ms + 3_600_000;
+    let field = Field::new(b"v", expires_at_ms).encode();
+    let mut hash = value::pack(CollectionType::Hash, std::iter::once(Element { label: b"f", value: &field }));
+    node.write(b"plain", Some((b"v".to_vec(), expires_at_ms)));
+    CollectionMut::new(&mut hash).summarize_expiries(0);
+    node.write(b"hash", Some((hash, expires_at_ms)));
+    node.settle_all();
+    for phase in ["in the log", "in files"] {
+        node.restart(true, 1);
+        for (name, expected) in [(&b"plain"[..], false), (b"hash", true)] {
+            let key = node.cores[0].key(name, partition_of(name));
+            assert_eq!(node.cores[0].may_have_field_expiries(&key), expected, "{phase}");
+        }
+        bury(&mut node);
+    }
 }

@@ -22,10 +22,9 @@ impl Draft<'_> {
 
     /// The expiry that TTL shows, 0 for never; `None` if the key does not exist.
     pub(crate) fn key_expiry(&mut self) -> Result<Option<u64>, Stop> {
-        Ok(match self.describe()?.map(|metadata| metadata.expires_at_ms) {
-            Some(record_ms @ 1..) => Some(self.expiry_summary()?.map_or(record_ms, ExpirySummary::key_expiry_ms)),
-            absent_or_never => absent_or_never,
-        })
+        let Some(metadata) = self.describe()? else { return Ok(None) };
+        let summary = if metadata.is_key_expiry { None } else { self.expiry_summary()? };
+        Ok(Some(summary.map_or(metadata.expires_at_ms, ExpirySummary::key_expiry_ms)))
     }
 
     /// Sets the expiry that TTL shows, as [`Draft::set_expiry`] does for other values.

@@ -269,7 +269,7 @@ impl Source for LayeredKey {
         if !self.is_changed() {
             return self.locked.source.metadata();
         }
-        Ok(self.value()?.map(|new| Metadata { expires_at_ms: new.expires_at_ms, record_bytes: new.bytes.len() }))
+        Ok(self.value()?.map(|new| Metadata::new(new.expires_at_ms, new.bytes.len())))
     }
 
     fn version(&mut self) -> Result<Version, Stop> {

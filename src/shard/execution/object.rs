@@ -298,7 +298,7 @@ impl Source for ReadObject<'_> {
 
     fn metadata(&mut self) -> Result<Option<Metadata>, Stop> {
         let record_bytes = self.encoded().len();
-        Ok(self.visible().map(|shown| Metadata { expires_at_ms: shown.expires_at_ms, record_bytes }))
+        Ok(self.visible().map(|shown| Metadata::new(shown.expires_at_ms, record_bytes)))
     }
 
     fn version(&mut self) -> Result<Version, Stop> {

@@ -197,13 +197,14 @@ impl<D: Disk> Source for EngineKey<'_, D> {
             };
             if !found.needs_record {
                 self.after = found.after;
-                return Ok(Some(Metadata { expires_at_ms: found.expires_at_ms, record_bytes: found.record_bytes }));
+                let expires_at_ms = found.expires_at_ms;
+                let is_key_expiry = expires_at_ms == 0 || !self.engine.may_have_field_expiries(self.key);
+                return Ok(Some(Metadata { expires_at_ms, record_bytes: found.record_bytes, is_key_expiry }));
             }
         }
         let now_ms = self.now_ms;
-        Ok(self.record()?.filter(|record| !record.is_hidden()).map(|record| Metadata {
-            expires_at_ms: record.shown(now_ms).map_or(0, |shown| shown.expires_at_ms),
-            record_bytes: record.total_bytes(),
+        Ok(self.record()?.filter(|record| !record.is_hidden()).map(|record| {
+            Metadata::new(record.shown(now_ms).map_or(0, |shown| shown.expires_at_ms), record.total_bytes())
         }))
     }
 

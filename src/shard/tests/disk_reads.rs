@@ -149,3 +149,18 @@ fn a_command_that_waited_for_its_record_counts_once() {
     assert!(statistics.contains("cmdstat_get:calls=8,"), "{statistics}");
     assert!(statistics.contains("cmdstat_set:calls=8,"), "{statistics}");
 }
+
+#[test]
+fn only_a_hash_with_field_expiries_is_read_for_its_ttl() {
+    let (mut cluster, client) = stored(1, 1, limits());
+    for (write, expiry, reads) in [
+        ("HSET k f v; EXPIREAT k 9000000001", ":9000000001|", 0),
+        ("MULTI; PERSIST k; HEXPIREAT k 9000000002 FIELDS 1 f; EXEC", ":-1|", 1),
+        ("SET k v EXAT 9000000003", ":9000000003|", 0),
+    ] {
+        cluster.ask(client, write);
+        let before = cluster.cores[0].shard.engine().statistics().counts.disk_reads;
+        assert_eq!(cluster.ask(client, "EXPIRETIME k"), [expiry]);
+        assert_eq!(cluster.cores[0].shard.engine().statistics().counts.disk_reads - before, reads, "{write}");
+    }
+}

@@ -182,6 +182,12 @@ impl<'a> RecordRef<'a> {
         self.is_typed() && self.siblings().filter_map(|sibling| sibling.value).all(value::is_hidden)
     }
 
+    /// Whether its only version is a hash with field expiries.
+    #[inline]
+    pub(crate) fn has_field_expiries(&self) -> bool {
+        !self.has_siblings() && value::has_field_expiries(self.body())
+    }
+
     /// The database that the key counts for. A sole tombstone counts in none, and reports 0.
     #[inline]
     pub(crate) fn database(&self) -> Database {

@@ -148,6 +148,9 @@ impl FooterBuilder {
         if has_siblings {
             flags = flags.with(Flags::SIBLINGS);
         }
+        if expires_at_ms != 0 && record.has_field_expiries() {
+            flags = flags.with(Flags::FIELD_EXPIRIES);
+        }
         let hash = IndexHash::of(record.hash());
         if extra != OwnedExtra::default() {
             flags = flags.with(Flags::EXTRA);

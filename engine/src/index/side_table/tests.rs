@@ -20,7 +20,7 @@ struct Owned {
 impl Owned {
     fn extra(&self) -> Extra<'_> {
         let Owned { expires_at_ms, has_expired, ends_at_ms, actor, ref context, ref siblings, database } = *self;
-        Extra { expires_at_ms, has_expired, ends_at_ms, actor, context, siblings, database }
+        Extra { expires_at_ms, has_expired, ends_at_ms, actor, context, siblings, database, ..Extra::default() }
     }
 
     /// When its expiry is to be noted, or else when something of it has to have passed everywhere.

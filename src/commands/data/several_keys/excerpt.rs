@@ -103,7 +103,7 @@ impl Source for Excerpt<'_> {
     }
 
     fn metadata(&mut self) -> Result<Option<Metadata>, Stop> {
-        Ok(self.stored.map(|bytes| Metadata { expires_at_ms: 0, record_bytes: bytes.len() }))
+        Ok(self.stored.map(|bytes| Metadata::new(0, bytes.len())))
     }
 
     fn version(&mut self) -> Result<Version, Stop> {

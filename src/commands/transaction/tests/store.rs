@@ -59,7 +59,7 @@ impl Source for Record {
     }
 
     fn metadata(&mut self) -> Result<Option<Metadata>, Stop> {
-        Ok(self.value()?.map(|value| Metadata { expires_at_ms: value.expires_at_ms, record_bytes: value.bytes.len() }))
+        Ok(self.value()?.map(|value| Metadata::new(value.expires_at_ms, value.bytes.len())))
     }
 
     fn version(&mut self) -> Result<Version, Stop> {
