@@ -467,7 +467,7 @@ impl<D: Disk> Execution<D> {
             batch.fullness = batch.fullness.min(doubt.fullness);
         }
         round.fullness = batch.fullness;
-        batch.source.is_copy = matches!(round.tasks[0].job, Job::Checkpoint) && !object.is_folded();
+        batch.source.is_copy = matches!(round.tasks[0].job, Job::Checkpoint | Job::ExpireFields) && !object.is_folded();
         batch.run_tasks(core, round, &mut self.tasks, &self.own_writes)?;
         Ok(batch.take_write_set(core, round, &object))
     }

@@ -59,6 +59,17 @@ fn must_commit(core: &Core, round: &Round, object: &ReadObject<'_>, reach: Reach
         || round.mode == CommitMode::Paxos && round.tasks.iter().any(needs_proof) && object.latest().is_some()
 }
 
+/// Whether a change leaves the fields of a packed hash with field expiries as they are. EXPIRE rewrites its summary, and
+/// is a copy all the same (rule S17). HSET of an equal value is none: it counts as growth.
+#[inline]
+fn only_sets_key_expiry(change: &Change, object: &ReadObject<'_>) -> bool {
+    let Change::Set { value: NewValue::Collection(packed), .. } = change else { return false };
+    value::has_field_expiries(packed)
+        && value::only_removes(packed)
+        && !object.is_folded()
+        && change.collection().zip(object.collection()).is_some_and(|(new, old)| new.iter().eq(old.iter()))
+}
+
 impl<D: Disk> Batch<'_, D> {
     /// Takes its change, with a tree as its encoded root.
     #[inline]
@@ -72,7 +83,9 @@ impl<D: Disk> Batch<'_, D> {
         let keeps_birth =
             round.mode == CommitMode::Paxos || matches!(self.change, Change::Set { value: NewValue::Derived(_), .. });
         let value_dot = self.birth.filter(|_| keeps_birth).map(|birth| match object.shown() {
-            Some(root) if self.source.is_copy => root.value_dot_of_copy(),
+            Some(shown) if self.source.is_copy || only_sets_key_expiry(&self.change, object) => {
+                shown.value_dot_of_copy()
+            }
             // An older build would sort the value dot of a change below that of a copy.
             _ if !core.cluster.view.routes.supports(Feature::ValueDots) => birth,
             _ => Dot::of_change(birth.clock, core.now.unix_ms),

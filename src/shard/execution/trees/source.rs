@@ -35,7 +35,7 @@ pub(in crate::shard::execution) struct TreeSource<'a, D: Disk> {
     pub(in crate::shard::execution) never_waits: bool,
     /// Nor do commands wait once the redo log has lost the patches of this version.
     pub(in crate::shard::execution) awaited_patch: Option<TreeVersion>,
-    /// No client writes the root: the batch only shortens its redo log.
+    /// No client writes the root: the batch only shortens its redo log, or removes expired fields.
     pub(in crate::shard::execution) is_copy: bool,
     /// The version of the key while it is absent: see `execution::watches`.
     pub(in crate::shard::execution) generation: u32,

@@ -187,3 +187,26 @@ fn a_hash_keeps_its_field_expiries_when_its_keyspace_begins_to_merge() {
         assert_eq!(world.ask(clients[0], "TTL k; HGET k 1; COPY k k2"), [":-1", "$1 1", ":1"]);
     }
 }
+
+#[test]
+fn only_a_write_of_fields_outlasts_a_concurrent_delete() {
+    for (count, command, exists) in
+        [(200, None, ":0"), (2, Some("EXPIRE k 1000"), ":0"), (2, Some("HSET k kept v; EXPIRE k 1000"), ":1")]
+    {
+        let (mut world, clients) = founded(3);
+        let [first, _, last] = world.replicas_of("k")[..] else { panic!("all nodes are replicas") };
+        world.ask(clients[first], &format!("HSET k kept v; {}", hsetex(20, 0..count)));
+        world.run_for(3 * SECOND);
+        world.isolate(last);
+        assert_eq!(world.ask_last(clients[last], "DYN.CONSISTENCY R 1 W 1; DEL k"), ":1");
+        if let Some(command) = command {
+            assert_eq!(world.ask_last(clients[first], command), ":1");
+        } else {
+            world.run_to_count(Metric::FieldsSwept, 199).unwrap();
+        }
+        world.mend().unwrap();
+        world.ask(clients[first], "DYN.CONSISTENCY R 3; EXISTS k");
+        world.run_for(5 * SECOND);
+        assert_eq!(world.ask(clients[first], "EXISTS k"), [exists], "{command:?}");
+    }
+}
