@@ -18,6 +18,7 @@ use std::borrow::Cow;
 use annulus_base::random;
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
+use annulus_object::value::field_expiry::Field;
 use annulus_object::value::or_map::{Edit, Edits};
 use annulus_object::value::tree::Missing;
 use annulus_object::value::{self, CollectionType, Element};
@@ -383,8 +384,8 @@ impl<'a> Call<'a> {
     pub(super) fn store_within(&mut self, packed: Vec<u8>, bytes_max: usize) -> Result<(), Stop> {
         let collection = value::collection_of(&packed).expect("the command has packed it");
         let has_field_expiries = collection.field_expiries().any(|expiry_ms| expiry_ms != 0);
-        if has_field_expiries {
-            expiring::check_allowed(self)?;
+        if collection.of_type() == CollectionType::Hash {
+            expiring::check_readable(self, collection.iter().map(|element| Field::of(element.value)))?;
         }
         let has_tags = matches!(collection.of_type(), CollectionType::Set | CollectionType::Hash);
         if has_tags && packed.len() <= bytes_max {

@@ -329,7 +329,7 @@ impl<'a> Draft<'a> {
             copy.extend_from_slice(packed);
             copy
         });
-        if growth > 0 && bytes > bytes_max && bytes > self.packed_bytes_max(of_type, growth, bytes_max) {
+        if growth > 0 && bytes > bytes_max && bytes > self.packed_bytes_max(of_type, growth, bytes_max)? {
             return Err(plan.too_large());
         }
         if let Some(mut copy) = copy {
@@ -347,9 +347,10 @@ impl<'a> Draft<'a> {
     }
 
     /// The size that a packed collection may have after an edit. If it will get pages, `bytes_max` limits only the edit.
-    fn packed_bytes_max(&self, of_type: CollectionType, growth: usize, bytes_max: usize) -> usize {
+    fn packed_bytes_max(&mut self, of_type: CollectionType, growth: usize, bytes_max: usize) -> Result<usize, Stop> {
+        let has_field_expiries = self.expiry_summary()?.is_some();
         let pagination = self.pagination().filter(|_| growth <= bytes_max);
-        pagination.map_or(0, |pagination| pagination.pageable_bytes_max(of_type)).max(bytes_max)
+        Ok(pagination.map_or(0, |pagination| pagination.pageable_bytes_max(of_type, has_field_expiries)).max(bytes_max))
     }
 
     /// Replaces a pending packed collection by a draft tree.
@@ -378,7 +379,7 @@ impl<'a> Draft<'a> {
             _ => return Err(WRONG_TYPE.into()),
         };
         if self.draft_tree().is_some() {
-            let packed_bytes_max = self.packed_bytes_max(of_type, growth, bytes_max);
+            let packed_bytes_max = self.packed_bytes_max(of_type, growth, bytes_max)?;
             let tree = self.draft_tree().and_then(|draft| draft.edit(growth, packed_bytes_max));
             return tree.map(Editor::Paged).ok_or_else(|| plan.too_large());
         }

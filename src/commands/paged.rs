@@ -78,11 +78,11 @@ pub(crate) struct Pagination {
 
 impl Pagination {
     /// The packed size up to which a collection is sure to get pages. Its first root has all elements in the redo log,
-    /// those of a sorted set twice.
-    pub(crate) fn pageable_bytes_max(self, of_type: CollectionType) -> usize {
+    /// those of a sorted set twice, and the names of fields that expire.
+    pub(crate) fn pageable_bytes_max(self, of_type: CollectionType, has_field_expiries: bool) -> usize {
         match of_type {
             _ if self.merges && of_type.is_mergeable() => 0,
-            CollectionType::SortedSet => self.root_bytes_max / 5 * 2,
+            _ if has_field_expiries || of_type == CollectionType::SortedSet => self.root_bytes_max / 5 * 2,
             _ => self.root_bytes_max / 5 * 4,
         }
     }
@@ -95,9 +95,11 @@ impl Pagination {
         }
         let copies = 1 + usize::from(new.of_type() == CollectionType::SortedSet);
         let element_bytes: usize = new.iter().map(|element| element.label.len() + element.value.len()).sum();
+        let expiring = new.field_expiries().zip(new.iter()).filter(|(expiry_ms, _)| *expiry_ms != 0);
+        let index_bytes: usize = expiring.map(|(_, field)| field.label.len() + size_of::<f64>()).sum();
         // The root needs room for receipts, and for removals until the first checkpoint.
         let log_bytes_max = self.root_bytes_max - self.root_bytes_max / 32;
-        if copies * element_bytes > log_bytes_max {
+        if copies * element_bytes + index_bytes > log_bytes_max {
             return None;
         }
         let (id, seed) = new_id();
@@ -111,7 +113,8 @@ impl Pagination {
     /// much as on a tree, so that a queue which is emptied at once needs none.
     pub(crate) fn is_due(self, change: &Change) -> bool {
         change.collection().is_some_and(|new| {
-            let sizes = self.paging.log_bytes_max() / 2..=self.pageable_bytes_max(new.of_type());
+            let bytes_max = self.pageable_bytes_max(new.of_type(), new.expiry_summary().is_some());
+            let sizes = self.paging.log_bytes_max() / 2..=bytes_max;
             sizes.contains(&new.packed().len()) && may_have_grown(new)
         })
     }
@@ -436,5 +439,31 @@ impl LabelEditor<'_> {
             Self::Paged(_, missing) if !missing.0.is_empty() => Missing::gather(std::iter::once(Err(missing))),
             _ => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use annulus_object::Clock;
+    use annulus_object::value::field_expiry::Field;
+
+    use super::*;
+    use crate::commands::draft::NewValue;
+
+    #[test]
+    fn a_hash_with_field_expiries_gets_pages_up_to_its_limit() {
+        let pagination = Pagination { paging: Paging { page_bytes: 1024 }, root_bytes_max: 256 << 10, merges: false };
+        let field = Field::new(b"v", 1).encode();
+        let hash_of = |bytes: usize| {
+            let labels: Vec<_> = (0..bytes / 84).map(|number| format!("{number:064}")).collect();
+            let fields = labels.iter().map(|label| Element { label: label.as_bytes(), value: &field });
+            let mut packed = value::pack(CollectionType::Hash, fields);
+            value::CollectionMut::new(&mut packed).summarize_expiries(0);
+            Change::Set { value: NewValue::Collection(packed), expires_at_ms: 1 }
+        };
+        let [fitting, larger] =
+            [true, false].map(|it| hash_of(pagination.pageable_bytes_max(CollectionType::Hash, it)));
+        assert!(pagination.paginate(&fitting, || (TreeId::new(Clock::ZERO.next(), 1), 1)).is_some());
+        assert!(pagination.paginate(&larger, || panic!("a tree is built in vain")).is_none());
     }
 }

@@ -227,7 +227,10 @@ pub(crate) fn random(
         let collection = call.key.collection(of_type)?;
         let element = match collection.live_len(call.scope.now_ms)? {
             0 => None,
-            length if length < collection.len() => expiring::sample(&mut call.scope, collection, &[0])?.pop(),
+            length if length < collection.len() => {
+                let rank = call.scope.random_below(length);
+                expiring::sample(&mut call.scope, collection, &[rank])?.pop()
+            }
             length => Some(collection.at(call.scope.random_below(length))?),
         };
         return call.reply.bulk_or_null(element.map(|element| element.label));

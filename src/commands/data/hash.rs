@@ -89,6 +89,7 @@ fn write_value(reply: &mut ReplyWriter<'_>, element: Element<'_>) -> Result<(), 
 /// Sets fields, and counts the new ones. Only a field that has an expiry is given one here.
 #[inline]
 fn put(call: &mut Call<'_>, pairs: &[[&[u8]; 2]], expires_at_ms: u64) -> Result<usize, Stop> {
+    expiring::check_readable(call, pairs.iter().map(|[_, value]| Field::new(value, 0)))?;
     let hash = call.edit_repeatedly(Hash, pairs.as_flattened(), pairs.len())?;
     if hash.has_field_expiries() {
         return expiring::put(call, pairs, expires_at_ms);

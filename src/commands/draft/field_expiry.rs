@@ -30,9 +30,14 @@ impl Draft<'_> {
     /// Sets the expiry that TTL shows, as [`Draft::set_expiry`] does for other values.
     pub(crate) fn set_key_expiry(&mut self, expires_at_ms: u64) -> Result<(), Stop> {
         if !has_expired(expires_at_ms, self.now_ms) && self.expiry_summary()?.is_some() {
-            return self.summarize_expiries(expires_at_ms);
+            let summary = match self.edit(Hash, 0, 0)? {
+                Editor::Packed(mut packed) => packed.summarize_expiries(expires_at_ms),
+                Editor::Paged(tree) => tree.set_key_expiry(expires_at_ms),
+            };
+            self.set_record_expiry(summary, expires_at_ms);
+        } else {
+            self.set_expiry(expires_at_ms);
         }
-        self.set_expiry(expires_at_ms);
         Ok(())
     }
 
@@ -53,18 +58,28 @@ impl Draft<'_> {
 
     /// Updates the summary and the record's expiry. A hash without a live field is emptied.
     fn summarize_expiries(&mut self, key_expiry_ms: u64) -> Result<(), Stop> {
-        if !self.collection(Hash)?.is_empty() {
-            let summary = match self.edit(Hash, 0, 0)? {
-                Editor::Packed(mut packed) => packed.summarize_expiries(key_expiry_ms),
-                Editor::Paged(tree) => tree.summarize_expiries(key_expiry_ms)?,
-            };
-            let record_ms = summary.map_or(key_expiry_ms, ExpirySummary::record_expiry_ms);
-            if !has_expired(record_ms, self.now_ms) {
-                self.set_expiry(record_ms);
-                return Ok(());
-            }
+        if self.collection(Hash)?.is_empty() {
+            self.empty_hash(key_expiry_ms);
+            return Ok(());
         }
-        self.change = Change::Set { value: NewValue::emptied(Hash), expires_at_ms: key_expiry_ms };
+        let summary = match self.edit(Hash, 0, 0)? {
+            Editor::Packed(mut packed) => packed.summarize_expiries(key_expiry_ms),
+            Editor::Paged(tree) => tree.summarize_expiries(key_expiry_ms)?,
+        };
+        self.set_record_expiry(summary, key_expiry_ms);
         Ok(())
+    }
+
+    fn set_record_expiry(&mut self, summary: Option<ExpirySummary>, key_expiry_ms: u64) {
+        let record_ms = summary.map_or(key_expiry_ms, ExpirySummary::record_expiry_ms);
+        if has_expired(record_ms, self.now_ms) {
+            self.empty_hash(key_expiry_ms);
+        } else {
+            self.set_expiry(record_ms);
+        }
+    }
+
+    fn empty_hash(&mut self, expires_at_ms: u64) {
+        self.change = Change::Set { value: NewValue::emptied(Hash), expires_at_ms };
     }
 }

@@ -55,10 +55,17 @@ impl<'a> Field<'a> {
     #[inline]
     #[must_use]
     pub fn encode(self) -> Cow<'a, [u8]> {
-        if self.expires_at_ms == 0 && !self.value.starts_with(&MARKER) {
+        if !self.needs_marker() {
             return self.value.into();
         }
         [&MARKER[..], &self.expires_at_ms.to_le_bytes()[..EXPIRY_BYTES], self.value].concat().into()
+    }
+
+    /// Whether its stored form differs from the client's bytes.
+    #[inline]
+    #[must_use]
+    pub fn needs_marker(self) -> bool {
+        self.expires_at_ms != 0 || self.value.starts_with(&MARKER)
     }
 
     /// The client's bytes.

@@ -3,6 +3,7 @@
 //! * **H1** A read skips the expired fields, and writes nothing. So it needs no majority.
 //! * **H2** Only a write removes them, and only once the clocks of a majority have passed their expiry. So one fast clock
 //!   destroys no field that its command does not name. The sweeper writes the large hashes that no client writes.
+//!   The exception is a hash without a live field: it ends by the writer's clock, as a key does.
 //! * **H3** If all fields have an expiry, the record expires with the last, or with the key if that is earlier. From
 //!   then on the hash is like any expired key: it counts as absent, and a write replaces it.
 //!
@@ -52,12 +53,13 @@ pub(crate) fn live(element: Option<Element<'_>>, now_ms: u64) -> Option<Field<'_
     element.map(|element| Field::of(element.value)).filter(|field| field.is_live(now_ms))
 }
 
-/// Fails if the key's fields cannot get an expiry.
-pub(crate) fn check_allowed(call: &Call<'_>) -> Result<(), Stop> {
-    if call.scope.collections.field_expiry.has_old_member {
+/// Fails if a member would misread the stored form of a field.
+#[inline]
+pub(crate) fn check_readable<'f>(call: &Call<'_>, mut fields: impl Iterator<Item = Field<'f>>) -> Result<(), Stop> {
+    if call.scope.collections.field_expiry.has_old_member && fields.any(Field::needs_marker) {
         return Err(OLD_MEMBER.into());
     }
-    if call.key.pagination().is_some_and(|pagination| pagination.merges) { Err(MERGING.into()) } else { Ok(()) }
+    Ok(())
 }
 
 /// Ends a command's edits. It may lack pages, so the command has set a savepoint.
@@ -203,8 +205,9 @@ impl<'a> Plan<'a> {
     }
 
     fn apply(self, call: &mut Call<'_>) -> Result<(), Stop> {
-        if self.sets_expiry {
-            check_allowed(call)?;
+        check_readable(call, self.edits.iter().filter_map(|(_, stored)| stored.as_deref().map(Field::of)))?;
+        if self.sets_expiry && call.key.pagination().is_some_and(|pagination| pagination.merges) {
+            return Err(MERGING.into());
         }
         call.set_savepoint();
         let bytes_max = call.scope.value_bytes_max;
@@ -230,9 +233,14 @@ impl<'a> Plan<'a> {
 
 /// Random live fields, one for each of some random `ranks` below their number. Equal ranks get the same field.
 ///
-/// The tree cannot find the n-th live field, so this is rejection sampling.
+/// A tree finds the n-th live field only if all are in its expiry index. Otherwise this is rejection sampling.
 #[cold]
 pub(crate) fn sample<'e>(scope: &mut Scope<'_>, hash: Elements<'e>, ranks: &[usize]) -> Result<Vec<Element<'e>>, Stop> {
+    if let Elements::Paged(tree) = hash
+        && tree.expiring_fields() == tree.len()
+    {
+        return Ok(tree.live_expiring_at(scope.now_ms, ranks)?);
+    }
     let mut distinct = ranks.to_vec();
     distinct.sort_unstable();
     distinct.dedup();

@@ -73,9 +73,10 @@ fn copy_value(call: &mut MultiCall<'_, '_>, database: Database, to: &[u8], repla
     let mut value = match of_type {
         None => call.on_key(from, |source| Ok(source.key.string()?.unwrap_or_default().to_vec()))?,
         Some(of_type) => {
+            let has_field_expiries = call.on_key(from, |source| Ok(source.key.expiry_summary()?.is_some()))?;
             let bytes_max = call.on_key_in(database, to, |destination| {
                 let pageable =
-                    destination.key.pagination().map_or(0, |pagination| pagination.pageable_bytes_max(of_type));
+                    destination.key.pagination().map_or(0, |it| it.pageable_bytes_max(of_type, has_field_expiries));
                 Ok(pageable.max(destination.scope.value_bytes_max).min(limits::TRANSACTION_CHANGE_BYTES_MAX))
             })?;
             let elements = call.size_of(from)?;

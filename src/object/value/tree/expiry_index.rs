@@ -48,11 +48,29 @@ impl Tree {
                 latest_ms: if count < self.len() { 0 } else { self.index_entry(count - 1)?.score() as u64 },
             }),
         };
+        Ok(self.set_summary(summary))
+    }
+
+    /// Replaces the key's own expiry in a summary that is up to date. It needs no page.
+    pub fn set_key_expiry(&mut self, key_ms: u64) -> Option<ExpirySummary> {
+        self.set_summary(self.expiries.map(|summary| ExpirySummary { key_ms, ..summary }))
+    }
+
+    fn set_summary(&mut self, summary: Option<ExpirySummary>) -> Option<ExpirySummary> {
         if summary != self.expiries {
             self.edited(Order::Label.top(), 0..0, 0);
             self.expiries = summary;
         }
-        Ok(summary)
+        summary
+    }
+
+    /// The fields at some ranks among those that expire after a time, the earliest first.
+    pub fn live_expiring_at(&self, now_ms: u64, ranks: &[usize]) -> Result<Vec<Element<'_>>, Missing> {
+        let first = self.count_expired(now_ms)?;
+        let mut found = Vec::with_capacity(ranks.len());
+        let field_at = |rank: usize| self.index_entry(first + rank).and_then(|entry| self.get(entry.label));
+        Missing::gather(ranks.iter().map(|rank| field_at(*rank).map(|field| found.extend(field))))?;
+        Ok(found)
     }
 
     pub(in crate::value) fn count_expired(&self, now_ms: u64) -> Result<usize, Missing> {

@@ -60,3 +60,13 @@ fn a_salvage_rebuilds_the_index_from_the_fields() {
     }
     assert!(outcomes.is_superset(&[(true, false), (true, true), (false, false)].into()), "{outcomes:?}");
 }
+
+#[test]
+fn the_keys_expiry_needs_no_page_and_a_live_field_few() {
+    let (mut tree, mut replicas) = stored(CollectionType::Hash, 3000, PageSizes::of(CollectionType::Hash, 1024));
+    set_expiries(&mut tree, &mut replicas, 1);
+    assert_eq!(tree.set_key_expiry(2999).unwrap().record_expiry_ms(), 2999);
+    let expiry = |fields: Vec<Element<'_>>| Field::of(fields[0].value).expires_at_ms();
+    assert_eq!(replicas.run(&mut tree, |tree| tree.live_expiring_at(2997, &[1]).map(expiry)), 2999);
+    assert!(tree.nodes.table.len() <= 10);
+}

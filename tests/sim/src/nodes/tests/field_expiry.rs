@@ -157,6 +157,8 @@ fn no_field_gets_an_expiry_beside_an_older_member() {
     for command in ["HSET k a 1; HEXPIRE k 9 FIELDS 1 a", "MULTI; HSETEX k EX 9 FIELDS 1 a 2; EXEC"] {
         assert!(world.ask_last(client, command).contains("upgrade all members"), "{command}");
     }
+    world.say_bytes(client, &[b"HSET", b"k", b"a", b"\xFD\x3B\x8E\x15\xA7\x62\xC9\x4F is the marker"]);
+    assert!(world.receive(client, 1)[0].contains("upgrade all members"));
     assert_eq!(world.ask(client, "HTTL k FIELDS 1 a; HGETDEL k FIELDS 1 a"), ["*1 :-1", "*1 $1 1"]);
     world.finish_upgrade().unwrap();
     assert_eq!(world.script(0, "HSETEX k EX 9 FIELDS 1 a 2").unwrap(), ":1");
@@ -178,9 +180,8 @@ fn a_hash_keeps_its_field_expiries_when_its_keyspace_begins_to_merge() {
         world.run_to_fold("k");
         let replies = world.ask(clients[0], "HINCRBY k 0 1; HGET k deferred; TTL k; HPERSIST k FIELDS 1 0");
         assert_eq!(replies, [":7", "$1 v", ":-1", "*1 :1"]);
-        for refused in ["HEXPIRE k 9 FIELDS 1 0", "COPY k k2"] {
-            assert!(world.ask_last(clients[0], refused).contains("conflicts merge"), "{refused}");
-        }
+        assert!(world.ask_last(clients[0], "HEXPIRE k 9 FIELDS 1 0").contains("conflicts merge"));
+        assert_eq!(world.ask(clients[0], "COPY k k3; HPERSIST k3 FIELDS 2 0 1"), [":1", "*2 :-1 :1"]);
         world.isolate(2);
         assert!(world.ask_last(clients[2], "HSET k late v").starts_with("-NOQUORUM"));
         world.ask(clients[0], &with_elements(&format!("HPERSIST k FIELDS {count}"), 0..count));
@@ -209,4 +210,16 @@ fn only_a_write_of_fields_outlasts_a_concurrent_delete() {
         world.run_for(5 * SECOND);
         assert_eq!(world.ask(clients[first], "EXISTS k"), [exists], "{command:?}");
     }
+}
+
+#[test]
+fn full_disks_change_and_remove_expiries() {
+    let (mut world, clients) = founded(3);
+    world.ask(clients[0], &hsetex(100, 0..50));
+    (0..3).for_each(|node| world.fill(node, Fullness::Disk));
+    world.run_for(REPORTED);
+    for served in ["HPERSIST k FIELDS 1 2", "HEXPIRE k 9 FIELDS 1 1"] {
+        assert_eq!(world.ask(clients[0], served), ["*1 :1"], "{served}");
+    }
+    assert!(world.ask_last(clients[0], "HEXPIRE k 9 FIELDS 1 2").starts_with("-MISCONF"));
 }
