@@ -338,3 +338,23 @@ fn a_stored_backup_with_a_stream_is_restored() {
     assert_eq!(ask(client, "XINFO GROUPS s").items()[0].items()[7].bytes(), b"2-0");
     assert_eq!(ask(client, "HPEXPIRETIME {s}h FIELDS 1 f").items()[0].integer(), IN_2100_MS);
 }
+
+#[test]
+fn field_expiries_are_restored_into_a_keyspace_that_merges() {
+    let directory = Directory::new("backup-field-expiries");
+    let backups = directory.path().join("backups").display().to_string();
+    std::fs::create_dir(&backups).unwrap();
+    let source = start(&directory, "source", &format!("--backup-to {backups} --backup-every never"));
+    let (mut client, hashes) = (source.client(), [("cart:small", 1), ("cart:large", 1 << 20)]);
+    for (key, bytes) in hashes {
+        ask(&mut client, &format!("HSETEX {key} PXAT {IN_2100_MS} FIELDS 2 a 1 b {}", "v".repeat(bytes)));
+    }
+    ask(&mut client, "DYN.ADMIN KEYSPACE SET cart: preset cart");
+    back_up(&mut client);
+    let target = start(&directory, "target", "");
+    succeeds(target.port, &format!("import --backup {backups}"));
+    for (key, _) in hashes {
+        let expiries = ask(&mut target.client(), &format!("HPEXPIRETIME {key} FIELDS 1 b"));
+        assert_eq!(expiries.items()[0].integer(), IN_2100_MS, "{key}");
+    }
+}

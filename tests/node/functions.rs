@@ -136,3 +136,20 @@ fn a_killed_run_changes_nothing() {
         assert_eq!(caller.words("GET k").bytes(), b"old");
     }
 }
+
+#[test]
+fn an_import_skips_only_the_libraries_that_the_target_refuses() {
+    let directory = Directory::new("functions-import");
+    let (node, path) = (Options::new(&directory.path().join("data")).start(), directory.path().join("in.aof"));
+    let (mut client, mut file) = (node.client(), Vec::new());
+    client.words("CONFIG SET proto-max-bulk-len 1mb").expect_ok();
+    load(&mut client, b"#!lua name=other\nredis.register_function('a', function() end)");
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        encode(&mut file, &[b"FUNCTION", b"LOAD", &library(name, &format!("return 1{}", " ".repeat(250_000)))]);
+    }
+    std::fs::write(&path, file).unwrap();
+    let import = format!("import {}", path.display());
+    assert!(fails(node.port, &import).contains("refuses the function library a"));
+    assert!(succeeds(node.port, &format!("{import} --skip-unsupported")).contains("function libraries: 5"));
+    assert_eq!(client.words("FCALL f 0").integer(), 1);
+}

@@ -148,9 +148,9 @@ impl Import {
             return self.report_verification(&summary, began);
         }
         let commands = if self.dry_run { origin.refused_commands()? } else { None };
+        let remedy = "--replace overwrites those of the same name";
         let checked = origin.check().and_then(|summary| {
             require_supported(&summary.unsupported, self.skip_unsupported)?;
-            let remedy = "--replace overwrites those of the same name";
             if let Some(rights) = filter.rights {
                 let mut probes = origin.admin_probes();
                 if !summary.libraries.is_empty() && !self.skip_unsupported {
@@ -160,22 +160,27 @@ impl Import {
             }
             if let Some(target) = target.as_mut().filter(|_| !self.replace) {
                 require_empty(target, summary.databases.iter().copied(), remedy)?;
-                summary.require_new_libraries(target, remedy)?;
+                summary.require_new_libraries(target, &libraries::Libraries::new(), remedy)?;
             }
             Ok(summary)
         });
-        let summary = checked.map_err(|error| {
+        let mut summary = checked.map_err(|error| {
             error.followed_by(&format!("Nothing was written.{}", command_lines(commands.as_deref())))
         })?;
         let Some(mut target) = target.filter(|_| !self.dry_run) else {
             return unless_gaps(&summary, self.report(&summary, commands.as_deref(), began));
         };
-        let has_libraries = summary.write_libraries(&mut target, self.skip_unsupported)?;
+        summary.write_libraries(&mut target, self.skip_unsupported)?;
+        let stored = summary.libraries;
         let written = origin.write().and_then(|mut summary| {
-            if !has_libraries {
-                summary.skip_libraries();
-            }
             require_supported(&summary.unsupported, self.skip_unsupported)?;
+            // A running source may have changed its libraries meanwhile.
+            if summary.libraries != stored {
+                if !self.replace {
+                    summary.require_new_libraries(&mut target, &stored, remedy)?;
+                }
+                summary.write_libraries(&mut target, self.skip_unsupported)?;
+            }
             Ok(summary)
         });
         let advice = "Some keys are written. Run the import again with --replace.";

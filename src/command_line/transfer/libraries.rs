@@ -1,5 +1,4 @@
-//! The function libraries of an import or export. A pass collects them in its summary, and one FUNCTION RESTORE writes
-//! them all.
+//! The function libraries of an import or export. A pass collects them in its summary, for FUNCTION RESTORE.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +41,16 @@ impl Connection {
         };
         listed.iter().map(parse).collect()
     }
+
+    /// Stores all of these libraries, or returns the server's refusal.
+    fn restore_libraries<'s>(
+        &mut self,
+        sources: impl Iterator<Item = &'s Vec<u8>>,
+    ) -> Result<Option<String>, TransferError> {
+        let payload = dump_libraries(sources.map(Vec::as_slice));
+        let reply = self.ask(0, &[b"FUNCTION", b"RESTORE", &payload, b"REPLACE"])?;
+        Ok(matches!(reply, Reply::Error(_)).then(|| reply.describe().to_owned()))
+    }
 }
 
 impl Summary {
@@ -53,42 +62,44 @@ impl Summary {
         }
     }
 
-    /// Fails if a library would replace other code in the target.
-    pub(super) fn require_new_libraries(&self, target: &mut Connection, remedy: &str) -> Result<(), TransferError> {
+    /// Fails if a library would replace other code in the target than this import has `written`.
+    pub(super) fn require_new_libraries(
+        &self,
+        target: &mut Connection,
+        written: &Libraries,
+        remedy: &str,
+    ) -> Result<(), TransferError> {
         if self.libraries.is_empty() {
             return Ok(());
         }
         for (name, theirs) in target.libraries()? {
-            if self.libraries.get(&name).is_some_and(|ours| *ours != theirs) {
-                let name = name.escape_ascii();
-                return Err(TransferError::Failed(format!("the target has another function library {name}; {remedy}")));
+            if self.libraries.get(&name).is_some_and(|ours| *ours != theirs) && written.get(&name) != Some(&theirs) {
+                let text = format!("the target has another function library {}; {remedy}", name.escape_ascii());
+                return Err(TransferError::Failed(text));
             }
         }
         Ok(())
     }
 
-    /// Stores all libraries or none. Returns false if the target has refused them, and they may be skipped.
-    pub(super) fn write_libraries(&self, target: &mut Connection, may_skip: bool) -> Result<bool, TransferError> {
-        if self.libraries.is_empty() {
-            return Ok(true);
+    /// Stores the libraries. With `may_skip`, those that the target refuses count as unsupported.
+    pub(super) fn write_libraries(&mut self, target: &mut Connection, may_skip: bool) -> Result<(), TransferError> {
+        // Only one command for all can move a function between two libraries. It may be too long or too slow.
+        if self.libraries.len() > 1 && target.restore_libraries(self.libraries.values())?.is_none() {
+            return Ok(());
         }
-        let payload = dump_libraries(self.libraries.values().map(Vec::as_slice));
-        let Reply::Error(why) = target.ask(0, &[b"FUNCTION", b"RESTORE", &payload, b"REPLACE"])? else {
-            return Ok(true);
-        };
-        let text = format!("the target refuses the function libraries: {why}");
-        if !may_skip {
-            return Err(TransferError::Failed(format!("{text}; --skip-unsupported leaves them out")));
+        for (name, source) in std::mem::take(&mut self.libraries) {
+            let Some(why) = target.restore_libraries(std::iter::once(&source))? else {
+                self.libraries.insert(name, source);
+                continue;
+            };
+            let text = format!("the target refuses the function library {}: {why}", name.escape_ascii());
+            if !may_skip {
+                return Err(TransferError::Failed(format!("{text}; --skip-unsupported leaves it out")));
+            }
+            eprintln!("annulus: {text}");
+            self.unsupported.add(&Unsupported::Function.to_string(), &name);
         }
-        eprintln!("annulus: {text}");
-        Ok(false)
-    }
-
-    /// Counts all libraries as unsupported.
-    pub(super) fn skip_libraries(&mut self) {
-        for name in std::mem::take(&mut self.libraries).keys() {
-            self.unsupported.add(&Unsupported::Function.to_string(), name);
-        }
+        Ok(())
     }
 
     /// Counts the libraries that the target lacks, or has with other code, as differences.

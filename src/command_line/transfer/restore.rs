@@ -5,6 +5,7 @@
 //! ```
 //!
 //! Keyspaces come first, because a cart is stored differently. Users come last, because they may lock this client out.
+//! Only a large hash with field expiries precedes a keyspace that merges, as it did in the source.
 //!
 //! A keyspace's `ttl` applies to a write without an expiry. So a persistent key in such a keyspace is written with an expiry
 //! that never comes, which PERSIST then removes. Siblings keep it, because PERSIST would merge them.
@@ -21,7 +22,7 @@ use super::summary::{Filter, Summary, Verdict};
 use super::verifier::Verifier;
 use super::{TransferError, shown};
 use crate::backup::contents::{self, BackedUpKey};
-use crate::backup::manifest::{Manifest, RunId};
+use crate::backup::manifest::{KeyspaceBackup, Manifest, RunId};
 use crate::backup::salvage::Salvage;
 use crate::backup::store::{LONG_RETRY, Store};
 use crate::backup::{BackupError, unix_ms};
@@ -89,6 +90,8 @@ pub(super) struct Backup<'a> {
     /// Whether keyspaces, users and function libraries are restored too.
     is_whole: bool,
     skips_damage: bool,
+    /// A key may have to be written before the keyspaces, which takes a pass of its own.
+    may_have_early_keys: bool,
     /// The faults of the newer manifests that were passed over.
     skipped_runs: Vec<String>,
 }
@@ -135,7 +138,15 @@ impl BackupFlags {
         }
         eprintln!("annulus: the run {run} began at {}, and has {} keys", run.time(), manifest.keys());
         let is_whole = !self.keys_only && filter.flags.pattern.is_none() && filter.flags.database.is_none();
-        Ok(Some(Backup { store, manifest, filter, is_whole, skips_damage: self.skip_damaged, skipped_runs }))
+        Ok(Some(Backup {
+            store,
+            manifest,
+            filter,
+            is_whole,
+            skips_damage: self.skip_damaged,
+            may_have_early_keys: true,
+            skipped_runs,
+        }))
     }
 }
 
@@ -256,6 +267,54 @@ impl Backup<'_> {
         Ok(summary)
     }
 
+    /// Whether a key needs HSETEX, which a keyspace of the run may refuse.
+    fn precedes_keyspaces(&self, record: &Record) -> bool {
+        let merges =
+            |it: &KeyspaceBackup| record.key.starts_with(&it.prefix) && it.policy.iter().any(|word| word == "merge");
+        self.is_whole
+            && matches!(record.value, Value::ExpiringHash(_))
+            && self.manifest.cluster.keyspaces.iter().any(merges)
+            && loader::is_large(&record.value, loader::part_bytes(self.filter.value_bytes_max))
+    }
+
+    /// Writes some keys. The summary counts all.
+    fn write_keys(
+        &self,
+        target: &mut Connection,
+        is_selected: impl Fn(&Record) -> bool,
+    ) -> Result<Summary, TransferError> {
+        let Filter { flags, value_bytes_max, .. } = self.filter;
+        let (mut loader, mut persistent) = (Loader::start(flags, value_bytes_max)?, Vec::new());
+        let (began, mut keys, prefixes) = (Instant::now(), 0, self.expiring_prefixes(target)?);
+        let summary = self.read("writing", |mut siblings| {
+            if !is_selected(&siblings[0]) {
+                return Ok(());
+            }
+            keys += 1;
+            flags.pace(began, keys);
+            let has_prefix =
+                |prefix: &Vec<u8>| siblings[0].key.escape_ascii().take(prefix.len()).eq(prefix.iter().copied());
+            if prefixes.iter().any(has_prefix) {
+                if let [Record { database, key, expires_ms: None, .. }] = &siblings[..] {
+                    persistent.push((*database, key.clone()));
+                }
+                siblings.iter_mut().for_each(|sibling| sibling.expires_ms = sibling.expires_ms.or(Some(NEVER_MS)));
+            }
+            if siblings.len() > 1 {
+                return write_siblings(target, &siblings);
+            }
+            loader.add(siblings.remove(0)).map_err(|_| TransferError::Failed("the loader has stopped".to_owned()))?;
+            if persistent.len() >= PERSISTENT_KEYS_MAX {
+                std::mem::replace(&mut loader, Loader::start(flags, value_bytes_max)?).finish()?;
+                persist(target, &std::mem::take(&mut persistent), flags.batch_keys())?;
+            }
+            Ok(())
+        });
+        let summary = loader.finish().and(summary)?;
+        persist(target, &persistent, flags.batch_keys())?;
+        Ok(summary)
+    }
+
     fn set_keyspaces(&self, target: &mut Connection) -> Result<(), TransferError> {
         for keyspace in &self.manifest.cluster.keyspaces {
             let database = keyspace.database.to_string();
@@ -320,47 +379,29 @@ fn persist(target: &mut Connection, keys: &[(u64, Vec<u8>)], batch_keys: usize) 
 impl Origin for Backup<'_> {
     fn check(&mut self) -> Result<Summary, TransferError> {
         let has_ttl = self.manifest.cluster.keyspaces.iter().any(|it| it.policy.iter().any(|word| word == "ttl"));
-        self.read("checking", |siblings| {
+        let mut has_early_keys = false;
+        let summary = self.read("checking", |siblings| {
+            has_early_keys |= self.precedes_keyspaces(&siblings[0]);
             if let Some(rights) = self.filter.rights {
                 let commands = &mut rights.lock().expect("no reader panics").commands;
                 commands.extend(has_ttl.then_some(&b"PERSIST"[..]));
                 commands.extend([&b"DYN.GET"[..], b"DYN.PUT"].into_iter().filter(|_| siblings.len() > 1));
             }
             Ok(())
-        })
+        })?;
+        self.may_have_early_keys = has_early_keys;
+        Ok(summary)
     }
 
     fn write(&mut self) -> Result<Summary, TransferError> {
-        let Filter { flags, value_bytes_max, .. } = self.filter;
-        let mut target = Connection::open(flags)?;
+        let mut target = Connection::open(self.filter.flags)?;
+        if self.may_have_early_keys {
+            self.write_keys(&mut target, |record| self.precedes_keyspaces(record))?;
+        }
         if self.is_whole {
             self.set_keyspaces(&mut target)?;
         }
-        let (mut loader, mut persistent) = (Loader::start(flags, value_bytes_max)?, Vec::new());
-        let (began, mut keys, prefixes) = (Instant::now(), 0, self.expiring_prefixes(&mut target)?);
-        let summary = self.read("writing", |mut siblings| {
-            keys += 1;
-            flags.pace(began, keys);
-            let has_prefix =
-                |prefix: &Vec<u8>| siblings[0].key.escape_ascii().take(prefix.len()).eq(prefix.iter().copied());
-            if prefixes.iter().any(has_prefix) {
-                if let [Record { database, key, expires_ms: None, .. }] = &siblings[..] {
-                    persistent.push((*database, key.clone()));
-                }
-                siblings.iter_mut().for_each(|sibling| sibling.expires_ms = sibling.expires_ms.or(Some(NEVER_MS)));
-            }
-            if siblings.len() > 1 {
-                return write_siblings(&mut target, &siblings);
-            }
-            loader.add(siblings.remove(0)).map_err(|_| TransferError::Failed("the loader has stopped".to_owned()))?;
-            if persistent.len() >= PERSISTENT_KEYS_MAX {
-                std::mem::replace(&mut loader, Loader::start(flags, value_bytes_max)?).finish()?;
-                persist(&mut target, &std::mem::take(&mut persistent), flags.batch_keys())?;
-            }
-            Ok(())
-        });
-        let summary = loader.finish().and(summary)?;
-        persist(&mut target, &persistent, flags.batch_keys())?;
+        let summary = self.write_keys(&mut target, |record| !self.precedes_keyspaces(record))?;
         if self.is_whole {
             self.set_users(&mut target)?;
         }

@@ -22,6 +22,7 @@ use super::target_health::TargetHealth;
 use super::walk::{Scope, Walk};
 use super::{Key, RunningServer, notifications, replication};
 use crate::command_line::transfer::import::{Origin, require_empty, require_supported, skipped_lines};
+use crate::command_line::transfer::libraries::Libraries;
 use crate::command_line::transfer::progress::{Progress, StatusLine};
 use crate::command_line::transfer::summary::{Summary, Tally};
 use crate::command_line::transfer::{TransferError, fingerprint, shown};
@@ -172,7 +173,7 @@ impl Follower<'_> {
         }
         let summary = self.server.check()?;
         require_supported(&summary.unsupported, self.skips_unsupported)?;
-        summary.require_new_libraries(&mut self.server.target, "delete it")?;
+        summary.require_new_libraries(&mut self.server.target, &Libraries::new(), "delete it")?;
         // The first pass reads these keys anyway.
         self.changes.lock().queue = KeyQueue::default();
         self.begin_pass("writing", Task::Load, Scope::Source)
@@ -441,9 +442,7 @@ impl Follower<'_> {
         let unsupported = std::mem::take(&mut self.skipped);
         let mut summary = self.server.with_functions(Summary { unsupported, ..Summary::default() })?;
         require_supported(&summary.unsupported, self.skips_unsupported)?;
-        if !summary.write_libraries(&mut self.server.target, self.skips_unsupported)? {
-            summary.skip_libraries();
-        }
+        summary.write_libraries(&mut self.server.target, self.skips_unsupported)?;
         self.skipped = summary.unsupported;
         Ok(())
     }
