@@ -153,3 +153,17 @@ fn an_import_skips_only_the_libraries_that_the_target_refuses() {
     assert!(succeeds(node.port, &format!("{import} --skip-unsupported")).contains("function libraries: 5"));
     assert_eq!(client.words("FCALL f 0").integer(), 1);
 }
+
+#[test]
+fn a_pipeline_of_slow_loads_lets_other_clients_run() {
+    let directory = Directory::new("functions-pipeline");
+    let node = Options::new(directory.path()).cores(1).start();
+    let (mut loader, mut other, mut request) = (node.client(), node.client(), Vec::new());
+    for _ in 0..100 {
+        encode(&mut request, &[b"FUNCTION", b"LOAD", b"#!lua name=a\nwhile true do end"]);
+    }
+    encode(&mut request, &[b"SET", b"done", b"1"]);
+    loader.send(&request).unwrap();
+    assert!(loader.read_reply().unwrap().to_string().contains("timeout"));
+    assert_eq!(other.words("EXISTS done").integer(), 0);
+}

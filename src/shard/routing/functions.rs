@@ -23,6 +23,8 @@ use crate::shard::clients::session::{Blocked, LibraryRead};
 use crate::shard::core::Core;
 use crate::shard::execution::request::Reply;
 
+/// No library begins to load later in an event-loop iteration, so that many loads do not silence the core's links.
+const LOAD_WINDOW_NS: u64 = 100_000_000;
 const NO_QUORUM: &str = "NOQUORUM this node lacks the function, and cannot ask a majority of the members for it";
 
 /// The sessions that wait for reads, each with its reply slot.
@@ -95,11 +97,18 @@ impl<D: Disk> Dispatch<'_, D> {
         self.submit_change(UserChange::of_libraries(0, UserAction::Libraries(LibraryChange { action, is_idempotent })));
     }
 
-    /// Holds a command back, or refuses it, if it needs the libraries of a majority. `None` lets it go on.
+    /// Holds a command back, or refuses it, if it needs the libraries of a majority. A load waits for an iteration that
+    /// has time for it. `None` lets the command go on.
     #[inline]
     pub(super) fn await_libraries(&mut self, row: &Row, args: Args<'_>) -> Option<Blocked> {
-        let is_concerned = matches!(row.route, Route::Script | Route::Scripts) && self.needs_libraries(row, args);
-        if is_concerned { self.read_libraries(row) } else { None }
+        if !matches!(row.route, Route::Script | Route::Scripts) {
+            return None;
+        }
+        if matches!(row.command(), Some(Command::FunctionLoad | Command::FunctionRestore)) {
+            let elapsed_ns = self.core.stopwatch_ns().saturating_sub(self.core.iteration_began_ns);
+            return (elapsed_ns > LOAD_WINDOW_NS).then_some(Blocked::Busy);
+        }
+        if self.needs_libraries(row, args) { self.read_libraries(row) } else { None }
     }
 
     fn needs_libraries(&mut self, row: &Row, args: Args<'_>) -> bool {

@@ -3,11 +3,12 @@
 //! Registers compare by generation, then deletion, then stamp. Creating a deleted user again begins a new generation.
 //! So a delete wins over every change that has not seen it, and otherwise the later change wins.
 //!
-//! Old tombstones are purged. The purge horizon travels with every encoding, so a purged tombstone does not return.
+//! Old tombstones are purged. Each namespace's purge horizon travels with every encoding, so a purged tombstone does not
+//! return.
 //!
 //! ```text
 //! bytes  little endian
-//!     8  the purge horizon, a hybrid logical clock
+//!     8  the purge horizon of the users, a hybrid logical clock
 //!     4  registers
 //!        of each, ascending by name, the users first:
 //!    2+    length of the name, name; a library adds 0x8000 to the length, which protocol 9 refuses
@@ -15,6 +16,7 @@
 //!    16    clock, author
 //!     8    the clock of the register that it replaced
 //!    4+    length of the rules, rules; 0xffffffff for a deleted user
+//!     8  the purge horizon of the libraries, unless it is zero
 //! ```
 //!
 //! Invariant: merging is commutative, associative and idempotent, provided that every node has a tombstone before any
@@ -43,6 +45,8 @@ const IS_LIBRARY: u16 = 0x8000;
 const USERS_MAX: usize = 10_000;
 /// The size of the encoding at which a table stops growing. It fits into one message.
 const TABLE_BYTES_MAX: usize = 16 << 20;
+/// The part of it that libraries and their tombstones may take, so that they never block a change of users.
+const LIBRARIES_SHARE_BYTES: usize = 12 << 20;
 const REGISTER_HEAD_BYTES: usize = 38;
 const DELETED: u32 = u32::MAX;
 /// A younger tombstone is never purged: a change that has not seen it may be in flight.
@@ -62,6 +66,8 @@ pub enum Namespace {
 }
 
 impl Namespace {
+    const ALL: [Self; 2] = [Self::Users, Self::Libraries];
+
     const fn value_bytes_max(self) -> usize {
         match self {
             Self::Users => RULES_BYTES_MAX,
@@ -103,6 +109,9 @@ pub enum UserLimit {
     /// The size of the table.
     #[error("all users together have at most 16 MiB of names and rules")]
     Table,
+    /// The libraries' part of the table.
+    #[error("all libraries and the names of those deleted in the last hour have at most 12 MiB")]
+    Libraries,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -149,7 +158,7 @@ impl Register {
 pub struct UserTable {
     /// By [`Namespace`].
     registers: [BTreeMap<UserName, Register>; 2],
-    horizon: Clock,
+    horizons: [Clock; 2],
     /// The exclusive or of the registers' hashes.
     hashes: u64,
 }
@@ -159,14 +168,18 @@ impl UserTable {
         &self.registers[namespace as usize]
     }
 
+    const fn horizon(&self, namespace: Namespace) -> Clock {
+        self.horizons[namespace as usize]
+    }
+
     fn all(&self) -> impl Iterator<Item = (&UserName, &Register)> {
         self.registers.iter().flatten()
     }
 
-    /// Whether a namespace has a value or a tombstone.
+    /// Whether a namespace has a value, a tombstone or a purge horizon.
     #[must_use]
     pub fn uses(&self, namespace: Namespace) -> bool {
-        !self.of(namespace).is_empty()
+        !self.of(namespace).is_empty() || self.horizon(namespace) > Clock::ZERO
     }
 
     /// The function libraries, ascending by name. A deleted one has no value.
@@ -177,7 +190,7 @@ impl UserTable {
     /// Whether nothing was ever changed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.all().next().is_none() && self.horizon == Clock::ZERO
+        !Namespace::ALL.into_iter().any(|namespace| self.uses(namespace))
     }
 
     /// A user's rules, if it exists.
@@ -189,7 +202,8 @@ impl UserTable {
     /// Whether a user of this name has been deleted. Once tombstones were purged, any unknown one may have been.
     #[must_use]
     pub fn may_be_deleted(&self, name: &[u8]) -> bool {
-        self.of(Namespace::Users).get(name).map_or(self.horizon > Clock::ZERO, |register| register.rules.is_none())
+        let has_purged = self.horizon(Namespace::Users) > Clock::ZERO;
+        self.of(Namespace::Users).get(name).map_or(has_purged, |register| register.rules.is_none())
     }
 
     /// The version of a user or its tombstone.
@@ -212,7 +226,7 @@ impl UserTable {
     /// Equal tables have equal digests.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        self.hashes ^ self.horizon.raw()
+        self.hashes ^ self.horizon(Namespace::Users).raw() ^ self.horizon(Namespace::Libraries).raw().rotate_left(32)
     }
 
     /// The registers that make these edits, for [`UserTable::merge`]. A user that is deleted already keeps its tombstone.
@@ -228,7 +242,7 @@ impl UserTable {
         author: NodeId,
         unix_ms: u64,
     ) -> Result<Self, UserLimit> {
-        let newest = self.all().map(|(_, register)| register.stamp.clock).fold(self.horizon, Clock::max);
+        let newest = self.all().map(|(_, register)| register.stamp.clock).fold(self.horizon(namespace), Clock::max);
         let stamp = Stamp { clock: newest.next().max(Clock::from_unix_ms(unix_ms, 0)), author };
         let mut delta = self.without_registers();
         for UserEdit { name, rules } in edits {
@@ -253,17 +267,24 @@ impl UserTable {
         if after.iter().count() > USERS_MAX.max(self.iter().count()) {
             return Err(UserLimit::Users);
         }
+        if after.bytes_of(Namespace::Libraries) > LIBRARIES_SHARE_BYTES.max(self.bytes_of(Namespace::Libraries)) {
+            return Err(UserLimit::Libraries);
+        }
         if after.bytes() > TABLE_BYTES_MAX.max(self.bytes()) { Err(UserLimit::Table) } else { Ok(delta) }
     }
 
     fn bytes(&self) -> usize {
-        let value_bytes = |register: &Register| register.rules.as_ref().map_or(0, |rules| rules.len());
-        self.all().map(|(name, register)| REGISTER_HEAD_BYTES + name.len() + value_bytes(register)).sum()
+        self.bytes_of(Namespace::Users) + self.bytes_of(Namespace::Libraries)
     }
 
-    /// A table with only this one's purge horizon.
+    fn bytes_of(&self, namespace: Namespace) -> usize {
+        let value_bytes = |register: &Register| register.rules.as_ref().map_or(0, |rules| rules.len());
+        self.of(namespace).iter().map(|(name, register)| REGISTER_HEAD_BYTES + name.len() + value_bytes(register)).sum()
+    }
+
+    /// A table with only this one's purge horizons.
     pub(super) fn without_registers(&self) -> Self {
-        Self { horizon: self.horizon, ..Self::default() }
+        Self { horizons: self.horizons, ..Self::default() }
     }
 
     fn insert(&mut self, name: &UserName, register: Register) {
@@ -276,9 +297,11 @@ impl UserTable {
     /// Takes every register that ranks higher in `other`. Returns the changes that have lost against a concurrent one,
     /// each by its user and its author.
     pub fn merge(&mut self, other: &Self) -> Vec<(UserName, NodeId)> {
-        self.raise_horizon(other.horizon);
-        let (mut losers, horizon) = (Vec::new(), self.horizon);
-        for (name, theirs) in other.all().filter(|(_, theirs)| !theirs.is_purged(horizon)) {
+        for namespace in Namespace::ALL {
+            self.raise_horizon(namespace, other.horizon(namespace));
+        }
+        let (mut losers, horizons) = (Vec::new(), self.horizons);
+        for (name, theirs) in other.all().filter(|(_, theirs)| !theirs.is_purged(horizons[theirs.namespace as usize])) {
             let ours = self.of(theirs.namespace).get(name);
             if ours.is_none_or(|ours| theirs.rank() > ours.rank()) {
                 let loser = ours.filter(|ours| ours.replaced == theirs.replaced && ours.rules != theirs.rules);
@@ -291,34 +314,43 @@ impl UserTable {
 
     /// Purges the old tombstones but the newest `kept`, once there are twice as many. All members must have this table.
     pub fn purge(&mut self, kept: usize, unix_ms: u64) {
-        let tombstones = self.all().map(|(_, register)| register).filter(|register| register.rules.is_none());
+        for namespace in Namespace::ALL {
+            self.purge_in(namespace, kept, unix_ms);
+        }
+    }
+
+    fn purge_in(&mut self, namespace: Namespace, kept: usize, unix_ms: u64) {
+        let tombstones = self.of(namespace).values().filter(|register| register.rules.is_none());
         let mut clocks: Vec<Clock> = tombstones.map(|register| register.stamp.clock).collect();
         if clocks.len() > 2 * kept {
             let old = Clock::from_unix_ms(unix_ms.saturating_sub(TOMBSTONE_AGE_MS_MIN), 0);
             let purged = clocks.len() - kept;
             clocks.sort_unstable();
             self.raise_horizon(
+                namespace,
                 clocks[..purged].iter().rev().find(|clock| **clock <= old).map_or(Clock::ZERO, |it| *it),
             );
         }
     }
 
-    fn raise_horizon(&mut self, horizon: Clock) {
-        if horizon > self.horizon {
-            self.horizon = horizon;
-            for registers in &mut self.registers {
-                for (name, purged) in registers.extract_if(.., |_, register| register.is_purged(horizon)) {
-                    self.hashes ^= purged.hash(&name);
-                }
+    fn raise_horizon(&mut self, namespace: Namespace, horizon: Clock) {
+        if horizon > self.horizon(namespace) {
+            self.horizons[namespace as usize] = horizon;
+            let registers = &mut self.registers[namespace as usize];
+            for (name, purged) in registers.extract_if(.., |_, register| register.is_purged(horizon)) {
+                self.hashes ^= purged.hash(&name);
             }
         }
     }
 
     /// Appends the encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.horizon.raw().to_le_bytes());
+        out.extend_from_slice(&self.horizon(Namespace::Users).raw().to_le_bytes());
         out.extend_from_slice(&u32::try_from(self.all().count()).expect("the table is bounded").to_le_bytes());
         self.all().for_each(|(name, register)| register.encode(name, out));
+        if self.horizon(Namespace::Libraries) > Clock::ZERO {
+            out.extend_from_slice(&self.horizon(Namespace::Libraries).raw().to_le_bytes());
+        }
     }
 
     /// Validates and decodes a table that fills untrusted bytes.
@@ -326,7 +358,7 @@ impl UserTable {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut bytes = CheckedBytes::new(bytes);
         let clock = |bytes: &mut CheckedBytes<'_>| Clock::from_raw(bytes.u64()?).filter(|clock| *clock <= CLOCK_LAST);
-        let mut table = Self { horizon: clock(&mut bytes)?, ..Self::default() };
+        let mut table = Self { horizons: [clock(&mut bytes)?, Clock::ZERO], ..Self::default() };
         let mut last = None;
         for _ in 0..bytes.u32()? {
             let tagged = bytes.u16()?;
@@ -347,7 +379,13 @@ impl UserTable {
             }
             table.insert(&name, Register { namespace, generation, stamp, replaced, rules });
         }
-        bytes.rest().is_empty().then_some(table)
+        let rest = bytes.rest();
+        if !rest.is_empty() {
+            let horizon =
+                clock(&mut CheckedBytes::new(rest)).filter(|it| *it > Clock::ZERO && rest.len() == size_of::<u64>());
+            table.horizons[Namespace::Libraries as usize] = horizon?;
+        }
+        Some(table)
     }
 }
 
@@ -392,6 +430,27 @@ mod tests {
         assert_eq!(change(&mut table, &users(USERS_MAX + 1, b"on"), 1), Err(UserLimit::Users));
         assert!(table.is_empty());
         assert_eq!(change(&mut table, &users(USERS_MAX, b"on"), 1), Ok(()));
+    }
+
+    #[test]
+    fn deleted_libraries_neither_block_nor_delete_users() {
+        let mut table = UserTable::default();
+        let change_libraries = |table: &mut UserTable, names: std::ops::Range<usize>, code: Option<&[u8]>| {
+            let edits: Vec<_> = names.map(|number| edit(&format!("{number:0256}"), code)).collect();
+            table.prepare_in(Namespace::Libraries, &edits, NodeId::new(1), 1).map(|delta| drop(table.merge(&delta)))
+        };
+        let code = vec![0; LIBRARY_BYTES_MAX];
+        change_libraries(&mut table, 100..2100, Some(b"")).unwrap();
+        change_libraries(&mut table, 100..2100, None).unwrap();
+        assert_eq!(change_libraries(&mut table, 0..23, Some(&code)), Err(UserLimit::Libraries));
+        let (mut unpurged, mut bytes) = (table.clone(), Vec::new());
+        table.purge(1, 1_800_000_000_000);
+        assert!(!table.may_be_deleted(b"unknown") && table.uses(Namespace::Libraries));
+        table.encode(&mut bytes);
+        unpurged.merge(&UserTable::decode(&bytes).unwrap());
+        assert_eq!(unpurged, table);
+        assert_eq!(change_libraries(&mut table, 0..23, Some(&code)), Ok(()));
+        assert_eq!(change(&mut table, &[edit("a", Some(b"off"))], 2), Ok(()));
     }
 
     #[test]
