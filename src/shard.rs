@@ -29,6 +29,7 @@ mod interception;
 mod keyspaces;
 pub mod links;
 pub mod listeners;
+mod mesh_input;
 mod notifications;
 mod notifier;
 mod overload;
@@ -47,7 +48,6 @@ mod transactions;
 mod view_change;
 
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,7 +56,6 @@ use annulus_engine::{Completion, Disk, Engine, Work, WorkDone};
 use annulus_net::resp::writer;
 use annulus_net::ring::ConnectionId;
 use annulus_object::Actor;
-use smallvec::SmallVec;
 
 use crate::commands::admin::{write_configured, write_plan};
 use crate::commands::table::{Command, Route};
@@ -82,16 +81,13 @@ use links::Links;
 use routing::Routing;
 use routing::dispatch::Dispatch;
 use routing::flow_control;
-use routing::forwarded::Forwarded;
-use routing::mesh::{self, Batch, Mesh};
+use routing::mesh::Mesh;
 
 pub use core::{Now, Outbox, SteadyClock};
 pub use execution::replication::Life;
 pub use execution::worker::LongJob;
 pub use housekeeping::Progress;
 
-/// Maximum number of another core's requests whose keys are prefetched together.
-const AHEAD_MAX: usize = 16;
 /// Maximum number of unreachable nodes handled in one pass. The rest wait for the next.
 const LOST_ROUNDS_MAX: usize = 64;
 
@@ -306,80 +302,6 @@ impl<D: Disk> Shard<D> {
             self.run_request(&Request::of(&parked, &args), parked.to);
         }
         self.execution.stall_again(waiting);
-    }
-
-    /// Handles messages from other cores. Client sockets that they hand over go to `adopt`.
-    pub fn on_mesh(&mut self, mut adopt: impl FnMut(OwnedFd)) {
-        if self.is_mesh_next && self.execution.can_retry_stalled(&self.core) {
-            self.retry_stalled();
-        }
-        for core in self.routing.mesh.others() {
-            while let Some(envelopes) = self.routing.mesh.next_envelopes(core) {
-                self.on_envelopes(envelopes);
-            }
-            while let Some(message) = self.routing.mesh.next_replies(core) {
-                let mesh::Message::Batch(batch) = message else {
-                    unreachable!("only batches of replies are sent as replies")
-                };
-                self.take_replies(&batch);
-                self.routing.mesh.recycle(core, batch);
-            }
-        }
-        // Start behind the core that was served last, or a busy core would starve those with higher numbers.
-        let last = self.last_served_core;
-        let (later, earlier) = (self.routing.mesh.others(), self.routing.mesh.others());
-        for core in later.filter(|core| *core > last).chain(earlier.filter(|core| *core <= last)) {
-            // Backpressure: while execution is stalled, requests stay in their queue, which stops their senders.
-            while self.takes_requests() {
-                match self.routing.mesh.next_requests(core) {
-                    None => break,
-                    Some(mesh::Message::Client(socket)) => adopt(socket),
-                    Some(mesh::Message::Batch(batch)) => {
-                        self.last_served_core = core;
-                        self.serve_requests(core, &batch);
-                        self.routing.mesh.recycle(core, batch);
-                    }
-                }
-            }
-        }
-    }
-
-    fn take_replies(&mut self, batch: &Batch) {
-        let mut offset = 0;
-        let (core, _, mut way) = self.layers();
-        while let Some((token, reply, next)) = batch.reply(offset) {
-            let to = ReplyTo::from_token(token);
-            assert_ne!(to, ReplyTo::Nobody, "the request expects a reply");
-            way.reply(core, to, reply);
-            offset = next;
-        }
-    }
-
-    fn serve_requests(&mut self, asker: u16, batch: &Batch) {
-        assert_ne!(asker, self.core.number, "a core sends itself nothing through the mesh");
-        (self.core.unpublished, self.is_mesh_next) = (true, false);
-        self.core.start_timing();
-        let mut offset = 0;
-        loop {
-            let mut ahead: SmallVec<[Forwarded<'_>; AHEAD_MAX]> = SmallVec::new();
-            while let (true, Some((request, next))) = (ahead.len() < AHEAD_MAX, batch.request(offset)) {
-                offset = next;
-                self.core.counts.add(Metric::MeshReceived, 1);
-                let mut forwarded = Forwarded::parse(asker, request);
-                forwarded.key = forwarded.row.key_argument_in(&forwarded.args).map(|at| {
-                    let (key, partition) = (forwarded.args[at], request.flags.partition());
-                    self.execution.key(key, partition)
-                });
-                ahead.push(forwarded);
-            }
-            if ahead.is_empty() {
-                return;
-            }
-            self.execution.warm(|| ahead.iter().filter_map(|forwarded| forwarded.key.as_ref()));
-            for forwarded in &ahead {
-                self.run_request(&forwarded.request(), forwarded.to);
-            }
-        }
     }
 
     /// Handles the completion of a send.
