@@ -4,6 +4,7 @@
 //! exceptions, for batching: repairs that nothing waits for may be held for a tick or two, and a busy core may hold a
 //! few frames for its next event-loop iterations.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use annulus_cluster::data_plane::message::{may_wait, partition_of};
@@ -18,6 +19,8 @@ use crate::peers::{Channel, LinkState, LinkStatus, Peers, Unsent};
 /// The lane of published messages. Data lanes are numbered by partition.
 const MESSAGES_LANE: u32 = u32::MAX;
 const TRACKING_LANE: u32 = u32::MAX - 1;
+/// Bytes of client tracking that a congested link still takes, so that a burst of large values empties no caches.
+const TRACKING_RESERVE_BYTES: usize = 2 << 20;
 
 /// One core's peer connections, and the batching of their sends.
 pub struct Links {
@@ -27,12 +30,15 @@ pub struct Links {
     has_more: bool,
     /// Since when frames have been held for batching, by the core's stopwatch.
     held_since_ns: Option<u64>,
+    /// How much of [`TRACKING_RESERVE_BYTES`] each congested link has used.
+    used_reserves: BTreeMap<PeerCore, usize>,
 }
 
 impl Links {
     /// Creates an empty set of links. `seed` must differ between cores and between starts.
     pub fn new(seed: u64, now_us: u64) -> Self {
-        Self { peers: Peers::new(PeersLimits::PRODUCTION, seed, now_us), has_more: false, held_since_ns: None }
+        let peers = Peers::new(PeersLimits::PRODUCTION, seed, now_us);
+        Self { peers, has_more: false, held_since_ns: None, used_reserves: BTreeMap::new() }
     }
 
     /// Sends a frame to a peer's core. Returns false if the node is reachable but its link is full. An unreachable node
@@ -82,9 +88,15 @@ impl Links {
 
     /// Sends a frame of client tracking behind all earlier ones. Its receiver notices a dropped one by the gap.
     pub(super) fn send_tracking(&mut self, core: &Core, peer: PeerCore, bytes: &[u8]) {
-        if self.peers.queued_bytes(peer) < limits::MESSAGES_LINK_BYTES_MAX
-            && self.peers.queued_messages(peer) < limits::MESSAGES_LINK_FRAMES_MAX
-        {
+        let has_room = if self.peers.queued_bytes(peer) < limits::MESSAGES_LINK_BYTES_MAX {
+            self.used_reserves.remove(&peer);
+            true
+        } else {
+            let used = self.used_reserves.entry(peer).or_default();
+            *used += bytes.len();
+            *used <= TRACKING_RESERVE_BYTES
+        };
+        if has_room && self.peers.queued_messages(peer) < limits::MESSAGES_LINK_FRAMES_MAX {
             let (address, lane) = (core.cluster.address(peer.node), (Channel::Signal, TRACKING_LANE));
             let _ = self.peers.send_in_lane(peer, address, lane, bytes, core.now_us());
         }

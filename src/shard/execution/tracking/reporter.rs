@@ -57,6 +57,8 @@ struct Session {
 #[derive(Default)]
 pub(in crate::shard) struct Reporter {
     watches: Table<Vec<Watch>>,
+    /// The trackers that may have watches. Only their end needs a scan of the table.
+    watchers: BTreeSet<Peer>,
     prefixes: PrefixTable<Peer>,
     /// The keys of those prefixes that may vanish without a write.
     lifetimes: Table<Lifetime>,
@@ -169,6 +171,7 @@ impl Reporter {
                 self.report(tracker, Report::Changed { key, watch: Some(id), cause: Cause::Other });
             }
             WatchRequest::Watch { key, id, version } => {
+                self.watchers.insert(tracker);
                 self.replace_watch(tracker, &key.borrow(), Some(Watch { tracker, id, version }));
             }
             WatchRequest::Unwatch(key) => self.replace_watch(tracker, &key.borrow(), None),
@@ -200,6 +203,9 @@ impl Reporter {
     }
 
     fn unwatch_all(&mut self, tracker: Peer) {
+        if !self.watchers.remove(&tracker) {
+            return;
+        }
         self.watches.retain(|watches| {
             watches.retain(|watch| watch.tracker != tracker);
             !watches.is_empty()

@@ -124,6 +124,12 @@ impl Sessions {
         (2 * trusted.len() > replicas.len() || mutated(Mutation::WatchAtMinority)).then_some(trusted)
     }
 
+    /// Whether a member that is alive, and so may serve reads, cannot report when their values expire.
+    pub(super) fn misses_live_member(&self, core: &Core) -> bool {
+        let is_alive = |node| core.cluster.view.member(node).is_some_and(|member| member.silent_since_ms.is_none());
+        self.remote.iter().any(|(peer, session)| !session.is_trusted && is_alive(peer.node))
+    }
+
     pub(super) fn request(&mut self, peer: Peer, request: WatchRequest) {
         let Some(peer) = peer else { return self.local.push_back(request) };
         let session = self.remote.get_mut(&peer).expect("a trusted replica has a session");

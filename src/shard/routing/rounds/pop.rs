@@ -355,7 +355,9 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     fn submit_attempt(&mut self, number: u32, index: usize) -> Next {
-        let (reply_as, pop) = (self.reply_as(), self.routing.pop(number));
+        // By now the client has forgotten its CLIENT CACHING.
+        let reply_as = self.routing.rounds.get_mut(number).reply_as;
+        let pop = self.routing.pop(number);
         let mut transaction = Transaction::new(vec![pop.statement(index)], Vec::new(), reply_as);
         transaction.has_per_key_form = pop.atomicity == Atomicity::LaterKeys { may_fall_back: true };
         self.submit(number, transaction);

@@ -129,6 +129,26 @@ fn the_options_choose_the_keys() {
 }
 
 #[test]
+fn client_caching_covers_a_blocking_read_of_several_streams() {
+    let (mut world, [writer, ..]) = cluster::<3>(2);
+    world.ask(writer, "XADD a 1 f v; XADD b 1 f v");
+    let reader = world.tracking_client(1, "OPTIN");
+    assert!(world.ask(reader, "CLIENT CACHING yes; XREAD BLOCK 100 STREAMS a b 0 0")[1].starts_with("%2"));
+    for key in ["b", "a"] {
+        assert_eq!(world.pushes_after(writer, &format!("XDEL {key} 1-0"), reader), [invalidation(key)]);
+    }
+}
+
+#[test]
+fn a_get_keeps_its_context_while_another_client_tracks() {
+    let (mut world, [client, ..]) = cluster::<3>(1);
+    let untracked = world.ask_last(client, "HELLO 3; SET k 1; DYN.CONSISTENCY ATTRIBUTES yes; GET k");
+    assert!(untracked.starts_with('|'), "{untracked}");
+    world.tracking_client(1, "BCAST");
+    assert_eq!(world.ask_last(client, "GET k"), untracked);
+}
+
+#[test]
 fn a_broadcast_reaches_all_prefixes_of_a_key_and_names_no_forbidden_one() {
     let (mut world, [writer, ..]) = cluster::<3>(1);
     let readers =
@@ -214,6 +234,40 @@ fn a_replica_that_stays_away_empties_the_caches_only_once() {
     assert_eq!(world.ask(reader, "GET k"), ["_"]);
     assert!(!world.is_invalidated(reader, STALE_MAX));
     assert_eq!(world.pushes_after(writer, "SET k 1", reader), [invalidation("k")]);
+}
+
+#[test]
+fn a_broadcast_covers_an_expiry_that_only_an_unreachable_member_knows() {
+    let (mut world, [writer, other, _]) = cluster::<3>(1);
+    world.ask(writer, "SET k v EX 8");
+    let reader = world.tracking_client(0, "BCAST");
+    world.cut(0, &[1]);
+    world.run_for(7 * SECOND);
+    assert_eq!(world.ask(other, "GET k"), ["$1 v"]);
+    world.replies(reader);
+    assert!(world.is_invalidated(reader, STALE_MAX));
+
+    // A member that nobody hears does not keep the caches empty.
+    world.isolate(1);
+    let is_silent = |world: &mut World| world.node(0).view.get().members.iter().any(|it| it.silent_since_ms.is_some());
+    world.run_to("the member's silence", is_silent).unwrap();
+    world.run_for(SECOND);
+    world.replies(reader);
+    assert!(!world.is_invalidated(reader, STALE_MAX));
+}
+
+#[test]
+fn a_burst_on_a_healthy_link_empties_no_cache() {
+    let (mut world, [operator, ..]) = cluster::<3>(1);
+    let reader = world.tracking_client(0, "");
+    for number in 0..145 {
+        world.say(reader, &format!("GET {number}{}", "k".repeat(60_000)));
+        assert_eq!(world.receive(reader, 1), ["_"]);
+    }
+    // One iteration ends the watches, whose names have more than 8 MiB.
+    world.ask(operator, "CONFIG SET tracking-table-max-keys 1");
+    world.run_for(STALE_MAX);
+    assert_eq!((world.count(Metric::TrackedKeys), world.count(Metric::TrackingFlushes)), (1, 0));
 }
 
 #[test]
