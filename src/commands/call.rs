@@ -122,7 +122,7 @@ impl CollectionState {
         Self {
             stream_block_entries: self.stream_block_entries,
             field_expiry: self.field_expiry,
-            events: EventLog::new(self.events.classes),
+            events: self.events.with_same_settings(),
             ..Self::default()
         }
     }
@@ -135,7 +135,7 @@ impl CollectionState {
             reply: Vec::new(),
             needs_thread: false,
             needs_transaction: false,
-            events: EventLog::new(self.events.classes),
+            events: self.events.with_same_settings(),
             ..*self
         }
     }

@@ -11,7 +11,6 @@ use super::call::{Call, Stop};
 use super::draft::{Change, Source};
 use super::table::{self, Group, flag};
 use crate::config::EventClasses;
-use crate::limits;
 use crate::node::shared::event_queue::{Events, KeyEvent};
 
 /// The argument behind the key of a DEL that is part of a FLUSHDB, which has no events.
@@ -23,13 +22,19 @@ pub(crate) struct EventLog {
     /// The classes in force.
     pub(crate) classes: EventClasses,
     pub(crate) recorded: Events,
+    /// The limit of the node's queue.
+    pub(crate) bytes_max: usize,
     /// The position of the first event of the current command in a transaction.
     pub(super) command_start: usize,
 }
 
 impl EventLog {
-    pub(crate) fn new(classes: EventClasses) -> Self {
-        Self { classes, ..Self::default() }
+    pub(crate) fn new(classes: EventClasses, bytes_max: usize) -> Self {
+        Self { classes, bytes_max, ..Self::default() }
+    }
+
+    pub(crate) fn with_same_settings(&self) -> Self {
+        Self::new(self.classes, self.bytes_max)
     }
 
     #[inline]
@@ -39,8 +44,13 @@ impl EventLog {
 
     /// Adds an event if its class is on. Events beyond the limit would not fit the node's queue.
     pub(crate) fn record(&mut self, class: EventClasses, name: &str, key: &[u8]) {
-        if self.classes.has(class) && self.recorded.bytes() < 2 * limits::EVENT_QUEUE_BYTES_MAX {
+        if !self.classes.has(class) {
+            return;
+        }
+        if self.recorded.bytes() < self.bytes_max {
             self.recorded.push(KeyEvent { classes: self.classes, name: name.as_bytes(), key });
+        } else if self.recorded.bytes() < 2 * self.bytes_max {
+            self.recorded.push(KeyEvent::DROPPED);
         }
     }
 

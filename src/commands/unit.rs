@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 use super::Args;
 use super::blocking::BEHIND_WAITERS;
 use super::call::{Call, Stop};
+use super::data::keys::QUIET_EXISTS;
 use super::data::{Version, parse_integer};
 use super::draft::Source;
 use super::draft_tree::PackedWork;
@@ -124,8 +125,8 @@ impl<'a> Ran<'a> {
 }
 
 fn row_of(args: Args<'_>) -> &'static Row {
-    let internal =
-        || excerpt::ROWS.iter().chain(BEHIND_WAITERS).chain(LAST_ID).find(|row| row.name.as_bytes() == args[0]);
+    let mut rows = excerpt::ROWS.iter().chain(BEHIND_WAITERS).chain(LAST_ID).chain(QUIET_EXISTS);
+    let internal = || rows.find(|row| row.name.as_bytes() == args[0]);
     table::resolve(args[0], args.get(1).copied()).ok().or_else(internal).expect("a unit has checked commands")
 }
 

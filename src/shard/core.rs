@@ -368,7 +368,7 @@ impl Core {
             keyspace_usage: Vec::new(),
             completed: Completed::default(),
             collections,
-            notifier: Notifier::default(),
+            notifier: Notifier::new(&node.config),
             users: UserCache::new(Arc::clone(&node.users)),
             tracer: Tracer::new(number),
             interception: Interception::default(),

@@ -69,8 +69,8 @@ impl<D: Disk> Shard<D> {
         let page_bytes = self.core.node.page_budget.mean_bytes() + self.execution.trees.held_bytes();
         let cart_bytes = self.execution.cart_cache.bytes();
         self.core.counts.set(Metric::CartCacheBytes, cart_bytes as u64);
-        let event_bytes =
-            self.core.node.events.bytes() / usize::from(self.core.map.cores()) + self.engine().removals().bytes();
+        let queue_share = self.core.node.events.bytes() / usize::from(self.core.map.cores());
+        let event_bytes = queue_share + self.core.notifier.bytes() + self.engine().removals().bytes();
         let tracking_bytes = self.execution.tick_tracking(&mut self.core);
         self.execution
             .engine_mut()

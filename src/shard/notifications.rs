@@ -25,12 +25,15 @@ use super::Shard;
 use super::execution::request::Request;
 use super::routing::signal::{Signal, SignalKind};
 use crate::commands::events::EventLog;
-use crate::commands::table;
+use crate::commands::table::{self, Row};
 use crate::config::EventClasses;
 use crate::limits;
-use crate::node::shared::event_queue::KeyEvent;
+use crate::node::shared::event_queue::{self, KeyEvent};
 use crate::node::slot;
 use crate::node::telemetry::metrics::Metric;
+
+/// An event-loop iteration publishes no further events after this time.
+const PUBLISHING_NS_MAX: u64 = 10_000_000;
 
 impl<D: Disk> Shard<D> {
     /// Adopts the setting of the node's newest view, which this core may not follow yet.
@@ -42,7 +45,7 @@ impl<D: Disk> Shard<D> {
         }
         core.runtime.event_classes = classes;
         if core.collections.events.classes != classes.in_force() {
-            core.collections.events = EventLog::new(classes.in_force());
+            core.collections.events = EventLog::new(classes.in_force(), event_queue::bytes_max(&core.node.config));
             self.execution.select_removals(classes.in_force());
             if core.number == 0 {
                 tracing::info!(%classes, "notify-keyspace-events has a new value");
@@ -69,35 +72,59 @@ impl<D: Disk> Shard<D> {
     #[inline(never)]
     fn queue_events(&mut self) {
         let core = &mut self.core;
-        let bytes_max = (core.node.config.memory_limit_bytes / 16).min(limits::EVENT_QUEUE_BYTES_MAX as u64);
-        let pushed = core.node.events.push(&core.notifier.take_ready(), bytes_max as usize);
-        core.counts.add(Metric::KeyspaceEventsDropped, pushed.dropped);
+        let pushed = core.node.events.push(&core.notifier.take_ready(), event_queue::bytes_max(&core.node.config));
+        core.counts.add(Metric::KeyspaceEventsDropped, pushed.dropped + core.notifier.take_dropped());
         if pushed.was_empty && core.number != 0 {
             // It names no client, and only ends the sleep of core 0.
             self.routing.signal(core, &Signal::about(SignalKind::Wake, &[]));
         }
     }
 
+    /// Publishes as much as was queued at its start, or steady writes would outrun it.
     #[inline(never)]
     fn publish_events(&mut self) {
         let row = table::lookup(b"publish").expect("PUBLISH has a row");
-        let (events, mut channel) = (self.core.node.events.pop(), Vec::new());
+        let deadline_ns = self.core.stopwatch_ns() + PUBLISHING_NS_MAX;
+        let mut due_bytes = self.core.node.events.bytes();
+        let mut channel = Vec::new();
         self.core.unpublished = true;
-        for KeyEvent { classes, name, key } in events.iter() {
-            let (database, key) = Database::split(key);
-            let partition = slot::partition(slot::of_key(key), self.core.map.partitions());
-            let forms =
-                [(EventClasses::KEYSPACE, "keyspace", key, name), (EventClasses::KEYEVENT, "keyevent", name, key)];
-            for (_, kind, subject, payload) in forms.into_iter().filter(|(class, ..)| classes.has(*class)) {
-                channel.clear();
-                write!(channel, "__{kind}@{}__:", database.number()).expect("a vector grows");
-                channel.extend_from_slice(subject);
-                let args = [row.name.as_bytes(), &channel, payload];
-                let request = Request { partition: partition + 1, ..Request::internal(row, &args) };
-                self.deliver_from_peer(&request);
-                self.routing.publish_event(&mut self.core, &mut self.links, &request);
+        loop {
+            let events = self.core.node.events.pop();
+            for event in events.iter() {
+                let is_published = self.publish_event(row, event, &mut channel);
+                let metric = if is_published { Metric::KeyspaceEvents } else { Metric::KeyspaceEventsDropped };
+                self.core.counts.add(metric, 1);
             }
-            self.core.counts.add(Metric::KeyspaceEvents, 1);
+            due_bytes = due_bytes.saturating_sub(events.bytes());
+            if due_bytes == 0 || !self.can_publish_events() || self.core.stopwatch_ns() >= deadline_ns {
+                return;
+            }
         }
+    }
+
+    /// Returns whether the event has gone to all its channels. `channel` is a buffer for their names.
+    fn publish_event(&mut self, row: &'static Row, event: KeyEvent<'_>, channel: &mut Vec<u8>) -> bool {
+        let KeyEvent { classes, name, key } = event;
+        if classes == KeyEvent::DROPPED.classes {
+            return false;
+        }
+        let (database, key) = Database::split(key);
+        let partition = slot::partition(slot::of_key(key), self.core.map.partitions());
+        let forms = [(EventClasses::KEYSPACE, "keyspace", key, name), (EventClasses::KEYEVENT, "keyevent", name, key)];
+        let mut is_complete = true;
+        for (_, kind, subject, payload) in forms.into_iter().filter(|(class, ..)| classes.has(*class)) {
+            channel.clear();
+            write!(channel, "__{kind}@{}__:", database.number()).expect("a vector grows");
+            if channel.len() + subject.len() > limits::CHANNEL_BYTES_MAX {
+                is_complete = false;
+                continue;
+            }
+            channel.extend_from_slice(subject);
+            let args = [row.name.as_bytes(), channel.as_slice(), payload];
+            let request = Request { partition: partition + 1, ..Request::internal(row, &args) };
+            self.deliver_from_peer(&request);
+            self.routing.publish_event(&mut self.core, &mut self.links, &request);
+        }
+        is_complete
     }
 }

@@ -7,30 +7,56 @@ use std::collections::BTreeSet;
 use annulus_engine::Commit;
 
 use super::core::Core;
-use crate::commands::events::EventLog;
-use crate::config::EventClasses;
-use crate::node::shared::event_queue::Events;
+use crate::config::{Config, EventClasses};
+use crate::node::shared::event_queue::{self, Events};
 
 #[derive(Debug, Default)]
 pub(crate) struct Notifier {
     /// Each with the log write that it still waits for.
     pending: Vec<(Option<Commit>, Events)>,
     has_ready: bool,
+    /// The size of the pending events.
+    bytes: usize,
+    bytes_max: usize,
+    dropped: u64,
 }
 
 impl Notifier {
+    pub(super) fn new(config: &Config) -> Self {
+        Self { bytes_max: event_queue::bytes_max(config), ..Self::default() }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Takes the events of a write that has succeeded, or does once the log write `after` is durable.
     #[inline]
     pub(super) fn commit(&mut self, after: Option<Commit>, events: Events) {
         if !events.is_empty() {
+            self.push(after, events);
+        }
+    }
+
+    #[inline(never)]
+    fn push(&mut self, after: Option<Commit>, events: Events) {
+        if self.bytes < self.bytes_max {
+            self.bytes += events.bytes();
             self.pending.push((after, events));
             self.has_ready |= after.is_none();
+        } else {
+            self.dropped += events.iter().count() as u64;
         }
+    }
+
+    /// The number of events that have found no room since the last call.
+    pub(super) fn take_dropped(&mut self) -> u64 {
+        std::mem::take(&mut self.dropped)
     }
 
     /// Releases the events of a log write, or drops them if it has failed.
     pub(super) fn on_log_commit(&mut self, ended: Commit, is_durable: bool) {
-        self.has_ready = !self.pending.is_empty();
+        self.has_ready |= !self.pending.is_empty();
         self.pending.retain_mut(|(after, _)| {
             after.take_if(|commit| commit.instance == ended.instance && *commit <= ended).is_none() || is_durable
         });
@@ -55,6 +81,7 @@ impl Notifier {
         }
         drop(waiting_keys);
         self.pending.retain(|(_, events)| !events.is_empty());
+        self.bytes = self.pending.iter().map(|(_, events)| events.bytes()).sum();
         ready
     }
 }
@@ -62,7 +89,7 @@ impl Notifier {
 impl Core {
     /// An event that no handler records; none if its class is off.
     pub(super) fn event(&self, class: EventClasses, name: &str, key: &[u8]) -> Events {
-        let mut log = EventLog::new(self.collections.events.classes);
+        let mut log = self.collections.events.with_same_settings();
         log.record(class, name, key);
         log.take()
     }

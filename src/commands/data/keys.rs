@@ -69,6 +69,11 @@ pub(crate) fn del(call: &mut Call<'_>) -> Result<(), Stop> {
     Ok(())
 }
 
+/// A command of units only: the EXISTS of an MSETNX, which publishes no `keymiss`.
+pub(crate) static QUIET_EXISTS: &[Row] = rows! { Generic:
+    "quiet-exists" 2 (1 1 1) [READONLY] "1.0.0" => data(exists, Read, "", "", "");
+};
+
 fn exists(call: &mut Call<'_>) -> Result<(), Stop> {
     call.reply.integer(call.key.describe()?.is_some())
 }

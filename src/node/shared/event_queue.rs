@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::config::EventClasses;
+use crate::config::{Config, EventClasses};
+use crate::limits;
 
-/// The publishing core takes about so many bytes of events in one event-loop iteration.
+/// The publishing core takes about so many bytes of events at a time.
 const CHUNK_BYTES: usize = 16 << 10;
 
 #[derive(Debug, Clone, Copy)]
@@ -16,6 +17,16 @@ pub(crate) struct KeyEvent<'a> {
     pub(crate) name: &'a [u8],
     /// The key's stored name.
     pub(crate) key: &'a [u8],
+}
+
+impl KeyEvent<'_> {
+    /// The placeholder of an event without room. It counts as dropped unless its change is rolled back.
+    pub(crate) const DROPPED: Self = Self { classes: EventClasses::NONE, name: b"", key: b"" };
+}
+
+/// The most bytes of events that wait in one place.
+pub(crate) fn bytes_max(config: &Config) -> usize {
+    (config.memory_limit_bytes / 16).min(limits::EVENT_QUEUE_BYTES_MAX as u64) as usize
 }
 
 /// Events in their order. Each is: classes u16 │ key length u16 │ name length u8 │ key │ name.

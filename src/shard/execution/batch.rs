@@ -312,14 +312,17 @@ impl<'a, D: Disk> Batch<'a, D> {
     /// Returns the number of tasks that have run.
     fn run_prefix(&mut self, core: &mut Core, round: &mut Round, own_writes: &OwnWrites) -> Result<usize, NotLoaded> {
         let began_ns = core.timing_started_ns();
+        let mut event_bytes = 0;
         for (at, task) in round.tasks.iter_mut().enumerate().filter(|_| !round.has_applied) {
             let may_end = at > 0 && round.doubt.is_none();
-            if may_end && self.ends_before(core, task, began_ns, own_writes) {
+            let has_many_events = event_bytes > core.collections.events.bytes_max;
+            if may_end && (has_many_events || self.ends_before(core, task, began_ns, own_writes)) {
                 return Ok(at);
             }
             if self.run_task(core, task).is_err() {
                 return if may_end { Ok(at) } else { Err(NotLoaded) };
             }
+            event_bytes += task.events.bytes();
         }
         Ok(round.tasks.len())
     }

@@ -165,7 +165,7 @@ impl<D: Disk> Execution<D> {
         let mode = self.queues.start(request.queue(), wanted, position).ok_or(Blocked::Behind)?;
         let combines = || unit::has_excerpts(request.row, request.args);
         // The short path of GET does not keep the name of its key.
-        let reports_miss = || core.collections.events.classes.has(EventClasses::MISS) && !request.carries_context();
+        let reports_miss = || core.collections.events.classes.has(EventClasses::MISS);
         let is_tracked = || {
             self.observers.may_track(request) && self.observers.tracking.wants_read(request.asker, request.the_key())
         };
@@ -273,8 +273,7 @@ impl<D: Disk> Execution<D> {
         mut fetched: Option<&Fetched>,
     ) {
         core.start_timing();
-        // A write that is skipped would lack its events.
-        if !core.cluster.is_alone && !core.collections.events.is_on() {
+        if !core.cluster.is_alone {
             self.supersede_writes(core, id);
         }
         while let Some(first) = self.queues.take_first(id) {
@@ -320,7 +319,7 @@ impl<D: Disk> Execution<D> {
     }
 }
 
-/// Whether a command replaces its key without reading it, and replies with a bare OK.
+/// Whether a command replaces its key without reading it, replies with a bare OK, and has no events.
 fn is_plain_set(core: &mut Core, command: &Parked, out: &mut Vec<u8>) -> bool {
     out.clear();
     command.with(|request| {
@@ -328,6 +327,7 @@ fn is_plain_set(core: &mut Core, command: &Parked, out: &mut Vec<u8>) -> bool {
             && request.command() != Command::Exec
             && !request.carries_context()
             && run_handler(core, request, &mut Unloaded, 0, out).is_ok_and(|change| change != Change::None)
+            && core.collections.events.take().is_empty()
             && out == writer::OK
     })
 }

@@ -359,6 +359,7 @@ impl<D: Disk> Execution<D> {
                 let (change, tree) = (batch.change, batch.source.take_tree());
                 local.bytes += change.collection().map_or(0, |collection| collection.packed().len());
                 let events = core.collections.events.take();
+                local.bytes += events.bytes();
                 let mut open =
                     OpenBatch { key: OwnedKey::of(key), change, tree, conflicts, replies: Vec::new(), events };
                 local.keep_reply(&mut open, to, &out[reply_start..]);

@@ -263,7 +263,7 @@ metrics! {
     Gauge DataMissing "data_missing" "1 on core 0 while a collection has lost pages, or a restore may lack writes";
     Gauge MembersBlockingGc "members_blocking_gc" "Silent members, removed ones too, for which tombstone GC waits, on core 0";
     Counter KeyspaceEvents "keyspace_events" "Keyspace events that were published";
-    Counter KeyspaceEventsDropped "keyspace_events_dropped" "Keyspace events that were not published, because too many waited or an expiry could not be confirmed";
+    Counter KeyspaceEventsDropped "keyspace_events_dropped" "Keyspace events that were not published, because too many waited, a key was too long or an expiry could not be confirmed";
 }
 
 /// Commands by what they are about.

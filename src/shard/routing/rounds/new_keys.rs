@@ -19,6 +19,7 @@ use annulus_object::Database;
 
 use super::{Job, Next};
 use crate::commands::Args;
+use crate::commands::data::keys::QUIET_EXISTS;
 use crate::commands::table::Row;
 use crate::commands::unit::{Ran, Unit};
 use crate::limits;
@@ -75,8 +76,9 @@ impl NewKeys {
         // If a key is named twice, the last value counts.
         let pairs: BTreeMap<_, _> =
             args[1..].chunks(2).map(|pair| (database.name(pair[0]), pair[1].to_vec())).collect();
+        let exists = QUIET_EXISTS[0].name.as_bytes();
         // SETNX checks the first key by itself.
-        let looks: Vec<Unit> = pairs.keys().skip(1).map(|name| unit(b"exists", name, &[])).collect();
+        let looks: Vec<Unit> = pairs.keys().skip(1).map(|name| unit(exists, name, &[])).collect();
         (Job::NewKeys(Self { pairs: pairs.into_iter().collect(), step: NewKeysStep::Looks }), looks)
     }
 

@@ -235,6 +235,67 @@ fn events_beyond_the_limit_are_dropped_and_counted() {
     assert_eq!(world.count(Metric::KeyspaceEvents) + dropped, 1200);
 }
 
+#[test]
+fn events_that_wait_for_the_log_have_the_limit_of_the_queue() {
+    let (mut world, [client]) = cluster_with::<1>(1, &[("memory-limit", "16mb")]);
+    let subscriber = listen(&mut world, 0, "$");
+    // Each script has more events than twice the limit.
+    for key in [b'a', b'b', b'c'] {
+        let script = b"for i = 1, 300 do redis.call('incr', KEYS[1]) end return 1";
+        world.say_bytes(client, &[b"EVAL", script, b"1", &[key; 8000]]);
+    }
+    assert_eq!(world.receive(client, 3), [":1"; 3]);
+    world.run_for(SECOND);
+    let published = world.replies(subscriber).len() as u64;
+    assert!((131..=3 * 131).contains(&published), "{published}");
+    assert_eq!(world.count(Metric::KeyspaceEventsDropped), 900 - published);
+    world.ask(client, "SET k 1");
+    assert_eq!(heard(&mut world, subscriber), ["set k"]);
+}
+
+#[test]
+fn publishing_keeps_pace_with_a_burst() {
+    let (mut world, [client]) = cluster::<1>(1);
+    let subscriber = listen(&mut world, 0, "$");
+    world.close_client(subscriber);
+    let before = world.tally.turns;
+    world.say_bytes(client, &[b"EVAL", b"for i = 1, 300 do redis.call('incr', KEYS[1]) end", b"1", &[b'k'; 17_000]]);
+    world.run_to_count(Metric::KeyspaceEvents, 299).unwrap();
+    let iterations = world.tally.turns - before;
+    assert!(iterations < 150, "{iterations} iterations for 300 chunks of the queue");
+}
+
+#[test]
+fn pipelined_sets_without_events_supersede_each_other() {
+    let (mut world, [client, ..]) = cluster::<3>(1);
+    listen(&mut world, 0, "x");
+    let before = world.count(Metric::ReplicatedPuts);
+    assert_eq!(world.ask(client, &each(100, "SET k #").join("; ")), ["+OK"; 100]);
+    assert!((1..20).contains(&(world.count(Metric::ReplicatedPuts) - before)));
+    assert_eq!(world.ask(client, "GET k"), ["$4 0099"]);
+}
+
+#[test]
+fn only_the_reads_of_clients_announce_a_miss() {
+    let (mut world, [client, ..]) = cluster_with::<3>(1, &[("transactions", "per-key")]);
+    let subscriber = listen(&mut world, 0, "$m");
+    assert_eq!(world.ask(client, "MSETNX b 1 c 1; MSETNX a 1 b 1"), [":1", ":0"]);
+    assert!(world.ask_last(client, "HELLO 3; DYN.CONSISTENCY ATTRIBUTES yes; GET d").starts_with('|'));
+    assert_eq!(heard(&mut world, subscriber), ["set b", "set c", "keymiss d"]);
+}
+
+#[test]
+fn a_key_that_is_too_long_for_a_channel_is_only_a_payload() {
+    let (mut world, [client]) = cluster::<1>(1);
+    let subscriber = listen(&mut world, 0, "K$");
+    let longest = "k".repeat(annulus::limits::CHANNEL_BYTES_MAX - "__keyspace@0__:".len());
+    world.ask(client, &format!("SET {longest} 1"));
+    assert_eq!(heard(&mut world, subscriber), [format!("{longest} set"), format!("set {longest}")]);
+    world.ask(client, &format!("SET {longest}k 1"));
+    assert_eq!(heard(&mut world, subscriber), [format!("set {longest}k")]);
+    world.run_to_count(Metric::KeyspaceEventsDropped, 0).unwrap();
+}
+
 /// The events of a session whose first replica misses a write.
 fn events_at_stale_replica(write: &str) -> Vec<String> {
     let (mut world, [first, second, _]) = World::founded(three_nodes(), "session").unwrap();
