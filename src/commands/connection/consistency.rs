@@ -256,16 +256,15 @@ impl Asker {
     }
 
     /// Bytes of [`Asker::to_bytes`].
-    pub const BYTES: usize = 18 + Consistency::BYTES;
+    pub const BYTES: usize = 16 + Consistency::BYTES;
 
-    /// Encodes it for a message between the cores of a node.
+    /// Encodes it for a message between the cores of a node, without its tracking tag.
     #[inline]
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         bytes[..8].copy_from_slice(&self.client.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.user.0.to_le_bytes());
-        bytes[16..18].copy_from_slice(&self.tracking.0.to_le_bytes());
-        bytes[18..].copy_from_slice(&self.consistency.to_bytes());
+        bytes[16..].copy_from_slice(&self.consistency.to_bytes());
         bytes
     }
 
@@ -273,14 +272,13 @@ impl Asker {
     #[inline]
     pub fn from_bytes(bytes: &[u8; Self::BYTES]) -> Self {
         let (client, rest) = bytes.split_first_chunk().expect("it begins with the client");
-        let (user, rest) = rest.split_first_chunk().expect("the user follows");
-        let (tracking, consistency) = rest.split_first_chunk().expect("the tracking tag follows");
+        let (user, consistency) = rest.split_first_chunk().expect("the user follows");
         let consistency = consistency.try_into().expect("the rest is what it has said");
         Self {
             client: u64::from_le_bytes(*client),
             consistency: Consistency::from_bytes(consistency),
             user: UserId(u64::from_le_bytes(*user)),
-            tracking: TrackingTag(u16::from_le_bytes(*tracking)),
+            tracking: TrackingTag(0),
         }
     }
 }
@@ -371,7 +369,7 @@ mod tests {
         let mut consistency = said(&[(Count::R, 1), (Count::Dw, 0)]);
         consistency.attributes = true;
         for consistency in [consistency, Consistency::default()] {
-            let asker = Asker { client: 1 << 40, consistency, user: UserId(7), tracking: TrackingTag(9) };
+            let asker = Asker { client: 1 << 40, consistency, user: UserId(7), tracking: TrackingTag(0) };
             assert_eq!(Asker::from_bytes(&asker.to_bytes()), asker);
         }
     }

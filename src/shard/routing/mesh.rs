@@ -18,6 +18,7 @@ use annulus_net::ring::RingAddress;
 use annulus_object::Database;
 use rtrb::{Consumer, Producer, RingBuffer};
 
+use crate::commands::connection::tracking::TrackingTag;
 use crate::commands::consistency::Asker;
 use crate::limits;
 use crate::shard::execution::request::Reply;
@@ -56,6 +57,7 @@ impl Batch {
     ) {
         self.push(token, flags.0, |bytes| {
             bytes.extend_from_slice(&asker.to_bytes());
+            bytes.extend_from_slice(&asker.tracking.0.to_le_bytes());
             write(bytes);
             Reply::Ready
         });
@@ -69,8 +71,10 @@ impl Batch {
     /// The request at `offset`, and where the next one starts.
     pub fn request(&self, offset: usize) -> Option<(Request<'_>, usize)> {
         let (token, flags, message, next) = self.message(offset)?;
-        let (asker, command) = message.split_first_chunk().expect("a request begins with who asks");
-        Some((Request { token, flags, asker: Asker::from_bytes(asker), command }, next))
+        let (asker, rest) = message.split_first_chunk().expect("a request begins with who asks");
+        let (tag, command) = rest.split_first_chunk().expect("the tracking tag follows");
+        let asker = Asker { tracking: TrackingTag(u16::from_le_bytes(*tag)), ..Asker::from_bytes(asker) };
+        Some((Request { token, flags, asker, command }, next))
     }
 
     /// The reply at `offset` with its token, and where the next one starts.

@@ -67,7 +67,7 @@ enum Job {
     PerKey(Plan),
     NewKeys(NewKeys),
     Combine(Combine),
-    Pop(Pop),
+    Pop(Box<Pop>),
     Trace,
 }
 

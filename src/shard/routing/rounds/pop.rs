@@ -347,11 +347,11 @@ impl<D: Disk> Dispatch<'_, D> {
         };
         if row.group == Group::Stream {
             let first = pop.begin_resolving(database, args, &positions);
-            return self.begin_rounds(Job::Pop(pop), &first, true);
+            return self.begin_rounds(Job::Pop(Box::new(pop)), &first, true);
         }
         pop.trying = pop.untried.pop_front();
         let first = pop.attempt(0, Reason::KeyOrder);
-        self.begin_rounds(Job::Pop(pop), &[first], true);
+        self.begin_rounds(Job::Pop(Box::new(pop)), &[first], true);
     }
 
     fn submit_attempt(&mut self, number: u32, index: usize) -> Next {

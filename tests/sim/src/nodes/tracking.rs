@@ -190,7 +190,7 @@ impl Workload<'_> {
                     filler @ 1..200 if self.world.shape.is_cache => {
                         self.send(client, &format!("SET filler{filler} {}", "x".repeat(8000)), Awaited::Other);
                     }
-                    ..400 => self.read(client, key),
+                    1..400 => self.read(client, key),
                     _ => self.write(client, key),
                 }
             }
