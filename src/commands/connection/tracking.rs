@@ -29,7 +29,7 @@ pub(crate) type Prefixes = BTreeSet<Box<[u8]>>;
 
 /// The tracking options that travel with a command to its key's core, and the client's core. Zero if none applies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct TrackingTag(pub(super) u16);
+pub(crate) struct TrackingTag(pub(crate) u16);
 
 impl TrackingTag {
     const READS: u16 = 1 << 14;
