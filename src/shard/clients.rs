@@ -253,10 +253,11 @@ impl Clients {
     }
 
     /// Pauses receiving while a blocked session has much input. The close of a connection arrives behind its input, so a
-    /// client that waits in a pop is read on, up to a quarter of the memory for input.
+    /// client that waits in a pop or for CLIENT PAUSE is read on, up to a quarter of the memory for input.
     pub(super) fn pace_receiving(&mut self, core: &mut Core, index: u32) {
         let session = self.sessions.get_mut(index);
-        let reads_on = session.requester.client.is_blocked && self.input_bytes < input_bytes_max(core) / 4;
+        let waits_long = session.requester.client.is_blocked || session.blocked == Blocked::Paused;
+        let reads_on = waits_long && self.input_bytes < input_bytes_max(core) / 4;
         let pauses = session.blocked != Blocked::No && session.unparsed_bytes() > BLOCKED_INPUT_BYTES && !reads_on;
         if !session.closed && std::mem::replace(&mut session.paused, pauses) != pauses {
             core.outbox.receives.extend(session.connection.map(|connection| (connection, !pauses)));
@@ -368,7 +369,8 @@ impl Clients {
         }
     }
 
-    /// Handles the end of a client's input. After an orderly end, its commands are still run and answered.
+    /// Handles the end of a client's input. After an orderly end, its commands are still run and answered. Those that
+    /// CLIENT PAUSE holds back are dropped, or they would overwrite what the client has written elsewhere since.
     pub fn end_input(&mut self, core: &mut Core, index: u32, orderly: bool) {
         if !orderly {
             return self.close_now(core, index);
@@ -376,7 +378,7 @@ impl Clients {
         let session = self.sessions.get_mut(index);
         session.ended = true;
         // A session that is about to resume runs its buffered input first.
-        if session.blocked == Blocked::No && !self.ready.contains(&index) {
+        if matches!(session.blocked, Blocked::No | Blocked::Paused) && !self.ready.contains(&index) {
             self.close_after_replies(index);
         }
     }

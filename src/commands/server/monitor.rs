@@ -9,7 +9,8 @@ use annulus_object::Database;
 use crate::commands::Args;
 use crate::commands::data::parse_database;
 use crate::commands::elements::is;
-use crate::commands::table::{Command, Row, flag};
+use crate::commands::survey::trace;
+use crate::commands::table::{Command, Route, Row, flag};
 use crate::limits;
 use crate::node::shared::monitors::MonitorFeed;
 
@@ -35,9 +36,14 @@ impl<O: Display> Lines<O> {
         if row.command() == Some(Command::Select) {
             self.database = parse_database(args[1]).unwrap_or(self.database);
         }
-        let has_password = matches!(row.command(), Some(Command::Auth | Command::Hello | Command::DynTrace));
-        let auth = if has_password { args.iter().position(|word| is(word, "AUTH")) } else { None };
-        let (shown, secret) = args.split_at(auth.map_or(args.len(), |at| at + 1));
+        let is_on_data = |row: &Row| (row.data.is_some() || row.route == Route::Protocol) && !row.has(flag::ADMIN);
+        let last_shown = match row.command() {
+            Some(Command::Auth | Command::Hello) => args.iter().position(|word| is(word, "AUTH")),
+            // It is shown before it refuses such a command.
+            Some(Command::DynTrace) if !trace::row_of(&args[1..]).is_some_and(is_on_data) => Some(1),
+            _ => None,
+        };
+        let (shown, secret) = args.split_at(last_shown.map_or(args.len(), |at| at + 1));
         self.write(shown.iter().copied().chain(secret.iter().map(|_| &b"(redacted)"[..])));
     }
 

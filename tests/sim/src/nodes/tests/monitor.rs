@@ -72,6 +72,35 @@ fn a_pause_holds_back_the_writes_of_one_nodes_clients() {
 }
 
 #[test]
+fn a_paused_client_that_closes_leaves_with_its_writes() {
+    let (mut world, [operator, elsewhere, _]) = cluster::<3>(1);
+    world.ask(operator, "CLIENT PAUSE 600000 WRITE");
+    // The longer input would stop the receiving that notices the close.
+    for value in ["1".to_owned(), "1".repeat(200_000)] {
+        let writer = world.client(0, 0);
+        world.say(writer, &format!("SET k {value}; SET k {value}"));
+        world.close_client(writer);
+    }
+    world.ask(elsewhere, "SET k 2");
+    assert!(world.ask_last(operator, "INFO clients").contains("blocked_clients:0 "));
+    world.ask(operator, "CLIENT UNPAUSE");
+    assert_eq!(world.ask(operator, "GET k"), ["$1 2"]);
+}
+
+#[test]
+fn a_monitor_sees_no_password_behind_a_trace() {
+    let (mut world, [client]) = cluster::<1>(1);
+    let monitor = world.client(0, 0);
+    world.ask(monitor, "MONITOR");
+    for command in ["ACL SETUSER u >secret", "CONFIG SET requirepass secret", "MIGRATE AUTH2 u secret", "AUTH secret"] {
+        world.ask(client, &format!("DYN.TRACE {command}"));
+        assert!(!world.receive(monitor, 1).concat().contains("secret"), "{command}");
+    }
+    world.ask(client, "DYN.TRACE SET auth v");
+    assert_eq!(commands(&world.receive(monitor, 1)), ["0 DYN.TRACE SET auth v"]);
+}
+
+#[test]
 fn a_pause_of_all_commands_ends_by_itself() {
     let (mut world, [client]) = cluster::<1>(2);
     world.say(client, "CLIENT PAUSE 500; PING");
