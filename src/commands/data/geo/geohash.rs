@@ -129,7 +129,8 @@ impl Area {
     /// The bits of a grid whose cells are a few times as wide as the area. Cells get narrower towards the poles.
     fn finest_grid(self) -> u32 {
         let radius = match self.shape {
-            Shape::Circle { radius } => radius,
+            // It may be -0.
+            Shape::Circle { radius } => radius.abs(),
             Shape::Box { width, height } => width.hypot(height) / 2.0,
         };
         let coarser = [66.0, 80.0].into_iter().filter(|latitude| self.centre.latitude.abs() > *latitude).count();
@@ -180,6 +181,14 @@ impl Area {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_radius_of_minus_zero_has_the_finest_grid() {
+        assert_eq!(
+            Area { centre: Point::default(), shape: Shape::Circle { radius: -0.0 } }.finest_grid(),
+            PRECISION - 1
+        );
+    }
 
     #[test]
     fn a_position_in_an_area_is_in_exactly_one_of_its_ranges() {

@@ -70,13 +70,18 @@ pub(in crate::commands) fn pack_matches(row: &Row, args: Args<'_>, source: Input
 /// The matches in the query's order, up to its count.
 fn select<'a>(index: Elements<'a>, area: Area, query: &Query) -> Result<Vec<Match<'a>>, Stop> {
     let mut matches = find(index, area, query)?;
+    keep_best(&mut matches, query);
+    Ok(matches)
+}
+
+/// The sort is stable, so the result does not depend on how often a search calls this.
+fn keep_best(matches: &mut Vec<Match<'_>>, query: &Query) {
     match query.order {
         Some(Order::NearestFirst) => matches.sort_by(|one, other| one.distance.total_cmp(&other.distance)),
         Some(Order::FarthestFirst) => matches.sort_by(|one, other| other.distance.total_cmp(&one.distance)),
         None => {}
     }
     matches.truncate(query.count.unwrap_or(usize::MAX));
-    Ok(matches)
 }
 
 /// The ranks of the members in each cell. It asks for the pages of all bounds at once.
@@ -87,24 +92,38 @@ fn cell_ranks(index: Elements<'_>, area: Area) -> Result<Vec<Range<usize>>, Miss
     Ok(ranks.as_chunks().0.iter().map(|[start, end]| *start..*end).collect())
 }
 
-/// Reads in steps, so that ANY and the limit end the search before it has loaded all cells.
+fn check_size(bytes: usize) -> Result<(), Stop> {
+    if bytes > limits::COMBINED_BYTES_MAX {
+        let (most, advice) = (limits::COMBINED_BYTES_MAX >> 20, "search a smaller one, or use ANY");
+        return Err(format!("ERR the members near the area exceed {most} MiB: {advice}").into());
+    }
+    Ok(())
+}
+
+/// Reads in steps, so that ANY ends the search before it has loaded all cells. With COUNT it drops the worst matches early.
 fn find<'a>(index: Elements<'a>, area: Area, query: &Query) -> Result<Vec<Match<'a>>, Stop> {
     let (mut matches, mut visited, mut bytes) = (Vec::new(), 0, 0);
-    for mut ranks in cell_ranks(index, area)? {
+    let cells = cell_ranks(index, area)?;
+    if !query.takes_any {
+        // A missing page restarts the search, so all pages come before the first distance.
+        check_size(cells.iter().map(|ranks| ranks.len() * size_of::<Match<'_>>()).sum())?;
+        Missing::gather(cells.iter().map(|ranks| index.range(ranks.clone()).map(drop)))?;
+    }
+    for mut ranks in cells {
         while !ranks.is_empty() {
             let end = ranks.end.min(ranks.start + FIRST_STEP + 3 * visited);
             for member in index.range(ranks.start..end)? {
                 visited += 1;
                 bytes += member.label.len() + size_of::<Match<'_>>();
-                if bytes > limits::COMBINED_BYTES_MAX {
-                    let (most, advice) = (limits::COMBINED_BYTES_MAX >> 20, "search a smaller one, or use ANY");
-                    return Err(format!("ERR the members near the area exceed {most} MiB: {advice}").into());
-                }
+                check_size(bytes)?;
                 if let Some(metres) = area.distance_within(Point::of_score(member.score())) {
                     matches.push(Match { member, distance: metres / query.unit });
                 }
                 if query.takes_any && query.count == Some(matches.len()) {
                     return Ok(matches);
+                }
+                if query.count.is_some_and(|count| matches.len() / 2 > count) {
+                    keep_best(&mut matches, query);
                 }
             }
             ranks.start = end;

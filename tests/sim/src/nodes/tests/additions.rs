@@ -11,6 +11,11 @@ fn a_search_of_a_paged_index_is_stored_in_every_transaction_mode() {
     assert_eq!(world.ask_last(client, "SELECT 1; OBJECT ENCODING g"), "$8 skiplist");
     let nearest = array(&["p105", "p106", "p125"]);
     assert_eq!(world.ask_last(client, "GEOSEARCH g FROMLONLAT 5.2 5.1 BYRADIUS 110 km ASC"), nearest);
+    for order in ["ASC", "DESC"] {
+        let search = format!("GEOSEARCH g FROMLONLAT 5 5 BYRADIUS 9000 km {order}");
+        let replies = world.ask(client, &format!("{search}; {search} COUNT 7"));
+        assert!(replies[0].starts_with(&replies[1].replace("*7 ", "*300 ")), "{replies:?}");
+    }
     for mode in ["auto", "per-key"] {
         assert_eq!(world.ask(client, &format!("CONFIG SET transactions {mode}")), ["+OK"]);
         assert_eq!(world.ask(client, "GEORADIUS g 5.2 5.1 110 km STOREDIST near; ZRANGE near 0 -1"), [":3", &nearest]);
