@@ -19,8 +19,9 @@ use super::collection::{HEADER_BYTES, empty_header};
 use super::tree::Missing;
 use super::{Collection, CollectionType, Element, Elements, STREAM_TYPE, TYPE_AT};
 pub use edits::Edits;
-pub(super) use record::is_header;
 pub use record::{Consumer, Entry, Group, Header, Pending, Prefix, Record, StreamId};
+pub(super) use record::{is_entry, is_header};
+pub(super) use repair::KeyRange;
 
 static ABSENT: [u8; HEADER_BYTES] = {
     let mut header = empty_header(CollectionType::List);

@@ -329,6 +329,10 @@ pub(in crate::value) fn is_header(record: Element<'_>) -> bool {
     record.label.first() == Some(&HEADER)
 }
 
+pub(in crate::value) fn is_entry(record: Element<'_>) -> bool {
+    record.label.first() == Some(&ENTRY)
+}
+
 /// A key, or its first parts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 #[must_use]

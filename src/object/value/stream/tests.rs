@@ -93,6 +93,55 @@ fn a_cold_tree_agrees_with_the_packed_form() {
 }
 
 #[test]
+fn loaded_entries_fill_their_leaves() {
+    let mut packed = pack([]);
+    let (mut appended, mut loaded, mut edits) = (Stored::new(&packed), Stored::new(&packed), Edits::default());
+    (0..200).for_each(|_| append(&mut packed, &mut appended, 1, usize::MAX));
+    view(&packed).records(0..201).unwrap().for_each(|record| edits.put(record));
+    edits.apply_to_tree(&mut loaded.tree).unwrap();
+    let [appended, loaded] = [appended, loaded].map(|stored| stored.tree.count_pages(0..201).unwrap());
+    assert!(loaded <= appended + appended / 10, "{loaded} pages instead of {appended}");
+}
+
+#[test]
+fn no_lost_or_stale_page_makes_a_group_skip_an_entry() {
+    let delivered = StreamId::new(281, 0);
+    // The long name keeps the group's record out of the leaf with its pending entries.
+    let mut packed = pack([Record::Consumer(Consumer::new(b"g", &[b'c'; 200], 0, None))]);
+    let (mut filled, mut edits) = (Stored::new(&packed), Edits::default());
+    (0..30).for_each(|_| append(&mut packed, &mut filled, 1, usize::MAX));
+    filled.reopen();
+    let stale = filled.pages.clone();
+    append(&mut packed, &mut filled, 1, usize::MAX);
+    edits.put(Record::Group(Group::new(b"g", delivered, None)));
+    edits.put(Record::Group(Group::new(b"never", StreamId::MAX, None)));
+    edits.put_pending(Pending::new(b"g", delivered, b"c", 1, 1), None);
+    filled.run(|tree| edits.apply_to_tree(tree));
+    filled.reopen();
+    let (mut ids, mut kept_cursors) = (BTreeSet::new(), 0);
+    filled.run(|tree| tree.visit_pages(|id| _ = ids.insert(id)));
+    let pairs = ids.iter().flat_map(|one| ids.range(*one..).map(|other| BTreeSet::from([*one, *other])));
+    for lost in pairs {
+        for copies in [&stale, &BTreeMap::new()] {
+            let mut tree = Tree::open(&filled.tree.encode_root(), |_| SIZES).unwrap();
+            let mut lost = lost.clone();
+            while let Err(Missing(pages)) = tree.salvage_with(&lost, copies) {
+                lost.extend(pages.into_iter().filter(|id| tree.supply(*id, Some(&filled.pages[&id.number])).is_err()));
+            }
+            let stream = Stream::new(Elements::Paged(&tree));
+            let last_id = stream.header().unwrap().last_id;
+            assert!(last_id <= delivered);
+            if stream.group(b"g").unwrap().is_some_and(|group| group.last_delivered_id == delivered) {
+                assert_eq!(last_id, delivered, "a new entry lands below the cursor");
+                assert!(stream.pending(b"g", delivered).unwrap().is_some(), "an entry is pending nowhere");
+                kept_cursors += 1;
+            }
+        }
+    }
+    assert!(kept_cursors > ids.len());
+}
+
+#[test]
 fn any_lost_page_is_repaired() {
     let pending = (251..270).map(|ms| Record::Pending(Pending::new(b"g", StreamId::new(ms, 0), b"c", 1, 1)));
     let mut packed = pack(pending);

@@ -10,7 +10,7 @@ use super::node::{Fill, Node, Pointer};
 use super::order::{Order, SortKey};
 use super::root::decode_page;
 use super::{Missing, PageId, Tree, UNCOMMITTED};
-use crate::value::stream::Stream;
+use crate::value::stream::{KeyRange, Stream};
 use crate::value::{Collection, CollectionType, Element, Elements, pack};
 
 const LOADED: &str = "a salvage has loaded all pages that exist";
@@ -81,6 +81,7 @@ struct Planner<'a> {
     /// The members that the tree by score has kept.
     scored: BTreeSet<Vec<u8>>,
     missing: Missing,
+    damaged: Vec<KeyRange>,
     copied_bytes: usize,
     stale_elements: usize,
 }
@@ -116,6 +117,7 @@ impl Planner<'_> {
             self.missing.0.push(id);
             return None;
         }
+        self.damaged.push(KeyRange { low: scope.low.to_vec(), high: scope.high.map(<[u8]>::to_vec) });
         let copy = self.copies.get(&id.number).filter(|_| self.uses_copies && scope.order != Order::Score)?;
         let copy = decode_page(copy).ok().filter(|copy| copy.height == height)?;
         Some(match self.node(id, &copy, Scope { is_stale: true, ..scope })? {
@@ -209,6 +211,7 @@ impl Tree {
             uses_copies,
             scored,
             missing,
+            damaged: Vec::new(),
             copied_bytes: 0,
             stale_elements: 0,
         };
@@ -219,7 +222,7 @@ impl Tree {
             planner.uses_copies |= children.is_some();
             tops.extend(children.map(|children| (order, children)));
         }
-        let Planner { mut taken, missing, stale_elements, .. } = planner;
+        let Planner { mut taken, missing, damaged, stale_elements, .. } = planner;
         Missing::gather(std::iter::once(Err(missing)))?;
 
         // A root that has gone back in time must not reuse the page numbers and versions of its lost successors.
@@ -239,7 +242,7 @@ impl Tree {
             self.repair_index();
         }
         if self.is_stream {
-            let repairs = Stream::new(Elements::Paged(self)).repairs().expect(LOADED);
+            let repairs = Stream::new(Elements::Paged(self)).repairs_after(&damaged).expect(LOADED);
             repairs.apply_to_tree(self).expect(LOADED);
         }
         Ok(Salvaged { lost_pages: cut.len(), stale_elements })

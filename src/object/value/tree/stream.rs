@@ -10,7 +10,7 @@ use super::order::Order;
 use super::read::{Path, with_position};
 use super::{Missing, Tree};
 use crate::value::Element;
-use crate::value::stream::{is_header, search};
+use crate::value::stream::{is_entry, is_header, search};
 
 impl Tree {
     /// Whether it is a stream, and no list.
@@ -73,7 +73,9 @@ impl Tree {
         for (key, new) in edits.clone().filter(|(_, new)| new.is_some()) {
             let (path, old) = self.path_to_record(key).expect(LOADED);
             if old != new {
-                self.splice_at(Order::Position, &path, old.is_some().into(), new.into_iter(), Fill::Evenly);
+                // Only an import adds entries here, and their ids ascend.
+                let fill = if new.is_some_and(is_entry) { Fill::FromFront } else { Fill::Evenly };
+                self.splice_at(Order::Position, &path, old.is_some().into(), new.into_iter(), fill);
             }
         }
         for (key, _) in edits.filter(|(_, new)| new.is_none()) {
@@ -82,6 +84,20 @@ impl Tree {
             }
         }
         Ok(())
+    }
+
+    /// The number of pages that have some of these ranks. It reads no leaf.
+    pub fn count_pages(&self, ranks: Range<usize>) -> Result<usize, Missing> {
+        self.count_pages_below(self.top(Order::of_ranks(self.of_type)), ranks)
+    }
+
+    fn count_pages_below(&self, node: &Node, ranks: Range<usize>) -> Result<usize, Missing> {
+        let children = (node.height > 0).then(|| node.children_in(ranks)).into_iter().flatten();
+        let counts = Missing::collect(children.map(|(pointer, ranks)| match node.height {
+            1 => Ok(1),
+            _ => Ok(1 + self.count_pages_below(self.page(pointer.id)?, ranks)?),
+        }))?;
+        Ok(counts.into_iter().sum())
     }
 
     /// Replaces a stream's header by an entry with the highest id and a new header. Then it removes the `trimmed` ranks.
