@@ -142,7 +142,7 @@ pub const SHARED_CLAIM_COMMANDS_MAX: usize = 1024;
 pub(crate) const STREAM_NAME_BYTES_MAX: usize = 4096;
 /// The consumers of a group.
 pub(crate) const STREAM_CONSUMERS_MAX: usize = 1 << 20;
-/// The pending records that one XREADGROUP or XAUTOCLAIM writes. It delivers no further entries.
+/// The pending records that one XREADGROUP or XAUTOCLAIM writes, and the entries that it or a blocking XREAD reads.
 pub(crate) const STREAM_DELIVERY_BYTES_MAX: usize = 8 << 20;
 /// How long such a batch may run before the remaining commands wait for the next round.
 pub const SHARED_CLAIM_RUNS: Duration = Duration::from_millis(1);

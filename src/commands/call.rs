@@ -100,6 +100,8 @@ pub(crate) struct CollectionState {
     pub(crate) random: u64,
     /// The setting `stream-node-max-entries`.
     pub(crate) stream_block_entries: usize,
+    /// A member's version stores no streams.
+    pub(crate) refuses_streams: bool,
     /// While a round runs on a key whose writes are merged: the labels that its commands have added.
     pub(crate) additions: Option<Edits>,
     /// A script of a transaction has failed after it may have edited a tree. Only the transaction can undo that.
@@ -121,6 +123,7 @@ impl CollectionState {
     pub(crate) fn with_same_settings(&self) -> Self {
         Self {
             stream_block_entries: self.stream_block_entries,
+            refuses_streams: self.refuses_streams,
             field_expiry: self.field_expiry,
             events: self.events.with_same_settings(),
             ..Self::default()
@@ -383,6 +386,9 @@ impl<'a> Call<'a> {
 
     pub(super) fn store_within(&mut self, packed: Vec<u8>, bytes_max: usize) -> Result<(), Stop> {
         let collection = value::collection_of(&packed).expect("the command has packed it");
+        if collection.is_stream() {
+            super::stream::check_allowed(self)?;
+        }
         let has_field_expiries = collection.field_expiries().any(|expiry_ms| expiry_ms != 0);
         if collection.of_type() == CollectionType::Hash {
             expiring::check_readable(self, collection.iter().map(|element| Field::of(element.value)))?;

@@ -380,11 +380,11 @@ impl<'a> Draft<'a> {
         };
         if self.draft_tree().is_some() {
             let packed_bytes_max = self.packed_bytes_max(of_type, growth, bytes_max)?;
-            let tree = self.draft_tree().and_then(|draft| draft.edit(growth, packed_bytes_max));
+            let tree = self.draft_tree().and_then(|draft| draft.edit(growth, plan.needs_room, packed_bytes_max));
             return tree.map(Editor::Paged).ok_or_else(|| plan.too_large());
         }
         if growth > 0 {
-            self.tree().expect("it was just opened").reserve(growth, bytes_max)?;
+            self.tree().expect("it was just opened").reserve(growth, plan.needs_room, bytes_max)?;
         }
         value::set_only_removes(&mut header, !plan.needs_room);
         self.apply(Change::Set { value: NewValue::Tree(header), expires_at_ms }, &[]);

@@ -66,13 +66,15 @@ impl DraftTree {
     }
 
     /// The tree, for an edit that adds up to `growth` bytes; `None` if its packed form could then exceed `bytes_max`.
-    pub(super) fn edit(&mut self, growth: usize, bytes_max: usize) -> Option<&mut Tree> {
+    pub(super) fn edit(&mut self, growth: usize, needs_room: bool, bytes_max: usize) -> Option<&mut Tree> {
         if growth > 0 {
             if self.summary.packed_bytes + growth > bytes_max && !self.summary.is_size_exact {
                 self.summary.packed_bytes = self.pack().len();
                 self.summary.is_size_exact = true;
             }
             self.summary.packed_bytes = Some(self.summary.packed_bytes + growth).filter(|sum| *sum <= bytes_max)?;
+        }
+        if needs_room {
             self.note_growth();
         }
         self.summary.is_size_exact = false;

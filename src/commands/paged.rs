@@ -151,6 +151,8 @@ pub(crate) struct Obstacle {
     pub(crate) unchecked: Range<usize>,
     /// The redo log needs a checkpoint first.
     pub(crate) is_log_full: bool,
+    /// With `is_log_full`: a full node refuses the edit that waits.
+    pub(crate) needs_room: bool,
     pub(crate) long_reply: Option<LongReply>,
     /// The command that lacks the pages, if it is a backup's.
     pub(crate) dump: Option<PageDump>,
@@ -284,7 +286,7 @@ impl OpenTree {
 
     /// Makes room in the redo log for an edit that adds `growth` bytes. The root must stay within `bytes_max`.
     #[inline]
-    pub(super) fn reserve(&mut self, growth: usize, bytes_max: usize) -> Result<(), Stop> {
+    pub(super) fn reserve(&mut self, growth: usize, needs_room: bool, bytes_max: usize) -> Result<(), Stop> {
         // A sorted set has each member twice.
         let growth = growth << u8::from(self.tree.of_type() == CollectionType::SortedSet);
         if growth > bytes_max {
@@ -296,6 +298,7 @@ impl OpenTree {
         let is_full = log_bytes > self.paging.log_bytes_max() || log_bytes + growth > bytes_max;
         if is_full && log_bytes >= self.paging.checkpoint_bytes() && !self.never_waits {
             self.obstacle.is_log_full = true;
+            self.obstacle.needs_room = needs_room;
             return Err(Stop::NotLoaded);
         }
         self.added_bytes += growth;

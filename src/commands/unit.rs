@@ -148,6 +148,12 @@ pub(crate) fn is_on_collection(row: &Row, args: Args<'_>) -> bool {
         || row.command() == Some(Command::Exec) && commands(args).any(|(row, _)| row.is_on_collection())
 }
 
+/// Whether a command, or one in a unit, is a script that may write.
+pub(crate) fn has_writing_script(row: &Row, args: Args<'_>) -> bool {
+    let is_one = |row: &Row| row.route == table::Route::Script && !row.has(table::flag::READONLY);
+    is_one(row) || row.command() == Some(Command::Exec) && commands(args).any(|(row, _)| is_one(row))
+}
+
 /// Whether a command is a transaction whose only writes are like EXPIRE and DEL, which a cart takes without a majority. It may
 /// read no other type: GET and DEL of a string, or LRANGE and DEL, must deliver a value once.
 pub(crate) fn only_expires_or_deletes(row: &Row, args: Args<'_>) -> bool {

@@ -128,12 +128,14 @@ pub struct Surroundings {
 }
 
 impl Surroundings {
-    /// The next tick brings the cluster time.
-    fn expiry_context(&self) -> ExpiryContext {
-        ExpiryContext {
-            has_old_member: !self.is_alone && !self.view.routes.supports(Feature::FieldExpiry),
+    /// Tells handlers what the members support. The next tick brings the cluster time.
+    fn configure(&self, collections: &mut CollectionState) {
+        let lacks = |feature| !self.is_alone && !self.view.routes.supports(feature);
+        collections.refuses_streams = lacks(Feature::Streams);
+        collections.field_expiry = ExpiryContext {
+            has_old_member: lacks(Feature::FieldExpiry),
             cluster_time_ms: (!self.is_alone).then_some(0),
-        }
+        };
     }
 
     fn new(view: Arc<ClusterView>, config: &Config, (map, core): (&CoreMap, u16)) -> Self {
@@ -341,7 +343,7 @@ impl Core {
         collections.stream_block_entries = runtime.stream_block_entries as usize;
         slowlog.set_entries_max(runtime.slowlog_entries_max as usize);
         let cluster = Surroundings::new(node.view.get(), &node.config, (&node.map, number));
-        collections.field_expiry = cluster.expiry_context();
+        cluster.configure(&mut collections);
         Self {
             number,
             map: node.map.clone(),
@@ -413,7 +415,7 @@ impl Core {
                 false => tracing::info!("as many members answer again as R and W ask for"),
             }
         }
-        self.collections.field_expiry = now.expiry_context();
+        now.configure(&mut self.collections);
         std::mem::replace(&mut self.cluster, now)
     }
 

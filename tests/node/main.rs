@@ -42,6 +42,7 @@ mod scrub;
 mod service_level;
 mod snapshot;
 mod strangers;
+mod streams;
 mod system_limits;
 mod tls;
 mod upgrade;

@@ -160,7 +160,7 @@ impl<'a> Comparison<'a> {
                 (Expected::FieldExpiries(Value::Hash(_), _), Reply::Error(_)) => None,
                 (_, Reply::Error(text)) => return Err(TransferError::of_key(wanted.key(), &text)),
                 (Expected::Part(Value::Stream(stream), _), reply) => {
-                    let found = streams::read(self.connection, self.database, wanted.key(), reply)?;
+                    let found = streams::read(self.connection, self.database, wanted.key(), false, reply)?;
                     found.is_none_or(|found| !found.is_replica_of(stream)).then_some(Difference::Content)
                 }
                 (_, reply) => expected.judge(&reply, self.expiry_tolerance_ms),

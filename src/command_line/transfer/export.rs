@@ -181,7 +181,7 @@ impl Exporter<'_> {
         for _ in 0..ATTEMPTS_MAX {
             let mut reads = Pipeline::default();
             for (key, of_type) in keys.iter().zip(&types) {
-                of_type.push_read(key, &mut reads);
+                of_type.push_read(key, self.export.allow_stale, &mut reads);
                 reads.push(&[b"PEXPIRETIME", key]);
             }
             let (mut replies, mut others) = (self.connection.send(from, &reads)?.into_iter(), Vec::new());
@@ -190,7 +190,7 @@ impl Exporter<'_> {
                     (Reply::Error(text), _) if text.starts_with("WRONGTYPE") => others.push(key),
                     (Reply::Error(text), _) | (_, Reply::Error(text)) => return Err(TransferError::of_key(key, &text)),
                     (first, expiry) if matches!(of_type, KeyType::Stream) => {
-                        match streams::read(&mut self.connection, from, key, first)? {
+                        match streams::read(&mut self.connection, from, key, self.export.allow_stale, first)? {
                             Some(stream) => self.write_key(to, key, Some(Value::Stream(Box::new(stream))), &expiry)?,
                             None => others.push(key),
                         }
@@ -206,7 +206,7 @@ impl Exporter<'_> {
             }
             (types, keys) = (self.types_of(from, &others)?, others);
         }
-        Err(TransferError::of_key(keys[0], "its type changes faster than it can be read"))
+        Err(TransferError::of_key(keys[0], "it is replaced faster than it can be read"))
     }
 
     fn types_of(&mut self, database: u64, keys: &[&[u8]]) -> Result<Vec<KeyType>, TransferError> {
@@ -266,14 +266,14 @@ impl KeyType {
         }
     }
 
-    fn push_read(self, key: &[u8], pipeline: &mut Pipeline) {
+    fn push_read(self, key: &[u8], allows_stale: bool, pipeline: &mut Pipeline) {
         match self {
             Self::String => pipeline.push(&[b"DYN.GET", key]),
             Self::List => pipeline.push(&[b"LRANGE", key, b"0", b"-1"]),
             Self::Set => pipeline.push(&[b"SMEMBERS", key]),
             Self::Hash => pipeline.push(&[b"HGETALL", key]),
             Self::ExpiringHash => pipeline.push(&[b"DYN.HDUMP", key]),
-            Self::Stream => pipeline.push(&[b"DYN.XDUMP", key]),
+            Self::Stream => pipeline.push(&streams::dump_command(key, allows_stale)),
             Self::SortedSet => pipeline.push(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]),
         }
     }

@@ -27,11 +27,18 @@ pub(super) fn parts(key: &[u8], stream: &Stream, part_bytes: usize) -> impl Iter
     })
 }
 
-/// Reads a stream, given the reply to DYN.XDUMP without a cursor. `None` if it is absent, or is deleted meanwhile.
+/// The command for a stream's first part.
+pub(super) fn dump_command(key: &[u8], allows_stale: bool) -> Vec<&[u8]> {
+    [&b"DYN.XDUMP"[..], key].into_iter().chain(allows_stale.then_some(&b"STALE"[..])).collect()
+}
+
+/// Reads a stream, given the reply to DYN.XDUMP without a cursor. `None` if it is absent, or is deleted or
+/// replaced meanwhile.
 pub(super) fn read(
     connection: &mut Connection,
     database: u64,
     key: &[u8],
+    allows_stale: bool,
     mut reply: Reply,
 ) -> Result<Option<Stream>, TransferError> {
     let failed = |error: io::Error| TransferError::of_key(key, &error.to_string());
@@ -48,6 +55,8 @@ pub(super) fn read(
         if cursor.is_empty() {
             return builder.finish().map(Some).map_err(failed);
         }
-        reply = connection.ask(database, &[b"DYN.XDUMP", key, &cursor])?;
+        let mut command = dump_command(key, allows_stale);
+        command.push(&cursor);
+        reply = connection.ask(database, &command)?;
     }
 }

@@ -9,6 +9,7 @@
 //! | ST4 | XREADGROUP moves the cursor and adds the pending entries in one write. | A crash loses a message. |
 //! | ST5 | A blocked XREAD resolves `$` once. A write wakes all XREAD clients, and the first waiter of each group. | The entries between two attempts are skipped. |
 
+mod budget;
 mod claim;
 mod entries;
 mod groups;
@@ -93,8 +94,8 @@ pub(crate) static ROWS: &[Row] = rows! { Stream:
     "xinfo" -2 () [] "5.0.0"
         => served(Command::XInfo, Route::Session, "", VARIES, "Describes streams.").container(XINFO);
     "dyn.xdump" -2 (1 1 1) [READONLY NOSCRIPT] "0.2.0"
-        => data(transfer::xdump, Read, "key [cursor]", RANGE, "Internal: returns the next part of a stream, for an export.")
-        .access(RO | ACCESS).tips(&["nondeterministic_output"]);
+        => data(transfer::xdump, Exact, "key [STALE] [cursor]", RANGE, "Internal: returns the next part of a stream, for an export.")
+        .options(&[(&["STALE"], Read)]).access(RO | ACCESS).tips(&["nondeterministic_output"]);
     "dyn.xload" 3 (1 1 1) [WRITE DENYOOM NOSCRIPT] "0.2.0"
         => data(transfer::xload, Exact, "key part", EACH, "Internal: adds a part of a stream, for an import.")
         .access(RW | UPDATE).categories_instead(category::STREAM | category::DANGEROUS);
@@ -132,10 +133,19 @@ static XINFO: &[Row] = rows! { Stream:
         .access(RO | ACCESS);
 };
 
+/// Fails while a member could not store a stream.
+#[inline]
+pub(crate) fn check_allowed(call: &Call<'_>) -> Result<(), Stop> {
+    const OLD_MEMBER: &str = "ERR A stream is not served by Annulus: a member of the cluster runs an older version, \
+                              which stores no streams; upgrade all members, then send it again";
+    if call.scope.collections.refuses_streams { Err(OLD_MEMBER.into()) } else { Ok(()) }
+}
+
 /// The key's stream, for an edit that adds up to `growth` bytes. A full node refuses only the commands with the flag
 /// DENYOOM, so that consumers can drain it.
 #[inline]
 fn edit<'c>(call: &'c mut Call<'_>, growth: usize) -> Result<Editor<'c>, Stop> {
+    check_allowed(call)?;
     call.key.edit_stream(growth, call.row.has(flag::DENYOOM), call.scope.value_bytes_max)
 }
 

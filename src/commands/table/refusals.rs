@@ -101,9 +101,6 @@ refusals! {
     SETS: "only strings are stored"; "keep one key per member, or the set in one encoded value";
     #[doc(hidden)]
     SORTED_SETS: "only strings are stored, and keys have no order"; "keep the ranking in one encoded value";
-    /// Streams, while a member is too old to store them.
-    OLD_FORMAT_OF_STREAMS: "a member of the cluster runs an older version, which stores no streams";
-        "upgrade all members, then send it again";
     #[doc(hidden)]
     STREAMS: "streams are not stored"; "use a list or a sorted set, or a message log beside the store";
     #[doc(hidden)]

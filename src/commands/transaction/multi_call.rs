@@ -63,6 +63,11 @@ impl MultiCall<'_, '_> {
         self.runner.progress.database
     }
 
+    /// Whether a step has stopped for more than missing pages.
+    pub(crate) fn has_halted(&self) -> bool {
+        self.runner.progress.halt.is_some()
+    }
+
     /// Announces work on so many elements. The transaction may then begin again on a separate thread.
     pub(crate) fn spend(&mut self, elements: usize) -> Result<(), Stop> {
         self.runner.spend(elements)

@@ -16,7 +16,7 @@ use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Commit, Disk, ReadPlan};
 use annulus_object::value::field_expiry::ExpirySummary;
-use annulus_object::value::{TypedValue, tree};
+use annulus_object::value::{self, TypedValue, tree};
 use annulus_object::{Dot, Fullness};
 
 use super::Observers;
@@ -36,8 +36,9 @@ use crate::commands::detached::DetachedKey;
 use crate::commands::draft::{Change, Draft, Source};
 use crate::commands::failures;
 use crate::commands::paged::OpenTree;
-use crate::commands::table::refusals::{OLD_FORMAT, OLD_FORMAT_OF_STREAMS};
+use crate::commands::table::refusals::OLD_FORMAT;
 use crate::commands::table::{self, Command};
+use crate::commands::unit;
 use crate::config::EventClasses;
 use crate::limits;
 use crate::node::shared::event_queue::Events;
@@ -430,7 +431,7 @@ impl<'a, D: Disk> Batch<'a, D> {
     }
 }
 
-/// The reason why a batch may not make a command's change, as an error reply.
+/// The reason why a batch may not serve a command or make its change, as an error reply.
 fn refusal(
     core: &Core,
     mode: CommitMode,
@@ -440,6 +441,14 @@ fn refusal(
 ) -> Option<Vec<u8>> {
     // A key that deferred writes have emptied keeps its type until they are folded.
     let typed = if object.is_folded() { object.shown().or(object.unfolded().visible()) } else { object.visible() };
+    // Rule ST3 also holds for a script under `relaxed-commands`.
+    if mode != CommitMode::Paxos
+        && typed.and_then(|typed| typed.value).is_some_and(value::is_stream)
+        && unit::has_writing_script(request.row, request.args)
+        && !mutated(Mutation::StreamQuorumRead)
+    {
+        return Some(failures::reply(Failure::NoReplicas));
+    }
     let stored = typed.map(|typed| TypedValue::of(typed.value.unwrap_or_default()).collection_type());
     let of_type = match change {
         Change::Expiry(_) => stored.flatten(),
@@ -449,11 +458,6 @@ fn refusal(
         let (title, mut error) = (request.row.title(), Vec::new());
         let subject = if request.command() == Command::Exec { "A collection" } else { &title };
         table::refuse(&mut error, subject, &OLD_FORMAT);
-        return Some(error);
-    }
-    if change.collection().is_some_and(|new| new.is_stream()) && !core.cluster.view.routes.supports(Feature::Streams) {
-        let mut error = Vec::new();
-        table::refuse(&mut error, "A stream", &OLD_FORMAT_OF_STREAMS);
         return Some(error);
     }
     let (Change::Expiry(new_ms) | Change::Set { expires_at_ms: new_ms, .. }) = *change else { return None };

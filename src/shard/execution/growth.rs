@@ -66,8 +66,8 @@ impl GrowthCheck {
         let result = command(core, &mut Draft::new(draft, &[], now_ms), out);
         self.has_refused = match &result {
             Ok(change) => self.limit.refuses(change),
-            // Only growth waits for a checkpoint, and the pops behind it would wait too.
-            Err(NotLoaded) => draft.tree().is_some_and(|open| open.obstacle.is_log_full),
+            // Growth does not wait for a checkpoint, because the pops behind it would wait too.
+            Err(NotLoaded) => draft.tree().is_some_and(|open| open.obstacle.is_log_full && open.obstacle.needs_room),
         };
         if !self.has_refused {
             return result;

@@ -222,3 +222,23 @@ fn a_bad_part_changes_nothing_and_expired_fields_are_not_restored() {
         assert_eq!(["HLEN s", "EXISTS s"].map(|line| client.words(line).integer()), [kept; 2]);
     }
 }
+
+#[test]
+fn the_largest_entries_are_imported_and_no_dump_continues_in_their_copy() {
+    let directory = Directory::new("streams-largest");
+    let node = Options::new(&directory.path().join("data")).cores(1).start();
+    let mut client = node.client();
+    client.words("CONFIG SET proto-max-bulk-len 1048576").expect_ok();
+    for (spare_bytes, is_added) in [(154, false), (155, true), (155, true)] {
+        let reply = client.command(&[b"XADD", b"s", b"*", b"f", &vec![b'v'; (1 << 20) - spare_bytes]]);
+        assert_eq!(reply.error().is_none(), is_added, "{reply}");
+    }
+    let first = client.words("DYN.XDUMP s");
+    let next: [&[u8]; 3] = [b"DYN.XDUMP", b"s", first.items()[0].bytes()];
+    assert_eq!(client.command(&next).items().len(), 2);
+    succeeds(&command(directory.path(), node.port, "export out.rdb --allow-stale").output().unwrap());
+    client.words("DEL s");
+    succeeds(&command(directory.path(), node.port, "import out.rdb").output().unwrap());
+    assert_eq!(client.words("XLEN s").integer(), 2);
+    assert!(client.command(&next).is_null());
+}

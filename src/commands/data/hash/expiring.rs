@@ -213,7 +213,7 @@ impl<'a> Plan<'a> {
         let bytes_max = call.scope.value_bytes_max;
         let has_redo_log = matches!(call.key.collection(Hash)?, Elements::Paged(_)) && call.key.draft_tree().is_none();
         if has_redo_log && !self.grows && self.bytes > 0 {
-            call.key.tree().expect("it was just opened").reserve(self.bytes, bytes_max)?;
+            call.key.tree().expect("it was just opened").reserve(self.bytes, true, bytes_max)?;
         }
         let growth = if self.grows { self.bytes } else { 0 };
         let mut hash = call.key.edit(Hash, growth, bytes_max)?.by_label(self.edits.len());

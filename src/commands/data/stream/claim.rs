@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use annulus_object::value::stream::{Edits, Entry, Pending, Prefix, Record, StreamId};
 use annulus_object::value::tree::Missing;
 
+use super::budget::{ReadBudget, reply_bytes};
 use super::groups::{self, NamedConsumer};
 use super::{apply, ids, write_entry};
 use crate::commands::Args;
@@ -134,7 +135,7 @@ pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), Stop> {
         if let Some(new) = claims.claim(entry, latest.get(&id).copied().or(stored))
             && latest.insert(id, new).is_some()
         {
-            repeated_bytes += entry.unwrap_or_default().strings().map(|string| string.len() + 8).sum::<usize>();
+            repeated_bytes += reply_bytes(entry.unwrap_or_default());
             check_reply_bytes(repeated_bytes)?;
         }
     }
@@ -165,13 +166,15 @@ pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), Stop> {
     let ranks = stream.ranks_of_ids(&Prefix::pending(group), ids)?;
     let mut left = End::Front.take(ATTEMPTS_PER_CLAIM * count, ranks.clone());
     let is_full = |claims: &Claims<'_>| claims.claimed.len() + claims.dropped.len() == count;
-    while !left.is_empty() && !is_full(&claims) {
+    let mut budget = ReadBudget::among(1);
+    while !left.is_empty() && !is_full(&claims) && !budget.is_spent() {
         let records = stream.elements().range(End::Front.take(count, left.clone()))?;
-        let found = Missing::collect(records.map(|record| match Record::decode(record) {
-            Some(Record::Pending(old)) => Ok((stream.entry(old.id)?, Some(old))),
-            _ => Ok((None, None)),
-        }))?;
-        for (entry, old) in found {
+        let pending = records.map(|record| match Record::decode(record) {
+            Some(Record::Pending(old)) => Some(old),
+            _ => None,
+        });
+        let entries = budget.take(pending.clone().map(|old| old.map_or(Ok(None), |old| stream.entry(old.id))))?;
+        for (entry, old) in entries.into_iter().zip(pending) {
             if !is_full(&claims) {
                 claims.claim(entry, old);
                 left.start += 1;

@@ -7,7 +7,7 @@ use annulus_object::value::Element;
 use annulus_object::value::stream::{Edits, Entry, Prefix, Record, StreamId};
 use annulus_object::value::tree::Missing;
 
-use super::trim::Trim;
+use super::trim::{Trim, check_freed_pages};
 use super::{apply, apply_with_growth, count, edit, ids, integer, write_entry};
 use crate::commands::Args;
 use crate::commands::call::{Call, ReplyWriter, SYNTAX_ERROR, Stop};
@@ -16,8 +16,10 @@ use crate::commands::keys::NO_SUCH_KEY;
 use crate::commands::paged::Editor;
 
 const WRONG_ARITY: &str = "ERR wrong number of arguments for 'xadd' command";
-/// Room for an entry's key and count, and for the header.
-const FIXED_BYTES: usize = 80;
+/// The bytes that an entry and each of its strings count beyond their own. An import counts no more, so it restores every
+/// entry of a backup. They also cover the stored form, with the header.
+const ENTRY_OVERHEAD_BYTES: usize = 144;
+const STRING_OVERHEAD_BYTES: usize = 5;
 
 /// The id that XADD asks for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -91,11 +93,18 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), Stop> {
     let mut header = stream.header()?;
     let id = options.id.above(header.last_id, call.scope.now_ms)?;
     let trimmed = options.trim.ranks(stream, Some(id), call.scope.collections.stream_block_entries)?;
+    if !trimmed.is_empty() {
+        check_freed_pages(call, trimmed.clone())?;
+    }
     header.last_id = id;
     header.entries_added = header.entries_added.saturating_add(1);
 
-    let string_bytes: usize = options.strings.iter().map(|string| string.len() + size_of::<u32>()).sum();
-    let mut records = Vec::with_capacity(FIXED_BYTES + string_bytes);
+    let string_bytes: usize = options.strings.iter().map(|string| string.len() + STRING_OVERHEAD_BYTES).sum();
+    let (bytes, most) = (ENTRY_OVERHEAD_BYTES + string_bytes, call.scope.value_bytes_max);
+    if bytes > most {
+        return Err(format!("ERR the entry would exceed {most} bytes (proto-max-bulk-len); nothing was changed").into());
+    }
+    let mut records = Vec::with_capacity(bytes);
     Entry::encode(id, options.strings, &mut records);
     let entry_bytes = records.len();
     Record::Header(header).encode(&mut records);

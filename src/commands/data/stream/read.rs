@@ -9,6 +9,7 @@ use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::stream::{Consumer, Edits, Entry, Group, Pending, Prefix, Record, Stream, StreamId};
 use annulus_object::value::tree::Missing;
 
+use super::budget::ReadBudget;
 use super::entries::write_entries;
 use super::groups::{self, NamedConsumer};
 use super::lag::Extent;
@@ -163,10 +164,19 @@ pub(super) fn several_streams(call: &mut MultiCall<'_, '_>) -> Result<(), Stop> 
         checked = checked.and(call.on_key(key, |call| Plan::of(call.key.stream()?, key, id, &options).map(drop)));
     }
     checked?;
-    let (mut served, mut header) = (0, Vec::new());
+    let (mut served, mut lacks_pages) = (0, false);
     for (key, id) in streams {
-        served += usize::from(call.on_key(key, |call| read(call, id, &options))?);
+        match call.on_key(key, |call| read(call, id, &options)) {
+            Ok(is_served) => served += usize::from(is_served),
+            Err(Stop::NotLoaded) if !call.has_halted() => lacks_pages = true,
+            Err(_) if lacks_pages => break,
+            Err(stop) => return Err(stop),
+        }
     }
+    if lacks_pages {
+        return Err(Stop::NotLoaded);
+    }
+    let mut header = Vec::new();
     write_header(&mut header, call.reply.protocol, served);
     call.reply.out.splice(start..start, header);
     Ok(())
@@ -180,15 +190,18 @@ fn read(call: &mut Call<'_>, id: &[u8], options: &ReadOptions<'_>) -> Result<boo
     }
     call.reply.bulk(key)?;
     let stream = call.key.stream()?;
+    let budget = ReadBudget::among(options.keys.len());
     let is_served = match Plan::of(stream, key, id, options)? {
         Plan::Entries(ranks) => {
+            // The attempt of a blocking read cannot reply in steps.
+            let ranks = if options.block_ms.is_some() { budget.take_ranks(stream, ranks)? } else { ranks };
             write_entries(call, ranks.clone(), End::Front)?;
             !ranks.is_empty()
         }
         Plan::Delivery(group, mut consumer, after) => {
             let bytes_max = call.scope.value_bytes_max.min(limits::STREAM_DELIVERY_BYTES_MAX) / options.keys.len();
             let count = options.count.min(groups::deliveries_max(&consumer.record, bytes_max));
-            let delivery = Delivery { stream, consumer: &mut consumer.record, count, now_ms };
+            let delivery = Delivery { stream, consumer: &mut consumer.record, count, budget, now_ms };
             let mut edits = match after {
                 None => delivery.of_new(&mut call.reply, group, options.no_ack)?,
                 Some(id) => delivery.of_pending(&mut call.reply, id)?,
@@ -213,6 +226,7 @@ struct Delivery<'d, 's> {
     stream: Stream<'s>,
     consumer: &'d mut Consumer<'s>,
     count: usize,
+    budget: ReadBudget,
     now_ms: u64,
 }
 
@@ -224,6 +238,7 @@ impl Delivery<'_, '_> {
         if ranks.is_empty() {
             return Ok(edits);
         }
+        let ranks = self.budget.take_ranks(stream, ranks)?;
         let (entries, extent) = (stream.elements().range(ranks)?.map(Entry::of), Extent::of(stream)?);
         if !no_ack && !mutated(Mutation::CursorWithoutPending) {
             Missing::gather(entries.clone().map(|entry| {
@@ -243,13 +258,13 @@ impl Delivery<'_, '_> {
         Ok(edits)
     }
 
-    fn of_pending(self, reply: &mut ReplyWriter<'_>, after: StreamId) -> Result<Edits, Stop> {
+    fn of_pending(mut self, reply: &mut ReplyWriter<'_>, after: StreamId) -> Result<Edits, Stop> {
         let (stream, mut edits) = (self.stream, Edits::default());
         let ids = after.successor().unwrap_or(StreamId::MAX)..=StreamId::MAX;
         let ranks = stream.ranks_of_ids(&Prefix::owned(self.consumer.group).name(self.consumer.name), ids)?;
         let owned = stream.pending_at(End::Front.take(self.count, ranks))?;
-        let entries = Missing::collect(owned.iter().map(|pending| stream.entry(pending.id)))?;
-        reply.array(owned.len())?;
+        let entries = self.budget.take(owned.iter().map(|pending| stream.entry(pending.id)))?;
+        reply.array(entries.len())?;
         for (mut pending, entry) in owned.into_iter().zip(entries) {
             if let Some(entry) = entry {
                 pending.delivered_ms = self.now_ms;

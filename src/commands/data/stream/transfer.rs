@@ -3,7 +3,8 @@
 //! a pending entry whose entry is deleted.
 //!
 //! DYN.XDUMP reads the cursors of the groups, then the pending entries, and then the entries up to the last id of that
-//! moment. So the copy of a busy stream ends, and its groups may deliver an entry again but skip none.
+//! moment. So the copy of a busy stream ends, and its groups may deliver an entry again but skip none. That needs
+//! rule ST3, which the option STALE gives up for a quorum read.
 //!
 //! Invariant: a load is checked like any client's input, so the records of a stream always agree with each other.
 
@@ -13,6 +14,7 @@ use std::ops::Range;
 use annulus_object::value::stream::{
     self, Consumer, Edits, Entry, Group, Header, Pending, Prefix, Record, Stream, StreamId,
 };
+use annulus_object::value::tree::TreeId;
 use annulus_object::value::{Collection, CollectionMut, Element, Elements};
 use annulus_rdb::Spool;
 use annulus_rdb::stream::{self as rdb, Builder, Item};
@@ -21,6 +23,7 @@ use super::apply;
 use super::groups::{check_consumers, check_name};
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::dump::BAD_DATA;
+use crate::commands::elements::is;
 use crate::commands::keys::NO_SUCH_KEY;
 
 /// A part ends with the record that reaches this size.
@@ -189,9 +192,10 @@ pub(super) fn xload(call: &mut Call<'_>) -> Result<(), Stop> {
     call.reply.integer(length)
 }
 
-/// Where DYN.XDUMP goes on. A client sees the id, with zero for `None`, and then the key.
-#[derive(Default)]
+/// Where DYN.XDUMP goes on. A client sees the fields in turn, with zero for `None`.
 struct DumpCursor {
+    /// Tells the stream from a later one under the same key. A packed stream has no id, and is a single part.
+    tree: Option<TreeId>,
     /// The last id of the copy, once all groups have been read.
     last_id: Option<StreamId>,
     /// The key of the next record.
@@ -200,29 +204,35 @@ struct DumpCursor {
 
 impl DumpCursor {
     fn decode(bytes: &[u8]) -> Option<Self> {
+        let (tree, bytes) = bytes.split_first_chunk()?;
+        let tree = Some(TreeId(u128::from_be_bytes(*tree)));
         let (last_id, key) = bytes.split_first_chunk()?;
         let last_id = stored_id(rdb::Id::from_be_bytes(*last_id));
-        Some(Self { last_id: (last_id != StreamId::ZERO).then_some(last_id), key: key.to_vec() })
+        Some(Self { tree, last_id: (last_id != StreamId::ZERO).then_some(last_id), key: key.to_vec() })
     }
 
     fn encode(&self) -> Vec<u8> {
-        [&rdb_id(self.last_id.unwrap_or_default()).to_be_bytes(), &self.key[..]].concat()
+        let tree = self.tree.map_or(0, |tree| tree.0);
+        [&tree.to_be_bytes(), &rdb_id(self.last_id.unwrap_or_default()).to_be_bytes(), &self.key[..]].concat()
     }
 }
 
 pub(super) fn xdump(call: &mut Call<'_>) -> Result<(), Stop> {
-    let mut cursor = match &call.args[2..] {
-        [] => DumpCursor::default(),
-        [cursor] => DumpCursor::decode(cursor).ok_or("ERR invalid cursor")?,
+    let is_stale = call.args.get(2).is_some_and(|word| is(word, "STALE"));
+    let given = match &call.args[2 + usize::from(is_stale)..] {
+        [] => None,
+        [cursor] => Some(DumpCursor::decode(cursor).ok_or("ERR invalid cursor")?),
         _ => return Err(SYNTAX_ERROR.into()),
     };
     let stream = call.key.stream()?;
-    if !stream.exists() {
+    let tree = if let Elements::Paged(tree) = stream.elements() { Some(tree.id()) } else { None };
+    let mut cursor = given.unwrap_or(DumpCursor { tree, last_id: None, key: Vec::new() });
+    if !stream.exists() || cursor.tree != tree {
         return call.reply.null();
     }
     let last = cursor.last_id.unwrap_or(StreamId::MAX);
     let stop = stream.entries_after(last)?.start;
-    let ranks = first_part(stream, stream.rank(&cursor.key)?.min(stop)..stop)?;
+    let ranks = if tree.is_some() { first_part(stream, stream.rank(&cursor.key)?.min(stop)..stop)? } else { 0..stop };
     let mut header = None;
     if cursor.last_id.is_none() && ranks.end >= stream.entries()?.start {
         cursor.last_id = Some(header.insert(stream.header()?).last_id);

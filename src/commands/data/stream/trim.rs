@@ -3,17 +3,21 @@
 use std::ops::Range;
 
 use annulus_object::mutation::{Mutation, mutated};
+use annulus_object::value::Elements;
 use annulus_object::value::stream::{Stream, StreamId};
 
 use super::{edit, ids, integer};
 use crate::commands::Args;
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
+use crate::commands::draft::Source;
 use crate::commands::elements::is;
 
 /// As a node of Redis, a block of large entries has about this size.
 const BLOCK_BYTES: usize = 4096;
 /// Without LIMIT, `~` removes at most so many times `stream-node-max-entries`.
 const DEFAULT_LIMIT_BLOCKS: usize = 100;
+/// An upper bound of the bytes that a freed page adds to the redo log.
+const FREED_PAGE_BYTES: usize = 16;
 
 #[derive(Clone, Copy)]
 enum Threshold {
@@ -105,6 +109,20 @@ impl Trim {
     }
 }
 
+/// Fails if the root could not list all pages that a removal frees.
+pub(super) fn check_freed_pages(call: &mut Call<'_>, ranks: Range<usize>) -> Result<(), Stop> {
+    let most = call.key.pagination().map_or(usize::MAX, |pagination| pagination.root_bytes_max / FREED_PAGE_BYTES);
+    // Each leaf has an entry, and inner pages are fewer than leaves.
+    if ranks.len() > most / 2
+        && let Elements::Paged(tree) = call.key.stream()?.elements()
+        && tree.count_pages(ranks)? > most
+    {
+        let advice = "trim in steps, with ~ and LIMIT";
+        return Err(format!("ERR one trim frees at most {most} pages; nothing was changed: {advice}").into());
+    }
+    Ok(())
+}
+
 pub(super) fn xtrim(call: &mut Call<'_>) -> Result<(), Stop> {
     let (mut trim, mut options) = (Trim::default(), &call.args[2..]);
     while !options.is_empty() {
@@ -119,6 +137,7 @@ pub(super) fn xtrim(call: &mut Call<'_>) -> Result<(), Stop> {
     if mutated(Mutation::EmptyStreamVanishes) && ranks == stream.entries()? {
         call.key.delete();
     } else if !ranks.is_empty() {
+        check_freed_pages(call, ranks.clone())?;
         edit(call, 0)?.remove_range(ranks.clone())?;
     }
     call.reply.integer(ranks.len())

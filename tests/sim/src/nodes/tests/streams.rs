@@ -3,11 +3,14 @@
 use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::base::mutation::Mutation;
 use annulus_object::Fullness;
+use annulus_rdb::stream::{Builder, Header, Item};
+use annulus_rdb::{Spool, Value};
 
 use super::connections::Client;
 use super::interception::MessageKind;
 use super::scripted::{cluster, cluster_with, three_nodes};
 use crate::clock::{Instant, MILLISECOND, SECOND};
+use crate::nodes::shape::Shape;
 use crate::nodes::trees::full_nodes::REPORTED;
 use crate::nodes::{STREAM_SEEDS, World};
 use crate::versions::RollingUpgrade;
@@ -80,6 +83,74 @@ fn a_read_shows_only_chosen_entries() {
     assert_catches(|| read_beside_write_in_doubt("XREAD STREAMS s 0"), Mutation::StreamQuorumRead, "the reader skips");
     read_beside_write_in_doubt("XREAD STREAMS s other 0 0");
     read_beside_write_in_doubt("EVAL_RO return(redis.call('XRANGE',KEYS[1],'-','+')) 1 s");
+}
+
+#[test]
+fn without_a_majority_only_a_stale_dump_reads_entries() {
+    let script = || {
+        let (mut world, [client, ..]) =
+            cluster_with::<3>(1, &[("relaxed-commands", "true"), ("when-cut-off", "serve")]);
+        fill(&mut world, client, 1);
+        world.isolate(0);
+        assert_eq!(world.ask(client, "EVAL return(redis.call('INCR',KEYS[1])) 1 n; XLEN s"), [":1"; 2]);
+        let read = "return(redis.call('XRANGE',KEYS[1],'-','+')) 1 s";
+        for commands in
+            [&format!("EVAL {read}"), &format!("EVAL_RO {read}"), &format!("MULTI; EVAL {read}; EXEC"), "DYN.XDUMP s"]
+        {
+            let reply = world.ask_last(client, commands);
+            assert!(reply.contains("NOQUORUM"), "a quorum read: {commands}: {reply}");
+        }
+        assert!(world.ask_last(client, "DYN.XDUMP s STALE").contains("value"));
+    };
+    assert_catches(script, Mutation::StreamQuorumRead, "a quorum read: EVAL ");
+}
+
+#[test]
+fn a_deleted_consumer_takes_only_its_own_pending_entries() {
+    for page_size in ["32", "1024"] {
+        let (mut world, [client]) = cluster_with::<1>(1, &[("page-size", page_size)]);
+        fill(&mut world, client, 80);
+        for (name, count) in [("few", 1), ("many", 19), ("rest", 20)].repeat(2) {
+            world.ask(client, &format!("XREADGROUP GROUP g {name} COUNT {count} STREAMS s >"));
+        }
+        for (name, owned, left) in [("few", 2, 78), ("many", 38, 40), ("rest", 40, 0)] {
+            assert_eq!(world.ask_last(client, &format!("XGROUP DELCONSUMER s g {name}")), format!(":{owned}"));
+            let state =
+                world.ask(client, &format!("XPENDING s g - + 99; XPENDING s g - + 99 {name}; XINFO CONSUMERS s g"));
+            assert!(ids(&state[0]).len() == left && !state.concat().contains(name), "{state:?}");
+        }
+        assert_eq!(world.ask(client, "XLEN s"), [":80"]);
+    }
+}
+
+#[test]
+fn a_read_of_cold_streams_delivers_each_entry_once() {
+    let (mut world, [writer, reader, ..]) = cluster_with::<5>(1, &[("page-size", "32")]);
+    let keys = "a b c d e f s";
+    fill(&mut world, writer, 60);
+    for key in keys.split(' ').take(6) {
+        assert_eq!(world.ask(writer, &format!("COPY s {key}")), [":1"]);
+    }
+    world.run_for(2 * SECOND);
+    let (read, fetched) =
+        (format!("XREADGROUP GROUP g c STREAMS {keys}{}", " >".repeat(7)), world.count(Metric::PagesFetched));
+    assert_eq!(ids(&world.ask_last(reader, &read)).len(), 7 * 60);
+    assert!(world.count(Metric::PagesFetched) > fetched);
+    assert_eq!(world.ask(reader, &read), ["*-1"]);
+}
+
+#[test]
+fn a_trim_of_more_pages_than_a_root_lists_is_refused_with_advice() {
+    let mut world = World::scripted(Shape { founders: 1, machines: 1, ..three_nodes() });
+    world.machines[0].sizes.limits.large_segment_bytes_min = 224 << 10;
+    let length = world.machines[0].sizes.limits.value_bytes_max() / 16;
+    world.found().unwrap();
+    let client = world.client(0, 0);
+    fill(&mut world, client, length);
+    for reply in world.ask(client, "XTRIM s MAXLEN 0; XADD s MAXLEN 1 * f v") {
+        assert!(reply.ends_with("with ~ and LIMIT"), "{reply}");
+    }
+    assert_eq!(world.ask(client, "XTRIM s MAXLEN ~ 0 LIMIT 500; XLEN s"), [":500", &format!(":{}", length - 500)]);
 }
 
 #[test]
@@ -159,7 +230,9 @@ fn consumers_drain_a_full_node() {
         world.run_for(REPORTED);
         let refused = world.ask_last(client, "XADD s * f v");
         assert!(refused.starts_with("-OOM") || refused.starts_with("-MISCONF"), "{refused}");
-        let delivered = world.ask_last(client, "XREADGROUP GROUP g a STREAMS s >");
+        // Each delivery finds the long redo log of the one before it.
+        let read = "XREADGROUP GROUP g a-consumer-with-a-long-name COUNT 25 STREAMS s >";
+        let delivered = world.ask(client, &[read; 3].join(";")).join(" ");
         let replies = world.ask(client, &format!("XACK s g {}; XTRIM s MAXLEN 0", ids(&delivered).join(" ")));
         assert_eq!(replies, vec![format!(":{count}"); 2], "{delivered}");
     }
@@ -184,10 +257,32 @@ fn a_stream_in_a_cart_keyspace_needs_a_majority() {
 fn streams_wait_for_the_last_upgrade() {
     let mut world = World::scripted(three_nodes());
     world.upgrade = RollingUpgrade::with_one_older(3, 2, 9);
+    for machine in &mut world.machines {
+        machine.sizes.limits.large_segment_bytes_min = 1 << 20;
+        machine.sizes.limits.waiting_bytes_max = 1 << 20;
+    }
     world.found().unwrap();
     let client = world.client(0, 0);
     for command in ["XADD s 1 f v", "XGROUP CREATE s g 0 MKSTREAM", "EVAL redis.call('XADD',KEYS[1],1,1,1) 1 s"] {
         assert!(world.ask_last(client, command).contains("upgrade all members"), "{command}");
+    }
+    // The refusal shares a round with edits of a tree.
+    world.ask(client, &format!("RPUSH k{}", " element".repeat(40)));
+    world.say(
+        client,
+        "LPOP k; RPUSH k x; EVAL redis.call('DEL',KEYS[1])redis.call('XADD',KEYS[1],1,1,1) 1 k; RPUSH k y",
+    );
+    assert!(world.receive(client, 4)[2].contains("upgrade all members"));
+    assert_eq!(world.ask(client, "LLEN k; LRANGE k -2 -1"), [":41", "*2 $1 x $1 y"]);
+    // A large payload runs on a separate thread, which gives the stream its pages.
+    for bytes in [1, 600_000] {
+        let mut builder = Builder::new(Spool::in_memory());
+        builder.add(Item::Header(Header { last_id: 1, max_deleted_id: 0, entries_added: 1 })).unwrap();
+        builder.add(Item::Entry(1, vec![b"f".to_vec(), vec![b'v'; bytes]])).unwrap();
+        let payload = annulus_rdb::dump(&Value::Stream(builder.finish().unwrap().into()));
+        world.say_bytes(client, &[b"RESTORE", b"s", b"0", &payload]);
+        let reply = world.receive(client, 1).concat();
+        assert!(reply.contains("upgrade all members"), "{reply}");
     }
     world.upgrade.install(2);
     world.stop(2, MILLISECOND);
