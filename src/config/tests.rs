@@ -86,6 +86,7 @@ shutdown-timeout = "3s"
 slowlog-log-slower-than = -1
 slowlog-max-len = 7
 acllog-max-len = 9
+tracking-table-max-keys = 5000
 busy-reply-threshold = 20
 stream-node-max-entries = 50
 latency-tracking = "no"
