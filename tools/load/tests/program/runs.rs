@@ -102,7 +102,7 @@ fn a_server_that_dies_leaves_a_report() {
 /// A closed loop has nothing that would make it wait for a server that has gone.
 #[test]
 fn a_closed_loop_ends_when_its_server_has_died() {
-    let server = Server::start(Faults { dies: Some(2000), ..Faults::default() });
+    let server = Server::start(Faults { dies: Some(100), ..Faults::default() });
     let began = std::time::Instant::now();
     let (output, report) = run(server.port, "--closed --connections 4 --duration 1s --warm-up 0s --patience 200ms");
     assert_eq!(output.status.code(), Some(0));
