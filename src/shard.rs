@@ -388,7 +388,7 @@ impl<D: Disk> Shard<D> {
         // The client's next command must see its change of users.
         self.follow_users();
         if token == routing::functions::LibraryReads::TOKEN {
-            for waiter in self.routing.library_reads.end(&mut self.core, result.is_err()) {
+            for waiter in self.routing.function_reads.end(&mut self.core, result.is_err()) {
                 self.clients.on_libraries_read(&mut self.core, waiter, matches!(result, Ok(Fulfilled::Made)));
             }
             return;

@@ -36,7 +36,7 @@ pub struct Reader<R> {
     /// Other data may follow the checksum.
     is_preamble: bool,
     is_aof_base: bool,
-    library: Option<Vec<u8>>,
+    function_source: Option<Vec<u8>>,
     /// The end of the file or the first error, which every later call returns again.
     outcome: Option<Result<(), ReadError>>,
 }
@@ -56,7 +56,7 @@ impl<R: BufRead> Reader<R> {
             database: 0,
             is_preamble: false,
             is_aof_base: false,
-            library: None,
+            function_source: None,
             outcome: None,
         })
     }
@@ -95,7 +95,7 @@ impl<R: BufRead> Reader<R> {
 
     /// Takes the source of the last entry that was a function library, unless it exceeds [`Limits::element_bytes_max`].
     pub fn take_library(&mut self) -> Option<Vec<u8>> {
-        self.library.take()
+        self.function_source.take()
     }
 
     /// The number of bytes that have been read.
@@ -132,7 +132,7 @@ impl<R: BufRead> Reader<R> {
                 opcode::VALKEY_SLOT_IMPORT => skip::slot_import(input)?,
                 opcode::FUNCTION_PRE_RELEASE => return Err(Fault::PreRelease(Unsupported::Function)),
                 opcode::FUNCTION => {
-                    self.library = input.string(self.limits.element_bytes_max)?;
+                    self.function_source = input.string(self.limits.element_bytes_max)?;
                     let value = Err(Unsupported::Function);
                     return Ok(Some(Entry { database: self.database, key: Vec::new(), expires_ms: None, value }));
                 }

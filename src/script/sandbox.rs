@@ -30,7 +30,7 @@ pub(crate) enum Entry {
 
 pub(crate) struct Sandbox {
     globals: Table,
-    library_globals: Table,
+    function_globals: Table,
     /// By [`Entry`].
     enter: [RegistryKey; 3],
     /// The parser of Lua 5.1 does not protect the name from the garbage collector (CVE-2025-49844). These handles do.
@@ -56,10 +56,10 @@ impl Sandbox {
         })?;
         let load = |code: &'static str| lua.load(code).set_name(OWN_NAME);
         let (globals, enter_script, shared): (_, _, Table) = load(include_str!("sandbox.lua")).call(helpers.table)?;
-        let (library_globals, enter_body, enter_function) =
+        let (function_globals, enter_body, enter_function) =
             load(include_str!("functions.lua")).call((shared, FLAGS))?;
         let _names = [lua.create_string(SCRIPT_NAME)?, lua.create_string(LIBRARY_NAME)?];
-        Ok(Self { globals, library_globals, enter: [enter_script, enter_body, enter_function], _names })
+        Ok(Self { globals, function_globals, enter: [enter_script, enter_body, enter_function], _names })
     }
 
     pub(crate) fn compile_script(&self, lua: &Lua, code: &[u8]) -> Result<Function> {
@@ -67,7 +67,7 @@ impl Sandbox {
     }
 
     pub(crate) fn compile_library(&self, lua: &Lua, code: &[u8]) -> Result<Function> {
-        compile(lua, LIBRARY_NAME, code, &self.library_globals)
+        compile(lua, LIBRARY_NAME, code, &self.function_globals)
     }
 
     /// Calls a compiled script and returns its first result.

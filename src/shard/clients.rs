@@ -190,7 +190,7 @@ impl Clients {
 
     /// Resumes a session that has waited for the function libraries at this reply slot.
     pub(crate) fn on_libraries_read(&mut self, core: &mut Core, (index, slot): (u32, u32), has_succeeded: bool) {
-        if let Some(read) = &mut self.sessions.get_mut(index).requester.library_read {
+        if let Some(read) = &mut self.sessions.get_mut(index).requester.function_read {
             read.has_succeeded = Some(has_succeeded);
         }
         self.answer(core, (index, slot), |_, _| Reply::Ready);

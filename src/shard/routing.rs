@@ -98,7 +98,7 @@ pub struct Routing {
     pub parts: PeerParts,
     /// Admin requests that wait for the control plane.
     operations: Slab<(ReplyTo, Protocol)>,
-    pub(in crate::shard) library_reads: functions::LibraryReads,
+    pub(in crate::shard) function_reads: functions::LibraryReads,
     /// Commands for this core itself, deferred until its clients are no longer borrowed.
     due: VecDeque<Parked>,
     /// A buffer for replies that are written before their destination is known.
@@ -128,7 +128,7 @@ impl Routing {
             blocked: BlockedClients::default(),
             parts: PeerParts::default(),
             operations: Slab::default(),
-            library_reads: functions::LibraryReads::default(),
+            function_reads: functions::LibraryReads::default(),
             due: VecDeque::new(),
             scratch: Vec::new(),
             name: Vec::new(),

@@ -99,7 +99,7 @@ pub struct Requester {
     pub(crate) coordinator: u16,
     /// Its runs of scripts whose footprint was unknown.
     pub(crate) first_script_runs: u8,
-    pub(crate) library_read: Option<LibraryRead>,
+    pub(crate) function_read: Option<LibraryRead>,
     /// The commands that may run before other sessions are served.
     pub(crate) allowance: Allowance,
     /// No further command is run, and the connection is closed when every reply has been sent.
@@ -231,7 +231,7 @@ impl Session {
                 transactions: 0,
                 coordinator: 0,
                 first_script_runs: 0,
-                library_read: None,
+                function_read: None,
                 allowance: Allowance::UNLIMITED,
                 closing: false,
             },

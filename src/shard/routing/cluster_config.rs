@@ -14,14 +14,14 @@ use crate::shard::core::{Core, Lone};
 use crate::shard::execution::request::{Parked, ReplyTo, Request};
 
 impl<D: Disk> Dispatch<'_, D> {
-    pub(super) fn configure_cluster(&mut self, row: &'static Row, args: Args<'_>, wish: AdminRequest) {
+    pub(super) fn configure_cluster(&mut self, row: &'static Row, args: Args<'_>, request: AdminRequest) {
         if !self.routing.may_operate() {
             return self.refuse(&NotDone::Busy.to_string());
         }
         let to = self.requester.reserve();
         let token = self.routing.begin_operation(to, self.requester.client.protocol);
         self.routing.config_sets.insert(token, Request::internal(row, args).park(to));
-        let operation = Operation { token, wish };
+        let operation = Operation { token, wish: request };
         // An EXEC holds its client already.
         if self.requester.alone.is_some() {
             return self.core.outbox.operations.push(operation);

@@ -129,13 +129,13 @@ impl<D: Disk> Dispatch<'_, D> {
     fn read_libraries(&mut self, row: &Row) -> Option<Blocked> {
         let requester = &mut *self.requester;
         let command = requester.client.commands;
-        match requester.library_read.filter(|read| read.command == command).map(|read| read.has_succeeded) {
+        match requester.function_read.filter(|read| read.command == command).map(|read| read.has_succeeded) {
             None => {
-                self.routing.library_reads.next.push((requester.index, requester.replies.next_slot()));
-                self.routing.library_reads.begin(self.core);
+                self.routing.function_reads.next.push((requester.index, requester.replies.next_slot()));
+                self.routing.function_reads.begin(self.core);
                 requester.replies.answer_muted(|_, _| Reply::Later);
                 requester.barriers.awaited = requester.replies.next_slot();
-                requester.library_read = Some(LibraryRead { command, has_succeeded: None });
+                requester.function_read = Some(LibraryRead { command, has_succeeded: None });
                 Some(Blocked::Outstanding)
             }
             Some(None) => Some(Blocked::Outstanding),
