@@ -135,7 +135,7 @@ impl Default for Limits {
             hint_scan_us: 1_000_000,
             read_repairs_per_second: 100,
             ask_all_after_us: 10_000,
-            reroute_after_us: 100_000,
+            reroute_after_us: Self::REROUTE_AFTER_US,
             avoid_us: 1_000_000,
             doubt_us: 10_000_000,
             forwarders_max: 4096,
@@ -184,6 +184,15 @@ pub fn carrying_us(bytes: usize) -> u64 {
 }
 
 impl Limits {
+    const REROUTE_AFTER_US: u64 = 100_000;
+    /// How long a draining acceptor waits for the accept of a promise under the default limits, without round trips. A
+    /// client that holds a round has to renew it sooner.
+    pub const ACCEPT_WAIT_US: u64 = Self::accept_wait_us(Self::REROUTE_AFTER_US);
+
+    pub(crate) const fn accept_wait_us(reroute_after_us: u64) -> u64 {
+        reroute_after_us * 3 / 2
+    }
+
     /// Whether stores accept a value of this length.
     pub(crate) fn takes_value(&self, value: Option<&[u8]>) -> bool {
         value.is_none_or(|value| value.len() <= self.object_bytes_max)

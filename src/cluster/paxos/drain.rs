@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 
 use crate::base::ids::PartitionId;
+use crate::base::limits::Limits;
 use crate::data_plane::event_context::EventContext;
 use crate::paxos::lease::lease_us;
 use crate::placement::route::Routes;
@@ -59,7 +60,8 @@ impl Drain {
 pub(crate) fn expect_accept(context: &mut EventContext<'_>, partition: PartitionId, hash: u128) {
     let now_us = context.now.steady_us;
     // A round that takes longer renews its promises before then, and so learns of the drain.
-    let until_us = now_us + context.common.limits.reroute_after_us * 3 / 2 + 3 * context.round_trip_us();
+    let until_us =
+        now_us + Limits::accept_wait_us(context.common.limits.reroute_after_us) + 3 * context.round_trip_us();
     let promises = &mut context.common.drain.promises;
     while promises.len() >= PROMISES_MAX || promises.front().is_some_and(|oldest| oldest.until_us <= now_us) {
         promises.pop_front();

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use annulus_cluster::base::limits::Limits;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::{Failure, Reach};
 use annulus_engine::Disk;
@@ -35,7 +36,11 @@ pub(super) const RUN_NS_MAX: u64 = 200_000_000;
 const ARGUMENTS_MAX: usize = 1 << 15;
 /// An argument that holds a whole collection counts as one for each so many bytes.
 const ELEMENT_BYTES: usize = 16;
-const RENEWAL_US: u64 = 100_000;
+/// The interval between the renewals of a round that waits for the thread, or for an intent.
+pub(super) const RENEWAL_US: u64 = 100_000;
+
+// A round learns at its renewal, up to a tick late, that its acceptors drain. After the drain its write would end in doubt.
+const _: () = assert!(Limits::ACCEPT_WAIT_US > RENEWAL_US + limits::TICK.as_micros() as u64);
 
 /// A round whose command runs on the thread, and the result of its read.
 struct HeldRound {

@@ -17,7 +17,6 @@ use annulus_engine::{Disk, Key};
 use annulus_object::value::transaction::{BatchId, Image, Intent};
 
 use super::commit_records::is_record_available;
-use super::locks::RENEWAL_US;
 use super::message::Message;
 use super::outcomes::remote_coordinator;
 use super::{CleanupWaiter, Transactions};
@@ -29,6 +28,7 @@ use crate::shard::execution::operations::Purpose;
 use crate::shard::execution::quorum::read_quorum;
 use crate::shard::execution::request::Target;
 use crate::shard::execution::trees::OwnedKey;
+use crate::shard::execution::worker::RENEWAL_US;
 use crate::shard::execution::{Answers, Execution};
 
 /// A read waits for so many request timeouts, and one that may be stale for this long.

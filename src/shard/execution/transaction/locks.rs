@@ -39,7 +39,7 @@ use crate::shard::execution::trees::{OwnedKey, TreeSource, paging};
 use crate::shard::execution::{Answers, Execution, Fetched};
 
 /// The interval between the renewals of an awaited lock.
-pub(super) const RENEWAL_US: u64 = 100_000;
+const RENEWAL_US: u64 = 100_000;
 /// Other locks are renewed at about this many per interval, but each at least every so many intervals.
 const RENEWALS_MAX: u64 = 64;
 const INTERVALS_MAX: u64 = 40;
