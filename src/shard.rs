@@ -58,6 +58,7 @@ use annulus_net::ring::ConnectionId;
 use annulus_object::Actor;
 
 use crate::commands::admin::{write_configured, write_plan};
+use crate::commands::failures;
 use crate::commands::table::{Command, Route};
 use crate::limits;
 use crate::node::files::snapshot::Done;
@@ -234,8 +235,18 @@ impl<D: Disk> Shard<D> {
         }
         let is_on_keys = request.key.is_some() || is_scan(request.row);
         let is_on_all_keys = request.key.is_none() && request.row.route != Route::Session;
-        if is_on_all_keys && self.execution.hold_listing(&self.core, request, to) {
-            return;
+        if is_on_all_keys {
+            match self.execution.hold_listing(&self.core, request, to) {
+                Ok(false) => {}
+                Ok(true) => return,
+                Err(failure) => {
+                    let mut reply = Vec::new();
+                    failures::write(&mut reply, failure);
+                    let (core, _, mut way) = self.layers();
+                    core_part::count_part(core, request, to, &reply);
+                    return way.reply(core, to, &reply);
+                }
+            }
         }
         let must_wait = is_on_all_keys && self.execution.must_wait_for_keys(&self.core);
         if must_wait || !is_on_keys && self.execution.is_stalled() {

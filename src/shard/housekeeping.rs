@@ -60,8 +60,9 @@ impl<D: Disk> Shard<D> {
             listing.with(|request| self.run_request(request, listing.to));
         }
         self.routing.parts.windows.tick();
-        let client_bytes =
-            self.clients.buffer_bytes() + self.core.node.monitors.bytes() / usize::from(self.core.map.cores());
+        let client_bytes = self.clients.buffer_bytes()
+            + self.execution.held_listing_bytes()
+            + self.core.node.monitors.bytes() / usize::from(self.core.map.cores());
         let script_bytes = self.core.scripts.memory_bytes(self.core.map.cores());
         self.core.counts.set(Metric::ClientBufferBytes, client_bytes as u64);
         self.core.counts.set(Metric::ConnectionsWaiting, self.clients.waiting.len() as u64);

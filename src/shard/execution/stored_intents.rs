@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use annulus_cluster::data_plane::effect::Failure;
 use annulus_engine::{Disk, Key};
 use annulus_net::resp::writer;
 use annulus_object::mutation::{Mutation, mutated};
@@ -26,6 +27,8 @@ use crate::shard::core::Core;
 
 /// The most intents in the table. Further ones count as keys.
 const INTENTS_MAX: usize = 1 << 17;
+/// Bytes of the held listings, from which on further ones are refused.
+const HELD_BYTES_MAX: usize = 16 << 20;
 const KEPT_CAPACITY: usize = 1024;
 const PRUNE_INTERVAL_US: u64 = 250_000;
 
@@ -45,8 +48,14 @@ struct StoredIntent {
 #[derive(Debug)]
 struct HeldListing {
     command: Parked,
-    batches: BTreeSet<BatchId>,
+    batches: Box<[BatchId]>,
     deadline_us: u64,
+}
+
+impl HeldListing {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() - size_of::<Parked>() + self.command.bytes() + size_of_val(&*self.batches)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -55,8 +64,8 @@ pub(super) struct StoredIntents {
     table: KeyMap<StoredIntent>,
     /// The number of intents so far.
     pub(super) arrivals: u64,
-    /// Each has a reply slot, so the limit on a client's outstanding commands bounds them.
     held: VecDeque<HeldListing>,
+    held_bytes: usize,
     /// The next listing has waited already.
     is_resuming: bool,
     pruned_us: u64,
@@ -112,6 +121,7 @@ impl<D: Disk> Execution<D> {
             siblings.iter().any(|version| version.dot == intent.dot)
         });
         intents.table.shrink_to(KEPT_CAPACITY.max(4 * intents.table.len()));
+        intents.held.shrink_to(KEPT_CAPACITY.max(4 * intents.held.len()));
     }
 
     /// The keys that still have one of the first `arrivals` intents.
@@ -151,27 +161,42 @@ impl<D: Disk> Execution<D> {
         writer::integer(reply, count.saturating_sub_unsigned(counted.count() as u64).max(0));
     }
 
-    /// Holds a command on all keys back if it has to wait for outcomes, and returns whether it did.
-    pub(in crate::shard) fn hold_listing(&mut self, core: &Core, request: &Request<'_>, to: ReplyTo) -> bool {
+    /// Holds a command on all keys back if it has to wait for outcomes, and returns whether it did. Without room it
+    /// fails, because its reply could miss a committed transaction.
+    pub(in crate::shard) fn hold_listing(
+        &mut self,
+        core: &Core,
+        request: &Request<'_>,
+        to: ReplyTo,
+    ) -> Result<bool, Failure> {
         use Command::{ClusterCountKeysInSlot, ClusterGetKeysInSlot, DbSize, DynRange, RandomKey};
         let asks_one_replica =
             matches!(request.command(), DbSize | DynRange | RandomKey | ClusterCountKeysInSlot | ClusterGetKeysInSlot);
         let has_waited = std::mem::take(&mut self.observers.intents.is_resuming);
         if has_waited || !asks_one_replica || mutated(Mutation::ListingMissesCommit) {
-            return false;
+            return Ok(false);
         }
         self.prune_intents();
         let intents = &mut self.observers.intents;
         let changing = intents.table.values().filter(|intent| intent.exists_before != intent.exists_after);
         let mut batches: BTreeSet<_> = changing.map(|intent| intent.batch).collect();
         batches.retain(|batch| self.transactions.inquire(core, *batch));
-        let waits = !batches.is_empty();
-        if waits {
-            // It must reply within its sender's timeout.
-            let deadline_us = core.now_us() + core.timeout_us() * 3 / 4;
-            intents.held.push_back(HeldListing { command: request.park(to), batches, deadline_us });
+        if batches.is_empty() {
+            return Ok(false);
         }
-        waits
+        if intents.held_bytes >= HELD_BYTES_MAX {
+            return Err(Failure::Busy);
+        }
+        // It must reply within its sender's timeout.
+        let deadline_us = core.now_us() + core.timeout_us() * 3 / 4;
+        let listing = HeldListing { command: request.park(to), batches: batches.into_iter().collect(), deadline_us };
+        intents.held_bytes += listing.bytes();
+        intents.held.push_back(listing);
+        Ok(true)
+    }
+
+    pub(in crate::shard) fn held_listing_bytes(&self) -> usize {
+        self.observers.intents.held_bytes
     }
 
     /// Returns the number of held listings whose wait is over.
@@ -189,7 +214,10 @@ impl<D: Disk> Execution<D> {
 
     /// Takes the first of them, which the caller runs at once.
     pub(in crate::shard) fn resume_listing(&mut self) -> Parked {
-        self.observers.intents.is_resuming = true;
-        self.observers.intents.held.pop_front().expect("it was counted").command
+        let intents = &mut self.observers.intents;
+        let listing = intents.held.pop_front().expect("it was counted");
+        intents.held_bytes -= listing.bytes();
+        intents.is_resuming = true;
+        listing.command
     }
 }

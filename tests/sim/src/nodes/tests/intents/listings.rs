@@ -3,7 +3,7 @@
 use annulus_cluster::base::mutation::Mutation;
 
 use super::{Fate, assert_catches, prepared};
-use crate::clock::SECOND;
+use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::World;
 use crate::nodes::shape::Shape;
 use crate::nodes::tests::connections::{Client, array, bulk};
@@ -53,6 +53,41 @@ fn a_listing_shows_a_transaction_right_after_its_reply() {
         }
     };
     assert_catches(script, Mutation::ListingMissesCommit, "is wrong");
+}
+
+/// Lets a slow node create a key in a transaction, and then pipelines a listing at the replica that answers it.
+fn list_after_copy(world: &mut World, key: &str, listing: &str, count: usize) -> Vec<String> {
+    let replicas = world.replicas_of(key);
+    let (lister, writer) = (world.client(replicas[0], 0), world.client(replicas[2], 0));
+    world.delay_messages_of(replicas[2], 30 * MILLISECOND);
+    world.say(writer, &format!("MULTI; INCR k:a; COPY k:a {key}; EXEC"));
+    assert!(world.receive(writer, 4)[3].ends_with(" :1"));
+    world.say(lister, &vec![listing; count].join("; "));
+    world.receive(lister, count)
+}
+
+#[test]
+fn thousands_of_listings_wait_for_a_transaction() {
+    let script = || {
+        let (mut world, _) = prepared(Shape { partitions: 1, ..three_nodes() }, SETUP);
+        let replies = list_after_copy(&mut world, "k:b", "DBSIZE", 3000);
+        let stale = replies.iter().filter(|reply| *reply != ":2").count();
+        assert!(stale <= 1024, "more than 1,024 have to wait");
+        assert_eq!(stale, 0);
+    };
+    assert_catches(script, Mutation::ListingMissesCommit, "have to wait");
+}
+
+#[test]
+fn a_listing_without_room_to_wait_is_refused() {
+    let (mut world, _) = prepared(Shape { partitions: 1, ..three_nodes() }, SETUP);
+    let long_range = format!("DYN.RANGE [k: [k:{}", "z".repeat(60_000));
+    let mut replies = list_after_copy(&mut world, "k:b", &long_range, 300);
+    replies.dedup();
+    let [first, refusal] = &replies[..] else { panic!("{replies:?}") };
+    assert_eq!(*first, array(&["k:a", "k:b"]));
+    assert!(refusal.starts_with("-BUSY too many"), "{refusal}");
+    assert_eq!(list_after_copy(&mut world, "k:c", "DBSIZE", 1), [":3"], "the room is free again");
 }
 
 #[test]
