@@ -239,12 +239,12 @@ impl Clients {
                 self.publishers.retain(|other| *other != index);
                 self.publishers.extend((blocked == Blocked::Window).then_some(index));
             }
+            let before = std::mem::replace(&mut session.blocked, blocked);
             if blocked == Blocked::Paused {
-                self.paused.insert(index);
-            } else if session.blocked == Blocked::Paused {
+                self.hold_paused(core, index);
+            } else if before == Blocked::Paused {
                 self.paused.remove(&index);
             }
-            session.blocked = blocked;
             self.pace_receiving(core, index);
         } else if std::mem::take(&mut session.paused) {
             core.outbox.receives.extend(session.connection.map(|connection| (connection, true)));
@@ -253,11 +253,11 @@ impl Clients {
     }
 
     /// Pauses receiving while a blocked session has much input. The close of a connection arrives behind its input, so a
-    /// client that waits in a pop or for CLIENT PAUSE is read on, up to a quarter of the memory for input.
+    /// client that waits for CLIENT PAUSE is read on. So is one in a pop, up to a quarter of the memory for input.
     pub(super) fn pace_receiving(&mut self, core: &mut Core, index: u32) {
         let session = self.sessions.get_mut(index);
-        let waits_long = session.requester.client.is_blocked || session.blocked == Blocked::Paused;
-        let reads_on = waits_long && self.input_bytes < input_bytes_max(core) / 4;
+        let reads_on = session.blocked == Blocked::Paused
+            || session.requester.client.is_blocked && self.input_bytes < input_bytes_max(core) / 4;
         let pauses = session.blocked != Blocked::No && session.unparsed_bytes() > BLOCKED_INPUT_BYTES && !reads_on;
         if !session.closed && std::mem::replace(&mut session.paused, pauses) != pauses {
             core.outbox.receives.extend(session.connection.map(|connection| (connection, !pauses)));

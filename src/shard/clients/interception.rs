@@ -1,8 +1,9 @@
 //! The sessions of monitors and of paused clients.
 
 use super::session::{Blocked, Requester};
-use super::{Clients, output_limit};
+use super::{BLOCKED_INPUT_BYTES, Clients, input_bytes_max, output_limit};
 use crate::node::shared::monitors::Queue;
+use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::request::Reply;
 
@@ -28,6 +29,21 @@ impl Clients {
                 Reply::Ready
             });
             self.mark_dirty(index);
+        }
+    }
+
+    /// Lets a session wait for the end of the pause, or closes it if its input has no room, as Redis does. Backpressure
+    /// would hide the client's own close, and the writes that it has given up would run after the pause.
+    #[cold]
+    pub(super) fn hold_paused(&mut self, core: &mut Core, index: u32) {
+        self.paused.insert(index);
+        let session = self.sessions.get_mut(index);
+        let (client, bytes) = (&session.requester.client, session.unparsed_bytes());
+        if bytes > BLOCKED_INPUT_BYTES && self.input_bytes > input_bytes_max(core) {
+            tracing::warn!(client = client.id, peer = %client.peer, bytes, "closing a paused client: memory-limit has no room for its input");
+            core.counts.add(Metric::ProtocolErrors, 1);
+            self.close_after_replies(index);
+            self.count_input(index);
         }
     }
 

@@ -1,6 +1,6 @@
 //! MONITOR, CLIENT PAUSE, and the statistics that a node's cores share.
 
-use super::scripted::cluster;
+use super::scripted::{cluster, cluster_with};
 
 /// Lines of MONITOR without their times, addresses and quotes.
 fn commands(lines: &[String]) -> Vec<String> {
@@ -88,6 +88,39 @@ fn a_paused_client_that_closes_leaves_with_its_writes() {
 }
 
 #[test]
+fn no_amount_of_input_hides_the_close_of_a_paused_client() {
+    // The input of all clients may take 4 MiB.
+    let (mut world, [operator]) = cluster_with::<1>(1, &[("memory-limit", "16mb"), ("proto-max-bulk-len", "1mb")]);
+    let patient = world.client(0, 0);
+    world.ask(operator, "CLIENT PAUSE 600000 WRITE");
+    world.say(patient, "INCR n");
+    for (writes, disconnections) in [(150, 0), (500, 1)] {
+        let writer = world.client(0, 0);
+        for _ in 0..writes {
+            world.say_bytes(writer, &[b"SET", b"k", &[b'v'; 10_000]]);
+        }
+        world.close_client(writer);
+        world.run_for(500_000);
+        let info = world.ask_last(operator, "INFO clients stats");
+        assert!(info.contains("blocked_clients:1 "), "{info}");
+        assert!(info.contains(&format!("query_buffer_limit_disconnections:{disconnections} ")), "{info}");
+    }
+    world.ask(operator, "CLIENT UNPAUSE");
+    assert_eq!(world.receive(patient, 1), [":1"]);
+    assert_eq!(world.ask(operator, "EXISTS k"), [":0"]);
+}
+
+#[test]
+fn a_pause_inside_a_transaction_begins_at_its_end() {
+    let (mut world, [client]) = cluster::<1>(2);
+    assert_eq!(world.ask_last(client, "MULTI; SET a 1; CLIENT PAUSE 600000 WRITE; SET b 1; EXEC"), "*3 +OK +OK +OK");
+    let writer = world.client(0, 1);
+    world.say(writer, "SET c 1");
+    world.run_for(100_000);
+    assert_eq!(world.ask(client, "MGET a b c"), ["*3 $1 1 $1 1 $-1"]);
+}
+
+#[test]
 fn a_monitor_sees_no_password_behind_a_trace() {
     let (mut world, [client]) = cluster::<1>(1);
     let monitor = world.client(0, 0);
@@ -131,4 +164,5 @@ fn info_counts_the_keys_for_which_clients_wait() {
         let info = world.ask_last(client, "INFO clients");
         assert!(info.contains(&format!("keys:{keys} total_blocking_keys_on_nokey:{of_groups} ")), "{info}");
     }
+    assert!(world.ask_last(client, "INFO stats").contains("total_error_replies:1 "), "the group's reader has failed");
 }
