@@ -140,7 +140,7 @@ fn restore(call: &mut Call<'_>) -> Result<(), Stop> {
                 fields.iter().map(|(label, value, expiry)| (&label[..], Field::new(value, expiry.unwrap_or(0))));
             call.store(pack_hash(fields))?;
         }
-        Value::Stream(stream) => call.store(transfer::pack(&stream)?)?,
+        Value::Stream(stream) => call.store(transfer::pack(&stream, call.scope.value_bytes_max)?)?,
     }
     if ttl_ms > 0 {
         call.key.set_key_expiry(expires_at_ms)?;

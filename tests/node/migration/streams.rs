@@ -229,7 +229,7 @@ fn the_largest_entries_are_imported_and_no_dump_continues_in_their_copy() {
     let node = Options::new(&directory.path().join("data")).cores(1).start();
     let mut client = node.client();
     client.words("CONFIG SET proto-max-bulk-len 1048576").expect_ok();
-    for (spare_bytes, is_added) in [(154, false), (155, true), (155, true)] {
+    for (spare_bytes, is_added) in [(148, false), (149, true), (149, true)] {
         let reply = client.command(&[b"XADD", b"s", b"*", b"f", &vec![b'v'; (1 << 20) - spare_bytes]]);
         assert_eq!(reply.error().is_none(), is_added, "{reply}");
     }
@@ -241,4 +241,27 @@ fn the_largest_entries_are_imported_and_no_dump_continues_in_their_copy() {
     succeeds(&command(directory.path(), node.port, "import out.rdb").output().unwrap());
     assert_eq!(client.words("XLEN s").integer(), 2);
     assert!(client.command(&next).is_null());
+}
+
+#[test]
+fn restore_and_xload_take_the_entries_that_an_import_takes() {
+    let directory = Directory::new("streams-entry-limit");
+    let node = Options::new(&directory.path().join("data")).cores(1).start();
+    let mut client = node.client();
+    for (spare_bytes, fits) in [(148, false), (149, true)] {
+        client.words("CONFIG SET proto-max-bulk-len 2097152").expect_ok();
+        client.command(&[b"XADD", b"s", b"1", b"f", &vec![b'v'; (1 << 20) - spare_bytes]]);
+        let [payload, part] = ["DUMP s", "DYN.XDUMP s"].map(|line| client.words(line));
+        let run = |verb| command(directory.path(), node.port, &format!("{verb} {fits}.rdb")).output().unwrap();
+        succeeds(&run("export"));
+        client.words("DEL s");
+        client.words("CONFIG SET proto-max-bulk-len 1048576").expect_ok();
+        assert_eq!(run("import").status.success(), fits);
+        let restored = client.command(&[b"RESTORE", b"restored", b"0", payload.bytes()]);
+        let loaded = client.command(&[b"DYN.XLOAD", b"loaded", part.items()[1].bytes()]);
+        for reply in [restored, loaded] {
+            assert_eq!(reply.to_string().contains("the entry would exceed"), !fits, "{reply}");
+        }
+        assert_eq!(client.words("DBSIZE").integer(), if fits { 3 } else { 0 });
+    }
 }

@@ -16,9 +16,9 @@ use crate::commands::keys::NO_SUCH_KEY;
 use crate::commands::paged::Editor;
 
 const WRONG_ARITY: &str = "ERR wrong number of arguments for 'xadd' command";
-/// The bytes that an entry and each of its strings count beyond their own. An import counts no more, so it restores every
+/// The bytes that an entry and each of its strings count beyond their own. An import counts the same, so it restores every
 /// entry of a backup. They also cover the stored form, with the header.
-const ENTRY_OVERHEAD_BYTES: usize = 144;
+const ENTRY_OVERHEAD_BYTES: usize = 138;
 const STRING_OVERHEAD_BYTES: usize = 5;
 
 /// The id that XADD asks for.
@@ -84,6 +84,17 @@ impl<'a> AddOptions<'a> {
     }
 }
 
+/// The size of an entry with these fields and values, unless it exceeds `most`. Every new entry passes here.
+#[inline]
+pub(super) fn checked_entry_bytes(strings: &[impl AsRef<[u8]>], most: usize) -> Result<usize, Stop> {
+    let string_bytes: usize = strings.iter().map(|string| string.as_ref().len() + STRING_OVERHEAD_BYTES).sum();
+    let bytes = ENTRY_OVERHEAD_BYTES + string_bytes;
+    if bytes > most {
+        return Err(format!("ERR the entry would exceed {most} bytes (proto-max-bulk-len); nothing was changed").into());
+    }
+    Ok(bytes)
+}
+
 pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), Stop> {
     let options = AddOptions::parse(&call.args[2..])?;
     let stream = call.key.stream()?;
@@ -99,12 +110,7 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), Stop> {
     header.last_id = id;
     header.entries_added = header.entries_added.saturating_add(1);
 
-    let string_bytes: usize = options.strings.iter().map(|string| string.len() + STRING_OVERHEAD_BYTES).sum();
-    let (bytes, most) = (ENTRY_OVERHEAD_BYTES + string_bytes, call.scope.value_bytes_max);
-    if bytes > most {
-        return Err(format!("ERR the entry would exceed {most} bytes (proto-max-bulk-len); nothing was changed").into());
-    }
-    let mut records = Vec::with_capacity(bytes);
+    let mut records = Vec::with_capacity(checked_entry_bytes(options.strings, call.scope.value_bytes_max)?);
     Entry::encode(id, options.strings, &mut records);
     let entry_bytes = records.len();
     Record::Header(header).encode(&mut records);

@@ -20,6 +20,7 @@ use annulus_rdb::Spool;
 use annulus_rdb::stream::{self as rdb, Builder, Item};
 
 use super::apply;
+use super::entries::checked_entry_bytes;
 use super::groups::{check_consumers, check_name};
 use crate::commands::call::{Call, SYNTAX_ERROR, Stop};
 use crate::commands::dump::BAD_DATA;
@@ -75,9 +76,9 @@ pub(crate) fn unpack(stream: Collection<'_>) -> Result<rdb::Stream, Stop> {
     added.and_then(|()| builder.finish()).map_err(|error| format!("ERR {error}").into())
 }
 
-pub(crate) fn pack(stream: &rdb::Stream) -> Result<Vec<u8>, Stop> {
+pub(crate) fn pack(stream: &rdb::Stream, entry_bytes_max: usize) -> Result<Vec<u8>, Stop> {
     let items = stream.items().map(|item| item.expect("a node keeps a decoded stream in memory"));
-    let load = Load::of(Stream::new(Elements::Packed(stream::absent())), items)?;
+    let load = Load::of(Stream::new(Elements::Packed(stream::absent())), items, entry_bytes_max)?;
     let mut packed = stream::absent().packed().to_vec();
     load.edits.apply_to_packed(&mut CollectionMut::new(&mut packed));
     Ok(packed)
@@ -112,7 +113,7 @@ fn require(holds: bool) -> Result<(), Stop> {
 }
 
 impl<'a> Load<'a> {
-    fn of(stream: Stream<'a>, items: impl IntoIterator<Item = Item>) -> Result<Self, Stop> {
+    fn of(stream: Stream<'a>, items: impl IntoIterator<Item = Item>, entry_bytes_max: usize) -> Result<Self, Stop> {
         let mut load = Self {
             stream,
             edits: Edits::default(),
@@ -126,7 +127,7 @@ impl<'a> Load<'a> {
         for item in items {
             match item {
                 Item::Header(header) => load.add_header(header),
-                Item::Entry(id, words) => load.add_entry(stored_id(id), &words),
+                Item::Entry(id, words) => load.add_entry(stored_id(id), &words, entry_bytes_max),
                 Item::Group(name, cursor) => load.add_group(name, cursor),
                 Item::Consumer(group, name, times) => load.add_consumer(group, name, times),
                 Item::Pending(group, id, pending) => load.add_pending(group, stored_id(id), &pending),
@@ -145,12 +146,12 @@ impl<'a> Load<'a> {
         require(*self.header.get_or_insert(header) == header)
     }
 
-    fn add_entry(&mut self, id: StreamId, words: &[Vec<u8>]) -> Result<(), Stop> {
+    fn add_entry(&mut self, id: StreamId, words: &[Vec<u8>], bytes_max: usize) -> Result<(), Stop> {
         let header = self.header()?;
         self.length += usize::from(self.stream.entry(id)?.is_none());
         require(id > self.last_entry && id <= header.last_id && self.length as u64 <= header.entries_added)?;
         self.last_entry = id;
-        let mut record = Vec::new();
+        let mut record = Vec::with_capacity(checked_entry_bytes(words, bytes_max)?);
         Entry::encode(id, words, &mut record);
         self.edits.put(Record::Entry(Entry::of(Element::bare(&record))));
         Ok(())
@@ -187,7 +188,8 @@ impl<'a> Load<'a> {
 
 pub(super) fn xload(call: &mut Call<'_>) -> Result<(), Stop> {
     let stream = call.key.stream()?;
-    let Load { edits, length, .. } = Load::of(stream, rdb::decode_part(call.args[2]).ok_or(BAD_DATA)?)?;
+    let items = rdb::decode_part(call.args[2]).ok_or(BAD_DATA)?;
+    let Load { edits, length, .. } = Load::of(stream, items, call.scope.value_bytes_max)?;
     apply(call, &edits)?;
     call.reply.integer(length)
 }
