@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use annulus_object::value::stream::{Consumer, Edits, Group, Header, Prefix, Record, Stream};
+use annulus_object::value::stream::{Consumer, Edits, Group, Header, Prefix, Record, Stream, StreamId};
 use annulus_object::value::tree::Missing;
 
 use super::{apply, edit, ids, integer, subcommand_syntax_error};
@@ -112,6 +112,11 @@ impl Options {
         }
         Ok(options)
     }
+
+    /// The group's record. As in Redis, it has read no more entries than were added.
+    fn group<'n>(&self, name: &'n [u8], id: StreamId, header: Header) -> Record<'n> {
+        Record::Group(Group::new(name, id, self.entries_read.map(|read| read.min(header.entries_added))))
+    }
 }
 
 pub(super) fn create(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -123,12 +128,13 @@ pub(super) fn create(call: &mut Call<'_>) -> Result<(), Stop> {
         }
         edits.put(Record::Header(Header::default()));
     }
-    let id = if call.args[4] == b"$" { stream.header()?.last_id } else { ids::parse(call.args[4])? };
+    let header = stream.header()?;
+    let id = if call.args[4] == b"$" { header.last_id } else { ids::parse(call.args[4])? };
     if stream.group(name)?.is_some() {
         return Err("BUSYGROUP Consumer Group name already exists".into());
     }
     check_name(name)?;
-    edits.put(Record::Group(Group::new(name, id, options.entries_read)));
+    edits.put(options.group(name, id, header));
     apply(call, &edits)?;
     call.reply.ok()
 }
@@ -137,8 +143,9 @@ pub(super) fn set_id(call: &mut Call<'_>) -> Result<(), Stop> {
     let (options, key, mut edits) = (Options::parse(call.args)?, call.key_name(), Edits::default());
     let stream = call.key.stream()?;
     let group = find_in_existing(stream, key, call.args[3])?;
-    let id = if call.args[4] == b"$" { stream.header()?.last_id } else { ids::parse_bound(call.args[4], 0)? };
-    edits.put(Record::Group(Group::new(group.name, id, options.entries_read)));
+    let header = stream.header()?;
+    let id = if call.args[4] == b"$" { header.last_id } else { ids::parse_bound(call.args[4], 0)? };
+    edits.put(options.group(group.name, id, header));
     apply(call, &edits)?;
     call.reply.ok()
 }
