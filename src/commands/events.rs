@@ -122,8 +122,10 @@ impl Call<'_> {
         }
         let is_deleted = matches!(self.key.change(), Change::Delete | Change::SetAndDelete);
         let exists = matches!(self.key.change(), Change::Expiry(_)) || !matches!(self.key.content(), Ok(None));
+        // HSETEX with an expiry in the past creates a key, and empties it.
+        let is_created = !existed && (exists || self.row.name == "hsetex");
         // Redis deletes the destination of these commands before it writes.
-        if exists && (!existed || matches!(self.row.name, "restore" | "rename" | "copy")) {
+        if is_created || exists && matches!(self.row.name, "restore" | "rename" | "copy") {
             let end = self.scope.collections.events.recorded.bytes();
             self.record(EventClasses::NEW, "new");
             self.scope.collections.events.recorded.move_tail(end, self.events_start);
@@ -132,7 +134,7 @@ impl Call<'_> {
             ("rename" | "renamenx", false) => self.record(EventClasses::GENERIC, "rename_from"),
             ("move", false) => self.record(EventClasses::GENERIC, "move_from"),
             (_, true) => self.record_write(),
-            (_, false) if !existed => {}
+            (_, false) if !existed && !is_created => {}
             (_, false) => {
                 if !is_deleted {
                     self.record_write();

@@ -148,9 +148,11 @@ pub(super) fn update<'a>(
             (Action::Expire(at_ms), Some(old)) => (Some(Field::new(old.value(), at_ms)), old.expires_at_ms() == 0),
             (Action::Set(new), _) => (Some(new), true),
         };
+        // Setting a field with an expiry in the past is a write too, for WATCH and for events.
+        let is_write = stored.or(new).is_some();
         let new = new.filter(|new| new.is_live(now_ms));
         plan.grows |= grows && new.is_some();
-        if stored.or(new).is_some() && edited.insert(label, new).is_none() {
+        if is_write && edited.insert(label, new).is_none() {
             labels.push(label);
         }
     }
