@@ -141,22 +141,27 @@ pub(crate) fn check_allowed(call: &Call<'_>) -> Result<(), Stop> {
     if call.scope.collections.refuses_streams { Err(OLD_MEMBER.into()) } else { Ok(()) }
 }
 
-/// The key's stream, for an edit that adds up to `growth` bytes. A full node refuses only the commands with the flag
-/// DENYOOM, so that consumers can drain it.
+/// The key's stream, for an edit that adds up to `growth` bytes. A full node refuses the commands with the flag DENYOOM.
 #[inline]
 fn edit<'c>(call: &'c mut Call<'_>, growth: usize) -> Result<Editor<'c>, Stop> {
+    edit_with(call, growth, call.row.has(flag::DENYOOM))
+}
+
+/// The same, for an edit that a full node refuses if it `needs_room`.
+#[inline]
+fn edit_with<'c>(call: &'c mut Call<'_>, growth: usize, needs_room: bool) -> Result<Editor<'c>, Stop> {
     check_allowed(call)?;
-    call.key.edit_stream(growth, call.row.has(flag::DENYOOM), call.scope.value_bytes_max)
+    call.key.edit_stream(growth, needs_room, call.scope.value_bytes_max)
 }
 
 /// Makes all edits of a command, or none. It is the command's last step that may fail.
 fn apply(call: &mut Call<'_>, edits: &Edits) -> Result<(), Stop> {
-    apply_with_growth(call, edits, edits.added_bytes())
+    apply_with(call, edits, edits.added_bytes(), call.row.has(flag::DENYOOM))
 }
 
-fn apply_with_growth(call: &mut Call<'_>, edits: &Edits, growth: usize) -> Result<(), Stop> {
+fn apply_with(call: &mut Call<'_>, edits: &Edits, growth: usize, needs_room: bool) -> Result<(), Stop> {
     if !edits.is_empty() {
-        match edit(call, growth)? {
+        match edit_with(call, growth, needs_room)? {
             Editor::Packed(mut packed) => edits.apply_to_packed(&mut packed),
             Editor::Paged(tree) => edits.apply_to_tree(tree)?,
         }

@@ -7,7 +7,7 @@ use annulus_object::value::tree::Missing;
 
 use super::budget::{ReadBudget, reply_bytes};
 use super::groups::{self, NamedConsumer};
-use super::{apply, ids, write_entry};
+use super::{apply_with, ids, write_entry};
 use crate::commands::Args;
 use crate::commands::call::{Call, ReplyWriter, SYNTAX_ERROR, Stop};
 use crate::commands::data::parse_integer;
@@ -140,10 +140,11 @@ pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), Stop> {
         }
     }
     claims.write_claimed(&mut call.reply)?;
+    let needs_room = claims.consumer.needs_room(stream, claims.options.is_forced, call.scope.value_bytes_max)?;
     let is_new_consumer = claims.consumer.is_new;
     let edits = claims.into_edits();
     call.notify("xgroup-createconsumer", is_new_consumer);
-    apply(call, &edits)
+    apply_with(call, &edits, edits.added_bytes(), needs_room)
 }
 
 pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), Stop> {
@@ -187,8 +188,9 @@ pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), Stop> {
     claims.write_claimed(reply)?;
     reply.array(claims.dropped.len())?;
     claims.dropped.iter().try_for_each(|id| ids::write(reply, *id))?;
+    let needs_room = claims.consumer.needs_room(stream, claims.options.is_forced, call.scope.value_bytes_max)?;
     let is_new_consumer = claims.consumer.is_new;
     let edits = claims.into_edits();
     call.notify("xgroup-createconsumer", is_new_consumer);
-    apply(call, &edits)
+    apply_with(call, &edits, edits.added_bytes(), needs_room)
 }

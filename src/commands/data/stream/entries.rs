@@ -8,7 +8,7 @@ use annulus_object::value::stream::{Edits, Entry, Prefix, Record, StreamId};
 use annulus_object::value::tree::Missing;
 
 use super::trim::{Trim, check_freed_pages};
-use super::{apply, apply_with_growth, count, edit, ids, integer, write_entry};
+use super::{apply, apply_with, count, edit, ids, integer, write_entry};
 use crate::commands::Args;
 use crate::commands::call::{Call, ReplyWriter, SYNTAX_ERROR, Stop};
 use crate::commands::elements::{self, End, is};
@@ -176,7 +176,7 @@ pub(super) fn xdel(call: &mut Call<'_>) -> Result<(), Stop> {
     }
     if removed > 0 {
         edits.put(Record::Header(header));
-        apply_with_growth(call, &edits, 0)?;
+        apply_with(call, &edits, 0, false)?;
     }
     call.reply.integer(removed)
 }

@@ -80,6 +80,14 @@ impl<'a> NamedConsumer<'a> {
         Ok(Self { record: Consumer::new(group, name, 0, None), is_new: true })
     }
 
+    /// Whether a full node refuses its read or claim. So that consumers can drain such a node, a group may grow there until
+    /// it has the pending entries of one largest delivery, and as many consumers.
+    pub(super) fn needs_room(&self, stream: Stream<'_>, adds_pending: bool, bytes_max: usize) -> Result<bool, Missing> {
+        let (group, most) = (self.record.group, deliveries_max(&self.record, bytes_max));
+        let has_most = |prefix: Prefix| stream.ranks(&prefix).map(|ranks| ranks.len() >= most);
+        Ok(adds_pending && has_most(Prefix::pending(group))? || self.is_new && has_most(Prefix::consumers(group))?)
+    }
+
     /// Adds its record, as seen now, to the command's other edits.
     pub(super) fn note_seen(&mut self, edits: &mut Edits, now_ms: u64, interval_ms: u64) {
         if self.is_new || !edits.is_empty() || now_ms.saturating_sub(self.record.seen_ms) >= interval_ms {

@@ -13,7 +13,7 @@ use super::budget::ReadBudget;
 use super::entries::write_entries;
 use super::groups::{self, NamedConsumer};
 use super::lag::Extent;
-use super::{apply, count, ids, write_entry};
+use super::{apply_with, count, ids, write_entry};
 use crate::commands::Args;
 use crate::commands::call::{Call, ReplyWriter, SYNTAX_ERROR, Stop};
 use crate::commands::data::parse_integer;
@@ -207,11 +207,13 @@ fn read(call: &mut Call<'_>, id: &[u8], options: &ReadOptions<'_>) -> Result<boo
                 Some(id) => delivery.of_pending(&mut call.reply, id)?,
             };
             let is_served = after.is_some() || !edits.is_empty();
+            let adds_pending = is_served && after.is_none() && !options.no_ack;
+            let needs_room = consumer.needs_room(stream, adds_pending, call.scope.value_bytes_max)?;
             let interval_ms = options.block_ms.map_or(NamedConsumer::SEEN_INTERVAL_MS, |_| BLOCKED_SEEN_INTERVAL_MS);
             consumer.note_seen(&mut edits, now_ms, interval_ms);
             let is_new_consumer = consumer.is_new;
             call.notify("xgroup-createconsumer", is_new_consumer);
-            apply(call, &edits)?;
+            apply_with(call, &edits, edits.added_bytes(), needs_room)?;
             is_served
         }
     };

@@ -239,6 +239,37 @@ fn consumers_drain_a_full_node() {
 }
 
 #[test]
+fn a_full_node_limits_pending_entries_and_consumers() {
+    for (fullness, refusal) in [(Fullness::Memory, "-OOM"), (Fullness::Disk, "-MISCONF")] {
+        let (mut world, replicas) = World::founded(three_nodes(), "s").unwrap();
+        let client = world.client(0, 0);
+        assert_eq!(world.ask_last(client, "CONFIG SET proto-max-bulk-len 1048576"), "+OK");
+        fill(&mut world, client, 135);
+        for number in 0..13 {
+            world.ask(client, &format!("XREADGROUP GROUP g {number} COUNT 10 STREAMS s >"));
+        }
+        // With this name 128 pending entries reach the limit.
+        let name = "c".repeat(4000);
+        let read = format!("XREADGROUP GROUP g {name} COUNT 1 STREAMS s >");
+        assert_eq!(ids(&world.ask_last(client, &read)), ["131-0"]);
+        for node in replicas {
+            world.fill(node, fullness);
+        }
+        world.run_for(REPORTED);
+        for number in 0..128 {
+            assert_eq!(world.ask_last(client, &format!("XCLAIM s g {number} 0 999")), "*0");
+        }
+        for command in [&read, &format!("XCLAIM s g {name} 0 135 FORCE"), &format!("XCLAIM s g new-{name} 0 1")] {
+            let reply = world.ask_last(client, command);
+            assert!(reply.starts_with(refusal), "{command:.20}: {reply}");
+        }
+        assert_eq!(ids(&world.ask_last(client, &format!("XCLAIM s g {name} 0 1"))), ["1-0"]);
+        assert_eq!(world.ask_last(client, "XACK s g 1 2 3 4"), ":4");
+        assert_eq!(ids(&world.ask_last(client, &read)), ["132-0"]);
+    }
+}
+
+#[test]
 fn a_stream_in_a_cart_keyspace_needs_a_majority() {
     let (mut world, [cut_off, other, _]) = cluster::<3>(1);
     world.script(0, "DYN.ADMIN KEYSPACE SET s preset cart").unwrap();
