@@ -352,9 +352,30 @@ fn field_expiries_are_restored_into_a_keyspace_that_merges() {
     ask(&mut client, "DYN.ADMIN KEYSPACE SET cart: preset cart");
     back_up(&mut client);
     let target = start(&directory, "target", "");
-    succeeds(target.port, &format!("import --backup {backups}"));
-    for (key, _) in hashes {
-        let expiries = ask(&mut target.client(), &format!("HPEXPIRETIME {key} FIELDS 1 b"));
-        assert_eq!(expiries.items()[0].integer(), IN_2100_MS, "{key}");
+    for keyspace in ["comes with the backup", "merges already"] {
+        succeeds(target.port, &format!("import --backup {backups}"));
+        for (key, _) in hashes {
+            let expiries = ask(&mut target.client(), &format!("HPEXPIRETIME {key} FIELDS 1 b"));
+            assert_eq!(expiries.items()[0].integer(), IN_2100_MS, "{key}: its keyspace {keyspace}");
+            ask(&mut target.client(), &format!("DEL {key}"));
+        }
     }
+}
+
+#[test]
+fn collections_that_had_pages_before_their_keyspace_merged_are_restored() {
+    let directory = Directory::new("backup-paged-carts");
+    let backups = directory.path().join("backups").display().to_string();
+    std::fs::create_dir(&backups).unwrap();
+    let source = start(&directory, "source", &format!("--backup-to {backups} --backup-every never"));
+    let (mut client, value) = (source.client(), "v".repeat(600_000));
+    ask(&mut client, &format!("HSET cart:hash a {value} b {value}"));
+    ask(&mut client, &format!("SADD cart:set a{value} b{value}"));
+    ask(&mut client, "DYN.ADMIN KEYSPACE SET cart: preset cart");
+    back_up(&mut client);
+    let target = start(&directory, "target", "");
+    let mut client = target.client();
+    ask(&mut client, "CONFIG SET proto-max-bulk-len 1048576");
+    succeeds(target.port, &format!("import --backup {backups}"));
+    assert_eq!(["HLEN cart:hash", "SCARD cart:set"].map(|line| ask(&mut client, line).integer()), [2, 2]);
 }

@@ -4,6 +4,9 @@
 //! parts, and begins anew after a failure, because a part of a list must not be pushed twice. The parts follow the
 //! order of the node's B+tree, so that each fills pages of its own (bulk loading).
 //!
+//! A keyspace that merges refuses the parts of a hash with field expiries. Its hashes have no pages, so one RESTORE holds
+//! any of them.
+//!
 //! Invariant: the caller gives each key to a loader only once, so the order of the connections does not matter.
 
 use std::io;
@@ -18,6 +21,7 @@ use annulus_rdb::{ExpiringField, Value};
 use super::connection::{Backoff, Connection};
 use super::{CommonFlags, TransferError, may_have_expired, streams};
 use crate::client::{Pipeline, Reply};
+use crate::commands::hash::expiring::MERGING;
 
 const CONNECTIONS: usize = 4;
 /// The size at which a pipeline is sent, and of a part of a large collection.
@@ -34,7 +38,7 @@ pub(super) struct Record {
 
 enum Job {
     Batch { database: u64, pipeline: Pipeline },
-    LargeCollection { record: Record, part_bytes: usize },
+    LargeCollection { record: Record, value_bytes_max: usize },
 }
 
 pub(super) struct Loader {
@@ -44,7 +48,7 @@ pub(super) struct Loader {
     database: u64,
     pipeline: Pipeline,
     batch_keys: usize,
-    part_bytes: usize,
+    value_bytes_max: usize,
 }
 
 /// The workers' end of the queue; `None` after a failure.
@@ -64,8 +68,8 @@ impl Loader {
             started.map_err(|error| TransferError::Failed(format!("a thread cannot be started: {error}")))
         };
         let workers = (0..CONNECTIONS).map(start_worker).collect::<Result<_, TransferError>>()?;
-        let (batch_keys, part_bytes) = (flags.batch_keys(), part_bytes(value_bytes_max));
-        Ok(Self { jobs, workers, database: 0, pipeline: Pipeline::default(), batch_keys, part_bytes })
+        let batch_keys = flags.batch_keys();
+        Ok(Self { jobs, workers, database: 0, pipeline: Pipeline::default(), batch_keys, value_bytes_max })
     }
 
     pub(super) fn add(&mut self, record: Record) -> Result<(), Stopped> {
@@ -73,8 +77,9 @@ impl Loader {
             self.flush()?;
             self.database = record.database;
         }
-        if is_large(&record.value, self.part_bytes) {
-            return self.jobs.send(Job::LargeCollection { record, part_bytes: self.part_bytes }).or(Err(Stopped));
+        let value_bytes_max = self.value_bytes_max;
+        if is_large(&record.value, part_bytes(value_bytes_max)) {
+            return self.jobs.send(Job::LargeCollection { record, value_bytes_max }).or(Err(Stopped));
         }
         push_write(&record, &mut self.pipeline);
         if self.pipeline.len() >= self.batch_keys || self.pipeline.size() >= BATCH_BYTES {
@@ -108,7 +113,7 @@ fn work(mut connection: Connection, jobs: &SharedJobs) -> Result<(), TransferErr
     let next = || lock().as_ref()?.recv().ok();
     let result = std::iter::from_fn(next).try_for_each(|job| match job {
         Job::Batch { database, pipeline } => write_batch(&mut connection, database, &pipeline),
-        Job::LargeCollection { record, part_bytes } => write_large(&mut connection, &record, part_bytes),
+        Job::LargeCollection { record, value_bytes_max } => write_large(&mut connection, &record, value_bytes_max),
     });
     if result.is_err() {
         lock().take();
@@ -153,19 +158,23 @@ pub(super) fn write_batch(
 pub(super) fn write_large(
     connection: &mut Connection,
     record: &Record,
-    part_bytes: usize,
+    value_bytes_max: usize,
 ) -> Result<(), TransferError> {
     let mut backoff = Backoff::new();
-    while let Some(failure) = try_large(connection, record, part_bytes)? {
+    while let Some(failure) = try_large(connection, record, value_bytes_max)? {
         backoff.wait(&failure)?;
     }
     Ok(())
 }
 
 /// Writes a large collection once. Returns the failure after which it must begin anew.
-fn try_large(connection: &mut Connection, record: &Record, part_bytes: usize) -> Result<Option<String>, TransferError> {
+fn try_large(
+    connection: &mut Connection,
+    record: &Record,
+    value_bytes_max: usize,
+) -> Result<Option<String>, TransferError> {
     let Record { database, key, expires_ms, value } = record;
-    let parts = parts(key, value, part_bytes);
+    let parts = parts(key, value, part_bytes(value_bytes_max));
     let count = Pipeline::of(&[commands_of(value).1, key]);
     let expiry = expires_ms.map(|at_ms| Pipeline::of(&[b"PEXPIREAT", key, at_ms.to_string().as_bytes()]));
     let mut last = 0;
@@ -174,6 +183,9 @@ fn try_large(connection: &mut Connection, record: &Record, part_bytes: usize) ->
         last = match connection.send_once(*database, &commands).map(first_failure) {
             Ok(Reply::Integer(number)) => number,
             Ok(reply) if reply.transient_error().is_some() => return Ok(Some(reply.describe().to_owned())),
+            Ok(reply) if reply.describe() == MERGING => {
+                return write_merging(connection, record, value_bytes_max).map(|()| None);
+            }
             Ok(reply) => return Err(TransferError::of_key(key, reply.describe())),
             Err(error) if error.is_denial() => return Err(error.into()),
             Err(error) => return Ok(Some(error.to_string())),
@@ -189,6 +201,17 @@ fn try_large(connection: &mut Connection, record: &Record, part_bytes: usize) ->
         Some([Reply::Error(text)]) => Err(TransferError::of_key(key, text)),
         _ => Ok(None),
     }
+}
+
+/// Writes a hash whole, into a keyspace that merges.
+fn write_merging(connection: &mut Connection, record: &Record, value_bytes_max: usize) -> Result<(), TransferError> {
+    if annulus_rdb::dump(&record.value).len() > value_bytes_max {
+        let why = format!("a hash under `conflicts merge` has at most {value_bytes_max} bytes (proto-max-bulk-len)");
+        return Err(TransferError::of_key(&record.key, &why));
+    }
+    let mut pipeline = Pipeline::default();
+    push_write(record, &mut pipeline);
+    write_batch(connection, record.database, &pipeline)
 }
 
 /// The first reply that is no integer, or else the first.

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Keyspaces come first, because a cart is stored differently. Users come last, because they may lock this client out.
-//! Only a large hash with field expiries precedes a keyspace that merges, as it did in the source.
+//! Only a hash or a set that needs pages precedes a keyspace that merges, as it did in the source.
 //!
 //! A keyspace's `ttl` applies to a write without an expiry. So a persistent key in such a keyspace is written with an expiry
 //! that never comes, which PERSIST then removes. Siblings keep it, because PERSIST would merge them.
@@ -267,14 +267,19 @@ impl Backup<'_> {
         Ok(summary)
     }
 
-    /// Whether a key needs HSETEX, which a keyspace of the run may refuse.
+    /// Whether a key may need pages, which a keyspace of the run would deny it.
     fn precedes_keyspaces(&self, record: &Record) -> bool {
         let merges =
             |it: &KeyspaceBackup| record.key.starts_with(&it.prefix) && it.policy.iter().any(|word| word == "merge");
+        let packed_bytes_max = match record.value {
+            Value::Hash(_) | Value::Set(_) => self.filter.value_bytes_max,
+            // Its writes need a majority anyway, so it gains nothing from staying packed.
+            Value::ExpiringHash(_) => loader::part_bytes(self.filter.value_bytes_max),
+            _ => return false,
+        };
         self.is_whole
-            && matches!(record.value, Value::ExpiringHash(_))
             && self.manifest.cluster.keyspaces.iter().any(merges)
-            && loader::is_large(&record.value, loader::part_bytes(self.filter.value_bytes_max))
+            && loader::is_large(&record.value, packed_bytes_max)
     }
 
     /// Writes some keys. The summary counts all.

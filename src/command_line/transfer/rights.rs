@@ -62,6 +62,7 @@ impl RightsCheck {
             _ if loader::is_large(value, self.part_bytes) => {
                 let (add, count) = loader::commands_of(value);
                 self.commands.extend([b"DEL", add, count, b"PEXPIREAT"]);
+                self.commands.extend(matches!(value, Value::ExpiringHash(_)).then_some(&b"RESTORE"[..]));
             }
             _ => _ = self.commands.insert(b"RESTORE"),
         }

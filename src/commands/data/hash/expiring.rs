@@ -27,7 +27,7 @@ const REMOVED_PER_WRITE: usize = 64;
 
 const OLD_MEMBER: &str = "ERR A field expiry is not served by Annulus: a member of the cluster runs an older version; \
                           upgrade all members, then send it again";
-const MERGING: &str = "ERR A field expiry is not served by Annulus: this hash merges concurrent writes (conflicts \
+pub(crate) const MERGING: &str = "ERR A field expiry is not served by Annulus: this hash merges concurrent writes (conflicts \
                        merge); use EXPIRE, or a key of another keyspace";
 
 /// What field expiry needs to know of the cluster. The default is that of a standalone node.
