@@ -111,6 +111,22 @@ fn a_node_serves_the_field_expiries_of_the_fixture() {
     assert_eq!(client.words("EXPIRETIME ending").integer(), 5_000_000_000);
 }
 
+/// The fixture has its keys only in partition files. All three records expire in 2100, and only a flag in the footer says
+/// that this is the expiry of a field.
+#[test]
+fn a_node_finds_the_field_expiries_in_the_footers_of_the_fixture() {
+    let directory = Directory::new("field-expiry-footer-fixture");
+    unpack("field-expiry-2", &directory);
+    let node = with_eight_partitions(&directory.path().join("field-expiry-2"), &directory).start();
+    let mut client = node.client();
+    for (key, of_key, of_field) in
+        [("persistent", -1, 4_102_444_800), ("ending", 5_000_000_000, 4_102_444_800), ("plain", 4_102_444_800, -1)]
+    {
+        assert_eq!(client.words(&format!("EXPIRETIME {key}")).integer(), of_key, "{key}");
+        assert_eq!(client.words(&format!("HEXPIRETIME {key} FIELDS 1 f")).items()[0].integer(), of_field, "{key}");
+    }
+}
+
 /// The fixture is a snapshot of a member that was cut off. Both hashes have taken a run of deferred writes, which
 /// extends their expiry. One is folded and has its mark. The stored expiry of the other has passed.
 #[test]
