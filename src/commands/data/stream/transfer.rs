@@ -31,6 +31,9 @@ use crate::commands::keys::NO_SUCH_KEY;
 const PART_BYTES: usize = 256 << 10;
 /// The pages of at most so many records are fetched together, since their size is not known before.
 const FETCHED_RECORDS_MAX: usize = 128;
+/// [`rdb::decode_part`] limits the words of a part, and in a backup an entry shares its part with others. Only DYN.XLOAD can
+/// bring so many.
+const ENTRY_WORDS_MAX: usize = 3_500_000;
 
 fn rdb_id(id: StreamId) -> rdb::Id {
     rdb::id(id.ms(), id.sequence())
@@ -150,6 +153,7 @@ impl<'a> Load<'a> {
         let header = self.header()?;
         self.length += usize::from(self.stream.entry(id)?.is_none());
         require(id > self.last_entry && id <= header.last_id && self.length as u64 <= header.entries_added)?;
+        require(words.len() <= ENTRY_WORDS_MAX)?;
         self.last_entry = id;
         let mut record = Vec::with_capacity(checked_entry_bytes(words, bytes_max)?);
         Entry::encode(id, words, &mut record);
