@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use annulus::node::telemetry::metrics::Metric;
 
-use super::World;
 use super::clients::Purpose;
 use super::shape::{Scenario, Shape};
+use super::{TRACKING_SEEDS, World};
 use crate::checkers::{Promise, Violation};
 use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::faults::{Kind, Kinds};
@@ -42,6 +42,8 @@ const INTERVAL: Instant = 2 * MILLISECOND;
 const PENDING_MAX: usize = 8;
 /// The bytes of a value that only takes room.
 const FILLER_BYTES: usize = 3000;
+/// Room for a core's Lua interpreter, in runs with scripts. No eviction frees it.
+const INTERPRETER_BYTES: usize = 160 << 10;
 /// A SET writes its number times this, so that an incremented value still names it.
 const VALUE_STEP: usize = 10_000;
 /// Clocks that are right differ by at most this: a node that starts assigns ballots ahead of its wall clock.
@@ -92,7 +94,8 @@ impl Shape {
 
 /// The memory limit of each core of a node. Nodes differ, so some evict only for others.
 pub(super) fn memory_bytes(seed: u64, node: usize) -> usize {
-    *Random::new(seed, Consumer::Cache, 2 + node as u64).pick(&[96, 128, 512]) << 10
+    let script_bytes = if TRACKING_SEEDS.contains(&seed) { INTERPRETER_BYTES } else { 0 };
+    script_bytes + (*Random::new(seed, Consumer::Cache, 2 + node as u64).pick(&[96, 128, 512]) << 10)
 }
 
 impl World {
