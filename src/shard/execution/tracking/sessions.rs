@@ -2,7 +2,7 @@
 //!
 //! A pong proves that the reporter has all requests before its ping, and that all its earlier reports have arrived. It
 //! extends the lease from the time of the ping. A new session is trusted at once if its node is up. One that replaces a
-//! failed session gets watches only after its first pong, so a lasting fault invalidates the caches only once.
+//! failed session gets watches only after its first pong, so a lasting fault invalidates tracked keys only once.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -124,12 +124,6 @@ impl Sessions {
         (2 * trusted.len() > replicas.len() || mutated(Mutation::WatchAtMinority)).then_some(trusted)
     }
 
-    /// Whether a member that is alive, and so may serve reads, cannot report when their values expire.
-    pub(super) fn misses_live_member(&self, core: &Core) -> bool {
-        let is_alive = |node| core.cluster.view.member(node).is_some_and(|member| member.silent_since_ms.is_none());
-        self.remote.iter().any(|(peer, session)| !session.is_trusted && is_alive(peer.node))
-    }
-
     pub(super) fn request(&mut self, peer: Peer, request: WatchRequest) {
         let Some(peer) = peer else { return self.local.push_back(request) };
         let session = self.remote.get_mut(&peer).expect("a trusted replica has a session");
@@ -177,13 +171,14 @@ impl Sessions {
         expired.map(|(peer, _)| *peer).filter(|_| !mutated(Mutation::SilenceIgnored))
     }
 
-    /// Replaces a session that has failed, and returns whose caches have relied on it.
+    /// Replaces a session that has failed, and returns whose caches have relied on it. A silent member may still serve
+    /// reads, and cannot report when their values end. So BCAST clients are flushed at each lease that it misses.
     pub(super) fn restart(&mut self, core: &Core, peer: PeerCore) -> Option<FlushScope> {
         let failed = self.remote.remove(&peer)?;
         self.open(core, peer).is_trusted = false;
         match failed.has_watches {
             true => Some(FlushScope::AllClients),
-            false => (failed.is_trusted && self.has_prefixes).then_some(FlushScope::BroadcastClients),
+            false => self.has_prefixes.then_some(FlushScope::BroadcastClients),
         }
     }
 

@@ -260,14 +260,9 @@ impl Tracker {
         }
         self.sessions.follow_members(core, has_prefixes);
         self.sessions.ping(now_us);
-        if has_prefixes && self.may_miss_broadcasts(core) {
+        if has_prefixes && own_partitions(core).any(|partition| self.sessions.majority(core, partition).is_none()) {
             self.due_flush = self.due_flush.max(Some(FlushScope::BroadcastClients));
         }
-    }
-
-    fn may_miss_broadcasts(&mut self, core: &Core) -> bool {
-        self.sessions.misses_live_member(core)
-            || own_partitions(core).any(|partition| self.sessions.majority(core, partition).is_none())
     }
 
     /// Sends this iteration's requests and invalidations. Returns the subscriptions that are complete.

@@ -221,7 +221,7 @@ fn a_node_that_is_cut_off_lets_nothing_stay_cached() {
     };
     holds_unless(Mutation::SilenceIgnored, || execution(""));
     holds_unless(Mutation::WatchAtMinority, || execution(""));
-    holds_unless(Mutation::WatchAtMinority, || execution("BCAST"));
+    assert!(execution("BCAST"));
 }
 
 #[test]
@@ -238,22 +238,16 @@ fn a_replica_that_stays_away_empties_the_caches_only_once() {
 
 #[test]
 fn a_broadcast_covers_an_expiry_that_only_an_unreachable_member_knows() {
-    let (mut world, [writer, other, _]) = cluster::<3>(1);
-    world.ask(writer, "SET k v EX 8");
-    let reader = world.tracking_client(0, "BCAST");
-    world.cut(0, &[1]);
-    world.run_for(7 * SECOND);
-    assert_eq!(world.ask(other, "GET k"), ["$1 v"]);
-    world.replies(reader);
-    assert!(world.is_invalidated(reader, STALE_MAX));
-
-    // A member that nobody hears does not keep the caches empty.
-    world.isolate(1);
-    let is_silent = |world: &mut World| world.node(0).view.get().members.iter().any(|it| it.silent_since_ms.is_some());
-    world.run_to("the member's silence", is_silent).unwrap();
-    world.run_for(SECOND);
-    world.replies(reader);
-    assert!(!world.is_invalidated(reader, STALE_MAX));
+    for unreachable in [&[0][..], &[0, 2]] {
+        let (mut world, [writer, other, _]) = cluster::<3>(1);
+        world.ask(writer, "SET k v EX 12");
+        let reader = world.tracking_client(0, "BCAST");
+        world.cut(1, unreachable);
+        world.run_for(11 * SECOND);
+        assert_eq!(world.ask_last(other, "DYN.CONSISTENCY R 1; GET k"), "$1 v");
+        world.replies(reader);
+        assert!(world.is_invalidated(reader, STALE_MAX));
+    }
 }
 
 #[test]
