@@ -30,7 +30,12 @@ pub fn config_get(context: &mut SessionCommand<'_>, args: Args<'_>) {
     let matches = |name: &str| patterns.iter().any(|pattern| glob::matches_ignoring_case(pattern, name.as_bytes()));
     // The password gives all rights of `default`.
     let shows_password = context.client.restricted_user().is_none_or(|user| user.may_run_acl(b"setuser"));
-    let is_shown = |name: &str| matches(name) && (shows_password || name != "requirepass");
+    let is_shown = |name: &str| match name {
+        "requirepass" if !shows_password => false,
+        // It is stored, and so not known yet.
+        EventClasses::SETTING if context.node.loading.is_some() => false,
+        _ => matches(name),
+    };
     let found = parameters::get(&context.node.config, context.runtime, is_shown);
     writer::map_header(context.out, context.client.protocol, found.len());
     for (name, value) in found {
