@@ -64,8 +64,12 @@ pub(crate) fn check_readable<'f>(call: &Call<'_>, mut fields: impl Iterator<Item
 
 /// Ends a command's edits. It may lack pages, so the command has set a savepoint.
 pub(crate) fn finish(call: &mut Call<'_>) -> Result<(), Stop> {
+    finish_after(call, false)
+}
+
+fn finish_after(call: &mut Call<'_>, has_replaced_expired: bool) -> Result<(), Stop> {
     let passed_ms = call.scope.collections.field_expiry.passed_ms(call.scope.now_ms);
-    if call.key.finish_field_edits(passed_ms, REMOVED_PER_WRITE)? > 0 {
+    if call.key.finish_field_edits(passed_ms, REMOVED_PER_WRITE)? > 0 || has_replaced_expired {
         call.record(EventClasses::HASH, "hexpired");
     }
     Ok(())
@@ -77,13 +81,17 @@ pub(super) fn put(call: &mut Call<'_>, pairs: &[[&[u8]; 2]], expires_at_ms: u64)
     call.set_savepoint();
     let now_ms = call.scope.now_ms;
     let mut hash = call.edit_by_label(Hash, &[], pairs.len())?;
-    let mut new = 0;
+    let (mut new, mut has_replaced_expired) = (0, false);
     for [label, value] in pairs {
-        new += usize::from(live(hash.get(label), now_ms).is_none());
+        let stored = hash.get(label);
+        if live(stored, now_ms).is_none() {
+            new += 1;
+            has_replaced_expired |= stored.is_some();
+        }
         hash.put(Element { label, value: &Field::new(value, expires_at_ms).encode() });
     }
     hash.finish()?;
-    finish(call)?;
+    finish_after(call, has_replaced_expired)?;
     Ok(new)
 }
 
@@ -118,6 +126,7 @@ struct Plan<'a> {
     /// It sets a value, or a field's first expiry. A full node refuses that.
     grows: bool,
     sets_expiry: bool,
+    replaces_expired: bool,
 }
 
 /// Asks `decide` about each of the `fields`, which are arguments that begin with a label, and makes the edits. `decide`
@@ -154,6 +163,7 @@ pub(super) fn update<'a>(
         plan.grows |= grows && new.is_some();
         if is_write && edited.insert(label, new).is_none() {
             labels.push(label);
+            plan.replaces_expired |= stored.is_some() && old.is_none();
         }
     }
     for label in labels {
@@ -226,7 +236,7 @@ impl<'a> Plan<'a> {
             };
         }
         hash.finish()?;
-        finish(call)?;
+        finish_after(call, self.replaces_expired)?;
         let written = self.edits.iter().filter(|(_, stored)| stored.is_some());
         call.scope.note_added(written.map(|(label, _)| *label), Edit::Set);
         Ok(())

@@ -216,6 +216,15 @@ fn expired_fields_are_announced_when_they_are_removed() {
         heard(&mut world, subscriber),
         ["hexpire small", "hexpire large", "hexpired large", "hexpired small", "hset small"]
     );
+    for write in
+        ["HSET small f 1", "HSETNX small f 1", "HSETEX small FIELDS 1 f 1", "HINCRBY small f 1", "HDEL small f"]
+    {
+        world.ask(client, "HSETEX small PX 100 FIELDS 1 f 1");
+        world.run_for(SECOND);
+        heard(&mut world, subscriber);
+        world.ask(client, write);
+        assert_eq!(heard(&mut world, subscriber)[0], "hexpired small", "{write}");
+    }
 }
 
 #[test]
