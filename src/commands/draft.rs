@@ -27,6 +27,7 @@ use super::draft_tree::DraftTree;
 use super::paged::{Editor, OpenTree, Pagination};
 use super::several_keys::inputs::bounded_range;
 pub(crate) use change::{Change, NewValue};
+pub(crate) use field_expiry::watched_version;
 
 /// A value that a command has computed. Numbers need no allocation.
 pub(crate) type Computed = SmallVec<[u8; 24]>;
@@ -109,7 +110,7 @@ pub(crate) trait Source {
 
     fn metadata(&mut self) -> Result<Option<Metadata>, Stop>;
 
-    /// The version that WATCH compares.
+    /// The stored part of [`watched_version`].
     fn version(&mut self) -> Result<Version, Stop>;
 
     /// The strings that are concurrent with the key's string.

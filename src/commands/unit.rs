@@ -19,7 +19,7 @@ use super::blocking::BEHIND_WAITERS;
 use super::call::{Call, Stop};
 use super::data::keys::QUIET_EXISTS;
 use super::data::{Version, parse_integer};
-use super::draft::Source;
+use super::draft::{Source, watched_version};
 use super::draft_tree::PackedWork;
 use super::packed::Packed;
 use super::several_keys::excerpt::{self, READ_EXCERPT, WITH_EXCERPTS};
@@ -230,7 +230,7 @@ fn run(call: &mut Call<'_>) -> Result<(), Stop> {
     if matches!(args.get(FIRST_COMMAND_AT), Some(&(READ_EXCERPT | WITH_EXCERPTS))) {
         return run_step(call);
     }
-    let version = if watches(args) { call.key.version()? } else { Version::new() };
+    let version = if watches(args) { watched_version(&mut call.key, call.scope.now_ms)? } else { Version::new() };
     if expected_version(args).is_some_and(|expected| *expected != *version) {
         return call.reply.null();
     }

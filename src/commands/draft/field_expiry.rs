@@ -4,10 +4,21 @@
 use annulus_object::value::CollectionType::Hash;
 use annulus_object::value::field_expiry::ExpirySummary;
 
-use super::{Change, Content, Draft, NewValue, Source};
+use super::{Change, Content, Draft, NewValue, Source, elements_of};
 use crate::commands::call::Stop;
-use crate::commands::data::has_expired;
+use crate::commands::data::{Version, has_expired};
 use crate::commands::paged::Editor;
+
+/// The version that WATCH compares. A field expires without a write, so the number of live fields is part of it.
+pub(crate) fn watched_version(key: &mut dyn Source, now_ms: u64) -> Result<Version, Stop> {
+    let mut version = key.version()?;
+    if let Ok(hash) = key.content().and_then(|content| elements_of(content, Hash))
+        && hash.has_expired_fields(now_ms)
+    {
+        version.extend(hash.live_len(now_ms)?.to_be_bytes());
+    }
+    Ok(version)
+}
 
 impl Draft<'_> {
     /// The summary of the key's hash, if that has field expiries.

@@ -14,12 +14,12 @@ use super::layers::{Level, LockState};
 use super::listings::{self, Listing};
 use super::{Ending, LockedKey, MultiCall, Refusal, RefusalKind, Statement, Transaction};
 use crate::commands::call::{self, ReplyWriter, Scope, Stop};
-use crate::commands::data::parse_database;
-use crate::commands::draft::Source;
+use crate::commands::data::{Version, parse_database};
+use crate::commands::draft::{Source, watched_version};
 use crate::commands::growth::GrowthLimit;
 use crate::commands::packed::Packed;
 use crate::commands::scripts::host::{self, RunState, ScriptKeys};
-use crate::commands::table::{Command, Route, Row};
+use crate::commands::table::{self, Command, Route, Row};
 use crate::commands::{Args, failures, messages, scan_options, scripts, sort};
 use crate::limits;
 use crate::node::telemetry::logging::panics;
@@ -154,9 +154,23 @@ impl Runner<'_> {
             let key = &mut self.table.keys[index];
             // A guess has no version.
             self.table.is_void |= matches!(key.state, LockState::Guessed);
-            has_failed |= key.is_changed() || key.version().as_ref() != Ok(version);
+            has_failed |= key.is_changed()
+                || match watched_version(key, self.scope.now_ms) {
+                    Err(Stop::Missing(_)) => self.load_watched_version(name).as_ref() != Ok(version),
+                    current => current.as_ref() != Ok(version),
+                };
+            self.check_limits(0)?;
         }
         Ok(has_failed)
+    }
+
+    /// Counts the live fields of a large hash as a step of HLEN would, which loads the pages or asks for them.
+    #[cold]
+    fn load_watched_version(&mut self, name: &[u8]) -> Result<Version, Stop> {
+        let (row, (database, key)) = (table::lookup(b"hlen").expect("HLEN has a row"), Database::split(name));
+        let reply = ReplyWriter { out: &mut Vec::new(), protocol: self.transaction.protocol };
+        let mut call = MultiCall { row, args: &[b"hlen", key], reply, runner: self, moves_growth: false };
+        call.on_key_in(database, key, |call| watched_version(&mut call.key, call.scope.now_ms))
     }
 
     /// Checks the finished transaction against full nodes and the size of a commit.

@@ -69,6 +69,25 @@ fn reads_skip_expired_fields_and_write_nothing() {
     assert_catches(read_without_a_majority, Mutation::ExpiredFieldCounted, "HLEN counts expired fields");
 }
 
+#[test]
+fn watch_sees_each_expiry_of_a_field() {
+    for (nodes, count) in [1, 3].into_iter().flat_map(|nodes| SIZES.map(|count| (nodes, count))) {
+        for exec in ["MULTI; HEXISTS k kept; EXEC", "MULTI; INCR a; INCR b; EXEC"] {
+            let (mut world, clients) = founded(nodes);
+            let (writer, watcher) = (clients[0], clients[nodes - 1]);
+            world.ask(writer, &format!("HSET k kept v; {}", hsetex(1000, 0..count)));
+            world.ask(writer, "HPEXPIRE k 800 FIELDS 1 0; HPEXPIRE k 2000 FIELDS 1 1");
+            for field in 0..2 {
+                assert_eq!(world.ask_last(watcher, &format!("WATCH k; HEXISTS k {field}")), ":1");
+                let has_expired = |world: &mut World| world.ask(watcher, &format!("HEXISTS k {field}")) == [":0"];
+                world.run_to("the expiry", has_expired).unwrap();
+                assert_eq!(world.ask_last(watcher, exec), "*-1", "{count} fields, {nodes} nodes: {exec}");
+                assert!(world.ask_last(watcher, &format!("WATCH k; {exec}")).contains(':'));
+            }
+        }
+    }
+}
+
 /// Of two nodes neither can tell whose clock is wrong, so each reads by its own.
 fn write_with_a_fast_clock() {
     for count in SIZES {
