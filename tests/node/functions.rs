@@ -34,6 +34,21 @@ fn the_stored_libraries_of_the_first_format_are_read() {
 }
 
 #[test]
+fn a_stored_purge_horizon_of_libraries_is_read_and_kept() {
+    let fixture = include_bytes!("../fixtures/users-2-purged");
+    let directory = Directory::new("functions-purged");
+    Options::new(directory.path()).start().stop();
+    std::fs::write(directory.path().join("users"), fixture).unwrap();
+    let node = Options::new(directory.path()).start();
+    let mut client = node.client();
+    assert_eq!(client.words("FCALL kept 0").integer(), 42);
+    assert_eq!(load(&mut client, &library("new", "return 1")).bytes(), b"new");
+    let stored = std::fs::read(directory.path().join("users")).unwrap();
+    assert!(stored.len() > fixture.len());
+    assert_eq!(stored.last_chunk::<8>(), fixture.last_chunk::<8>(), "the file ends with the horizon");
+}
+
+#[test]
 fn snapshots_backups_and_exports_hold_the_libraries() {
     let directory = Directory::new("functions-copies");
     let [data, snapshot, restored, backups, file] = ["data", "snapshot", "restored", "backups", "out.rdb"]
