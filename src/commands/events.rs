@@ -11,7 +11,7 @@ use super::call::{Call, Stop};
 use super::draft::{Change, Source};
 use super::table::{self, Group, flag};
 use crate::config::EventClasses;
-use crate::node::shared::event_queue::{Events, KeyEvent};
+use crate::node::shared::event_queue::{Events, KeyEvent, UncommittedBytes};
 
 /// The argument behind the key of a DEL that is part of a FLUSHDB, which has no events.
 pub(crate) const OF_FLUSHDB: &[u8] = b"(FLUSHDB)";
@@ -26,15 +26,22 @@ pub(crate) struct EventLog {
     pub(crate) bytes_max: usize,
     /// The position of the first event of the current command in a transaction.
     pub(super) command_start: usize,
+    /// Counts the events that were taken. A core that has never had events on has none.
+    uncommitted: Option<UncommittedBytes>,
 }
 
 impl EventLog {
-    pub(crate) fn new(classes: EventClasses, bytes_max: usize) -> Self {
-        Self { classes, bytes_max, ..Self::default() }
+    pub(crate) fn new(classes: EventClasses, bytes_max: usize, uncommitted: UncommittedBytes) -> Self {
+        Self { classes, bytes_max, uncommitted: Some(uncommitted), ..Self::default() }
     }
 
     pub(crate) fn with_same_settings(&self) -> Self {
-        Self::new(self.classes, self.bytes_max)
+        Self {
+            classes: self.classes,
+            bytes_max: self.bytes_max,
+            uncommitted: self.uncommitted.clone(),
+            ..Self::default()
+        }
     }
 
     #[inline]
@@ -56,6 +63,7 @@ impl EventLog {
 
     #[inline]
     pub(crate) fn take(&mut self) -> Events {
+        self.recorded.charge_to(self.uncommitted.as_ref());
         std::mem::take(&mut self.recorded)
     }
 

@@ -24,7 +24,6 @@ use annulus_object::Database;
 use super::Shard;
 use super::execution::request::Request;
 use super::routing::signal::{Signal, SignalKind};
-use crate::commands::events::EventLog;
 use crate::commands::table::{self, Row};
 use crate::config::EventClasses;
 use crate::limits;
@@ -45,7 +44,7 @@ impl<D: Disk> Shard<D> {
         }
         core.runtime.event_classes = classes;
         if core.collections.events.classes != classes.in_force() {
-            core.collections.events = EventLog::new(classes.in_force(), event_queue::bytes_max(&core.node.config));
+            core.collections.events = core.notifier.new_log(classes.in_force());
             self.execution.select_removals(classes.in_force());
             if core.number == 0 {
                 tracing::info!(%classes, "notify-keyspace-events has a new value");

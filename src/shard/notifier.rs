@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use annulus_engine::Commit;
 
 use super::core::Core;
+use crate::commands::events::EventLog;
 use crate::config::{Config, EventClasses};
-use crate::node::shared::event_queue::{self, Events};
+use crate::node::shared::event_queue::{self, Events, UncommittedBytes};
 
 #[derive(Debug, Default)]
 pub(crate) struct Notifier {
@@ -19,6 +20,7 @@ pub(crate) struct Notifier {
     bytes: usize,
     bytes_max: usize,
     dropped: u64,
+    uncommitted: UncommittedBytes,
 }
 
 impl Notifier {
@@ -26,8 +28,14 @@ impl Notifier {
         Self { bytes_max: event_queue::bytes_max(config), ..Self::default() }
     }
 
+    /// A log whose events count in [`Self::bytes`] while their writes are in flight.
+    pub(super) fn new_log(&self, classes: EventClasses) -> EventLog {
+        EventLog::new(classes, self.bytes_max, self.uncommitted.clone())
+    }
+
+    /// The memory of this core's events that are not in the node's queue yet.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.uncommitted.get()
     }
 
     /// Takes the events of a write that has succeeded, or does once the log write `after` is durable.
@@ -39,8 +47,9 @@ impl Notifier {
     }
 
     #[inline(never)]
-    fn push(&mut self, after: Option<Commit>, events: Events) {
+    fn push(&mut self, after: Option<Commit>, mut events: Events) {
         if self.bytes < self.bytes_max {
+            events.charge_to(None);
             self.bytes += events.bytes();
             self.pending.push((after, events));
             self.has_ready |= after.is_none();

@@ -1,14 +1,16 @@
 //! Keyspace events, and the queue that takes them from all cores to the one that publishes them.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use crate::config::{Config, EventClasses};
 use crate::limits;
 
 /// The publishing core takes about so many bytes of events at a time.
 const CHUNK_BYTES: usize = 16 << 10;
+/// The bytes of an event before its key.
+const HEAD_BYTES: usize = 5;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KeyEvent<'a> {
@@ -29,23 +31,83 @@ pub(crate) fn bytes_max(config: &Config) -> usize {
     (config.memory_limit_bytes / 16).min(limits::EVENT_QUEUE_BYTES_MAX as u64) as usize
 }
 
-/// Events in their order. Each is: classes u16 │ key length u16 │ name length u8 │ key │ name.
+/// The memory of one core's events whose writes have not committed yet.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Events(Vec<u8>);
+pub(crate) struct UncommittedBytes(Arc<AtomicUsize>);
+
+impl UncommittedBytes {
+    pub(crate) fn get(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn charge(&self, bytes: usize) -> Charge {
+        self.0.fetch_add(bytes, Ordering::Relaxed);
+        Charge { total: self.clone(), bytes }
+    }
+}
+
+/// Bytes that count until it is dropped, however their write ends.
+#[derive(Debug)]
+struct Charge {
+    total: UncommittedBytes,
+    bytes: usize,
+}
+
+impl Clone for Charge {
+    fn clone(&self) -> Self {
+        self.total.charge(self.bytes)
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.total.0.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+struct Buffer {
+    /// Each event is: classes u16 │ key length u16 │ name length u8 │ key │ name.
+    encoded: Vec<u8>,
+    charge: Option<Charge>,
+}
+
+/// Events in their order. Every write carries them, so without any they are a null pointer.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Events(Option<Box<Buffer>>);
 
 impl Events {
+    #[inline]
+    fn encoded(&self) -> &[u8] {
+        self.0.as_ref().map_or(&[], |buffer| buffer.encoded.as_slice())
+    }
+
+    fn encoded_mut(&mut self) -> &mut Vec<u8> {
+        &mut self.0.get_or_insert_default().encoded
+    }
+
+    /// Counts their present memory in `total` until they are dropped, or no longer anywhere.
+    #[inline]
+    pub(crate) fn charge_to(&mut self, total: Option<&UncommittedBytes>) {
+        if let Some(buffer) = &mut self.0 {
+            buffer.charge = total.map(|total| total.charge(buffer.encoded.capacity()));
+        }
+    }
+
     pub(crate) fn push(&mut self, KeyEvent { classes, name, key }: KeyEvent<'_>) {
-        self.0.extend(classes.0.to_le_bytes());
-        self.0.extend(u16::try_from(key.len()).expect("the key's length was checked").to_le_bytes());
-        self.0.push(u8::try_from(name.len()).expect("an event has a short name"));
-        self.0.extend_from_slice(key);
-        self.0.extend_from_slice(name);
+        let out = self.encoded_mut();
+        out.reserve(HEAD_BYTES + key.len() + name.len());
+        out.extend(classes.0.to_le_bytes());
+        out.extend(u16::try_from(key.len()).expect("the key's length was checked").to_le_bytes());
+        out.push(u8::try_from(name.len()).expect("an event has a short name"));
+        out.extend_from_slice(key);
+        out.extend_from_slice(name);
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = KeyEvent<'_>> {
-        let mut rest = &self.0[..];
+        let mut rest = self.encoded();
         std::iter::from_fn(move || {
-            let (head, body) = rest.split_first_chunk::<5>()?;
+            let (head, body) = rest.split_first_chunk::<HEAD_BYTES>()?;
             let (key, body) = body.split_at(u16::from_le_bytes([head[2], head[3]]).into());
             let (name, body) = body.split_at(head[4].into());
             rest = body;
@@ -56,30 +118,35 @@ impl Events {
     /// Moves all events of `later` behind these.
     #[inline]
     pub(crate) fn append(&mut self, later: &mut Self) {
-        if !later.is_empty() {
-            self.0.extend(std::mem::take(&mut later.0));
+        if let Some(later) = later.0.take() {
+            self.encoded_mut().extend_from_slice(&later.encoded);
         }
     }
 
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.encoded().is_empty()
     }
 
     /// Their size, which is also the position of the next event.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        self.0.len()
+        self.encoded().len()
     }
 
     /// Removes the events from a position on.
     pub(crate) fn truncate(&mut self, position: usize) {
-        self.0.truncate(position);
+        match &mut self.0 {
+            Some(buffer) if position > 0 => buffer.encoded.truncate(position),
+            _ => self.0 = None,
+        }
     }
 
     /// Moves the events from a position on to an earlier position.
     pub(crate) fn move_tail(&mut self, from: usize, to: usize) {
-        self.0[to..].rotate_left(from - to);
+        if let Some(buffer) = &mut self.0 {
+            buffer.encoded[to..].rotate_left(from - to);
+        }
     }
 }
 
@@ -115,7 +182,7 @@ impl EventQueue {
             chunk.push(event);
             bytes += chunk.bytes();
             if chunk.bytes() >= CHUNK_BYTES {
-                chunk.0.shrink_to_fit();
+                chunk.encoded_mut().shrink_to_fit();
             }
             chunks.push_back(chunk);
         }

@@ -349,6 +349,14 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
         action: "subscribers miss [messages](messages.md): publish less",
     },
     Alert {
+        name: "KeyspaceEventsDropped",
+        severity: Warning,
+        metrics: "keyspace_events_dropped_total",
+        condition: Grows,
+        minutes: 0,
+        action: "subscribers miss [events](notifications.md#guarantees): find a slow one, or choose fewer classes",
+    },
+    Alert {
         name: "DiskReadsMany",
         severity: Warning,
         metrics: "record_reads_total",
