@@ -10,10 +10,10 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Arg, ArgAction, CommandFactory, FromArgMatches, Parser};
 use sim::campaign::campaign_with;
 use sim::faults::Kinds;
-use sim::nodes::{STREAM_SEEDS, TRACKING_SEEDS, TRANSACTION_SEEDS};
+use sim::nodes::{WORKLOADS, Workload};
 use sim::shape::Work;
 use sim::{Options, Report, StoreKind, VersionChoice, scale};
 
@@ -39,15 +39,6 @@ struct Arguments {
     /// Runs whole nodes, spoken to in RESP, and checks their clients' history; members join and leave, too
     #[arg(long, conflicts_with_all = ["moving", "expiring", "claiming", "set", "store", "scale"])]
     nodes: bool,
-    /// With --nodes: clients cache values under CLIENT TRACKING. Adds 4,000,000,000 to a lower seed
-    #[arg(long, requires = "nodes", conflicts_with = "transactions")]
-    tracking: bool,
-    /// With --nodes: every run has transactions on several keys. Adds 1,000,000,000 to a lower seed
-    #[arg(long, requires = "nodes")]
-    transactions: bool,
-    /// With --nodes: every run has streams. Adds 10,000,000,000 to a lower seed
-    #[arg(long, requires = "nodes", conflicts_with = "transactions")]
-    streams: bool,
     /// Members join, leave, die and get other weights, too
     #[arg(long)]
     moving: bool,
@@ -146,6 +137,20 @@ impl ScaleArguments {
 }
 
 impl Arguments {
+    /// Parses the command line with a further flag for each workload, which moves the seed into its range.
+    fn parse_with_workloads() -> Self {
+        let flags = WORKLOADS.iter().map(|workload| {
+            let flag = Arg::new(workload.flag()).long(workload.flag()).help(workload.help());
+            flag.action(ArgAction::SetTrue).requires("nodes").group("workload")
+        });
+        let matches = Self::command().args(flags).get_matches();
+        let mut arguments = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        if let Some(workload) = WORKLOADS.iter().find(|workload| matches.get_flag(workload.flag())) {
+            arguments.seed = workload.own_seed(arguments.seed);
+        }
+        arguments
+    }
+
     fn versions(&self) -> VersionChoice {
         match (self.mixed_versions, self.newest_version) {
             (true, _) => VersionChoice::Mixed,
@@ -177,16 +182,7 @@ impl Arguments {
 }
 
 fn main() -> ExitCode {
-    let mut arguments = Arguments::parse();
-    if arguments.streams {
-        arguments.seed = STREAM_SEEDS.start + arguments.seed % STREAM_SEEDS.start;
-    }
-    if arguments.tracking {
-        arguments.seed = TRACKING_SEEDS.start + arguments.seed % TRANSACTION_SEEDS.start;
-    }
-    if arguments.transactions {
-        arguments.seed = TRANSACTION_SEEDS.start + arguments.seed % TRANSACTION_SEEDS.start;
-    }
+    let arguments = Arguments::parse_with_workloads();
     #[cfg(feature = "mutations")]
     if (arguments.hunt || arguments.mutation.is_some()) && !annulus_cluster::base::mutation::COMPILED_IN {
         eprintln!("this build has no deliberate bugs: --hunt and --mutation need --profile sim instead of --release");
@@ -262,10 +258,8 @@ fn many(arguments: &Arguments, options: &Options) -> ExitCode {
         print!("{}", report.story);
         return conclude(&report);
     }
-    let gates = match summary.nodes {
-        Some(nodes) if STREAM_SEEDS.contains(&arguments.seed) => nodes.stream_gates(),
-        Some(nodes) if TRACKING_SEEDS.contains(&arguments.seed) => nodes.tracking_gates(),
-        Some(nodes) if TRANSACTION_SEEDS.contains(&arguments.seed) => nodes.transaction_gates(),
+    let gates = match (summary.nodes, Workload::of(arguments.seed)) {
+        (Some(nodes), Some(workload)) => workload.gates(&nodes),
         _ => summary.gates_with(options, arguments.versions()),
     };
     match gates {

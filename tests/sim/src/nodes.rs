@@ -24,6 +24,7 @@ mod host;
 mod long_commands;
 mod machine;
 mod network;
+mod notifications;
 mod phases;
 mod policies;
 mod policy_checks;
@@ -44,6 +45,7 @@ mod transactions;
 mod trees;
 mod upgrade;
 mod wiretap;
+mod workloads;
 mod zones;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -70,11 +72,13 @@ use shape::Shape;
 use wiretap::Wiretap;
 
 pub use faults::KINDS;
+pub use notifications::NOTIFICATION_SEEDS;
 pub use streams::STREAM_SEEDS;
 pub use tally::NodeTally;
 pub use tracking::TRACKING_SEEDS;
 pub use transactions::TRANSACTION_SEEDS;
 pub(crate) use upgrade::mixed_kinds;
+pub use workloads::{WORKLOADS, Workload};
 
 /// A run with more events than this has a loop that never sleeps.
 const EVENTS_MAX: u64 = 3_000_000;
@@ -140,6 +144,7 @@ struct World {
     carts: carts::Carts,
     trees: trees::TreeClients,
     streams: streams::StreamClients,
+    operations: Vec<notifications::Operation>,
     probes: Probes,
     policies: Policies,
     ranges: Option<ranges::Ranges>,
@@ -157,10 +162,12 @@ struct World {
 /// Runs a seed. A panic counts as a violation.
 pub(crate) fn run(seed: u64, options: &Options, versions: VersionChoice) -> Report {
     let is_mixed = versions.is_mixed(seed, options);
-    let mut world = World::with_streams(seed, options)
-        .or_else(|| World::with_tracking(seed, options))
-        .or_else(|| World::with_transactions(seed, options, is_mixed))
-        .unwrap_or_else(|| if is_mixed { World::mixed(seed, options) } else { World::new(seed, options) });
+    let mut world = match Workload::of(seed) {
+        Some(workload) => (workload.world)(seed, options, is_mixed),
+        None if transactions::is_in_share(seed, options) => World::with_transactions(seed, options, is_mixed),
+        None if is_mixed => World::mixed(seed, options),
+        None => World::new(seed, options),
+    };
     let violation = match catch_unwind(AssertUnwindSafe(|| world.run())) {
         Ok(result) => result.err(),
         Err(panic) => Some(Violation::new(Promise::Assertions, None, crate::panic_text(panic.as_ref()))),
@@ -228,6 +235,7 @@ impl World {
             carts: carts::Carts::new(seed, &shape),
             trees: trees::TreeClients::default(),
             streams: streams::StreamClients::default(),
+            operations: Vec::new(),
             probes: Probes::default(),
             policies: Policies::new(seed, &shape),
             ranges: None,

@@ -63,6 +63,8 @@ pub(super) enum Purpose {
     Collection(usize),
     /// The operation of this number on a stream.
     Stream(usize),
+    /// The operation of this number in a run with notifications.
+    Logged(usize),
     /// The operation of the cart connection with this number.
     Cart(usize),
     /// An operation on a large collection, by its number.
@@ -399,6 +401,7 @@ impl World {
             Purpose::Tree(number) => self.on_tree_reply(number, reply),
             Purpose::Collection(number) => self.on_collection_reply(number, reply),
             Purpose::Stream(number) => self.streams.on_reply(number, reply, self.now),
+            Purpose::Logged(number) => self.on_logged_reply(number, reply),
             Purpose::Cart(place) => self.on_cart_reply(place, reply),
             Purpose::Listing => self.on_listing(reply),
             Purpose::Shop(request) => self.on_shop_reply(client, request, reply),

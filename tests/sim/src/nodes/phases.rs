@@ -7,8 +7,8 @@ use annulus_cluster::control_plane::membership::Role;
 use annulus_cluster::placement::route::Routes;
 use annulus_history::{Level, Statistics};
 
-use super::World;
 use super::shape::Scenario;
+use super::{Workload, World};
 use crate::checkers::{Promise, Violation};
 use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::faults::Kind;
@@ -32,17 +32,14 @@ impl World {
         } else {
             self.found()?;
         }
-        if let Some(mode) = shape.transactions {
-            return self.run_transactions(mode);
+        if let Some(workload) = Workload::of(self.seed) {
+            return (workload.run)(self);
         }
-        if super::STREAM_SEEDS.contains(&self.seed) {
-            return self.run_streams();
+        if shape.transactions.is_some() {
+            return self.run_transactions();
         }
         if self.upgrade.is_mixed() {
             return self.run_upgrade();
-        }
-        if super::TRACKING_SEEDS.contains(&self.seed) {
-            return self.run_tracking();
         }
         if let Some(mode) = shape.trees {
             self.prepare_rollback()?;

@@ -215,13 +215,10 @@ impl StreamClients {
 }
 
 impl World {
-    /// The seed's world, if it has streams.
-    pub(super) fn with_streams(seed: u64, options: &Options) -> Option<Self> {
-        STREAM_SEEDS.contains(&seed).then(|| {
-            let drawn = Shape::draw(seed, mixed_kinds(options.kinds));
-            let shape = Shape { has_collections: true, has_small_pages: !seed.is_multiple_of(3), ..drawn };
-            Self::with_shape(seed, shape, options)
-        })
+    pub(super) fn with_streams(seed: u64, options: &Options) -> Self {
+        let drawn = Shape::draw(seed, mixed_kinds(options.kinds));
+        let shape = Shape { has_collections: true, has_small_pages: !seed.is_multiple_of(3), ..drawn };
+        Self::with_shape(seed, shape, options)
     }
 
     pub(super) fn run_streams(&mut self) -> Result<(), Violation> {

@@ -106,12 +106,21 @@ impl NodeTally {
     }
 
     /// The reason why a campaign of streams alone proves nothing.
-    pub fn stream_gates(&self) -> Result<(), String> {
+    pub(super) fn stream_gates(&self) -> Result<(), String> {
         first_unmet(&[(self.acknowledged > self.refused + self.in_doubt, "most commands failed")])
     }
 
+    /// The reason why a campaign of notifications, field expiry and functions proves nothing.
+    pub(super) fn notification_gates(&self) -> Result<(), String> {
+        first_unmet(&[
+            (self.acknowledged > self.refused + self.in_doubt, "most commands failed"),
+            (self.messages > 0, "no event arrived"),
+            (self.keys > 0, "no read had to show a field"),
+        ])
+    }
+
     /// The reason why a campaign of transactions alone proves nothing.
-    pub fn transaction_gates(&self) -> Result<(), String> {
+    pub(super) fn transaction_gates(&self) -> Result<(), String> {
         first_unmet(&[
             (self.acknowledged > self.refused + self.in_doubt, "most transactions failed"),
             (self.strict_runs >= self.sloppy_runs, "most runs were checked as sloppy"),
@@ -131,7 +140,7 @@ impl NodeTally {
     }
 
     /// The reason why a campaign of clients with caches proves nothing.
-    pub fn tracking_gates(&self) -> Result<(), String> {
+    pub(super) fn tracking_gates(&self) -> Result<(), String> {
         first_unmet(&[
             (self.acknowledged > self.refused, "most commands failed"),
             (self.messages > 0, "nothing was invalidated"),

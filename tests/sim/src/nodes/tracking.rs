@@ -288,12 +288,9 @@ impl Workload<'_> {
 }
 
 impl World {
-    /// The seed's world, if its clients have caches.
-    pub(super) fn with_tracking(seed: u64, options: &Options) -> Option<Self> {
-        TRACKING_SEEDS.contains(&seed).then(|| {
-            let shape = Shape::draw(seed, mixed_kinds(options.kinds)).maybe_cache(seed, options.kinds);
-            Self::with_shape(seed, Shape { has_collections: true, keeps_defaults: true, ..shape }, options)
-        })
+    pub(super) fn with_tracking(seed: u64, options: &Options) -> Self {
+        let shape = Shape::draw(seed, mixed_kinds(options.kinds)).maybe_cache(seed, options.kinds);
+        Self::with_shape(seed, Shape { has_collections: true, keeps_defaults: true, ..shape }, options)
     }
 
     pub(super) fn run_tracking(&mut self) -> Result<(), Violation> {

@@ -98,15 +98,16 @@ impl Shape {
 /// The faults that only [`TransactionMode::Faults`] has.
 const FURTHER_KINDS: Kinds = Kinds::of(&[Kind::Rollback, Kind::Stretch]);
 
+/// Whether a seed outside [`TRANSACTION_SEEDS`] has transactions.
+pub(super) fn is_in_share(seed: u64, options: &Options) -> bool {
+    seed % SHARE == 5
+        && !options.keeps_defaults
+        && options.kinds == super::KINDS
+        && Shape::draw(seed, options.kinds).scenario == Scenario::Local
+}
+
 impl World {
-    /// The seed's world, if it has transactions.
-    pub(super) fn with_transactions(seed: u64, options: &Options, is_mixed: bool) -> Option<Self> {
-        let is_in_share = seed % SHARE == 5 && !options.keeps_defaults && options.kinds == super::KINDS;
-        if !(TRANSACTION_SEEDS.contains(&seed)
-            || is_in_share && Shape::draw(seed, options.kinds).scenario == Scenario::Local)
-        {
-            return None;
-        }
+    pub(super) fn with_transactions(seed: u64, options: &Options, is_mixed: bool) -> Self {
         let mut random = Random::new(seed, Consumer::Shape, STREAM);
         let mut world =
             Self::with_shape(seed, Shape::draw_with_transactions(&mut random, options.kinds, is_mixed), options);
@@ -119,10 +120,11 @@ impl World {
         if !world.shape.kinds.is_empty() {
             world.long_commands.maybe_enable();
         }
-        Some(world)
+        world
     }
 
-    pub(super) fn run_transactions(&mut self, mode: TransactionMode) -> Result<(), Violation> {
+    pub(super) fn run_transactions(&mut self) -> Result<(), Violation> {
+        let mode = self.shape.transactions.expect("the run has transactions");
         let mut random = Random::new(self.seed, Consumer::Faults, STREAM);
         self.wiretap.provisional.get_or_insert_default();
         self.prepare_rollback()?;

@@ -8,7 +8,6 @@ use super::full_nodes::assert_catches;
 use super::scripted::{cluster, three_nodes};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::World;
-use crate::seeds::{Consumer, Random};
 use crate::versions::RollingUpgrade;
 
 const NOT_FOUND: &str = "-ERR Function not found";
@@ -22,13 +21,6 @@ impl World {
     fn load_library(&mut self, client: Client, name: &str, body: &str) -> String {
         self.say_bytes(client, &[b"FUNCTION", b"LOAD", library(name, body).as_bytes()]);
         self.receive(client, 1).remove(0)
-    }
-
-    /// A client of a node that may be starting.
-    fn first_client(&mut self, node: usize) -> Client {
-        let serves = |world: &mut Self| world.machines[node].serving().is_some_and(|node| !node.users.are_awaited());
-        self.run_to("the start", serves).unwrap();
-        self.client(node, 0)
     }
 }
 
@@ -105,48 +97,4 @@ fn libraries_wait_for_the_last_upgrade() {
     world.stop(2, MILLISECOND);
     world.heal().unwrap();
     assert_eq!(world.load_library(client, "one", "return 1"), bulk("one"));
-}
-
-/// Loads and calls functions through random nodes, between cuts, losses of power and the loss of a disk. Returns the
-/// number of acknowledged loads.
-fn load_under_faults(seed: u64) -> usize {
-    let (mut world, _) = cluster::<3>(1);
-    let (mut random, mut acknowledged) = (Random::new(seed, Consumer::Faults, 0), Vec::new());
-    for step in 0..12 {
-        let victim = random.index(3);
-        match random.below(3) {
-            _ if step == 6 => {
-                world.mend().unwrap();
-                world.lose_power(victim);
-                world.machines[victim].replace_disk();
-            }
-            0 => world.cut(victim, &[(victim + 1) % 3]),
-            1 => world.lose_power(victim),
-            _ => world.mend().unwrap(),
-        }
-        let (name, writer) = (format!("f{step}"), world.first_client(random.index(3)));
-        if world.load_library(writer, &name, "return 1") == bulk(&name) {
-            acknowledged.push(name);
-        }
-        for node in 0..3 {
-            let reader = world.first_client(node);
-            for name in acknowledged.iter().rev().take(2) {
-                let reply = world.ask_last(reader, &format!("FCALL {name} 0"));
-                assert_ne!(reply, NOT_FOUND, "seed {seed}: {name} at n{node}");
-            }
-        }
-    }
-    world.mend().unwrap();
-    for node in 0..3 {
-        let reader = world.first_client(node);
-        for name in &acknowledged {
-            assert_eq!(world.ask_last(reader, &format!("FCALL {name} 0")), ":1", "seed {seed}: {name} at n{node}");
-        }
-    }
-    acknowledged.len()
-}
-
-#[test]
-fn an_acknowledged_function_is_never_unknown() {
-    assert!((0..4).map(load_under_faults).sum::<usize>() >= 24, "most loads have failed");
 }

@@ -1,17 +1,16 @@
 //! Keyspace notifications: rules K1 to K3. `tests/node/notifications.rs` compares each command's events with Valkey's.
 
 use annulus::node::telemetry::metrics::Metric;
-use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::mutation::{Mutation, switch};
-use annulus_cluster::control_plane::membership::{Membership, SettingChange};
 
 use super::connections::{Client, array, integer};
 use super::interception::MessageKind;
 use super::scripted::{cluster, cluster_with, three_nodes};
 use crate::clock::{MILLISECOND, SECOND};
-use crate::nodes::World;
+use crate::faults::{Kind, Kinds};
 use crate::nodes::shape::Shape;
-use crate::seeds::{Consumer, Random};
+use crate::nodes::{NOTIFICATION_SEEDS, World};
+use crate::{Options, run};
 
 const NONE: [&str; 0] = [];
 
@@ -19,12 +18,7 @@ const NONE: [&str; 0] = [];
 fn listen(world: &mut World, node: usize, classes: &str) -> Client {
     let client = world.client(node, 0);
     if world.shape.is_standalone() {
-        // Its CONFIG SET would write a real file.
-        let letters = format!("E{}", classes.replace('A', "g$lshzxetd"));
-        let bits = letters.chars().map(|letter| 1_u16 << "g$lshzxetdnKEm".find(letter).unwrap()).sum();
-        let mut map = Membership::default();
-        map.configure(map.epoch().next(), NodeId::new(1), SettingChange::EventClasses(bits));
-        world.node(node).publish_settings(map.settings());
+        world.set_standalone_event_classes(&format!("E{}", classes.replace('A', "g$lshzxetd")));
         world.ask(client, "PSUBSCRIBE __key*");
         return client;
     }
@@ -114,57 +108,44 @@ fn commands_that_wait_for_pages_or_a_thread_are_announced_once() {
     assert_eq!(heard(&mut world, subscriber), ["sadd s", "sadd s", "srem s", "srem s", "expire s", "spop s", "del s"]);
 }
 
-/// Two nodes write while links break and the third loses power. Returns whether the writer's node has announced exactly the
-/// acknowledged writes, and the other node some of them, both in order.
-fn holds_under_faults(seed: u64) -> bool {
-    let (mut world, clients) = cluster::<3>(2);
-    let mut random = Random::new(seed, Consumer::Faults, 0);
-    let subscribers = [0, 1].map(|node| listen(&mut world, node, "A"));
-    let forms = [
-        ("LPUSH l# x", "lpush l#"),
-        ("RPUSH l# x", "rpush l#"),
-        ("EVAL redis.call('rpush','l#',1) 2 l# shared", "rpush l#"),
-        ("SET s# 1", "set s#"),
-        ("INCR s#", "incrby s#"),
-    ];
-    let mut expected = Vec::new();
-    for _ in 0..6 {
-        let sent = [0, 1].map(|node| {
-            let drawn: Vec<_> = (0..8).map(|_| *random.pick(&forms)).collect();
-            drawn.iter().for_each(|(command, _)| world.say(clients[node], &command.replace('#', &node.to_string())));
-            drawn
-        });
-        world.run_for(random.below(8 * MILLISECOND));
-        match random.below(3) {
-            0 => world.lose_power(2),
-            1 => world.cut(0, &[1]),
-            _ => world.cut(1, &[0, 2]),
-        }
-        world.run_for(random.below(SECOND));
-        world.mend().unwrap();
-        for (node, sent) in sent.iter().enumerate() {
-            let replies = world.receive(clients[node], sent.len());
-            let done = sent.iter().zip(replies).filter(|(_, reply)| !reply.starts_with('-'));
-            expected.extend(done.map(|((_, event), _)| event.replace('#', &node.to_string())));
-        }
+#[test]
+fn seeds_with_events_fields_and_libraries_are_clean() {
+    for seed in NOTIFICATION_SEEDS.take(4) {
+        let report = run(seed, &Options::whole_nodes());
+        assert_eq!(report.violation, None, "seed {seed}");
+        assert!(report.nodes.unwrap().messages > 0, "seed {seed}");
     }
-    world.run_for(SECOND);
-    let events = subscribers.map(|subscriber| heard(&mut world, subscriber));
-    [(0, "l0"), (0, "s0"), (1, "l1"), (1, "s1")].into_iter().all(|(node, key)| {
-        let of_key = |event: &&String| event.ends_with(key);
-        let mut written = expected.iter().filter(of_key);
-        written.clone().eq(events[node].iter().filter(of_key))
-            && events[1 - node].iter().filter(of_key).all(|event| written.any(|write| write == event))
-    })
 }
 
 #[test]
-fn events_match_acknowledged_writes_under_seeded_faults() {
-    for seed in 1..=2 {
-        assert!(holds_under_faults(seed), "seed {seed}");
+fn each_checker_of_the_seeded_workload_finds_a_bug() {
+    for (mutation, finding) in [
+        (Mutation::EventBeforeCommit, "an event too many"),
+        (Mutation::ReadAnswersEarly, " fields of "),
+        (Mutation::FunctionRefusedLocally, "a wrong call"),
+    ] {
+        let options = Options { kinds: Kinds::of(&[Kind::Split]), mutation: Some(mutation), ..Options::whole_nodes() };
+        // The first seed has no faults.
+        let violation = NOTIFICATION_SEEDS.skip(1).take(40).find_map(|seed| run(seed, &options).violation);
+        assert!(violation.as_ref().is_some_and(|it| it.text.contains(finding)), "{mutation:?}: {violation:?}");
     }
-    let _switched = switch(Some(Mutation::EventBeforeCommit));
-    assert!(!(1..=20).all(holds_under_faults));
+}
+
+#[test]
+fn the_events_of_a_round_in_flight_count_as_memory() {
+    const EVENT_BYTES: u64 = 300 * 4000;
+    let (mut world, [client, ..]) = cluster::<3>(1);
+    world.ask(client, "CONFIG SET notify-keyspace-events E$; EVAL return 0");
+    let memory = |world: &World| world.node(0).metrics.sum(Metric::MemoryBytes);
+    let before = memory(&world);
+    world.hold(|message| message.kind == MessageKind::Accept);
+    let script = b"for i = 1, 300 do redis.call('incr', KEYS[1]) end return 1";
+    world.say_bytes(client, &[b"EVAL", script, b"1", &[b'k'; 4000]]);
+    world.run_to("the events to count", |world| memory(world) > before + EVENT_BYTES).unwrap();
+    assert_eq!(world.replies(client), NONE);
+    world.deliver_held();
+    assert_eq!(world.receive(client, 1), [":1"]);
+    world.run_to("their release", |world| memory(world) < before + EVENT_BYTES).unwrap();
 }
 
 fn check_expiry<const NODES: usize>() {

@@ -1,0 +1,87 @@
+//! The workloads that have their own flag and range of seeds. So a new one changes no other seed's run.
+
+use std::ops::Range;
+
+use super::{NOTIFICATION_SEEDS, NodeTally, STREAM_SEEDS, TRACKING_SEEDS, TRANSACTION_SEEDS, World};
+use crate::Options;
+use crate::checkers::Violation;
+
+/// A workload of whole nodes.
+#[derive(Debug)]
+pub struct Workload {
+    flag: &'static str,
+    subject: &'static str,
+    seeds: Range<u64>,
+    /// Draws a seed's world. The last argument asks for mixed versions, which only transactions have.
+    pub(super) world: fn(u64, &Options, bool) -> World,
+    /// Runs on the founded cluster.
+    pub(super) run: fn(&mut World) -> Result<(), Violation>,
+    gates: fn(&NodeTally) -> Result<(), String>,
+}
+
+/// Their ranges do not overlap.
+pub const WORKLOADS: &[Workload] = &[
+    Workload {
+        flag: "transactions",
+        subject: "transactions on several keys",
+        seeds: TRANSACTION_SEEDS,
+        world: World::with_transactions,
+        run: World::run_transactions,
+        gates: NodeTally::transaction_gates,
+    },
+    Workload {
+        flag: "tracking",
+        subject: "clients that cache values under CLIENT TRACKING",
+        seeds: TRACKING_SEEDS,
+        world: |seed, options, _| World::with_tracking(seed, options),
+        run: World::run_tracking,
+        gates: NodeTally::tracking_gates,
+    },
+    Workload {
+        flag: "streams",
+        subject: "streams",
+        seeds: STREAM_SEEDS,
+        world: |seed, options, _| World::with_streams(seed, options),
+        run: World::run_streams,
+        gates: NodeTally::stream_gates,
+    },
+    Workload {
+        flag: "notifications",
+        subject: "keyspace notifications, hash field expiry and function libraries",
+        seeds: NOTIFICATION_SEEDS,
+        world: |seed, options, _| World::with_notifications(seed, options),
+        run: World::run_notifications,
+        gates: NodeTally::notification_gates,
+    },
+];
+
+impl Workload {
+    /// The one whose range has this seed.
+    #[must_use]
+    pub fn of(seed: u64) -> Option<&'static Self> {
+        WORKLOADS.iter().find(|workload| workload.seeds.contains(&seed))
+    }
+
+    /// Its flag, without dashes.
+    #[must_use]
+    pub fn flag(&self) -> &'static str {
+        self.flag
+    }
+
+    /// The help of its flag.
+    #[must_use]
+    pub fn help(&self) -> String {
+        format!("With --nodes: every run has {}. Adds {} to a lower seed", self.subject, self.seeds.start)
+    }
+
+    /// Moves a seed into its range.
+    #[must_use]
+    pub fn own_seed(&self, seed: u64) -> u64 {
+        self.seeds.start + seed % (self.seeds.end - self.seeds.start)
+    }
+
+    /// The reason why a campaign of this workload proves nothing.
+    pub fn gates(&self, tally: &NodeTally) -> Result<(), String> {
+        (self.gates)(tally)
+    }
+}
