@@ -69,6 +69,7 @@ pub fn parse(text: &[u8]) -> Result<u16, &'static str> {
 }
 
 /// Log2 of the slots per partition.
+#[inline]
 const fn shift(partitions: u32) -> u32 {
     assert!(partitions.is_power_of_two() && partitions <= SLOTS as u32);
     SLOTS.trailing_zeros() - partitions.trailing_zeros()

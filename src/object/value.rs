@@ -191,7 +191,12 @@ pub fn collection_of(stored: &[u8]) -> Option<Collection<'_>> {
 #[inline]
 #[must_use]
 pub fn is_hidden(stored: &[u8]) -> bool {
-    is_internal(stored) || collection_of(stored).is_some_and(|collection| collection.is_empty() && !is_deferred(stored))
+    is_typed(stored) && is_hidden_typed(stored)
+}
+
+#[inline(never)]
+fn is_hidden_typed(stored: &[u8]) -> bool {
+    is_internal(stored) || collection::has_count_zero(stored) && collection_of(stored).is_some() && !is_deferred(stored)
 }
 
 /// Whether a stored value is a page or an anchor.

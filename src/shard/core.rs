@@ -526,7 +526,7 @@ impl Core {
     }
 
     /// Records a call of a command on a key, its duration, and its error if the reply is one.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn count_call(&mut self, row: &Row, args: Args<'_>, reply: &[u8]) {
         let number = row.number();
         if reply.first() == Some(&b'-') {

@@ -166,7 +166,7 @@ fn count_line(out: &mut Vec<u8>, kind: u8, count: usize) {
 #[inline]
 fn number_line(out: &mut Vec<u8>, kind: u8, value: i64) {
     // Most numbers are this short, and a fixed-length append needs no `memcpy` call.
-    let digit = |power: i64| b'0' + (value / power % 10) as u8;
+    let digit = |power: u16| b'0' + (value as u16 / power % 10) as u8;
     match value {
         0..10 => return out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
         10..100 => return out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),

@@ -61,6 +61,7 @@ fn pack(name: &[u8]) -> Option<Packed> {
                 let tail = u64::from(u32::from_le_bytes(*tail)) << (8 * (length - 4));
                 u64::from(u32::from_le_bytes(*head)) | tail
             }
+            _ if let &[a, b, c] = name => u32::from_le_bytes([a, b, c, 0]).into(),
             _ => name.iter().rev().fold(0, |word, &byte| word << 8 | u64::from(byte)),
         };
         words[0] = lower(words[0]);

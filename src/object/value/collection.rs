@@ -133,6 +133,12 @@ static EMPTY: [[u8; HEADER_BYTES]; 4] = {
     [empty_header(list), empty_header(set), empty_header(hash), empty_header(sorted_set)]
 };
 
+/// Whether a stored value, read as a collection, has no element. That needs only its header.
+#[inline]
+pub(super) fn has_count_zero(stored: &[u8]) -> bool {
+    stored.first_chunk::<HEADER_BYTES>().and_then(|header| header.last_chunk()) == Some(&[0; 4])
+}
+
 impl<'a> Collection<'a> {
     /// A collection without elements, which stands for a missing key.
     #[must_use]

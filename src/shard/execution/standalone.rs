@@ -270,7 +270,7 @@ impl LocalBatches {
     }
 
     /// Notes a write, and returns whether its batch should stay open.
-    #[inline]
+    #[inline(always)]
     fn is_busy(&mut self, hash: u128, change: &Change, durability: Durability) -> bool {
         let Some(bytes) = change.collection().map(|new| new.packed().len()) else { return change.is_of_tree() };
         if durability == Durability::Memory && bytes <= COPIED_BYTES_MAX {

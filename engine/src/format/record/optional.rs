@@ -40,7 +40,7 @@ const _: () = assert!(
         <= OPTIONAL_BYTES_MAX
 );
 
-#[inline]
+#[inline(always)]
 pub(super) fn bytes(fields: &RecordFields<'_>) -> usize {
     let expiry = if fields.expires_at_ms == 0 { 0 } else { EXPIRY_FIELD_BYTES };
     let value_dot = if fields.value_dot.is_none() { 0 } else { VALUE_DOT_FIELD_BYTES };
