@@ -377,5 +377,7 @@ fn collections_that_had_pages_before_their_keyspace_merged_are_restored() {
     let mut client = target.client();
     ask(&mut client, "CONFIG SET proto-max-bulk-len 1048576");
     succeeds(target.port, &format!("import --backup {backups}"));
+    let repeated = annulus(target.port, &format!("import --backup {backups} --replace"));
+    assert!(String::from_utf8_lossy(&repeated.stderr).contains("remove its keyspace"), "{repeated:?}");
     assert_eq!(["HLEN cart:hash", "SCARD cart:set"].map(|line| ask(&mut client, line).integer()), [2, 2]);
 }

@@ -160,6 +160,10 @@ pub(super) fn write_large(
     record: &Record,
     value_bytes_max: usize,
 ) -> Result<(), TransferError> {
+    // Before the DEL, which would lose the key that an earlier run has written.
+    if packed_bytes_min(&record.value) > value_bytes_max && merges(connection, record)? {
+        return Err(too_large_to_merge(record, value_bytes_max));
+    }
     let mut backoff = Backoff::new();
     while let Some(failure) = try_large(connection, record, value_bytes_max)? {
         backoff.wait(&failure)?;
@@ -203,11 +207,35 @@ fn try_large(
     }
 }
 
+/// The least size of a hash or a set without pages; 0 for the types that never merge.
+pub(super) fn packed_bytes_min(value: &Value) -> usize {
+    // Neither has scores, and a hash has the length of each label.
+    let unused_bytes = match value {
+        Value::Set(_) => size_of::<f64>(),
+        Value::Hash(_) | Value::ExpiringHash(_) => size_of::<f64>() - 1,
+        _ => return 0,
+    };
+    element_sizes(value).map(|bytes| bytes - unused_bytes).sum()
+}
+
+/// Whether the target says that a key is under `conflicts merge`.
+fn merges(connection: &mut Connection, record: &Record) -> Result<bool, TransferError> {
+    let policy = connection.ask(record.database, &[b"DYN.KEYSPACE", &record.key])?;
+    Ok(matches!(policy.field("conflicts"), Some(Reply::Bytes(conflicts)) if conflicts == b"merge"))
+}
+
+fn too_large_to_merge(record: &Record, bytes_max: usize) -> TransferError {
+    let why = format!(
+        "a hash or set under `conflicts merge` has at most {bytes_max} bytes (proto-max-bulk-len); remove its keyspace \
+         from the target for the import"
+    );
+    TransferError::of_key(&record.key, &why)
+}
+
 /// Writes a hash whole, into a keyspace that merges.
 fn write_merging(connection: &mut Connection, record: &Record, value_bytes_max: usize) -> Result<(), TransferError> {
     if annulus_rdb::dump(&record.value).len() > value_bytes_max {
-        let why = format!("a hash under `conflicts merge` has at most {value_bytes_max} bytes (proto-max-bulk-len)");
-        return Err(TransferError::of_key(&record.key, &why));
+        return Err(too_large_to_merge(record, value_bytes_max));
     }
     let mut pipeline = Pipeline::default();
     push_write(record, &mut pipeline);

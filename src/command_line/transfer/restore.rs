@@ -271,15 +271,18 @@ impl Backup<'_> {
     fn precedes_keyspaces(&self, record: &Record) -> bool {
         let merges =
             |it: &KeyspaceBackup| record.key.starts_with(&it.prefix) && it.policy.iter().any(|word| word == "merge");
-        let packed_bytes_max = match record.value {
-            Value::Hash(_) | Value::Set(_) => self.filter.value_bytes_max,
+        let (value, bytes_max) = (&record.value, self.filter.value_bytes_max);
+        let part_bytes = loader::part_bytes(bytes_max);
+        let needs_pages = || match value {
+            // The node overestimates the last part.
+            Value::Hash(_) | Value::Set(_) => {
+                loader::is_large(value, bytes_max) && loader::packed_bytes_min(value) + part_bytes > bytes_max
+            }
             // Its writes need a majority anyway, so it gains nothing from staying packed.
-            Value::ExpiringHash(_) => loader::part_bytes(self.filter.value_bytes_max),
-            _ => return false,
+            Value::ExpiringHash(_) => loader::is_large(value, part_bytes),
+            _ => false,
         };
-        self.is_whole
-            && self.manifest.cluster.keyspaces.iter().any(merges)
-            && loader::is_large(&record.value, packed_bytes_max)
+        self.is_whole && self.manifest.cluster.keyspaces.iter().any(merges) && needs_pages()
     }
 
     /// Writes some keys. The summary counts all.
