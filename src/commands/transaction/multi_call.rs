@@ -14,9 +14,10 @@ use super::runner::{ELEMENT_BYTES, Halt, Runner};
 use crate::commands::Args;
 use crate::commands::call::{self, Call, ReplyWriter, Scope, Stop};
 use crate::commands::draft::{Change, Content, Source};
+use crate::commands::growth::only_removes;
 use crate::commands::several_keys::inputs::OtherKey;
 use crate::commands::several_keys::{KeyUsage, ReadPattern};
-use crate::commands::table::{Command, Row, flag};
+use crate::commands::table::{Command, Group, Row, flag};
 use crate::limits;
 
 /// The code of a command that needs a transaction.
@@ -41,6 +42,11 @@ fn stored_name(database: Database, key: &[u8]) -> Result<Cow<'_, [u8]>, Stop> {
         return Err(format!("ERR a key has {} bytes; a key has at most {most}", key.len()).into());
     }
     Ok(if is_plain { key.into() } else { database.name(key).into() })
+}
+
+/// The commands of consumers lack DENYOOM. Their edit needs room once the group has its most pending entries.
+fn is_group_growth(row: &Row, needs_room: bool) -> bool {
+    row.group == Group::Stream && needs_room
 }
 
 /// Borrows a key together with the `inputs`, whose indexes ascend.
@@ -132,6 +138,7 @@ impl MultiCall<'_, '_> {
         match result {
             Ok(Change::None) if !row.writes() => {}
             Ok(change) => {
+                key.may_grow |= is_group_growth(row, !only_removes(&change));
                 key.apply(change, args);
                 key.count_bytes(&mut runner.progress.change_bytes);
             }
@@ -154,6 +161,7 @@ impl MultiCall<'_, '_> {
         let key = &mut self.runner.table.keys[index];
         let Some(open) = key.locked.source.tree() else { return Ok(()) };
         let is_log_full = std::mem::take(&mut open.obstacle.is_log_full);
+        let may_grow = may_grow || is_group_growth(self.row, open.obstacle.needs_room);
         let halt = match (key.locked.growth_limit, &key.tree_refusal) {
             (Some(limit), _) if is_log_full && may_grow => Halt::when_full(limit),
             (_, Some(refusal)) if is_log_full || !open.obstacle.is_none() => {

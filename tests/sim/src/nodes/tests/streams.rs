@@ -248,6 +248,7 @@ fn a_full_node_limits_pending_entries_and_consumers() {
         for number in 0..13 {
             world.ask(client, &format!("XREADGROUP GROUP g {number} COUNT 10 STREAMS s >"));
         }
+        world.ask(client, "XGROUP CREATE other g 0 MKSTREAM");
         // With this name 128 pending entries reach the limit.
         let name = "c".repeat(4000);
         let read = format!("XREADGROUP GROUP g {name} COUNT 1 STREAMS s >");
@@ -259,13 +260,18 @@ fn a_full_node_limits_pending_entries_and_consumers() {
         for number in 0..128 {
             assert_eq!(world.ask_last(client, &format!("XCLAIM s g {number} 0 999")), "*0");
         }
-        for command in [&read, &format!("XCLAIM s g {name} 0 135 FORCE"), &format!("XCLAIM s g new-{name} 0 1")] {
+        let of_two = format!("XREADGROUP GROUP g {name} COUNT 1 STREAMS s other > >");
+        for command in
+            [&read, &of_two, &format!("XCLAIM s g {name} 0 135 FORCE"), &format!("XCLAIM s g new-{name} 0 1")]
+        {
             let reply = world.ask_last(client, command);
             assert!(reply.starts_with(refusal), "{command:.20}: {reply}");
         }
         assert_eq!(ids(&world.ask_last(client, &format!("XCLAIM s g {name} 0 1"))), ["1-0"]);
         assert_eq!(world.ask_last(client, "XACK s g 1 2 3 4"), ":4");
         assert_eq!(ids(&world.ask_last(client, &read)), ["132-0"]);
+        assert_eq!(world.ask_last(client, "XACK s g 5"), ":1");
+        assert_eq!(ids(&world.ask_last(client, &of_two)), ["133-0"]);
     }
 }
 
