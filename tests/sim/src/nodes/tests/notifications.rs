@@ -118,6 +118,17 @@ fn seeds_with_events_fields_and_libraries_are_clean() {
 }
 
 #[test]
+fn libraries_outlast_a_lost_disk() {
+    let options = Options { kinds: Kinds::of(&[Kind::Wipe]), ..Options::whole_nodes() };
+    let has_lost_disk = |seed| {
+        let report = run(seed, &options);
+        assert_eq!(report.violation, None, "seed {seed}");
+        report.injected.of(Kind::Wipe) > 0
+    };
+    assert!(NOTIFICATION_SEEDS.skip(1).take(10).any(has_lost_disk));
+}
+
+#[test]
 fn each_checker_of_the_seeded_workload_finds_a_bug() {
     for (mutation, finding) in [
         (Mutation::EventBeforeCommit, "an event too many"),

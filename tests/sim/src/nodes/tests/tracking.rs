@@ -216,12 +216,16 @@ fn a_node_that_is_cut_off_lets_nothing_stay_cached() {
         world.cut(0, &[1, 2]);
         let is_flushed = world.is_invalidated(reader, STALE_MAX);
         world.run_for(SECOND);
-        world.say(reader, "GET k");
-        is_flushed && world.is_invalidated(reader, SECOND)
+        let is_read_invalidated = |_| {
+            world.replies(reader);
+            world.say(reader, "GET k");
+            world.is_invalidated(reader, 600 * MILLISECOND)
+        };
+        is_flushed && (0..4).all(is_read_invalidated)
     };
     holds_unless(Mutation::SilenceIgnored, || execution(""));
     holds_unless(Mutation::WatchAtMinority, || execution(""));
-    assert!(execution("BCAST"));
+    holds_unless(Mutation::WatchAtMinority, || execution("BCAST"));
 }
 
 #[test]
