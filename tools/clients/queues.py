@@ -1,7 +1,7 @@
 """A job queue runs each job once, while the nodes without clients are killed with SIGKILL in turn.
 
 Run by `cargo xtask clients queues [--jobs N]`; the argument is one of LIBRARIES. All clients use the first node.
-A producer enqueues the ranges of numbers that it reads from its input. Two workers append each job's number to a file.
+A producer enqueues the ranges of numbers that it reads from its input. Workers append each job's number to a file.
 """
 
 import contextlib
@@ -19,7 +19,8 @@ from failover import NODES, dev, eventually
 
 JOBS = int(os.environ.get("ANNULUS_JOBS", 400))
 KILLS = min(max(JOBS // 1000, 2), 40)
-WORKERS = 2
+# A worker of RQ has one job at a time, which takes about 15 round trips.
+WORKERS = 16 if sys.argv[1] == "rq" and JOBS > 10_000 else 2
 # Each run appends a line of this length.
 LINE_BYTES = 10
 RUNS = Path(os.environ["ANNULUS_DIR"], "runs")
