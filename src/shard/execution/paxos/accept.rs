@@ -18,6 +18,7 @@ use crate::shard::execution::acceptors::round_options;
 use crate::shard::execution::batch::{Batch, CommitMode};
 use crate::shard::execution::deferred::defer;
 use crate::shard::execution::folds::collected;
+use crate::shard::execution::merging::has_versions;
 use crate::shard::execution::object::ReadObject;
 use crate::shard::execution::operations::WriteFacts;
 use crate::shard::execution::quorum::put_request;
@@ -70,6 +71,20 @@ fn only_sets_key_expiry(change: &Change, object: &ReadObject<'_>) -> bool {
         && change.collection().zip(object.collection()).is_some_and(|(new, old)| new.iter().eq(old.iter()))
 }
 
+/// Turns a new expiry of a packed collection into a copy of it (rule S17), which can take a receipt.
+#[inline]
+fn copy_for_receipt(write_set: &mut WriteSet, object: &ReadObject<'_>) {
+    let Change::Expiry(expires_at_ms) = write_set.change else { return };
+    let Some((shown, collection)) = object.visible().zip(object.collection()) else { return };
+    if object.is_folded() || has_versions(object) {
+        return;
+    }
+    let mut packed = collection.packed().to_vec();
+    value::set_only_removes(&mut packed, true);
+    write_set.change = Change::Set { value: NewValue::Collection(packed), expires_at_ms };
+    write_set.value_dot = Some(shown.value_dot_of_copy());
+}
+
 impl<D: Disk> Batch<'_, D> {
     /// Takes its change, with a tree as its encoded root.
     #[inline]
@@ -116,6 +131,9 @@ impl<D: Disk> Execution<D> {
     ) {
         if let Some(edits) = additions.as_ref().filter(|_| round.mode == CommitMode::Paxos) {
             self.add_versions(core, round, object, write_set, edits);
+        }
+        if round.mode == CommitMode::Paxos && !matches!(round.tasks[0].job, Job::Lock(_)) {
+            copy_for_receipt(write_set, object);
         }
         let (target, change) = (round.tasks[0].target(), &mut write_set.change);
         if round.has_applied {

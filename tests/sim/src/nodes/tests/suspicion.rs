@@ -150,13 +150,18 @@ fn an_acceptor_releases_a_holder_that_hears_nothing() {
 fn accept_in_flight(policy: &str, increment: &str) -> (World, [usize; 5], Client) {
     let (mut world, nodes) = five_nodes(policy);
     timed(&mut world, nodes[4], increment);
+    let client = delay_accept(&mut world, nodes[4], increment);
+    (world, nodes, client)
+}
+
+fn delay_accept(world: &mut World, node: usize, command: &str) -> Client {
     world.run_for(10 * MILLISECOND);
     for machine in &mut world.machines {
         machine.slow_disk = (world.now + 10 * MILLISECOND, 60 * MILLISECOND);
     }
-    let client = begin(&mut world, nodes[4], increment);
+    let client = begin(world, node, command);
     world.run_for(10 * MILLISECOND);
-    (world, nodes, client)
+    client
 }
 
 #[test]
@@ -165,6 +170,21 @@ fn an_accept_through_a_suspect_is_settled_by_its_receipt() {
     world.machines[first].paused_until = LASTING;
     world.run_for(250 * MILLISECOND);
     assert_eq!((world.replies(client), world.count(Metric::WritesRechecked)), (vec![":2".to_owned()], 1));
+}
+
+#[test]
+fn the_expiry_of_a_collection_is_settled_by_its_receipt() {
+    for (policy, command, expiry) in
+        [("w 2", "EXPIREAT cart:k 4102444800 GT", ":4102444800"), ("conflicts merge", "PERSIST cart:k", ":-1")]
+    {
+        let (mut world, [first, .., outsider]) = five_nodes(policy);
+        world.script(outsider, "RPUSH cart:k 1; EXPIRE cart:k 1000").unwrap();
+        let client = delay_accept(&mut world, outsider, command);
+        world.crash(first, LASTING, false);
+        world.run_for(SECOND);
+        assert_eq!((world.replies(client), world.count(Metric::WritesRechecked)), (vec![":1".to_owned()], 1));
+        assert_eq!(world.ask(client, "EXPIRETIME cart:k; LPOP cart:k"), [expiry, "$1 1"]);
+    }
 }
 
 #[test]
