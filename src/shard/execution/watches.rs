@@ -5,7 +5,8 @@
 //! value for at least 7 s after the write's acknowledgement (rules X2 and X3). So the core reads the key from a majority at
 //! shorter intervals, and looks for new dots. Where such a version may be gone unseen, the generation changes too: after a
 //! gap between two reads, a FLUSHALL, an eviction of recent writes, or the return of a member that may have taken writes
-//! without a majority.
+//! without a majority. A return counts only once the generation is older than a gap, since no such write is purged sooner.
+//! A read may still miss it.
 //!
 //! The client's core retains a key before its WATCH runs, and releases it when the transaction has ended. The entry counts
 //! against that core's memory for transactions.
@@ -84,7 +85,9 @@ impl ReadPoint {
 struct Absence {
     /// It covers the dead versions from before the generation.
     seen: Context,
+    first_read: ReadPoint,
     last_read: ReadPoint,
+    has_member_returned: bool,
     reread_at_us: u64,
 }
 
@@ -157,7 +160,13 @@ impl Watches {
         let Some(watched) = self.keys.get_mut(&hash) else { return };
         if watched.absence.is_none() && object.visible().is_none() {
             let reread_at_us = read.began_us + REREAD_US;
-            watched.absence = Some(Box::new(Absence { seen: object.context(), last_read: read, reread_at_us }));
+            watched.absence = Some(Box::new(Absence {
+                seen: object.context(),
+                first_read: read.clone(),
+                last_read: read,
+                has_member_returned: false,
+                reread_at_us,
+            }));
             self.schedule.insert((reread_at_us, hash));
         }
     }
@@ -182,12 +191,15 @@ impl Watches {
 
     /// Ends a key's generation, unless a read proves that the key has stayed absent.
     fn compare(&mut self, core: &Core, hash: u128, object: &ReadObject<'_>, read: ReadPoint) {
+        if let Some(absence) = self.absence(hash) {
+            absence.has_member_returned |= absence.last_read.has_member_returned(&read);
+        }
         let continues = |absence: &&mut Absence| {
             object.visible().is_none()
                 && object.is_covered_by(&absence.seen)
                 && !absence.last_read.is_too_old(core)
                 && !absence.last_read.may_lose_version(&read)
-                && !absence.last_read.has_member_returned(&read)
+                && !(absence.has_member_returned && absence.first_read.is_too_old(core))
         };
         match self.absence(hash).filter(continues) {
             Some(absence) => absence.last_read = read,

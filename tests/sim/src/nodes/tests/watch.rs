@@ -159,6 +159,19 @@ fn a_write_without_a_majority_fails_the_transaction_once_its_node_is_back() {
 }
 
 #[test]
+fn the_return_of_a_member_fails_no_short_transaction() {
+    let (mut world, _) = World::founded(three_nodes(), "k").unwrap();
+    let watcher = world.client(0, 0);
+    let reaches_all = |world: &mut World| world.node(0).view.get().members.iter().all(|member| member.is_up);
+    world.crash(1, 3 * SECOND, false);
+    world.run_to("the member's absence", |world| !reaches_all(world)).unwrap();
+    assert_eq!(world.ask(watcher, "WATCH k"), ["+OK"]);
+    world.run_to("the member's return", reaches_all).unwrap();
+    world.run_for(SECOND);
+    assert_eq!(world.ask_last(watcher, "MULTI; INCR a; INCR b; EXEC"), "*2 :1 :1");
+}
+
+#[test]
 fn a_member_that_stays_away_fails_no_transaction() {
     assert!(commits_after(three_nodes(), |world, _| {
         world.isolate(1);
