@@ -56,10 +56,13 @@ impl Sessions {
         self.places[index as usize].as_mut().expect("an index is used only until its session is finished")
     }
 
-    /// The session of a client, unless it is closing.
+    /// The session of a client, unless it is closing and has all its replies. Until then the client trusts its cache.
     pub(super) fn open_with_id(&mut self, id: u64) -> Option<&mut Session> {
         let index = *self.by_id.get(&id)?;
-        Some(self.get_mut(index)).filter(|session| !session.is_over())
+        let session = self.get_mut(index);
+        let awaits_replies =
+            session.connection.is_some() && !session.closed && session.requester.replies.outstanding() > 0;
+        (!session.is_over() || awaits_replies).then_some(session)
     }
 
     /// Frees the index of a finished session.

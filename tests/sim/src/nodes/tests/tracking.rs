@@ -298,6 +298,19 @@ fn an_invalidation_follows_a_delayed_reply_and_waits_for_no_blocked_client() {
 }
 
 #[test]
+fn a_client_that_delays_a_shutdown_still_gets_invalidations() {
+    let (mut world, [_, writer, _]) = cluster::<3>(1);
+    world.ask(writer, "SET k v PX 500");
+    let reader = world.tracking_client(0, "");
+    assert_eq!(world.ask(reader, "GET k"), ["$1 v"]);
+    world.hold(|message| message.kind == MessageKind::Accept);
+    world.say(reader, "RPUSH list 1");
+    world.run_to_held();
+    world.stop(0, SECOND);
+    assert!(world.is_invalidated(reader, SECOND));
+}
+
+#[test]
 fn an_expiry_invalidates() {
     for (options, read) in [("", "TTL k"), ("BCAST", "GET k"), ("BCAST", "MULTI; GET k; INCR n; EXEC")] {
         holds_unless(Mutation::ExpiryNotInvalidated, || {
