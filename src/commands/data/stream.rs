@@ -22,6 +22,7 @@ pub(crate) mod transfer;
 mod trim;
 
 use annulus_object::value::stream::{Edits, Entry};
+use annulus_object::value::tree::Missing;
 
 use crate::commands::call::{Call, NOT_AN_INTEGER, ReplyWriter, Stop};
 use crate::commands::data::parse_integer;
@@ -190,4 +191,11 @@ fn write_entry(reply: &mut ReplyWriter<'_>, entry: Entry<'_>) -> Result<(), Stop
     let mut strings = entry.strings();
     reply.array(strings.len())?;
     strings.try_for_each(|string| reply.bulk(string))
+}
+
+/// The results of two independent reads, or the pages that either lacks. A cold command runs again after each fetch, so
+/// it asks for as many pages at once as it can.
+fn both<A, B>(first: Result<A, Missing>, second: Result<B, Missing>) -> Result<(A, B), Missing> {
+    Missing::gather([first.as_ref().err(), second.as_ref().err()].into_iter().flatten().cloned().map(Err))?;
+    Ok((first?, second?))
 }

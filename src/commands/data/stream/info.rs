@@ -8,7 +8,7 @@ use annulus_object::value::tree::Missing;
 
 use super::groups::find_in_existing;
 use super::lag::Extent;
-use super::{ids, integer, pending, subcommand_syntax_error, write_entry};
+use super::{both, ids, integer, pending, subcommand_syntax_error, write_entry};
 use crate::commands::call::{Call, ReplyWriter, Stop};
 use crate::commands::draft::Draft;
 use crate::commands::elements::{End, is};
@@ -49,10 +49,9 @@ pub(super) fn consumers(call: &mut Call<'_>) -> Result<(), Stop> {
 /// Writes an array of all groups. It asks for all their pages at once.
 fn write_groups(
     reply: &mut ReplyWriter<'_>,
-    stream: Stream<'_>,
+    groups: &[Group<'_>],
     write: impl Fn(&mut ReplyWriter<'_>, &Group<'_>) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
-    let groups = stream.groups()?;
     reply.array(groups.len())?;
     let results = groups.iter().map(|group| match write(reply, group) {
         Err(Stop::Missing(missing)) => Err(missing),
@@ -63,12 +62,14 @@ fn write_groups(
 
 pub(super) fn groups(call: &mut Call<'_>) -> Result<(), Stop> {
     let stream = existing(&mut call.key)?;
-    let extent = Extent::of(stream)?;
-    write_groups(&mut call.reply, stream, |reply, group| {
+    let (extent, groups) = both(Extent::of(stream), stream.groups())?;
+    write_groups(&mut call.reply, &groups, |reply, group| {
+        let (consumers, pending) =
+            both(stream.ranks(&Prefix::consumers(group.name)), stream.ranks(&Prefix::pending(group.name)))?;
         map(reply, 6);
         field(reply, "name").bulk(group.name)?;
-        field(reply, "consumers").integer(stream.ranks(&Prefix::consumers(group.name))?.len())?;
-        field(reply, "pending").integer(stream.ranks(&Prefix::pending(group.name))?.len())?;
+        field(reply, "consumers").integer(consumers.len())?;
+        field(reply, "pending").integer(pending.len())?;
         write_progress(reply, &extent, group)
     })
 }
@@ -95,7 +96,8 @@ pub(super) fn stream(call: &mut Call<'_>) -> Result<(), Stop> {
         },
         _ => return Err(subcommand_syntax_error(call.args)),
     };
-    let (extent, entries) = (Extent::of(stream)?, stream.entries()?);
+    let (extent, groups) = both(Extent::of(stream), stream.ranks(&Prefix::groups()))?;
+    let entries = stream.entries()?;
     let blocks = entries.len().div_ceil(call.scope.collections.stream_block_entries.max(1));
     map(reply, if full_count.is_some() { 9 } else { 10 });
     field(reply, "length").integer(extent.length)?;
@@ -109,11 +111,11 @@ pub(super) fn stream(call: &mut Call<'_>) -> Result<(), Stop> {
         let mut shown = stream.elements().range(End::Front.take(count, entries))?;
         field(reply, "entries").array(shown.len())?;
         shown.try_for_each(|record| write_entry(reply, Entry::of(record)))?;
-        return write_groups(field(reply, "groups"), stream, |reply, group| {
+        return write_groups(field(reply, "groups"), &stream.groups()?, |reply, group| {
             write_full_group(reply, stream, &extent, group, count)
         });
     }
-    field(reply, "groups").integer(stream.ranks(&Prefix::groups())?.len())?;
+    field(reply, "groups").integer(groups.len())?;
     for (name, end) in [("first-entry", End::Front), ("last-entry", End::Back)] {
         match stream.elements().range(end.take(1, entries.clone()))?.next() {
             Some(record) => write_entry(field(reply, name), Entry::of(record))?,
@@ -131,7 +133,7 @@ fn write_full_group(
     count: usize,
 ) -> Result<(), Stop> {
     let first_of = |ranks: &Range<usize>| stream.pending_at(End::Front.take(count, ranks.clone()));
-    let (all, consumers) = (stream.ranks(&Prefix::pending(group.name))?, pending::by_consumer(stream, group.name)?);
+    let (all, consumers) = both(stream.ranks(&Prefix::pending(group.name)), pending::by_consumer(stream, group.name))?;
     let shown = Missing::collect(consumers.iter().map(|(_, owned)| first_of(owned)))?;
     map(reply, 7);
     field(reply, "name").bulk(group.name)?;

@@ -13,9 +13,9 @@ pub(super) struct Extent {
 
 impl Extent {
     pub(super) fn of(stream: Stream<'_>) -> Result<Self, Missing> {
-        let entries = stream.entries()?;
+        let (entries, header) = super::both(stream.entries(), stream.header())?;
         let first_id = if entries.is_empty() { StreamId::ZERO } else { stream.id_at(entries.start)? };
-        Ok(Self { header: stream.header()?, length: entries.len() as u64, first_id })
+        Ok(Self { header, length: entries.len() as u64, first_id })
     }
 
     /// The number of entries that were ever added up to an id, where the stream alone shows it.
