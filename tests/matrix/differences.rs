@@ -4,6 +4,7 @@ use annulus::commands::table::{Group, Route};
 use support::resp::Reply;
 
 use crate::cell::{Cell, Condition, Mode};
+use crate::deployment::FULL_CORE_BYTES;
 use crate::sizes::Shape;
 use crate::wire::{Command, command, is_error};
 
@@ -30,6 +31,14 @@ pub(crate) fn is_at_limit(cell: &Cell, shape: Shape, command: &Command, reply: &
         let is_large_key = |word: &&str| word.starts_with('@') && *word != "@none" && !word.starts_with("@small");
         let keys = cell.case.text.split(' ').filter(is_large_key).count();
         return cell.mode == Mode::Script && cell.case.is_linear && shape.commands * keys * shape.bytes() > 60 << 20;
+    }
+    if is_error(reply, "ERR not enough memory") {
+        // A script gets a quarter of its core's memory, of which earlier scripts may have left an eighth in use. Each
+        // nested array is a Lua table, which takes about 224 bytes.
+        let nests_members =
+            cell.case.is_linear && cell.case.row().group == Group::Geo && cell.case.text.contains("WITH");
+        let has_little_memory = cell.mode == Mode::Script && cell.condition == Condition::Full;
+        return has_little_memory && nests_members && shape.commands * shape.count * 224 >= FULL_CORE_BYTES / 4 * 7 / 8;
     }
     if is_error(reply, "RENAME, COPY and MOVE copy") {
         return shape.bytes() > 12 << 20;

@@ -13,6 +13,7 @@
 //! | `$fields`, `$scored` | that list with values; with scores |
 //! | `$length` | the length of these lists |
 //! | `$count`, `$half` | the number of stored elements; half of it |
+//! | `$batch` | that number, or as many entries as one command delivers |
 //! | `$dump` | Redis' DUMP of the first key |
 //! | `$part` | a part of a stream with the group `new`, which has read nothing |
 //! | `$script`, `$sha` | [`SCRIPT`]; its digest |
@@ -40,6 +41,8 @@ const EXPIRY_MS: &str = "8000000000000";
 const FIELD_EXPIRY_MS: &str = "7000000000000";
 /// Bytes of the elements that one command stores.
 const CHUNK_BYTES: usize = 400_000;
+/// Bytes of the entries that one command delivers from a stream. Unlike Redis, a node stops at 8 MiB for all streams.
+const DELIVERY_BYTES: usize = 4_000_000;
 
 pub(crate) struct Fixture {
     case: &'static Case,
@@ -112,12 +115,12 @@ impl Fixture {
 
     fn writes_of_stream(&self, key: &str, shape: Shape) -> Vec<Command> {
         let add = |index: usize| command!["XADD", key, (index + 1).to_string(), "f", self.stored_element(shape, index)];
-        let half = (shape.count / 2).max(1).to_string();
-        let group = [
-            command!["XGROUP", "CREATE", key, "g", "0"],
-            command!["XREADGROUP", "GROUP", "g", "ann", "COUNT", half, "STREAMS", key, ">"],
-        ];
-        (0..shape.count).map(add).chain(group).collect()
+        let pending: Vec<usize> = (0..(shape.count / 2).max(1)).collect();
+        let deliver = |indexes: &[usize]| {
+            command!["XREADGROUP", "GROUP", "g", "ann", "COUNT", indexes.len().to_string(), "STREAMS", key, ">"]
+        };
+        let deliveries = pending.chunks(DELIVERY_BYTES / shape.element_bytes).map(deliver);
+        (0..shape.count).map(add).chain([command!["XGROUP", "CREATE", key, "g", "0"]]).chain(deliveries).collect()
     }
 
     fn field_expiries(&self, key: &str, shape: Shape) -> Vec<Command> {
@@ -146,7 +149,7 @@ impl Fixture {
 
     /// The case's command for one of its repetitions. Redis has the fixture.
     pub(crate) fn command(&self, repetition: usize, redis: &mut Client) -> Command {
-        let Shape { count, arguments, long_bytes, .. } = self.shape;
+        let Shape { count, arguments, long_bytes, element_bytes, .. } = self.shape;
         let first_new = 10_000_000 + repetition * arguments;
         let new = |index| text(first_new + index, long_bytes.filter(|_| index == 0).unwrap_or(self.label_bytes()));
         let old = |index| self.stored_element(self.shape, index);
@@ -162,6 +165,7 @@ impl Fixture {
                 "$length" => command.push(arguments.to_string().into()),
                 "$count" => command.push(count.max(1).to_string().into()),
                 "$half" => command.push((count / 2).max(1).to_string().into()),
+                "$batch" => command.push(count.clamp(1, DELIVERY_BYTES / element_bytes).to_string().into()),
                 "$part" => command.push(b"\xEEg\x03new\0\0\0".into()),
                 "$script" => command.push(SCRIPT.into()),
                 "$sha" => command.push(redis.command(&[b"SCRIPT", b"LOAD", SCRIPT.as_bytes()]).bytes().into()),

@@ -26,4 +26,7 @@ fn a_delivery_ends_at_8_mib_and_the_next_continues() {
         let reply = client.words(&format!("XAUTOCLAIM s g b 0 {start}"));
         assert_eq!((reply.items()[0].bytes(), reply.items()[1].items().len()), (next.as_bytes(), count));
     }
+    assert_eq!(client.words("COPY s t").integer(), 1);
+    let shared = client.words("XREADGROUP GROUP g b STREAMS s t 0 0");
+    assert_eq!(shared.items().iter().map(|stream| stream.items()[1].items().len()).collect::<Vec<_>>(), [4, 4]);
 }

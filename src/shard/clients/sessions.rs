@@ -56,7 +56,7 @@ impl Sessions {
         self.places[index as usize].as_mut().expect("an index is used only until its session is finished")
     }
 
-    /// The session of a client, unless it is closing and has all its replies. Until then the client trusts its cache.
+    /// The session of a client, unless it is closing and all its commands have ended. Until then it gets invalidations.
     pub(super) fn open_with_id(&mut self, id: u64) -> Option<&mut Session> {
         let index = *self.by_id.get(&id)?;
         let session = self.get_mut(index);
