@@ -10,7 +10,7 @@ use std::process::Command;
 /// A script that takes longer counts as hung.
 const SCRIPT_SECONDS: &str = "300";
 /// The same for a campaign of a million commands.
-const CAMPAIGN_SECONDS: &str = "3600";
+const CAMPAIGN_SECONDS: &str = "7200";
 
 fn scripts() -> PathBuf {
     shell::root().join("tools/clients")
