@@ -79,6 +79,8 @@ pub enum Invocation {
     Help(String),
     /// List or verify backups, without a node.
     Backups(BackupRequest),
+    /// Like `Check`, and measure the disk's sync latency.
+    CheckAndMeasure(Box<Config>),
 }
 
 /// Nothing to run: the text for the user (help included) and the exit code.
@@ -106,7 +108,13 @@ enum Command {
     /// Run a node until SIGTERM
     Serve(NodeFlags),
     /// Check whether a node with these flags could run here, and say what to change
-    Check(NodeFlags),
+    Check {
+        /// Also measure the sync latency of the data directory's disk, for up to two seconds
+        #[arg(long)]
+        measure_disk: bool,
+        #[command(flatten)]
+        flags: NodeFlags,
+    },
     /// Show the state of a cluster, change its members, back it up, take and restore snapshots
     #[command(after_help = ADMIN_QUESTIONS)]
     Admin(AdminFlags),
@@ -146,7 +154,7 @@ struct NodeFlags {
     /// CPUs: a plain number counts those this process may use, a list has a comma or dash (0,2-3) [default: all]
     #[arg(long, value_name = "N|LIST")]
     cores: Option<String>,
-    /// Let the kernel move cores between CPUs, where several nodes or other programs share them
+    /// Let the kernel move cores between CPUs, where several nodes or programs share them; allows more cores than CPUs
     #[arg(long)]
     unpinned: bool,
     /// What a reply guarantees: sync = on stable storage, interval = soon, memory = nothing on disk [default: sync]
@@ -297,7 +305,7 @@ struct NodeFlags {
 
 /// Reads the process's arguments, the configuration file that they name, and the machine's own limits.
 pub fn parse() -> Result<Invocation, Refusal> {
-    parse_from(std::env::args_os(), Environment::detect)
+    parse_from(std::env::args_os(), || Environment::detect().map(Environment::with_physical_cores_first))
 }
 
 /// Like [`parse`], with the arguments (the program's name first) and the machine given.
@@ -327,7 +335,8 @@ pub fn parse_from(
     };
     match cli.command {
         Command::Serve(flags) => build(flags, true).map(Invocation::Serve),
-        Command::Check(flags) => build(flags, false).map(Invocation::Check),
+        Command::Check { flags, measure_disk: false } => build(flags, false).map(Invocation::Check),
+        Command::Check { flags, measure_disk: true } => build(flags, false).map(Invocation::CheckAndMeasure),
         Command::Admin(flags) => flags.invocation(),
         Command::Dev(flags) => Ok(Invocation::Dev(flags.request())),
         Command::Import(import) => Ok(Invocation::Import(import)),

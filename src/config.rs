@@ -27,6 +27,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 pub mod text_file;
+pub(crate) mod topology;
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -136,8 +137,10 @@ pub struct Config {
 impl Config {
     /// Resolves every key from `sources` (flags over file over default), and validates the whole.
     pub fn build(sources: &Sources, environment: &Environment) -> Result<Self, ConfigError> {
-        let cores = sources.get("cores", |raw| cores::parse(&raw.text()?, &environment.affinity))?;
-        let cores = cores.unwrap_or_else(|| environment.default_cores().to_vec());
+        let unpinned = sources.get("unpinned", parse::boolean)?;
+        let parse_cores = if unpinned == Some(true) { cores::parse_unpinned } else { cores::parse };
+        let cores = sources.get("cores", |raw| parse_cores(&raw.text()?, &environment.affinity))?;
+        let cores = cores.unwrap_or_else(|| cores::ascending(environment.default_cores()));
         let names_cpus = sources.get("cores", |raw| Ok(cores::is_list(&raw.text()?)))?.unwrap_or(false);
         // Containers under a CPU quota all see the machine's CPUs, and would all pin their cores to the first ones.
         let shares_cpus = environment.cpu_quota.is_some() && !names_cpus && cores.len() < environment.affinity.len();
@@ -175,7 +178,7 @@ impl Config {
             demotes_when_slow: sources.get("demote-when-slow", parse::boolean)?.unwrap_or(true),
             partitions: sources.get("partitions", parse::count)?.unwrap_or(Limits::PARTITIONS),
             shutdown_timeout: sources.get("shutdown-timeout", parse::duration)?.unwrap_or(Limits::SHUTDOWN_TIMEOUT),
-            unpinned: sources.get("unpinned", parse::boolean)?.unwrap_or(shares_cpus),
+            unpinned: unpinned.unwrap_or(shares_cpus),
             background_load: sources.get("background-load", parse::boolean)?.unwrap_or(false),
             preempt_timer: sources.get("preempt-timer", parse::duration)?.unwrap_or(Limits::PREEMPT_TIMER),
             runtime: RuntimeConfig::build(sources)?,

@@ -3,6 +3,7 @@
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
 
+use annulus::boot::check;
 use annulus::command_line::admin::{self, Credentials};
 use annulus::command_line::transfer::TransferError;
 use annulus::command_line::{self, Invocation};
@@ -38,10 +39,8 @@ fn main() -> ExitCode {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => fail(&error, error.exit_code()),
         },
-        Invocation::Check(config) => {
-            let report = annulus::boot::check::run(&config, annulus::boot::check::Ports::Probe);
-            print(&report.to_string(), if report.failed() { command_line::EXIT_PREFLIGHT } else { 0 })
-        }
+        Invocation::Check(config) => report_check(&check::run(&config, check::Ports::Probe)),
+        Invocation::CheckAndMeasure(config) => report_check(&check::run_and_measure(&config)),
         Invocation::Admin(question) => report_admin(admin::run_and_judge(&question, &Credentials::default())),
         Invocation::AdminAs(question, credentials) => report_admin(admin::run_and_judge(&question, &credentials)),
         Invocation::CheckStatus(question) => report_admin(admin::check_as(&question, &Credentials::default())),
@@ -79,6 +78,10 @@ fn main() -> ExitCode {
             write(&script, 0)
         }
     }
+}
+
+fn report_check(report: &check::Report) -> ExitCode {
+    print(&report.to_string(), if report.failed() { command_line::EXIT_PREFLIGHT } else { 0 })
 }
 
 /// Prints the reply to an admin request, which may itself report a failure.

@@ -114,6 +114,8 @@ pub static PAGES: &[Page] = pages! {
         "user, acl, access control, permission, selector, login, locked out";
     "sizing" "How much memory and disk do 100 million keys need?"
         "memory, ram, size, capacity, million, hardware";
+    "tuning" "Which CPUs do the cores take, and which kernel settings matter?"
+        "numa, smt, hyperthreading, governor, interrupt, irq, swap, clock source, sync latency, measure-disk";
     "zones" "How do I spread a cluster over racks or data centres? What if one of them fails?"
         "zone, rack, data centre, data center, datacenter, availability zone, wan, region, stretched cluster, failure domain";
     "machines" "Is my data safe now? May I take a node down? A machine burnt down: what now?"

@@ -9,16 +9,18 @@
 mod certificate;
 pub mod data_lock;
 mod storage;
+mod sync_latency;
 mod system;
 #[cfg(test)]
 mod tests;
+mod tuning;
 
 use std::fmt;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 
-use crate::config::{ClusterConfig, Config};
+use crate::config::{ClusterConfig, Config, Environment};
 use crate::node::files::secrets::{Ambiguity, ClusterSecrets};
 
 pub use data_lock::{DataLock, LockError};
@@ -58,7 +60,7 @@ pub struct Report {
 /// Whether to test the resources that a running node holds itself: its ports and the lock of its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ports {
-    /// Yes: `annulus check`.
+    /// Yes: `annulus check`, which also advises on the kernel's settings.
     Probe,
     /// No: `annulus serve`, which has the lock already and is about to bind the ports.
     Skip,
@@ -74,6 +76,9 @@ pub fn run(config: &Config, ports: Ports) -> Report {
         let bind = |address| UdpSocket::bind(address).map(drop);
         findings.extend(config.ports().gossip().map(|address| port("peers, UDP", address, bind)));
         findings.extend(backup_target(config));
+        if let Ok(environment) = Environment::detect() {
+            findings.extend(tuning::findings(config, &environment.affinity, Path::new("/")));
+        }
     }
     findings.extend(lent_ports(config, Path::new("/proc/sys/net/ipv4")));
     findings.extend(config.cluster.iter().flat_map(|cluster| secret(cluster, &config.data)));
@@ -81,6 +86,13 @@ pub fn run(config: &Config, ports: Ports) -> Report {
     findings.push(safety(config));
     assert!(findings.iter().all(|finding| finding.verdict == Verdict::Ok || !finding.remedy.is_empty()));
     Report { findings }
+}
+
+/// Runs every test of `annulus check`, and then measures the disk's sync latency for up to two seconds.
+pub fn run_and_measure(config: &Config) -> Report {
+    let mut report = run(config, Ports::Probe);
+    report.findings.push(sync_latency::finding(&config.data));
+    report
 }
 
 impl Report {

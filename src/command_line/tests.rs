@@ -65,6 +65,7 @@ fn the_help_of_admin_names_every_question() {
 fn commands() {
     assert!(matches!(parse("annulus serve").unwrap(), Invocation::Serve(_)));
     assert!(matches!(parse("annulus check --cores 1").unwrap(), Invocation::Check(_)));
+    assert!(matches!(parse("annulus check --measure-disk").unwrap(), Invocation::CheckAndMeasure(_)));
     assert!(matches!(parse("annulus version").unwrap(), Invocation::Version));
     assert!(matches!(parse("annulus completions bash").unwrap(), Invocation::Completions(Shell::Bash)));
     let help = parse("annulus help serve").unwrap_err();
@@ -131,7 +132,7 @@ fn restoring() {
 fn refusals_name_the_flag() {
     assert_eq!(
         refused("annulus serve --cores 3"),
-        "error: --cores: 3 cores are wanted, but this process may use 2 (0-1)"
+        "error: --cores: 3 cores are wanted, but this process may use 2 (0-1); --unpinned allows more cores than CPUs"
     );
     assert!(refused("annulus serve --durability never").contains("--durability: `never` is not one of"));
     assert!(refused("annulus serve --listen 0.0.0.0:7379").starts_with("error: --listen: 0.0.0.0:7379 can be reached"));

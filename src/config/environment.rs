@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 /// The resources that defaults are derived from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Environment {
-    /// CPU numbers of the affinity mask, ascending, not empty.
+    /// CPU numbers of the affinity mask, not empty, in the order in which cores take them. [`Self::detect`] gives
+    /// them ascending.
     pub affinity: Vec<usize>,
     /// CPU time that the cgroup grants, in thousandths of a CPU; `None` for no quota.
     pub cpu_quota: Option<u64>,
@@ -23,6 +24,11 @@ impl Environment {
         let (proc, cgroup) = (Path::new("/proc"), Path::new("/sys/fs/cgroup"));
         let memory_bytes = memory_bytes(proc, cgroup)?;
         Ok(Self { affinity: affinity()?, cpu_quota: least_limit(proc, cgroup, "cpu", cpu_limit), memory_bytes })
+    }
+
+    /// Orders the CPUs so that a node with fewer cores than CPUs avoids SMT siblings.
+    pub(crate) fn with_physical_cores_first(self) -> Self {
+        Self { affinity: super::topology::physical_cores_first(Path::new("/sys"), &self.affinity), ..self }
     }
 
     /// The default CPUs: all, or as many as the cgroup's quota lets run all the time. A throttled core delays all

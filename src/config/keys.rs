@@ -255,15 +255,15 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "cores",
         "cores",
-        "CPUs. A number counts those that the process may use. A list has a comma or dash (`\"0,2-3\"`; \
-         `\"3,\"` is CPU 3)",
+        "CPUs. A number counts those that the process may use, physical cores first. A list has a comma or dash \
+         (`\"0,2-3\"`; `\"3,\"` is CPU 3)",
     )
     .by_default("all, or as many as the cgroup's CPU limit lets run all the time"),
     key(
         "cores",
         "unpinned",
         "the kernel moves cores between CPUs, and `cores` only says how many there are: for nodes that \
-         share a machine",
+         share a machine, and for tests with more cores than CPUs",
     )
     .by_default("`false`; `true` under a cgroup's CPU limit, unless `cores` is a list or takes all CPUs"),
     key("cores", "preempt-timer", "background work yields after this time; 100 µs to 10 ms"),

@@ -97,7 +97,7 @@ fn value(config: &Config, key: &str) -> String {
         "shed-after" => parse::format_duration_or_zero(runtime.shed_after),
         "stream-node-max-entries" => runtime.stream_block_entries.to_string(),
         "busy-reply-threshold" => runtime.script_ms_max.to_string(),
-        "cores" => cores::format(&config.cores),
+        "cores" => cores::setting(&config.cores),
         "unpinned" => config.unpinned.to_string(),
         "background-load" => config.background_load.to_string(),
         "preempt-timer" => parse::format_duration(config.preempt_timer),

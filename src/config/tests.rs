@@ -373,7 +373,29 @@ fn flags_override_the_file_and_are_named() {
     assert_eq!(config.interval, Duration::from_millis(20));
     sources.flag("cores", Raw::Text("9".to_owned()));
     let refused = Config::build(&sources, &environment()).unwrap_err().to_string();
-    assert_eq!(refused, "--cores: 9 cores are wanted, but this process may use 4 (0-1,4-5)");
+    assert_eq!(
+        refused,
+        "--cores: 9 cores are wanted, but this process may use 4 (0-1,4-5); --unpinned allows more cores than CPUs"
+    );
+}
+
+#[test]
+fn unpinned_cores_may_outnumber_the_cpus() {
+    let config = from_file("cores = 16\nunpinned = true").unwrap();
+    assert_eq!(config.core_count(), 16);
+    assert!(config.listing().iter().any(|(key, value, _)| *key == "cores" && value == "16"));
+    assert!(refusal("cores = 16\nunpinned = false").contains("--unpinned"));
+    assert!(refusal("cores = 99999999999\nunpinned = true").contains("more than 1024"));
+    assert!(refusal("cores = \"0-15\"\nunpinned = true").contains("CPU 2 is not among"));
+}
+
+#[test]
+fn a_count_takes_the_preferred_cpus_and_the_default_takes_all() {
+    let machine = Environment { affinity: vec![0, 2, 1, 3], ..environment() };
+    let cpus = |text: &str| Config::build(&Sources::parse("a.toml", text).unwrap(), &machine).unwrap().cores;
+    assert_eq!(cpus("cores = 2"), [0, 2]);
+    assert_eq!(cpus("cores = 3"), [0, 1, 2]);
+    assert_eq!(cpus(""), [0, 1, 2, 3]);
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn wrong_flags() {
     refused(&["--durabilty", "sync"], &["--durabilty"]);
     refused(&["--durability", "maybe"], &["maybe"]);
     refused(&["--cores", "0"], &["cores"]);
-    refused(&["--cores", "4096"], &["cores"]);
+    refused(&["--cores", "4096"], &["cores", "--unpinned"]);
     refused(&["--cores", "a-b"], &["cores"]);
     refused(&["--listen", "nowhere"], &["nowhere"]);
     refused(&["--listen", "127.0.0.1:99999"], &["99999"]);

@@ -16,12 +16,12 @@ use crate::node::files::users_file;
 use crate::node_meta::{self, MetaError, NodeMeta, inventory};
 
 /// Unit of direct I/O.
-const BLOCK_BYTES: usize = 4096;
+pub(super) const BLOCK_BYTES: usize = 4096;
 
 const GIB: u64 = 1 << 30;
 
 #[repr(C, align(4096))]
-struct Block([u8; BLOCK_BYTES]);
+pub(super) struct Block(pub(super) [u8; BLOCK_BYTES]);
 
 /// Size of a file system, in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -261,7 +261,7 @@ pub(super) fn disk_space(space: Space, needed: u64) -> Finding {
     }
 }
 
-fn nearest_directory(path: &Path) -> Option<PathBuf> {
+pub(super) fn nearest_directory(path: &Path) -> Option<PathBuf> {
     for candidate in path.ancestors() {
         match fs::metadata(candidate) {
             Ok(metadata) => return metadata.is_dir().then(|| candidate.to_owned()),

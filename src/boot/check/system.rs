@@ -131,6 +131,17 @@ pub(super) fn cpus(config: &Config, environment: Result<Environment, String>) ->
             "choose others with --cores",
         );
     }
+    if config.cores.len() > environment.affinity.len() {
+        return Finding::warn(
+            name,
+            format!(
+                "{} cores share {} CPUs, and will wait for each other",
+                config.cores.len(),
+                environment.affinity.len()
+            ),
+            format!("--cores {}, unless this is a test", environment.default_cores().len()),
+        );
+    }
     if config.cores.len() > environment.default_cores().len() {
         let granted = environment.cpu_quota.unwrap_or_default();
         return Finding::warn(

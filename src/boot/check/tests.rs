@@ -175,6 +175,15 @@ fn limits() {
 }
 
 #[test]
+fn more_cores_than_cpus_are_a_warning() {
+    let environment = Environment { affinity: vec![0, 1], cpu_quota: None, memory_bytes: GIB };
+    let sources = Sources::parse("a.toml", "cores = 16\nunpinned = true").unwrap();
+    let config = Config::build(&sources, &environment).unwrap();
+    let found = cpus(&config, Ok(environment));
+    assert!(found.verdict == Verdict::Warn && found.text.starts_with("16 cores share 2 CPUs"), "{found:?}");
+}
+
+#[test]
 fn disk_marks() {
     let verdict = |total_gib: u64, available: u64, needed: u64| {
         disk_space(Space { total: total_gib * GIB, available }, needed).verdict

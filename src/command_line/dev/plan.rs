@@ -106,13 +106,13 @@ pub fn nodes(options: &Options) -> Result<Vec<NodePlan>, DevError> {
 }
 
 /// The arguments of one node's process, which shares the machine's CPUs with the others as the kernel sees fit.
-/// `memory_bytes` and `cpus` are the machine's.
+/// `memory_bytes` is the machine's. Its number of CPUs does not limit the cores.
 pub fn arguments(
     options: &Options,
     plan: &[NodePlan],
     number: usize,
     secret: &Path,
-    (memory_bytes, cpus): (u64, usize),
+    (memory_bytes, _cpus): (u64, usize),
 ) -> Vec<String> {
     let node = &plan[number];
     let count = plan.len() as u64;
@@ -127,7 +127,7 @@ pub fn arguments(
     let mut pairs = vec![
         ("--data", node.data.display().to_string()),
         ("--listen", node.listen.to_string()),
-        ("--cores", usize::from(options.cores).min(cpus).to_string()),
+        ("--cores", cores.to_string()),
         ("--cluster", CLUSTER.to_owned()),
         ("--secret-file", secret.display().to_string()),
         ("--found", count.to_string()),
@@ -187,7 +187,7 @@ mod tests {
              --memory-limit 1365mb --hot-log-bytes 64mb --seeds 127.0.1.1:7379,127.0.1.3:7579 \
              --peer-listen 127.0.1.2:27479 --peer-announce 127.0.1.2:17479 --unpinned"
         );
-        assert!(line(&Options { cores: 3, ..options.clone() }, 2).contains("--cores 2 "), "there are no more");
+        assert!(line(&Options { cores: 16, ..options.clone() }, 2).contains("--cores 16 "), "more than the CPUs");
         let given = Options { flags: vec!["--hot-log-bytes=32mb".into(), "--found".into(), "2".into()], ..options };
         let line = line(&given, 0);
         assert!(line.ends_with("--hot-log-bytes=32mb --found 2") && line.matches("--found").count() == 1, "{line}");
