@@ -49,6 +49,7 @@ mod identity;
 pub mod introduction;
 mod loading;
 mod membership;
+pub(crate) mod notify;
 mod original;
 pub mod parent;
 mod peers;
@@ -129,6 +130,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     original::refuse_copy(&config, secrets.as_ref())?;
     let Sockets { base, cores, peers } = bind(&config)?;
     let health = Health::new(config.core_count());
+    let _reporting = notify::start(&health);
     let loading =
         Loading::start(std::iter::once(&base).chain(&cores), &config, &health.startup, &security).map(Arc::new);
     let loading =
@@ -170,14 +172,7 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     meta.clock = meta.clock.max(clock.raw());
     save(&meta_file, |stored| stored.clock = meta.clock)?;
     if damaged {
-        // Rule: an actor that may have lost acknowledged writes never assigns a dot again.
-        let actor = take_incarnation(&meta_file)().map_err(BootError::Data)?;
-        tracing::warn!(incarnation = actor.incarnation(), "a new incarnation, because acknowledged data was damaged");
-        node.replace_actor(actor);
-        save(&meta_file, |stored| {
-            stored.note_loss(Loss::Damage);
-            node.refilling.note(stored.cluster.is_refilling);
-        })?;
+        replace_damaged_actor(&node, &meta_file)?;
     }
     // The new layout is stored, and holds all data of the old one.
     files.remove_layouts_but(meta.layout);
@@ -203,6 +198,17 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     files.end();
     drop(http);
     told.or_else(|error| anew::maybe_begin(error, &is_asked_to_stop))
+}
+
+/// Rule: an actor that may have lost acknowledged writes never assigns a dot again.
+fn replace_damaged_actor(node: &Node, meta_file: &SharedMeta) -> Result<(), BootError> {
+    let actor = take_incarnation(meta_file)().map_err(BootError::Data)?;
+    tracing::warn!(incarnation = actor.incarnation(), "a new incarnation, because acknowledged data was damaged");
+    node.replace_actor(actor);
+    save(meta_file, |stored| {
+        stored.note_loss(Loss::Damage);
+        node.refilling.note(stored.cluster.is_refilling);
+    })
 }
 
 /// Locks the data directory, and runs the preflight check.

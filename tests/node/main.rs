@@ -24,6 +24,7 @@ mod http;
 mod keyspaces;
 mod large_collections;
 mod loading;
+mod machine;
 mod manual;
 mod messages;
 mod migration;

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::state::ProcessMark;
-use crate::boot::parent;
+use crate::boot::{notify, parent};
 
 /// How much of a log is shown when its process ended by itself.
 const TAIL_BYTES: u64 = 2000;
@@ -35,6 +35,8 @@ impl NodeProcess {
         let mut command = Command::new(std::env::current_exe()?);
         // This process keeps the other end: the node ends when it is closed.
         command.env(parent::VARIABLE, "1");
+        // A node must not report in the name of a service that runs this command.
+        command.env_remove(notify::VARIABLE);
         command.args(arguments).stdin(Stdio::piped()).stdout(output.try_clone()?).stderr(output);
         // Ctrl-C is for the parent, which ends its nodes in order.
         command.process_group(0);

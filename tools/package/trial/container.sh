@@ -8,6 +8,7 @@ line() { sed -n "s/^$1 //p" Containerfile; }
 step "the Containerfile: COPY, RUN, and ENTRYPOINT with CMD as USER"
 line COPY | xargs cp
 says '^a node can run here' sh -c "$(line RUN)"
+says Usage annulus-load --help
 IFS=: read -r user group < <(line USER)
 read -ra words < <(echo "$(line ENTRYPOINT) $(line CMD)" | tr -d '[]",')
 setpriv --reuid "$user" --regid "$group" --clear-groups "${words[@]}" 2>node.log &

@@ -32,6 +32,7 @@ says '^$' systemd-analyze verify --man=no annulus.service
 says $config dpkg-query --show --showformat "\${Conffiles}" annulus
 says denied fails runuser -u nobody cat $config
 says denied fails runuser -u nobody ls /var/lib/annulus
+says Usage annulus-load --help
 says '^\.TH' zcat /usr/share/man/man1/annulus.1.gz
 says annulus bash -c '. /usr/share/bash-completion/completions/annulus && complete -p annulus'
 
@@ -40,7 +41,8 @@ echo 'requirepass = "trial"' >>$config
 cp $config edited.toml
 export REDISCLI_AUTH=trial ANNULUS_PASSWORD=trial
 systemctl enable --now annulus
-soon '^OK$' redis-cli -p 7379 set greeting hello
+says '^serving$' unit StatusText
+says '^OK$' redis-cli -p 7379 set greeting hello
 says '^annulus$' stat --format %U "/proc/$(unit MainPID)"
 says '^infinity$' unit LimitMEMLOCK
 says '^524288$' unit LimitNOFILE
@@ -67,7 +69,7 @@ says "^$process$" unit MainPID
 cmp $config edited.toml
 says denied fails runuser -u nobody cat $config
 systemctl restart annulus
-soon '^hello$' redis-cli -p 7379 get greeting
+says '^hello$' redis-cli -p 7379 get greeting
 
 step "a wrong configuration is named, breaks no installation, and is not started again and again"
 echo 'memory-limt = "1gb"' >>$config
@@ -103,6 +105,7 @@ openssl rand -hex 32 >secret
 install -o annulus -g annulus -m 600 secret /etc/annulus/secret
 sed -i -E 's/^#([a-z])/\1/; s/10\.0\.0\./127.0.0./g; s/^requirepass.*/requirepass = "trial"/' $config
 systemctl start annulus
+says '^waiting: ' unit StatusText
 for node in 2 3; do
     systemd-run --quiet --unit node$node annulus serve --config $config --listen 127.0.0.$node:7379 --http off \
         --unpinned --data /var/tmp/node$node

@@ -9,10 +9,12 @@ use std::process::Command;
 use std::{fs, io};
 
 const CARGO_DEB_VERSION: &str = "3.8.0";
+/// The programs of the package, each named as its crate.
+const PROGRAMS: [&str; 3] = ["annulus", "annulus-inspect", "annulus-load"];
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Pack annulus and annulus-inspect from this directory instead of making a release build
+    /// Pack annulus, annulus-inspect and annulus-load from this directory instead of making a release build
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
     /// Do not optimise the server by a profile, which takes a second build and a machine on which a node can run
@@ -56,26 +58,27 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     Ok(())
 }
 
-/// The server and the inspector, built unless they were given.
-fn programs(arguments: &Arguments, target: &Path) -> Result<[PathBuf; 2], String> {
-    let both = |directory: &Path| ["annulus", "annulus-inspect"].map(|name| directory.join(name));
+/// The paths of [`PROGRAMS`], built unless they were given.
+fn programs(arguments: &Arguments, target: &Path) -> Result<[PathBuf; 3], String> {
+    let all_in = |directory: &Path| PROGRAMS.map(|name| directory.join(name));
     if let Some(directory) = &arguments.binaries {
-        return Ok(both(directory));
+        return Ok(all_in(directory));
     }
-    let [server, inspector] = both(&target.join("dist"));
-    let mut build = shell::cargo(&["build", "--profile=dist", "--locked", "-p", "annulus-inspect"]);
+    let [server, inspector, load] = all_in(&target.join("dist"));
+    let mut build =
+        shell::cargo(&["build", "--profile=dist", "--locked", "-p", "annulus-inspect", "-p", "annulus-load"]);
     let missing = |what: &String| println!("MISSING {what}. Without it the server is not optimised by a profile");
     if arguments.no_pgo || pgo::merger().inspect_err(missing).is_err() {
         shell::run(build.args(["-p", "annulus"]))?;
-        return Ok([server, inspector]);
+        return Ok([server, inspector, load]);
     }
     shell::run(&mut build)?;
     pgo::run().map_err(|why| format!("{why}; --no-pgo builds the package without a profile"))?;
-    Ok([pgo::program()?, inspector])
+    Ok([pgo::program()?, inspector, load])
 }
 
 /// Fills `files` anew with everything that `tools/package/deb.toml` names.
-fn gather([server, inspector]: &[PathBuf; 2], files: &Path) -> Result<(), String> {
+fn gather(programs: &[PathBuf; 3], files: &Path) -> Result<(), String> {
     if files.exists() {
         fs::remove_dir_all(files).map_err(at(files))?;
     }
@@ -84,8 +87,9 @@ fn gather([server, inspector]: &[PathBuf; 2], files: &Path) -> Result<(), String
         fs::create_dir_all(directory).map_err(at(directory))?;
     }
     let copy = |from: PathBuf, name: &str| fs::copy(&from, files.join(name)).map_err(at(&from));
-    copy(server.clone(), "annulus")?;
-    copy(inspector.clone(), "annulus-inspect")?;
+    for (program, name) in programs.iter().zip(PROGRAMS) {
+        copy(program.clone(), name)?;
+    }
     let sources = shell::root().join("tools/package");
     for name in ["annulus.service", "annulus.toml", "scripts/postinst", "scripts/prerm", "scripts/postrm"] {
         copy(sources.join(name), name)?;
