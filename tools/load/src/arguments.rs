@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::content::{KEY_BYTES_MIN, VALUE_HEADER_BYTES};
+use crate::content::{KEY_DIGITS, VALUE_HEADER_BYTES};
 use crate::schedule::Arrivals;
 use crate::settings::{Mode, Settings};
+use crate::template::presets::Preset;
+use crate::template::{KeyPattern, Request, Template};
 use crate::torture::options::Options;
 use crate::workload::{Named, Sizes, Spread, Workload, Write};
 
@@ -19,6 +21,12 @@ const PIPELINE_MAX: u32 = 100_000;
 const THREADS_MAX: u32 = 256;
 /// Replicas that a write may wait for.
 const WAIT_MAX: u32 = 100;
+/// Limits on the templates of a run, and on the ratio of each.
+const TEMPLATES_MAX: usize = 100;
+const RATIO_MAX: u32 = 1_000_000;
+/// Defaults, unless a preset has its own.
+const KEYS: u64 = 100_000;
+const KEY_PREFIX: &str = "key:";
 /// Keys have twelve digits.
 const KEYS_MAX: u64 = 100_000_000_000;
 /// Insert-only runs use keys above all others: this many keys per seed, for this many seeds.
@@ -95,6 +103,24 @@ pub(crate) struct RunArguments {
     /// The mix of operations
     #[arg(long, value_enum, value_name = "W", default_value = "mixed")]
     workload: Named,
+    /// Send this instead of a workload, such as 'HSET __key__ f __data__'; may be repeated
+    ///
+    /// Placeholders: __key__, __same_key__, __number__, __prefix__, __data__ and __rand_MIN_MAX__. Semicolons separate
+    /// the commands of one request.
+    #[arg(long, value_name = "TEMPLATE", conflicts_with_all = ["workload", "gets"])]
+    command: Vec<Template>,
+    /// The weight of a --command; give one for each, or none [default: 1]
+    #[arg(long, value_name = "N")]
+    command_ratio: Vec<u32>,
+    /// How a --command chooses its first key; give one for each, or none [default: R]
+    #[arg(long, value_enum, value_name = "PATTERN")]
+    command_key_pattern: Vec<KeyPattern>,
+    /// Send this for every key before a run of templates; implies --preload
+    #[arg(long, value_name = "TEMPLATE")]
+    preload_command: Option<Template>,
+    /// What every key begins with [default: key:, or the workload's own]
+    #[arg(long, value_name = "TEXT")]
+    key_prefix: Option<String>,
     /// The command that writes
     #[arg(long, value_enum, default_value = "set", conflicts_with = "verify")]
     write: Write,
@@ -104,12 +130,12 @@ pub(crate) struct RunArguments {
     /// Which keys are chosen; the workload's own unless told
     #[arg(long, value_enum)]
     distribution: Option<Spread>,
-    /// Keys to begin with
-    #[arg(long, value_name = "N", default_value_t = 100_000)]
-    keys: u64,
-    /// Bytes of a key: a number, or least-most
-    #[arg(long, value_name = "N|A-B", default_value = "16")]
-    key_bytes: Sizes,
+    /// Keys to begin with [default: 100000, or 100 queues or streams]
+    #[arg(long, value_name = "N")]
+    keys: Option<u64>,
+    /// Bytes of a key: a number, or least-most [default: the prefix and 12 digits]
+    #[arg(long, value_name = "N|A-B")]
+    key_bytes: Option<Sizes>,
     /// Bytes of a value: a number, or least-most
     #[arg(long, value_name = "N|A-B", default_value = "100")]
     value_bytes: Sizes,
@@ -195,8 +221,13 @@ impl RunArguments {
         let least_value = if self.verify { VALUE_HEADER_BYTES } else { 0 };
         within("value-bytes", self.value_bytes.least, least_value, VALUE_BYTES_MAX)?;
         within("value-bytes", self.value_bytes.most, least_value, VALUE_BYTES_MAX)?;
-        within("key-bytes", self.key_bytes.least, KEY_BYTES_MIN, KEY_BYTES_MAX)?;
-        within("key-bytes", self.key_bytes.most, KEY_BYTES_MIN, KEY_BYTES_MAX)?;
+        let preset = Preset::of(self.workload);
+        let keys = self.keys.unwrap_or(preset.map_or(KEYS, |preset| preset.keys));
+        let key_prefix = self.key_prefix.as_deref().unwrap_or(preset.map_or(KEY_PREFIX, |preset| preset.prefix));
+        let least_key = within("key-prefix", key_prefix.len(), 0, KEY_BYTES_MAX - KEY_DIGITS)? + KEY_DIGITS;
+        let key_sizes = self.key_bytes.unwrap_or(Sizes { least: least_key, most: least_key });
+        within("key-bytes", key_sizes.least, least_key, KEY_BYTES_MAX)?;
+        within("key-bytes", key_sizes.most, least_key, KEY_BYTES_MAX)?;
         let unless_told = if self.count.is_some() { DURATION_MAX } else { DURATION };
         Ok(Settings {
             mode,
@@ -210,10 +241,12 @@ impl RunArguments {
                 (_, Named::Insert) => KEYS_MAX + self.seed % INSERTING_SEEDS * INSERTED_KEYS,
                 _ => 0,
             },
-            keys: within("keys", self.keys, u64::from(threads), KEYS_MAX)?,
-            key_sizes: self.key_bytes,
+            keys: within("keys", keys, u64::from(threads), KEYS_MAX)?,
+            key_sizes,
+            key_prefix: key_prefix.to_owned(),
+            requests: self.requests(preset)?,
             value_sizes: self.value_bytes,
-            preload: self.preload || self.verify,
+            preload: self.preload || self.verify || self.preload_command.is_some(),
             wait: within("wait", self.wait, 0, WAIT_MAX)?,
             verify: self.verify,
             warm_up: within_times("warm-up", self.warm_up)?,
@@ -222,6 +255,50 @@ impl RunArguments {
             seed: self.seed,
             patience: self.patience,
         })
+    }
+
+    /// The templates of the run and of its preload; none for a mix of GET and SET.
+    fn requests(&self, preset: Option<&Preset>) -> Result<Vec<Request>, BadOption> {
+        let mut requests = self.commands()?;
+        requests.extend(preset.into_iter().flat_map(Preset::requests));
+        for (option, is_given) in
+            [("verify", self.verify), ("write", self.write != Write::Set), ("wait", self.wait > 0)]
+        {
+            if is_given && !requests.is_empty() {
+                return Err(BadOption { option, why: "works only with the workloads of GET and SET".to_owned() });
+            }
+        }
+        if let Some(template) = self.preload_command.clone().or_else(|| preset.map(Preset::preload)) {
+            if requests.is_empty() {
+                let why = "needs --command, or a workload of templates".to_owned();
+                return Err(BadOption { option: "preload-command", why });
+            }
+            requests.push(Request { name: "preload".to_owned(), ratio: 0, pattern: KeyPattern::Sequential, template });
+        }
+        Ok(requests)
+    }
+
+    /// The requests of `--command`.
+    fn commands(&self) -> Result<Vec<Request>, BadOption> {
+        let count = within("command", self.command.len(), 0, TEMPLATES_MAX)?;
+        for (option, given) in
+            [("command-ratio", self.command_ratio.len()), ("command-key-pattern", self.command_key_pattern.len())]
+        {
+            if given != 0 && given != count {
+                return Err(BadOption { option, why: "give one for each --command, or none".to_owned() });
+            }
+        }
+        let mut requests: Vec<Request> = Vec::new();
+        for (index, template) in self.command.iter().enumerate() {
+            let mut name = template.name();
+            if requests.iter().any(|other| other.name == name) {
+                name = format!("{name}#{}", index + 1);
+            }
+            let ratio = within("command-ratio", self.command_ratio.get(index).copied().unwrap_or(1), 1, RATIO_MAX)?;
+            let pattern = self.command_key_pattern.get(index).copied().unwrap_or(KeyPattern::Random);
+            requests.push(Request { name, ratio, pattern, template: template.clone() });
+        }
+        Ok(requests)
     }
 
     /// The starting rate of a search.
@@ -239,6 +316,7 @@ impl RunArguments {
     pub(crate) fn workload_name(&self) -> String {
         let name = |value: &dyn std::fmt::Debug| format!("{value:?}").to_lowercase();
         let mix = match self.workload {
+            _ if !self.command.is_empty() => self.command.iter().map(Template::name).collect::<Vec<_>>().join(", "),
             Named::Mixed => format!("mixed, {} % reads", self.gets),
             named => name(&named),
         };
@@ -293,6 +371,12 @@ mod tests {
             ("--closed --verify --value-bytes 8", "value-bytes"),
             ("--closed --key-bytes 4", "key-bytes"),
             ("--closed --keys 0", "keys"),
+            ("--closed --key-prefix longer: --key-bytes 16", "key-bytes"),
+            ("--closed --workload hash --verify", "verify"),
+            ("--closed --command PING --wait 1", "wait"),
+            ("--closed --command PING --command-ratio 0", "command-ratio"),
+            ("--closed --command PING --command TIME --command-ratio 2", "command-ratio"),
+            ("--closed --preload-command PING", "preload-command"),
         ] {
             assert_eq!(settings(options).unwrap_err().option, option, "{options}");
         }

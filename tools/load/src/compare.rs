@@ -161,7 +161,9 @@ fn arguments(command: &[String]) -> BTreeMap<&str, String> {
     for argument in command {
         if argument.starts_with("--") {
             let (name, value) = argument.split_once('=').unwrap_or((argument, ""));
-            named.insert(name, value.to_owned());
+            // An option such as --command may be repeated.
+            let values = named.entry(name).or_default();
+            *values = format!("{values} {value}").trim().to_owned();
             current = Some(name);
         } else if let Some(values) = current.and_then(|name| named.get_mut(name)) {
             *values = format!("{values} {argument}").trim_start().to_owned();
@@ -177,6 +179,12 @@ fn totals(a: &Report, b: &Report) -> Vec<Vec<String>> {
     rows.push(row("throughput", a.throughput, b.throughput, per_second));
     if let (Some(highest_a), Some(highest_b)) = (text::highest_met(a), text::highest_met(b)) {
         rows.push(row("highest rate that meets the target", highest_a.rate, highest_b.rate, per_second));
+    }
+    if let (Some(a), Some(b)) = (&a.traffic, &b.traffic) {
+        rows.push(row("hits", a.hits_per_s, b.hits_per_s, per_second));
+        rows.push(row("misses", a.misses_per_s, b.misses_per_s, per_second));
+        rows.push(row("sent", a.sent_bytes_per_s, b.sent_bytes_per_s, text::bytes_per_second));
+        rows.push(row("received", a.received_bytes_per_s, b.received_bytes_per_s, text::bytes_per_second));
     }
     let whole = |number: f64| count(number as u64);
     rows.push(row("errors", text::errors_total(a) as f64, text::errors_total(b) as f64, whole));

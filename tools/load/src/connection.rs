@@ -41,6 +41,13 @@ pub(crate) enum Step {
     Wait,
     /// The WAIT after a refused SET. The operation has already failed, and the reply is discarded.
     Refused,
+    /// A command of a template.
+    Command {
+        /// Its position in the template.
+        index: u16,
+        /// An earlier command has failed, so the request is already counted.
+        has_failed: bool,
+    },
 }
 
 /// One connection, or the place of one that was lost.

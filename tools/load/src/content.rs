@@ -2,7 +2,7 @@
 //! checksum.
 //!
 //! ```text
-//! key    "key:" number in 12 digits, then "-" and filling up to the size
+//! key    prefix, number in 12 digits, then "-" and filling up to the size
 //! value  key number (8, LE) | sequence (4, LE) | length (4, LE) | CRC-32 of those and the filling (4, LE) | filling
 //! ```
 //!
@@ -12,8 +12,8 @@ use crate::workload::{Sizes, mix};
 
 /// Size of a value's header.
 pub(crate) const VALUE_HEADER_BYTES: usize = 20;
-/// Shortest key.
-pub(crate) const KEY_BYTES_MIN: usize = 16;
+/// Digits of a key's number.
+pub(crate) const KEY_DIGITS: usize = 12;
 
 /// Size of the precomputed filler, so that padding costs only a copy.
 const FILLING_BYTES: usize = 4096;
@@ -21,6 +21,7 @@ const FILLING_BYTES: usize = 4096;
 /// Generates keys and values.
 #[derive(Debug)]
 pub(crate) struct Content {
+    prefix: Vec<u8>,
     key_sizes: Sizes,
     value_sizes: Sizes,
     filling: Vec<u8>,
@@ -42,29 +43,50 @@ pub(crate) enum Wrong {
 
 impl Content {
     /// Creates a generator for these size ranges.
-    pub(crate) fn new(key_sizes: Sizes, value_sizes: Sizes) -> Self {
+    pub(crate) fn new(prefix: &str, key_sizes: Sizes, value_sizes: Sizes) -> Self {
+        assert!(key_sizes.least >= prefix.len() + KEY_DIGITS, "sizes were checked with the arguments");
         let filling =
             (0..FILLING_BYTES as u64).map(|at| b'a' + u8::try_from(mix(at) % 26).expect("a letter")).collect();
-        Self { key_sizes, value_sizes, filling }
+        Self { prefix: prefix.into(), key_sizes, value_sizes, filling }
     }
 
     /// Appends a key, as an argument of a command.
     pub(crate) fn key(&self, number: u64, out: &mut Vec<u8>) {
-        let size = self.key_sizes.pick(mix(number)).max(KEY_BYTES_MIN);
+        let size = self.key_sizes.pick(mix(number));
         head(b'$', size, out);
-        let mut digits = *b"key:000000000000";
+        self.key_of_size(number, size, out);
+        out.extend_from_slice(b"\r\n");
+    }
+
+    /// Appends a key without RESP framing.
+    pub(crate) fn bare_key(&self, number: u64, out: &mut Vec<u8>) {
+        self.key_of_size(number, self.key_sizes.pick(mix(number)), out);
+    }
+
+    /// Appends a value without RESP framing.
+    pub(crate) fn bare_value(&self, draw: u64, out: &mut Vec<u8>) {
+        self.fill(self.value_sizes.pick(draw), out);
+    }
+
+    /// The prefix of every key.
+    pub(crate) fn prefix(&self) -> &[u8] {
+        &self.prefix
+    }
+
+    fn key_of_size(&self, number: u64, size: usize, out: &mut Vec<u8>) {
+        let mut digits = [0; KEY_DIGITS];
         let mut rest = number;
-        for digit in digits[4..].iter_mut().rev() {
+        for digit in digits.iter_mut().rev() {
             *digit = b'0' + u8::try_from(rest % 10).expect("a digit");
             rest /= 10;
         }
         assert_eq!(rest, 0, "a key's number has twelve digits");
+        out.extend_from_slice(&self.prefix);
         out.extend_from_slice(&digits);
-        if size > KEY_BYTES_MIN {
+        if let Some(filling) = size.checked_sub(self.prefix.len() + KEY_DIGITS + 1) {
             out.push(b'-');
-            self.fill(size - KEY_BYTES_MIN - 1, out);
+            self.fill(filling, out);
         }
-        out.extend_from_slice(b"\r\n");
     }
 
     /// Appends a value as a command argument, with a verifiable header if `checked`.
@@ -118,13 +140,17 @@ fn checksum(value: &[u8]) -> u32 {
 
 /// Appends `*N` or `$N` and the end of the line.
 pub(crate) fn head(kind: u8, number: usize, out: &mut Vec<u8>) {
-    use std::io::Write as _;
     out.push(kind);
-    match number {
-        0..=9 => out.push(b'0' + u8::try_from(number).expect("a digit")),
-        _ => write!(out, "{number}").expect("writing to memory"),
-    }
+    decimal(number as u64, out);
     out.extend_from_slice(b"\r\n");
+}
+
+/// Appends a number's digits.
+pub(crate) fn decimal(number: u64, out: &mut Vec<u8>) {
+    if number >= 10 {
+        decimal(number / 10, out);
+    }
+    out.push(b'0' + (number % 10) as u8);
 }
 
 #[cfg(test)]
@@ -143,9 +169,9 @@ mod tests {
 
     #[test]
     fn keys_have_their_number_and_size() {
-        let content = Content::new("16".parse().unwrap(), "1".parse().unwrap());
+        let content = Content::new("key:", "16".parse().unwrap(), "1".parse().unwrap());
         assert_eq!(bulk(|out| content.key(123, out)), b"key:000000000123");
-        let content = Content::new("20-30".parse().unwrap(), "1".parse().unwrap());
+        let content = Content::new("key:", "20-30".parse().unwrap(), "1".parse().unwrap());
         for number in 0..100 {
             let key = bulk(|out| content.key(number, out));
             assert!((20..=30).contains(&key.len()) && key.starts_with(format!("key:{number:012}-").as_bytes()));
@@ -155,7 +181,7 @@ mod tests {
 
     #[test]
     fn every_damage_of_a_value_is_found() {
-        let content = Content::new("16".parse().unwrap(), "20-5000".parse().unwrap());
+        let content = Content::new("key:", "16".parse().unwrap(), "20-5000".parse().unwrap());
         for draw in [0, 1, 77, 4980] {
             let value = bulk(|out| content.value(9, 41, draw, true, out));
             assert_eq!(check(9, &value), Ok(41));

@@ -1,6 +1,6 @@
 //! Routes requests: to one address, or by hash slot to the nodes of a cluster.
 //!
-//! Invariant: every slot has an endpoint.
+//! Invariant: every slot has an endpoint, and an endpoint keeps its number when the slot map is read again.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -57,6 +57,8 @@ pub(crate) struct Endpoints {
     addresses: Vec<SocketAddr>,
     /// Empty for a single endpoint.
     of_slot: Vec<u16>,
+    /// By endpoint: whether it has a slot.
+    is_primary: Vec<bool>,
 }
 
 impl Endpoints {
@@ -64,23 +66,30 @@ impl Endpoints {
     pub(crate) fn single(endpoint: &str) -> Result<Self, EndpointError> {
         let address = resolve(endpoint)?;
         connect(address)?;
-        Ok(Self { addresses: vec![address], of_slot: Vec::new() })
+        Ok(Self { addresses: vec![address], of_slot: Vec::new(), is_primary: vec![true] })
     }
 
     /// Asks a node of a cluster for the others.
     pub(crate) fn cluster(endpoint: &str) -> Result<Self, EndpointError> {
-        let address = resolve(endpoint)?;
+        Self::query(resolve(endpoint)?, Vec::new())
+    }
+
+    /// Asks an endpoint for the current slot map.
+    pub(crate) fn refreshed(self, asked: usize) -> Result<Self, EndpointError> {
+        Self::query(self.addresses[asked], self.addresses)
+    }
+
+    fn query(address: SocketAddr, known: Vec<SocketAddr>) -> Result<Self, EndpointError> {
         let stream = connect(address)?;
         let answer = ask(stream, b"*2\r\n$7\r\nCLUSTER\r\n$5\r\nSLOTS\r\n")
             .map_err(|error| EndpointError::Absent { address, error })?;
-        Self::from_slots(&answer, address).ok_or_else(|| EndpointError::NoCluster {
+        Self::from_slots(&answer, address, known).ok_or_else(|| EndpointError::NoCluster {
             address,
             answer: String::from_utf8_lossy(&answer[..answer.len().min(120)]).into_owned(),
         })
     }
 
-    fn from_slots(answer: &[u8], asked: SocketAddr) -> Option<Self> {
-        let mut addresses = Vec::new();
+    fn from_slots(answer: &[u8], asked: SocketAddr, mut addresses: Vec<SocketAddr>) -> Option<Self> {
         let mut of_slot = vec![u16::MAX; SLOTS];
         let (Reply::Array(count, bytes), _) = reply::parse(answer).ok()?? else { return None };
         for range in reply::elements(count, bytes) {
@@ -101,7 +110,26 @@ impl Endpoints {
             let slots = usize::try_from(first).ok()?..=usize::try_from(last).ok()?;
             of_slot.get_mut(slots)?.fill(u16::try_from(index).ok()?);
         }
-        of_slot.iter().all(|index| *index != u16::MAX).then_some(Self { addresses, of_slot })
+        let mut is_primary = vec![false; addresses.len()];
+        for index in &of_slot {
+            // This fails for a slot without an endpoint.
+            *is_primary.get_mut(usize::from(*index))? = true;
+        }
+        Some(Self { addresses, of_slot, is_primary })
+    }
+
+    /// Whether requests are routed to this endpoint.
+    pub(crate) fn is_primary(&self, endpoint: usize) -> bool {
+        self.is_primary[endpoint]
+    }
+
+    /// By endpoint: whether `newer` gives one of its slots to another.
+    pub(crate) fn losing_slots(&self, newer: &Self) -> Vec<bool> {
+        let mut loses = vec![false; self.addresses.len()];
+        for (old, new) in self.of_slot.iter().zip(&newer.of_slot) {
+            loses[usize::from(*old)] |= old != new;
+        }
+        loses
     }
 
     /// Every address.
@@ -114,13 +142,20 @@ impl Endpoints {
         !self.of_slot.is_empty()
     }
 
-    /// The number of the endpoint of a key, which has no hash tag.
+    /// The number of the endpoint of a hash tag, or of a key without one.
     pub(crate) fn of_key(&self, key: &[u8]) -> usize {
         if self.of_slot.is_empty() {
             return 0;
         }
         usize::from(self.of_slot[usize::from(CRC16.checksum(key)) % SLOTS])
     }
+}
+
+/// The text between the first `{` and the next `}`, unless it is empty.
+pub(crate) fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+    let rest = &key[key.iter().position(|byte| *byte == b'{')? + 1..];
+    let length = rest.iter().position(|byte| *byte == b'}')?;
+    (length > 0).then(|| &rest[..length])
 }
 
 /// The first address of a name.
@@ -168,7 +203,7 @@ mod tests {
     const ASKED: &str = "127.0.0.1:7000";
 
     fn parsed(answer: &str) -> Option<Endpoints> {
-        Endpoints::from_slots(answer.replace(' ', "\r\n").as_bytes(), ASKED.parse().unwrap())
+        Endpoints::from_slots(answer.replace(' ', "\r\n").as_bytes(), ASKED.parse().unwrap(), Vec::new())
     }
 
     #[test]
@@ -180,6 +215,7 @@ mod tests {
         assert_eq!(endpoints.addresses(), ["127.0.0.1:7001".parse().unwrap(), "127.0.0.1:7002".parse().unwrap()]);
         // Slots 12739 and 5061.
         assert_eq!((endpoints.of_key(b"123456789"), endpoints.of_key(b"bar")), (1, 0));
+        assert_eq!([&b"a{b}{c}"[..], b"{}{b}", b"{b"].map(hash_tag), [Some(&b"b"[..]), None, None]);
         assert!(parsed(&format!("*1 {first}")).is_none(), "some slots belong to nobody");
         assert!(parsed("-ERR\u{a0}no ").is_none());
     }

@@ -30,6 +30,8 @@ pub(crate) struct Ledger {
     pub mismatches: u64,
     /// Reads that missed an acknowledged write.
     pub lost: u64,
+    /// Keys that the final pass has read.
+    pub read_at_end: u64,
     /// The first findings.
     pub examples: Vec<String>,
 }
@@ -123,7 +125,7 @@ mod tests {
     use crate::reply::{Reply, parse};
 
     fn value(key: u64, sequence: u32) -> Vec<u8> {
-        let content = Content::new("16".parse().unwrap(), "64".parse().unwrap());
+        let content = Content::new("key:", "16".parse().unwrap(), "64".parse().unwrap());
         let mut bytes = Vec::new();
         content.value(key, sequence, 0, true, &mut bytes);
         let Reply::Bulk(value) = parse(&bytes).unwrap().unwrap().0 else { panic!("a value") };

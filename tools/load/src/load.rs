@@ -5,6 +5,9 @@
 //!
 //! Invariant: `outstanding` is the number of requests in flight on all connections. It and the backlog are bounded.
 
+mod failover;
+mod templates;
+
 use std::collections::VecDeque;
 
 use annulus_net::ring::ConnectionId;
@@ -13,7 +16,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::connection::{Connection, Outstanding, Step};
 use crate::content::Content;
-use crate::endpoints::Endpoints;
+use crate::endpoints::{Endpoints, hash_tag};
 use crate::ledger::Ledger;
 use crate::reply::{Malformed, Reply};
 use crate::schedule::{Schedule, Source};
@@ -68,6 +71,8 @@ pub(crate) struct Load {
     room: usize,
     /// A key's requests all go over one connection.
     pinned: bool,
+    /// Only then are keys searched for a hash tag.
+    may_have_tags: bool,
     content: Content,
     choice: KeyChoice,
     settings: Settings,
@@ -75,6 +80,12 @@ pub(crate) struct Load {
     backlog: VecDeque<Wanted>,
     outstanding: usize,
     key: Vec<u8>,
+    /// A buffer for one argument of a template.
+    scratch: Vec<u8>,
+    /// By template: the next key of the sequential pattern.
+    next_keys: Vec<u64>,
+    /// A reply said that the slot map is stale.
+    pub was_redirected: bool,
     /// The bytes sent after every SET: nothing, or a WAIT.
     wait: Vec<u8>,
     /// Requests that may still be made.
@@ -113,17 +124,21 @@ impl Load {
             // Where the key decides the connection, some get more than others for a while.
             room: settings.pipeline as usize * if uneven { 2 } else { 1 },
             pinned: settings.verify,
-            content: Content::new(settings.key_sizes, settings.value_sizes),
+            may_have_tags: !settings.requests.is_empty() || settings.key_prefix.contains('{'),
+            content: Content::new(&settings.key_prefix, settings.key_sizes, settings.value_sizes),
             choice: KeyChoice::new(&settings.workload, keys),
             random: StdRng::seed_from_u64(settings.seed ^ mix(u64::from(thread))),
             backlog: VecDeque::new(),
             outstanding: 0,
             key: Vec::new(),
+            scratch: Vec::new(),
+            next_keys: vec![0; settings.requests.len()],
+            was_redirected: false,
             wait: settings.wait_behind_a_write(),
             remaining: settings.count.map_or(u64::MAX, |count| settings.part(count, thread)),
             measured: 0..0,
-            setup_errors: Tally::default(),
-            tally: Tally::default(),
+            setup_errors: Tally::new(0),
+            tally: Tally::new(settings.requests.len()),
             ledger: settings.verify.then(Ledger::default),
             dirty: Vec::new(),
             endpoints: endpoints.clone(),
@@ -194,7 +209,9 @@ impl Load {
     pub(crate) fn on_lost(&mut self, index: usize, kind: &str) {
         let lost = self.connections[index].lose();
         self.outstanding -= lost.len();
-        for one in lost.into_iter().filter(|one| one.step != Step::Refused) {
+        for one in
+            lost.into_iter().filter(|one| !matches!(one.step, Step::Refused | Step::Command { has_failed: true, .. }))
+        {
             // Only here is a write's outcome unknown. A refused write is ordered before any write acknowledged later.
             if let (Step::Set { sequence }, Some(ledger)) = (one.step, &mut self.ledger) {
                 ledger.doubt_write(one.local, sequence);
@@ -228,19 +245,23 @@ impl Load {
     }
 
     fn on_reply(&mut self, connection: &mut Connection, index: usize, one: Outstanding, reply: Reply<'_>, now_ns: u64) {
-        if one.step == Step::Refused {
-            return;
+        match one.step {
+            Step::Refused => return,
+            Step::Command { .. } => return self.on_template_reply(connection, one, reply, now_ns),
+            Step::Get { .. } | Step::Set { .. } | Step::Wait => {}
         }
         if let Reply::Error(text) = reply {
-            let word = text.split(|byte| *byte == b' ').next().unwrap_or_default();
             if matches!(one.step, Step::Set { .. }) && self.settings.wait > 0 {
                 connection.outstanding.push_front(Outstanding { step: Step::Refused, ..one });
                 self.outstanding += 1;
             }
-            return self.count_error(one.measured, &String::from_utf8_lossy(word));
+            return self.on_error_reply(one.measured, text);
         }
         match (one.step, reply) {
             (Step::Get { at_least }, Reply::Bulk(_) | Reply::Null) => {
+                if one.measured {
+                    self.tally.lookup(matches!(reply, Reply::Bulk(_)));
+                }
                 let key = self.global(one.local);
                 if let Some(ledger) = &mut self.ledger {
                     let found = if let Reply::Bulk(value) = reply { Some(value) } else { None };
@@ -270,6 +291,12 @@ impl Load {
         if one.measured {
             self.tally.reply(one.operation, now_ns.saturating_sub(one.due_ns));
         }
+    }
+
+    fn on_error_reply(&mut self, measured: bool, text: &[u8]) {
+        let word = text.split(|byte| *byte == b' ').next().unwrap_or_default();
+        self.was_redirected |= matches!(word, b"MOVED" | b"CLUSTERDOWN" | b"LOADING");
+        self.count_error(measured, &String::from_utf8_lossy(word));
     }
 
     fn count_error(&mut self, measured: bool, kind: &str) {
@@ -315,9 +342,13 @@ impl Load {
     }
 
     fn want(&mut self, due_ns: u64, now_ns: u64) -> Placed {
-        let operation = self.settings.workload.operation(&mut self.random);
+        let operation = match self.settings.requests.as_slice() {
+            [] => self.settings.workload.operation(&mut self.random),
+            requests => Operation::Template(crate::template::draw(requests, &mut self.random)),
+        };
         let local = match operation {
             Operation::Insert => self.choice.insert(),
+            Operation::Template(request) => self.choose_template_key(request),
             _ => self.choice.existing(&mut self.random),
         };
         let measured = self.measured.contains(&due_ns);
@@ -330,7 +361,10 @@ impl Load {
 
     /// Sends a request, or keeps it for later.
     fn place(&mut self, wanted: Wanted, now_ns: u64, waited: bool) -> Placed {
-        self.make_key(wanted.local);
+        match wanted.operation {
+            Operation::Template(request) => self.make_routing_key(request, wanted.local),
+            _ => self.make_key(wanted.local),
+        }
         let index = match self.find_place(wanted.local) {
             Place::Connection(index) => index,
             Place::Absent => {
@@ -363,6 +397,7 @@ impl Load {
                 Step::Get { at_least: self.ledger.as_mut().map_or(0, |ledger| ledger.start_read(local)) }
             }
             Operation::Update | Operation::Insert => self.encode_set(&mut connection, local),
+            Operation::Template(request) => self.encode_template(&mut connection, request, local),
         };
         self.sent(&mut connection, index, Outstanding { due_ns, local, operation, step, measured });
         self.connections[index] = connection;
@@ -408,6 +443,10 @@ impl Load {
 
     fn find_place(&mut self, local: u64) -> Place {
         let endpoint = match self.endpoints.is_cluster() {
+            true if self.may_have_tags => {
+                let key = argument(&self.key);
+                self.endpoints.of_key(hash_tag(key).unwrap_or(key))
+            }
             true => self.endpoints.of_key(argument(&self.key)),
             false => 0,
         };

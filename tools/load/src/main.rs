@@ -19,6 +19,7 @@ mod credentials;
 mod endpoints;
 mod ledger;
 mod load;
+mod refresh;
 mod reply;
 mod report;
 mod run;
@@ -26,6 +27,7 @@ mod schedule;
 mod settings;
 mod sweep;
 mod tally;
+mod template;
 mod torture;
 mod worker;
 mod workload;
@@ -39,7 +41,7 @@ use arguments::{Arguments, Chore, RunArguments};
 use endpoints::Endpoints;
 use report::Report;
 
-/// Verification found wrong or lost values.
+/// Verification found wrong or lost values, or could not read every key.
 const EXIT_VERIFICATION: u8 = 3;
 /// No request was answered, or the run could not start.
 const EXIT_FAILED: u8 = 1;
@@ -62,19 +64,27 @@ fn main() -> ExitCode {
 
 fn run(arguments: &RunArguments) -> Result<ExitCode, Box<dyn std::error::Error>> {
     let settings = arguments.settings()?;
-    let endpoints = match arguments.cluster {
-        true => Endpoints::cluster(&arguments.endpoint)?,
-        false => Endpoints::single(&arguments.endpoint)?,
+    // Each step of a search starts from the current slot map.
+    let endpoints = || match arguments.cluster {
+        true => Endpoints::cluster(&arguments.endpoint),
+        false => Endpoints::single(&arguments.endpoint),
     };
     let mut report = match arguments.slo {
-        None => run::run(&settings, &endpoints, arguments.quiet)?,
+        None => run::run(&settings, &endpoints()?, arguments.quiet)?,
         Some(slo) => {
             let slo_us = slo.as_secs_f64() * 1e6;
             let mut preloaded = false;
+            let mut failure = None;
             let (steps, mut report) = sweep::search(arguments.first_rate(), slo_us, |rate| {
                 let settings = arguments.at_rate(&settings, rate, !std::mem::replace(&mut preloaded, true));
-                run::run(&settings, &endpoints, arguments.quiet)
+                run::run(&settings, &endpoints()?, arguments.quiet).inspect(|step| {
+                    if failure.is_none() {
+                        failure = step.verification.clone().filter(report::text::failed);
+                    }
+                })
             })?;
+            // A failed verification counts even if another step is reported.
+            report.verification = failure.or(report.verification);
             report.sweep = steps;
             report.slo_us = Some(slo_us);
             report
@@ -83,7 +93,7 @@ fn run(arguments: &RunArguments) -> Result<ExitCode, Box<dyn std::error::Error>>
     report.endpoint.clone_from(&arguments.endpoint);
     report.workload = arguments.workload_name();
     write_report(arguments, &report)?;
-    let verified = report.verification.as_ref().is_none_or(|found| found.mismatches == 0 && found.lost == 0);
+    let verified = report.verification.as_ref().is_none_or(|found| !report::text::failed(found));
     Ok(match (verified, report.replies) {
         (false, _) => ExitCode::from(EXIT_VERIFICATION),
         (true, 0) => ExitCode::from(EXIT_FAILED),

@@ -3,8 +3,8 @@
 //! Invariant: the parser never reads past the reply, and never mistakes an incomplete reply for a complete one, however
 //! the bytes were split.
 
-/// Maximum array nesting. No reply to this tool's commands is deeper.
-const DEPTH_MAX: usize = 8;
+/// Maximum array nesting. COMMAND DOCS, the deepest reply of a built-in command, stays below it.
+const DEPTH_MAX: usize = 32;
 /// Maximum length of a reply line, including its type byte and terminator.
 const LINE_BYTES_MAX: usize = 64 << 10;
 

@@ -65,6 +65,26 @@ pub(crate) struct Report {
     /// The target of that search: p99.9 at most this.
     #[serde(default)]
     pub slo_us: Option<f64>,
+    /// Hits, misses and bytes; older reports lack them.
+    #[serde(default)]
+    pub traffic: Option<Traffic>,
+}
+
+/// Hits, misses and bytes of the measured time.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Traffic {
+    /// Lookups that found something.
+    pub hits: u64,
+    /// Lookups that found nothing.
+    pub misses: u64,
+    /// `hits` a second.
+    pub hits_per_s: f64,
+    /// `misses` a second.
+    pub misses_per_s: f64,
+    /// Bytes of requests a second, without the overhead of TLS and TCP.
+    pub sent_bytes_per_s: f64,
+    /// Bytes of replies a second, likewise.
+    pub received_bytes_per_s: f64,
 }
 
 /// A distribution of latencies; all zero when nothing was counted.
@@ -133,6 +153,9 @@ pub(crate) struct Verification {
     pub keys_at_end: u64,
     /// The first few findings, as text.
     pub examples: Vec<String>,
+    /// Keys that could not be read at the end.
+    #[serde(default)]
+    pub unread: u64,
 }
 
 /// One rate that was tried.

@@ -11,7 +11,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use crate::endpoints::Endpoints;
 use crate::ledger::Ledger;
 use crate::load::Load;
-use crate::report::{FORMAT, Generator, Report, Second, Verification};
+use crate::report::{FORMAT, Generator, Report, Second, Traffic, Verification};
 use crate::settings::{Mode, Settings};
 use crate::tally::{SecondTally, Tally};
 use crate::worker::{Shared, Worker, WorkerError};
@@ -89,10 +89,11 @@ fn watch(ended: &Receiver<SecondTally>, threads: u32, quiet: bool) -> Vec<Second
 }
 
 fn report(settings: &Settings, loads: &[Load], seconds: Vec<Second>, started_unix_ms: u64) -> Report {
-    let mut tally = Tally::default();
+    let mut tally = Tally::new(settings.requests.len());
     loads.iter().for_each(|load| tally.add(&load.tally));
     let elapsed_s = tally.elapsed_ns as f64 / 1e9;
     let replies = tally.replies();
+    let per_second = |count: u64| if elapsed_s > 0.0 { count as f64 / elapsed_s } else { 0.0 };
     let latency = tally.latency();
     let generator = generator(settings, &tally, latency.p50);
     Report {
@@ -113,15 +114,23 @@ fn report(settings: &Settings, loads: &[Load], seconds: Vec<Second>, started_uni
         elapsed_s,
         due: tally.due,
         replies,
-        throughput: if elapsed_s > 0.0 { replies as f64 / elapsed_s } else { 0.0 },
+        throughput: per_second(replies),
         errors: tally.errors.clone(),
-        operations: tally.operations(),
+        operations: tally.operations(&settings.requests),
         latency,
         seconds,
         generator,
         verification: verification(loads.iter().filter_map(|load| load.ledger.as_ref())),
         sweep: Vec::new(),
         slo_us: None,
+        traffic: Some(Traffic {
+            hits: tally.hits,
+            misses: tally.misses,
+            hits_per_s: per_second(tally.hits),
+            misses_per_s: per_second(tally.misses),
+            sent_bytes_per_s: per_second(tally.sent_bytes),
+            received_bytes_per_s: per_second(tally.received_bytes),
+        }),
     }
 }
 
@@ -144,7 +153,8 @@ fn verification<'a>(ledgers: impl Iterator<Item = &'a Ledger>) -> Option<Verific
         sum.checked += ledger.checked;
         sum.mismatches += ledger.mismatches;
         sum.lost += ledger.lost;
-        sum.keys_at_end += ledger.len();
+        sum.keys_at_end += ledger.read_at_end;
+        sum.unread += ledger.len() - ledger.read_at_end;
         sum.examples.extend(ledger.examples.iter().cloned());
         Some(sum)
     })

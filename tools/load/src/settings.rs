@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::schedule::Arrivals;
-use crate::workload::{Sizes, Workload, Write};
+use crate::template::Request;
+use crate::workload::{Operation, Sizes, Workload, Write};
 
 /// The trigger for the next request.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -32,6 +33,10 @@ pub(crate) struct Settings {
     pub threads: u32,
     /// The operation mix and key distribution.
     pub workload: Workload,
+    /// The templates that replace the mix of GET and SET, if any.
+    pub requests: Vec<Request>,
+    /// The prefix of every key.
+    pub key_prefix: String,
     /// The command that writes.
     pub write: Write,
     /// The number of the first key.
@@ -61,6 +66,12 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// What the preload sends for each key.
+    pub(crate) fn preload_operation(&self) -> Operation {
+        let found = (0..).zip(&self.requests).find(|(_, request)| request.ratio == 0);
+        found.map_or(Operation::Update, |(index, _)| Operation::Template(index))
+    }
+
     /// This thread's share of a total that is split over all threads.
     pub(crate) fn part(&self, whole: u64, thread: u32) -> u64 {
         let threads = u64::from(self.threads);

@@ -98,6 +98,7 @@ mod tests {
             verification: None,
             sweep: Vec::new(),
             slo_us: None,
+            traffic: None,
         }
     }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 
 use crate::report::{Latency, Second};
+use crate::template::Request;
 use crate::workload::Operation;
 
 /// Maximum number of distinct error kinds. Further kinds count as "other".
@@ -67,8 +68,16 @@ pub(crate) struct Tally {
     pub due: u64,
     /// Errors by kind.
     pub errors: BTreeMap<String, u64>,
-    /// Latencies by operation, in the order of [`Operation::ALL`].
-    pub latencies: [Histogram<u64>; 4],
+    /// Latencies by [`Operation::index`].
+    pub latencies: Vec<Histogram<u64>>,
+    /// Lookups that found something.
+    pub hits: u64,
+    /// Lookups that found nothing.
+    pub misses: u64,
+    /// Bytes of requests.
+    pub sent_bytes: u64,
+    /// Bytes of replies.
+    pub received_bytes: u64,
     /// Send delay caused by the generator itself.
     pub lateness: Histogram<u64>,
     /// CPU time, excluding time spent polling an empty ring.
@@ -78,25 +87,33 @@ pub(crate) struct Tally {
     second: SecondTally,
 }
 
-impl Default for Tally {
-    fn default() -> Self {
+impl Tally {
+    /// An empty tally for a workload with so many templates.
+    pub(crate) fn new(templates: usize) -> Self {
         Self {
             due: 0,
             errors: BTreeMap::new(),
-            latencies: std::array::from_fn(|_| histogram(3)),
+            latencies: vec![histogram(3); Operation::NAMES.len() + templates],
+            hits: 0,
+            misses: 0,
+            sent_bytes: 0,
+            received_bytes: 0,
             lateness: histogram(3),
             busy_ns: 0,
             elapsed_ns: 0,
             second: SecondTally::new(0),
         }
     }
-}
 
-impl Tally {
+    /// Counts a hit or a miss.
+    pub(crate) fn lookup(&mut self, is_hit: bool) {
+        self.hits += u64::from(is_hit);
+        self.misses += u64::from(!is_hit);
+    }
+
     /// A request was answered.
     pub(crate) fn reply(&mut self, operation: Operation, latency_ns: u64) {
-        let index = Operation::ALL.iter().position(|other| *other == operation).expect("all are there");
-        self.latencies[index].saturating_record(latency_ns);
+        self.latencies[operation.index()].saturating_record(latency_ns);
         self.second.replies += 1;
         self.second.latency.saturating_record(latency_ns);
     }
@@ -129,6 +146,10 @@ impl Tally {
     /// Adds another thread's tally. Busy and elapsed time take the maximum.
     pub(crate) fn add(&mut self, other: &Self) {
         self.due += other.due;
+        self.hits += other.hits;
+        self.misses += other.misses;
+        self.sent_bytes += other.sent_bytes;
+        self.received_bytes += other.received_bytes;
         other.errors.iter().for_each(|(kind, count)| *self.errors.entry(kind.clone()).or_default() += count);
         for (mine, theirs) in self.latencies.iter_mut().zip(&other.latencies) {
             mine.add(theirs).expect("the same bounds");
@@ -139,9 +160,11 @@ impl Tally {
     }
 
     /// Latencies of each operation that occurred.
-    pub(crate) fn operations(&self) -> BTreeMap<String, Latency> {
-        let each = Operation::ALL.iter().zip(&self.latencies).filter(|(_, latencies)| !latencies.is_empty());
-        each.map(|(operation, latencies)| (operation.name().to_owned(), Latency::of(latencies))).collect()
+    pub(crate) fn operations(&self, requests: &[Request]) -> BTreeMap<String, Latency> {
+        let names =
+            Operation::NAMES.map(str::to_owned).into_iter().chain(requests.iter().map(|request| request.name.clone()));
+        let each = names.zip(&self.latencies).filter(|(_, latencies)| !latencies.is_empty());
+        each.map(|(name, latencies)| (name, Latency::of(latencies))).collect()
     }
 
     /// Latencies of all operations.
@@ -158,8 +181,8 @@ mod tests {
 
     #[test]
     fn threads_and_seconds_add_up() {
-        let mut first = Tally::default();
-        let mut second = Tally::default();
+        let mut first = Tally::new(0);
+        let mut second = Tally::new(0);
         (0..100).for_each(|at| first.reply(Operation::Read, 1_000 * (at + 1)));
         second.reply(Operation::Update, 5_000_000);
         second.error("OOM");
@@ -175,14 +198,14 @@ mod tests {
         assert!((4_900.0..5_100.0).contains(&report.max));
         first.add(&second);
         assert_eq!((first.replies(), first.error_count()), (101, 1));
-        let operations = first.operations();
+        let operations = first.operations(&[]);
         assert_eq!(operations.keys().map(String::as_str).collect::<Vec<_>>(), ["read", "update"]);
         assert!((49.0..52.0).contains(&operations["read"].p50), "{:?}", operations["read"].p50);
     }
 
     #[test]
     fn kinds_of_errors_are_bounded() {
-        let mut tally = Tally::default();
+        let mut tally = Tally::new(0);
         (0..100).for_each(|kind| tally.error(&format!("E{kind}")));
         assert_eq!(tally.error_count(), 100);
         assert_eq!(tally.errors.len(), ERROR_KINDS_MAX + 1);

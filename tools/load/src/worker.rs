@@ -17,6 +17,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::endpoints::{self, EndpointError, Endpoints};
 use crate::load::Load;
+use crate::refresh::SlotRefresh;
 use crate::schedule::Source;
 use crate::settings::Settings;
 use crate::tally::SecondTally;
@@ -52,7 +53,7 @@ pub(crate) enum WorkerError {
         first: String,
     },
     /// The server stopped answering before the run.
-    #[error("the server answered nothing for {} s while every key was written or read once", SETUP_TIMEOUT.as_secs())]
+    #[error("the server answered nothing for {} s while every key was written once", SETUP_TIMEOUT.as_secs())]
     Silent,
 }
 
@@ -72,7 +73,10 @@ pub(crate) struct Worker {
     ring: Ring<Infallible>,
     transport: Transport,
     load: Load,
-    endpoints: Endpoints,
+    refresh: SlotRefresh,
+    /// Bytes since the warm-up ended.
+    sent_bytes: u64,
+    received_bytes: u64,
     settings: Settings,
     shared: Shared,
     /// Time spent polling an empty ring.
@@ -94,7 +98,9 @@ impl Worker {
             ring: Ring::new(&RingLimits::PRODUCTION)?,
             transport: Transport::default(),
             load: Load::new(settings, endpoints, thread),
-            endpoints: endpoints.clone(),
+            refresh: SlotRefresh::default(),
+            sent_bytes: 0,
+            received_bytes: 0,
             settings: settings.clone(),
             shared,
             spun: Duration::ZERO,
@@ -128,7 +134,7 @@ impl Worker {
 
     fn preload(&mut self) -> Result<(), WorkerError> {
         let keys = self.load.keys();
-        self.each(Operation::Update, keys)?;
+        self.each(self.settings.preload_operation(), keys)?;
         let errors = self.load.setup_errors.error_count();
         match self.load.setup_errors.errors.keys().next() {
             None => Ok(()),
@@ -139,13 +145,18 @@ impl Worker {
     /// Reads every key once that was ever written.
     fn check(&mut self) -> Result<(), WorkerError> {
         let deadline = Instant::now() + self.settings.patience;
-        while self.load.connections().iter().any(|one| one.id.is_none()) && Instant::now() < deadline {
+        while !self.load.missing_connections().is_empty() && Instant::now() < deadline {
             self.turn(&mut Source::Nothing, None)?;
         }
-        let keys = self.load.ledger.as_ref().map_or(0, |ledger| ledger.len());
-        let before = self.load.setup_errors.error_count();
-        self.each(Operation::Read, keys)?;
-        for _ in before..self.load.setup_errors.error_count() {
+        let (keys, before) = self.load.ledger.as_ref().map_or((0, 0), |ledger| (ledger.len(), ledger.checked));
+        match self.each(Operation::Read, keys) {
+            // The report says how many keys a silent server has left unread.
+            Ok(()) | Err(WorkerError::Silent) => {}
+            Err(error) => return Err(error),
+        }
+        let ledger = self.load.ledger.as_mut().expect("only a run with a ledger is checked");
+        ledger.read_at_end = ledger.checked - before;
+        for _ in ledger.read_at_end..keys {
             self.load.tally.error("unchecked-at-end");
         }
         Ok(())
@@ -182,6 +193,8 @@ impl Worker {
             self.turn(&mut source, Some(start))?;
         }
         let (cpu, spun) = (thread_cpu(), self.spun);
+        self.sent_bytes = 0;
+        self.received_bytes = 0;
         loop {
             let now = self.now_ns();
             self.roll(now.saturating_sub(start) / 1_000_000_000);
@@ -209,6 +222,8 @@ impl Worker {
             there.into_iter().for_each(|id| self.ring.close(id));
             self.load.abandon("unanswered");
         }
+        self.load.tally.sent_bytes = self.sent_bytes;
+        self.load.tally.received_bytes = self.received_bytes;
         self.roll(ended + 1);
         Ok(())
     }
@@ -265,6 +280,7 @@ impl Worker {
                 Some(id) if !one.sending && !one.out.is_empty() => {
                     one.sending = true;
                     let out = std::mem::take(&mut one.out);
+                    self.sent_bytes += out.len() as u64;
                     self.transport.send(&mut self.ring, id, out);
                 }
                 // If a send is in flight, its completion schedules the next one.
@@ -283,6 +299,7 @@ impl Worker {
                     let now_ns = u64::try_from(self.shared.origin.elapsed().as_nanos()).expect("less than 500 years");
                     // The end of a TLS session is followed by that of its socket.
                     let bytes = self.transport.on_received(connection, bytes).bytes;
+                    self.received_bytes += bytes.len() as u64;
                     if let Some(index) = self.load.of_id(connection)
                         && self.load.on_received(index, bytes, now_ns).is_err()
                     {
@@ -330,17 +347,27 @@ impl Worker {
         if Instant::now() < self.reconnect_at {
             return;
         }
-        self.reconnect_at = Instant::now() + RECONNECT;
-        for index in 0..self.load.connections().len() {
-            let one = &self.load.connections()[index];
-            if one.id.is_some() {
+        let now_ns = self.now_ns();
+        if self.load.endpoints().is_cluster()
+            && let Some(endpoints) = self.refresh.poll(&mut self.load, now_ns)
+        {
+            for id in self.load.on_slot_map(endpoints) {
+                self.ring.close(id);
+            }
+        }
+        // If an endpoint refuses one connection, it would refuse the others too.
+        let mut refusing = Vec::new();
+        for index in self.load.missing_connections() {
+            let endpoint = self.load.connections()[index].endpoint;
+            if refusing.contains(&endpoint) {
                 continue;
             }
-            let address = self.endpoints.addresses()[one.endpoint];
-            // If one connection is refused, the others would be too.
-            let Ok(socket) = endpoints::connect_within(address, RECONNECT_TIMEOUT) else { return };
-            self.adopt(index, socket);
+            match endpoints::connect_within(self.load.endpoints().addresses()[endpoint], RECONNECT_TIMEOUT) {
+                Ok(socket) => self.adopt(index, socket),
+                Err(_) => refusing.push(endpoint),
+            }
         }
+        self.reconnect_at = Instant::now() + RECONNECT;
     }
 }
 

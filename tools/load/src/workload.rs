@@ -1,7 +1,8 @@
 //! The workload: operation mix, key distribution and sizes.
 //!
 //! The named mixes are the YCSB core workloads (Cooper et al. 2010) that need no scans: a (half updates), b (5 %
-//! updates), c (reads), d (reads of recent inserts), f (half read-modify-write).
+//! updates), c (reads), d (reads of recent inserts), f (half read-modify-write). The others are
+//! [presets](crate::template::presets) of templates.
 //!
 //! Invariant: with one seed and one thread the sequence of operations and keys is always the same.
 
@@ -27,19 +28,22 @@ pub(crate) enum Operation {
     Insert,
     /// GET, then SET of the same key.
     ReadThenWrite,
+    /// The template with this index in the settings.
+    Template(u8),
 }
 
 impl Operation {
-    /// All operations.
-    pub(crate) const ALL: [Self; 4] = [Self::Read, Self::Update, Self::Insert, Self::ReadThenWrite];
+    /// The names in reports, by [`Self::index`]. The templates' names follow them.
+    pub(crate) const NAMES: [&str; 4] = ["read", "update", "insert", "read-then-write"];
 
-    /// The name in reports.
-    pub(crate) fn name(self) -> &'static str {
+    /// A dense index.
+    pub(crate) fn index(self) -> usize {
         match self {
-            Self::Read => "read",
-            Self::Update => "update",
-            Self::Insert => "insert",
-            Self::ReadThenWrite => "read-then-write",
+            Self::Read => 0,
+            Self::Update => 1,
+            Self::Insert => 2,
+            Self::ReadThenWrite => 3,
+            Self::Template(index) => Self::NAMES.len() + usize::from(index),
         }
     }
 }
@@ -61,10 +65,22 @@ pub(crate) enum Named {
     C,
     /// YCSB D: 95 % reads of the latest, 5 % inserts.
     D,
+    /// YCSB E: 95 % scans of up to 100 records in a sorted set, 5 % inserts, zipf.
+    E,
     /// YCSB F: half reads, half read-then-write, zipf.
     F,
     /// Reads and updates as `--gets` says.
     Mixed,
+    /// HSET, HGET and HGETALL on hashes of ten fields.
+    Hash,
+    /// RPUSH and LPOP.
+    Queue,
+    /// ZINCRBY, ZREVRANK and the top ten of one sorted set.
+    Leaderboard,
+    /// XADD, and reads of the last ten entries.
+    Stream,
+    /// MULTI with two writes or two reads.
+    Transaction,
 }
 
 /// The command that writes.
@@ -144,6 +160,11 @@ impl Workload {
             Named::D => (95, 5, 0, Spread::Latest),
             Named::F => (50, 0, 50, Spread::Zipf),
             Named::Mixed => (gets, 0, 0, Spread::Uniform),
+            // A preset has its own ratios.
+            Named::E => (0, 0, 0, Spread::Zipf),
+            Named::Hash | Named::Queue | Named::Leaderboard | Named::Stream | Named::Transaction => {
+                (0, 0, 0, Spread::Uniform)
+            }
         };
         Self { reads, inserts, read_then_writes, spread: spread.unwrap_or(own) }
     }
@@ -195,6 +216,13 @@ impl KeyChoice {
                 }
             }
         }
+    }
+
+    /// The key at `cursor`, which advances and wraps around.
+    pub(crate) fn sequential(&self, cursor: &mut u64) -> u64 {
+        let key = *cursor % self.keys;
+        *cursor = key + 1;
+        key
     }
 
     /// The next new key.

@@ -53,6 +53,7 @@ fn a_report_beside_itself() {
     let text = Files::new().compare(&full(), &full());
     assert!(!text.contains("warning") && !text.contains("only in"), "{text}");
     assert_eq!(line(&text, "throughput"), ["throughput", "6,000/s", "6,000/s", "1.000"]);
+    assert_eq!(line(&text, "misses"), ["misses", "750/s", "750/s", "1.000"]);
     for name in ["all", "get", "set"] {
         for percentile in ["p50", "p90", "p99", "p99.9", "p99.99", "max"] {
             assert_eq!(line(&text, &format!("{name} {percentile} ")).last(), Some(&"1.000"));

@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 use serde_json::Value;
 
 use super::text::*;
-use super::{FORMAT, Generator, Latency, Report, Second, Step, Verification, page};
+use super::{FORMAT, Generator, Latency, Report, Second, Step, Traffic, Verification, page};
 
 /// What a server could say to get into a page.
 const HOSTILE: &str = "<script>alert('\"&')</script>\u{1b}[2J";
@@ -55,6 +55,14 @@ pub(crate) fn full() -> Report {
             step(8000.0, false, false),
         ],
         slo_us: Some(5000.0),
+        traffic: Some(Traffic {
+            hits: 6750,
+            misses: 2250,
+            hits_per_s: 2250.0,
+            misses_per_s: 750.0,
+            sent_bytes_per_s: 540e3,
+            received_bytes_per_s: 2.5e6,
+        }),
     }
 }
 
@@ -86,6 +94,7 @@ pub(crate) fn empty() -> Report {
         verification: None,
         sweep: Vec::new(),
         slo_us: None,
+        traffic: None,
     }
 }
 
@@ -171,6 +180,7 @@ fn a_report_without_later_fields_is_read() {
     let mut stored = serde_json::to_value(empty()).unwrap();
     let fields = stored.as_object_mut().unwrap();
     assert!(fields.remove("sweep").is_some() && fields.remove("slo_us").is_some());
+    assert!(fields.remove("traffic").is_some());
     assert_eq!(serde_json::from_value::<Report>(stored).unwrap(), empty());
 }
 
@@ -187,6 +197,8 @@ fn text_of_a_full_report() {
             "throughput    6,000/s\n",
             "replies       18,000 (99.93 % of those due)\n",
             "errors        12: refused 3, timeout 9\n",
+            "hits          2,250/s (75.00 % of the lookups)\n",
+            "sent          540.00 kB/s\n",
             "43 % of one CPU in its busiest thread, requests left late by 12.5 µs at p99\n",
             "verification  passed: 9,000 reads checked, 0 mismatches, 0 lost acknowledged writes, 500 keys read at the end\n",
             "generator limited\n",
@@ -207,7 +219,8 @@ fn text_says_what_makes_the_figures_doubtful() {
     let mut report = full();
     report.generator.limited = Some("its thread was busy 99 % of the time".into());
     let examples = vec!["key:7 held sequence 3, acknowledged was 4".into(), HOSTILE.into()];
-    report.verification = Some(Verification { checked: 10, mismatches: 1, lost: 2, keys_at_end: 0, examples });
+    report.verification =
+        Some(Verification { checked: 10, mismatches: 1, lost: 2, keys_at_end: 0, examples, unread: 0 });
     report.sweep.iter_mut().for_each(|step| step.met = false);
     let text = text_of(&report);
     assert_all(
@@ -272,6 +285,7 @@ fn page_of_a_full_report() {
             "\n100 µs\n</text>",
             "\n10 ms\n</text>",
             "<td>6,000/s</td>",
+            "<dt>received</dt><dd>2.50 MB/s</dd>",
             "highest rate that meets p99.9 ≤ 5000 µs: 6,000/s",
             "<tr><td>1</td><td>6,000</td><td>1</td><td>180 µs</td><td>410 µs</td><td>2100 µs</td><td>25.0 ms</td></tr>",
         ],

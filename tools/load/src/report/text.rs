@@ -6,7 +6,7 @@
 use std::io::{self, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::{Latency, Report, Step, Verification};
+use super::{Latency, Report, Step, Traffic, Verification};
 
 /// Placeholder for a missing value.
 pub(crate) const NOTHING: &str = "–";
@@ -73,14 +73,34 @@ pub(crate) fn results(report: &Report) -> Vec<(&'static str, String)> {
         percent(report.generator.cpu_share),
         latency(report.generator.lateness_p99)
     );
-    vec![
+    let mut rows = vec![
         ("throughput", per_second(report.throughput)),
         ("due", count(report.due)),
         ("replies", format!("{}{answered}", count(report.replies))),
         ("errors", errors(report)),
-        ("generator", generator),
-        ("verification", report.verification.as_ref().map_or_else(|| "none".to_owned(), verification)),
+    ];
+    rows.extend(report.traffic.iter().flat_map(traffic));
+    rows.push(("generator", generator));
+    rows.push(("verification", report.verification.as_ref().map_or_else(|| "none".to_owned(), verification)));
+    rows
+}
+
+fn traffic(of: &Traffic) -> [(&'static str, String); 4] {
+    let lookups = |number: u64, rate: f64| match of.hits.saturating_add(of.misses) {
+        0 => NOTHING.to_owned(),
+        all => format!("{} ({:.2} % of the lookups)", per_second(rate), 100.0 * number as f64 / all as f64),
+    };
+    [
+        ("hits", lookups(of.hits, of.hits_per_s)),
+        ("misses", lookups(of.misses, of.misses_per_s)),
+        ("sent", bytes_per_second(of.sent_bytes_per_s)),
+        ("received", bytes_per_second(of.received_bytes_per_s)),
     ]
+}
+
+/// Formats a bandwidth in decimal units.
+pub(crate) fn bytes_per_second(rate: f64) -> String {
+    if rate < 1e6 { format!("{:.2} kB/s", rate / 1e3) } else { format!("{:.2} MB/s", rate / 1e6) }
 }
 
 /// Sum of all errors.
@@ -95,9 +115,9 @@ fn errors(report: &Report) -> String {
     if kinds.is_empty() { total } else { format!("{total}: {}", kinds.join(", ")) }
 }
 
-/// Whether verification found mismatches or lost writes.
+/// Whether verification found mismatches or lost writes, or could not read every key.
 pub(crate) fn failed(found: &Verification) -> bool {
-    found.mismatches > 0 || found.lost > 0
+    found.mismatches > 0 || found.lost > 0 || found.unread > 0
 }
 
 /// The result of the checks in one line.
@@ -110,6 +130,7 @@ pub(crate) fn verification(found: &Verification) -> String {
         counted(found.keys_at_end, "key"),
     );
     match found {
+        _ if found.unread > 0 => format!("FAILED: {counts}, {} could not be read", counted(found.unread, "key")),
         _ if failed(found) => format!("FAILED: {counts}"),
         Verification { checked: 0, keys_at_end: 0, .. } => "nothing was checked".to_owned(),
         _ => format!("passed: {counts}"),

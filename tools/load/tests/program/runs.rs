@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Faults, Server, run};
+use crate::support::{Faults, Server, run, run_with};
 
 fn number(report: &serde_json::Value, path: &str) -> f64 {
     report.pointer(path).and_then(serde_json::Value::as_f64).unwrap_or_else(|| panic!("{path} in {report}"))
@@ -149,4 +149,51 @@ fn a_search_ends_with_a_rate_that_met_the_target() {
     // A machine that is busy otherwise may keep the client from any rate, which it says.
     assert!(steps[0]["met"] == true || steps[0]["generator_limited"] == true, "{report}");
     assert!(best == 0.0 || number(&report, "/rate") == best, "{report}");
+}
+
+#[test]
+fn verification_fails_if_the_keys_cannot_be_read() {
+    let server = Server::start(Faults { dies: Some(21), ..Faults::default() });
+    let options = "--closed --connections 1 --keys 20 --count 5 --warm-up 0s --patience 200ms --verify";
+    let (output, report) = run(server.port, options);
+    assert_eq!(output.status.code(), Some(3), "{report}");
+    assert_eq!((number(&report, "/verification/keys_at_end"), number(&report, "/verification/unread")), (0.0, 20.0));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("20 keys could not be read"));
+}
+
+#[test]
+fn a_cluster_run_follows_the_slots_of_a_silent_node_to_a_new_one() {
+    let silent = Server::start(Faults { pauses: Some((5, Duration::from_secs(100))), ..Faults::default() });
+    let [seed, successor] = [Faults::default(); 2].map(Server::start);
+    seed.announce(&[[seed.port, silent.port], [seed.port, successor.port]]);
+    let options = "--cluster --closed --connections 2 --count 500 --duration 60s --warm-up 0s";
+    let (_, report) = run(seed.port, options);
+    assert!(successor.requests() > 100 && number(&report, "/replies") > 400.0, "{report}");
+    assert!(number(&report, "/errors/slot-moved") > 0.0);
+}
+
+#[test]
+fn hits_misses_and_bytes_are_counted_without_the_preload() {
+    let server = Server::start(Faults::default());
+    for (preload, hits, reply_bytes) in [("", 0.0, 5.0), ("--preload", 50.0, 108.0)] {
+        let options = format!("--closed --connections 2 --workload get --keys 9 --count 50 --warm-up 0s {preload}");
+        let (_, report) = run(server.port, &options);
+        assert_eq!((number(&report, "/traffic/hits"), number(&report, "/traffic/misses")), (hits, 50.0 - hits));
+        let per_request = |path| (number(&report, path) / number(&report, "/throughput")).round();
+        assert_eq!(per_request("/traffic/sent_bytes_per_s"), 36.0);
+        assert_eq!(per_request("/traffic/received_bytes_per_s"), reply_bytes);
+    }
+}
+
+#[test]
+fn a_template_counts_as_one_request_in_its_ratio() {
+    let server = Server::start(Faults::default());
+    let options = "--closed --connections 2 --pipeline 4 --count 400 --warm-up 0s --key-prefix my: \
+                   --command-ratio 3 --command-ratio 1 --command-key-pattern S --command-key-pattern R";
+    let (_, report) = run_with(server.port, options, &["SET __key__ __data__; GET __same_key__", "BAD; BAD"]);
+    let replies = number(&report, "/operations/set+get/count");
+    assert!((260.0..340.0).contains(&replies), "{report}");
+    assert_eq!((number(&report, "/traffic/hits"), number(&report, "/errors/ERR")), (replies, 400.0 - replies));
+    assert_eq!(server.requests(), 800);
+    assert!((0..260).all(|key| server.has(&format!("my:{key:012}"))));
 }

@@ -37,6 +37,8 @@ struct State {
     waits: AtomicU64,
     requests: AtomicU64,
     stopped: AtomicBool,
+    /// The ports that CLUSTER SLOTS names for the two halves of the slots. The last entry stays.
+    slot_maps: Mutex<Vec<[u16; 2]>>,
 }
 
 /// The server; its threads end with the process.
@@ -62,6 +64,7 @@ impl Server {
             waits: AtomicU64::new(0),
             requests: AtomicU64::new(0),
             stopped: AtomicBool::new(false),
+            slot_maps: Mutex::default(),
         });
         let shared = Arc::clone(&state);
         std::thread::spawn(move || {
@@ -74,6 +77,16 @@ impl Server {
             }
         });
         Self { port, state }
+    }
+
+    /// Sets the successive replies to CLUSTER SLOTS.
+    pub(crate) fn announce(&self, maps: &[[u16; 2]]) {
+        *self.state.slot_maps.lock().expect("no thread panics") = maps.to_vec();
+    }
+
+    /// Whether a key is stored.
+    pub(crate) fn has(&self, key: &str) -> bool {
+        self.state.values.lock().expect("no thread panics").contains_key(key.as_bytes())
     }
 
     /// WAITs among them.
@@ -147,9 +160,16 @@ fn serve(stream: TcpStream, state: &State) -> std::io::Result<()> {
                 let copied = wanted - i64::from(nth(&state.waits, state.faults.copies_less));
                 out.write_all(format!(":{copied}\r\n").as_bytes())?;
             }
+            [name, _] if name == b"CLUSTER" => out.write_all(slot_map(state).as_bytes())?,
             _ => out.write_all(b"-ERR unknown command\r\n")?,
         }
     }
+}
+
+fn slot_map(state: &State) -> String {
+    let mut maps = state.slot_maps.lock().expect("no thread panics");
+    let [low, high] = if maps.len() > 1 { maps.remove(0) } else { maps[0] };
+    format!("*2 *3 :0 :8191 *2 $0  :{low} *3 :8192 :16383 *2 $0  :{high} ").replace(' ', "\r\n")
 }
 
 pub(crate) fn command(input: &mut impl BufRead) -> std::io::Result<Option<Vec<Vec<u8>>>> {
@@ -175,12 +195,18 @@ fn header(input: &mut impl BufRead) -> std::io::Result<Option<usize>> {
 
 /// Runs `annulus-load run` against a port; gives what it said and the JSON report.
 pub(crate) fn run(port: u16, options: &str) -> (Output, serde_json::Value) {
+    run_with(port, options, &[])
+}
+
+/// Like [`run`], with a `--command` for each template.
+pub(crate) fn run_with(port: u16, options: &str, templates: &[&str]) -> (Output, serde_json::Value) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let json = directory.path().join("report.json");
     let output = Command::new(env!("CARGO_BIN_EXE_annulus-load"))
         .args(["run", "--endpoint", &format!("127.0.0.1:{port}"), "--quiet", "--json"])
         .arg(&json)
         .args(options.split_whitespace())
+        .args(templates.iter().flat_map(|template| ["--command", template]))
         .output()
         .expect("the binary can be started");
     let text = std::fs::read(&json).unwrap_or_else(|_| b"null".to_vec());
