@@ -1,6 +1,6 @@
 //! Crash recovery: opens a store by merging all records of the write-ahead log and the partition files, in any order.
 //!
-//! A segment is read whole, frame by frame. After a bad frame, recovery looks for a good one with the same segment
+//! A segment is scanned to its end. After a bad frame, recovery looks for a good one with the same segment
 //! sequence. If there is one, acknowledged data was damaged, and that is reported; if not, the bad frame is a torn last
 //! write. If the next segment does not chain to a segment's last frame, then either the segment is cut where the chain
 //! continues (the later frames were never acknowledged), or frames were lost, which is reported.
@@ -17,6 +17,7 @@ mod merge;
 mod migrate;
 mod partitions;
 mod progress;
+mod reader;
 mod redo;
 mod runs;
 mod unmerged;

@@ -2,24 +2,28 @@
 //!
 //! Invariant: a merged frame is intact and has its segment's current sequence; damage to acknowledged data is reported.
 
+use super::reader::SegmentReader;
 use super::{Corruption, LogScanner};
 use crate::Error;
-use crate::disk::Disk;
-use crate::disk::buffer::AlignedBuffer;
-use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameHeader, FrameRef};
+use crate::disk::{Disk, DiskError, File};
+use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameHeader};
 use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 /// A segment that was read.
-pub(super) struct Scanned {
+pub(super) struct Scanned<F> {
     pub(super) file: u16,
     pub(super) header: SegmentHeader,
-    pub(super) bytes: AlignedBuffer,
+    pub(super) reader: SegmentReader<F>,
     /// Offset and checksum of every good frame.
     pub(super) frames: Vec<(usize, u32)>,
     /// Where the good frames before the first bad one end.
     pub(super) end: usize,
     /// The checksum of the preceding frame, as recorded in this segment's first frame.
     pub(super) previous_crc: Option<u32>,
+    /// Whether a frame header with this segment's sequence follows the last good frame.
+    pub(super) is_torn: bool,
+    /// The last good frame that the scan has found.
+    last: Option<FrameHeader>,
 }
 
 /// The newest frame of an instance.
@@ -37,13 +41,10 @@ impl<D: Disk> LogScanner<'_, D> {
             // The segment is scanned again when it is merged.
             self.config.progress.expect(self.wal.segments.get(*file).bytes);
             let scanned = self.scan_segment(*file, *header).await?;
-            if let Some((offset, _)) = scanned.frames.last() {
-                let frame = FrameRef::check_any(&scanned.bytes.as_slice()[*offset..]).expect("it was checked");
-                let log_tail = frame.header().log_tail;
-                self.recovery.scan_buffers.push(scanned.bytes);
-                return Ok(log_tail);
+            self.recovery.scan_buffers.push(scanned.reader.into_buffer());
+            if let Some(last) = scanned.last {
+                return Ok(last.log_tail);
             }
-            self.recovery.scan_buffers.push(scanned.bytes);
         }
         Ok(0)
     }
@@ -76,40 +77,46 @@ impl<D: Disk> LogScanner<'_, D> {
         self.recovery.report.corruption.push(Corruption { path, offset: offset as u64, what });
     }
 
-    pub(super) async fn scan_segment(&mut self, file: u16, header: SegmentHeader) -> Result<Scanned, Error> {
+    pub(super) async fn scan_segment(&mut self, file: u16, header: SegmentHeader) -> Result<Scanned<D::File>, Error> {
         let segment = self.wal.segments.get(file);
         let (path, handle, length) = (segment.path.clone(), segment.file.clone(), segment.bytes);
-        // Touching fresh memory costs as much as the read, so the buffers are reused.
-        let capacity = usize::try_from(length).expect("segments fit memory");
-        let mut bytes = self.recovery.scan_buffers.pop().unwrap_or_else(|| AlignedBuffer::with_capacity(capacity));
-        bytes.clear();
-        self.read_segment(&handle, length, &mut bytes).await.map_err(Error::at(&path))?;
-        // The last read may have brought a part of a block.
-        bytes.resize(bytes.len().min(capacity));
-        let mut scanned =
-            Scanned { file, header, bytes, frames: Vec::new(), end: SEGMENT_HEADER_BYTES, previous_crc: None };
-        self.find_frames(&mut scanned, &path);
+        let reader =
+            SegmentReader::new(handle, length, self.config, self.recovery.scan_buffers.pop().unwrap_or_default());
+        let mut scanned = Scanned {
+            file,
+            header,
+            reader,
+            frames: Vec::new(),
+            end: SEGMENT_HEADER_BYTES,
+            previous_crc: None,
+            is_torn: false,
+            last: None,
+        };
+        self.find_frames(&mut scanned, &path).await.map_err(Error::at(&path))?;
         self.config.progress.advance(length);
         Ok(scanned)
     }
 
     /// Finds the good frames of a segment, and the damage between them.
-    fn find_frames(&mut self, scanned: &mut Scanned, path: &str) {
-        let bytes = scanned.bytes.as_slice();
+    async fn find_frames(&mut self, scanned: &mut Scanned<D::File>, path: &str) -> Result<(), DiskError> {
+        let reader = &mut scanned.reader;
         let mut offset = SEGMENT_HEADER_BYTES;
-        let mut last: Option<FrameHeader> = None;
         let mut bad_at: Option<usize> = None;
-        while offset + FRAME_HEADER_BYTES <= bytes.len() {
-            let frame = FrameRef::check_any(&bytes[offset..]).ok().filter(|frame| {
-                let header = frame.header();
-                let follows = if bad_at.is_some() { is_behind(header, last) } else { is_next(header, last) };
-                header.sequence == scanned.header.sequence && follows
-            });
-            let Some(frame) = frame else {
-                let is_first = bad_at.replace(bad_at.unwrap_or(offset)).is_none();
-                let step = is_first.then(|| step_over(&bytes[offset..], scanned.header.sequence, last)).flatten();
-                offset += step.unwrap_or(BLOCK_BYTES);
-                continue;
+        while offset + FRAME_HEADER_BYTES <= reader.len() {
+            let found = reader.header(offset).await?.filter(|header| header.sequence == scanned.header.sequence);
+            let follows = if bad_at.is_some() { is_behind } else { is_next };
+            let header = match found.filter(|header| follows(header, scanned.last)) {
+                Some(header) if reader.is_intact(offset, &header).await? => header,
+                bad if bad_at.is_none() => {
+                    bad_at = Some(offset);
+                    scanned.is_torn = found.is_some();
+                    offset = step_over(reader, offset, bad).await?;
+                    continue;
+                }
+                _ => {
+                    offset += BLOCK_BYTES;
+                    continue;
+                }
             };
             if let Some(bad_at) = bad_at.take() {
                 let corruption = Corruption {
@@ -121,30 +128,27 @@ impl<D: Disk> LogScanner<'_, D> {
                     self.recovery.report.corruption.push(corruption);
                 }
             }
-            let header = frame.header();
             if scanned.frames.is_empty() {
                 scanned.previous_crc = Some(header.previous_crc);
             }
             assert!(offset >= scanned.end, "frames do not overlap");
             scanned.frames.push((offset, header.crc));
-            last = Some(*header);
-            offset += frame.total_bytes();
+            scanned.last = Some(header);
+            scanned.is_torn = false;
+            offset += header.total_bytes();
             scanned.end = offset;
         }
-    }
-
-    /// Whether a frame header with this segment's sequence follows the last good frame.
-    pub(super) fn is_torn(&self, scanned: &Scanned) -> bool {
-        let behind = &scanned.bytes.as_slice()[scanned.end.min(scanned.bytes.len())..];
-        let Some(block) = behind.get(..FRAME_HEADER_BYTES) else {
-            return false;
-        };
-        FrameHeader::peek(block).is_ok_and(|header| header.sequence == scanned.header.sequence)
+        Ok(())
     }
 
     /// Cuts `before` at the frame to which `next`, the next segment with frames, chains. `empty` is a segment without
     /// frames between them.
-    pub(super) fn close_chain(&mut self, before: &mut Scanned, next: &Scanned, empty: Option<(u16, u64)>) {
+    pub(super) fn close_chain(
+        &mut self,
+        before: &mut Scanned<D::File>,
+        next: &Scanned<D::File>,
+        empty: Option<(u16, u64)>,
+    ) {
         let previous_crc = next.previous_crc.expect("the next segment holds a frame");
         assert_eq!(before.header.instance, next.header.instance, "every instance has a chain of its own");
         if let Some(kept) = before.frames.iter().position(|(_, crc)| *crc == previous_crc) {
@@ -184,11 +188,21 @@ fn is_behind(header: &FrameHeader, last: Option<FrameHeader>) -> bool {
         })
 }
 
-/// The length of a bad frame, if a good one follows where its header says that it ends. The bytes inside are not
-/// searched.
-fn step_over(bytes: &[u8], sequence: u64, last: Option<FrameHeader>) -> Option<usize> {
-    let bad = FrameHeader::peek(bytes).ok().filter(|bad| bad.sequence == sequence && is_next(bad, last))?;
-    let follower = FrameRef::check_any(bytes.get(bad.total_bytes()..)?).ok()?;
-    let header = follower.header();
-    (header.sequence == sequence && header.number == bad.number + 1).then(|| bad.total_bytes())
+/// The offset at which the scan continues after a bad frame. That is the frame's end if it has the expected header and
+/// a good frame follows there, so that the bytes inside are not searched. Otherwise it is the next block.
+async fn step_over(
+    reader: &mut SegmentReader<impl File>,
+    offset: usize,
+    bad: Option<FrameHeader>,
+) -> Result<usize, DiskError> {
+    if let Some(bad) = bad {
+        let end = offset + bad.total_bytes();
+        if let Some(next) = reader.header(end).await?
+            && (next.sequence, next.number) == (bad.sequence, bad.number + 1)
+            && reader.is_intact(end, &next).await?
+        {
+            return Ok(end);
+        }
+    }
+    Ok(offset + BLOCK_BYTES)
 }

@@ -2,11 +2,12 @@
 //!
 //! Invariant: every file that may hold an acknowledged frame is among the segments afterwards, or opening has failed.
 
+use super::reader::SegmentReader;
 use super::{Corruption, LogScanner};
 use crate::Error;
 use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, File, OpenMode};
-use crate::format::frame::{BLOCK_BYTES, FrameHeader, FrameRef};
+use crate::format::frame::BLOCK_BYTES;
 use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentError, SegmentHeader};
 use crate::gc::hint_watermark::{PAXOS_WATERMARK_FILE, WATERMARK_FILE};
 use crate::log::instance::{LARGE, SMALL, SegmentIdentity};
@@ -97,40 +98,22 @@ impl<D: Disk> LogScanner<'_, D> {
     /// whether there are other frames. An intact frame elsewhere proves nothing, because a value may be a copy of a
     /// log.
     async fn sequence_of_frames(&self, file: &D::File, bytes: u64) -> Result<Option<(u64, bool)>, DiskError> {
-        let mut all = AlignedBuffer::with_capacity(usize::try_from(bytes).expect("segments fit memory"));
-        self.read_segment(file, bytes, &mut all).await?;
+        let mut reader = SegmentReader::new(file.clone(), bytes, self.config, AlignedBuffer::default());
         let (mut offset, mut sequence) = (SEGMENT_HEADER_BYTES, None);
         for number in 0.. {
-            let Some(frame) = all.as_slice().get(offset..) else { break };
-            let Ok(header) = FrameHeader::peek(frame) else { break };
+            let Some(header) = reader.header(offset).await? else { break };
             if header.number != number || *sequence.get_or_insert(header.sequence) != header.sequence {
                 break;
             }
+            let is_intact = reader.is_intact(offset, &header).await?;
             offset += header.total_bytes();
-            if FrameRef::check_any(frame).is_ok() {
-                let next = all.as_slice().get(offset..).and_then(|next| FrameHeader::peek(next).ok());
+            if is_intact {
+                let next = reader.header(offset).await?;
                 let is_followed = number > 0 || next.is_some_and(|next| Some(next.sequence) == sequence);
                 return Ok(sequence.map(|sequence| (sequence, is_followed)));
             }
         }
         Ok(None)
-    }
-
-    /// Reads a segment of `length` bytes into the empty buffer `out`; fewer bytes if its file is shorter.
-    pub(super) async fn read_segment(
-        &self,
-        file: &D::File,
-        length: u64,
-        out: &mut AlignedBuffer,
-    ) -> Result<(), DiskError> {
-        while (out.len() as u64) < length {
-            let part = file.read_at(out.len() as u64, self.config.limits.recovery_read_bytes).await?;
-            if part.is_empty() {
-                break;
-            }
-            out.extend_from_slice(part.as_slice());
-        }
-        Ok(())
     }
 
     pub(super) async fn discard(&self, path: &str) {

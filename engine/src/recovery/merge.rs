@@ -9,7 +9,7 @@ use super::chain::{Scanned, Tip};
 use crate::Error;
 use crate::disk::{Disk, File};
 use crate::engine::Engine;
-use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameRef};
+use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES};
 use crate::format::record::{Kind, RecordRef};
 use crate::format::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::hints::target_of;
@@ -30,11 +30,11 @@ fn last_of(siblings: Option<&[Version]>, single_ends_at_ms: u64) -> u64 {
 }
 
 impl<D: Disk> Engine<D> {
-    pub(super) async fn merge_segment(&mut self, scanned: &Scanned, tip: &mut Tip) -> Result<(), Error> {
+    pub(super) async fn merge_segment(&mut self, scanned: &mut Scanned<D::File>, tip: &mut Tip) -> Result<(), Error> {
         let path = self.wal.segments.get(scanned.file).path.clone();
         let Some((last, _)) = scanned.frames.last() else { return Ok(()) };
         assert!(
-            *last < scanned.end && scanned.end <= scanned.bytes.len().next_multiple_of(BLOCK_BYTES),
+            *last < scanned.end && scanned.end <= scanned.reader.len().next_multiple_of(BLOCK_BYTES),
             "frames lie before the end"
         );
         assert_eq!(self.wal.segments.get(scanned.file).written, 0, "a segment is merged once");
@@ -45,7 +45,7 @@ impl<D: Disk> Engine<D> {
         segment.begin_use();
         self.recovery.report.segments += 1;
         for (offset, crc) in &scanned.frames {
-            let frame = FrameRef::check_any(&scanned.bytes.as_slice()[*offset..]).expect("it was checked");
+            let frame = scanned.reader.accepted(*offset, *crc, &path).await?;
             self.recovery.report.frames += 1;
             self.dots.clock.observe(frame.clock_ceiling());
             let header = frame.header();
@@ -217,7 +217,7 @@ impl<D: Disk> Engine<D> {
     ) -> Result<Tip, Error> {
         self.log_scanner().report_damaged_files(files, log_tail);
         let mut tip = Tip { log_tail, ..Tip::default() };
-        let mut before: Option<Scanned> = None;
+        let mut before: Option<Scanned<D::File>> = None;
         // The first segment after `before` that has no good frame.
         let mut empty: Option<(u16, u64)> = None;
         let mut is_torn = false;
@@ -231,17 +231,17 @@ impl<D: Disk> Engine<D> {
                 continue;
             }
             let scanned = self.log_scanner().scan_segment(file, header).await?;
-            is_torn = self.log_scanner().is_torn(&scanned);
+            is_torn = scanned.is_torn;
             if scanned.frames.is_empty() {
-                self.recovery.scan_buffers.push(scanned.bytes);
+                self.recovery.scan_buffers.push(scanned.reader.into_buffer());
                 empty.get_or_insert((file, header.sequence));
                 continue;
             }
             match (before.replace(scanned), before.as_ref()) {
                 (Some(mut earlier), Some(next)) => {
                     self.log_scanner().close_chain(&mut earlier, next, empty.take());
-                    self.merge_segment(&earlier, &mut tip).await?;
-                    self.recovery.scan_buffers.push(earlier.bytes);
+                    self.merge_segment(&mut earlier, &mut tip).await?;
+                    self.recovery.scan_buffers.push(earlier.reader.into_buffer());
                 }
                 // The segment at the log tail must once have held a frame.
                 _ => {
@@ -252,9 +252,9 @@ impl<D: Disk> Engine<D> {
             }
         }
         self.recovery.report.torn_tails += u64::from(is_torn);
-        if let Some(last) = before {
-            self.merge_segment(&last, &mut tip).await?;
-            self.recovery.scan_buffers.push(last.bytes);
+        if let Some(mut last) = before {
+            self.merge_segment(&mut last, &mut tip).await?;
+            self.recovery.scan_buffers.push(last.reader.into_buffer());
         }
         Ok(tip)
     }

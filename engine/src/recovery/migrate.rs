@@ -16,7 +16,7 @@ use crate::Error;
 use crate::config::{layout_directory, log_directory};
 use crate::disk::{Disk, File};
 use crate::engine::{Engine, Event, Key};
-use crate::format::frame::{FRAME_HEADER_BYTES, FrameRef};
+use crate::format::frame::FRAME_HEADER_BYTES;
 use crate::format::record::{RecordRef, peek_total_bytes};
 use crate::format::segment::SegmentHeader;
 use crate::gc::hint_watermark::StoredWatermark;
@@ -122,9 +122,10 @@ impl<D: Disk> Engine<D> {
             }
             // It was scanned once already.
             self.config.progress.expect(self.wal.segments.get(*file).bytes);
-            let scanned = self.log_scanner().scan_segment(*file, *header).await?;
-            for (offset, _) in scanned.frames.iter().filter(|(offset, _)| (*offset as u64) < written) {
-                let frame = FrameRef::check_any(&scanned.bytes.as_slice()[*offset..]).expect("it was checked");
+            let path = self.wal.segments.get(*file).path.clone();
+            let mut scanned = self.log_scanner().scan_segment(*file, *header).await?;
+            for (offset, crc) in scanned.frames.iter().filter(|(offset, _)| (*offset as u64) < written) {
+                let frame = scanned.reader.accepted(*offset, *crc, &path).await?;
                 for (at, record) in frame.records().map_while(Result::ok) {
                     let place = Place::at(*file, (offset + FRAME_HEADER_BYTES + at) as u64);
                     if !self.partitions.owned().contains(&record.partition()) {

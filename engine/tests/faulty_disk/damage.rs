@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use crate::support::{Node, Random, tiny};
-use annulus_engine::Durability;
-use annulus_engine::disk::memory::MemoryDisk;
+use annulus_engine::disk::memory::{MemoryDisk, block_on};
+use annulus_engine::{Config, Durability, Engine};
 
 type Snapshot = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -121,6 +121,31 @@ fn blank_from_every_byte() {
     for recycles in [false, true] {
         let outcomes = from_every_byte(recycles, "blank", |disk, path, at| disk.blank(path, at));
         assert!(outcomes.prefixes > 1000 || outcomes.named > 100, "{outcomes:?}");
+    }
+}
+
+#[test]
+fn a_core_with_little_memory_recovers_the_same() {
+    let (recorded, mut random) = (record(true), Random(4));
+    let paths = recorded.disk.paths();
+    for _ in 0..1000 {
+        let (disk, path) = (recorded.disk.copy(0), &paths[random.below(paths.len() as u64) as usize]);
+        let at = random.below(disk.contents(path).len() as u64) as usize;
+        match random.below(3) {
+            0 => disk.cut(path, at),
+            1 => disk.blank(path, at),
+            _ => disk.flip_bit(path, at - at % 4096 + at % 256, 0),
+        }
+        // The first window has two blocks, and the second a whole segment.
+        let [little, much] = [128 << 10, 64 << 20].map(|memory_bytes| {
+            let mut node = Node::closed(disk.copy(0), Durability::Sync);
+            node.limits = annulus_engine::Limits { recovery_read_bytes: 4096, ..tiny() };
+            node.incarnation = recorded.incarnation + 1;
+            let config = Config { memory_bytes, ..node.config(0, 1, None) };
+            let engine = block_on(Engine::open(node.disk.for_core(0), config));
+            engine.map(|engine| (engine.recovery().clone(), engine.keys())).map_err(|error| error.to_string())
+        });
+        assert_eq!(little, much, "{path} at {at}");
     }
 }
 
