@@ -400,12 +400,12 @@ fn start_cores(
             listener,
             base: base.take(),
             redo: Arc::clone(&redo),
-            gate: watchdog.gate(core),
         };
+        let gate = watchdog.gate(core);
         let thread = std::thread::Builder::new()
             .name(format!("core-{core}"))
             .stack_size(annulus_script::STACK_BYTES)
-            .spawn(move || core_start.run())
+            .spawn(move || core_start.run(gate))
             .map_err(|error| BootError::Core { core, error: format!("its thread does not start: {error}") })?;
         threads.push(thread);
     }

@@ -266,6 +266,7 @@ impl<B: StableBytes> Ring<B> {
                     self.sockets.rest_was_sent(connection, result);
                     return Some(self.on_sent(connection));
                 }
+                KIND_FILE if let Some(entry) = self.files.retry(which, result) => self.push(entry, user_data),
                 KIND_FILE => {
                     let (operation, buffer) = self.files.finish(which);
                     return Some(Event::File { operation, buffer, result: to_result(result) });

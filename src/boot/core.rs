@@ -55,17 +55,14 @@ pub(super) struct CoreStart {
     pub listener: OwnedFd,
     pub base: Option<OwnedFd>,
     pub redo: RecoveredRedo,
-    pub gate: Gate,
 }
 
 impl CoreStart {
     /// The core's thread, from its start to its end.
-    pub(crate) fn run(self) {
+    pub(crate) fn run(self, gate: Gate) {
         let core = self.mesh.core();
         let sender = self.start.sender.clone();
         panics::enter_core(core);
-        // Attach before the executor exists: it may sleep during its very first task.
-        self.gate.attach();
         let _watchdog = annulus_script::Watchdog::start().inspect_err(|error| {
             tracing::warn!(core, %error, "no CPU timer: a script on large values can outlast busy-reply-threshold; raise `ulimit -i`");
         });
@@ -81,15 +78,15 @@ impl CoreStart {
             .ring_depth(EXECUTOR_RING_ENTRIES)
             .make();
         let result = match executor {
-            Ok(executor) => executor.run(self.serve()),
+            Ok(executor) => gate.run(&executor, async |gate| self.serve(gate).await),
             Err(error) => Err(format!("its executor does not start: {error}")),
         };
         // The receiver is gone if another core failed first.
         let _ = sender.send(Report::Ended { core, result });
     }
 
-    async fn serve(self) -> Result<Ended, String> {
-        let Self { start, mesh, doorbells, listener, base, redo, gate } = self;
+    async fn serve(self, gate: Gate) -> Result<Ended, String> {
+        let Self { start, mesh, doorbells, listener, base, redo } = self;
         let core = mesh.core();
         let (ring, inbox, bell) = new_ring(&start.node, core, &RingLimits::PRODUCTION, &doorbells)?;
         let disk = RingDisk::new(&start.node.config.data, start.inventory.clone()).with_helper(Helper::ringing(bell));

@@ -183,7 +183,7 @@ impl Background {
 
 /// Starts `work` now on a new thread, or later on the helper if no thread can be spawned. The result is `None` if
 /// `is_given_up` ends the wait.
-fn on_own_thread<T: Send + 'static>(
+pub(super) fn on_own_thread<T: Send + 'static>(
     name: &'static str,
     work: impl FnOnce() -> T + Clone + Send + 'static,
     is_given_up: impl Fn() -> bool + 'static,

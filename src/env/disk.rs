@@ -3,7 +3,9 @@
 //!
 //! Invariant: a file stays open until the last operation on it has ended, because every operation carries the file.
 
-#![allow(unsafe_code)] // SAFETY: the one `unsafe impl` below says why it holds.
+#![allow(unsafe_code)] // SAFETY: each `unsafe` says why it holds.
+
+mod cancellation;
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -18,6 +20,7 @@ use annulus_engine::{AlignedBuffer, Completion, Disk, DiskError, File, OpenMode,
 use annulus_net::ring::{Ring, StableBytes};
 use glommio::io::{DmaFile, OpenOptions};
 
+use self::cancellation::retry;
 use super::helper::Helper;
 use super::snapshot_disk::{SnapshotDisk, SnapshotFile};
 use crate::limits;
@@ -250,6 +253,9 @@ fn disk_error(what: &'static str, error: &io::Error) -> DiskError {
         (io::ErrorKind::NotFound, _) => DiskError::NotFound,
         (io::ErrorKind::AlreadyExists, _) => DiskError::Exists,
         (io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded, _) => DiskError::Full,
+        // The executor drops the number of an error from the `statx` within its `open`.
+        (io::ErrorKind::TimedOut, None) => DiskError::Io { errno: libc::ETIMEDOUT, what },
+        (io::ErrorKind::Interrupted, None) => DiskError::Io { errno: libc::EINTR, what },
         (_, errno) => DiskError::Io { errno: errno.unwrap_or(0), what },
     }
 }
@@ -311,7 +317,7 @@ impl Disk for RingDisk {
                 options.write(true).custom_flags(libc::O_DSYNC);
             }
         }
-        let file = open_direct(&options, &self.path(path)).await.map_err(|error| executor_error("open", &error))?;
+        let file = retry("open", async || open_direct(&options, &self.path(path)).await).await?;
         if mode == OpenMode::Prepare {
             self.made.borrow_mut().insert(path.to_owned());
         }
@@ -409,7 +415,7 @@ impl RingFile {
 impl File for RingFile {
     async fn size(&self) -> Result<u64, DiskError> {
         match &self.backing {
-            Backing::Data(file) => file.file_size().await.map_err(|error| executor_error("size", &error)),
+            Backing::Data(file) => retry("size", || file.file_size()).await,
             Backing::Snapshot(file) => {
                 file.run(|file| Ok(file.metadata()?.len())).await.map_err(|error| disk_error("size", &error))
             }
@@ -424,7 +430,7 @@ impl File for RingFile {
 
     async fn truncate(&self, bytes: u64) -> Result<(), DiskError> {
         match &self.backing {
-            Backing::Data(file) => file.truncate(bytes).await.map_err(|error| executor_error("truncate", &error)),
+            Backing::Data(file) => retry("truncate", || file.truncate(bytes)).await,
             Backing::Snapshot(file) => {
                 file.run(move |file| file.set_len(bytes)).await.map_err(|error| disk_error("truncate", &error))
             }
@@ -433,7 +439,7 @@ impl File for RingFile {
 
     async fn sync(&self) -> Result<(), DiskError> {
         match &self.backing {
-            Backing::Data(file) => file.fdatasync().await.map_err(|error| executor_error("sync", &error)),
+            Backing::Data(file) => cancellation::sync(file).await,
             Backing::Snapshot(file) => {
                 file.run(std::fs::File::sync_data).await.map_err(|error| disk_error("sync", &error))
             }
@@ -445,10 +451,7 @@ impl File for RingFile {
         let mut buffer = AlignedBuffer::with_capacity(bytes);
         while buffer.len() < bytes {
             let want = (bytes - buffer.len()).min(TRANSFER_BYTES);
-            let part = file
-                .read_at_aligned(offset + buffer.len() as u64, want)
-                .await
-                .map_err(|error| executor_error("read", &error))?;
+            let part = retry("read", || file.read_at_aligned(offset + buffer.len() as u64, want)).await?;
             buffer.extend_from_slice(&part);
             if part.len() < want {
                 break;
@@ -465,10 +468,12 @@ impl File for RingFile {
             }
         };
         for (index, part) in buffer.as_slice()[skip..].chunks(TRANSFER_BYTES).enumerate() {
-            let mut copy = file.alloc_dma_buffer(part.len());
-            copy.as_bytes_mut()[..part.len()].copy_from_slice(part);
-            let position = offset + (index * TRANSFER_BYTES) as u64;
-            let written = file.write_at(copy, position).await.map_err(|error| executor_error("write", &error))?;
+            let write = || {
+                let mut copy = file.alloc_dma_buffer(part.len());
+                copy.as_bytes_mut()[..part.len()].copy_from_slice(part);
+                file.write_at(copy, offset + (index * TRANSFER_BYTES) as u64)
+            };
+            let written = retry("write", write).await?;
             if written < part.len() {
                 return Err(DiskError::Short { what: "write", bytes: written as u64, expected: part.len() as u64 });
             }

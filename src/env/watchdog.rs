@@ -1,9 +1,12 @@
 //! Wakes executors that may be sleeping although they have runnable tasks.
 //!
 //! The executor mistakes "pre-empted before anything ran" for "nothing to do", and then sleeps until something
-//! completes, perhaps forever. A timer or a waker cannot fix this, because the task that would arm it may be the one
-//! that is waiting to run. So a separate thread interrupts each executor that may sleep, every few milliseconds, with a
-//! no-op signal. The bug then costs only that delay.
+//! completes, perhaps forever. A timer cannot fix this, because the task that would arm it may be the one that is
+//! waiting to run. So a separate thread wakes each executor that may sleep, every few milliseconds. The bug then costs
+//! only that delay.
+//!
+//! The thread uses the waker of the executor's first task. A signal takes its place only until that task begins, and so
+//! before any file operation: signals make the kernel cancel io_uring requests (`disk/cancellation.rs`).
 //!
 //! Invariant: while an executor's gate is open and attached, no sleep lasts longer than `PERIOD` plus the watchdog
 //! thread's own delay. This bounds one sleep, not the time until a task runs: the executor may be pre-empted again, and
@@ -13,10 +16,13 @@
 #![allow(unsafe_code)] // SAFETY: the one call below says why it is sound.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Poll, Waker};
 use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
+
+use glommio::LocalExecutor;
 
 /// Time between two wake-ups of one executor.
 const PERIOD: Duration = Duration::from_millis(2);
@@ -29,12 +35,21 @@ struct Sleeper {
     may_sleep: AtomicBool,
     /// The executor's kernel thread id; 0 while it is not running.
     thread: AtomicI32,
+    /// Set once the executor's first task has begun.
+    waker: Mutex<Option<Waker>>,
 }
 
 impl Sleeper {
+    fn waker(&self) -> MutexGuard<'_, Option<Waker>> {
+        self.waker.lock().expect("a panic ends the process")
+    }
+
     fn interrupt(&self) {
+        let waker = self.waker();
         let thread = self.thread.load(Ordering::Acquire);
-        if thread != 0 {
+        if let Some(waker) = &*waker {
+            waker.wake_by_ref();
+        } else if thread != 0 {
             // SAFETY: the call takes only integers. If the thread has exited, the error is harmless; if another thread
             // of this process has reused its id, that thread gets one spurious interrupt.
             unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), thread, SIGNAL) };
@@ -84,7 +99,7 @@ impl Drop for Watchdog {
 fn beat(sleepers: &[Sleeper], ends: &AtomicBool) {
     while !ends.load(Ordering::Acquire) {
         // A gate is usually open for microseconds. Opening one during this sleep costs no wake-up, and one that has
-        // closed again needs no signal.
+        // closed again needs none.
         std::thread::sleep(PERIOD);
         let mut any = false;
         for sleeper in sleepers.iter().filter(|sleeper| sleeper.may_sleep.load(Ordering::Acquire)) {
@@ -110,6 +125,16 @@ impl Gate {
         self.sleepers[self.core].thread.store(rustix::thread::gettid().as_raw_nonzero().get(), Ordering::Release);
     }
 
+    /// Runs `task` on the calling thread's executor, under the watchdog. The task keeps the gate.
+    pub(crate) fn run<T>(self, executor: &LocalExecutor, task: impl AsyncFnOnce(Self) -> T) -> T {
+        self.attach();
+        executor.run(async {
+            let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+            *self.sleepers[self.core].waker() = Some(waker);
+            task(self).await
+        })
+    }
+
     /// From now on the executor may sleep.
     pub fn open(&self) {
         if !self.sleepers[self.core].may_sleep.swap(true, Ordering::AcqRel) {
@@ -127,6 +152,7 @@ impl Drop for Gate {
     fn drop(&mut self) {
         self.close();
         self.sleepers[self.core].thread.store(0, Ordering::Release);
+        *self.sleepers[self.core].waker() = None;
     }
 }
 

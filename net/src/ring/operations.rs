@@ -137,18 +137,20 @@ impl<B: StableBytes> Ring<B> {
 
     /// Writes a buffer to a file at `offset`; ends with `Event::File`.
     pub fn write_file(&mut self, fd: RawFd, operation: u64, offset: u64, buffer: B) {
-        let (slot, pointer, bytes) = self.files.start(operation, buffer);
         // SAFETY (of the operation): the buffer lives in `files` until its completion, and StableBytes keeps its
         // address.
-        let entry = opcode::Write::new(types::Fd(fd), pointer.cast_const(), bytes).offset(offset).build();
+        let (slot, entry) = self.files.start(operation, buffer, |pointer, bytes| {
+            opcode::Write::new(types::Fd(fd), pointer.cast_const(), bytes).offset(offset).build()
+        });
         self.push(entry, user_data(KIND_FILE, slot));
     }
 
     /// Reads `buffer.bytes().len()` bytes of a file at `offset`; ends with `Event::File`.
     pub fn read_file(&mut self, fd: RawFd, operation: u64, offset: u64, buffer: B) {
-        let (slot, pointer, bytes) = self.files.start(operation, buffer);
         // SAFETY (of the operation): as for `write_file`.
-        let entry = opcode::Read::new(types::Fd(fd), pointer, bytes).offset(offset).build();
+        let (slot, entry) = self.files.start(operation, buffer, |pointer, bytes| {
+            opcode::Read::new(types::Fd(fd), pointer, bytes).offset(offset).build()
+        });
         self.push(entry, user_data(KIND_FILE, slot));
     }
 

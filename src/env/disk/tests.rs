@@ -1,5 +1,5 @@
-//! Files that vanish, and a snapshot's file system that hangs. A named pipe without a reader stands for that: opening
-//! the pipe blocks.
+//! Files that vanish, cancelled operations, and a snapshot's file system that hangs. A named pipe without a reader
+//! stands for that: opening the pipe blocks.
 
 use std::time::Duration;
 
@@ -7,15 +7,34 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use super::*;
 
+fn run(test: impl Future<Output = ()>) {
+    let watchdog = crate::env::watchdog::Watchdog::start(1).unwrap();
+    watchdog.gate(0).run(&glommio::LocalExecutor::default(), async |_gate| test.await);
+}
+
+#[test]
+fn only_an_operation_that_may_have_been_cancelled_is_repeated() {
+    run(async {
+        let failed = Err(DiskError::Io { errno: libc::EIO, what: "read" });
+        for (errno, expected) in [(libc::ETIMEDOUT, Ok(3)), (libc::EINTR, Ok(3)), (libc::EIO, failed)] {
+            let error = || io::Error::from_raw_os_error(errno);
+            let attempts = std::cell::Cell::new(0);
+            let read = async || match attempts.replace(attempts.get() + 1) {
+                0 | 1 => Err(error().into()),
+                2 => Err(io::Error::new(error().kind(), "without a number").into()),
+                failures => Ok(failures),
+            };
+            assert_eq!(retry("read", read).await, expected);
+        }
+    });
+}
+
 #[test]
 fn a_call_that_hangs_fails_alone() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     mknodat(CWD, path("pipe"), FileType::Fifo, Mode::RWXU, 0).unwrap();
-    let watchdog = crate::env::watchdog::Watchdog::start(1).unwrap();
-    let gate = watchdog.gate(0);
-    gate.attach();
-    glommio::LocalExecutor::default().run(async {
+    run(async {
         let disk = RingDisk::new(directory.path(), None);
         let hasty = RingDisk { snapshots: SnapshotDisk::new(Duration::from_millis(20)), ..disk.clone() };
         let error = hasty.open(&path("pipe"), OpenMode::Prepare).await.err();
@@ -43,7 +62,7 @@ fn a_call_that_hangs_fails_alone() {
 fn a_file_that_is_removed_while_it_is_opened_aborts_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("file");
-    glommio::LocalExecutor::default().run(async {
+    run(async {
         let disk = RingDisk::new(directory.path(), None);
         for mode in [OpenMode::Read, OpenMode::Prepare, OpenMode::Log] {
             // Each round removes the file at a later one of the points at which the call waits.

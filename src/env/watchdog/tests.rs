@@ -71,12 +71,10 @@ fn an_executor_that_is_pre_empted_before_it_ran_anything_goes_on() {
     // SAFETY: the handler sleeps and adds to an atomic number; both are async-signal-safe.
     unsafe { signal_hook::low_level::register(STALL_SIGNAL, stall) }.expect("the signal can be caught");
     let watchdog = Watchdog::start(1).expect("threads can be started");
-    let (gate, sleeper) = (Arc::new(watchdog.gate(0)), &watchdog.sleepers[0]);
-    let of_executor = Arc::clone(&gate);
+    let (gate, of_executor, sleeper) = (watchdog.gate(0), watchdog.gate(0), &watchdog.sleepers[0]);
     let executor = std::thread::spawn(move || {
-        of_executor.attach();
         let executor = LocalExecutorBuilder::new(Placement::Unbound).preempt_timer(PREEMPT_TIMER).make();
-        executor.expect("an executor can be made").run(async {
+        of_executor.run(&executor.expect("an executor can be made"), async |_gate| {
             while !ENDS.load(Ordering::SeqCst) {
                 YIELDS.fetch_add(1, Ordering::SeqCst);
                 glommio::executor().yield_task_queue_now().await;
@@ -98,6 +96,8 @@ fn an_executor_that_is_pre_empted_before_it_ran_anything_goes_on() {
         wait_until("the executor to run or sleep", &|| yields() > before || is_asleep(sleeper));
         yields() == before
     });
+    // The watchdog must succeed without a signal.
+    sleeper.thread.store(0, Ordering::Release);
     ENDS.store(true, Ordering::SeqCst);
     gate.open();
     wait_until("the watchdog to wake the executor", &|| executor.is_finished());

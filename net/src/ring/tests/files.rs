@@ -60,3 +60,29 @@ fn a_ring_may_go_with_everything_in_flight() {
     drop(bench);
     std::fs::remove_file(path).unwrap();
 }
+
+#[test]
+fn a_cancelled_operation_is_repeated_up_to_a_limit() {
+    let mut bench = Bench::new(&RingLimits::PRODUCTION);
+    // A read of an empty pipe stays in flight.
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    let cancel = |bench: &mut Bench| {
+        bench.ring.push(opcode::AsyncCancel::new(user_data(KIND_FILE, 0)).build(), user_data(KIND_IGNORE, 0));
+        bench.turn(Wait::No);
+    };
+    bench.ring.read_file(reader.as_raw_fd(), 1, 0, Block::new(4096, b'-'));
+    (0..10).for_each(|_| cancel(&mut bench));
+    assert!(bench.files.is_empty());
+    writer.write_all(b"x").unwrap();
+    bench.until("read", |bench| !bench.files.is_empty());
+    let (operation, buffer, result) = bench.files.remove(0);
+    assert_eq!((operation, buffer.bytes()[0], result.unwrap()), (1, b'x', 1));
+
+    bench.ring.read_file(reader.as_raw_fd(), 2, 0, buffer);
+    let began = Instant::now();
+    while bench.files.is_empty() {
+        assert!(began.elapsed() < DEADLINE, "the retries do not end");
+        cancel(&mut bench);
+    }
+    assert!(bench.files.remove(0).2.is_err());
+}
