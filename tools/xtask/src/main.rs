@@ -1,5 +1,5 @@
 //! The project's own chores, run as `cargo xtask NAME`: ci, tidy, soak, clients, console, bench, instructions, paper,
-//! placement, pgo, package, semver.
+//! placement, pgo, package, semver, kernel.
 //!
 //! Not part of the product. A chore prints what it does and ends with a status other than 0 when anything failed.
 
@@ -9,6 +9,7 @@ mod bench;
 mod ci;
 mod clients;
 mod console;
+mod kernel;
 mod package;
 mod paper;
 mod pgo;
@@ -53,6 +54,10 @@ enum Chore {
     Pgo,
     /// The Debian package, and its trial on a clean root file system
     Package(package::Arguments),
+    /// Durable nodes on Linux 6.1 under QEMU: starts, and a kill of the guest under load
+    Kernel(kernel::Arguments),
+    #[command(subcommand, hide = true)]
+    KernelGuest(kernel::guest::Step),
 }
 
 fn main() -> ExitCode {
@@ -70,6 +75,8 @@ fn main() -> ExitCode {
         Chore::Placement(arguments) => paper::placement::run(&arguments),
         Chore::Pgo => pgo::run(),
         Chore::Package(arguments) => package::run(&arguments),
+        Chore::Kernel(arguments) => kernel::run(&arguments),
+        Chore::KernelGuest(step) => kernel::guest::run(&step),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -3,10 +3,11 @@
 //! The files of `tools/package/`, the programs, and what the server prints about its command line are gathered in one
 //! directory, which cargo-deb packs. CI does not run this, because the release build takes minutes.
 
-use crate::{pgo, shell};
+use crate::pgo;
+use crate::shell::{self, at};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{fs, io};
 
 const CARGO_DEB_VERSION: &str = "3.8.0";
 /// The programs of the package, each named as its crate.
@@ -116,8 +117,4 @@ fn cargo_deb(target: &Path) -> Result<Command, String> {
         shell::run(install.args(["--locked", "--debug", "--no-default-features", "--root"]).arg(&root))?;
     }
     Ok(Command::new(program))
-}
-
-fn at(path: &Path) -> impl Fn(io::Error) -> String {
-    move |error| format!("{}: {error}", path.display())
 }

@@ -97,3 +97,8 @@ pub(crate) fn apt(packages: &str) -> Result<(), String> {
         format!("DEBIAN_FRONTEND=noninteractive apt-get install --yes --quiet --no-install-recommends {packages}");
     run(&mut command("sh", &["-c", &format!("{line} || (apt-get update --quiet && {line})")])).map(|_| ())
 }
+
+/// Turns the error of a file operation into a message that names the file.
+pub(crate) fn at(path: &Path) -> impl Fn(std::io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
+}
