@@ -13,77 +13,35 @@
 //! A run compares versions. Uploading files would store every replica, anew after each compaction. "Newer than the last
 //! run" would miss late repairs, and deletes whose tombstones are purged.
 //!
-//! ```text
-//! runs/RUN                   manifest: each partition's layers, the keyspaces, the users and the function libraries
-//! checkpoints/RUN            the manifest of an unfinished run
-//! data/PARTITION/RUN.index   layer: the entries that the run has changed or removed
-//! data/PARTITION/RUN.N       their contents
-//! ```
-//!
-//! Invariant: an object that a manifest names never changes, and is stored before the manifest.
+//! [`annulus_backup_format`] has the stored objects and their readers.
 
 pub(crate) mod admin;
 mod backend;
 pub(crate) mod cluster;
 mod collection;
-pub(crate) mod contents;
 mod credentials;
-pub(crate) mod layer;
-pub(crate) mod manifest;
 mod partition;
 pub(crate) mod retention;
 pub(crate) mod run;
-pub(crate) mod salvage;
 pub(crate) mod schedule;
 mod scrub;
 pub(crate) mod session;
-pub(crate) mod store;
 pub(crate) mod target;
 
-use std::time::SystemTime;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
-use annulus_rdb::Spool;
+pub(crate) use annulus_backup_format::{BackupError, contents, layer, manifest, salvage, spool, store};
 
-/// Why a backup cannot be made or read.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BackupError {
-    /// The store cannot be reached, or refuses a request.
-    #[error("{0}")]
-    Store(String),
-    /// An object's name, and its fault.
-    #[error("the object {0} {1}")]
-    Damaged(String, &'static str),
-    /// A read from the cluster has failed. Other replicas may succeed.
-    #[error("{0}")]
-    Read(String),
-    /// One key cannot be read, although its replicas answer.
-    #[error("{0}")]
-    Key(String),
-    #[error(
-        "backup-to has the backups of another cluster, or of this one before it was rebuilt: restore them if you need \
-         them; then choose an empty place, or take this one over with `annulus admin backup now --force`"
-    )]
-    OtherCluster,
-    /// Another attempt would fail too.
-    #[error("{0}")]
-    Refused(String),
-}
+use crate::config::backup::Target;
+use backend::Backend;
+use store::Store;
 
-impl BackupError {
-    fn malformed(object: &str) -> Self {
-        Self::Damaged(object.to_owned(), "is malformed")
-    }
-
-    fn unexpected_reply() -> Self {
-        Self::Read("a node's reply has an unexpected form".to_owned())
-    }
+pub(crate) fn open_store(target: &Target, retry_time: Duration) -> Result<Store, BackupError> {
+    let backend = Backend::open(target).map_err(|why| BackupError::Store(format!("{target}: {why}")))?;
+    Ok(Store::new(Arc::new(backend), target.to_string(), retry_time))
 }
 
 pub(crate) fn unix_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
-}
-
-/// Holds a stream's entries during a restore, an import or an export: 32 MiB in memory, and the rest in an unnamed file.
-pub(crate) fn spool() -> Spool {
-    Spool::new(32 << 20, tempfile::tempfile)
 }

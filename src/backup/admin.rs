@@ -8,7 +8,7 @@ use annulus_net::resp::{Protocol, writer};
 
 use super::manifest::Manifest;
 use super::run::RunMode;
-use super::store::{LONG_RETRY, SHORT_RETRY, Store};
+use super::store::{LONG_RETRY, SHORT_RETRY};
 use super::{BackupError, contents, schedule};
 use crate::commands::fields::Fields;
 use crate::config::backup::Target;
@@ -83,7 +83,7 @@ fn row(manifest: &Manifest, protocol: Protocol) -> Fields {
 
 /// A run whose manifest is damaged has the field `error` instead of its figures.
 pub(crate) fn list(target: &Target, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), BackupError> {
-    let (store, mut rows) = (Store::open(target, SHORT_RETRY)?, Vec::new());
+    let (store, mut rows) = (super::open_store(target, SHORT_RETRY)?, Vec::new());
     for run in Manifest::list(&store)? {
         match Manifest::read(&store, run) {
             Err(error @ BackupError::Damaged(..)) => {
@@ -98,7 +98,7 @@ pub(crate) fn list(target: &Target, protocol: Protocol, out: &mut Vec<u8>) -> Re
 }
 
 pub(crate) fn verify(target: &Target, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), BackupError> {
-    let verified = contents::verify(&Store::open(target, LONG_RETRY)?)?;
+    let verified = contents::verify(&super::open_store(target, LONG_RETRY)?)?;
     if verified.runs == 0 {
         return Err(BackupError::Refused(format!("{target} has no backup")));
     }

@@ -72,7 +72,7 @@ fn is_due(node: &Node) -> bool {
 fn look(node: &Node, target: &Target, newest: &mut Option<Manifest>) {
     // A run in progress reports for itself.
     let Ok(_no_run) = node.backups.running.try_lock() else { return };
-    let result = Store::open(target, SHORT_RETRY).and_then(|store| {
+    let result = super::open_store(target, SHORT_RETRY).and_then(|store| {
         let run = Manifest::list(&store)?.into_iter().rfind(|run| !run.is_in_future(unix_ms()));
         if run.map_or(0, |run| run.began_ms) < node.backups.newest_ms.load(Ordering::Relaxed) {
             node.backups.errors().of_run = Some((unix_ms(), "the newest run has vanished from the store".to_owned()));
@@ -126,7 +126,7 @@ pub(crate) fn facts_of(node: &Node) -> ClusterFacts {
 /// Makes a run, after one that this node has in progress.
 pub(super) fn run(node: &Node, target: &Target, mode: RunMode) -> Result<Manifest, BackupError> {
     let _one_at_a_time = node.backups.running.lock().expect("a panic ends the process");
-    let result = Store::open(target, LONG_RETRY).and_then(|store| {
+    let result = super::open_store(target, LONG_RETRY).and_then(|store| {
         let (began, result) = (Instant::now(), back_up(node, &store, mode));
         node.backups.uploaded_bytes.fetch_add(store.uploaded_bytes(), Ordering::Relaxed);
         let manifest = result?;

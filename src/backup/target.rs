@@ -13,7 +13,7 @@ use crate::config::backup::Target;
 use crate::node::files::atomic_file::{self, Kind};
 
 /// Its content is the directory's path.
-const SEEN: Kind = Kind { name: "backup-directory", magic: *b"ANNBKDIR", version: 1, bytes_max: 1 << 16 };
+const SEEN: Kind = Kind::BACKUP_DIRECTORY;
 
 fn directory(config: &Config) -> Option<Vec<u8>> {
     let Some(Target::Directory(path)) = &config.backup.target else { return None };
@@ -29,7 +29,7 @@ pub(super) fn note_backups(config: &Config) {
     if let Some(directory) = directory(config).filter(|directory| !is_noted(config, directory))
         && let Err(error) = atomic_file::write(&config.data, &SEEN, &directory)
     {
-        tracing::warn!(%error, "the file `{}` cannot be written", SEEN.name);
+        tracing::warn!(%error, "the file `{}` cannot be written", SEEN.name());
     }
 }
 
@@ -46,7 +46,7 @@ pub(super) fn check_mounted(config: &Config, store: &Store) -> Result<(), Backup
 
 /// For `annulus check`: tries each kind of request, and describes the target.
 pub(crate) fn probe(config: &Config, target: &Target) -> Result<String, BackupError> {
-    let store = Store::open(target, SHORT_RETRY)?;
+    let store = super::open_store(target, SHORT_RETRY)?;
     check_mounted(config, &store)?;
     let newest = Manifest::newest(&store, unix_ms())?;
     let name = format!("check-{}-{}", unix_ms(), std::process::id());

@@ -46,6 +46,7 @@ mod file;
 pub mod inventory;
 mod loss;
 pub mod slot;
+pub mod small_file;
 #[cfg(test)]
 mod tests;
 

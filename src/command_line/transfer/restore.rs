@@ -102,7 +102,7 @@ impl BackupFlags {
         let Some(place) = &self.backup else { return Ok(None) };
         let target =
             Target::parse(place, self.access.clone()).map_err(|why| AdminError::Usage(format!("--backup: {why}")))?;
-        let store = Store::open(&target, LONG_RETRY)?;
+        let store = crate::backup::open_store(&target, LONG_RETRY)?;
         let runs = Manifest::list(&store)?;
         let is_chosen = |run: &&RunId| match self.at {
             None => !run.is_in_future(unix_ms()),

@@ -22,16 +22,10 @@ use annulus_cluster::control_plane::membership::{MapError, Membership, SETTINGS_
 
 use crate::node::files::atomic_file::{self, Kind, WholeFileError};
 
-const KIND: Kind = Kind {
-    name: "members",
-    magic: *b"ANNLMAP\0",
-    version: 3,
-    // A map has at most 3 MiB.
-    bytes_max: 8 << 20,
-};
+const KIND: Kind = Kind::MEMBERS;
 
 /// Name of the file in the data directory.
-pub const FILE_NAME: &str = KIND.name;
+pub const FILE_NAME: &str = KIND.name();
 
 /// Why the map cannot be read. It repeats `WholeFileError` because users of release 0.1.0 match on these variants.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +42,7 @@ pub enum MembersError {
     #[error("{path} is damaged", path = .0.display())]
     Damaged(PathBuf),
     /// A later version of this program wrote it.
-    #[error("{path} has format {found}, this version knows up to {known}; use the newer version", path = path.display(), known = KIND.version)]
+    #[error("{path} has format {found}, this version knows up to {known}; use the newer version", path = path.display(), known = KIND.version())]
     Newer {
         /// The file.
         path: PathBuf,
@@ -80,9 +74,9 @@ pub fn write(directory: &Path, map: &Membership) -> io::Result<()> {
     let version = match map.settings().oldest_version() {
         0 => 1,
         SETTINGS_SINCE_VERSION => 2,
-        _ => KIND.version,
+        _ => KIND.version(),
     };
-    atomic_file::write(directory, &Kind { version, ..KIND }, &bytes)
+    atomic_file::write(directory, &KIND.with_version(version), &bytes)
 }
 
 impl From<WholeFileError> for MembersError {
@@ -108,7 +102,6 @@ mod tests {
     use annulus_object::{Clock, Database};
 
     use super::*;
-    use crate::node::files::atomic_file::{CRC_END, Header};
 
     fn map(nodes: u64) -> Membership {
         let mut map = Membership::default();
@@ -205,7 +198,7 @@ mod tests {
     fn a_map_without_settings_keeps_format_1() {
         let directory = tempfile::tempdir().unwrap();
         write(directory.path(), &map(3)).unwrap();
-        assert_eq!(fs::read(directory.path().join(FILE_NAME)).unwrap()[CRC_END..][..4], 1_u32.to_le_bytes());
+        assert_eq!(fs::read(directory.path().join(FILE_NAME)).unwrap()[12..16], 1_u32.to_le_bytes());
     }
 
     #[test]
@@ -231,11 +224,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(FILE_NAME);
         let written = |version: u32, map: &[u8]| {
-            let header = Header { magic: KIND.magic, crc: 0, version, content_bytes: map.len() as u64 };
-            let mut bytes = [bytemuck::bytes_of(&header), map].concat();
-            let crc = crc32fast::hash(&bytes[CRC_END..]);
-            bytes[8..CRC_END].copy_from_slice(&crc.to_le_bytes());
-            fs::write(&path, bytes).unwrap();
+            fs::write(&path, KIND.with_version(version).encode(map)).unwrap();
             read(directory.path()).unwrap_err().to_string()
         };
         assert!(written(4, b"").contains("format 4, this version knows up to 3"));

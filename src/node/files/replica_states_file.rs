@@ -22,13 +22,7 @@ use annulus_cluster::rebalance::replica_states::{BadHoldings, ReplicaStates};
 
 use crate::node::files::atomic_file::{self, Kind, WholeFileError};
 
-const KIND: Kind = Kind {
-    name: "holdings",
-    magic: *b"ANNLHLD\0",
-    version: 1,
-    // Every partition of a few thousand nodes.
-    bytes_max: 1 << 30,
-};
+const KIND: Kind = Kind::REPLICA_STATES;
 
 /// Why the file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +36,7 @@ pub enum HoldingsError {
 }
 
 /// Name of the file in the data directory.
-pub const FILE_NAME: &str = KIND.name;
+pub const FILE_NAME: &str = KIND.name();
 
 /// Reads the replica states in `directory`; `None` if none were stored.
 pub fn read(

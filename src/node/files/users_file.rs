@@ -17,7 +17,7 @@ use annulus_cluster::control_plane::users::{Namespace, USERS_SINCE_VERSION, User
 use super::atomic_file::{self, Kind, WholeFileError};
 use crate::node_meta::{self, SharedMeta};
 
-const KIND: Kind = Kind { name: "users", magic: *b"ANNLUSR\0", version: 2, bytes_max: 64 << 20 };
+const KIND: Kind = Kind::USERS;
 
 /// The file's content.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -39,15 +39,15 @@ pub(crate) fn read(directory: &Path) -> Result<Option<StoredUsers>, WholeFileErr
     let users = content.split_first().and_then(|(is_complete, table)| {
         Some(StoredUsers { table: UserTable::decode(table)?, is_incomplete: *is_complete != 1 })
     });
-    users.map(Some).ok_or_else(|| WholeFileError::Damaged(directory.join(KIND.name)))
+    users.map(Some).ok_or_else(|| WholeFileError::Damaged(directory.join(KIND.name())))
 }
 
 /// Replaces the file in `directory`. It is durable when this returns.
 pub(crate) fn write(directory: &Path, users: &StoredUsers) -> io::Result<()> {
     let mut content = vec![u8::from(!users.is_incomplete)];
     users.table.encode(&mut content);
-    let version = if users.table.uses(Namespace::Libraries) { KIND.version } else { 1 };
-    atomic_file::write(directory, &Kind { version, ..KIND }, &content)
+    let version = if users.table.uses(Namespace::Libraries) { KIND.version() } else { 1 };
+    atomic_file::write(directory, &KIND.with_version(version), &content)
 }
 
 /// Records in `node.meta` that the file exists.
@@ -65,5 +65,5 @@ pub(crate) fn register(meta: &SharedMeta) -> io::Result<()> {
 
 /// Renames a damaged file, keeping it for inspection.
 pub(crate) fn set_aside(directory: &Path) -> io::Result<()> {
-    fs::rename(directory.join(KIND.name), directory.join("users.damaged"))
+    fs::rename(directory.join(KIND.name()), directory.join("users.damaged"))
 }

@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use super::atomic_file::{self, Kind, WholeFileError};
 use crate::node::shared::control_inbox::ControlSender;
 
-const KIND: Kind = Kind { name: "watermarks", magic: *b"ANNLWMK\0", version: 1, bytes_max: 1 << 20 };
+const KIND: Kind = Kind::WATERMARKS;
 
 /// The content of the file in `directory`; `None` where there is none.
 pub(crate) fn read(directory: &Path) -> Result<Option<Vec<u8>>, WholeFileError> {

@@ -13,64 +13,18 @@
 
 use std::hash::Hasher;
 
-use annulus_base::bytes::{Reader, put_bytes, put_varint};
+pub(crate) use annulus_backup_format::parts::{HASH_BYTES, Input, Sibling, put_hash};
+use annulus_base::bytes::{put_bytes, put_varint};
 use annulus_object::Version;
 use annulus_object::value::tree::{PageId, TreeId, TreeVersion};
-
-pub(crate) const HASH_BYTES: usize = 9;
-
-pub(crate) fn put_hash(out: &mut Vec<u8>, hash: u128) {
-    out.extend_from_slice(&hash.to_be_bytes()[..HASH_BYTES]);
-}
 
 fn put_page(out: &mut Vec<u8>, id: PageId) {
     put_varint(out, id.number);
     put_varint(out, id.version);
 }
 
-/// Bytes that are not parsed yet. A method returns `None` if they are malformed.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Input<'a>(Reader<'a>);
-
-impl<'a> Input<'a> {
-    pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Self(Reader::new(bytes))
-    }
-
-    pub(crate) fn byte(&mut self) -> Option<u8> {
-        self.0.u8().ok()
-    }
-
-    pub(crate) fn number<T: TryFrom<u128>>(&mut self) -> Option<T> {
-        self.0.varint().ok()
-    }
-
-    pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
-        self.0.bytes().ok()
-    }
-
-    pub(crate) fn hash(&mut self) -> Option<u128> {
-        let mut bytes = [0; 16];
-        bytes[..HASH_BYTES].copy_from_slice(self.0.take(HASH_BYTES).ok()?);
-        Some(u128::from_be_bytes(bytes))
-    }
-
-    pub(crate) fn fingerprint(&mut self) -> Option<u64> {
-        self.0.u64().ok()
-    }
-
-    fn page(&mut self) -> Option<PageId> {
-        Some(PageId { number: self.number().filter(|number| number >> 48 == 0u64)?, version: self.number()? })
-    }
-
-    /// Parses items up to the end. Each must take at least one byte.
-    pub(crate) fn all<T>(mut self, mut item: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
-        let mut items = Vec::new();
-        while !self.0.rest().is_empty() {
-            items.push(item(&mut self)?);
-        }
-        Some(items)
-    }
+fn take_page(input: &mut Input<'_>) -> Option<PageId> {
+    Some(PageId { number: input.number().filter(|number| number >> 48 == 0u64)?, version: input.number()? })
 }
 
 /// A hash of some numbers that is above 1. Backups store it, so a change makes them upload everything once.
@@ -98,26 +52,6 @@ pub(super) fn decode_selection(bytes: &[u8], numbers_max: usize) -> Option<(Tree
     let mut input = (bytes.len() <= 10 * numbers_max).then_some(Input::new(bytes))?;
     let (since, numbers) = (input.number()?, input.all(Input::number)?);
     (numbers.len() <= numbers_max && numbers.is_sorted()).then_some((since, numbers))
-}
-
-/// One of a key's concurrent values.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Sibling {
-    /// In Unix milliseconds; 0 for never.
-    pub(crate) expires_at_ms: u64,
-    /// As DUMP returns it.
-    pub(crate) payload: Vec<u8>,
-}
-
-impl Sibling {
-    pub(crate) fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.expires_at_ms);
-        put_bytes(out, &self.payload);
-    }
-
-    pub(crate) fn take(input: &mut Input<'_>) -> Option<Self> {
-        Some(Self { expires_at_ms: input.number()?, payload: input.bytes()?.to_vec() })
-    }
 }
 
 /// A node of a large collection's tree.
@@ -186,8 +120,8 @@ fn put_node(out: &mut Vec<u8>, id: PageId, node: &Node) {
 }
 
 fn take_node(input: &mut Input<'_>) -> Option<(PageId, Node)> {
-    Some(match (input.page()?, input.byte()?, input.bytes()?) {
+    Some(match (take_page(input)?, input.byte()?, input.bytes()?) {
         (id, 0, payload) => (id, Node::Leaf(payload.to_vec())),
-        (id, height, pages) => (id, Node::Inner(height, Input::new(pages).all(Input::page)?)),
+        (id, height, pages) => (id, Node::Inner(height, Input::new(pages).all(take_page)?)),
     })
 }

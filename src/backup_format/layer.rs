@@ -10,49 +10,49 @@
 //!           DUMP payload                                            a leaf
 //! ```
 //!
-//! `commands/admin/backup/wire.rs` defines the parts.
+//! [`crate::parts`] defines the parts.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use annulus_base::bytes::{put_bytes, put_varint};
 
-use super::BackupError;
-use super::manifest::RunId;
-use super::store::Store;
-use crate::commands::backup::wire::{self, Input, Sibling};
+use crate::BackupError;
+use crate::manifest::RunId;
+use crate::parts::{self, Input, Sibling};
+use crate::store::Store;
 
 /// A data object is uploaded when it has this size.
 const OBJECT_BYTES: usize = 8 << 20;
 const REMOVED: u64 = 0;
 /// The fingerprint of a key whose replicas differed. The next run reads it again.
-pub(super) const UNCERTAIN: u64 = 1;
+pub const UNCERTAIN: u64 = 1;
 
 /// A key's hash in the upper 72 bits, and a page in the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct EntryId(u128);
+pub struct EntryId(u128);
 
 impl EntryId {
     const PAGE_MASK: u128 = (1 << 56) - 1;
 
-    pub(super) fn of_key(hash: u128) -> Self {
+    pub fn of_key(hash: u128) -> Self {
         Self(hash & !Self::PAGE_MASK)
     }
 
     /// The id of a page of the same key. A page's number has 48 bits.
-    pub(super) fn page(self, number: u64) -> Self {
+    pub fn page(self, number: u64) -> Self {
         Self(self.key().0 | ((u128::from(number) + 1) & Self::PAGE_MASK))
     }
 
-    pub(super) fn key(self) -> Self {
+    pub fn key(self) -> Self {
         Self::of_key(self.0)
     }
 
-    pub(super) fn hash(self) -> u128 {
+    pub fn hash(self) -> u128 {
         self.key().0
     }
 
-    pub(super) fn is_key(self) -> bool {
+    pub fn is_key(self) -> bool {
         self == self.key()
     }
 
@@ -62,7 +62,7 @@ impl EntryId {
     }
 
     fn put(self, fingerprint: u64, out: &mut Vec<u8>) {
-        wire::put_hash(out, self.0);
+        parts::put_hash(out, self.0);
         put_varint(out, self.0 & Self::PAGE_MASK);
         out.extend_from_slice(&fingerprint.to_le_bytes());
     }
@@ -75,13 +75,13 @@ impl EntryId {
 
 /// The content of a key's entry, beside its name.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum KeyContent {
+pub enum KeyContent {
     Siblings(Vec<Sibling>),
     Pages { expires_at_ms: u64, leaves: Vec<u64> },
 }
 
 impl KeyContent {
-    pub(super) fn encode(&self, name: &[u8]) -> Vec<u8> {
+    pub fn encode(&self, name: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         put_bytes(&mut out, name);
         out.push(u8::from(matches!(self, Self::Pages { .. })));
@@ -94,7 +94,7 @@ impl KeyContent {
         out
     }
 
-    pub(super) fn decode(content: &[u8]) -> Option<(&[u8], Self)> {
+    pub(crate) fn decode(content: &[u8]) -> Option<(&[u8], Self)> {
         let mut input = Input::new(content);
         Some(match (input.bytes()?, input.byte()?) {
             (name, 0) => (name, Self::Siblings(input.all(Sibling::take).filter(|all| !all.is_empty())?)),
@@ -106,35 +106,35 @@ impl KeyContent {
 
 /// Names a layer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Layer {
-    pub(crate) partition: usize,
-    pub(crate) run: RunId,
+pub struct Layer {
+    pub partition: usize,
+    pub run: RunId,
 }
 
 /// A layer's index object.
-pub(super) struct LayerIndex {
-    pub(super) objects: u64,
+pub struct LayerIndex {
+    pub objects: u64,
     changes: Vec<(EntryId, u64)>,
 }
 
 impl LayerIndex {
-    pub(super) fn ids(&self) -> impl Iterator<Item = EntryId> {
+    pub(crate) fn ids(&self) -> impl Iterator<Item = EntryId> {
         self.changes.iter().map(|(id, _)| *id)
     }
 }
 
 impl Layer {
-    pub(super) fn name(self, suffix: impl std::fmt::Display) -> String {
+    pub fn name(self, suffix: impl std::fmt::Display) -> String {
         format!("data/{:05}/{}.{suffix}", self.partition, self.run)
     }
 
     /// The layer of an object below `data`.
-    pub(super) fn of_object(name: &str) -> Option<Self> {
+    pub fn of_object(name: &str) -> Option<Self> {
         let (partition, file) = name.strip_prefix("data/")?.split_once('/')?;
         Some(Self { partition: partition.parse().ok()?, run: RunId::parse(file.rsplit_once('.')?.0)? })
     }
 
-    pub(super) fn read_index(self, store: &Store) -> Result<LayerIndex, BackupError> {
+    pub fn read_index(self, store: &Store) -> Result<LayerIndex, BackupError> {
         let name = self.name("index");
         let content = store.get(&name)?;
         let mut input = Input::new(&content);
@@ -143,7 +143,7 @@ impl Layer {
     }
 
     /// An index of the data objects before the first damaged one. It lacks the layer's removals.
-    pub(super) fn rebuild_index(self, store: &Store) -> Result<LayerIndex, BackupError> {
+    pub(crate) fn rebuild_index(self, store: &Store) -> Result<LayerIndex, BackupError> {
         let (mut objects, mut changes) = (0, BTreeMap::new());
         loop {
             let data = match store.get(&self.name(objects)) {
@@ -160,7 +160,7 @@ impl Layer {
     }
 
     /// Parses the data object with this number.
-    pub(super) fn entries(self, number: u64, data: &[u8]) -> Result<Vec<Entry<'_>>, BackupError> {
+    pub fn entries(self, number: u64, data: &[u8]) -> Result<Vec<Entry<'_>>, BackupError> {
         let entries = Input::new(data).all(|input| {
             let (id, fingerprint) = EntryId::take(input)?;
             Some(Entry { id, fingerprint, content: input.bytes()? })
@@ -169,35 +169,35 @@ impl Layer {
     }
 
     /// Reads all its objects.
-    pub(super) fn check(self, store: &Store) -> Result<(), BackupError> {
+    pub fn check(self, store: &Store) -> Result<(), BackupError> {
         (0..self.read_index(store)?.objects).try_for_each(|number| store.get(&self.name(number)).map(drop))
     }
 }
 
 /// An entry of a data object.
-pub(super) struct Entry<'a> {
-    pub(super) id: EntryId,
-    pub(super) fingerprint: u64,
-    pub(super) content: &'a [u8],
+pub struct Entry<'a> {
+    pub id: EntryId,
+    pub fingerprint: u64,
+    pub content: &'a [u8],
 }
 
 /// The entries of some layers, each with its fingerprint and the position of its layer.
 #[derive(Debug, Default)]
-pub(super) struct Index(pub(super) BTreeMap<EntryId, (u64, usize)>);
+pub struct Index(pub BTreeMap<EntryId, (u64, usize)>);
 
 impl Index {
-    pub(super) fn of(layers: &[(Layer, &LayerIndex)]) -> Self {
+    pub(crate) fn of(layers: &[(Layer, &LayerIndex)]) -> Self {
         let mut index = Self::default();
         layers.iter().enumerate().for_each(|(position, (_, changes))| index.add_layer(position, changes));
         index
     }
 
     /// Whether an entry of the layer at this position is the current one. It is then removed from the index.
-    pub(super) fn take(&mut self, entry: &Entry<'_>, position: usize) -> bool {
+    pub fn take(&mut self, entry: &Entry<'_>, position: usize) -> bool {
         self.0.get(&entry.id) == Some(&(entry.fingerprint, position)) && self.0.remove(&entry.id).is_some()
     }
 
-    pub(super) fn add_layer(&mut self, position: usize, layer: &LayerIndex) {
+    pub fn add_layer(&mut self, position: usize, layer: &LayerIndex) {
         for (id, fingerprint) in &layer.changes {
             match *fingerprint {
                 REMOVED => self.0.remove(id),
@@ -208,7 +208,7 @@ impl Index {
 }
 
 /// Writes a layer on top of others.
-pub(super) struct LayerWriter<'a> {
+pub struct LayerWriter<'a> {
     store: &'a Store,
     layer: Layer,
     below: &'a Index,
@@ -219,17 +219,17 @@ pub(super) struct LayerWriter<'a> {
 }
 
 impl<'a> LayerWriter<'a> {
-    pub(super) fn new(store: &'a Store, layer: Layer, below: &'a Index) -> Self {
+    pub fn new(store: &'a Store, layer: Layer, below: &'a Index) -> Self {
         Self { store, layer, below, changes: BTreeMap::new(), data: Vec::new(), objects: 0, bytes: 0 }
     }
 
     /// Whether an entry has this content already.
-    pub(super) fn has(&self, id: EntryId, fingerprint: u64) -> bool {
+    pub fn has(&self, id: EntryId, fingerprint: u64) -> bool {
         let below = || self.below.0.get(&id).map(|(fingerprint, _)| fingerprint);
         fingerprint != UNCERTAIN && self.changes.get(&id).or_else(below) == Some(&fingerprint)
     }
 
-    pub(super) fn write(&mut self, id: EntryId, fingerprint: u64, content: &[u8]) -> Result<(), BackupError> {
+    pub fn write(&mut self, id: EntryId, fingerprint: u64, content: &[u8]) -> Result<(), BackupError> {
         assert_ne!(fingerprint, REMOVED, "the index would take the entry for a removal");
         id.put(fingerprint, &mut self.data);
         put_bytes(&mut self.data, content);
@@ -238,18 +238,18 @@ impl<'a> LayerWriter<'a> {
     }
 
     /// Removes those entries of a key and its pages that are not to be kept.
-    pub(super) fn retain(&mut self, key: EntryId, is_kept: impl Fn(EntryId) -> bool) {
+    pub fn retain(&mut self, key: EntryId, is_kept: impl Fn(EntryId) -> bool) {
         self.changes.extract_if(key.with_pages(), |id, _| !is_kept(*id)).for_each(drop);
         let gone = self.below.0.range(key.with_pages()).filter(|(id, _)| !is_kept(**id));
         self.changes.extend(gone.map(|(id, _)| (*id, REMOVED)));
     }
 
     /// Leaves a key as the layers below have it.
-    pub(super) fn revert(&mut self, key: EntryId) {
+    pub fn revert(&mut self, key: EntryId) {
         self.changes.extract_if(key.with_pages(), |_, _| true).for_each(drop);
     }
 
-    pub(super) fn contains(&self, id: EntryId) -> bool {
+    pub fn contains(&self, id: EntryId) -> bool {
         self.changes.get(&id).map_or(self.below.0.contains_key(&id), |fingerprint| *fingerprint != REMOVED)
     }
 
@@ -262,7 +262,7 @@ impl<'a> LayerWriter<'a> {
     }
 
     /// Stores the rest, and returns the layer's bytes; `None` if it has changed nothing.
-    pub(super) fn finish(mut self) -> Result<Option<u64>, BackupError> {
+    pub fn finish(mut self) -> Result<Option<u64>, BackupError> {
         if self.changes.is_empty() {
             return Ok(None);
         }

@@ -7,11 +7,11 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-use super::BackupError;
-use super::layer::Layer;
-use super::store::{Store, UNREADABLE};
+use crate::BackupError;
+use crate::layer::Layer;
+use crate::store::{Store, UNREADABLE};
 
-pub(super) const FORMAT: u32 = 1;
+pub const FORMAT: u32 = 1;
 /// A run that claims to begin later than this from now was made with a wrong clock.
 const SKEW_MS_MAX: u64 = 600_000;
 /// The last millisecond of the year 9999.
@@ -20,9 +20,9 @@ const TIME_MS_MAX: u64 = 253_402_300_799_999;
 /// A run's start, and random bits that tell it from a run of another node. Its text is `20270131T020000.000Z-5f3a9c01`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) struct RunId {
-    pub(crate) began_ms: u64,
-    pub(crate) random: u32,
+pub struct RunId {
+    pub began_ms: u64,
+    pub random: u32,
 }
 
 fn time_of(unix_ms: u64) -> SystemTime {
@@ -30,7 +30,7 @@ fn time_of(unix_ms: u64) -> SystemTime {
 }
 
 impl RunId {
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let (time, random) = text.split_once('-').filter(|(time, _)| time.len() == 20 && time.is_ascii())?;
         let time = format!("{}-{}-{}:{}:{}", &time[..4], &time[4..6], &time[6..11], &time[11..13], &time[13..]);
         let since = humantime::parse_rfc3339(&time).ok()?.duration_since(SystemTime::UNIX_EPOCH).ok()?;
@@ -39,16 +39,16 @@ impl RunId {
     }
 
     /// Its start, as in RFC 3339.
-    pub(crate) fn time(self) -> impl fmt::Display {
+    pub fn time(self) -> impl fmt::Display {
         humantime::format_rfc3339_seconds(time_of(self.began_ms))
     }
 
-    pub(super) fn manifest_name(self) -> String {
+    pub fn manifest_name(self) -> String {
         format!("runs/{self}")
     }
 
     /// The name of the layer that an attempt at a partition writes.
-    pub(super) fn of_attempt(self, attempt: usize) -> Self {
+    pub fn of_attempt(self, attempt: usize) -> Self {
         Self { random: self.random.wrapping_add(attempt as u32), ..self }
     }
 
@@ -61,7 +61,7 @@ impl RunId {
     }
 
     /// Whether a wrong clock has dated it. Otherwise it would stay the newest run.
-    pub(crate) fn is_in_future(self, now_ms: u64) -> bool {
+    pub fn is_in_future(self, now_ms: u64) -> bool {
         self.began_ms > now_ms.saturating_add(SKEW_MS_MAX)
     }
 }
@@ -89,89 +89,89 @@ impl From<RunId> for String {
 
 /// One partition in a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PartitionBackup {
-    pub(crate) keys: u64,
+pub struct PartitionBackup {
+    pub keys: u64,
     /// A fingerprint of all versions that the replicas have listed; 0 if the next run must compare them one by one.
-    pub(super) digest: u64,
+    pub digest: u64,
     /// The runs whose layers make it up, each with its bytes. The base comes first.
-    pub(crate) layers: Vec<(RunId, u64)>,
+    pub layers: Vec<(RunId, u64)>,
     #[serde(default, skip_serializing_if = "UnreadableKeys::is_empty")]
-    pub(crate) unreadable: UnreadableKeys,
+    pub unreadable: UnreadableKeys,
 }
 
 /// The keys that a run could not read. It has those of their older versions that its layers have.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct UnreadableKeys {
-    pub(crate) count: u64,
+pub struct UnreadableKeys {
+    pub count: u64,
     /// The first ones, each with its cause.
-    pub(crate) errors: Vec<String>,
+    pub errors: Vec<String>,
 }
 
 impl UnreadableKeys {
-    pub(super) const ERRORS_MAX: usize = 10;
+    pub const ERRORS_MAX: usize = 10;
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct KeyspaceBackup {
-    pub(crate) database: u8,
+pub struct KeyspaceBackup {
+    pub database: u8,
     #[serde(with = "base64_text")]
-    pub(crate) prefix: Vec<u8>,
+    pub prefix: Vec<u8>,
     /// The fields and values of KEYSPACE SET.
-    pub(crate) policy: Vec<String>,
+    pub policy: Vec<String>,
 }
 
 /// The facts of a cluster beside its keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClusterFacts {
+pub struct ClusterFacts {
     /// Its id, in hexadecimal.
-    pub(crate) id: String,
-    pub(crate) keyspaces: Vec<KeyspaceBackup>,
+    pub id: String,
+    pub keyspaces: Vec<KeyspaceBackup>,
     /// The text of an ACL file, with the hashes of the passwords.
     #[serde(with = "base64_text")]
-    pub(crate) users: Vec<u8>,
+    pub users: Vec<u8>,
     /// The deleted users, whose certificates stay refused, if certificates log clients in.
     #[serde(default)]
-    pub(crate) deleted_users: Vec<String>,
+    pub deleted_users: Vec<String>,
     /// The ids of its nodes.
     #[serde(default)]
-    pub(crate) members: Vec<u64>,
+    pub members: Vec<u64>,
     /// The payload of FUNCTION DUMP; empty without libraries.
     #[serde(default, with = "base64_text", skip_serializing_if = "Vec::is_empty")]
-    pub(crate) libraries: Vec<u8>,
+    pub libraries: Vec<u8>,
 }
 
 impl ClusterFacts {
     /// A cluster's id follows from its secret, so a rebuilt one has the same. But all its nodes have new ids.
-    pub(crate) fn is_same(&self, later: &Self) -> bool {
+    pub fn is_same(&self, later: &Self) -> bool {
         let is_unknown = self.members.is_empty() || later.members.is_empty();
         self.id == later.id && (is_unknown || self.members.iter().any(|member| later.members.contains(member)))
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Manifest {
-    pub(super) format: u32,
-    pub(crate) run: RunId,
-    pub(crate) ended_ms: u64,
-    pub(crate) cluster: ClusterFacts,
-    pub(crate) partitions: Vec<PartitionBackup>,
+pub struct Manifest {
+    pub format: u32,
+    pub run: RunId,
+    pub ended_ms: u64,
+    pub cluster: ClusterFacts,
+    pub partitions: Vec<PartitionBackup>,
     /// The first partition that the next run rereads.
     #[serde(default)]
-    pub(super) scrub_next: usize,
+    pub scrub_next: usize,
 }
 
 impl Manifest {
     /// The runs that have a manifest, the oldest first.
-    pub(crate) fn list(store: &Store) -> Result<Vec<RunId>, BackupError> {
+    pub fn list(store: &Store) -> Result<Vec<RunId>, BackupError> {
         RunId::list(store, "runs")
     }
 
     /// The newest manifest that is not damaged.
-    pub(super) fn newest(store: &Store, now_ms: u64) -> Result<Option<Self>, BackupError> {
+    pub fn newest(store: &Store, now_ms: u64) -> Result<Option<Self>, BackupError> {
         let (future, past): (Vec<_>, Vec<_>) = Self::list(store)?.into_iter().partition(|run| run.is_in_future(now_ms));
         let mut result = Ok(None);
         for run in past.into_iter().rev().chain(future) {
@@ -185,7 +185,7 @@ impl Manifest {
         result
     }
 
-    pub(crate) fn read(store: &Store, run: RunId) -> Result<Self, BackupError> {
+    pub fn read(store: &Store, run: RunId) -> Result<Self, BackupError> {
         Self::read_object(store, &run.manifest_name())
     }
 
@@ -201,20 +201,20 @@ impl Manifest {
         serde_json::from_slice(&content).map_err(|_| BackupError::malformed(name))
     }
 
-    pub(super) fn write(&self, store: &Store) -> Result<(), BackupError> {
+    pub fn write(&self, store: &Store) -> Result<(), BackupError> {
         store.put(&self.run.manifest_name(), serde_json::to_vec(self).expect("it has no map")).map(drop)
     }
 
-    pub(crate) fn keys(&self) -> u64 {
+    pub fn keys(&self) -> u64 {
         self.partitions.iter().map(|partition| partition.keys).sum()
     }
 
-    pub(crate) fn unreadable_keys(&self) -> u64 {
+    pub fn unreadable_keys(&self) -> u64 {
         self.partitions.iter().map(|partition| partition.unreadable.count).sum()
     }
 
     /// Fails if the run could not read some keys.
-    pub(crate) fn require_complete(&self) -> Result<(), BackupError> {
+    pub fn require_complete(&self) -> Result<(), BackupError> {
         let errors = self.partitions.iter().flat_map(|partition| partition.unreadable.errors.iter().cloned());
         let errors = errors.take(UnreadableKeys::ERRORS_MAX).collect::<Vec<_>>().join("; ");
         match self.unreadable_keys() {
@@ -224,23 +224,23 @@ impl Manifest {
     }
 
     /// Each layer and its bytes.
-    pub(crate) fn layers(&self) -> impl Iterator<Item = (Layer, u64)> {
+    pub fn layers(&self) -> impl Iterator<Item = (Layer, u64)> {
         self.partitions.iter().enumerate().flat_map(|(partition, backup)| {
             backup.layers.iter().map(move |&(run, bytes)| (Layer { partition, run }, bytes))
         })
     }
 
     /// A partition's layers, the base first.
-    pub(super) fn layers_of(&self, partition: usize) -> Vec<Layer> {
+    pub fn layers_of(&self, partition: usize) -> Vec<Layer> {
         self.partitions[partition].layers.iter().map(|&(run, _)| Layer { partition, run }).collect()
     }
 }
 
 /// The saved progress of an unfinished run.
-pub(super) struct Checkpoint {
-    pub(super) run: RunId,
+pub struct Checkpoint {
+    pub run: RunId,
     /// `None` if it is damaged.
-    pub(super) manifest: Option<Manifest>,
+    pub manifest: Option<Manifest>,
 }
 
 impl Checkpoint {
@@ -249,7 +249,7 @@ impl Checkpoint {
     }
 
     /// The oldest comes first.
-    pub(super) fn list(store: &Store) -> Result<Vec<Self>, BackupError> {
+    pub fn list(store: &Store) -> Result<Vec<Self>, BackupError> {
         let read = |run| match Manifest::read_object(store, &Self::name(run)) {
             Err(BackupError::Damaged(..)) => Ok(Self { run, manifest: None }),
             manifest => Ok(Self { run, manifest: Some(manifest?) }),
@@ -257,11 +257,11 @@ impl Checkpoint {
         RunId::list(store, "checkpoints")?.into_iter().map(read).collect()
     }
 
-    pub(super) fn write(store: &Store, manifest: &Manifest) -> Result<(), BackupError> {
+    pub fn write(store: &Store, manifest: &Manifest) -> Result<(), BackupError> {
         store.put(&Self::name(manifest.run), serde_json::to_vec(manifest).expect("it has no map")).map(drop)
     }
 
-    pub(super) fn delete(store: &Store, run: RunId) -> Result<(), BackupError> {
+    pub fn delete(store: &Store, run: RunId) -> Result<(), BackupError> {
         store.delete(&Self::name(run))
     }
 }

@@ -7,19 +7,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::BackupError;
-use super::contents::{self, BackedUpKey, Damage};
-use super::layer::{EntryId, Index, Layer, LayerIndex};
-use super::manifest::{Manifest, RunId};
-use super::store::Store;
+use crate::BackupError;
+use crate::contents::{self, BackedUpKey, Damage};
+use crate::layer::{EntryId, Index, Layer, LayerIndex};
+use crate::manifest::{Manifest, RunId};
+use crate::store::Store;
 
 /// The reader of one run.
-pub(crate) struct Salvage<'a> {
+pub struct Salvage<'a> {
     store: &'a Store,
     manifest: &'a Manifest,
     /// Each layer of this and older runs, and the one below it. It is read at the first damage.
     history: Option<BTreeMap<Layer, Option<Layer>>>,
-    pub(crate) damage: Damage,
+    pub damage: Damage,
 }
 
 /// The search for one partition's keys.
@@ -36,12 +36,12 @@ struct Search {
 }
 
 impl<'a> Salvage<'a> {
-    pub(crate) fn new(store: &'a Store, manifest: &'a Manifest) -> Self {
+    pub fn new(store: &'a Store, manifest: &'a Manifest) -> Self {
         Self { store, manifest, history: None, damage: Damage::default() }
     }
 
     /// Visits each key once, with the older run from which it comes, if any.
-    pub(crate) fn read_partition<E: From<BackupError>>(
+    pub fn read_partition<E: From<BackupError>>(
         &mut self,
         partition: usize,
         mut visit: impl FnMut(BackedUpKey, Option<RunId>) -> Result<(), E>,

@@ -11,20 +11,20 @@ use annulus_object::Database;
 use annulus_rdb::stream::{self, Builder};
 use annulus_rdb::{Blob, ExpiringField, Limits, Value};
 
-use super::layer::{Entry, EntryId, Index, KeyContent, Layer, LayerIndex};
-use super::manifest::Manifest;
-use super::store::Store;
-use super::{BackupError, spool};
+use crate::layer::{Entry, EntryId, Index, KeyContent, Layer, LayerIndex};
+use crate::manifest::Manifest;
+use crate::store::Store;
+use crate::{BackupError, spool};
 
 /// The payloads have checksums and no compression.
 const LIMITS: Limits = Limits { element_bytes_max: usize::MAX / 2, value_bytes_max: usize::MAX / 2 };
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct BackedUpKey {
-    pub(crate) database: Database,
-    pub(crate) key: Vec<u8>,
+pub struct BackedUpKey {
+    pub database: Database,
+    pub key: Vec<u8>,
     /// Each with its expiry in Unix milliseconds, or 0. The one that GET showed comes first. Only strings are several.
-    pub(crate) siblings: Vec<(Value, u64)>,
+    pub siblings: Vec<(Value, u64)>,
 }
 
 impl BackedUpKey {
@@ -36,11 +36,11 @@ impl BackedUpKey {
 
 /// Damaged objects, each with its first fault.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Damage(BTreeMap<String, &'static str>);
+pub struct Damage(BTreeMap<String, &'static str>);
 
 impl Damage {
     /// Turns damage into `None`, and passes other errors on.
-    pub(crate) fn note<T>(&mut self, result: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
+    pub fn note<T>(&mut self, result: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
         match result {
             Err(BackupError::Damaged(object, fault)) => {
                 self.0.entry(object).or_insert(fault);
@@ -50,13 +50,13 @@ impl Damage {
         }
     }
 
-    pub(crate) fn errors(&self) -> impl ExactSizeIterator<Item = BackupError> {
+    pub fn errors(&self) -> impl ExactSizeIterator<Item = BackupError> {
         self.0.iter().map(|(object, fault)| BackupError::Damaged(object.clone(), fault))
     }
 }
 
 /// Visits the keys of a run's partition.
-pub(crate) fn read_partition<E: From<BackupError>>(
+pub fn read_partition<E: From<BackupError>>(
     store: &Store,
     manifest: &Manifest,
     partition: usize,
@@ -70,7 +70,7 @@ pub(crate) fn read_partition<E: From<BackupError>>(
 }
 
 /// Visits those keys of an index whose objects are intact. If it leaves one out, it notes damage.
-pub(super) fn read_entries<E: From<BackupError>>(
+pub(crate) fn read_entries<E: From<BackupError>>(
     store: &Store,
     layers: &[(Layer, &LayerIndex)],
     mut index: Index,
@@ -174,18 +174,18 @@ fn persistent(pairs: Vec<(Vec<u8>, Vec<u8>)>) -> impl Iterator<Item = ExpiringFi
 
 /// The result of [`verify`].
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Verified {
-    pub(crate) runs: usize,
+pub struct Verified {
+    pub runs: usize,
     /// The keys of the newest run.
-    pub(crate) keys: u64,
+    pub keys: u64,
     /// Why the newest run does not restore whole.
-    pub(crate) fault_of_newest: Option<BackupError>,
+    pub fault_of_newest: Option<BackupError>,
     /// The first fault in each damaged layer or manifest.
-    pub(crate) damage: Damage,
+    pub damage: Damage,
 }
 
 /// Decodes every key of the newest run, and checks the checksums of all other objects that a run needs.
-pub(crate) fn verify(store: &Store) -> Result<Verified, BackupError> {
+pub fn verify(store: &Store) -> Result<Verified, BackupError> {
     let (mut verified, mut checked) = (Verified::default(), BTreeSet::new());
     let Verified { runs, keys, fault_of_newest, damage } = &mut verified;
     for run in Manifest::list(store)?.into_iter().rev() {

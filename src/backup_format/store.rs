@@ -8,22 +8,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::BackupError;
-use super::backend::Backend;
-use crate::config::backup::Target;
+use crate::BackupError;
 
 const TRAILER_BYTES: usize = 66;
-pub(super) const UNREADABLE: &str = "gives an I/O error, or is archived";
+pub(crate) const UNREADABLE: &str = "gives an I/O error, or is archived";
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// An object that does not read back is uploaded this often.
 const UPLOADS_MAX: usize = 3;
 /// A request is repeated for so long: by a run, a restore or a verification, and by everything else.
-pub(crate) const LONG_RETRY: Duration = Duration::from_secs(600);
-pub(crate) const SHORT_RETRY: Duration = Duration::from_secs(2);
+pub const LONG_RETRY: Duration = Duration::from_secs(600);
+pub const SHORT_RETRY: Duration = Duration::from_secs(2);
 
 /// Single requests to a store, and the time between them. A test's store fails by a script.
-pub(crate) trait Objects: Send + Sync {
+pub trait Objects: Send + Sync {
     fn put(&self, name: &str, content: &[u8]) -> Result<(), Fault>;
 
     fn get(&self, name: &str) -> Result<Vec<u8>, Fault>;
@@ -39,9 +37,9 @@ pub(crate) trait Objects: Send + Sync {
 
 /// A request that has failed. It may take effect all the same, even later.
 #[derive(Debug)]
-pub(crate) struct Fault {
-    pub(crate) kind: FaultKind,
-    pub(crate) text: String,
+pub struct Fault {
+    pub kind: FaultKind,
+    pub text: String,
 }
 
 impl Fault {
@@ -53,7 +51,7 @@ impl Fault {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FaultKind {
+pub enum FaultKind {
     Missing,
     /// The object lies on a bad sector, or in an archive tier.
     Unreadable,
@@ -64,7 +62,7 @@ pub(crate) enum FaultKind {
     Refused,
 }
 
-pub(crate) struct Store {
+pub struct Store {
     objects: Arc<dyn Objects>,
     /// The target, for errors.
     name: String,
@@ -80,17 +78,12 @@ fn trailer(name: &str, content: &[u8]) -> String {
 }
 
 impl Store {
-    pub(crate) fn open(target: &Target, retry_time: Duration) -> Result<Self, BackupError> {
-        let backend = Backend::open(target).map_err(|why| BackupError::Store(format!("{target}: {why}")))?;
-        Ok(Self::new(Arc::new(backend), target.to_string(), retry_time))
-    }
-
-    pub(crate) fn new(objects: Arc<dyn Objects>, name: String, retry_time: Duration) -> Self {
+    pub fn new(objects: Arc<dyn Objects>, name: String, retry_time: Duration) -> Self {
         let (has_succeeded, has_given_up, uploaded_bytes) = Default::default();
         Self { objects, name, retry_time, has_succeeded, has_given_up, uploaded_bytes }
     }
 
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         &self.name
     }
 
@@ -125,12 +118,12 @@ impl Store {
         }
     }
 
-    pub(crate) fn uploaded_bytes(&self) -> u64 {
+    pub fn uploaded_bytes(&self) -> u64 {
         self.uploaded_bytes.load(Ordering::Relaxed)
     }
 
     /// Stores an object, and returns its size.
-    pub(crate) fn put(&self, name: &str, mut content: Vec<u8>) -> Result<u64, BackupError> {
+    pub fn put(&self, name: &str, mut content: Vec<u8>) -> Result<u64, BackupError> {
         content.extend_from_slice(trailer(name, &content).as_bytes());
         let bytes = content.len() as u64;
         for _ in 0..UPLOADS_MAX {
@@ -147,7 +140,7 @@ impl Store {
     }
 
     /// An object counts as damaged only after two reads, because the fault may have been the transfer's.
-    pub(crate) fn get(&self, name: &str) -> Result<Vec<u8>, BackupError> {
+    pub fn get(&self, name: &str) -> Result<Vec<u8>, BackupError> {
         match self.get_once(name) {
             Err(BackupError::Damaged(..)) => self.get_once(name),
             other => other,
@@ -166,11 +159,11 @@ impl Store {
     }
 
     /// The full name and the size of each object below a directory.
-    pub(crate) fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, BackupError> {
+    pub fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, BackupError> {
         self.retry(|| self.objects.list(directory).map_err(Fault::of_store)).map_err(|fault| self.failed(&fault.text))
     }
 
-    pub(crate) fn delete(&self, name: &str) -> Result<(), BackupError> {
+    pub fn delete(&self, name: &str) -> Result<(), BackupError> {
         match self.retry(|| self.objects.delete(name)) {
             Err(fault) if fault.kind != FaultKind::Missing => Err(self.failed(&fault.text)),
             _ => Ok(()),
