@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-/// Reads Annulus data directories and single files, live or copied, and never writes to them
+/// Reads Annulus data directories, backups and single files, live or copied, and never writes to them
 #[derive(Debug, Parser)]
 #[command(
     name = "annulus-inspect",
@@ -21,37 +21,38 @@ pub(crate) struct Arguments {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List partitions and the log: files, keys, live and dead bytes, times, hash tree roots
+    /// List partitions, hints and the log, or the runs of a backup
     Ls {
-        /// A data directory, a directory of partition files, or a file
+        /// A data directory, a directory of partition files or of backups, or a file
         path: PathBuf,
         /// As one JSON object
         #[arg(long)]
         json: bool,
     },
-    /// Print records
-    Dump {
-        /// A data directory, a directory of partition files, or a file
+    /// Describe the files that hold no records: members, replica states, users, manifests
+    Files {
+        /// A data directory or a snapshot
         path: PathBuf,
-        /// Which
-        #[command(flatten)]
-        filter: FilterArguments,
-        /// Those that do not count any more, too
-        #[arg(long)]
-        all: bool,
-        /// One JSON object a line, with whole values
+        /// As one JSON object
         #[arg(long)]
         json: bool,
     },
+    /// List the largest keys, and the space by type and by prefix
+    Space(SpaceArguments),
+    /// Print records
+    Dump(DumpArguments),
     /// Print a key's current record: where it lies, who wrote it and when, and its value
     Get {
-        /// A data directory, a directory of partition files, or a file
+        /// A data directory, a directory of partition files or of backups, or a file
         path: PathBuf,
         /// The key
         key: String,
         /// Its database
         #[arg(long, value_name = "NUMBER", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..16))]
         database: u8,
+        /// This run of a backup instead of the newest
+        #[arg(long)]
+        run: Option<String>,
         /// Only the value's bytes
         #[arg(long)]
         raw: bool,
@@ -61,7 +62,7 @@ pub(crate) enum Command {
     },
     /// Check every checksum and every rule of the formats
     Verify {
-        /// Data directories, directories of partition files, or files
+        /// Data directories, directories of partition files or of backups, or files
         #[arg(required = true)]
         paths: Vec<PathBuf>,
         /// As one JSON object a path, one a line
@@ -110,6 +111,50 @@ pub(crate) enum Command {
         #[arg(long)]
         json: bool,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DumpArguments {
+    /// A data directory, a directory of partition files or of backups, or a file
+    pub path: PathBuf,
+    #[command(flatten)]
+    pub filter: FilterArguments,
+    /// Those that do not count any more, too
+    #[arg(long)]
+    pub all: bool,
+    /// Whole values, and all elements of large collections
+    #[arg(long)]
+    pub elements: bool,
+    /// The hints for other nodes instead of this node's keys
+    #[arg(long, conflicts_with_all = ["elements", "from", "to"])]
+    pub hints: bool,
+    /// This run of a backup instead of the newest
+    #[arg(long)]
+    pub run: Option<String>,
+    /// One JSON object a line, with whole values
+    #[arg(long)]
+    pub json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SpaceArguments {
+    /// A data directory, a directory of partition files or of backups, or a file
+    pub path: PathBuf,
+    /// List so many keys and prefixes
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    pub top: u16,
+    /// The byte that ends a prefix
+    #[arg(long, default_value = ":")]
+    pub delimiter: String,
+    /// A prefix includes up to so many delimiters; 0 sums by database
+    #[arg(long, default_value_t = 1)]
+    pub depth: u8,
+    /// This run of a backup instead of the newest
+    #[arg(long)]
+    pub run: Option<String>,
+    /// As one JSON object
+    #[arg(long)]
+    pub json: bool,
 }
 
 /// Which records to print.

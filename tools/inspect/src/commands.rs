@@ -4,10 +4,12 @@
 
 pub(crate) mod diff;
 pub(crate) mod dump;
+pub(crate) mod files;
 pub(crate) mod get;
 pub(crate) mod ls;
 pub(crate) mod merkle;
 pub(crate) mod salvage;
+pub(crate) mod space;
 pub(crate) mod stats;
 pub(crate) mod verify;
 
@@ -23,7 +25,7 @@ use crate::text;
 pub(crate) enum Verdict {
     /// No damage or differences were found.
     Fine,
-    /// There is no such key.
+    /// There is no such key, or only a part of its value.
     Absent,
     /// Damage or differences were found.
     Found,

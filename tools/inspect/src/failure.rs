@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use annulus_backup_format::BackupError;
 use annulus_node_meta::MetaError;
 
 /// An error that prevents a trustworthy result.
@@ -63,6 +64,9 @@ pub(crate) enum Failure {
         /// The underlying error.
         error: MetaError,
     },
+    /// A backup cannot be read.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
     /// The arguments are invalid.
     #[error("{0}")]
     Usage(String),
@@ -72,6 +76,15 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
+    pub(crate) fn several_values() -> Self {
+        Self::Usage("the key has several values: --raw writes one; leave it out, or use --json".to_owned())
+    }
+
+    /// Whether it is a damaged manifest, without which nothing of a backup's run can be read.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, Self::Backup(BackupError::Damaged(..)))
+    }
+
     /// Wraps a file system error. A missing file becomes `Vanished`, so that the caller can list the directory again.
     pub(crate) fn io(action: &'static str, path: &Path, error: io::Error) -> Self {
         match error.kind() {

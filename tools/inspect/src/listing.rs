@@ -15,6 +15,7 @@ use annulus_node_meta::{self as node_meta, MetaError, NodeMeta, inventory};
 
 use crate::failure::Failure;
 use crate::finding::{Findings, Site};
+use crate::hints::HintPartition;
 use crate::partition_file::PartitionFile;
 use crate::source::Source;
 
@@ -38,6 +39,13 @@ impl PartName {
         let are_numbers = is_number(partition, 5) && is_number(number, 8);
         let name = Self { partition: partition.parse().ok()?, number: number.parse().ok()? };
         are_numbers.then_some(name)
+    }
+
+    /// `hPPPPP-TARGET-NNNNNNNN.part`
+    fn parse_hints(name: &str) -> Option<Self> {
+        let (partition, rest) =
+            name.strip_prefix('h').filter(|_| annulus_engine::is_file_name(name))?.split_once('-')?;
+        Self::parse(&format!("p{partition}-{}", rest.split_once('-')?.1))
     }
 }
 
@@ -72,6 +80,10 @@ pub(crate) struct Listing {
     pub parts: BTreeMap<u16, PartFiles>,
     /// The segments of that layout.
     pub logs: Vec<LogFile>,
+    /// The directories of that layout, which also have the hint files.
+    pub core_directories: BTreeMap<u16, PathBuf>,
+    /// The files of every hint partition, once [`Listing::refresh_parts`] has listed them.
+    pub hints: BTreeMap<HintPartition, PartFiles>,
     /// Where the partition files are; `None` for a single file.
     parts_directory: Option<PathBuf>,
 }
@@ -85,6 +97,10 @@ impl Listing {
         })?;
         if !metadata.is_dir() {
             return Self::of_file(root);
+        }
+        if crate::backup::is_backup(root) {
+            let what = "a directory of backups, which only ls, dump, get, space and verify read";
+            return Err(Failure::Foreign { path: root.to_owned(), what });
         }
         let own = root.join(PARTITIONS);
         let parts = if own.is_dir() { own } else { root.to_owned() };
@@ -149,8 +165,16 @@ impl Listing {
         Ok(())
     }
 
-    /// Lists the partition files again, as a live node makes and removes them.
+    /// Lists the partition and hint files again, as a live node makes and removes them.
     pub(crate) fn refresh_parts(&mut self) -> Result<(), Failure> {
+        self.hints.clear();
+        for (core, directory) in &self.core_directories {
+            for name in names(directory)? {
+                let Some(part) = PartName::parse_hints(&name) else { continue };
+                let files = self.hints.entry(HintPartition { core: *core, number: part.partition }).or_default();
+                files.push((directory.join(name), Some(part)));
+            }
+        }
         let directory = self.parts_directory.clone();
         directory.map_or(Ok(()), |directory| self.list_parts(&directory, &mut Findings::default()))
     }
@@ -183,6 +207,7 @@ impl Listing {
                 let directory = directory.join(&name);
                 let segments = names(&directory)?.into_iter().filter(|name| name.ends_with(".log"));
                 self.logs.extend(segments.map(|name| LogFile { core: Some(core), path: directory.join(name) }));
+                self.core_directories.insert(core, directory);
             }
         }
         self.logs.sort();
@@ -226,7 +251,7 @@ fn read_meta(root: &Path, findings: &mut Findings) -> Result<Option<NodeMeta>, F
 }
 
 /// The UTF-8 file names in a directory, sorted.
-fn names(directory: &Path) -> Result<Vec<String>, Failure> {
+pub(crate) fn names(directory: &Path) -> Result<Vec<String>, Failure> {
     let list = || -> std::io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(directory)? {

@@ -27,6 +27,7 @@ use annulus_object::Clock;
 
 use crate::failure::Failure;
 use crate::finding::{Findings, Site};
+use crate::hints::HintPartition;
 use crate::listing::{Listing, LogFile};
 use crate::source::Source;
 use crate::version::Version;
@@ -65,6 +66,7 @@ pub(crate) struct CoreLog {
     /// The newest FLUSHALL: versions up to it are deleted.
     pub mark: Option<Clock>,
     records: Records,
+    hints: Records,
 }
 
 /// Options for reading the log.
@@ -148,6 +150,18 @@ impl Log {
                 (version, flushed)
             })
         })
+    }
+
+    /// The hint partitions that have records in the log.
+    pub(crate) fn hint_partitions(&self) -> impl Iterator<Item = HintPartition> {
+        self.cores
+            .iter()
+            .flat_map(|(core, log)| log.hints.partitions().map(|number| HintPartition { core: *core, number }))
+    }
+
+    /// The versions of a hint partition.
+    pub(crate) fn hints(&self, hints: HintPartition) -> impl Iterator<Item = Version> {
+        self.cores.get(&hints.core).into_iter().flat_map(move |log| log.hints.versions(hints.number))
     }
 
     /// Reads bytes of a segment. They may have changed since the log was scanned.

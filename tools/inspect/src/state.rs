@@ -24,6 +24,7 @@ use annulus_engine::sealed_run::{TRAILER_BYTES, Trailer};
 use annulus_object::Clock;
 
 use crate::finding::{Findings, Site};
+use crate::hints::HintPartition;
 use crate::log::Log;
 use crate::partition_file::{PartitionFile, Run};
 use crate::run::RunRef;
@@ -66,6 +67,8 @@ pub(crate) struct Options {
     pub is_whole: bool,
     /// Also keep versions that are not current.
     pub keep_dead: bool,
+    /// Set if the partition holds hints.
+    pub hints: Option<HintPartition>,
 }
 
 /// Sums over a partition.
@@ -126,7 +129,11 @@ impl Partition {
                 keep(version, if flushed { Fate::Flushed } else { fate }, &mut dead);
             }
         }
-        for (version, flushed) in log.versions(number) {
+        let logged: &mut dyn Iterator<Item = (Version, bool)> = match options.hints {
+            Some(hints) => &mut log.hints(hints).map(|version| (version, false)),
+            None => &mut log.versions(number),
+        };
+        for (version, flushed) in logged {
             let fate = if flushed || is_flushed(&version) { Fate::Flushed } else { Fate::Current };
             keep(version, fate, &mut dead);
         }

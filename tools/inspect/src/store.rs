@@ -19,6 +19,7 @@ use annulus_object::Database;
 
 use crate::failure::Failure;
 use crate::finding::{Findings, Site};
+use crate::hints::HintPartition;
 use crate::listing::Listing;
 use crate::log::{Log, Scope};
 use crate::partition_file::{PartitionFile, to_usize};
@@ -31,7 +32,8 @@ const TRIES: usize = 5;
 /// An open path.
 #[derive(Debug)]
 pub(crate) struct Store {
-    listing: Listing,
+    /// Its files.
+    pub listing: Listing,
     /// Its log.
     pub log: Log,
     /// Findings outside the partitions, which keep their own.
@@ -97,12 +99,29 @@ impl Store {
         all.into_iter().collect()
     }
 
-    /// Loads a partition as recovery would see it, retrying until two passes agree on any damage.
+    /// The hint partitions that have files or log records.
+    pub(crate) fn hint_partitions(&self) -> BTreeSet<HintPartition> {
+        self.listing.hints.keys().copied().chain(self.log.hint_partitions()).collect()
+    }
+
+    /// Loads a partition as recovery would see it.
     pub(crate) fn partition(&mut self, number: u16, keep_dead: bool) -> Result<Partition, Failure> {
+        let mark = self.log.mark(number, self.meta());
+        self.load(number, Options { mark, is_whole: self.listing.is_directory(), keep_dead, hints: None })
+    }
+
+    /// Loads a hint partition. A gap in its runs is not reported, as their hints may have been delivered.
+    pub(crate) fn hints(&mut self, hints: HintPartition, keep_dead: bool) -> Result<Partition, Failure> {
+        let mark = self.log.cores.get(&hints.core).and_then(|core| core.mark);
+        self.load(hints.number, Options { mark, is_whole: false, keep_dead, hints: Some(hints) })
+    }
+
+    /// Retries until two passes agree on any damage.
+    fn load(&mut self, number: u16, options: Options) -> Result<Partition, Failure> {
         let mut last: Option<Findings> = None;
         let mut failure = None;
         for _ in 0..TRIES {
-            match self.look_at(number, keep_dead) {
+            match self.look_at(number, options) {
                 Ok(partition) => {
                     if partition.findings.damaged() == 0 || last.as_ref() == Some(&partition.findings) {
                         return Ok(partition);
@@ -116,22 +135,24 @@ impl Store {
         }
         let mut partition = match failure {
             Some(failure) if last.is_none() => return Err(failure),
-            _ => self.look_at(number, keep_dead)?,
+            _ => self.look_at(number, options)?,
         };
         let what = "the partition's files changed while they were read; run this again, or on a copy";
         partition.findings.notice(Site::file(self.root()).of(number), what);
         Ok(partition)
     }
 
-    fn look_at(&self, number: u16, keep_dead: bool) -> Result<Partition, Failure> {
+    fn look_at(&self, number: u16, options: Options) -> Result<Partition, Failure> {
         let mut findings = Findings::default();
         let mut files = Vec::new();
-        for (path, name) in self.listing.parts.get(&number).into_iter().flatten() {
+        let listed = match options.hints {
+            Some(hints) => self.listing.hints.get(&hints),
+            None => self.listing.parts.get(&number),
+        };
+        for (path, name) in listed.into_iter().flatten() {
             let file = PartitionFile::open(path, *name, &mut findings)?;
             files.extend(file.filter(|file| self.is_own(number, file, &mut findings)));
         }
-        let mark = self.log.mark(number, self.meta());
-        let options = Options { mark, is_whole: self.listing.is_directory(), keep_dead };
         let mut partition = Partition::new(number, files, &self.log, options);
         findings.extend(std::mem::take(&mut partition.findings));
         partition.findings = findings;

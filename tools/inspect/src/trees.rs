@@ -5,26 +5,34 @@
 
 use std::collections::BTreeMap;
 
-use annulus_engine::index::IndexHash;
-use annulus_engine::redo_records;
+use annulus_engine::{RecordRef, redo_records};
 use annulus_object::Clock;
+use annulus_object::value;
 use annulus_object::value::redo::RedoChunk;
-use annulus_object::value::tree::{InternalName, Missing, PageId, PageSizes, Tree};
-use annulus_object::value::{self, CollectionType};
+use annulus_object::value::transaction::{Image, Intent};
+use annulus_object::value::tree::{PageSizes, Tree};
 
 use crate::failure::Failure;
 use crate::finding::{Findings, Site};
+use crate::pages::Pages;
 use crate::state::Partition;
 use crate::store::{Store, record_of};
 use crate::text;
-
-/// The elements that are in memory at a time.
-const STEP: usize = 10_000;
 
 /// Opens a stored root.
 pub(crate) fn open(stored: &[u8]) -> Option<Tree> {
     // The sizes matter only to edits.
     value::is_paged(stored).then(|| Tree::open(stored, |of_type| PageSizes::of(of_type, 1024)).ok()).flatten()
+}
+
+/// The trees of a record's unexpired siblings, and of both states in an intent.
+pub(crate) fn of_record(record: &RecordRef<'_>, now_ms: u64) -> Vec<Tree> {
+    let live = record.siblings().filter(|sibling| !(1..=now_ms).contains(&sibling.expires_at_ms));
+    let values = live.flat_map(|sibling| match sibling.value.and_then(Intent::decode) {
+        Some(intent) => [Image::Before, Image::After].map(|image| intent.image(image).value),
+        None => [sibling.value, None],
+    });
+    values.flatten().filter_map(open).collect()
 }
 
 /// A root that lacks a page.
@@ -50,6 +58,7 @@ impl TreeCheck {
         if store.meta().is_none() {
             return Ok(());
         }
+        let pages = Pages::new(store, partition)?;
         let (mut chunks, mut redo_site) = (Vec::new(), None);
         for version in &partition.current {
             let bytes = store.bytes_of(partition, version)?;
@@ -63,7 +72,7 @@ impl TreeCheck {
             }
             let Some(mut tree) = open(stored) else { continue };
             self.count += 1;
-            let Some(page) = first_missing(store, partition, &mut tree)? else { continue };
+            let Some(page) = pages.first_missing(&mut tree)? else { continue };
             let key = text::key(record.key(), 200);
             let what = format!("the {} {key} lacks page {}", annulus_object::value::type_name(stored), page.number);
             self.torn.push(TornTree { hash: record.hash(), clock: record.dot().clock, site: site(), what });
@@ -99,42 +108,4 @@ impl TreeCheck {
         }
         self.count
     }
-}
-
-/// Reads all elements in each order of a tree.
-fn first_missing(store: &Store, partition: &Partition, tree: &mut Tree) -> Result<Option<PageId>, Failure> {
-    let (mut rank, mut cursor) = (0, (tree.of_type() == CollectionType::SortedSet).then_some(0));
-    while rank < tree.len() || cursor.is_some() {
-        let step = match cursor {
-            Some(from) => tree.scan(from, STEP).map(|(_, next)| cursor = Some(next).filter(|next| *next != 0)),
-            None => tree.range(rank..tree.len().min(rank + STEP)).map(|elements| rank += elements.len()),
-        };
-        let Err(Missing(pages)) = step else {
-            tree.unload_pages(usize::MAX);
-            continue;
-        };
-        for page in pages {
-            if !supply(store, partition, tree, page)? {
-                return Ok(Some(page));
-            }
-        }
-    }
-    Ok(None)
-}
-
-/// Returns whether the redo log or the partition has a page.
-fn supply(store: &Store, partition: &Partition, tree: &mut Tree, page: PageId) -> Result<bool, Failure> {
-    if tree.supply(page, None).is_ok() {
-        return Ok(true);
-    }
-    let name = InternalName::Page(tree.id(), page.number).encode();
-    let Some(wanted) = Store::locate(store.meta(), &name) else { return Ok(false) };
-    for version in partition.current_of(IndexHash::of(wanted.hash)) {
-        let bytes = store.bytes_of(partition, version)?;
-        let Ok(record) = record_of(&bytes, partition.number, version) else { continue };
-        if record.siblings().any(|copy| copy.value.is_some() && tree.supply(page, copy.value).is_ok()) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }

@@ -5,13 +5,14 @@
 use std::io::{self, Write};
 
 use annulus_engine::RecordRef;
-use annulus_object::value::field_expiry::{ExpirySummary, Field};
+use annulus_object::value::field_expiry::ExpirySummary;
 use annulus_object::value::or_map::Changes;
 use annulus_object::value::stream::Record;
 use annulus_object::value::tree::{Anchor, Tree, TreeVersion, describe_page};
 use annulus_object::value::{self, Collection, CollectionType, Element, Elements, TypedValue};
 use serde_json::{Value, json};
 
+use crate::element::TypedElement;
 use crate::finding::{Findings, Site};
 use crate::transactions::Transactional;
 use crate::{text, trees};
@@ -129,29 +130,14 @@ pub(crate) fn write(stored: &[u8], bytes_max: usize, out: &mut dyn Write) -> io:
 }
 
 fn write_elements(collection: Collection<'_>, bytes_max: usize, out: &mut dyn Write) -> io::Result<()> {
-    let (of_type, count) = (collection.of_type(), collection.len());
+    let count = collection.len();
     writeln!(out, "  {}, {count} element{}", value::type_name(collection.packed()), if count == 1 { "" } else { "s" })?;
     let mut bytes_left = bytes_max;
     for (position, element) in collection.iter().enumerate() {
         if bytes_left == 0 {
             return writeln!(out, "    … and {} more", count - position);
         }
-        let label = text::excerpt(element.label, bytes_max);
-        match of_type {
-            _ if let Some(record) = Record::decode(element).filter(|_| collection.is_stream()) => {
-                writeln!(out, "    {}", record.describe(|string| text::excerpt(string, bytes_max).into_owned()))?;
-            }
-            CollectionType::List | CollectionType::Set => writeln!(out, "    {label}")?,
-            CollectionType::Hash => {
-                let field = Field::of(element.value);
-                let value = text::excerpt(field.value(), bytes_max);
-                match field.expires_at_ms() {
-                    0 => writeln!(out, "    {label} = {value}")?,
-                    at_ms => writeln!(out, "    {label} = {value}, expires {}", text::time(at_ms))?,
-                }
-            }
-            CollectionType::SortedSet => writeln!(out, "    {label} score {}", element.score())?,
-        }
+        TypedElement::of(Elements::Packed(collection), element).write(bytes_max, out)?;
         bytes_left = bytes_left.saturating_sub((element.label.len() + element.value.len()).max(1));
     }
     Ok(())
@@ -194,19 +180,7 @@ pub(crate) fn add_json(stored: &[u8], version: &mut Value) {
 }
 
 fn collection_json(collection: Collection<'_>) -> Value {
-    let element_json = |element: Element<'_>| match collection.of_type() {
-        _ if collection.is_stream() => json!(Record::decode(element).map(|record| record.describe(text::escape))),
-        CollectionType::List | CollectionType::Set => json!(text::escape(element.label)),
-        CollectionType::Hash => {
-            let field = Field::of(element.value);
-            match field.expires_at_ms() {
-                0 => json!([text::escape(element.label), text::escape(field.value())]),
-                at_ms => json!([text::escape(element.label), text::escape(field.value()), at_ms]),
-            }
-        }
-        // JSON has no number for an infinite score.
-        CollectionType::SortedSet => json!([text::escape(element.label), element.score().to_string()]),
-    };
+    let element_json = |element| TypedElement::of(Elements::Packed(collection), element).to_json();
     json!({
         "type": value::type_name(collection.packed()),
         "count": collection.len(),

@@ -2,7 +2,6 @@
 
 use std::io::Write;
 use std::ops::RangeInclusive;
-use std::path::Path;
 
 use annulus_engine::RecordRef;
 use annulus_engine::record::Kind;
@@ -11,28 +10,32 @@ use annulus_object::{Database, Dot, SiblingRef};
 use serde_json::{Value, json};
 
 use super::{Verdict, dot_json, dot_text, tell};
-use crate::arguments::FilterArguments;
+use crate::arguments::{DumpArguments, FilterArguments};
 use crate::failure::Failure;
 use crate::finding::{Findings, Site};
+use crate::hints::HintName;
+use crate::json_array::JsonArray;
+use crate::pages::Pages;
 use crate::state::{Fate, Partition};
 use crate::store::{Store, record_of};
 use crate::text;
+use crate::trees;
 use crate::typed;
 use crate::version::Version;
 
 /// Bytes of a value that are printed.
-const VALUE_EXCERPT_BYTES: usize = 80;
+pub(crate) const VALUE_EXCERPT_BYTES: usize = 80;
 
 /// Which records are wanted.
-struct Filter {
-    key: Option<Vec<u8>>,
+pub(crate) struct Filter {
+    pub key: Option<Vec<u8>>,
     prefix: Vec<u8>,
     partition: Option<u16>,
     hashes: RangeInclusive<u128>,
 }
 
 impl Filter {
-    fn new(arguments: &FilterArguments) -> Result<Self, Failure> {
+    pub(crate) fn new(arguments: &FilterArguments) -> Result<Self, Failure> {
         let bytes = |text: &Option<String>| text.as_deref().map(text::unescape).transpose();
         let range = |text: &Option<String>| text.as_deref().map(text::hash_range).transpose();
         let from = range(&arguments.from)?.map_or(0, |(low, _)| low);
@@ -51,63 +54,134 @@ impl Filter {
         first <= *self.hashes.end() && last >= *self.hashes.start()
     }
 
+    pub(crate) fn accepts_key(&self, key: &[u8]) -> bool {
+        self.key.as_deref().is_none_or(|wanted| wanted == key) && key.starts_with(&self.prefix)
+    }
+
     fn accepts(&self, record: &RecordRef<'_>) -> bool {
-        let (_, key) = Database::split(record.key());
-        self.hashes.contains(&record.hash())
-            && self.key.as_deref().is_none_or(|wanted| wanted == key)
-            && key.starts_with(&self.prefix)
+        self.hashes.contains(&record.hash()) && self.accepts_key(Database::split(record.key()).1)
     }
 }
 
+struct Dump<'a> {
+    arguments: &'a DumpArguments,
+    filter: Filter,
+    findings: Findings,
+    /// No large collection has lacked a page.
+    is_complete: bool,
+}
+
 /// Prints the records of a path.
-pub(crate) fn run(
-    path: &Path,
-    arguments: &FilterArguments,
-    all: bool,
-    json: bool,
-    out: &mut dyn Write,
-) -> Result<Verdict, Failure> {
-    let filter = Filter::new(arguments)?;
-    let mut store = Store::open(path)?;
+pub(crate) fn run(arguments: &DumpArguments, out: &mut dyn Write) -> Result<Verdict, Failure> {
+    let filter = Filter::new(&arguments.filter)?;
+    let mut store = Store::open(&arguments.path)?;
     let wanted = filter.key.as_deref().and_then(|key| Store::locate(store.meta(), key));
     let only = filter.partition.or(wanted.map(|wanted| wanted.partition));
-    let mut findings = store.findings.clone();
-    for number in store.partitions().into_iter().filter(|number| only.is_none_or(|only| only == *number)) {
-        let partition = store.partition(number, all)?;
+    let mut dump = Dump { arguments, filter, findings: store.findings.clone(), is_complete: true };
+    if arguments.hints {
+        if store.meta().is_none() {
+            return Err(Failure::Usage("--hints needs node.meta to tell hints from keys; leave it out".to_owned()));
+        }
+        for hints in store.hint_partitions() {
+            let partition = store.hints(hints, arguments.all)?;
+            dump.write_partition(&store, &partition, out)?;
+        }
+    } else {
+        for number in store.partitions().into_iter().filter(|number| only.is_none_or(|only| only == *number)) {
+            let partition = store.partition(number, arguments.all)?;
+            dump.write_partition(&store, &partition, out)?;
+        }
+    }
+    Ok(match tell(&dump.findings) {
+        Verdict::Fine if !dump.is_complete => Verdict::Absent,
+        verdict => verdict,
+    })
+}
+
+impl Dump<'_> {
+    fn write_partition(&mut self, store: &Store, partition: &Partition, out: &mut dyn Write) -> Result<(), Failure> {
+        let DumpArguments { elements, hints, json, .. } = *self.arguments;
+        let pages = elements.then(|| Pages::new(store, partition)).transpose()?;
+        let value_bytes = if elements { usize::MAX } else { VALUE_EXCERPT_BYTES };
         let mut versions: Vec<(&Version, Fate)> =
             partition.current.iter().map(|version| (version, Fate::Current)).collect();
         versions.extend(partition.dead.iter().map(|(version, fate)| (version, *fate)));
         versions.sort_by_key(|(version, fate)| (version.hash, *fate, std::cmp::Reverse(version.dot)));
-        for (version, fate) in versions.into_iter().filter(|(version, _)| filter.may_accept(version)) {
-            dump_one(&store, &partition, (version, fate), &filter, json, out, &mut findings)?;
+        for (version, fate) in versions.into_iter().filter(|(version, _)| self.filter.may_accept(version)) {
+            let site = partition.site_of(&store.log, version);
+            let bytes = store.bytes_of(partition, version)?;
+            match record_of(&bytes, partition.number, version) {
+                Ok(record) if !self.filter.accepts(&record) => {}
+                Ok(record) if hints => self.write_hint(&site, &record, fate, out)?,
+                Ok(record) if let (Some(pages), Fate::Current) = (&pages, fate) => {
+                    self.is_complete &= write_with_elements(&site, &record, pages, json, &mut self.findings, out)?;
+                }
+                Ok(record) if json => writeln!(out, "{}", record_json(&site, &record, fate))?,
+                Ok(record) => write_record(&site, &record, fate, value_bytes, out)?,
+                Err(error) => store.note_unreadable(partition, version, &error, &mut self.findings),
+            }
         }
-        findings.extend(partition.findings);
+        self.findings.extend(partition.findings.clone());
+        Ok(())
     }
-    Ok(tell(&findings))
+
+    fn write_hint(&self, site: &Site, record: &RecordRef<'_>, fate: Fate, out: &mut dyn Write) -> std::io::Result<()> {
+        let HintName { home, target } = HintName::of(record.hash());
+        if self.filter.partition.is_some_and(|only| only != home) {
+            return Ok(());
+        }
+        if self.arguments.json {
+            let mut value = record_json(site, record, fate);
+            value["hint"] = json!({ "target": format!("{target:012x}"), "partition": home });
+            return writeln!(out, "{value}");
+        }
+        write_record(site, record, fate, VALUE_EXCERPT_BYTES, out)?;
+        writeln!(out, "  hint for node {target:012x}, of partition {home}")
+    }
 }
 
-fn dump_one(
-    store: &Store,
-    partition: &Partition,
-    (version, fate): (&Version, Fate),
-    filter: &Filter,
+/// Prints a current record, and the elements of its large collections. Returns whether all their pages are there.
+pub(crate) fn write_with_elements(
+    site: &Site,
+    record: &RecordRef<'_>,
+    pages: &Pages<'_>,
     json: bool,
-    out: &mut dyn Write,
     findings: &mut Findings,
-) -> Result<(), Failure> {
-    let site = partition.site_of(&store.log, version);
-    let bytes = store.bytes_of(partition, version)?;
-    match record_of(&bytes, partition.number, version) {
-        Ok(record) if !filter.accepts(&record) => {}
-        Ok(record) if json => writeln!(out, "{}", record_json(&site, &record, fate))?,
-        Ok(record) => write_record(&site, &record, fate, VALUE_EXCERPT_BYTES, out)?,
-        Err(error) => store.note_unreadable(partition, version, &error, findings),
+    out: &mut dyn Write,
+) -> Result<bool, Failure> {
+    let trees = trees::of_record(record, text::now_unix_ms());
+    let mut missing = Vec::new();
+    if !json {
+        write_record(site, record, Fate::Current, usize::MAX, out)?;
+        for mut tree in trees {
+            writeln!(out, "  elements of tree {:032x} at commit {}", tree.id().0, tree.root_id().version >> 32)?;
+            missing.extend(pages.visit(&mut tree, |element| element.write(usize::MAX, out))?);
+        }
+    } else if trees.is_empty() {
+        writeln!(out, "{}", record_json(site, record, Fate::Current))?;
+    } else {
+        let mut array = JsonArray::begin(&record_json(site, record, Fate::Current), "trees", out)?;
+        for mut tree in trees {
+            let commit = (tree.root_id().version >> 32) as u64;
+            let head = json!({ "id": format!("{:032x}", tree.id().0), "commit": commit, "count": tree.len() });
+            let mut elements = JsonArray::begin(&head, "elements", array.item()?)?;
+            missing.extend(pages.visit(&mut tree, |element| write!(elements.item()?, "{}", element.to_json()))?);
+            elements.end()?;
+        }
+        array.end()?;
+        writeln!(out)?;
     }
-    Ok(())
+    for page in &missing {
+        let (key, page) = (text::key(record.key(), 200), page.number);
+        let what =
+            format!("{key} lacks page {page}, so its elements are cut off; `verify` tells whether that is damage");
+        findings.notice(site.clone(), what);
+    }
+    Ok(missing.is_empty())
 }
 
 /// A record as a few lines.
-pub(crate) fn write_record(
+fn write_record(
     site: &Site,
     record: &RecordRef<'_>,
     fate: Fate,
@@ -150,7 +224,7 @@ fn write_value_dot(version: Option<SiblingRef<'_>>, out: &mut dyn Write) -> std:
     }
 }
 
-fn write_expiry(expires_at_ms: u64, out: &mut dyn Write) -> std::io::Result<()> {
+pub(crate) fn write_expiry(expires_at_ms: u64, out: &mut dyn Write) -> std::io::Result<()> {
     match expires_at_ms {
         0 => Ok(()),
         at if at <= text::now_unix_ms() => writeln!(out, "  expired {}", text::time(at)),
@@ -189,7 +263,7 @@ fn write_siblings(record: &RecordRef<'_>, value_bytes: usize, out: &mut dyn Writ
 }
 
 /// A record as JSON.
-pub(crate) fn record_json(site: &Site, record: &RecordRef<'_>, fate: Fate) -> Value {
+fn record_json(site: &Site, record: &RecordRef<'_>, fate: Fate) -> Value {
     let (dot, (database, key)) = (record.dot(), Database::split(record.key()));
     let mut value = json!({
         "key": text::escape(key),

@@ -9,11 +9,12 @@ use annulus_node_meta::CoreMap;
 use annulus_object::Database;
 
 use super::{Verdict, tell};
-use crate::commands::dump::{record_json, write_record};
+use crate::commands::dump::write_with_elements;
 use crate::failure::Failure;
 use crate::finding::Findings;
 use crate::log::Scope;
-use crate::state::{Fate, Partition};
+use crate::pages::Pages;
+use crate::state::Partition;
 use crate::store::{Store, Wanted, record_of};
 use crate::text;
 use crate::typed;
@@ -99,7 +100,7 @@ fn find(
     Ok(None)
 }
 
-/// Prints the record. Returns whether it has an unexpired value other than an empty collection.
+/// Prints the record. Returns whether it has a complete, unexpired value other than an empty collection.
 fn print(
     store: &Store,
     partition: &Partition,
@@ -111,14 +112,15 @@ fn print(
     let site = partition.site_of(&store.log, version);
     if raw {
         if record.kind() == Kind::Siblings {
-            let what = "the key has several values: --raw writes one; leave it out, or use --json";
-            return Err(Failure::Usage(what.to_owned()));
+            return Err(Failure::several_values());
         }
         out.write_all(typed::raw(record.body()))?;
-    } else if json {
-        writeln!(out, "{}", record_json(&site, record, Fate::Current))?;
     } else {
-        write_record(&site, record, Fate::Current, usize::MAX, out)?;
+        let mut findings = Findings::default();
+        if !write_with_elements(&site, record, &Pages::new(store, partition)?, json, &mut findings, out)? {
+            tell(&findings);
+            return Ok(false);
+        }
     }
     Ok(record.is_shown(text::now_unix_ms()) && !record.is_hidden())
 }

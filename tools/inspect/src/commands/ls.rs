@@ -1,5 +1,6 @@
 //! `ls`: a summary of each partition and of each core's log.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
@@ -7,10 +8,13 @@ use serde_json::{Value, json};
 
 use super::{Table, Verdict, tell};
 use crate::failure::Failure;
+use crate::finding::Findings;
+use crate::hints::HintName;
 use crate::log::Log;
 use crate::state::{Fate, Partition, Totals};
-use crate::store::Store;
-use crate::text;
+use crate::store::{Store, record_of};
+use crate::usage::Sum;
+use crate::{node_files, text};
 
 /// One partition's line.
 struct Line {
@@ -32,14 +36,21 @@ pub(crate) fn run(path: &Path, json: bool, out: &mut dyn Write) -> Result<Verdic
         findings.extend(std::mem::take(&mut partition.findings));
         lines.push(line_of(&partition));
     }
+    let hints = hints_by_target(&mut store, &mut findings)?;
     if json {
         let mut listing = to_json(&store, &lines);
         listing["findings"] = findings.to_json();
+        for (target, sum) in hints {
+            listing["stored_hints"][format!("{target:012x}")] = json!({ "count": sum.count, "bytes": sum.bytes });
+        }
         writeln!(out, "{listing}")?;
     } else {
         write_node(&store, out)?;
         write_partitions(&lines, out)?;
         write_log(&store.log, out)?;
+        for (target, sum) in hints {
+            writeln!(out, "hints for node {target:012x}: {}, {}", sum.count, text::bytes(sum.bytes))?;
+        }
     }
     Ok(tell(&findings))
 }
@@ -75,17 +86,29 @@ fn sum(lines: &[Line]) -> Totals {
 
 fn write_node(store: &Store, out: &mut dyn Write) -> std::io::Result<()> {
     let Some(meta) = store.meta() else { return Ok(()) };
-    writeln!(
-        out,
-        "node {:012x}.{}, cluster {:032x}, {} partitions, {} cores in layout {}, {}\n",
-        meta.node_id,
-        meta.incarnation,
-        u128::from_be_bytes(meta.cluster_id),
-        meta.partitions,
-        meta.cores,
-        meta.layout,
-        if meta.clean { "ended cleanly" } else { "running, or did not end cleanly" }
-    )
+    writeln!(out, "{}\n", node_files::identity(meta))
+}
+
+/// Sums the stored hints by their target.
+fn hints_by_target(store: &mut Store, findings: &mut Findings) -> Result<BTreeMap<u64, Sum>, Failure> {
+    let mut targets = BTreeMap::<u64, Sum>::new();
+    for hints in store.hint_partitions() {
+        let partition = store.hints(hints, false)?;
+        let totals = partition.totals();
+        let sum = Sum { count: totals.keys + totals.tombstones, bytes: totals.live_in_files + totals.live_in_log };
+        // Any record tells the partition's target.
+        for version in &partition.current {
+            match record_of(&store.bytes_of(&partition, version)?, partition.number, version) {
+                Ok(record) => {
+                    targets.entry(HintName::of(record.hash()).target).or_default().add(sum);
+                    break;
+                }
+                Err(error) => store.note_unreadable(&partition, version, &error, findings),
+            }
+        }
+        findings.extend(partition.findings);
+    }
+    Ok(targets)
 }
 
 fn write_partitions(lines: &[Line], out: &mut dyn Write) -> std::io::Result<()> {

@@ -17,7 +17,7 @@ use annulus_object::{Object, ObjectView};
 
 use super::{Verdict, tell};
 use crate::failure::Failure;
-use crate::finding::Findings;
+use crate::finding::{Findings, Site};
 use crate::listing::PARTITIONS;
 use crate::log::Scope;
 use crate::run_writer::{Owner, RunWriter};
@@ -26,7 +26,7 @@ use crate::store::{Store, record_of};
 use crate::version::Version;
 
 /// A standalone node that had users does not start without this file.
-const USERS_FILE: &str = "users";
+const USERS_FILE: &str = node_meta::small_file::Kind::USERS.name();
 
 /// Counts of the data copied and lost.
 #[derive(Default)]
@@ -55,6 +55,9 @@ pub(crate) fn run(source: &Path, destination: &Path, out: &mut dyn Write) -> Res
         let mut partition = store.partition(number, false)?;
         findings.extend(std::mem::take(&mut partition.findings));
         copy(&store, &partition, &parts, &mut counts, &mut findings)?;
+    }
+    if !store.hint_partitions().is_empty() {
+        findings.notice(Site::file(source), "its hints for other nodes are not in the copy; `dump --hints` shows them");
     }
     sync(&parts)?;
     sync(destination)?;

@@ -20,8 +20,8 @@ use crate::run::{RunRef, kind_of, seen_by};
 use crate::state::{Fate, Partition};
 use crate::store::Store;
 use crate::trees::TreeCheck;
-use crate::typed;
 use crate::version::{Place, Seen, hashes_of};
+use crate::{backup, node_files, typed};
 
 /// Counts of the items checked.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,12 +34,19 @@ struct Counts {
     frames: u64,
     log_records: u64,
     trees: u64,
+    hints: u64,
 }
 
 /// Verifies every path.
 pub(crate) fn run(paths: &[PathBuf], json: bool, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let mut verdict = Verdict::Fine;
     for path in paths {
+        if backup::is_backup(path) {
+            if backup::runs::verify(path, json, out)? == Verdict::Found {
+                verdict = Verdict::Found;
+            }
+            continue;
+        }
         let mut store = Store::open_with(path, |_| Scope { checked: true, ..Scope::default() })?;
         let mut findings = store.findings.clone();
         let counts = verify(&mut store, &mut findings)?;
@@ -57,6 +64,7 @@ pub(crate) fn run(paths: &[PathBuf], json: bool, out: &mut dyn Write) -> Result<
                 "frames": counts.frames,
                 "log_records": counts.log_records,
                 "large_collections": counts.trees,
+                "stored_hints": counts.hints,
                 "damage": findings.damaged(),
                 "findings": findings.to_json(),
             });
@@ -82,6 +90,9 @@ pub(crate) fn run(paths: &[PathBuf], json: bool, out: &mut dyn Write) -> Result<
             counts.frames,
             counts.log_records
         )?;
+        if counts.hints > 0 {
+            writeln!(out, "{}: hints checked: {}", path.display(), counts.hints)?;
+        }
         if counts.trees > 0 {
             writeln!(out, "{}: large collections checked: {}", path.display(), counts.trees)?;
         }
@@ -97,18 +108,28 @@ fn verify(store: &mut Store, findings: &mut Findings) -> Result<Counts, Failure>
     }
     let mut trees = TreeCheck::default();
     for number in store.partitions() {
-        let mut partition = store.partition(number, false)?;
-        findings.extend(std::mem::take(&mut partition.findings));
+        let partition = store.partition(number, false)?;
         counts.partitions += 1;
-        counts.files += partition.files.len() as u64;
-        for run in partition.runs() {
-            counts.runs += 1;
-            counts.records += verify_run(&partition, run, findings);
-        }
+        verify_files(&partition, &mut counts, findings);
         trees.add(store, &partition, findings)?;
     }
     counts.trees = trees.finish(store, findings);
+    for hints in store.hint_partitions() {
+        let partition = store.hints(hints, false)?;
+        counts.hints += partition.keys().count() as u64;
+        verify_files(&partition, &mut counts, findings);
+    }
+    node_files::read(&store.listing, findings)?;
     Ok(counts)
+}
+
+fn verify_files(partition: &Partition, counts: &mut Counts, findings: &mut Findings) {
+    findings.extend(partition.findings.clone());
+    counts.files += partition.files.len() as u64;
+    for run in partition.runs() {
+        counts.runs += 1;
+        counts.records += verify_run(partition, run, findings);
+    }
 }
 
 /// Compares a run's records with its footer; returns how many are sound.

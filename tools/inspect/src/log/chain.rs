@@ -16,6 +16,7 @@ use super::segment::Scanned;
 use super::{CoreLog, Owner, Scope};
 use crate::failure::Failure;
 use crate::finding::{Findings, Site};
+use crate::hints::HintName;
 use crate::source::Source;
 use crate::version::{Place, Version};
 use crate::walk::walk;
@@ -204,10 +205,11 @@ impl<'a> Chain<'a> {
         }
         let partition = record.partition();
         let core = self.segments[segment].core;
-        let is_own = self
-            .map
-            .as_ref()
-            .is_none_or(|map| u32::from(partition) < map.partitions() && map.core_of(partition) == core);
+        let is_hint = self.map.as_ref().is_some_and(|map| u32::from(partition) >= map.partitions());
+        let is_own = self.map.as_ref().is_none_or(|map| match is_hint {
+            true => HintName::of(record.hash()).belongs_to(core, map),
+            false => map.core_of(partition) == core,
+        });
         if !is_own {
             let site = Site::at(&self.segments[segment].path, offset as u64).of(partition).keys([record.hash()]);
             findings.damage(site, format!("core {core} logs a record of a partition that is not its own"));
@@ -218,6 +220,7 @@ impl<'a> Chain<'a> {
             crate::typed::verify(record, site, findings);
         }
         let segment = u32::try_from(self.first + segment).expect("fewer segments than 2^32");
-        self.log.records.add(partition, Version::of_record(record, Place::Log { segment, offset: offset as u64 }));
+        let records = if is_hint { &mut self.log.hints } else { &mut self.log.records };
+        records.add(partition, Version::of_record(record, Place::Log { segment, offset: offset as u64 }));
     }
 }

@@ -1,7 +1,6 @@
 //! Typed values in `get`, `dump` and `verify`.
 
 use std::path::Path;
-use std::process::Command;
 
 use crate::support::*;
 use annulus_object::value::or_map::OrMap;
@@ -151,21 +150,16 @@ fn verify_reports_a_typed_value_that_does_not_parse() {
 
 #[test]
 fn field_expiries_are_verified_and_shown() {
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/field-expiry-1.tar.gz");
-    let unpacked = TempDir::new().unwrap();
-    assert!(Command::new("tar").arg("-xzf").arg(archive).current_dir(&unpacked).status().unwrap().success());
-    let fixture = unpacked.path().join("field-expiry-1");
-    inspect(&["verify", text(&fixture)]).expect(0).expect_text(&["large collections checked: 1"]);
-    inspect(&["dump", text(&fixture)]).expect_text(&["\"1\" = \"v\", expires 2100-", "the key itself expires 2128-"]);
+    let fixture = unpack("field-expiry-1");
+    inspect(&["verify", text(fixture.path())]).expect(0).expect_text(&["large collections checked: 1"]);
+    inspect(&["dump", text(fixture.path())])
+        .expect_text(&["\"1\" = \"v\", expires 2100-", "the key itself expires 2128-"]);
 }
 
 #[test]
 fn verify_checks_that_a_tree_has_its_pages() {
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/trees-1.tar.gz");
-    let unpacked = TempDir::new().unwrap();
-    assert!(Command::new("tar").arg("-xzf").arg(archive).current_dir(&unpacked).status().unwrap().success());
-    let fixture = unpacked.path().join("trees-1");
-    inspect(&["verify", text(&fixture)]).expect(0).expect_text(&["large collections checked: 4"]);
+    let fixture = unpack("trees-1");
+    inspect(&["verify", text(fixture.path())]).expect(0).expect_text(&["large collections checked: 4"]);
     // A root whose log was trimmed, although no page was stored.
     let list = packed(CollectionType::List, &[("0123456789", &b""[..]); 100]);
     let sizes = PageSizes::of(CollectionType::List, 8);
@@ -181,4 +175,39 @@ fn verify_checks_that_a_tree_has_its_pages() {
     inspect(&["verify", text(directory.path())])
         .expect(2)
         .expect_text(&["the list \"{file}torn\" lacks page", "1 damaged"]);
+    let cut_off =
+        inspect(&["get", "--json", text(directory.path()), "{file}torn"]).expect(1).expect_error(&["cut off"]);
+    assert_eq!(cut_off.json()["trees"][0]["count"], 100);
+    inspect(&["dump", "--elements", text(directory.path())]).expect(1).expect_error(&["cut off"]);
+}
+
+fn tree_elements(directory: &TempDir, key: &str) -> Vec<Value> {
+    let run = |arguments: &[&str]| inspect_in(directory.path(), arguments).expect(0);
+    let record = run(&["get", "--json", ".", key]).json();
+    assert_eq!(run(&["dump", "--json", "--elements", "--key", key, "."]).json(), record);
+    let elements = record["trees"][0]["elements"].as_array().unwrap().clone();
+    assert_eq!(run(&["get", ".", key]).text.matches("\n    ").count(), elements.len());
+    elements
+}
+
+#[test]
+fn large_collections_are_shown_by_their_elements_also_without_node_meta() {
+    let directory = unpack("trees-1");
+    let read = || ["list", "set", "hash", "zset"].map(|key| tree_elements(&directory, key));
+    let collections = read();
+    for elements in &collections {
+        assert_eq!((elements.len(), std::collections::HashSet::<&Value>::from_iter(elements).len()), (290, 290));
+    }
+    std::fs::remove_file(directory.path().join("node.meta")).unwrap();
+    assert_eq!(read(), collections);
+}
+
+#[test]
+fn a_large_stream_and_a_large_hash_with_expiries_are_shown() {
+    let stream = tree_elements(&unpack("streams-1"), "paged");
+    let entries = (2..=300).map(|ms| json!(format!("{ms}-1 n {ms}")));
+    assert!(stream.ends_with(&Vec::from_iter(entries.chain([json!("last id 300-1 (300 added)")]))));
+    assert!(stream.contains(&json!("3-1 owned by bob of g")));
+    let hash = tree_elements(&unpack("field-expiry-1"), "paged");
+    assert!(hash.contains(&json!(["1", "v", FAR_MS])) && hash.contains(&json!(["2", "v"])));
 }

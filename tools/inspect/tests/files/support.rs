@@ -18,6 +18,7 @@ use annulus_node_meta::slot;
 use annulus_node_meta::{ClusterMeta, MetaFile, NodeMeta};
 use annulus_object::{Actor, Clock, Context, Database, Dot, Object, Sibling};
 use serde_json::Value;
+use tempfile::TempDir;
 
 pub(crate) const PARTITIONS: u32 = 8;
 pub(crate) const CORES: u16 = 2;
@@ -133,7 +134,7 @@ pub(crate) fn mark(second: u64) -> Vec<u8> {
     })
 }
 
-fn encode(fields: &RecordFields<'_>) -> Vec<u8> {
+pub(crate) fn encode(fields: &RecordFields<'_>) -> Vec<u8> {
     let mut bytes = vec![0; record::encoded_bytes(fields)];
     record::encode(fields, &mut bytes);
     bytes
@@ -433,6 +434,19 @@ pub(crate) fn inspect_in(directory: &Path, arguments: &[&str]) -> Answer {
 
 pub(crate) fn text(path: &Path) -> &str {
     path.to_str().unwrap()
+}
+
+pub(crate) fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures").join(name)
+}
+
+/// The contents of the fixture `NAME.tar.gz`.
+pub(crate) fn unpack(name: &str) -> TempDir {
+    let directory = TempDir::new().unwrap();
+    let mut tar = Command::new("tar");
+    tar.args(["--strip-components=1", "-xzf"]).arg(fixture(&format!("{name}.tar.gz")));
+    assert!(tar.current_dir(&directory).status().unwrap().success());
+    directory
 }
 
 /// Flips a bit of a file.

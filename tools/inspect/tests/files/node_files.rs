@@ -1,0 +1,40 @@
+//! The files that hold no records.
+
+use std::fs;
+
+use annulus_node_meta::small_file::Kind;
+
+use crate::support::*;
+
+#[test]
+fn the_small_files_are_described_and_verified() {
+    let directory = unpack("transactions-1");
+    let root = directory.path().join("member");
+    fs::copy(fixture("users-2"), root.join("users")).unwrap();
+    fs::write(root.join("backup-directory"), Kind::BACKUP_DIRECTORY.encode(b"/backup")).unwrap();
+    let shown = inspect_in(&root, &["files", "."]).expect(0);
+    let shown =
+        shown.expect_text(&["active, 127.0.0.73 port 7610", "8 complete", "user app\n", "library app", "  /backup"]);
+    assert!(!shown.text.contains("unknown"), "{shown:?}");
+    for name in ["members", "holdings", "users", "watermarks", "backup-directory"] {
+        flip(&root.join(name), 26);
+        inspect_in(&root, &["verify", "."]).expect(2).expect_text(&[&format!("damage: ./{name}"), "1 damaged"]);
+        flip(&root.join(name), 26);
+    }
+    fs::write(root.join("members"), Kind::MEMBERS.encode(b"no map")).unwrap();
+    assert_eq!(inspect_in(&root, &["files", "--json", "."]).expect(2).json()["findings"][0]["path"], "./members");
+    fs::write(root.join("members"), Kind::MEMBERS.with_version(99).encode(b"")).unwrap();
+    inspect_in(&root, &["verify", "."]).expect(1).expect_error(&["has format 99"]);
+}
+
+#[test]
+fn a_snapshot_needs_the_files_of_its_manifest() {
+    let directory = unpack("carts-1");
+    let root = directory.path();
+    inspect_in(root, &["verify", "."]).expect(0);
+    let (segment, _) = contents(root).into_iter().find(|(path, _)| text(path).ends_with(".log")).unwrap();
+    fs::remove_file(root.join(segment)).unwrap();
+    inspect_in(root, &["verify", "."]).expect(2).expect_text(&["it is missing; the snapshot cannot be restored"]);
+    flip(&root.join("core-00.manifest"), 40);
+    inspect_in(root, &["verify", "."]).expect(2).expect_text(&["damage: ./core-00.manifest"]);
+}
