@@ -35,6 +35,8 @@ Questions:
   key KEY [DATABASE]        a key's versions on each replica, and its hints
   trace COMMAND KEY ...     run a command, and show the time of each step on each node
   moves                     the replicas that a rebalance still has to move
+  events                    the newest log lines of all nodes
+  resources                 each node's memory and disk beside their limits, and its certificate's expiry
   sync [FIRST [LAST]]       anti-entropy: since when replicas are known to be equal, and the repairs
   partitions [FIRST [LAST]] all partitions, one, or some
   merkle [FIRST [LAST]]     the Merkle roots of all partitions, of one, or of some

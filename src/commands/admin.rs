@@ -87,6 +87,8 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         Command::DynAdminHotKeys
         | Command::DynAdminKey
         | Command::DynAdminMoves
+        | Command::DynAdminEvents
+        | Command::DynAdminResources
         | Command::DynAdminSlow
         | Command::DynAdminTop => Answer::Survey,
         Command::DynAdminForget if args[2].eq_ignore_ascii_case(b"restore") => accept_restore(context, args),

@@ -158,6 +158,8 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         | Command::DynAdminHotKeys
         | Command::DynAdminKey
         | Command::DynAdminMoves
+        | Command::DynAdminEvents
+        | Command::DynAdminResources
         | Command::DynAdminSlow
         | Command::DynAdminTop
         | Command::DynAdminKeyspace

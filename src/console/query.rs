@@ -9,7 +9,25 @@ use super::value::Value;
 use crate::commands::table::{self, flag};
 
 /// The subcommands of DYN.ADMIN behind the views. They only read, whatever their arguments.
-const VIEWS: [&str; 10] = ["HINTS", "HOTKEYS", "KEY", "KEYSPACES", "MEMBERS", "MOVES", "RING", "SLOW", "STATUS", "TOP"];
+const VIEWS: [&str; 12] = [
+    "EVENTS",
+    "HINTS",
+    "HOTKEYS",
+    "KEY",
+    "KEYSPACES",
+    "MEMBERS",
+    "MOVES",
+    "RESOURCES",
+    "RING",
+    "SLOW",
+    "STATUS",
+    "TOP",
+];
+/// The commands with which the page counts and browses keys.
+const READS: [&str; 16] = [
+    "DBSIZE", "GETRANGE", "HLEN", "HSCAN", "LLEN", "LRANGE", "PTTL", "SCAN", "SCARD", "SSCAN", "STRLEN", "TYPE",
+    "XLEN", "XRANGE", "ZCARD", "ZRANGE",
+];
 
 /// A node's reply, or the text of its error reply.
 pub(crate) type CommandReply = Result<Value, String>;
@@ -48,7 +66,9 @@ impl Query {
         let query: Self = call.parse()?;
         if !is_allowed(&query.arguments()) {
             return Err(HttpError::forbidden(format!(
-                "the console only reads: it runs DYN.TRACE of a read-only command that cannot block, and DYN.ADMIN {}",
+                "the console only reads: it runs {}, DYN.TRACE of a read-only command that cannot block, \
+                 and DYN.ADMIN BACKUP LIST, {}",
+                READS.join(", "),
                 VIEWS.join(", ")
             )));
         }
@@ -58,19 +78,30 @@ impl Query {
     pub(crate) fn arguments(&self) -> Vec<&[u8]> {
         self.command.iter().map(|argument| &argument.0[..]).collect()
     }
+
+    /// The parser for its reply. DYN.ADMIN escapes keys and values itself.
+    pub(crate) fn parser(&self) -> fn(&[u8]) -> Value {
+        if self.command.first().is_some_and(|name| is_among(&name.0, &READS)) { Value::read_data } else { Value::read }
+    }
+}
+
+fn is_among(word: &[u8], names: &[&str]) -> bool {
+    names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 fn is_allowed(arguments: &[&[u8]]) -> bool {
     match arguments {
-        [name, view, ..] if name.eq_ignore_ascii_case(b"DYN.ADMIN") => {
-            VIEWS.iter().any(|allowed| view.eq_ignore_ascii_case(allowed.as_bytes()))
+        [name, view, rest @ ..] if name.eq_ignore_ascii_case(b"DYN.ADMIN") => {
+            let lists = matches!(rest, [action] if action.eq_ignore_ascii_case(b"LIST"));
+            is_among(view, &VIEWS) || (view.eq_ignore_ascii_case(b"BACKUP") && lists)
         }
         [name, traced, rest @ ..] if name.eq_ignore_ascii_case(b"DYN.TRACE") => {
             // NOSCRIPT marks scripts, which can publish or hold a core, and the internal commands of backups.
             let decisive = flag::READONLY | flag::WRITE | flag::BLOCKING | flag::NOSCRIPT;
             table::resolve(traced, rest.first().copied()).is_ok_and(|row| row.flags & decisive == flag::READONLY)
         }
-        _ => false,
+        [name, ..] => is_among(name, &READS),
+        [] => false,
     }
 }
 
@@ -94,6 +125,10 @@ mod tests {
         }
         for line in ["", "GET k", "DYN.ADMIN", "DYN.ADMIN LEAVE", "DYN.ADMIN KEYSPACE SET a"] {
             assert!(!allows(line), "{line}");
+        }
+        assert!(allows("scan 0") && allows("DYN.ADMIN backup list"));
+        for action in ["", "NOW", "VERIFY", "NOW LIST", "LIST NOW"] {
+            assert!(!allows(&format!("DYN.ADMIN BACKUP {action}")), "{action}");
         }
         for traced in ["", "SET k v", "GETEX k", "BLPOP k 0", "EVAL_RO s 1 k", "DYN.TRACE DEL k", "AUTH x", "NONE k"] {
             assert!(!allows(&format!("DYN.TRACE {traced}")), "{traced}");

@@ -28,6 +28,8 @@ interface Status {
     durability: string;
     ring: string;
     tls: string | null;
+    backup_to: string | null;
+    backup_age_s: Figure;
   };
   members: Member[];
 }
@@ -89,6 +91,33 @@ interface KeyReport {
   missing: Missing;
 }
 
+interface Resources
+  extends Numbers<"memory_bytes" | "memory_limit_bytes">,
+    Figures<"fullest_core_percent" | "disk_free_bytes" | "disk_size_bytes" | "certificate_seconds_left"> {
+  node: string;
+  backup_error: string | null;
+}
+
+/** A damaged run has an error instead of figures. */
+interface BackupRun extends Partial<Numbers<"seconds" | "keys" | "bytes" | "new_bytes" | "unreadable_keys">> {
+  run: string;
+  began: string;
+  error?: string;
+}
+
+type LengthCommand = "STRLEN" | "HLEN" | "LLEN" | "SCARD" | "ZCARD" | "XLEN";
+
+/** The replies of the commands that count and browse keys. */
+interface ReadReplies
+  extends Numbers<LengthCommand | "DBSIZE" | "PTTL">,
+    Record<"SCAN" | "HSCAN" | "SSCAN", [string, string[]]> {
+  TYPE: string;
+  GETRANGE: string;
+  LRANGE: string[];
+  ZRANGE: [string, number | string][];
+  XRANGE: [string, string[]][];
+}
+
 /** The replies of DYN.ADMIN, by subcommand. */
 interface AdminReplies {
   STATUS: Status;
@@ -114,6 +143,9 @@ interface AdminReplies {
     missing: Missing;
   };
   KEY: KeyReport;
+  RESOURCES: { nodes: Resources[]; databases_with_keys: { database: number }[]; missing: Missing };
+  EVENTS: { events: { unix_ms: number; node: string; level: string; text: string }[]; missing: Missing };
+  "BACKUP LIST": BackupRun[];
 }
 
 interface TraceStep extends Figures<"core" | "duration_us" | "remote_us"> {

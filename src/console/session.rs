@@ -16,6 +16,7 @@ use super::response::HttpError;
 use super::server::HttpConnection;
 use super::value::Value;
 use crate::client::Pipeline;
+use crate::config::Announce;
 use crate::node::Node;
 use crate::peers::core_inbox::CoreEvent;
 
@@ -41,19 +42,25 @@ impl ConsoleSession {
         login: &Arc<ConsoleLogin>,
     ) -> Result<Self, HttpError> {
         let (socket, of_core) = UnixStream::pair()?;
+        let core = node.least_busy_core();
+        let mut local = connection.local;
+        if node.config.announce == Announce::Node {
+            // With this setting, SCAN and DBSIZE cover the whole cluster only on a core's port.
+            local.set_port(node.core_port(core));
+        }
         let event = CoreEvent::ConsoleClient {
             socket: of_core.into_std()?.into(),
-            addresses: (connection.peer, connection.local),
+            addresses: (connection.peer, local),
             is_encrypted: connection.is_encrypted.get(),
         };
-        let inbox = node.inboxes[usize::from(node.least_busy_core())].get().expect("every core serves");
+        let inbox = node.inboxes[usize::from(core)].get().expect("every core serves");
         inbox.send(event).map_err(|_| io::Error::other("the core's inbox is full"))?;
         let mut hello: Vec<&[u8]> = vec![b"HELLO", b"3", b"SETNAME", b"console"];
         if let Some(password) = &login.password {
             hello.extend([b"AUTH", login.user.as_bytes(), password.as_bytes()]);
         }
         let mut session = Self { socket, login: Arc::clone(login), database: 0 };
-        match session.ask(&hello).await? {
+        match session.ask(&hello, Value::read).await? {
             Ok(_) => Ok(session),
             Err(text) if text.starts_with("NOAUTH") => Err(HttpError::unauthorized("NOAUTH a password is required")),
             Err(text) if text.starts_with("WRONGPASS") => Err(HttpError::unauthorized(text)),
@@ -69,17 +76,17 @@ impl ConsoleSession {
     /// After an I/O error, the session must be dropped.
     pub(super) async fn run(&mut self, query: &Query) -> io::Result<CommandReply> {
         if query.database != self.database {
-            if let Err(text) = self.ask(&[b"SELECT", query.database.to_string().as_bytes()]).await? {
+            if let Err(text) = self.ask(&[b"SELECT", query.database.to_string().as_bytes()], Value::read).await? {
                 // A refused SELECT can block later commands, so the next request gets a new session.
                 rustix::net::shutdown(&self.socket, rustix::net::Shutdown::Both)?;
                 return Ok(Err(text));
             }
             self.database = query.database;
         }
-        self.ask(&query.arguments()).await
+        self.ask(&query.arguments(), query.parser()).await
     }
 
-    async fn ask(&mut self, arguments: &[&[u8]]) -> io::Result<CommandReply> {
+    async fn ask(&mut self, arguments: &[&[u8]], parse: fn(&[u8]) -> Value) -> io::Result<CommandReply> {
         let mut bytes = Vec::with_capacity(READ_BYTES);
         let exchange = async {
             self.socket.write_all(Pipeline::of(arguments).bytes()).await?;
@@ -93,7 +100,7 @@ impl ConsoleSession {
         tokio::time::timeout(REPLY_TIMEOUT, exchange).await??;
         Ok(match reader::read_error(&bytes) {
             Some(text) => Err(String::from_utf8_lossy(text).into_owned()),
-            None => Ok(Value::read(&bytes)),
+            None => Ok(parse(&bytes)),
         })
     }
 }

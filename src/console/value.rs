@@ -36,6 +36,11 @@ impl Value {
         Self::read_with(reply, |bytes| String::from_utf8_lossy(bytes).into_owned())
     }
 
+    /// Parses a complete reply whose strings are a user's bytes: each is escaped, and cut short if it is long.
+    pub(crate) fn read_data(reply: &[u8]) -> Self {
+        Self::read_with(reply, printable)
+    }
+
     fn read_with(reply: &[u8], text: fn(&[u8]) -> String) -> Self {
         let line = || text(reply[1..].strip_suffix(b"\r\n").unwrap_or_default());
         match reply[0] {

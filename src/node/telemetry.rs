@@ -12,5 +12,6 @@ pub(crate) mod load_history;
 pub mod logging;
 pub mod metrics;
 pub(crate) mod ordered_indexes;
+pub(crate) mod recent_log;
 pub(crate) mod slow_commands;
 pub(crate) mod slow_requests;

@@ -6,7 +6,7 @@ use annulus_net::resp::writer;
 use super::Shard;
 use super::execution::Answers;
 use super::execution::request::{Reply, ReplyTo, Request};
-use crate::commands::survey::{Question, Report, load, moves, requests, trace};
+use crate::commands::survey::{Question, Report, UNKNOWN_QUESTION, events, load, moves, requests, resources, trace};
 
 impl<D: Disk> Shard<D> {
     /// Answers a question, which may come from another node.
@@ -22,9 +22,11 @@ impl<D: Disk> Shard<D> {
                 Ok(Question::HotKeys) => requests::report_hot_keys(node),
                 Ok(Question::Slow { seconds }) => requests::report_slow(node, core.now.steady_ns, seconds),
                 Ok(Question::Spans { trace }) => Report::Spans(core.tracer.end(trace)),
+                Ok(Question::Events) => events::report(),
+                Ok(Question::Resources) => resources::report(node, core.now.unix_ms),
                 Ok(Question::Key) => return execution.inspect(core, request.args[2], to, out),
                 Err(_) => {
-                    writer::error(out, "ERR this node does not know the question");
+                    writer::error(out, UNKNOWN_QUESTION);
                     return Reply::Ready;
                 }
             };

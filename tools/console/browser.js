@@ -63,6 +63,17 @@ export const seesCount = (place, count) => until(`${count} of ${place}`, async (
 export const press = (page, name) => page.getByRole("button", { name, exact: true }).click();
 
 /**
+ * @param {Page} page
+ * @param {string} user
+ * @param {string} password
+ */
+export async function logIn(page, user, password) {
+  await page.getByLabel("User").fill(user);
+  await page.getByLabel("Password").fill(password);
+  await press(page, "Log in");
+}
+
+/**
  * Opens a view, and waits for all its panels.
  * @param {Page} page
  * @param {string} title

@@ -140,6 +140,26 @@ async function timeToShowKill(demo, page) {
 }
 
 /**
+ * Node 4 is down. The demo's load may still add keys, so the count is compared with a range.
+ * @param {Page} page
+ * @param {number} port
+ */
+async function countsKeysOnce(page, port) {
+  const size = async () => Number((await send(port, "DBSIZE")).match(/^:(\d+)/)?.[1]);
+  await until("Keys is DBSIZE", async () => {
+    await visit(page, "Trace");
+    const before = await size();
+    await visit(page, "Overview");
+    await sees(part(page, "Keys"), "each counted once");
+    const shown = Number((await part(page, "Keys").locator(".value").innerText()).replace("K", "e3"));
+    return shown >= 0.99 * before && shown <= 1.01 * (await size());
+  });
+  await visit(page, "Capacity");
+  await seesCount(rows(page, "Nodes"), 4);
+  await sees(part(page, "Nodes"), /Not included: .*silent/);
+}
+
+/**
  * Runs the page's line, and then the line that it prints.
  * @param {Page} page
  * @param {number} port
@@ -170,5 +190,6 @@ export async function cluster() {
   await check("slow requests and keyspaces are listed", () => showsSlowAndKeyspaces(page, port));
   await check("buttons partition and heal the cluster", () => injectsFaults(demo));
   await check("a killed node is shown", () => within("a killed node", 3000, () => timeToShowKill(demo, page)));
+  await check("each key counts once while a node is dead", () => countsKeysOnce(page, port));
   await check("a rebalance is shown", () => showsRebalance(page, port));
 }

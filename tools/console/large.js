@@ -97,6 +97,23 @@ async function keepsPlace(page, { replies }) {
 }
 
 /** @param {Page} page */
+async function showsFaults(page) {
+  await visit(page, "Capacity");
+  await sees(rows(page, "Nodes").first(), /memory nearly full.*disk nearly full.*expired$/);
+  await visit(page, "Backups");
+  await sees(page.locator(".notice"), "node-0.test:7379: the store does not answer");
+  await sees(rows(page, "Runs"), /damaged.*checksum–{4}$/);
+}
+
+/** @param {Page} page @param {Mock} mock */
+async function boundsScan(page, { asked }) {
+  await visit(page, "Browse");
+  await press(page, "Scan");
+  await sees(part(page, "Keys"), "No match so far");
+  assert.equal(asked.filter((name) => name === "SCAN").length, 64);
+}
+
+/** @param {Page} page */
 async function fits(page) {
   for (const title of await page.locator("nav a").allTextContents()) {
     await visit(page, title);
@@ -127,6 +144,8 @@ export async function large() {
   await check("only the visible view is polled", () => pollsLittle(page, mock));
   await check("silent and older members are never zero", () => showsAbsence(page));
   await check("focus, selection and scroll survive new data", () => keepsPlace(page, mock));
+  await check("full nodes, expired certificates and failed backups stand out", () => showsFaults(page));
+  await check("a scan without a match stops", () => boundsScan(page, mock));
   await check("each view fits a wide and a narrow window", () => fits(page));
   await check("a panel without news turns grey alone", () => greysOnePanel(page));
 }

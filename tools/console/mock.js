@@ -46,15 +46,36 @@ function figures(seed, cores) {
  */
 function status(members, partitions_moving) {
   const text = `SAFE, MOVING. Every key has at least 2 complete replicas. ${address(1)} has not answered for 9 s.`;
+  const backup = { backup_to: "s3://backups/mock", backup_age_s: 600 };
   const ring = { partitions: 1024, copies: 3, read_quorum: 2, write_quorum: 2, map_epoch: 1, ring: "1" };
   return {
     safety: { state: "SAFE, MOVING", text, healthy: false, partitions_moving },
-    node: { node_id: id(0), cluster_name: "mock", version: "0", durability: "sync", tls: "off", ...ring },
+    node: { node_id: id(0), cluster_name: "mock", version: "0", durability: "sync", tls: "off", ...backup, ...ring },
     members,
   };
 }
 
-/** @param {number} size @returns {Omit<AdminReplies, "KEY">} */
+/**
+ * The first node has every fault.
+ * @param {string} node
+ * @param {number} index
+ * @returns {Resources}
+ */
+function resources(node, index) {
+  const used = index === 0 ? 0.9 : 0.5;
+  return {
+    node,
+    memory_bytes: used * 2 ** 34,
+    memory_limit_bytes: 2 ** 34,
+    fullest_core_percent: 100 * used,
+    disk_free_bytes: (1 - used) * 2 ** 40,
+    disk_size_bytes: 2 ** 40,
+    certificate_seconds_left: index === 0 ? -1 : 5e6,
+    backup_error: index === 0 ? "the store does not answer" : null,
+  };
+}
+
+/** @param {number} size @returns {Omit<AdminReplies, "KEY"> & Pick<ReadReplies, "DBSIZE" | "SCAN">} */
 function repliesOf(size) {
   const nodes = range(size);
   const owners = range(1024).map((at) =>
@@ -111,6 +132,11 @@ function repliesOf(size) {
       moves: range(5).map((at) => ({ from: id(at), to: id(size - 1), partitions: 9 - at, waits_for: "data", ...left })),
       missing,
     },
+    DBSIZE: 1e9,
+    SCAN: ["7", []],
+    RESOURCES: { nodes: answering.map(({ node }, at) => resources(node, at)), databases_with_keys: [], missing },
+    EVENTS: { events: [{ unix_ms: 1.8e12, node: id(0), level: "warn", text: `is slow node=${id(1)}` }], missing },
+    "BACKUP LIST": [{ run: "1", began: "2027-01-01T00:00:00Z", error: "its manifest has a wrong checksum" }],
     KEYSPACES: { policies: [], use_on_this_node: [], advice: [], ordered_indexes_on_this_node: [] },
     "HOTKEYS CLUSTER": {
       keys: keys.map((key, at) => ({ ...key, per_second: 9e4 / (at + 1), error_per_second: 64, hot: !at, nodes: 3 })),
@@ -136,7 +162,7 @@ export async function startMock(size) {
     if (FILES.has(file)) return response.setHeader("Content-Type", TYPES[file.split(".")[1]]).end(FILES.get(file));
     if (file !== "api/command") return response.end(JSON.stringify({ token: "mock", user: "default" }));
     const { command = [] } = /** @type {{command?: string[]}} */ (await json(request).catch(() => ({})));
-    const name = command.filter((word) => /^[A-Z]+$/.test(word)).join(" ");
+    const name = command.filter((word) => /^(?!MATCH|COUNT)[A-Z]+$/.test(word)).join(" ");
     asked.push(name);
     response.end(JSON.stringify({ reply: Reflect.get(replies, name) }));
   });

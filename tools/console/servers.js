@@ -31,7 +31,7 @@ export async function stopServers() {
 }
 
 /** Beside the binary, since the system's temporary directory may lack direct I/O. */
-function newDirectory() {
+export function newDirectory() {
   directories.unshift(mkdtempSync(join(dirname(BINARY), "console-test-")));
   return directories[0];
 }
@@ -82,10 +82,11 @@ export async function start(program, words, ...patterns) {
   return { child, output };
 }
 
-export async function startNode() {
+/** @param {string[]} settings */
+export async function startNode(...settings) {
   // The five nodes of another suite may start at the same time.
   const port = await freePort(1, FIRST_PORT + 500);
-  const flags = ["--data", newDirectory(), "--listen", `127.0.0.1:${port}`, "--cores", 1];
+  const flags = ["--data", newDirectory(), "--listen", `127.0.0.1:${port}`, "--cores", 1, ...settings];
   const { child } = await start(BINARY, ["serve", ...flags], /^ready /m);
   return { child, port, url: `http://127.0.0.1:${port + 2000}/` };
 }

@@ -2,9 +2,10 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { inspect, open, part, press, rows, sees, seesCount, visit } from "./browser.js";
+import { inspect, logIn, open, part, press, rows, sees, seesCount, visit } from "./browser.js";
 import { check } from "./check.js";
 import { FILES } from "./mock.js";
+import { operations } from "./operations.js";
 import { BINARY, ensure, send, startNode } from "./servers.js";
 
 /** @import {Page} from "playwright-core" */
@@ -83,20 +84,9 @@ async function turnsGrey(page, { child }) {
   await seesCount(page.locator(".stale"), 0);
 }
 
-/**
- * @param {Page} page
- * @param {string} user
- * @param {string} password
- */
-async function logIn(page, user, password) {
-  await page.getByLabel("User").fill(user);
-  await page.getByLabel("Password").fill(password);
-  await press(page, "Log in");
-}
-
 /** @param {Page} page @param {Server} node */
 async function needsPassword(page, { port }) {
-  const rights = "~cart:* +@read +dyn.admin -dyn.admin|ring";
+  const rights = "~cart:* +@read +select +dyn.admin -dyn.admin|ring";
   await ensure(port, `ACL SETUSER ann on >hers ${rights}`, "ACL SETUSER default >secret");
   await sees(page.getByRole("alert"), "The login has ended");
   await page.reload();
@@ -133,4 +123,6 @@ export async function standalone() {
   await check("the page is grey while its node hangs", () => turnsGrey(page, node));
   await check("a new password ends the login, and only the right one starts another", () => needsPassword(page, node));
   await check("NOPERM stays in its panel", () => confinesNoperm(page));
+  await page.close();
+  await operations();
 }

@@ -48,8 +48,13 @@ impl Client {
 
     /// Sends a command and returns its reply. An error reply becomes an `Err`.
     pub(crate) fn ask(&mut self, arguments: &[&[u8]]) -> Result<Value, AdminError> {
+        self.ask_with(arguments, Value::read)
+    }
+
+    /// Like `ask`, with another parser for the reply.
+    pub(crate) fn ask_with(&mut self, arguments: &[&[u8]], parse: fn(&[u8]) -> Value) -> Result<Value, AdminError> {
         self.send(arguments)?;
-        self.read_reply()
+        self.read_reply(parse)
     }
 
     /// Like `ask`, but calls `watch` every few seconds until the reply comes.
@@ -65,7 +70,7 @@ impl Client {
             }
         }
         self.set_read_timeout(self.timeout)?;
-        self.read_reply()
+        self.read_reply(Value::read)
     }
 
     fn set_read_timeout(&self, timeout: Duration) -> Result<(), AdminError> {
@@ -76,7 +81,7 @@ impl Client {
         self.stream.get_mut().write_all(Pipeline::of(arguments).bytes()).map_err(|error| self.broken(error))
     }
 
-    fn read_reply(&mut self) -> Result<Value, AdminError> {
+    fn read_reply(&mut self, parse: fn(&[u8]) -> Value) -> Result<Value, AdminError> {
         let reply = reader::read_reply(&mut self.stream, REPLY_BYTES_MAX, usize::MAX);
         let reply = reply.map_err(|error| match error.downcast() {
             Ok(error) => AdminError::Protocol { endpoint: self.endpoint.clone(), error },
@@ -84,7 +89,7 @@ impl Client {
         })?;
         match reader::read_error(&reply) {
             Some(text) => Err(AdminError::of_reply(String::from_utf8_lossy(text).into_owned())),
-            None => Ok(Value::read(&reply)),
+            None => Ok(parse(&reply)),
         }
     }
 

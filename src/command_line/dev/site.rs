@@ -127,7 +127,7 @@ fn run(
 ) -> Result<(Value, DevSession), AdminError> {
     let database = query.database;
     if let Some(mut session) = last.filter(|session| session.node == node && session.database == database) {
-        match session.client.ask(&query.arguments()) {
+        match session.client.ask_with(&query.arguments(), query.parser()) {
             // The node may have restarted, and a read can be repeated.
             Err(AdminError::Exchange { .. }) => {}
             reply => return Ok((reply?, session)),
@@ -137,5 +137,5 @@ fn run(
     if database != 0 {
         client.ask(&[b"SELECT", database.to_string().as_bytes()])?;
     }
-    Ok((client.ask(&query.arguments())?, DevSession { node, database, client }))
+    Ok((client.ask_with(&query.arguments(), query.parser())?, DevSession { node, database, client }))
 }

@@ -1,5 +1,5 @@
 //! Surveys: commands that ask the members for reports, and merge those into one reply. They are DYN.ADMIN TOP, MOVES,
-//! SLOW, KEY and HOTKEYS CLUSTER, and the end of a DYN.TRACE.
+//! SLOW, KEY, EVENTS, RESOURCES and HOTKEYS CLUSTER, and the end of a DYN.TRACE.
 //!
 //! ```text
 //! Query ─▶ "report" Question [key] ─▶ a core of each member ─▶ Report ─▶ Survey ─▶ the client's reply
@@ -11,10 +11,12 @@
 //! Invariant: unlike other commands on all nodes, a survey does not fail when a member is silent. It names that member,
 //! and never counts its figures as zero. No number in a report causes a panic.
 
+pub(crate) mod events;
 pub(crate) mod key;
 pub(crate) mod load;
 pub(crate) mod moves;
 pub(crate) mod requests;
+pub(crate) mod resources;
 pub(crate) mod trace;
 
 use std::collections::BTreeMap;
@@ -34,6 +36,7 @@ use crate::commands::data::parse_integer;
 use crate::commands::fields::Fields;
 use crate::commands::table::{Command, Route, Row, rows};
 use crate::node::telemetry::load_history::SECONDS_MAX;
+use crate::node::telemetry::recent_log::LogLine;
 use crate::node::view::cluster_view::ClusterView;
 use crate::node::{Node, slot};
 
@@ -70,6 +73,8 @@ pub(crate) enum Question {
     Spans {
         trace: u64,
     },
+    Events,
+    Resources,
 }
 
 /// A core's answer to the [`Question`] of the same name.
@@ -82,6 +87,8 @@ pub(crate) enum Report {
     Slow(Vec<requests::Slow>),
     Key(Vec<key::StoredObject>),
     Spans(Vec<trace::Span>),
+    Events(Vec<LogLine>),
+    Resources(resources::Resources),
 }
 
 impl Report {
@@ -120,6 +127,8 @@ impl Query {
             (Some(Command::DynAdminTop), rest @ ([] | [_])) => Question::Load { seconds: parse_seconds(rest, 5)? },
             (Some(Command::DynAdminSlow), rest @ ([] | [_])) => Question::Slow { seconds: parse_seconds(rest, 300)? },
             (Some(Command::DynAdminHotKeys), [word]) if is(word, "cluster") => Question::HotKeys,
+            (Some(Command::DynAdminEvents), []) => Question::Events,
+            (Some(Command::DynAdminResources), []) => Question::Resources,
             (Some(Command::DynAdminMoves), []) => {
                 targets = moves::holders(&view);
                 Question::Moves
@@ -149,6 +158,8 @@ fn parse_seconds(args: Args<'_>, default: u16) -> Result<u16, String> {
 /// The state of a member that has not answered in time, and of one that runs an older version.
 pub(crate) const SILENT: &str = "silent";
 pub(crate) const OLDER: &str = "older";
+/// The error with which every release answers the question of a later one.
+pub(crate) const UNKNOWN_QUESTION: &str = "ERR this node does not know the question";
 
 /// The reports of one survey.
 #[derive(Debug)]
@@ -176,6 +187,7 @@ impl Survey {
                 }
             }
             (None, Some(error)) if error.starts_with(b"NOQUORUM") => self.add_missing(node, SILENT),
+            (None, Some(error)) if error == UNKNOWN_QUESTION.as_bytes() => self.add_missing(node, OLDER),
             (None, error) => self.add_missing(node, &printable(error.unwrap_or(b"ERR its report is malformed"))),
         }
     }
@@ -193,6 +205,14 @@ impl Survey {
             Question::HotKeys => self.with_missing(requests::merge_hot_keys(self)),
             Question::Slow { .. } => self.with_missing(requests::merge_slow(self)),
             Question::Key => self.with_missing(key::merge(self, &query.key, partitions)),
+            Question::Events if self.user.as_ref().is_some_and(|user| !user.may_read(b"", false)) => {
+                return writer::error(
+                    out,
+                    "NOPERM the log can name any key, so EVENTS needs the right to read all keys",
+                );
+            }
+            Question::Events => self.with_missing(events::merge(self)),
+            Question::Resources => self.with_missing(resources::merge(self)),
             Question::Spans { .. } => unreachable!("a trace writes its own reply"),
         };
         fields.write(out);

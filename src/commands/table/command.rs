@@ -61,6 +61,7 @@ commands! {
     FCall FCallRo Function FunctionDelete FunctionDump FunctionFlush FunctionKill FunctionList FunctionLoad
     FunctionRestore FunctionStats ScriptShow
     ClientCaching ClientGetRedir ClientTracking ClientTrackingInfo
+    DynAdminEvents DynAdminResources
 }
 
 impl Command {

@@ -1,9 +1,13 @@
 // The page's entry point: the login, and the frame around the views with the safety line.
 
 import { logIn, logOut, session } from "./api.js";
+import { backups } from "./backups.js";
+import { browse } from "./browse.js";
+import { capacity } from "./capacity.js";
 import { Cluster } from "./cluster.js";
 import { demo } from "./demo.js";
 import { h, mount, redraw, update } from "./dom.js";
+import { recentEvents } from "./events.js";
 import { dropUnusedFeeds } from "./feeds.js";
 import { keyView } from "./key.js";
 import { keyspaces } from "./keyspaces.js";
@@ -25,10 +29,14 @@ const VIEWS = [
   { name: "demo", title: "Demo", show: demo },
   { name: "overview", title: "Overview", show: overview },
   { name: "load", title: "Load", show: load },
+  { name: "capacity", title: "Capacity", show: capacity },
+  { name: "events", title: "Events", show: recentEvents },
+  { name: "backups", title: "Backups", show: backups },
   { name: "rebalancing", title: "Rebalancing", show: rebalancing },
   { name: "keyspaces", title: "Keyspaces", show: keyspaces },
   { name: "hot", title: "Hot keys", show: hotKeys },
   { name: "slow", title: "Slow requests", show: slowRequests },
+  { name: "browse", title: "Browse", show: browse },
   { name: "key", title: "Key", show: keyView },
   { name: "trace", title: "Trace", show: traceView },
 ];

@@ -9,7 +9,8 @@ import { redraw } from "./dom.js";
 /** @import {Argument, Outcome} from "./api.js" */
 /** @template T @typedef {Outcome<T> & {label: string, ageMs: number, isStale: boolean}} Feed */
 /**
- * A request is repeated `every` so many seconds, and whenever its `version` changes.
+ * A request is repeated `every` so many seconds, and whenever its `version` changes. One that has failed is
+ * repeated sooner, unless `every` is infinite.
  * @typedef {{every?: number, version?: string}} Schedule
  */
 
@@ -41,7 +42,8 @@ class Poller {
    */
   async poll(route, body, { every = 1, version }) {
     if (this.isInFlight) return;
-    const period = this.outcome.reply && !this.outcome.failure ? every : 1;
+    const hasSucceeded = this.outcome.reply !== undefined && !this.outcome.failure;
+    const period = hasSucceeded || every === Infinity ? every : 1;
     // The server counts and logs each refusal, so a refused command is repeated rarely.
     const wait = this.outcome.error?.startsWith("NOPERM") ? 10 : period;
     if (version === this.version && tick < this.sentTick + wait) {
@@ -51,7 +53,7 @@ class Poller {
     Object.assign(this, { isInFlight: true, sentTick: tick, version });
     const outcome = await post(route, body);
     this.isInFlight = false;
-    this.outcome = outcome.failure ? { reply: this.outcome.reply, ...outcome } : outcome;
+    this.outcome = outcome.failure && every !== Infinity ? { reply: this.outcome.reply, ...outcome } : outcome;
     if (!outcome.failure) {
       this.currentAt = Date.now();
       clearTimeout(this.staleTimer);
@@ -96,6 +98,14 @@ export function admin(name, rest = [], options = {}) {
   const body = commandBody(["DYN.ADMIN", ...name.split(" "), ...rest], options);
   return { ...feed("command", body, options), label: `DYN.ADMIN ${name}` };
 }
+
+/**
+ * The feed of a database's number of keys.
+ * @param {number} database
+ * @param {Schedule} schedule
+ * @returns {Feed<ReadReplies["DBSIZE"]>}
+ */
+export const databaseSize = (database, schedule) => feed("command", commandBody(["DBSIZE"], { database }), schedule);
 
 /** Ends the feeds that no view has asked for since the last call. */
 export function dropUnusedFeeds() {

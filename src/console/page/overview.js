@@ -1,5 +1,6 @@
 // The overview: headline figures, the ring and the members.
 
+import { certificateNotice, keysTile } from "./capacity.js";
 import { CHARTS, chartPanel, history } from "./chart.js";
 import { absence } from "./cluster.js";
 import { h } from "./dom.js";
@@ -22,7 +23,7 @@ function summary({ cluster: all }) {
       `errors in ${format.seconds(all.seconds)}: ${format.count(all.errors)}`,
     ),
     tile("Latency p99", format.micros(all.p99_us), `p99.9: ${format.micros(all.p999_us)}`),
-    tile("Keys", format.compact(all.keys), "counted on each replica"),
+    keysTile(),
     tile("Disk", format.bytes(all.disk_bytes), `memory: ${format.bytes(all.memory_bytes)}`),
     tile("Hints", format.count(all.hints), "wait for handoff"),
   ];
@@ -91,6 +92,7 @@ export function overview(cluster) {
   const past = history(60, "");
   const charts = h("div.stack", {}, chartPanel(CHARTS.requests, past), chartPanel(CHARTS.latency, past));
   return [
+    certificateNotice(cluster),
     tiles(top, summary),
     h("div.beside-ring", {}, ringPanel(cluster, loads), charts),
     panel("Members", cluster.status, () => members(cluster, loads)),

@@ -23,6 +23,10 @@ const ICONS = {
   hot: "M8 1.5c.5 3 4.5 4.5 4.5 8.5a4.5 4.5 0 0 1-9 0c0-1.5.7-2.7 1.5-3.5l1.5 1.5C7.5 6 6.5 4 8 1.5",
   slow: "M8 4a5.2 5.2 0 1 0 .01 0M8 9.2l2-2M6 1.5h4",
   key: "M5 8a3 3 0 1 0 .01 0M7.2 8.8L13.5 2.5M11.5 4.5l2 2",
+  capacity: "M2 3h12v4H2zM2 9h12v4H2zM4.5 5h.1M4.5 11h.1",
+  backups: "M2 3h12v3H2zM3 6v7h10V6M6.5 9h3",
+  events: "M2.5 4h.1M6 4h8M2.5 8h.1M6 8h8M2.5 12h.1M6 12h8",
+  browse: "M7 2.5a4.5 4.5 0 1 0 .01 0M10.3 10.3L14 14",
   trace: "M2 3.5h6M5 8h7M9 12.5h5",
 };
 
@@ -120,7 +124,7 @@ export function meter(figure, most, show) {
  * The number of bytes that the server's printable text stands for.
  * @param {string} text
  */
-const byteLength = (text) => new TextEncoder().encode(text.replace(/\\x[0-9a-f]{2}|\\\\/gi, "?")).length;
+export const byteLength = (text) => new TextEncoder().encode(text.replace(/\\x[0-9a-f]{2}|\\\\/gi, "?")).length;
 
 /**
  * A key or value. `bdi` keeps right-to-left text from reordering its neighbours.

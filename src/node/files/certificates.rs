@@ -178,9 +178,14 @@ impl ClientTls {
         objection(chain, chain, None, unix_s()).map_or(Ok(()), Err)
     }
 
+    /// The time until the certificate in force expires; negative after that.
+    pub(crate) fn seconds_left(&self, unix_s: i64) -> i64 {
+        self.in_force().chain.not_after_s - unix_s
+    }
+
     /// The whole days until the certificate in force expires.
     pub(crate) fn days_left(&self, unix_s: i64) -> u64 {
-        u64::try_from((self.in_force().chain.not_after_s - unix_s) / (24 * 3600)).unwrap_or(0)
+        u64::try_from(self.seconds_left(unix_s) / (24 * 3600)).unwrap_or(0)
     }
 
     /// Begins a new client's handshake: see [`HandshakePool::begin`].

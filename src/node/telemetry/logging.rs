@@ -12,6 +12,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
 
+use super::recent_log::RECENT_LOG;
 use crate::config::LogLevel;
 
 /// Dependencies that log only warnings and errors.
@@ -27,7 +28,7 @@ pub struct LogHandle {
 pub fn install(level: LogLevel) -> Result<LogHandle, String> {
     let (filter, handle) = reload::Layer::new(targets(level));
     let lines = fmt::layer().with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
-    let installed = tracing_subscriber::registry().with(filter).with(lines).try_init();
+    let installed = tracing_subscriber::registry().with(filter).with(lines).with(&RECENT_LOG).try_init();
     installed.map_err(|error| format!("logs cannot be installed: {error}"))?;
     Ok(LogHandle { filter: handle })
 }

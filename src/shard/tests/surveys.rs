@@ -15,6 +15,19 @@ fn an_older_member_is_named_and_is_a_bare_round_trip_in_a_trace() {
 }
 
 #[test]
+fn resources_and_events_name_an_older_member() {
+    let mut fleet = Fleet::new(3, 2);
+    fleet.old = Some(2);
+    fleet.publish();
+    let at = (0, fleet.nodes[0].connect(0));
+    let said = fleet.ask(at, "DYN.ADMIN RESOURCES; DYN.ADMIN EVENTS");
+    assert_eq!(said[0].matches("|certificate_seconds_left|$-1|").count(), 2, "{said:?}");
+    for reply in &said {
+        assert!(reply.ends_with("|missing|*1|*4|$4|node|$12|000000000003|$5|state|$5|older|"), "{reply}");
+    }
+}
+
+#[test]
 fn looking_at_a_key_repairs_nothing() {
     let mut fleet = Fleet::new(3, 1);
     let at = (0, fleet.nodes[0].connect(0));
