@@ -60,6 +60,9 @@ pub(crate) fn install() -> Result<(), String> {
     if std::env::var_os("ANNULUS_CHROMIUM").is_none() && !shell::exists("chromium") {
         shell::apt("chromium")?;
     }
+    if !shell::exists("openssl") {
+        shell::apt("openssl")?;
+    }
     install_packages()
 }
 

@@ -135,11 +135,12 @@ fn start_targets() -> Result<Vec<Process>, String> {
 fn write_until_killed() -> Result<(), String> {
     let (sender, events) = mpsc::channel();
     for target in TARGETS {
-        let sender = sender.clone();
+        let (sender, began) = (sender.clone(), Instant::now());
         std::thread::spawn(move || {
             let result = target.write(0..WRITES_MAX, |count| {
                 println!("{ACKNOWLEDGED}{} {count}", target.name);
                 if count == WRITES_BEFORE_KILL {
+                    println!("the {} has acknowledged {count} writes in {:.1?}", target.name, began.elapsed());
                     let _ = sender.send(Ok(()));
                 }
             });
@@ -200,7 +201,8 @@ impl Target {
             if self.port == NODE.port || !is_transient || began.elapsed() > TIMEOUT {
                 return Err(format!("the {} replies {error}", self.name));
             }
-            std::thread::sleep(Duration::from_millis(100));
+            println!("the {} replies {error}", self.name);
+            std::thread::sleep(Duration::from_secs(1));
         }
     }
 }
