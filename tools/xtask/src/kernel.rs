@@ -70,9 +70,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
 fn boot(image: &Image, disk: &Path, step: &str) -> Result<String, String> {
     let has_kvm = File::options().write(true).open("/dev/kvm").is_ok();
     let mut qemu = shell::command(QEMU, &["-nodefaults", "-nic", "none", "-display", "none", "-serial", "stdio"]);
-    qemu.args(["-no-reboot", "-m", "3G", "-smp", "2", "-accel", if has_kvm { "kvm" } else { "tcg" }]);
-    // The default model lacks AES-NI, which the links between nodes need for their speed.
-    qemu.args(["-cpu", "Westmere"]);
+    // With a thread for each CPU, QEMU 7.2 can miss that the kernel has patched its code, and the guest locks up.
+    qemu.args(["-no-reboot", "-m", "3G", "-smp", "2", "-accel", if has_kvm { "kvm" } else { "tcg,thread=single" }]);
+    // The default model lacks AES-NI, which the links between nodes need for their speed, and entropy.
+    qemu.args(["-cpu", "Westmere,+rdrand"]);
     qemu.arg("-kernel").arg(&image.kernel).arg("-initrd").arg(&image.initramfs);
     qemu.args(["-append", &format!("console=ttyS0 quiet panic=-1 mitigations=off -- {step}")]);
     qemu.args(["-drive", &format!("if=virtio,format=raw,file={}", disk.to_string_lossy().replace(',', ",,"))]);
