@@ -154,7 +154,7 @@ pub enum CoreEvent {
     ConsoleClient {
         /// One end of a socket pair, non-blocking.
         socket: OwnedFd,
-        /// The browser's address, and that of the HTTP port.
+        /// The browser's address, and that of the HTTP port; with `announce = node`, of a core's port.
         addresses: (SocketAddr, SocketAddr),
         /// Whether the browser uses HTTPS.
         is_encrypted: bool,

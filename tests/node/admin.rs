@@ -224,3 +224,17 @@ fn top_key_and_trace_show_a_standalone_node() {
     assert_eq!(json("ring owners")["owners"][0], serde_json::json!([0]));
     assert_eq!(failed(admin(node.port, "slow --once")).0, 2);
 }
+
+#[test]
+fn events_omit_the_lines_of_scripts_and_need_all_keys() {
+    let directory = Directory::new("admin-events");
+    let node = Options::new(directory.path()).cores(1).start();
+    let mut client = node.client();
+    assert!(client.command(&[b"EVAL", b"redis.log(redis.LOG_WARNING, 'from a script')", b"0"]).is_null());
+    let events = client.words("DYN.ADMIN EVENTS").to_string();
+    assert!(events.contains("recovered") && !events.contains("from a script"), "{events}");
+    client.command(&[b"ACL", b"SETUSER", b"ann", b"on", b">word", b"+dyn.admin", b"~a:*", b"(+exists ~*)"]).expect_ok();
+    client.words("AUTH ann word").expect_ok();
+    let refusal = client.words("DYN.ADMIN EVENTS").to_string();
+    assert!(refusal.starts_with("-NOPERM the log"), "{refusal}");
+}

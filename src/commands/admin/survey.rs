@@ -205,12 +205,6 @@ impl Survey {
             Question::HotKeys => self.with_missing(requests::merge_hot_keys(self)),
             Question::Slow { .. } => self.with_missing(requests::merge_slow(self)),
             Question::Key => self.with_missing(key::merge(self, &query.key, partitions)),
-            Question::Events if self.user.as_ref().is_some_and(|user| !user.may_read(b"", false)) => {
-                return writer::error(
-                    out,
-                    "NOPERM the log can name any key, so EVENTS needs the right to read all keys",
-                );
-            }
             Question::Events => self.with_missing(events::merge(self)),
             Question::Resources => self.with_missing(resources::merge(self)),
             Question::Spans { .. } => unreachable!("a trace writes its own reply"),

@@ -16,6 +16,8 @@ const LINES_PER_LEVEL: usize = 32;
 const LINE_CHARS_MAX: usize = 400;
 /// At the level `info`, these log a line for each section of the settings and for each link.
 const VERBOSE_TARGETS: [&str; 2] = ["annulus::config", "annulus::peers"];
+/// With `redis.log`, a script could displace the node's own lines.
+const SCRIPT_TARGET: &str = "annulus_script::library";
 
 pub(crate) static RECENT_LOG: RecentLog = RecentLog::new();
 
@@ -46,7 +48,7 @@ impl<S: Subscriber> Layer<S> for &'static RecentLog {
         let (level, target) = (*event.metadata().level(), event.metadata().target());
         let is_verbose = VERBOSE_TARGETS.iter().any(|prefix| target.starts_with(prefix));
         let most_detailed = if is_verbose { Level::WARN } else { Level::INFO };
-        if level > most_detailed {
+        if level > most_detailed || target.starts_with(SCRIPT_TARGET) {
             return;
         }
         let unix_us = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
@@ -64,11 +66,11 @@ impl<S: Subscriber> Layer<S> for &'static RecentLog {
 fn text_of(event: &Event<'_>) -> String {
     let (mut message, mut fields) = (String::new(), String::new());
     event.record(&mut |field: &Field, value: &dyn Debug| {
-        let written = match field.name() {
+        // A value that fails to format itself is cut short.
+        let _ = match field.name() {
             "message" => write!(message, "{value:?}"),
             name => write!(fields, " {name}={value:?}"),
         };
-        written.expect("writing to a string");
     });
     message.chars().chain(fields.chars()).take(LINE_CHARS_MAX).collect()
 }

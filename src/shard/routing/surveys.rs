@@ -16,7 +16,7 @@ use super::peer_parts::BUSY;
 use super::remote::{Expected, Given};
 use super::traces::EndedTrace;
 use crate::commands::Args;
-use crate::commands::survey::{self, Query, Survey};
+use crate::commands::survey::{self, Query, Question, Survey};
 use crate::commands::table::Row;
 use crate::limits;
 use crate::node::view::cluster_view::ClusterView;
@@ -64,6 +64,11 @@ impl<D: Disk> Dispatch<'_, D> {
             Err(text) => return self.refuse(&text),
         };
         let user = client.restricted_user().and(client.user.clone());
+        if matches!(query.question, Question::Events)
+            && user.as_ref().is_some_and(|user| !user.may_read_all_with(row, args))
+        {
+            return self.refuse("NOPERM the log can name any key, so EVENTS needs the right to read all keys");
+        }
         let survey = Survey::new(Arc::clone(&self.core.cluster.view), client.protocol, user);
         let pending = PendingSurvey::new(query, survey, self.requester.reserve(), None);
         self.requester.replies.exempt_last_from_timing();
