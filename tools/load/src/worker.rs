@@ -120,8 +120,8 @@ impl Worker {
         // The others wait for this thread even if it failed.
         self.shared.barrier.wait();
         preloaded?;
-        self.measure()?;
-        self.finish()?;
+        let start = self.measure()?;
+        self.finish(start)?;
         if self.load.ledger.is_some() {
             self.check()?;
         }
@@ -182,7 +182,8 @@ impl Worker {
         }
     }
 
-    fn measure(&mut self) -> Result<(), WorkerError> {
+    /// Returns the time at which the warm-up ended.
+    fn measure(&mut self) -> Result<u64, WorkerError> {
         let warm_from = self.now_ns();
         let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).expect("less than 500 years");
         let start = warm_from + nanos(self.settings.warm_up);
@@ -206,15 +207,19 @@ impl Worker {
         let busy = (thread_cpu() - cpu).saturating_sub(self.spun - spun);
         self.load.tally.busy_ns = nanos(busy);
         self.load.tally.elapsed_ns = self.now_ns() - start;
-        Ok(())
+        Ok(start)
     }
 
-    /// Waits for the last replies.
-    fn finish(&mut self) -> Result<(), WorkerError> {
+    /// Waits for the last replies. A run that `--count` has ended lasts until the last of them.
+    fn finish(&mut self, start: u64) -> Result<(), WorkerError> {
         let ended = self.load.tally.elapsed_ns / 1_000_000_000;
         let deadline = Instant::now() + self.settings.patience;
         while self.load.pending() > 0 && Instant::now() < deadline {
+            let pending = self.load.pending();
             self.turn(&mut Source::Nothing, None)?;
+            if self.load.is_exhausted() && self.load.pending() < pending {
+                self.load.tally.elapsed_ns = self.now_ns() - start;
+            }
         }
         if self.load.pending() > 0 {
             // Close the connections, so that late replies are not matched to later requests.

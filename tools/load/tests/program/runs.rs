@@ -197,3 +197,11 @@ fn a_template_counts_as_one_request_in_its_ratio() {
     assert_eq!(server.requests(), 800);
     assert!((0..260).all(|key| server.has(&format!("my:{key:012}"))));
 }
+
+#[test]
+fn a_counted_run_lasts_until_its_last_reply() {
+    let server = Server::start(Faults { pauses: Some((1, Duration::from_millis(500))), ..Faults::default() });
+    let (_, report) = run(server.port, "--closed --connections 1 --pipeline 4 --count 4 --warm-up 0s --patience 60s");
+    assert_eq!(number(&report, "/replies"), 4.0);
+    assert!(number(&report, "/throughput") <= 8.0, "{report}");
+}
