@@ -52,10 +52,19 @@ pub(crate) fn read(listing: &Listing, findings: &mut Findings) -> Result<Vec<Nod
             }
         }
     }
-    if let Some(meta) = &listing.meta {
-        note_missing(&listing.root, meta, findings);
+    match &listing.meta {
+        Some(meta) => note_missing(&listing.root, meta, findings),
+        None => note_missing_meta(&listing.root, findings),
     }
     Ok(files)
+}
+
+/// A snapshot and a node's directory need `node.meta`; a copy of some data files does not.
+fn note_missing_meta(root: &Path, findings: &mut Findings) {
+    let path = root.join(node_meta::FILE_NAME);
+    if !path.exists() && (has_served(root) || root.join(manifest_name(0)).exists()) {
+        findings.damage(Site::file(&path), "it is missing; no node can start or be restored from this directory");
+    }
 }
 
 fn note_missing(root: &Path, meta: &NodeMeta, findings: &mut Findings) {

@@ -25,7 +25,14 @@ pub(crate) fn run(path: &Path, json: bool, out: &mut dyn Write) -> Result<Verdic
         writeln!(out, "{}", json!({ "files": files.collect::<Value>(), "findings": findings.to_json() }))?;
     } else {
         for file in files {
-            writeln!(out, "{}, {}: {}", file.path.display(), text::bytes(file.bytes), file.purpose)?;
+            let name = text::escape(file.path.file_name().unwrap_or_default().as_encoded_bytes());
+            writeln!(
+                out,
+                "{}, {}: {}",
+                file.path.with_file_name(name).display(),
+                text::bytes(file.bytes),
+                file.purpose
+            )?;
             file.contents.iter().try_for_each(|line| writeln!(out, "  {line}"))?;
         }
     }

@@ -38,3 +38,20 @@ fn a_snapshot_needs_the_files_of_its_manifest() {
     flip(&root.join("core-00.manifest"), 40);
     inspect_in(root, &["verify", "."]).expect(2).expect_text(&["damage: ./core-00.manifest"]);
 }
+
+#[test]
+fn a_snapshot_and_a_node_need_node_meta() {
+    for (archive, below) in [("carts-1", "."), ("transactions-1", "member")] {
+        let directory = unpack(archive);
+        let root = directory.path().join(below);
+        fs::remove_file(root.join("node.meta")).unwrap();
+        inspect_in(&root, &["verify", "."]).expect(2).expect_text(&["damage: ./node.meta: it is missing"]);
+    }
+}
+
+#[test]
+fn file_names_are_escaped() {
+    let directory = unpack("carts-1");
+    fs::write(directory.path().join("a\n\x1b"), "").unwrap();
+    inspect_in(directory.path(), &["files", "."]).expect(0).expect_text(&[r"./a\n\x1b, 0 B: unknown"]);
+}
