@@ -79,13 +79,13 @@ fn name_in_index(hash: IndexHash, target: u64) -> u128 {
     hash.widen() | u128::from(target)
 }
 
-/// The home partition of a hint's key.
-pub(crate) fn home_of(name: u128) -> u16 {
+/// The home partition of a hint's key. A hint's record has its name in place of the key's hash.
+pub fn home_of(name: u128) -> u16 {
     (name >> PARTITION_SHIFT) as u16 & ((1 << PARTITION_BITS) - 1)
 }
 
 /// The node that a hint is kept for.
-pub(crate) fn target_of(name: u128) -> u64 {
+pub fn target_of(name: u128) -> u64 {
     name as u64 & ((1 << TARGET_BITS) - 1)
 }
 

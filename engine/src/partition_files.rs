@@ -36,7 +36,7 @@ pub(crate) fn hints_path(log_directory: &str, partition: u16, target: u64, numbe
 }
 
 /// Parses partition, target and number from a hint file's name; `None` for other files.
-pub(crate) fn parse_hints_name(name: &str) -> Option<(u16, u64, u64)> {
+pub fn parse_hints_name(name: &str) -> Option<(u16, u64, u64)> {
     let (partition, rest) = name.strip_prefix('h')?.strip_suffix(".part")?.split_once('-')?;
     let (target, number) = rest.split_once('-')?;
     let well_formed = partition.len() == 5 && target.len() == 12 && number.len() >= 8;

@@ -108,6 +108,11 @@ pub fn lack(directory: &Path, meta: &NodeMeta) -> io::Result<Lack> {
     Ok(lack)
 }
 
+/// The number of files in a list; `None` if it is damaged, or of an unknown format.
+pub fn count_files(list: &[u8]) -> Option<usize> {
+    parse(list).map(|(_, files)| files.len())
+}
+
 /// The listed files, without the logs of other layouts. Empty if the list is absent, damaged or stale.
 fn listed(directory: &Path, meta: &NodeMeta) -> io::Result<Files> {
     let bytes = match fs::read(directory.join(FILE_NAME)) {

@@ -25,10 +25,10 @@ use crate::engine::Engine;
 use crate::format::frame::BLOCK_BYTES;
 use crate::work::WorkKind;
 
-/// The file, beside the core's log.
-pub(crate) const WATERMARK_FILE: &str = "hints.low";
+/// The file of the hint watermark, beside the core's log.
+pub const WATERMARK_FILE: &str = "hints.low";
 /// The watermark for hints of Paxos writes, in one block. Only a snapshot writes it.
-pub(crate) const PAXOS_WATERMARK_FILE: &str = "paxos-hints.low";
+pub const PAXOS_WATERMARK_FILE: &str = "paxos-hints.low";
 const MAGIC: [u8; 8] = *b"ANNLOW01";
 /// Bytes before the checksum.
 const FIELDS_BYTES: usize = 24;
@@ -151,6 +151,17 @@ impl StoredWatermark {
         let blocks = file.read_at(0, 2 * BLOCK_BYTES).await?;
         Ok(blocks.as_slice().chunks(BLOCK_BYTES).filter_map(Self::decode).max().unwrap_or_default())
     }
+}
+
+/// The clock in a watermark's file, which is zero before the first write; `None` if a block is damaged.
+///
+/// Recovery skips such a block. But the fields fit in one sector, so a crash leaves them whole or unwritten.
+pub fn check_watermark(file: &[u8]) -> Option<Clock> {
+    let mut newest = StoredWatermark::default();
+    for block in file.chunks(BLOCK_BYTES).filter(|block| block.iter().any(|byte| *byte != 0)) {
+        newest = newest.max(StoredWatermark::decode(block)?);
+    }
+    Some(newest.clock)
 }
 
 impl<D: Disk> Engine<D> {

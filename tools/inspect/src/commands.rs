@@ -17,6 +17,7 @@ use std::io::Write;
 
 use annulus_object::Dot;
 
+use crate::failure::Failure;
 use crate::finding::Findings;
 use crate::text;
 
@@ -39,6 +40,16 @@ pub(crate) fn tell(findings: &Findings) -> Verdict {
         let _ = writeln!(error, "annulus-inspect: {finding}");
     }
     if findings.damaged() > 0 { Verdict::Found } else { Verdict::Fine }
+}
+
+/// Refuses a partition that the cluster does not have. Without `node.meta` their number is unknown.
+pub(crate) fn check_partition(wanted: Option<u16>, partitions: Option<usize>) -> Result<(), Failure> {
+    match wanted.zip(partitions) {
+        Some((wanted, partitions)) if usize::from(wanted) >= partitions => Err(Failure::Usage(format!(
+            "there is no partition {wanted}: the {partitions} partitions are numbered from 0"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Formats a dot for people: the clock's time and counter, then the actor's node id and incarnation.

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
+use crate::text::printable;
 use crate::version::UNKNOWN_BITS;
 
 /// The severity of a finding.
@@ -73,7 +74,7 @@ pub(crate) struct Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let weight = if self.weight == Weight::Damage { "damage" } else { "notice" };
-        write!(formatter, "{weight}: {}", self.site.path)?;
+        write!(formatter, "{weight}: {}", printable(&self.site.path))?;
         if let Some(offset) = self.site.offset {
             write!(formatter, " at byte {offset}")?;
         }
@@ -86,7 +87,7 @@ impl fmt::Display for Finding {
             Some((low, high)) => write!(formatter, ", key hashes {low:032x} to {high:032x}")?,
             None => {}
         }
-        write!(formatter, ": {}", self.what)
+        write!(formatter, ": {}", printable(&self.what))
     }
 }
 

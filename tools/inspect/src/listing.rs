@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use annulus_engine::sealed_run::{PartitionFileHeader, RUN_BLOCK_BYTES, RunError};
 use annulus_engine::segment::{SegmentError, SegmentHeader};
+use annulus_engine::{parse_hints_name, parse_partition_name};
 use annulus_node_meta::{self as node_meta, MetaError, NodeMeta, inventory};
 
 use crate::failure::Failure;
@@ -34,18 +35,7 @@ pub(crate) struct PartName {
 impl PartName {
     /// `pPPPPP-NNNNNNNN.part`
     pub(crate) fn parse(name: &str) -> Option<Self> {
-        let (partition, number) = name.strip_prefix('p')?.strip_suffix(".part")?.split_once('-')?;
-        let is_number = |text: &str, digits| text.len() >= digits && text.bytes().all(|byte| byte.is_ascii_digit());
-        let are_numbers = is_number(partition, 5) && is_number(number, 8);
-        let name = Self { partition: partition.parse().ok()?, number: number.parse().ok()? };
-        are_numbers.then_some(name)
-    }
-
-    /// `hPPPPP-TARGET-NNNNNNNN.part`
-    fn parse_hints(name: &str) -> Option<Self> {
-        let (partition, rest) =
-            name.strip_prefix('h').filter(|_| annulus_engine::is_file_name(name))?.split_once('-')?;
-        Self::parse(&format!("p{partition}-{}", rest.split_once('-')?.1))
+        parse_partition_name(name).map(|(partition, number)| Self { partition, number })
     }
 }
 
@@ -170,9 +160,9 @@ impl Listing {
         self.hints.clear();
         for (core, directory) in &self.core_directories {
             for name in names(directory)? {
-                let Some(part) = PartName::parse_hints(&name) else { continue };
-                let files = self.hints.entry(HintPartition { core: *core, number: part.partition }).or_default();
-                files.push((directory.join(name), Some(part)));
+                let Some((partition, _, number)) = parse_hints_name(&name) else { continue };
+                let files = self.hints.entry(HintPartition { core: *core, number: partition }).or_default();
+                files.push((directory.join(name), Some(PartName { partition, number })));
             }
         }
         let directory = self.parts_directory.clone();

@@ -10,8 +10,10 @@ use annulus_cluster::control_plane::membership::UnverifiedMembership;
 use annulus_cluster::control_plane::users::UserTable;
 use annulus_cluster::rebalance::replica_states::{ReplicaStates, State};
 use annulus_engine::snapshot::{MANIFEST_FORMAT, Manifest, ManifestError, manifest_name};
+use annulus_engine::{PAXOS_WATERMARK_FILE, WATERMARK_FILE, check_watermark};
 use annulus_node_meta::small_file::{FrameError, Kind};
 use annulus_node_meta::{self as node_meta, NodeMeta, inventory};
+use annulus_object::Clock;
 
 use crate::failure::Failure;
 use crate::finding::{Findings, Site};
@@ -28,7 +30,9 @@ const SMALL_FILES: [(Kind, &str, Describe); 5] = [
     (Kind::WATERMARKS, "watermarks that reveal a rollback", |_, _| Some(Vec::new())),
     (Kind::BACKUP_DIRECTORY, "place of the backups", |path, _| Some(vec![text::escape(path)])),
 ];
-const MANIFEST_BYTES_MAX: u64 = 256 << 20;
+/// The limit for a file whose format sets none.
+const FILE_BYTES_MAX: u64 = 256 << 20;
+const LOCK_FILE: &str = "lock";
 
 pub(crate) struct NodeFile {
     pub path: PathBuf,
@@ -53,7 +57,10 @@ pub(crate) fn read(listing: &Listing, findings: &mut Findings) -> Result<Vec<Nod
         }
     }
     match &listing.meta {
-        Some(meta) => note_missing(&listing.root, meta, findings),
+        Some(meta) => {
+            note_missing_small_files(&listing.root, meta, findings);
+            note_missing_manifests(listing, meta, findings);
+        }
         None => note_missing_meta(&listing.root, findings),
     }
     Ok(files)
@@ -67,13 +74,41 @@ fn note_missing_meta(root: &Path, findings: &mut Findings) {
     }
 }
 
-fn note_missing(root: &Path, meta: &NodeMeta, findings: &mut Findings) {
+fn note_missing_small_files(root: &Path, meta: &NodeMeta, findings: &mut Findings) {
     let users = root.join(Kind::USERS.name());
     if meta.cluster.has_users && !users.exists() {
         findings.damage(Site::file(&users), "it is missing, although the node had users");
     }
+    if !meta.cluster.has_others {
+        return;
+    }
+    // A node that has run as a member has all three, and stores its members before its replica states. But a snapshot,
+    // a restored or salvaged copy, and a node that has just begun to join may lack them.
+    let [members, states, watermarks] =
+        [Kind::MEMBERS, Kind::REPLICA_STATES, Kind::WATERMARKS].map(|kind| root.join(kind.name()));
+    for (path, was_stored, what) in [
+        (
+            &members,
+            watermarks.exists() || states.exists(),
+            "it is missing; the node must ask its seeds for the members",
+        ),
+        (&states, watermarks.exists(), "it is missing; the node must bootstrap its replicas"),
+    ] {
+        match (path.exists(), was_stored) {
+            (true, _) => {}
+            (false, true) => findings.damage(Site::file(path), what),
+            (false, false) => findings.notice(Site::file(path), what),
+        }
+    }
+}
+
+fn note_missing_manifests(listing: &Listing, meta: &NodeMeta, findings: &mut Findings) {
+    let root = &listing.root;
     let manifests = (0..meta.cores).map(|core| root.join(manifest_name(core)));
-    if manifests.clone().any(|path| path.exists()) && !has_served(root) {
+    // Only a snapshot has the log of a running node without a lock file. A restore leaves one, and `salvage` no log.
+    let was_running = meta.cluster.generation > 0 && !meta.clean && !listing.core_directories.is_empty();
+    let is_snapshot = manifests.clone().any(|path| path.exists()) || (was_running && !root.join(LOCK_FILE).exists());
+    if is_snapshot && !has_served(root) {
         for path in manifests.filter(|path| !path.exists()) {
             findings.damage(Site::file(&path), "it is missing; the snapshot cannot be restored");
         }
@@ -104,6 +139,19 @@ fn describe(
         _ if name.starts_with("core-") && name.ends_with(".manifest") => {
             ("one core's files in a snapshot", manifest(&listing.root, &path, findings)?)
         }
+        inventory::FILE_NAME => {
+            let count = inventory::count_files(&read_up_to(&path, FILE_BYTES_MAX)?);
+            ("list of the data files", count.map(|count| vec![format!("files: {count}")]))
+        }
+        WATERMARK_FILE => {
+            let clock = check_watermark(&read_up_to(&path, FILE_BYTES_MAX)?);
+            ("watermark of delivered hints", clock.map(watermark))
+        }
+        PAXOS_WATERMARK_FILE => {
+            // It is written once and whole, so it has a clock.
+            let clock = check_watermark(&read_up_to(&path, FILE_BYTES_MAX)?).filter(|clock| *clock > Clock::ZERO);
+            ("watermark of the hints that a restore skips", clock.map(watermark))
+        }
         // The listing has reported its damage.
         node_meta::FILE_NAME => ("identity of the node", Some(meta.map(identity).into_iter().collect())),
         _ => (purpose_of(name), Some(Vec::new())),
@@ -116,10 +164,7 @@ fn describe(
 
 fn purpose_of(name: &str) -> &'static str {
     match name {
-        inventory::FILE_NAME => "list of the data files",
-        "lock" => "lock against a second process",
-        "hints.low" => "watermark of delivered hints",
-        "paxos-hints.low" => "watermark of the hints that a restore skips",
+        LOCK_FILE => "lock against a second process",
         _ if name.ends_with(".new") || name.ends_with(".founding") => "unfinished replacement of a file",
         _ if name.ends_with(".damaged") => "damaged file that the node has set aside",
         _ => "unknown",
@@ -143,7 +188,7 @@ fn small_file(path: &Path, kind: &Kind) -> Result<Option<Vec<u8>>, Failure> {
 
 /// Also checks that the snapshot has the files.
 fn manifest(root: &Path, path: &Path, findings: &mut Findings) -> Result<Option<Vec<String>>, Failure> {
-    let manifest = match Manifest::parse(&read_up_to(path, MANIFEST_BYTES_MAX)?) {
+    let manifest = match Manifest::parse(&read_up_to(path, FILE_BYTES_MAX)?) {
         Ok(manifest) => manifest,
         Err(ManifestError::Newer { found }) => {
             return Err(Failure::Newer { path: path.to_owned(), found, supported: MANIFEST_FORMAT });
@@ -179,6 +224,10 @@ pub(crate) fn identity(meta: &NodeMeta) -> String {
         meta.layout,
         if meta.clean { "ended cleanly" } else { "running, or did not end cleanly" }
     )
+}
+
+fn watermark(clock: Clock) -> Vec<String> {
+    Vec::from_iter((clock > Clock::ZERO).then(|| format!("up to {}", text::time(clock.unix_ms()))))
 }
 
 fn members(content: &[u8], _: Option<&NodeMeta>) -> Option<Vec<String>> {

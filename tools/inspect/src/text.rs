@@ -15,6 +15,19 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
     bytes.escape_ascii().to_string()
 }
 
+/// Escapes only the control characters of a path or a message.
+pub(crate) fn printable(text: &str) -> String {
+    let mut shown = String::new();
+    for character in text.chars() {
+        if character.is_control() {
+            shown.push_str(&escape(character.encode_utf8(&mut [0; 4]).as_bytes()));
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
+}
+
 /// The inverse of [`escape`]; text without a backslash is its own bytes.
 pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, Failure> {
     let wrong =

@@ -13,6 +13,7 @@ use annulus_object::value::{self, Collection, CollectionType, Element, Elements,
 use serde_json::{Value, json};
 
 use crate::element::TypedElement;
+use crate::failure::Failure;
 use crate::finding::{Findings, Site};
 use crate::transactions::Transactional;
 use crate::{text, trees};
@@ -87,9 +88,15 @@ pub(crate) fn verify(record: &RecordRef<'_>, site: impl FnOnce() -> Site, findin
     }
 }
 
-/// The client's string if the value is one, else the stored bytes.
-pub(crate) fn raw(stored: &[u8]) -> &[u8] {
-    if let TypedValue::String(string) = TypedValue::of(stored) { string } else { stored }
+/// The client's string if the value is one, else the stored bytes. Fails if those only refer to the value.
+pub(crate) fn raw(stored: &[u8]) -> Result<&[u8], Failure> {
+    let what = match TypedValue::of(stored) {
+        TypedValue::String(string) => return Ok(string),
+        TypedValue::Paged(_) => "a large collection, whose elements are in other records",
+        TypedValue::Unknown if value::is_transactional(stored) => "an unfinished transaction",
+        TypedValue::Collection(_) | TypedValue::Unknown => return Ok(stored),
+    };
+    Err(Failure::Usage(format!("the key has {what}: leave --raw out, or use --json")))
 }
 
 /// Prints a value, cut off after about `bytes_max` of its bytes.

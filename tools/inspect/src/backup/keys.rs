@@ -12,7 +12,7 @@ use annulus_rdb::Value;
 use super::{no_run, note, note_incomplete, open, values};
 use crate::arguments::DumpArguments;
 use crate::commands::dump::Filter;
-use crate::commands::{Verdict, space, tell};
+use crate::commands::{Verdict, check_partition, space, tell};
 use crate::failure::Failure;
 use crate::finding::Findings;
 use crate::text;
@@ -68,6 +68,7 @@ impl<'a> BackupRun<'a> {
         if arguments.all || arguments.hints || arguments.filter.from.is_some() || arguments.filter.to.is_some() {
             return Err(Failure::Usage("--all, --hints, --from and --to do not apply to a backup".to_owned()));
         }
+        check_partition(arguments.filter.partition, Some(self.manifest.partitions.len()))?;
         let filter = Filter::new(&arguments.filter)?;
         let of_key = filter.key.as_deref().map(|key| self.partition_of(key));
         let findings = self.read(arguments.filter.partition.map(usize::from).or(of_key), |key| {

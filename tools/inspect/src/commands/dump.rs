@@ -3,17 +3,16 @@
 use std::io::Write;
 use std::ops::RangeInclusive;
 
-use annulus_engine::RecordRef;
 use annulus_engine::record::Kind;
+use annulus_engine::{RecordRef, hint_home, hint_target};
 use annulus_object::retention;
 use annulus_object::{Database, Dot, SiblingRef};
 use serde_json::{Value, json};
 
-use super::{Verdict, dot_json, dot_text, tell};
+use super::{Verdict, check_partition, dot_json, dot_text, tell};
 use crate::arguments::{DumpArguments, FilterArguments};
 use crate::failure::Failure;
 use crate::finding::{Findings, Site};
-use crate::hints::HintName;
 use crate::json_array::JsonArray;
 use crate::pages::Pages;
 use crate::state::{Fate, Partition};
@@ -75,6 +74,7 @@ struct Dump<'a> {
 pub(crate) fn run(arguments: &DumpArguments, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let filter = Filter::new(&arguments.filter)?;
     let mut store = Store::open(&arguments.path)?;
+    check_partition(filter.partition, store.meta().map(|meta| meta.partitions as usize))?;
     let wanted = filter.key.as_deref().and_then(|key| Store::locate(store.meta(), key));
     let only = filter.partition.or(wanted.map(|wanted| wanted.partition));
     let mut dump = Dump { arguments, filter, findings: store.findings.clone(), is_complete: true };
@@ -126,7 +126,7 @@ impl Dump<'_> {
     }
 
     fn write_hint(&self, site: &Site, record: &RecordRef<'_>, fate: Fate, out: &mut dyn Write) -> std::io::Result<()> {
-        let HintName { home, target } = HintName::of(record.hash());
+        let (home, target) = (hint_home(record.hash()), hint_target(record.hash()));
         if self.filter.partition.is_some_and(|only| only != home) {
             return Ok(());
         }

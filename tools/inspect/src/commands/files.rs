@@ -25,14 +25,8 @@ pub(crate) fn run(path: &Path, json: bool, out: &mut dyn Write) -> Result<Verdic
         writeln!(out, "{}", json!({ "files": files.collect::<Value>(), "findings": findings.to_json() }))?;
     } else {
         for file in files {
-            let name = text::escape(file.path.file_name().unwrap_or_default().as_encoded_bytes());
-            writeln!(
-                out,
-                "{}, {}: {}",
-                file.path.with_file_name(name).display(),
-                text::bytes(file.bytes),
-                file.purpose
-            )?;
+            let path = text::printable(&file.path.to_string_lossy());
+            writeln!(out, "{path}, {}: {}", text::bytes(file.bytes), file.purpose)?;
             file.contents.iter().try_for_each(|line| writeln!(out, "  {line}"))?;
         }
     }

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use super::{Table, Verdict, tell};
 use crate::failure::Failure;
 use crate::finding::Findings;
-use crate::hints::HintName;
 use crate::log::Log;
 use crate::state::{Fate, Partition, Totals};
 use crate::store::{Store, record_of};
@@ -100,7 +99,7 @@ fn hints_by_target(store: &mut Store, findings: &mut Findings) -> Result<BTreeMa
         for version in &partition.current {
             match record_of(&store.bytes_of(&partition, version)?, partition.number, version) {
                 Ok(record) => {
-                    targets.entry(HintName::of(record.hash()).target).or_default().add(sum);
+                    targets.entry(annulus_engine::hint_target(record.hash())).or_default().add(sum);
                     break;
                 }
                 Err(error) => store.note_unreadable(&partition, version, &error, findings),

@@ -5,13 +5,14 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::{Table, Verdict, tell};
+use super::{Table, Verdict, check_partition, tell};
 use crate::failure::Failure;
 use crate::store::Store;
 
 /// Prints every root, or the leaves of one partition that are not zero.
 pub(crate) fn run(path: &Path, leaves: Option<u16>, json: bool, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let mut store = Store::open(path)?;
+    check_partition(leaves, store.meta().map(|meta| meta.partitions as usize))?;
     let mut findings = store.findings.clone();
     let mut table = Table::new(&["partition", "versions", "leaves", "root"]);
     let mut partitions = Vec::new();

@@ -16,7 +16,6 @@ use super::segment::Scanned;
 use super::{CoreLog, Owner, Scope};
 use crate::failure::Failure;
 use crate::finding::{Findings, Site};
-use crate::hints::HintName;
 use crate::source::Source;
 use crate::version::{Place, Version};
 use crate::walk::walk;
@@ -206,10 +205,10 @@ impl<'a> Chain<'a> {
         let partition = record.partition();
         let core = self.segments[segment].core;
         let is_hint = self.map.as_ref().is_some_and(|map| u32::from(partition) >= map.partitions());
-        let is_own = self.map.as_ref().is_none_or(|map| match is_hint {
-            true => HintName::of(record.hash()).belongs_to(core, map),
-            false => map.core_of(partition) == core,
-        });
+        // A hint belongs to the core of its key's partition.
+        let home = if is_hint { annulus_engine::hint_home(record.hash()) } else { partition };
+        let is_own =
+            self.map.as_ref().is_none_or(|map| u32::from(home) < map.partitions() && map.core_of(home) == core);
         if !is_own {
             let site = Site::at(&self.segments[segment].path, offset as u64).of(partition).keys([record.hash()]);
             findings.damage(site, format!("core {core} logs a record of a partition that is not its own"));

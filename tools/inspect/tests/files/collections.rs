@@ -211,3 +211,11 @@ fn a_large_stream_and_a_large_hash_with_expiries_are_shown() {
     let hash = tree_elements(&unpack("field-expiry-1"), "paged");
     assert!(hash.contains(&json!(["1", "v", FAR_MS])) && hash.contains(&json!(["2", "v"])));
 }
+
+#[test]
+fn raw_refuses_a_root_and_an_intent() {
+    for (archive, below, key) in [("trees-1", ".", "list"), ("transactions-1", "member", "old")] {
+        let answer = inspect_in(unpack(archive).path(), &["get", "--raw", below, key]).expect(1);
+        assert_eq!(answer.expect_error(&["leave --raw out"]).text, "");
+    }
+}

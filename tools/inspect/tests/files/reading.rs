@@ -311,3 +311,13 @@ fn a_key_is_shown_with_its_database() {
     of("3").expect(1).expect_error(&["there is no record of", "in database 3"]);
     of("16").expect(1).expect_error(&["is not in 0..16"]);
 }
+
+#[test]
+fn a_partition_beyond_the_last_is_refused() {
+    let data = fixture("format-7/data");
+    for (command, option) in [("dump", "--partition"), ("merkle", "--leaves")] {
+        inspect_in(&data, &[command, option, "7", "."]).expect(0);
+        inspect_in(&data, &[command, option, "8", "."]).expect(1).expect_error(&["no partition 8: the 8 partitions"]);
+    }
+    inspect_in(&fixture("backup-1"), &["dump", "--partition", "9999", "."]).expect(1).expect_error(&["no partition"]);
+}
