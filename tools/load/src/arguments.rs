@@ -2,6 +2,9 @@
 //!
 //! Invariant: an invalid option is rejected here, by name, before anything is sent.
 
+mod unused;
+
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -27,6 +30,8 @@ const RATIO_MAX: u32 = 1_000_000;
 /// Defaults, unless a preset has its own.
 const KEYS: u64 = 100_000;
 const KEY_PREFIX: &str = "key:";
+const GETS_PERCENT: u32 = 50;
+const VALUE_SIZES: Sizes = Sizes { least: 100, most: 100 };
 /// Keys have twelve digits.
 const KEYS_MAX: u64 = 100_000_000_000;
 /// Insert-only runs use keys above all others: this many keys per seed, for this many seeds.
@@ -85,9 +90,9 @@ pub(crate) struct RunArguments {
     /// Open loop: requests a second, over all threads
     #[arg(long, value_name = "R", conflicts_with = "closed")]
     rate: Option<f64>,
-    /// How open-loop requests are spread over time
-    #[arg(long, value_enum, default_value = "poisson")]
-    arrivals: Arrivals,
+    /// How open-loop requests are spread over time [default: poisson]
+    #[arg(long, value_enum)]
+    arrivals: Option<Arrivals>,
     /// Closed loop: the next request leaves when a reply has come
     #[arg(long)]
     closed: bool,
@@ -107,7 +112,7 @@ pub(crate) struct RunArguments {
     ///
     /// Placeholders: __key__, __same_key__, __number__, __prefix__, __data__ and __rand_MIN_MAX__. Semicolons separate
     /// the commands of one request.
-    #[arg(long, value_name = "TEMPLATE", conflicts_with_all = ["workload", "gets"])]
+    #[arg(long, value_name = "TEMPLATE", conflicts_with = "workload")]
     command: Vec<Template>,
     /// The weight of a --command; give one for each, or none [default: 1]
     #[arg(long, value_name = "N")]
@@ -121,12 +126,12 @@ pub(crate) struct RunArguments {
     /// What every key begins with [default: key:, or the workload's own]
     #[arg(long, value_name = "TEXT")]
     key_prefix: Option<String>,
-    /// The command that writes
-    #[arg(long, value_enum, default_value = "set", conflicts_with = "verify")]
-    write: Write,
-    /// Reads of the mixed workload, percent
-    #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = clap::value_parser!(u32).range(..=100))]
-    gets: u32,
+    /// The command that writes [default: set]
+    #[arg(long, value_enum, conflicts_with = "verify")]
+    write: Option<Write>,
+    /// Reads of the mixed workload, percent [default: 50]
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(..=100))]
+    gets: Option<u32>,
     /// Which keys are chosen; the workload's own unless told
     #[arg(long, value_enum)]
     distribution: Option<Spread>,
@@ -136,9 +141,9 @@ pub(crate) struct RunArguments {
     /// Bytes of a key: a number, or least-most [default: the prefix and 12 digits]
     #[arg(long, value_name = "N|A-B")]
     key_bytes: Option<Sizes>,
-    /// Bytes of a value: a number, or least-most
-    #[arg(long, value_name = "N|A-B", default_value = "100")]
-    value_bytes: Sizes,
+    /// Bytes of a value: a number, or least-most [default: 100]
+    #[arg(long, value_name = "N|A-B")]
+    value_bytes: Option<Sizes>,
     /// Write every key before the run
     #[arg(long)]
     preload: bool,
@@ -154,9 +159,10 @@ pub(crate) struct RunArguments {
     /// End after so many requests, or after --duration if that comes first
     #[arg(long, value_name = "N")]
     count: Option<u64>,
-    /// How long the last replies are waited for
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = time)]
-    patience: Duration,
+    /// How long the last replies are waited for; also the timeout of each WAIT
+    // The alias is the released name.
+    #[arg(long, visible_alias = "patience", value_name = "TIME", default_value = "5s", value_parser = time)]
+    timeout: Duration,
     /// Of everything random
     #[arg(long, value_name = "S", default_value_t = 1)]
     seed: u64,
@@ -185,6 +191,20 @@ pub(crate) struct BadOption {
     why: String,
 }
 
+impl BadOption {
+    /// Takes rows of an option, whether it was given in vain, and the reason.
+    pub(crate) fn without_effect(rows: &[(&'static str, bool, &str)]) -> Vec<Self> {
+        let unused = rows.iter().filter(|(_, is_unused, _)| *is_unused);
+        unused.map(|(option, _, why)| Self { option, why: format!("has no effect, as {why}") }).collect()
+    }
+
+    /// Prints it as a warning.
+    pub(crate) fn warn(&self) {
+        // Stderr may be closed.
+        let _ = writeln!(std::io::stderr(), "annulus-load: warning: {self}");
+    }
+}
+
 fn within<T: PartialOrd + std::fmt::Display>(
     option: &'static str,
     value: T,
@@ -209,8 +229,8 @@ impl RunArguments {
     pub(crate) fn settings(&self) -> Result<Settings, BadOption> {
         let mode = match (self.closed, self.rate, self.slo) {
             (true, ..) => Mode::Closed,
-            (false, Some(rate), _) => Mode::Open { rate: within("rate", rate, 0.1, 1e9)?, arrivals: self.arrivals },
-            (false, None, Some(_)) => Mode::Open { rate: FIRST_RATE, arrivals: self.arrivals },
+            (false, Some(rate), _) => self.open_loop(within("rate", rate, 0.1, 1e9)?),
+            (false, None, Some(_)) => self.open_loop(FIRST_RATE),
             (false, None, None) => {
                 let why = "how many requests a second? Or --closed to send as fast as replies come, or --slo to search";
                 return Err(BadOption { option: "rate", why: why.to_owned() });
@@ -219,8 +239,9 @@ impl RunArguments {
         let pipeline = self.pipeline.unwrap_or(if self.closed { 1 } else { OPEN_PIPELINE });
         let threads = within("threads", self.threads, 1, THREADS_MAX)?;
         let least_value = if self.verify { VALUE_HEADER_BYTES } else { 0 };
-        within("value-bytes", self.value_bytes.least, least_value, VALUE_BYTES_MAX)?;
-        within("value-bytes", self.value_bytes.most, least_value, VALUE_BYTES_MAX)?;
+        let value_sizes = self.value_bytes.unwrap_or(VALUE_SIZES);
+        within("value-bytes", value_sizes.least, least_value, VALUE_BYTES_MAX)?;
+        within("value-bytes", value_sizes.most, least_value, VALUE_BYTES_MAX)?;
         let preset = Preset::of(self.workload);
         let keys = self.keys.unwrap_or(preset.map_or(KEYS, |preset| preset.keys));
         let key_prefix = self.key_prefix.as_deref().unwrap_or(preset.map_or(KEY_PREFIX, |preset| preset.prefix));
@@ -229,15 +250,15 @@ impl RunArguments {
         within("key-bytes", key_sizes.least, least_key, KEY_BYTES_MAX)?;
         within("key-bytes", key_sizes.most, least_key, KEY_BYTES_MAX)?;
         let unless_told = if self.count.is_some() { DURATION_MAX } else { DURATION };
-        Ok(Settings {
+        let settings = Settings {
             mode,
             connections: within("connections", self.connections, threads, CONNECTIONS_MAX)?,
             pipeline: within("pipeline", pipeline, 1, PIPELINE_MAX)?,
             threads,
-            workload: Workload::new(self.workload, self.gets, self.distribution),
-            write: self.write,
+            workload: Workload::new(self.workload, self.gets.unwrap_or(GETS_PERCENT), self.distribution),
+            write: self.write.unwrap_or(Write::Set),
             first_key: match (self.write, self.workload) {
-                (Write::Incr, _) => FIRST_COUNTER,
+                (Some(Write::Incr), _) => FIRST_COUNTER,
                 (_, Named::Insert) => KEYS_MAX + self.seed % INSERTING_SEEDS * INSERTED_KEYS,
                 _ => 0,
             },
@@ -245,7 +266,7 @@ impl RunArguments {
             key_sizes,
             key_prefix: key_prefix.to_owned(),
             requests: self.requests(preset)?,
-            value_sizes: self.value_bytes,
+            value_sizes,
             preload: self.preload || self.verify || self.preload_command.is_some(),
             wait: within("wait", self.wait, 0, WAIT_MAX)?,
             verify: self.verify,
@@ -253,17 +274,23 @@ impl RunArguments {
             duration: within_times("duration", self.duration.unwrap_or(unless_told))?,
             count: self.count,
             seed: self.seed,
-            patience: self.patience,
-        })
+            timeout: within_times("timeout", self.timeout)?,
+        };
+        match self.unused(&settings).into_iter().next() {
+            Some(unused) if !settings.requests.is_empty() => Err(unused),
+            _ => Ok(settings),
+        }
+    }
+
+    fn open_loop(&self, rate: f64) -> Mode {
+        Mode::Open { rate, arrivals: self.arrivals.unwrap_or(Arrivals::Poisson) }
     }
 
     /// The templates of the run and of its preload; none for a mix of GET and SET.
     fn requests(&self, preset: Option<&Preset>) -> Result<Vec<Request>, BadOption> {
         let mut requests = self.commands()?;
         requests.extend(preset.into_iter().flat_map(Preset::requests));
-        for (option, is_given) in
-            [("verify", self.verify), ("write", self.write != Write::Set), ("wait", self.wait > 0)]
-        {
+        for (option, is_given) in [("verify", self.verify), ("write", self.write.is_some()), ("wait", self.wait > 0)] {
             if is_given && !requests.is_empty() {
                 return Err(BadOption { option, why: "works only with the workloads of GET and SET".to_owned() });
             }
@@ -308,20 +335,23 @@ impl RunArguments {
 
     /// The settings of one step of a search.
     pub(crate) fn at_rate(&self, settings: &Settings, rate: f64, first: bool) -> Settings {
-        let mode = Mode::Open { rate, arrivals: self.arrivals };
+        let mode = self.open_loop(rate);
         Settings { mode, preload: settings.verify || (settings.preload && first), ..settings.clone() }
     }
 
     /// The workload's name in reports.
-    pub(crate) fn workload_name(&self) -> String {
+    pub(crate) fn workload_name(&self, settings: &Settings) -> String {
         let name = |value: &dyn std::fmt::Debug| format!("{value:?}").to_lowercase();
         let mix = match self.workload {
             _ if !self.command.is_empty() => self.command.iter().map(Template::name).collect::<Vec<_>>().join(", "),
-            Named::Mixed => format!("mixed, {} % reads", self.gets),
+            Named::Mixed => format!("mixed, {} % reads", self.gets.unwrap_or(GETS_PERCENT)),
             named => name(&named),
         };
         let spread = self.distribution.map(|spread| format!(", {}", name(&spread))).unwrap_or_default();
-        let Sizes { least, most } = self.value_bytes;
+        if !settings.requests.is_empty() && !unused::sends_values(settings) {
+            return format!("{mix}{spread}");
+        }
+        let Sizes { least, most } = settings.value_sizes;
         let bytes = if least == most { format!("{least}") } else { format!("{least}-{most}") };
         format!("{mix}{spread}, values of {bytes} B")
     }
@@ -345,10 +375,36 @@ fn time(text: &str) -> Result<Duration, String> {
 mod tests {
     use super::*;
 
-    fn settings(options: &str) -> Result<Settings, BadOption> {
+    fn parse(options: &str) -> RunArguments {
         let words = ["annulus-load", "run"].into_iter().chain(options.split_whitespace());
         let Chore::Run(run) = Arguments::try_parse_from(words).unwrap().chore else { panic!("a run") };
-        run.settings()
+        *run
+    }
+
+    fn settings(options: &str) -> Result<Settings, BadOption> {
+        parse(options).settings()
+    }
+
+    #[test]
+    fn a_mix_of_get_and_set_runs_and_names_its_unused_options() {
+        for (options, expected) in [
+            ("--rate 9 --arrivals constant --gets 9 --write ex --wait 1 --value-bytes 9 --distribution hot", ""),
+            ("--closed --workload a --arrivals constant --gets 9", "arrivals gets"),
+            ("--closed --workload get --write ex --wait 1 --value-bytes 9", "write wait value-bytes"),
+            ("--closed --workload get --write ex --wait 1 --value-bytes 9 --preload", ""),
+            ("--closed --workload insert --distribution hot --write incr --value-bytes 9", "value-bytes distribution"),
+        ] {
+            let unused = parse(options).unused(&settings(options).unwrap());
+            assert_eq!(Vec::from_iter(unused.iter().map(|unused| unused.option)).join(" "), expected, "{options}");
+        }
+    }
+
+    #[test]
+    fn templates_take_the_options_that_they_or_their_preload_use() {
+        let all = "--closed --keys 9 --key-prefix p --key-bytes 20 --value-bytes 9 --distribution hot";
+        for workload in ["--workload hash", "--workload e", "--command __number__ --preload"] {
+            assert_eq!(settings(&format!("{all} {workload}")).err(), None, "{workload}");
+        }
     }
 
     #[test]
@@ -377,6 +433,17 @@ mod tests {
             ("--closed --command PING --command-ratio 0", "command-ratio"),
             ("--closed --command PING --command TIME --command-ratio 2", "command-ratio"),
             ("--closed --preload-command PING", "preload-command"),
+            ("--closed --timeout 9999999m", "timeout"),
+            ("--closed --patience 9999999m", "timeout"),
+            ("--closed --workload hash --gets 50", "gets"),
+            ("--closed --command PING --gets 50", "gets"),
+            ("--closed --workload queue --arrivals constant", "arrivals"),
+            ("--closed --workload leaderboard --preload --value-bytes 9", "value-bytes"),
+            ("--closed --command PING --keys 9", "keys"),
+            ("--closed --command PING --key-prefix p", "key-prefix"),
+            ("--closed --command __prefix__ --key-bytes 20", "key-bytes"),
+            ("--closed --command PING --command-key-pattern S", "command-key-pattern"),
+            ("--closed --command __key__ --command-key-pattern S --distribution hot", "distribution"),
         ] {
             assert_eq!(settings(options).unwrap_err().option, option, "{options}");
         }

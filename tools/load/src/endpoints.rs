@@ -2,8 +2,9 @@
 //!
 //! Invariant: every slot has an endpoint, and an endpoint keeps its number when the slot map is read again.
 
+use std::collections::HashMap;
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use crc::{CRC_16_XMODEM, Crc, Table};
@@ -91,6 +92,8 @@ impl Endpoints {
 
     fn from_slots(answer: &[u8], asked: SocketAddr, mut addresses: Vec<SocketAddr>) -> Option<Self> {
         let mut of_slot = vec![u16::MAX; SLOTS];
+        // An empty host means the one that was asked. Each name is resolved once.
+        let mut hosts = HashMap::from([(&b""[..], Some(asked.ip()))]);
         let (Reply::Array(count, bytes), _) = reply::parse(answer).ok()?? else { return None };
         for range in reply::elements(count, bytes) {
             let Reply::Array(count, bytes) = range else { return None };
@@ -100,8 +103,7 @@ impl Endpoints {
             };
             let node = reply::elements(count, bytes);
             let [Reply::Bulk(host), Reply::Integer(port), ..] = node[..] else { return None };
-            // An empty host means the one that was asked.
-            let ip = if host.is_empty() { asked.ip() } else { str::from_utf8(host).ok()?.parse().ok()? };
+            let ip = (*hosts.entry(host).or_insert_with(|| resolve_host(host, asked)))?;
             let address = SocketAddr::new(ip, u16::try_from(port).ok()?);
             let index = addresses.iter().position(|other| *other == address).unwrap_or_else(|| {
                 addresses.push(address);
@@ -149,6 +151,12 @@ impl Endpoints {
         }
         usize::from(self.of_slot[usize::from(CRC16.checksum(key)) % SLOTS])
     }
+}
+
+/// An address of an announced host, if possible of the family in which a node has answered.
+fn resolve_host(host: &[u8], asked: SocketAddr) -> Option<IpAddr> {
+    let addresses = (str::from_utf8(host).ok()?, 0).to_socket_addrs().ok()?;
+    addresses.map(|address| address.ip()).min_by_key(|ip| ip.is_ipv4() != asked.is_ipv4())
 }
 
 /// The text between the first `{` and the next `}`, unless it is empty.
@@ -213,6 +221,8 @@ mod tests {
         let second = format!("*3 :8192 :16383 {}", node("", 7002));
         let endpoints = parsed(&format!("*2 {first}{second}")).unwrap();
         assert_eq!(endpoints.addresses(), ["127.0.0.1:7001".parse().unwrap(), "127.0.0.1:7002".parse().unwrap()]);
+        let named = parsed(&format!("*1 *3 :0 :16383 {}", node("localhost", 7001))).unwrap();
+        assert_eq!(named.addresses(), &endpoints.addresses()[..1]);
         // Slots 12739 and 5061.
         assert_eq!((endpoints.of_key(b"123456789"), endpoints.of_key(b"bar")), (1, 0));
         assert_eq!([&b"a{b}{c}"[..], b"{}{b}", b"{b"].map(hash_tag), [Some(&b"b"[..]), None, None]);

@@ -37,7 +37,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use arguments::{Arguments, Chore, RunArguments};
+use arguments::{Arguments, BadOption, Chore, RunArguments};
 use endpoints::Endpoints;
 use report::Report;
 
@@ -64,6 +64,7 @@ fn main() -> ExitCode {
 
 fn run(arguments: &RunArguments) -> Result<ExitCode, Box<dyn std::error::Error>> {
     let settings = arguments.settings()?;
+    arguments.unused(&settings).iter().for_each(BadOption::warn);
     // Each step of a search starts from the current slot map.
     let endpoints = || match arguments.cluster {
         true => Endpoints::cluster(&arguments.endpoint),
@@ -91,7 +92,7 @@ fn run(arguments: &RunArguments) -> Result<ExitCode, Box<dyn std::error::Error>>
         }
     };
     report.endpoint.clone_from(&arguments.endpoint);
-    report.workload = arguments.workload_name();
+    report.workload = arguments.workload_name(&settings);
     write_report(arguments, &report)?;
     let verified = report.verification.as_ref().is_none_or(|found| !report::text::failed(found));
     Ok(match (verified, report.replies) {

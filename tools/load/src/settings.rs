@@ -62,7 +62,7 @@ pub(crate) struct Settings {
     /// Random seed.
     pub seed: u64,
     /// How long the last replies are waited for.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 impl Settings {
@@ -83,7 +83,7 @@ impl Settings {
         if self.wait == 0 {
             return Vec::new();
         }
-        let (copies, time) = (self.wait.to_string(), self.patience.as_millis().to_string());
+        let (copies, time) = (self.wait.to_string(), self.timeout.as_millis().to_string());
         format!("*3\r\n$4\r\nWAIT\r\n${}\r\n{copies}\r\n${}\r\n{time}\r\n", copies.len(), time.len()).into_bytes()
     }
 }

@@ -55,7 +55,7 @@ pub(crate) fn draw(requests: &[Request], random: &mut StdRng) -> u8 {
 
 /// A part of an argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Part {
+pub(crate) enum Part {
     Text(Vec<u8>),
     FirstKey,
     FurtherKey,
@@ -135,6 +135,11 @@ impl Template {
         let mut names: Vec<_> = self.commands.iter().map(|command| command.name.as_str()).collect();
         names.dedup();
         names.join("+")
+    }
+
+    /// Whether it has one of these placeholders.
+    pub(crate) fn has_any(&self, placeholders: &[Part]) -> bool {
+        self.commands.iter().flat_map(|command| &command.words).flatten().any(|part| placeholders.contains(part))
     }
 
     /// Appends the argument that decides the node. Without arguments it is the drawn key, which spreads the requests.

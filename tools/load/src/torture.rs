@@ -50,6 +50,9 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode, Box<dyn std::error::Err
     let unix_ns = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_nanos());
     let unix_ns = u64::try_from(unix_ns)?;
     let settings = options.settings(unix_ns)?;
+    for unused in options.unused(&settings) {
+        unused.warn();
+    }
     await_nodes(&settings)?;
     let cart_policy =
         settings.kinds.contains(&Kind::Cart).then(|| workload::cart::create_keyspace(settings.endpoints[0]));

@@ -144,7 +144,7 @@ impl Worker {
 
     /// Reads every key once that was ever written.
     fn check(&mut self) -> Result<(), WorkerError> {
-        let deadline = Instant::now() + self.settings.patience;
+        let deadline = Instant::now() + self.settings.timeout;
         while !self.load.missing_connections().is_empty() && Instant::now() < deadline {
             self.turn(&mut Source::Nothing, None)?;
         }
@@ -213,7 +213,7 @@ impl Worker {
     /// Waits for the last replies. A run that `--count` has ended lasts until the last of them.
     fn finish(&mut self, start: u64) -> Result<(), WorkerError> {
         let ended = self.load.tally.elapsed_ns / 1_000_000_000;
-        let deadline = Instant::now() + self.settings.patience;
+        let deadline = Instant::now() + self.settings.timeout;
         while self.load.pending() > 0 && Instant::now() < deadline {
             let pending = self.load.pending();
             self.turn(&mut Source::Nothing, None)?;

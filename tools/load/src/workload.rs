@@ -169,6 +169,11 @@ impl Workload {
         Self { reads, inserts, read_then_writes, spread: spread.unwrap_or(own) }
     }
 
+    /// Whether some operations write.
+    pub(crate) fn writes(&self) -> bool {
+        self.reads < 100
+    }
+
     /// Draws an operation.
     pub(crate) fn operation(&self, random: &mut StdRng) -> Operation {
         let draw = random.random_range(0..100);

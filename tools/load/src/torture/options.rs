@@ -14,6 +14,7 @@ use super::consistency;
 use super::faults::{Fault, Plan};
 use super::history::Kind;
 use super::hook::Hook;
+use crate::arguments::BadOption;
 use crate::endpoints::resolve;
 
 /// Upper limits of the options.
@@ -25,10 +26,11 @@ const SECONDS_MAX: f64 = 24.0 * 3600.0;
 const CONSISTENCY_CLIENTS_MAX: u32 = 16;
 const CONSISTENCY_KEYS_MAX: u32 = 100;
 const HISTORY_WORKLOADS: &str = "consistency, bank or list-append";
-/// The defaults of --clients, --keys and --clock-skew.
+/// The defaults of --clients, --keys, --clock-skew and --settle.
 const CLIENTS: u32 = 12;
 const KEYS: u32 = 8;
 const SKEW_MS: u64 = 500;
+const SETTLE_SECONDS: f64 = 120.0;
 /// The defaults of --service-level. The rate is that of one client.
 const SERVICE_FAULTS: [Fault; 6] = [Fault::Stop, Fault::Kill, Fault::Pause, Fault::Cut, Fault::CutIn, Fault::Split];
 const SERVICE_KINDS: [Kind; 4] = [Kind::Register, Kind::Delete, Kind::Cart, Kind::Queue];
@@ -152,9 +154,9 @@ pub(crate) struct Options {
     /// Writes that fail so many seconds after a client's node could not reach enough others are told apart, too
     #[arg(long, value_name = "S", default_value_t = 0.0)]
     grace: f64,
-    /// Seconds that the cluster may take to agree afterwards
-    #[arg(long, value_name = "S", default_value_t = 120.0)]
-    settle: f64,
+    /// Seconds that the cluster may take to agree afterwards [default: 120]
+    #[arg(long, value_name = "S")]
+    settle: Option<f64>,
     /// Of everything random; from the clock unless told
     #[arg(long, value_name = "S")]
     seed: Option<u64>,
@@ -257,10 +259,23 @@ impl Options {
             write_quorum: within("write-quorum", self.write_quorum, 1, nodes)?,
             skew: Duration::from_millis(within("clock-skew", skew_ms, 0, 3_600_000)?),
             grace: Duration::from_secs_f64(within("grace", self.grace, 0.0, 3600.0)?),
-            settle: Duration::from_secs_f64(within("settle", self.settle, 0.0, SECONDS_MAX)?),
+            settle: Duration::from_secs_f64(within("settle", self.settle.unwrap_or(SETTLE_SECONDS), 0.0, SECONDS_MAX)?),
             seed: self.seed.unwrap_or(unix_ns),
             endpoints,
         })
+    }
+
+    /// The options without an effect on these settings' run. They are not refused: released command lines keep working.
+    pub(crate) fn unused(&self, settings: &Settings) -> Vec<BadOption> {
+        let is_consistency = self.workload.contains(&WorkloadName::Consistency);
+        let compares_clocks = is_consistency || settings.kinds.contains(&Kind::Register);
+        let has_grace = settings.faults.is_some() && !self.records_history();
+        BadOption::without_effect(&[
+            ("faults-at-once", self.faults_at_once.is_some() && self.faults.is_none(), "--faults is not given"),
+            ("clock-skew", self.clock_skew.is_some() && !compares_clocks, "only register and consistency use clocks"),
+            ("grace", self.grace > 0.0 && !has_grace, "this run counts no failures under faults"),
+            ("settle", self.settle.is_some() && is_consistency, "each round of consistency is checked at once"),
+        ])
     }
 
     fn fault_plan(&self, nodes: usize) -> Result<Option<Plan>, String> {
@@ -342,11 +357,29 @@ mod tests {
     use crate::arguments::{Arguments, Chore};
     use clap::Parser;
 
-    fn settings(options: &str) -> Result<Settings, String> {
+    fn parse(options: &str) -> Result<Options, String> {
         let words = ["annulus-load", "torture"].into_iter().chain(options.split_whitespace());
         let parsed = Arguments::try_parse_from(words).map_err(|error| error.to_string())?;
         let Chore::Torture(options) = parsed.chore else { panic!("a torture") };
-        options.settings(7).map_err(|error| error.to_string())
+        Ok(*options)
+    }
+
+    fn settings(options: &str) -> Result<Settings, String> {
+        parse(options)?.settings(7).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn unused_options_are_named() {
+        for (used, unused) in [
+            ("--settle 1 --clock-skew 1", "--faults-at-once"),
+            ("--workload bank --settle 1", "--clock-skew"),
+            ("--workload consistency --clock-skew 1", "--settle"),
+            ("--workload set", "--grace"),
+        ] {
+            let options = parse(&format!("--endpoints 127.0.0.1:1,127.0.0.1:2 {used} {unused} 1")).unwrap();
+            let found = options.unused(&options.settings(7).unwrap());
+            assert!(matches!(&found[..], [only] if only.to_string().starts_with(unused)), "{found:?}");
+        }
     }
 
     #[test]

@@ -90,7 +90,7 @@ fn lost_connections_come_back_and_lose_no_acknowledged_write() {
 #[test]
 fn a_server_that_dies_leaves_a_report() {
     let server = Server::start(Faults { dies: Some(2000), ..Faults::default() });
-    let (output, report) = run(server.port, "--rate 4000 --connections 4 --duration 2s --warm-up 0s --patience 200ms");
+    let (output, report) = run(server.port, "--rate 4000 --connections 4 --duration 2s --warm-up 0s --timeout 200ms");
     assert_eq!(output.status.code(), Some(0));
     let errors: f64 =
         report["errors"].as_object().expect("by kind").values().filter_map(serde_json::Value::as_f64).sum();
@@ -104,7 +104,7 @@ fn a_server_that_dies_leaves_a_report() {
 fn a_closed_loop_ends_when_its_server_has_died() {
     let server = Server::start(Faults { dies: Some(100), ..Faults::default() });
     let began = std::time::Instant::now();
-    let (output, report) = run(server.port, "--closed --connections 4 --duration 1s --warm-up 0s --patience 200ms");
+    let (output, report) = run(server.port, "--closed --connections 4 --duration 1s --warm-up 0s --timeout 200ms");
     assert_eq!(output.status.code(), Some(0));
     assert!(began.elapsed() < Duration::from_secs(60), "it did not end by itself");
     let errors: f64 =
@@ -139,7 +139,7 @@ fn a_search_ends_with_a_rate_that_met_the_target() {
     let server = Server::start(Faults::default());
     let (output, report) = run(
         server.port,
-        "--rate 200 --slo 10s --patience 500ms --connections 2 --duration 100ms --warm-up 0s --keys 100",
+        "--rate 200 --slo 10s --timeout 500ms --connections 2 --duration 100ms --warm-up 0s --keys 100",
     );
     assert_eq!(output.status.code(), Some(0));
     let steps = report["sweep"].as_array().expect("steps");
@@ -154,7 +154,7 @@ fn a_search_ends_with_a_rate_that_met_the_target() {
 #[test]
 fn verification_fails_if_the_keys_cannot_be_read() {
     let server = Server::start(Faults { dies: Some(21), ..Faults::default() });
-    let options = "--closed --connections 1 --keys 20 --count 5 --warm-up 0s --patience 200ms --verify";
+    let options = "--closed --connections 1 --keys 20 --count 5 --warm-up 0s --timeout 200ms --verify";
     let (output, report) = run(server.port, options);
     assert_eq!(output.status.code(), Some(3), "{report}");
     assert_eq!((number(&report, "/verification/keys_at_end"), number(&report, "/verification/unread")), (0.0, 20.0));
@@ -201,7 +201,15 @@ fn a_template_counts_as_one_request_in_its_ratio() {
 #[test]
 fn a_counted_run_lasts_until_its_last_reply() {
     let server = Server::start(Faults { pauses: Some((1, Duration::from_millis(500))), ..Faults::default() });
-    let (_, report) = run(server.port, "--closed --connections 1 --pipeline 4 --count 4 --warm-up 0s --patience 60s");
+    let (_, report) = run(server.port, "--closed --connections 1 --pipeline 4 --count 4 --warm-up 0s --timeout 60s");
     assert_eq!(number(&report, "/replies"), 4.0);
     assert!(number(&report, "/throughput") <= 8.0, "{report}");
+}
+
+#[test]
+fn an_unused_option_is_a_warning() {
+    let server = Server::start(Faults::default());
+    let (output, _) = run(server.port, "--closed --connections 1 --count 4 --warm-up 0s --workload a --gets 9");
+    assert!(output.status.success());
+    assert!(String::from_utf8_lossy(&output.stderr).contains("warning: --gets: has no effect"), "{output:?}");
 }
