@@ -91,7 +91,7 @@ pub fn run(config: &Config, ports: Ports) -> Report {
 /// Runs every test of `annulus check`, and then measures the disk's sync latency for up to two seconds.
 pub fn run_and_measure(config: &Config) -> Report {
     let mut report = run(config, Ports::Probe);
-    report.findings.push(sync_latency::finding(&config.data));
+    report.findings.push(sync_latency::finding(&config.data, config.durability));
     report
 }
 
@@ -149,11 +149,14 @@ impl fmt::Display for Report {
                 writeln!(formatter, "      {:<17} -> {}", "", finding.remedy)?;
             }
         }
-        let count = |verdict| self.findings.iter().filter(|finding| finding.verdict == verdict).count();
-        let (failures, warnings) = (count(Verdict::Fail), count(Verdict::Warn));
+        let count = |verdict, noun| match self.findings.iter().filter(|finding| finding.verdict == verdict).count() {
+            1 => format!("1 {noun}"),
+            count => format!("{count} {noun}s"),
+        };
+        let (failures, warnings) = (count(Verdict::Fail, "failure"), count(Verdict::Warn, "warning"));
         match self.failed() {
-            false => write!(formatter, "a node can run here ({warnings} warnings)"),
-            true => write!(formatter, "a node cannot run here ({failures} failures, {warnings} warnings)"),
+            false => write!(formatter, "a node can run here ({warnings})"),
+            true => write!(formatter, "a node cannot run here ({failures}, {warnings})"),
         }
     }
 }

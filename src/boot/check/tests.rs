@@ -203,3 +203,12 @@ fn an_open_node_is_warned_of() {
     let closed = config(Path::new("/tmp"), "listen = \"0.0.0.0:27679\"\nrequirepass = \"x\"");
     assert_eq!(safety(&closed).verdict, Verdict::Ok);
 }
+
+#[test]
+fn the_last_line_counts_in_singular_and_plural() {
+    let warning = Finding::warn("name", "text", "remedy");
+    let mut report = Report { findings: vec![warning.clone()] };
+    assert!(report.to_string().ends_with("(1 warning)"));
+    report.findings.extend([warning, Finding::fail("name", "text", "remedy")]);
+    assert!(report.to_string().ends_with("(1 failure, 2 warnings)"));
+}
