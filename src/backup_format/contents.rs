@@ -19,9 +19,12 @@ use crate::{BackupError, spool};
 /// The payloads have checksums and no compression.
 const LIMITS: Limits = Limits { element_bytes_max: usize::MAX / 2, value_bytes_max: usize::MAX / 2 };
 
+/// A key with its whole value.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BackedUpKey {
+    /// Its database.
     pub database: Database,
+    /// As a client names it.
     pub key: Vec<u8>,
     /// Each with its expiry in Unix milliseconds, or 0. The one that GET showed comes first. Only strings are several.
     pub siblings: Vec<(Value, u64)>,
@@ -50,6 +53,7 @@ impl Damage {
         }
     }
 
+    /// One error for each object, in the order of their names.
     pub fn errors(&self) -> impl ExactSizeIterator<Item = BackupError> {
         self.0.iter().map(|(object, fault)| BackupError::Damaged(object.clone(), fault))
     }
@@ -175,6 +179,7 @@ fn persistent(pairs: Vec<(Vec<u8>, Vec<u8>)>) -> impl Iterator<Item = ExpiringFi
 /// The result of [`verify`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Verified {
+    /// The runs that have a manifest, damaged or not.
     pub runs: usize,
     /// The keys of the newest run.
     pub keys: u64,

@@ -35,6 +35,7 @@ pub struct EntryId(u128);
 impl EntryId {
     const PAGE_MASK: u128 = (1 << 56) - 1;
 
+    /// The id of the key with this hash.
     pub fn of_key(hash: u128) -> Self {
         Self(hash & !Self::PAGE_MASK)
     }
@@ -44,14 +45,17 @@ impl EntryId {
         Self(self.key().0 | ((u128::from(number) + 1) & Self::PAGE_MASK))
     }
 
+    /// The id of the key that the entry belongs to.
     pub fn key(self) -> Self {
         Self::of_key(self.0)
     }
 
+    /// The key's hash, with zeros below its upper 72 bits.
     pub fn hash(self) -> u128 {
         self.key().0
     }
 
+    /// Whether it names a key, and not a page.
     pub fn is_key(self) -> bool {
         self == self.key()
     }
@@ -76,11 +80,19 @@ impl EntryId {
 /// The content of a key's entry, beside its name.
 #[derive(Debug, PartialEq, Eq)]
 pub enum KeyContent {
+    /// Strings, or a small collection.
     Siblings(Vec<Sibling>),
-    Pages { expires_at_ms: u64, leaves: Vec<u64> },
+    /// A large collection, whose leaves are entries of their own.
+    Pages {
+        /// In Unix milliseconds; 0 for never.
+        expires_at_ms: u64,
+        /// The page numbers, in the order of the elements.
+        leaves: Vec<u64>,
+    },
 }
 
 impl KeyContent {
+    /// The entry's bytes, for a key with this stored name.
     pub fn encode(&self, name: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         put_bytes(&mut out, name);
@@ -107,12 +119,15 @@ impl KeyContent {
 /// Names a layer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Layer {
+    /// The partition whose entries it has.
     pub partition: usize,
+    /// The run, or the attempt of a run, that wrote it.
     pub run: RunId,
 }
 
 /// A layer's index object.
 pub struct LayerIndex {
+    /// The layer's data objects, which are numbered from 0.
     pub objects: u64,
     changes: Vec<(EntryId, u64)>,
 }
@@ -124,6 +139,7 @@ impl LayerIndex {
 }
 
 impl Layer {
+    /// The name of one of its objects: the suffix is `index` or a number.
     pub fn name(self, suffix: impl std::fmt::Display) -> String {
         format!("data/{:05}/{}.{suffix}", self.partition, self.run)
     }
@@ -134,6 +150,7 @@ impl Layer {
         Some(Self { partition: partition.parse().ok()?, run: RunId::parse(file.rsplit_once('.')?.0)? })
     }
 
+    /// Reads and parses its index object.
     pub fn read_index(self, store: &Store) -> Result<LayerIndex, BackupError> {
         let name = self.name("index");
         let content = store.get(&name)?;
@@ -176,8 +193,11 @@ impl Layer {
 
 /// An entry of a data object.
 pub struct Entry<'a> {
+    /// The key or page.
     pub id: EntryId,
+    /// Changes with the content, so a run can skip an entry without reading it.
     pub fingerprint: u64,
+    /// An encoded [`KeyContent`], or a leaf.
     pub content: &'a [u8],
 }
 
@@ -197,6 +217,7 @@ impl Index {
         self.0.get(&entry.id) == Some(&(entry.fingerprint, position)) && self.0.remove(&entry.id).is_some()
     }
 
+    /// Applies the changes of the next higher layer.
     pub fn add_layer(&mut self, position: usize, layer: &LayerIndex) {
         for (id, fingerprint) in &layer.changes {
             match *fingerprint {
@@ -219,6 +240,7 @@ pub struct LayerWriter<'a> {
 }
 
 impl<'a> LayerWriter<'a> {
+    /// Begins an empty layer. No reader finds it before [`Self::finish`].
     pub fn new(store: &'a Store, layer: Layer, below: &'a Index) -> Self {
         Self { store, layer, below, changes: BTreeMap::new(), data: Vec::new(), objects: 0, bytes: 0 }
     }
@@ -229,6 +251,7 @@ impl<'a> LayerWriter<'a> {
         fingerprint != UNCERTAIN && self.changes.get(&id).or_else(below) == Some(&fingerprint)
     }
 
+    /// Adds or replaces an entry, and uploads a data object that is full. The fingerprint must not be 0.
     pub fn write(&mut self, id: EntryId, fingerprint: u64, content: &[u8]) -> Result<(), BackupError> {
         assert_ne!(fingerprint, REMOVED, "the index would take the entry for a removal");
         id.put(fingerprint, &mut self.data);
@@ -249,6 +272,7 @@ impl<'a> LayerWriter<'a> {
         self.changes.extract_if(key.with_pages(), |_, _| true).for_each(drop);
     }
 
+    /// Whether the entry exists, after this layer's changes so far.
     pub fn contains(&self, id: EntryId) -> bool {
         self.changes.get(&id).map_or(self.below.0.contains_key(&id), |fingerprint| *fingerprint != REMOVED)
     }

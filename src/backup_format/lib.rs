@@ -9,8 +9,6 @@
 //!
 //! Invariant: an object that a manifest names never changes, and is stored before the manifest.
 
-#![allow(missing_docs, reason = "only this workspace uses the crate; each module's header defines its format")]
-
 pub mod contents;
 pub mod layer;
 pub mod manifest;
@@ -35,6 +33,7 @@ pub enum BackupError {
     /// One key cannot be read, although its replicas answer.
     #[error("{0}")]
     Key(String),
+    /// The newest run in the store is of another cluster.
     #[error(
         "backup-to has the backups of another cluster, or of this one before it was rebuilt: restore them if you need \
          them; then choose an empty place, or take this one over with `annulus admin backup now --force`"
@@ -50,6 +49,7 @@ impl BackupError {
         Self::Damaged(object.to_owned(), "is malformed")
     }
 
+    /// A read whose reply does not parse.
     pub fn unexpected_reply() -> Self {
         Self::Read("a node's reply has an unexpected form".to_owned())
     }

@@ -11,6 +11,7 @@ use crate::BackupError;
 use crate::layer::Layer;
 use crate::store::{Store, UNREADABLE};
 
+/// The format that this version writes, and the newest that it reads.
 pub const FORMAT: u32 = 1;
 /// A run that claims to begin later than this from now was made with a wrong clock.
 const SKEW_MS_MAX: u64 = 600_000;
@@ -21,7 +22,9 @@ const TIME_MS_MAX: u64 = 253_402_300_799_999;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct RunId {
+    /// In Unix milliseconds, by the clock of the node that made the run.
     pub began_ms: u64,
+    /// Drawn when the run begins.
     pub random: u32,
 }
 
@@ -30,6 +33,7 @@ fn time_of(unix_ms: u64) -> SystemTime {
 }
 
 impl RunId {
+    /// Accepts only the exact text of a name.
     pub fn parse(text: &str) -> Option<Self> {
         let (time, random) = text.split_once('-').filter(|(time, _)| time.len() == 20 && time.is_ascii())?;
         let time = format!("{}-{}-{}:{}:{}", &time[..4], &time[4..6], &time[6..11], &time[11..13], &time[13..]);
@@ -43,6 +47,7 @@ impl RunId {
         humantime::format_rfc3339_seconds(time_of(self.began_ms))
     }
 
+    /// The name of its manifest's object.
     pub fn manifest_name(self) -> String {
         format!("runs/{self}")
     }
@@ -90,11 +95,13 @@ impl From<RunId> for String {
 /// One partition in a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionBackup {
+    /// The keys that its layers have together.
     pub keys: u64,
     /// A fingerprint of all versions that the replicas have listed; 0 if the next run must compare them one by one.
     pub digest: u64,
     /// The runs whose layers make it up, each with its bytes. The base comes first.
     pub layers: Vec<(RunId, u64)>,
+    /// The keys that this run has skipped.
     #[serde(default, skip_serializing_if = "UnreadableKeys::is_empty")]
     pub unreadable: UnreadableKeys,
 }
@@ -102,22 +109,28 @@ pub struct PartitionBackup {
 /// The keys that a run could not read. It has those of their older versions that its layers have.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnreadableKeys {
+    /// All of them, also those without an entry in `errors`.
     pub count: u64,
     /// The first ones, each with its cause.
     pub errors: Vec<String>,
 }
 
 impl UnreadableKeys {
+    /// The most errors that are kept.
     pub const ERRORS_MAX: usize = 10;
 
+    /// Whether the run has read every key.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 }
 
+/// A keyspace, as a restore creates it again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyspaceBackup {
+    /// The number of its database.
     pub database: u8,
+    /// The prefix of its keys.
     #[serde(with = "base64_text")]
     pub prefix: Vec<u8>,
     /// The fields and values of KEYSPACE SET.
@@ -129,6 +142,7 @@ pub struct KeyspaceBackup {
 pub struct ClusterFacts {
     /// Its id, in hexadecimal.
     pub id: String,
+    /// The keyspaces of all databases.
     pub keyspaces: Vec<KeyspaceBackup>,
     /// The text of an ACL file, with the hashes of the passwords.
     #[serde(with = "base64_text")]
@@ -152,12 +166,18 @@ impl ClusterFacts {
     }
 }
 
+/// All that a restore needs to find a run's data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
+    /// The [`FORMAT`] of its writer.
     pub format: u32,
+    /// The run that it describes.
     pub run: RunId,
+    /// In Unix milliseconds. A checkpoint has the time at which it was saved.
     pub ended_ms: u64,
+    /// The cluster that was backed up.
     pub cluster: ClusterFacts,
+    /// Every partition, by its number.
     pub partitions: Vec<PartitionBackup>,
     /// The first partition that the next run rereads.
     #[serde(default)]
@@ -185,6 +205,7 @@ impl Manifest {
         result
     }
 
+    /// Reads a run's manifest. A newer format is refused.
     pub fn read(store: &Store, run: RunId) -> Result<Self, BackupError> {
         Self::read_object(store, &run.manifest_name())
     }
@@ -201,14 +222,17 @@ impl Manifest {
         serde_json::from_slice(&content).map_err(|_| BackupError::malformed(name))
     }
 
+    /// Stores it, which makes the run a backup. All its layers must be stored already.
     pub fn write(&self, store: &Store) -> Result<(), BackupError> {
         store.put(&self.run.manifest_name(), serde_json::to_vec(self).expect("it has no map")).map(drop)
     }
 
+    /// The keys of all partitions.
     pub fn keys(&self) -> u64 {
         self.partitions.iter().map(|partition| partition.keys).sum()
     }
 
+    /// The keys that the run could not read.
     pub fn unreadable_keys(&self) -> u64 {
         self.partitions.iter().map(|partition| partition.unreadable.count).sum()
     }
@@ -231,13 +255,14 @@ impl Manifest {
     }
 
     /// A partition's layers, the base first.
-    pub fn layers_of(&self, partition: usize) -> Vec<Layer> {
+    pub(crate) fn layers_of(&self, partition: usize) -> Vec<Layer> {
         self.partitions[partition].layers.iter().map(|&(run, _)| Layer { partition, run }).collect()
     }
 }
 
 /// The saved progress of an unfinished run.
 pub struct Checkpoint {
+    /// The unfinished run.
     pub run: RunId,
     /// `None` if it is damaged.
     pub manifest: Option<Manifest>,
@@ -257,10 +282,12 @@ impl Checkpoint {
         RunId::list(store, "checkpoints")?.into_iter().map(read).collect()
     }
 
+    /// Creates or replaces the checkpoint of the manifest's run.
     pub fn write(store: &Store, manifest: &Manifest) -> Result<(), BackupError> {
         store.put(&Self::name(manifest.run), serde_json::to_vec(manifest).expect("it has no map")).map(drop)
     }
 
+    /// Deletes a run's checkpoint, if it has one.
     pub fn delete(store: &Store, run: RunId) -> Result<(), BackupError> {
         store.delete(&Self::name(run))
     }

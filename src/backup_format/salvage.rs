@@ -19,6 +19,7 @@ pub struct Salvage<'a> {
     manifest: &'a Manifest,
     /// Each layer of this and older runs, and the one below it. It is read at the first damage.
     history: Option<BTreeMap<Layer, Option<Layer>>>,
+    /// The damaged objects that were met so far.
     pub damage: Damage,
 }
 
@@ -36,6 +37,7 @@ struct Search {
 }
 
 impl<'a> Salvage<'a> {
+    /// Reads nothing yet.
     pub fn new(store: &'a Store, manifest: &'a Manifest) -> Self {
         Self { store, manifest, history: None, damage: Damage::default() }
     }

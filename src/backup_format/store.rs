@@ -16,19 +16,23 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// An object that does not read back is uploaded this often.
 const UPLOADS_MAX: usize = 3;
-/// A request is repeated for so long: by a run, a restore or a verification, and by everything else.
+/// A request is repeated for so long by a run, a restore or a verification.
 pub const LONG_RETRY: Duration = Duration::from_secs(600);
+/// The same for everything else.
 pub const SHORT_RETRY: Duration = Duration::from_secs(2);
 
 /// Single requests to a store, and the time between them. A test's store fails by a script.
 pub trait Objects: Send + Sync {
+    /// Creates or replaces an object.
     fn put(&self, name: &str, content: &[u8]) -> Result<(), Fault>;
 
+    /// Reads a whole object.
     fn get(&self, name: &str) -> Result<Vec<u8>, Fault>;
 
     /// The full name and the size of each object below a directory.
     fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, Fault>;
 
+    /// Deletes an object. A missing one may be a fault of the kind `Missing`.
     fn delete(&self, name: &str) -> Result<(), Fault>;
 
     /// Sleeps, and then returns the time of a monotonic clock.
@@ -38,7 +42,9 @@ pub trait Objects: Send + Sync {
 /// A request that has failed. It may take effect all the same, even later.
 #[derive(Debug)]
 pub struct Fault {
+    /// Decides whether the request is repeated.
     pub kind: FaultKind,
+    /// The cause, for the operator.
     pub text: String,
 }
 
@@ -50,8 +56,10 @@ impl Fault {
     }
 }
 
+/// Why a request has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultKind {
+    /// There is no such object.
     Missing,
     /// The object lies on a bad sector, or in an archive tier.
     Unreadable,
@@ -59,9 +67,11 @@ pub enum FaultKind {
     Busy,
     /// An outage or expired credentials; before the first success, more likely a wrong setting.
     Unreachable,
+    /// The store denies the request, and would do so again.
     Refused,
 }
 
+/// [`Objects`] with checksums and retries.
 pub struct Store {
     objects: Arc<dyn Objects>,
     /// The target, for errors.
@@ -78,11 +88,13 @@ fn trailer(name: &str, content: &[u8]) -> String {
 }
 
 impl Store {
+    /// A request that fails transiently is repeated for up to `retry_time`.
     pub fn new(objects: Arc<dyn Objects>, name: String, retry_time: Duration) -> Self {
         let (has_succeeded, has_given_up, uploaded_bytes) = Default::default();
         Self { objects, name, retry_time, has_succeeded, has_given_up, uploaded_bytes }
     }
 
+    /// The directory or bucket, as errors name it.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -118,6 +130,7 @@ impl Store {
         }
     }
 
+    /// The bytes of all accepted uploads, including repeated ones.
     pub fn uploaded_bytes(&self) -> u64 {
         self.uploaded_bytes.load(Ordering::Relaxed)
     }
@@ -163,6 +176,7 @@ impl Store {
         self.retry(|| self.objects.list(directory).map_err(Fault::of_store)).map_err(|fault| self.failed(&fault.text))
     }
 
+    /// Deletes an object, if it exists.
     pub fn delete(&self, name: &str) -> Result<(), BackupError> {
         match self.retry(|| self.objects.delete(name)) {
             Err(fault) if fault.kind != FaultKind::Missing => Err(self.failed(&fault.text)),
