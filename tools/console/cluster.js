@@ -2,9 +2,11 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
+import { writeFileSync } from "node:fs";
+import { resolve } from "node:path";
 import { inspect, open, part, press, rows, sees, seesCount, until, visit } from "./browser.js";
 import { check, within } from "./check.js";
-import { BINARY, ensure, send, startDev } from "./servers.js";
+import { BINARY, ensure, newDirectory, send, startDev, stopServers } from "./servers.js";
 
 /** @import {Page} from "playwright-core" */
 
@@ -157,6 +159,10 @@ async function countsKeysOnce(page, port) {
   await visit(page, "Capacity");
   await seesCount(rows(page, "Nodes"), 4);
   await sees(part(page, "Nodes"), /Not included: .*silent/);
+  await inspect(page, "5 capacity");
+  await visit(page, "Events");
+  await sees(rows(page, "Recent events").locator(".data"), `127.0.0.1:${port + 400}`);
+  await inspect(page, "5 events");
 }
 
 /**
@@ -180,6 +186,21 @@ async function showsRebalance(page, port) {
   await inspect(page, "5 rebalancing");
 }
 
+/** With this setting, DBSIZE and SCAN on a base port cover only that node's slots. */
+async function coversClusterWhenNodesAreAnnounced() {
+  const config = resolve(newDirectory(), "annulus.toml");
+  writeFileSync(config, 'announce = "node"');
+  const { port, url } = await startDev(2, "--config", config);
+  const writes = Array.from({ length: 40 }, (_, number) => `SET key:${number} value`);
+  await ensure(port, ...writes, "SELECT 1", ...writes);
+  assert.match(await send(port, "DBSIZE"), /^:[1-3]?\d\r/);
+  const page = await open(url);
+  await sees(part(page, "Keys").locator(".value"), /^80$/);
+  await visit(page, "Browse");
+  await press(page, "Scan");
+  await seesCount(rows(page, "Keys"), 40);
+}
+
 export async function cluster() {
   const { port, url, demoUrl } = await startDev(5);
   const demo = await open(demoUrl);
@@ -192,4 +213,7 @@ export async function cluster() {
   await check("a killed node is shown", () => within("a killed node", 3000, () => timeToShowKill(demo, page)));
   await check("each key counts once while a node is dead", () => countsKeysOnce(page, port));
   await check("a rebalance is shown", () => showsRebalance(page, port));
+  await Promise.all([demo.close(), page.close()]);
+  await stopServers();
+  await check("with announce = node, Keys and Browse cover the cluster", coversClusterWhenNodesAreAnnounced);
 }

@@ -105,6 +105,12 @@ async function showsFaults(page) {
   await sees(rows(page, "Runs"), /damaged.*checksum–{4}$/);
 }
 
+/** Each database of the mock has a billion keys, and no node that answers names one. @param {Page} page */
+async function countsAllDatabases(page) {
+  await visit(page, "Capacity");
+  await sees(part(page, "Keys").locator(".value"), /^16B$/);
+}
+
 /** @param {Page} page @param {Mock} mock */
 async function boundsScan(page, { asked }) {
   await visit(page, "Browse");
@@ -145,6 +151,7 @@ export async function large() {
   await check("silent and older members are never zero", () => showsAbsence(page));
   await check("focus, selection and scroll survive new data", () => keepsPlace(page, mock));
   await check("full nodes, expired certificates and failed backups stand out", () => showsFaults(page));
+  await check("beside an older member, Keys counts every database", () => countsAllDatabases(page));
   await check("a scan without a match stops", () => boundsScan(page, mock));
   await check("each view fits a wide and a narrow window", () => fits(page));
   await check("a panel without news turns grey alone", () => greysOnePanel(page));

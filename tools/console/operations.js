@@ -5,7 +5,7 @@ import { execFileSync } from "node:child_process";
 import { resolve } from "node:path";
 import { inspect, logIn, open, part, press, rows, sees, seesCount, until, visit } from "./browser.js";
 import { check } from "./check.js";
-import { ensure, newDirectory, startNode } from "./servers.js";
+import { ensure, newDirectory, send, startNode } from "./servers.js";
 
 /** @import {Page} from "playwright-core" */
 
@@ -58,7 +58,9 @@ async function showsBackup(page, port) {
   await visit(page, "Events");
   const event = rows(page, "Recent events").filter({ hasText: "a backup is complete" });
   await sees(event, "keys=126");
-  await ensure(port, `EVAL "redis.log(redis.LOG_WARNING, '${MARKUP}')" 0`);
+  // The warning of a failed login names the user.
+  await ensure(port, `ACL SETUSER ${MARKUP} on >right`);
+  await send(port, `AUTH ${MARKUP} wrong`);
   await sees(rows(page, "Recent events"), MARKUP);
   await inspect(page, "1 backup events");
   await press(page, "Warnings and errors");
@@ -83,6 +85,8 @@ const next = (page, panel) => part(page, panel).getByRole("button", { name: "Nex
 
 /** @param {Page} page */
 async function showsTypes(page) {
+  await scan(page, `${BINARY_KEY}*`);
+  await sees(rows(page, "Keys"), BINARY_KEY);
   await scan(page, "*");
   await seesCount(rows(page, "Keys"), 6);
   for (const { key, facts, first, second } of [

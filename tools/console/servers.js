@@ -94,8 +94,9 @@ export async function startNode(...settings) {
 /**
  * `url` is the console of node 0, and `demoUrl` that of the supervisor.
  * @param {number} nodes
+ * @param {string[]} settings
  */
-export async function startDev(nodes) {
+export async function startDev(nodes, ...settings) {
   const port = await freePort(nodes);
   const address = /http:\S+#token=\S+(?=\s)/;
   // The nodes share the CPUs with the browser, which must cause neither timeouts nor demotions.
@@ -111,6 +112,7 @@ export async function startDev(nodes) {
     "5s",
     "--demote-when-slow",
     "false",
+    ...settings,
   ];
   const { output } = await start(BINARY, ["dev", ...flags], /^ready /m, address);
   return { port, url: `http://127.0.0.1:${port + 2000}/`, demoUrl: String(output.match(address)) };

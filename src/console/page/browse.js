@@ -24,7 +24,9 @@ const valuePager = new Pager();
 
 /** @param {Search} search @param {string} cursor */
 async function loadKeys({ match, type, database }, cursor) {
-  const options = ["MATCH", argument(match || "*"), "COUNT", String(PAGE_KEYS), ...(type ? ["TYPE", type] : [])];
+  // A pattern also writes a backslash as two, so both must reach the server.
+  const pattern = argument(match.replaceAll("\\\\", "\\x5c\\x5c") || "*");
+  const options = ["MATCH", pattern, "COUNT", String(PAGE_KEYS), ...(type ? ["TYPE", type] : [])];
   /** @type {Set<string>} */
   const keys = new Set();
   let next = cursor;

@@ -11,6 +11,7 @@ import { badge, footnote, meter, muted, notice, panel, tile, tiles } from "./wid
 const MEMORY_PERCENT_MAX = 80;
 const DISK_PERCENT_MAX = 75;
 const CERTIFICATE_DAYS_MIN = 14;
+const DATABASES = 16;
 const DAY_S = 86_400;
 const SCHEDULE = { every: 5 };
 
@@ -22,10 +23,19 @@ function sum(figures) {
   return known.length > 0 ? known.reduce((total, figure) => total + figure) : null;
 }
 
+/**
+ * The databases that may have keys. An older node does not name its own.
+ * @param {AdminReplies["RESOURCES"]} reply
+ */
+function databasesToCount({ databases_with_keys, missing }) {
+  if (missing.some(({ state }) => state === "older")) return Array(DATABASES).keys();
+  return databases_with_keys.map((row) => row.database);
+}
+
 /** DBSIZE asks one replica of each partition, so the count does not depend on how many replicas answer. */
 export function keysTile() {
   const feed = resources();
-  const databases = new Set([0, ...(feed.reply?.databases_with_keys ?? []).map((row) => row.database)]);
+  const databases = new Set([0, ...(feed.reply ? databasesToCount(feed.reply) : [])]);
   const sizes = [...databases].map((database) => databaseSize(database, SCHEDULE));
   const lacking = [feed, ...sizes].find(({ reply, isStale }) => reply === undefined || isStale);
   if (lacking) return tile("Keys", format.UNKNOWN, lacking.error?.split(" ")[0] ?? "not known");

@@ -1,6 +1,11 @@
 //! Surveys beside an older member and stale replicas. `tests/sim` has them on whole nodes.
 
-use super::nodes::Fleet;
+use std::sync::Arc;
+
+use annulus_net::resp::Protocol;
+
+use super::nodes::{Fleet, node_id};
+use crate::commands::survey::{Query, Question, Survey};
 
 #[test]
 fn an_older_member_is_named_and_is_a_bare_round_trip_in_a_trace() {
@@ -25,6 +30,17 @@ fn resources_and_events_name_an_older_member() {
     for reply in &said {
         assert!(reply.ends_with("|missing|*1|*4|$4|node|$12|000000000003|$5|state|$5|older|"), "{reply}");
     }
+}
+
+#[test]
+fn a_member_that_answers_other_questions_only_is_older() {
+    let view = Arc::clone(&Fleet::new(3, 1).nodes[0].cores[0].shard.core.cluster.view);
+    let mut survey = Survey::new(view, Protocol::Resp2, None);
+    // The reply of release 37082b4a.
+    survey.add(node_id(2), b"-ERR this node does not know the question\r\n");
+    let mut reply = Vec::new();
+    survey.write(&Query { question: Question::Resources, key: Vec::new(), targets: Vec::new() }, 1024, 0, &mut reply);
+    assert!(reply.ends_with(b"000000000003\r\n$5\r\nstate\r\n$5\r\nolder\r\n"), "{}", reply.escape_ascii());
 }
 
 #[test]
