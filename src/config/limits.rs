@@ -92,8 +92,9 @@ impl ConfigLimits {
     pub(crate) const ACL_LOG_ENTRIES: u32 = 128;
     /// Largest `acllog-max-len`.
     pub(crate) const ACL_LOG_ENTRIES_MAX: u32 = 4096;
-    /// Descriptors of a core: ring, event descriptors, segments of its log, listeners.
-    pub const DESCRIPTORS_PER_CORE: u64 = 320;
+    /// Descriptors of a core: 16 for its rings, event descriptors, listeners and briefly open files, and 16 segments for
+    /// each of its two logs. A log takes up to twice its budget, which is at most 8 segments unless it is large.
+    pub const DESCRIPTORS_PER_CORE: u64 = 48;
     /// Descriptors of a partition: its file, and the one that a compaction replaces it by.
     pub const DESCRIPTORS_PER_PARTITION: u64 = 2;
     /// Default `tcp-keepalive`, in seconds.

@@ -162,9 +162,9 @@ fn limits() {
     let small = locked_memory(Some(64 * 1024));
     assert!(small.verdict == Verdict::Fail && small.text.contains("64 KiB") && small.remedy.contains("ulimit -l"));
     let config = config(Path::new("/tmp"), "maxclients = 1000");
-    assert_eq!(descriptors(&config, 1576 + 2 * 1024).verdict, Verdict::Ok);
+    assert_eq!(descriptors(&config, 1304 + 2 * 1024).verdict, Verdict::Ok);
     let few = descriptors(&config, 1024 + 2 * 1024);
-    assert!(few.verdict == Verdict::Warn && few.text.contains("448 of 1000") && few.remedy.contains("3624"), "{few:?}");
+    assert!(few.verdict == Verdict::Warn && few.text.contains("720 of 1000") && few.remedy.contains("3352"), "{few:?}");
     assert_eq!(descriptors(&config, 256).verdict, Verdict::Fail);
     assert_eq!(descriptors(&config, u64::MAX).verdict, Verdict::Ok);
     let elsewhere = cpus(&config, Ok(Environment { affinity: vec![77], cpu_quota: None, memory_bytes: u64::MAX }));
@@ -211,4 +211,20 @@ fn the_last_line_counts_in_singular_and_plural() {
     assert!(report.to_string().ends_with("(1 warning)"));
     report.findings.extend([warning, Finding::fail("name", "text", "remedy")]);
     assert!(report.to_string().ends_with("(1 failure, 2 warnings)"));
+}
+
+#[test]
+fn descriptors_of_64_cores_are_those_of_the_manual() {
+    let root = tempfile::tempdir().unwrap();
+    let secret = root.path().join("secret");
+    fs::write(&secret, "0123456789abcdef0123456789abcdef").unwrap();
+    fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).unwrap();
+    let member = format!("cluster = \"test\"\nfound = 1\nsecret-file = \"{}\"", secret.display());
+    for (more, hot_log_bytes, wanted) in [("", None, 15_376), (&member, None, 22_800), ("", Some(64 * GIB), 17_424)] {
+        let mut config = config(root.path(), more);
+        config.cores = vec![0; 64];
+        config.hot_log_bytes = hot_log_bytes;
+        let verdicts = [5_376, 5_377, wanted - 1, wanted].map(|limit| descriptors(&config, limit).verdict);
+        assert_eq!(verdicts, [Verdict::Fail, Verdict::Warn, Verdict::Warn, Verdict::Ok], "{wanted}");
+    }
 }
