@@ -8,6 +8,9 @@
 //! A request is a RESP command behind a header with the sender's token, the reply's RESP version, and the client. A
 //! reply is RESP behind the token.
 //!
+//! The number of queues grows with the square of the cores. So their length and the spare buffers shrink as cores are
+//! added, and a core's memory for them does not grow.
+//!
 //! Invariant: nothing else is shared between cores. A queue that is full delays its sender; nothing is dropped.
 
 use std::collections::VecDeque;
@@ -33,6 +36,16 @@ pub struct Batch {
 
 const HEADER_BYTES: usize = 16;
 const DATABASE_SHIFT: u32 = 17;
+/// The slots of one core's queues of one kind, together. All slots of a ring become resident with use.
+const CORE_SLOTS: usize = 4096;
+const QUEUE_SLOTS_MIN: usize = 16;
+/// The capacity of all cores' spare buffers.
+const NODE_SPARE_BYTES: usize = 2 * limits::MESH_SPARE_BATCHES * limits::MESH_BATCH_BYTES;
+
+/// The length of each queue of a node.
+fn queue_slots(cores: usize) -> usize {
+    (CORE_SLOTS / cores).clamp(QUEUE_SLOTS_MIN, limits::MESH_QUEUE_MESSAGES)
+}
 
 impl Batch {
     /// Adds a message, with `flags` for the receiver. A deferred reply is removed again.
@@ -208,6 +221,40 @@ impl Doorbell {
     }
 }
 
+/// One core's emptied batches, to be filled again.
+struct SpareBuffers {
+    buffers: Vec<Vec<u8>>,
+    buffers_max: usize,
+    /// The capacity that may still be added.
+    room_bytes: usize,
+}
+
+impl SpareBuffers {
+    fn new(cores: usize) -> Self {
+        let buffers_max = limits::MESH_SPARE_BATCHES * (cores - 1);
+        Self { buffers: Vec::new(), buffers_max, room_bytes: NODE_SPARE_BYTES / cores }
+    }
+
+    fn keep(&mut self, mut buffer: Vec<u8>) {
+        if buffer.capacity() <= self.room_bytes.min(limits::MESH_BATCH_BYTES) && self.buffers.len() < self.buffers_max {
+            self.room_bytes -= buffer.capacity();
+            buffer.clear();
+            self.buffers.push(buffer);
+        }
+    }
+
+    /// Gives a buffer to a batch that has none.
+    #[inline]
+    fn supply(&mut self, batch: &mut Batch) {
+        if batch.bytes.capacity() == 0
+            && let Some(buffer) = self.buffers.pop()
+        {
+            self.room_bytes += buffer.capacity();
+            batch.bytes = buffer;
+        }
+    }
+}
+
 /// The ends of the queues to and from one other core.
 struct Neighbour {
     requests_out: Producer<Message>,
@@ -220,8 +267,6 @@ struct Neighbour {
     requests: Batch,
     replies: Batch,
     envelopes: Vec<CoreMessage>,
-    /// Emptied batches, to be filled again.
-    spare: Vec<Vec<u8>>,
     /// The number of entries pushed to `requests_out` so far.
     requests_pushed: u64,
     /// Bytes of other nodes' published messages, by the number of the entry that has them, and their sum.
@@ -237,7 +282,7 @@ struct Neighbour {
 impl Neighbour {
     /// The number of entries that the other core has taken from `requests_out`.
     fn entries_taken(&self) -> u64 {
-        self.requests_pushed - (limits::MESH_QUEUE_MESSAGES - self.requests_out.slots()) as u64
+        self.requests_pushed - (self.requests_out.buffer().capacity() - self.requests_out.slots()) as u64
     }
 
     /// Updates `requests_taken`.
@@ -271,6 +316,7 @@ pub struct Mesh {
     neighbours: Vec<Option<Neighbour>>,
     /// The number of requests that may wait for one core.
     backlog_max: u64,
+    spare: SpareBuffers,
 }
 
 impl Mesh {
@@ -281,13 +327,13 @@ impl Mesh {
         let mut ends: Vec<Vec<Ends>> = (0..count).map(|_| (0..count).map(|_| Ends::default()).collect()).collect();
         let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
         for (from, to) in pairs.filter(|(from, to)| from != to) {
-            let (requests_out, requests_in) = RingBuffer::new(limits::MESH_QUEUE_MESSAGES);
-            let (replies_out, replies_in) = RingBuffer::new(limits::MESH_QUEUE_MESSAGES);
+            let (requests_out, requests_in) = RingBuffer::new(queue_slots(count));
+            let (replies_out, replies_in) = RingBuffer::new(queue_slots(count));
             ends[from][to].requests_out = Some(requests_out);
             ends[from][to].replies_out = Some(replies_out);
             ends[to][from].requests_in = Some(requests_in);
             ends[to][from].replies_in = Some(replies_in);
-            let (envelopes_out, envelopes_in) = RingBuffer::new(limits::MESH_QUEUE_MESSAGES);
+            let (envelopes_out, envelopes_in) = RingBuffer::new(queue_slots(count));
             ends[from][to].envelopes_out = Some(envelopes_out);
             ends[to][from].envelopes_in = Some(envelopes_in);
         }
@@ -295,6 +341,7 @@ impl Mesh {
             core: u16::try_from(core).expect("counted in u16"),
             neighbours: row.into_iter().map(Ends::into_neighbour).collect(),
             backlog_max: u64::MAX,
+            spare: SpareBuffers::new(count),
         };
         ends.into_iter().enumerate().map(mesh_of).collect()
     }
@@ -316,14 +363,17 @@ impl Mesh {
 
     /// The batch of requests that this iteration collects for a core. The caller adds one request.
     pub fn requests_to(&mut self, core: u16) -> &mut Batch {
-        let neighbour = self.neighbour(core);
+        let neighbour = self.neighbours[usize::from(core)].as_mut().expect("a core sends to others only");
         neighbour.requests_added += 1;
+        self.spare.supply(&mut neighbour.requests);
         &mut neighbour.requests
     }
 
     /// The batch of replies that this iteration collects for a core.
     pub fn replies_to(&mut self, core: u16) -> &mut Batch {
-        &mut self.neighbour(core).replies
+        let neighbour = self.neighbours[usize::from(core)].as_mut().expect("a core sends to others only");
+        self.spare.supply(&mut neighbour.replies);
+        &mut neighbour.replies
     }
 
     /// True when a client must wait before it may send this core more requests.
@@ -381,21 +431,19 @@ impl Mesh {
             let neighbour = self.neighbour(core);
             let mut any = neighbour.flush_envelopes();
             fits &= neighbour.envelopes.is_empty();
-            let Neighbour { requests, replies, requests_out, replies_out, spare, .. } = neighbour;
+            let Neighbour { requests, replies, requests_out, replies_out, .. } = neighbour;
             let had_requests = !requests.is_empty();
             for (batch, queue) in [(&mut *requests, requests_out), (replies, replies_out)] {
                 if batch.is_empty() || queue.slots() == 0 {
                     fits &= batch.is_empty();
                     continue;
                 }
-                let fresh = Batch { bytes: spare.pop().unwrap_or_default() };
-                let full = std::mem::replace(batch, fresh);
-                let pushed = queue.push(Message::Batch(full));
+                let pushed = queue.push(Message::Batch(std::mem::take(batch)));
                 assert!(pushed.is_ok(), "a slot was free and this core is the only sender");
                 any = true;
             }
             if had_requests && requests.is_empty() {
-                if neighbour.untaken.len() >= limits::MESH_QUEUE_MESSAGES {
+                if neighbour.untaken.len() >= neighbour.requests_out.buffer().capacity() {
                     neighbour.untaken.pop_front();
                 }
                 neighbour.untaken.push_back((neighbour.requests_pushed, neighbour.requests_added));
@@ -431,13 +479,8 @@ impl Mesh {
     }
 
     /// Keeps a batch's memory for later.
-    pub fn recycle(&mut self, core: u16, batch: Batch) {
-        let mut bytes = batch.bytes;
-        let spare = &mut self.neighbour(core).spare;
-        if bytes.capacity() <= limits::MESH_BATCH_BYTES && spare.len() < limits::MESH_SPARE_BATCHES {
-            bytes.clear();
-            spare.push(bytes);
-        }
+    pub fn recycle(&mut self, _from: u16, batch: Batch) {
+        self.spare.keep(batch.bytes);
     }
 
     /// True when nothing has arrived.
@@ -484,7 +527,6 @@ impl Ends {
             envelopes: Vec::new(),
             requests: Batch::default(),
             replies: Batch::default(),
-            spare: Vec::new(),
             requests_pushed: 0,
             published: VecDeque::new(),
             published_bytes: 0,

@@ -70,3 +70,38 @@ fn published_messages_that_a_core_has_not_taken_are_bounded() {
     assert!(meshes[0].admit_published(1, limits::MESSAGES_MESH_BYTES_MAX / 2));
     assert!(!meshes[0].admit_published(1, 1));
 }
+
+/// The memory of the queues to other cores, and of the buffers.
+fn held_bytes(mesh: &Mesh) -> usize {
+    let of_neighbour = |it: &Neighbour| {
+        (it.requests_out.buffer().capacity() + it.replies_out.buffer().capacity()) * size_of::<Message>()
+            + it.envelopes_out.buffer().capacity() * size_of::<Vec<CoreMessage>>()
+            + it.untaken.capacity() * size_of::<(u64, u64)>()
+            + it.requests.bytes.capacity()
+            + it.replies.bytes.capacity()
+    };
+    mesh.neighbours.iter().flatten().map(of_neighbour).chain(mesh.spare.buffers.iter().map(Vec::capacity)).sum()
+}
+
+#[test]
+fn one_of_64_cores_holds_little_after_traffic_through_all_queues() {
+    let mut meshes = Mesh::for_cores(64);
+    for round in 0..2 * queue_slots(64) {
+        let value = vec![0; if round % 16 == 0 { 100_000 } else { 100 }];
+        let head = (RequestFlags::new(Protocol::Resp2, 0), Asker::internal());
+        for (from, to) in (1..64).flat_map(|other| [(0, other), (other, 0)]) {
+            let sender = &mut meshes[usize::from(from)];
+            sender.requests_to(to).push_request(0, head, |out| out.extend_from_slice(&value));
+            assert!(sender.flush(|_| ()));
+            let receiver = &mut meshes[usize::from(to)];
+            let Some(Message::Batch(batch)) = receiver.next_requests(from) else { panic!("a batch was sent") };
+            assert_eq!(batch.request(0).unwrap().0.command, value);
+            receiver.recycle(from, batch);
+        }
+    }
+    for other in 1..64 {
+        meshes[0].recycle(other, Batch { bytes: vec![0; 100_000] });
+    }
+    assert!(!meshes[0].spare.buffers.is_empty());
+    assert!(held_bytes(&meshes[0]) <= 640 << 10, "{}", held_bytes(&meshes[0]));
+}
