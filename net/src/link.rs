@@ -35,6 +35,10 @@ use streams::IncomingStreams;
 
 pub use streams::StreamError;
 
+/// The interval at which a link frees its empty buffers. A core has a link to every node, and most are nearly idle; a
+/// busy one allocates a few buffers again.
+const TRIM_EVERY_US: u64 = 1_000_000;
+
 /// The reason why a message was rejected; no part of it is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
@@ -100,6 +104,7 @@ pub struct Link {
     /// A send buffer is in flight.
     is_sending: bool,
     counts: LinkCounts,
+    trimmed_us: u64,
 }
 
 impl Link {
@@ -114,6 +119,7 @@ impl Link {
             streams: IncomingStreams::new(limits),
             is_sending: false,
             counts: LinkCounts::default(),
+            trimmed_us: now_us,
         }
     }
 
@@ -226,6 +232,11 @@ impl Link {
 
     /// Checks the heartbeat timeouts, and may queue a ping. Call it every few dozen milliseconds.
     pub fn tick(&mut self, now_us: u64) -> Standing {
+        if now_us.saturating_sub(self.trimmed_us) >= TRIM_EVERY_US {
+            self.trimmed_us = now_us;
+            self.outbox.trim();
+            self.decoder.trim();
+        }
         self.heartbeat.tick(now_us, &self.limits)
     }
 

@@ -222,6 +222,13 @@ impl FrameDecoder {
         check(&self.unfinished).map(Some)
     }
 
+    /// Frees the buffer, unless it holds an incomplete frame.
+    pub(crate) fn trim(&mut self) {
+        if self.unfinished_bytes() == 0 {
+            *self = Self::new();
+        }
+    }
+
     /// Buffered bytes of an incomplete frame.
     pub fn unfinished_bytes(&self) -> usize {
         if self.is_given { 0 } else { self.unfinished.len() }

@@ -261,6 +261,14 @@ impl Outbox {
         }
     }
 
+    /// Frees the buffers that hold no message.
+    pub(super) fn trim(&mut self) {
+        self.spare.clear();
+        if self.open.messages == 0 {
+            self.open = Batch::default();
+        }
+    }
+
     /// Keeps a sent buffer for reuse.
     pub(super) fn recycle(&mut self, mut buffer: Vec<u8>) {
         // Drop buffers that grew during a backlog: there are many links, and most are idle.

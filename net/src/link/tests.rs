@@ -382,3 +382,24 @@ fn a_ping_waits_for_one_buffer_and_not_for_the_queue() {
     assert!(b.has_output(), "the ping came with it");
     assert!(a.queued_messages() > 50);
 }
+
+#[test]
+fn a_link_frees_its_empty_buffers_and_keeps_the_others() {
+    let [mut sender, mut receiver] = [0; 2].map(|_| Link::new(LinkLimits::PRODUCTION, 0));
+    let (large, mut delivered) = (message(60_000, 7), Vec::new());
+    for now_us in (1..=3).map(|round| round * TRIM_EVERY_US) {
+        sender.send(1, &large).unwrap();
+        sender.tick(now_us);
+        let buffer = sender.take_output(now_us).unwrap();
+        for part in buffer.chunks(40_000) {
+            receiver.on_received(part, now_us, &mut |_, bytes| delivered.push(bytes.to_vec())).unwrap();
+            receiver.tick(now_us);
+        }
+        sender.on_sent(buffer, now_us);
+    }
+    assert_eq!(delivered, vec![large; 3]);
+    sender.tick(4 * TRIM_EVERY_US);
+    for _ in 0..3 {
+        assert_eq!(sender.outbox.take().capacity(), 0);
+    }
+}

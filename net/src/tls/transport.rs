@@ -13,6 +13,8 @@ use crate::ring::{ConnectionId, Ring, StableBytes};
 const SEAL_BYTES_MAX: usize = 256 << 10;
 /// Emptied buffers for records that are kept.
 const SPARE_BUFFERS_MAX: usize = 64;
+/// Their capacity together.
+const SPARE_BYTES_MAX: usize = 3 * SEAL_BYTES_MAX;
 
 /// The plaintext of some received bytes.
 #[derive(Debug)]
@@ -47,6 +49,7 @@ pub struct Transport {
     connections: Vec<Option<Encrypted>>,
     plain: Vec<u8>,
     spare_buffers: Vec<Vec<u8>>,
+    spare_bytes: usize,
     has_more: bool,
 }
 
@@ -104,7 +107,9 @@ impl Transport {
             return ring.send(connection, buffer);
         };
         assert!(encrypted.sending.replace((buffer, 0)).is_none(), "one send is in flight at a time");
-        self.has_more |= encrypted.send_part(ring, connection, self.spare_buffers.pop().unwrap_or_default());
+        let records = self.spare_buffers.pop().unwrap_or_default();
+        self.spare_bytes -= records.capacity();
+        self.has_more |= encrypted.send_part(ring, connection, records);
     }
 
     /// Handles `Event::Sent`. Returns the user's buffer if its send has ended, and else sends its next part.
@@ -122,7 +127,10 @@ impl Transport {
         let ended = encrypted.sending.take_if(|(plain, sealed)| is_aborted || *sealed == plain.len());
         if ended.is_none() {
             self.has_more |= encrypted.send_part(ring, connection, buffer);
-        } else if self.spare_buffers.len() < SPARE_BUFFERS_MAX {
+        } else if self.spare_buffers.len() < SPARE_BUFFERS_MAX
+            && self.spare_bytes + buffer.capacity() <= SPARE_BYTES_MAX
+        {
+            self.spare_bytes += buffer.capacity();
             self.spare_buffers.push(buffer);
         }
         ended.map(|(plain, _)| plain)
