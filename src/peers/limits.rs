@@ -46,12 +46,13 @@ impl Default for PeersLimits {
 pub const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// How long a handshake may take, from the first byte to the last.
 pub const HANDSHAKE_WITHIN: Duration = Duration::from_secs(2);
-/// Maximum inbound handshakes in flight. A further one displaces the oldest that is silent.
-pub const HANDSHAKES_MAX: usize = 32;
+/// Maximum inbound handshakes in flight. A further one displaces the oldest that is silent. The dials of one node
+/// never take more than half, so a starting node of many cores is not treated as a flood.
+pub const HANDSHAKES_MAX: usize = 2 * DIALLERS_MAX;
 /// Maximum dial threads. A node that vanished silently occupies one for [`CONNECT_WITHIN`] per core and attempt.
 pub const DIALLERS_MAX: usize = 32;
-/// Dials that wait for a thread.
-pub const DIALS_WAITING_MAX: usize = 1024;
+/// Dials that wait for a thread. After a start every core dials every member: 1,856 dials among 30 nodes of 64 cores.
+pub const DIALS_WAITING_MAX: usize = 8192;
 /// How long an idle dial thread waits before it exits.
 pub const DIALLER_IDLE: Duration = Duration::from_secs(10);
 /// Delay before accepting again after a failed accept.
