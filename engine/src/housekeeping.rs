@@ -185,12 +185,12 @@ impl<D: Disk> Engine<D> {
     }
 
     fn watch_disk(&mut self, now_ms: u64) {
-        let takes_more = self.disk_takes(self.config.segment_bytes(LARGE));
         let state = &self.disk_state;
         // A clock that was set back must not stop the checks.
         if (state.looked_ms..state.looked_ms + self.config.limits.space_interval_ms).contains(&now_ms) {
             return;
         }
+        let takes_more = self.disk_takes(self.config.segment_bytes(LARGE));
         let reserve_bytes = self.compaction_reserve();
         let state = &mut self.disk_state;
         let latest = now_ms + self.config.limits.space_interval_ms;
