@@ -88,13 +88,23 @@ pub enum Request {
         /// The nodes of the two sides.
         sides: [Vec<usize>; 2],
     },
+    /// Run a local cluster whose nodes have different numbers of cores until Ctrl-C.
+    RunUnequal {
+        /// The options that all nodes share.
+        options: Options,
+        /// Its zones, if any.
+        zones: Option<Zones>,
+        /// The cores of each node, in place of [`Options::cores`].
+        cores: Vec<u16>,
+    },
 }
 
 /// Carries out a request, and prints its progress to standard output.
 pub fn run(request: &Request) -> Result<(), DevError> {
     match request {
-        Request::Run(options) => supervisor::run(options, None),
-        Request::RunInZones(options, zones) => supervisor::run(options, Some(zones)),
+        Request::Run(options) => supervisor::run(options, None, &[options.cores]),
+        Request::RunInZones(options, zones) => supervisor::run(options, Some(zones), &[options.cores]),
+        Request::RunUnequal { options, zones, cores } => supervisor::run(options, zones.as_ref(), cores),
         Request::Tell { directory, command } => {
             control::tell(directory, Order { scope: Scope::Node, command: *command })
         }

@@ -30,9 +30,9 @@ pub(super) struct DevFlags {
     /// Port of node 0's clients
     #[arg(long, value_name = "P", default_value_t = 7379)]
     base_port: u16,
-    /// Cores of each node
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    cores: u16,
+    /// Cores of each node; or one number for each node, as in 16,8,3
+    #[arg(long, value_name = "N", default_value = "1", value_delimiter = ',', action = clap::ArgAction::Set)]
+    cores: Vec<u16>,
     /// How many zones; node i is in zone i mod N
     #[arg(long, value_name = "N")]
     zones: Option<u16>,
@@ -106,14 +106,15 @@ impl DevFlags {
     /// The request that these flags express.
     pub(super) fn request(self) -> Request {
         let Self { told, nodes, dir, base_port, cores, zones, rtt, direct, tls, flags } = self;
-        let mut options = Options { nodes, directory: dir, base_port, cores, is_direct: direct, flags };
+        let mut options = Options { nodes, directory: dir, base_port, cores: cores[0], is_direct: direct, flags };
         if tls {
             options.flags.extend(Certificates::of(&options).flags());
         }
         let round_trips = rtt.into_iter().map(Duration::from_millis).collect();
-        match (told, zones) {
+        match (told, zones.map(|count| Zones::new(count.into(), round_trips))) {
+            (None, zones) if cores.len() > 1 => Request::RunUnequal { options, zones, cores },
             (None, None) => Request::Run(options),
-            (None, Some(count)) => Request::RunInZones(options, Zones::new(count.into(), round_trips)),
+            (None, Some(zones)) => Request::RunInZones(options, zones),
             (Some(Told::Kill(which)), _) => which.tell(Command::Kill),
             (Some(Told::Pause(which)), _) => which.tell(Command::Pause),
             (Some(Told::Heal(which)), _) => which.tell(Command::Heal),
@@ -179,6 +180,20 @@ mod tests {
         ] {
             assert!(request(line).is_err(), "{line}");
         }
+    }
+
+    #[test]
+    fn each_node_may_have_its_own_cores() {
+        let of_nodes = |list: &str| {
+            let Ok(Request::RunUnequal { options, cores, .. }) = request(&format!("annulus dev --cores {list}")) else {
+                panic!("run")
+            };
+            options.of_nodes(&cores).map_err(|error| error.to_string())
+        };
+        assert!(of_nodes("16,8,3").unwrap().iter().map(|node| node.cores).eq([16, 8, 3]));
+        assert!(of_nodes("16,8").unwrap_err().starts_with("--cores: 2 values"));
+        assert!(of_nodes("16,0,3").unwrap_err().starts_with("--cores: 0 is outside"));
+        assert!(of_nodes("16,8,3 -- --cores 2").unwrap_err().contains("the same"));
     }
 
     #[test]

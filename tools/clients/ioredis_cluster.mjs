@@ -10,12 +10,12 @@ import { attempt, check, finish } from "./checks.mjs";
 
 const host = "127.0.0.1";
 const ports = process.env.ANNULUS_PORTS.split(",").map(Number);
-const cores = Number(process.env.ANNULUS_CORES);
+const cores = process.env.ANNULUS_CORES.split(",").map(Number);
 const victim = 2;
 // Each may be told once, while a node dies, that a write is in doubt, and sends it again.
 const writers = 8;
 const doubtsMax = writers;
-const announced = ports.flatMap((port) => [...Array(cores).keys()].map((core) => port + 1 + core)).sort();
+const announced = ports.flatMap((port, node) => [...Array(cores[node]).keys()].map((core) => port + 1 + core)).sort();
 const count = (length) => [...Array(length).keys()];
 const same = (one, other) => JSON.stringify(one) === JSON.stringify(other);
 
@@ -180,7 +180,7 @@ async function forwards(cluster) {
   await Promise.all(keys.map((key) => plain[0].get(key)));
   const helped = (await figures())[0] - before[0];
   console.log(`${helped} of 1000 commands forwarded for a plain client`);
-  check(cores === 1 || (helped > 100 && helped < 1000), `the nodes forwarded ${helped} of 1000 of a plain client`);
+  check(cores[0] === 1 || (helped > 100 && helped < 1000), `the nodes forwarded ${helped} of 1000 of a plain client`);
 }
 
 // Writes keys of its own and reads them again until told to stop; knows what was acknowledged.

@@ -7,8 +7,11 @@
 set -u
 shopt -s extglob
 IFS=, read -r -a ports <<<"${ANNULUS_PORTS:?}"
-cores=${ANNULUS_CORES:?}
-endpoints=$((${#ports[@]} * cores))
+IFS=, read -r -a counts <<<"${ANNULUS_CORES:?}"
+# By base port.
+cores=()
+for node in "${!ports[@]}"; do cores[ports[node]]=${counts[node]}; done
+endpoints=$((${ANNULUS_CORES//,/+}))
 work=$(mktemp -d)
 # shellcheck source=tools/clients/checks.sh
 source "$(dirname "${BASH_SOURCE[0]}")/checks.sh"
@@ -48,7 +51,7 @@ commands() {
   expect 'del across slots' 3 "$(cli "${ports[2]}" del cli-a cli-b cli-c cli-none)"
   # On a core's port redis-cli is sent on by MOVED, once for each connection at most.
   for port in "${ports[@]}"; do
-    for ((core = 1; core <= cores; core++)); do
+    for ((core = 1; core <= cores[port]; core++)); do
       for n in 1 2 3 4; do
         expect "core $((port + core)), key $n" "*v$n" "$(cli $((port + core)) set "cli-core-$n" "v$n" >/dev/null; cli $((port + core)) get "cli-core-$n")"
       done
@@ -86,7 +89,7 @@ scans() {
   wait_keys $((before + 500))
   for port in "${ports[@]}"; do
     expect "scan of $port" 500 "$(cli "$port" --scan --pattern 'cli-scan-*' | sort -u | wc -l | tr -d ' ')"
-    for ((core = 1; core <= cores; core++)); do cli $((port + core)) --scan --pattern 'cli-scan-*'; done >>"$work/scanned"
+    for ((core = 1; core <= cores[port]; core++)); do cli $((port + core)) --scan --pattern 'cli-scan-*'; done >>"$work/scanned"
   done
   expect 'scans of all cores' 500 "$(wc -l <"$work/scanned" | tr -d ' ')"
   expect 'scans of all cores, each key once' 500 "$(sort -u "$work/scanned" | wc -l | tr -d ' ')"

@@ -21,7 +21,7 @@ from redis.sentinel import Sentinel
 
 HOST = "127.0.0.1"
 PORTS = [int(port) for port in os.environ["ANNULUS_PORTS"].split(",")]
-CORES = int(os.environ["ANNULUS_CORES"])
+CORES = [int(cores) for cores in os.environ["ANNULUS_CORES"].split(",")]
 SLOTS = 16_384
 # The node that Sentinel clients use.
 VICTIM = int(os.environ["ANNULUS_MASTER"])
@@ -62,7 +62,7 @@ def topology(r, label):
     told = [node(number, 2).execute_command("CLUSTER SLOTS") for number in range(len(PORTS))]
     check(all(slots == told[0] for slots in told), f"{label} every node tells the same slots")
     covered = collections.Counter()
-    announced = {port + 1 + core for port in PORTS for core in range(CORES)}
+    announced = {port + 1 + core for port, cores in zip(PORTS, CORES) for core in range(cores)}
     primaries = set()
     owners = collections.Counter()
     for first, last, *endpoints in told[0]:
@@ -254,7 +254,7 @@ def forwards(r, label):
         plain.get(key)
     forwarded = figures()[0] - before[0]
     print(f"{label}: {forwarded} of 1000 commands forwarded for a plain client")
-    check(CORES == 1 or 100 < forwarded < 1_000, f"{label} the nodes forwarded {forwarded} of 1000 of a plain client")
+    check(CORES[0] == 1 or 100 < forwarded < 1_000, f"{label} the nodes forwarded {forwarded} of 1000 of a plain client")
 
 
 class Load(threading.Thread):

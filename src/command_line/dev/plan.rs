@@ -54,6 +54,27 @@ impl Options {
     pub fn is_given(&self, flag: &str) -> bool {
         self.flags.iter().any(|given| given.split('=').next() == Some(flag))
     }
+
+    /// The options of each node. `cores` has one number for all nodes, or one for each.
+    pub(crate) fn of_nodes(&self, cores: &[u16]) -> Result<Vec<Self>, DevError> {
+        let (given, nodes) = (cores.len(), usize::from(self.nodes));
+        let refuse = |text: String| Err(DevError::Usage(text));
+        if given != 1 && given != nodes {
+            return refuse(format!("--cores: {given} values; give one, or one for each of the {nodes} nodes"));
+        }
+        if given > 1 && self.is_given("--cores") {
+            return refuse("--cores: the flag --cores behind -- would give all nodes the same".to_owned());
+        }
+        cores.iter().copied().try_for_each(check_cores)?;
+        Ok(cores.iter().cycle().take(nodes).map(|&cores| Self { cores, ..self.clone() }).collect())
+    }
+}
+
+fn check_cores(cores: u16) -> Result<(), DevError> {
+    if cores == 0 || cores > CORES_MAX {
+        return Err(DevError::Usage(format!("--cores: {cores} is outside 1 to {CORES_MAX}")));
+    }
+    Ok(())
 }
 
 /// One node.
@@ -77,9 +98,7 @@ pub fn nodes(options: &Options) -> Result<Vec<NodePlan>, DevError> {
     if options.nodes == 0 || options.nodes > NODES_MAX {
         return refuse(format!("--nodes: {} is outside 1 to {NODES_MAX}", options.nodes));
     }
-    if options.cores == 0 || options.cores > CORES_MAX {
-        return refuse(format!("--cores: {} is outside 1 to {CORES_MAX}", options.cores));
-    }
+    check_cores(options.cores)?;
     let last = options.nodes * PORT_STEP + FRONT_OFFSET + REAL_OFFSET;
     if options.base_port == 0 || options.base_port.checked_add(last).is_none() {
         let most = u16::MAX - last;

@@ -45,6 +45,8 @@ const REFRESH: Duration = Duration::from_secs(1);
 /// The nodes and their injected faults.
 struct Cluster {
     options: Options,
+    /// `options`, with the cores of each node.
+    node_options: Vec<Options>,
     plan: Vec<NodePlan>,
     zones: Option<Zones>,
     environment: Environment,
@@ -67,13 +69,16 @@ struct Member {
 }
 
 /// Runs a local cluster until Ctrl-C or SIGTERM.
-pub(crate) fn run(options: &Options, zones: Option<&Zones>) -> Result<(), DevError> {
+pub(crate) fn run(options: &Options, zones: Option<&Zones>, cores: &[u16]) -> Result<(), DevError> {
     let plan = plan::nodes(options)?;
+    let node_options = options.of_nodes(cores)?;
     zones.map_or(Ok(()), |zones| zones.check(options))?;
     let environment = Environment::detect().map_err(DevError::Failed)?;
     let _lock = DataLock::acquire(&options.directory).map_err(|error| DevError::Held(error.to_string()))?;
     directory::take_over(&options.directory, plan.len(), STOP_TIMEOUT)?;
-    directory::probe_ports(&plan, options)?;
+    for (node, options) in plan.chunks(1).zip(&node_options) {
+        directory::probe_ports(node, options)?;
+    }
     let secret = directory::secret(&options.directory)?;
     let made = Certificates::in_use(options).map_or(Ok(()), |files| files.make());
     made.map_err(|error| DevError::Failed(format!("{}: {error}", options.directory.display())))?;
@@ -103,6 +108,7 @@ pub(crate) fn run(options: &Options, zones: Option<&Zones>) -> Result<(), DevErr
     let nodes = plan.iter().map(|_| Member::default()).collect();
     let cluster = Cluster {
         options: options.clone(),
+        node_options,
         plan,
         zones: zones.cloned(),
         environment,
@@ -141,7 +147,7 @@ impl Cluster {
 
     fn start(&mut self, number: usize) -> io::Result<()> {
         let machine = (self.environment.memory_bytes, self.environment.default_cores().len());
-        let mut arguments = plan::arguments(&self.options, &self.plan, number, &self.secret, machine);
+        let mut arguments = plan::arguments(&self.node_options[number], &self.plan, number, &self.secret, machine);
         arguments.extend(self.zones.as_ref().map(|zones| format!("--zone=zone-{}", zones.of(number))));
         self.nodes[number].process = Some(NodeProcess::start(&arguments, &self.plan[number].log)?);
         self.nodes[number].is_mourned = false;

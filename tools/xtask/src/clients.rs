@@ -1,4 +1,4 @@
-//! `cargo xtask clients`: unmodified clients of other languages against nodes with two cores: first a standalone node,
+//! `cargo xtask clients`: unmodified clients of other languages against real nodes: first a standalone node,
 //! then a cluster of three, one of which is killed and restarted, then a cluster with TLS and users. On request
 //! `frameworks` runs web frameworks, and `exact` tests counters and locks on five nodes that are killed at random.
 //! `queues` runs job queues while the nodes without clients are killed in turn.
@@ -15,6 +15,7 @@ mod server;
 use crate::shell;
 use Servers::{Cluster, Standalone, TlsCluster};
 use install::Interpreter;
+use server::Setup;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use support::process::Process;
@@ -32,6 +33,9 @@ pub(crate) struct Arguments {
     /// The number of jobs that each queue runs; 400 unless told
     #[arg(long)]
     jobs: Option<std::num::NonZeroU32>,
+    /// The cores of the nodes in turn, as in 16,8,3; 2 unless told
+    #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..=90))]
+    cores: Vec<u16>,
 }
 
 impl Arguments {
@@ -142,7 +146,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
 
 /// The same, with the scripts' result lines. A script that fails does not stop the others.
 pub(crate) fn run_for_results(arguments: &Arguments) -> Result<Vec<String>, String> {
-    let (wanted, binary) = (arguments.wanted()?, arguments.built_binary()?);
+    let wanted = arguments.wanted()?;
+    let cores = if arguments.cores.is_empty() { vec![2] } else { arguments.cores.clone() };
+    let setup = Setup { binary: arguments.built_binary()?, cores };
     // The scripts run in other directories, and the path of the target directory may be relative.
     let place = shell::root().join(shell::target()).join("clients");
     std::fs::create_dir_all(&place).map_err(|error| format!("{}: {error}", place.display()))?;
@@ -154,9 +160,9 @@ pub(crate) fn run_for_results(arguments: &Arguments) -> Result<Vec<String>, Stri
                     let (data, mut script) = (place.join(format!("data-{name}-{run}")), interpreter.command(script));
                     script.envs(arguments.jobs.map(|jobs| ("ANNULUS_JOBS", jobs.to_string())));
                     let (against, result) = match servers {
-                        Standalone => ("one node".into(), with_node(&binary, &data, script)),
-                        Cluster(nodes) => (format!("{nodes} nodes"), with_cluster(&binary, &data, nodes, script)),
-                        TlsCluster => ("3 nodes with TLS".into(), with_tls_cluster(&binary, &data, script)),
+                        Standalone => ("one node".into(), with_node(&setup, &data, script)),
+                        Cluster(nodes) => (format!("{nodes} nodes"), with_cluster(&setup, &data, nodes, script)),
+                        TlsCluster => ("3 nodes with TLS".into(), with_tls_cluster(&setup, &data, script)),
                     };
                     match result {
                         Ok(line) => results.push(format!("{name}, {against}: {line}")),
@@ -178,20 +184,20 @@ pub(crate) fn run_for_results(arguments: &Arguments) -> Result<Vec<String>, Stri
 }
 
 /// Runs a script against a fresh node.
-fn with_node(binary: &Path, data: &Path, mut script: Command) -> Result<String, String> {
+fn with_node(setup: &Setup, data: &Path, mut script: Command) -> Result<String, String> {
     let port = server::free_ports_of_cluster(1)?[0];
     script.env("ANNULUS_PORT", port.to_string()).env_remove("ANNULUS_PORTS");
-    checked(data, |_| server::node(binary, data, port), script)
+    checked(data, |_| server::node(setup, data, port), script)
 }
 
 /// Runs a script against a fresh cluster, in which the script may inject faults.
-fn with_cluster(binary: &Path, data: &Path, nodes: u16, mut script: Command) -> Result<String, String> {
+fn with_cluster(setup: &Setup, data: &Path, nodes: u16, mut script: Command) -> Result<String, String> {
     let ports = server::free_ports_of_cluster(nodes)?;
     script.env("ANNULUS_PORTS", ports.iter().map(u16::to_string).collect::<Vec<_>>().join(","));
-    script.env("ANNULUS_CORES", server::cores().to_string());
-    script.env("ANNULUS_BINARY", binary).env("ANNULUS_DIR", data);
+    script.env("ANNULUS_CORES", setup.cores_of(ports.len()));
+    script.env("ANNULUS_BINARY", &setup.binary).env("ANNULUS_DIR", data);
     let start = |script: &mut Command| {
-        let server = server::cluster(binary, data, &ports, &[])?;
+        let server = server::cluster(setup, data, &ports, &[])?;
         script.env("ANNULUS_MASTER", server::sentinel_master(&ports)?.to_string());
         Ok(server)
     };
@@ -199,10 +205,10 @@ fn with_cluster(binary: &Path, data: &Path, nodes: u16, mut script: Command) -> 
 }
 
 /// Runs a script against a fresh cluster that requires TLS.
-fn with_tls_cluster(binary: &Path, data: &Path, mut script: Command) -> Result<String, String> {
+fn with_tls_cluster(setup: &Setup, data: &Path, mut script: Command) -> Result<String, String> {
     let ports = server::free_ports_of_cluster(3)?;
     script.env("ANNULUS_PORT", ports[0].to_string()).env("ANNULUS_CACERT", data.join("ca.crt"));
-    checked(data, |_| server::cluster(binary, data, &ports, &["--tls"]), script)
+    checked(data, |_| server::cluster(setup, data, &ports, &["--tls"]), script)
 }
 
 /// Starts a server on an empty directory, runs a script and stops the server; returns the script's line of counts.

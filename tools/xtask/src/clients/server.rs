@@ -1,9 +1,8 @@
-//! The server for the client tests: a standalone node or the nodes of `annulus dev`, on free ports, with up to two
-//! cores.
+//! The server for the client tests: a standalone node or the nodes of `annulus dev`, on free ports.
 
 use crate::bench::wire;
 use std::net::TcpListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use support::TIMEOUT;
 use support::process::{Process, Signal};
@@ -16,9 +15,18 @@ const NODE_STEP: u16 = 100;
 /// From a node's base port to where its peers find its relay, and from there to where it listens for them.
 const PEERS_STEP: u16 = 10_000;
 
-/// Cores of each node.
-pub(crate) fn cores() -> usize {
-    support::processors().min(2)
+/// The program of the nodes, and their cores.
+pub(crate) struct Setup {
+    pub binary: PathBuf,
+    /// Dealt to the nodes in turn. Not empty.
+    pub cores: Vec<u16>,
+}
+
+impl Setup {
+    /// The cores of so many nodes, with commas.
+    pub(crate) fn cores_of(&self, nodes: usize) -> String {
+        self.cores.iter().cycle().take(nodes).map(u16::to_string).collect::<Vec<_>>().join(",")
+    }
 }
 
 fn is_free(address: &str, port: u16) -> bool {
@@ -34,7 +42,7 @@ pub(crate) fn free_ports_of_cluster(nodes: u16) -> Result<Vec<u16>, String> {
         (0..nodes).all(|node| {
             let port = base + node * NODE_STEP;
             let peers = format!("127.0.1.{}", node + 1);
-            (port..port + 3).chain([port + 2_000]).all(|port| is_free("127.0.0.1", port))
+            (port..port + NODE_STEP).chain([port + 2_000]).all(|port| is_free("127.0.0.1", port))
                 && [port + PEERS_STEP, port + 2 * PEERS_STEP].iter().all(|port| is_free(&peers, *port))
         })
     };
@@ -51,17 +59,19 @@ pub(crate) fn sentinel_master(ports: &[u16]) -> Result<usize, String> {
 }
 
 /// Starts a standalone node; it serves when this returns.
-pub(crate) fn node(binary: &Path, data: &Path, port: u16) -> Result<Process, String> {
-    let (listen, cores) = (format!("127.0.0.1:{port}"), cores().to_string());
-    let flags = ["--listen", &listen, "--cores", &cores, "--http", "off"];
-    start(Command::new(binary).args(["serve", "--data"]).arg(data).args(flags))
+pub(crate) fn node(setup: &Setup, data: &Path, port: u16) -> Result<Process, String> {
+    let (listen, cores) = (format!("127.0.0.1:{port}"), setup.cores_of(1));
+    let flags = ["--listen", &listen, "--cores", &cores, "--unpinned", "--http", "off"];
+    start(Command::new(&setup.binary).args(["serve", "--data"]).arg(data).args(flags))
 }
 
 /// One node for each base port, as one cluster; each is Active and sees the others when this returns.
-pub(crate) fn cluster(binary: &Path, directory: &Path, ports: &[u16], more_flags: &[&str]) -> Result<Process, String> {
-    let (nodes, port, cores) = (ports.len().to_string(), ports[0].to_string(), cores().to_string());
+pub(crate) fn cluster(setup: &Setup, directory: &Path, ports: &[u16], more_flags: &[&str]) -> Result<Process, String> {
+    let (nodes, port) = (ports.len().to_string(), ports[0].to_string());
+    // A released binary takes only one number.
+    let cores = setup.cores_of(if setup.cores.len() == 1 { 1 } else { ports.len() });
     let flags = ["--nodes", &nodes, "--base-port", &port, "--cores", &cores];
-    let mut command = Command::new(binary);
+    let mut command = Command::new(&setup.binary);
     command.args(["dev", "--dir"]).arg(directory).args(flags).args(more_flags);
     // The nodes share the CPUs, and a demotion would move primaries under the checks.
     start(command.args(["--", "--deadline", DEADLINE, "--demote-when-slow", "false"]))
