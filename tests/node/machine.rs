@@ -1,4 +1,4 @@
-//! A node and its machine: more cores than CPUs, the measurement of the disk, and reports to systemd.
+//! A node and its machine: the measurement of the disk, and reports to systemd.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -6,29 +6,6 @@ use std::process::Command;
 
 use support::directory::Directory;
 use support::node::{Options, binary, free_ports};
-use support::resp::Client;
-
-#[test]
-fn sixteen_unpinned_cores_serve_and_recover() {
-    let directory = Directory::new("sixteen-cores");
-    let options = Options::new(directory.path()).cores(16).argument("--unpinned");
-    let mut node = options.start();
-    let mut client = node.client();
-    assert_eq!(client.words("CONFIG GET io-threads").items()[1].bytes(), b"16");
-    for key in 0..100 {
-        client.words(&format!("SET key-{key} {key}")).expect_ok();
-    }
-    node.kill();
-    let mut node = options.start();
-    for core in 0..16 {
-        assert_eq!(Client::connect(node.core_port(core)).words("PING").to_string(), "+PONG");
-    }
-    let mut client = node.client();
-    for key in 0..100 {
-        assert_eq!(client.words(&format!("GET key-{key}")).bytes(), key.to_string().as_bytes());
-    }
-    node.stop();
-}
 
 #[test]
 fn the_check_measures_the_disk_on_request_and_leaves_nothing() {

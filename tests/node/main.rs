@@ -26,6 +26,7 @@ mod large_collections;
 mod loading;
 mod machine;
 mod manual;
+mod many_cores;
 mod messages;
 mod migration;
 mod missing_files;

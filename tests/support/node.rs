@@ -12,8 +12,8 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Ports from a node's base to its last core's.
-const PORTS_PER_NODE: u16 = 64;
+/// Ports from a node's base to its last core's, with 64 cores.
+const PORTS_PER_NODE: u16 = 65;
 static NEXT_BLOCK: AtomicU16 = AtomicU16::new(0);
 
 /// The server under test: `ANNULUS_BINARY`, else the one that cargo built for the tests.
@@ -22,7 +22,7 @@ pub fn binary() -> &'static Path {
     BINARY.get_or_init(|| tool::binary("annulus", "ANNULUS_BINARY"))
 }
 
-/// A base port P such that P to P+63 and P+2000 were free a moment ago.
+/// A base port P such that P to P+64 and P+2000 were free a moment ago.
 ///
 /// Blocks start below the kernel's range for outgoing connections, at a place that depends on this
 /// process, so that test binaries which run side by side rarely try the same block.
@@ -33,7 +33,7 @@ pub fn free_ports() -> u16 {
 /// The same for each node of a local cluster, whose base ports are 100 apart.
 pub fn free_ports_for(nodes: u16) -> u16 {
     /// The HTTP port of the last of five nodes stays below the kernel's range too.
-    const BLOCKS: u16 = 280;
+    const BLOCKS: u16 = 275;
     let (first, span) = ((std::process::id() % 150) as u16, (nodes - 1) * 100 + PORTS_PER_NODE);
     for _ in 0..BLOCKS {
         let block = (first + NEXT_BLOCK.fetch_add(span.div_ceil(PORTS_PER_NODE), Ordering::Relaxed)) % BLOCKS;

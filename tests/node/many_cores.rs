@@ -1,0 +1,89 @@
+//! Nodes with more cores than CPUs, and clusters of unequal nodes. The bounds are those of the manual's tuning page.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use support::directory::Directory;
+use support::local_cluster::LocalCluster;
+use support::machine;
+use support::node::{Node, Options, free_ports_for};
+use support::resp::Client;
+use support::torture::Torture;
+
+const KEYS: usize = 500;
+
+fn descriptors(node: &Node) -> usize {
+    std::fs::read_dir(format!("/proc/{}/fd", node.id())).expect("the node runs").count()
+}
+
+/// The allocated bytes of the files below a path. A file that has just been removed has none.
+fn disk_bytes(path: &Path) -> u64 {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| disk_bytes(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |file| file.blocks() * 512),
+    }
+}
+
+fn serves_and_recovers(cores: usize) {
+    let directory = Directory::new(&format!("{cores}-cores"));
+    let options = Options::new(directory.path()).cores(cores).argument("--unpinned").argument("--memory-limit=4gb");
+    let expect_bounded = |node: &Node, segments: usize| {
+        let (open, mib) = (descriptors(node), disk_bytes(directory.path()) >> 20);
+        assert!(open <= 32 + cores * (10 + segments), "{open} descriptors");
+        assert!(mib <= (1 + cores * segments * 4) as u64, "{mib} MiB of disk");
+    };
+    let mut node = options.start();
+    expect_bounded(&node, 1);
+    let mut client = node.client();
+    assert_eq!(client.words("CONFIG GET io-threads").items()[1].bytes(), cores.to_string().as_bytes());
+    let writes: Vec<String> = (0..KEYS).map(|key| format!("SET key-{key} {key}\r\n")).collect();
+    client.send(writes.concat().as_bytes()).expect("the node reads");
+    for _ in 0..KEYS {
+        client.read_reply().expect("the node replies").expect_ok();
+    }
+    expect_bounded(&node, 3);
+    node.kill();
+
+    let mut node = options.start();
+    for core in 0..cores {
+        assert_eq!(Client::connect(node.core_port(core)).words("PING").to_string(), "+PONG");
+    }
+    let mut client = node.client();
+    for key in 0..KEYS {
+        assert_eq!(client.words(&format!("GET key-{key}")).bytes(), key.to_string().as_bytes());
+    }
+    expect_bounded(&node, 4);
+    node.stop();
+}
+
+#[test]
+fn sixteen_cores_serve_and_recover() {
+    serves_and_recovers(16);
+}
+
+#[test]
+fn sixty_four_cores_serve_and_recover() {
+    let _alone = machine::alone();
+    serves_and_recovers(64);
+}
+
+#[test]
+#[ignore = "takes a minute: `cargo xtask ci --full` runs it"]
+fn unequal_nodes_pass_every_torture_workload() {
+    Torture::prepare();
+    let _alone = machine::alone();
+    let directory = Directory::new("unequal-torture");
+    let (port, dev) = (free_ports_for(3), directory.path().join("cluster"));
+    let _cluster = LocalCluster::start_with(&dev, port, 3, "--cores 16,8,3");
+    let ports = [port, port + 100, port + 200];
+    for (port, cores) in ports.into_iter().zip(["16", "8", "3"]) {
+        assert_eq!(Client::connect(port).words("CONFIG GET io-threads").items()[1].bytes(), cores.as_bytes());
+    }
+    let run = |workloads: &str| {
+        let options = format!("--dev {} --faults 3 --seconds 12 --workload {workloads}", dev.display());
+        Torture::start(&ports, directory.path(), &options).finish()
+    };
+    assert!(run("set,siblings,register,delete,cart,queue").acknowledged() > 0);
+    assert!(run("consistency").count("acknowledged") > 0);
+    assert!(run("bank,list-append").count("acknowledged") > 0);
+}
