@@ -14,7 +14,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 
 use annulus_engine::{AlignedBuffer, Completion, Disk, DiskError, File, OpenMode, OperationId, Space};
 use annulus_net::ring::{Ring, StableBytes};
@@ -30,6 +30,13 @@ use crate::node_meta::inventory::Inventory;
 const TRANSFER_BYTES: usize = 512 << 10;
 /// Bytes of one transfer while the helper is throttled.
 const GENTLE_BYTES: usize = 128 << 10;
+
+/// All cores fill their segments from one buffer.
+static ZEROS: LazyLock<AlignedBuffer> = LazyLock::new(|| {
+    let mut zeros = AlignedBuffer::with_capacity(TRANSFER_BYTES);
+    zeros.resize_zeroed(TRANSFER_BYTES);
+    zeros
+});
 
 /// A file operation's buffer while the kernel has it.
 pub struct InFlight {
@@ -206,11 +213,9 @@ fn fill_zeros(helper: &Helper, path: &Path, bytes: u64) -> io::Result<()> {
         Ok(()) | Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {}
         Err(error) => return Err(error.into()),
     }
-    let mut zeros = AlignedBuffer::with_capacity(TRANSFER_BYTES);
-    zeros.resize_zeroed(TRANSFER_BYTES);
     for offset in (0..bytes).step_by(TRANSFER_BYTES) {
         let part = usize::try_from(bytes - offset).map_or(TRANSFER_BYTES, |rest| rest.min(TRANSFER_BYTES));
-        write_in_parts(helper, &file, offset, &zeros.as_slice()[..part])?;
+        write_in_parts(helper, &file, offset, &ZEROS.as_slice()[..part])?;
     }
     Ok(())
 }

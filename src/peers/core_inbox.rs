@@ -164,19 +164,20 @@ pub enum CoreEvent {
 /// The sending end; every thread has its own.
 #[derive(Debug, Clone)]
 pub struct CoreSender {
-    sender: SyncSender<CoreEvent>,
+    /// The channel allocates all its slots at once, so they hold only pointers.
+    sender: SyncSender<Box<CoreEvent>>,
     bell: Arc<Bell>,
 }
 
 impl CoreSender {
     /// Sends an event and wakes the core. Returns the event if the inbox is full or the core has stopped.
     pub fn send(&self, event: CoreEvent) -> Result<(), CoreEvent> {
-        match self.sender.try_send(event) {
+        match self.sender.try_send(Box::new(event)) {
             Ok(()) => {
                 self.bell.ring();
                 Ok(())
             }
-            Err(TrySendError::Full(event) | TrySendError::Disconnected(event)) => Err(event),
+            Err(TrySendError::Full(event) | TrySendError::Disconnected(event)) => Err(*event),
         }
     }
 
@@ -197,7 +198,7 @@ pub fn senders(cores: u16) -> CoreSenders {
 /// The receiving end of one core.
 #[derive(Debug)]
 pub struct CoreInbox {
-    receiver: Receiver<CoreEvent>,
+    receiver: Receiver<Box<CoreEvent>>,
 }
 
 impl CoreInbox {
@@ -209,6 +210,6 @@ impl CoreInbox {
 
     /// The next event, if any; never blocks.
     pub fn next(&self) -> Option<CoreEvent> {
-        self.receiver.try_recv().ok()
+        self.receiver.try_recv().ok().map(|event| *event)
     }
 }
