@@ -543,6 +543,7 @@ impl<D: Disk> Shard<D> {
             self.step_interception();
         }
         self.clients.flush(&mut self.core);
+        self.flush_relay();
         let wakes = &mut self.core.outbox.wakes;
         if !self.routing.mesh.flush(|core| wakes.push(core)) {
             self.core.counts.add(Metric::MeshWaits, 1);

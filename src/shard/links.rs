@@ -4,11 +4,14 @@
 //! exceptions, for batching: repairs that nothing waits for may be held for a tick or two, and a busy core may hold a
 //! few frames for its next event-loop iterations.
 
+pub(super) mod relay;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use annulus_cluster::data_plane::message::{may_wait, partition_of};
 
+use self::relay::Relay;
 use super::core::Core;
 use crate::limits;
 use crate::node::telemetry::core_facts::{Direction, LinkFact, LinkTotals};
@@ -26,6 +29,7 @@ const TRACKING_RESERVE_BYTES: usize = 2 << 20;
 pub struct Links {
     /// The connections.
     pub peers: Peers,
+    pub(super) relay: Relay,
     /// More bytes are queued behind the last send.
     has_more: bool,
     /// Since when frames have been held for batching, by the core's stopwatch.
@@ -38,7 +42,7 @@ impl Links {
     /// Creates an empty set of links. `seed` must differ between cores and between starts.
     pub fn new(seed: u64, now_us: u64) -> Self {
         let peers = Peers::new(PeersLimits::PRODUCTION, seed, now_us);
-        Self { peers, has_more: false, held_since_ns: None, used_reserves: BTreeMap::new() }
+        Self { peers, relay: Relay::default(), has_more: false, held_since_ns: None, used_reserves: BTreeMap::new() }
     }
 
     /// Sends a frame to a peer's core. Returns false if the node is reachable but its link is full. An unreachable node
@@ -62,6 +66,7 @@ impl Links {
                     self.peers.send_in_lane(peer, address, way, bytes, now_us)
                 }
             }
+            Channel::Command | Channel::Control if self.relay.take_request(core, peer, channel, bytes) => Ok(()),
             Channel::Control
             | Channel::Command
             | Channel::Reply

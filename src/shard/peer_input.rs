@@ -50,6 +50,7 @@ impl<D: Disk> Shard<D> {
                     let (core, execution, mut way) = self.layers();
                     execution.on_snapshot_message(core, &mut way, peer, &bytes);
                 }
+                _ if self.links.relay.take_reply(peer, &bytes) => {}
                 _ => self.on_peer_reply(peer, &bytes),
             }
         }
@@ -70,7 +71,7 @@ impl<D: Disk> Shard<D> {
     }
 
     /// Handles another node's reply to a part of a command.
-    fn on_peer_reply(&mut self, peer: PeerCore, message: &[u8]) {
+    pub(super) fn on_peer_reply(&mut self, peer: PeerCore, message: &[u8]) {
         let Some((to, reply)) = self.routing.parts.end(peer, message) else { return };
         let (core, _, mut way) = self.layers();
         match reply {
@@ -82,6 +83,12 @@ impl<D: Disk> Shard<D> {
     /// Fails the command parts in flight to a node, because messages to it may have been lost.
     pub(super) fn lose_asked(&mut self, node: NodeId) {
         self.routing.parts.windows.on_lost(node);
+        self.links.relay.on_lost(node);
+        self.fail_asked(node);
+    }
+
+    /// Fails this core's own parts in flight to a node.
+    pub(super) fn fail_asked(&mut self, node: NodeId) {
         while let Some((to, text)) = self.routing.parts.next_lost(node) {
             let (core, _, mut way) = self.layers();
             way.fail(core, to, &text);

@@ -15,6 +15,7 @@ impl<D: Disk> Shard<D> {
             match message {
                 CoreMessage::Transaction(envelope) => self.execution.transactions.receive(envelope),
                 CoreMessage::Tracking(notice) => self.on_tracking_notice(notice),
+                CoreMessage::Relayed(message) => self.on_relayed(message),
             }
         }
     }

@@ -3,7 +3,7 @@
 //!
 //! All requests that one event-loop iteration has for another core travel as one [`Batch`], and so do the replies.
 //! Requests and replies have separate queues, so that a core which accepts no more requests can still receive replies.
-//! The messages of transactions and of client tracking have a third, because the requests may wait for long.
+//! The messages of transactions, client tracking and the relay have a third, because the requests may wait for long.
 //!
 //! A request is a RESP command behind a header with the sender's token, the reply's RESP version, and the client. A
 //! reply is RESP behind the token.
@@ -26,6 +26,7 @@ use crate::commands::consistency::Asker;
 use crate::limits;
 use crate::shard::execution::request::Reply;
 use crate::shard::execution::transaction::Envelope;
+use crate::shard::links::relay::Relayed;
 use crate::shard::tracking::TrackingNotice;
 
 /// The requests or replies of one iteration for one core.
@@ -186,6 +187,7 @@ pub enum Message {
 pub(in crate::shard) enum CoreMessage {
     Transaction(Envelope),
     Tracking(TrackingNotice),
+    Relayed(Relayed),
 }
 
 /// Records whether a core sleeps, and how to wake it.
@@ -472,6 +474,10 @@ impl Mesh {
 
     pub(in crate::shard) fn send_notice(&mut self, core: u16, notice: TrackingNotice) {
         self.neighbour(core).envelopes.push(CoreMessage::Tracking(notice));
+    }
+
+    pub(in crate::shard) fn send_relayed(&mut self, core: u16, message: Relayed) {
+        self.neighbour(core).envelopes.push(CoreMessage::Relayed(message));
     }
 
     pub(in crate::shard) fn next_envelopes(&mut self, core: u16) -> Option<Vec<CoreMessage>> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use annulus::node::slot;
+use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::placement::route::Routes;
 use annulus_object::mutation::{Mutation, switch};
 
@@ -374,4 +375,30 @@ fn flushdb_finds_the_only_replica_of_a_key_on_any_core() {
     let pairs: String = (0..100).map(|number| format!(" key{number} v")).collect();
     let replies = world.ask(client, &format!("SELECT 1; MSET{pairs}; FLUSHDB; DBSIZE"));
     assert_eq!(replies, ["+OK", "+OK", "+OK", ":0"]);
+}
+
+#[test]
+fn many_cores_list_over_the_links_of_their_partitions() {
+    const CORES: u16 = 8;
+    let (mut world, _, keys) = fill(cluster::<3>(CORES));
+    world.run_for(SECOND);
+    let clients: Vec<Client> = (0..CORES).map(|core| world.client(0, core)).collect();
+    let expect_all_keys = |world: &mut World| {
+        for &client in &clients {
+            assert_eq!(world.ask_last(client, "DBSIZE"), format!(":{}", keys.len()));
+            assert_eq!(sorted(texts(&world.ask_last(client, "KEYS *"))), keys);
+            assert_eq!(sorted(world.scan(client, "COUNT 100").0.unwrap()), keys);
+        }
+    };
+    expect_all_keys(&mut world);
+    world.run_for(SECOND);
+    let links = world.node(0).metrics.sum(Metric::LinksOpen);
+    // Two other nodes, and both ends may have dialled.
+    assert!((2 * u64::from(CORES)..=4 * u64::from(CORES)).contains(&links), "{links} links");
+
+    world.lose_power(2);
+    let reply = world.ask_last(clients[3], "DBSIZE");
+    assert!(reply.starts_with("-NOQUORUM"), "{reply}");
+    world.run_to_true_liveness();
+    expect_all_keys(&mut world);
 }
