@@ -27,6 +27,7 @@ use crate::config::{Config, QuorumConfig};
 use crate::control::Fatal;
 use crate::env::disk::SharedInventory;
 use crate::env::driver::{Doorbells, Ended, now};
+use crate::env::resident;
 use crate::env::watchdog::Watchdog;
 use crate::node::core_map::CoreMap;
 use crate::node::files::secrets::ClusterSecrets;
@@ -121,6 +122,7 @@ enum Report {
 /// Runs a node until it has shut down.
 pub fn serve(config: Config) -> Result<(), BootError> {
     core::prepare_process();
+    resident::watch(config.memory_limit_bytes, config.core_count());
     let log = logging::install(config.runtime.log_level).map_err(BootError::System)?;
     panics::install();
     config.log();

@@ -6,10 +6,13 @@ mod cpu_share;
 pub mod disk;
 pub mod driver;
 pub mod helper;
+pub(crate) mod resident;
 mod snapshot_disk;
 pub mod stopwatch;
 pub mod watchdog;
 mod worker;
+
+pub use resident::Allocator;
 
 #[doc(hidden)]
 pub use crate::compat::in_env::*;

@@ -8,9 +8,8 @@ use annulus::command_line::admin::{self, Credentials};
 use annulus::command_line::transfer::TransferError;
 use annulus::command_line::{self, Invocation};
 
-/// Many small buffers of like sizes come and go on every core; this allocator gives each thread its own.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: annulus::env::Allocator = annulus::env::Allocator;
 
 /// The commit of this build. A macro in the binary reads it, because a build script would recompile the library at
 /// every commit.

@@ -24,6 +24,7 @@ use super::background::{Background, BackgroundDone};
 use super::coalescing::{self, Coalescing};
 use super::cpu_share::CpuShare;
 use super::disk::{InFlight, RingDisk, completion};
+use super::resident;
 use super::worker::WorkerThread;
 use crate::commands::acl::change::change_standalone;
 use crate::limits;
@@ -89,6 +90,7 @@ pub struct Driver {
     /// Start time of the last iteration after which the driver yielded to the executor.
     gave_way: Instant,
     cpu_share: CpuShare,
+    next_memory_check: Instant,
     coalescing: Coalescing,
     worker: Option<WorkerThread>,
 }
@@ -127,6 +129,7 @@ impl Driver {
             has_told_cores: false,
             gave_way: Instant::now(),
             cpu_share: CpuShare::new(),
+            next_memory_check: Instant::now(),
             worker: None,
             coalescing: Coalescing::new(Instant::now()),
         }
@@ -155,6 +158,9 @@ impl Driver {
             self.doorbell().awake();
             self.turn_began = Instant::now();
             self.shard.begin_turn(now());
+            if self.turn_began >= self.next_memory_check {
+                self.next_memory_check = resident::check(self.turn_began);
+            }
             self.take_events();
             self.take_background();
             self.take_inbox();

@@ -1,0 +1,134 @@
+//! Keeps the resident memory of the process close to the memory that it uses.
+//!
+//! * The allocator keeps freed memory for a second, or until it next runs. Near the limit it has to return that at once.
+//! * Transparent huge pages save CPU on a large index, but make each sparsely used buffer resident as a whole. So they are off
+//!   while the process is small, and again near the limit, where they would fill the holes that the allocator has returned.
+
+#![allow(unsafe_code)] // SAFETY: each item below says why it is sound.
+
+use std::alloc::{GlobalAlloc, Layout};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::{Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use mimalloc::MiMalloc;
+use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+
+// SAFETY: this is the signature in `mimalloc.h`. The function has no precondition, and any thread may call it.
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+}
+
+/// The time between two checks.
+const PERIOD: Duration = Duration::from_millis(4);
+/// Huge pages begin at so many resident bytes for each core.
+const HUGE_PAGES_FROM_BYTES: u64 = 16 << 20;
+/// Memory is returned whenever the process has grown by this share of the limit since the last time.
+const SLACK_SHARE: u64 = 64;
+/// An allocation of this size causes a check, because one event-loop iteration can make many.
+const LARGE_BYTES: usize = 2 << 20;
+
+/// The server's allocator: mimalloc, which gives each core a heap of its own.
+#[derive(Debug)]
+pub struct Allocator;
+
+// SAFETY: each method passes its arguments and its caller's guarantees on to mimalloc. `make_room` does not allocate.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if layout.size() >= LARGE_BYTES {
+            make_room(layout.size());
+        }
+        // SAFETY: see above.
+        unsafe { MiMalloc.alloc(layout) }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: see above.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        // SAFETY: see above.
+        unsafe { MiMalloc.dealloc(pointer, layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        if bytes >= LARGE_BYTES {
+            make_room(bytes);
+        }
+        // SAFETY: see above.
+        unsafe { MiMalloc.realloc(pointer, layout, bytes) }
+    }
+}
+
+#[cold]
+fn make_room(bytes: usize) {
+    if let Some(Ok(mut process)) = PROCESS.get().map(Mutex::try_lock) {
+        process.adjust(bytes as u64);
+    }
+}
+
+static PROCESS: OnceLock<Mutex<Process>> = OnceLock::new();
+
+struct Process {
+    statm: File,
+    limit_bytes: u64,
+    /// `None` if the operator has switched huge pages off.
+    huge_pages_from_bytes: Option<u64>,
+    has_huge_pages: bool,
+    /// The least resident size since memory was last returned.
+    lowest_bytes: u64,
+    checked: Instant,
+}
+
+/// Begins to watch the process, unless `/proc` is missing.
+pub(crate) fn watch(limit_bytes: u64, cores: u16) {
+    let Ok(statm) = File::open("/proc/self/statm") else { return };
+    let controls = transparent_huge_pages_are_disabled() == Ok(false) && disable_transparent_huge_pages(true).is_ok();
+    let huge_pages_from_bytes = controls.then_some(HUGE_PAGES_FROM_BYTES * u64::from(cores));
+    let checked = Instant::now();
+    let process =
+        Process { statm, limit_bytes, huge_pages_from_bytes, has_huge_pages: false, lowest_bytes: 0, checked };
+    PROCESS.get_or_init(|| Mutex::new(process));
+}
+
+/// Checks the process unless another thread has just done so. Returns the time for this thread's next call.
+pub(crate) fn check(now: Instant) -> Instant {
+    if let Some(Ok(mut process)) = PROCESS.get().map(Mutex::try_lock)
+        && now >= process.checked + PERIOD
+    {
+        process.checked = now;
+        process.adjust(0);
+    }
+    now + PERIOD
+}
+
+impl Process {
+    /// The resident bytes without mapped files, which the kernel can reclaim.
+    fn anonymous_bytes(&self) -> Option<u64> {
+        let mut text = [0; 128];
+        let length = self.statm.read_at(&mut text, 0).ok()?;
+        let mut pages = str::from_utf8(&text[..length]).ok()?.split(' ').skip(1).map(str::parse::<u64>);
+        let (resident, of_files) = (pages.next()?.ok()?, pages.next()?.ok()?);
+        Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
+    }
+
+    fn adjust(&mut self, added_bytes: u64) {
+        let Some(bytes) = self.anonymous_bytes() else { return };
+        let is_near_limit = bytes + added_bytes > self.limit_bytes - self.limit_bytes / 8;
+        let wants_huge_pages = !is_near_limit && self.huge_pages_from_bytes.is_some_and(|from| bytes >= from);
+        if wants_huge_pages != self.has_huge_pages && disable_transparent_huge_pages(!wants_huge_pages).is_ok() {
+            self.has_huge_pages = wants_huge_pages;
+        }
+        self.lowest_bytes = self.lowest_bytes.min(bytes);
+        if is_near_limit && bytes + added_bytes > self.lowest_bytes + self.limit_bytes / SLACK_SHARE {
+            mi_collect(true);
+            self.lowest_bytes = self.anonymous_bytes().unwrap_or(bytes);
+        }
+    }
+}
