@@ -23,7 +23,7 @@ use crate::disk::Disk;
 use crate::engine::{Engine, Key};
 use crate::format::record::{self, RecordRef};
 use crate::hints::home_of;
-use crate::index::{Entry, Flags};
+use crate::index::{Entry, Flags, Place};
 use crate::partitions::Partitions;
 use crate::removals::RemovalCause;
 use crate::write::merge::fields_of;
@@ -49,12 +49,23 @@ pub(crate) struct Eviction {
     /// The partitions that the pass has yet to visit, the next one last.
     unvisited: Vec<u16>,
     evicted_keys: u64,
+    /// The partitions that the current pass of defragmentation has yet to visit, and whether it has records to move.
+    undefragmented: Vec<u16>,
+    is_fragmented: bool,
 }
 
 impl Eviction {
     pub(crate) fn new(partitions: &Partitions) -> Self {
         let horizons = vec![Clock::ZERO; partitions.owned().len()];
-        Self { is_enabled: false, horizons, target: Clock::ZERO, unvisited: Vec::new(), evicted_keys: 0 }
+        Self {
+            is_enabled: false,
+            horizons,
+            target: Clock::ZERO,
+            unvisited: Vec::new(),
+            evicted_keys: 0,
+            undefragmented: Vec::new(),
+            is_fragmented: false,
+        }
     }
 }
 
@@ -63,6 +74,7 @@ impl<D: Disk> Engine<D> {
     pub fn enable_eviction(&mut self) {
         assert!(self.is_memory(), "a store on a disk never evicts");
         self.eviction.is_enabled = true;
+        self.memory_store.is_cache = true;
     }
 
     /// Whether the store is a cache.
@@ -216,6 +228,24 @@ impl<D: Disk> Engine<D> {
             }
         }
         self.eviction.evicted_keys += keys_before.saturating_sub(self.keydir.shown_keys_in(partition)) as u64;
+        self.defragment_next_partition();
+    }
+
+    /// Moves one partition's records out of sparse pages. A step for each evicted partition keeps pace with the eviction.
+    fn defragment_next_partition(&mut self) {
+        let (eviction, index) = (&mut self.eviction, &mut self.keydir.index);
+        if eviction.undefragmented.is_empty() {
+            eviction.undefragmented.extend(self.partitions.all().filter(|partition| index.len_in(*partition) > 0));
+            eviction.is_fragmented = self.memory_store.plan_defragmentation();
+        }
+        let Some(partition) = eviction.undefragmented.pop().filter(|_| eviction.is_fragmented) else { return };
+        let mut moved = Vec::new();
+        index.scan(partition, 0, usize::MAX, |entry| {
+            moved.extend(self.memory_store.relocate(entry.place.raw()).map(|number| (entry.hash, number)));
+        });
+        for (hash, number) in moved {
+            index.update(partition, hash, |entry| entry.place = Place::from_raw(number)).expect("it was just found");
+        }
     }
 
     /// Evicts the hints of one node. A hint may be the only copy of a write, so the horizon of its key's partition

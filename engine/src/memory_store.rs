@@ -3,7 +3,7 @@
 //!
 //! The header would be a third of a typical record, and the index has nearly all of its fields. So a short single-value
 //! record is stored in a cell without its header, which is rebuilt on reads. Other records are stored in full, each in
-//! its own allocation.
+//! its own allocation. A cache keeps those of medium length in cells too, because only cells can be defragmented.
 //!
 //! ```text
 //! cell   value_bytes u16 │ key_bytes u8 │ optional_bytes u8 │ optional fields │ key │ value
@@ -15,6 +15,8 @@
 
 pub(crate) mod cells;
 
+use std::mem::offset_of;
+
 use annulus_object::{Clock, Database, Dot, Key};
 
 use crate::base::slab::Slab;
@@ -22,17 +24,26 @@ use crate::format::record::{self, Kind, RECORD_ALIGNMENT, RECORD_HEADER_BYTES, R
 use crate::index::directory::KeyDirectory;
 use crate::index::side_table::Extra;
 use crate::index::{Entry, Flags, size_class};
-use crate::memory_store::cells::{CELL_BYTES_MAX, Cells, cell_bytes};
+use crate::memory_store::cells::Cells;
 use crate::read::shows;
 
 /// Set in the numbers of cells: the highest of the 38 bits of an index place.
 const IN_CELL: u64 = 1 << 37;
+/// Set in the numbers of whole records that are in cells.
+const IN_MEDIUM_CELL: u64 = 1 << 36;
+/// The largest cell of a short record, and the lengths of medium ones.
+const CELL_BYTES_MAX: usize = 512;
+const MEDIUM_BYTES: std::ops::RangeInclusive<usize> = 513..=64 << 10;
 /// Bytes of the lengths in front of a cell.
 const LENGTHS_BYTES: usize = 4;
 /// Marks a freed cell. Stored as the length of the optional fields, which is otherwise a multiple of 8.
 const FREED: u8 = u8::MAX;
 /// The longest record that may be stored in a cell.
 const SHORT_BYTES_MAX: usize = RECORD_HEADER_BYTES + CELL_BYTES_MAX - RECORD_ALIGNMENT;
+
+type ShortCells = Cells<8, { 32 << 10 }>;
+/// The allocator returns pages above 512 KiB one by one. It needs some room for its own header.
+type MediumCells = Cells<128, { 700 << 10 }>;
 
 /// The header fields of a record that the index holds.
 #[derive(Clone, Copy)]
@@ -44,7 +55,9 @@ pub(crate) struct Indexed {
 
 /// Records by number.
 pub(crate) struct MemoryStore {
-    cells: Cells,
+    cells: ShortCells,
+    medium: MediumCells,
+    pub(crate) is_cache: bool,
     boxed: Slab<Box<[u8]>>,
     boxed_bytes: usize,
     /// Buffer for rebuilding a short record with its header.
@@ -81,7 +94,14 @@ fn parts_of(cell: &[u8]) -> ((u8, u8, u16), &[u8]) {
 impl MemoryStore {
     /// An empty store.
     pub(crate) const fn new() -> Self {
-        Self { cells: Cells::new(), boxed: Slab::new(), boxed_bytes: 0, scratch: [0; SHORT_BYTES_MAX] }
+        Self {
+            cells: Cells::new(),
+            medium: Cells::new(),
+            is_cache: false,
+            boxed: Slab::new(),
+            boxed_bytes: 0,
+            scratch: [0; SHORT_BYTES_MAX],
+        }
     }
 
     /// Stores a record and returns its number, which may have belonged to a removed one.
@@ -94,12 +114,17 @@ impl MemoryStore {
                 cell[LENGTHS_BYTES..][..rest.len()].copy_from_slice(rest);
                 (number, IN_CELL)
             }
+            None if self.is_cache && MEDIUM_BYTES.contains(&record.len()) => {
+                let number = self.medium.take(allocation_bytes(record.len()));
+                self.medium.get_mut(number)[..record.len()].copy_from_slice(&record);
+                (number, IN_MEDIUM_CELL)
+            }
             None => {
                 self.boxed_bytes += allocation_bytes(record.len());
                 (self.boxed.insert(record.into()), 0)
             }
         };
-        assert!(number < IN_CELL, "a place of the index has room for the number");
+        assert!(number < kind.max(IN_MEDIUM_CELL), "a place of the index has room for the number");
         number | kind
     }
 
@@ -108,6 +133,14 @@ impl MemoryStore {
     #[inline]
     fn overwrite(&mut self, number: u64, fields: &RecordFields<'_>, bytes: usize) -> bool {
         if number & IN_CELL == 0 {
+            if number & IN_MEDIUM_CELL != 0 {
+                let cell = self.medium.get_mut(number ^ IN_MEDIUM_CELL);
+                let fits = cell.len() == allocation_bytes(bytes);
+                if fits {
+                    record::encode_in_memory(fields, &mut cell[..bytes]);
+                }
+                return fits;
+            }
             let old = self.boxed.get_mut(number).expect("the index names records that are there");
             let fits = allocation_bytes(old.len()) == allocation_bytes(bytes);
             if fits {
@@ -126,8 +159,8 @@ impl MemoryStore {
         let cell = self.cells.get_mut(number ^ IN_CELL);
         assert!(cell[LENGTHS_BYTES - 1] != FREED, "the index names records that are there");
         let is_short = bytes <= SHORT_BYTES_MAX && fields.kind == Kind::Value && fields.partition_incarnation == 0;
-        let fits =
-            is_short && cell_bytes(LENGTHS_BYTES + optional + fields.key.len() + fields.value.len()) == cell.len();
+        let fits = is_short
+            && ShortCells::cell_bytes(LENGTHS_BYTES + optional + fields.key.len() + fields.value.len()) == cell.len();
         if fits {
             cell[..LENGTHS_BYTES].copy_from_slice(&lengths);
             record::encode_behind_header(fields, optional, &mut cell[LENGTHS_BYTES..]);
@@ -182,6 +215,7 @@ impl MemoryStore {
     #[inline(always)]
     pub(crate) fn memory(&self, number: u64) -> &[u8] {
         match number & IN_CELL {
+            0 if number & IN_MEDIUM_CELL != 0 => self.medium.get(number ^ IN_MEDIUM_CELL),
             0 => self.boxed.get(number).expect("the index names records that are there"),
             _ => self.cells.get(number ^ IN_CELL),
         }
@@ -189,6 +223,13 @@ impl MemoryStore {
 
     /// Drops the record of `number`.
     pub(crate) fn remove(&mut self, number: u64) {
+        if number & (IN_CELL | IN_MEDIUM_CELL) == IN_MEDIUM_CELL {
+            let length =
+                &mut self.medium.get_mut(number ^ IN_MEDIUM_CELL)[offset_of!(RecordHeader, total_bytes)..][..4];
+            assert!(length != [0; 4], "a cell that was freed twice would be given to two keys");
+            length.fill(0);
+            return self.medium.free(number ^ IN_MEDIUM_CELL);
+        }
         if number & IN_CELL == 0 {
             let record = self.boxed.remove(number).expect("the index names records that are there");
             self.boxed_bytes -= allocation_bytes(record.len());
@@ -199,14 +240,30 @@ impl MemoryStore {
         self.cells.free(number ^ IN_CELL);
     }
 
+    /// Chooses the sparse pages to empty. Returns whether there are any.
+    pub(crate) fn plan_defragmentation(&mut self) -> bool {
+        [self.cells.plan_defragmentation(), self.medium.plan_defragmentation()].contains(&true)
+    }
+
+    /// Moves a record out of such a page, and returns its new number.
+    pub(crate) fn relocate(&mut self, number: u64) -> Option<u64> {
+        let copy = match number & IN_CELL {
+            0 if number & IN_MEDIUM_CELL == 0 => return None,
+            0 => self.medium.copy_down(number ^ IN_MEDIUM_CELL)? | IN_MEDIUM_CELL,
+            _ => self.cells.copy_down(number ^ IN_CELL)? | IN_CELL,
+        };
+        self.remove(number);
+        Some(copy)
+    }
+
     /// Drops every record.
     pub(crate) fn clear(&mut self) {
-        *self = Self::new();
+        *self = Self { is_cache: self.is_cache, ..Self::new() };
     }
 
     /// Bytes of memory in use, including allocator rounding.
     pub(crate) fn bytes(&self) -> usize {
-        self.cells.bytes() + self.boxed_bytes + self.boxed.bytes()
+        self.cells.bytes() + self.medium.bytes() + self.boxed_bytes + self.boxed.bytes()
     }
 
     /// Writes a plain value over the record of `old`, and updates the key directory. Returns false and changes nothing
@@ -252,16 +309,16 @@ impl MemoryStore {
     }
 }
 
-/// The real size of an allocation of `bytes`. The allocators in use round to 16 bytes when small, to a quarter of a
-/// power of two up to 16 KiB, and beyond that to pages, since the rest is never touched.
+/// The real size of an allocation of `bytes`. The allocator rounds to 16 bytes when small, to a quarter of a power of two up
+/// to 512 KiB, and beyond that to 64 KiB. The rest is resident too, if the memory was used before.
 #[must_use]
 #[inline]
 pub(crate) fn allocation_bytes(bytes: usize) -> usize {
     if bytes <= 128 {
         return bytes.next_multiple_of(16).max(16);
     }
-    if bytes > 16 << 10 {
-        return bytes.next_multiple_of(4096);
+    if bytes > 512 << 10 {
+        return bytes.next_multiple_of(64 << 10);
     }
     let quarter = 1 << (usize::BITS - 1 - (bytes - 1).leading_zeros() - 2);
     bytes.next_multiple_of(quarter)
@@ -300,6 +357,7 @@ mod tests {
         let (mut store, mut overwritten) = (MemoryStore::new(), 0);
         for (key, expires_at_ms) in [(0, 0), (16, 0), (16, 99), (255, 99), (256, 0)] {
             for value in 0..600 {
+                store.is_cache = value % 3 == 0;
                 let first = fields(&[1; 256][..key], &[2; 600][..value], expires_at_ms);
                 let second = RecordFields { value: &[3; 600][..=value], ..first };
                 let number = store.insert(record::in_memory(&first));

@@ -41,6 +41,11 @@ impl<T> Slab<T> {
         self.slots() * Self::SLOT_BYTES
     }
 
+    /// The values, by ascending number.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
+        (0..self.slots() as u64).filter_map(|number| Some((number, self.get(number)?)))
+    }
+
     /// Stores `value` and returns its number.
     pub(crate) fn insert(&mut self, value: T) -> u64 {
         self.len += 1;

@@ -2,58 +2,60 @@
 //!
 //! A cell's number encodes its location, so a cell needs no pointer, and a lookup costs one cache miss.
 //!
+//! When fewer values have one size, their pages become sparse, and no other size can use the room. So the owner *defragments*:
+//! it moves the cells of the highest pages into the holes of the lowest.
+//!
 //! Invariant: a page is listed as open exactly when it has a free cell, and it is freed with its last used cell.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::slab::Slab;
 
-/// The largest cell.
-pub(crate) const CELL_BYTES_MAX: usize = 512;
-/// Cells are multiples of this.
-const UNIT_BYTES: usize = 8;
-const PAGE_BYTES: usize = 32 << 10;
-/// A cell's number is its page's number times this, plus the cell's first unit in the page.
-const PAGE_UNITS: u64 = (PAGE_BYTES / UNIT_BYTES) as u64;
 /// Ends a page's list of free cells.
 const NO_CELL: u16 = u16::MAX;
+/// A size is defragmented if it has more than one spare page in so many.
+const SPARE_SHARE: usize = 64;
 
 struct Page {
     /// The cells that were ever used.
     bytes: Vec<u8>,
-    cell_bytes: u16,
+    cell_bytes: u32,
     used: u16,
-    /// Head of the free list: the offset of a freed cell, whose first two bytes link to the next.
+    /// Head of the free list: the first unit of a freed cell, whose first two bytes link to the next.
     free: u16,
 }
 
-impl Page {
-    fn is_full(&self) -> bool {
-        usize::from(self.used) == PAGE_BYTES / usize::from(self.cell_bytes)
-    }
-}
-
-/// The pages of all cell sizes.
-pub(crate) struct Cells {
+/// The pages of all cell sizes, which are multiples of `UNIT_BYTES`.
+pub(crate) struct Cells<const UNIT_BYTES: usize, const PAGE_BYTES: usize> {
     pages: Slab<Page>,
     /// Pages with room, by the size of their cells. The lowest is filled first, so that others can become empty.
-    open: BTreeSet<(u16, u64)>,
+    open: BTreeSet<(u32, u64)>,
+    /// For each size that is being defragmented, the lowest page to empty.
+    emptied_from: BTreeMap<u32, u64>,
     bytes: usize,
 }
 
-/// The cell size for `bytes`.
-pub(crate) const fn cell_bytes(bytes: usize) -> usize {
-    bytes.next_multiple_of(UNIT_BYTES)
-}
+impl<const UNIT_BYTES: usize, const PAGE_BYTES: usize> Cells<UNIT_BYTES, PAGE_BYTES> {
+    /// A cell's number is its page's number times this, plus the cell's first unit in the page.
+    const PAGE_UNITS: u64 = (PAGE_BYTES / UNIT_BYTES).next_power_of_two() as u64;
 
-/// The page of a cell, and where the cell begins in it.
-const fn place_of(number: u64) -> (u64, usize) {
-    (number / PAGE_UNITS, (number % PAGE_UNITS) as usize * UNIT_BYTES)
-}
-
-impl Cells {
     pub(crate) const fn new() -> Self {
-        Self { pages: Slab::new(), open: BTreeSet::new(), bytes: 0 }
+        const { assert!(Self::PAGE_UNITS < NO_CELL as u64) };
+        Self { pages: Slab::new(), open: BTreeSet::new(), emptied_from: BTreeMap::new(), bytes: 0 }
+    }
+
+    /// The cell size for `bytes`.
+    pub(crate) const fn cell_bytes(bytes: usize) -> usize {
+        bytes.next_multiple_of(UNIT_BYTES)
+    }
+
+    /// The page of a cell, and where the cell begins in it.
+    const fn place_of(number: u64) -> (u64, usize) {
+        (number / Self::PAGE_UNITS, (number % Self::PAGE_UNITS) as usize * UNIT_BYTES)
+    }
+
+    fn is_full(page: &Page) -> bool {
+        usize::from(page.used) == PAGE_BYTES / page.cell_bytes as usize
     }
 
     /// Bytes of the cells in use.
@@ -61,69 +63,124 @@ impl Cells {
         self.bytes
     }
 
+    fn lowest_open(&self, cell_bytes: u32) -> Option<u64> {
+        self.open.range((cell_bytes, 0)..=(cell_bytes, u64::MAX)).next().map(|(_, number)| *number)
+    }
+
     /// Allocates a cell for `bytes`. Its contents are unspecified.
     pub(crate) fn take(&mut self, bytes: usize) -> u64 {
-        assert!((1..=CELL_BYTES_MAX).contains(&bytes), "a piece fits a cell");
-        let cell_bytes = cell_bytes(bytes) as u16;
-        let open = self.open.range((cell_bytes, 0)..=(cell_bytes, u64::MAX)).next().map(|(_, number)| *number);
-        let number = open.unwrap_or_else(|| {
+        assert!((1..=PAGE_BYTES).contains(&bytes), "a cell fits a page");
+        let cell_bytes = Self::cell_bytes(bytes) as u32;
+        let number = self.lowest_open(cell_bytes).unwrap_or_else(|| {
             let number =
                 self.pages.insert(Page { bytes: Vec::with_capacity(PAGE_BYTES), cell_bytes, used: 0, free: NO_CELL });
             self.open.insert((cell_bytes, number));
             number
         });
         let page = self.pages.get_mut(number).expect("an open page is there");
-        let mut start = usize::from(page.free);
+        let mut start = usize::from(page.free) * UNIT_BYTES;
         if page.free == NO_CELL {
             start = page.bytes.len();
-            page.bytes.resize(start + usize::from(cell_bytes), 0);
+            page.bytes.resize(start + cell_bytes as usize, 0);
         } else {
             page.free = u16::from_le_bytes([page.bytes[start], page.bytes[start + 1]]);
         }
         page.used += 1;
-        if page.is_full() {
+        if Self::is_full(page) {
             self.open.remove(&(cell_bytes, number));
         }
-        self.bytes += usize::from(cell_bytes);
-        number * PAGE_UNITS + (start / UNIT_BYTES) as u64
+        self.bytes += cell_bytes as usize;
+        number * Self::PAGE_UNITS + (start / UNIT_BYTES) as u64
     }
 
     /// A cell that is in use.
     #[inline]
     pub(crate) fn get(&self, number: u64) -> &[u8] {
-        let (page, start) = place_of(number);
+        let (page, start) = Self::place_of(number);
         let page = self.pages.get(page).expect("a cell in use has its page");
-        &page.bytes[start..start + usize::from(page.cell_bytes)]
+        &page.bytes[start..start + page.cell_bytes as usize]
     }
 
     /// A cell that is in use, mutably.
     #[inline]
     pub(crate) fn get_mut(&mut self, number: u64) -> &mut [u8] {
-        let (page, start) = place_of(number);
+        let (page, start) = Self::place_of(number);
         let page = self.pages.get_mut(page).expect("a cell in use has its page");
-        &mut page.bytes[start..start + usize::from(page.cell_bytes)]
+        &mut page.bytes[start..start + page.cell_bytes as usize]
     }
 
     /// Frees a cell. All but its first two bytes stay unchanged while its page exists.
     pub(crate) fn free(&mut self, number: u64) {
-        let (number, start) = place_of(number);
+        let (number, start) = Self::place_of(number);
         let page = self.pages.get_mut(number).expect("a cell in use has its page");
-        if page.is_full() {
+        if Self::is_full(page) {
             self.open.insert((page.cell_bytes, number));
         }
         page.bytes[start..start + 2].copy_from_slice(&page.free.to_le_bytes());
-        (page.free, page.used) = (start as u16, page.used - 1);
-        self.bytes -= usize::from(page.cell_bytes);
+        (page.free, page.used) = ((start / UNIT_BYTES) as u16, page.used - 1);
+        self.bytes -= page.cell_bytes as usize;
         if page.used == 0 {
             self.open.remove(&(page.cell_bytes, number));
             self.pages.remove(number);
         }
     }
+
+    /// Chooses the pages to empty. Returns whether there are any.
+    pub(crate) fn plan_defragmentation(&mut self) -> bool {
+        self.emptied_from.clear();
+        if self.open.len() <= self.pages.len() / SPARE_SHARE {
+            return false;
+        }
+        let mut sizes = BTreeMap::<u32, (usize, Vec<u64>)>::new();
+        for (number, page) in self.pages.iter() {
+            let (cells, pages) = sizes.entry(page.cell_bytes).or_default();
+            *cells += usize::from(page.used);
+            pages.push(number);
+        }
+        for (cell_bytes, (cells, pages)) in sizes {
+            let needed = cells.div_ceil(PAGE_BYTES / cell_bytes as usize);
+            if pages.len() > needed + needed / SPARE_SHARE {
+                // More cells are freed while the owner passes over them.
+                self.emptied_from.insert(cell_bytes, pages[needed - needed / SPARE_SHARE]);
+            }
+        }
+        !self.emptied_from.is_empty()
+    }
+
+    /// Copies a cell to a lower page if its own is to be emptied. The caller then frees the original.
+    pub(crate) fn copy_down(&mut self, number: u64) -> Option<u64> {
+        let page = Self::place_of(number).0;
+        let cell_bytes = self.pages.get(page).expect("a cell in use has its page").cell_bytes;
+        if page < *self.emptied_from.get(&cell_bytes)? || page <= self.lowest_open(cell_bytes)? {
+            return None;
+        }
+        let bytes = self.get(number).to_vec();
+        let copy = self.take(bytes.len());
+        self.get_mut(copy).copy_from_slice(&bytes);
+        Some(copy)
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::memory_store::{CELL_BYTES_MAX, ShortCells as Cells};
+
+    #[test]
+    fn sparse_pages_are_emptied_and_their_cells_keep_their_bytes() {
+        let mut cells = Cells::new();
+        let numbers: Vec<u64> = (0..12_800).map(|_| cells.take(256)).collect();
+        assert!(!cells.plan_defragmentation());
+        for (n, four) in numbers.chunks(4).enumerate() {
+            cells.get_mut(four[0]).fill(n as u8);
+            four[1..].iter().for_each(|number| cells.free(*number));
+        }
+        assert!(cells.plan_defragmentation() && cells.pages.len() == 100);
+        for (n, old) in numbers.into_iter().step_by(4).enumerate() {
+            let new = cells.copy_down(old).inspect(|_| cells.free(old));
+            assert_eq!(cells.get(new.unwrap_or(old)), [n as u8; 256]);
+        }
+        assert!(!cells.plan_defragmentation() && cells.pages.len() == 25);
+    }
 
     #[test]
     fn freed_cells_are_used_again_and_empty_pages_go() {
@@ -139,7 +196,7 @@ mod tests {
         (0..numbers.len()).step_by(3).for_each(|n| numbers[n] = take(&mut cells, n));
         assert_eq!((cells.pages.len(), cells.bytes()), before);
         for (n, number) in numbers.into_iter().enumerate() {
-            assert_eq!(cells.get(number), vec![(n % 251) as u8; cell_bytes(n % CELL_BYTES_MAX + 1)]);
+            assert_eq!(cells.get(number), vec![(n % 251) as u8; Cells::cell_bytes(n % CELL_BYTES_MAX + 1)]);
             cells.free(number);
         }
         assert_eq!((cells.pages.len(), cells.open.len(), cells.bytes()), (0, 0, 0));
