@@ -496,6 +496,8 @@ impl Proposer {
             }
             turn.answer_found((self.origin, self.partition), &found, reach);
             turn.common.counters.claims += 1;
+            // A held round needs only the versions, and a lock may last long.
+            self.shrink(turn.common.limits.buffer_keep_bytes);
         } else if self.waiting.is_empty() {
             self.wait();
         }

@@ -42,6 +42,8 @@ const EFFECT_BYTES_MAX: usize = 1 << 20;
 /// An effect buffer of this size takes no further event. Its offsets have 32 bits, and one packet of pipelined reads can
 /// produce more than 4 GiB of replies.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
+/// A larger buffer is not kept for reuse.
+const KEPT_BYTES_MAX: usize = 2 * EFFECT_BYTES_MAX;
 
 /// Identifies this run of a core, so that peers can distinguish it from earlier runs.
 #[derive(Debug, Clone, Copy)]
@@ -249,7 +251,9 @@ impl<D: Disk> Execution<D> {
                 }
             }
         }
-        self.replication.loaded = bytes;
+        if bytes.object.capacity() <= KEPT_BYTES_MAX {
+            self.replication.loaded = bytes;
+        }
     }
 
     /// Leaves standalone mode. Other nodes may now hold data of these partitions, so the engine no longer sets its own
@@ -382,8 +386,10 @@ impl<D: Disk> Execution<D> {
                     | Effect::TakeRecords { .. } => {}
                 }
             }
-            done.clear();
-            self.replication.spare = done;
+            if done.byte_count() <= KEPT_BYTES_MAX {
+                done.clear();
+                self.replication.spare = done;
+            }
         }
     }
 

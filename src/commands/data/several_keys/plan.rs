@@ -130,7 +130,15 @@ impl ReadPlan {
             writer::error(&mut error, &format!("ERR the values of these keys exceed {most} MiB: name fewer keys"));
             return Step::Reply(error);
         }
-        Step::Run(self.further_reads().unwrap_or_else(|| vec![self.command_unit()]))
+        if let Some(reads) = self.further_reads() {
+            return Step::Run(reads);
+        }
+        let unit = self.command_unit();
+        // The unit has its own copies, and another attempt reads the keys again.
+        for key in &mut self.keys {
+            key.encoded = None;
+        }
+        Step::Run(vec![unit])
     }
 
     fn others(&self) -> impl Iterator<Item = usize> {
