@@ -20,6 +20,12 @@ pub(crate) const SESSION_TRANSACTIONS_MAX: usize = 1024;
 pub(crate) const SUBMITTED_BYTES_MAX: usize = 64 << 20;
 /// Output bytes of one client above which its next commands wait until it has read some.
 pub const SESSION_OUTPUT_PAUSE_BYTES: usize = 4 << 20;
+/// The same while unread replies fill the working memory.
+pub(crate) const SESSION_OUTPUT_FREE_BYTES: usize = 64 << 10;
+/// Values, pages and replies of at least this size need a reservation of working memory. A power of two.
+pub(crate) const LARGE_VALUE_BYTES: usize = 32 << 10;
+/// How long a core sleeps while its commands wait for memory, which other cores may free.
+pub(crate) const MEMORY_POLL: Duration = Duration::from_micros(500);
 /// Bytes of an incomplete request that each client may buffer, regardless of other clients' usage.
 pub const SESSION_INPUT_FREE_BYTES: usize = 64 << 10;
 /// From this length on, the rest of a request is received straight into its client's buffer.

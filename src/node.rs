@@ -29,6 +29,7 @@ use crate::node::shared::backups::Backups;
 use crate::node::shared::control_inbox::{ControlSender, ToControl};
 use crate::node::shared::event_queue::EventQueue;
 use crate::node::shared::flushes::Flushes;
+use crate::node::shared::memory_budget::MemoryBudget;
 use crate::node::shared::page_budget::PageBudget;
 use crate::node::shared::scripts::KnownScripts;
 use crate::node::shared::startup::Startup;
@@ -119,6 +120,7 @@ pub struct Node {
     /// The cores' most frequent keys.
     pub(crate) frequent_keys: FrequentKeys,
     pub(crate) page_budget: PageBudget,
+    pub(crate) memory_budget: Arc<MemoryBudget>,
     pub(crate) load_history: LoadHistory,
     pub(crate) slow_requests: SlowRequests,
     /// The cores' health reports.
@@ -211,6 +213,7 @@ impl Node {
             scripts: Arc::new(KnownScripts::within(config.memory_limit_bytes)),
             databases: Databases::new(map.cores()),
             foreigners: RefusalLog::default(),
+            memory_budget: MemoryBudget::of(&config),
             page_budget: PageBudget::new(config.memory_limit_bytes, map.cores()),
             frequent_keys: FrequentKeys::new(map.cores()),
             load_history: LoadHistory::new(map.cores()),

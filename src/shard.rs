@@ -29,6 +29,7 @@ mod interception;
 mod keyspaces;
 pub mod links;
 pub mod listeners;
+mod memory;
 mod mesh_input;
 mod notifications;
 mod notifier;
@@ -36,6 +37,7 @@ mod overload;
 mod peer_input;
 mod prefetch;
 mod reports;
+mod reservations;
 pub mod routing;
 mod security;
 pub mod slab;
@@ -248,7 +250,9 @@ impl<D: Disk> Shard<D> {
                 }
             }
         }
-        let must_wait = is_on_all_keys && self.execution.must_wait_for_keys(&self.core);
+        let must_wait = is_on_all_keys
+            && self.execution.must_wait_for_keys(&self.core)
+            && !self.execution.only_others_await_memory(request.asker.client);
         if must_wait || !is_on_keys && self.execution.is_stalled() {
             assert_eq!(self.execution.stall(request.park(to)), Reply::Later, "it runs when there is room");
         } else if is_on_keys {
@@ -507,6 +511,10 @@ impl<D: Disk> Shard<D> {
             self.core.round_trip_us = self.execution.round_trip_us();
             self.expire_asked();
         }
+        if !self.execution.memory_waiters.is_empty() {
+            let (core, execution, mut way) = self.layers();
+            execution.take_memory_grants(core, &mut way);
+        }
         self.begin_flushdbs();
         self.routing.expire_pops(self.core.now_us());
         self.commit_open_batches(false);
@@ -544,6 +552,7 @@ impl<D: Disk> Shard<D> {
         }
         self.clients.flush(&mut self.core);
         self.flush_relay();
+        self.release_memory();
         let wakes = &mut self.core.outbox.wakes;
         if !self.routing.mesh.flush(|core| wakes.push(core)) {
             self.core.counts.add(Metric::MeshWaits, 1);
@@ -582,6 +591,9 @@ impl<D: Disk> Shard<D> {
         }
         if self.clients.has_held() {
             return limits::PARTIAL_REPLIES_HOLD;
+        }
+        if !self.execution.memory_waiters.is_empty() || self.clients.long_requests.len() > 0 {
+            return self.execution.sleep_at_most(&self.core, limits::MEMORY_POLL);
         }
         let is_waiting = has_waiting || self.execution.is_stalled() || !self.execution.engine().is_quiet();
         let is_joining = self.core.cluster.is_alone && self.execution.local.is_closing;

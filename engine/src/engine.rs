@@ -117,6 +117,8 @@ pub struct Engine<D: Disk> {
     pub(crate) damage: Damage,
     pub(crate) snapshots: Snapshots<D::File>,
     pub(crate) reads: Slab<Reading<D::File>>,
+    /// The bytes of their records.
+    pub(crate) reading_bytes: usize,
     pub(crate) events: VecDeque<Event>,
     pub(crate) work: VecDeque<Work<D>>,
     pub(crate) failures: Failures,
@@ -166,6 +168,7 @@ impl<D: Disk> Engine<D> {
             damage: Damage::default(),
             snapshots: Snapshots::new(),
             reads: Slab::new(),
+            reading_bytes: 0,
             events: VecDeque::new(),
             work: VecDeque::new(),
             failures: Failures::default(),

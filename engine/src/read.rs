@@ -38,6 +38,9 @@ pub const WARM_STEPS: u8 = 3;
 /// Bytes of a record to prefetch. The hardware prefetcher follows longer reads.
 const PREFETCH_BYTES: usize = 256;
 
+/// See [`Engine::has_memory_to_read`].
+const READS_MEMORY_SHARE: usize = 32;
+
 /// The data to prefetch for a key: see [`Engine::warm_keys`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
@@ -288,6 +291,12 @@ impl<D: Disk> Engine<D> {
             || self.keydir.side.get(key.partition, IndexHash::of(key.hash)).is_some_and(|row| row.has_field_expiries)
     }
 
+    /// Whether a record is short, or the reads in flight take less than their share of the memory limit.
+    pub fn has_memory_to_read(&self, plan: &ReadPlan) -> bool {
+        plan.bytes <= self.config.limits.small_record_bytes_max
+            || self.reading_bytes <= self.config.memory_bytes / READS_MEMORY_SHARE
+    }
+
     /// Starts a disk read, which completes with [`Event::Read`]. Returns `false` if too many reads are in flight: retry
     /// later. If the plan's segment has been reused, the key's current record is read instead.
     pub fn start_read(&mut self, plan: &ReadPlan, token: u64) -> bool {
@@ -303,6 +312,7 @@ impl<D: Disk> Engine<D> {
         assert!(start < bytes, "the index names records that were read or written");
         let end = (plan.offset + plan.bytes as u64).next_multiple_of(4096).min(bytes);
         let began_us = self.now_us;
+        self.reading_bytes += plan.bytes;
         let number = self.reads.insert(Reading { plan, file, token, bytes: Vec::new(), next: start, end, began_us });
         self.counts.disk_reads += 1;
         self.read_part(number);
@@ -351,6 +361,7 @@ impl<D: Disk> Engine<D> {
         if completion.result.is_ok() {
             reading.next += completion.buffer.len() as u64;
             if reading.next < reading.end || !reading.bytes.is_empty() {
+                reading.bytes.reserve_exact(completion.buffer.len() + (reading.end - reading.next) as usize);
                 reading.bytes.extend_from_slice(completion.buffer.as_slice());
                 if reading.next < reading.end {
                     return self.read_part(number);
@@ -358,6 +369,7 @@ impl<D: Disk> Engine<D> {
             }
         }
         let reading = self.reads.remove(number).expect("it is there");
+        self.reading_bytes -= reading.plan.bytes;
         self.admission.note(Wait::Read, self.now_us.saturating_sub(reading.began_us));
         if reading.plan.file < Place::LOG_FILES {
             let segment = self.wal.segments.get_mut(reading.plan.file);

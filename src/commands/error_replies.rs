@@ -72,7 +72,7 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
     },
     ErrorReply {
         begins: "OOM too many large commands",
-        why: "clients are sending more large values at once than `memory-limit` has room for",
+        why: "the request exceeds the memory for input, or other clients have held that for 5 s",
         remedy: "send it again later, or raise `memory-limit`",
     },
     ErrorReply {

@@ -252,7 +252,7 @@ impl<D: Disk> ReplicaStore<D> {
     fn read(&mut self, reading: Reading, plan: ReadPlan) {
         self.reads_begun += 1;
         assert!(self.reads_begun < READ_TOKENS, "a read's number leaves the store's bit free");
-        if self.engine.start_read(&plan, READ_TOKENS | self.reads_begun) {
+        if self.engine.has_memory_to_read(&plan) && self.engine.start_read(&plan, READ_TOKENS | self.reads_begun) {
             let other = self.reads.insert(self.reads_begun, reading);
             assert!(other.is_none(), "every read in flight has a number of its own");
         } else if let Err(Reading::Load(loading)) = self.waiting.add_unread(reading, plan) {

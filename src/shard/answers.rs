@@ -20,6 +20,13 @@ pub(super) struct WayBack<'a> {
 
 impl Answers for WayBack<'_> {
     fn answer(&mut self, core: &mut Core, to: ReplyTo, write: impl FnOnce(&mut Core, &mut Vec<u8>) -> Reply) {
+        let write = |core: &mut Core, out: &mut Vec<u8>| {
+            let reply = write(core, out);
+            if reply == Reply::Ready {
+                core.reservations.end(to, out.len());
+            }
+            reply
+        };
         match to {
             ReplyTo::Session { session, slot } => self.clients.answer(core, (session, slot), write),
             ReplyTo::Core { core: asker, token } => {

@@ -9,7 +9,7 @@ use super::clients::input::{self, Ran};
 use super::clients::session::{Blocked, Session};
 use super::routing::dispatch::Dispatch;
 
-/// The error for a large command that there is no memory to buffer now.
+/// The error for a large command that exceeds the memory for input, or waits for clients that have stopped sending.
 const NO_ROOM: &str = "OOM too many large commands are arriving at once for memory-limit: nothing was done; send it again later, or \
                        raise memory-limit";
 
@@ -42,11 +42,18 @@ impl<D: Disk> Shard<D> {
             }
             let input = if is_kept { &input[..] } else { bytes };
             let mut dispatch = Dispatch { core, routing, execution, links, requester };
+            let from = start;
             let ran = input::run((parser, passing), input, &mut start, &mut dispatch);
+            if is_kept && start > from {
+                self.clients.on_input_run(&self.core, index, start - from);
+            }
             self.execution.close_reserve();
             match ran {
                 Ran::Exhausted { needed } if self.clients.may_hold(&self.core, index, needed) => {
                     break (needed, Blocked::No);
+                }
+                Ran::Exhausted { needed } if self.clients.await_room(&self.core, index, needed) => {
+                    break (0, Blocked::Memory);
                 }
                 Ran::Exhausted { .. } => {
                     let session = self.clients.session(index);
@@ -55,6 +62,10 @@ impl<D: Disk> Shard<D> {
                     input::refuse_long(&mut self.core, &mut session.requester, NO_ROOM);
                 }
                 Ran::Due => self.run_due(),
+                Ran::Blocked(Blocked::Memory) => {
+                    self.clients.await_gathers(index);
+                    break (0, Blocked::Memory);
+                }
                 Ran::Blocked(why) => break (0, why),
                 Ran::Stopped => break (0, Blocked::No),
             }
@@ -65,6 +76,10 @@ impl<D: Disk> Shard<D> {
 
     /// Runs the buffered input of sessions that are no longer blocked.
     pub(super) fn resume_sessions(&mut self) {
+        self.clients.long_requests.set_backlog(&self.core, self.execution.trees.checkpoint_bytes());
+        if !self.clients.long_requests.is_idle() {
+            self.clients.retry_long_requests(&self.core);
+        }
         for index in self.clients.take_unblocked() {
             self.resume_session(index, None);
         }

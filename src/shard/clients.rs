@@ -11,6 +11,7 @@ pub(crate) mod fair_queue;
 pub mod input;
 mod interception;
 mod invalidations;
+mod long_requests;
 pub mod pending_acks;
 pub mod replies;
 pub mod session;
@@ -67,7 +68,12 @@ pub struct Clients {
     buffers: Vec<Vec<u8>>,
     /// Memory of all sessions' unfinished requests.
     input_bytes: usize,
-    /// Bytes that clients have not read, as of the last sweep.
+    pub(super) long_requests: long_requests::LongRequests,
+    /// Bytes of the replies that wait only for their clients.
+    pub(super) unread_bytes: usize,
+    /// The unread replies of all cores fill the working memory.
+    is_memory_short: bool,
+    /// Bytes of all other output, as of the last sweep.
     output_bytes: usize,
 }
 
@@ -122,6 +128,7 @@ impl Clients {
         client.on_core_port = addresses.1.port() == core.node.core_port(core.number);
         let mut session = Session::new(client, connection, limits);
         session.requester.promises.watch_shrunk_writes(&core.node.shrunk_writes);
+        session.requester.limit_unread(self.is_memory_short);
         self.sessions.add(session);
         core.counts.set(Metric::ConnectionsOpen, self.sessions.len() as u64);
     }
@@ -135,18 +142,21 @@ impl Clients {
 
     /// Memory of incomplete requests and unread replies.
     pub fn buffer_bytes(&self) -> usize {
-        self.input_bytes + self.output_bytes + self.held_pushes.bytes()
+        self.input_bytes + self.unread_bytes + self.output_bytes + self.held_pushes.bytes()
     }
 
-    /// Whether a session may buffer `needed` more bytes of an incomplete request. Incomplete requests share a quarter
-    /// of the core's memory, and at least room for the longest. Otherwise clients that start large values and never
-    /// finish them could take all memory.
-    pub fn may_hold(&mut self, core: &Core, index: u32, needed: usize) -> bool {
-        let input = &self.sessions.get_mut(index).input;
-        if input.len() + needed <= limits::SESSION_INPUT_FREE_BYTES || input.capacity() - input.len() >= needed {
-            return true;
+    /// Lets clients wait after fewer unread replies while memory is short.
+    pub(super) fn pace_output(&mut self, is_memory_short: bool) {
+        if std::mem::replace(&mut self.is_memory_short, is_memory_short) == is_memory_short {
+            return;
         }
-        self.input_bytes + needed <= input_bytes_max(core)
+        for index in self.indexes() {
+            let session = self.sessions.get_mut(index);
+            session.requester.limit_unread(is_memory_short);
+            if session.blocked == Blocked::SlowReader {
+                self.maybe_unblock(index);
+            }
+        }
     }
 
     /// Updates the memory accounting for a session's incomplete request.
@@ -179,6 +189,7 @@ impl Clients {
         core.completed.take_from(&mut replies.completed);
         core.begin(session.requester.begin_alone());
         if session.connection.is_none() {
+            session.requester.replies.drop_output();
             return self.maybe_forget(core, index);
         }
         let is_blocked = session.blocked == Blocked::Outstanding;
@@ -279,8 +290,8 @@ impl Clients {
         if needed == 0 || before + needed < limits::LONG_REQUEST_BYTES || session.is_over() {
             return false;
         }
-        // With an idle timeout, a slow client would seem idle while its bytes accumulate.
-        receive(&mut session.input, needed, core.runtime.timeout_s == 0);
+        // A slow client would seem idle, or stuck to those that wait for its memory, while its bytes accumulate.
+        receive(&mut session.input, needed, core.runtime.timeout_s == 0 && !self.long_requests.is_privileged(index));
         let bytes = (session.input.len() - before) as u64;
         session.requester.client.bytes_in += bytes;
         core.counts.add(Metric::ReceivedBytes, bytes);
@@ -307,7 +318,7 @@ impl Clients {
                 session.blocked = session.requester.why_blocked();
                 self.ready.extend((session.blocked == Blocked::No).then_some(index));
             }
-            Blocked::No | Blocked::Busy | Blocked::Window | Blocked::Paused => {}
+            Blocked::No | Blocked::Busy | Blocked::Window | Blocked::Paused | Blocked::Memory => {}
         }
     }
 
@@ -358,6 +369,7 @@ impl Clients {
         }
         session.sending = false;
         session.requester.replies.sent();
+        session.count_unread(&mut self.unread_bytes);
         if !sent {
             return self.close_now(core, index);
         }
@@ -390,6 +402,8 @@ impl Clients {
         // Its output will never be read, so no send would unblock it.
         let session = self.sessions.get_mut(index);
         session.abandon();
+        session.count_unread(&mut self.unread_bytes);
+        self.long_requests.forget(index);
         core.node.tracking.on_closed(session.requester.client.id);
         if !session.requester.client.authenticated {
             core.node.unauthenticated.remove(session.requester.client.id);
@@ -482,6 +496,7 @@ impl Clients {
             self.waiting.remove(index);
             return self.maybe_forget(core, index);
         };
+        session.count_unread(&mut self.unread_bytes);
         if session.closed || session.sending {
             return;
         }
@@ -508,6 +523,7 @@ impl Clients {
             if client.subscriptions.is_some() {
                 return self.send_to_subscriber(core, index, output);
             }
+            session.send_began_ns = core.now.steady_ns;
             core.outbox.sends.push((connection, output));
         } else if *closing && session.is_drained() {
             self.close_now(core, index);
@@ -529,6 +545,7 @@ impl Clients {
         let (mut idle, mut slow, mut stranded) = (Vec::new(), Vec::new(), Vec::new());
         let cut_off_ms =
             core.cluster.view.health.cut_off_since_ms.filter(|since_ms| now >= since_ms + limits::CUT_OFF_GRACE_MS);
+        let needs_eviction = core.node.memory_budget.needs_eviction();
         self.output_bytes = 0;
         for (index, session) in self.sessions.iter_mut() {
             let client = &session.requester.client;
@@ -547,8 +564,10 @@ impl Clients {
             }
             let limit = output_limit(core, client);
             let unread_bytes = session.requester.replies.unread_bytes() as u64;
-            self.output_bytes += session.requester.replies.unread_bytes();
-            if limit.soft_bytes == 0 || unread_bytes <= limit.soft_bytes {
+            self.output_bytes += session.requester.replies.unread_bytes().saturating_sub(session.counted_unread_bytes);
+            if needs_eviction && session.is_stuck(core.now.steady_ns) {
+                slow.push(index);
+            } else if limit.soft_bytes == 0 || unread_bytes <= limit.soft_bytes {
                 session.above_soft_since_ms = now;
             } else if now.saturating_sub(session.above_soft_since_ms) > u64::from(limit.soft_seconds) * 1000 {
                 slow.push(index);

@@ -15,6 +15,7 @@ use annulus_net::ring::ConnectionId;
 use annulus_object::keyspace::{Keyspace, Keyspaces, Policy};
 
 use super::notifier::Notifier;
+use super::reservations::Reservations;
 use crate::commands::Args;
 use crate::commands::acl::cache::{ScriptCaller, UserCache};
 use crate::commands::acl::login::Login;
@@ -171,6 +172,12 @@ impl Surroundings {
         self.coverage.as_ref().expect("a cluster node has a coverage map")
     }
 
+    /// Whether this node is a replica of a partition.
+    #[inline]
+    pub(super) fn is_replica(&self, partition: u16) -> bool {
+        self.view.routes.owners(partition).contains(&self.view.own)
+    }
+
     /// A node's peer address, if the view has it.
     pub fn address(&self, node: NodeId) -> Option<SocketAddr> {
         self.view.member(node).and_then(|member| member.address)
@@ -232,6 +239,7 @@ pub struct Core {
     pub(crate) completed: Completed,
     pub(crate) collections: CollectionState,
     pub(super) notifier: Notifier,
+    pub(super) reservations: Reservations,
     /// The users of this core's clients.
     pub(crate) users: UserCache,
     pub(super) tracer: Tracer,
@@ -370,6 +378,7 @@ impl Core {
             keyspace_usage: Vec::new(),
             completed: Completed::default(),
             collections,
+            reservations: Reservations::new(&node.memory_budget, number),
             notifier: Notifier::new(&node.config),
             users: UserCache::new(Arc::clone(&node.users)),
             tracer: Tracer::new(number),

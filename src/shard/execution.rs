@@ -24,6 +24,7 @@ mod growth;
 mod inspection;
 mod key_queue;
 mod long_command;
+mod memory_waiters;
 mod merging;
 mod object;
 mod operations;
@@ -219,6 +220,7 @@ pub struct Execution<D: Disk> {
     removals: removals::RemovalChecks,
     pub(super) commits: CommitWaiters,
     pub(super) readings: Slab<Reading>,
+    pub(super) memory_waiters: Slab<memory_waiters::MemoryWaiter>,
     pub(super) scans: Scans,
     /// This core's part of the snapshot in progress.
     snapshot: Option<snapshot::Part>,
@@ -259,6 +261,7 @@ impl<D: Disk> Execution<D> {
             worker: Worker::new(),
             commits: CommitWaiters::default(),
             readings: Slab::default(),
+            memory_waiters: Slab::default(),
             scans: Scans::default(),
             snapshot: None,
             stalled: VecDeque::new(),
@@ -377,6 +380,10 @@ impl<D: Disk> Execution<D> {
 
     /// Starts a disk read. Returns false if too many are in flight.
     fn start_read(&mut self, plan: &ReadPlan, reading: Reading) -> bool {
+        // A command has reserved the memory for its record.
+        if !matches!(reading, Reading::Command(_) | Reading::Inspection(_)) && !self.engine().has_memory_to_read(plan) {
+            return false;
+        }
         let number = self.readings.insert(reading);
         let has_started = self.store.engine_mut().start_read(plan, u64::from(number));
         if !has_started {

@@ -60,22 +60,8 @@ impl<D: Disk> Shard<D> {
             listing.with(|request| self.run_request(request, listing.to));
         }
         self.routing.parts.windows.tick();
-        let client_bytes = self.clients.buffer_bytes()
-            + self.execution.held_listing_bytes()
-            + self.core.node.monitors.bytes() / usize::from(self.core.map.cores());
-        let script_bytes = self.core.scripts.memory_bytes(self.core.map.cores());
-        self.core.counts.set(Metric::ClientBufferBytes, client_bytes as u64);
         self.core.counts.set(Metric::ConnectionsWaiting, self.clients.waiting.len() as u64);
-        self.core.counts.set(Metric::ScriptBytes, script_bytes as u64);
-        let page_bytes = self.core.node.page_budget.mean_bytes() + self.execution.trees.held_bytes();
-        let cart_bytes = self.execution.cart_cache.bytes();
-        self.core.counts.set(Metric::CartCacheBytes, cart_bytes as u64);
-        let queue_share = self.core.node.events.bytes() / usize::from(self.core.map.cores());
-        let event_bytes = queue_share + self.core.notifier.bytes() + self.engine().removals().bytes();
-        let tracking_bytes = self.execution.tick_tracking(&mut self.core);
-        self.execution
-            .engine_mut()
-            .set_outside_bytes(client_bytes + script_bytes + page_bytes + cart_bytes + event_bytes + tracking_bytes);
+        self.count_memory();
         self.publish_keyspace_usage(&Arc::clone(&self.core.cluster.keyspaces));
         self.publish_ordered_indexes();
         figures::publish(&mut self.core, &self.execution, &self.links);

@@ -26,10 +26,11 @@ impl<D: Disk> Shard<D> {
                 self.on_envelopes(envelopes);
             }
             while let Some(message) = self.routing.mesh.next_replies(core) {
-                let mesh::Message::Batch(batch) = message else {
+                let mesh::Message::Batch(mut batch) = message else {
                     unreachable!("only batches of replies are sent as replies")
                 };
                 self.take_replies(&batch);
+                self.core.reservations.answered.extend(batch.reservation.take().map(|held| (self.core.number, *held)));
                 self.routing.mesh.recycle(core, batch);
             }
         }

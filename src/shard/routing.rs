@@ -76,6 +76,8 @@ pub struct Routing {
     /// Queues to and from the other cores of this node.
     pub mesh: Mesh,
     pub(super) gathers: Slab<Gather>,
+    /// The sum of their estimated sizes.
+    expected_bytes: usize,
     /// SCANs over the cluster.
     walks: Slab<Walk>,
     listings: Slab<Listing>,
@@ -113,6 +115,7 @@ impl Routing {
         Self {
             mesh,
             gathers: Slab::default(),
+            expected_bytes: 0,
             walks: Slab::default(),
             listings: Slab::default(),
             surveys: BTreeMap::new(),
@@ -171,7 +174,19 @@ impl Routing {
     /// Fills in a part of a gather. After the last part, removes the gather and returns it.
     #[inline(always)]
     pub fn fill(&mut self, gather: u32, part: u32, reply: &[u8]) -> Option<Gather> {
-        if self.gathers.get_mut(gather).fill(part, reply) { Some(self.gathers.remove(gather)) } else { None }
+        let pending = self.gathers.get_mut(gather);
+        if !pending.fill(part, reply) {
+            return None;
+        }
+        self.expected_bytes -= pending.expected_bytes;
+        Some(self.gathers.remove(gather))
+    }
+
+    /// Whether a further MGET of many keys may begin. Its cores answer at different times, and the early parts hold memory.
+    #[inline]
+    fn has_room_to_gather(&self, core: &Core) -> bool {
+        self.expected_bytes == 0
+            || self.expected_bytes < core.node.memory_budget.capacity() / 4 / usize::from(core.map.cores())
     }
 
     /// Whether one more admin request may wait for the control plane.

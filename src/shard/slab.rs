@@ -31,6 +31,10 @@ impl<T> Slab<T> {
         self.0.remove(number as usize)
     }
 
+    pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
+        self.0.iter().map(|(_, value)| value).take(self.len())
+    }
+
     /// Values in flight.
     pub fn len(&self) -> usize {
         self.0.len()

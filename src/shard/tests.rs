@@ -39,6 +39,7 @@ mod transactions;
 mod two_cores;
 mod users;
 mod wide;
+mod working_memory;
 
 use std::cell::Cell;
 use std::sync::Arc;

@@ -315,4 +315,6 @@ after_protocol_bugs! {
     FunctionRefusedLocally = "function-refused-locally",
     /// A library keeps the local variables that a discarded run has set.
     LibraryKeepsDiscardedRun = "library-keeps-discarded-run",
+    /// A command that waits for working memory loses its place in its key queue.
+    MemoryWaiterOvertaken = "memory-waiter-overtaken",
 }

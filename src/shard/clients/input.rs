@@ -23,7 +23,7 @@ use crate::commands::table::{self, Command};
 use crate::commands::transactions;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
-use crate::shard::execution::request::Reply;
+use crate::shard::execution::request::{Reply, ReplyTo};
 use crate::shard::routing::dispatch::{Dispatch, Known};
 
 /// Maximum number of commands that are parsed ahead.
@@ -272,7 +272,15 @@ fn stops<D: Disk>(dispatch: &Dispatch<'_, D>) -> Option<Ran> {
         }
         Allowance::Shed => false,
     };
-    let blocked = if is_busy { Blocked::Busy } else { dispatch.requester.why_blocked() };
+    let Dispatch { core, requester, .. } = dispatch;
+    // Further large replies would only pile up behind the outstanding ones.
+    let is_far_ahead = requester.replies.outstanding() > 0
+        && core.reservations.burst_bytes(ReplyTo::Session { session: requester.index, slot: 0 }).is_some();
+    let blocked = match is_busy {
+        true => Blocked::Busy,
+        false if is_far_ahead => Blocked::Outstanding,
+        false => requester.why_blocked(),
+    };
     (blocked != Blocked::No).then_some(Ran::Blocked(blocked))
 }
 

@@ -8,11 +8,14 @@
 use std::collections::VecDeque;
 
 use super::timing::{Completed, UNTIMED};
+use crate::limits;
 use crate::node::telemetry::slow_requests::RequestLabel;
 use crate::shard::execution::request::Reply;
 
 /// The slack in the held bytes above which they are compacted.
 const HELD_SLACK_BYTES: usize = 64 << 10;
+/// The bytes of held and outstanding replies at which the client's next command waits.
+const EXPECTED_BYTES_MAX: usize = 1 << 20;
 
 /// The outcome of a command, as its reply reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,6 +76,8 @@ pub struct Replies {
     burst_slot: u32,
     /// A reply of the current burst needed no slot.
     burst_has_direct: bool,
+    /// Bytes of the last deferred reply.
+    last_bytes: usize,
     /// Bytes of the send in flight.
     sending_bytes: usize,
     /// When the commands that run now arrived, steady nanoseconds.
@@ -233,6 +238,7 @@ impl Replies {
         let bytes = target.len() - start;
         assert!(self.outstanding > 0, "a slot that is filled was outstanding");
         self.outstanding -= 1;
+        self.last_bytes = bytes;
         self.completed.add(arrived_ns, 1);
         if let Some(label) = label {
             self.labels.remove(label.into());
@@ -307,6 +313,24 @@ impl Replies {
     /// Bytes that the client has not read.
     pub fn unread_bytes(&self) -> usize {
         self.sending_bytes + self.bytes()
+    }
+
+    /// Whether the outstanding replies are too many, or too large if they resemble the last one.
+    #[inline]
+    pub(super) fn expects_too_much(&self) -> bool {
+        self.outstanding > 1
+            && (self.outstanding >= limits::SESSION_OUTSTANDING_MAX
+                || self.held_bytes + self.outstanding * self.last_bytes > EXPECTED_BYTES_MAX)
+    }
+
+    /// Bytes of the replies that wait for earlier ones.
+    #[inline]
+    pub(super) fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    pub(super) fn sending_bytes(&self) -> usize {
+        self.sending_bytes
     }
 
     /// True when there is something to send.

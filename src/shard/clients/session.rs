@@ -18,6 +18,11 @@ use crate::limits;
 use crate::shard::core::{Core, Lone};
 use crate::shard::execution::request::{Reply, ReplyTo};
 
+/// The time that a send may take while other commands wait for its memory: 3 s, and a second for each 2 MB, up to 10 s.
+const SEND_GRACE_NS: u64 = 3_000_000_000;
+const SEND_NS_PER_BYTE: u64 = 500;
+const SEND_NS_MAX: u64 = 10_000_000_000;
+
 /// Why a session cannot run its next command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Blocked {
@@ -33,6 +38,8 @@ pub enum Blocked {
     Window,
     /// CLIENT PAUSE holds the command back.
     Paused,
+    /// Its next request waits for memory.
+    Memory,
 }
 
 /// The state of a command that runs while no other command of its client is in flight.
@@ -102,6 +109,8 @@ pub struct Requester {
     pub(crate) function_read: Option<LibraryRead>,
     /// The commands that may run before other sessions are served.
     pub(crate) allowance: Allowance,
+    /// The unread bytes above which its next command waits.
+    unread_bytes_max: usize,
     /// No further command is run, and the connection is closed when every reply has been sent.
     pub closing: bool,
 }
@@ -155,11 +164,16 @@ impl Requester {
         }
     }
 
+    pub(super) fn limit_unread(&mut self, is_memory_short: bool) {
+        self.unread_bytes_max =
+            if is_memory_short { limits::SESSION_OUTPUT_FREE_BYTES } else { limits::SESSION_OUTPUT_PAUSE_BYTES };
+    }
+
     /// Why the client may not run its next command, if it may not.
     pub fn why_blocked(&self) -> Blocked {
-        if self.replies.unread_bytes() > limits::SESSION_OUTPUT_PAUSE_BYTES {
+        if self.replies.unread_bytes() > self.unread_bytes_max {
             Blocked::SlowReader
-        } else if self.alone.is_some() || self.replies.outstanding() >= limits::SESSION_OUTSTANDING_MAX {
+        } else if self.alone.is_some() || self.replies.expects_too_much() {
             Blocked::Outstanding
         } else {
             Blocked::No
@@ -187,13 +201,15 @@ pub struct Session {
     pub(crate) timed_at_once: u64,
     /// The input's memory, as last counted.
     pub counted_bytes: usize,
+    /// Its share of the core's unread replies, as last counted.
+    pub(crate) counted_unread_bytes: usize,
     /// The minimum number of bytes that the incomplete command still needs.
     pub needed_bytes: usize,
     /// A send is in flight.
     pub sending: bool,
     /// The parts of a subscriber's output that follow that send.
     pub(crate) unsent_parts: VecDeque<Vec<u8>>,
-    /// When a subscriber's last send began, steady nanoseconds.
+    /// When its last send began, steady nanoseconds.
     pub(crate) send_began_ns: u64,
     /// It is in the core's list of lagging subscribers.
     pub(crate) is_lagging: bool,
@@ -233,6 +249,7 @@ impl Session {
                 first_script_runs: 0,
                 function_read: None,
                 allowance: Allowance::UNLIMITED,
+                unread_bytes_max: limits::SESSION_OUTPUT_PAUSE_BYTES,
                 closing: false,
             },
             connection: Some(connection),
@@ -243,6 +260,7 @@ impl Session {
             arrivals: Arrivals::default(),
             timed_at_once: 0,
             counted_bytes: 0,
+            counted_unread_bytes: 0,
             needed_bytes: 0,
             sending: false,
             unsent_parts: VecDeque::new(),
@@ -285,6 +303,23 @@ impl Session {
         self.timed_at_once += at_once;
         core.completed.add(replies.arrived_ns, at_once);
         core.completed.take_from(&mut replies.completed);
+    }
+
+    /// Updates its share of `total`: the replies that wait only for their clients. Messages have limits of their own.
+    #[inline]
+    pub(super) fn count_unread(&mut self, total: &mut usize) {
+        let Requester { client, replies, .. } = &self.requester;
+        let counts = self.connection.is_some() && client.subscriptions.is_none() && !client.is_monitor;
+        let bytes = if counts { replies.unread_bytes() - replies.held_bytes() } else { 0 };
+        *total = *total + bytes - std::mem::replace(&mut self.counted_unread_bytes, bytes);
+    }
+
+    /// Whether the client holds working memory, and reads too slowly to keep it while others wait.
+    pub(super) fn is_stuck(&self, now_ns: u64) -> bool {
+        let allowed_ns = SEND_GRACE_NS + SEND_NS_PER_BYTE * self.requester.replies.sending_bytes() as u64;
+        self.sending
+            && self.counted_unread_bytes >= limits::LARGE_VALUE_BYTES
+            && now_ns - self.send_began_ns > allowed_ns.min(SEND_NS_MAX)
     }
 
     /// Drops the first `consumed` bytes of the input.

@@ -23,10 +23,11 @@ use super::Observers;
 use super::deferred::fold_into_tree;
 use super::growth::GrowthCheck;
 use super::long_command::LongCommand;
+use super::memory_waiters::discard_reply;
 use super::object::ReadObject;
 use super::own_writes::OwnWrites;
 use super::paxos::Round;
-use super::request::{ReplyBytes, Request};
+use super::request::{ReplyBytes, ReplyTo, Request};
 use super::standalone::EngineKey;
 use super::task::{Job, Task};
 use super::task_queues::TaskQueues;
@@ -45,6 +46,7 @@ use crate::node::shared::event_queue::Events;
 use crate::node::telemetry::logging::panics;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
+use crate::shard::reservations::REPLY_COPIES;
 
 /// A long command that keeps lacking pages lets other rounds in after so many runs.
 const RUNS_PER_LEASE: u16 = 4;
@@ -69,6 +71,8 @@ pub(super) enum Missing {
     Record(ReadPlan),
     /// Room in the engine's buffers.
     Room,
+    /// Working memory for its reply.
+    Memory,
     /// A round that folds the key's deferred writes.
     Fold,
     /// The obstacle of this tree, whose root depends on this commit.
@@ -153,14 +157,25 @@ impl<'a, D: Disk> Batch<'a, D> {
         &mut self,
         core: &mut Core,
         request: &Request<'_>,
+        to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Result<(), Missing> {
-        let waiters = self.consult_observers(request);
+        let (waiters, reply_start) = (self.consult_observers(request), out.len());
         let ran = run_handler(core, request, &mut self.source, waiters, out).map(|change| self.change = change);
         if self.observers.may_track(request) {
             self.track(core, request, false);
         }
-        ran.map_err(|NotLoaded| self.missing())
+        ran.map_err(|NotLoaded| self.missing())?;
+        if core.reservations.try_reserve(to, out.len() - reply_start, REPLY_COPIES) {
+            return Ok(());
+        }
+        // Later commands have overtaken a pinned read, and a task reports no context of a read.
+        if !matches!(self.change, Change::None) || self.source.key.is_pinned || request.carries_context() {
+            core.reservations.overdraw(to);
+            return Ok(());
+        }
+        discard_reply(out, reply_start);
+        Err(Missing::Memory)
     }
 
     /// Runs a command on the changes of those before it.
@@ -242,6 +257,7 @@ impl<'a, D: Disk> Batch<'a, D> {
         let may_detach = core.scripts.slice.is_some();
         core.scripts.slice = core.scripts.slice.or(slice);
         let count = match ran {
+            Ok(0) => return Err(Missing::Memory),
             Ok(count) => count,
             Err(NotLoaded) if std::mem::take(&mut core.collections.needs_transaction) => {
                 return Err(Missing::Transaction);
@@ -310,20 +326,31 @@ impl<'a, D: Disk> Batch<'a, D> {
         Ok(())
     }
 
-    /// Returns the number of tasks that have run.
+    /// Returns the number of tasks that have run; 0 if the reply of the first has found no room.
     fn run_prefix(&mut self, core: &mut Core, round: &mut Round, own_writes: &OwnWrites) -> Result<usize, NotLoaded> {
         let began_ns = core.timing_started_ns();
-        let mut event_bytes = 0;
+        let (mut event_bytes, mut is_overdrawn) = (0, false);
         for (at, task) in round.tasks.iter_mut().enumerate().filter(|_| !round.has_applied) {
             let may_end = at > 0 && round.doubt.is_none();
             let has_many_events = event_bytes > core.collections.events.bytes_max;
-            if may_end && (has_many_events || self.ends_before(core, task, began_ns, own_writes)) {
+            if may_end && (has_many_events || is_overdrawn || self.ends_before(core, task, began_ns, own_writes)) {
                 return Ok(at);
             }
             if self.run_task(core, task).is_err() {
                 return if may_end { Ok(at) } else { Err(NotLoaded) };
             }
             event_bytes += task.events.bytes();
+            if let (Job::Run(_), Some(to)) = (task.job, task.command().map(|command| command.to))
+                && !core.reservations.try_reserve(to, task.reply.len(), REPLY_COPIES)
+            {
+                if at == 0 && round.doubt.is_none() && !task.is_long && matches!(self.change, Change::None) {
+                    // The next run replaces this reply, and does not count the command again.
+                    task.reply = failures::reply(Failure::Busy).into();
+                    return Ok(0);
+                }
+                core.reservations.overdraw(to);
+                is_overdrawn = true;
+            }
         }
         Ok(round.tasks.len())
     }
@@ -419,13 +446,15 @@ impl<'a, D: Disk> Batch<'a, D> {
         }
         task.is_long |= core.collections.needs_thread;
         result?;
-        task.reply = ReplyBytes::from_slice(&out);
         task.events = core.collections.events.take();
         if mutated(Mutation::EventBeforeCommit) {
             core.notifier.commit(None, std::mem::take(&mut task.events));
         }
         if out.capacity() <= 4096 {
+            task.reply = ReplyBytes::from_slice(&out);
             core.collections.reply = out;
+        } else {
+            task.reply = ReplyBytes::from_vec(out);
         }
         Ok(())
     }

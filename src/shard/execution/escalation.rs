@@ -133,6 +133,7 @@ impl<D: Disk> Execution<D> {
         self.tasks.put_back(round.hash, round.tasks);
         let command = self.take_command(first);
         let id = command.queue();
+        core.reservations.forget(command.to);
         match transaction_of(core, &command) {
             Ok(transaction) if mutated(Mutation::ScriptOvertaken) => {
                 self.queues.end(id);
@@ -157,12 +158,13 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Moves the tasks of a key queue back into it, where they wait for its running command.
-    fn hold_queue(&mut self, core: &Core, hash: u128, id: QueueId) {
+    fn hold_queue(&mut self, core: &mut Core, hash: u128, id: QueueId) {
         let is_later = |task: &Task| task.command().is_some_and(|command| command.queue() == id);
         let (later, others): (VecDeque<_>, _) = self.tasks.of(hash).waiting.drain(..).partition(is_later);
         self.tasks.of(hash).waiting = others;
         for task in later.into_iter().rev() {
             let waiting = Waiting { command: self.take_command(task), since_us: core.now_us() };
+            core.reservations.forget(waiting.command.to);
             self.queues.wait(id, waiting, Position::First);
             self.queues.end(id);
         }

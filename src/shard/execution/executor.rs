@@ -70,7 +70,11 @@ impl<D: Disk> Execution<D> {
             resolved.insert(Request { policy: *core.cluster.keyspaces.policy_at(keyspace), ..*request })
         };
         let reply = match self.start(core, request, Position::Last, None, to, out) {
-            Ok(reply) => reply,
+            Ok(Reply::Ready) => {
+                core.reservations.end(to, out.len());
+                Reply::Ready
+            }
+            Ok(Reply::Later) => Reply::Later,
             Err(Blocked::Behind) if self.has_room_to_wait() => {
                 let waiting = Waiting { command: request.park(to), since_us: core.now_us() };
                 self.queues.wait(request.queue(), waiting, Position::Last);
@@ -135,12 +139,13 @@ impl<D: Disk> Execution<D> {
             Err(Missing::Tree(open, _)) => self.trees.cache.put(request.the_key().hash, open),
             Err(_) => {}
         }
-        self.queue_task(request, to, core.collections.needs_thread)
+        let is_long = core.collections.needs_thread;
+        self.queue_task(core, request, to, is_long)
     }
 
-    fn queue_task(&mut self, request: &Request<'_>, to: ReplyTo, is_long: bool) -> Reply {
+    fn queue_task(&mut self, core: &mut Core, request: &Request<'_>, to: ReplyTo, is_long: bool) -> Reply {
         let least_mode = if request.access() == Access::Read { CommitMode::QuorumRead } else { CommitMode::Paxos };
-        self.tasks.push(Task { is_on_collection: true, is_long, ..Task::of(request, least_mode, to) });
+        self.push_command(core, Task { is_on_collection: true, is_long, ..Task::of(request, least_mode, to) });
         Reply::Later
     }
 
@@ -163,6 +168,15 @@ impl<D: Disk> Execution<D> {
             Some(Access::Read | Access::Overwrite) | None => Mode::Write,
         };
         let mode = self.queues.start(request.queue(), wanted, position).ok_or(Blocked::Behind)?;
+        let reads = mode != Mode::Round && access.map_or(!request.row.writes(), |access| access == Access::Read);
+        let record_bytes = if reads { self.record_bytes(core, request.the_key()) } else { 0 };
+        // Without a copy of the key, this node learns its size from the reply. A read that finds no room is then repeated.
+        let is_remote = reads && record_bytes == 0 && !core.cluster.is_replica(request.partition);
+        let record_bytes = if is_remote { core.reservations.remote_object_bytes } else { record_bytes };
+        if !core.reservations.try_reserve(to, record_bytes, CommitMode::QuorumRead.record_copies()) {
+            self.queues.end(request.queue());
+            return self.hold_command(core, request, to);
+        }
         let combines = || unit::has_excerpts(request.row, request.args);
         // The short path of GET does not keep the name of its key.
         let reports_miss = || core.collections.events.classes.has(EventClasses::MISS);
@@ -172,13 +186,19 @@ impl<D: Disk> Execution<D> {
         let reply = match access {
             None => self.run_dynamo(core, request, to, out),
             Some(Access::Read)
-                if mode != Mode::Round && request.command() == Command::Get && !reports_miss() && !is_tracked() =>
+                if mode != Mode::Round
+                    && request.command() == Command::Get
+                    && !is_remote
+                    && !reports_miss()
+                    && !is_tracked() =>
             {
                 self.get(core, request, to)
             }
             // Such a command need not read its own key, so a blind run would do all its work.
             Some(_) if combines() && mode == Mode::Round => self.propose(core, request, to, out),
-            Some(Access::Read) if combines() && self.worker.is_long(request) => self.queue_task(request, to, true),
+            Some(Access::Read) if combines() && self.worker.is_long(request) => {
+                self.queue_task(core, request, to, true)
+            }
             Some(access) => match self.try_blind(core, request, access, to, out) {
                 Some(reply) => reply,
                 None if access == Access::Read && mode != Mode::Round => self.read(core, request, to),

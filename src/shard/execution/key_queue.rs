@@ -26,7 +26,7 @@ pub(super) fn client_hash(client: u64) -> u128 {
 }
 
 /// A connection and a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct QueueId(u128);
 
 impl QueueId {

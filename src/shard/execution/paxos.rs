@@ -236,7 +236,7 @@ impl<D: Disk> Execution<D> {
         }
         let least_mode = if needs_majority { CommitMode::Paxos } else { CommitMode::Quorum };
         let is_long = self.worker.is_long(request);
-        self.tasks.push(Task { is_on_collection, is_long, ..Task::of(request, least_mode, to) });
+        self.push_command(core, Task { is_on_collection, is_long, ..Task::of(request, least_mode, to) });
         Reply::Later
     }
 
@@ -291,6 +291,9 @@ impl<D: Disk> Execution<D> {
 
     /// Chooses the mode of a key's next batch, and loads the key.
     fn begin_batch(&mut self, core: &mut Core, answers: &mut impl Answers, hash: u128) {
+        if !self.reserve_for_batch(core, hash) {
+            return;
+        }
         let queue = self.tasks.of(hash);
         queue.enter(BatchState::Loading);
         if core.cluster.is_alone && queue.in_doubt.is_none() && queue.waiting[0].is_local {

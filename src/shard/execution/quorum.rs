@@ -398,12 +398,16 @@ impl<D: Disk> Execution<D> {
     ) -> Reply {
         let (args, reply_start) = (command.arguments(), out.len());
         let request = &Request::of(command, &args);
+        if !core.cluster.is_replica(command.partition) {
+            core.reservations.remote_object_bytes = object.encoded().len();
+        }
         core.start_timing();
         let key = EngineKey::new(self.store.engine_mut(), request.the_key(), core.now.unix_ms);
         let ran = {
             let mut batch = Batch::new(core, CommitMode::QuorumRead, key, &mut self.trees, &mut self.observers);
             batch.source.object = Some(object);
-            let ran = if object.needs_fold() { Err(Missing::Fold) } else { batch.run_first(core, request, out) };
+            let ran =
+                if object.needs_fold() { Err(Missing::Fold) } else { batch.run_first(core, request, command.to, out) };
             assert_eq!(batch.change, Change::None, "{} only reads", request.row.name);
             ran
         };

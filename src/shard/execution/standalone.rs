@@ -19,6 +19,7 @@ use annulus_object::value;
 use super::batch::{Batch, CommitMode, Missing};
 use super::executor::Blocked;
 use super::key_queue::{Mode, Position, Waiting};
+use super::memory_waiters::discard_reply;
 use super::paxos::Round;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request};
 use super::task::{Job, take_batch};
@@ -34,6 +35,7 @@ use crate::commands::table::{Access, Group};
 use crate::commands::{Args, failures};
 use crate::node::shared::event_queue::Events;
 use crate::shard::core::Core;
+use crate::shard::reservations::REPLY_COPIES;
 
 /// The number of recently written keys that are remembered.
 const RECENT: usize = 64;
@@ -50,7 +52,7 @@ pub(crate) struct EngineKey<'a, D: Disk> {
     /// The record that the previous run had to wait for.
     fetched: Option<&'a Fetched>,
     /// The command answers from `fetched`, even if the key was written since.
-    is_pinned: bool,
+    pub(super) is_pinned: bool,
     /// The engine takes the write even if it is full.
     is_admitted: bool,
     /// The commit that the reply depends on, while that is not durable.
@@ -348,7 +350,7 @@ impl<D: Disk> Execution<D> {
         let committed = {
             let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
             batch.source.merges = conflicts == Conflicts::Merge;
-            let ran = batch.run_first(core, request, out);
+            let ran = batch.run_first(core, request, to, out);
             let (engine, local) = (&*batch.source.key.engine, &mut self.local);
             // An open batch is committed even if the node is full by then, so each of its commands is checked as it runs.
             if local.is_busy(key.hash, &batch.change, engine.durability())
@@ -409,7 +411,13 @@ impl<D: Disk> Execution<D> {
         to: ReplyTo,
     ) -> Result<Reply, Blocked> {
         core.start_timing();
+        let record_bytes =
+            if let Missing::Record(_) = missing { self.record_bytes(core, request.the_key()) } else { 0 };
+        if !core.reservations.try_reserve(to, record_bytes, CommitMode::Local.record_copies()) {
+            return self.hold_command(core, request, to);
+        }
         match missing {
+            Missing::Memory => self.hold_command(core, request, to),
             Missing::Record(plan) if self.start_read(&plan, Reading::Command(request.park(to))) => {
                 if !reads_string(request) {
                     self.queues.start(request.queue(), Mode::Write, Position::First).expect("no earlier command runs");
@@ -446,19 +454,29 @@ impl<D: Disk> Execution<D> {
             return Err(Blocked::NoRoom);
         }
         let stored = EngineKey::new(self.store.engine_mut(), key, now_ms);
-        let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
-        batch.change = std::mem::take(&mut open.change);
-        batch.source.merges = open.conflicts == Conflicts::Merge;
-        batch.source.resume(open.tree.take());
-        batch.fullness = batch.source.key.engine.fullness();
-        let has_run = !batch.has_large_edits() && batch.run(core, request, out).is_ok();
-        open.change = batch.change;
-        open.tree = batch.source.take_tree();
+        let has_run = {
+            let mut batch = Batch::new(core, CommitMode::Local, stored, &mut self.trees, &mut self.observers);
+            batch.change = std::mem::take(&mut open.change);
+            batch.source.merges = open.conflicts == Conflicts::Merge;
+            batch.source.resume(open.tree.take());
+            batch.fullness = batch.source.key.engine.fullness();
+            let has_run = !batch.has_large_edits() && batch.run(core, request, out).is_ok();
+            open.change = batch.change;
+            open.tree = batch.source.take_tree();
+            has_run
+        };
         if !has_run {
             if let Some(tree) = &mut open.tree {
                 tree.obstacle = Default::default();
             }
             return Err(Blocked::NoRoom);
+        }
+        if !core.reservations.try_reserve(to, out.len() - reply_start, REPLY_COPIES) {
+            if request.access() == Access::Read {
+                discard_reply(out, reply_start);
+                return self.hold_command(core, request, to);
+            }
+            core.reservations.overdraw(to);
         }
         core.count_call(request.row, request.args, &out[reply_start..]);
         self.local.bytes += core.collections.events.recorded.bytes();

@@ -6,10 +6,10 @@ use annulus_object::value::tree;
 
 use super::batch::{CommitMode, Missing};
 use super::paxos::Round;
-use super::request::Target;
+use super::request::{ReplyTo, Target};
 use super::task::{Job, Task};
 use super::task_queues::BatchState;
-use super::trees::Trees;
+use super::trees::FetchAccount;
 use super::{Answers, Execution, Reading};
 use crate::commands::consistency::Asker;
 use crate::commands::detached::UNREADABLE;
@@ -37,8 +37,6 @@ const PAGES_UNREACHABLE: &str =
     "NOQUORUM no node that answers has the pages of this collection; nothing was changed: check which nodes are down";
 const NO_CHECKPOINT: &str = "NOQUORUM the pages of this collection cannot be written now; nothing was changed: check \
                              which nodes are down or full";
-const NO_ROOM: &str =
-    "BUSY other commands hold too many pages of large collections; nothing was changed: send it again later";
 const TOO_MANY_FETCHES: &str =
     "BUSY the command needs more pages than this node can fetch for it; nothing was changed: ask for fewer elements";
 
@@ -65,6 +63,7 @@ impl<D: Disk> Execution<D> {
                 round.tasks[0].is_local = false;
                 return self.tasks.retry(hash, round.tasks);
             }
+            Missing::Memory => return self.tasks.retry(hash, round.tasks),
             Missing::Transaction => return self.escalate(core, answers, round),
             Missing::Thread(_) => unreachable!("a long command keeps its round"),
             Missing::Tree(open, _) => return self.wait_for_tree(core, answers, round, open),
@@ -108,9 +107,12 @@ impl<D: Disk> Execution<D> {
             first.stops.oldest_patch = open.tree.oldest_patch();
             checkpoint = Some(Task::internal(Target { asker: Asker::internal(), ..first.target() }, Job::Checkpoint));
         }
+        let client =
+            round.tasks[0].command().filter(|_| matches!(round.tasks[0].job, Job::Run(_)) && round.doubt.is_none());
+        let account = FetchAccount::Command(client.map_or(ReplyTo::Nobody, |command| command.to));
         self.tasks.restart(round);
         if !is_log_full {
-            return self.fetch(hash, partition, open);
+            return self.fetch(core, hash, partition, open, account);
         }
         self.trees.cache.put(hash, open);
         let Some(checkpoint) = checkpoint else { return self.trees.await_checkpoint(tree) };
@@ -196,11 +198,6 @@ impl<D: Disk> Execution<D> {
                     "ERR the command needs more than {} MiB of the collection; {advice}",
                     bytes_max >> 20
                 ));
-            }
-            None if task.stops.fetches > 0
-                && Trees::lacks_room(open.loaded_bytes(), self.trees.held_bytes(), bytes_max) =>
-            {
-                NO_ROOM
             }
             None => (task.stops.fetches >= FETCHES_MAX).then_some(TOO_MANY_FETCHES)?,
         };

@@ -156,6 +156,11 @@ impl Task {
         self.needs_version() && self.command().is_some_and(|command| unit::tells_version(&command.arguments()))
     }
 
+    /// Whether it may run before commands that wait for memory. It has no order with them, and takes none into its batch.
+    pub(super) fn overtakes_memory_waiters(&self) -> bool {
+        self.is_solo && self.command().is_none()
+    }
+
     pub(super) fn needs_majority(&self) -> bool {
         self.least_mode == CommitMode::Paxos
     }

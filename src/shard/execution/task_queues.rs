@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! a task ─▶ Due ─▶ Loading ─┬─▶ Committing ─┬─▶ Due while tasks wait; otherwise the queue is removed
-//!                    ⇅      ├─▶ Suspended ──┤
-//!                  Running  ├─▶ Locked ─────┤
+//!            ⇅       ⇅      ├─▶ Suspended ──┤
+//!  AwaitingMemory  Running  ├─▶ Locked ─────┤
 //!                           └───────────────┤
 //! a standalone write of a busy key ─▶ Open ─┘
 //! ```
@@ -34,6 +34,8 @@ pub(super) enum BatchState {
     /// The batch begins at the end of the event-loop iteration, so that the iteration's commands share it.
     #[default]
     Due,
+    /// The first task waits for working memory.
+    AwaitingMemory,
     Loading,
     /// Its command runs on a separate thread.
     Running,
@@ -67,12 +69,13 @@ pub(super) struct TaskQueue {
 impl TaskQueue {
     #[inline]
     pub(super) fn enter(&mut self, next: BatchState) {
-        use BatchState::{Committing, Due, Loading, Locked, Open, Running, Suspended};
+        use BatchState::{AwaitingMemory, Committing, Due, Loading, Locked, Open, Running, Suspended};
         let is_legal = matches!(
             (&self.state, &next),
             (Due | Running | Locked, Loading)
                 | (Loading, Running | Suspended | Locked | Committing)
-                | (Loading | Suspended | Locked | Committing | Open(_), Due)
+                | (Due, AwaitingMemory)
+                | (AwaitingMemory | Loading | Suspended | Locked | Committing | Open(_), Due)
         );
         assert!(is_legal, "a batch cannot go from {:?} to {next:?}", self.state);
         if matches!(next, Due) {
@@ -132,6 +135,10 @@ impl TaskQueues {
         self.keys.is_empty()
     }
 
+    pub(super) fn get(&self, hash: u128) -> &TaskQueue {
+        &self.keys[&hash]
+    }
+
     pub(super) fn of(&mut self, hash: u128) -> &mut TaskQueue {
         self.keys.get_mut(&hash).expect("a key has its queue until its last batch has ended")
     }
@@ -153,6 +160,10 @@ impl TaskQueues {
             self.due.push_back(hash);
             TaskQueue { waiting: VecDeque::with_capacity(1), ..TaskQueue::default() }
         });
+        if matches!(queue.state, BatchState::AwaitingMemory) && task.overtakes_memory_waiters() {
+            queue.enter(BatchState::Due);
+            self.due.push_back(hash);
+        }
         queue.waiting.push_back(task);
     }
 

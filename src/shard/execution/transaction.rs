@@ -13,6 +13,7 @@
 //!
 //! Invariant: every transaction ends once, and runs again only if its earlier attempts cannot take effect.
 
+mod batch_memory;
 mod cleanup;
 mod commit_records;
 mod coordinator;
@@ -44,6 +45,7 @@ use crate::node::slot;
 use crate::shard::core::Core;
 use message::{Mailbox, Message};
 
+pub(super) use batch_memory::BatchMemory;
 pub(super) use cleanup::CleanupWaiter;
 pub(super) use intents::rewrite_keeping_siblings;
 pub(super) use long_pass::LongPass;
@@ -238,7 +240,7 @@ impl<D: Disk> Execution<D> {
             Message::Contended { number, hash, contention } => {
                 transactions.batches.on_contention(number, hash, contention)
             }
-            Message::Fetch { hash, tree } => self.on_fetch(core, answers, hash, tree),
+            Message::Fetch { hash, tree, memory } => self.on_fetch(core, answers, hash, tree, memory),
             Message::Fetched { number, hash, tree, refusal } => {
                 transactions.batches.on_fetched(number, hash, tree, refusal)
             }

@@ -49,6 +49,7 @@ use checkpoint::Checkpoints;
 pub(super) use checkpoint::PendingCheckpoint;
 pub(super) use expired_fields::remove_expired_fields;
 use fetch::Fetch;
+pub(super) use fetch::FetchAccount;
 use long_replies::LongReplies;
 pub(super) use long_replies::UnfinishedReply;
 use records::Records;
@@ -59,8 +60,10 @@ use throttle::Throttle;
 pub(super) use verifier::SnapshotFindings;
 use verifier::Verifier;
 
-/// One command may load half of its core's memory limit, but at least and at most these bytes.
-const LOADED_BYTES: std::ops::RangeInclusive<usize> = 64 << 20..=2 << 30;
+/// The pages of one command may take this share of the memory for a command, up to these bytes. Its reply and the cached
+/// pages take the rest.
+const LOADED_SHARE: usize = 3;
+const LOADED_BYTES_MAX: usize = 2 << 30;
 
 /// A key with its own copy of its name.
 #[derive(Debug, Clone)]
@@ -101,10 +104,9 @@ pub(in crate::shard) struct Trees {
 impl Trees {
     /// `seed` differs between all runs of all cores.
     pub(super) fn new(core: &Core, seed: u64) -> Self {
-        let limit_bytes = core.node.config.memory_limit_bytes as usize / usize::from(core.map.cores());
         Self {
             cache: TreeCache::new(&core.node.page_budget, core.number, seed),
-            loaded_bytes_max: (limit_bytes / 2).clamp(*LOADED_BYTES.start(), *LOADED_BYTES.end()),
+            loaded_bytes_max: (core.node.memory_budget.command_bytes_max() / LOADED_SHARE).min(LOADED_BYTES_MAX),
             checkpoints: Checkpoints::default(),
             fetches: KeyMap::default(),
             range_checks: VecDeque::new(),
@@ -118,19 +120,8 @@ impl Trees {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.cache.bytes() + self.held_bytes()
-    }
-
-    /// The memory of the trees that wait for pages, and of the long replies, beside the page budget.
-    pub(in crate::shard) fn held_bytes(&self) -> usize {
         let replies: usize = self.long_replies.iter().map(UnfinishedReply::memory_bytes).sum();
-        replies + self.fetches.values().map(Fetch::memory_bytes).sum::<usize>()
-    }
-
-    /// Whether a command's tree of this size, together with the `others` in memory, is beyond twice the limit for one. A
-    /// small one never is, so that long reads do not starve the others.
-    pub(super) fn lacks_room(bytes: usize, others: usize, bytes_max: usize) -> bool {
-        bytes > bytes_max / 16 && bytes + others > 2 * bytes_max
+        self.cache.bytes() + replies + self.fetches.values().map(Fetch::memory_bytes).sum::<usize>()
     }
 
     /// Whether the core must not sleep.
@@ -162,7 +153,7 @@ impl<D: Disk> Execution<D> {
         self.trees.records.begin_iteration();
         if self.trees.has_due() {
             self.trees.has_written_much = false;
-            self.continue_range_checks();
+            self.continue_range_checks(core);
             self.continue_long_replies(core, answers);
             self.continue_sweeps(core);
             if self.trees.verifier.has_due {

@@ -33,6 +33,7 @@ use crate::shard::execution::request::{Reply, ReplyBytes, ReplyTo, Request};
 use crate::shard::execution::scan::step_until;
 use crate::shard::figures;
 use crate::shard::links::Links;
+use crate::shard::reservations::REPLY_COPIES;
 
 /// The keys of a multi-key command that are prefetched together.
 const KEYS_AHEAD: usize = 16;
@@ -375,7 +376,11 @@ impl<D: Disk> Dispatch<'_, D> {
         asker.consistency.attributes = false;
         let to = self.requester.reserve();
         assert!(parts > 0, "the command's arity asks for a key");
-        let gather = self.routing.gathers.insert(Gather::new(kind, (to, protocol), (parts, row.writes()), 0));
+        let mut gather = Gather::new(kind, (to, protocol), (parts, row.writes()), 0);
+        if !row.writes() {
+            gather.limit_to(self.core.node.memory_budget.command_bytes_max() / REPLY_COPIES);
+        }
+        let gather = self.routing.gathers.insert(gather);
         let mut is_forwarded = false;
         let (mut reply, mut name) = (Vec::new(), std::mem::take(&mut self.routing.name));
         let (mut ahead, mut own) = (positions.clone(), [None; KEYS_AHEAD]);
@@ -412,6 +417,12 @@ impl<D: Disk> Dispatch<'_, D> {
             }
         }
         self.routing.name = name;
+        if is_forwarded && let Some(own_bytes) = self.core.reservations.burst_bytes(ReplyTo::Gather { gather, part: 0 })
+        {
+            let bytes = own_bytes * usize::from(self.core.map.cores());
+            self.routing.gathers.get_mut(gather).expected_bytes = bytes;
+            self.routing.expected_bytes += bytes;
+        }
         self.core.counts.add(Metric::CoreForwards, u64::from(is_forwarded));
     }
 

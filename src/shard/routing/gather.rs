@@ -12,6 +12,7 @@ use crate::limits;
 use crate::shard::clients::replies::Says;
 use crate::shard::execution::request::{ReplyBytes, ReplyTo};
 
+const TOO_LARGE: &[u8] = b"-ERR the values of these keys do not fit into memory-limit: name fewer keys\r\n";
 /// The error of a command that wrote some keys and was refused for others. The reason is appended.
 const HALF_DONE: &[u8] =
     b"-INDOUBT some keys of this command were written, others were refused: read before retrying. Refused with: ";
@@ -30,6 +31,11 @@ pub struct Gather {
     head: Vec<u8>,
     /// Whether the parts write.
     writes: bool,
+    /// The bytes of the replies so far. Beyond `bytes_max` the command has failed.
+    bytes: usize,
+    bytes_max: usize,
+    /// An estimate of all replies, if they are large.
+    pub(super) expected_bytes: usize,
 }
 
 impl Gather {
@@ -37,7 +43,30 @@ impl Gather {
     pub fn new(kind: Kind, (to, protocol): (ReplyTo, Protocol), (parts, writes): (usize, bool), random: u64) -> Self {
         assert!(parts > 0, "a command has a part");
         let first = usize::try_from(random % parts as u64).expect("less than parts");
-        Self { kind, to, protocol, parts: vec![None; parts], missing: parts, first, head: Vec::new(), writes }
+        let head = Vec::new();
+        Self {
+            kind,
+            to,
+            protocol,
+            parts: vec![None; parts],
+            missing: parts,
+            first,
+            head,
+            writes,
+            bytes: 0,
+            bytes_max: usize::MAX,
+            expected_bytes: 0,
+        }
+    }
+
+    /// Replaces the replies beyond so many bytes with an error. The parts must only read.
+    pub(super) fn limit_to(&mut self, bytes: usize) {
+        self.bytes_max = bytes;
+    }
+
+    /// The memory of the replies that it holds.
+    pub(in crate::shard) fn held_bytes(&self) -> usize {
+        self.bytes.min(self.bytes_max)
     }
 
     /// Prepends the start of a larger reply to the gathered one, such as a map's header and its first values.
@@ -51,7 +80,12 @@ impl Gather {
         // MGET replies null for a key that holds no string.
         let is_no_string = self.kind == Kind::Positions && reply.starts_with(b"-WRONGTYPE ");
         let null: &[u8] = if self.protocol == Protocol::Resp3 { b"_\r\n" } else { b"$-1\r\n" };
-        let reply = if is_no_string { null } else { reply };
+        self.bytes += reply.len();
+        let reply = match is_no_string {
+            true => null,
+            false if self.bytes > self.bytes_max => TOO_LARGE,
+            false => reply,
+        };
         let place = &mut self.parts[part as usize];
         assert!(place.is_none(), "a part answers once");
         assert!(self.missing > 0, "a part that had not answered was missing");
@@ -112,6 +146,7 @@ impl Gather {
             Kind::AllOk => writer::simple(out, "OK"),
             Kind::Positions => {
                 writer::array_header(out, self.parts.len());
+                out.reserve(self.bytes);
                 parts().for_each(|part| out.extend_from_slice(part));
             }
             Kind::Concat => {

@@ -24,6 +24,7 @@ use rtrb::{Consumer, Producer, RingBuffer};
 use crate::commands::connection::tracking::TrackingTag;
 use crate::commands::consistency::Asker;
 use crate::limits;
+use crate::node::shared::memory_budget::Reservation;
 use crate::shard::execution::request::Reply;
 use crate::shard::execution::transaction::Envelope;
 use crate::shard::links::relay::Relayed;
@@ -33,6 +34,8 @@ use crate::shard::tracking::TrackingNotice;
 #[derive(Debug, Default)]
 pub struct Batch {
     bytes: Vec<u8>,
+    /// The working memory of its replies.
+    pub(in crate::shard) reservation: Option<Box<Reservation>>,
 }
 
 const HEADER_BYTES: usize = 16;
@@ -80,6 +83,14 @@ impl Batch {
     /// Adds the reply that `write` appends, unless it is deferred.
     pub fn push_reply(&mut self, token: u64, write: impl FnOnce(&mut Vec<u8>) -> Reply) {
         self.push(token, 0, write);
+    }
+
+    /// Keeps the reservation of one of its replies.
+    pub(in crate::shard) fn attach(&mut self, reservation: Reservation) {
+        match &mut self.reservation {
+            Some(held) => held.set(held.bytes() + reservation.bytes()),
+            None => self.reservation = Some(Box::new(reservation)),
+        }
     }
 
     /// The request at `offset`, and where the next one starts.

@@ -25,12 +25,15 @@ use annulus_engine::Disk;
 use super::atomicity::{AtomicOptions, Path};
 use super::dispatch::{Dispatch, Known};
 use crate::commands::client_state::ClientState;
-use crate::commands::table::{self, Access, Command, Route, Row, flag};
+use crate::commands::table::{self, Access, Command, Gather, Route, Row, flag};
 use crate::commands::{Args, transactions};
 use crate::config::runtime::{CommandOrder, TransactionMode};
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::clients::session::{Alone, Barriers, Blocked, Requester};
+
+/// An MGET of fewer keys does not wait for the large ones of other clients.
+const FEW_KEYS: usize = 16;
 
 /// The properties of a command that decide what it waits for.
 #[derive(Debug, Clone, Copy, Default)]
@@ -137,6 +140,11 @@ impl<D: Disk> Dispatch<'_, D> {
         let (mut is_writing_exec, mut is_exclusive) = (false, false);
         let is_plain = match row.route {
             Route::OneKey => true,
+            Route::Gather(Gather::Positions)
+                if args.len() > FEW_KEYS && !self.routing.has_room_to_gather(self.core) =>
+            {
+                return Blocked::Memory;
+            }
             Route::Gather(_) => self.core.runtime.transactions != TransactionMode::Strict,
             _ => false,
         };

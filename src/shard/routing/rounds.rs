@@ -186,7 +186,12 @@ impl<D: Disk> Dispatch<'_, D> {
         }
         let (protocol, asker) = self.routing.rounds.get_mut(number).reply_as;
         let to = (ReplyTo::Rounds { number }, protocol);
-        let gather = self.routing.gathers.insert(Gather::new(GatherKind::Positions, to, (units.len(), true), 0));
+        let mut gather = Gather::new(GatherKind::Positions, to, (units.len(), true), 0);
+        // The round that writes has one unit.
+        if units.len() > 1 && matches!(self.routing.rounds.get_mut(number).job, Job::Combine(_)) {
+            gather.limit_to(self.core.node.memory_budget.command_bytes_max() / Combine::COPIES);
+        }
+        let gather = self.routing.gathers.insert(gather);
         for (part, unit) in (0..).zip(units) {
             let (database, key) = Database::split(&unit.name);
             let partition = slot::partition(slot::of_key(key), self.core.map.partitions());

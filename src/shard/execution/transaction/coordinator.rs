@@ -18,6 +18,7 @@ use annulus_cluster::transaction::lock_set::LockSet;
 use annulus_engine::{Disk, Key};
 use annulus_object::{Clock, Database, KeyMap};
 
+use super::batch_memory::{BatchMemory, Shortage};
 use super::locks::{Grant, LockRequest};
 use super::message::{BatchRef, Message};
 use super::scheduler::Pending;
@@ -25,10 +26,13 @@ use super::two_phase::Votes;
 use super::{LongPass, TransactionEvent, key_of, refusal};
 use crate::commands::call::Scope;
 use crate::commands::paged::OpenTree;
+use crate::commands::table::Route;
 use crate::commands::transaction::{Ending, KeyResult, KeyUse, LockedKey, Needs, Refusal, RefusalKind, Workspace};
+use crate::node::shared::memory_budget::{Place, Reservation};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
+use crate::shard::execution::memory_waiters::MemoryWaiter;
 use crate::shard::execution::trees::OwnedKey;
 
 /// After so many passes the transactions that have ended commit without the others.
@@ -49,12 +53,15 @@ const LISTINGS_MAX: usize = 100;
 
 const TOO_LARGE: &str =
     "ERR the values of a transaction's keys exceed 256 MiB; nothing was changed: use fewer keys at once";
+const NEVER_FITS: &str =
+    "ERR the values of these keys do not fit into memory-limit; nothing was changed: use fewer keys at once";
 const TOO_MANY_LISTINGS: &str = "ERR a transaction lists keys by at most 100 patterns; nothing was changed";
 const CHANGED_MEANWHILE: &str = "BUSY the keys of this transaction keep changing; nothing was changed: send it again";
 
 pub(super) enum Phase {
     /// The next attempt begins at this time.
     Waiting(u64),
+    AwaitingMemory,
     Locking(Box<Workspace>),
     OnThread,
     Listing(Database, Vec<u8>),
@@ -118,6 +125,10 @@ impl Attempt {
     }
 }
 
+fn reply_bytes(ending: &Ending) -> usize {
+    if let Ending::Done { replies, .. } = ending { replies.iter().map(Vec::len).sum() } else { 0 }
+}
+
 /// The keys of a database that match a pattern.
 type Listing = (Database, Vec<u8>, Arc<[Vec<u8>]>);
 
@@ -128,6 +139,7 @@ pub(super) struct TransactionBatch {
     pub(super) phase: Phase,
     pub(super) attempt: Attempt,
     pub(super) members: Vec<Pending>,
+    memory: BatchMemory,
     resources: Vec<u128>,
     clients: Arc<[u64]>,
     seed: u64,
@@ -163,6 +175,9 @@ impl TransactionBatch {
     fn begin_attempt(&mut self, core: &Core) {
         let used =
             std::mem::replace(&mut self.attempt, Attempt { progress_us: core.now_us(), ..Attempt::default() }).keys;
+        if !used.is_empty() || self.memory.shortage().is_some() {
+            self.memory = BatchMemory::new(core, self.members.len(), self.memory.close());
+        }
         self.attempt.keys.reserve(self.resources.len());
         for key in self.members.iter().flat_map(|member| &member.keys).chain(used.values()) {
             self.attempt.want(&key.borrow());
@@ -200,7 +215,9 @@ impl Batches {
 
     /// Whether a batch may hold a lock, or commits.
     pub(super) fn has_running(&self) -> bool {
-        self.all.values().any(|batch| !matches!(batch.phase, Phase::Waiting(_) | Phase::Listing(..)))
+        self.all
+            .values()
+            .any(|batch| !matches!(batch.phase, Phase::Waiting(_) | Phase::AwaitingMemory | Phase::Listing(..)))
     }
 
     pub(super) fn has_due(&self) -> bool {
@@ -227,6 +244,7 @@ impl Batches {
             phase: Phase::Waiting(0),
             attempt: Attempt::default(),
             clients: clients.collect::<BTreeSet<_>>().into_iter().collect(),
+            memory: BatchMemory::new(core, members.len(), None),
             members,
             resources,
             seed: core.next_random(),
@@ -312,6 +330,10 @@ impl<D: Disk> Execution<D> {
                 batch.unavailable.insert(key.hash, refusal.clone());
             }
         }
+        if let Ok(grant) = &grant {
+            // A node that has no copy of the key learns its size only now.
+            batch.memory.try_add_record(key.hash, grant.bytes);
+        }
         let locked = grant.map(|grant| attempt.accept(key.hash, *grant));
         batch.workspace().insert(key.bytes, locked);
     }
@@ -319,10 +341,12 @@ impl<D: Disk> Execution<D> {
     pub(super) fn advance_batches(&mut self, core: &mut Core) {
         for number in std::mem::take(&mut self.transactions.batches.due) {
             let Some(mut batch) = self.transactions.batches.all.remove(&number) else { continue };
-            if matches!(batch.phase, Phase::Waiting(at_us) if at_us <= core.now_us())
-                && self.transactions.local.try_enter(core)
-            {
-                batch.begin_attempt(core);
+            if matches!(batch.phase, Phase::Waiting(at_us) if at_us <= core.now_us()) {
+                match self.transactions.local.try_enter(core) {
+                    true => batch.begin_attempt(core),
+                    // The FLUSHALL that has closed the gate may wait for a command that needs this memory.
+                    false => drop(batch.memory.close()),
+                }
             }
             match batch.phase {
                 Phase::Locking(_) => self.advance(core, batch),
@@ -350,9 +374,39 @@ impl<D: Disk> Execution<D> {
                 self.unlock_all(core, &mut batch, Phase::Committing);
                 self.split_batch(core, batch, &refusal(RefusalKind::Limit, TOO_LARGE));
             }
-            false if batch.attempt.locks.is_complete() => self.run_pass(core, batch),
-            false => self.transactions.batches.keep(batch),
+            false if !batch.attempt.locks.is_complete() => self.transactions.batches.keep(batch),
+            false if batch.memory.shortage().is_none() => self.run_pass(core, batch),
+            false if has_ended => self.commit_batch(core, batch),
+            false => {
+                self.unlock_all(core, &mut batch, Phase::Committing);
+                self.on_shortage(core, batch);
+            }
         }
+    }
+
+    /// Lets a batch that holds no lock wait for the memory that it has lacked.
+    #[cold]
+    fn on_shortage(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>) {
+        let first = &batch.members[0].transaction;
+        let Shortage::Temporary(bytes) = batch.memory.shortage().expect("a reservation was refused") else {
+            // Key by key, a command that combines its keys would need even more.
+            let combines = matches!(&first.statements[..], [only] if only.row.route == Route::SeveralKeys);
+            let kind = if combines { RefusalKind::Other } else { RefusalKind::Limit };
+            return self.split_batch(core, batch, &refusal(kind, NEVER_FITS));
+        };
+        let client = first.asker.client;
+        drop(batch.memory.close());
+        batch.trace(core, "memory");
+        batch.phase = Phase::AwaitingMemory;
+        let waiter = MemoryWaiter::Transactions(batch.number);
+        self.transactions.batches.keep(batch);
+        self.await_memory(core, waiter, client, Place::Slot(0), bytes);
+    }
+
+    pub(in crate::shard::execution) fn on_batch_memory(&mut self, core: &Core, number: u64, reservation: Reservation) {
+        let mut batch = self.transactions.batches.take(number);
+        batch.memory = BatchMemory::new(core, batch.members.len(), Some(reservation));
+        self.transactions.batches.restart(batch, 0);
     }
 
     fn request_locks(&mut self, core: &Core, batch: &mut TransactionBatch) {
@@ -371,14 +425,15 @@ impl<D: Disk> Execution<D> {
                 batch.workspace().insert(key.borrow().bytes, Err(refusal));
                 continue;
             }
-            match lender.try_lock(&key.borrow()).map(|grant| batch.attempt.accept(hash, grant)) {
+            match lender.try_lock(&key.borrow(), &batch.memory).map(|grant| batch.attempt.accept(hash, grant)) {
                 Some(locked) => batch.workspace().insert(key.borrow().bytes, Ok(locked)),
                 None => requests.push(key),
             }
         }
         for key in requests {
             let (to, clients) = (core.map.core_of(key.borrow().partition), Arc::clone(&batch.clients));
-            let request = LockRequest { batch: own, key, asker, clients, fails_fast: batch.attempt.fails_fast };
+            let (fails_fast, memory) = (batch.attempt.fails_fast, batch.memory.clone());
+            let request = LockRequest { batch: own, key, asker, clients, fails_fast, memory };
             self.transactions.mailbox.send(to, Message::Lock(request));
         }
     }
@@ -399,7 +454,7 @@ impl<D: Disk> Execution<D> {
         let mut lender = self.lender(core, BatchRef { core: core.number, number: batch.number });
         let lock = &mut |name: &[u8]| {
             let key = lender.locate(name).filter(|_| attempt.copied_bytes <= COPIED_BYTES_MAX)?;
-            let grant = lender.try_lock(&key)?;
+            let grant = lender.try_lock(&key, &batch.memory)?;
             attempt.keys.insert(key.hash, OwnedKey::of(&key));
             Some(attempt.accept(key.hash, grant))
         };
@@ -417,6 +472,7 @@ impl<D: Disk> Execution<D> {
         };
         if let Some((database, pattern)) = needs.listing {
             self.unlock_all(core, &mut batch, Phase::Listing(database, pattern.clone()));
+            drop(batch.memory.close());
             batch.trace(core, "list");
             self.transactions.mailbox.send_to_self(Message::Event(TransactionEvent::List {
                 token: batch.number,
@@ -440,7 +496,7 @@ impl<D: Disk> Execution<D> {
             } else {
                 batch.attempt.fetches += 1;
             }
-            self.send_to_participant(core, &key, Message::Fetch { hash: key.hash, tree });
+            self.send_to_participant(core, &key, Message::Fetch { hash: key.hash, tree, memory: batch.memory.clone() });
         }
         for name in &needs.keys {
             batch.attempt.want(&key_of(core, name));
@@ -468,7 +524,11 @@ impl<D: Disk> Execution<D> {
     }
 
     fn unlock_all(&mut self, core: &Core, batch: &mut TransactionBatch, next: Phase) {
-        for KeyResult { name, tree, .. } in batch.take_workspace(next).finish().1 {
+        self.discard_results(core, batch.take_workspace(next).finish().1);
+    }
+
+    fn discard_results(&mut self, core: &Core, results: Vec<KeyResult>) {
+        for KeyResult { name, tree, .. } in results {
             self.send_unlock(core, &key_of(core, &name), tree);
         }
     }
@@ -484,6 +544,10 @@ impl<D: Disk> Execution<D> {
         }
         let (endings, results) = batch.take_workspace(Phase::Committing).finish();
         assert!(!endings.is_empty(), "a batch makes progress");
+        if !batch.memory.try_add_replies(endings.iter().map(reply_bytes).sum()) {
+            self.discard_results(core, results);
+            return self.on_shortage(core, batch);
+        }
         self.transactions.scheduler.put_back(batch.members.split_off(endings.len()));
         let falls_back = batch.members[0].transaction.suspends_pipeline(&endings[0]);
         batch.attempt.endings = endings;
@@ -541,6 +605,7 @@ impl<D: Disk> Execution<D> {
         }
         self.transactions.scheduler.put_back(batch.members.split_off(batch.members.len() / 2));
         batch.attempt.keys.clear();
+        drop(batch.memory.close());
         self.transactions.batches.restart(batch, 0);
     }
 
@@ -556,6 +621,7 @@ impl<D: Disk> Execution<D> {
             let ending = failure.cloned().or_else(|| endings.next()).expect("a committed transaction has ended");
             self.transactions.end(core, member, ending);
         }
+        core.reservations.answered.extend(batch.memory.close().map(|reservation| (core.number, reservation)));
         self.transactions.scheduler.release(&batch.resources);
     }
 }

@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 use super::intents::Voting;
 use super::message::{BatchRef, Message};
-use super::{CleanupWaiter, Transactions, locate, refusal, refusal_of};
+use super::{BatchMemory, CleanupWaiter, Transactions, locate, refusal, refusal_of};
 use crate::commands::call::{self, NotLoaded, Stop};
 use crate::commands::consistency::Asker;
 use crate::commands::detached::DetachedKey;
@@ -35,7 +35,7 @@ use crate::shard::execution::standalone::EngineKey;
 use crate::shard::execution::task::{Job, Task};
 use crate::shard::execution::task_queues::BatchState;
 use crate::shard::execution::tracking::ReadVersion;
-use crate::shard::execution::trees::{OwnedKey, TreeSource, paging};
+use crate::shard::execution::trees::{FetchAccount, OwnedKey, TreeSource, paging};
 use crate::shard::execution::{Answers, Execution, Fetched};
 
 /// The interval between the renewals of an awaited lock.
@@ -53,6 +53,7 @@ pub(super) struct LockRequest {
     /// The read has to show the last writes of these clients.
     pub(super) clients: Arc<[u64]>,
     pub(super) fails_fast: bool,
+    pub(super) memory: BatchMemory,
 }
 
 /// A granted lock, as the coordinator sees it.
@@ -239,10 +240,14 @@ impl<D: Disk> Lender<'_, D> {
         self.keyspaces.is_some().then(|| locate(name, self.map.partitions(), &self.execution.engine().hash_key()))
     }
 
-    pub(super) fn try_lock(&mut self, key: &Key<'_>) -> Option<Grant> {
+    pub(super) fn try_lock(&mut self, key: &Key<'_>, memory: &BatchMemory) -> Option<Grant> {
         let Execution { store, trees, tasks, observers, transactions, .. } = &mut *self.execution;
         let policy = self.keyspaces.as_ref()?.policy(key.bytes);
         if self.map.core_of(key.partition) != self.batch.core || tasks.state(key.hash).is_some() {
+            return None;
+        }
+        let record = store.engine().describe(key, self.now_ms);
+        if record.is_some_and(|record| !memory.try_add_record(key.hash, record.record_bytes)) {
             return None;
         }
         let fullness = store.engine().fullness();
@@ -280,6 +285,10 @@ impl<D: Disk> Execution<D> {
         let target = Target { key, asker, policy: core.cluster.keyspaces.policy(key.bytes) };
         if request.fails_fast && !core.cluster.is_alone && !has_majority(core, target) {
             return self.transactions.refuse_lock(batch, &key, refusal_of(Failure::NoReplicas));
+        }
+        if !request.memory.try_add_record(key.hash, self.record_bytes(core, &key)) {
+            // The coordinator finds the shortage in the account, and runs no command on this refusal.
+            return self.transactions.refuse_lock(batch, &key, refusal_of(Failure::Busy));
         }
         self.tasks.push(Task::internal(target, Job::Lock(batch)));
         let batches = &mut self.transactions.locks.keys.entry(key.hash).or_default().batches;
@@ -406,6 +415,7 @@ impl<D: Disk> Execution<D> {
         answers: &mut impl Answers,
         hash: u128,
         mut tree: Box<OpenTree>,
+        memory: BatchMemory,
     ) {
         let mut held = self.transactions.locks.take(hash);
         if tree.obstacle.is_log_full {
@@ -418,7 +428,7 @@ impl<D: Disk> Execution<D> {
         task.stops.count_fetch(core);
         self.transactions.locks.keep(held);
         match prepared {
-            Ok(()) => self.fetch(hash, partition, tree),
+            Ok(()) => self.fetch(core, hash, partition, tree, FetchAccount::Transactions(memory)),
             Err(text) => self.transactions.on_tree_fetched(hash, tree, Some(refusal(RefusalKind::Other, &text))),
         }
     }

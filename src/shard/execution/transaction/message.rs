@@ -38,7 +38,7 @@ pub(super) enum Message {
     Locked { number: u64, key: OwnedKey, grant: Result<Box<Grant>, Refusal> },
     Contended { number: u64, hash: u128, contention: Contention },
     /// If the tree needs a checkpoint, the key is released for that, and `Locked` follows in place of `Fetched`.
-    Fetch { hash: u128, tree: Box<OpenTree> },
+    Fetch { hash: u128, tree: Box<OpenTree>, memory: super::BatchMemory },
     Fetched { number: u64, hash: u128, tree: Box<OpenTree>, refusal: Option<Refusal> },
     Unlock { hash: u128, tree: Option<Box<OpenTree>> },
     /// Precedes the commit of a key that clients have used under CLIENT TRACKING.

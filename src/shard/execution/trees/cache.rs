@@ -15,7 +15,7 @@ use crate::node::shared::page_budget::{PageAccount, PageBudget};
 
 /// A tree that was not used for this long is closed.
 const IDLE_US: u64 = 240_000_000;
-/// The most bytes that are unloaded at once.
+/// The bytes that are unloaded at once.
 const STEP_BYTES: usize = 1 << 20;
 /// The most moves of the hand in a step, and the most pages of one tree that a move passes.
 const STEP_MOVES: usize = 64;
@@ -111,9 +111,18 @@ impl TreeCache {
         *slot = Slot { tree: Some(open), is_referenced: true, used_us: self.now_us };
     }
 
+    /// Keeps a tree that may have loaded far more than the cache holds.
+    pub(in crate::shard::execution) fn put_trimmed(&mut self, hash: u128, mut open: Box<OpenTree>) {
+        open.roll_back();
+        self.adopt_pages(&mut open);
+        self.put(hash, open);
+    }
+
     /// Unloads some pages if the cache is over its budget.
     pub(super) fn shrink(&mut self) {
-        let goal = self.budget_bytes.max(self.bytes().saturating_sub(STEP_BYTES));
+        // Long reads may add more than a step in each event-loop iteration.
+        let step_bytes = STEP_BYTES.max(self.idle_bytes.saturating_sub(self.budget_bytes) / 2);
+        let goal = self.budget_bytes.max(self.bytes().saturating_sub(step_bytes));
         for _ in 0..STEP_MOVES {
             let Some(excess @ 1..) = self.bytes().checked_sub(goal) else { break };
             self.move_hand(excess);

@@ -87,6 +87,8 @@ enum Phase {
 #[derive(Debug)]
 struct Running {
     checkpoint: Checkpoint,
+    /// The bytes of its pages.
+    bytes: usize,
     root: RootVersion,
     phase: Phase,
     writes: usize,
@@ -99,6 +101,7 @@ struct Running {
 impl Running {
     fn new(checkpoint: Checkpoint, root: RootVersion, now_us: u64) -> Self {
         Self {
+            bytes: checkpoint.pages.iter().filter_map(|page| page.bytes()).map(<[u8]>::len).sum(),
             checkpoint,
             root,
             phase: Phase::Root,
@@ -152,6 +155,7 @@ struct TreeState {
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     trees: BTreeMap<TreeId, TreeState>,
+    running_bytes: usize,
     /// The time of the last tick.
     now_us: u64,
     looked_us: u64,
@@ -226,6 +230,12 @@ impl Trees {
         RootWrite { stored, checkpoint }
     }
 
+    /// The memory of the running checkpoints: their pages are also in the redo log and in the engine's buffers.
+    #[inline]
+    pub(in crate::shard) fn checkpoint_bytes(&self) -> usize {
+        3 * self.checkpoints.running_bytes
+    }
+
     /// Whether a checkpoint of a tree is running on this core.
     pub(in crate::shard::execution) fn is_checkpointing(&self, tree: TreeId) -> bool {
         self.checkpoints.trees.get(&tree).is_some_and(|state| state.running.is_some())
@@ -276,7 +286,8 @@ impl Trees {
         if mutated(Mutation::TrimBeforePagesStored) {
             state.stored_to = version;
         }
-        state.running = Some(Running::new(checkpoint, root, now_us));
+        let bytes = state.running.insert(Running::new(checkpoint, root, now_us)).bytes;
+        self.checkpoints.running_bytes += bytes;
         if commit.is_some() || !self.throttle.delay(core, owner.hash, tree) {
             self.records.await_commit(commit, Requester::Checkpoint(tree));
         }
@@ -330,6 +341,7 @@ impl<D: Disk> Execution<D> {
         }
         // Only a command tries again, or a torn tree would be rewritten for ever.
         state.has_long_log &= !running.has_failed;
+        self.trees.checkpoints.running_bytes -= running.bytes;
         (state.running, state.used_us) = (None, core.now_us());
         if std::mem::take(&mut state.is_awaited) {
             self.tasks.retry(state.owner.hash, Default::default());

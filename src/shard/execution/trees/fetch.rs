@@ -11,14 +11,15 @@ use annulus_engine::{Disk, Engine, Found, Key};
 use annulus_object::ObjectView;
 use annulus_object::value::tree::{InternalName, Missing, PageId, Tree, page_version};
 
-use super::Trees;
 use super::records::{Readers, Requester};
 use crate::commands::backup::PageDump;
 use crate::commands::paged::{Obstacle, OpenTree, Unavailable};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
+use crate::shard::execution::request::ReplyTo;
 use crate::shard::execution::task_queues::BatchState;
+use crate::shard::execution::transaction::BatchMemory;
 
 /// The most reads of one fetch that are queued or in flight.
 const WINDOW: usize = 128;
@@ -27,10 +28,31 @@ pub(super) const WINDOW_BYTES: usize = 8 << 20;
 /// A larger page is loaded only for the command that waits for it, whose limit it counts against.
 const PREFETCHED_PAGE_BYTES_MAX: usize = 32 << 10;
 
+/// Whose working memory the fetched pages take.
+#[derive(Debug)]
+pub(in crate::shard::execution) enum FetchAccount {
+    Command(ReplyTo),
+    Transactions(BatchMemory),
+}
+
+impl FetchAccount {
+    /// Returns whether a fetch that has loaded so many bytes may go on.
+    fn try_reserve(&self, core: &mut Core, hash: u128, bytes: usize) -> bool {
+        match self {
+            // A command that has to wait loses its pages. Doubling bounds that work, and leaves room for the reply.
+            Self::Command(to) => {
+                !core.reservations.is_large(bytes) || core.reservations.try_reserve(*to, bytes.next_power_of_two(), 2)
+            }
+            Self::Transactions(memory) => memory.try_add_pages(hash, bytes),
+        }
+    }
+}
+
 /// The pages that a key's first command waits for.
 #[derive(Debug)]
 pub(super) struct Fetch {
     open: Box<OpenTree>,
+    account: FetchAccount,
     partition: u16,
     /// The next page is the last.
     wanted: Vec<PageId>,
@@ -88,35 +110,47 @@ impl<D: Disk> Execution<D> {
     }
 
     /// Fetches the pages that a tree lacks, gives it to the key's task queue, and schedules the next batch.
-    pub(in crate::shard::execution) fn fetch(&mut self, hash: u128, partition: u16, mut open: Box<OpenTree>) {
+    pub(in crate::shard::execution) fn fetch(
+        &mut self,
+        core: &mut Core,
+        hash: u128,
+        partition: u16,
+        mut open: Box<OpenTree>,
+        account: FetchAccount,
+    ) {
         let Obstacle { mut missing, mut prefetched, unchecked, dump, .. } = std::mem::take(&mut open.obstacle);
         missing.sort_unstable_by(|one, other| other.cmp(one));
         missing.dedup();
         prefetched.retain(|id| missing.binary_search_by(|other| id.cmp(other)).is_err());
         let wanted = prefetched.iter().copied().chain(missing).collect();
-        let fetch =
-            Fetch { open, partition, wanted, prefetched, next_rank: unchecked.start, ranks: unchecked, reads: 0, dump };
+        let fetch = Fetch {
+            open,
+            account,
+            partition,
+            wanted,
+            prefetched,
+            next_rank: unchecked.start,
+            ranks: unchecked,
+            reads: 0,
+            dump,
+        };
         let other = self.trees.fetches.insert(hash, fetch);
         assert!(other.is_none(), "a key has one round at a time");
-        self.continue_fetch(hash);
+        self.continue_fetch(core, hash);
     }
 
     /// Takes a step of one fetch that checks a long range.
-    pub(super) fn continue_range_checks(&mut self) {
+    pub(super) fn continue_range_checks(&mut self, core: &mut Core) {
         let Some(hash) = self.trees.range_checks.pop_front() else { return };
         self.trees.fetches.get_mut(&hash).expect("a fetch ends after its checks").check_next_ranks();
-        self.continue_fetch(hash);
+        self.continue_fetch(core, hash);
     }
 
-    fn continue_fetch(&mut self, hash: u128) {
+    fn continue_fetch(&mut self, core: &mut Core, hash: u128) {
         let bytes_max = self.loaded_bytes_max();
-        let fetch = &self.trees.fetches[&hash];
-        // The sum over all commands is computed once for each window, and for each step of a range.
-        let is_sum_due = fetch.wanted.len() % WINDOW == 1 || fetch.reads == 0 && !fetch.ranks.is_empty();
-        let bytes = fetch.memory_bytes();
-        let is_full =
-            bytes > bytes_max || is_sum_due && Trees::lacks_room(bytes, self.trees.held_bytes() - bytes, bytes_max);
         let fetch = self.trees.fetches.get_mut(&hash).expect("a fetch ends after its reads");
+        let bytes = fetch.memory_bytes();
+        let is_full = bytes > bytes_max || !fetch.account.try_reserve(core, hash, bytes);
         if is_full {
             fetch.wanted.clear();
         }
@@ -137,7 +171,7 @@ impl<D: Disk> Execution<D> {
             return;
         }
         if !is_full && fetch.continue_dump() {
-            return self.continue_fetch(hash);
+            return self.continue_fetch(core, hash);
         }
         if fetch.next_rank < fetch.ranks.end && !is_full && fetch.open.unavailable.is_empty() {
             return self.trees.range_checks.push_back(hash);
@@ -201,6 +235,6 @@ impl<D: Disk> Execution<D> {
             }
         }
         fetch.reads -= 1;
-        self.continue_fetch(hash);
+        self.continue_fetch(core, hash);
     }
 }

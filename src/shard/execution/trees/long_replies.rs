@@ -14,6 +14,7 @@ use crate::shard::core::Core;
 use crate::shard::execution::batch::Missing;
 use crate::shard::execution::request::{Reply, ReplyTo, Request};
 use crate::shard::execution::{Answers, Execution, FAILED_WRITE};
+use crate::shard::reservations::REPLY_COPIES;
 
 /// The most bytes by which an element is longer in a reply than in its page.
 const FRAMING_BYTES_MAX: usize = 48;
@@ -33,7 +34,7 @@ pub(in crate::shard::execution) struct UnfinishedReply {
 pub(super) type LongReplies = VecDeque<UnfinishedReply>;
 
 impl UnfinishedReply {
-    /// The reply that a command has begun on a tree, unless the command has stopped for another reason.
+    /// The reply that a command has begun on a tree, unless the command has stopped for another reason or lacks memory.
     pub(in crate::shard::execution) fn of(
         core: &mut Core,
         request: &Request<'_>,
@@ -42,6 +43,10 @@ impl UnfinishedReply {
     ) -> Result<Box<Self>, Missing> {
         let Missing::Tree(mut open, after) = missing else { return Err(missing) };
         let Some(rest) = open.obstacle.long_reply.take() else { return Err(Missing::Tree(open, after)) };
+        let estimate = open.tree.memory_bytes().div_ceil(open.tree.len().max(1)) * rest.ranks.len();
+        if !core.reservations.try_reserve(to, estimate, REPLY_COPIES) {
+            return Err(Missing::Tree(open, after));
+        }
         core.count_call(request.row, request.args, &[]);
         Ok(Box::new(Self { rest, open, hash: request.the_key().hash, protocol: request.protocol, to, after }))
     }

@@ -100,7 +100,7 @@ fn one_of_64_cores_holds_little_after_traffic_through_all_queues() {
         }
     }
     for other in 1..64 {
-        meshes[0].recycle(other, Batch { bytes: vec![0; 100_000] });
+        meshes[0].recycle(other, Batch { bytes: vec![0; 100_000], reservation: None });
     }
     assert!(!meshes[0].spare.buffers.is_empty());
     assert!(held_bytes(&meshes[0]) <= 640 << 10, "{}", held_bytes(&meshes[0]));

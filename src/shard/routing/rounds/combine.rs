@@ -14,6 +14,9 @@ use crate::shard::execution::request::ReplyBytes;
 pub(super) struct Combine(ReadPlan);
 
 impl Combine {
+    /// The copies of the values that it reads: in the replies, the plan, the last unit and its request.
+    pub(super) const COPIES: usize = 4;
+
     /// The job of a checked command, and its first round.
     pub(super) fn begin(database: Database, row: &'static Row, args: Args<'_>) -> (Job, Vec<Unit>) {
         let mut plan = ReadPlan::new(row, args, &row.keys_in(args).expect("its keys were checked"), database);

@@ -1,0 +1,199 @@
+//! The commands that wait for working memory. A command reserves memory before it loads a large record, and while it fetches
+//! pages. The size of a reply is known only afterwards, so a run whose reply finds no room is discarded and repeated, unless
+//! it has changed its key.
+//!
+//! Invariant: a waiter holds neither memory nor a lock, and keeps its place among its connection's commands on its key.
+
+use std::collections::BTreeSet;
+
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_engine::{Disk, Key};
+
+use super::batch::CommitMode;
+use super::executor::Blocked;
+use super::key_queue::{Mode, Position, Waiting};
+use super::request::{Parked, Reply, ReplyTo, Request};
+use super::task::{Job, Task};
+use super::task_queues::BatchState;
+use super::{Answers, Execution};
+use crate::commands::unit;
+use crate::node::shared::memory_budget::{MemoryRequest, Place};
+use crate::node::telemetry::metrics::Metric;
+use crate::shard::core::Core;
+
+pub(in crate::shard) enum MemoryWaiter {
+    /// The only running command of its key queue.
+    Command(Parked),
+    /// A task of the key with this hash.
+    Task(u128, ReplyTo),
+    /// The batch of transactions with this number.
+    Transactions(u64),
+}
+
+impl CommitMode {
+    /// The copies of a record that exist at once: in disk buffers, drafts, messages and replies.
+    pub(super) fn record_copies(self) -> usize {
+        match self {
+            Self::Local => 3,
+            Self::QuorumRead => 4,
+            Self::Quorum | Self::Deferred | Self::Paxos => 8,
+        }
+    }
+}
+
+fn place_of(to: ReplyTo) -> Place {
+    match to {
+        ReplyTo::Core { token, .. } => place_of(ReplyTo::from_token(token)),
+        ReplyTo::Gather { gather, .. } => Place::PartOf(gather),
+        ReplyTo::Session { slot, .. } => Place::Slot(slot),
+        _ => Place::Slot(0),
+    }
+}
+
+/// Removes a reply that has found no room, and frees its memory.
+#[cold]
+pub(super) fn discard_reply(out: &mut Vec<u8>, start: usize) {
+    out.truncate(start);
+    out.shrink_to(2 * start);
+}
+
+impl<D: Disk> Execution<D> {
+    /// The size of this node's record of a key, or a little more.
+    #[inline]
+    pub(super) fn record_bytes(&self, core: &Core, key: &Key<'_>) -> usize {
+        self.engine().describe(key, core.now.unix_ms).map_or(0, |found| found.record_bytes)
+    }
+
+    pub(super) fn await_memory(
+        &mut self,
+        core: &mut Core,
+        waiter: MemoryWaiter,
+        client: u64,
+        place: Place,
+        bytes: usize,
+    ) {
+        let ticket = self.memory_waiters.insert(waiter);
+        core.counts.add(Metric::MemoryWaits, 1);
+        core.node
+            .memory_budget
+            .enqueue(MemoryRequest { client, place, core: core.number, ticket, bytes }, core.now_us());
+    }
+
+    /// Lets a command wait whose reservation was refused. It is the first of its key queue that does not run.
+    #[cold]
+    pub(super) fn hold_command(
+        &mut self,
+        core: &mut Core,
+        request: &Request<'_>,
+        to: ReplyTo,
+    ) -> Result<Reply, Blocked> {
+        if !mutated(Mutation::MemoryWaiterOvertaken) {
+            self.queues.start(request.queue(), Mode::Write, Position::First).ok_or(Blocked::Behind)?;
+        }
+        let bytes = core.reservations.of(to).expect("its reservation was refused").needed_bytes;
+        let command = request.park(to);
+        self.tasks.bytes += command.bytes();
+        self.await_memory(core, MemoryWaiter::Command(command), request.asker.client, place_of(to), bytes);
+        Ok(Reply::Later)
+    }
+
+    /// Queues a client's task.
+    #[inline]
+    pub(super) fn push_command(&mut self, core: &mut Core, task: Task) {
+        if !self.memory_waiters.is_empty()
+            && let Some(BatchState::AwaitingMemory) = self.tasks.state(task.target().key.hash)
+            && let Some(command) = task.command()
+        {
+            core.reservations.give_back(command.to);
+        }
+        self.tasks.push(task);
+    }
+
+    /// Reserves the memory of a key's next batch. Returns false if the key has to wait.
+    #[inline]
+    pub(super) fn reserve_for_batch(&mut self, core: &mut Core, hash: u128) -> bool {
+        let queue = self.tasks.get(hash);
+        let first = queue.waiting.front().filter(|first| matches!(first.job, Job::Run(_)) && queue.in_doubt.is_none());
+        let Some((first, command)) = first.and_then(|first| Some((first, first.command()?))) else { return true };
+        let mode = if core.cluster.is_alone { CommitMode::Local } else { first.least_mode };
+        let combines =
+            core.reservations.is_large(command.bytes()) && unit::has_excerpts(command.row, &command.arguments());
+        let bytes = self.record_bytes(core, &command.target().key).max(if combines { command.bytes() } else { 0 });
+        let (to, client) = (command.to, command.asker.client);
+        core.reservations.try_reserve(to, bytes, mode.record_copies()) && core.reservations.try_renew(to)
+            || self.hold_tasks(core, hash, to, client, if combines { Place::First } else { place_of(to) })
+    }
+
+    /// Lets a key's first task wait. Returns true if a task of the node runs meanwhile: a transaction may hold the memory,
+    /// and wait for this key.
+    #[cold]
+    fn hold_tasks(&mut self, core: &mut Core, hash: u128, to: ReplyTo, client: u64, place: Place) -> bool {
+        let memory = core.reservations.of(to).expect("its reservation was refused");
+        if !std::mem::replace(&mut memory.is_queued, true) {
+            let bytes = memory.needed_bytes;
+            self.await_memory(core, MemoryWaiter::Task(hash, to), client, place, bytes);
+        }
+        let queue = self.tasks.of(hash);
+        queue.tries = 0;
+        if let Some(open) = queue.tree.take() {
+            self.trees.cache.put_trimmed(hash, open);
+        }
+        for command in queue.waiting.iter().filter_map(Task::command) {
+            core.reservations.give_back(command.to);
+        }
+        let Some(at) = queue.waiting.iter().position(Task::overtakes_memory_waiters) else {
+            queue.enter(BatchState::AwaitingMemory);
+            return false;
+        };
+        queue.waiting.make_contiguous()[..=at].rotate_right(1);
+        true
+    }
+
+    /// Whether all unfinished commands are those of other clients, and wait for memory. A command on all keys runs before
+    /// them, because the whole core would wait with it.
+    pub(in crate::shard) fn only_others_await_memory(&self, client: u64) -> bool {
+        let mut commands = Vec::new();
+        for waiter in self.memory_waiters.values() {
+            match waiter {
+                MemoryWaiter::Command(command) => commands.push(command),
+                MemoryWaiter::Task(hash, _) if matches!(self.tasks.state(*hash), Some(BatchState::AwaitingMemory)) => {
+                    commands.extend(self.tasks.get(*hash).waiting.iter().filter_map(Task::command));
+                }
+                MemoryWaiter::Task(..) | MemoryWaiter::Transactions(_) => {}
+            }
+        }
+        let queues: BTreeSet<_> =
+            commands.into_iter().filter(|it| it.asker.client != client).map(Parked::queue).collect();
+        self.queues.len() == queues.len() + self.escalations.held_queues && self.local.open.is_empty()
+    }
+
+    /// Resumes the waiters that have got their memory.
+    #[cold]
+    pub(in crate::shard) fn take_memory_grants(&mut self, core: &mut Core, answers: &mut impl Answers) {
+        for (ticket, reservation) in core.node.memory_budget.take_grants(core.number, core.now_us()) {
+            match self.memory_waiters.remove(ticket) {
+                MemoryWaiter::Command(command) => {
+                    let id = command.queue();
+                    core.reservations.of(command.to).expect("it has no reply yet").reservation = reservation;
+                    self.tasks.bytes -= command.bytes();
+                    self.queues.wait(id, Waiting { command, since_us: core.now_us() }, Position::First);
+                    if !mutated(Mutation::MemoryWaiterOvertaken) {
+                        assert!(self.queues.end(id).is_empty(), "only a blind write supersedes others");
+                    }
+                    self.resume(core, answers, id, None);
+                }
+                MemoryWaiter::Task(hash, to) => {
+                    // The task may have run behind a task of the node meanwhile.
+                    if let Some(memory) = core.reservations.of(to).filter(|memory| memory.is_queued) {
+                        memory.reservation = reservation;
+                        memory.is_queued = false;
+                    }
+                    if let Some(BatchState::AwaitingMemory) = self.tasks.state(hash) {
+                        self.tasks.retry(hash, Default::default());
+                    }
+                }
+                MemoryWaiter::Transactions(number) => self.on_batch_memory(core, number, reservation),
+            }
+        }
+    }
+}

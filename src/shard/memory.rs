@@ -1,0 +1,66 @@
+//! Counts a core's memory against `memory-limit`, and hands on the working memory of its replies.
+
+use annulus_engine::Disk;
+
+use super::Shard;
+use super::reservations::REPLY_COPIES;
+use super::routing::gather::Gather;
+use crate::node::telemetry::metrics::Metric;
+
+impl<D: Disk> Shard<D> {
+    /// Runs at each tick.
+    pub(super) fn count_memory(&mut self) {
+        let Self { core, clients, routing, execution, .. } = self;
+        let cores = usize::from(core.map.cores());
+        let client_bytes = clients.buffer_bytes() + execution.held_listing_bytes() + core.node.monitors.bytes() / cores;
+        let script_bytes = core.scripts.memory_bytes(core.map.cores());
+        let cart_bytes = execution.cart_cache.bytes();
+        let event_bytes =
+            core.node.events.bytes() / cores + core.notifier.bytes() + execution.engine_mut().removals().bytes();
+        let tracking_bytes = execution.tick_tracking(core);
+        let budget = &core.node.memory_budget;
+        // One core may hold all working memory, and must not refuse writes because of that.
+        let unread_bytes = budget.unread.total() / cores;
+        let own_bytes = client_bytes.saturating_sub(core.reservations.unread_share)
+            + script_bytes
+            + cart_bytes
+            + event_bytes
+            + tracking_bytes;
+        execution.engine_mut().set_outside_bytes(own_bytes + core.node.page_budget.mean_bytes() + unread_bytes);
+        let gathered_bytes: usize = routing.gathers.values().map(Gather::held_bytes).sum();
+        let stored_bytes = execution.engine().memory_bytes() - unread_bytes + REPLY_COPIES * gathered_bytes;
+        budget.stored.update(&mut core.reservations.stored_share, stored_bytes);
+        clients.pace_output(budget.needs_eviction());
+        core.counts.set(Metric::ClientBufferBytes, client_bytes as u64);
+        core.counts.set(Metric::ScriptBytes, script_bytes as u64);
+        core.counts.set(Metric::CartCacheBytes, cart_bytes as u64);
+        core.counts.set(Metric::MemoryWaiters, (execution.memory_waiters.len() + clients.long_requests.len()) as u64);
+        if core.number == 0 {
+            core.counts.set(Metric::ReservedMemoryBytes, budget.reserved_bytes() as u64);
+        }
+    }
+
+    /// Counts the replies that the clients have just got, and then ends their reservations. Those of replies for other cores
+    /// travel with them.
+    #[inline]
+    pub(super) fn release_memory(&mut self) {
+        let reservations = &mut self.core.reservations;
+        reservations.end_burst();
+        // Small replies cause no write to the shared counter.
+        let unread_bytes = self.clients.unread_bytes & !(reservations.large_bytes - 1);
+        self.core.node.memory_budget.unread.update(&mut reservations.unread_share, unread_bytes);
+        while let Some((core, reservation)) = reservations.answered.pop() {
+            if core != self.core.number {
+                self.routing.mesh.replies_to(core).attach(reservation);
+            }
+        }
+    }
+
+    /// Gives the node a working memory of so many bytes, for values of at least `large_bytes`, a power of two.
+    #[cfg(feature = "testing")]
+    pub fn limit_working_memory(&mut self, bytes: usize, large_bytes: usize) {
+        assert!(large_bytes.is_power_of_two());
+        self.core.node.memory_budget.set_capacity(bytes);
+        self.core.reservations.large_bytes = large_bytes;
+    }
+}

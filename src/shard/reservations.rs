@@ -1,0 +1,184 @@
+//! The working memory of the commands that run on one core. A command is known by the destination of its reply, so every
+//! path that answers it also ends its reservation.
+//!
+//! Invariant: a reservation lasts until the client's core has counted the reply as unread.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::execution::request::ReplyTo;
+use crate::limits;
+use crate::node::shared::memory_budget::{MemoryBudget, Reservation};
+
+/// A reply is copied on its way to the client's buffer.
+pub(super) const REPLY_COPIES: usize = 2;
+
+/// Values of this share of the large size count towards a burst, and a burst of so many large sizes needs reservations.
+const MEDIUM_SHARE: usize = 32;
+const BURST_SIZES: usize = 8;
+
+/// The values that one pipeline or multi-key command has just asked for in a row.
+#[derive(Debug, Default)]
+struct Burst {
+    /// The client's core, and its session or gather.
+    origin: (u16, u64),
+    bytes: usize,
+}
+
+/// The client's core, and its token for the reply.
+type CommandId = (u16, u64);
+
+#[derive(Debug)]
+pub(super) struct CommandMemory {
+    pub(super) reservation: Reservation,
+    /// The most that any run of the command has needed.
+    pub(super) needed_bytes: usize,
+    /// It is in the budget's queue.
+    pub(super) is_queued: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Reservations {
+    budget: Arc<MemoryBudget>,
+    core: u16,
+    /// Smaller values and replies need a reservation only in a burst.
+    pub(super) large_bytes: usize,
+    burst: Burst,
+    /// The size of the last object that was read for a key of which this node has no copy.
+    pub(super) remote_object_bytes: usize,
+    commands: BTreeMap<CommandId, CommandMemory>,
+    /// Those of this iteration's replies, each with the client's core.
+    pub(super) answered: Vec<(u16, Reservation)>,
+    /// This core's shares of the budget's sums.
+    pub(super) unread_share: usize,
+    pub(super) stored_share: usize,
+}
+
+impl Reservations {
+    pub(super) fn new(budget: &Arc<MemoryBudget>, core: u16) -> Self {
+        Self {
+            budget: Arc::clone(budget),
+            core,
+            large_bytes: limits::LARGE_VALUE_BYTES,
+            burst: Burst::default(),
+            remote_object_bytes: 0,
+            commands: BTreeMap::new(),
+            answered: Vec::new(),
+            unread_share: 0,
+            stored_share: 0,
+        }
+    }
+
+    /// `None` for the node's own commands, which never wait.
+    fn id_of(&self, to: ReplyTo) -> Option<CommandId> {
+        match to {
+            ReplyTo::Session { .. } | ReplyTo::Gather { .. } => Some((self.core, to.token())),
+            ReplyTo::Core { core, token } => Some((core, token)),
+            _ => None,
+        }
+    }
+
+    pub(super) fn of(&mut self, to: ReplyTo) -> Option<&mut CommandMemory> {
+        self.commands.get_mut(&self.id_of(to)?)
+    }
+
+    #[inline(always)]
+    pub(super) fn is_large(&self, bytes: usize) -> bool {
+        bytes >= self.large_bytes
+    }
+
+    /// Reserves memory for some copies of a value or a reply. Returns false if the command has to wait; it then holds none.
+    #[inline(always)]
+    pub(super) fn try_reserve(&mut self, to: ReplyTo, bytes: usize, copies: usize) -> bool {
+        !self.is_large(bytes * MEDIUM_SHARE) || self.try_reserve_medium(to, bytes, copies)
+    }
+
+    #[inline(never)]
+    fn try_reserve_medium(&mut self, to: ReplyTo, bytes: usize, copies: usize) -> bool {
+        let Some(id @ (core, token)) = self.id_of(to) else { return true };
+        if self.burst.origin != (core, token >> 32) {
+            self.burst = Burst { origin: (core, token >> 32), bytes: 0 };
+        }
+        let is_in_burst = self.is_large(self.burst.bytes / BURST_SIZES);
+        self.burst.bytes += bytes;
+        if !is_in_burst && !self.is_large(bytes) {
+            return true;
+        }
+        let memory = self.commands.entry(id).or_insert_with(|| CommandMemory {
+            reservation: Reservation::empty(&self.budget),
+            needed_bytes: 0,
+            is_queued: false,
+        });
+        memory.needed_bytes = memory.needed_bytes.max(bytes * copies);
+        let has_room = match is_in_burst && memory.reservation.bytes() == 0 {
+            true => memory.reservation.try_grow_in_turn(memory.needed_bytes),
+            false => memory.reservation.try_grow(memory.needed_bytes),
+        };
+        if !has_room {
+            memory.reservation.set(0);
+        }
+        has_room
+    }
+
+    /// The bytes that this core has just served, or has to serve, for the burst to which a reply belongs.
+    #[inline]
+    pub(super) fn burst_bytes(&self, to: ReplyTo) -> Option<usize> {
+        let is_burst =
+            self.is_large(self.burst.bytes / BURST_SIZES) && self.burst.origin == (self.core, to.token() >> 32);
+        is_burst.then_some(self.burst.bytes)
+    }
+
+    /// Runs after each event-loop iteration.
+    #[inline]
+    pub(super) fn end_burst(&mut self) {
+        self.burst.bytes = 0;
+    }
+
+    /// Reserves as much as the command's earlier runs have needed.
+    #[inline]
+    pub(super) fn try_renew(&mut self, to: ReplyTo) -> bool {
+        let has_room = self.commands.is_empty()
+            || self.of(to).is_none_or(|memory| memory.reservation.try_grow(memory.needed_bytes));
+        if !has_room {
+            self.give_back(to);
+        }
+        has_room
+    }
+
+    /// Takes the memory that was just refused, for a reply that cannot be made again.
+    pub(super) fn overdraw(&mut self, to: ReplyTo) {
+        if let Some(memory) = self.of(to) {
+            memory.reservation.set(memory.needed_bytes);
+        }
+    }
+
+    /// Frees the memory of a command that may now wait for other commands.
+    pub(super) fn give_back(&mut self, to: ReplyTo) {
+        if let Some(memory) = self.of(to) {
+            memory.reservation.set(0);
+        }
+    }
+
+    /// Ends the account of a command that begins anew, or goes on as a transaction.
+    pub(super) fn forget(&mut self, to: ReplyTo) {
+        if let Some(id) = self.id_of(to) {
+            self.commands.remove(&id);
+        }
+    }
+
+    /// Ends a command whose reply has at most these bytes.
+    #[inline(always)]
+    pub(super) fn end(&mut self, to: ReplyTo, reply_bytes: usize) {
+        if !self.commands.is_empty() {
+            self.end_large(to, reply_bytes);
+        }
+    }
+
+    #[cold]
+    fn end_large(&mut self, to: ReplyTo, reply_bytes: usize) {
+        let Some(((core, _), memory)) = self.id_of(to).and_then(|id| self.commands.remove_entry(&id)) else { return };
+        let mut reservation = memory.reservation;
+        reservation.set(reservation.bytes().min(REPLY_COPIES * reply_bytes));
+        self.answered.push((core, reservation));
+    }
+}
