@@ -27,6 +27,7 @@ mod loading;
 mod machine;
 mod manual;
 mod many_cores;
+mod memory;
 mod messages;
 mod migration;
 mod missing_files;

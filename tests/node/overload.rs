@@ -19,7 +19,7 @@ fn connections_possible() -> usize {
     usize::try_from(most).unwrap_or(usize::MAX).saturating_sub(500)
 }
 
-fn status(node: &Node, name: &str) -> u64 {
+pub(crate) fn status(node: &Node, name: &str) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{}/status", node.id())).expect("our own child");
     let line = text.lines().find(|line| line.starts_with(name)).expect("the kernel tells");
     line.split_whitespace().nth(1).and_then(|number| number.parse().ok()).expect("a number")
@@ -248,22 +248,4 @@ fn a_pop_tries_300_000_keys() {
     assert_eq!(client.words("RPUSH k300000 job").integer(), 1);
     let reply = client.words(&format!("BLPOP {} 0", keys.join(" ")));
     assert_eq!(reply.items().iter().map(Reply::bytes).collect::<Vec<_>>(), [&b"k300000"[..], b"job"]);
-}
-
-#[test]
-fn a_restart_stays_within_the_memory_limit() {
-    const LIMIT_KIB: u64 = 128 << 10;
-    let directory = Directory::new("restart-memory");
-    let options = Options::new(directory.path()).cores(2).argument("--unpinned").argument("--memory-limit=128MiB");
-    // Each core stores these values in a segment of 64 MiB, of which they fill more than recovery keeps in memory.
-    let entries = (0..100).map(|number: u8| (number.to_string(), vec![number; 200_000]));
-    let mut node = options.start();
-    let mut client = node.client();
-    entries.clone().for_each(|(key, value)| client.command(&[b"SET", key.as_bytes(), &value]).expect_ok());
-    node.kill();
-    let node = options.start();
-    let peak = status(&node, "VmHWM:") - status(&node, "RssFile:");
-    assert!(peak <= LIMIT_KIB * 5 / 4, "the start has taken {peak} KiB");
-    let mut client = node.client();
-    entries.for_each(|(key, value)| assert!(client.command(&[b"GET", key.as_bytes()]).bytes() == value, "{key}"));
 }

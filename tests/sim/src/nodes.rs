@@ -45,6 +45,7 @@ mod transactions;
 mod trees;
 mod upgrade;
 mod wiretap;
+mod working_memory;
 mod workloads;
 mod zones;
 
@@ -154,6 +155,8 @@ struct World {
     /// Draws the durations of turns and disk operations.
     timing: Random,
     long_commands: long_commands::LongCommands,
+    /// `None` for the server's own sizes.
+    working_memory: Option<working_memory::WorkingMemory>,
     trace: Trace,
     injected: Injected,
     tally: NodeTally,
@@ -168,7 +171,12 @@ pub(crate) fn run(seed: u64, options: &Options, versions: VersionChoice) -> Repo
         None if is_mixed => World::mixed(seed, options),
         None => World::new(seed, options),
     };
-    let violation = match catch_unwind(AssertUnwindSafe(|| world.run())) {
+    // The known seeds of the deliberate bugs rely on their timing.
+    if options.mutation.is_none() && !options.keeps_defaults {
+        world.working_memory = working_memory::WorkingMemory::draw(seed);
+    }
+    let run = || world.run().and_then(|()| world.check_working_memory());
+    let violation = match catch_unwind(AssertUnwindSafe(run)) {
         Ok(result) => result.err(),
         Err(panic) => Some(Violation::new(Promise::Assertions, None, crate::panic_text(panic.as_ref()))),
     };
@@ -244,6 +252,7 @@ impl World {
             upgrade: RollingUpgrade::none(seed, shape.machines),
             timing: Random::new(seed, Consumer::Turns, 0),
             long_commands: long_commands::LongCommands::new(seed),
+            working_memory: None,
             trace: Trace::new(options.keeps_story),
             injected: Injected::default(),
             tally: NodeTally::default(),

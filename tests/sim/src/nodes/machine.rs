@@ -521,6 +521,9 @@ impl World {
             if let Some(arguments_max) = self.long_commands.arguments_max {
                 shard.limit_short_commands(arguments_max);
             }
+            if let Some(memory) = self.working_memory {
+                shard.limit_working_memory(memory.capacity_bytes, memory.large_bytes);
+            }
             if let Some(siblings_max) = self.carts.siblings_max {
                 shard.limit_siblings(siblings_max);
             }

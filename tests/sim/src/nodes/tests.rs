@@ -39,6 +39,7 @@ mod trees;
 mod two_phase_commit;
 mod users;
 mod watch;
+mod working_memory;
 
 use crate::{Options, run};
 

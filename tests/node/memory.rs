@@ -1,0 +1,134 @@
+//! The peak resident memory of real processes, against `memory-limit`.
+
+use support::directory::Directory;
+use support::machine;
+use support::node::{Node, Options};
+use support::resp::{Client, Reply, encode};
+
+use crate::overload::status;
+use crate::relayed_cluster::Cluster;
+
+const VALUE_BYTES: usize = 4_000_000;
+
+#[track_caller]
+fn expect_within(node: &Node, limit_mib: u64, work: &str) {
+    let peak_mib = (status(node, "VmHWM:") - status(node, "RssFile:")) >> 10;
+    assert!(peak_mib <= limit_mib * 5 / 4, "{work} has taken {peak_mib} MiB");
+}
+
+/// Sends a command from many clients at once.
+fn burst(node: &Node, clients: usize, command: &[&[u8]], is_right: impl Fn(&Reply) -> bool + Sync) {
+    let clients: Vec<Client> = (0..clients).map(|_| node.client()).collect();
+    std::thread::scope(|scope| {
+        for mut client in clients {
+            let is_right = &is_right;
+            scope.spawn(move || {
+                let reply = client.command(command);
+                assert!(reply.error().is_none() && is_right(&reply), "{:?}", reply.error());
+            });
+        }
+    });
+}
+
+/// The replies of each burst together exceed the limit.
+fn expect_bounded_reads(node: &Node, limit_mib: u64) {
+    let (mut client, value, clients) = (node.client(), vec![b'x'; VALUE_BYTES], limit_mib as usize / 3);
+    client.command(&[b"SET", b"string", &value]).expect_ok();
+    let push = [vec![&b"RPUSH"[..], b"list"], vec![&value[..VALUE_BYTES / 2000]; 100]].concat();
+    (1..=20).for_each(|pushes| assert_eq!(client.command(&push).integer(), 100 * pushes));
+    burst(node, clients, &[b"GET", b"string"], |reply| reply.bytes() == value);
+    expect_within(node, limit_mib, "GET");
+    burst(node, clients, &[b"LRANGE", b"list", b"0", b"-1"], |reply| reply.items().len() == 2000);
+    expect_within(node, limit_mib, "LRANGE");
+}
+
+#[test]
+fn large_commands_wait_for_memory() {
+    let _alone = machine::alone();
+    let directory = Directory::new("memory-bursts");
+    let node = Options::new(directory.path()).cores(2).argument("--unpinned").argument("--memory-limit=128MiB").start();
+    expect_bounded_reads(&node, 128);
+    let value = vec![b'y'; VALUE_BYTES];
+    burst(&node, 30, &[b"SET", b"other", &value], |reply| reply.to_string() == "+OK");
+    burst(&node, 20, &[b"MGET", b"string", b"other"], |reply| reply.items()[1].bytes() == value);
+    burst(&node, 20, &[b"BITOP", b"OR", b"both", b"string", b"other"], |reply| reply.integer() == VALUE_BYTES as i64);
+    expect_within(&node, 128, "SET, MGET or BITOP");
+    node.client().command(&[b"SET", b"medium", &value[..20_000]]).expect_ok();
+    burst(&node, 50, &[vec![&b"MGET"[..]], vec![b"medium"; 200]].concat(), |reply| reply.items().len() == 200);
+    expect_within(&node, 128, "MGET of many values");
+}
+
+#[test]
+fn large_reads_wait_for_memory_in_a_cluster() {
+    let _alone = machine::alone();
+    let mut cluster = Cluster::start("memory-cluster", 3);
+    expect_bounded_reads(cluster.node(0), 256);
+}
+
+#[test]
+fn a_command_that_can_never_fit_is_refused() {
+    let directory = Directory::new("memory-refused");
+    let node = Options::new(directory.path()).cores(1).argument("--memory-limit=256MiB").start();
+    let mut client = node.client();
+    let keys: Vec<String> = (0..11).map(|number| format!("k{number}")).collect();
+    keys.iter().for_each(|key| assert_eq!(client.words(&format!("SETRANGE {key} 9999999 x")).integer(), 10_000_000));
+    for command in ["MGET", "BITOP OR result"] {
+        let reply = client.words(&format!("{command} {}", keys.join(" ")));
+        assert!(reply.error().is_some_and(|error| error.contains("do not fit into memory-limit")), "{command}");
+    }
+    assert_eq!(client.words("EXISTS result").integer(), 0);
+    assert_eq!(client.words(&format!("BITOP OR result {}", keys[..9].join(" "))).integer(), 10_000_000);
+    expect_within(&node, 256, "BITOP");
+}
+
+#[test]
+fn a_cache_returns_memory_when_its_values_change_size() {
+    let directory = Directory::new("memory-cache");
+    let options = Options::new(directory.path()).cores(1).durability("memory");
+    let node = options.argument("--memory-limit=128MiB").argument("--maxmemory-policy=allkeys-lrm").start();
+    let mut client = node.client();
+    let value_of = |number: usize, size| vec![number as u8; size];
+    for size in [400, 4000, 50_000, 1900] {
+        let (count, key) = ((1 << 20) / size, |number: usize| format!("{size}:{number}"));
+        // Every tenth key is written again later, and so outlives its neighbours.
+        let numbers: Vec<usize> = (0..100 * count).chain((0..100 * count).step_by(10)).collect();
+        for pipeline in numbers.chunks(count) {
+            let mut bytes = Vec::new();
+            pipeline.iter().for_each(|at| encode(&mut bytes, &[b"SET", key(*at).as_bytes(), &value_of(*at, size)]));
+            client.send(&bytes).expect("the node reads");
+            pipeline.iter().for_each(|_| client.read_reply().expect("a reply").expect_ok());
+        }
+    }
+    // These keys were moved while the last size evicted their neighbours.
+    for number in (1500..2000).step_by(10) {
+        assert!(client.words(&format!("GET 50000:{number}")).bytes() == value_of(number, 50_000), "{number}");
+    }
+    expect_within(&node, 128, "the cache");
+}
+
+#[test]
+fn an_empty_core_takes_at_most_6_mib() {
+    let directory = Directory::new("memory-cores");
+    let options = Options::new(directory.path()).argument("--cores").argument("16").argument("--unpinned");
+    let node = options.argument("--memory-limit=2GiB").start();
+    let mut client = node.client();
+    (0..200).for_each(|number| client.words(&format!("SET {number} v")).expect_ok());
+    let resident_mib = status(&node, "RssAnon:") >> 10;
+    assert!(resident_mib <= 16 * 6, "{resident_mib} MiB");
+}
+
+#[test]
+fn a_restart_stays_within_the_memory_limit() {
+    let directory = Directory::new("restart-memory");
+    let options = Options::new(directory.path()).cores(2).argument("--unpinned").argument("--memory-limit=128MiB");
+    // Each core stores these values in a segment of 64 MiB, of which they fill more than recovery keeps in memory.
+    let entries = (0..100).map(|number: u8| (number.to_string(), vec![number; 200_000]));
+    let mut node = options.start();
+    let mut client = node.client();
+    entries.clone().for_each(|(key, value)| client.command(&[b"SET", key.as_bytes(), &value]).expect_ok());
+    node.kill();
+    let node = options.start();
+    expect_within(&node, 128, "the start");
+    let mut client = node.client();
+    entries.for_each(|(key, value)| assert!(client.command(&[b"GET", key.as_bytes()]).bytes() == value, "{key}"));
+}
