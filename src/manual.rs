@@ -124,7 +124,7 @@ pub static PAGES: &[Page] = pages! {
     "operations" "What does a node do at start and stop, when it is full, and when data is damaged?"
         "start, stop, shutdown, crash, disk, disk watermark, full, damage, corrupt, corruption, scrub, forget-missing";
     "overload" "What happens when clients send more than a node can serve?"
-        "overloaded, load shedding, shedding, admission window, admission control, fair queueing, fairness, codel";
+        "overloaded, load shedding, shedding, admission window, admission control, fair queueing, fairness, codel, working memory";
     "upgrade" "How do I upgrade, and what do clients notice?"
         "update, downgrade, rollback";
     "upgrade-crates" "What must a program change that uses the Rust crates of an older version?"
