@@ -122,6 +122,8 @@ impl<D: Disk> Execution<D> {
                 let absent_from_ms = after.value.map_or(OwnWrite::DELETED, |_| after.expires_at_ms);
                 let expires_at_ms = if mutated(Mutation::IntentExpires) { after.expires_at_ms } else { 0 };
                 *voting = Some(Voting { writers, absent_from_ms, dot: None });
+                // The protocol makes several more copies of a large value.
+                drop(change);
                 self.write_under_lock(
                     core,
                     round,
@@ -141,6 +143,7 @@ impl<D: Disk> Execution<D> {
                 let token =
                     self.operations.begin_transaction(core, &round.target().key, TransactionRequest::Vote(hash));
                 self.validate_round(core, round.prepare.take().expect("a lock votes once"), token, hash);
+                held.object = Vec::new();
             }
         }
         self.transactions.locks.keep(held);
