@@ -152,7 +152,7 @@ impl<D: Disk> Engine<D> {
             eviction: Eviction::new(&partitions),
             removals: Removals::default(),
             caches: ReadCaches::new(cache_bytes, config.limits.resident_bytes_max),
-            memory_store: MemoryStore::new(),
+            memory_store: MemoryStore::new(false),
             pending: PendingWrites::new(),
             waiting_merges: WaitingMerges::default(),
             flush_all: FlushAllState::default(),

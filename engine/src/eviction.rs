@@ -24,6 +24,7 @@ use crate::engine::{Engine, Key};
 use crate::format::record::{self, RecordRef};
 use crate::hints::home_of;
 use crate::index::{Entry, Flags, Place};
+use crate::memory_store::MemoryStore;
 use crate::partitions::Partitions;
 use crate::removals::RemovalCause;
 use crate::write::merge::fields_of;
@@ -32,6 +33,8 @@ use crate::write::merge::fields_of;
 const SAMPLES: usize = 1024;
 /// A pass evicts one in so many entries. Each eviction then costs as many steps of an index scan.
 const PASS_SHARE: usize = 32;
+/// Defragmentation passes over all partitions while one in so many bytes is evicted.
+const HOLE_SHARE: usize = 64;
 /// An upper estimate of a key's memory beside its name and value.
 const ENTRY_BYTES: usize = 256;
 /// The most bytes that a tick frees, when memory outside the store has grown.
@@ -74,7 +77,9 @@ impl<D: Disk> Engine<D> {
     pub fn enable_eviction(&mut self) {
         assert!(self.is_memory(), "a store on a disk never evicts");
         self.eviction.is_enabled = true;
-        self.memory_store.is_cache = true;
+        if self.keydir.index.is_empty() {
+            self.memory_store = MemoryStore::new(true);
+        }
     }
 
     /// Whether the store is a cache.
@@ -197,6 +202,7 @@ impl<D: Disk> Engine<D> {
         if !mutated(Mutation::StampBelowHorizon) {
             self.dots.clock.observe(horizon);
         }
+        let bytes_before = self.memory_store.bytes();
         let (keys_before, mut affected) = (self.keydir.shown_keys_in(partition), Vec::new());
         self.keydir.index.scan(partition, 0, usize::MAX, |entry| {
             if entry.clock <= horizon || entry.has_siblings() || entry.flags.contains(Flags::REWRITE) {
@@ -228,10 +234,14 @@ impl<D: Disk> Engine<D> {
             }
         }
         self.eviction.evicted_keys += keys_before.saturating_sub(self.keydir.shown_keys_in(partition)) as u64;
-        self.defragment_next_partition();
+        let freed_bytes = bytes_before.saturating_sub(self.memory_store.bytes());
+        let steps = (freed_bytes * HOLE_SHARE * self.partitions.owned().len()).div_ceil(bytes_before.max(1));
+        for _ in 0..steps.min(HOLE_SHARE) {
+            self.defragment_next_partition();
+        }
     }
 
-    /// Moves one partition's records out of sparse pages. A step for each evicted partition keeps pace with the eviction.
+    /// Moves one partition's records out of sparse pages.
     fn defragment_next_partition(&mut self) {
         let (eviction, index) = (&mut self.eviction, &mut self.keydir.index);
         if eviction.undefragmented.is_empty() {

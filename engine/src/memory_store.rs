@@ -41,9 +41,8 @@ const FREED: u8 = u8::MAX;
 /// The longest record that may be stored in a cell.
 const SHORT_BYTES_MAX: usize = RECORD_HEADER_BYTES + CELL_BYTES_MAX - RECORD_ALIGNMENT;
 
-type ShortCells = Cells<8, { 32 << 10 }>;
-/// The allocator returns pages above 512 KiB one by one. It needs some room for its own header.
-type MediumCells = Cells<128, { 700 << 10 }>;
+type ShortCells = Cells<8>;
+type MediumCells = Cells<128>;
 
 /// The header fields of a record that the index holds.
 #[derive(Clone, Copy)]
@@ -57,7 +56,7 @@ pub(crate) struct Indexed {
 pub(crate) struct MemoryStore {
     cells: ShortCells,
     medium: MediumCells,
-    pub(crate) is_cache: bool,
+    is_cache: bool,
     boxed: Slab<Box<[u8]>>,
     boxed_bytes: usize,
     /// Buffer for rebuilding a short record with its header.
@@ -93,11 +92,11 @@ fn parts_of(cell: &[u8]) -> ((u8, u8, u16), &[u8]) {
 
 impl MemoryStore {
     /// An empty store.
-    pub(crate) const fn new() -> Self {
+    pub(crate) fn new(is_cache: bool) -> Self {
         Self {
-            cells: Cells::new(),
-            medium: Cells::new(),
-            is_cache: false,
+            cells: Cells::new(is_cache),
+            medium: Cells::new(is_cache),
+            is_cache,
             boxed: Slab::new(),
             boxed_bytes: 0,
             scratch: [0; SHORT_BYTES_MAX],
@@ -258,7 +257,7 @@ impl MemoryStore {
 
     /// Drops every record.
     pub(crate) fn clear(&mut self) {
-        *self = Self { is_cache: self.is_cache, ..Self::new() };
+        *self = Self::new(self.is_cache);
     }
 
     /// Bytes of memory in use, including allocator rounding.
@@ -354,7 +353,7 @@ mod tests {
 
     #[test]
     fn records_of_all_lengths_come_back_as_they_were_written() {
-        let (mut store, mut overwritten) = (MemoryStore::new(), 0);
+        let (mut store, mut overwritten) = (MemoryStore::new(false), 0);
         for (key, expires_at_ms) in [(0, 0), (16, 0), (16, 99), (255, 99), (256, 0)] {
             for value in 0..600 {
                 store.is_cache = value % 3 == 0;
@@ -377,7 +376,7 @@ mod tests {
 
     #[test]
     fn a_short_record_takes_four_bytes_beside_key_and_value() {
-        let mut store = MemoryStore::new();
+        let mut store = MemoryStore::new(false);
         store.insert(record::in_memory(&fields(&[1; 16], &[2; 100], 0)));
         assert_eq!(store.bytes(), 120);
         store.insert(record::in_memory(&fields(&[1; 16], &[2; 1000], 0)));

@@ -9,11 +9,13 @@ use crate::overload::status;
 use crate::relayed_cluster::Cluster;
 
 const VALUE_BYTES: usize = 4_000_000;
+/// A quarter of 256 MiB. The runtime and the buffers of a node with a lower limit are no smaller.
+const SLACK_MIB: u64 = 64;
 
 #[track_caller]
 fn expect_within(node: &Node, limit_mib: u64, work: &str) {
     let peak_mib = (status(node, "VmHWM:") - status(node, "RssFile:")) >> 10;
-    assert!(peak_mib <= limit_mib * 5 / 4, "{work} has taken {peak_mib} MiB");
+    assert!(peak_mib <= limit_mib + SLACK_MIB, "{work} has taken {peak_mib} MiB");
 }
 
 /// Sends a command from many clients at once.
@@ -128,7 +130,7 @@ fn a_restart_stays_within_the_memory_limit() {
     entries.clone().for_each(|(key, value)| client.command(&[b"SET", key.as_bytes(), &value]).expect_ok());
     node.kill();
     let node = options.start();
-    expect_within(&node, 128, "the start");
+    expect_within(&node, 128 - SLACK_MIB, "the start");
     let mut client = node.client();
     entries.for_each(|(key, value)| assert!(client.command(&[b"GET", key.as_bytes()]).bytes() == value, "{key}"));
 }
