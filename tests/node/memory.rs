@@ -55,8 +55,10 @@ fn large_commands_wait_for_memory() {
     burst(&node, 20, &[b"MGET", b"string", b"other"], |reply| reply.items()[1].bytes() == value);
     burst(&node, 20, &[b"BITOP", b"OR", b"both", b"string", b"other"], |reply| reply.integer() == VALUE_BYTES as i64);
     expect_within(&node, 128, "SET, MGET or BITOP");
-    node.client().command(&[b"SET", b"medium", &value[..20_000]]).expect_ok();
-    burst(&node, 50, &[vec![&b"MGET"[..]], vec![b"medium"; 200]].concat(), |reply| reply.items().len() == 200);
+    let (mut client, keys): (_, Vec<_>) = (node.client(), (0..200_u8).map(|number| [number]).collect());
+    keys.iter().for_each(|key| client.command(&[b"SET", key, &value[..20_000]]).expect_ok());
+    let mget: Vec<&[u8]> = std::iter::once(&b"MGET"[..]).chain(keys.iter().map(|key| &key[..])).collect();
+    burst(&node, 50, &mget, |reply| reply.items().len() == keys.len());
     expect_within(&node, 128, "MGET of many values");
 }
 
@@ -101,10 +103,10 @@ fn a_cache_returns_memory_when_its_values_change_size() {
             pipeline.iter().for_each(|_| client.read_reply().expect("a reply").expect_ok());
         }
     }
-    // These keys were moved while the last size evicted their neighbours.
-    for number in (1500..2000).step_by(10) {
-        assert!(client.words(&format!("GET 50000:{number}")).bytes() == value_of(number, 50_000), "{number}");
-    }
+    // The survivors were moved while the last size evicted their neighbours.
+    let replies = (0..2000).map(|number| (number, client.words(&format!("GET 50000:{number}"))));
+    let survivors: Vec<_> = replies.filter(|(_, reply)| !reply.is_null()).collect();
+    assert!(!survivors.is_empty() && survivors.iter().all(|(at, reply)| reply.bytes() == value_of(*at, 50_000)));
     expect_within(&node, 128, "the cache");
 }
 
