@@ -283,6 +283,17 @@ impl<D: Disk> Engine<D> {
         Some(Description { clock: entry.clock, expires_at_ms, record_bytes, needs_record, after: None })
     }
 
+    /// The size of a key's record, or a little more, whether or not it shows a value; 0 if there is none.
+    #[inline]
+    #[must_use]
+    pub fn record_bytes(&self, key: &Key<'_>) -> usize {
+        if let Some(pending) = self.pending.get(key.hash) {
+            return pending.view().total_bytes();
+        }
+        let entry = self.keydir.index.get(key.partition, IndexHash::of(key.hash));
+        entry.filter(|entry| !entry.is_gone()).map_or(0, |entry| class_bytes(entry.size_class))
+    }
+
     /// Whether a key whose [`Description`] has an expiry may be a hash with field expiries. The answer is exact for a
     /// record that may need a disk read.
     pub fn may_have_field_expiries(&self, key: &Key<'_>) -> bool {

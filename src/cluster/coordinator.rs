@@ -5,6 +5,7 @@ pub(crate) mod copies;
 pub(crate) mod forward;
 pub(crate) mod get;
 pub(crate) mod key_queue;
+pub(crate) mod large_reads;
 pub(crate) mod put;
 pub(crate) mod read_repair;
 pub(crate) mod read_resolver;

@@ -17,9 +17,10 @@ use smallvec::SmallVec;
 use crate::base::ids::{Home, NodeId, StoreToken};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind, Slab};
+use crate::coordinator::large_reads;
 use crate::coordinator::put::merge_into;
 use crate::data_plane::event::{Key, StoreFailure};
-use crate::data_plane::event_context::EventContext;
+use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::local_versions::LocalVersions;
 use crate::data_plane::message::{
     DigestReplies, DigestReply, DigestRequest, DigestRequests, Header, Message, Refusal, WriteOutcome,
@@ -389,9 +390,7 @@ impl Replica {
         let Some(handle) = handle else {
             // Either the key is absent (an empty object), or the replica is overloaded (`None`).
             let object = homes.is_empty().then_some(&[][..]);
-            let is_owner = counts_as_owner(turn, key.partition);
-            turn.reply(from, asked, &Message::ObjectReply { is_owner, object });
-            return;
+            return reply_with_object(turn, from, asked, object);
         };
         let operation = self.operations.get(handle).expect("just allocated");
         (operation.from, operation.asked) = (Some(from), *asked);
@@ -431,11 +430,16 @@ impl Replica {
             return;
         }
         let from = operation.from.expect("every operation was asked for");
-        let is_owner = counts_as_owner(turn, operation.asked.partition);
-        turn.reply(from, &operation.asked, &Message::ObjectReply { is_owner, object: operation.object.as_deref() });
+        reply_with_object(turn, from, &operation.asked, operation.object.as_deref());
         operation.object.iter_mut().for_each(|object| crate::coordinator::compose::shrink(object, keep));
         self.operations.release(handle);
     }
+}
+
+fn reply_with_object(context: &mut EventContext<'_>, from: NodeId, asked: &Header, object: Option<&[u8]>) {
+    let is_owner = counts_as_owner(context, asked.partition);
+    context.reply(from, asked, &Message::ObjectReply { is_owner, object });
+    large_reads::on_answered(context, Origin::Forward { from, session: asked.session, request: asked.request });
 }
 
 /// Whether a Paxos accept may be stored: no higher ballot was promised, and the proposer agrees on the acceptors.

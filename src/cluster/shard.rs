@@ -24,6 +24,7 @@ use crate::base::slab::{Handle, Kind};
 use crate::coordinator::compose::WriteRef;
 use crate::coordinator::forward::once::Once;
 use crate::coordinator::get::GetCommand;
+use crate::coordinator::large_reads::{self, LargeReads};
 use crate::coordinator::put::{PutCommand, Repetition};
 use crate::coordinator::read_resolver::Nodes;
 use crate::coordinator::requests::Requests;
@@ -36,7 +37,7 @@ use crate::data_plane::event_context::{Common, EventContext, HybridTime, Origin}
 use crate::data_plane::fullness::FullnessReports;
 use crate::data_plane::latency::{Latencies, Timing};
 use crate::data_plane::local_versions::LocalVersions;
-use crate::data_plane::message::{Header, Message, Refusal, Unverified, WriteOutcome, asked_by};
+use crate::data_plane::message::{ForwardOutcome, Header, Message, Refusal, Unverified, WriteOutcome, asked_by};
 use crate::data_plane::retry_budget::RetryBudget;
 use crate::data_plane::store::Store;
 use crate::data_plane::suspicion::Suspicion;
@@ -115,6 +116,7 @@ impl Shard {
             acceptor: Acceptor::default(),
             leases: Leases::default(),
             drain: Drain::default(),
+            large_reads: LargeReads::new(),
             contentions: Default::default(),
             awaits_clocks: false,
             cluster_time: Default::default(),
@@ -385,6 +387,8 @@ impl Parts {
         // The log write that was to persist the clock may have failed.
         self.resume_promises(turn);
         self.requests.prune_leases(turn);
+        large_reads::on_tick(turn);
+        self.begin_large_reads(turn);
         self.clocks.on_tick(turn);
         turn.probe_peers();
         self.watch_peers(turn);
@@ -440,6 +444,7 @@ impl Parts {
         turn.avoid_for_writes(node);
         turn.common.suspicion.on_unreachable(node);
         turn.common.fullness.forget(node);
+        turn.common.large_reads.on_unreachable(node);
         turn.common.latencies.on_unreachable(node);
         turn.common.leases.on_unreachable(node, turn.now.steady_us);
         self.requests.on_unreachable(turn, node);
@@ -452,6 +457,7 @@ impl Parts {
     /// notices the loss by itself.
     fn on_unsent(&mut self, turn: &mut EventContext<'_>, to: NodeId, message: &[u8]) {
         let Some((session, request)) = asked_by(message) else { return };
+        large_reads::on_unsent(turn, Origin::Forward { from: to, session, request });
         let Some(id) = Handle::of_request(request).filter(|_| session == turn.common.session) else { return };
         match id.kind {
             Kind::Put | Kind::Get | Kind::DigestBatch | Kind::Forward | Kind::Claim => {
@@ -535,6 +541,7 @@ impl Parts {
         match message {
             Message::BundleRead(digest_requests) => self.replica.on_digest_read(turn, from, &header, digest_requests),
             Message::EvictionHorizons => {}
+            Message::ReadEnded => self.on_read_ended(turn, origin(from, &header)),
             Message::Fullness(fullness) => turn.on_fullness(from, partition, fullness),
             _ if is_foreign => forwarded::refuse_foreign(turn, from, &header, &message),
             Message::Write { target, hash, key, object, is_claimed, is_early, .. } => {
@@ -563,7 +570,7 @@ impl Parts {
                 self.replica.on_version_read(turn, from, &header, &Key { bytes: key, partition, hash });
             }
             Message::ObjectRead { hash, key } => {
-                self.replica.on_object_read(turn, from, &header, &Key { bytes: key, partition, hash });
+                self.on_object_read(turn, from, &header, &Key { bytes: key, partition, hash });
             }
             Message::ForwardPut(put) => self.on_forward_put(turn, from, &header, &put),
             Message::ForwardGet { hash, key, quorum, deadline_ms, own_last, claims, is_last_resort } => {
@@ -571,7 +578,7 @@ impl Parts {
                 let origin = origin(from, &header);
                 let options = RequestOptions::default().with_if(RequestOptions::IS_LOCK, header.request.is_lock());
                 let command = GetCommand { origin, key, own_last, quorum, options, deadline_us: 0, writes: 0 };
-                self.on_forward_get(turn, command, header.fingerprint, deadline_ms, (claims, is_last_resort));
+                self.on_forward_get(turn, command, from, &header, deadline_ms, (claims, is_last_resort));
             }
             Message::Release { hash } => self.requests.on_release(turn, origin(from, &header), hash),
             Message::RenewLease { hash, transfer_us } => {
@@ -641,6 +648,11 @@ impl Parts {
             }
             (Kind::Claim, Message::ForwardReply(outcome)) => {
                 self.requests.on_round_outcome(turn, id, from, header.fingerprint, &outcome);
+            }
+            (Kind::Forward | Kind::Get, Message::ForwardReply(ForwardOutcome::Queued)) => {
+                if !self.requests.on_queued(turn, id, from) {
+                    turn.reply(from, header, &Message::ReadEnded);
+                }
             }
             (Kind::Forward, Message::ForwardReply(outcome)) => {
                 self.requests.on_forward_outcome(turn, id, from, &outcome);

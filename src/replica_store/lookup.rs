@@ -30,6 +30,10 @@ impl<D: Disk> Store for ReplicaStore<D> {
         is_merged && !matches!(self.engine.object_with(&place, None, out), ObjectFound::OnDisk(_))
     }
 
+    fn object_bytes(&self, key: &Key<'_>) -> usize {
+        key_in(&self.engine, Home::Owned(key.partition), key).map_or(0, |key| self.engine.record_bytes(&key))
+    }
+
     fn has_only(&self, key: &Key<'_>, dot: Dot) -> bool {
         let mut is_alone = !self.waiting.has_stalled(key.hash);
         self.engine.hinted_for(key, |_| is_alone = false);

@@ -28,13 +28,16 @@ impl<D: Disk> Shard<D> {
             + tracking_bytes;
         execution.engine_mut().set_outside_bytes(own_bytes + core.node.page_budget.mean_bytes() + unread_bytes);
         let gathered_bytes: usize = routing.gathers.values().map(Gather::held_bytes).sum();
-        let stored_bytes = execution.engine().memory_bytes() - unread_bytes + REPLY_COPIES * gathered_bytes;
+        let (waiting_reads, served_bytes) = execution.large_reads();
+        let stored_bytes =
+            execution.engine().memory_bytes() - unread_bytes + REPLY_COPIES * (gathered_bytes + served_bytes);
         budget.stored.update(&mut core.reservations.stored_share, stored_bytes);
         clients.pace_output(budget.needs_eviction());
         core.counts.set(Metric::ClientBufferBytes, client_bytes as u64);
         core.counts.set(Metric::ScriptBytes, script_bytes as u64);
         core.counts.set(Metric::CartCacheBytes, cart_bytes as u64);
-        core.counts.set(Metric::MemoryWaiters, (execution.memory_waiters.len() + clients.long_requests.len()) as u64);
+        let waiters = execution.memory_waiters.len() + clients.long_requests.len() + waiting_reads;
+        core.counts.set(Metric::MemoryWaiters, waiters as u64);
         if core.number == 0 {
             core.counts.set(Metric::ReservedMemoryBytes, budget.reserved_bytes() as u64);
         }
@@ -62,5 +65,6 @@ impl<D: Disk> Shard<D> {
         assert!(large_bytes.is_power_of_two());
         self.core.node.memory_budget.set_capacity(bytes);
         self.core.reservations.large_bytes = large_bytes;
+        self.execution.limit_large_reads(bytes, large_bytes);
     }
 }

@@ -40,6 +40,8 @@ pub enum Feature {
     FieldExpiry,
     /// The table of users also holds function libraries.
     Functions,
+    /// A replica queues the large reads of other nodes, which acknowledge its replies.
+    ReadFlowControl,
 }
 
 impl Feature {
@@ -53,6 +55,7 @@ impl Feature {
             | Self::LeaseRenewal
             | Self::FullnessReports
             | Self::Functions
+            | Self::ReadFlowControl
             | Self::CumulativeWrites
             | Self::WrittenObjects
             | Self::CutOffAfter

@@ -83,6 +83,8 @@ pub(crate) struct Forward {
     current: Option<NodeId>,
     /// The replica that gets the write once it replies to a ping.
     held_for: Option<NodeId>,
+    /// The time that a read had left when the current replica queued it. Its deadline stands still meanwhile.
+    queued_with_us: Option<u64>,
     has_retried: bool,
     repetition: Repetition,
     /// A replica was abandoned only because it timed out, so it may still reply.
@@ -126,6 +128,7 @@ impl Forward {
         }
         (self.current, self.has_retried, self.repetition) = (None, false, Repetition::Forbidden);
         self.may_be_answered = false;
+        self.queued_with_us = None;
         self.tried.clear();
     }
 
@@ -177,6 +180,9 @@ impl Forward {
     /// Sends the command to the next responsive replica.
     pub(crate) fn send_on(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         self.held_for = None;
+        if let Some(left_us) = self.queued_with_us.take() {
+            self.deadline_us = turn.now.steady_us + left_us;
+        }
         let Some((owner, share_us)) = self.next_owner(turn) else { return self.end_of_list(turn) };
         assert!(owner != turn.common.node, "a command is passed to another node");
         assert!(!self.tried.contains(&owner), "a replica is asked once, or it could apply a write twice (rule S8)");
@@ -236,6 +242,8 @@ impl Forward {
         context.outlast_cut_off(&key, &mut self.options, &mut self.deadline_us);
         let has_other = || self.next_owner(context).is_some_and(|(other, _)| !context.is_suspected(other));
         let moves_on = match self.current {
+            // Large replies delay the replica's answers to pings.
+            Some(replica) if self.queued_with_us.is_some() => context.is_cut_off(replica, key.bytes),
             Some(replica) => context.is_cut_off(replica, key.bytes) || context.is_suspected(replica) && has_other(),
             None => self.may_be_answered && self.can_coordinate(context),
         };
@@ -362,6 +370,12 @@ impl Forward {
             turn.common.counters.late_replies += 1;
             return Next::Wait;
         }
+        if let (Some(left_us), ForwardOutcome::Found { .. } | ForwardOutcome::Failed(_)) =
+            (&mut self.queued_with_us, outcome)
+        {
+            // The replica has used some of that time. All attempts together get at most twice the deadline.
+            *left_us /= 2;
+        }
         let asker = (self.origin, self.key().partition);
         match *outcome {
             ForwardOutcome::Written { dot, is_alone, context } => turn.answer_written(asker, dot, is_alone, context),
@@ -403,6 +417,16 @@ impl Forward {
             }
         }
         Next::Done
+    }
+
+    /// Waits for the next notice of a replica that has queued a large read. A hedge would only add to the load.
+    pub(crate) fn on_queued(&mut self, context: &EventContext<'_>) {
+        let now_us = context.now.steady_us;
+        let left_us = *self.queued_with_us.get_or_insert(self.deadline_us.saturating_sub(now_us));
+        self.late_us = now_us + context.common.large_reads.timeout_us();
+        self.wake_us = self.late_us;
+        self.deadline_us = self.late_us + left_us;
+        self.ends_us = self.deadline_us;
     }
 
     /// Whether a replica's failure is worth a retry elsewhere: the replica is cut off from the others, or it is busy

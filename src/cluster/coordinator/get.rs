@@ -29,6 +29,7 @@ use annulus_object::{Dot, lww};
 use smallvec::SmallVec;
 
 use crate::base::ids::{Fingerprint, Home, NodeId};
+use crate::base::limits::carrying_us;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::coordinator::compose::shrink;
@@ -141,6 +142,8 @@ pub(crate) struct Get {
     counts: bool,
     tally: ReadTally,
     resolver: ReadResolver,
+    /// The nodes whose objects are outstanding.
+    fetching: Nodes,
     /// Whether an object was read, or there is nothing to read.
     has_object: bool,
     /// The store has just reported that the local object needs a disk read.
@@ -148,6 +151,8 @@ pub(crate) struct Get {
     /// The number of local reads in flight, and their merged result; `None` once one has failed.
     loads: u8,
     own: Option<Vec<u8>>,
+    /// The time that the disk or the network may need for a large object.
+    loading_us: u64,
     asked: Asked,
     /// When all replicas are asked, if the first ones have not replied.
     all_us: u64,
@@ -175,6 +180,8 @@ impl Get {
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
         (self.own_last, self.quorum, self.deadline_us) = (command.own_last, command.quorum, command.deadline_us);
+        self.loading_us = carrying_us(turn.store.object_bytes(&key));
+        self.deadline_us += self.loading_us;
         (self.has_object, self.is_cold, self.has_hedge, self.loads) = (false, false, false, 0);
         (self.asked, self.is_late, self.is_answered) = (Asked::Nobody, false, false);
         (self.retry_us, self.writes) = (NODES_RETRY_US, command.writes);
@@ -230,6 +237,7 @@ impl Get {
             } else {
                 self.loads = u8::try_from(homes.len()).expect("few nodes are stood in for");
                 self.own.get_or_insert_default().clear();
+                self.late_us += self.loading_us;
                 homes.into_iter().for_each(|home| turn.load(id.token(0), home, &key));
             }
         }
@@ -246,6 +254,7 @@ impl Get {
 
     fn start_counting(&mut self, turn: &EventContext<'_>, begun: Begun) {
         self.ring = begun.mark;
+        self.fetching.clear();
         self.tally.start((begun.owners.into(), begun.are_all, begun.mark), self.quorum.r, self.quorum.pr);
         if !begun.are_all && self.can_ask_all_holders(turn) {
             self.tally.require_holders(other_holders(turn.routes, self.partition), begun.mark);
@@ -428,6 +437,7 @@ impl Get {
             turn.common.counters.late_replies += 1;
             return;
         }
+        self.fetching.retain(|node| *node != from);
         if self.resolver.see_fetched(from, object) {
             self.has_object = true;
         } else {
@@ -438,6 +448,7 @@ impl Get {
 
     /// Discounts a node that cannot deliver the versions it reported.
     fn lose(&mut self, node: NodeId) {
+        self.fetching.retain(|other| *other != node);
         self.tally.withdraw(node);
         self.resolver.lose(node);
     }
@@ -533,7 +544,8 @@ impl Get {
         }
     }
 
-    fn fetch(&self, turn: &mut EventContext<'_>, id: Handle, node: NodeId) {
+    fn fetch(&mut self, turn: &mut EventContext<'_>, id: Handle, node: NodeId) {
+        self.fetching.push(node);
         let read = Message::ObjectRead { hash: self.hash, key: &self.key };
         let message = turn.write_message(self.partition, id.request(), &read);
         turn.send(node, self.partition, &message);

@@ -527,6 +527,21 @@ impl Requests {
         }
     }
 
+    /// Handles a replica's notice that it has queued a large read. Returns false if the read does not await that replica.
+    pub(crate) fn on_queued(&mut self, context: &mut EventContext<'_>, id: Handle, from: NodeId) -> bool {
+        if id.kind == Kind::Get {
+            return self.gets.get(id).is_some_and(|get| get.on_queued(context, from));
+        }
+        let Some(forward) = self.forwards.get(id).filter(|it| !it.is_put() && it.is_waiting_for(from)) else {
+            return false;
+        };
+        if !mutated(Mutation::QueuedReadTimesOut) {
+            forward.on_queued(context);
+            self.after_forward(context, id, Next::Wait);
+        }
+        true
+    }
+
     /// Sets a forward's timer, or ends it.
     fn after_forward(&mut self, turn: &mut EventContext<'_>, mut id: Handle, next: Next) {
         if next == Next::Again {

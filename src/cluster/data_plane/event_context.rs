@@ -16,6 +16,7 @@ use crate::base::feature::Feature;
 use crate::base::ids::{ClientToken, Home, NodeId, PartitionId, RequestId, Session, StoreToken};
 use crate::base::limits::{Limits, window_at};
 use crate::base::mutation::{Mutation, mutated};
+use crate::coordinator::large_reads::{self, LargeReads};
 use crate::coordinator::read_resolver::Nodes;
 use crate::data_plane::avoided_nodes::AvoidedNodes;
 use crate::data_plane::dot_assignment::DotAssigner;
@@ -47,6 +48,7 @@ pub(crate) struct Common {
     pub(crate) acceptor: Acceptor,
     pub(crate) leases: Leases,
     pub(crate) drain: Drain,
+    pub(crate) large_reads: LargeReads,
     /// See [`crate::shard::Shard::next_contention`].
     pub(crate) contentions: VecDeque<(u128, Contention)>,
     /// The core has just started, and a majority of members have not reported their clocks yet.
@@ -482,6 +484,7 @@ impl<'a> EventContext<'a> {
         };
         let span = self.encode(partition, session, request, &Message::ForwardReply(outcome));
         self.send(from, partition, &span);
+        large_reads::on_answered(self, origin);
     }
 }
 

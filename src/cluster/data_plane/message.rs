@@ -246,6 +246,8 @@ pub enum Message<'a> {
         /// The request or notice.
         signal: LockSignal,
     },
+    /// The sender no longer awaits a large read: see `coordinator::large_reads`. No reply. Since version 10.
+    ReadEnded,
 }
 
 /// The content of a [`Message::Lock`].
@@ -395,6 +397,7 @@ pub enum ForwardOutcome<'a> {
     /// Not executed, and never will be: another node may be asked.
     NotCarriedOut(NotCarriedOut),
     /// Not a result yet: the Paxos round waits behind other rounds of its key, which make progress. Since version 7.
+    /// Since version 10 a large read gets it too.
     Queued,
     /// Not a result yet: it precedes that of a prepare whose quorum is full. Since version 10.
     Full(Fullness),
@@ -480,6 +483,7 @@ mod kind {
     pub(super) const FULLNESS: u8 = 37;
     pub(super) const WRITE_IF_ROOM: u8 = 38;
     pub(super) const LOCK: u8 = 39;
+    pub(super) const READ_ENDED: u8 = 40;
 }
 
 /// Bits of the flags; each kind uses some.

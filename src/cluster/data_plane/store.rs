@@ -105,6 +105,11 @@ pub trait Store {
         0
     }
 
+    /// About the size of this replica's object of a key, without reading it; 0 if that is unknown.
+    fn object_bytes(&self, _key: &Key<'_>) -> usize {
+        0
+    }
+
     /// Whether the local replica of a partition has any data.
     fn has_any(&self, partition: PartitionId) -> bool;
 

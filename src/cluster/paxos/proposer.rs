@@ -388,6 +388,7 @@ impl Proposer {
         let node = turn.common.node;
         self.unpromised.extend(self.resolver.unreported(node, self.own.as_deref()));
         self.has_object = self.resolver.see_fetched(node, (turn.is_holder(self.partition), self.own.as_deref()));
+        self.own.iter_mut().for_each(|own| shrink(own, turn.common.limits.buffer_keep_bytes));
         if self.has_object { self.proceed(turn, id) } else { self.fail(turn, Failure::NotCoordinating) }
     }
 

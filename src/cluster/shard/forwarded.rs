@@ -4,11 +4,13 @@
 
 use annulus_object::ContextView;
 
-use super::{Parts, origin};
-use crate::base::ids::{Fingerprint, NodeId};
+use super::{Parts, Shard, origin};
+use crate::base::ids::NodeId;
 use crate::base::mutation::{Mutation, mutated};
+use crate::base::slab::{Handle, Kind};
 use crate::coordinator::compose::WriteRef;
 use crate::coordinator::get::GetCommand;
+use crate::coordinator::large_reads::{self, ReadKind, Reader};
 use crate::coordinator::put::{PutCommand, Repetition};
 use crate::coordinator::requests::Requests;
 use crate::data_plane::cut_off::RequestOptions;
@@ -20,6 +22,21 @@ use crate::replica::is_owner;
 
 /// Upper bound on the timeout of a forwarded command, in milliseconds.
 const FORWARD_MS_MAX: u64 = 600_000;
+
+impl Shard {
+    /// The large reads of other nodes: how many wait, and the bytes of those in flight.
+    #[must_use]
+    pub fn large_reads(&self) -> (usize, usize) {
+        (self.common.large_reads.waiting(), self.common.large_reads.running_bytes())
+    }
+
+    /// Narrows the window of those reads, for objects of at least `large_bytes`.
+    #[cfg(feature = "testing")]
+    pub fn limit_large_reads(&mut self, window_bytes: usize, large_bytes: usize) {
+        self.common.large_reads.window_bytes = window_bytes;
+        self.common.large_reads.large_bytes = large_bytes;
+    }
+}
 
 impl Parts {
     /// Handles a write forwarded by a node that takes this one for a replica.
@@ -71,7 +88,8 @@ impl Parts {
         &mut self,
         turn: &mut EventContext<'_>,
         mut command: GetCommand<'_>,
-        mark: Fingerprint,
+        from: NodeId,
+        header: &Header,
         deadline_ms: u64,
         (claims, is_last_resort): (bool, bool),
     ) {
@@ -79,15 +97,66 @@ impl Parts {
         let Some(deadline_us) = self.deadline_us(turn, (origin, partition), deadline_ms) else { return };
         (command.deadline_us, command.quorum) = (deadline_us, turn.current_quorum(command.quorum));
         if claims {
-            return self.requests.on_prepare(turn, &command, is_last_resort, Some(mark));
+            return self.requests.on_prepare(turn, &command, is_last_resort, Some(header.fingerprint));
         }
+        let (GetCommand { own_last, quorum, .. }, timeout_us) = (command, deadline_us - turn.now.steady_us);
+        let reader = Reader { from, header: *header, kind: ReadKind::Forwarded { own_last, quorum, timeout_us } };
+        if large_reads::try_queue(turn, reader, &command.key) {
+            return self.begin_large_reads(turn);
+        }
+        self.begin_read(turn, &command);
+    }
+
+    pub(super) fn on_object_read(
+        &mut self,
+        context: &mut EventContext<'_>,
+        from: NodeId,
+        header: &Header,
+        key: &Key<'_>,
+    ) {
+        let is_for_read = Handle::of_request(header.request).is_some_and(|id| id.kind == Kind::Get);
+        if is_for_read && large_reads::try_queue(context, Reader { from, header: *header, kind: ReadKind::Fetch }, key)
+        {
+            return self.begin_large_reads(context);
+        }
+        self.replica.on_object_read(context, from, header, key);
+    }
+
+    pub(super) fn on_read_ended(&mut self, context: &mut EventContext<'_>, origin: Origin) {
+        context.common.large_reads.on_ended(origin);
+        self.begin_large_reads(context);
+    }
+
+    pub(super) fn begin_large_reads(&mut self, context: &mut EventContext<'_>) {
+        while let Some(read) = large_reads::admit(context) {
+            let (reader, key) = (&read.reader, read.key());
+            match reader.kind {
+                ReadKind::Fetch => self.replica.on_object_read(context, reader.from, &reader.header, &key),
+                ReadKind::Forwarded { own_last, quorum, timeout_us } => {
+                    let command = GetCommand {
+                        origin: reader.origin(),
+                        key,
+                        own_last,
+                        quorum: context.current_quorum(quorum),
+                        options: RequestOptions::default(),
+                        deadline_us: context.now.steady_us + timeout_us,
+                        writes: 0,
+                    };
+                    self.begin_read(context, &command);
+                }
+            }
+        }
+    }
+
+    fn begin_read(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) {
+        let (origin, partition) = (command.origin, command.key.partition);
         if !self.requests.has_room(turn, 0) {
             turn.answer_failed((origin, partition), Failure::Busy);
         } else if !is_owner(turn, partition) {
             turn.answer_forward(origin, partition, ForwardOutcome::NotCarriedOut(NotCarriedOut::NotOwner));
         } else {
             turn.common.counters.forwarded += 1;
-            self.requests.coordinate_get(turn, &command);
+            self.requests.coordinate_get(turn, command);
         }
     }
 

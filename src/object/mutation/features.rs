@@ -317,4 +317,10 @@ after_protocol_bugs! {
     LibraryKeepsDiscardedRun = "library-keeps-discarded-run",
     /// A command that waits for working memory loses its place in its key queue.
     MemoryWaiterOvertaken = "memory-waiter-overtaken",
+    /// A blocking pop that has waited for working memory pops for a client that has left.
+    AbandonedPopRuns = "abandoned-pop-runs",
+    /// A replica begins all large reads of other nodes at once.
+    ReadWindowIgnored = "read-window-ignored",
+    /// A read that waits at a replica keeps its deadline.
+    QueuedReadTimesOut = "queued-read-times-out",
 }

@@ -302,6 +302,16 @@ impl<D: Disk> Execution<D> {
         self.replication.shard.limit_siblings(siblings_max);
     }
 
+    #[cfg(feature = "testing")]
+    pub(in crate::shard) fn limit_large_reads(&mut self, window_bytes: usize, large_bytes: usize) {
+        self.replication.shard.limit_large_reads(window_bytes, large_bytes);
+    }
+
+    /// The large reads of other nodes: how many wait, and the bytes of those in flight.
+    pub(in crate::shard) fn large_reads(&self) -> (usize, usize) {
+        self.replication.shard.large_reads()
+    }
+
     /// Ticks the protocol if a tick is due, and returns whether it did.
     pub fn maybe_tick_protocol(&mut self, core: &Core) -> bool {
         let now_us = core.now_us();

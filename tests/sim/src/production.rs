@@ -193,6 +193,7 @@ fn describe(message: &Message<'_>) -> Described {
         Message::Release { .. } => plain("it stays as it is".to_owned()),
         Message::Ahead { clock } => plain(format!("it is promised, up to {clock:?}")),
         Message::EvictionHorizons => plain("eviction horizons".to_owned()),
+        Message::ReadEnded => plain("read ended".to_owned()),
         Message::ClockRead => plain("what time is it?".to_owned()),
         Message::ClockReply { unix_ms } => plain(format!("it is {unix_ms}")),
     }

@@ -1,7 +1,8 @@
-//! A read's reaction to replicas that are suspected or cut off.
+//! A read's reaction to replicas that are busy, suspected or cut off.
 
 use super::{Get, Phase};
 use crate::base::ids::{NodeId, PartitionId};
+use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::coordinator::read_resolver::Nodes;
 use crate::data_plane::cut_off::RequestOptions;
@@ -13,6 +14,15 @@ impl Get {
     pub(crate) fn awaited(&self) -> impl Iterator<Item = (NodeId, PartitionId)> {
         let fetched = self.tally.told().filter(|node| self.resolver.is_fetched(*node));
         self.tally.waiting().chain(fetched).filter(|_| self.phase == Phase::Reading).map(|node| (node, self.partition))
+    }
+
+    /// Waits longer for a node that has queued the fetch of a large object. Returns false if that is no longer wanted.
+    pub(crate) fn on_queued(&mut self, context: &EventContext<'_>, from: NodeId) -> bool {
+        let is_wanted = self.phase == Phase::Reading && !self.is_answered && self.fetching.contains(&from);
+        if is_wanted && !mutated(Mutation::QueuedReadTimesOut) {
+            self.deadline_us = self.deadline_us.max(context.now.steady_us + context.common.large_reads.timeout_us());
+        }
+        is_wanted
     }
 
     /// Decides whether partial replicas and fallbacks without the key count.

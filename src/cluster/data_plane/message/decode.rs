@@ -143,6 +143,7 @@ impl<'a> Parts<'a> {
             kind::FORWARD_GET => self.forward_get(),
             kind::FORWARD_REPLY => self.forward_reply(),
             kind::EVICTION_HORIZONS => Ok(Message::EvictionHorizons),
+            kind::READ_ENDED => Ok(Message::ReadEnded),
             kind::CLOCK_READ => Ok(Message::ClockRead),
             kind::CLOCK_REPLY => match self.reader.u64()? {
                 unix_ms if unix_ms <= CLOCK_LAST.unix_ms() => Ok(Message::ClockReply { unix_ms }),

@@ -119,6 +119,7 @@ impl Message<'_> {
             }
             Message::Exchange(message) => message.head(),
             Message::EvictionHorizons => (kind::EVICTION_HORIZONS, 0, 0),
+            Message::ReadEnded => (kind::READ_ENDED, 0, 0),
             Message::ClockRead => (kind::CLOCK_READ, 0, 0),
             Message::ClockReply { .. } => (kind::CLOCK_REPLY, 0, 0),
             Message::LowRead => (kind::HINT_WATERMARK_READ, 0, 0),
@@ -145,6 +146,7 @@ impl Message<'_> {
             Message::WriteReply(_)
             | Message::Fullness(_)
             | Message::EvictionHorizons
+            | Message::ReadEnded
             | Message::ClockRead
             | Message::ClockReply { .. }
             | Message::LowRead
@@ -215,6 +217,7 @@ impl Message<'_> {
             Message::WriteReply(_)
             | Message::Fullness(_)
             | Message::EvictionHorizons
+            | Message::ReadEnded
             | Message::ClockRead
             | Message::LowRead
             | Message::VersionReply { .. }

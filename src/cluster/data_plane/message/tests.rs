@@ -71,6 +71,7 @@ fn visit_all(visit: &mut dyn FnMut(Message<'_>)) {
     }
     visit(Message::ClockRead);
     visit(Message::EvictionHorizons);
+    visit(Message::ReadEnded);
     visit(Message::LowRead);
     visit(Message::LowReply { low: Clock::from_unix_ms(1_800_000_000_000, 3), keepers: 0x0123_4567_89ab_cdef });
     visit(Message::ClockReply { unix_ms: 1_800_000_000_000 });

@@ -124,6 +124,7 @@ pub(crate) fn message(bytes: &[u8]) -> String {
         Message::LowRead => "low?".to_owned(),
         Message::LowReply { low, .. } => format!("low {low:?}"),
         Message::EvictionHorizons => "eviction horizons".to_owned(),
+        Message::ReadEnded => "read ended".to_owned(),
         Message::ClockRead => "clock read".to_owned(),
         Message::ClockReply { unix_ms } => format!("clock: {unix_ms}"),
         Message::Exchange(message) => exchange(&message),

@@ -255,6 +255,7 @@ fn describe(message: &Message<'_>) -> Option<String> {
         | Message::LowRead
         | Message::LowReply { .. }
         | Message::EvictionHorizons
+        | Message::ReadEnded
         | Message::ClockRead
         | Message::ClockReply { .. } => return None,
         ref other => format!("{other:?}"),

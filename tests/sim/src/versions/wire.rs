@@ -36,6 +36,7 @@ const USERS: u32 = 8;
 const BACKUPS: u32 = 8;
 const SURVEYS: u32 = 9;
 const FUNCTIONS: u32 = 10;
+const READ_FLOW_CONTROL: u32 = 10;
 const LEASES: u32 = 10;
 const WRITTEN_OBJECTS: u32 = 10;
 const FULLNESS: u32 = 10;
@@ -107,6 +108,7 @@ fn of_message(message: &Message<'_>) -> u32 {
         Message::LowRead | Message::LowReply { .. } | Message::ClockRead | Message::ClockReply { .. } => PURGE_TIMES,
         Message::Claim { .. } | Message::Release { .. } | Message::Ahead { .. } => PAXOS,
         Message::EvictionHorizons => EVICTION,
+        Message::ReadEnded => READ_FLOW_CONTROL,
         Message::Lock { .. } => TRANSACTIONS,
         Message::RenewLease { .. } | Message::LeaseExtended { .. } => LEASES,
     }
