@@ -24,6 +24,7 @@ use crate::config::Config;
 use crate::node::core_map::CoreMap;
 use crate::node::files::certificates::ClientTls;
 use crate::node::reload::SharedSecrets;
+use crate::node::shared::abandoned_pops::AbandonedPops;
 use crate::node::shared::admin_request::{NotDone, Operation};
 use crate::node::shared::backups::Backups;
 use crate::node::shared::control_inbox::{ControlSender, ToControl};
@@ -121,6 +122,7 @@ pub struct Node {
     pub(crate) frequent_keys: FrequentKeys,
     pub(crate) page_budget: PageBudget,
     pub(crate) memory_budget: Arc<MemoryBudget>,
+    pub(crate) abandoned_pops: AbandonedPops,
     pub(crate) load_history: LoadHistory,
     pub(crate) slow_requests: SlowRequests,
     /// The cores' health reports.
@@ -214,6 +216,7 @@ impl Node {
             databases: Databases::new(map.cores()),
             foreigners: RefusalLog::default(),
             memory_budget: MemoryBudget::of(&config),
+            abandoned_pops: AbandonedPops::default(),
             page_budget: PageBudget::new(config.memory_limit_bytes, map.cores()),
             frequent_keys: FrequentKeys::new(map.cores()),
             load_history: LoadHistory::new(map.cores()),

@@ -85,6 +85,8 @@ pub(crate) struct Transaction {
     /// Its connection may have submitted further transactions behind it.
     pub(crate) is_pipelined: bool,
     pub(crate) is_traced: bool,
+    /// It is an attempt of a pop, which goes on after the error `blocking::RESERVED`.
+    pub(crate) is_pop: bool,
 }
 
 impl Transaction {
@@ -116,6 +118,7 @@ impl Transaction {
             needs_majorities: false,
             is_pipelined: false,
             is_traced: false,
+            is_pop: false,
         }
     }
 

@@ -1,5 +1,6 @@
 //! State and queues that the cores and the control plane share.
 
+pub(crate) mod abandoned_pops;
 pub mod admin_request;
 pub(crate) mod backups;
 pub mod control_inbox;

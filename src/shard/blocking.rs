@@ -138,7 +138,11 @@ impl<D: Disk> Shard<D> {
 
     /// Ends the wait of a client that sends no more, and discards its commands behind the pop (rule B3).
     pub(super) fn unblock_session(&mut self, index: u32) {
-        let client = self.clients.session(index).requester.client.id;
+        let requester = &self.clients.session(index).requester;
+        let client = requester.client.id;
+        if requester.has_pop && self.core.node.memory_budget.has_waiters() && !mutated(Mutation::AbandonedPopRuns) {
+            self.core.node.abandoned_pops.insert(client);
+        }
         if self.routing.unblock(client, Unblock::Timeout) && !mutated(Mutation::ClosedWaiterRunsOn) {
             self.clients.close_after_replies(index);
         }

@@ -44,8 +44,6 @@ pub(super) struct Reservations {
     /// Smaller values and replies need a reservation only in a burst.
     pub(super) large_bytes: usize,
     burst: Burst,
-    /// The size of the last object that was read for a key of which this node has no copy.
-    pub(super) remote_object_bytes: usize,
     commands: BTreeMap<CommandId, CommandMemory>,
     /// Those of this iteration's replies, each with the client's core.
     pub(super) answered: Vec<(u16, Reservation)>,
@@ -61,7 +59,6 @@ impl Reservations {
             core,
             large_bytes: limits::LARGE_VALUE_BYTES,
             burst: Burst::default(),
-            remote_object_bytes: 0,
             commands: BTreeMap::new(),
             answered: Vec::new(),
             unread_share: 0,
@@ -143,6 +140,19 @@ impl Reservations {
             self.give_back(to);
         }
         has_room
+    }
+
+    /// Gives a waiter its grant, and what it does not need to the commands that repeat it.
+    pub(super) fn grant(&mut self, to: ReplyTo, repetitions: impl Iterator<Item = ReplyTo>, mut grant: Reservation) {
+        let needed_bytes = self.of(to).expect("it has no reply yet").needed_bytes;
+        for repetition in repetitions.take((grant.bytes() / needed_bytes).saturating_sub(1)) {
+            let mut reservation = Reservation::empty(&self.budget);
+            reservation.set(needed_bytes);
+            let id = self.id_of(repetition).expect("it is a client's command");
+            self.commands.insert(id, CommandMemory { reservation, needed_bytes, is_queued: false });
+        }
+        grant.set(needed_bytes);
+        self.of(to).expect("it was just found").reservation = grant;
     }
 
     /// Takes the memory that was just refused, for a reply that cannot be made again.

@@ -9,13 +9,11 @@ use crate::overload::status;
 use crate::relayed_cluster::Cluster;
 
 const VALUE_BYTES: usize = 4_000_000;
-/// A quarter of 256 MiB. The runtime and the buffers of a node with a lower limit are no smaller.
-const SLACK_MIB: u64 = 64;
 
 #[track_caller]
 fn expect_within(node: &Node, limit_mib: u64, work: &str) {
     let peak_mib = (status(node, "VmHWM:") - status(node, "RssFile:")) >> 10;
-    assert!(peak_mib <= limit_mib + SLACK_MIB, "{work} has taken {peak_mib} MiB");
+    assert!(peak_mib <= limit_mib * 5 / 4, "{work} has taken {peak_mib} MiB");
 }
 
 /// Sends a command from many clients at once.
@@ -48,18 +46,37 @@ fn expect_bounded_reads(node: &Node, limit_mib: u64) {
 fn large_commands_wait_for_memory() {
     let _alone = machine::alone();
     let directory = Directory::new("memory-bursts");
-    let node = Options::new(directory.path()).cores(2).argument("--unpinned").argument("--memory-limit=128MiB").start();
-    expect_bounded_reads(&node, 128);
+    let node = Options::new(directory.path()).cores(2).argument("--unpinned").argument("--memory-limit=256MiB").start();
+    expect_bounded_reads(&node, 256);
     let value = vec![b'y'; VALUE_BYTES];
-    burst(&node, 30, &[b"SET", b"other", &value], |reply| reply.to_string() == "+OK");
-    burst(&node, 20, &[b"MGET", b"string", b"other"], |reply| reply.items()[1].bytes() == value);
+    burst(&node, 60, &[b"SET", b"other", &value], |reply| reply.to_string() == "+OK");
+    burst(&node, 40, &[b"MGET", b"string", b"other"], |reply| reply.items()[1].bytes() == value);
     burst(&node, 20, &[b"BITOP", b"OR", b"both", b"string", b"other"], |reply| reply.integer() == VALUE_BYTES as i64);
-    expect_within(&node, 128, "SET, MGET or BITOP");
+    expect_within(&node, 256, "SET, MGET or BITOP");
     let (mut client, keys): (_, Vec<_>) = (node.client(), (0..200_u8).map(|number| [number]).collect());
     keys.iter().for_each(|key| client.command(&[b"SET", key, &value[..20_000]]).expect_ok());
     let mget: Vec<&[u8]> = std::iter::once(&b"MGET"[..]).chain(keys.iter().map(|key| &key[..])).collect();
-    burst(&node, 50, &mget, |reply| reply.items().len() == keys.len());
-    expect_within(&node, 128, "MGET of many values");
+    burst(&node, 100, &mget, |reply| reply.items().len() == keys.len());
+    expect_within(&node, 256, "MGET of many values");
+    burst(&node, 200, &[&mget[..1], &[mget[1]; 200]].concat(), |reply| reply.items().len() == 200);
+    expect_within(&node, 256, "MGET that repeats a key");
+}
+
+#[test]
+fn large_pushes_for_one_core_wait_on_all_cores() {
+    let _alone = machine::alone();
+    let directory = Directory::new("memory-pushes");
+    let node = Options::new(directory.path()).cores(2).argument("--unpinned").argument("--memory-limit=256MiB").start();
+    std::thread::scope(|scope| {
+        for number in 0..40 {
+            let (mut client, key) = (node.client(), format!("{{tag}}{number}"));
+            scope.spawn(move || {
+                let push = [vec![&b"RPUSH"[..], key.as_bytes()], vec![&[b'x'; 1000]; 5000]].concat();
+                assert_eq!(client.command(&push).integer(), 5000);
+            });
+        }
+    });
+    expect_within(&node, 256, "RPUSH");
 }
 
 #[test]
@@ -89,13 +106,13 @@ fn a_command_that_can_never_fit_is_refused() {
 fn a_cache_returns_memory_when_its_values_change_size() {
     let directory = Directory::new("memory-cache");
     let options = Options::new(directory.path()).cores(1).durability("memory");
-    let node = options.argument("--memory-limit=128MiB").argument("--maxmemory-policy=allkeys-lrm").start();
+    let node = options.argument("--memory-limit=256MiB").argument("--maxmemory-policy=allkeys-lrm").start();
     let mut client = node.client();
     let value_of = |number: usize, size| vec![number as u8; size];
     for size in [400, 4000, 50_000, 1900] {
         let (count, key) = ((1 << 20) / size, |number: usize| format!("{size}:{number}"));
         // Every tenth key is written again later, and so outlives its neighbours.
-        let numbers: Vec<usize> = (0..100 * count).chain((0..100 * count).step_by(10)).collect();
+        let numbers: Vec<usize> = (0..200 * count).chain((0..200 * count).step_by(10)).collect();
         for pipeline in numbers.chunks(count) {
             let mut bytes = Vec::new();
             pipeline.iter().for_each(|at| encode(&mut bytes, &[b"SET", key(*at).as_bytes(), &value_of(*at, size)]));
@@ -104,10 +121,10 @@ fn a_cache_returns_memory_when_its_values_change_size() {
         }
     }
     // The survivors were moved while the last size evicted their neighbours.
-    let replies = (0..2000).map(|number| (number, client.words(&format!("GET 50000:{number}"))));
+    let replies = (0..4000).map(|number| (number, client.words(&format!("GET 50000:{number}"))));
     let survivors: Vec<_> = replies.filter(|(_, reply)| !reply.is_null()).collect();
-    assert!(!survivors.is_empty() && survivors.iter().all(|(at, reply)| reply.bytes() == value_of(*at, 50_000)));
-    expect_within(&node, 128, "the cache");
+    assert!(survivors.len() >= 100 && survivors.iter().all(|(at, reply)| reply.bytes() == value_of(*at, 50_000)));
+    expect_within(&node, 256, "the cache");
 }
 
 #[test]
@@ -132,7 +149,7 @@ fn a_restart_stays_within_the_memory_limit() {
     entries.clone().for_each(|(key, value)| client.command(&[b"SET", key.as_bytes(), &value]).expect_ok());
     node.kill();
     let node = options.start();
-    expect_within(&node, 128 - SLACK_MIB, "the start");
+    expect_within(&node, 100, "the start");
     let mut client = node.client();
     entries.for_each(|(key, value)| assert!(client.command(&[b"GET", key.as_bytes()]).bytes() == value, "{key}"));
 }

@@ -76,6 +76,13 @@ pub(crate) fn pop_of_first_attempt(unit: Args<'_>) -> Option<&'static Row> {
     }
 }
 
+/// Whether these are the arguments of an [`attempt`] of a blocking pop.
+#[cold]
+pub(crate) fn is_attempt(unit: Args<'_>) -> bool {
+    let row = pop_of_first_attempt(unit).or_else(|| table::lookup(unit.get(FIRST_COMMAND_AT)?));
+    row.is_some_and(|row| row.has(flag::BLOCKING))
+}
+
 fn pop_behind_waiters(call: &mut Call<'_>) -> Result<(), Stop> {
     let pop = &call.args[1..];
     let Ok(row) = table::resolve(pop[0], None) else { unreachable!("a unit has checked commands") };

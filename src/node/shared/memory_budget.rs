@@ -112,6 +112,8 @@ pub(crate) struct MemoryBudget {
     pub(crate) stored: Sum,
     /// The replies that wait only for their clients.
     pub(crate) unread: Sum,
+    /// The elements of earlier requests that are still on their way into pages. Long requests wait for them.
+    pub(crate) backlog: Sum,
     reserved: Sum,
     /// The number of reservations that are not small.
     large: Sum,
@@ -151,6 +153,7 @@ impl MemoryBudget {
             command_bytes_max: limit_bytes.saturating_sub(cache_bytes).max(COMMAND_BYTES_MIN),
             stored: Sum::default(),
             unread: Sum::default(),
+            backlog: Sum::default(),
             reserved: Sum::default(),
             large: Sum::default(),
             excess_bytes: AtomicUsize::new(0),
@@ -179,6 +182,10 @@ impl MemoryBudget {
         self.reserved.total()
     }
 
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.has_waiters.load(Relaxed)
+    }
+
     /// Whether the unread replies alone exceed the capacity.
     fn is_full_of_replies(&self) -> bool {
         self.unread.total() > self.capacity()
@@ -186,7 +193,7 @@ impl MemoryBudget {
 
     /// Whether clients that do not read have to give way: commands wait for them, or their replies keep growing.
     pub(crate) fn needs_eviction(&self) -> bool {
-        self.is_full_of_replies() && self.has_waiters.load(Relaxed)
+        self.is_full_of_replies() && self.has_waiters()
             || self.unread.total() > 2 * self.capacity() + self.excess_bytes.load(Relaxed)
     }
 
@@ -280,8 +287,7 @@ impl Reservation {
         // Without the lock, two cores could each take themselves for the only one. Small requests may race.
         let _queue = (!is_small).then(|| budget.queue());
         let overtakes = is_small && may_overtake;
-        let is_granted =
-            (overtakes || self.is_large || !budget.has_waiters.load(Relaxed)) && budget.admits(self, bytes, overtakes);
+        let is_granted = (overtakes || self.is_large || !budget.has_waiters()) && budget.admits(self, bytes, overtakes);
         if is_granted {
             self.set(bytes);
         }

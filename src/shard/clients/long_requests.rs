@@ -29,8 +29,9 @@ pub(in crate::shard) struct LongRequests {
     privileged: Option<u32>,
     unanswered: Vec<Unanswered>,
     unanswered_bytes: usize,
-    /// The elements of earlier requests that are still on their way into pages.
+    /// The node's backlog of checkpoints, and this core's share of it. A request may be for any core.
     backlog_bytes: usize,
+    backlog_share: usize,
     /// The whole MiB that the privileged session had sent when it was last seen.
     received_mib: usize,
     progress_ns: u64,
@@ -50,7 +51,11 @@ impl LongRequests {
     }
 
     #[inline]
-    pub(in crate::shard) fn set_backlog(&mut self, core: &Core, bytes: usize) {
+    pub(in crate::shard) fn set_backlog(&mut self, core: &Core, own_bytes: usize) {
+        let backlog = &core.node.memory_budget.backlog;
+        // Small checkpoints cause no write to the shared counter.
+        backlog.update(&mut self.backlog_share, own_bytes >> 22 << 22);
+        let bytes = backlog.total();
         if std::mem::replace(&mut self.backlog_bytes, bytes) >= bytes + limits::LONG_REQUEST_BYTES {
             self.note_progress(core);
         }
@@ -96,7 +101,8 @@ impl Clients {
         if input.len() + needed > bytes_max {
             return false;
         }
-        let quota = if requests.privileged.is_some() && requests.is_stuck(core) { bytes_max } else { bytes_max / 2 };
+        // A request is copied several times on its way to the disk.
+        let quota = if requests.privileged.is_some() && requests.is_stuck(core) { bytes_max } else { bytes_max / 4 };
         let held_bytes = requests.unanswered_bytes + if requests.is_stuck(core) { 0 } else { requests.backlog_bytes };
         if requests.waiting.is_empty() && self.input_bytes + held_bytes + needed <= quota {
             return true;

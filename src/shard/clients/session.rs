@@ -99,6 +99,8 @@ pub struct Requester {
     pub promises: PendingAcks,
     /// A FLUSHDB, a cluster-wide FLUSHALL, or a multi-round command is in flight, and no other command runs.
     pub alone: Option<Alone>,
+    /// A blocking pop is in flight, perhaps still in its first attempt.
+    pub(in crate::shard) has_pop: bool,
     /// The earlier commands that later ones wait for.
     pub(crate) barriers: Barriers,
     /// The number of its transactions in flight, and the core that coordinates them.
@@ -243,6 +245,7 @@ impl Session {
                 replies: Replies::default(),
                 promises: PendingAcks::default(),
                 alone: None,
+                has_pop: false,
                 barriers: Barriers::default(),
                 transactions: 0,
                 coordinator: 0,

@@ -32,6 +32,7 @@ use super::standalone::EngineKey;
 use super::task::{Job, Task};
 use super::task_queues::TaskQueues;
 use super::trees::{TreeSource, Trees, UnfinishedReply, paging, remove_expired_fields};
+use crate::commands::blocking;
 use crate::commands::call::{self, NotLoaded, ReplyWriter, Scope, Stop};
 use crate::commands::detached::DetachedKey;
 use crate::commands::draft::{Change, Draft, Source};
@@ -141,7 +142,13 @@ impl<'a, D: Disk> Batch<'a, D> {
 
     /// Gives the source its key's generation for WATCH, and returns the number of blocked clients ahead of a command.
     #[inline(always)]
-    fn consult_observers(&mut self, request: &Request<'_>) -> usize {
+    fn consult_observers(&mut self, core: &Core, request: &Request<'_>) -> usize {
+        if core.node.abandoned_pops.contains(request.asker.client)
+            && request.row.command() == Some(Command::Exec)
+            && blocking::is_attempt(request.args)
+        {
+            return usize::MAX;
+        }
         if !self.observers.has_interest {
             return 0;
         }
@@ -160,7 +167,7 @@ impl<'a, D: Disk> Batch<'a, D> {
         to: ReplyTo,
         out: &mut Vec<u8>,
     ) -> Result<(), Missing> {
-        let (waiters, reply_start) = (self.consult_observers(request), out.len());
+        let (waiters, reply_start) = (self.consult_observers(core, request), out.len());
         let ran = run_handler(core, request, &mut self.source, waiters, out).map(|change| self.change = change);
         if self.observers.may_track(request) {
             self.track(core, request, false);
@@ -181,7 +188,7 @@ impl<'a, D: Disk> Batch<'a, D> {
     /// Runs a command on the changes of those before it.
     #[inline]
     pub(super) fn run(&mut self, core: &mut Core, request: &Request<'_>, out: &mut Vec<u8>) -> Result<(), NotLoaded> {
-        let (mode, object, waiters) = (self.mode, self.source.object, self.consult_observers(request));
+        let (mode, object, waiters) = (self.mode, self.source.object, self.consult_observers(core, request));
         let mut growth = self.fullness.map(|fullness| GrowthCheck::new(self, fullness));
         let finished = self.finished.take();
         if finished.is_some() {
@@ -300,7 +307,7 @@ impl<'a, D: Disk> Batch<'a, D> {
             self.source.tree().filter(|open| open.obstacle.is_none())?;
         }
         task.stops.count_fetch(core);
-        let waiters = task.command()?.with(|request| self.consult_observers(request));
+        let waiters = task.command()?.with(|request| self.consult_observers(core, request));
         // The calls of a script on the thread stay unknown, and its key may expire before it returns.
         core.collections.script_reader = task.target().asker.client;
         task.command()?.with(|request| self.track(core, request, true));

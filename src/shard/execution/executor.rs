@@ -172,7 +172,6 @@ impl<D: Disk> Execution<D> {
         let record_bytes = if reads { self.record_bytes(core, request.the_key()) } else { 0 };
         // Without a copy of the key, this node learns its size from the reply. A read that finds no room is then repeated.
         let is_remote = reads && record_bytes == 0 && !core.cluster.is_replica(request.partition);
-        let record_bytes = if is_remote { core.reservations.remote_object_bytes } else { record_bytes };
         if !core.reservations.try_reserve(to, record_bytes, CommitMode::QuorumRead.record_copies()) {
             self.queues.end(request.queue());
             return self.hold_command(core, request, to);

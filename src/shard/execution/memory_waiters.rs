@@ -11,7 +11,7 @@ use annulus_engine::{Disk, Key};
 
 use super::batch::CommitMode;
 use super::executor::Blocked;
-use super::key_queue::{Mode, Position, Waiting};
+use super::key_queue::{Mode, Position, QueueId, Waiting};
 use super::request::{Parked, Reply, ReplyTo, Request};
 use super::task::{Job, Task};
 use super::task_queues::BatchState;
@@ -91,10 +91,24 @@ impl<D: Disk> Execution<D> {
             self.queues.start(request.queue(), Mode::Write, Position::First).ok_or(Blocked::Behind)?;
         }
         let bytes = core.reservations.of(to).expect("its reservation was refused").needed_bytes;
+        let mut parts = 1;
+        for repetition in self.repetitions(request.queue(), to) {
+            core.reservations.give_back(repetition);
+            parts += 1;
+        }
+        let bytes = (parts * bytes).min(core.node.memory_budget.capacity()).max(bytes);
         let command = request.park(to);
         self.tasks.bytes += command.bytes();
         self.await_memory(core, MemoryWaiter::Command(command), request.asker.client, place_of(to), bytes);
         Ok(Reply::Later)
+    }
+
+    /// The later parts of a command that names a key several times. They get their memory together, or all clients' replies
+    /// would grow in step and none would leave.
+    fn repetitions(&self, queue: QueueId, to: ReplyTo) -> impl Iterator<Item = ReplyTo> {
+        let is_part =
+            move |other: &ReplyTo| matches!(place_of(to), Place::PartOf(_)) && place_of(*other) == place_of(to);
+        self.queues.waiting(queue).map(|waiting| waiting.command.to).take_while(is_part)
     }
 
     /// Queues a client's task.
@@ -174,7 +188,7 @@ impl<D: Disk> Execution<D> {
             match self.memory_waiters.remove(ticket) {
                 MemoryWaiter::Command(command) => {
                     let id = command.queue();
-                    core.reservations.of(command.to).expect("it has no reply yet").reservation = reservation;
+                    core.reservations.grant(command.to, self.repetitions(id, command.to), reservation);
                     self.tasks.bytes -= command.bytes();
                     self.queues.wait(id, Waiting { command, since_us: core.now_us() }, Position::First);
                     if !mutated(Mutation::MemoryWaiterOvertaken) {

@@ -398,9 +398,6 @@ impl<D: Disk> Execution<D> {
     ) -> Reply {
         let (args, reply_start) = (command.arguments(), out.len());
         let request = &Request::of(command, &args);
-        if !core.cluster.is_replica(command.partition) {
-            core.reservations.remote_object_bytes = object.encoded().len();
-        }
         core.start_timing();
         let key = EngineKey::new(self.store.engine_mut(), request.the_key(), core.now.unix_ms);
         let ran = {

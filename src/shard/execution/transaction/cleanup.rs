@@ -17,12 +17,14 @@ use super::message::{BatchRef, Message};
 use super::{Transactions, owned_key};
 use crate::commands::consistency::{Asker, Count};
 use crate::limits;
+use crate::node::shared::memory_budget::Reservation;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::acceptors::has_majority;
 use crate::shard::execution::paxos::Round;
 use crate::shard::execution::request::Target;
 use crate::shard::execution::task::{Job, Task};
+use crate::shard::execution::task_queues::BatchState;
 use crate::shard::execution::trees::{OwnedKey, PendingCheckpoint, majority_quorum};
 
 /// A cleanup waits this long for the key's next write, which makes it needless, and so much longer while the key is busy.
@@ -61,6 +63,8 @@ struct Entry {
     keys: usize,
     /// `None` after a failure, which leaves the entry to the sweeper.
     removal: Option<RecordChange>,
+    /// That of the batch, because the cleanups load and write its values again.
+    _memory: Option<Reservation>,
 }
 
 #[derive(Default)]
@@ -121,9 +125,16 @@ impl Cleanups {
         Task::internal(Target { key, asker, policy: core.cluster.keyspaces.policy(key.bytes) }, Job::Cleanup(waiter))
     }
 
-    pub(super) fn await_keys(&mut self, number: u64, id: BatchId, keys: usize, removal: RecordChange) {
+    pub(super) fn await_keys(
+        &mut self,
+        number: u64,
+        id: BatchId,
+        keys: usize,
+        removal: RecordChange,
+        memory: Option<Reservation>,
+    ) {
         self.awaited_keys += keys;
-        self.entries.insert(number, Entry { id, keys, removal: Some(removal) });
+        self.entries.insert(number, Entry { id, keys, removal: Some(removal), _memory: memory });
     }
 }
 
@@ -192,7 +203,8 @@ impl<D: Disk> Execution<D> {
             let Some(delayed) = cleanups.delayed.get_mut(&hash).filter(|delayed| delayed.due_us == due_us) else {
                 continue;
             };
-            if self.tasks.state(hash).is_some() && now_us < delayed.since_us + BUSY_DELAY_US {
+            let is_busy = !matches!(self.tasks.state(hash), None | Some(BatchState::AwaitingMemory));
+            if is_busy && now_us < delayed.since_us + BUSY_DELAY_US {
                 delayed.due_us = now_us + DELAY_US;
                 cleanups.timers.push_back((delayed.due_us, hash));
             } else if let Some(Delayed { key, waiter, .. }) = cleanups.delayed.remove(&hash) {
@@ -215,7 +227,7 @@ impl<D: Disk> Execution<D> {
     pub(super) fn sweep_entry(&mut self, core: &Core, id: BatchId, names: &[Vec<u8>]) {
         let transactions = &mut self.transactions;
         let batch = BatchRef { core: core.number, number: transactions.batches.next_number() };
-        transactions.cleanups.await_keys(batch.number, id, names.len(), RecordChange::Forget);
+        transactions.cleanups.await_keys(batch.number, id, names.len(), RecordChange::Forget, None);
         for key in names.iter().map(|name| owned_key(core, name)) {
             transactions.mailbox.send(core.map.core_of(key.borrow().partition), Message::Clean { key, batch });
         }

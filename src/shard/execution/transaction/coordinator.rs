@@ -24,6 +24,7 @@ use super::message::{BatchRef, Message};
 use super::scheduler::Pending;
 use super::two_phase::Votes;
 use super::{LongPass, TransactionEvent, key_of, refusal};
+use crate::commands::blocking;
 use crate::commands::call::Scope;
 use crate::commands::paged::OpenTree;
 use crate::commands::table::Route;
@@ -139,7 +140,7 @@ pub(super) struct TransactionBatch {
     pub(super) phase: Phase,
     pub(super) attempt: Attempt,
     pub(super) members: Vec<Pending>,
-    memory: BatchMemory,
+    pub(super) memory: BatchMemory,
     resources: Vec<u128>,
     clients: Arc<[u64]>,
     seed: u64,
@@ -342,6 +343,11 @@ impl<D: Disk> Execution<D> {
         for number in std::mem::take(&mut self.transactions.batches.due) {
             let Some(mut batch) = self.transactions.batches.all.remove(&number) else { continue };
             if matches!(batch.phase, Phase::Waiting(at_us) if at_us <= core.now_us()) {
+                let mut pops = batch.members.iter().map(|member| &member.transaction).filter(|it| it.is_pop);
+                if pops.any(|pop| core.node.abandoned_pops.contains(pop.asker.client)) {
+                    self.split_batch(core, batch, &refusal(RefusalKind::Other, blocking::RESERVED));
+                    continue;
+                }
                 match self.transactions.local.try_enter(core) {
                     true => batch.begin_attempt(core),
                     // The FLUSHALL that has closed the gate may wait for a command that needs this memory.

@@ -138,7 +138,8 @@ impl<D: Disk> Execution<D> {
                 self.send_to_participant(core, &key, Message::Finish { id, hash: key.hash, decision });
             }
             if decision == Decision::Committed && !votes.intents.is_empty() {
-                self.transactions.cleanups.await_keys(batch.number, id, votes.intents.len(), RecordChange::Remove);
+                let (keys, memory) = (votes.intents.len(), batch.memory.close());
+                self.transactions.cleanups.await_keys(batch.number, id, keys, RecordChange::Remove, memory);
             }
         }
         match (decision, votes.veto) {

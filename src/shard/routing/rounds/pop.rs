@@ -349,6 +349,7 @@ impl<D: Disk> Dispatch<'_, D> {
             let first = pop.begin_resolving(database, args, &positions);
             return self.begin_rounds(Job::Pop(Box::new(pop)), &first, true);
         }
+        self.requester.has_pop = deadline_us.is_some();
         pop.trying = pop.untried.pop_front();
         let first = pop.attempt(0, Reason::KeyOrder);
         self.begin_rounds(Job::Pop(Box::new(pop)), &[first], true);
@@ -360,6 +361,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let pop = self.routing.pop(number);
         let mut transaction = Transaction::new(vec![pop.statement(index)], Vec::new(), reply_as);
         transaction.has_per_key_form = pop.atomicity == Atomicity::LaterKeys { may_fall_back: true };
+        transaction.is_pop = true;
         self.submit(number, transaction);
         Next::Wait
     }
@@ -457,6 +459,8 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     fn end_pop(&mut self, number: u32, reply: &[u8]) -> Next {
+        self.requester.has_pop = false;
+        self.core.node.abandoned_pops.remove(self.requester.client.id);
         let pop = self.routing.pop(number);
         self.core.count_call(pop.row, &pop.command.arguments(), reply);
         if let Some(deadline_us) = pop.deadline_us.filter(|_| pop.is_blocked) {

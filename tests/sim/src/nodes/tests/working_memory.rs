@@ -5,14 +5,23 @@ use annulus_object::mutation::{Mutation, switch};
 
 use super::connections::{Client, array, bulk};
 use super::scripted::three_nodes;
-use crate::clock::SECOND;
+use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::World;
 use crate::nodes::shape::Shape;
 use crate::nodes::working_memory::WorkingMemory;
 
 /// Nodes of two cores that have room for one command on a long value, and eight clients of the first.
 fn cluster(nodes: usize) -> (World, [Client; 8]) {
-    let mut world = World::scripted(Shape { founders: nodes, machines: nodes, ..three_nodes() });
+    cluster_of(Shape { founders: nodes, machines: nodes, ..three_nodes() })
+}
+
+/// The same with a network on which a hundred reads in a row exceed the deadline.
+fn slow_cluster(nodes: usize) -> (World, [Client; 8]) {
+    cluster_of(Shape { founders: nodes, machines: nodes, latency: 20 * MILLISECOND, ..three_nodes() })
+}
+
+fn cluster_of(shape: Shape) -> (World, [Client; 8]) {
+    let mut world = World::scripted(shape);
     world.machines.iter_mut().for_each(|machine| machine.cores = 2);
     world.working_memory = Some(WorkingMemory { capacity_bytes: 1024, large_bytes: 256 });
     world.found().unwrap();
@@ -68,4 +77,57 @@ fn transactions_and_commands_on_the_same_keys_do_not_deadlock() {
         assert_eq!(world.ask_last(clients[0], "GET c"), bulk(&long("c")));
         world.check_working_memory().unwrap();
     }
+}
+
+/// Reads a long value many times at once through a node without a copy. Returns whether the reads have waited at a replica,
+/// and their errors.
+fn read_through_other_node(kills_replica: bool) -> (bool, Vec<String>) {
+    let (mut world, [writer, ..]) = slow_cluster(5);
+    world.ask(writer, &format!("SET k {}", long("a")));
+    world.run_for(SECOND);
+    let other = (0..5).find(|node| world.node(*node).metrics.sum(Metric::Keys) == 0).unwrap();
+    let clients: Vec<_> = (0..60).map(|_| world.client(other, 0)).collect();
+    clients.iter().for_each(|client| world.say(*client, "GET k"));
+    world.run_for(SECOND / 2);
+    let replica = (0..5).find(|node| *node != other && world.node(*node).metrics.sum(Metric::MemoryWaiters) > 0);
+    if kills_replica {
+        world.silence(replica.unwrap());
+    }
+    let mut errors: Vec<_> = clients.into_iter().flat_map(|client| world.receive(client, 1)).collect();
+    errors.retain(|reply| *reply != bulk(&long("a")));
+    world.check_working_memory().unwrap();
+    (replica.is_some(), errors)
+}
+
+#[test]
+fn large_reads_wait_at_their_replica_beyond_the_deadline() {
+    assert_eq!([false, true].map(read_through_other_node), [(true, vec![]), (true, vec![])]);
+    let with = |mutation| {
+        let _switched = switch(Some(mutation));
+        read_through_other_node(false)
+    };
+    assert!(!with(Mutation::ReadWindowIgnored).0);
+    assert!(!with(Mutation::QueuedReadTimesOut).1.is_empty());
+}
+
+/// Whether a job stays in its list after the client of a pop has left, while that pop waits for memory.
+fn job_outlasts(pop: &str) -> bool {
+    let (mut world, [writer, popper, ..]) = slow_cluster(3);
+    world.ask(writer, &format!("SET k {}; RPUSH jobs {}", long("a"), &long("j")[..300]));
+    let readers: Vec<_> = (0..20).map(|_| world.client(0, 0)).collect();
+    readers.iter().for_each(|reader| world.say(*reader, "GET k; GET k; GET k"));
+    world.run_for(100 * MILLISECOND);
+    world.say(popper, pop);
+    world.run_for(200 * MILLISECOND);
+    world.close_client(popper);
+    readers.into_iter().for_each(|reader| drop(world.receive(reader, 3)));
+    world.check_working_memory().unwrap();
+    world.ask_last(writer, "LLEN jobs") == ":1"
+}
+
+#[test]
+fn a_pop_that_waits_for_memory_takes_nothing_for_a_client_that_has_left() {
+    assert!(["BLPOP jobs 0", "BLPOP none jobs 0", "BLMOVE jobs taken LEFT LEFT 0"].into_iter().all(job_outlasts));
+    let _switched = switch(Some(Mutation::AbandonedPopRuns));
+    assert!(!job_outlasts("BLPOP jobs 0"));
 }
