@@ -23,6 +23,7 @@
 //!
 //! Invariant: the client gets one reply, which includes every version reported by a node that counts.
 
+mod preference;
 mod suspects;
 
 use annulus_object::{Dot, lww};
@@ -40,13 +41,15 @@ use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::{EventContext, Origin};
-use crate::data_plane::latency::{Rank, Timing};
+use crate::data_plane::latency::Timing;
 use crate::data_plane::message::{DigestReply, Message};
 use crate::data_plane::quorum::{Knowing, ReadTally, Verdict};
 use crate::data_plane::versions::VersionsView;
 use crate::paxos::unanimous::{is_unanimous, other_holders};
 use crate::placement::route::PartitionState;
 use crate::replica::counts_as_owner;
+pub(crate) use preference::first_to_ask;
+use preference::{answers, rank};
 
 /// The state of a read.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -73,10 +76,6 @@ enum Asked {
     /// All, plus fallbacks for the unresponsive ones.
     All,
 }
-
-/// How long a core's reads prefer the same replicas. Longer than a busy event-loop iteration, so that its requests go
-/// to few nodes in few sends. Short enough to spread the load over all replicas.
-const PREFERENCE_US: u64 = 1 << 10;
 
 /// A client's read request.
 #[derive(Debug, Clone, Copy)]
@@ -689,20 +688,4 @@ impl Get {
         self.resolver.shrink(keep);
         self.own.iter_mut().for_each(|own| shrink(own, keep));
     }
-}
-
-/// The other replica to ask when one is enough; `None` while any of them is unresponsive.
-pub(crate) fn first_to_ask(turn: &EventContext<'_>, owners: &[NodeId]) -> Option<NodeId> {
-    let others = || owners.iter().copied().filter(|owner| *owner != turn.common.node);
-    others().all(|owner| answers(turn, owner)).then(|| others().min_by_key(|owner| rank(turn, *owner)))?
-}
-
-fn answers(turn: &EventContext<'_>, owner: NodeId) -> bool {
-    turn.is_usable(owner) && !turn.is_doubted(owner)
-}
-
-/// Sort key for the replicas that a read may ask, lowest first. Those of equal rank are shuffled in each period.
-fn rank(turn: &EventContext<'_>, owner: NodeId) -> (Rank, u64) {
-    let mixed = (owner.raw() ^ (turn.now.steady_us / PREFERENCE_US)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    (turn.rank(owner), mixed.rotate_left(32).wrapping_mul(0xbf58_476d_1ce4_e5b9))
 }
