@@ -374,7 +374,7 @@ impl Forward {
             (&mut self.queued_with_us, outcome)
         {
             // The replica has used some of that time. All attempts together get at most twice the deadline.
-            *left_us /= 2;
+            *left_us = left_us.div_ceil(2);
         }
         let asker = (self.origin, self.key().partition);
         match *outcome {
@@ -422,7 +422,8 @@ impl Forward {
     /// Waits for the next notice of a replica that has queued a large read. A hedge would only add to the load.
     pub(crate) fn on_queued(&mut self, context: &EventContext<'_>) {
         let now_us = context.now.steady_us;
-        let left_us = *self.queued_with_us.get_or_insert(self.deadline_us.saturating_sub(now_us));
+        // The notice may come after the deadline, before the timer has fired. A further attempt must not be due at once.
+        let left_us = *self.queued_with_us.get_or_insert(self.deadline_us.saturating_sub(now_us).max(1));
         self.late_us = now_us + context.common.large_reads.timeout_us();
         self.wake_us = self.late_us;
         self.deadline_us = self.late_us + left_us;

@@ -13,7 +13,8 @@
 //! that both acknowledges a reply and cancels a read that has gone elsewhere. A coordinator that fetches an object for a read
 //! takes part in the same way. Paxos rounds do not, because they hold their keys meanwhile.
 //!
-//! Invariant: the window is apart from the node's working memory, so two nodes never wait for each other's.
+//! Invariant: two nodes never wait for each other. The window is apart from the node's working memory. A forwarded read may
+//! wait for a fetch, so fetches have a window of their own.
 
 use std::collections::VecDeque;
 
@@ -63,6 +64,10 @@ impl Reader {
         Origin::Forward { from: self.from, session: self.header.session, request: self.header.request }
     }
 
+    fn is_fetch(&self) -> bool {
+        matches!(self.kind, ReadKind::Fetch)
+    }
+
     fn notify(&self, context: &mut EventContext<'_>) {
         context.reply(self.from, &self.header, &Message::ForwardReply(ForwardOutcome::Queued));
     }
@@ -102,6 +107,7 @@ struct RunningRead {
 pub(crate) struct LargeReads {
     pub(crate) large_bytes: usize,
     pub(crate) window_bytes: usize,
+    /// Fetches come first.
     queued: VecDeque<QueuedRead>,
     /// The number of queued reads of each key. A later read must not overtake them, even if the object has shrunk.
     queued_keys: KeyMap<usize>,
@@ -144,10 +150,10 @@ impl LargeReads {
         read
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
-        self.running.is_empty()
-            || self.running_bytes() + bytes <= self.window_bytes
-            || mutated(Mutation::ReadWindowIgnored)
+    fn has_room(&self, reader: &Reader, bytes: usize) -> bool {
+        let rivals = self.running.iter().filter(|read| read.reader.is_fetch() || !reader.is_fetch());
+        let running_bytes: usize = rivals.map(|read| read.bytes).sum();
+        running_bytes == 0 || running_bytes + bytes <= self.window_bytes || mutated(Mutation::ReadWindowIgnored)
     }
 
     fn take_answered(&mut self, origin: Origin) -> Option<Reader> {
@@ -187,12 +193,9 @@ pub(crate) fn try_queue(context: &mut EventContext<'_>, reader: Reader, key: &Ke
     }
     // Otherwise the ordinary timeouts fit, and the read may be hedged.
     let takes_long = !reads.queued.is_empty() || reads.running_bytes() + bytes > reads.window_bytes / PROMPT_SHARE;
-    reads.queued.push_back(QueuedRead {
-        reader,
-        hash: key.hash,
-        key: key.bytes.to_vec(),
-        since_us: context.now.steady_us,
-    });
+    let at = reads.queued.partition_point(|earlier| earlier.reader.is_fetch() || !reader.is_fetch());
+    let since_us = context.now.steady_us;
+    reads.queued.insert(at, QueuedRead { reader, hash: key.hash, key: key.bytes.to_vec(), since_us });
     *reads.queued_keys.entry(key.hash).or_default() += 1;
     if takes_long {
         reader.notify(context);
@@ -204,8 +207,9 @@ pub(crate) fn try_queue(context: &mut EventContext<'_>, reader: Reader, key: &Ke
 pub(crate) fn admit(context: &mut EventContext<'_>) -> Option<QueuedRead> {
     let (reads, since_us) = (&mut context.common.large_reads, context.now.steady_us);
     // The key may have been written since.
-    let bytes = context.store.object_bytes(&reads.queued.front()?.key()).max(reads.large_bytes);
-    let read = reads.has_room(bytes).then(|| reads.dequeue(0))?;
+    let first = reads.queued.front()?;
+    let bytes = context.store.object_bytes(&first.key()).max(reads.large_bytes);
+    let read = reads.has_room(&first.reader, bytes).then(|| reads.dequeue(0))?;
     reads.running.push(RunningRead { reader: read.reader, bytes, since_us, answered_us: None });
     Some(read)
 }
@@ -241,9 +245,16 @@ pub(crate) fn on_tick(context: &mut EventContext<'_>) {
     let is_late = |read: &RunningRead| now_us > read.since_us + STALLED_US + carrying_us(read.bytes) / 4;
     let is_stalled = loading().any(is_late);
     let mut notified: Vec<_> = loading().filter(|read| !is_late(read)).map(|read| read.reader).collect();
-    while context.common.large_reads.queued.front().is_some_and(|it| is_stalled || now_us > it.since_us + WAIT_US_MAX) {
-        let read = context.common.large_reads.dequeue(0);
-        read.reader.refuse(context, if is_stalled { ASK_ANOTHER } else { BUSY });
+    let is_disk_stalled = loading().any(|read| read.reader.is_fetch() && is_late(read));
+    let mut at = 0;
+    while let Some(&QueuedRead { reader, since_us, .. }) = context.common.large_reads.queued.get(at) {
+        let is_stalled = if reader.is_fetch() { is_disk_stalled } else { is_stalled };
+        if is_stalled || now_us > since_us + WAIT_US_MAX {
+            context.common.large_reads.dequeue(at);
+            reader.refuse(context, if is_stalled { ASK_ANOTHER } else { BUSY });
+        } else {
+            at += 1;
+        }
     }
     notified.extend(context.common.large_reads.queued.iter().map(|read| read.reader));
     notified.iter().for_each(|reader| reader.notify(context));
