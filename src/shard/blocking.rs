@@ -140,8 +140,8 @@ impl<D: Disk> Shard<D> {
     pub(super) fn unblock_session(&mut self, index: u32) {
         let requester = &self.clients.session(index).requester;
         let client = requester.client.id;
-        if requester.has_pop && self.core.node.memory_budget.has_waiters() && !mutated(Mutation::AbandonedPopRuns) {
-            self.core.node.abandoned_pops.insert(client);
+        if requester.has_pop && !mutated(Mutation::AbandonedPopRuns) {
+            self.core.node.abandoned_pops.on_closed(client);
         }
         if self.routing.unblock(client, Unblock::Timeout) && !mutated(Mutation::ClosedWaiterRunsOn) {
             self.clients.close_after_replies(index);

@@ -51,7 +51,7 @@ fn large_commands_wait_for_memory() {
     let value = vec![b'y'; VALUE_BYTES];
     burst(&node, 60, &[b"SET", b"other", &value], |reply| reply.to_string() == "+OK");
     burst(&node, 40, &[b"MGET", b"string", b"other"], |reply| reply.items()[1].bytes() == value);
-    burst(&node, 20, &[b"BITOP", b"OR", b"both", b"string", b"other"], |reply| reply.integer() == VALUE_BYTES as i64);
+    burst(&node, 40, &[b"BITOP", b"OR", b"both", b"string", b"other"], |reply| reply.integer() == VALUE_BYTES as i64);
     expect_within(&node, 256, "SET, MGET or BITOP");
     let (mut client, keys): (_, Vec<_>) = (node.client(), (0..200_u8).map(|number| [number]).collect());
     keys.iter().for_each(|key| client.command(&[b"SET", key, &value[..20_000]]).expect_ok());

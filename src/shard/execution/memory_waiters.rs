@@ -188,6 +188,7 @@ impl<D: Disk> Execution<D> {
             match self.memory_waiters.remove(ticket) {
                 MemoryWaiter::Command(command) => {
                     let id = command.queue();
+                    core.node.abandoned_pops.on_resumed(std::iter::once(command.asker.client));
                     core.reservations.grant(command.to, self.repetitions(id, command.to), reservation);
                     self.tasks.bytes -= command.bytes();
                     self.queues.wait(id, Waiting { command, since_us: core.now_us() }, Position::First);
@@ -203,6 +204,8 @@ impl<D: Disk> Execution<D> {
                         memory.is_queued = false;
                     }
                     if let Some(BatchState::AwaitingMemory) = self.tasks.state(hash) {
+                        let waiting = self.tasks.get(hash).waiting.iter();
+                        core.node.abandoned_pops.on_resumed(waiting.map(|task| task.target().asker.client));
                         self.tasks.retry(hash, Default::default());
                     }
                 }

@@ -411,6 +411,7 @@ impl<D: Disk> Execution<D> {
 
     pub(in crate::shard::execution) fn on_batch_memory(&mut self, core: &Core, number: u64, reservation: Reservation) {
         let mut batch = self.transactions.batches.take(number);
+        core.node.abandoned_pops.on_resumed(batch.members.iter().map(|member| member.transaction.asker.client));
         batch.memory = BatchMemory::new(core, batch.members.len(), Some(reservation));
         self.transactions.batches.restart(batch, 0);
     }

@@ -5,7 +5,7 @@ use annulus_object::mutation::{Mutation, switch};
 
 use super::connections::{Client, array, bulk};
 use super::scripted::three_nodes;
-use crate::clock::{MILLISECOND, SECOND};
+use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::nodes::World;
 use crate::nodes::shape::Shape;
 use crate::nodes::working_memory::WorkingMemory;
@@ -110,15 +110,15 @@ fn large_reads_wait_at_their_replica_beyond_the_deadline() {
     assert!(!with(Mutation::QueuedReadTimesOut).1.is_empty());
 }
 
-/// Whether a job stays in its list after the client of a pop has left, while that pop waits for memory.
-fn job_outlasts(pop: &str) -> bool {
+/// Whether a job stays in its list if the client of a pop closes after some time, while reads wait for memory.
+fn job_outlasts(pop: &str, job_bytes: usize, closed_after: Instant) -> bool {
     let (mut world, [writer, popper, ..]) = slow_cluster(3);
-    world.ask(writer, &format!("SET k {}; RPUSH jobs {}", long("a"), &long("j")[..300]));
+    world.ask(writer, &format!("SET k {}; RPUSH jobs {}", long("a"), &long("j")[..job_bytes]));
     let readers: Vec<_> = (0..20).map(|_| world.client(0, 0)).collect();
     readers.iter().for_each(|reader| world.say(*reader, "GET k; GET k; GET k"));
     world.run_for(100 * MILLISECOND);
     world.say(popper, pop);
-    world.run_for(200 * MILLISECOND);
+    world.run_for(closed_after);
     world.close_client(popper);
     readers.into_iter().for_each(|reader| drop(world.receive(reader, 3)));
     world.check_working_memory().unwrap();
@@ -127,7 +127,10 @@ fn job_outlasts(pop: &str) -> bool {
 
 #[test]
 fn a_pop_that_waits_for_memory_takes_nothing_for_a_client_that_has_left() {
-    assert!(["BLPOP jobs 0", "BLPOP none jobs 0", "BLMOVE jobs taken LEFT LEFT 0"].into_iter().all(job_outlasts));
+    for pop in ["BLPOP jobs 0", "BLPOP none jobs 0", "BLMOVE jobs taken LEFT LEFT 0"] {
+        assert!([0, 200 * MILLISECOND].into_iter().all(|closed_after| job_outlasts(pop, 300, closed_after)), "{pop}");
+    }
+    assert!(!job_outlasts("BLPOP jobs 0", 1, 0), "a client that only stops sending gets a job that is there");
     let _switched = switch(Some(Mutation::AbandonedPopRuns));
-    assert!(!job_outlasts("BLPOP jobs 0"));
+    assert!(!job_outlasts("BLPOP jobs 0", 300, 200 * MILLISECOND));
 }
