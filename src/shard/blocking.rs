@@ -138,9 +138,10 @@ impl<D: Disk> Shard<D> {
 
     /// Ends the wait of a client that sends no more, and discards its commands behind the pop (rule B3).
     pub(super) fn unblock_session(&mut self, index: u32) {
-        let requester = &self.clients.session(index).requester;
+        let requester = &mut self.clients.session(index).requester;
         let client = requester.client.id;
-        if requester.has_pop && !mutated(Mutation::AbandonedPopRuns) {
+        requester.has_left = true;
+        if requester.has_pop {
             self.core.node.abandoned_pops.on_closed(client);
         }
         if self.routing.unblock(client, Unblock::Timeout) && !mutated(Mutation::ClosedWaiterRunsOn) {

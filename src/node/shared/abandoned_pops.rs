@@ -6,6 +6,8 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
+use annulus_cluster::base::mutation::{Mutation, mutated};
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PopState {
     /// The client may still read.
@@ -35,7 +37,7 @@ impl AbandonedPops {
 
     /// The commands of these clients resume after a wait for memory.
     pub(crate) fn on_resumed(&self, resumed: impl Iterator<Item = u64>) {
-        if self.has_any.load(Relaxed) {
+        if self.has_any.load(Relaxed) && !mutated(Mutation::AbandonedPopRuns) {
             self.with(|clients| {
                 for client in resumed {
                     clients.entry(client).and_modify(|state| *state = PopState::Abandoned);

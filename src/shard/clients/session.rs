@@ -101,6 +101,8 @@ pub struct Requester {
     pub alone: Option<Alone>,
     /// A blocking pop is in flight, perhaps still in its first attempt.
     pub(in crate::shard) has_pop: bool,
+    /// The client sends no more. Its input may still have commands.
+    pub(in crate::shard) has_left: bool,
     /// The earlier commands that later ones wait for.
     pub(crate) barriers: Barriers,
     /// The number of its transactions in flight, and the core that coordinates them.
@@ -246,6 +248,7 @@ impl Session {
                 promises: PendingAcks::default(),
                 alone: None,
                 has_pop: false,
+                has_left: false,
                 barriers: Barriers::default(),
                 transactions: 0,
                 coordinator: 0,

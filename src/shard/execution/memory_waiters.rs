@@ -20,6 +20,7 @@ use crate::commands::unit;
 use crate::node::shared::memory_budget::{MemoryRequest, Place};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
+use crate::shard::reservations::REPLY_COPIES;
 
 pub(in crate::shard) enum MemoryWaiter {
     /// The only running command of its key queue.
@@ -96,7 +97,7 @@ impl<D: Disk> Execution<D> {
             core.reservations.give_back(repetition);
             parts += 1;
         }
-        let bytes = (parts * bytes).min(core.node.memory_budget.capacity()).max(bytes);
+        let bytes = (parts * bytes).min(REPLY_COPIES * core.node.memory_budget.command_bytes_max()).max(bytes);
         let command = request.park(to);
         self.tasks.bytes += command.bytes();
         self.await_memory(core, MemoryWaiter::Command(command), request.asker.client, place_of(to), bytes);

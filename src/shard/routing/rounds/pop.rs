@@ -47,6 +47,10 @@ use crate::shard::routing::atomicity::supports_transactions;
 use crate::shard::routing::dispatch::Dispatch;
 use crate::shard::routing::signal::{Signal, SignalKind};
 
+/// The reply of a pop that has not looked at its keys, so that null could be wrong.
+const ABANDONED: &[u8] =
+    b"-BUSY the connection was closed while the command waited for memory; nothing was changed\r\n";
+
 /// Why a client waits no longer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::shard) enum Unblock {
@@ -350,6 +354,9 @@ impl<D: Disk> Dispatch<'_, D> {
             return self.begin_rounds(Job::Pop(Box::new(pop)), &first, true);
         }
         self.requester.has_pop = deadline_us.is_some();
+        if self.requester.has_pop && self.requester.has_left {
+            self.core.node.abandoned_pops.on_closed(self.requester.client.id);
+        }
         pop.trying = pop.untried.pop_front();
         let first = pop.attempt(0, Reason::KeyOrder);
         self.begin_rounds(Job::Pop(Box::new(pop)), &[first], true);
@@ -408,8 +415,10 @@ impl<D: Disk> Dispatch<'_, D> {
         let (pop, mut null) = (self.routing.pop(number), Vec::new());
         writer::null_array(&mut null, self.requester.client.protocol);
         // Like Redis, a pop tries all its keys once also for a client that has closed its side of the connection.
+        let is_abandoned = self.core.node.abandoned_pops.contains(self.requester.client.id);
         let is_gone = self.requester.closing && (pop.is_blocked || pop.untried.is_empty());
         match pop.unblock.or(is_gone.then_some(Unblock::Timeout)) {
+            Some(Unblock::Timeout) if is_abandoned => return self.end_pop(number, ABANDONED),
             Some(Unblock::Timeout) => return self.end_pop(number, &null),
             Some(Unblock::Error) => return self.end_pop(number, b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"),
             None => pop.trying = pop.untried.pop_front(),

@@ -128,7 +128,7 @@ fn job_outlasts(pop: &str, job_bytes: usize, closed_after: Instant) -> bool {
 #[test]
 fn a_pop_that_waits_for_memory_takes_nothing_for_a_client_that_has_left() {
     for pop in ["BLPOP jobs 0", "BLPOP none jobs 0", "BLMOVE jobs taken LEFT LEFT 0"] {
-        assert!([0, 200 * MILLISECOND].into_iter().all(|closed_after| job_outlasts(pop, 300, closed_after)), "{pop}");
+        assert_eq!([0, 200 * MILLISECOND].map(|closed_after| job_outlasts(pop, 300, closed_after)), [true; 2], "{pop}");
     }
     assert!(!job_outlasts("BLPOP jobs 0", 1, 0), "a client that only stops sending gets a job that is there");
     let _switched = switch(Some(Mutation::AbandonedPopRuns));
