@@ -99,6 +99,6 @@ impl Source for DetachedKey {
     /// Only the redo log is at hand.
     fn load_pages(&mut self, Missing(pages): Missing) {
         let open = self.tree().expect("only an open tree lacks pages");
-        open.obstacle.missing.extend(pages.into_iter().filter(|id| open.tree.supply(*id, None).is_err()));
+        open.load_pages(&pages, |open, id| open.tree.supply(id, None).is_ok());
     }
 }

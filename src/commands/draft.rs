@@ -228,6 +228,8 @@ struct EditPlan {
     growth: usize,
     /// A full node refuses it.
     needs_room: bool,
+    /// It changes no page.
+    is_rewrite: bool,
     bytes_max: usize,
 }
 
@@ -307,7 +309,14 @@ impl<'a> Draft<'a> {
         growth: usize,
         bytes_max: usize,
     ) -> Result<Editor<'_>, Stop> {
-        self.edit_as(EditPlan { of_type, is_stream: false, growth, needs_room: growth > 0, bytes_max })
+        self.edit_as(EditPlan {
+            of_type,
+            is_stream: false,
+            growth,
+            needs_room: growth > 0,
+            is_rewrite: false,
+            bytes_max,
+        })
     }
 
     #[inline]
@@ -384,8 +393,13 @@ impl<'a> Draft<'a> {
             let tree = self.draft_tree().and_then(|draft| draft.edit(growth, plan.needs_room, packed_bytes_max));
             return tree.map(Editor::Paged).ok_or_else(|| plan.too_large());
         }
+        let open = self.tree().expect("it was just opened");
+        if !plan.is_rewrite && open.lacks_segments() {
+            // A writer writes the log back, and needs all of it for that.
+            return Err(Missing(open.wanted_segments()).into());
+        }
         if growth > 0 {
-            self.tree().expect("it was just opened").reserve(growth, plan.needs_room, bytes_max)?;
+            open.reserve(growth, plan.needs_room, bytes_max)?;
         }
         value::set_only_removes(&mut header, !plan.needs_room);
         self.apply(Change::Set { value: NewValue::Tree(header), expires_at_ms }, &[]);
@@ -400,6 +414,7 @@ impl<'a> Draft<'a> {
             is_stream: tree.is_stream(),
             growth: 0,
             needs_room: false,
+            is_rewrite: true,
             bytes_max: 0,
         };
         let Editor::Paged(tree) = self.edit_as(plan)? else { unreachable!("the key has a tree") };

@@ -15,7 +15,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use annulus_base::random::SplitMix64;
-use annulus_object::value::tree::{Missing, PageId, PageSizes, RootId, Tree, TreeId};
+use annulus_object::DecodeError;
+use annulus_object::value::tree::{Missing, PageId, PageSizes, Progress, RootId, Tree, TreeId};
 use annulus_object::value::{self, CollectionMut, CollectionType, Element, MapEditor};
 
 use super::backup::PageDump;
@@ -35,9 +36,9 @@ impl Paging {
         PageSizes::of(of_type, self.page_bytes)
     }
 
-    /// A packed collection that grows beyond this size becomes a tree.
+    /// A packed collection that grows beyond this size becomes a tree. No root is much shorter than the lower bound.
     pub(crate) fn packed_bytes_max(self) -> usize {
-        16 * self.page_bytes
+        (4 * self.page_bytes).max(128)
     }
 
     /// A transaction runs commands with so many arguments on a larger packed collection before it builds a tree.
@@ -284,6 +285,42 @@ impl OpenTree {
         self.checked.iter_mut().for_each(|(_, ranks)| *ranks = 0..0);
     }
 
+    /// The segments of the redo log that are neither loaded nor lost. No page is supplied before them.
+    pub(crate) fn wanted_segments(&self) -> Vec<PageId> {
+        let mut segments = self.tree.missing_segments();
+        segments.retain(|id| self.unavailable.get(id) != Some(&Unavailable::Lost));
+        segments
+    }
+
+    #[inline]
+    pub(crate) fn lacks_segments(&self) -> bool {
+        !self.wanted_segments().is_empty()
+    }
+
+    /// Tries to supply some pages, and makes the others its obstacle.
+    pub(crate) fn load_pages(&mut self, pages: &[PageId], mut supply: impl FnMut(&mut Self, PageId) -> bool) {
+        let segments = self.wanted_segments();
+        for &id in pages {
+            if !segments.is_empty() || !supply(self, id) {
+                self.obstacle.missing.push(id);
+            }
+        }
+        self.obstacle.missing.extend(segments);
+    }
+
+    /// Moves to another root of its tree.
+    pub(crate) fn reopen(&mut self, stored: &[u8], progress: &Progress) -> Result<(), DecodeError> {
+        self.distrust_check();
+        self.tree.reopen_after(stored, progress)?;
+        // A later root has deleted that segment. The pages that were fetched without it are not lost.
+        let missing = self.tree.missing_segments();
+        if self.unavailable.keys().any(|id| id.is_segment() && missing.binary_search(id).is_err()) {
+            self.unavailable.clear();
+            self.stale_copies.clear();
+        }
+        Ok(())
+    }
+
     /// Makes room in the redo log for an edit that adds `growth` bytes. The root must stay within `bytes_max`.
     #[inline]
     pub(super) fn reserve(&mut self, growth: usize, needs_room: bool, bytes_max: usize) -> Result<(), Stop> {
@@ -295,8 +332,9 @@ impl OpenTree {
         }
         // One transaction may fill the log, because no checkpoint can begin before it ends.
         let log_bytes = self.tree.log_bytes();
-        let is_full = log_bytes > self.paging.log_bytes_max() || log_bytes + growth > bytes_max;
-        if is_full && log_bytes >= self.paging.checkpoint_bytes() && !self.never_waits {
+        let is_full = log_bytes > self.paging.log_bytes_max()
+            || log_bytes + growth > bytes_max && self.tree.is_checkpoint_due(self.paging.checkpoint_bytes());
+        if is_full && !self.never_waits {
             self.obstacle.is_log_full = true;
             self.obstacle.needs_room = needs_room;
             return Err(Stop::NotLoaded);
@@ -310,9 +348,9 @@ impl OpenTree {
         self.added_bytes
     }
 
-    /// Whether the redo log slows reads down, so that it is shortened even if no client writes.
+    /// Whether the root slows reads down, so that it is shortened even if no client writes.
     #[inline]
-    pub(crate) fn has_long_log(&self) -> bool {
+    pub(crate) fn has_large_root(&self) -> bool {
         self.tree.log_bytes() > 8 * self.paging.checkpoint_bytes()
     }
 

@@ -86,6 +86,7 @@ fn value(config: &Config, key: &str) -> String {
         "tcp-keepalive" => runtime.tcp_keepalive_s.to_string(),
         "proto-max-bulk-len" => parse::format_bytes(runtime.bulk_bytes_max),
         "page-size" => parse::format_bytes(runtime.page_bytes),
+        "redo-log-size" => parse::format_bytes(runtime.redo_log_bytes),
         "client-output-buffer-limit" => output_limit(runtime.output_limit),
         "subscriber-output-buffer-limit" => output_limit(runtime.subscriber_limit),
         "relaxed-commands" => runtime.relaxed_commands.to_string(),

@@ -30,6 +30,8 @@ pub struct RuntimeConfig {
     pub bulk_bytes_max: u64,
     /// The size of new pages of large collections.
     pub page_bytes: u64,
+    /// The most bytes of a large collection's redo log; 0 = only as many as its root holds.
+    pub(crate) redo_log_bytes: u64,
     /// When a client that does not read is disconnected.
     pub output_limit: OutputLimit,
     /// The output limit of a subscriber, if it is lower; `hard_bytes` of 0 = the same as other clients.
@@ -176,6 +178,7 @@ impl Default for RuntimeConfig {
             tcp_keepalive_s: Limits::TCP_KEEPALIVE_S,
             bulk_bytes_max: Limits::BULK_BYTES,
             page_bytes: Limits::PAGE_BYTES,
+            redo_log_bytes: Limits::REDO_LOG_BYTES_MAX,
             output_limit: OutputLimit {
                 hard_bytes: Limits::OUTPUT_HARD_BYTES,
                 soft_bytes: Limits::OUTPUT_SOFT_BYTES,
@@ -222,6 +225,7 @@ impl RuntimeConfig {
             tcp_keepalive_s: sources.get("tcp-keepalive", parse::count)?.unwrap_or(default.tcp_keepalive_s),
             bulk_bytes_max: sources.get("proto-max-bulk-len", parse::bytes)?.unwrap_or(default.bulk_bytes_max),
             page_bytes: sources.get("page-size", parse::bytes)?.unwrap_or(default.page_bytes),
+            redo_log_bytes: sources.get("redo-log-size", parse::bytes)?.unwrap_or(default.redo_log_bytes),
             output_limit: sources
                 .get("client-output-buffer-limit", parse::output_limit)?
                 .unwrap_or(default.output_limit),
@@ -263,6 +267,7 @@ impl RuntimeConfig {
         within("tcp-keepalive", self.tcp_keepalive_s.into(), 0, Limits::SECONDS_MAX.into())?;
         within("proto-max-bulk-len", self.bulk_bytes_max, Limits::BULK_BYTES_MIN, Limits::BULK_BYTES_MAX)?;
         within("page-size", self.page_bytes, Limits::PAGE_BYTES_MIN, Limits::PAGE_BYTES_MAX)?;
+        within("redo-log-size", self.redo_log_bytes, 0, Limits::REDO_LOG_BYTES_MAX)?;
         within("stream-node-max-entries", self.stream_block_entries.into(), 1, u32::MAX.into())?;
         within("busy-reply-threshold", self.script_ms_max.into(), 1, Limits::SCRIPT_MS_MAX.into())?;
         within("slowlog-max-len", self.slowlog_entries_max.into(), 0, Limits::SLOWLOG_ENTRIES_MAX.into())?;

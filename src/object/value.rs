@@ -10,7 +10,7 @@
 //! type 9        a chunk of a redo record: see `redo`
 //! type 10       a stream, with the body of a list: see `stream`
 //! section       tag u8 │ bytes u32 │ contents       1 receipts, 2 versions of elements, 3 deferred changes, 4 tree, 5 redo log,
-//!                                                   6 lifetime and marks, 7 the runs that were folded into a tree
+//!                                                   6 lifetime and marks, 7 the runs that were folded into a tree, 8 long redo log
 //! flags         1 the write only removed elements; 2 a deferred write; 4 the root of a tree; 8 stable; 16 cumulative;
 //!               32 a hash with field expiries: see `field_expiry`
 //! ```
@@ -297,6 +297,7 @@ enum Section {
     RedoLog = 5,
     Merge = 6,
     FoldedRuns = 7,
+    LongRedoLog = 8,
 }
 
 impl Section {

@@ -22,7 +22,7 @@ impl Settings {
 
     /// `page-size`.
     pub(crate) fn page_bytes(self) -> usize {
-        if self == Self::Small { 32 } else { 1024 }
+        if self == Self::Small { 32 } else { 2048 }
     }
 
     /// `proto-max-bulk-len`.
@@ -31,7 +31,7 @@ impl Settings {
     }
 
     pub(crate) fn packed_bytes(self) -> usize {
-        16 * self.page_bytes()
+        4 * self.page_bytes()
     }
 }
 
@@ -137,7 +137,7 @@ impl Threshold {
         match self {
             Self::Packed => collection(settings.packed_bytes(), SHORT_BYTES),
             Self::LookupTable => Shape { count: 70, arguments: 64 + one_more, ..Shape::SMALL },
-            Self::ReplyStep => Shape { count: 16 * settings.page_bytes() + one_more, ..Shape::SMALL },
+            Self::ReplyStep => Shape { count: 16 * settings.page_bytes().min(1024) + one_more, ..Shape::SMALL },
             Self::RedoLog => value(256 * settings.page_bytes()),
             Self::LinkFrame => value(LinkLimits::PRODUCTION.chunk_bytes),
             Self::SmallRecord => value(annulus_engine::Limits::PRODUCTION.small_record_bytes_max),

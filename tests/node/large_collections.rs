@@ -1,4 +1,4 @@
-//! Large collections on real nodes: random commands with tiny pages, and the fixture `tests/fixtures/trees-1.tar.gz`.
+//! Large collections on real nodes: random commands with tiny pages, and the fixtures `trees-1` and `redo-log-1`.
 
 use std::process::Command;
 
@@ -179,4 +179,25 @@ fn a_read_beyond_the_limit_of_loaded_pages_is_refused() {
     assert!(refused.error().is_some_and(|error| error.contains("more than 64 MiB of the collection")));
     let last = client.words("LRANGE l 100 -1");
     assert_eq!(last.items().iter().filter(|item| item.bytes() == element).count(), 10);
+}
+
+/// The fixture is a snapshot of a node with `page-size 64`, whose redo logs have segments. Each of its keys got the elements
+/// 0 to 299 one by one, and then lost 0 to 9.
+#[test]
+fn a_node_serves_the_long_redo_logs_of_the_fixture() {
+    let directory = Directory::new("redo-log-fixture");
+    let options = crate::fixtures::restored("redo-log-1", &[], &directory);
+    for _ in 0..2 {
+        let mut node = options.start();
+        let mut client = node.client();
+        for read in ["ZRANGE zset 0 -1", "HVALS hash", "SMEMBERS set"] {
+            let parse = |item: &Reply| String::from_utf8_lossy(item.bytes()).parse::<usize>().expect("a number");
+            let mut elements: Vec<usize> = client.words(read).items().iter().map(parse).collect();
+            elements.sort_unstable();
+            assert!(elements.into_iter().eq(10..300), "{read}");
+        }
+        assert_eq!(client.words("ZINCRBY zset 0 110").bytes(), b"110");
+        assert_eq!(client.words("ZRANK zset 110").integer(), 100);
+        node.kill();
+    }
 }

@@ -42,6 +42,8 @@ pub enum Feature {
     Functions,
     /// A replica queues the large reads of other nodes, which acknowledge its replies.
     ReadFlowControl,
+    /// A root may name segments of its redo log.
+    LongRedoLogs,
 }
 
 impl Feature {
@@ -56,6 +58,7 @@ impl Feature {
             | Self::FullnessReports
             | Self::Functions
             | Self::ReadFlowControl
+            | Self::LongRedoLogs
             | Self::CumulativeWrites
             | Self::WrittenObjects
             | Self::CutOffAfter

@@ -37,6 +37,13 @@ impl Draft<'_> {
         needs_room: bool,
         bytes_max: usize,
     ) -> Result<Editor<'_>, Stop> {
-        self.edit_as(EditPlan { of_type: CollectionType::List, is_stream: true, growth, needs_room, bytes_max })
+        self.edit_as(EditPlan {
+            of_type: CollectionType::List,
+            is_stream: true,
+            growth,
+            needs_room,
+            is_rewrite: false,
+            bytes_max,
+        })
     }
 }

@@ -125,6 +125,11 @@ const PARAMETERS: &[Parameter] = &[
         },
     ),
     hot(
+        "redo-log-size",
+        |_, runtime| runtime.redo_log_bytes.to_string(),
+        |runtime, value| read_memory(value, 0, Limits::REDO_LOG_BYTES_MAX).map(|value| runtime.redo_log_bytes = value),
+    ),
+    hot(
         "relaxed-commands",
         |_, runtime| yes_no(runtime.relaxed_commands),
         |runtime, value| read_yes_no(value).map(|value| runtime.relaxed_commands = value),

@@ -323,4 +323,30 @@ after_protocol_bugs! {
     ReadWindowIgnored = "read-window-ignored",
     /// A read that waits at a replica keeps its deadline.
     QueuedReadTimesOut = "queued-read-times-out",
+    /// A patch is applied to any older copy of its page (L1).
+    PatchIgnoresPredecessor = "patch-ignores-predecessor",
+    /// A page that was written back once counts as stored for all its later patches (L2).
+    PageWrittenBackOnce = "page-written-back-once",
+    /// A segment of the redo log is retired without deleting the pages that it frees (L2).
+    FreedPageStays = "freed-page-stays",
+    /// The checkpoint that retires a segment also deletes it (L3).
+    SegmentDeletedEarly = "segment-deleted-early",
+    /// A cached tree passes for a root of the same commit that has retired more segments (L3).
+    RetirementUnnoticed = "retirement-unnoticed",
+    /// A segment that a lost round has sealed passes for the stored one with its number (L4).
+    SealedSegmentTrusted = "sealed-segment-trusted",
+    /// A sealed segment of a root that was not chosen counts as stored, because one with its number is (L4).
+    StoredByNumberAlone = "stored-by-number-alone",
+    /// A redo log at its limit is not written back (L5).
+    LogWithoutLimit = "log-without-limit",
+    /// A tree gets a long redo log beside a member that cannot read it (L6).
+    LongLogBesideOldMember = "long-log-beside-old-member",
+    /// A round ends while it fetches the newest segments of a redo log (L7).
+    SegmentFetchEndsRound = "segment-fetch-ends-round",
+    /// A snapshot lacks the segments of a redo log (P8).
+    WalkSkipsSegments = "walk-skips-segments",
+    /// A salvage after a lost segment drops the leaves that no stale node points to.
+    SalvageDropsOrphans = "salvage-drops-orphans",
+    /// The merge of two inner pages uses the separator that the right one has ignored.
+    MergeKeepsIgnoredSeparator = "merge-keeps-ignored-separator",
 }

@@ -5,15 +5,14 @@
 //! root record:  top node ─┬─▶ inner page ─┬─▶ leaf page      each page is a record of its own
 //!               redo log  └─▶ …           └─▶ …              a pointer has a page's number, version and element count
 //!
-//! edit ─▶ commit: patches join the log ─▶ write the root ─▶ checkpoint: write the pages ─▶ trim the log
+//! edit ─▶ commit: patches join the log ─▶ write the root ─▶ checkpoint: write pages, or the log itself ─▶ a shorter root
 //! ```
 //!
 //! A write stores only the root, so one Paxos round changes the whole tree atomically. Pages follow later. This module
 //! does no I/O: an operation that needs a page fails with [`Missing`], and the caller [supplies](Tree::supply) it.
 //!
 //! A list is ordered by position. A hash or a set is ordered by a hash of the label, which is also the cursor of a scan.
-//! A sorted set has two trees below one root: one like a hash, and one ordered by score. Unlike in a textbook B+tree,
-//! pages are never merged: a page is freed when it is empty.
+//! A sorted set has two trees below one root: one like a hash, and one ordered by score.
 //!
 //! Invariant: a page is used only at the version that its pointer names (rule P3), so any replica's copy will do.
 
@@ -24,8 +23,11 @@ mod copy;
 mod edit;
 mod eviction;
 mod expiry_index;
+mod log_index;
+mod merge;
 mod node;
 mod order;
+mod patch;
 mod read;
 mod redo_log;
 mod root;
@@ -33,24 +35,27 @@ mod salvage;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod undo;
 mod walk;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use super::field_expiry::ExpirySummary;
 use super::{Collection, CollectionType, or_map};
 use crate::mutation::{Mutation, mutated};
 use crate::{Clock, DecodeError, KeyMap};
 pub use anchor::{Anchor, InternalName};
-pub use checkpoint::{Checkpoint, PageWrite};
+pub use checkpoint::{Checkpoint, PageWrite, Progress, WriteBack};
 pub use copy::{NodeContent, Selection};
 use node::Node;
 use order::Order;
 pub use order::cursor_of;
-use redo_log::{ChangedRanges, RedoLog};
-pub use root::{RootHeader, RootId, describe_page, header_of_root, page_version};
+use patch::{Change, ChangedRanges};
+use redo_log::RedoLog;
+pub use root::{RootHeader, RootId, describe_page, describe_segment, has_long_log, header_of_root, page_version};
 pub(super) use root::{summary_of_root, type_of_root};
 pub use salvage::Salvaged;
+use undo::{Savepoint, UndoLog};
 pub use walk::{TreeWalk, VisitId};
 
 /// The numbers below this one stand for the top nodes, which are stored in the root.
@@ -69,6 +74,19 @@ pub struct PageId {
     pub number: u64,
     /// The commit that changed the page last.
     pub version: TreeVersion,
+}
+
+impl PageId {
+    /// A segment of the redo log is written once, so its number suffices.
+    fn of_segment(number: u64) -> Self {
+        Self { number, version: 0 }
+    }
+
+    /// Whether it names a segment of the redo log, and no node.
+    #[must_use]
+    pub fn is_segment(self) -> bool {
+        self.version == 0
+    }
 }
 
 /// An operation needs these pages, and has changed nothing. With them it may find that it needs their children too.
@@ -122,12 +140,12 @@ pub struct PageSizes {
 
 impl PageSizes {
     /// The sizes for a type, given the setting `page-size`. Writes of a list meet in its first and last page, so larger
-    /// pages cost it little.
+    /// leaves cost it little, but each of its checkpoints stores inner pages. Other types store those seldom.
     #[must_use]
     pub fn of(of_type: CollectionType, page_bytes: usize) -> Self {
         match of_type {
-            CollectionType::List => Self { leaf: 4 * page_bytes, inner: page_bytes, top: page_bytes / 2 },
-            _ => Self { leaf: page_bytes, inner: page_bytes / 2, top: page_bytes / 2 },
+            CollectionType::List => Self { leaf: 4 * page_bytes, inner: page_bytes / 2, top: page_bytes / 4 },
+            _ => Self { leaf: page_bytes, inner: 2 * page_bytes, top: page_bytes / 4 },
         }
     }
 }
@@ -150,12 +168,22 @@ impl TreeId {
     }
 }
 
-/// A node that was created, edited or freed since the last commit.
-#[derive(Debug, Default)]
+/// A node that was created or edited since the last commit. It may have been freed since.
+#[derive(Debug)]
 struct DirtyNode {
-    /// Its committed state; `None` if it is new, or was freed without being loaded.
-    before: Option<Node>,
+    number: u64,
+    /// Its committed version; `None` if it is new.
+    before: Option<TreeVersion>,
     changed: ChangedRanges,
+    /// Counts its edits, apart from changes of pointers in place. It saturates.
+    splices: u8,
+}
+
+impl DirtyNode {
+    #[inline]
+    fn new(number: u64, before: Option<TreeVersion>) -> Self {
+        Self { number, before, changed: ChangedRanges::default(), splices: 0 }
+    }
 }
 
 /// Nodes by number.
@@ -181,6 +209,15 @@ impl Nodes {
 
     fn get_mut(&mut self, number: u64) -> Option<&mut Node> {
         self.table.get_mut(&Self::key(number))
+    }
+
+    /// Edits a node in a way that may change its size.
+    #[inline]
+    fn resize<T>(&mut self, number: u64, edit: impl FnOnce(&mut Node) -> T) -> Option<T> {
+        let node = self.table.get_mut(&Self::key(number))?;
+        let (before, result) = (node.memory_bytes(), edit(node));
+        self.bytes = self.bytes + node.memory_bytes() - before;
+        Some(result)
     }
 
     fn insert(&mut self, number: u64, node: Node) {
@@ -217,20 +254,50 @@ pub struct Tree {
     version: TreeVersion,
     /// The number of elements below each top node.
     lengths: [usize; 2],
-    /// The number of the next new page, and its value at the last commit.
+    /// The number of the next new page.
     next_page: u64,
-    committed_next_page: u64,
-    /// The summary of a hash with field expiries, and its value at the last commit.
+    /// The summary of a hash with field expiries.
     expiries: Option<ExpirySummary>,
-    committed_expiries: Option<ExpirySummary>,
+    committed: Savepoint,
     log: RedoLog,
+    log_bytes_max: usize,
+    /// The loaded pages have got the commits up to this version.
+    applied: TreeVersion,
     /// The top nodes, and a cache of pages with the log and the edits applied.
     nodes: Nodes,
-    dirty: BTreeMap<u64, DirtyNode>,
+    dirty: Vec<DirtyNode>,
+    freed: BTreeSet<u64>,
+    /// A salvage has given up the segments that are not loaded, and the numbers of further ones.
+    drops_missing_segments: bool,
+    undo: UndoLog,
     has_all_ranks: bool,
 }
 
 impl Tree {
+    /// A tree without nodes.
+    fn new(id: TreeId, of_type: CollectionType, sizes: PageSizes, committed: Savepoint) -> Self {
+        Self {
+            id,
+            of_type,
+            is_stream: false,
+            sizes,
+            version: committed.version,
+            lengths: [0; 2],
+            next_page: committed.next_page,
+            expiries: committed.expiries,
+            committed,
+            log: RedoLog::default(),
+            log_bytes_max: 0,
+            applied: committed.version,
+            nodes: Nodes::default(),
+            dirty: Vec::new(),
+            freed: BTreeSet::new(),
+            drops_missing_segments: false,
+            undo: UndoLog::default(),
+            has_all_ranks: false,
+        }
+    }
+
     /// A tree with the elements of a packed collection. It has to be committed. Pages have no room for the versions of
     /// an observed-remove map, so the collection has none (asserted).
     #[must_use]
@@ -238,20 +305,10 @@ impl Tree {
         assert!(!or_map::has_versions(&collection), "a removal would no longer find the versions that it names");
         let of_type = collection.of_type();
         let mut tree = Self {
-            id,
-            of_type,
             is_stream: collection.is_stream(),
-            sizes,
-            version: 0,
-            lengths: [0; 2],
-            next_page: FIRST_PAGE,
-            committed_next_page: FIRST_PAGE,
             expiries: collection.expiry_summary(),
-            committed_expiries: None,
-            log: RedoLog::default(),
-            nodes: Nodes::default(),
-            dirty: BTreeMap::new(),
             has_all_ranks: true,
+            ..Self::new(id, of_type, sizes, Savepoint { version: 0, next_page: FIRST_PAGE, expiries: None })
         };
         for &order in Order::all_of(of_type) {
             tree.nodes.insert(order.top(), Node::empty(order.leaf_type(of_type), 0));
@@ -281,16 +338,36 @@ impl Tree {
         RootId { tree: self.id, version: self.version }
     }
 
-    /// Bytes of the redo log, by which the caller decides when a checkpoint is due.
+    /// The bytes of the redo log that the root holds.
     #[must_use]
     pub fn log_bytes(&self) -> usize {
-        self.log.bytes()
+        self.log.root_bytes()
     }
 
-    /// The version of the redo log's oldest patch. It rises when any writer trims the log.
+    /// Whether its root has the form with a long redo log.
+    #[must_use]
+    pub fn has_long_log(&self) -> bool {
+        self.log.is_long()
+    }
+
+    /// The number of the redo log's segments that the root only names.
+    #[must_use]
+    pub fn stored_segments(&self) -> usize {
+        self.log.stored().count()
+    }
+
+    /// The segments of the redo log that are not loaded, the oldest first. The caller [supplies](Tree::supply) them before
+    /// any page, which may otherwise be [`PageError::Behind`].
+    #[inline]
+    #[must_use]
+    pub fn missing_segments(&self) -> Vec<PageId> {
+        if self.log.is_loaded() { Vec::new() } else { self.log.missing() }
+    }
+
+    /// The version of the oldest patch that the root holds. It rises when any writer ends a checkpoint.
     #[must_use]
     pub fn oldest_patch(&self) -> Option<TreeVersion> {
-        self.log.oldest_version()
+        self.log.oldest_in_root()
     }
 
     /// Whether [`Tree::range`] is known to lack no page. That lasts through edits, until a page is unloaded or the tree
@@ -309,22 +386,34 @@ impl Tree {
     /// An estimate of its memory.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        size_of::<Self>() + self.nodes.bytes + 2 * self.log.bytes()
+        size_of::<Self>() + self.nodes.bytes + self.log.memory_bytes() + self.undo.memory_bytes()
+    }
+
+    /// The part of its memory that [`Tree::unload_pages`] can free.
+    #[must_use]
+    pub fn page_bytes(&self) -> usize {
+        self.nodes.bytes
     }
 
     /// Whether it was edited since the last commit.
     #[must_use]
     pub fn is_dirty(&self) -> bool {
-        !self.dirty.is_empty()
+        !self.dirty.is_empty() || !self.freed.is_empty()
     }
 
     /// Takes a stored copy of a [`Missing`] page. The caller tries `None` first: the log may hold all of the page, or the
     /// patches that a loaded copy lacks.
     pub fn supply(&mut self, id: PageId, stored: Option<&[u8]>) -> Result<(), PageError> {
         assert!(id.number >= FIRST_PAGE, "a top node is never missing");
+        if id.is_segment() {
+            return self.supply_segment(id.number, stored);
+        }
         // Another command may have loaded or edited the page while this copy was fetched.
-        let is_outdated = self.log.latest_version(id.number) > Some(id.version);
-        if is_outdated || self.dirty.contains_key(&id.number) || self.page(id).is_ok() {
+        if self.page(id).is_ok() || self.is_edited(id.number) {
+            return Ok(());
+        }
+        self.log.update_index();
+        if self.log.latest_version(id.number) > Some(id.version) {
             return Ok(());
         }
         let loaded = || self.nodes.get(id.number).filter(|node| node.version < id.version).cloned();
@@ -336,51 +425,83 @@ impl Tree {
             std::cmp::Ordering::Equal => {}
         }
         let replaced = self.nodes.replace(id.number, Node { version: id.version, ..node });
-        self.has_all_ranks &= replaced.is_none();
+        if replaced.is_some() {
+            self.has_all_ranks = false;
+            self.undo.forget_commits();
+        }
         Ok(())
+    }
+
+    fn is_edited(&self, number: u64) -> bool {
+        self.freed.contains(&number) || self.nodes.get(number).is_some_and(|node| node.dirty.is_some())
+    }
+
+    fn supply_segment(&mut self, number: u64, stored: Option<&[u8]>) -> Result<(), PageError> {
+        if let Some(position) = self.log.position_of_missing(number) {
+            self.log.load(position, root::commits_of_segment(stored.ok_or(PageError::Behind)?)?)?;
+            self.catch_up();
+        }
+        Ok(())
+    }
+
+    /// Applies the commits of other writers to the loaded pages, once the whole log is there.
+    fn catch_up(&mut self) {
+        if !self.log.is_loaded() || self.applied == self.version {
+            return;
+        }
+        self.undo.forget_commits();
+        let applied = std::mem::replace(&mut self.applied, self.version);
+        for patch in self.log.commits_after(applied).flat_map(patch::Commit::patches) {
+            let number = patch.id.number;
+            let is_sound = match (patch.change, self.nodes.get(number)) {
+                (_, Some(node)) if node.dirty.is_some() => true,
+                (Change::Freed, _) => false,
+                (Change::New { of_type, height }, None) if !self.freed.contains(&number) => {
+                    let mut node = Node::empty(of_type, height);
+                    patch.apply(&mut node).map(|()| self.nodes.insert(number, node)).is_ok()
+                }
+                (_, Some(node)) if patch.follows(node.version) => {
+                    self.nodes.resize(number, |node| patch.apply(node)) == Some(Ok(()))
+                }
+                _ => true,
+            };
+            if !is_sound {
+                self.nodes.remove(number);
+            }
+        }
     }
 
     /// Turns the edits into patches of the log. `random` becomes part of the new version.
     pub fn commit(&mut self, random: u32) {
         let version = ((self.version >> 32) + 1) << 32 | TreeVersion::from(random);
         assert!(version < UNCOMMITTED, "versions ascend");
-        for (number, dirty) in std::mem::take(&mut self.dirty) {
-            match self.nodes.get_mut(number) {
-                Some(node) => {
-                    node.commit(dirty.changed.positions(), version);
-                    if number >= FIRST_PAGE {
-                        self.log.add_patch(number, dirty.before.map(|before| before.version), node, &dirty.changed);
-                    }
-                }
-                None if number < self.committed_next_page => self.log.add_freed(number, version),
-                None => {}
-            }
+        if std::mem::take(&mut self.drops_missing_segments) {
+            self.log.drop_missing();
         }
-        (self.version, self.committed_next_page) = (version, self.next_page);
-        self.committed_expiries = self.expiries;
-    }
-
-    /// Drops the edits since the last commit.
-    pub fn roll_back(&mut self) {
-        for (number, dirty) in std::mem::take(&mut self.dirty) {
-            match dirty.before {
-                Some(before) => self.nodes.insert(number, before),
-                None => drop(self.nodes.remove(number)),
-            }
+        let may_recount = self.log.has_segments() && self.log_bytes_max > 0;
+        let mut commit = self.log.begin_commit(version);
+        for DirtyNode { number, before, changed, splices } in std::mem::take(&mut self.dirty) {
+            let Some(node) = self.nodes.get_mut(number) else { continue };
+            node.commit(changed.positions(), version);
+            let change = match before {
+                _ if number < FIRST_PAGE => continue,
+                None => Change::New { of_type: node.view().of_type(), height: node.height },
+                Some(before) if splices == 0 && may_recount => Change::Recounted { before },
+                Some(before) => Change::Spliced { before },
+            };
+            commit.add(number, change, node, &changed);
         }
-        self.next_page = self.committed_next_page;
-        self.expiries = self.committed_expiries;
-        self.count_elements();
+        std::mem::take(&mut self.freed).range(..self.committed.next_page).for_each(|number| commit.add_freed(*number));
+        let savepoint = Savepoint { version, next_page: self.next_page, expiries: self.expiries };
+        self.undo.commit(std::mem::replace(&mut self.committed, savepoint));
+        if self.applied == self.version {
+            self.applied = version;
+        }
+        self.version = version;
     }
 
     fn count_elements(&mut self) {
         self.lengths = [0, 1].map(|top| self.nodes.get(top).map_or(0, Node::count));
-    }
-
-    /// Drops the patches that a checkpoint includes, once a majority has its pages on stable storage (rule P2).
-    pub fn trim_log(&mut self, checkpoint_version: TreeVersion) {
-        assert!(checkpoint_version <= self.version, "a checkpoint is of this root or an earlier one");
-        self.log.trim(if mutated(Mutation::TrimBeyondCheckpoint) { self.version } else { checkpoint_version });
     }
 
     /// The trees below its root.
@@ -390,6 +511,12 @@ impl Tree {
 
     fn top(&self, order: Order) -> &Node {
         self.nodes.get(order.top()).expect("the root holds the top nodes")
+    }
+
+    /// A page that is loaded. This counts as no use of it.
+    #[inline]
+    fn page_in_memory(&self, id: PageId) -> Option<&Node> {
+        self.nodes.get(id.number).filter(|node| node.version == id.version)
     }
 
     #[inline]

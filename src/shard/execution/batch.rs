@@ -10,6 +10,8 @@
 //!
 //! Invariant: a batch runs a prefix of its tasks, and the others wait for the next. Tasks in doubt run all or none.
 
+use std::time::Duration;
+
 use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Failure;
@@ -51,6 +53,9 @@ use crate::shard::reservations::REPLY_COPIES;
 
 /// A long command that keeps lacking pages lets other rounds in after so many runs.
 const RUNS_PER_LEASE: u16 = 4;
+/// Each round sends and stores a tree's whole root, so the batch of a large one runs for longer.
+const LARGE_ROOT_BYTES: usize = 8 << 10;
+const LARGE_ROOT_RUNS: Duration = Duration::from_millis(5);
 
 /// How a batch loads and commits its key. Each mode of a cluster also serves the tasks of those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -375,12 +380,14 @@ impl<'a, D: Disk> Batch<'a, D> {
         // The read has looked for the writes of the first task's connection only.
         let (client, hash) = (task.target().asker.client, self.source.key.key.hash);
         let own = own_writes.last(client, hash);
+        let is_large = object.encoded().len() > LARGE_ROOT_BYTES && self.change.is_of_tree();
+        let time_max = if is_large { LARGE_ROOT_RUNS } else { limits::SHARED_CLAIM_RUNS };
         let own = own.filter(|own| own.dot.clock > core.cluster.view.dead && !own.has_expired(core.now.unix_ms));
         has_large_edits
             || own.is_some_and(|own| !object.covers(own.dot))
             || self.source.merges
                 && own_writes.cart_writes(client, hash, core.now.unix_ms).any(|dot| !object.covers(dot))
-            || u128::from(core.stopwatch_ns().saturating_sub(began_ns)) > limits::SHARED_CLAIM_RUNS.as_nanos()
+            || u128::from(core.stopwatch_ns().saturating_sub(began_ns)) > time_max.as_nanos()
     }
 
     fn run_task(&mut self, core: &mut Core, task: &mut Task) -> Result<(), NotLoaded> {
@@ -404,11 +411,14 @@ impl<'a, D: Disk> Batch<'a, D> {
                 core.scripts.slice = slice;
                 result
             }
-            Job::Checkpoint => match self.edit(core.now.unix_ms, |draft| draft.rewrite_tree().map(drop)) {
-                Err(Stop::NotLoaded) => Err(NotLoaded),
-                // A root that cannot be opened stays as it is.
-                _ => Ok(()),
-            },
+            Job::Checkpoint => {
+                self.source.load_log_to_drain()?;
+                match self.edit(core.now.unix_ms, |draft| draft.rewrite_tree().map(drop)) {
+                    Err(Stop::NotLoaded) => Err(NotLoaded),
+                    // A root that cannot be opened stays as it is.
+                    _ => Ok(()),
+                }
+            }
             // Only a client's write replaces siblings.
             Job::ExpireFields if self.source.object.is_some_and(|it| it.is_folded() || it.has_hidden_values()) => {
                 Ok(())

@@ -143,7 +143,7 @@ impl<D: Disk> Execution<D> {
         self.queue_task(core, request, to, is_long)
     }
 
-    fn queue_task(&mut self, core: &mut Core, request: &Request<'_>, to: ReplyTo, is_long: bool) -> Reply {
+    pub(super) fn queue_task(&mut self, core: &mut Core, request: &Request<'_>, to: ReplyTo, is_long: bool) -> Reply {
         let least_mode = if request.access() == Access::Read { CommitMode::QuorumRead } else { CommitMode::Paxos };
         self.push_command(core, Task { is_on_collection: true, is_long, ..Task::of(request, least_mode, to) });
         Reply::Later

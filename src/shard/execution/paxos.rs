@@ -90,6 +90,7 @@ pub(super) struct Round {
     pub(super) write_id: Option<WriteId>,
     /// The checkpoint that follows its write, and the birth of the root unless the write creates it.
     pub(super) checkpoint: Option<Box<(PendingCheckpoint, Option<Dot>)>>,
+    pub(super) has_fetched_segments: bool,
     /// The reply of its only task.
     pub(super) long_reply: Option<Box<UnfinishedReply>>,
     /// The round confirms that the key has dropped the tree of this anchor, so its pages may be freed.
@@ -135,6 +136,7 @@ impl Round {
             fullness: None,
             write_id: None,
             checkpoint: None,
+            has_fetched_segments: false,
             long_reply: None,
             fence: None,
             intent: None,
@@ -439,6 +441,9 @@ impl<D: Disk> Execution<D> {
                 self.wait_for_worker(round);
             }
             Err(Missing::Thread(command)) => self.detach(core, round, &object, reach, command),
+            Err(Missing::Tree(open, _)) if round.outlasts_fetch(&open) => {
+                self.fetch_segments(core, round, &object, reach, open);
+            }
             Ok(WriteSet { change, .. })
                 if round.mode == CommitMode::Quorum
                     && write_for(round.target(), &object, &change, None).is_some()

@@ -399,6 +399,9 @@ impl<D: Disk> Execution<D> {
         let (args, reply_start) = (command.arguments(), out.len());
         let request = &Request::of(command, &args);
         core.start_timing();
+        if self.trees.cache.is_ahead_of(request.the_key().hash, &object) {
+            return self.queue_task(core, request, command.to, false);
+        }
         let key = EngineKey::new(self.store.engine_mut(), request.the_key(), core.now.unix_ms);
         let ran = {
             let mut batch = Batch::new(core, CommitMode::QuorumRead, key, &mut self.trees, &mut self.observers);

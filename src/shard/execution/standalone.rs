@@ -493,6 +493,8 @@ impl<D: Disk> Execution<D> {
             self.tasks.retry(hash, Default::default());
         }
         if !self.local.open.is_empty() {
+            // A checkpoint that has just ended shortens the roots.
+            self.run_records(core);
             let is_urgent = is_urgent || self.is_stalled() || !self.queues.is_empty();
             let mut open = std::mem::take(&mut self.local.open);
             open.retain(|hash| !self.try_commit(core, answers, *hash, is_urgent));

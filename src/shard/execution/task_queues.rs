@@ -37,7 +37,7 @@ pub(super) enum BatchState {
     /// The first task waits for working memory.
     AwaitingMemory,
     Loading,
-    /// Its command runs on a separate thread.
+    /// It keeps its read while its command runs on a separate thread, or while it fetches segments of a redo log.
     Running,
     /// The first task waits for pages, a checkpoint, the engine or the thread. The batch holds no promise meanwhile.
     Suspended,

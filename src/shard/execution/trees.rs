@@ -20,12 +20,24 @@
 //! * **P7** Pages and anchors have the birth of their collection, so a FLUSHALL or an eviction takes all or none.
 //! * **P8** A member's snapshot has the pages of its root, and no page of a later root. So any snapshots merge into a whole
 //!   tree: see `verifier`.
+//!
+//! A tree with scattered writes has a long redo log, whose *segments* are stored like pages:
+//!
+//! * **L1** A commit names the previous version of every page that it changes.
+//! * **L2** A segment is retired when a majority has each of its pages at that version or a later one, or the tombstone of a
+//!   page that it frees.
+//! * **L3** A segment is deleted by the checkpoint of a root that has retired it. No later root names it again.
+//! * **L4** Only a stored segment is the same for all roots. A round that is lost may have sealed other commits.
+//! * **L5** A log has at most `redo-log-size`, and the bytes of its tree's loaded pages. That of an idle tree becomes short.
+//! * **L6** A log becomes long only when all members can read it.
+//! * **L7** A round keeps its read while it fetches the newest segments.
 
 mod anchor_lists;
 mod cache;
 mod checkpoint;
 mod expired_fields;
 mod fetch;
+mod held_rounds;
 mod long_replies;
 mod prefetch;
 mod records;
@@ -35,11 +47,12 @@ mod throttle;
 mod verification;
 mod verifier;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use annulus_engine::{Commit, Disk, Key};
 use annulus_object::KeyMap;
 
+use super::worker::HeldRound;
 use super::{Answers, Execution};
 use crate::commands::paged::Paging;
 use crate::node::telemetry::metrics::Metric;
@@ -92,6 +105,9 @@ pub(in crate::shard) struct Trees {
     fetches: KeyMap<Fetch>,
     /// The fetches that check further ranks in one of the next event-loop iterations.
     range_checks: VecDeque<u128>,
+    /// By the hash of the key, and those of them whose fetch has ended.
+    held_rounds: BTreeMap<u128, HeldRound>,
+    resumed_rounds: VecDeque<u128>,
     long_replies: LongReplies,
     records: Records,
     sweeper: Sweeper,
@@ -110,6 +126,8 @@ impl Trees {
             checkpoints: Checkpoints::default(),
             fetches: KeyMap::default(),
             range_checks: VecDeque::new(),
+            held_rounds: BTreeMap::new(),
+            resumed_rounds: VecDeque::new(),
             long_replies: LongReplies::default(),
             records: Records::default(),
             sweeper: Sweeper::default(),
@@ -129,6 +147,7 @@ impl Trees {
     pub(in crate::shard) fn has_due(&self) -> bool {
         self.has_written_much
             || !self.range_checks.is_empty()
+            || !self.resumed_rounds.is_empty()
             || self.long_replies.front().is_some_and(|first| first.after.is_none())
             || self.records.has_due()
             || self.sweeper.has_due()
@@ -137,7 +156,7 @@ impl Trees {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.long_replies.is_empty() && self.records.is_empty()
+        self.long_replies.is_empty() && self.records.is_empty() && self.held_rounds.is_empty()
     }
 }
 
@@ -160,6 +179,7 @@ impl<D: Disk> Execution<D> {
                 self.continue_verifier(core);
             }
             self.run_records(core);
+            self.resume_held_rounds(core, answers);
             self.trees.cache.shrink();
         }
     }
@@ -168,10 +188,12 @@ impl<D: Disk> Execution<D> {
         self.trees.cache.tick(core.now_us(), core.node.page_budget.limit_of(core.number));
         core.collections.random = core.collections.random.wrapping_add(core.now.unix_ms);
         self.tick_checkpoints(core);
+        self.renew_held_rounds(core);
         self.tick_sweeper(core);
         self.revisit_hashes(core);
         core.counts.set(Metric::OpenTreeBytes, self.trees.memory_bytes() as u64);
         core.counts.set(Metric::PageRecords, self.engine().hidden_records());
+        core.counts.set(Metric::LongRedoLogs, self.trees.sweeper.long_logs as u64);
         core.counts.set(Metric::Trees, self.engine().anchor_count() as u64);
     }
 

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use annulus_cluster::base::ids::ClientToken;
 use annulus_cluster::base::limits::Limits;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::{Failure, Reach};
@@ -42,13 +43,27 @@ pub(super) const RENEWAL_US: u64 = 100_000;
 // A round learns at its renewal, up to a tick late, that its acceptors drain. After the drain its write would end in doubt.
 const _: () = assert!(Limits::ACCEPT_WAIT_US > RENEWAL_US + limits::TICK.as_micros() as u64);
 
-/// A round whose command runs on the thread, and the result of its read.
-struct HeldRound {
-    round: Round,
-    object: Vec<u8>,
-    reach: Reach,
+/// A round that waits between its read and its write, and the result of its read.
+pub(super) struct HeldRound {
+    pub(super) round: Round,
+    pub(super) object: Vec<u8>,
+    pub(super) reach: Reach,
     read_ms: u64,
     renewal_us: u64,
+}
+
+impl HeldRound {
+    pub(super) fn new(core: &Core, round: Round, object: &ReadObject<'_>, reach: Reach) -> Self {
+        Self { round, object: object.encoded().to_vec(), reach, read_ms: object.now_ms, renewal_us: core.now_us() }
+    }
+
+    /// Its prepare and its key's hash, if its lease is due for a renewal.
+    #[inline]
+    pub(super) fn take_renewal(&mut self, core: &Core) -> Option<(ClientToken, u128)> {
+        let prepare = self.round.prepare.filter(|_| core.now_us() >= self.renewal_us)?;
+        self.renewal_us = core.now_us() + RENEWAL_US;
+        Some((prepare, self.round.hash))
+    }
 }
 
 /// Work that would hold its core for too long. It does no I/O.
@@ -163,9 +178,7 @@ impl<D: Disk> Execution<D> {
             return self.wait_for_worker(round);
         }
         self.tasks.of(round.hash).enter(BatchState::Running);
-        let (read_ms, renewal_us) = (object.now_ms, core.now_us());
-        let object = object.encoded().to_vec();
-        self.worker.held = Some(Box::new(HeldRound { round, object, reach, read_ms, renewal_us }));
+        self.worker.held = Some(Box::new(HeldRound::new(core, round, object, reach)));
         self.worker.start(core, Work::Command(command));
     }
 
@@ -180,11 +193,8 @@ impl<D: Disk> Execution<D> {
     #[inline]
     pub(in crate::shard) fn step_worker(&mut self, core: &mut Core) {
         core.scripts.slice = Some(SCRIPT_SLICE);
-        if let Some(held) = self.worker.held.as_mut().filter(|held| core.now_us() >= held.renewal_us) {
-            held.renewal_us = core.now_us() + RENEWAL_US;
-            if let (Some(prepare), hash) = (held.round.prepare, held.round.hash) {
-                self.renew_lease(core, prepare, hash);
-            }
+        if let Some((prepare, hash)) = self.worker.held.as_mut().and_then(|held| held.take_renewal(core)) {
+            self.renew_lease(core, prepare, hash);
         }
         let is_loading = |hash| matches!(self.tasks.state(hash), Some(BatchState::Due | BatchState::Loading));
         self.worker.reserved =

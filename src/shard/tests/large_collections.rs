@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use annulus_engine::Found;
 use annulus_node_meta::slot;
-use annulus_object::value::tree::{FIRST_PAGE, InternalName, RootId};
+use annulus_object::value::tree::{FIRST_PAGE, InternalName, PageSizes, RootId, Tree};
 
 use super::*;
 
@@ -272,4 +272,26 @@ fn a_salvage_keeps_the_rest_of_a_torn_tree() {
     assert!((480..499).contains(&kept), "{said:?}");
     assert_eq!([&said[1], &said[2], &said[4]], [&report(1, 499 - kept), "$-1|", &report(0, 0)]);
     assert!(node.ask(client, "SET k v; DYN.SALVAGE k")[1].starts_with("-WRONGTYPE"));
+}
+
+#[test]
+fn a_salvage_after_a_lost_segment_keeps_the_older_members() {
+    let (mut node, client) = node_with("SADD");
+    for member in 500..540 {
+        node.expect(client, &format!("SADD k {member} a{member} b{member}"), &[":3|"]);
+    }
+    node.expect(client, "CONFIG SET page-size 9", &["+OK|"]);
+    let shard = &mut node.cores[0].shard;
+    let partition = slot::partition(slot::of_key(b"k"), shard.core.map.partitions());
+    let engine = shard.execution.engine_mut();
+    let Found::Here { record, .. } = engine.find(&engine.key(b"k", partition), 0) else {
+        panic!("it was just written")
+    };
+    let tree = Tree::open(record.value(0), |of_type| PageSizes::of(of_type, 8)).unwrap();
+    let name = InternalName::Page(tree.id(), tree.missing_segments().last().unwrap().number).encode();
+    assert!(engine.delete(&engine.key(&name, partition), 0).unwrap().is_some());
+    let said = node.ask(client, "SMEMBERS k; DYN.SALVAGE k; SMEMBERS k; SADD k new");
+    assert!(said[0].contains("annulus admin salvage") && said[1].contains("lost-pages"), "{said:?}");
+    let kept = numbers(&said[2]);
+    assert!((0..500).all(|member| kept.contains(&member)) && said[3] == ":1|", "{said:?}");
 }

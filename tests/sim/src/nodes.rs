@@ -78,6 +78,7 @@ pub use streams::STREAM_SEEDS;
 pub use tally::NodeTally;
 pub use tracking::TRACKING_SEEDS;
 pub use transactions::TRANSACTION_SEEDS;
+pub use trees::TREE_SEEDS;
 pub(crate) use upgrade::mixed_kinds;
 pub use workloads::{WORKLOADS, Workload};
 

@@ -13,7 +13,7 @@ use crate::store::{Store, record_of};
 
 /// The elements that are read at a time.
 const STEP: usize = 64;
-/// Between two steps, a tree of this size unloads its pages.
+/// Between two steps, a tree with so many bytes of pages unloads them.
 const LOADED_BYTES_MAX: usize = 8 << 20;
 
 /// The pages of one partition.
@@ -78,7 +78,12 @@ impl<'a> Pages<'a> {
         tree: &mut Tree,
         mut read: impl FnMut(&Tree) -> Result<(), Missing>,
     ) -> Result<Option<PageId>, Failure> {
-        if tree.memory_bytes() > LOADED_BYTES_MAX {
+        for segment in tree.missing_segments() {
+            if !self.supply(tree, segment)? {
+                return Ok(Some(segment));
+            }
+        }
+        if tree.page_bytes() > LOADED_BYTES_MAX {
             tree.unload_pages(usize::MAX);
         }
         while let Err(Missing(pages)) = read(tree) {

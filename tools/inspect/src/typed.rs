@@ -8,7 +8,7 @@ use annulus_engine::RecordRef;
 use annulus_object::value::field_expiry::ExpirySummary;
 use annulus_object::value::or_map::Changes;
 use annulus_object::value::stream::Record;
-use annulus_object::value::tree::{Anchor, Tree, TreeVersion, describe_page};
+use annulus_object::value::tree::{Anchor, Tree, TreeVersion, describe_page, describe_segment};
 use annulus_object::value::{self, Collection, CollectionType, Element, Elements, TypedValue};
 use serde_json::{Value, json};
 
@@ -26,6 +26,8 @@ enum Contents<'a> {
     Root(Box<Tree>),
     /// Its version, its height and the number of its entries.
     Page((TreeVersion, u8, usize)),
+    /// A segment of a redo log: its version and the number of its commits.
+    Segment((TreeVersion, usize)),
     Anchor(Anchor),
     Transactional(Transactional<'a>),
     Unreadable,
@@ -46,7 +48,8 @@ impl<'a> Contents<'a> {
             }
             TypedValue::Unknown => {
                 let anchor = || Anchor::decode(stored).map(Self::Anchor);
-                describe_page(stored).map(Self::Page).or_else(anchor).unwrap_or(Self::Unreadable)
+                let segment = || describe_segment(stored).map(Self::Segment);
+                describe_page(stored).map(Self::Page).or_else(segment).or_else(anchor).unwrap_or(Self::Unreadable)
             }
         }
     }
@@ -117,14 +120,18 @@ pub(crate) fn write(stored: &[u8], bytes_max: usize, out: &mut dyn Write) -> io:
         }
         Contents::Root(tree) => {
             let (name, count, id, log_bytes) = (value::type_name(stored), tree.len(), tree.id().0, tree.log_bytes());
-            let commit = tree.root_id().version >> 32;
+            let (commit, segments) = (tree.root_id().version >> 32, tree.stored_segments());
+            let segments = if segments == 0 { String::new() } else { format!(" and {segments} segments") };
             writeln!(
                 out,
-                "  {name}, {count} elements in tree {id:032x}: commit {commit}, redo log of {log_bytes} bytes"
+                "  {name}, {count} elements in tree {id:032x}: commit {commit}, redo log of {log_bytes} bytes{segments}"
             )
         }
         Contents::Page((version, height, entries)) => {
             writeln!(out, "  page of commit {}: height {height}, {entries} entries", version >> 32)
+        }
+        Contents::Segment((version, commits)) => {
+            writeln!(out, "  redo log segment: {commits} commits, up to commit {}", version >> 32)
         }
         Contents::Anchor(Anchor { owner, ceiling }) => {
             writeln!(out, "  anchor of {}: page numbers below {ceiling}", text::key(&owner, 200))
@@ -165,13 +172,19 @@ pub(crate) fn add_json(stored: &[u8], version: &mut Value) {
         Contents::Collection(collection) => (None, Some(collection_json(collection))),
         Contents::Root(tree) => {
             let (id, commit) = (format!("{:032x}", tree.id().0), (tree.root_id().version >> 32) as u64);
-            let root = json!({ "id": id, "commit": commit, "log_bytes": tree.log_bytes() });
+            let mut root = json!({ "id": id, "commit": commit, "log_bytes": tree.log_bytes() });
+            if tree.has_long_log() {
+                root["segments"] = tree.stored_segments().into();
+            }
             (None, Some(json!({ "type": value::type_name(stored), "count": tree.len(), "tree": root })))
         }
         Contents::Page((version, height, entries)) => (
             None,
             Some(json!({ "type": "page", "commit": (version >> 32) as u64, "height": height, "count": entries })),
         ),
+        Contents::Segment((version, commits)) => {
+            (None, Some(json!({ "type": "segment", "commit": (version >> 32) as u64, "count": commits })))
+        }
         Contents::Anchor(Anchor { owner, ceiling }) => {
             (None, Some(json!({ "type": "anchor", "owner": text::escape(&owner), "ceiling": ceiling })))
         }

@@ -267,6 +267,8 @@ metrics! {
     Gauge ReservedMemoryBytes "reserved_memory_bytes" "Working memory that running commands have reserved, on core 0";
     Gauge MemoryWaiters "memory_waiters" "Commands and long requests that wait for memory";
     Counter MemoryWaits "memory_waits" "Times that a command waited for working memory";
+    Gauge LongRedoLogs "long_redo_logs" "Large collections with a long redo log, of which this node is the first replica";
+    Counter SegmentsWritten "redo_segments_written" "The segments of long redo logs among the pages written";
 }
 
 /// Commands by what they are about.

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::edit::LOADED;
 use super::node::{Fill, Node};
 use super::order::Order;
-use super::{DirtyNode, Missing, PageId, Tree, UNCOMMITTED};
+use super::{Missing, Tree, UNCOMMITTED};
 use crate::value::{Collection, CollectionType, Element};
 
 /// A scan of a sorted set finds one in so many of its members sooner than their lookups do.
@@ -172,8 +172,12 @@ impl Tree {
             } else {
                 self.page(child).expect(LOADED).prefetch();
                 self.remove_below(child.number, share);
-                let edited = PageId { version: UNCOMMITTED, ..child };
-                self.edited(number, position..position + 1, 1).set_pointer(position, edited, left);
+                self.recount(number, position, -share.ranks.len().cast_signed());
+            }
+        }
+        for position in (0..self.loaded(number).view().len()).rev() {
+            if self.loaded(number).pointer(position).id.version == UNCOMMITTED {
+                self.merge_if_sparse(number, position);
             }
         }
     }
@@ -181,8 +185,7 @@ impl Tree {
     fn remove_from_leaf(&mut self, number: u64, ranks: Ranks<'_>) {
         let positions: SmallVec<[usize; 64]> = ranks.positions().collect();
         let packed = self.loaded(number).view().without(&positions);
-        let before = self.nodes.replace(number, Node::new(UNCOMMITTED, 0, packed));
-        let dirty = self.dirty.entry(number).or_insert(DirtyNode { before, ..DirtyNode::default() });
+        let dirty = self.replace_node(number, Node::new(UNCOMMITTED, 0, packed));
         let mut removed = 0;
         for run in positions.chunk_by(|one, next| one + 1 == *next) {
             let start = run[0] - removed;

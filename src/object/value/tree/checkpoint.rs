@@ -1,18 +1,38 @@
-//! A checkpoint: the writes that bring the stored pages up to a root.
+//! Plans checkpoints: the writes after which a root needs less of its redo log.
+//!
+//! A *sharp* checkpoint writes every page that the log has changed. That suits a list, whose writes meet in few pages. If
+//! writes are scattered, a checkpoint stores the log itself, as segments. It is then *fuzzy*, as in ARIES (Mohan et al.
+//! 1992): it writes back only the pages of the oldest segments, each with all its later changes.
 
-use super::redo_log::RedoLog;
-use super::root::{decode_page, encode_page};
-use super::{PageError, PageId, RootId, Tree};
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::patch::{self, Change, Commit, CommitWriter, Patch};
+use super::root::{commits_of_segment, decode_page, encode_page, encode_segment};
+use super::{PageError, PageId, RootId, Tree, TreeVersion};
+use crate::mutation::{Mutation, mutated};
 use crate::value::CollectionType;
+
+/// Writes count as scattered if they have changed so many older pages, and have created at most as many.
+const SCATTERED_PAGES_MIN: usize = 4;
+/// At the log's limit, a checkpoint may write so many bytes of pages for each byte of new segments. Below the limit that
+/// falls with this power of the log's length, so write-back sets in gradually.
+const PAGE_BYTES_PER_LOG_BYTE: f64 = 64.0;
+const PACE_SQUARINGS: usize = 4;
+/// The pages that one checkpoint writes to drain a log.
+const DRAINED_PAGES: usize = 2048;
+/// A sharp checkpoint ends a long log that has at most the bytes of so many leaves.
+const SHARP_LEAVES: usize = 256;
+/// A log that lacks a segment cannot be written back. Beyond so many times its limit, its tail stays in the root.
+const UNLOADED_LIMITS: usize = 4;
 
 /// The caller stores the pages only once the root is chosen (rule P1): they overwrite pages that an older root needs.
 #[derive(Debug)]
 pub struct Checkpoint {
-    /// The root, whose version goes to [`Tree::trim_log`].
+    /// The root. After [`Tree::checkpoint`] its version goes to [`Tree::trim_log`].
     pub root: RootId,
     /// All its pages have lower numbers.
     pub next_page: u64,
-    /// The pages that its log has changed.
+    /// The pages and segments to write.
     pub pages: Vec<PageWrite>,
 }
 
@@ -28,8 +48,8 @@ pub struct PageWrite {
 enum Content {
     Freed,
     Whole(Vec<u8>),
-    /// The page is not loaded.
-    Patches(CollectionType, RedoLog),
+    /// The page is not loaded. These commits have its patches, the newest first.
+    Patches(CollectionType, Vec<u8>),
 }
 
 impl PageWrite {
@@ -37,6 +57,12 @@ impl PageWrite {
     #[must_use]
     pub fn frees(&self) -> bool {
         matches!(self.content, Content::Freed)
+    }
+
+    /// Whether it stores a segment of the redo log.
+    #[must_use]
+    pub fn is_segment(&self) -> bool {
+        self.bytes().is_some_and(|stored| commits_of_segment(stored).is_ok())
     }
 
     /// The page's stored form; `None` if it is freed, or [`PageWrite::patch`] has yet to compute it.
@@ -47,8 +73,9 @@ impl PageWrite {
 
     /// Computes the stored form from an older copy, if that is still needed.
     pub fn patch(&mut self, stored: Option<&[u8]>) -> Result<(), PageError> {
-        if let Content::Patches(of_type, log) = &self.content {
-            let node = log.replay(self.id.number, stored.map(decode_page).transpose()?)?;
+        if let Content::Patches(of_type, commits) = &self.content {
+            let patches = Commit::all_in(commits).flat_map(Commit::patches);
+            let node = patch::replay(patches, stored.map(decode_page).transpose()?)?.ok_or(PageError::Behind)?;
             if node.version != self.id.version {
                 return Err(PageError::StaleRoot);
             }
@@ -58,19 +85,249 @@ impl PageWrite {
     }
 }
 
+/// How much of a long log a checkpoint writes back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WriteBack {
+    /// Nothing, until the log has twice its limit.
+    Deferred,
+    /// Enough to keep the log within its limit.
+    Paced,
+    /// A step towards a short log.
+    Drain,
+}
+
+/// What checkpoints have achieved. It holds once a majority has their writes on stable storage (rule P2), for the root
+/// of the last one and for all later roots.
+#[derive(Debug, Clone, Default)]
+pub struct Progress {
+    root: TreeVersion,
+    /// All pages are stored as of this version.
+    trimmed_to: TreeVersion,
+    /// The newest segment that is stored, with the version of its last commit.
+    stored: Option<PageId>,
+    /// By the numbers of segments.
+    retired_below: u64,
+    deleted_below: u64,
+    /// The pages that were written back, and which no tree has noted yet.
+    written: Vec<PageId>,
+}
+
+impl Progress {
+    /// Adds that of a later checkpoint.
+    pub fn add(&mut self, later: Self) {
+        self.root = self.root.max(later.root);
+        self.trimmed_to = self.trimmed_to.max(later.trimmed_to);
+        self.stored = self.stored.max(later.stored);
+        self.retired_below = self.retired_below.max(later.retired_below);
+        self.deleted_below = self.deleted_below.max(later.deleted_below);
+        self.written = later.written;
+    }
+
+    /// Whether its checkpoint overwrites any page.
+    #[must_use]
+    pub fn overwrites_pages(&self) -> bool {
+        self.trimmed_to > 0 || !self.written.is_empty()
+    }
+
+    /// Whether another checkpoint is needless, or would write older pages.
+    #[must_use]
+    pub fn supersedes(&self, other: &Self) -> bool {
+        other.root < self.root || other.root == self.trimmed_to && other.deleted_below <= self.deleted_below
+    }
+}
+
 impl Tree {
-    /// The checkpoint of this root. There are no uncommitted edits (asserted).
+    /// Lets the redo log grow to so many bytes. With 0, the default, it is short or becomes so.
+    #[inline]
+    pub fn limit_log(&mut self, bytes: usize) {
+        self.log_bytes_max = bytes;
+    }
+
+    /// A log that is longer than the loaded pages saves few writes, and would take their memory.
+    fn log_limit(&self) -> usize {
+        self.log_bytes_max.min(self.nodes.bytes)
+    }
+
+    fn can_end_long_log(&self) -> bool {
+        self.log.is_loaded() && self.log.bytes() <= SHARP_LEAVES * self.sizes.leaf
+    }
+
+    /// Makes the log's tail a segment, if it has so many bytes and a sharp checkpoint would cost more. The segment belongs
+    /// to the last commit, so no root of that commit may have been encoded.
+    pub fn seal_log(&mut self, bytes_min: usize) {
+        assert!(!self.is_dirty(), "a segment holds whole commits");
+        let is_scattered = || {
+            let pages = self.log.by_page();
+            let changed = pages.values().filter(|patches| patches[0].before().is_some()).count();
+            changed >= SCATTERED_PAGES_MIN.max(pages.len() / 2)
+        };
+        let seals = match self.log.has_segments() {
+            _ if self.log.tail_bytes() == 0 => false,
+            false if self.log.root_bytes() < bytes_min => false,
+            // A segment costs a write and a delete.
+            true if self.log.tail_bytes() < 2 * bytes_min => false,
+            true if self.log_bytes_max == 0 && self.log.is_loaded() => !self.can_end_long_log(),
+            true => self.log.is_loaded() || self.log.bytes() < UNLOADED_LIMITS * self.log_bytes_max,
+            false => self.of_type != CollectionType::List && self.log.bytes() < self.log_limit() / 2 && is_scattered(),
+        };
+        if seals {
+            self.log.seal(&mut self.next_page);
+            self.committed.next_page = self.next_page;
+        }
+    }
+
+    /// Whether the root holds a segment, or so many bytes that a sharp checkpoint would remove.
+    #[must_use]
+    pub fn is_checkpoint_due(&self, bytes_min: usize) -> bool {
+        match self.log.has_segments() && (self.log_bytes_max > 0 || !self.can_end_long_log()) {
+            true => self.log.sealed_bytes() > 0,
+            false => self.log.root_bytes() >= bytes_min,
+        }
+    }
+
+    /// The sharp checkpoint of this root. There are no uncommitted edits, and no segment is missing (asserted).
     #[must_use]
     pub fn checkpoint(&self) -> Checkpoint {
-        assert!(self.dirty.is_empty(), "pages hold only committed states");
-        let write = |(id, is_freed): (PageId, bool)| {
-            let content = match self.page(id) {
-                _ if is_freed => Content::Freed,
-                Ok(node) => Content::Whole(encode_page(self.of_type, node)),
-                Err(_) => Content::Patches(self.of_type, self.log.of_page(id.number)),
-            };
-            PageWrite { id, content }
+        assert!(!self.is_dirty(), "pages hold only committed states");
+        assert!(self.log.is_loaded(), "the log names the changed pages");
+        let pages = self.log.by_page().into_values().map(|patches| self.write_of(patches.into_iter().rev()));
+        Checkpoint { root: self.root_id(), next_page: self.next_page, pages: pages.collect() }
+    }
+
+    /// The next checkpoint of this root, and what it achieves. There are no uncommitted edits (asserted).
+    pub fn plan_checkpoint(&mut self, write_back: WriteBack) -> (Checkpoint, Progress) {
+        assert!(!self.is_dirty(), "pages hold only committed states");
+        let write_back = if self.log_bytes_max == 0 { WriteBack::Drain } else { write_back };
+        let mut progress = Progress { root: self.version, ..Progress::default() };
+        let mut pages = Vec::new();
+        if !self.log.has_segments() || write_back == WriteBack::Drain && self.can_end_long_log() {
+            pages = self.checkpoint().pages;
+            progress.trimmed_to = self.version;
+        } else {
+            if self.log.is_loaded() {
+                self.log.update_index();
+                self.plan_write_back(write_back, &mut pages, &mut progress);
+            }
+            for (number, commits) in self.log.sealed() {
+                let version = Commit::all_in(commits).last().map_or(self.version, |last| last.version);
+                let content = Content::Whole(encode_segment(self.of_type, version, commits));
+                pages.push(PageWrite { id: PageId { number, version }, content });
+                progress.stored = progress.stored.max(Some(PageId { number, version }));
+            }
+        }
+        // Only a chosen root shows that no later one needs a segment (rule L3).
+        let is_early = mutated(Mutation::SegmentDeletedEarly);
+        let retiring =
+            self.log.stored().map(|(number, _)| number).take_while(|it| is_early && *it < progress.retired_below);
+        for number in self.log.retired().chain(retiring) {
+            pages.push(PageWrite { id: PageId { number, version: self.version }, content: Content::Freed });
+        }
+        progress.deleted_below = self.log.retired().next_back().map_or(0, |last| last + 1);
+        (Checkpoint { root: self.root_id(), next_page: self.next_page, pages }, progress)
+    }
+
+    /// The number of pages that a checkpoint writes back if they are loaded, and the bytes of segments that it retires
+    /// whatever they need.
+    fn pace(&self, write_back: WriteBack) -> (usize, usize) {
+        let (bytes, limit, appended) = (self.log.bytes(), self.log_limit(), self.log.sealed_bytes());
+        match write_back {
+            WriteBack::Drain => (DRAINED_PAGES, 2 * appended),
+            WriteBack::Deferred if bytes < 2 * limit => (0, 0),
+            WriteBack::Paced if bytes < limit => {
+                let share = (0..PACE_SQUARINGS).fold(bytes as f64 / limit as f64, |share, _| share * share);
+                ((share * PAGE_BYTES_PER_LOG_BYTE * appended as f64) as usize / self.sizes.leaf, 0)
+            }
+            WriteBack::Deferred | WriteBack::Paced => {
+                (0, if mutated(Mutation::LogWithoutLimit) { 0 } else { 2 * appended })
+            }
+        }
+    }
+
+    /// Adds the pages that the oldest segments need. A segment is retired when it needs no further one (rule L2).
+    fn plan_write_back(&self, write_back: WriteBack, pages: &mut Vec<PageWrite>, progress: &mut Progress) {
+        let (pages_max, mut due_bytes) = self.pace(write_back);
+        let (index, mut planned, mut retired_bytes) = (self.log.index(), BTreeSet::new(), 0);
+        let mut links = index.links().peekable();
+        for (position, (number, bytes)) in self.log.stored().enumerate() {
+            while let Some(link) = links.next_if(|link| index.position(*link) == position) {
+                let (version, stored) = (self.log.version_at(link), index.stored_version(link.page));
+                if stored >= version
+                    || stored > 0 && mutated(Mutation::PageWrittenBackOnce)
+                    || planned.contains(&link.page)
+                {
+                    continue;
+                }
+                let latest = self.log.patches_of(link.page).next().expect("the link is one");
+                // The segment that frees a page deletes it.
+                if latest.change == Change::Freed && (latest.id.version > version || mutated(Mutation::FreedPageStays))
+                {
+                    continue;
+                }
+                // Pages are unloaded before their turn comes, so a shorter log would save their reads.
+                if write_back == WriteBack::Paced
+                    && latest.change != Change::Freed
+                    && self.page_in_memory(latest.id).is_none()
+                {
+                    due_bytes = 2 * self.log.sealed_bytes();
+                }
+                if planned.len() >= pages_max && retired_bytes >= due_bytes {
+                    return;
+                }
+                planned.insert(link.page);
+                progress.written.push(latest.id);
+                pages.push(self.write_of(self.log.patches_of(link.page)));
+            }
+            progress.retired_below = number + 1;
+            retired_bytes += bytes.expect("the log is loaded");
+        }
+    }
+
+    /// The write of a page with these patches, the newest first.
+    fn write_of<'a>(&self, mut patches: impl Iterator<Item = Patch<'a>>) -> PageWrite {
+        let latest = patches.next().expect("the log has changed the page");
+        let content = match self.page_in_memory(latest.id) {
+            _ if latest.change == Change::Freed => Content::Freed,
+            Some(node) => Content::Whole(encode_page(self.of_type, node)),
+            None => {
+                let mut commits = Vec::new();
+                for patch in std::iter::once(latest).chain(patches) {
+                    CommitWriter::new(&mut commits, &mut 0, patch.id.version).copy(&patch);
+                }
+                Content::Patches(self.of_type, commits)
+            }
         };
-        Checkpoint { root: self.root_id(), next_page: self.next_page, pages: self.log.pages().map(write).collect() }
+        PageWrite { id: latest.id, content }
+    }
+
+    /// Drops the patches that a checkpoint includes, once a majority has its pages on stable storage (rule P2).
+    pub fn trim_log(&mut self, checkpoint_version: TreeVersion) {
+        assert!(checkpoint_version <= self.version, "a checkpoint is of this root or an earlier one");
+        self.log.trim(if mutated(Mutation::TrimBeyondCheckpoint) { self.version } else { checkpoint_version });
+    }
+
+    /// Shortens the log by what checkpoints have achieved, unless this root is older than theirs.
+    #[inline]
+    pub fn note_progress(&mut self, progress: &mut Progress) {
+        if !(1..=self.version).contains(&progress.root) {
+            return;
+        }
+        self.shorten_log(progress);
+        std::mem::take(&mut progress.written).into_iter().for_each(|id| self.log.note_page_stored(id));
+    }
+
+    pub(super) fn shorten_log(&mut self, progress: &Progress) {
+        if progress.root <= self.version {
+            progress.stored.into_iter().for_each(|newest| self.log.note_stored(newest));
+            self.log.retire(progress.retired_below);
+            self.trim_log(progress.trimmed_to);
+            self.log.note_deleted(progress.deleted_below);
+        }
+    }
+
+    /// The pages that the log has changed, each with whether it was freed.
+    pub(super) fn logged_pages(&self) -> BTreeMap<u64, bool> {
+        let patches = self.log.commits_after(0).flat_map(Commit::patches);
+        patches.map(|patch| (patch.id.number, patch.change == Change::Freed)).collect()
     }
 }

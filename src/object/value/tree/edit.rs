@@ -10,11 +10,15 @@ use super::expiry_index::score_of;
 use super::node::{FAN_OUT_MIN, Fill, Node, Pointer};
 use super::order::{Order, SortKey};
 use super::read::Path;
+use super::undo::UndoLog;
 use super::{DirtyNode, Missing, PageId, Tree, UNCOMMITTED};
 use crate::value::collection::HEADER_BYTES;
 use crate::value::{Collection, CollectionMut, CollectionType, Element, pack};
 
 pub(super) const LOADED: &str = "the edit has loaded its pages";
+
+/// After so many splices of a node in one commit, the undo log keeps a copy of it instead.
+const UNDONE_SPLICES_MAX: u8 = 8;
 
 /// Encoded pointers.
 type Pointers = SmallVec<[SortKey; 2]>;
@@ -43,14 +47,19 @@ impl Tree {
     /// Updates the tree of scores.
     fn move_member(&mut self, new: Element<'_>, old: Option<Element<'_>>) -> Result<(), Missing> {
         let path = self.path_to(Order::Score, new)?.0;
-        old.map(|old| self.path_to(Order::Score, old)).transpose()?;
+        let old_path = old.map(|old| self.path_to(Order::Score, old)).transpose()?.map(|(path, _)| path);
+        let shape = (self.next_page, self.top(Order::Score).height);
         // The scores 0 and -0 have the same place.
         let stays = old.is_some_and(|old| old.score() == new.score());
         // The insertion comes first: a removal could free its page, and lead it to one that is not loaded.
         self.splice_at(Order::Score, &path, stays.into(), std::iter::once(new), Fill::Evenly);
-        if let Some(old) = old.filter(|_| !stays) {
-            let path = self.path_to(Order::Score, old).expect(LOADED).0;
-            self.splice_at(Order::Score, &path, 1, std::iter::empty(), Fill::Evenly);
+        if let Some((old, mut old_path)) = old.zip(old_path).filter(|_| !stays) {
+            // Only an insertion into its leaf, a split or a new top node has moved it.
+            let shares_leaf = old_path[old_path.len() - 1].0 == path[path.len() - 1].0;
+            if shares_leaf || (self.next_page, self.top(Order::Score).height) != shape {
+                old_path = self.path_to(Order::Score, old).expect(LOADED).0;
+            }
+            self.splice_at(Order::Score, &old_path, 1, std::iter::empty(), Fill::Evenly);
         }
         Ok(())
     }
@@ -164,15 +173,14 @@ impl Tree {
         self.splice(child, position..position + removed, new);
         for &(parent, position) in above.iter().rev() {
             let node = self.loaded(child);
-            let bytes_max = if node.height == 0 { self.sizes.leaf } else { self.sizes.inner };
-            if !(HEADER_BYTES + 1..=bytes_max).contains(&node.packed.len()) {
-                self.update_pointer(order, parent, position, child, fill);
-            } else if self.nodes.get_mut(parent).expect(LOADED).recount_edited(position, grown) {
-                debug_assert!(self.dirty[&parent].changed.contains(position), "the next patch has the pointer");
+            if (HEADER_BYTES + 1..=self.bytes_max(node)).contains(&node.packed.len()) {
+                let may_merge = grown < 0 && self.is_sparse(node);
+                self.recount(parent, position, grown);
+                if may_merge {
+                    self.merge_if_sparse(parent, position);
+                }
             } else {
-                let parent = self.edited(parent, position..position + 1, 1);
-                let count = parent.pointer(position).count.strict_add_signed(grown);
-                parent.set_pointer(position, PageId { number: child, version: UNCOMMITTED }, count);
+                self.update_pointer(order, parent, position, child, fill);
             }
             child = parent;
         }
@@ -197,11 +205,11 @@ impl Tree {
             self.free(number);
             return Pointers::new();
         }
-        let mut parts = node.parts(if node.height == 0 { self.sizes.leaf } else { self.sizes.inner }, fill);
+        let mut parts = node.parts(self.bytes_max(node), fill);
         self.adapt_split(node, fill, &mut parts);
         let order = self.separator_order(order);
         // The part with the most committed bytes stays in the page, so that the log need not hold them.
-        let (view, changed) = (node.view(), &self.dirty[&number].changed);
+        let (view, changed) = (node.view(), &self.dirty[node.dirty.expect("it was edited") as usize].changed);
         let committed_bytes = |part: &&Range<usize>| -> usize {
             let committed = (*part).clone().filter(|position| !changed.contains(*position));
             committed.map(|position| view.offset(position + 1) - view.offset(position)).sum()
@@ -250,25 +258,27 @@ impl Tree {
     }
 
     fn replace_top(&mut self, order: Order, node: Node) {
-        let dirty = self.dirty.get_mut(&order.top()).expect("every edit changes the top node");
+        let length = node.view().len();
+        let dirty = self.replace_node(order.top(), node);
         dirty.changed = Default::default();
-        dirty.changed.note(0..0, node.view().len());
-        self.nodes.insert(order.top(), node);
+        dirty.changed.note(0..0, length);
     }
 
     /// A new page with some entries of a node.
     pub(super) fn create(&mut self, height: u8, from: Collection<'_>, positions: Range<usize>) -> u64 {
         let number = self.next_page;
         self.next_page += 1;
-        self.nodes.insert(number, Node::empty(from.of_type(), height));
-        self.dirty.insert(number, DirtyNode::default());
+        let dirty = Some(self.dirty.len() as u32);
+        self.nodes.insert(number, Node { dirty, ..Node::empty(from.of_type(), height) });
+        self.dirty.push(DirtyNode { splices: u8::MAX, ..DirtyNode::new(number, None) });
+        self.undo.note_node(number, None);
         self.splice(number, 0..0, from.range(positions));
         number
     }
 
     pub(super) fn free(&mut self, number: u64) {
-        let before = self.nodes.remove(number);
-        self.dirty.entry(number).or_insert(DirtyNode { before, ..DirtyNode::default() });
+        self.undo.note_node(number, self.nodes.remove(number));
+        self.freed.insert(number);
     }
 
     pub(super) fn splice<'e>(
@@ -277,24 +287,62 @@ impl Tree {
         positions: Range<usize>,
         new: impl Iterator<Item = Element<'e>> + Clone,
     ) {
-        let node = self.edited(number, positions.clone(), new.clone().count());
+        let (node, added) = (self.nodes.get_mut(number).expect(LOADED), new.clone().count());
+        let dirty = dirty_state(&mut self.dirty, &mut self.undo, number, node);
+        match dirty.splices {
+            ..UNDONE_SPLICES_MAX => self.undo.note_splice(number, node, positions.clone(), added),
+            UNDONE_SPLICES_MAX => self.undo.note_node(number, Some(node.clone())),
+            _ => {}
+        }
+        dirty.splices = dirty.splices.saturating_add(1);
+        dirty.changed.note(positions.clone(), added);
         let before = node.memory_bytes();
         CollectionMut::new(&mut node.packed).splice(positions, new);
         let grown = node.memory_bytes() - before;
         self.nodes.bytes += grown;
     }
 
-    /// A node in which `added` entries are about to replace those at some positions.
+    /// Changes the count of the pointer to an edited child.
     #[inline]
-    pub(super) fn edited(&mut self, number: u64, positions: Range<usize>, added: usize) -> &mut Node {
-        let node = self.nodes.get_mut(number).expect(LOADED);
-        let first_edit = || DirtyNode { before: Some(node.clone()), ..DirtyNode::default() };
-        self.dirty.entry(number).or_insert_with(first_edit).changed.note(positions, added);
-        node.version = UNCOMMITTED;
-        node
+    pub(super) fn recount(&mut self, parent: u64, position: usize, grown: isize) {
+        let node = self.nodes.get_mut(parent).expect(LOADED);
+        let Pointer { id, count, .. } = node.pointer(position);
+        if id.version != UNCOMMITTED {
+            let dirty = dirty_state(&mut self.dirty, &mut self.undo, parent, node);
+            dirty.changed.note(position..position + 1, 1);
+            if dirty.splices <= UNDONE_SPLICES_MAX {
+                self.undo.note_pointer(parent, position, id, count);
+            }
+        }
+        node.set_pointer(position, PageId { version: UNCOMMITTED, ..id }, count.strict_add_signed(grown));
+    }
+
+    /// Replaces a loaded node. The caller notes the changed entries.
+    pub(super) fn replace_node(&mut self, number: u64, new: Node) -> &mut DirtyNode {
+        self.mark_dirty(number);
+        let dirty = self.loaded(number).dirty;
+        self.undo.note_node(number, self.nodes.replace(number, Node { dirty, version: UNCOMMITTED, ..new }));
+        let dirty = &mut self.dirty[dirty.expect("it was just marked") as usize];
+        dirty.splices = u8::MAX;
+        dirty
+    }
+
+    pub(super) fn mark_dirty(&mut self, number: u64) {
+        dirty_state(&mut self.dirty, &mut self.undo, number, self.nodes.get_mut(number).expect(LOADED));
     }
 
     pub(super) fn loaded(&self, number: u64) -> &Node {
         self.nodes.get(number).expect(LOADED)
     }
+}
+
+/// The state of a node that is about to be edited.
+#[inline]
+fn dirty_state<'a>(all: &'a mut Vec<DirtyNode>, undo: &mut UndoLog, number: u64, node: &mut Node) -> &'a mut DirtyNode {
+    if node.dirty.is_none() {
+        undo.note_version(number, node);
+        node.dirty = Some(all.len() as u32);
+        all.push(DirtyNode::new(number, Some(std::mem::replace(&mut node.version, UNCOMMITTED))));
+    }
+    &mut all[node.dirty.expect("it was just set") as usize]
 }

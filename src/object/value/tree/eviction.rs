@@ -48,7 +48,7 @@ impl Tree {
     /// Unloads the pages that were not used lately, until about `bytes` are freed. Edited pages stay.
     pub fn unload_pages(&mut self, bytes: usize) {
         let goal = self.nodes.bytes.saturating_sub(bytes);
-        let edited = self.dirty.keys().copied().filter(|number| *number >= FIRST_PAGE);
+        let edited = self.dirty.iter().map(|dirty| dirty.number).filter(|number| *number >= FIRST_PAGE);
         let staying = (0..FIRST_PAGE).chain(edited).filter(|number| self.nodes.get(*number).is_some()).count();
         while self.nodes.bytes > goal && self.nodes.table.len() > staying {
             self.advance_clock(self.nodes.bytes - goal, usize::MAX);
@@ -67,11 +67,12 @@ impl Tree {
             let Some(number) = nodes.order.pop_front_if(|_| nodes.bytes > goal) else { break };
             nodes.ahead_of_hand -= 1;
             let Some(node) = nodes.get_mut(number) else { continue };
-            if node.usage.decrement() || number < FIRST_PAGE || self.dirty.contains_key(&number) {
+            if node.usage.decrement() || number < FIRST_PAGE || node.dirty.is_some() {
                 nodes.order.push_back(number);
             } else {
                 nodes.remove(number);
                 self.has_all_ranks = false;
+                self.undo.forget_commits();
             }
         }
         if nodes.table.capacity() > 8 * nodes.table.len() + 64 {

@@ -58,7 +58,7 @@ impl Tree {
 
     fn set_summary(&mut self, summary: Option<ExpirySummary>) -> Option<ExpirySummary> {
         if summary != self.expiries {
-            self.edited(Order::Label.top(), 0..0, 0);
+            self.mark_dirty(Order::Label.top());
             self.expiries = summary;
         }
         summary

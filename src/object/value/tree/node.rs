@@ -22,7 +22,8 @@ const POINTER_BYTES: usize = 24;
 pub(super) const FAN_OUT_MIN: usize = 4;
 /// Bytes of an element in a packed collection beside its contents.
 const SLOT_BYTES: usize = 5;
-const PREFETCHED_LINES: usize = 16;
+/// The cache lines to prefetch: a whole leaf, but only the offsets of an inner node, whose search skips most pointers.
+const PREFETCHED_LINES: [usize; 2] = [32, 8];
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pointer<'a> {
@@ -57,11 +58,13 @@ pub(super) struct Node {
     pub(super) height: u8,
     pub(super) packed: Vec<u8>,
     pub(super) usage: UsageCount,
+    /// Its place among the tree's dirty nodes.
+    pub(super) dirty: Option<u32>,
 }
 
 impl Node {
     pub(super) fn new(version: TreeVersion, height: u8, packed: Vec<u8>) -> Self {
-        Self { version, height, packed, usage: UsageCount::new(height) }
+        Self { version, height, packed, usage: UsageCount::new(height), dirty: None }
     }
 
     /// `leaf_type` is ignored above the leaves.
@@ -79,6 +82,12 @@ impl Node {
         if is_valid { Ok(self) } else { Err(DecodeError::Field) }
     }
 
+    /// Whether an entry from a stored patch keeps it sound.
+    #[inline]
+    pub(super) fn takes(&self, entry: &Element<'_>) -> bool {
+        entry.fits(self.view().of_type()) && (self.height == 0 || entry.label.len() >= POINTER_BYTES)
+    }
+
     #[inline]
     pub(super) fn view(&self) -> Collection<'_> {
         Collection::parse(&self.packed).expect("nodes are checked when they are loaded")
@@ -90,7 +99,7 @@ impl Node {
     pub(super) fn prefetch(&self) -> &Self {
         // A node that was just edited is in the cache.
         if self.version != UNCOMMITTED {
-            let lines = self.packed.as_chunks::<64>().0.iter().take(PREFETCHED_LINES);
+            let lines = self.packed.as_chunks::<64>().0.iter().take(PREFETCHED_LINES[usize::from(self.height > 0)]);
             std::hint::black_box(lines.fold(0, |all, line| all | line[63]));
         }
         self
@@ -138,16 +147,6 @@ impl Node {
         first + if position == 0 { 0 } else { word(position) }..first + word(position + 1)
     }
 
-    /// Changes the count of a pointer if it was edited since the last commit. Returns whether it was.
-    #[inline]
-    pub(super) fn recount_edited(&mut self, position: usize, grown: isize) -> bool {
-        let Pointer { id, count, .. } = self.pointer(position);
-        if id.version == UNCOMMITTED {
-            self.set_pointer(position, id, count.strict_add_signed(grown));
-        }
-        id.version == UNCOMMITTED
-    }
-
     /// The position of an inner node's last child.
     #[inline]
     pub(super) fn last_child(&self) -> usize {
@@ -192,6 +191,7 @@ impl Node {
     /// Gives a version to this node, and to its uncommitted pointers. These are all among `changed`.
     pub(super) fn commit(&mut self, changed: impl Iterator<Item = usize>, version: TreeVersion) {
         self.version = version;
+        self.dirty = None;
         let is_inner = self.height > 0;
         for position in changed.take_while(|_| is_inner) {
             let Pointer { id, count, .. } = self.pointer(position);

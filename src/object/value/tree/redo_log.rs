@@ -1,250 +1,311 @@
-//! The redo log of a root: for each page, the patches that its stored copies may lack. A patch names entries by position,
-//! not by byte, so it does not depend on the encoding of pages (physiological logging, Gray and Reuter 1993).
+//! The redo log of a tree: the commits that its stored pages may lack. A *short* log is all in the root. A *long* log keeps
+//! its older commits in segments, which are immutable and are stored like pages.
 //!
 //! ```text
-//! log      (page number │ count │ patch…)…
-//! patch    version │ 0: freed │ 1, type u8, height u8, splices: new │ 2, version before, splices: changed
-//! splices  bytes │ (position │ entries removed │ entries added │ (bytes, label │ bytes, value)…)…
+//!   retired: to be deleted │ stored: the root names them │ sealed: the root holds them │ tail
+//!                          ▲ their pages are written back ▲ a checkpoint stores them   ▲ a commit seals it
 //! ```
 //!
-//! Numbers are LEB128, and versions are as in `root`.
-//!
-//! Invariant: a page's patches form a chain, from the version of its last checkpoint to the one that its pointer names.
+//! Invariant: a page's patches form a chain, from a version that a majority has stored to the one that its pointer names.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
+mod encoding;
 
-use annulus_base::bytes::{Reader, put_bytes, put_varint};
-use smallvec::SmallVec;
+use std::collections::{BTreeMap, VecDeque};
 
+use annulus_base::bytes::Reader;
+
+use super::log_index::{Link, LogIndex};
 use super::node::Node;
-use super::root::{put_version, read_type, read_version};
+use super::patch::{self, Change, Commit, CommitWriter, Patch};
 use super::{PageError, PageId, TreeVersion};
 use crate::DecodeError;
-use crate::value::{CollectionMut, CollectionType, Element};
+use crate::mutation::{Mutation, mutated};
+pub(super) use encoding::LogBounds;
 
-/// An estimate of a patch's bytes beside its splices.
-const PATCH_BYTES: usize = 24;
+/// Segments take their page numbers in blocks that end at a multiple of this, so that a root names many in a few bytes.
+const BLOCK: u64 = 64;
 
-/// `added` entries from `start` on stand where the committed node had `removed`.
-#[derive(Debug, Clone, Copy)]
-struct ChangedRange {
-    start: usize,
-    removed: usize,
-    added: usize,
+#[derive(Debug)]
+struct Segment {
+    number: u64,
+    /// `None` until it is loaded.
+    commits: Option<Vec<u8>>,
 }
 
-/// The parts of a node that differ from its committed state. They ascend, and do not touch each other.
-#[derive(Debug, Default)]
-pub(super) struct ChangedRanges(SmallVec<[ChangedRange; 2]>);
-
-impl ChangedRanges {
-    /// Notes that `added` entries have replaced those at some positions.
-    pub(super) fn note(&mut self, positions: Range<usize>, added: usize) {
-        let is_last = self.0.last().is_none_or(|last| last.start + last.added < positions.start);
-        if is_last && positions.len() + added > 0 {
-            return self.0.push(ChangedRange { start: positions.start, removed: positions.len(), added });
-        }
-        let first = self.0.partition_point(|range| range.start + range.added < positions.start);
-        let behind = self.0.partition_point(|range| range.start <= positions.end);
-        let touched = &self.0[first..behind];
-        let start = touched.first().map_or(positions.start, |range| range.start.min(positions.start));
-        let end = touched.last().map_or(positions.end, |range| positions.end.max(range.start + range.added));
-        let removed = touched.iter().fold(end - start, |removed, range| removed + range.removed - range.added);
-        let merged = ChangedRange { start, removed, added: end - start - positions.len() + added };
-        self.0[behind..].iter_mut().for_each(|later| later.start = later.start + added - positions.len());
-        let mut kept = first;
-        if merged.removed + merged.added > 0 {
-            if first == behind {
-                return self.0.insert(first, merged);
-            }
-            (self.0[first], kept) = (merged, first + 1);
-        }
-        if kept < behind {
-            self.0.drain(kept..behind);
-        }
-    }
-
-    pub(super) fn contains(&self, position: usize) -> bool {
-        let next = self.0.partition_point(|range| range.start + range.added <= position);
-        self.0.get(next).is_some_and(|range| range.start <= position)
-    }
-
-    pub(super) fn positions(&self) -> impl Iterator<Item = usize> {
-        self.0.iter().flat_map(|range| range.start..range.start + range.added)
-    }
-}
-
-#[derive(Debug, Clone, Copy)]
-enum PatchKind {
-    Freed,
-    New { of_type: CollectionType, height: u8 },
-    Changed { before: TreeVersion },
-}
-
-#[derive(Debug, Clone)]
-struct Patch {
-    version: TreeVersion,
-    kind: PatchKind,
-    splices: Vec<u8>,
-}
-
-impl Patch {
-    fn bytes(&self) -> usize {
-        PATCH_BYTES + self.splices.len()
-    }
-
-    fn apply(&self, node: &mut Node) -> Result<(), DecodeError> {
-        let mut reader = Reader::new(&self.splices);
-        while !reader.rest().is_empty() {
-            let (start, removed, added) =
-                (reader.varint::<usize>()?, reader.varint::<usize>()?, reader.varint::<usize>()?);
-            let read = |_| Ok(Element { label: reader.bytes()?, value: reader.bytes()? });
-            let new: SmallVec<[Element<'_>; 4]> = (0..added).map(read).collect::<Result<_, DecodeError>>()?;
-            let view = node.view();
-            let end = start.checked_add(removed).filter(|end| *end <= view.len());
-            let end = end.filter(|_| new.iter().all(|element| element.fits(view.of_type())));
-            CollectionMut::new(&mut node.packed).splice(start..end.ok_or(DecodeError::Field)?, new.iter().copied());
-        }
-        node.version = self.version;
-        Ok(())
-    }
-}
-
-/// The patches of each page, the oldest first.
 #[derive(Debug, Default)]
 pub(super) struct RedoLog {
-    pages: BTreeMap<u64, SmallVec<[Patch; 1]>>,
-    bytes: usize,
-    /// It has no patch up to this version.
-    trimmed_to: TreeVersion,
+    /// The numbers of the segments whose pages are written back, and which may still be stored.
+    retired: VecDeque<u64>,
+    /// Their numbers ascend, and are above the retired ones.
+    segments: VecDeque<Segment>,
+    /// The root holds the segments from this number on.
+    stored_below: u64,
+    /// The number of the next segment; 0 if that needs a new block.
+    next_number: u64,
+    tail: Vec<u8>,
+    /// An estimate, which also holds for the form of a short log.
+    tail_root_bytes: usize,
+    unloaded: usize,
+    /// The bytes of all loaded segments, and of those that the root holds.
+    segment_bytes: usize,
+    sealed_bytes: usize,
+    index: LogIndex,
 }
 
 impl RedoLog {
+    /// An estimate of the bytes that the root holds.
+    pub(super) fn root_bytes(&self) -> usize {
+        self.sealed_bytes + self.tail_root_bytes
+    }
+
+    pub(super) fn tail_bytes(&self) -> usize {
+        self.tail.len()
+    }
+
+    pub(super) fn sealed_bytes(&self) -> usize {
+        self.sealed_bytes
+    }
+
+    /// All bytes that are loaded.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.segment_bytes + self.tail.len()
     }
 
-    /// The latest version of each page that it has changed, and whether the page was freed.
-    pub(super) fn pages(&self) -> impl Iterator<Item = (PageId, bool)> {
-        let latest = self.pages.iter().filter_map(|(number, patches)| Some((*number, patches.last()?)));
-        latest.map(|(number, last)| (PageId { number, version: last.version }, matches!(last.kind, PatchKind::Freed)))
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.segment_bytes + 2 * self.tail.len() + self.index.memory_bytes()
     }
 
-    /// A log with the patches of one page.
-    pub(super) fn of_page(&self, number: u64) -> Self {
-        let mut log = Self::default();
-        self.pages.get(&number).into_iter().flatten().for_each(|patch| log.push(number, patch.clone()));
-        log
+    pub(super) fn has_segments(&self) -> bool {
+        !self.segments.is_empty()
     }
 
-    pub(super) fn oldest_version(&self) -> Option<TreeVersion> {
-        self.pages.values().filter_map(|patches| Some(patches.first()?.version)).min()
+    /// Whether only the format of a long log can hold it.
+    pub(super) fn is_long(&self) -> bool {
+        let is_recount = |patch: Patch<'_>| matches!(patch.change, Change::Recounted { .. });
+        self.has_segments() || !self.retired.is_empty() || self.patches().any(is_recount)
     }
 
-    /// The version at which a checkpoint has stored a page, by the pointer to it; `None` if the log has all of the page.
-    pub(super) fn base_version(&self, id: PageId) -> Option<TreeVersion> {
-        match self.pages.get(&id.number).and_then(|patches| patches.first()).map(|first| first.kind) {
-            None => Some(id.version),
-            Some(PatchKind::Changed { before }) => Some(before),
-            Some(PatchKind::New { .. } | PatchKind::Freed) => None,
+    pub(super) fn retired(&self) -> impl DoubleEndedIterator<Item = u64> {
+        self.retired.iter().copied()
+    }
+
+    /// The segments that the root holds, the newest first.
+    pub(super) fn sealed(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        let sealed = self.segments.iter().rev().take_while(|segment| segment.number >= self.stored_below);
+        sealed.map(|segment| (segment.number, segment.commits.as_deref().expect("the root holds it")))
+    }
+
+    /// The stored segments, the oldest first, each with its bytes if it is loaded.
+    pub(super) fn stored(&self) -> impl Iterator<Item = (u64, Option<usize>)> {
+        let stored = self.segments.iter().take_while(|segment| segment.number < self.stored_below);
+        stored.map(|segment| (segment.number, segment.commits.as_ref().map(Vec::len)))
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
+        self.unloaded == 0
+    }
+
+    /// The segments that are not loaded, the oldest first.
+    pub(super) fn missing(&self) -> Vec<PageId> {
+        let unloaded = self.segments.iter().rev().filter(|segment| segment.commits.is_none()).take(self.unloaded);
+        let mut missing: Vec<_> = unloaded.map(|segment| PageId::of_segment(segment.number)).collect();
+        missing.reverse();
+        missing
+    }
+
+    /// The position of a segment that is not loaded.
+    pub(super) fn position_of_missing(&self, number: u64) -> Option<usize> {
+        let position = self.segments.binary_search_by_key(&number, |segment| segment.number).ok()?;
+        self.segments[position].commits.is_none().then_some(position)
+    }
+
+    pub(super) fn load(&mut self, position: usize, commits: &[u8]) -> Result<(), DecodeError> {
+        Commit::check_all(commits)?;
+        let earlier = self.segments[position].commits.replace(commits.to_vec());
+        assert!(earlier.is_none(), "it was missing");
+        self.unloaded -= 1;
+        self.segment_bytes += commits.len();
+        self.index.truncate(position);
+        Ok(())
+    }
+
+    /// Gives up the segments that are not loaded. The root may have gone back, so no number of its block is used again.
+    pub(super) fn drop_missing(&mut self) {
+        self.segments.retain(|segment| segment.commits.is_some());
+        self.unloaded = 0;
+        self.next_number = 0;
+        self.index.truncate(0);
+    }
+
+    /// The commits of a segment, or of the tail behind the last one.
+    fn chunk(&self, position: usize) -> &[u8] {
+        self.segments.get(position).map_or(&self.tail, |segment| segment.commits.as_deref().unwrap_or_default())
+    }
+
+    /// The loaded commits after a version.
+    pub(super) fn commits_after(&self, version: TreeVersion) -> impl Iterator<Item = Commit<'_>> {
+        let begins_before = |at: &usize| Commit::all_in(self.chunk(*at)).next().is_some_and(|it| it.version <= version);
+        let first = (0..=self.segments.len()).rev().find(begins_before).unwrap_or(0);
+        let commits = (first..=self.segments.len()).flat_map(|at| Commit::all_in(self.chunk(at)));
+        commits.filter(move |commit| commit.version > version)
+    }
+
+    fn patches(&self) -> impl Iterator<Item = Patch<'_>> {
+        self.commits_after(0).flat_map(Commit::patches)
+    }
+
+    /// The patches of each page, the oldest first. It reads the whole log.
+    pub(super) fn by_page(&self) -> BTreeMap<u64, Vec<Patch<'_>>> {
+        let mut pages = BTreeMap::<_, Vec<_>>::new();
+        self.patches().for_each(|patch| pages.entry(patch.id.number).or_default().push(patch));
+        pages
+    }
+
+    /// The version of the oldest commit that the root holds.
+    pub(super) fn oldest_in_root(&self) -> Option<TreeVersion> {
+        let oldest = self.sealed().last().map_or(&self.tail[..], |(_, commits)| commits);
+        Commit::all_in(oldest).next().map(|commit| commit.version)
+    }
+
+    pub(super) fn begin_commit(&mut self, version: TreeVersion) -> CommitWriter<'_> {
+        CommitWriter::new(&mut self.tail, &mut self.tail_root_bytes, version)
+    }
+
+    /// Makes the tail a segment. It may take page numbers.
+    pub(super) fn seal(&mut self, next_page: &mut u64) {
+        let number = match self.next_number {
+            0 => std::mem::replace(next_page, (*next_page + 1).next_multiple_of(BLOCK)),
+            number => number,
+        };
+        self.next_number = if (number + 1).is_multiple_of(BLOCK) { 0 } else { number + 1 };
+        if self.sealed_bytes == 0 {
+            self.stored_below = number;
         }
+        let mut commits = std::mem::take(&mut self.tail);
+        commits.shrink_to_fit();
+        self.tail_root_bytes = 0;
+        self.segment_bytes += commits.len();
+        self.sealed_bytes += commits.len();
+        self.segments.push_back(Segment { number, commits: Some(commits) });
+    }
+
+    /// Notes that a majority has the segments up to one, which ends with this version. A read may show a root that was not
+    /// chosen, and has other commits under that number (rule L4).
+    pub(super) fn note_stored(&mut self, newest: PageId) {
+        let ends_alike = |commits| Commit::all_in(commits).last().is_some_and(|last| last.version == newest.version);
+        let is_same = |(number, commits)| {
+            number == newest.number && (ends_alike(commits) || mutated(Mutation::StoredByNumberAlone))
+        };
+        if newest.number >= self.stored_below && self.sealed().any(is_same) {
+            self.stored_below = newest.number + 1;
+            self.sealed_bytes = self.sealed().map(|(_, commits)| commits.len()).sum();
+        }
+    }
+
+    /// Drops the segments below a number, whose pages a majority has.
+    pub(super) fn retire(&mut self, below: u64) {
+        while let Some(Segment { number, commits }) = self.segments.pop_front_if(|segment| segment.number < below) {
+            let bytes = commits.as_ref().map_or(0, Vec::len);
+            self.unloaded -= usize::from(commits.is_none());
+            self.segment_bytes -= bytes;
+            self.sealed_bytes -= if number < self.stored_below { 0 } else { bytes };
+            self.retired.push_back(number);
+            self.index.drop_first_chunk();
+        }
+    }
+
+    /// Forgets the retired segments below a number, whose tombstones a majority has.
+    pub(super) fn note_deleted(&mut self, below: u64) {
+        self.retired.drain(..self.retired.partition_point(|number| *number < below));
+    }
+
+    /// Drops the commits up to a version. A segment stays until all its commits can go.
+    pub(super) fn trim(&mut self, version: TreeVersion) {
+        while let Some(Segment { number, commits }) = self.segments.front() {
+            match commits.as_ref().is_some_and(|commits| Commit::all_in(commits).all(|it| it.version <= version)) {
+                true => self.retire(number + 1),
+                false => return,
+            }
+        }
+        let old = Commit::all_in(&self.tail).take_while(|commit| commit.version <= version).count();
+        if old > 0 {
+            let reader = &mut Reader::new(&self.tail);
+            (0..old).for_each(|_| _ = Commit::read(reader));
+            self.tail = reader.rest().to_vec();
+            self.tail_root_bytes = self.patches().map(|patch| patch.root_bytes()).sum();
+            self.index.truncate(0);
+        }
+    }
+
+    /// Takes over what an earlier log of the same tree has loaded. Only stored segments are sure to be the same: a root that
+    /// was not chosen may have sealed other commits under the same number.
+    pub(super) fn inherit(&mut self, mut earlier: Self) {
+        earlier.retire(self.segments.front().map_or(u64::MAX, |first| first.number));
+        let is_stored = |number| number < earlier.stored_below || mutated(Mutation::SealedSegmentTrusted);
+        let is_same = |(own, other): &(&Segment, &Segment)| {
+            own.number == other.number
+                && if own.commits.is_some() { own.commits == other.commits } else { is_stored(own.number) }
+        };
+        let same = self.segments.iter().zip(&earlier.segments).take_while(is_same).count();
+        let mut others = earlier.segments.into_iter().filter(|other| is_stored(other.number)).peekable();
+        for segment in self.segments.iter_mut().filter(|segment| segment.commits.is_none()) {
+            while others.next_if(|other| other.number < segment.number).is_some() {}
+            segment.commits = others.next_if(|other| other.number == segment.number).and_then(|other| other.commits);
+            self.unloaded -= usize::from(segment.commits.is_some());
+            self.segment_bytes += segment.commits.as_ref().map_or(0, Vec::len);
+        }
+        self.index = earlier.index;
+        self.index.truncate(same);
+    }
+
+    /// Prepares for lookups by page.
+    pub(super) fn update_index(&mut self) {
+        let mut index = std::mem::take(&mut self.index);
+        (index.end().0..=self.segments.len()).for_each(|position| index.extend(position, self.chunk(position)));
+        self.index = index;
+    }
+
+    pub(super) fn index(&self) -> &LogIndex {
+        assert_eq!(self.index.end(), (self.segments.len(), self.tail.len()), "the index is up to date");
+        &self.index
+    }
+
+    pub(super) fn note_page_stored(&mut self, id: PageId) {
+        self.index.note_stored(id);
+    }
+
+    pub(super) fn version_at(&self, link: Link) -> TreeVersion {
+        link.version(self.chunk(self.index.position(link)))
+    }
+
+    /// The patches of a page, the newest first.
+    pub(super) fn patches_of(&self, number: u64) -> impl Iterator<Item = Patch<'_>> {
+        self.index().links_of(number).map(|link| link.patch(self.chunk(self.index.position(link))))
     }
 
     pub(super) fn latest_version(&self, number: u64) -> Option<TreeVersion> {
-        Some(self.pages.get(&number)?.last()?.version)
+        self.index().links_of(number).next().map(|link| self.version_at(link))
     }
 
-    /// Logs the changes of a page since the version `before`, or since it was created.
-    pub(super) fn add_patch(&mut self, number: u64, before: Option<TreeVersion>, node: &Node, changed: &ChangedRanges) {
-        let (view, mut splices) = (node.view(), Vec::with_capacity(64));
-        for &ChangedRange { start, removed, added } in &changed.0 {
-            [start, removed, added].into_iter().for_each(|count| put_varint(&mut splices, count as u64));
-            for Element { label, value } in view.range(start..start + added) {
-                put_bytes(&mut splices, label);
-                put_bytes(&mut splices, value);
+    /// The least version at which a majority has a page, by the pointer to it; `None` if the log has all of the page.
+    pub(super) fn base_version(&self, id: PageId) -> Option<TreeVersion> {
+        self.patches_of(id.number).last().map_or(Some(id.version), |oldest| oldest.before())
+    }
+
+    /// Applies as many patches to a copy of a page as fit it, up to a lost segment.
+    pub(super) fn replay_to_gap(&self, number: u64, mut node: Option<Node>) -> Option<Node> {
+        for patch in self.patches_of(number).collect::<Vec<_>>().into_iter().rev() {
+            if let (Change::New { of_type, height }, None) = (patch.change, &node) {
+                patch.apply(node.insert(Node::empty(of_type, height))).ok()?;
+            } else if let Some(node) = node.as_mut().filter(|node| patch.follows(node.version)) {
+                patch.apply(node).ok()?;
             }
         }
-        let new = PatchKind::New { of_type: view.of_type(), height: node.height };
-        let kind = before.map_or(new, |before| PatchKind::Changed { before });
-        self.push(number, Patch { version: node.version, kind, splices });
+        node
     }
 
-    /// Replaces a page's patches by a note that it was freed. An earlier root's checkpoint may have stored it.
-    pub(super) fn add_freed(&mut self, number: u64, version: TreeVersion) {
-        self.bytes -= self.pages.remove(&number).iter().flatten().map(Patch::bytes).sum::<usize>();
-        self.push(number, Patch { version, kind: PatchKind::Freed, splices: Vec::new() });
-    }
-
-    fn push(&mut self, number: u64, patch: Patch) {
-        self.bytes += patch.bytes();
-        self.pages.entry(number).or_default().push(patch);
-    }
-
-    /// Drops the patches up to a version.
-    pub(super) fn trim(&mut self, version: TreeVersion) {
-        if version <= self.trimmed_to {
-            return;
-        }
-        self.trimmed_to = version;
-        self.pages.retain(|_, patches| {
-            let old = patches.partition_point(|patch| patch.version <= version);
-            self.bytes -= patches.drain(..old).map(|patch| patch.bytes()).sum::<usize>();
-            !patches.is_empty()
-        });
-    }
-
-    /// Applies the patches that a stored copy of a page lacks.
-    pub(super) fn replay(&self, number: u64, mut node: Option<Node>) -> Result<Node, PageError> {
-        let patches = self.pages.get(&number).map_or(&[][..], |patches| patches);
-        let is_new = patches.first().is_some_and(|first| matches!(first.kind, PatchKind::New { .. }));
-        let stored_version = node.as_ref().filter(|_| !is_new).map(|node| node.version);
-        for patch in patches.iter().filter(|patch| Some(patch.version) > stored_version) {
-            let mut patched = match (patch.kind, node) {
-                (PatchKind::New { of_type, height }, _) => Node::empty(of_type, height),
-                (PatchKind::Changed { before }, Some(node)) if node.version == before => node,
-                _ => return Err(PageError::Behind),
-            };
-            patch.apply(&mut patched)?;
-            node = Some(patched);
-        }
-        Ok(node.ok_or(PageError::Behind)?.checked()?)
-    }
-
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        for (number, patches) in &self.pages {
-            put_varint(out, *number);
-            put_varint(out, patches.len() as u64);
-            for patch in patches {
-                put_version(out, patch.version);
-                match patch.kind {
-                    PatchKind::Freed => out.push(0),
-                    PatchKind::New { of_type, height } => out.extend([1, of_type as u8, height]),
-                    PatchKind::Changed { before } => {
-                        out.push(2);
-                        put_version(out, before);
-                    }
-                }
-                put_bytes(out, &patch.splices);
-            }
-        }
-    }
-
-    pub(super) fn decode(mut reader: Reader<'_>) -> Result<Self, DecodeError> {
-        let (mut log, reader) = (Self::default(), &mut reader);
-        while !reader.rest().is_empty() {
-            let number = reader.varint::<u64>()?;
-            for _ in 0..reader.varint::<u64>()? {
-                let version = read_version(reader)?;
-                let kind = match reader.u8()? {
-                    0 => PatchKind::Freed,
-                    1 => PatchKind::New { of_type: read_type(reader)?, height: reader.u8()? },
-                    2 => PatchKind::Changed { before: read_version(reader)? },
-                    _ => return Err(DecodeError::Field),
-                };
-                log.push(number, Patch { version, kind, splices: reader.bytes()?.to_vec() });
-            }
-        }
-        Ok(log)
+    /// Applies the patches that a copy of a page lacks.
+    pub(super) fn replay(&self, number: u64, copy: Option<Node>) -> Result<Node, PageError> {
+        patch::replay(self.patches_of(number), copy)?.ok_or(PageError::Behind)
     }
 }

@@ -3,22 +3,23 @@
 //! ```text
 //! root   an empty collection with the flag "paged", and two sections:
 //!          tree   id u128 │ version │ next page number │ [summary of field expiries] │ for each order: height u8, bytes, packed top node
-//!          log    see `redo_log`
+//!          log    short or long: see `redo_log::encoding`
 //! page   marker 8 │ type 5 │ flags │ type of the collection u8 │ version │ height u8 │ packed node
 //! ```
 //!
 //! A version is its count of commits and a u32. Other numbers are LEB128, and a packed node lacks its marker. A page can be read without its root: the leaves of a
 //! sorted set are packed as hashes in the order by label, and as sorted sets in the order by score.
 
-use std::collections::BTreeMap;
-
 use annulus_base::bytes::{Reader, put_bytes, put_varint};
 
 use super::node::Node;
 use super::order::Order;
-use super::redo_log::RedoLog;
-use super::{FIRST_PAGE, Nodes, PageSizes, Tree, TreeId, TreeVersion};
+use super::patch::Commit;
+use super::redo_log::{LogBounds, RedoLog};
+use super::undo::Savepoint;
+use super::{FIRST_PAGE, Nodes, PageSizes, Progress, Tree, TreeId, TreeVersion};
 use crate::DecodeError;
+use crate::mutation::{Mutation, mutated};
 use crate::value::collection::{HEADER_BYTES, empty_header};
 use crate::value::field_expiry::{ExpirySummary, SUMMARY_BYTES};
 use crate::value::{
@@ -28,6 +29,9 @@ use crate::value::{
 
 /// The flags of pages and anchors. A full node takes them, or its queues could not be drained.
 pub(super) const INTERNAL_FLAGS: u8 = ONLY_REMOVED | STABLE;
+
+/// The height of a page that is a segment of the redo log.
+const SEGMENT_HEIGHT: u8 = u8::MAX;
 
 /// A tree, and one of its commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +69,13 @@ pub(in crate::value) fn summary_of_root(stored: &[u8]) -> Option<ExpirySummary> 
     ExpirySummary::decode(reader.take(SUMMARY_BYTES).ok()?)
 }
 
+/// Whether a stored value is a root with a long redo log. A release without them cannot open it.
+#[must_use]
+pub fn has_long_log(stored: &[u8]) -> bool {
+    let sections = type_of_root(stored).and_then(|_| stored.get(HEADER_BYTES..));
+    sections.is_some_and(|sections| Section::LongRedoLog.find_in(sections).is_some())
+}
+
 /// The first bytes of a root. They stand for a root that is not encoded yet.
 pub type RootHeader = [u8; HEADER_BYTES];
 
@@ -91,8 +102,8 @@ impl Tree {
     /// The stored form of the root. There are no uncommitted edits (asserted).
     #[must_use]
     pub fn encode_root(&self) -> Vec<u8> {
-        assert!(self.dirty.is_empty(), "a root is stored with the patches of all its edits");
-        let mut stored = Vec::with_capacity(256 + 2 * self.sizes.top + self.log.bytes());
+        assert!(!self.is_dirty(), "a root is stored with the patches of all its edits");
+        let mut stored = Vec::with_capacity(512 + 2 * self.sizes.top + self.log.root_bytes() * 9 / 8);
         stored.extend(self.root_header());
         assert_eq!(self.expiries.is_some(), self.expiring_fields() > 0, "the summary follows the edits");
         if self.expiries.is_some() {
@@ -110,7 +121,7 @@ impl Tree {
                 put_bytes(out, &top.packed[MARKER.len()..]);
             }
         });
-        Section::RedoLog.append(&mut stored, |out| self.log.encode(out));
+        self.log.encode(&mut stored);
         stored
     }
 
@@ -118,8 +129,8 @@ impl Tree {
     pub fn open(stored: &[u8], sizes: impl FnOnce(CollectionType) -> PageSizes) -> Result<Self, DecodeError> {
         let sections = stored.get(HEADER_BYTES..).ok_or(DecodeError::Truncated)?;
         let of_type = type_of_root(stored).ok_or(DecodeError::Field)?;
-        let section = |section: Section| section.find_in(sections).ok_or(DecodeError::Truncated);
-        let (reader, mut nodes) = (&mut section(Section::Tree)?, Nodes::default());
+        let (reader, mut nodes) =
+            (&mut Section::Tree.find_in(sections).ok_or(DecodeError::Truncated)?, Nodes::default());
         let id = TreeId(reader.u128()?);
         let (version, next_page) = (read_version(reader)?, reader.varint::<u64>()?);
         let expiries = match stored[FLAGS_AT] & FIELD_EXPIRIES {
@@ -131,7 +142,7 @@ impl Tree {
             nodes.insert(order.top(), Node::new(version, height, packed).checked()?);
         }
         // The next write would drop what this build does not know.
-        let known = [Section::Receipts, Section::Tree, Section::RedoLog, Section::FoldedRuns];
+        let known = [Section::Receipts, Section::Tree, Section::RedoLog, Section::LongRedoLog, Section::FoldedRuns];
         let is_known = |tag| known.iter().any(|known| *known as u8 == tag);
         if next_page < FIRST_PAGE
             || !reader.rest().is_empty()
@@ -139,57 +150,88 @@ impl Tree {
         {
             return Err(DecodeError::Field);
         }
-        let (log, dirty) = (RedoLog::decode(section(Section::RedoLog)?)?, BTreeMap::new());
         let mut tree = Self {
-            id,
-            lengths: [0; 2],
-            of_type,
             is_stream: crate::value::is_stream(stored),
-            sizes: sizes(of_type),
-            version,
-            next_page,
-            committed_next_page: next_page,
-            expiries,
-            committed_expiries: expiries,
-            log,
+            log: RedoLog::decode(sections, next_page)?,
             nodes,
-            dirty,
-            has_all_ranks: false,
+            ..Self::new(id, of_type, sizes(of_type), Savepoint { version, next_page, expiries })
         };
         tree.count_elements();
         if expiries.is_some() == (tree.expiring_fields() > 0) { Ok(tree) } else { Err(DecodeError::Field) }
     }
 
-    /// Moves to another root. If that is of the same tree, the loaded pages stay. Those that differ are found to be missing
-    /// when they are used. Uncommitted edits are dropped.
+    /// Whether it is of a stored root's commit, and knows of that root's segments.
+    #[inline]
+    #[must_use]
+    pub fn is_of_root(&self, stored: &[u8]) -> bool {
+        let has_bounds =
+            || LogBounds::of_sections(&stored[HEADER_BYTES..]).is_ok_and(|it| self.log.bounds().includes(it));
+        RootId::of(stored) == Some(self.root_id()) && (has_bounds() || mutated(Mutation::RetirementUnnoticed))
+    }
+
+    /// Moves to another root. If that is of the same tree, the loaded pages stay, and take the commits of its log. Those that
+    /// still differ are found to be missing when they are used. Uncommitted edits are dropped.
     pub fn reopen(&mut self, stored: &[u8]) -> Result<(), DecodeError> {
+        self.reopen_after(stored, &Progress::default())
+    }
+
+    /// The same, for a root that may not know of some checkpoints of its tree yet.
+    pub fn reopen_after(&mut self, stored: &[u8], progress: &Progress) -> Result<(), DecodeError> {
         let mut opened = Self::open(stored, |_| self.sizes)?;
-        self.roll_back();
-        if opened.id != self.id {
-            self.nodes = Nodes::default();
-        }
-        std::mem::swap(&mut opened.nodes, &mut self.nodes);
-        for number in 0..FIRST_PAGE {
-            match self.nodes.remove(number) {
-                Some(top) => opened.nodes.insert(number, top),
-                None => drop(opened.nodes.remove(number)),
+        opened.log_bytes_max = self.log_bytes_max;
+        if opened.id == self.id {
+            self.rewind(opened.version);
+            opened.applied = self.applied.min(self.version).min(opened.version);
+            std::mem::swap(&mut opened.nodes, &mut self.nodes);
+            for number in 0..FIRST_PAGE {
+                match self.nodes.remove(number) {
+                    Some(top) => opened.nodes.insert(number, top),
+                    None => drop(opened.nodes.remove(number)),
+                }
             }
-        }
-        for (freed, _) in opened.log.pages().filter(|(id, is_freed)| *is_freed && id.number >= FIRST_PAGE) {
-            opened.nodes.remove(freed.number);
+            // The loaded pages may lack commits that a sharp checkpoint has just made needless.
+            if !opened.log.has_segments() {
+                opened.catch_up();
+            }
+            opened.shorten_log(progress);
+            opened.log.inherit(std::mem::take(&mut self.log));
+            opened.catch_up();
         }
         *self = opened;
         Ok(())
     }
 }
 
-pub(super) fn encode_page(of_type: CollectionType, node: &Node) -> Vec<u8> {
-    let mut stored = Vec::with_capacity(HEADER_BYTES + size_of::<u64>() + node.packed.len());
+fn page_header(of_type: CollectionType, version: TreeVersion, height: u8, body_bytes: usize) -> Vec<u8> {
+    let mut stored = Vec::with_capacity(2 * HEADER_BYTES + body_bytes);
     stored.extend(MARKER.into_iter().chain([PAGE_TYPE, INTERNAL_FLAGS, of_type as u8]));
-    put_version(&mut stored, node.version);
-    stored.push(node.height);
+    put_version(&mut stored, version);
+    stored.push(height);
+    stored
+}
+
+pub(super) fn encode_page(of_type: CollectionType, node: &Node) -> Vec<u8> {
+    let mut stored = page_header(of_type, node.version, node.height, node.packed.len());
     stored.extend_from_slice(&node.packed[MARKER.len()..]);
     stored
+}
+
+pub(super) fn encode_segment(of_type: CollectionType, version: TreeVersion, commits: &[u8]) -> Vec<u8> {
+    let mut stored = page_header(of_type, version, SEGMENT_HEIGHT, commits.len());
+    stored.extend_from_slice(commits);
+    stored
+}
+
+/// The commits of a stored segment, which are not checked yet.
+pub(super) fn commits_of_segment(stored: &[u8]) -> Result<&[u8], DecodeError> {
+    split_page(stored)?.1.rest().strip_prefix(&[SEGMENT_HEIGHT]).ok_or(DecodeError::Field)
+}
+
+/// The version of a stored value and the number of its commits, if that is a sound segment of a redo log.
+#[must_use]
+pub fn describe_segment(stored: &[u8]) -> Option<(TreeVersion, usize)> {
+    let commits = commits_of_segment(stored).ok().filter(|commits| Commit::check_all(commits).is_ok())?;
+    Some((page_version(stored)?, Commit::all_in(commits).count()))
 }
 
 /// A page's version, and the rest of it.
@@ -215,14 +257,17 @@ pub fn describe_page(stored: &[u8]) -> Option<(TreeVersion, u8, usize)> {
 
 pub(super) fn decode_page(stored: &[u8]) -> Result<Node, DecodeError> {
     let (version, mut reader) = split_page(stored)?;
-    Node::new(version, reader.u8()?, [&MARKER, reader.rest()].concat()).checked()
+    let height = Some(reader.u8()?).filter(|height| *height != SEGMENT_HEIGHT).ok_or(DecodeError::Field)?;
+    Node::new(version, height, [&MARKER, reader.rest()].concat()).checked()
 }
 
+#[inline]
 pub(super) fn put_version(out: &mut Vec<u8>, version: TreeVersion) {
     put_varint(out, (version >> 32) as u64);
     out.extend_from_slice(&(version as u32).to_le_bytes());
 }
 
+#[inline]
 pub(super) fn read_version(reader: &mut Reader<'_>) -> Result<TreeVersion, DecodeError> {
     let commits = Some(reader.varint::<u64>()?).filter(|commits| *commits < 1 << 63).ok_or(DecodeError::Field)?;
     Ok(TreeVersion::from(commits) << 32 | TreeVersion::from(reader.u32()?))

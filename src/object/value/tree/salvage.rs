@@ -3,6 +3,9 @@
 //! A *stale* copy has another version than its page's pointer names. It takes the place of the lost page, as far as its
 //! entries lie between that pointer's separators. A salvage plans the new tree first, and so changes nothing while it lacks
 //! a page.
+//!
+//! A lost segment of the redo log makes the upper nodes stale, and with them the whole tree. But most leaves are current. So
+//! the salvage keeps them all, also those that the stale nodes do not know, and then makes both trees of a sorted set agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +13,7 @@ use super::node::{Fill, Node, Pointer};
 use super::order::{Order, SortKey};
 use super::root::decode_page;
 use super::{Missing, PageId, Tree, UNCOMMITTED};
+use crate::mutation::{Mutation, mutated};
 use crate::value::stream::{KeyRange, Stream};
 use crate::value::{Collection, CollectionType, Element, Elements, pack};
 
@@ -78,6 +82,11 @@ struct Planner<'a> {
     taken: BTreeSet<u64>,
     /// Stale copies are of use. They are not if a sorted set's tree by score is whole, and that tree uses none.
     uses_copies: bool,
+    /// A segment of the redo log is lost. Both trees then use stale copies.
+    lacks_log: bool,
+    /// With `lacks_log`: the pages that may have no place in the planned tree, and the labels and values that have none.
+    orphans: Vec<PageId>,
+    strays: Vec<(Vec<u8>, Vec<u8>)>,
     /// The members that the tree by score has kept.
     scored: BTreeSet<Vec<u8>>,
     missing: Missing,
@@ -97,6 +106,7 @@ impl Planner<'_> {
             let (scope, mut id) = (Scope { low, high, ..scope }, pointer.id);
             if scope.is_stale {
                 if !scope.contains(low) || !self.taken.insert(id.number) {
+                    self.orphans.push(id);
                     continue;
                 }
                 id.version = self.tree.log.latest_version(id.number).unwrap_or(id.version);
@@ -111,15 +121,26 @@ impl Planner<'_> {
     /// `None` if nothing of the page is kept.
     fn page(&mut self, id: PageId, height: u8, scope: Scope<'_>) -> Option<Repair> {
         if let Ok(node) = self.tree.page(id) {
-            return self.node(id, node, scope);
+            return match self.tree.log.latest_version(id.number) {
+                // Its last patch is lost. The write-back of the others would fail on its newer copy.
+                Some(logged) if logged != id.version => self.renumbered(node, scope),
+                // The log has rebuilt it, so a stored copy may be newer as well.
+                Some(_) if self.lacks_log && scope.is_stale && self.tree.log.base_version(id).is_none() => {
+                    match self.node(id, node, scope)? {
+                        Repair::Keep(_) if self.copied_bytes < COPIED_BYTES_MAX / 2 => self.renumbered(node, scope),
+                        repair => Some(repair),
+                    }
+                }
+                _ => self.node(id, node, scope),
+            };
         }
         if !self.lost.contains(&id) {
             self.missing.0.push(id);
             return None;
         }
         self.damaged.push(KeyRange { low: scope.low.to_vec(), high: scope.high.map(<[u8]>::to_vec) });
-        let copy = self.copies.get(&id.number).filter(|_| self.uses_copies && scope.order != Order::Score)?;
-        let copy = decode_page(copy).ok().filter(|copy| copy.height == height)?;
+        let is_of_use = self.lacks_log || self.uses_copies && scope.order != Order::Score;
+        let copy = self.stale_copy(id.number).filter(|copy| is_of_use && copy.height == height)?;
         Some(match self.node(id, &copy, Scope { is_stale: true, ..scope })? {
             Repair::Keep(_) if self.tree.log.latest_version(id.number).is_some() => {
                 self.copy_leaf(copy.view().len(), copy.packed)?
@@ -127,6 +148,56 @@ impl Planner<'_> {
             Repair::Keep(_) => Repair::Adopt(id.number, copy),
             repair => repair,
         })
+    }
+
+    /// Moves a current page to a new one.
+    fn renumbered(&mut self, node: &Node, scope: Scope<'_>) -> Option<Repair> {
+        if node.height == 0 {
+            self.copied_bytes += node.packed.len();
+            return Some(Repair::Leaf(node.packed.clone()));
+        }
+        let kept = || node.pointers().map(|pointer| (pointer.separator.into(), Repair::Keep(pointer.id))).collect();
+        let children = self.children(node, scope).unwrap_or_else(kept);
+        (!children.is_empty()).then_some(Repair::Inner(node.height, children))
+    }
+
+    fn stale_copy(&self, number: u64) -> Option<Node> {
+        let copy = self.copies.get(&number).and_then(|copy| decode_page(copy).ok());
+        if self.lacks_log { self.tree.log.replay_to_gap(number, copy) } else { copy }
+    }
+
+    fn keep_strays<'e>(&mut self, elements: impl Iterator<Item = Element<'e>>) {
+        for Element { label, value } in elements {
+            // A sorted set logs it twice.
+            self.copied_bytes += 2 * (label.len() + value.len() + Element::OVERHEAD_BYTES);
+            if self.copied_bytes <= COPIED_BYTES_MAX {
+                self.strays.push((label.to_vec(), value.to_vec()));
+            }
+        }
+    }
+
+    /// Keeps the elements of the pages that have found no place.
+    fn adopt_orphans(&mut self) {
+        while let Some(mut id) = self.orphans.pop() {
+            id.version = self.tree.log.latest_version(id.number).unwrap_or(id.version);
+            let node = match self.tree.page(id) {
+                _ if !self.taken.insert(id.number) => None,
+                Ok(node) => Some(node.clone()),
+                Err(_) if self.lost.contains(&id) => self.stale_copy(id.number),
+                Err(_) => {
+                    self.missing.0.push(id);
+                    None
+                }
+            };
+            match node {
+                Some(node) if node.height > 0 => self.orphans.extend(node.pointers().map(|pointer| pointer.id)),
+                // The other tree follows from the tree of labels.
+                Some(leaf) if leaf.view().of_type() == Order::Label.leaf_type(self.tree.of_type) => {
+                    self.keep_strays(leaf.view().iter());
+                }
+                _ => {}
+            }
+        }
     }
 
     fn copy_leaf(&mut self, elements: usize, packed: Vec<u8>) -> Option<Repair> {
@@ -144,7 +215,7 @@ impl Planner<'_> {
             return (!children.is_empty()).then_some(Repair::Inner(node.height, children));
         }
         let leaf = node.view();
-        if scope.order == Order::Score && self.tree.of_type == CollectionType::SortedSet {
+        if scope.order == Order::Score && self.tree.of_type == CollectionType::SortedSet && !self.lacks_log {
             self.scored.extend(leaf.iter().map(|member| member.label.to_vec()));
         }
         if !scope.is_stale {
@@ -153,7 +224,10 @@ impl Planner<'_> {
         let fits =
             |element: &Element<'_>| scope.contains(&scope.order.key(*element)) && !self.scored.contains(element.label);
         let kept: Vec<_> = leaf.iter().filter(fits).collect();
-        self.stale_elements += kept.len();
+        self.stale_elements += if scope.order == Order::Score { 0 } else { kept.len() };
+        if self.lacks_log && scope.order == Order::Label {
+            self.keep_strays(leaf.iter().filter(|element| !scope.contains(&scope.order.key(*element))));
+        }
         match kept.len() {
             0 => None,
             count if count == leaf.len() => Some(Repair::Keep(id)),
@@ -193,13 +267,17 @@ impl Tree {
         lost: &BTreeSet<PageId>,
         copies: &BTreeMap<u64, Vec<u8>>,
     ) -> Result<Salvaged, Missing> {
-        let mut taken = BTreeSet::new();
-        let Err(Missing(cut)) = self.visit_pages(|id| taken.extend([id.number])) else {
+        let (mut taken, segments) = (BTreeSet::new(), self.missing_segments());
+        let Missing(cut) = self.visit_pages(|id| taken.extend([id.number])).err().unwrap_or_default();
+        let lost_pages = segments.len() + cut.len();
+        if lost_pages == 0 {
             return Ok(Salvaged::default());
-        };
-        Missing::gather(cut.iter().filter(|id| !lost.contains(id)).map(|id| Err(Missing(vec![*id]))))?;
+        }
+        Missing::gather(segments.iter().chain(&cut).filter(|id| !lost.contains(id)).map(|id| Err(Missing(vec![*id]))))?;
+        self.log.update_index();
+        let (logged, lacks_log) = (self.logged_pages(), !segments.is_empty());
         let freed: BTreeSet<u64> =
-            self.log.pages().filter(|(_, is_freed)| *is_freed).map(|(id, _)| id.number).collect();
+            logged.iter().filter(|(_, is_freed)| **is_freed).map(|(number, _)| *number).collect();
         taken.extend(cut.iter().map(|id| id.number).chain(freed.iter().copied()));
         let uses_copies = self.of_type != CollectionType::SortedSet;
         let (scored, missing) = Default::default();
@@ -209,6 +287,9 @@ impl Tree {
             copies,
             taken,
             uses_copies,
+            lacks_log: lacks_log && !mutated(Mutation::SalvageDropsOrphans),
+            orphans: logged.keys().map(|number| PageId { number: *number, version: 0 }).collect(),
+            strays: Vec::new(),
             scored,
             missing,
             damaged: Vec::new(),
@@ -222,20 +303,30 @@ impl Tree {
             planner.uses_copies |= children.is_some();
             tops.extend(children.map(|children| (order, children)));
         }
-        let Planner { mut taken, missing, damaged, stale_elements, .. } = planner;
+        // Until the plan has all its pages, their children pass for orphans.
+        if planner.lacks_log && planner.missing.0.is_empty() {
+            planner.adopt_orphans();
+        }
+        let Planner { mut taken, missing, damaged, mut stale_elements, strays, .. } = planner;
         Missing::gather(std::iter::once(Err(missing)))?;
 
         // A root that has gone back in time must not reuse the page numbers and versions of its lost successors.
         self.next_page += 1 << 24;
         self.version += 1 << 64;
+        self.drops_missing_segments = true;
+        self.mark_dirty(Order::Label.top());
         for (order, children) in tops {
             self.rebuild_top(order, children);
         }
         // The descendants of a lost page may have patches, which no checkpoint could apply.
-        taken.extend(self.log.pages().map(|(id, _)| id.number));
+        taken.extend(logged.into_keys());
         self.visit_pages(|id| _ = taken.remove(&id.number)).expect(LOADED);
         taken.difference(&freed).for_each(|number| self.free(*number));
+        stale_elements += self.add_strays(&strays);
         if self.of_type == CollectionType::SortedSet {
+            if lacks_log {
+                self.remove_stale_scores();
+            }
             self.copy_members(Order::Label, Order::Score);
             self.copy_members(Order::Score, Order::Label);
         } else if self.of_type == CollectionType::Hash {
@@ -245,7 +336,7 @@ impl Tree {
             let repairs = Stream::new(Elements::Paged(self)).repairs_after(&damaged).expect(LOADED);
             repairs.apply_to_tree(self).expect(LOADED);
         }
-        Ok(Salvaged { lost_pages: cut.len(), stale_elements })
+        Ok(Salvaged { lost_pages, stale_elements })
     }
 
     fn rebuild_top(&mut self, order: Order, children: Children) {
@@ -279,6 +370,31 @@ impl Tree {
     fn create_packed(&mut self, height: u8, packed: &[u8]) -> PageId {
         let entries = Collection::parse(packed).expect("it was just packed");
         PageId { number: self.create(height, entries, 0..entries.len()), version: UNCOMMITTED }
+    }
+
+    /// Adds the elements whose labels the tree of labels lacks, and returns their number.
+    fn add_strays(&mut self, strays: &[(Vec<u8>, Vec<u8>)]) -> usize {
+        let before = self.lengths[0];
+        for (label, value) in strays {
+            let element = Element { label, value };
+            if let (path, None) = self.path_to(Order::Label, element).expect(LOADED) {
+                self.splice_at(Order::Label, &path, 0, std::iter::once(element), Fill::Evenly);
+            }
+        }
+        self.lengths[0] - before
+    }
+
+    /// Leaves each member of a sorted set at most one place in the tree of scores: the one that the tree of labels names.
+    fn remove_stale_scores(&mut self) {
+        let (mut unlabelled, mut stale) = (BTreeSet::new(), Vec::new());
+        for (rank, member) in self.range(0..self.len()).expect(LOADED).enumerate() {
+            let is_kept = match self.get(member.label).expect(LOADED) {
+                Some(labelled) => labelled.value == member.value,
+                None => unlabelled.insert(member.label),
+            };
+            stale.extend((!is_kept).then_some(rank));
+        }
+        self.remove_loaded(Order::Score, &stale);
     }
 
     /// Adds the members of one tree to the other, where that lacks them.

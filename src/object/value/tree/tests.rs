@@ -1,6 +1,9 @@
 //! Trees against a flat model, on three replicas that miss checkpoints, with writes that fail.
 
 mod field_expiry;
+mod long_log;
+
+use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
@@ -64,7 +67,7 @@ impl Replicas {
     fn store(&mut self, replica: usize, checkpoint: &Checkpoint) {
         for page in &checkpoint.pages {
             let stored = self.0[replica].entry(page.id.number).or_default();
-            if stored.0 < page.id.version {
+            if stored.0 < page.id.version || page.frees() {
                 *stored = (page.id.version, page.bytes().map(<[u8]>::to_vec));
             }
         }
@@ -84,7 +87,8 @@ impl Replicas {
     /// Runs an operation until it has all its pages.
     fn run<T>(&self, tree: &mut Tree, mut operation: impl FnMut(&mut Tree) -> Result<T, Missing>) -> T {
         for _ in 0..100 {
-            let Missing(pages) = match operation(tree) {
+            let segments = tree.missing_segments();
+            let Missing(pages) = match if segments.is_empty() { operation(tree) } else { Err(Missing(segments)) } {
                 Ok(result) => return result,
                 Err(missing) => missing,
             };
@@ -323,7 +327,12 @@ fn a_tree_follows_its_model_through_failed_writes_and_missed_checkpoints() {
 #[cfg(feature = "mutations")]
 #[test]
 fn the_histories_catch_each_deliberate_bug() {
-    for bug in [Mutation::PageVersionUnchecked, Mutation::CachedPageUnchecked, Mutation::TrimBeyondCheckpoint] {
+    for bug in [
+        Mutation::PageVersionUnchecked,
+        Mutation::CachedPageUnchecked,
+        Mutation::TrimBeyondCheckpoint,
+        Mutation::MergeKeepsIgnoredSeparator,
+    ] {
         let _on = crate::mutation::switch(Some(bug));
         assert!(histories_pass().is_err(), "{bug:?}");
     }
@@ -373,6 +382,24 @@ fn removing_half_of_the_elements_takes_constant_work_for_each_page() {
         assert_eq!(tree.len(), 5000);
         assert!(work::visited_pages() - visited <= 2 * pages, "{of_type:?}");
         assert!(work::copied_bytes() - copied <= bytes, "{of_type:?}");
+    }
+}
+
+#[test]
+fn sparse_pages_are_joined() {
+    for (of_type, is_bulk) in CollectionType::ALL.into_iter().flat_map(|of_type| [(of_type, false), (of_type, true)]) {
+        let (mut tree, replicas) = stored(of_type, 20_000, PageSizes::of(of_type, 512));
+        let count_pages = |tree: &mut Tree| {
+            replicas.run(tree, |tree| tree.visit_pages(drop));
+            tree.nodes.table.len()
+        };
+        let (before, ranks) = (count_pages(&mut tree), Vec::from_iter((0..20_000).filter(|rank| rank % 20 != 0)));
+        match is_bulk {
+            true => tree.remove_all(&ranks).unwrap(),
+            false => ranks.iter().rev().for_each(|rank| tree.remove_range(*rank..rank + 1).unwrap()),
+        }
+        let after = count_pages(&mut tree);
+        assert!(after < before / 4, "a twentieth of a {of_type:?} takes {after} of {before} pages");
     }
 }
 
@@ -444,7 +471,7 @@ fn a_copy_that_arrives_after_an_edit_of_its_page_is_ignored() {
 
 #[test]
 fn a_push_does_not_log_its_large_neighbour() {
-    let (mut tree, replicas) = stored(CollectionType::List, 1000, PageSizes::of(CollectionType::List, 1024));
+    let (mut tree, replicas) = stored(CollectionType::List, 1000, PageSizes::of(CollectionType::List, 2048));
     for (version, (rank, bytes)) in (2..).zip([(1000, 100_000), (1001, 1), (0, 100_000), (0, 1)]) {
         let label = vec![7; bytes];
         replicas.run(&mut tree, |tree| tree.insert(rank, std::iter::once(Element::bare(&label))));
@@ -497,6 +524,10 @@ fn salvage_with_first_replica(world: &mut World) -> (Vec<Owned>, usize) {
     };
     world.model.1 = owned(tree.range(0..tree.len()).unwrap());
     world.trees[0] = tree;
+    world.commit();
+    for page in world.trees[0].checkpoint().pages.iter().filter(|page| !page.frees()) {
+        assert!(world.replicas.0[0].get(&page.id.number).is_none_or(|stored| stored.0 <= page.id.version));
+    }
     world.checkpoint(2);
     world.take(&Step::Trim);
     world.take(&Step::Unload);

@@ -85,6 +85,7 @@ impl Grant {
             tracks_additions: source.merges && object.is_some(),
             growth_limit: fullness.map(|fullness| source.growth_limit(fullness)),
         };
+        source.load_recent_segments();
         key.source.tree = source.take_tree();
         let highest = object.map_or(source.key.engine.clock(), |object| object.highest());
         let expires_at_ms = (expires_at_ms != 0).then_some(expires_at_ms);

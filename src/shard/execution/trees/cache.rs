@@ -9,9 +9,11 @@ use std::sync::Arc;
 
 use annulus_base::random;
 use annulus_object::KeyMap;
+use annulus_object::value::tree::RootId;
 
 use crate::commands::paged::{Obstacle, OpenTree};
 use crate::node::shared::page_budget::{PageAccount, PageBudget};
+use crate::shard::execution::object::ReadObject;
 
 /// A tree that was not used for this long is closed.
 const IDLE_US: u64 = 240_000_000;
@@ -82,6 +84,15 @@ impl TreeCache {
         let open = self.slots.get_mut(&hash)?.tree.take()?;
         self.idle_bytes -= open.charged_bytes();
         Some(open)
+    }
+
+    /// Whether a key's tree has a long redo log, and is of a later root than an object. Its pages could go back only by a
+    /// replay of all their patches, so a read should wait for the key's running round instead.
+    #[inline]
+    pub(in crate::shard::execution) fn is_ahead_of(&self, hash: u128, object: &ReadObject<'_>) -> bool {
+        let Some(open) = self.slots.get(&hash).and_then(|slot| slot.tree.as_ref()) else { return false };
+        let Some(root) = object.shown().and_then(|shown| RootId::of(shown.value?)) else { return false };
+        root.tree == open.tree.id() && root.version < open.tree.root_id().version && open.tree.has_long_log()
     }
 
     /// Takes the pages that earlier commands have loaded into the account, as far as unloading the idle trees makes room.

@@ -1,7 +1,7 @@
 //! Encodes roots, and runs the checkpoints that keep their redo logs short.
 //!
 //! ```text
-//! the root is chosen and stable ─▶ anchor ─▶ pages ─▶ the tree's next root drops their patches
+//! the root is chosen and stable ─▶ anchor ─▶ pages and segments ─▶ the tree's next root drops their patches
 //! ```
 //!
 //! One of the nodes that write a key checkpoints it, and trims the log in its own next write. The root's receipts name these
@@ -13,10 +13,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Commit, Disk, Engine, Key};
-use annulus_object::value::tree::{Anchor, Checkpoint, InternalName, RootId, Tree, TreeId, TreeVersion};
+use annulus_object::value::tree::{
+    self, Anchor, Checkpoint, InternalName, Progress, RootId, Tree, TreeId, TreeVersion, WriteBack,
+};
 use annulus_object::value::{self, Receipts};
 use annulus_object::{Clock, Dot};
 
@@ -33,8 +36,10 @@ const WINDOW: usize = 1024;
 /// A checkpoint that takes longer writes its anchor again at this interval, and at its end. The sweeper may have passed its
 /// tree meanwhile.
 pub(super) const RENEWAL_US: u64 = 10_000_000;
-/// A key that no client writes for this long gets a write that shortens its log.
-const IDLE_US: u64 = 1_000_000;
+/// A key that no client writes for this long gets a write that shortens its root.
+pub(super) const IDLE_US: u64 = 1_000_000;
+/// After this time the first replica drains a long redo log. Each further node waits as long again.
+pub(super) const DRAIN_US: u64 = 4_000_000;
 /// The state of a tree without writes is dropped after this time.
 const KEPT_US: u64 = 10_000_000;
 /// A node leaves the checkpoints to one that ranks before it for so many of its own writes.
@@ -54,8 +59,8 @@ impl Writer {
     /// This node, as the writer after a stored value.
     pub(super) fn after(core: &Core, partition: u16, stored: Option<&[u8]>) -> Self {
         let Some(root) = stored.filter(|stored| value::is_paged(stored)) else { return Self::First(0) };
-        let (own, replicas) = (core.cluster.view.own.raw(), core.cluster.view.routes.owners(partition));
-        let rank = |node: u64| (replicas.iter().take_while(|replica| replica.raw() != node).count(), node);
+        let own = core.cluster.view.own.raw();
+        let rank = |node: u64| (replica_rank(core, partition, node), node);
         let receipts = Receipts::of_stored(Some(root), Clock::ZERO);
         if receipts.writers_after(own).any(|other| rank(other) < rank(own)) {
             Self::Outranked
@@ -65,9 +70,14 @@ impl Writer {
     }
 }
 
+/// The position of a node among the replicas, or their number.
+fn replica_rank(core: &Core, partition: u16, node: u64) -> usize {
+    core.cluster.view.routes.owners(partition).iter().take_while(|replica| replica.raw() != node).count()
+}
+
 /// A checkpoint whose root is about to be written.
 #[derive(Debug)]
-pub(in crate::shard::execution) struct PendingCheckpoint(Checkpoint);
+pub(in crate::shard::execution) struct PendingCheckpoint(Checkpoint, Progress);
 
 /// A root to write.
 #[derive(Debug)]
@@ -87,6 +97,7 @@ enum Phase {
 #[derive(Debug)]
 struct Running {
     checkpoint: Checkpoint,
+    progress: Progress,
     /// The bytes of its pages.
     bytes: usize,
     root: RootVersion,
@@ -99,10 +110,11 @@ struct Running {
 }
 
 impl Running {
-    fn new(checkpoint: Checkpoint, root: RootVersion, now_us: u64) -> Self {
+    fn new(PendingCheckpoint(checkpoint, progress): PendingCheckpoint, root: RootVersion, now_us: u64) -> Self {
         Self {
             bytes: checkpoint.pages.iter().filter_map(|page| page.bytes()).map(<[u8]>::len).sum(),
             checkpoint,
+            progress,
             root,
             phase: Phase::Root,
             writes: 1,
@@ -138,24 +150,61 @@ struct TreeState {
     owner: OwnedKey,
     /// The stored anchor has at least this ceiling.
     ceiling: u64,
-    /// The pages up to this version are stored.
-    stored_to: TreeVersion,
+    progress: Progress,
     running: Option<Running>,
     /// For so many more writes another node checkpoints.
     yielding_writes: u8,
     /// The newest root that this core has noted.
     version: TreeVersion,
-    /// That root has a long log, and no write to shorten it is under way.
-    has_long_log: bool,
+    /// When it noted that root, or that another node drains the log; and the stored segments at that time.
+    changed_us: u64,
+    segments: usize,
+    /// This core drains the log.
+    is_draining: bool,
+    /// How long after its last use the key gets a write that shortens its log; `None` while one is under way.
+    delay_us: Option<u64>,
     /// The owner's rounds wait for the running checkpoint.
     is_awaited: bool,
     used_us: u64,
+}
+
+impl TreeState {
+    fn note_version(&mut self, version: TreeVersion, now_us: u64) {
+        if std::mem::replace(&mut self.version, version) != version {
+            self.changed_us = now_us;
+            self.is_draining = false;
+        }
+    }
+
+    fn is_idle(&self, version: TreeVersion, now_us: u64) -> bool {
+        version == self.version && now_us >= self.changed_us + DRAIN_US
+    }
+
+    /// Notes a root that is about to be written, and decides whether this core drains its log.
+    fn note_root(&mut self, tree: &Tree, writer: Writer, now_us: u64) {
+        self.note_version(tree.root_id().version, now_us);
+        self.used_us = now_us;
+        self.yielding_writes = match writer {
+            Writer::Background => 0,
+            Writer::First(_) => self.yielding_writes.saturating_sub(1),
+            Writer::Outranked => YIELDING_WRITES,
+        };
+        if writer == Writer::Background && !self.is_draining {
+            let earlier = std::mem::replace(&mut self.segments, tree.stored_segments());
+            if self.segments < earlier {
+                self.changed_us = now_us;
+            }
+            self.is_draining = self.is_idle(self.version, now_us);
+        }
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     trees: BTreeMap<TreeId, TreeState>,
     running_bytes: usize,
+    /// See [`log_bytes_max`]. Each root's write brings it up to date.
+    log_bytes_max: usize,
     /// The time of the last tick.
     now_us: u64,
     looked_us: u64,
@@ -166,68 +215,102 @@ impl Checkpoints {
         self.trees.entry(tree).or_insert_with(|| TreeState {
             owner: OwnedKey::of(owner),
             ceiling: 0,
-            stored_to: 0,
+            progress: Progress::default(),
             running: None,
             yielding_writes: 0,
             version: 0,
-            has_long_log: false,
+            changed_us: self.now_us,
+            segments: 0,
+            is_draining: false,
+            delay_us: None,
             is_awaited: false,
             used_us: self.now_us,
         })
     }
 
     /// Has a root's log shortened unless a write follows soon. Its writer may have stopped before it could do so.
-    pub(super) fn note_long_log(&mut self, owner: &Key<'_>, root: RootId) {
+    pub(super) fn note_long_log(&mut self, owner: &Key<'_>, root: RootId, delay_us: u64) {
         let now_us = self.now_us;
         let state = self.state_of(owner, root.tree);
         if root.version > state.version {
-            state.version = root.version;
-            state.has_long_log = true;
+            state.note_version(root.version, now_us);
+            state.delay_us = Some(delay_us);
             state.used_us = now_us;
         }
     }
 
-    /// Drops the patches whose pages this core has stored.
+    /// Whether no client has written a root's tree for so long that its log should be drained.
+    pub(super) fn is_idle(&self, root: RootId) -> bool {
+        self.trees.get(&root.tree).is_some_and(|state| state.is_idle(root.version, self.now_us))
+    }
+
+    pub(super) fn progress(&self, tree: TreeId) -> Option<&Progress> {
+        self.trees.get(&tree).map(|state| &state.progress)
+    }
+
+    /// Drops the patches that this core's checkpoints have stored, and tells the tree how long its log may be.
     #[inline]
-    pub(super) fn trim(&self, tree: &mut Tree) {
-        let stored_to = self.trees.get(&tree.id()).map_or(0, |state| state.stored_to);
-        // A read may show an older root.
-        if (1..=tree.root_id().version).contains(&stored_to) {
-            tree.trim_log(stored_to);
+    pub(super) fn trim(&mut self, tree: &mut Tree) {
+        tree.limit_log(self.log_bytes_max);
+        if let Some(state) = self.trees.get_mut(&tree.id()) {
+            tree.note_progress(&mut state.progress);
         }
     }
 }
 
+/// The bytes that a redo log may have (rules L5 and L6).
+fn log_bytes_max(core: &Core) -> usize {
+    let is_readable =
+        core.cluster.view.routes.supports(Feature::LongRedoLogs) || mutated(Mutation::LongLogBesideOldMember);
+    if is_readable { core.runtime.redo_log_bytes as usize } else { 0 }
+}
+
 impl Trees {
     /// Commits a tree's edits and encodes its root.
-    pub(super) fn encode_root(&mut self, owner: &Key<'_>, open: &mut OpenTree, writer: Writer) -> RootWrite {
+    pub(super) fn encode_root(
+        &mut self,
+        core: &Core,
+        owner: &Key<'_>,
+        open: &mut OpenTree,
+        writer: Writer,
+    ) -> RootWrite {
         self.has_written_much |= open.has_large_edits();
-        match writer {
-            Writer::Background => open.commit(),
-            Writer::First(_) | Writer::Outranked => open.commit_anyway(),
-        }
+        self.checkpoints.log_bytes_max = log_bytes_max(core);
         self.checkpoints.trim(&mut open.tree);
+        if writer != Writer::Background || open.tree.is_dirty() {
+            open.commit_anyway();
+            open.tree.seal_log(open.paging.checkpoint_bytes());
+        }
         let now_us = self.checkpoints.now_us;
         let state = self.checkpoints.state_of(owner, open.tree.id());
-        state.version = open.tree.root_id().version;
-        state.has_long_log = open.has_long_log();
-        state.used_us = now_us;
-        state.yielding_writes = match writer {
-            Writer::Background => 0,
-            Writer::First(_) => state.yielding_writes.saturating_sub(1),
-            Writer::Outranked => YIELDING_WRITES,
-        };
-        let due_bytes = match writer {
-            _ if state.yielding_writes > 0 => open.paging.log_bytes_max() / 2,
-            // Clients that are spread over nodes make smaller batches. That must not make checkpoints more frequent.
-            Writer::First(others) => (1 + others) * open.paging.checkpoint_bytes(),
-            Writer::Background | Writer::Outranked => open.paging.checkpoint_bytes(),
-        };
-        let is_due = open.tree.log_bytes() >= due_bytes && state.running.is_none();
-        let checkpoint = is_due.then(|| Box::new(PendingCheckpoint(open.tree.checkpoint())));
+        // That writer shortens the log, or else the sweeper.
+        let has_later_writer =
+            writer == Writer::Background && (1..open.tree.root_id().version).contains(&state.version);
+        state.note_root(&open.tree, writer, now_us);
         let stored = open.tree.encode_root();
         open.root_bytes = stored.len();
-        RootWrite { stored, checkpoint }
+        let is_long = tree::has_long_log(&stored);
+        let is_draining = is_long && state.is_draining;
+        state.delay_us = match is_long {
+            _ if is_draining => Some(0),
+            _ if open.has_large_root() => Some(IDLE_US),
+            true if has_later_writer => None,
+            true => Some(DRAIN_US * (1 + replica_rank(core, owner.partition, core.cluster.view.own.raw())) as u64),
+            false => None,
+        };
+        let is_due = match writer {
+            _ if state.yielding_writes > 0 => open.tree.log_bytes() >= open.paging.log_bytes_max() / 2,
+            // Clients that are spread over nodes make smaller batches. That must not make checkpoints more frequent.
+            Writer::First(others) => open.tree.is_checkpoint_due((1 + others) * open.paging.checkpoint_bytes()),
+            _ => is_draining || open.tree.is_checkpoint_due(open.paging.checkpoint_bytes()),
+        };
+        let write_back = match state.yielding_writes > 0 || self.throttle.is_requested(owner.hash) {
+            true => WriteBack::Deferred,
+            false if is_draining => WriteBack::Drain,
+            false => WriteBack::Paced,
+        };
+        let planned = (is_due && state.running.is_none()).then(|| open.tree.plan_checkpoint(write_back));
+        RootWrite { stored, checkpoint: planned.map(|(pages, progress)| Box::new(PendingCheckpoint(pages, progress))) }
     }
 
     /// The memory of the running checkpoints: their pages are also in the redo log and in the engine's buffers.
@@ -274,21 +357,21 @@ impl Trees {
         &mut self,
         core: &Core,
         owner: &Key<'_>,
-        PendingCheckpoint(checkpoint): PendingCheckpoint,
+        pending: PendingCheckpoint,
         root: RootVersion,
         commit: Option<Commit>,
     ) {
-        let (RootId { tree, version }, now_us) = (checkpoint.root, core.now_us());
+        let (tree, overwrites_pages) = (pending.0.root.tree, pending.1.overwrites_pages());
         let state = self.checkpoints.state_of(owner, tree);
-        if state.running.is_some() || version <= state.stored_to {
+        if state.running.is_some() || state.progress.supersedes(&pending.1) {
             return;
         }
         if mutated(Mutation::TrimBeforePagesStored) {
-            state.stored_to = version;
+            state.progress.add(pending.1.clone());
         }
-        let bytes = state.running.insert(Running::new(checkpoint, root, now_us)).bytes;
+        let bytes = state.running.insert(Running::new(pending, root, core.now_us())).bytes;
         self.checkpoints.running_bytes += bytes;
-        if commit.is_some() || !self.throttle.delay(core, owner.hash, tree) {
+        if commit.is_some() || !overwrites_pages || !self.throttle.delay(core, owner.hash, tree) {
             self.records.await_commit(commit, Requester::Checkpoint(tree));
         }
     }
@@ -329,6 +412,7 @@ impl<D: Disk> Execution<D> {
         {
             running.writes += 1;
             core.counts.add(if page.frees() { Metric::PagesFreed } else { Metric::PagesWritten }, 1);
+            core.counts.add(Metric::SegmentsWritten, page.is_segment().into());
             let name = InternalName::Page(tree, page.id.number).encode();
             records.write(&engine.key(&name, partition), Update::Page(page, root), requester);
         }
@@ -337,10 +421,10 @@ impl<D: Disk> Execution<D> {
         }
         core.counts.add(if running.has_failed { Metric::CheckpointsFailed } else { Metric::Checkpoints }, 1);
         if !running.has_failed {
-            state.stored_to = running.checkpoint.root.version;
+            state.progress.add(std::mem::take(&mut running.progress));
         }
         // Only a command tries again, or a torn tree would be rewritten for ever.
-        state.has_long_log &= !running.has_failed;
+        state.delay_us.take_if(|_| running.has_failed);
         self.trees.checkpoints.running_bytes -= running.bytes;
         (state.running, state.used_us) = (None, core.now_us());
         if std::mem::take(&mut state.is_awaited) {
@@ -358,10 +442,12 @@ impl<D: Disk> Execution<D> {
         checkpoints.looked_us = now_us;
         checkpoints.trees.retain(|_, state| {
             let idle_us = if state.running.is_some() { 0 } else { now_us - state.used_us };
-            if idle_us > IDLE_US && std::mem::take(&mut state.has_long_log) {
+            if state.delay_us.take_if(|delay_us| idle_us > *delay_us).is_some() {
                 idle.push(state.owner.clone());
+                state.used_us = now_us;
+                return true;
             }
-            idle_us < KEPT_US
+            idle_us < KEPT_US || state.delay_us.is_some()
         });
         for owner in idle {
             self.propose_job(core, owner.borrow(), Job::Checkpoint);

@@ -2,7 +2,7 @@
 //! key's tasks wait meanwhile, and hold no promise. Then the batch begins again.
 //!
 //! Any copy of the right version will do (rule P3). So one replica is asked first, then a majority, then all. For a
-//! prefetched page only one is asked.
+//! prefetched page only one is asked. The segments of a long redo log come before all pages.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -56,6 +56,8 @@ pub(super) struct Fetch {
     partition: u16,
     /// The next page is the last.
     wanted: Vec<PageId>,
+    /// The pages that are wanted after those, which are segments.
+    after_segments: Vec<PageId>,
     /// The wanted pages that only later commands need.
     prefetched: BTreeSet<PageId>,
     /// The ranks of a long reply, and the first whose page may not be loaded yet.
@@ -119,15 +121,18 @@ impl<D: Disk> Execution<D> {
         account: FetchAccount,
     ) {
         let Obstacle { mut missing, mut prefetched, unchecked, dump, .. } = std::mem::take(&mut open.obstacle);
+        missing.retain(|id| !id.is_segment());
         missing.sort_unstable_by(|one, other| other.cmp(one));
         missing.dedup();
         prefetched.retain(|id| missing.binary_search_by(|other| id.cmp(other)).is_err());
-        let wanted = prefetched.iter().copied().chain(missing).collect();
+        let after_segments = prefetched.iter().copied().chain(missing).collect();
+        let wanted = open.wanted_segments();
         let fetch = Fetch {
             open,
             account,
             partition,
             wanted,
+            after_segments,
             prefetched,
             next_rank: unchecked.start,
             ranks: unchecked,
@@ -153,6 +158,8 @@ impl<D: Disk> Execution<D> {
         let is_full = bytes > bytes_max || !fetch.account.try_reserve(core, hash, bytes);
         if is_full {
             fetch.wanted.clear();
+        } else if fetch.wanted.is_empty() && fetch.reads == 0 && !fetch.open.lacks_segments() {
+            fetch.wanted = std::mem::take(&mut fetch.after_segments);
         }
         let engine = self.store.engine();
         while fetch.reads < WINDOW
@@ -184,7 +191,10 @@ impl<D: Disk> Execution<D> {
             return self.transactions.on_tree_fetched(hash, open, None);
         }
         self.tasks.of(hash).tree = Some(open);
-        self.tasks.retry(hash, Default::default());
+        match self.trees.held_rounds.contains_key(&hash) {
+            true => self.trees.resumed_rounds.push_back(hash),
+            false => self.tasks.retry(hash, Default::default()),
+        }
     }
 
     /// Handles a page's object from some replicas; `None` if too few have answered.
@@ -215,7 +225,8 @@ impl<D: Disk> Execution<D> {
             core.counts.add(Metric::PagesFetched, 1);
             // A copy that is too new does no harm: the next round's root then names another version of the page.
             let copy = copies.find(|copy| tree.supply(id, Some(copy)).is_ok());
-            fetch.open.copies.extend(copy.filter(|_| fetch.open.never_waits).map(|copy| (id.number, copy.to_vec())));
+            let is_kept = fetch.open.never_waits && !id.is_segment();
+            fetch.open.copies.extend(copy.filter(|_| is_kept).map(|copy| (id.number, copy.to_vec())));
             copy.is_some() || is_prefetched
         };
         match readers.more() {
@@ -224,6 +235,7 @@ impl<D: Disk> Execution<D> {
             None => {
                 let why = match readers {
                     _ if is_unknown => Unavailable::Unreadable,
+                    _ if !id.is_segment() && fetch.open.lacks_segments() => Unavailable::Unreachable,
                     Readers::All if object.is_some() => Unavailable::Lost,
                     _ => Unavailable::Unreachable,
                 };

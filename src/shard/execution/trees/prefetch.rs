@@ -58,7 +58,7 @@ impl<D: Disk> TreeSource<'_, D> {
         if open.tree.of_type() == CollectionType::List && may_read_ahead && !open.tree.is_dirty() {
             read_ahead(open, tasks);
         }
-        if open.never_waits || open.has_large_pages || short_command(&tasks[0]).is_none() {
+        if open.never_waits || open.has_large_pages || open.lacks_segments() || short_command(&tasks[0]).is_none() {
             return;
         }
         let mut obstacle = std::mem::take(&mut open.obstacle);

@@ -1,14 +1,15 @@
 //! The [`Source`] of a key that may hold a large collection. It opens the tree when a command first asks for it.
 
 use annulus_engine::Disk;
-use annulus_object::value::tree::{InternalName, Missing, RootId, Tree, TreeId, TreeVersion};
+use annulus_object::value::tree::{self, InternalName, Missing, Progress, RootId, Tree, TreeId, TreeVersion};
 use annulus_object::{Clock, Dot, value};
 
 use super::Trees;
-use super::checkpoint::{RootWrite, Writer};
+use super::checkpoint::{DRAIN_US, IDLE_US, RootWrite, Writer};
 use super::fetch::{WINDOW_BYTES, supply_from_memory};
+use super::held_rounds::RECENT_SEGMENTS_MAX;
 use crate::commands::Args;
-use crate::commands::call::Stop;
+use crate::commands::call::{NotLoaded, Stop};
 use crate::commands::data::Version;
 use crate::commands::detached::UNREADABLE;
 use crate::commands::draft::{Change, Content, Metadata, NewValue, Rivals, Source, Value};
@@ -105,7 +106,7 @@ impl<'a, D: Disk> TreeSource<'a, D> {
         }
         let (owner, before) = (self.key.key, self.object.and_then(|object| object.shown()?.value));
         let writer = if self.is_copy { Writer::Background } else { Writer::after(core, owner.partition, before) };
-        let mut root = self.trees.encode_root(owner, self.open.as_deref_mut()?, writer);
+        let mut root = self.trees.encode_root(core, owner, self.open.as_deref_mut()?, writer);
         value::set_only_removes(&mut root.stored, value::only_removes(new.bytes(&[])));
         Some(root)
     }
@@ -122,6 +123,29 @@ impl<'a, D: Disk> TreeSource<'a, D> {
         let past =
             self.object.map_or(engine.clock(), |object| history_clock(engine, core, self.key.key.partition, &object));
         past.next().max(Clock::from_unix_ms(core.now.unix_ms, 0))
+    }
+
+    /// Follows the commits of other nodes, if this replica has their segments in memory.
+    #[inline]
+    pub(in crate::shard::execution) fn load_recent_segments(&mut self) {
+        let Some(OpenTree { tree, .. }) = self.open.as_deref_mut().filter(|_| self.is_current) else { return };
+        let segments = tree.missing_segments();
+        for id in segments.iter().filter(|_| segments.len() <= RECENT_SEGMENTS_MAX) {
+            let name = InternalName::Page(tree.id(), id.number).encode();
+            let key = self.key.engine.key(&name, self.key.key.partition);
+            supply_from_memory(self.key.engine, &key, tree, *id);
+        }
+    }
+
+    /// Stops a write that is to drain an idle tree's redo log, unless that is loaded.
+    pub(in crate::shard::execution) fn load_log_to_drain(&mut self) -> Result<(), NotLoaded> {
+        let Ok(Some(Content::Tree(tree))) = self.content() else { return Ok(()) };
+        let (root, segments) = (tree.root_id(), tree.missing_segments());
+        if segments.is_empty() || !self.trees.checkpoints.is_idle(root) {
+            return Ok(());
+        }
+        self.open.as_mut().expect("it was just opened").obstacle.missing = segments;
+        Err(NotLoaded)
     }
 
     /// Writes a change to the engine of a standalone node, and starts a checkpoint if one is due.
@@ -164,9 +188,11 @@ fn open_root(
     let mut open = match earlier.filter(|earlier| earlier.tree.id() == root.tree && earlier.paging == paging) {
         Some(mut open) => {
             // Another node may have trimmed the log without a new version.
-            if open.tree.root_id() != root || stored.len() < open.root_bytes {
-                open.distrust_check();
-                open.tree.reopen(stored).map_err(|_| UNREADABLE)?;
+            if open.tree.is_of_root(stored) && stored.len() >= open.root_bytes {
+                open.tree.confirm();
+            } else {
+                let progress = trees.checkpoints.progress(root.tree);
+                open.reopen(stored, progress.unwrap_or(&Progress::default())).map_err(|_| UNREADABLE)?;
             }
             open
         }
@@ -219,8 +245,11 @@ impl<D: Disk> Source for TreeSource<'_, D> {
             let earlier = self.open.take().or_else(|| self.trees.cache.take(key.hash));
             let open = self.open.insert(open_root(self.trees, self.paging, root, earlier)?);
             // A read must not lead to a write that replaces siblings.
-            if open.has_long_log() && !object.is_some_and(|object| object.has_hidden_values()) {
-                self.trees.checkpoints.note_long_log(key, open.tree.root_id());
+            let is_large = open.has_large_root();
+            if (is_large || tree::has_long_log(root)) && !object.is_some_and(|object| object.has_hidden_values()) {
+                // The node that has written the root goes first.
+                let delay_us = if is_large { IDLE_US } else { 4 * DRAIN_US };
+                self.trees.checkpoints.note_long_log(key, open.tree.root_id(), delay_us);
             }
             self.never_waits |= self.awaited_patch.is_some() && open.tree.oldest_patch() > self.awaited_patch;
             self.is_current = true;
@@ -245,16 +274,17 @@ impl<D: Disk> Source for TreeSource<'_, D> {
     }
 
     fn load_pages(&mut self, Missing(pages): Missing) {
+        self.load_recent_segments();
         let open = self.open.as_mut().expect("only an open tree lacks pages");
         let (now, later) = pages.split_at(pages.len().min(LOADED_AT_ONCE));
-        let (engine, partition, tree) = (&mut *self.key.engine, self.key.key.partition, &mut open.tree);
-        let bytes_max = tree.memory_bytes() + WINDOW_BYTES;
-        let lacking = now.iter().filter(|id| {
+        let (engine, partition) = (&mut *self.key.engine, self.key.key.partition);
+        let bytes_max = open.tree.memory_bytes() + WINDOW_BYTES;
+        open.load_pages(now, |OpenTree { tree, copies, .. }, id| {
             let name = InternalName::Page(tree.id(), id.number).encode();
-            open.copies.get(&id.number).is_none_or(|copy| tree.supply(**id, Some(copy)).is_err())
-                && (tree.memory_bytes() > bytes_max
-                    || !supply_from_memory(engine, &engine.key(&name, partition), tree, **id))
+            copies.get(&id.number).is_some_and(|copy| tree.supply(id, Some(copy)).is_ok())
+                || tree.memory_bytes() <= bytes_max
+                    && supply_from_memory(engine, &engine.key(&name, partition), tree, id)
         });
-        open.obstacle.missing.extend(lacking.chain(later));
+        open.obstacle.missing.extend(later);
     }
 }

@@ -12,7 +12,7 @@
 //!
 //! A standalone node needs neither. It waits until the owner's state is durable.
 //!
-//! A visit also finds the expired fields of a live hash: see `expired_fields`.
+//! A visit also finds the expired fields of a live hash (see `expired_fields`), and a long redo log that its writer has left.
 //!
 //! Invariant: the sweeper keeps its progress in memory only, and after a restart begins again.
 
@@ -24,11 +24,11 @@ use annulus_engine::{AnchorId, Disk, Key, ScanEntry};
 use annulus_object::value::TypedValue;
 use annulus_object::value::field_expiry::ExpirySummary;
 use annulus_object::value::transaction::{Image, Intent};
-use annulus_object::value::tree::{Anchor, FIRST_PAGE, InternalName, RootId, TreeId};
+use annulus_object::value::tree::{self, Anchor, FIRST_PAGE, InternalName, RootId, TreeId};
 use annulus_object::{Clock, ObjectView, SiblingRef};
 
 use super::OwnedKey;
-use super::checkpoint::RENEWAL_US;
+use super::checkpoint::{DRAIN_US, RENEWAL_US};
 use super::records::{Readers, Requester, Update};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
@@ -79,6 +79,8 @@ struct Sweep {
     seen: Option<Clock>,
     /// The earliest expiry of a field at that time.
     earliest_field_ms: Option<u64>,
+    /// Its root then had a long redo log.
+    has_long_log: bool,
     fences: u8,
     /// When the last fence was counted.
     fenced_us: u64,
@@ -111,6 +113,8 @@ pub(super) struct Sweeper {
     due: VecDeque<AnchorId>,
     /// The hashes that have had a batch for their expired fields, and may need a further one.
     revisits: BTreeSet<AnchorId>,
+    /// The trees that have had a long redo log in the last cycle.
+    pub(super) long_logs: usize,
 }
 
 impl Sweeper {
@@ -162,6 +166,7 @@ impl<D: Disk> Execution<D> {
             }
             if sweeper.cursor.is_none() {
                 sweeper.sweeps.retain(|_, sweep| sweep.cycle == sweeper.cycle || sweep.phase != Phase::Idle);
+                sweeper.long_logs = sweeper.sweeps.values().filter(|sweep| sweep.has_long_log).count();
                 (sweeper.began_us, sweeper.cycle) = (core.now_us(), sweeper.cycle + 1);
             }
             sweeper.cursor = self.store.engine().next_anchor(sweeper.cursor);
@@ -256,6 +261,7 @@ impl<D: Disk> Execution<D> {
             owner: OwnedKey::of(&owner),
             seen: None,
             earliest_field_ms: None,
+            has_long_log: false,
             fences: 0,
             fenced_us: 0,
             swept_us: None,
@@ -286,6 +292,12 @@ impl<D: Disk> Execution<D> {
             sweep.has_failed = false;
             sweeper.enter(id, Phase::Pages { next: FIRST_PAGE, ceiling: anchor.ceiling, is_last });
             return sweeper.due.push_back(id);
+        }
+        let long_root = shown.and_then(|shown| shown.value).filter(|stored| tree::has_long_log(stored));
+        let long_root = long_root.and_then(RootId::of).filter(|root| root.tree == sweep.tree);
+        sweep.has_long_log = long_root.is_some();
+        if let Some(root) = long_root.filter(|_| !ReadObject::new(object, now_ms).has_hidden_values()) {
+            self.trees.checkpoints.note_long_log(&sweep.owner.borrow(), root, DRAIN_US);
         }
         // No round removes a root that another sibling hides on a standalone node.
         let siblings =

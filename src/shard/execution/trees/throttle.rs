@@ -58,10 +58,14 @@ impl Throttle {
         self.leases.insert(owner, core.now_us() + LEASE_US);
     }
 
+    pub(super) fn is_requested(&self, owner: u128) -> bool {
+        self.leases.contains_key(&owner)
+    }
+
     /// Delays a new checkpoint if that was asked for, and returns whether it does. A write that waits for the
     /// checkpoint keeps half of its time.
     pub(super) fn delay(&mut self, core: &Core, owner: u128, tree: TreeId) -> bool {
-        let is_requested = self.leases.contains_key(&owner);
+        let is_requested = self.is_requested(owner);
         if is_requested {
             self.delayed.push(DelayedCheckpoint { tree, owner, deadline_us: core.now_us() + core.timeout_us() / 2 });
         }

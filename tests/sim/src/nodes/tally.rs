@@ -51,6 +51,7 @@ tally! {
     collection_runs = "runs with collections",
     tree_runs = "runs with large collections",
     checkpoints = "checkpoints",
+    segments = "segments of redo logs",
     sweeps = "runs that ended without a page",
     cache_runs = "runs of a cache",
     cache_hits = "reads of a cache that found a value",
@@ -103,6 +104,11 @@ impl NodeTally {
     /// The reason why one run proves nothing.
     pub(crate) fn run_gates(&self) -> Result<(), String> {
         if self.acknowledged == 0 { Err("no operation was acknowledged".to_owned()) } else { Ok(()) }
+    }
+
+    /// The reason why a campaign of large collections alone proves nothing.
+    pub(super) fn tree_gates(&self) -> Result<(), String> {
+        first_unmet(&[(self.segments > 0, "no redo log became long"), (self.sweeps > 0, "no tree was swept")])
     }
 
     /// The reason why a campaign of streams alone proves nothing.

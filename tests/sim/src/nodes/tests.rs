@@ -18,6 +18,7 @@ mod keyspaces;
 mod listings;
 mod local_commit;
 mod long_commands;
+mod long_redo_logs;
 mod merge_table;
 mod messages;
 mod monitor;

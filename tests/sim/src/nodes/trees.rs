@@ -7,6 +7,7 @@
 pub(super) mod full_nodes;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use annulus::node::telemetry::metrics::Metric;
 
@@ -14,12 +15,15 @@ use super::World;
 use super::clients::Purpose;
 use super::collections::{LOSSES, numbers};
 use super::shape::{Scenario, Shape};
+use crate::Options;
 use crate::checkers::{Promise, Violation};
 use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::faults::{Kind, Kinds};
 use crate::seeds::{Consumer, Random};
 
-/// One in so many seeds has large collections, if it has one data centre.
+/// The seeds of `--trees`.
+pub const TREE_SEEDS: Range<u64> = 30_000_000_000..31_000_000_000;
+/// One in so many other seeds has large collections, if it has one data centre.
 const SHARE: u64 = 10;
 /// The setting `page-size`.
 pub(super) const PAGE_BYTES: usize = 8;
@@ -114,6 +118,10 @@ impl Shape {
         if self.scenario != Scenario::Local || !allowed.has(Kind::Split) || seed % SHARE != 3 {
             return self;
         }
+        self.draw_trees(seed, allowed)
+    }
+
+    fn draw_trees(self, seed: u64, allowed: Kinds) -> Self {
         let mut random = Random::new(seed, Consumer::Cache, 0);
         let modes = [TreeMode::Durable, TreeMode::Interval, TreeMode::Flushing, TreeMode::Cache];
         let mode = modes[random.weighted(&[5, 2, 2, 1])];
@@ -154,6 +162,14 @@ fn add_command(name: &str, key: usize, number: usize, size: usize) -> String {
 }
 
 impl World {
+    pub(super) fn with_trees(seed: u64, options: &Options) -> Self {
+        let mut shapes = (0..).map(|attempt: u64| Shape::draw(seed + (attempt << 40), options.kinds));
+        let shape = shapes.find(|shape| shape.scenario == Scenario::Local).expect("most are");
+        let mut world = Self::with_shape(seed, shape.draw_trees(seed, options.kinds), options);
+        world.long_commands.maybe_enable();
+        world
+    }
+
     pub(super) fn run_trees(&mut self, mode: TreeMode) -> Result<(), Violation> {
         let mut random = Random::new(self.seed, Consumer::Workload, 1);
         self.clients.active = self.now..self.now + self.shape.duration;
@@ -185,6 +201,7 @@ impl World {
         self.check_tree_replies()?;
         self.check_trees(mode, &mut random)?;
         self.tally.checkpoints = self.count(Metric::Checkpoints);
+        self.tally.segments = self.count(Metric::SegmentsWritten);
         if self.tally.checkpoints == 0 && self.count(Metric::CheckpointsFailed) > 20 {
             return broken("every checkpoint has failed".to_owned());
         }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::{NOTIFICATION_SEEDS, NodeTally, STREAM_SEEDS, TRACKING_SEEDS, TRANSACTION_SEEDS, World};
+use super::{NOTIFICATION_SEEDS, NodeTally, STREAM_SEEDS, TRACKING_SEEDS, TRANSACTION_SEEDS, TREE_SEEDS, World};
 use crate::Options;
 use crate::checkers::Violation;
 
@@ -52,6 +52,17 @@ pub const WORKLOADS: &[Workload] = &[
         world: |seed, options, _| World::with_notifications(seed, options),
         run: World::run_notifications,
         gates: NodeTally::notification_gates,
+    },
+    Workload {
+        flag: "trees",
+        subject: "large collections",
+        seeds: TREE_SEEDS,
+        world: |seed, options, _| World::with_trees(seed, options),
+        run: |world| {
+            world.prepare_rollback()?;
+            world.run_trees(world.shape.trees.expect("the run has large collections"))
+        },
+        gates: NodeTally::tree_gates,
     },
 ];
 

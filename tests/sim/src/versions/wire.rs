@@ -37,6 +37,7 @@ const BACKUPS: u32 = 8;
 const SURVEYS: u32 = 9;
 const FUNCTIONS: u32 = 10;
 const READ_FLOW_CONTROL: u32 = 10;
+const LONG_REDO_LOGS: u32 = 10;
 const LEASES: u32 = 10;
 const WRITTEN_OBJECTS: u32 = 10;
 const FULLNESS: u32 = 10;
@@ -144,6 +145,7 @@ fn of_key(key: &[u8]) -> u32 {
 fn of_value(stored: Option<&[u8]>) -> u32 {
     since(COLLECTIONS, stored.is_some_and(value::is_typed))
         .max(since(TRANSACTIONS, stored.is_some_and(value::needs_protocol_10)))
+        .max(since(LONG_REDO_LOGS, stored.is_some_and(value::tree::has_long_log)))
 }
 
 fn of_object(bytes: &[u8]) -> u32 {

@@ -203,6 +203,17 @@ fn large_collections_are_shown_by_their_elements_also_without_node_meta() {
 }
 
 #[test]
+fn long_redo_logs_are_verified_and_replayed() {
+    let directory = unpack("redo-log-1");
+    inspect(&["verify", text(directory.path())]).expect(0).expect_text(&["large collections checked: 3"]);
+    for key in ["set", "hash", "zset"] {
+        assert_eq!(tree_elements(&directory, key).len(), 290);
+        inspect(&["get", text(directory.path()), key]).expect(0).expect_text(&[" segments"]);
+    }
+    inspect(&["dump", text(directory.path())]).expect(0).expect_text(&["redo log segment: "]);
+}
+
+#[test]
 fn a_large_stream_and_a_large_hash_with_expiries_are_shown() {
     let stream = tree_elements(&unpack("streams-1"), "paged");
     let entries = (2..=300).map(|ms| json!(format!("{ms}-1 n {ms}")));

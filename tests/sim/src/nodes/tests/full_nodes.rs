@@ -76,7 +76,7 @@ fn pop_beside_producers(nodes: usize, full: usize, fullness: Fullness) {
     for _ in 0..2 {
         for replies in world.race(&all, |number| commands[number].to_owned()).chunks(2) {
             assert_refused(&replies[0], fullness);
-            assert!(!replies[1].contains('-'), "a pop fails: {}", replies[1]);
+            assert!(!replies[1].contains('-'), "a pop gets no job: {}", replies[1]);
             jobs.extend(numbers(&replies[1]));
         }
     }
@@ -93,7 +93,7 @@ fn pops_are_served_beside_refused_pushes() {
         }
     }
     assert_catches(|| pop_beside_producers(3, 2, Fullness::Memory), Mutation::FullnessNotReported, "not refused");
-    assert_catches(|| pop_beside_producers(3, 3, Fullness::Memory), Mutation::RefusedGrowthStays, "a pop fails");
+    assert_catches(|| pop_beside_producers(3, 3, Fullness::Memory), Mutation::RefusedGrowthStays, " job");
 }
 
 #[test]
