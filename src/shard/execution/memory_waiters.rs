@@ -127,6 +127,11 @@ impl<D: Disk> Execution<D> {
     /// Reserves the memory of a key's next batch. Returns false if the key has to wait.
     #[inline]
     pub(super) fn reserve_for_batch(&mut self, core: &mut Core, hash: u128) -> bool {
+        let queue = self.tasks.of(hash);
+        if queue.has_awaited_memory && queue.waiting.front().is_some_and(|first| first.command().is_some()) {
+            queue.has_awaited_memory = false;
+            core.node.abandoned_pops.on_resumed(queue.waiting.iter().map(|task| task.target().asker.client));
+        }
         let queue = self.tasks.get(hash);
         let first = queue.waiting.front().filter(|first| matches!(first.job, Job::Run(_)) && queue.in_doubt.is_none());
         let Some((first, command)) = first.and_then(|first| Some((first, first.command()?))) else { return true };
@@ -150,6 +155,7 @@ impl<D: Disk> Execution<D> {
         }
         let queue = self.tasks.of(hash);
         queue.tries = 0;
+        queue.has_awaited_memory = true;
         if let Some(open) = queue.tree.take() {
             self.trees.cache.put_trimmed(hash, open);
         }
@@ -205,8 +211,6 @@ impl<D: Disk> Execution<D> {
                         memory.is_queued = false;
                     }
                     if let Some(BatchState::AwaitingMemory) = self.tasks.state(hash) {
-                        let waiting = self.tasks.get(hash).waiting.iter();
-                        core.node.abandoned_pops.on_resumed(waiting.map(|task| task.target().asker.client));
                         self.tasks.retry(hash, Default::default());
                     }
                 }

@@ -57,6 +57,8 @@ pub(super) struct TaskQueue {
     pub(super) tries: u8,
     pub(super) deadline_us: u64,
     extensions: u8,
+    /// Its tasks have waited for working memory. A task of the node may have run in between.
+    pub(super) has_awaited_memory: bool,
     pub(super) majority: Majority,
     /// The last notice about the current round.
     pub(super) contention: Option<Contention>,
