@@ -32,6 +32,8 @@ const RECONNECT: Duration = Duration::from_millis(100);
 const RECONNECT_TIMEOUT: Duration = Duration::from_millis(50);
 /// Requests in flight per connection during the preload and the final check.
 const SETUP_PIPELINE: usize = 32;
+/// The most passes over the keys at the end of a run with `--verify`.
+const CHECK_PASSES_MAX: usize = 3;
 /// The preload or final check fails after this long without a reply.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -142,23 +144,30 @@ impl Worker {
         }
     }
 
-    /// Reads every key once that was ever written.
+    /// Reads every key that was ever written. A pass that misses some, as when a connection is lost, is repeated.
     fn check(&mut self) -> Result<(), WorkerError> {
-        let deadline = Instant::now() + self.settings.timeout;
-        while !self.load.missing_connections().is_empty() && Instant::now() < deadline {
-            self.turn(&mut Source::Nothing, None)?;
+        let mut unread = 0;
+        for _ in 0..CHECK_PASSES_MAX {
+            let deadline = Instant::now() + self.settings.timeout;
+            while !self.load.missing_connections().is_empty() && Instant::now() < deadline {
+                self.turn(&mut Source::Nothing, None)?;
+            }
+            let (keys, before) = self.load.ledger.as_ref().map_or((0, 0), |ledger| (ledger.len(), ledger.checked));
+            let is_silent = match self.each(Operation::Read, keys) {
+                Ok(()) => false,
+                // The report says how many keys a silent server has left unread.
+                Err(WorkerError::Silent) => true,
+                Err(error) => return Err(error),
+            };
+            let ledger = self.load.ledger.as_mut().expect("only a run with a ledger is checked");
+            ledger.read_at_end = ledger.checked - before;
+            unread = keys.saturating_sub(ledger.read_at_end);
+            // A further pass would count each finding again.
+            if unread == 0 || unread == keys || is_silent || ledger.lost + ledger.mismatches > 0 {
+                break;
+            }
         }
-        let (keys, before) = self.load.ledger.as_ref().map_or((0, 0), |ledger| (ledger.len(), ledger.checked));
-        match self.each(Operation::Read, keys) {
-            // The report says how many keys a silent server has left unread.
-            Ok(()) | Err(WorkerError::Silent) => {}
-            Err(error) => return Err(error),
-        }
-        let ledger = self.load.ledger.as_mut().expect("only a run with a ledger is checked");
-        ledger.read_at_end = ledger.checked - before;
-        for _ in ledger.read_at_end..keys {
-            self.load.tally.error("unchecked-at-end");
-        }
+        (0..unread).for_each(|_| self.load.tally.error("unchecked-at-end"));
         Ok(())
     }
 
