@@ -12,18 +12,18 @@ use crate::nodes::working_memory::WorkingMemory;
 
 /// Nodes of two cores that have room for one command on a long value, and eight clients of the first.
 fn cluster(nodes: usize) -> (World, [Client; 8]) {
-    cluster_of(Shape { founders: nodes, machines: nodes, ..three_nodes() })
+    cluster_of(Shape { founders: nodes, machines: nodes, ..three_nodes() }, 256)
 }
 
 /// The same with a network on which a hundred reads in a row exceed the deadline.
-fn slow_cluster(nodes: usize) -> (World, [Client; 8]) {
-    cluster_of(Shape { founders: nodes, machines: nodes, latency: 20 * MILLISECOND, ..three_nodes() })
+fn slow_cluster(nodes: usize, large_bytes: usize) -> (World, [Client; 8]) {
+    cluster_of(Shape { founders: nodes, machines: nodes, latency: 20 * MILLISECOND, ..three_nodes() }, large_bytes)
 }
 
-fn cluster_of(shape: Shape) -> (World, [Client; 8]) {
+fn cluster_of(shape: Shape, large_bytes: usize) -> (World, [Client; 8]) {
     let mut world = World::scripted(shape);
     world.machines.iter_mut().for_each(|machine| machine.cores = 2);
-    world.working_memory = Some(WorkingMemory { capacity_bytes: 1024, large_bytes: 256 });
+    world.working_memory = Some(WorkingMemory { capacity_bytes: 1024, large_bytes });
     world.found().unwrap();
     let clients = std::array::from_fn(|number| world.client(0, number as u16 % 2));
     (world, clients)
@@ -82,7 +82,7 @@ fn transactions_and_commands_on_the_same_keys_do_not_deadlock() {
 /// Reads a long value many times at once through a node without a copy. Returns whether the reads have waited at a replica,
 /// and their errors.
 fn read_through_other_node(kills_replica: bool) -> (bool, Vec<String>) {
-    let (mut world, [writer, ..]) = slow_cluster(5);
+    let (mut world, [writer, ..]) = slow_cluster(5, 256);
     world.ask(writer, &format!("SET k {}", long("a")));
     world.run_for(SECOND);
     let other = (0..5).find(|node| world.node(*node).metrics.sum(Metric::Keys) == 0).unwrap();
@@ -112,7 +112,8 @@ fn large_reads_wait_at_their_replica_beyond_the_deadline() {
 
 /// Whether a job stays in its list if the client of a pop closes after some time, while reads wait for memory.
 fn job_outlasts(pop: &str, job_bytes: usize, closed_after: Instant) -> bool {
-    let (mut world, [writer, popper, ..]) = slow_cluster(3);
+    // With its receipts, even the record of a short job has 256 bytes.
+    let (mut world, [writer, popper, ..]) = slow_cluster(3, if job_bytes < 256 { 512 } else { 256 });
     world.ask(writer, &format!("SET k {}; RPUSH jobs {}", long("a"), &long("j")[..job_bytes]));
     let readers: Vec<_> = (0..20).map(|_| world.client(0, 0)).collect();
     readers.iter().for_each(|reader| world.say(*reader, "GET k; GET k; GET k"));
