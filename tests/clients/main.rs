@@ -10,7 +10,7 @@ use std::time::Instant;
 use support::directory::Directory;
 use support::figures::status;
 use support::local_cluster::LocalCluster;
-use support::node::{Node, Options, free_ports};
+use support::node::{Node, Options, free_ports_for};
 use support::resp::{Client, Reply};
 use support::{TIMEOUT, machine, wait_until};
 
@@ -196,7 +196,7 @@ fn topology_covers_all_slots() {
 fn a_cluster_client_goes_on_when_a_node_dies() {
     let _alone = machine::alone();
     let directory = Directory::new("client-cluster-dies");
-    let port = free_ports();
+    let port = free_ports_for(3);
     let ports = [port, port + 100, port + 200];
     let mut cluster = LocalCluster::start(&directory.path().join("cluster"), port, ports.len());
     let client = redis::cluster::ClusterClientBuilder::new(ports.map(|port| format!("redis://127.0.0.1:{port}/")));

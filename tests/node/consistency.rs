@@ -4,7 +4,7 @@ use support::directory::Directory;
 use support::figures::Figures;
 use support::local_cluster::LocalCluster;
 use support::machine;
-use support::node::free_ports;
+use support::node::free_ports_for;
 use support::resp::Client;
 use support::torture::Torture;
 use support::wait_until;
@@ -38,7 +38,7 @@ fn histories_have_a_legal_order_while_a_node_is_killed() {
     Torture::prepare();
     let _alone = machine::alone();
     let directory = Directory::new("consistency");
-    let port = free_ports();
+    let port = free_ports_for(3);
     let cluster = LocalCluster::start(&directory.path().join("cluster"), port, 3);
     let load = Torture::start(&[port, port + 100, port + 200], directory.path(), LOAD);
     for command in ["kill 2", "heal 2"] {
@@ -56,7 +56,7 @@ fn transactions_are_strictly_serializable_while_a_node_is_killed() {
     Torture::prepare();
     let _alone = machine::alone();
     let directory = Directory::new("serializable");
-    let port = free_ports();
+    let port = free_ports_for(3);
     let cluster = LocalCluster::start(&directory.path().join("cluster"), port, 3);
     let options = "--workload bank,list-append --seconds 120";
     let load = Torture::start(&[port, port + 100, port + 200], directory.path(), options);

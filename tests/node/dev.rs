@@ -6,7 +6,7 @@ use support::directory::Directory;
 use support::figures::Figures;
 use support::local_cluster::LocalCluster;
 use support::machine;
-use support::node::{binary, free_ports};
+use support::node::{binary, free_ports_for};
 use support::resp::Client;
 use support::wait_until;
 
@@ -34,7 +34,7 @@ fn what_cannot_be_is_refused() {
     failed("--cores 0", 2, "--cores");
     failed(&format!("kill 0 --dir {path}"), 1, "no `annulus dev` runs in");
     failed("burn 0", 2, "burn");
-    let port = free_ports();
+    let port = free_ports_for(3);
     let _taken = std::net::TcpListener::bind(("127.0.0.1", port + 101)).expect("a free port");
     failed(&format!("--dir {path} --base-port {port}"), 1, &format!("127.0.0.1:{}, for clients of node 1", port + 101));
 }
@@ -45,7 +45,7 @@ fn a_local_cluster_is_hurt_and_healed() {
     let directory = Directory::new("dev");
     let path = directory.path().join("cluster");
     let dir = path.display();
-    let port = free_ports();
+    let port = free_ports_for(3);
     let mut local = LocalCluster::start(&path, port, 3);
     let ready = &local.ready;
     assert!(ready.contains("nodes=3") && ready.contains(&format!("redis-cli -c -p {port}")), "{ready}");
@@ -82,7 +82,7 @@ fn a_local_cluster_is_hurt_and_healed() {
 #[test]
 fn the_console_shows_a_split_and_outlives_a_node() {
     let _alone = machine::alone();
-    let (directory, port) = (Directory::new("dev-console"), free_ports());
+    let (directory, port) = (Directory::new("dev-console"), free_ports_for(3));
     let local = LocalCluster::start(directory.path(), port, 3);
     let (http, token) = local.console.trim_start_matches("http://127.0.0.1:").split_once("/#token=").unwrap();
     let http = http.parse().unwrap();
@@ -117,7 +117,7 @@ fn the_console_shows_a_split_and_outlives_a_node() {
 fn a_stretched_cluster_survives_the_loss_of_a_zone() {
     let _alone = machine::alone();
     let directory = Directory::new("dev-zones");
-    let (path, port) = (directory.path().join("cluster"), free_ports());
+    let (path, port) = (directory.path().join("cluster"), free_ports_for(4));
     let local = LocalCluster::start_with(&path, port, 4, "--zones 3 --rtt 20");
     failed(&format!("kill --zone 3 --dir {}", path.display()), 1, "there is no zone 3; zones are 0 to 2");
     let ask = |node: u16, command: &str| Client::connect(port + 100 * node).words(command);

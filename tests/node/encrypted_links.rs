@@ -78,7 +78,7 @@ fn the_path_reads_no_value_and_a_flipped_bit_ends_only_the_link() {
         let (tap, mut places) =
             (Arc::<Wiretap>::default(), [first, first + 1].map(|number| cluster.place_apart(number)));
         for place in &mut places {
-            place.peers.front.set_port(place.peers.real.port() - 10_000);
+            place.peers.front.set_port(place.peers.real.port() - 1);
             tap.forward(place.peers.front, place.peers.real);
         }
         let mut nodes = [0, 1].map(|number| {

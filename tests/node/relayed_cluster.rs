@@ -15,9 +15,8 @@ use support::resp::{Client, Reply};
 use support::torture::Torture;
 use support::wait_until;
 
-/// From clients to the port that is announced to peers, and from there to the one where a node listens for them.
-const FRONT_OFFSET: u16 = 10_000;
-const REAL_OFFSET: u16 = 10_000;
+/// A seed is named by a port this far below its peer port.
+const SEED_OFFSET: u16 = 10_000;
 
 /// Where a node is, whether it runs or not.
 #[derive(Clone, Debug)]
@@ -33,7 +32,7 @@ pub(crate) struct Place {
 impl Place {
     /// Its entry in `--seeds`.
     pub(crate) fn as_seed(&self) -> String {
-        SocketAddr::new(self.peers.front.ip(), self.peers.front.port() - FRONT_OFFSET).to_string()
+        SocketAddr::new(self.peers.front.ip(), self.peers.front.port() - SEED_OFFSET).to_string()
     }
 }
 
@@ -249,9 +248,10 @@ pub(crate) fn write_secret(path: &Path, secret: &str) {
 
 fn place(directory: &Directory, number: usize) -> Place {
     let port = free_ports();
-    let ip = Ipv4Addr::new(127, 0, 1, u8::try_from(number + 1).expect("few nodes"));
-    let front = SocketAddr::new(ip.into(), port + FRONT_OFFSET);
-    let real = SocketAddr::new(ip.into(), front.port() + REAL_OFFSET);
+    // The peer ports come from the node's own block, on an address that `annulus dev` does not use.
+    let ip = Ipv4Addr::new(127, 0, 2, u8::try_from(number + 1).expect("few nodes"));
+    let front = SocketAddr::new(ip.into(), port + 32);
+    let real = SocketAddr::new(ip.into(), port + 33);
     Place { port, peers: RelayedNode { front, real }, data: directory.path().join(format!("node-{number}")) }
 }
 

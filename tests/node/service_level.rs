@@ -2,14 +2,14 @@
 
 use support::directory::Directory;
 use support::local_cluster::LocalCluster;
-use support::node::free_ports;
+use support::node::free_ports_for;
 use support::torture::Torture;
 
 #[test]
 fn each_fault_is_reported_and_carts_and_queues_lose_nothing() {
     Torture::prepare();
     let directory = Directory::new("service-level");
-    let (port, dev) = (free_ports(), directory.path().join("cluster"));
+    let (port, dev) = (free_ports_for(3), directory.path().join("cluster"));
     let _cluster = LocalCluster::start(&dev, port, 3);
     let options = "--service-level stop,split --fault-seconds 0.6 --workload cart,queue --keys 2 --timeout 20000";
     let options = format!("--dev {} {options}", dev.display());

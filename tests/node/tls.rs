@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use annulus_net::tls::{Authorities, CertificateChain, Connector, PemPair, SelfSignedAuthority, Stream};
 use support::directory::Directory;
 use support::local_cluster::LocalCluster;
-use support::node::{Options, binary, free_ports};
+use support::node::{Options, binary, free_ports, free_ports_for};
 use support::resp::{Reply, encode};
 use support::{TIMEOUT, wait_until};
 
@@ -221,7 +221,7 @@ fn unusable_files_and_settings_are_named() {
 
 #[test]
 fn a_local_cluster_makes_its_certificates_and_the_load_generator_uses_them() {
-    let (directory, port) = (Directory::new("tls-dev"), free_ports());
+    let (directory, port) = (Directory::new("tls-dev"), free_ports_for(1));
     let mut cluster = LocalCluster::start_with(directory.path(), port, 1, "--tls");
     assert!(cluster.ready.contains("--tls --cacert"), "{}", cluster.ready);
     std::fs::write(directory.path().join("users.acl"), "user load on >secret ~* +@all\n").expect("it can be written");

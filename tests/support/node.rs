@@ -7,6 +7,7 @@ use super::process::{Process, Signal, or_panic};
 use super::resp::Client;
 use super::{TIMEOUT, tool};
 use std::net::TcpListener;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
@@ -14,7 +15,6 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 /// Ports from a node's base to its last core's, with 64 cores.
 const PORTS_PER_NODE: u16 = 65;
-static NEXT_BLOCK: AtomicU16 = AtomicU16::new(0);
 
 /// The server under test: `ANNULUS_BINARY`, else the one that cargo built for the tests.
 pub fn binary() -> &'static Path {
@@ -24,26 +24,35 @@ pub fn binary() -> &'static Path {
 
 /// A base port P such that P to P+64 and P+2000 were free a moment ago.
 ///
-/// Blocks start below the kernel's range for outgoing connections, at a place that depends on this
-/// process, so that test binaries which run side by side rarely try the same block.
+/// All ports of tests are below the kernel's ephemeral range, where any outgoing connection may take one.
 pub fn free_ports() -> u16 {
-    free_ports_for(1)
+    static NEXT_BLOCK: AtomicU16 = AtomicU16::new(0);
+    free_block(12_000..29_875, PORTS_PER_NODE, &NEXT_BLOCK, 1)
 }
 
-/// The same for each node of a local cluster, whose base ports are 100 apart.
+/// The same for each of up to five nodes of `annulus dev`, whose base ports are 100 apart. Their peer ports are 10,000
+/// and 20,000 higher.
 pub fn free_ports_for(nodes: u16) -> u16 {
-    /// The HTTP port of the last of five nodes stays below the kernel's range too.
-    const BLOCKS: u16 = 275;
-    let (first, span) = ((std::process::id() % 150) as u16, (nodes - 1) * 100 + PORTS_PER_NODE);
-    for _ in 0..BLOCKS {
-        let block = (first + NEXT_BLOCK.fetch_add(span.div_ceil(PORTS_PER_NODE), Ordering::Relaxed)) % BLOCKS;
-        let base = 12_000 + block * PORTS_PER_NODE;
-        let http = (0..nodes).map(|node| base + node * 100 + 2_000);
-        if (base..base + span).chain(http).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
+    static NEXT_BLOCK: AtomicU16 = AtomicU16::new(0);
+    assert!(nodes <= 5);
+    free_block(2_008..11_548, 530, &NEXT_BLOCK, nodes)
+}
+
+/// The first block depends on this process, so that test binaries which run side by side rarely try the same one.
+fn free_block(ports: Range<u16>, block_ports: u16, next_block: &AtomicU16, nodes: u16) -> u16 {
+    let blocks = (ports.end - ports.start) / block_ports;
+    let first = (std::process::id() % u32::from(blocks)) as u16;
+    for _ in 0..blocks {
+        let base = ports.start + (first + next_block.fetch_add(1, Ordering::Relaxed) % blocks) % blocks * block_ports;
+        let of_node = |base: u16| (base..base + PORTS_PER_NODE).chain([base + 2_000]);
+        if (0..nodes)
+            .flat_map(|node| of_node(base + node * 100))
+            .all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
+        {
             return base;
         }
     }
-    panic!("no block of {span} free ports on 127.0.0.1");
+    panic!("127.0.0.1 has no free ports for {nodes} nodes in {ports:?}");
 }
 
 /// How to start a node. Everything has a default; tests set only the options that matter to them.
