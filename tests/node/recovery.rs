@@ -260,9 +260,11 @@ fn a_node_that_is_cut_off_is_not_ready_and_sends_sentinel_clients_away() {
     let mut stranded = cluster.client(node);
     cluster.relay.cut_node(node, true, true);
     wait_until("the Sentinel client to be closed", || stranded.try_command(&[b"PING"]).is_err());
-    assert!(!is_ready(http_of(port)) && master().is_null() && !check(port).1);
-    let masters = cluster.client(node).words("SENTINEL MASTERS");
-    assert_eq!(fields(&masters.items()[0])["flags"], Reply::Bulk(b"master,s_down,o_down".into()));
+    wait_until("every report to say that the node is cut off", || {
+        let masters = cluster.client(node).words("SENTINEL MASTERS");
+        let is_down = fields(&masters.items()[0])["flags"] == Reply::Bulk(b"master,s_down,o_down".into());
+        is_down && !is_ready(http_of(port)) && master().is_null() && !check(port).1
+    });
     assert!(is_ready(http_of(cluster.ports()[(node + 1) % 3])));
     cluster.relay.heal_node(node);
     wait_until("the node to serve again", || is_ready(http_of(port)) && !master().is_null());
