@@ -39,6 +39,12 @@ const HOLE_SHARE: usize = 64;
 const ENTRY_BYTES: usize = 256;
 /// The most bytes that a tick frees, when memory outside the store has grown.
 const TICK_BYTES: usize = 1 << 20;
+/// A cache leaves this share of its limit to the allocator's overhead and to network buffers.
+const RESERVE_SHARE: usize = 16;
+/// A command on a value of this size holds up to so many copies of it. A cache leaves room for them too, up to this share.
+const LARGE_VALUE_BYTES: usize = 1 << 20;
+const LARGE_VALUE_COPIES: usize = 8;
+const LARGE_VALUE_SHARE: usize = 4;
 /// In a full cache, one in so many entries may be a spare hint.
 const SPARE_HINT_SHARE: usize = 32;
 
@@ -52,6 +58,9 @@ pub(crate) struct Eviction {
     /// The partitions that the pass has yet to visit, the next one last.
     unvisited: Vec<u16>,
     evicted_keys: u64,
+    /// The room for copies of the largest value. It is given up when a pass has reached `copy_clock`, and evicts that value.
+    copy_bytes: usize,
+    copy_clock: Clock,
     /// The partitions that the current pass of defragmentation has yet to visit, and whether it has records to move.
     undefragmented: Vec<u16>,
     is_fragmented: bool,
@@ -66,6 +75,8 @@ impl Eviction {
             target: Clock::ZERO,
             unvisited: Vec::new(),
             evicted_keys: 0,
+            copy_bytes: 0,
+            copy_clock: Clock::ZERO,
             undefragmented: Vec::new(),
             is_fragmented: false,
         }
@@ -130,14 +141,33 @@ impl<D: Disk> Engine<D> {
         if self.evicts() { self.config.memory_bytes / 2 } else { usize::MAX }
     }
 
-    /// As [`Engine::make_room`], for a client's value, which may be too long.
+    /// As [`Engine::make_room_for_key`], for a client's value, which may be too long.
     #[inline]
     pub(crate) fn make_room_for_value(&mut self, key: &Key<'_>, value: &[u8]) -> Result<(), Refusal> {
         if value.len() > self.cached_value_bytes_max() {
             return Err(Refusal::TooLarge { bytes: value.len(), max: self.cached_value_bytes_max() });
         }
-        self.make_room(key.bytes.len() + value.len());
+        self.make_room_for_key(key.bytes.len() + value.len());
         Ok(())
+    }
+
+    /// As [`Engine::make_room`], for one key. A large value also gets room for its copies.
+    #[inline]
+    pub(crate) fn make_room_for_key(&mut self, bytes: usize) {
+        if self.evicts() && bytes >= LARGE_VALUE_BYTES {
+            self.reserve_copies(bytes);
+        }
+        self.make_room(bytes);
+    }
+
+    #[cold]
+    fn reserve_copies(&mut self, value_bytes: usize) {
+        let bytes = (LARGE_VALUE_COPIES * value_bytes).min(self.config.memory_bytes / LARGE_VALUE_SHARE);
+        if 2 * bytes >= self.eviction.copy_bytes {
+            self.eviction.copy_bytes = self.eviction.copy_bytes.max(bytes);
+            self.eviction.copy_clock = self.clock();
+            self.evict_down_to(self.cache_bytes_max(), bytes);
+        }
     }
 
     /// Evicts until `bytes` more fit. Far above the limit it frees only twice as much, so that no write waits long.
@@ -146,14 +176,20 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn make_room(&mut self, bytes: usize) {
         if self.evicts() {
             let bytes = bytes + ENTRY_BYTES;
-            self.evict_down_to(self.config.memory_bytes.saturating_sub(bytes), 2 * bytes);
+            self.evict_down_to(self.cache_bytes_max().saturating_sub(bytes), 2 * bytes);
         }
+    }
+
+    /// The memory at which a cache evicts.
+    #[inline]
+    fn cache_bytes_max(&self) -> usize {
+        self.config.memory_bytes - self.config.memory_bytes / RESERVE_SHARE - self.eviction.copy_bytes
     }
 
     /// Evicts without a write.
     pub(crate) fn evict_on_tick(&mut self) {
         if self.evicts() {
-            self.evict_down_to(self.config.memory_bytes, TICK_BYTES);
+            self.evict_down_to(self.cache_bytes_max(), TICK_BYTES);
         }
     }
 
@@ -190,6 +226,9 @@ impl<D: Disk> Engine<D> {
         }
         let rank = clocks.len() / PASS_SHARE;
         self.eviction.target = *clocks.select_nth_unstable(rank).1;
+        if self.eviction.target > self.eviction.copy_clock {
+            self.eviction.copy_bytes = 0;
+        }
         self.eviction.unvisited = self.partitions.all().collect();
         self.eviction.unvisited.reverse();
     }

@@ -157,7 +157,7 @@ impl<D: Disk> Engine<D> {
         check: SpaceCheck,
         now_ms: u64,
     ) -> Result<Merge, Refusal> {
-        self.make_room(key.bytes.len() + object.bytes().len());
+        self.make_room_for_key(key.bytes.len() + object.bytes().len());
         let (mut unpurged, mut unevicted) = (Vec::new(), Vec::new());
         let object = self.gc.without_purgeable(object, &mut unpurged);
         let Some(object) = &object.and_then(|object| self.without_evicted(key, object, &mut unevicted)) else {

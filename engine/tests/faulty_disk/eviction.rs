@@ -1,7 +1,7 @@
 //! A cache: the order of eviction, the memory limit, and the rules of the eviction horizon.
 
 use annulus_engine::disk::memory::{MemoryDisk, block_on};
-use annulus_engine::{Config, Durability, Engine, Merge, Refusal, object_record};
+use annulus_engine::{Config, Durability, Engine, Limits, Merge, Refusal, object_record};
 use annulus_object::keyspace::Keyspaces;
 use annulus_object::mutation::{Mutation, switch};
 use annulus_object::{Actor, Clock, Context, Dot, ObjectView, SiblingRef, encode_object};
@@ -181,4 +181,21 @@ fn a_store_on_a_disk_ignores_a_horizon() {
         raise_all(&mut node.cores[0], 5);
         stored(&node.cores[0], "k") == [(0, true)]
     });
+}
+
+#[test]
+fn a_cache_leaves_room_for_the_copies_of_a_large_value_until_it_evicts_that() {
+    const MIB: usize = 1 << 20;
+    let node = Node::closed(MemoryDisk::new(1), Durability::Memory);
+    let config = Config { memory_bytes: 32 * MIB, limits: Limits::PRODUCTION, ..node.config(0, 1, None) };
+    let mut store = block_on(Engine::open(node.disk.for_core(0), config)).unwrap();
+    store.enable_eviction();
+    let fill = |store: &mut Store, name: &str, count: usize| {
+        (0..count).for_each(|number| assert!(put(store, &format!("{name}{number}"), 50_000, 0).is_ok()));
+        store.memory_bytes() / MIB
+    };
+    assert!((28..=30).contains(&fill(&mut store, "a", 700)));
+    put(&mut store, "large", MIB, 0).unwrap();
+    assert!(store.memory_bytes() / MIB <= 22 && fill(&mut store, "b", 200) <= 22);
+    assert!((28..=30).contains(&fill(&mut store, "c", 700)) && stored(&store, "large").is_empty());
 }

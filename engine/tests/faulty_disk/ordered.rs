@@ -272,7 +272,8 @@ fn a_full_cache_builds_an_index_and_lists_what_it_has_not_evicted() {
     let mut node = Node::new(MemoryDisk::new(1), 1, Durability::Memory);
     let engine = &mut node.cores[0];
     engine.enable_eviction();
-    engine.set_outside_bytes((64 << 20) - engine.memory_bytes() - (512 << 10));
+    // A cache uses 15 sixteenths of its limit.
+    engine.set_outside_bytes((60 << 20) - engine.memory_bytes() - (512 << 10));
     let names: Vec<Vec<u8>> = (0..30_000).map(|number| format!("a:{number:05}").into_bytes()).collect();
     for (number, name) in names.iter().enumerate() {
         let engine = &mut node.cores[0];
