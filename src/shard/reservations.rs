@@ -45,11 +45,14 @@ pub(super) struct Reservations {
     pub(super) large_bytes: usize,
     burst: Burst,
     commands: BTreeMap<CommandId, CommandMemory>,
-    /// Those of this iteration's replies, each with the client's core.
+    /// The tickets of the waiters that are not yet in the budget's queue.
+    pub(super) held: Vec<u32>,
+    /// The reservations of this iteration's replies, each with the client's core.
     pub(super) answered: Vec<(u16, Reservation)>,
     /// This core's shares of the budget's sums.
     pub(super) unread_share: usize,
     pub(super) stored_share: usize,
+    pub(super) gathered_share: usize,
 }
 
 impl Reservations {
@@ -60,9 +63,11 @@ impl Reservations {
             large_bytes: limits::LARGE_VALUE_BYTES,
             burst: Burst::default(),
             commands: BTreeMap::new(),
+            held: Vec::new(),
             answered: Vec::new(),
             unread_share: 0,
             stored_share: 0,
+            gathered_share: 0,
         }
     }
 

@@ -21,6 +21,10 @@ impl<T> Slab<T> {
         number as u32
     }
 
+    pub(crate) fn get(&self, number: u32) -> &T {
+        &self.0[number as usize]
+    }
+
     /// The value with this number.
     pub fn get_mut(&mut self, number: u32) -> &mut T {
         &mut self.0[number as usize]

@@ -1,6 +1,7 @@
 //! The peak resident memory of real processes, against `memory-limit`.
 
 use support::directory::Directory;
+use support::figures::{self, fields};
 use support::machine;
 use support::node::{Node, Options};
 use support::resp::{Client, Reply, encode};
@@ -83,7 +84,27 @@ fn large_pushes_for_one_core_wait_on_all_cores() {
 fn large_reads_wait_for_memory_in_a_cluster() {
     let _alone = machine::alone();
     let mut cluster = Cluster::start("memory-cluster", 3);
-    expect_bounded_reads(cluster.node(0), 256);
+    let node = cluster.node(0);
+    expect_bounded_reads(node, 256);
+    burst(node, 80, &[b"MGET", b"string", b"string", b"string"], |reply| reply.items().len() == 3);
+    expect_within(node, 256, "MGET that repeats a key");
+}
+
+#[test]
+fn mgets_wait_for_memory_on_a_node_without_a_copy() {
+    let _alone = machine::alone();
+    let mut cluster = Cluster::start("memory-remote", 4);
+    let (mut client, value) = (cluster.client(0), vec![b'x'; VALUE_BYTES]);
+    let own = figures::status(&mut client)["node_id"].clone();
+    let is_remote = |key: &String| {
+        let reply = client.words(&format!("DYN.ADMIN KEY {key}"));
+        !fields(&reply)["replicas"].items().iter().any(|replica| fields(replica)["node"] == own)
+    };
+    let keys: Vec<String> = (0..500).map(|number| format!("k{number}")).filter(is_remote).take(4).collect();
+    keys.iter().for_each(|key| client.command(&[b"SET", key.as_bytes(), &value]).expect_ok());
+    let mget: Vec<&[u8]> = std::iter::once(&b"MGET"[..]).chain(keys.iter().map(String::as_bytes)).collect();
+    burst(cluster.node(0), 50, &mget, |reply| reply.items().len() == 4);
+    expect_within(cluster.node(0), 256, "MGET");
 }
 
 #[test]

@@ -110,6 +110,8 @@ pub(crate) struct MemoryBudget {
     command_bytes_max: usize,
     /// All other memory that counts against the limit.
     pub(crate) stored: Sum,
+    /// The part of `stored` that multi-key commands hold while they wait for their other keys.
+    pub(crate) gathered: Sum,
     /// The replies that wait only for their clients.
     pub(crate) unread: Sum,
     /// The elements of earlier requests that are still on their way into pages. Long requests wait for them.
@@ -152,6 +154,7 @@ impl MemoryBudget {
             floor_bytes: (limit_bytes / FLOOR_SHARE).max(FLOOR_BYTES_MIN).into(),
             command_bytes_max: limit_bytes.saturating_sub(cache_bytes).max(COMMAND_BYTES_MIN),
             stored: Sum::default(),
+            gathered: Sum::default(),
             unread: Sum::default(),
             backlog: Sum::default(),
             reserved: Sum::default(),
@@ -201,12 +204,22 @@ impl MemoryBudget {
         bytes <= self.capacity() / SMALL_SHARE
     }
 
+    /// By how much the capacity is exceeded if a reservation grows to `bytes`.
+    fn excess(&self, own: &Reservation, bytes: usize) -> usize {
+        (self.reserved_bytes() - own.bytes + bytes + self.unread.total()).saturating_sub(self.capacity())
+    }
+
+    /// Whether a new large request has to queue. Otherwise the fastest key of many MGETs would fill the memory, one reply after
+    /// the other. In the queue the keys take turns.
+    fn must_queue(&self, own: &Reservation, bytes: usize) -> bool {
+        self.has_waiters() || !self.is_small(self.gathered.total()) && self.excess(own, bytes) > 0
+    }
+
     /// Whether a reservation may grow to `bytes`. A large one that does not fit is granted while no other large one exists.
     fn admits(&self, own: &Reservation, bytes: usize, overtakes: bool) -> bool {
-        let capacity = self.capacity();
-        let excess = (self.reserved_bytes() - own.bytes + bytes + self.unread.total()).saturating_sub(capacity);
+        let excess = self.excess(own, bytes);
         if excess > 0 && overtakes {
-            return excess <= self.excess_bytes.load(Relaxed) + capacity / 2;
+            return excess <= self.excess_bytes.load(Relaxed) + self.capacity() / 2;
         }
         let is_alone = match self.is_small(bytes) {
             true => self.reserved_bytes() == own.bytes,
@@ -287,7 +300,8 @@ impl Reservation {
         // Without the lock, two cores could each take themselves for the only one. Small requests may race.
         let _queue = (!is_small).then(|| budget.queue());
         let overtakes = is_small && may_overtake;
-        let is_granted = (overtakes || self.is_large || !budget.has_waiters()) && budget.admits(self, bytes, overtakes);
+        let is_granted =
+            (overtakes || self.is_large || !budget.must_queue(self, bytes)) && budget.admits(self, bytes, overtakes);
         if is_granted {
             self.set(bytes);
         }
@@ -348,6 +362,15 @@ mod tests {
         assert!(budget.take_grants(1, 0).is_empty());
         assert_eq!(budget.take_grants(0, 0).len(), 1);
         assert_eq!(budget.reserved_bytes(), 0);
+    }
+
+    #[test]
+    fn a_request_beyond_the_capacity_queues_while_multi_key_commands_hold_replies() {
+        let budget = MemoryBudget::new(128 * MIB, 0);
+        budget.gathered.update(&mut 0, 40 * MIB);
+        assert!(reserve(&budget, 10 * MIB).is_some() && reserve(&budget, 100 * MIB).is_none());
+        enqueue(&budget, 0, 1, Place::PartOf(0));
+        assert_eq!(budget.take_grants(0, 0).len(), 1);
     }
 
     #[test]

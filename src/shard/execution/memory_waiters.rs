@@ -51,6 +51,14 @@ fn place_of(to: ReplyTo) -> Place {
     }
 }
 
+/// Puts the repeated reads at the front of a queue into the order in which they began. Replicas answer in any order, and many
+/// MGETs would each hold some of their values.
+#[cold]
+fn sort_repeated_reads(tasks: &mut [Task]) {
+    let count = tasks.iter().take_while(|task| task.read_number.is_some()).count();
+    tasks[..count].sort_by_key(|task| task.read_number);
+}
+
 /// Removes a reply that has found no room, and frees its memory.
 #[cold]
 pub(super) fn discard_reply(out: &mut Vec<u8>, start: usize) {
@@ -91,17 +99,28 @@ impl<D: Disk> Execution<D> {
         if !mutated(Mutation::MemoryWaiterOvertaken) {
             self.queues.start(request.queue(), Mode::Write, Position::First).ok_or(Blocked::Behind)?;
         }
-        let bytes = core.reservations.of(to).expect("its reservation was refused").needed_bytes;
-        let mut parts = 1;
-        for repetition in self.repetitions(request.queue(), to) {
-            core.reservations.give_back(repetition);
-            parts += 1;
-        }
-        let bytes = (parts * bytes).min(REPLY_COPIES * core.node.memory_budget.command_bytes_max()).max(bytes);
         let command = request.park(to);
         self.tasks.bytes += command.bytes();
-        self.await_memory(core, MemoryWaiter::Command(command), request.asker.client, place_of(to), bytes);
+        core.counts.add(Metric::MemoryWaits, 1);
+        core.reservations.held.push(self.memory_waiters.insert(MemoryWaiter::Command(command)));
         Ok(Reply::Later)
+    }
+
+    /// Asks for the memory of the commands that were held in this event-loop iteration. All their parts have arrived by now.
+    fn enqueue_held(&mut self, core: &mut Core) {
+        for ticket in std::mem::take(&mut core.reservations.held) {
+            let MemoryWaiter::Command(command) = self.memory_waiters.get(ticket) else { unreachable!("it was held") };
+            let bytes = core.reservations.of(command.to).expect("its reservation was refused").needed_bytes;
+            let mut parts = 1;
+            for repetition in self.repetitions(command.queue(), command.to) {
+                core.reservations.give_back(repetition);
+                parts += 1;
+            }
+            let budget = &core.node.memory_budget;
+            let bytes = (parts * bytes).min(REPLY_COPIES * budget.command_bytes_max()).max(bytes);
+            let (client, place) = (command.asker.client, place_of(command.to));
+            budget.enqueue(MemoryRequest { client, place, core: core.number, ticket, bytes }, core.now_us());
+        }
     }
 
     /// The later parts of a command that names a key several times. They get their memory together, or all clients' replies
@@ -124,10 +143,21 @@ impl<D: Disk> Execution<D> {
         self.tasks.push(task);
     }
 
+    /// Queues a quorum read whose reply has found no room.
+    #[cold]
+    pub(super) fn repeat_read(&mut self, core: &mut Core, request: &Request<'_>, number: u64, to: ReplyTo) -> Reply {
+        let (task, is_long) = (Task::of(request, CommitMode::QuorumRead, to), core.collections.needs_thread);
+        self.push_command(core, Task { is_on_collection: true, is_long, read_number: Some(number), ..task });
+        Reply::Later
+    }
+
     /// Reserves the memory of a key's next batch. Returns false if the key has to wait.
     #[inline]
     pub(super) fn reserve_for_batch(&mut self, core: &mut Core, hash: u128) -> bool {
         let queue = self.tasks.of(hash);
+        if queue.waiting.front().is_some_and(|first| first.read_number.is_some()) {
+            sort_repeated_reads(queue.waiting.make_contiguous());
+        }
         if queue.has_awaited_memory && queue.waiting.front().is_some_and(|first| first.command().is_some()) {
             queue.has_awaited_memory = false;
             core.node.abandoned_pops.on_resumed(queue.waiting.iter().map(|task| task.target().asker.client));
@@ -191,6 +221,7 @@ impl<D: Disk> Execution<D> {
     /// Resumes the waiters that have got their memory.
     #[cold]
     pub(in crate::shard) fn take_memory_grants(&mut self, core: &mut Core, answers: &mut impl Answers) {
+        self.enqueue_held(core);
         for (ticket, reservation) in core.node.memory_budget.take_grants(core.number, core.now_us()) {
             match self.memory_waiters.remove(ticket) {
                 MemoryWaiter::Command(command) => {

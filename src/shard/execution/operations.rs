@@ -26,12 +26,9 @@ use crate::shard::slab::Slab;
 /// The command that waits for a quorum read.
 pub(super) enum Reader {
     /// GET needs no copy of its arguments.
-    Get {
-        row: &'static Row,
-        protocol: Protocol,
-        with_context: bool,
-    },
-    Command(Box<Parked>),
+    Get { row: &'static Row, protocol: Protocol, with_context: bool },
+    /// With its number among the core's reads.
+    Command(Box<Parked>, u64),
     /// It keeps its key only for client tracking.
     DynGet(Option<Box<Parked>>),
 }
@@ -114,6 +111,8 @@ pub(super) struct Operations {
     records: usize,
     /// Requests that begin now go into the reserve.
     pub(super) uses_reserve: bool,
+    /// Counts the reads of [`Reader::Command`].
+    pub(super) command_reads: u64,
 }
 
 impl Operations {

@@ -83,7 +83,8 @@ impl<D: Disk> Execution<D> {
 
     /// Begins another command that only reads.
     pub(super) fn read(&mut self, core: &Core, request: &Request<'_>, to: ReplyTo) -> Reply {
-        self.begin_read(core, request, Reader::Command(Box::new(request.park(to))), to)
+        self.operations.command_reads += 1;
+        self.begin_read(core, request, Reader::Command(Box::new(request.park(to)), self.operations.command_reads), to)
     }
 
     #[inline]
@@ -341,7 +342,7 @@ impl<D: Disk> Execution<D> {
             Purpose::Transaction(_) => unreachable!("it was handed on"),
             Purpose::Write(_) | Purpose::VersionedWrite(_) => unreachable!("a write is answered with its dot"),
         };
-        if !matches!(reader, Reader::Command(_)) {
+        if !matches!(reader, Reader::Command(..)) {
             self.queues.end(id);
         }
         answers.answer(core, to, |core, out| self.run_reader(core, reader, hash, object, out));
@@ -365,11 +366,11 @@ impl<D: Disk> Execution<D> {
                 let reply = ReplyWriter { out, protocol };
                 call::run(row, &[], &mut object, core.scope(None), reply).expect("the object is here");
             }
-            Reader::Command(command) => {
+            Reader::Command(command, number) => {
                 if command.carries_context() {
                     dynamo::write_found_attribute(out, bytes, hash);
                 }
-                return self.on_command_read(core, &command, object, out);
+                return self.on_command_read(core, &command, number, object, out);
             }
             Reader::DynGet(_) if object.visible().and(object.collection_type()).is_some() => {
                 writer::error(out, call::WRONG_TYPE)
@@ -393,6 +394,7 @@ impl<D: Disk> Execution<D> {
         &mut self,
         core: &mut Core,
         command: &Parked,
+        number: u64,
         object: ReadObject<'_>,
         out: &mut Vec<u8>,
     ) -> Reply {
@@ -411,8 +413,10 @@ impl<D: Disk> Execution<D> {
             assert_eq!(batch.change, Change::None, "{} only reads", request.row.name);
             ran
         };
-        if let Err(missing) = ran {
-            return self.postpone(core, request, missing, command.to);
+        match ran {
+            Ok(()) => {}
+            Err(Missing::Memory) => return self.repeat_read(core, request, number, command.to),
+            Err(missing) => return self.postpone(core, request, missing, command.to),
         }
         core.count_call(request.row, request.args, &out[reply_start..]);
         core.notifier.commit(None, core.collections.events.take());

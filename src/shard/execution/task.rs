@@ -95,6 +95,8 @@ pub(super) struct Task {
     pub(super) stops: Stops,
     /// How often its read has lacked a cached write of its cart.
     pub(super) repairs: u8,
+    /// The number of its first read, if the reply to that has found no memory.
+    pub(super) read_number: Option<u64>,
 }
 
 impl Task {
@@ -117,6 +119,7 @@ impl Task {
             events: Events::default(),
             stops: Stops::default(),
             repairs: 0,
+            read_number: None,
         }
     }
 
