@@ -38,7 +38,7 @@ impl Paging {
 
     /// A packed collection that grows beyond this size becomes a tree. No root is much shorter than the lower bound.
     pub(crate) fn packed_bytes_max(self) -> usize {
-        (4 * self.page_bytes).max(128)
+        (3 * self.page_bytes).max(128)
     }
 
     /// A transaction runs commands with so many arguments on a larger packed collection before it builds a tree.
@@ -352,6 +352,11 @@ impl OpenTree {
     #[inline]
     pub(crate) fn has_large_root(&self) -> bool {
         self.tree.log_bytes() > 8 * self.paging.checkpoint_bytes()
+    }
+
+    /// Whether any writer should shorten the root, because additions soon have to wait.
+    pub(crate) fn has_half_full_root(&self) -> bool {
+        self.tree.log_bytes() >= self.paging.log_bytes_max() / 2
     }
 
     /// Whether further commands should wait for the next write of the root.

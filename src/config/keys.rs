@@ -194,12 +194,12 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "clients",
         "page-size",
-        "bytes of a page of a [large collection](large-collections.md); a collection gets pages at four times that size",
+        "bytes of a page of a [large collection](large-collections.md); a collection gets pages at three times that size",
     ),
     key(
         "clients",
         "redo-log-size",
-        "most bytes of a large collection's [redo log](large-collections.md#the-redo-log), up to 16 MiB; with 0 a checkpoint stores all changed pages",
+        "target size of a large collection's [redo log](large-collections.md#the-redo-log), up to 32 MiB; with 0 a checkpoint stores all changed pages",
     ),
     key(
         "clients",

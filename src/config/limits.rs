@@ -114,7 +114,7 @@ impl ConfigLimits {
     /// Largest `page-size`. A full redo log of 256 pages then fits the least `proto-max-bulk-len`.
     pub(crate) const PAGE_BYTES_MAX: u64 = 4096;
     /// Default and largest `redo-log-size`. A node that takes over a busy collection reads so much first.
-    pub(crate) const REDO_LOG_BYTES_MAX: u64 = 16 * MIB;
+    pub(crate) const REDO_LOG_BYTES_MAX: u64 = 32 * MIB;
     /// Default hard output limit: a client above it is disconnected at once.
     pub const OUTPUT_HARD_BYTES: u64 = 256 * MIB;
     /// Default soft output limit: a client that stays above it is disconnected.

@@ -30,7 +30,7 @@ pub struct RuntimeConfig {
     pub bulk_bytes_max: u64,
     /// The size of new pages of large collections.
     pub page_bytes: u64,
-    /// The most bytes of a large collection's redo log; 0 = only as many as its root holds.
+    /// The target size of a large collection's redo log; 0 = only as many as its root holds.
     pub(crate) redo_log_bytes: u64,
     /// When a client that does not read is disconnected.
     pub output_limit: OutputLimit,

@@ -31,7 +31,7 @@ impl Settings {
     }
 
     pub(crate) fn packed_bytes(self) -> usize {
-        4 * self.page_bytes()
+        (3 * self.page_bytes()).max(128)
     }
 }
 

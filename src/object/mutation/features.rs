@@ -337,6 +337,8 @@ after_protocol_bugs! {
     SealedSegmentTrusted = "sealed-segment-trusted",
     /// A sealed segment of a root that was not chosen counts as stored, because one with its number is (L4).
     StoredByNumberAlone = "stored-by-number-alone",
+    /// A sealed segment counts as stored, because a later one is (L4).
+    StoredOutOfOrder = "stored-out-of-order",
     /// A redo log at its limit is not written back (L5).
     LogWithoutLimit = "log-without-limit",
     /// A tree gets a long redo log beside a member that cannot read it (L6).

@@ -27,8 +27,10 @@
 //! * **L2** A segment is retired when a majority has each of its pages at that version or a later one, or the tombstone of a
 //!   page that it frees.
 //! * **L3** A segment is deleted by the checkpoint of a root that has retired it. No later root names it again.
-//! * **L4** Only a stored segment is the same for all roots. A round that is lost may have sealed other commits.
-//! * **L5** A log has at most `redo-log-size`, and the bytes of its tree's loaded pages. That of an idle tree becomes short.
+//! * **L4** Only a stored segment is the same for all roots. A round that is lost may have sealed other commits. A root
+//!   drops a segment only when that one is known to be stored, and all before it.
+//! * **L5** Write-back keeps a log below `redo-log-size`, and the bytes of its tree's loaded pages. At twice that, writers wait
+//!   for it. The log of an idle tree becomes short.
 //! * **L6** A log becomes long only when all members can read it.
 //! * **L7** A round keeps its read while it fetches the newest segments.
 

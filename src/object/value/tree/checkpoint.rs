@@ -1,12 +1,13 @@
 //! Plans checkpoints: the writes after which a root needs less of its redo log.
 //!
 //! A *sharp* checkpoint writes every page that the log has changed. That suits a list, whose writes meet in few pages. If
-//! writes are scattered, a checkpoint stores the log itself, as segments. It is then *fuzzy*, as in ARIES (Mohan et al.
+//! writes are scattered, the log itself is stored, as segments. A checkpoint is then *fuzzy*, as in ARIES (Mohan et al.
 //! 1992): it writes back only the pages of the oldest segments, each with all its later changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::patch::{self, Change, Commit, CommitWriter, Patch};
+use super::redo_log::id_of_segment;
 use super::root::{commits_of_segment, decode_page, encode_page, encode_segment};
 use super::{PageError, PageId, RootId, Tree, TreeVersion};
 use crate::mutation::{Mutation, mutated};
@@ -20,10 +21,15 @@ const PAGE_BYTES_PER_LOG_BYTE: f64 = 64.0;
 const PACE_SQUARINGS: usize = 4;
 /// The pages that one checkpoint writes to drain a log.
 const DRAINED_PAGES: usize = 2048;
+/// A checkpoint may copy so many bytes of patches for each byte of new segments. That still shortens the log, although each
+/// copy has a header of its own.
+const COPIED_LOG_SHARE: usize = 4;
 /// A sharp checkpoint ends a long log that has at most the bytes of so many leaves.
 const SHARP_LEAVES: usize = 256;
 /// A log that lacks a segment cannot be written back. Beyond so many times its limit, its tail stays in the root.
 const UNLOADED_LIMITS: usize = 4;
+/// A [`Progress`] keeps so many segments that a root has dropped, because that root may not be chosen.
+const NOTED_SEGMENTS_MAX: usize = 256;
 
 /// The caller stores the pages only once the root is chosen (rule P1): they overwrite pages that an older root needs.
 #[derive(Debug)]
@@ -104,12 +110,12 @@ pub struct Progress {
     root: TreeVersion,
     /// All pages are stored as of this version.
     trimmed_to: TreeVersion,
-    /// The newest segment that is stored, with the version of its last commit.
-    stored: Option<PageId>,
+    /// The newest segments that were stored, each with the version of its last commit.
+    stored: BTreeSet<PageId>,
     /// By the numbers of segments.
     retired_below: u64,
     deleted_below: u64,
-    /// The pages that were written back, and which no tree has noted yet.
+    /// The pages that were written back since a segment was last retired. The tree may be closed between two checkpoints.
     written: Vec<PageId>,
 }
 
@@ -118,16 +124,31 @@ impl Progress {
     pub fn add(&mut self, later: Self) {
         self.root = self.root.max(later.root);
         self.trimmed_to = self.trimmed_to.max(later.trimmed_to);
-        self.stored = self.stored.max(later.stored);
+        self.stored.extend(later.stored);
+        if later.retired_below > self.retired_below {
+            self.written.clear();
+        }
         self.retired_below = self.retired_below.max(later.retired_below);
         self.deleted_below = self.deleted_below.max(later.deleted_below);
-        self.written = later.written;
+        self.written.extend(later.written);
+    }
+
+    /// Whether it includes a segment of [`Tree::sealed_segments`].
+    #[must_use]
+    pub fn has_stored(&self, segment: PageId) -> bool {
+        self.stored.contains(&segment)
     }
 
     /// Whether its checkpoint overwrites any page.
     #[must_use]
     pub fn overwrites_pages(&self) -> bool {
-        self.trimmed_to > 0 || !self.written.is_empty()
+        self.is_sharp() || !self.written.is_empty()
+    }
+
+    /// Whether it stores all pages, so that its root needs no segment.
+    #[must_use]
+    pub fn is_sharp(&self) -> bool {
+        self.trimmed_to > 0
     }
 
     /// Whether another checkpoint is needless, or would write older pages.
@@ -147,6 +168,29 @@ impl Tree {
     /// A log that is longer than the loaded pages saves few writes, and would take their memory.
     fn log_limit(&self) -> usize {
         self.log_bytes_max.min(self.nodes.bytes)
+    }
+
+    /// Whether write-back has fallen so far behind that no further segment should be stored without it.
+    #[must_use]
+    pub fn is_log_overlong(&self) -> bool {
+        self.log.bytes() >= 2 * self.log_limit()
+    }
+
+    /// The segments that the root holds, the newest first, each with the version of its last commit.
+    pub fn sealed_segments(&self) -> impl Iterator<Item = PageId> {
+        self.log.sealed().map(|(number, commits)| id_of_segment(number, commits))
+    }
+
+    /// The number of the redo log's newest segment, or 0.
+    #[must_use]
+    pub fn newest_segment(&self) -> u64 {
+        self.log.newest_segment()
+    }
+
+    /// The bytes of the loaded segments above a number, or else of those that the root holds.
+    #[must_use]
+    pub fn segment_bytes_after(&self, number: Option<u64>) -> usize {
+        number.map_or(self.log.sealed_bytes(), |number| self.log.bytes_after(number))
     }
 
     fn can_end_long_log(&self) -> bool {
@@ -195,8 +239,25 @@ impl Tree {
         Checkpoint { root: self.root_id(), next_page: self.next_page, pages: pages.collect() }
     }
 
-    /// The next checkpoint of this root, and what it achieves. There are no uncommitted edits (asserted).
-    pub fn plan_checkpoint(&mut self, write_back: WriteBack) -> (Checkpoint, Progress) {
+    /// The writes of some [sealed segments](Tree::sealed_segments), and what they achieve. They overwrite nothing, and so need
+    /// not wait for other checkpoints.
+    pub fn plan_segments(&self, is_wanted: impl Fn(PageId) -> bool) -> (Checkpoint, Progress) {
+        let (mut pages, mut progress) = (Vec::new(), Progress::default());
+        for (id, (_, commits)) in self.sealed_segments().zip(self.log.sealed()).filter(|(id, _)| is_wanted(*id)) {
+            pages.push(PageWrite { id, content: Content::Whole(encode_segment(self.of_type, id.version, commits)) });
+            progress.stored.insert(id);
+        }
+        (Checkpoint { root: self.root_id(), next_page: self.next_page, pages }, progress)
+    }
+
+    /// The next write-back of this root's pages, and what it achieves. It keeps pace with the bytes of segments that were
+    /// `appended` since the `earlier` ones. There are no uncommitted edits (asserted).
+    pub fn plan_checkpoint(
+        &mut self,
+        write_back: WriteBack,
+        appended: usize,
+        earlier: &Progress,
+    ) -> (Checkpoint, Progress) {
         assert!(!self.is_dirty(), "pages hold only committed states");
         let write_back = if self.log_bytes_max == 0 { WriteBack::Drain } else { write_back };
         let mut progress = Progress { root: self.version, ..Progress::default() };
@@ -204,17 +265,12 @@ impl Tree {
         if !self.log.has_segments() || write_back == WriteBack::Drain && self.can_end_long_log() {
             pages = self.checkpoint().pages;
             progress.trimmed_to = self.version;
-        } else {
-            if self.log.is_loaded() {
-                self.log.update_index();
-                self.plan_write_back(write_back, &mut pages, &mut progress);
+        } else if self.log.is_loaded() {
+            self.log.update_index();
+            if earlier.root <= self.version {
+                earlier.written.iter().for_each(|id| self.log.note_page_stored(*id));
             }
-            for (number, commits) in self.log.sealed() {
-                let version = Commit::all_in(commits).last().map_or(self.version, |last| last.version);
-                let content = Content::Whole(encode_segment(self.of_type, version, commits));
-                pages.push(PageWrite { id: PageId { number, version }, content });
-                progress.stored = progress.stored.max(Some(PageId { number, version }));
-            }
+            self.plan_write_back(write_back, appended, &mut pages, &mut progress);
         }
         // Only a chosen root shows that no later one needs a segment (rule L3).
         let is_early = mutated(Mutation::SegmentDeletedEarly);
@@ -229,11 +285,11 @@ impl Tree {
 
     /// The number of pages that a checkpoint writes back if they are loaded, and the bytes of segments that it retires
     /// whatever they need.
-    fn pace(&self, write_back: WriteBack) -> (usize, usize) {
-        let (bytes, limit, appended) = (self.log.bytes(), self.log_limit(), self.log.sealed_bytes());
+    fn pace(&self, write_back: WriteBack, appended: usize) -> (usize, usize) {
+        let (bytes, limit) = (self.log.bytes(), self.log_limit());
         match write_back {
             WriteBack::Drain => (DRAINED_PAGES, 2 * appended),
-            WriteBack::Deferred if bytes < 2 * limit => (0, 0),
+            WriteBack::Deferred if !self.is_log_overlong() => (0, 0),
             WriteBack::Paced if bytes < limit => {
                 let share = (0..PACE_SQUARINGS).fold(bytes as f64 / limit as f64, |share, _| share * share);
                 ((share * PAGE_BYTES_PER_LOG_BYTE * appended as f64) as usize / self.sizes.leaf, 0)
@@ -245,9 +301,17 @@ impl Tree {
     }
 
     /// Adds the pages that the oldest segments need. A segment is retired when it needs no further one (rule L2).
-    fn plan_write_back(&self, write_back: WriteBack, pages: &mut Vec<PageWrite>, progress: &mut Progress) {
-        let (pages_max, mut due_bytes) = self.pace(write_back);
+    fn plan_write_back(
+        &self,
+        write_back: WriteBack,
+        appended: usize,
+        pages: &mut Vec<PageWrite>,
+        progress: &mut Progress,
+    ) {
+        let (pages_max, mut due_bytes) = self.pace(write_back, appended);
         let (index, mut planned, mut retired_bytes) = (self.log.index(), BTreeSet::new(), 0);
+        // A page that is not loaded takes a copy of all its patches. A cold node must not copy the whole log in one step.
+        let mut copy_bytes_left = (COPIED_LOG_SHARE * appended).max(SHARP_LEAVES * self.sizes.leaf);
         let mut links = index.links().peekable();
         for (position, (number, bytes)) in self.log.stored().enumerate() {
             while let Some(link) = links.next_if(|link| index.position(*link) == position) {
@@ -269,14 +333,20 @@ impl Tree {
                     && latest.change != Change::Freed
                     && self.page_in_memory(latest.id).is_none()
                 {
-                    due_bytes = 2 * self.log.sealed_bytes();
+                    due_bytes = 2 * appended;
                 }
-                if planned.len() >= pages_max && retired_bytes >= due_bytes {
+                if planned.len() >= pages_max && retired_bytes >= due_bytes
+                    || copy_bytes_left == 0 && !planned.is_empty()
+                {
                     return;
                 }
                 planned.insert(link.page);
                 progress.written.push(latest.id);
-                pages.push(self.write_of(self.log.patches_of(link.page)));
+                let write = self.write_of(self.log.patches_of(link.page));
+                if let Content::Patches(_, commits) = &write.content {
+                    copy_bytes_left = copy_bytes_left.saturating_sub(commits.len());
+                }
+                pages.push(write);
             }
             progress.retired_below = number + 1;
             retired_bytes += bytes.expect("the log is loaded");
@@ -306,19 +376,24 @@ impl Tree {
         self.log.trim(if mutated(Mutation::TrimBeyondCheckpoint) { self.version } else { checkpoint_version });
     }
 
-    /// Shortens the log by what checkpoints have achieved, unless this root is older than theirs.
+    /// Shortens the log by what checkpoints have achieved. Their write-backs do not count for a root older than theirs.
     #[inline]
     pub fn note_progress(&mut self, progress: &mut Progress) {
-        if !(1..=self.version).contains(&progress.root) {
-            return;
-        }
         self.shorten_log(progress);
-        std::mem::take(&mut progress.written).into_iter().for_each(|id| self.log.note_page_stored(id));
+        while progress.stored.len() > NOTED_SEGMENTS_MAX
+            && self
+                .log
+                .sealed()
+                .last()
+                .is_none_or(|(held, _)| progress.stored.first().is_some_and(|id| id.number < held))
+        {
+            progress.stored.pop_first();
+        }
     }
 
     pub(super) fn shorten_log(&mut self, progress: &Progress) {
-        if progress.root <= self.version {
-            progress.stored.into_iter().for_each(|newest| self.log.note_stored(newest));
+        self.log.note_stored(&progress.stored);
+        if (1..=self.version).contains(&progress.root) {
             self.log.retire(progress.retired_below);
             self.trim_log(progress.trimmed_to);
             self.log.note_deleted(progress.deleted_below);

@@ -58,7 +58,9 @@ impl ChangedRanges {
         let end = touched.last().map_or(positions.end, |range| positions.end.max(range.start + range.added));
         let removed = touched.iter().fold(end - start, |removed, range| removed + range.removed - range.added);
         let merged = ChangedRange { start, removed, added: end - start - positions.len() + added };
-        self.0[behind..].iter_mut().for_each(|later| later.start = later.start + added - positions.len());
+        if added != positions.len() {
+            self.0[behind..].iter_mut().for_each(|later| later.start = later.start + added - positions.len());
+        }
         let mut kept = first;
         if merged.removed + merged.added > 0 {
             if first == behind {

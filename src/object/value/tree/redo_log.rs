@@ -3,14 +3,14 @@
 //!
 //! ```text
 //!   retired: to be deleted │ stored: the root names them │ sealed: the root holds them │ tail
-//!                          ▲ their pages are written back ▲ a checkpoint stores them   ▲ a commit seals it
+//!                          ▲ their pages are written back ▲ their writer stores them   ▲ a commit seals it
 //! ```
 //!
 //! Invariant: a page's patches form a chain, from a version that a majority has stored to the one that its pointer names.
 
 mod encoding;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use annulus_base::bytes::Reader;
 
@@ -30,6 +30,11 @@ struct Segment {
     number: u64,
     /// `None` until it is loaded.
     commits: Option<Vec<u8>>,
+}
+
+/// A segment as it is stored: with the version of its last commit.
+pub(super) fn id_of_segment(number: u64, commits: &[u8]) -> PageId {
+    PageId { number, version: Commit::all_in(commits).last().map_or(0, |last| last.version) }
 }
 
 #[derive(Debug, Default)]
@@ -99,6 +104,16 @@ impl RedoLog {
     pub(super) fn stored(&self) -> impl Iterator<Item = (u64, Option<usize>)> {
         let stored = self.segments.iter().take_while(|segment| segment.number < self.stored_below);
         stored.map(|segment| (segment.number, segment.commits.as_ref().map(Vec::len)))
+    }
+
+    pub(super) fn newest_segment(&self) -> u64 {
+        self.segments.back().map_or(0, |newest| newest.number)
+    }
+
+    /// The bytes of the loaded segments above a number.
+    pub(super) fn bytes_after(&self, number: u64) -> usize {
+        let later = self.segments.iter().rev().take_while(|segment| segment.number > number);
+        later.filter_map(|segment| segment.commits.as_ref()).map(Vec::len).sum()
     }
 
     pub(super) fn is_loaded(&self) -> bool {
@@ -189,16 +204,20 @@ impl RedoLog {
         self.segments.push_back(Segment { number, commits: Some(commits) });
     }
 
-    /// Notes that a majority has the segments up to one, which ends with this version. A read may show a root that was not
-    /// chosen, and has other commits under that number (rule L4).
-    pub(super) fn note_stored(&mut self, newest: PageId) {
-        let ends_alike = |commits| Commit::all_in(commits).last().is_some_and(|last| last.version == newest.version);
-        let is_same = |(number, commits)| {
-            number == newest.number && (ends_alike(commits) || mutated(Mutation::StoredByNumberAlone))
-        };
-        if newest.number >= self.stored_below && self.sealed().any(is_same) {
-            self.stored_below = newest.number + 1;
-            self.sealed_bytes = self.sealed().map(|(_, commits)| commits.len()).sum();
+    /// Takes the oldest sealed segments out of the root, as far as a majority has them. A read may show a root that was not
+    /// chosen, and has other commits under a stored segment's number (rule L4).
+    #[inline]
+    pub(super) fn note_stored(&mut self, stored: &BTreeSet<PageId>) {
+        while self.sealed_bytes > 0 {
+            let (number, commits) = self.sealed().last().expect("it has bytes");
+            let has_number = || mutated(Mutation::StoredByNumberAlone) && stored.iter().any(|id| id.number == number);
+            let has_later =
+                || mutated(Mutation::StoredOutOfOrder) && stored.last().is_some_and(|id| id.number > number);
+            if !stored.contains(&id_of_segment(number, commits)) && !has_number() && !has_later() {
+                return;
+            }
+            self.sealed_bytes -= commits.len();
+            self.stored_below = number + 1;
         }
     }
 

@@ -1,41 +1,35 @@
-//! Encodes roots, and runs the checkpoints that keep their redo logs short.
+//! Encodes roots, and decides on the checkpoints that keep their redo logs short. `running` carries them out.
 //!
-//! ```text
-//! the root is chosen and stable ─▶ anchor ─▶ pages and segments ─▶ the tree's next root drops their patches
-//! ```
+//! One of the nodes that write a key writes its pages back, and trims the log in its own next write. The root's receipts name
+//! these nodes, and all rank them alike: the replicas in their order, then the others by id. A node takes over when those before
+//! it stop writing, and any writer checkpoints a half-full log.
 //!
-//! One of the nodes that write a key checkpoints it, and trims the log in its own next write. The root's receipts name these
-//! nodes, and all rank them alike: the replicas in their order, then the others by id. A node takes over when those before
-//! it stop writing, and any writer checkpoints a half-full log. A checkpoint that fails, is late or is repeated does no harm.
+//! Every root holds the sealed segments again, so each writer stores its own at once, beside any write-back. Its next root
+//! drops them. A segment that stays in the root is stored by the other writers.
 //!
-//! Invariant: a checkpoint writes pages only while it renews its anchor. The tree may be deleted meanwhile, and the sweeper
-//! finds no page without an anchor.
+//! Invariant: a checkpoint that fails, is late or is repeated does no harm.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod running;
+
+use std::collections::BTreeMap;
 
 use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::placement::route::Routes;
-use annulus_engine::{Commit, Disk, Engine, Key};
-use annulus_object::value::tree::{
-    self, Anchor, Checkpoint, InternalName, Progress, RootId, Tree, TreeId, TreeVersion, WriteBack,
-};
+use annulus_engine::{Disk, Key};
+use annulus_object::Clock;
+use annulus_object::value::tree::{self, PageId, Progress, RootId, Tree, TreeId, TreeVersion, WriteBack};
 use annulus_object::value::{self, Receipts};
-use annulus_object::{Clock, Dot};
 
-use super::records::{Records, Requester, RootVersion, Update};
 use super::{OwnedKey, Trees};
 use crate::commands::paged::OpenTree;
-use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::task::Job;
+pub(in crate::shard::execution) use running::PendingCheckpoint;
+pub(super) use running::{CheckpointId, RENEWAL_US};
+use running::{Plan, Running};
 
-/// The most page writes of one checkpoint that are queued or in flight.
-const WINDOW: usize = 1024;
-/// A checkpoint that takes longer writes its anchor again at this interval, and at its end. The sweeper may have passed its
-/// tree meanwhile.
-pub(super) const RENEWAL_US: u64 = 10_000_000;
 /// A key that no client writes for this long gets a write that shortens its root.
 pub(super) const IDLE_US: u64 = 1_000_000;
 /// After this time the first replica drains a long redo log. Each further node waits as long again.
@@ -44,6 +38,8 @@ pub(super) const DRAIN_US: u64 = 4_000_000;
 const KEPT_US: u64 = 10_000_000;
 /// A node leaves the checkpoints to one that ranks before it for so many of its own writes.
 const YIELDING_WRITES: u8 = 4;
+/// The most checkpoints of a tree that run at once. One of them may write pages back.
+const RUNNING_MAX: usize = 4;
 
 /// The writer of a root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,73 +71,11 @@ fn replica_rank(core: &Core, partition: u16, node: u64) -> usize {
     core.cluster.view.routes.owners(partition).iter().take_while(|replica| replica.raw() != node).count()
 }
 
-/// A checkpoint whose root is about to be written.
-#[derive(Debug)]
-pub(in crate::shard::execution) struct PendingCheckpoint(Checkpoint, Progress);
-
 /// A root to write.
 #[derive(Debug)]
 pub(in crate::shard::execution) struct RootWrite {
     pub(in crate::shard::execution) stored: Vec<u8>,
     pub(in crate::shard::execution) checkpoint: Option<Box<PendingCheckpoint>>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    Root,
-    Anchor,
-    Pages,
-    Renewal,
-}
-
-#[derive(Debug)]
-struct Running {
-    checkpoint: Checkpoint,
-    progress: Progress,
-    /// The bytes of its pages.
-    bytes: usize,
-    root: RootVersion,
-    phase: Phase,
-    writes: usize,
-    has_failed: bool,
-    began_us: u64,
-    /// When it began, or last began to renew its anchor.
-    renewed_us: u64,
-}
-
-impl Running {
-    fn new(PendingCheckpoint(checkpoint, progress): PendingCheckpoint, root: RootVersion, now_us: u64) -> Self {
-        Self {
-            bytes: checkpoint.pages.iter().filter_map(|page| page.bytes()).map(<[u8]>::len).sum(),
-            checkpoint,
-            progress,
-            root,
-            phase: Phase::Root,
-            writes: 1,
-            has_failed: false,
-            began_us: now_us,
-            renewed_us: now_us,
-        }
-    }
-
-    fn ceiling(&self) -> u64 {
-        self.checkpoint.next_page.next_power_of_two()
-    }
-
-    /// Whether a FLUSHALL or an eviction has removed the tree, and its anchor with it.
-    fn is_removed<D: Disk>(&self, core: &Core, engine: &Engine<D>, partition: u16) -> bool {
-        let removed_to = core.cluster.view.dead.max(engine.eviction_horizon(partition));
-        self.root.birth.is_some_and(|birth| birth.clock <= removed_to)
-    }
-
-    fn write_anchor<D: Disk>(&mut self, records: &mut Records, engine: &Engine<D>, owner: &OwnedKey) {
-        let (tree, anchor) =
-            (self.checkpoint.root.tree, Anchor { owner: owner.name.to_vec(), ceiling: self.ceiling() });
-        let update = Update::Anchor { anchor, root: self.root, renews: self.phase != Phase::Anchor };
-        self.writes += 1;
-        let name = InternalName::Anchor(tree).encode();
-        records.write(&engine.key(&name, owner.partition), update, Requester::Checkpoint(tree));
-    }
 }
 
 /// What this core knows of a tree that it has written lately, or has read with a long log.
@@ -151,7 +85,11 @@ struct TreeState {
     /// The stored anchor has at least this ceiling.
     ceiling: u64,
     progress: Progress,
-    running: Option<Running>,
+    running: Vec<Running>,
+    /// The newest segment of this core's last two roots, the later one first.
+    newest_segments: [Option<u64>; 2],
+    /// The bytes of the segments that no write-back has made up for yet.
+    appended_bytes: usize,
     /// For so many more writes another node checkpoints.
     yielding_writes: u8,
     /// The newest root that this core has noted.
@@ -163,7 +101,7 @@ struct TreeState {
     is_draining: bool,
     /// How long after its last use the key gets a write that shortens its log; `None` while one is under way.
     delay_us: Option<u64>,
-    /// The owner's rounds wait for the running checkpoint.
+    /// The owner's rounds wait for a running checkpoint.
     is_awaited: bool,
     used_us: u64,
 }
@@ -197,12 +135,55 @@ impl TreeState {
             self.is_draining = self.is_idle(self.version, now_us);
         }
     }
+
+    fn is_writing_back(&self) -> bool {
+        self.running.iter().any(|running| running.writes_back)
+    }
+
+    /// Plans the write-back of a root, if it is this core's turn.
+    fn plan_write_back(&mut self, open: &mut OpenTree, writer: Writer, write_back: WriteBack) -> Option<Plan> {
+        let (tree, paging) = (&open.tree, open.paging);
+        let held_bytes = tree.segment_bytes_after(None);
+        let appended_bytes = match self.yielding_writes {
+            0 => self.appended_bytes + tree.segment_bytes_after(self.newest_segments[0]),
+            _ => held_bytes,
+        };
+        // After a pause the write-back catches up in steps.
+        self.appended_bytes = appended_bytes.min(paging.log_bytes_max().max(held_bytes));
+        let is_due = match writer {
+            _ if self.yielding_writes > 0 => open.has_half_full_root(),
+            // Clients that are spread over nodes make smaller batches. That must not make checkpoints more frequent.
+            Writer::First(others) => open.tree.is_checkpoint_due((1 + others) * paging.checkpoint_bytes()),
+            _ => self.is_draining && open.tree.has_long_log() || open.tree.is_checkpoint_due(paging.checkpoint_bytes()),
+        };
+        if !is_due || self.is_writing_back() {
+            return None;
+        }
+        // A round that is lost takes its plan with it, so an overlong log counts all that its root holds.
+        let least_bytes = if open.tree.is_log_overlong() { held_bytes } else { 0 };
+        let appended_bytes = std::mem::take(&mut self.appended_bytes).max(least_bytes);
+        Some(open.tree.plan_checkpoint(write_back, appended_bytes, &self.progress))
+    }
+
+    /// Plans the writes of the segment that a root has just sealed, and of those that stay in the root.
+    fn plan_segments(&self, open: &OpenTree, writer: Writer, own: Option<u64>) -> Option<Plan> {
+        let takes_all = writer == Writer::Background || open.has_half_full_root();
+        let is_wanted = |id: PageId| {
+            (takes_all || Some(id.number) == own || Some(id.number) <= self.newest_segments[1])
+                && !self.progress.has_stored(id)
+                && !self.running.iter().any(|running| running.progress.has_stored(id))
+        };
+        let is_due = self.running.len() < RUNNING_MAX && open.tree.sealed_segments().any(is_wanted);
+        is_due.then(|| open.tree.plan_segments(is_wanted))
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     trees: BTreeMap<TreeId, TreeState>,
     running_bytes: usize,
+    /// Counts the checkpoints that have begun.
+    begun: u64,
     /// See [`log_bytes_max`]. Each root's write brings it up to date.
     log_bytes_max: usize,
     /// The time of the last tick.
@@ -216,7 +197,9 @@ impl Checkpoints {
             owner: OwnedKey::of(owner),
             ceiling: 0,
             progress: Progress::default(),
-            running: None,
+            running: Vec::new(),
+            newest_segments: [None; 2],
+            appended_bytes: 0,
             yielding_writes: 0,
             version: 0,
             changed_us: self.now_us,
@@ -277,6 +260,7 @@ impl Trees {
         self.has_written_much |= open.has_large_edits();
         self.checkpoints.log_bytes_max = log_bytes_max(core);
         self.checkpoints.trim(&mut open.tree);
+        let newest_before = open.tree.newest_segment();
         if writer != Writer::Background || open.tree.is_dirty() {
             open.commit_anyway();
             open.tree.seal_log(open.paging.checkpoint_bytes());
@@ -298,19 +282,20 @@ impl Trees {
             true => Some(DRAIN_US * (1 + replica_rank(core, owner.partition, core.cluster.view.own.raw())) as u64),
             false => None,
         };
-        let is_due = match writer {
-            _ if state.yielding_writes > 0 => open.tree.log_bytes() >= open.paging.log_bytes_max() / 2,
-            // Clients that are spread over nodes make smaller batches. That must not make checkpoints more frequent.
-            Writer::First(others) => open.tree.is_checkpoint_due((1 + others) * open.paging.checkpoint_bytes()),
-            _ => is_draining || open.tree.is_checkpoint_due(open.paging.checkpoint_bytes()),
-        };
         let write_back = match state.yielding_writes > 0 || self.throttle.is_requested(owner.hash) {
             true => WriteBack::Deferred,
             false if is_draining => WriteBack::Drain,
             false => WriteBack::Paced,
         };
-        let planned = (is_due && state.running.is_none()).then(|| open.tree.plan_checkpoint(write_back));
-        RootWrite { stored, checkpoint: planned.map(|(pages, progress)| Box::new(PendingCheckpoint(pages, progress))) }
+        let pages = state.plan_write_back(open, writer, write_back);
+        // An overlong log gets no segment without a write-back. The root then fills up, and its writers wait (rule L5).
+        let is_overlong = open.tree.is_log_overlong();
+        let stores_segments = pages.as_ref().map_or(!is_overlong, |(_, progress)| !progress.is_sharp());
+        let newest = open.tree.newest_segment();
+        let own = (newest != newest_before).then_some(newest);
+        let segments = if stores_segments { state.plan_segments(open, writer, own) } else { None };
+        state.newest_segments = [Some(newest), state.newest_segments[0]];
+        RootWrite { stored, checkpoint: PendingCheckpoint::of(segments, pages, is_overlong) }
     }
 
     /// The memory of the running checkpoints: their pages are also in the redo log and in the engine's buffers.
@@ -321,117 +306,17 @@ impl Trees {
 
     /// Whether a checkpoint of a tree is running on this core.
     pub(in crate::shard::execution) fn is_checkpointing(&self, tree: TreeId) -> bool {
-        self.checkpoints.trees.get(&tree).is_some_and(|state| state.running.is_some())
+        self.checkpoints.trees.get(&tree).is_some_and(|state| !state.running.is_empty())
     }
 
-    /// Schedules the next round of a tree's owner for the end of the running checkpoint (asserted).
+    /// Schedules the next round of a tree's owner for the end of a running checkpoint (asserted).
     pub(in crate::shard::execution) fn await_checkpoint(&mut self, tree: TreeId) {
         assert!(self.is_checkpointing(tree), "only the end of a checkpoint wakes the round");
         self.checkpoints.trees.entry(tree).and_modify(|state| state.is_awaited = true);
     }
-
-    /// Starts a checkpoint whose root a majority has stored with this dot and birth.
-    pub(in crate::shard::execution) fn begin_checkpoint(
-        &mut self,
-        core: &Core,
-        owner: &Key<'_>,
-        pending: PendingCheckpoint,
-        (dot, birth): (Dot, Dot),
-    ) {
-        let clock = dot.clock.max(pending.0.root.tree.birth());
-        self.start(core, owner, pending, RootVersion { birth: Some(birth), clock }, None);
-    }
-
-    /// Starts a checkpoint of a standalone node when its root's commit is durable.
-    pub(in crate::shard::execution) fn begin_checkpoint_after(
-        &mut self,
-        core: &Core,
-        owner: &Key<'_>,
-        pending: PendingCheckpoint,
-        commit: Option<Commit>,
-    ) {
-        self.start(core, owner, pending, RootVersion::default(), commit);
-    }
-
-    fn start(
-        &mut self,
-        core: &Core,
-        owner: &Key<'_>,
-        pending: PendingCheckpoint,
-        root: RootVersion,
-        commit: Option<Commit>,
-    ) {
-        let (tree, overwrites_pages) = (pending.0.root.tree, pending.1.overwrites_pages());
-        let state = self.checkpoints.state_of(owner, tree);
-        if state.running.is_some() || state.progress.supersedes(&pending.1) {
-            return;
-        }
-        if mutated(Mutation::TrimBeforePagesStored) {
-            state.progress.add(pending.1.clone());
-        }
-        let bytes = state.running.insert(Running::new(pending, root, core.now_us())).bytes;
-        self.checkpoints.running_bytes += bytes;
-        if commit.is_some() || !overwrites_pages || !self.throttle.delay(core, owner.hash, tree) {
-            self.records.await_commit(commit, Requester::Checkpoint(tree));
-        }
-    }
 }
 
 impl<D: Disk> Execution<D> {
-    /// Goes on with a checkpoint after one of its writes has ended.
-    pub(super) fn on_checkpoint_write(&mut self, core: &mut Core, tree: TreeId, is_stored: bool) {
-        let (engine, records) = (self.store.engine(), &mut self.trees.records);
-        let state = self.trees.checkpoints.trees.get_mut(&tree).expect("the state outlives its checkpoint");
-        let running = state.running.as_mut().expect("a checkpoint ends after its writes");
-        let (root, partition, requester) = (running.root, state.owner.partition, Requester::Checkpoint(tree));
-        let is_removed = running.is_removed(core, engine, partition);
-        running.writes -= 1;
-        running.has_failed |= !is_stored || is_removed;
-        let (ceiling, anchor_name) = (running.ceiling(), InternalName::Anchor(tree).encode());
-        let mut write_anchor = |running: &mut Running, phase| {
-            running.phase = phase;
-            running.write_anchor(records, engine, &state.owner);
-        };
-        let is_late = core.now_us() > running.began_us + RENEWAL_US;
-        let has_anchor =
-            || !core.cluster.is_alone || engine.describe(&engine.key(&anchor_name, partition), 0).is_some();
-        match running.phase {
-            Phase::Root | Phase::Anchor if running.has_failed => {}
-            Phase::Root if state.ceiling < ceiling || !has_anchor() => return write_anchor(running, Phase::Anchor),
-            Phase::Root | Phase::Anchor => (running.phase, state.ceiling) = (Phase::Pages, state.ceiling.max(ceiling)),
-            Phase::Pages if running.writes == 0 && (running.has_failed || running.checkpoint.pages.is_empty()) => {
-                if is_late && !is_removed || !has_anchor() {
-                    return write_anchor(running, Phase::Renewal);
-                }
-            }
-            Phase::Pages | Phase::Renewal => {}
-        }
-        while !running.has_failed
-            && running.writes < WINDOW
-            && let Some(page) = running.checkpoint.pages.pop()
-        {
-            running.writes += 1;
-            core.counts.add(if page.frees() { Metric::PagesFreed } else { Metric::PagesWritten }, 1);
-            core.counts.add(Metric::SegmentsWritten, page.is_segment().into());
-            let name = InternalName::Page(tree, page.id.number).encode();
-            records.write(&engine.key(&name, partition), Update::Page(page, root), requester);
-        }
-        if running.writes > 0 {
-            return;
-        }
-        core.counts.add(if running.has_failed { Metric::CheckpointsFailed } else { Metric::Checkpoints }, 1);
-        if !running.has_failed {
-            state.progress.add(std::mem::take(&mut running.progress));
-        }
-        // Only a command tries again, or a torn tree would be rewritten for ever.
-        state.delay_us.take_if(|_| running.has_failed);
-        self.trees.checkpoints.running_bytes -= running.bytes;
-        (state.running, state.used_us) = (None, core.now_us());
-        if std::mem::take(&mut state.is_awaited) {
-            self.tasks.retry(state.owner.hash, Default::default());
-        }
-    }
-
     /// Has the long logs of idle keys shortened, and drops the state of trees that are no longer written.
     pub(super) fn tick_checkpoints(&mut self, core: &Core) {
         let (checkpoints, now_us, mut idle) = (&mut self.trees.checkpoints, core.now_us(), Vec::new());
@@ -441,7 +326,7 @@ impl<D: Disk> Execution<D> {
         }
         checkpoints.looked_us = now_us;
         checkpoints.trees.retain(|_, state| {
-            let idle_us = if state.running.is_some() { 0 } else { now_us - state.used_us };
+            let idle_us = if state.running.is_empty() { now_us - state.used_us } else { 0 };
             if state.delay_us.take_if(|delay_us| idle_us > *delay_us).is_some() {
                 idle.push(state.owner.clone());
                 state.used_us = now_us;
@@ -453,25 +338,5 @@ impl<D: Disk> Execution<D> {
             self.propose_job(core, owner.borrow(), Job::Checkpoint);
         }
         self.renew_anchors(core);
-    }
-
-    /// Renews the anchors of long checkpoints. A checkpoint that has failed renews none, so its queued pages are dropped.
-    fn renew_anchors(&mut self, core: &Core) {
-        let (engine, records, mut failed) = (self.store.engine(), &mut self.trees.records, BTreeSet::new());
-        for (tree, state) in &mut self.trees.checkpoints.trees {
-            let Some(running) = state.running.as_mut().filter(|running| running.phase == Phase::Pages) else {
-                continue;
-            };
-            running.has_failed |= running.is_removed(core, engine, state.owner.partition);
-            if running.has_failed {
-                failed.insert(*tree);
-            } else if core.now_us() > running.renewed_us + RENEWAL_US {
-                running.renewed_us = core.now_us();
-                running.write_anchor(records, engine, &state.owner);
-            }
-        }
-        if !failed.is_empty() {
-            records.cancel_pages(&failed);
-        }
     }
 }

@@ -13,11 +13,12 @@ use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{AnchorId, Commit, Disk, Found, Key, Need, Refusal};
 use annulus_object::keyspace::Policy;
-use annulus_object::value::tree::{Anchor, PageId, PageWrite, TreeId, VisitId, page_version};
+use annulus_object::value::tree::{Anchor, PageId, PageWrite, VisitId, page_version};
 use annulus_object::{Actor, Clock, Dot, SiblingRef, Write};
 use smallvec::SmallVec;
 
 use super::OwnedKey;
+use super::checkpoint::CheckpointId;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
 use crate::shard::execution::object::ReadObject;
@@ -62,7 +63,7 @@ impl Readers {
 pub(super) enum Requester {
     /// With the hash of the owner.
     Fetch(u128, PageId),
-    Checkpoint(TreeId),
+    Checkpoint(CheckpointId),
     Sweep(AnchorId),
     /// With the number of the verification, and the page if it reads one.
     Verification(u64, Option<VisitId>),
@@ -217,18 +218,19 @@ impl Records {
         self.queue_write(RecordOperation { key: OwnedKey::of(key), action, requester, tries: 0, loaded: None });
     }
 
-    /// The renewal of an anchor goes before the pages that it protects.
+    /// The renewal of an anchor goes before the pages that it protects. So does a segment, which each root repeats meanwhile.
     fn queue_write(&mut self, operation: RecordOperation) {
-        match operation.action {
+        match &operation.action {
             Action::Write(Update::Anchor { renews: true, .. }) => self.queue.push_front(operation),
+            Action::Write(Update::Page(page, _)) if page.is_segment() => self.queue.push_front(operation),
             _ => self.queue.push_back(operation),
         }
     }
 
-    /// Fails the queued page writes of some trees.
-    pub(super) fn cancel_pages(&mut self, trees: &BTreeSet<TreeId>) {
+    /// Fails the queued page writes of some checkpoints.
+    pub(super) fn cancel_pages(&mut self, checkpoints: &BTreeSet<CheckpointId>) {
         self.queue.retain(|operation| match (&operation.action, operation.requester) {
-            (Action::Write(Update::Page(..)), Requester::Checkpoint(tree)) if trees.contains(&tree) => {
+            (Action::Write(Update::Page(..)), Requester::Checkpoint(id)) if checkpoints.contains(&id) => {
                 self.ended.push_back((operation.requester, None));
                 false
             }
@@ -284,7 +286,7 @@ impl<D: Disk> Execution<D> {
             let records = &mut self.trees.records;
             if let Some((requester, clock)) = records.ended.pop_front() {
                 match requester {
-                    Requester::Checkpoint(tree) => self.on_checkpoint_write(core, tree, clock.is_some()),
+                    Requester::Checkpoint(id) => self.on_checkpoint_write(core, id, clock.is_some()),
                     Requester::Sweep(anchor) => self.on_sweep_write(core, anchor, clock),
                     Requester::Fetch(..) | Requester::Verification(..) => unreachable!("it only reads"),
                 }
@@ -356,7 +358,7 @@ impl<D: Disk> Execution<D> {
         loaded: Option<Vec<u8>>,
     ) -> Result<Option<Commit>, NotWritten> {
         let (engine, now_ms) = (self.store.engine_mut(), core.now.unix_ms);
-        // No other checkpoint of the tree is in flight, so no page is newer.
+        // No other write-back of the tree is in flight, so no page is newer.
         let decision = match update {
             Update::Delete(_) => Decision::Delete,
             Update::Page(page, _) if page.frees() => Decision::Delete,

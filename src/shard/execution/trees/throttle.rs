@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 
 use annulus_cluster::base::feature::Feature;
 use annulus_cluster::placement::route::Routes;
-use annulus_object::value::tree::TreeId;
 
 use super::OwnedKey;
+use super::checkpoint::CheckpointId;
 use super::records::{Records, Requester};
 use crate::node::view::coverage::core_at;
 use crate::peers::Channel;
@@ -27,7 +27,7 @@ const LEASE_US: u64 = 100_000;
 
 #[derive(Debug)]
 struct DelayedCheckpoint {
-    tree: TreeId,
+    id: CheckpointId,
     owner: u128,
     deadline_us: u64,
 }
@@ -64,10 +64,10 @@ impl Throttle {
 
     /// Delays a new checkpoint if that was asked for, and returns whether it does. A write that waits for the
     /// checkpoint keeps half of its time.
-    pub(super) fn delay(&mut self, core: &Core, owner: u128, tree: TreeId) -> bool {
+    pub(super) fn delay(&mut self, core: &Core, owner: u128, id: CheckpointId) -> bool {
         let is_requested = self.is_requested(owner);
         if is_requested {
-            self.delayed.push(DelayedCheckpoint { tree, owner, deadline_us: core.now_us() + core.timeout_us() / 2 });
+            self.delayed.push(DelayedCheckpoint { id, owner, deadline_us: core.now_us() + core.timeout_us() / 2 });
         }
         is_requested
     }
@@ -77,7 +77,7 @@ impl Throttle {
         self.leases.retain(|_, end_us| now_us < *end_us);
         let is_due = |it: &mut DelayedCheckpoint| it.deadline_us <= now_us || !self.leases.contains_key(&it.owner);
         for checkpoint in self.delayed.extract_if(.., is_due) {
-            records.await_commit(None, Requester::Checkpoint(checkpoint.tree));
+            records.await_commit(None, Requester::Checkpoint(checkpoint.id));
         }
     }
 }

@@ -12,6 +12,8 @@ struct Coordinators {
     progress: [Progress; 2],
     /// Their checkpoints that have not ended.
     running: [Option<(Checkpoint, Progress)>; 2],
+    /// Their writes of segments that have not ended. These end in any order.
+    storing: [Vec<(Checkpoint, Progress)>; 2],
     random: SplitMix64,
 }
 
@@ -20,7 +22,8 @@ impl Coordinators {
         let mut world = World::new(of_type, count);
         world.checkpoint(2);
         world.take(&Step::Trim);
-        Self { world, progress: Default::default(), running: Default::default(), random: SplitMix64::new(seed) }
+        let (progress, running, storing) = Default::default();
+        Self { world, progress, running, storing, random: SplitMix64::new(seed) }
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -53,18 +56,28 @@ impl Coordinators {
         self.world.trees[0].seal_log(100);
     }
 
-    /// Writes the root, and begins a checkpoint unless one runs.
+    /// Writes the root and its newest segment, at times all of them. Begins a write-back unless one runs.
     fn accept(&mut self, write_back: WriteBack) {
         self.world.chosen = (self.world.trees[0].encode_root(), self.world.model.clone());
+        let takes_all = write_back != WriteBack::Paced || self.below(3) == 0;
+        let tree = &self.world.trees[0];
+        self.storing[0].push(tree.plan_segments(|id| takes_all || id.number == tree.newest_segment()));
         if self.running[0].is_none() {
             self.world.run(|_| Ok(()));
-            self.running[0] = Some(self.world.trees[0].plan_checkpoint(write_back));
+            let appended = self.world.trees[0].segment_bytes_after(None);
+            self.running[0] = Some(self.world.trees[0].plan_checkpoint(write_back, appended, &self.progress[0]));
         }
     }
 
-    /// Stores the running checkpoint, or a part of it. It fails if another one has overtaken it.
+    /// Ends all checkpoints of the first coordinator.
     fn end_checkpoint(&mut self, fails: bool) {
-        let Some((mut checkpoint, progress)) = self.running[0].take() else { return };
+        for plan in std::mem::take(&mut self.storing[0]).into_iter().chain(self.running[0].take()) {
+            self.store(plan, fails);
+        }
+    }
+
+    /// Stores a checkpoint, or a part of it. It fails if another one has overtaken it.
+    fn store(&mut self, (mut checkpoint, progress): (Checkpoint, Progress), fails: bool) {
         let (count, except) = (checkpoint.pages.len(), self.below(3));
         checkpoint.pages.truncate(if fails { count / 2 } else { count });
         let replicas = &mut self.world.replicas;
@@ -94,7 +107,8 @@ impl Coordinators {
                 self.switch();
             }
             10..12 => self.accept(WriteBack::Drain),
-            12..17 => self.end_checkpoint(false),
+            12..15 => self.end_checkpoint(false),
+            15..17 => self.storing[0].pop().into_iter().for_each(|newest| self.store(newest, false)),
             17 => self.end_checkpoint(true),
             18 => self.world.trees[0].unload_pages(2000),
             19 => {
@@ -110,6 +124,7 @@ impl Coordinators {
         self.world.trees.swap(0, 1);
         self.progress.swap(0, 1);
         self.running.swap(0, 1);
+        self.storing.swap(0, 1);
     }
 
     fn drain(&mut self) {
@@ -170,6 +185,7 @@ fn each_deliberate_bug_is_caught() {
         Mutation::FreedPageStays,
         Mutation::SegmentDeletedEarly,
         Mutation::SealedSegmentTrusted,
+        Mutation::StoredOutOfOrder,
     ] {
         expect_caught(bug, run_histories);
     }
@@ -188,6 +204,7 @@ fn scattered_writes_store_few_pages_and_keep_the_log_within_its_limit() {
         let of_type = CollectionType::SortedSet;
         let (mut tree, mut replicas) = stored(of_type, MEMBERS as usize, PageSizes::of(of_type, 2048));
         let (mut random, mut pages, mut most) = (SplitMix64::new(1), 0, 0);
+        let mut progress = Progress::default();
         tree.limit_log(limit);
         for _ in 0..WRITES / 100 {
             for _ in 0..100 {
@@ -197,10 +214,15 @@ fn scattered_writes_store_few_pages_and_keep_the_log_within_its_limit() {
             }
             tree.commit(1);
             tree.seal_log(4096);
-            let (checkpoint, mut progress) = tree.plan_checkpoint(WriteBack::Paced);
-            replicas.store(0, &checkpoint);
-            tree.note_progress(&mut progress);
-            pages += checkpoint.pages.len();
+            let appended = tree.segment_bytes_after(None);
+            for (checkpoint, achieved) in
+                [tree.plan_segments(|_| true), tree.plan_checkpoint(WriteBack::Paced, appended, &progress)]
+            {
+                replicas.store(0, &checkpoint);
+                progress.add(achieved);
+                tree.note_progress(&mut progress);
+                pages += checkpoint.pages.len();
+            }
             most = most.max(tree.log.bytes());
         }
         assert!(most < limit + (64 << 10), "a log of {most} bytes");
@@ -329,4 +351,47 @@ fn a_damaged_root_or_segment_is_refused_or_harmless() {
             }
         }
     }
+}
+
+#[test]
+fn a_cold_node_writes_a_log_back_in_steps() {
+    let mut run = Coordinators::new(CollectionType::SortedSet, 200, 6);
+    while run.world.trees[0].log.bytes() < 1000 * TINY.leaf {
+        run.prepare();
+        run.edit();
+        run.world.chosen = (run.world.trees[0].encode_root(), run.world.model.clone());
+        let segments = run.world.trees[0].plan_segments(|_| true);
+        run.store(segments, false);
+    }
+    run.prepare();
+    let tree = &mut run.world.trees[0];
+    tree.unload_pages(usize::MAX);
+    let (first_step, all) = (tree.plan_checkpoint(WriteBack::Drain, 0, &Progress::default()).0, tree.checkpoint());
+    assert!((1..all.pages.len() / 2).contains(&first_step.pages.len()), "{} pages", first_step.pages.len());
+    for step in 0.. {
+        assert!(step < 200, "the drain does not end");
+        // The cache closes the tree after each step.
+        run.world.trees[0] = Tree::open(&run.world.chosen.0, |_| TINY).unwrap();
+        run.prepare();
+        run.accept(WriteBack::Drain);
+        run.end_checkpoint(false);
+        if !has_long_log(&run.world.chosen.0) {
+            break;
+        }
+    }
+    run.world.check_reads();
+}
+
+#[test]
+fn a_root_drops_any_number_of_stored_segments() {
+    let mut run = Coordinators::new(CollectionType::Hash, 200, 7);
+    run.fill_log();
+    run.prepare();
+    while run.world.trees[0].sealed_segments().count() < 300 {
+        run.edit();
+    }
+    run.accept(WriteBack::Deferred);
+    run.end_checkpoint(false);
+    run.prepare();
+    assert_eq!(run.world.trees[0].sealed_segments().count(), 0);
 }

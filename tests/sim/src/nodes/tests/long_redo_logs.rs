@@ -89,14 +89,51 @@ impl World {
 #[test]
 fn scattered_writes_store_few_pages_and_survive_a_power_loss() -> Outcome {
     for nodes in [1, 3] {
-        let mut world = founded(nodes)?;
-        let (before, all) = (world.settled_count(Metric::PagesWritten), Vec::from_iter(0..nodes));
-        Players::on(&mut world, &all).play(&mut world, 1500)?;
-        let pages = world.settled_count(Metric::PagesWritten) - before;
-        assert!(pages < 1500, "{pages} pages on {nodes} nodes");
+        let all = Vec::from_iter(0..nodes);
+        let play = |log_size: &str| -> Outcome<(World, u64)> {
+            let (mut world, setting) = (founded(nodes)?, format!("CONFIG SET redo-log-size {log_size}"));
+            all.iter().try_for_each(|node| world.script(*node, &setting).map(drop))?;
+            let before = world.settled_count(Metric::PagesWritten);
+            Players::on(&mut world, &all).play(&mut world, 1500)?;
+            let pages = world.settled_count(Metric::PagesWritten) - before;
+            Ok((world, pages))
+        };
+        let ((mut world, pages), (_, with_short_log)) = (play("1mb")?, play("0")?);
+        assert!(pages < with_short_log / 2, "{pages} pages on {nodes} nodes, and {with_short_log} with a short log");
         all.iter().for_each(|node| world.lose_power(*node));
         world.heal()?;
         world.expect_total(nodes - 1, 1500)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn each_writer_stores_its_own_segments() -> Outcome {
+    let mut world = founded(3)?;
+    let mut players = Players::on(&mut world, &[0, 1, 2].repeat(16));
+    players.play(&mut world, 500)?;
+    let written = |world: &World| [0, 1, 2].map(|node| world.node(node).metrics.sum(Metric::SegmentsWritten));
+    let before = written(&world);
+    players.play(&mut world, 1500)?;
+    assert!(before.into_iter().zip(written(&world)).all(|(before, after)| after > before + 5), "{before:?}");
+    world.expect_total(0, 2000)
+}
+
+#[test]
+fn transactions_change_a_tree_with_a_long_log() -> Outcome {
+    for nodes in [1, 3] {
+        let mut world = founded(nodes)?;
+        let mut players = Players::on(&mut world, &Vec::from_iter(0..nodes));
+        for round in 0..20 {
+            players.play(&mut world, 50)?;
+            let client = world.client(round % nodes, 0);
+            let reply = world.ask_last(client, &format!("MULTI; ZINCRBY k 1 m{}; INCR rounds; EXEC", 73 * round));
+            assert!(reply.contains(&format!(":{}", round + 1)), "{reply}");
+        }
+        assert!(world.settled_count(Metric::SegmentsWritten) > 0);
+        (0..nodes).for_each(|node| world.lose_power(node));
+        world.heal()?;
+        world.expect_total(0, 1020)?;
     }
     Ok(())
 }
