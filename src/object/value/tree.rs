@@ -353,7 +353,7 @@ impl Tree {
     /// The number of the redo log's segments that the root only names.
     #[must_use]
     pub fn stored_segments(&self) -> usize {
-        self.log.stored().count()
+        self.log.stored_count()
     }
 
     /// The segments of the redo log that are not loaded, the oldest first. The caller [supplies](Tree::supply) them before

@@ -6,6 +6,8 @@
 //!                          ▲ their pages are written back ▲ their writer stores them   ▲ a commit seals it
 //! ```
 //!
+//! Several writers store segments in any order, so a stored one may follow a sealed one.
+//!
 //! Invariant: a page's patches form a chain, from a version that a majority has stored to the one that its pointer names.
 
 mod encoding;
@@ -30,6 +32,8 @@ struct Segment {
     number: u64,
     /// `None` until it is loaded.
     commits: Option<Vec<u8>>,
+    /// The root holds it. Otherwise a majority has stored it.
+    is_sealed: bool,
 }
 
 /// A segment as it is stored: with the version of its last commit.
@@ -43,8 +47,6 @@ pub(super) struct RedoLog {
     retired: VecDeque<u64>,
     /// Their numbers ascend, and are above the retired ones.
     segments: VecDeque<Segment>,
-    /// The root holds the segments from this number on.
-    stored_below: u64,
     /// The number of the next segment; 0 if that needs a new block.
     next_number: u64,
     tail: Vec<u8>,
@@ -96,14 +98,29 @@ impl RedoLog {
 
     /// The segments that the root holds, the newest first.
     pub(super) fn sealed(&self) -> impl Iterator<Item = (u64, &[u8])> {
-        let sealed = self.segments.iter().rev().take_while(|segment| segment.number >= self.stored_below);
+        let sealed = self.segments.range(self.first_sealed()..).rev().filter(|segment| segment.is_sealed);
         sealed.map(|segment| (segment.number, segment.commits.as_deref().expect("the root holds it")))
     }
 
-    /// The stored segments, the oldest first, each with its bytes if it is loaded.
+    /// The position of the oldest sealed segment, or that behind all segments.
+    #[inline]
+    fn first_sealed(&self) -> usize {
+        let (mut position, mut bytes) = (self.segments.len(), 0);
+        while bytes < self.sealed_bytes {
+            position -= 1;
+            bytes += if self.segments[position].is_sealed { self.chunk(position).len() } else { 0 };
+        }
+        position
+    }
+
+    /// The segments before the first sealed one, the oldest first, each with its bytes if it is loaded.
     pub(super) fn stored(&self) -> impl Iterator<Item = (u64, Option<usize>)> {
-        let stored = self.segments.iter().take_while(|segment| segment.number < self.stored_below);
+        let stored = self.segments.iter().take_while(|segment| !segment.is_sealed);
         stored.map(|segment| (segment.number, segment.commits.as_ref().map(Vec::len)))
+    }
+
+    pub(super) fn stored_count(&self) -> usize {
+        self.segments.len() - self.sealed().count()
     }
 
     pub(super) fn newest_segment(&self) -> u64 {
@@ -193,41 +210,40 @@ impl RedoLog {
             number => number,
         };
         self.next_number = if (number + 1).is_multiple_of(BLOCK) { 0 } else { number + 1 };
-        if self.sealed_bytes == 0 {
-            self.stored_below = number;
-        }
         let mut commits = std::mem::take(&mut self.tail);
         commits.shrink_to_fit();
         self.tail_root_bytes = 0;
         self.segment_bytes += commits.len();
         self.sealed_bytes += commits.len();
-        self.segments.push_back(Segment { number, commits: Some(commits) });
+        self.segments.push_back(Segment { number, commits: Some(commits), is_sealed: true });
     }
 
-    /// Takes the oldest sealed segments out of the root, as far as a majority has them. A read may show a root that was not
-    /// chosen, and has other commits under a stored segment's number (rule L4).
+    /// Takes the sealed segments that a majority has out of the root. A read may show a root that was not chosen, and has
+    /// other commits under a stored segment's number (rule L4).
     #[inline]
     pub(super) fn note_stored(&mut self, stored: &BTreeSet<PageId>) {
-        while self.sealed_bytes > 0 {
-            let (number, commits) = self.sealed().last().expect("it has bytes");
-            let has_number = || mutated(Mutation::StoredByNumberAlone) && stored.iter().any(|id| id.number == number);
-            let has_later =
-                || mutated(Mutation::StoredOutOfOrder) && stored.last().is_some_and(|id| id.number > number);
-            if !stored.contains(&id_of_segment(number, commits)) && !has_number() && !has_later() {
-                return;
+        let first = self.first_sealed();
+        for segment in self.segments.range_mut(first..).filter(|segment| segment.is_sealed) {
+            let (number, commits) = (segment.number, segment.commits.as_deref().expect("the root holds it"));
+            if stored.contains(&id_of_segment(number, commits))
+                || mutated(Mutation::StoredByNumberAlone) && stored.iter().any(|id| id.number == number)
+                || mutated(Mutation::StoredOutOfOrder) && stored.last().is_some_and(|id| id.number > number)
+            {
+                self.sealed_bytes -= commits.len();
+                segment.is_sealed = false;
             }
-            self.sealed_bytes -= commits.len();
-            self.stored_below = number + 1;
         }
     }
 
     /// Drops the segments below a number, whose pages a majority has.
     pub(super) fn retire(&mut self, below: u64) {
-        while let Some(Segment { number, commits }) = self.segments.pop_front_if(|segment| segment.number < below) {
+        while let Some(Segment { number, commits, is_sealed }) =
+            self.segments.pop_front_if(|segment| segment.number < below)
+        {
             let bytes = commits.as_ref().map_or(0, Vec::len);
             self.unloaded -= usize::from(commits.is_none());
             self.segment_bytes -= bytes;
-            self.sealed_bytes -= if number < self.stored_below { 0 } else { bytes };
+            self.sealed_bytes -= if is_sealed { bytes } else { 0 };
             self.retired.push_back(number);
             self.index.drop_first_chunk();
         }
@@ -240,7 +256,7 @@ impl RedoLog {
 
     /// Drops the commits up to a version. A segment stays until all its commits can go.
     pub(super) fn trim(&mut self, version: TreeVersion) {
-        while let Some(Segment { number, commits }) = self.segments.front() {
+        while let Some(Segment { number, commits, .. }) = self.segments.front() {
             match commits.as_ref().is_some_and(|commits| Commit::all_in(commits).all(|it| it.version <= version)) {
                 true => self.retire(number + 1),
                 false => return,
@@ -260,13 +276,13 @@ impl RedoLog {
     /// was not chosen may have sealed other commits under the same number.
     pub(super) fn inherit(&mut self, mut earlier: Self) {
         earlier.retire(self.segments.front().map_or(u64::MAX, |first| first.number));
-        let is_stored = |number| number < earlier.stored_below || mutated(Mutation::SealedSegmentTrusted);
+        let is_stored = |other: &Segment| !other.is_sealed || mutated(Mutation::SealedSegmentTrusted);
         let is_same = |(own, other): &(&Segment, &Segment)| {
             own.number == other.number
-                && if own.commits.is_some() { own.commits == other.commits } else { is_stored(own.number) }
+                && if own.commits.is_some() { own.commits == other.commits } else { is_stored(other) }
         };
         let same = self.segments.iter().zip(&earlier.segments).take_while(is_same).count();
-        let mut others = earlier.segments.into_iter().filter(|other| is_stored(other.number)).peekable();
+        let mut others = earlier.segments.into_iter().filter(is_stored).peekable();
         for segment in self.segments.iter_mut().filter(|segment| segment.commits.is_none()) {
             while others.next_if(|other| other.number < segment.number).is_some() {}
             segment.commits = others.next_if(|other| other.number == segment.number).and_then(|other| other.commits);

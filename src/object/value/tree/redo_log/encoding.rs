@@ -3,9 +3,10 @@
 //!
 //! ```text
 //! short log   (page number │ count │ (version │ change)…)…
-//! long log    bounds │ number of the next segment │ count │ runs │ (bytes │ commits of a sealed segment)… │ commits of the tail
+//! long log    bounds │ number of the next segment │ count │ runs │ held… │ commits of the tail
 //! bounds      the lowest number of all segments │ of those that are not retired │ of the sealed ones      0 if there is none
 //! run         first number │ count                  all segments, the retired ones too
+//! held        bytes │ commits                       each segment from the first sealed one on; a stored one has no bytes
 //! segment     a page of height 255, whose version is that of its last commit, with commits in the place of a node
 //! ```
 //!
@@ -114,8 +115,9 @@ impl RedoLog {
             put_varint(out, run[0]);
             put_varint(out, run.len() as u64);
         }
-        let sealed: Vec<_> = self.sealed().collect();
-        sealed.into_iter().rev().for_each(|(_, commits)| put_bytes(out, commits));
+        for position in self.first_sealed()..self.segments.len() {
+            put_bytes(out, if self.segments[position].is_sealed { self.chunk(position) } else { &[] });
+        }
         out.extend_from_slice(&self.tail);
     }
 
@@ -130,17 +132,44 @@ impl RedoLog {
             }
             end = first + count;
             log.retired.extend(first..end.min(retired_below));
-            log.segments.extend((first.max(retired_below)..end).map(|number| Segment { number, commits: None }));
+            log.segments.extend((first.max(retired_below)..end).map(|number| Segment {
+                number,
+                commits: None,
+                is_sealed: false,
+            }));
         }
-        log.stored_below = stored_below.min(end);
         log.unloaded = log.segments.len();
         for position in log.segments.partition_point(|segment| segment.number < stored_below)..log.segments.len() {
-            log.load(position, reader.bytes()?)?;
+            let commits = reader.bytes()?;
+            if !commits.is_empty() {
+                log.load(position, commits)?;
+                log.segments[position].is_sealed = true;
+                log.sealed_bytes += commits.len();
+            }
         }
-        log.sealed_bytes = log.segment_bytes;
         log.tail_root_bytes = Commit::check_all(reader.rest())?;
         log.tail = reader.take_rest().to_vec();
         let has_next = log.next_number == 0 || (end..next_page).contains(&log.next_number);
         if has_next && log.bounds() == bounds { Ok(log) } else { Err(DecodeError::Field) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// These bytes are stored data, and must keep their meaning.
+    #[test]
+    fn a_stored_segment_may_follow_a_sealed_one() {
+        let commit_that_frees_page_9 = |count: u8| [count, 7, 0, 0, 0, 3, 0, 0, 0, 9, 0, 0];
+        let (bounds_and_runs, stored) = ([10, 10, 11, 14, 1, 10, 4], [0]);
+        let [first, third] = [1, 3].map(|count| [&[12][..], &commit_that_frees_page_9(count)].concat());
+        let section = [&bounds_and_runs[..], &first, &stored, &third].concat();
+        let log = RedoLog::decode_long(&mut Reader::new(&section), 64).unwrap();
+        assert!(log.sealed().map(|(number, _)| number).eq([13, 11]));
+        assert_eq!(log.missing(), [10, 12].map(PageId::of_segment));
+        let mut encoded = Vec::new();
+        log.encode_long(&mut encoded);
+        assert_eq!(encoded, section);
     }
 }
