@@ -160,7 +160,8 @@ impl Tree {
         if expiries.is_some() == (tree.expiring_fields() > 0) { Ok(tree) } else { Err(DecodeError::Field) }
     }
 
-    /// Whether it is of a stored root's commit, and knows of that root's segments.
+    /// Whether it is of a stored root's commit, and knows of the segments that this root has retired. It may still hold
+    /// some that the root only names.
     #[inline]
     #[must_use]
     pub fn is_of_root(&self, stored: &[u8]) -> bool {

@@ -186,6 +186,8 @@ pub(super) struct Records {
     begun: usize,
     /// The hashes of the records with a round in flight.
     in_round: BTreeSet<u128>,
+    /// Writes of anchors that wait for such a round. Several checkpoints of a tree may write its anchor.
+    behind_round: Vec<RecordOperation>,
     /// Standalone writes that wait for their commit.
     committing: Vec<(Commit, Requester)>,
     /// Writes whose requester has yet to be told: with their clock, or `None` after a failure.
@@ -224,6 +226,14 @@ impl Records {
             Action::Write(Update::Anchor { renews: true, .. }) => self.queue.push_front(operation),
             Action::Write(Update::Page(page, _)) if page.is_segment() => self.queue.push_front(operation),
             _ => self.queue.push_back(operation),
+        }
+    }
+
+    fn end_round(&mut self, hash: u128) {
+        self.in_flight -= 1;
+        self.in_round.remove(&hash);
+        for operation in self.behind_round.extract_if(.., |operation| operation.key.hash == hash) {
+            self.queue.push_front(operation);
         }
     }
 
@@ -326,6 +336,9 @@ impl<D: Disk> Execution<D> {
                     Err(NotWritten::OnDisk) => operation.loaded = Some(Vec::new()),
                 }
                 Some(Readers::One)
+            }
+            Action::Write(Update::Anchor { .. }) if self.trees.records.in_round.contains(&key.hash) => {
+                return self.trees.records.behind_round.push(operation);
             }
             Action::Write(_) if !self.trees.records.in_round.insert(key.hash) => {
                 return self.trees.records.ended.push_back((requester, None));
@@ -472,8 +485,7 @@ impl<D: Disk> Execution<D> {
             records.in_flight -= 1;
             self.on_record_read(core, &operation, None);
         } else if clock.is_none() && operation.tries < TRIES_MAX {
-            records.in_flight -= 1;
-            records.in_round.remove(&operation.key.hash);
+            records.end_round(operation.key.hash);
             records.queue_write(operation);
         } else {
             self.end_record_round(&operation, clock);
@@ -482,8 +494,7 @@ impl<D: Disk> Execution<D> {
 
     fn end_record_round(&mut self, operation: &RecordOperation, clock: Option<Clock>) {
         let records = &mut self.trees.records;
-        records.in_flight -= 1;
-        records.in_round.remove(&operation.key.hash);
+        records.end_round(operation.key.hash);
         records.ended.push_back((operation.requester, clock));
     }
 }

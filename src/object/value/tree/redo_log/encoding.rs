@@ -6,7 +6,7 @@
 //! long log    bounds │ number of the next segment │ count │ runs │ held… │ commits of the tail
 //! bounds      the lowest number of all segments │ of those that are not retired │ of the sealed ones      0 if there is none
 //! run         first number │ count                  all segments, the retired ones too
-//! held        bytes │ commits                       each segment from the first sealed one on; a stored one has no bytes
+//! held        bytes │ commits                       each segment from the first sealed one on; a stored one has the byte 0
 //! segment     a page of height 255, whose version is that of its last commit, with commits in the place of a node
 //! ```
 //!
@@ -20,6 +20,9 @@ use crate::value::Section;
 use crate::value::tree::patch::{Change, Commit, CommitWriter, Patch};
 use crate::value::tree::root::{put_version, read_version};
 use crate::value::tree::{FIRST_PAGE, PageId};
+
+/// Stands for the commits of a stored segment. No commit is so short.
+const STORED: &[u8] = &[0];
 
 /// The lowest numbers of all segments, of those that are not retired, and of the sealed ones. Checkpoints raise them
 /// without a commit.
@@ -116,7 +119,7 @@ impl RedoLog {
             put_varint(out, run.len() as u64);
         }
         for position in self.first_sealed()..self.segments.len() {
-            put_bytes(out, if self.segments[position].is_sealed { self.chunk(position) } else { &[] });
+            put_bytes(out, if self.segments[position].is_sealed { self.chunk(position) } else { STORED });
         }
         out.extend_from_slice(&self.tail);
     }
@@ -141,7 +144,10 @@ impl RedoLog {
         log.unloaded = log.segments.len();
         for position in log.segments.partition_point(|segment| segment.number < stored_below)..log.segments.len() {
             let commits = reader.bytes()?;
-            if !commits.is_empty() {
+            if commits.is_empty() {
+                return Err(DecodeError::Field);
+            }
+            if commits != STORED {
                 log.load(position, commits)?;
                 log.segments[position].is_sealed = true;
                 log.sealed_bytes += commits.len();
@@ -162,7 +168,7 @@ mod tests {
     #[test]
     fn a_stored_segment_may_follow_a_sealed_one() {
         let commit_that_frees_page_9 = |count: u8| [count, 7, 0, 0, 0, 3, 0, 0, 0, 9, 0, 0];
-        let (bounds_and_runs, stored) = ([10, 10, 11, 14, 1, 10, 4], [0]);
+        let (bounds_and_runs, stored) = ([10, 10, 11, 14, 1, 10, 4], [1, 0]);
         let [first, third] = [1, 3].map(|count| [&[12][..], &commit_that_frees_page_9(count)].concat());
         let section = [&bounds_and_runs[..], &first, &stored, &third].concat();
         let log = RedoLog::decode_long(&mut Reader::new(&section), 64).unwrap();

@@ -44,21 +44,14 @@ pub(in crate::shard::execution) struct PendingCheckpoint {
 
 impl PendingCheckpoint {
     /// With `is_joined` the segments count as stored only if the write-back succeeds too.
-    pub(super) fn of(segments: Option<Plan>, write_back: Option<Plan>, is_joined: bool) -> Option<Box<Self>> {
-        let mut pending = Self { segments, write_back };
-        if is_joined {
-            pending.join();
-        }
-        (pending.segments.is_some() || pending.write_back.is_some()).then(|| Box::new(pending))
-    }
-
-    fn join(&mut self) {
-        if let Some((checkpoint, progress)) = &mut self.write_back
-            && let Some((segments, stored)) = self.segments.take()
+    pub(super) fn of(mut segments: Option<Plan>, mut write_back: Option<Plan>, is_joined: bool) -> Option<Box<Self>> {
+        if let Some((checkpoint, progress)) = &mut write_back
+            && let Some((more, stored)) = segments.take_if(|_| is_joined)
         {
-            checkpoint.pages.extend(segments.pages);
+            checkpoint.pages.extend(more.pages);
             progress.add(stored);
         }
+        (segments.is_some() || write_back.is_some()).then(|| Box::new(Self { segments, write_back }))
     }
 
     /// Either one: they are of the same root.
@@ -162,16 +155,9 @@ impl Trees {
         root: RootVersion,
         commit: Option<Commit>,
     ) {
-        let (tree, ceiling) = (pending.any().root.tree, ceiling_of(pending.any()));
+        let tree = pending.any().root.tree;
         let state = self.checkpoints.state_of(owner, tree);
         pending.write_back.take_if(|(_, progress)| state.is_writing_back() || state.progress.supersedes(progress));
-        // A core has one round for a record at a time, so only one checkpoint may raise the anchor's ceiling.
-        if state.ceiling < ceiling {
-            if state.running.iter().any(|running| state.ceiling < ceiling_of(&running.checkpoint)) {
-                return;
-            }
-            pending.join();
-        }
         for (plan, writes_back) in [(pending.segments, false), (pending.write_back, true)] {
             let Some(plan) = plan else { continue };
             self.checkpoints.begun += 1;
@@ -261,13 +247,11 @@ impl<D: Disk> Execution<D> {
     pub(super) fn renew_anchors(&mut self, core: &Core) {
         let (engine, records, mut failed) = (self.store.engine(), &mut self.trees.records, BTreeSet::new());
         for state in self.trees.checkpoints.trees.values_mut() {
-            // Two renewals at once would fail each other.
-            let mut may_renew = true;
             for running in state.running.iter_mut().filter(|running| running.phase == Phase::Pages) {
                 running.has_failed |= running.is_removed(core, engine, state.owner.partition);
                 if running.has_failed {
                     failed.insert(running.id);
-                } else if core.now_us() > running.renewed_us + RENEWAL_US && std::mem::take(&mut may_renew) {
+                } else if core.now_us() > running.renewed_us + RENEWAL_US {
                     running.renewed_us = core.now_us();
                     running.write_anchor(records, engine, &state.owner, state.ceiling);
                 }
