@@ -24,7 +24,7 @@ pub fn binary() -> &'static Path {
 
 /// A base port P such that P to P+64 and P+2000 were free a moment ago.
 ///
-/// All ports of tests are below the kernel's ephemeral range, where any outgoing connection may take one.
+/// The blocks are below the kernel's ephemeral range, where any outgoing connection may take one.
 pub fn free_ports() -> u16 {
     static NEXT_BLOCK: AtomicU16 = AtomicU16::new(0);
     free_block(12_000..29_875, PORTS_PER_NODE, &NEXT_BLOCK, 1)
