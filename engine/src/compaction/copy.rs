@@ -23,6 +23,8 @@ use crate::read::expiries_in;
 
 /// The maximum buffered during ingest.
 const RECEIVED_BUFFER_BYTES: usize = 2 << 20;
+/// The maximum buffered for each run, on average. Longer writes are no faster.
+const RUN_BUFFER_BYTES: usize = 2 << 20;
 /// Bytes that a gentle step reads, writes or seals.
 const GENTLE_BYTES: usize = 64 << 10;
 /// The maximum that a non-gentle step spills beyond the excess over the budget. Each spilled run costs an allocation.
@@ -82,7 +84,7 @@ impl<D: Disk> Engine<D> {
             // The sender waits until the records are durable, so writing begins early.
             CompactionInput::Received => self.config.limits.compaction_buffer_bytes.min(RECEIVED_BUFFER_BYTES),
             CompactionInput::LogFlush { .. } | CompactionInput::Partitions { .. } => {
-                self.config.limits.compaction_buffer_bytes
+                self.config.limits.compaction_buffer_bytes.min(job.writers.len() * RUN_BUFFER_BYTES)
             }
         };
         if job.buffered <= budget {

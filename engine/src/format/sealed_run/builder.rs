@@ -28,6 +28,8 @@ pub(super) const HAS_PURGE_TIMES: u32 = 2;
 pub(super) const DATABASE_SHIFT: u32 = 8;
 /// Set in a sibling's purge time field if the version has no purge time and the field holds its expiry time.
 pub(super) const ONLY_EXPIRES: u64 = 1 << 63;
+/// A bucket doubles up to this size. Then it grows by an eighth, because a footer may list most of a core's records.
+const DOUBLED_ENTRIES: usize = 256;
 
 /// The fields of a record that do not fit into its entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,6 +43,16 @@ struct OwnedExtra {
     siblings: Option<Vec<Version>>,
     database: Database,
 }
+
+/// The extra of most pages. A large collection has all its pages in one partition, so a footer keeps no copy for each.
+static HIDDEN: OwnedExtra = OwnedExtra {
+    expires_at_ms: 0,
+    ends_at_ms: 0,
+    actor: None,
+    context: Vec::new(),
+    siblings: None,
+    database: Database::HIDDEN,
+};
 
 impl OwnedExtra {
     fn has_ends(&self) -> bool {
@@ -63,6 +75,7 @@ pub struct FooterBuilder {
     /// Total capacity of the buckets, cached because a compaction needs it for every record.
     room: usize,
     actors: ActorTable,
+    /// An entry with [`Flags::EXTRA`] that is not listed has [`HIDDEN`].
     extras: BTreeMap<IndexHash, OwnedExtra>,
     entries: u32,
     tombstones: u32,
@@ -154,7 +167,9 @@ impl FooterBuilder {
         let hash = IndexHash::of(record.hash());
         if extra != OwnedExtra::default() {
             flags = flags.with(Flags::EXTRA);
-            self.extras.insert(hash, extra);
+            if extra != HIDDEN {
+                self.extras.insert(hash, extra);
+            }
         }
         assert!(record.oldest_clock() <= dot.clock, "the record's dot is the newest of its versions");
         let place = Place::at(0, offset);
@@ -163,6 +178,9 @@ impl FooterBuilder {
         let bucket = fast_range(hash.high, self.buckets.len());
         let bucket = &mut self.buckets[bucket];
         self.room -= bucket.capacity();
+        if bucket.len() == bucket.capacity() && bucket.len() >= DOUBLED_ENTRIES {
+            bucket.reserve_exact(bucket.len() / 8);
+        }
         bucket.push(entry.pack());
         self.room += bucket.capacity();
         self.entries += 1;
@@ -193,10 +211,13 @@ impl FooterBuilder {
         self.buckets.iter().flatten().skip(passed).map(|entry| entry.unpack())
     }
 
+    fn extra_of(&self, entry: &Entry) -> Option<&OwnedExtra> {
+        entry.flags.contains(Flags::EXTRA).then(|| self.extras.get(&entry.hash).unwrap_or(&HIDDEN))
+    }
+
     /// The full metadata of one of the footer's entries.
     pub(crate) fn describe(&self, entry: &Entry) -> FooterEntry {
-        let extra = if entry.flags.contains(Flags::EXTRA) { self.extras.get(&entry.hash) } else { None };
-        let extra = extra.cloned().unwrap_or_default();
+        let extra = self.extra_of(entry).cloned().unwrap_or_default();
         let OwnedExtra { expires_at_ms, ends_at_ms, actor, context, siblings, database } = extra;
         let (actor, floor) = self.actors.resolve(entry.actor_slot).or(actor).expect("every record has an actor");
         FooterEntry { entry: *entry, actor, floor, expires_at_ms, ends_at_ms, context, siblings, database }
@@ -217,7 +238,7 @@ impl FooterBuilder {
             out.extend_from_slice(&floor.raw().to_le_bytes());
         }
         let extras_start = out.len();
-        for extra in self.extras.values() {
+        for extra in self.iter_behind(0).filter_map(|entry| self.extra_of(&entry)) {
             encode_extra(extra, out);
         }
         Encoded {

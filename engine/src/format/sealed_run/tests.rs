@@ -1,6 +1,7 @@
 //! A sealed run reads back exactly the data written into it.
 
-use annulus_object::{Actor, Clock, Dot};
+use annulus_object::value::{self, CollectionType};
+use annulus_object::{Actor, Clock, Database, Dot};
 use proptest::prelude::*;
 
 use super::*;
@@ -14,9 +15,18 @@ fn clock(raw: u64) -> Clock {
     Clock::from_raw(raw).unwrap()
 }
 
+/// Whether the test's value under a hash counts for no key, like a page.
+fn is_hidden(hash: u64) -> bool {
+    hash.is_multiple_of(2)
+}
+
 /// A whole run as bytes, from `start` on, of keys with different hashes, and its trailer.
 fn run(start: u64, records: &[(u64, bool, u64, u8)]) -> (Vec<u8>, Trailer) {
-    let mut builder = FooterBuilder::new(records.len());
+    run_with(&mut FooterBuilder::new(records.len()), start, records)
+}
+
+fn run_with(builder: &mut FooterBuilder, start: u64, records: &[(u64, bool, u64, u8)]) -> (Vec<u8>, Trailer) {
+    let hidden = value::pack(CollectionType::Set, std::iter::empty());
     let mut bytes = AlignedBuffer::default();
     for (number, (hash, deletes, expires_at_ms, context)) in records.iter().enumerate() {
         let context: Vec<_> =
@@ -38,7 +48,11 @@ fn run(start: u64, records: &[(u64, bool, u64, u8)]) -> (Vec<u8>, Trailer) {
                 (later, false, expires) => expires + later - 1,
             },
             key: b"key",
-            value: if *deletes { b"" } else { b"some value" },
+            value: match is_hidden(*hash) {
+                _ if *deletes => b"",
+                true => &hidden,
+                false => b"some value",
+            },
         };
         let mut record = vec![0; record::encoded_bytes(&fields)];
         record::encode(&fields, &mut record);
@@ -48,7 +62,7 @@ fn run(start: u64, records: &[(u64, bool, u64, u8)]) -> (Vec<u8>, Trailer) {
     let records_bytes = bytes.len() as u64;
     let drained = Some(Replayed { layout: 4, core: 1, instance: 1, through: 88 });
     let fields = RunFields { file: FILE, drained, run_start: start, records_bytes, sequence: 9, replaces_below: 4 };
-    let trailer = encode_ending(&fields, &mut builder, &mut bytes);
+    let trailer = encode_ending(&fields, builder, &mut bytes);
     (bytes.as_slice().to_vec(), trailer)
 }
 
@@ -81,8 +95,18 @@ proptest! {
             prop_assert_eq!(found.ends_at_ms, record.single_ends_at_ms());
             prop_assert_eq!(found.context.len(), usize::from(*context));
             prop_assert_eq!(found.entry.is_tombstone(), *deletes);
+            prop_assert_eq!(found.database == Database::HIDDEN, is_hidden(*hash) && !deletes);
         }
     }
+}
+
+#[test]
+fn a_page_takes_little_more_memory_than_its_entry() {
+    let pages: Vec<_> = (0..20_000).map(|page| (2 * page * (u64::MAX / 40_000), false, 0, 0)).collect();
+    let mut builder = FooterBuilder::new(pages.len());
+    run_with(&mut builder, 4096, &pages);
+    assert!(builder.memory_bytes() <= 28 * pages.len(), "{} bytes", builder.memory_bytes());
+    assert!(builder.iter_behind(0).all(|entry| builder.describe(&entry).database == Database::HIDDEN));
 }
 
 #[test]
