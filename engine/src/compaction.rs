@@ -154,8 +154,7 @@ pub(crate) struct Pacing {
     /// The [`weight`] of the last log write. Clients that write large batches hardly notice longer steps, and
     /// compaction must keep up with them.
     pub(crate) commit_weight: usize,
-    /// The running compaction's memory at the last tick. Cached: every write of a new key needs it, and summing visits
-    /// all runs.
+    /// The running compaction's memory at the last tick. Cached, because summing visits all runs.
     pub(crate) memory_bytes: usize,
     /// Backoff after a failure: no compaction begins before this time.
     pub(crate) not_before_us: u64,

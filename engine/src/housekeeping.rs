@@ -455,7 +455,7 @@ impl<D: Disk> Engine<D> {
     /// Whether a value under a new key would be accepted: the disk allows it, and memory is below its limit or can be
     /// freed.
     pub fn takes_new_keys(&self) -> bool {
-        self.takes_values() && (self.memory_bytes() <= self.config.memory_bytes || self.can_evict())
+        self.takes_values() && !self.is_out_of_memory()
     }
 
     /// The refusal of every write while the store is read-only.

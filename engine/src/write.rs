@@ -292,7 +292,7 @@ impl<D: Disk> Engine<D> {
             }
             return Err(refusal);
         }
-        if is_new && self.memory_bytes() > self.config.memory_bytes && !self.can_evict() {
+        if is_new && self.is_out_of_memory() {
             self.counts.refused_memory += 1;
             return Err(Refusal::OutOfMemory);
         }

@@ -28,8 +28,15 @@ impl<D: Disk> Engine<D> {
         } else if self.disk_state.is_space_out() && !self.is_memory() {
             Some(Fullness::Disk)
         } else {
-            (!self.can_evict() && self.memory_bytes() > self.config.memory_bytes).then_some(Fullness::Memory)
+            self.is_out_of_memory().then_some(Fullness::Memory)
         }
+    }
+
+    /// Whether the memory limit refuses growth. A compaction's memory does not count here. It is freed soon, and data could
+    /// grow to the limit between two compactions anyway.
+    #[inline]
+    pub(crate) fn is_out_of_memory(&self) -> bool {
+        self.memory_bytes() - self.pacing.memory_bytes > self.config.memory_bytes && !self.can_evict()
     }
 
     /// The limits that hold even for an admitted write. Clients can repeat a delete of an absent key without end, which
@@ -54,7 +61,7 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Changes the memory limit of a store that does not evict.
+    /// Changes the memory limit.
     #[cfg(feature = "testing")]
     pub fn set_memory_limit(&mut self, bytes: usize) {
         self.config.memory_bytes = bytes;

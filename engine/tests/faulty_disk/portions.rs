@@ -93,6 +93,34 @@ fn the_records_of_one_read_are_flushed_over_many_iterations() {
 }
 
 #[test]
+fn the_memory_of_a_running_compaction_refuses_no_write() {
+    let (mut node, bytes) = (Node::closed(MemoryDisk::new(5), Durability::Sync), 256 << 10);
+    node.limits =
+        Limits { segment_bytes_min: bytes, segment_bytes_max: bytes, frame_bytes_max: 128 << 10, ..Limits::PRODUCTION };
+    node.hot_log_bytes = 4 * bytes;
+    node.open(1, None).unwrap();
+    node.cores[0].let_compaction_run(false);
+    for number in 0..300_u32 {
+        node.write(&number.to_le_bytes(), Some((vec![0; 3_000], 0)));
+        node.settle_all();
+    }
+    let (core, limit) = (&mut node.cores[0], 64 << 20);
+    core.set_outside_bytes(limit - core.memory_bytes() - (32 << 10));
+    core.let_compaction_run(true);
+    let mut peak = 0;
+    for tick in 0..1_000 {
+        core.end_turn(node.now_us + tick * 20_000);
+        core.tick(node.now_ms);
+        peak = peak.max(core.memory_bytes());
+        assert!(core.takes_new_keys() && core.fullness().is_none());
+        if let Some(work) = core.next_work() {
+            core.on_work_done(block_on(work.run()), node.now_ms);
+        }
+    }
+    assert!(peak > limit, "no compaction has exceeded the limit");
+}
+
+#[test]
 fn the_delay_of_writers_grows_with_each_write_and_ends_on_time() {
     let (mut node, bytes) = (Node::closed(MemoryDisk::new(5), Durability::Sync), 256 << 10);
     node.limits =
