@@ -60,6 +60,12 @@ impl<D: Disk> Shard<D> {
         }
     }
 
+    /// Sizes the page cache for a `memory-limit` below the least that the setting takes.
+    #[cfg(feature = "testing")]
+    pub fn limit_page_cache(&mut self, memory_limit_bytes: u64) {
+        self.core.node.page_budget.set_memory_limit(memory_limit_bytes);
+    }
+
     /// Gives the node a working memory of so many bytes, for values of at least `large_bytes`, a power of two.
     #[cfg(feature = "testing")]
     pub fn limit_working_memory(&mut self, bytes: usize, large_bytes: usize) {

@@ -55,14 +55,20 @@ impl Drop for PageCharge {
 /// A node's budget, and the account of each core.
 #[derive(Debug)]
 pub(crate) struct PageBudget {
-    bytes: usize,
+    bytes: AtomicUsize,
     accounts: Box<[Arc<PageAccount>]>,
 }
 
 impl PageBudget {
     pub(crate) fn new(memory_limit_bytes: u64, cores: u16) -> Self {
         let accounts = (0..cores).map(|_| Arc::default()).collect();
-        Self { bytes: (memory_limit_bytes / MEMORY_SHARE) as usize, accounts }
+        let budget = Self { bytes: AtomicUsize::new(0), accounts };
+        budget.set_memory_limit(memory_limit_bytes);
+        budget
+    }
+
+    pub(crate) fn set_memory_limit(&self, bytes: u64) {
+        self.bytes.store((bytes / MEMORY_SHARE) as usize, Relaxed);
     }
 
     pub(crate) fn account(&self, core: u16) -> Arc<PageAccount> {
@@ -79,7 +85,7 @@ impl PageBudget {
         let mut others: Vec<usize> = self.accounts.iter().map(|account| account.bytes()).collect();
         others.swap_remove(usize::from(core));
         others.sort_unstable();
-        let mut left = self.bytes;
+        let mut left = self.bytes.load(Relaxed);
         for (served, bytes) in others.into_iter().enumerate() {
             left -= bytes.min(left / (self.accounts.len() - served));
         }

@@ -521,6 +521,10 @@ impl World {
             if let Some(arguments_max) = self.long_commands.arguments_max {
                 shard.limit_short_commands(arguments_max);
             }
+            if self.shape.is_cache {
+                let core_bytes = super::cache::memory_bytes(self.seed, index) as u64;
+                shard.limit_page_cache(core_bytes * u64::from(machine.cores));
+            }
             if let Some(memory) = self.working_memory {
                 shard.limit_working_memory(memory.capacity_bytes, memory.large_bytes);
             }

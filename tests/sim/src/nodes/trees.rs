@@ -197,6 +197,10 @@ impl World {
         if let Some(fault) = full_nodes {
             self.check_full_nodes(fault)?;
         }
+        if mode == TreeMode::Cache {
+            // The checks run scripts, and a Lua interpreter is larger than the memory of a simulated cache.
+            self.make_room();
+        }
         self.tally.tree_runs += 1;
         self.check_tree_replies()?;
         self.check_trees(mode, &mut random)?;
