@@ -122,6 +122,13 @@ impl World {
         self.check_cache_memory()
     }
 
+    /// A Lua interpreter may be larger than all the memory of a simulated core.
+    pub(super) fn make_room_for_scripts(&mut self) {
+        for node in 0..self.machines.len() {
+            self.set_memory_limit(node, memory_bytes(self.seed, node) + INTERPRETER_BYTES);
+        }
+    }
+
     fn send_any_command(&mut self, node: usize, random: &mut Random) {
         let (key, number) = (random.index(KEYS), self.cache.operations.len());
         let (verb, command) = match random.weighted(&[36, 10, 2, 6, 4, 2, 40]) {

@@ -198,8 +198,7 @@ impl World {
             self.check_full_nodes(fault)?;
         }
         if mode == TreeMode::Cache {
-            // The checks run scripts, and a Lua interpreter is larger than the memory of a simulated cache.
-            self.make_room();
+            self.make_room_for_scripts();
         }
         self.tally.tree_runs += 1;
         self.check_tree_replies()?;

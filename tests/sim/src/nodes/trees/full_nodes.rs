@@ -55,7 +55,7 @@ impl World {
         }
     }
 
-    fn set_memory_limit(&mut self, node: usize, bytes: usize) {
+    pub(in crate::nodes) fn set_memory_limit(&mut self, node: usize, bytes: usize) {
         let cores = self.machines[node].process.iter_mut().flat_map(|process| &mut process.cores);
         for shard in cores.filter_map(|core| core.shard.as_mut()) {
             shard.engine().set_memory_limit(bytes);
