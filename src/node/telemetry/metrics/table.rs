@@ -92,7 +92,7 @@ metrics! {
     Gauge PartitionFiles "partition_files" "Partition files";
     Gauge PartitionRuns "partition_runs" "Sealed runs in partition files";
     Gauge PartitionFileBytes "partition_file_bytes" "Bytes of partition files";
-    Gauge LiveBytes "live_bytes" "Bytes of the records that count";
+    Gauge LiveBytes "live_bytes" "Estimated bytes of the live records, tombstones included";
     Gauge Tombstones "tombstones" "Deleted or expired keys that are still remembered";
     Gauge KeysWithContext "keys_with_context" "Keys that still have to tell which versions they have replaced";
     Counter TombstonesReaped "tombstones_reaped" "Tombstones that nothing needed any more";
