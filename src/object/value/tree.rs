@@ -261,6 +261,8 @@ pub struct Tree {
     committed: Savepoint,
     log: RedoLog,
     log_bytes_max: usize,
+    /// See [`Tree::note_spare_memory`].
+    spare_bytes: usize,
     /// The loaded pages have got the commits up to this version.
     applied: TreeVersion,
     /// The top nodes, and a cache of pages with the log and the edits applied.
@@ -288,6 +290,7 @@ impl Tree {
             committed,
             log: RedoLog::default(),
             log_bytes_max: 0,
+            spare_bytes: 0,
             applied: committed.version,
             nodes: Nodes::default(),
             dirty: Vec::new(),

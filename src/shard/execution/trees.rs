@@ -29,8 +29,8 @@
 //! * **L3** A segment is deleted by the checkpoint of a root that has retired it. No later root names it again.
 //! * **L4** Only a stored segment is the same for all roots. A round that is lost may have sealed other commits. A root
 //!   drops a segment only when that very one is known to be stored.
-//! * **L5** Write-back keeps a log below `redo-log-size`, and the bytes of its tree's loaded pages. At twice that, writers wait
-//!   for it. The log of an idle tree becomes short.
+//! * **L5** Write-back keeps a log below `redo-log-size`, and the bytes of the tree's pages that are loaded or have room. At twice
+//!   that, writers wait for it. The log of an idle tree becomes short.
 //! * **L6** A log becomes long only when all members can read it.
 //! * **L7** A round keeps its read while it fetches the newest segments.
 

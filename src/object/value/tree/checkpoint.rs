@@ -165,9 +165,18 @@ impl Tree {
         self.log_bytes_max = bytes;
     }
 
-    /// A log that is longer than the loaded pages saves few writes, and would take their memory.
+    /// Notes how many more bytes of pages its cache would keep. The default is 0.
+    #[inline]
+    pub fn note_spare_memory(&mut self, bytes: usize) {
+        self.spare_bytes = bytes;
+    }
+
+    /// A log that is longer than the loaded pages saves few writes, and would take their memory. After a restart or a
+    /// failover few pages are loaded, so those that the log has changed count too, as far as memory has room for them.
     fn log_limit(&self) -> usize {
-        self.log_bytes_max.min(self.nodes.bytes)
+        // A split logs half a page. So pages that come and go cannot raise the limit faster than the log grows.
+        let changed_bytes = self.log.indexed_pages() * self.sizes.leaf / 2;
+        self.log_bytes_max.min(changed_bytes.clamp(self.nodes.bytes, self.nodes.bytes.saturating_add(self.spare_bytes)))
     }
 
     /// Whether write-back has fallen so far behind that no further segment should be stored without it.
@@ -328,8 +337,9 @@ impl Tree {
                 {
                     continue;
                 }
-                // Pages are unloaded before their turn comes, so a shorter log would save their reads.
+                // Memory is short and pages are unloaded before their turn comes, so a shorter log would save their reads.
                 if write_back == WriteBack::Paced
+                    && self.spare_bytes < self.log.bytes()
                     && latest.change != Change::Freed
                     && self.page_in_memory(latest.id).is_none()
                 {

@@ -59,6 +59,10 @@ impl LogIndex {
         self.links.capacity() * size_of::<Link>() + self.pages.capacity() * size_of::<(u128, PageEntry)>()
     }
 
+    pub(super) fn page_count(&self) -> usize {
+        self.pages.len()
+    }
+
     pub(super) fn end(&self) -> (usize, usize) {
         self.end
     }

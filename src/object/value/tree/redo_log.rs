@@ -305,6 +305,11 @@ impl RedoLog {
         &self.index
     }
 
+    /// The number of pages that the indexed part of the log has changed.
+    pub(super) fn indexed_pages(&self) -> usize {
+        self.index.page_count()
+    }
+
     pub(super) fn note_page_stored(&mut self, id: PageId) {
         self.index.note_stored(id);
     }

@@ -180,6 +180,7 @@ impl Tree {
     pub fn reopen_after(&mut self, stored: &[u8], progress: &Progress) -> Result<(), DecodeError> {
         let mut opened = Self::open(stored, |_| self.sizes)?;
         opened.log_bytes_max = self.log_bytes_max;
+        opened.spare_bytes = self.spare_bytes;
         if opened.id == self.id {
             self.rewind(opened.version);
             opened.applied = self.applied.min(self.version).min(opened.version);

@@ -66,6 +66,12 @@ impl TreeCache {
         self.account.bytes()
     }
 
+    /// The bytes that it could take without unloading a page.
+    #[inline]
+    pub(super) fn spare_bytes(&self) -> usize {
+        self.budget_bytes.saturating_sub(self.bytes())
+    }
+
     /// Whether it has to unload pages, and can.
     #[inline]
     pub(super) fn is_over_budget(&self) -> bool {

@@ -260,6 +260,7 @@ impl Trees {
         self.has_written_much |= open.has_large_edits();
         self.checkpoints.log_bytes_max = log_bytes_max(core);
         self.checkpoints.trim(&mut open.tree);
+        open.tree.note_spare_memory(self.cache.spare_bytes().saturating_sub(open.loaded_bytes()));
         let newest_before = open.tree.newest_segment();
         if writer != Writer::Background || open.tree.is_dirty() {
             open.commit_anyway();

@@ -196,38 +196,84 @@ fn each_deliberate_bug_is_caught() {
     expect_caught(Mutation::SalvageDropsOrphans, a_salvage_after_a_lost_segment_keeps_the_untouched_elements);
 }
 
+/// A sorted set whose members get random scores.
+struct Leaderboard {
+    tree: Tree,
+    replicas: Replicas,
+    progress: Progress,
+    random: SplitMix64,
+}
+
+impl Leaderboard {
+    const MEMBERS: u64 = 20_000;
+    const BATCH: usize = 100;
+
+    fn sizes(of_type: CollectionType) -> PageSizes {
+        PageSizes::of(of_type, 2048)
+    }
+
+    fn new(log_bytes_max: usize) -> Self {
+        let of_type = CollectionType::SortedSet;
+        let (mut tree, replicas) = stored(of_type, Self::MEMBERS as usize, Self::sizes(of_type));
+        tree.limit_log(log_bytes_max);
+        Self { tree, replicas, progress: Progress::default(), random: SplitMix64::new(1) }
+    }
+
+    /// Commits some writes, and runs their checkpoints. Returns the number of page writes.
+    fn write_batch(&mut self, batch: usize) -> usize {
+        let Self { tree, replicas, progress, random } = self;
+        for _ in 0..batch {
+            let (label, score) = (format!("{:020}", random.bits() % Self::MEMBERS), random.bits() as f64);
+            replicas.run(tree, |tree| tree.put(Element { label: label.as_bytes(), value: &score.to_le_bytes() }));
+        }
+        tree.commit(1);
+        tree.seal_log(1024);
+        let (appended, mut pages) = (tree.segment_bytes_after(None), 0);
+        for (mut checkpoint, achieved) in
+            [tree.plan_segments(|_| true), tree.plan_checkpoint(WriteBack::Paced, appended, progress)]
+        {
+            for page in &mut checkpoint.pages {
+                let copy = replicas.0[0].get(&page.id.number).and_then(|(_, copy)| copy.as_deref());
+                page.patch(copy).unwrap();
+            }
+            replicas.store(0, &checkpoint);
+            progress.add(achieved);
+            tree.note_progress(progress);
+            pages += checkpoint.pages.len();
+        }
+        pages
+    }
+}
+
 #[test]
 fn scattered_writes_store_few_pages_and_keep_the_log_within_its_limit() {
-    const MEMBERS: u64 = 20_000;
     const WRITES: usize = 40_000;
     for limit in [512 << 10, 64 << 10] {
-        let of_type = CollectionType::SortedSet;
-        let (mut tree, mut replicas) = stored(of_type, MEMBERS as usize, PageSizes::of(of_type, 2048));
-        let (mut random, mut pages, mut most) = (SplitMix64::new(1), 0, 0);
-        let mut progress = Progress::default();
-        tree.limit_log(limit);
-        for _ in 0..WRITES / 100 {
-            for _ in 0..100 {
-                let (label, score) = (format!("{:020}", random.bits() % MEMBERS), random.bits() as f64);
-                replicas
-                    .run(&mut tree, |tree| tree.put(Element { label: label.as_bytes(), value: &score.to_le_bytes() }));
-            }
-            tree.commit(1);
-            tree.seal_log(4096);
-            let appended = tree.segment_bytes_after(None);
-            for (checkpoint, achieved) in
-                [tree.plan_segments(|_| true), tree.plan_checkpoint(WriteBack::Paced, appended, &progress)]
-            {
-                replicas.store(0, &checkpoint);
-                progress.add(achieved);
-                tree.note_progress(&mut progress);
-                pages += checkpoint.pages.len();
-            }
-            most = most.max(tree.log.bytes());
+        let (mut board, mut pages, mut most) = (Leaderboard::new(limit), 0, 0);
+        for _ in 0..WRITES / Leaderboard::BATCH {
+            pages += board.write_batch(Leaderboard::BATCH);
+            most = most.max(board.tree.log.bytes());
         }
         assert!(most < limit + (64 << 10), "a log of {most} bytes");
         assert!(limit < 512 << 10 || pages < WRITES / 2, "{pages} pages for {WRITES} writes");
     }
+}
+
+#[test]
+fn a_node_that_takes_over_hurries_write_back_only_if_memory_is_short() {
+    let pages_after_failover = |spare_bytes| {
+        let mut board = Leaderboard::new(512 << 10);
+        while board.tree.log.bytes() < 300 << 10 {
+            board.write_batch(Leaderboard::BATCH);
+        }
+        board.tree = Tree::open(&board.tree.encode_root(), Leaderboard::sizes).unwrap();
+        board.progress = Progress::default();
+        board.tree.limit_log(512 << 10);
+        board.tree.note_spare_memory(spare_bytes);
+        (0..10).map(|_| board.write_batch(10)).sum::<usize>()
+    };
+    let (with_room, without) = (pages_after_failover(16 << 20), pages_after_failover(0));
+    assert!(with_room <= 20 && without > 200, "{with_room} pages with spare memory, and {without} without");
 }
 
 #[test]
