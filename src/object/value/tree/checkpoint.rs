@@ -174,7 +174,8 @@ impl Tree {
     /// A log that is longer than the loaded pages saves few writes, and would take their memory. After a restart or a
     /// failover few pages are loaded, so those that the log has changed count too, as far as memory has room for them.
     fn log_limit(&self) -> usize {
-        // A split logs half a page. So pages that come and go cannot raise the limit faster than the log grows.
+        // A split logs half a page, so pages that come and go cannot raise the limit faster than the log grows. Pages that
+        // a large removal has freed count until their segment is retired.
         let changed_bytes = self.log.indexed_pages() * self.sizes.leaf / 2;
         self.log_bytes_max.min(changed_bytes.clamp(self.nodes.bytes, self.nodes.bytes.saturating_add(self.spare_bytes)))
     }
