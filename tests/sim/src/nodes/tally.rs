@@ -51,7 +51,6 @@ tally! {
     collection_runs = "runs with collections",
     tree_runs = "runs with large collections",
     checkpoints = "checkpoints",
-    segments = "segments of redo logs",
     sweeps = "runs that ended without a page",
     cache_runs = "runs of a cache",
     cache_hits = "reads of a cache that found a value",
@@ -108,7 +107,7 @@ impl NodeTally {
 
     /// The reason why a campaign of large collections alone proves nothing.
     pub(super) fn tree_gates(&self) -> Result<(), String> {
-        first_unmet(&[(self.segments > 0, "no redo log became long"), (self.sweeps > 0, "no tree was swept")])
+        first_unmet(&[(self.checkpoints > 0, "no tree had a checkpoint"), (self.sweeps > 0, "no tree was swept")])
     }
 
     /// The reason why a campaign of streams alone proves nothing.

@@ -204,7 +204,6 @@ impl World {
         self.check_tree_replies()?;
         self.check_trees(mode, &mut random)?;
         self.tally.checkpoints = self.count(Metric::Checkpoints);
-        self.tally.segments = self.count(Metric::SegmentsWritten);
         if self.tally.checkpoints == 0 && self.count(Metric::CheckpointsFailed) > 20 {
             return broken("every checkpoint has failed".to_owned());
         }

@@ -5,11 +5,12 @@ use annulus_object::mutation::{Mutation, switch};
 
 use super::connections::Client;
 use super::scripted::{Outcome, three_nodes};
+use crate::Options;
 use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::shape::Shape;
+use crate::nodes::working_memory::WorkingMemory;
 use crate::nodes::{TREE_SEEDS, World};
 use crate::versions::RollingUpgrade;
-use crate::{Options, run};
 
 const MEMBERS: usize = 1500;
 
@@ -224,9 +225,10 @@ fn a_log_stays_short_until_the_last_upgrade() {
 #[test]
 fn seeds_with_large_collections_are_clean() {
     let segments = TREE_SEEDS.take(12).map(|seed| {
-        let report = run(seed, &Options::whole_nodes());
-        assert_eq!(report.violation, None, "seed {seed}");
-        report.nodes.unwrap().segments
+        let mut world = World::with_trees(seed, &Options::whole_nodes());
+        world.working_memory = WorkingMemory::draw(seed);
+        assert_eq!(world.run().and_then(|()| world.check_working_memory()).err(), None, "seed {seed}");
+        world.count(Metric::SegmentsWritten)
     });
     assert!(segments.sum::<u64>() > 0);
 }
