@@ -92,13 +92,19 @@ fn the_records_of_one_read_are_flushed_over_many_iterations() {
     node.check_trees();
 }
 
-#[test]
-fn the_memory_of_a_running_compaction_refuses_no_write() {
+/// A node whose log has a budget of four segments of 256 KiB.
+fn with_small_log() -> Node {
     let (mut node, bytes) = (Node::closed(MemoryDisk::new(5), Durability::Sync), 256 << 10);
     node.limits =
         Limits { segment_bytes_min: bytes, segment_bytes_max: bytes, frame_bytes_max: 128 << 10, ..Limits::PRODUCTION };
     node.hot_log_bytes = 4 * bytes;
     node.open(1, None).unwrap();
+    node
+}
+
+#[test]
+fn the_memory_of_a_running_compaction_refuses_no_write() {
+    let mut node = with_small_log();
     node.cores[0].let_compaction_run(false);
     for number in 0..300_u32 {
         node.write(&number.to_le_bytes(), Some((vec![0; 3_000], 0)));
@@ -122,11 +128,7 @@ fn the_memory_of_a_running_compaction_refuses_no_write() {
 
 #[test]
 fn the_delay_of_writers_grows_with_each_write_and_ends_on_time() {
-    let (mut node, bytes) = (Node::closed(MemoryDisk::new(5), Durability::Sync), 256 << 10);
-    node.limits =
-        Limits { segment_bytes_min: bytes, segment_bytes_max: bytes, frame_bytes_max: 128 << 10, ..Limits::PRODUCTION };
-    node.hot_log_bytes = 4 * bytes;
-    node.open(1, None).unwrap();
+    let mut node = with_small_log();
     let delays = [290, 1, 1, 1].map(|blocks| {
         node.cores[0].let_compaction_run(false);
         for _ in 0..blocks {
