@@ -427,7 +427,7 @@ impl Proposer {
             self.phase = Phase::Done;
             return true;
         }
-        if self.is_lock() && self.remote_holder().is_some_and(|(holder, _)| holder == node) {
+        if self.remote_holder().is_some_and(|(holder, _)| holder == node) {
             self.phase = Phase::Done;
             return true;
         }

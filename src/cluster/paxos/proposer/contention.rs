@@ -17,13 +17,13 @@ use crate::paxos::lease::lease_us;
 
 /// A lock that nobody waits for lasts so many leases, so that thousands of locks need few renewals.
 const UNCONTENDED_LEASES: u64 = 20;
-/// The lock of a node that seems to be down lasts this part of a lease.
+/// The round of a node that seems to be down holds its key for this part of a lease.
 const DOWN_HOLDER_SHARE: u64 = 16;
 
 impl Proposer {
     /// How long the round holds its key after its prepare or a renewal.
     pub(super) fn hold_us(&self, context: &EventContext<'_>) -> u64 {
-        if self.is_lock() && self.remote_holder().is_some_and(|(holder, _)| !context.routes.is_up(holder)) {
+        if self.remote_holder().is_some_and(|(holder, _)| !context.routes.is_up(holder)) {
             // A batch that waits in key order would wait out one lease after the other.
             return context.common.limits.claim_us / DOWN_HOLDER_SHARE + 2 * context.round_trip_us();
         }
