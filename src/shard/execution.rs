@@ -60,6 +60,7 @@ use std::net::SocketAddr;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::rc::Rc;
 
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::event::Now as ProtocolNow;
 use annulus_engine as engine;
 use annulus_engine::{Commit, Completion, Disk, Engine, Key, Need, ReadError, ReadPlan, Record};
@@ -289,6 +290,15 @@ impl<D: Disk> Execution<D> {
             && self.trees.is_idle()
             && self.worker.is_idle()
             && self.transactions.is_idle()
+    }
+
+    /// Refuses the transactions and Paxos rounds that have not begun, from now on: their clients were cut off, and each
+    /// could wait for its own deadline.
+    pub(super) fn refuse_backlog(&mut self) {
+        if !mutated(Mutation::ShutdownRunsBacklog) {
+            self.transactions.close();
+            self.tasks.is_closed = true;
+        }
     }
 
     /// The current time: the wall clock, unless that is far from the time on which a majority of members agrees.

@@ -173,7 +173,7 @@ impl<D: Disk> Shard<D> {
     /// Abandons the clients that are still connected after the shutdown timeout.
     pub fn abandon_clients(&mut self) {
         self.has_abandoned_clients = true;
-        self.execution.transactions.close();
+        self.execution.refuse_backlog();
         self.clients.abandon_all(&mut self.core);
     }
 

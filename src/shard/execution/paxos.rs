@@ -296,6 +296,7 @@ impl<D: Disk> Execution<D> {
         if !self.reserve_for_batch(core, hash) {
             return;
         }
+        let is_closed = self.tasks.is_closed && !core.cluster.is_alone;
         let queue = self.tasks.of(hash);
         queue.enter(BatchState::Loading);
         if core.cluster.is_alone && queue.in_doubt.is_none() && queue.waiting[0].is_local {
@@ -312,13 +313,14 @@ impl<D: Disk> Execution<D> {
         }
         let first = &queue.waiting[0];
         let has_majority = queue.majority.is_available(core, first.target());
+        // These tasks would block a command that can be served without a majority.
         let in_the_way = || {
             let is_awaited = |task: &Task| task.command().is_some_and(|it| self.queues.has_waiting(it.queue()));
             let last_awaited = || Some(queue.waiting.iter().rposition(is_awaited)? + 1);
             queue.waiting.iter().position(|task| !task.needs_majority()).or_else(last_awaited)
         };
-        if !has_majority && let Some(count @ 1..) = in_the_way() {
-            // These tasks would block a command that can be served without a majority.
+        let refused = if is_closed { Some(queue.waiting.len()) } else { (!has_majority).then(in_the_way).flatten() };
+        if let Some(count @ 1..) = refused {
             for task in queue.waiting.drain(..count).collect::<Vec<_>>() {
                 self.fail_task(core, answers, &task, Failure::NoReplicas);
             }

@@ -124,6 +124,8 @@ pub(super) struct TaskQueues {
     pub(super) purges: usize,
     /// The keys that have a task with [`Job::ExpireFields`].
     pub(super) expiring: BTreeSet<u128>,
+    /// The shutdown has cut off the clients, so a cluster member begins no further round.
+    pub(super) is_closed: bool,
 }
 
 impl TaskQueues {

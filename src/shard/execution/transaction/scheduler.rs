@@ -136,9 +136,9 @@ impl Transactions {
         self.scheduler.is_paused = is_paused;
     }
 
-    /// Refuses every transaction that is not in a batch, from now on. Their clients were cut off.
-    pub(in crate::shard) fn close(&mut self) {
-        self.scheduler.is_closed = !mutated(Mutation::ShutdownRunsBacklog);
+    /// Refuses every transaction that is not in a batch, from now on.
+    pub(in crate::shard::execution) fn close(&mut self) {
+        self.scheduler.is_closed = true;
     }
 
     /// Sends a transaction's result to the core that has submitted it.

@@ -4,9 +4,10 @@ use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::base::mutation::Mutation;
 
 use super::Subject::{Record, X, Y};
-use super::{AUDIT, Stage, TRANSFER, check};
+use super::{AUDIT, Stage, Subject, TRANSFER, check};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::tests::connections::context_in;
+use crate::nodes::tests::interception::Envelope;
 use crate::nodes::tests::interception::MessageKind::{Accept, Prepare, Replicate, Validate};
 use crate::nodes::tests::scripted::{LASTING, cluster_with};
 use crate::nodes::transactions::TAKEOVER;
@@ -131,18 +132,40 @@ fn a_batch_waits_once_for_a_key_without_a_majority() {
 
 #[test]
 fn a_backlog_without_a_majority_does_not_prolong_a_shutdown() {
-    check("stopped", &[(Mutation::ShutdownRunsBacklog, "runs")], || {
-        let (mut world, _) = cluster_with::<3>(3, &[("shutdown-timeout", "100ms")]);
-        world.hold(|it| it.kind == Prepare);
-        for core in 0..3 {
-            let client = world.client(0, core);
-            world.say(client, &["RENAME a b"; 1000].join(";"));
-        }
-        world.run_for(100 * MILLISECOND);
-        world.stop(0, LASTING);
-        world.run_for(3 * SECOND);
-        if world.machines[0].process.is_some() { "runs" } else { "stopped" }.to_owned()
-    });
+    // Neighbours with different quorums share no Paxos round, so each waits for its own deadline.
+    let increments = (0..20).map(|client| format!("DYN.CONSISTENCY W {}; INCR a", 2 + client % 2)).collect();
+    let renames = vec![["RENAME a b"; 1000].join(";"); 3];
+    for pipelines in [renames, increments] {
+        check("stopped", &[(Mutation::ShutdownRunsBacklog, "runs")], || {
+            let (mut world, _) = cluster_with::<3>(3, &[("shutdown-timeout", "100ms")]);
+            world.hold(|it| it.kind == Prepare);
+            for (core, pipeline) in (0..3).cycle().zip(&pipelines) {
+                let client = world.client(0, core);
+                world.say(client, pipeline);
+                world.run_for(MILLISECOND);
+            }
+            world.run_for(100 * MILLISECOND);
+            world.stop(0, LASTING);
+            world.run_for(3 * SECOND);
+            if world.machines[0].process.is_some() { "runs" } else { "stopped" }.to_owned()
+        });
+    }
+}
+
+#[test]
+fn the_forwarded_round_of_a_dead_node_delays_no_other() {
+    let before_its_promises: fn(Subject, Envelope) -> bool = |subject, it| subject == X && it.from == 1;
+    for filter in [before_its_promises, |subject, it| subject == X && it.from == 1 && it.to == 0] {
+        let mut stage = Stage::new([1, 1]);
+        stage.begin_until(0, "INCR $x", filter);
+        stage.world.run_for(10 * MILLISECOND);
+        stage.kill(0);
+        stage.world.run_for(10 * MILLISECOND);
+        stage.world.deliver_held();
+        let began = stage.world.now;
+        assert_eq!(stage.ask(2, "INCR $x"), "11");
+        assert!(stage.world.now < began + 100 * MILLISECOND);
+    }
 }
 
 #[test]
