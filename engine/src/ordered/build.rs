@@ -63,6 +63,11 @@ impl<D: Disk> Engine<D> {
         self.memory_bytes() <= self.config.memory_bytes || self.can_evict()
     }
 
+    /// Ends the backoff, because a damaged record was replaced.
+    pub(crate) fn resume_index_build(&mut self) {
+        self.ordered.build.resume_us = 0;
+    }
+
     /// Begins the next pass, if one is due. Empty partitions are built at once.
     pub(super) fn continue_index_build(&mut self) {
         let may_build = !self.closing && self.has_memory_for_build();
@@ -123,7 +128,9 @@ impl<D: Disk> Engine<D> {
 
     fn end_pass(&mut self, Pass { partition, entries }: &Pass) {
         let is_needed = |hash| self.keydir.index.get(*partition, hash).as_ref().is_some_and(needs_name);
-        let missing = entries.iter().filter(|(hash, is_found)| !is_found && is_needed(*hash)).count();
+        let missing = || entries.iter().filter(|(hash, is_found)| !is_found && is_needed(*hash));
+        let is_listed = missing().all(|(hash, _)| self.damaged_entry(*partition, *hash).is_some());
+        let missing = missing().count();
         let build = &mut self.ordered.build;
         if missing == 0 {
             build.failures = 0;
@@ -136,8 +143,12 @@ impl<D: Disk> Engine<D> {
                 core = self.config.core,
                 partition,
                 keys = missing,
-                "an ordered index cannot be completed: records cannot be read; `annulus admin scrub` finds and reports the damage"
+                "an ordered index cannot be completed: records cannot be read; see `annulus admin scrub`"
             );
+            // Other replicas repair only the damage that a scrub or a read has found.
+            if !is_listed && !self.scrub_status().is_hurried {
+                self.scrub_now();
+            }
         }
     }
 

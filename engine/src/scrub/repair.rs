@@ -203,6 +203,9 @@ impl<D: Disk> Engine<D> {
                 None => self.damage.remove(partition, hash),
             }
         }
+        if self.damage.records.len() < listed.len() {
+            self.resume_index_build();
+        }
         if !listed.is_empty() && self.damage.records.is_empty() {
             tracing::info!(core = self.config.core, "all damaged records that were found are repaired or replaced");
         }

@@ -260,10 +260,18 @@ fn an_unreadable_key_refuses_ranges_until_it_is_replaced() {
     assert!(
         matches!(with_prefix(&mut node, "a:"), Err(NoIndex::Incomplete(status)) if status.state == OrderedState::Unreadable)
     );
+    let run = |node: &mut Node, step_us| {
+        for _ in 0..20 {
+            node.now_us += step_us;
+            node.settle_all();
+        }
+    };
+    run(&mut node, 20_000);
+    assert!(node.cores[0].damaged_partition_from(0).is_some(), "a scrub has listed the record for repair");
+    // The backoff grows to its maximum, and the repair ends it.
+    run(&mut node, MINUTE_US);
     node.write(b"a:0007", Some((vec![2], 0)));
-    node.settle_all();
-    node.now_us += MINUTE_US;
-    (0..20).for_each(|_| node.settle_all());
+    run(&mut node, 100_000);
     assert_eq!(with_prefix(&mut node, "a:").unwrap().len(), 600);
 }
 
