@@ -94,6 +94,8 @@ pub(crate) struct Proposer {
     refused_by: Nodes,
     /// The routes fingerprint by which another node has chosen this one to propose the round.
     sender_mark: Option<Fingerprint>,
+    /// That node seemed to be down when the round arrived, so it is probably up again.
+    is_sender_back: bool,
     /// The round has abandoned a silent acceptor. It does so only once: over a slow network every acceptor seems
     /// silent.
     has_turned_away: bool,
@@ -160,12 +162,13 @@ impl Proposer {
     /// Initializes the round. The quorum's `pr` is the number of promises needed.
     pub(crate) fn begin(
         &mut self,
+        context: &EventContext<'_>,
         command: &GetCommand<'_>,
         deletes: bool,
         sender_mark: Option<Fingerprint>,
-        now_us: u64,
     ) {
-        let key = command.key;
+        let (key, now_us) = (command.key, context.now.steady_us);
+        self.is_sender_back = matches!(command.origin, Origin::Forward { from, .. } if !context.routes.is_up(from));
         self.extended_to_us = now_us;
         self.sender_mark = sender_mark;
         self.options = command.options;

@@ -42,7 +42,7 @@ impl Requests {
         }
         let proposer = self.proposers.get(id).expect("just allocated");
         assert!(proposer.phase == Phase::Done, "a free slot holds no Paxos round in flight");
-        proposer.begin(command, deletes, sender_mark, turn.now.steady_us);
+        proposer.begin(turn, command, deletes, sender_mark);
         if command.origin.is_forward() && !turn.store.takes_promises() && turn.refresh_fullness().is_some() {
             // It must not queue behind this node's own round, which may be waiting at the sender.
             proposer.release(turn, id);

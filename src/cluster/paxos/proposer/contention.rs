@@ -23,7 +23,8 @@ const DOWN_HOLDER_SHARE: u64 = 16;
 impl Proposer {
     /// How long the round holds its key after its prepare or a renewal.
     pub(super) fn hold_us(&self, context: &EventContext<'_>) -> u64 {
-        if self.remote_holder().is_some_and(|(holder, _)| !context.routes.is_up(holder)) {
+        let seems_down = self.remote_holder().is_some_and(|(holder, _)| !context.routes.is_up(holder));
+        if seems_down && (self.is_lock() || !self.is_sender_back) {
             // A batch that waits in key order would wait out one lease after the other.
             return context.common.limits.claim_us / DOWN_HOLDER_SHARE + 2 * context.round_trip_us();
         }

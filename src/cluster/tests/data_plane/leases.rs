@@ -77,6 +77,15 @@ fn a_waiter_gets_the_key_when_the_holder_dies() {
 }
 
 #[test]
+fn a_node_that_its_acceptor_still_avoids_gets_a_whole_lease() {
+    let mut world = World::new(4);
+    world.nodes[0].ring.down.insert(node(1));
+    let round = world.prepare(1, b"k");
+    world.wait(200);
+    assert!(matches!(write(&mut world, 1, round), ClientReply::Written { .. }));
+}
+
+#[test]
 fn a_lease_that_has_ended_is_not_renewed_and_its_write_is_not_carried_out() {
     for (holder, is_paused) in [(0, false), (0, true), (1, false), (1, true)] {
         let (mut world, round) = held_by(holder);
