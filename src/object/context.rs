@@ -16,14 +16,16 @@ pub const CONTEXT_ENTRIES_MAX: usize = 4_095;
 
 const HEADER_BYTES: usize = 8 + 4;
 const ENTRY_BYTES: usize = 8 + 8;
-/// Up to this many entries are merged by inserting each in place, which needs no new list.
-const INSERTED_ENTRIES_MAX: usize = 4;
+/// Three replicas and the actor of Paxos writes. So many entries need no allocation, and are merged in place.
+const INLINE_ENTRIES: usize = 4;
+
+type Entries = SmallVec<[(Actor, Clock); INLINE_ENTRIES]>;
 
 /// A causal context: a set of dots, stored as a floor and a version vector. The default is the empty set.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub struct Context {
     floor: Clock,
-    entries: SmallVec<[(Actor, Clock); 2]>,
+    entries: Entries,
 }
 
 /// Implemented by hand so that `clone_from` reuses the allocation.
@@ -41,12 +43,14 @@ impl Clone for Context {
 impl Context {
     /// All dots with a clock at or below `floor`.
     #[must_use]
+    #[inline]
     pub fn with_floor(floor: Clock) -> Context {
         Context { floor, entries: SmallVec::new() }
     }
 
     /// The union of a floor and of everything up to each of `entries`, in any order.
     #[must_use]
+    #[inline]
     pub fn from_parts(floor: Clock, entries: impl IntoIterator<Item = (Actor, Clock)>) -> Context {
         let mut context = Context::with_floor(floor);
         for (actor, clock) in entries {
@@ -63,12 +67,14 @@ impl Context {
 
     /// The version vector above the floor: sorted by actor, one clock per actor.
     #[must_use]
+    #[inline]
     pub fn entries(&self) -> &[(Actor, Clock)] {
         &self.entries
     }
 
     /// Whether nothing is covered.
     #[must_use]
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.floor == Clock::ZERO && self.entries.is_empty()
     }
@@ -81,6 +87,7 @@ impl Context {
 
     /// Whether `dot` is in the set.
     #[must_use]
+    #[inline]
     pub fn covers(&self, dot: Dot) -> bool {
         dot.clock <= self.floor || self.position(dot.actor).is_ok_and(|index| dot.clock <= self.entries[index].1)
     }
@@ -93,16 +100,26 @@ impl Context {
 
     /// The largest clock in the set ([`Clock::ZERO`] if it is empty). A write with this context needs a dot above it.
     #[must_use]
+    #[inline]
     pub fn highest(&self) -> Clock {
         let clocks = self.entries.iter().map(|&(_, clock)| clock);
         clocks.fold(self.floor, Clock::max)
     }
 
     /// Adds `dot` and every smaller clock of its actor.
+    #[inline]
     pub fn insert(&mut self, dot: Dot) {
         if dot.clock <= self.floor {
             return;
         }
+        // Most contexts are built in order.
+        if self.entries.last().is_none_or(|(last, _)| *last < dot.actor) {
+            return self.entries.push((dot.actor, dot.clock));
+        }
+        self.insert_in_order(dot);
+    }
+
+    fn insert_in_order(&mut self, dot: Dot) {
         match self.position(dot.actor) {
             Ok(index) => {
                 let clock = &mut self.entries[index].1;
@@ -147,7 +164,7 @@ impl Context {
             self.entries.extend(above.copied());
             return;
         }
-        if other.entries.len() <= INSERTED_ENTRIES_MAX {
+        if other.entries.len() <= INLINE_ENTRIES {
             for &(actor, clock) in &other.entries {
                 self.insert(Dot::new(clock, actor));
             }
@@ -171,8 +188,7 @@ impl Context {
         out.extend_from_slice(&self.floor.raw().to_le_bytes());
         out.extend_from_slice(&(self.entries.len() as u32).to_le_bytes());
         for (actor, clock) in &self.entries {
-            out.extend_from_slice(&actor.raw().to_le_bytes());
-            out.extend_from_slice(&clock.raw().to_le_bytes());
+            out.extend_from_slice([actor.raw(), clock.raw()].map(u64::to_le_bytes).as_flattened());
         }
     }
 
@@ -182,10 +198,9 @@ impl Context {
     }
 
     /// Builds a context from entries that are already in normal form.
+    #[inline]
     pub(crate) fn from_normal(floor: Clock, entries: impl ExactSizeIterator<Item = (Actor, Clock)>) -> Context {
-        let mut list = SmallVec::with_capacity(entries.len());
-        list.extend(entries);
-        let context = Context { floor, entries: list };
+        let context = Context { floor, entries: entries.collect() };
         context.assert_normal();
         context
     }
@@ -202,13 +217,14 @@ impl Context {
         self.entries.clear();
     }
 
+    #[inline]
     fn position(&self, actor: Actor) -> Result<usize, usize> {
         self.entries.binary_search_by_key(&actor, |entry| entry.0)
     }
 }
 
 /// Merges two lists sorted by actor, keeping the larger clock of each and nothing at or below `floor`.
-fn union(mut ours: &[(Actor, Clock)], mut theirs: &[(Actor, Clock)], floor: Clock) -> SmallVec<[(Actor, Clock); 2]> {
+fn union(mut ours: &[(Actor, Clock)], mut theirs: &[(Actor, Clock)], floor: Clock) -> Entries {
     let mut merged = SmallVec::with_capacity(ours.len().max(theirs.len()));
     loop {
         let (actor, clock) = match (ours.split_first(), theirs.split_first()) {

@@ -63,6 +63,7 @@ impl<'a> SiblingRef<'a> {
 
     /// The write that made the value.
     #[must_use]
+    #[inline]
     pub fn made_by(&self) -> Dot {
         self.value_dot.unwrap_or(self.dot)
     }
@@ -85,6 +86,7 @@ impl<'a> SiblingRef<'a> {
 
     /// Whether it has a value that has not expired.
     #[must_use]
+    #[inline]
     pub fn is_live(&self, now_unix_ms: u64) -> bool {
         self.value.is_some() && !(1..=now_unix_ms).contains(&self.expires_at_ms)
     }
@@ -201,24 +203,31 @@ impl<'a> ContextView<'a> {
         Ok((context, reader.rest()))
     }
 
-    fn read(reader: &mut Reader<'a>) -> Result<ContextView<'a>, DecodeError> {
+    /// Takes a context from the reader, without looking at its entries.
+    #[inline]
+    fn split(reader: &mut Reader<'a>) -> Result<ContextView<'a>, DecodeError> {
         let start = reader.rest();
         let floor = read_clock(reader)?;
         let count = reader.u32()? as usize;
         if count > CONTEXT_ENTRIES_MAX {
             return Err(DecodeError::TooManyEntries);
         }
-        let mut entries = Reader::new(reader.take(count * ENTRY_BYTES)?);
-        let mut last = None;
-        for _ in 0..count {
+        reader.take(count * ENTRY_BYTES)?;
+        Ok(ContextView { bytes: &start[..CONTEXT_HEADER_BYTES + count * ENTRY_BYTES], floor })
+    }
+
+    fn read(reader: &mut Reader<'a>) -> Result<ContextView<'a>, DecodeError> {
+        let context = ContextView::split(reader)?;
+        let (mut entries, mut last) = (Reader::new(&context.bytes[CONTEXT_HEADER_BYTES..]), None);
+        while !entries.rest().is_empty() {
             let actor = Actor::from_raw(entries.u64()?);
             let clock = read_clock(&mut entries)?;
-            if clock <= floor || last.is_some_and(|last| last >= actor) {
+            if clock <= context.floor || last.is_some_and(|last| last >= actor) {
                 return Err(DecodeError::Order);
             }
             last = Some(actor);
         }
-        Ok(ContextView { bytes: &start[..CONTEXT_HEADER_BYTES + count * ENTRY_BYTES], floor })
+        Ok(context)
     }
 
     /// The encoding.
@@ -234,6 +243,7 @@ impl<'a> ContextView<'a> {
     }
 
     /// The version vector above the floor: sorted by actor, one clock per actor.
+    #[inline]
     pub fn entries(self) -> impl ExactSizeIterator<Item = (Actor, Clock)> + 'a {
         let (entries, _) = self.bytes[CONTEXT_HEADER_BYTES..].as_chunks::<ENTRY_BYTES>();
         entries.iter().map(entry)
@@ -247,6 +257,7 @@ impl<'a> ContextView<'a> {
 
     /// Whether `dot` is in the set.
     #[must_use]
+    #[inline]
     pub fn covers(self, dot: Dot) -> bool {
         if dot.clock <= self.floor {
             return true;
@@ -264,11 +275,13 @@ impl<'a> ContextView<'a> {
 
     /// Copies the view into an owned context.
     #[must_use]
+    #[inline]
     pub fn to_context(self) -> Context {
         Context::from_normal(self.floor, self.entries())
     }
 }
 
+#[inline]
 fn entry(bytes: &[u8; ENTRY_BYTES]) -> (Actor, Clock) {
     let (actor, clock) = bytes.split_at(8);
     let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("half of an entry"));
@@ -319,10 +332,11 @@ impl<'a> ObjectView<'a> {
 
     /// A view of an object that fills `bytes`, which were validated on arrival. Panics if the header is malformed.
     #[must_use]
+    #[inline]
     pub fn checked_before(bytes: &'a [u8]) -> ObjectView<'a> {
         debug_assert!(ObjectView::check(bytes).is_ok());
         let mut reader = Reader::new(&bytes[1..]);
-        let parts = ContextView::read(&mut reader).and_then(|context| Ok((context, reader.u32()?)));
+        let parts = ContextView::split(&mut reader).and_then(|context| Ok((context, reader.u32()?)));
         let (context, count) = parts.expect("the object was checked");
         ObjectView { bytes, context, count }
     }
@@ -335,12 +349,21 @@ impl<'a> ObjectView<'a> {
 
     /// The sibling with the largest dot, tombstones included: the last write as far as clocks can tell.
     #[must_use]
+    #[inline]
     pub fn latest(self) -> Option<SiblingRef<'a>> {
         self.siblings().last()
     }
 
+    /// The sibling, if there is exactly one.
+    #[must_use]
+    #[inline]
+    pub fn only_sibling(self) -> Option<SiblingRef<'a>> {
+        if self.count == 1 { self.siblings().next() } else { None }
+    }
+
     /// Whether a sibling's value was made by an earlier write than the sibling.
     #[must_use]
+    #[inline]
     pub fn has_value_dots(self) -> bool {
         match self.bytes[0] {
             FORMAT_PLAIN => false,
@@ -368,40 +391,39 @@ impl<'a> ObjectView<'a> {
     }
 
     /// The live versions, sorted by dot.
+    #[inline]
     pub fn siblings(self) -> impl ExactSizeIterator<Item = SiblingRef<'a>> {
         let siblings = &self.bytes[1 + self.context.bytes.len() + 4..];
         let mut reader = Reader::new(siblings);
-        (0..self.count as usize).map(move |_| read_sibling(&mut reader).expect("siblings were checked"))
+        (0..self.count as usize).map(move |_| split_sibling(&mut reader).expect("siblings were checked").0)
     }
 }
 
-fn read_sibling<'a>(reader: &mut Reader<'a>) -> Result<SiblingRef<'a>, DecodeError> {
-    let clock = read_clock(reader)?;
-    let dot = Dot::new(clock, Actor::from_raw(reader.u64()?));
-    let expires_at_ms = reader.u64()?;
-    let flags = reader.u8()?;
-    if !matches!(flags & !ENDS, 0 | TOMBSTONE | HAS_VALUE_DOT) {
-        return Err(DecodeError::Field);
-    }
-    let value_bytes = reader.u32()? as usize;
+/// Takes a sibling and its flags from the reader, without checking that its fields agree.
+#[inline]
+fn split_sibling<'a>(reader: &mut Reader<'a>) -> Result<(SiblingRef<'a>, u8), DecodeError> {
+    let head = reader.array::<SIBLING_BYTES_MIN>()?;
+    let head = &mut Reader::new(&head);
+    let dot = Dot::new(read_clock(head)?, Actor::from_raw(head.u64()?));
+    let (expires_at_ms, flags, value_bytes) = (head.u64()?, head.u8()?, head.u32()?);
     let value_dot = match flags & HAS_VALUE_DOT {
         0 => None,
         _ => Some(Dot::new(read_clock(reader)?, Actor::from_raw(reader.u64()?))),
     };
     let ends_at_ms = if flags & ENDS == 0 { 0 } else { reader.u64()? };
-    let value = reader.take(value_bytes)?;
-    let value = match flags & !ENDS {
-        0 | HAS_VALUE_DOT => Some(value),
-        TOMBSTONE if value.is_empty() => None,
-        _ => return Err(DecodeError::Field),
-    };
-    let sibling = SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms };
-    let has_idle_end = (flags & ENDS != 0) != (ends_at_ms != 0);
-    if clock == Clock::ZERO || value_dot.is_some_and(|made| !dot.may_touch(made)) || has_idle_end || !may_end(&sibling)
-    {
-        return Err(DecodeError::Field);
-    }
-    Ok(sibling)
+    let value = reader.take(value_bytes as usize)?;
+    let value = (flags & TOMBSTONE == 0 || !value.is_empty()).then_some(value);
+    Ok((SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms }, flags))
+}
+
+fn read_sibling<'a>(reader: &mut Reader<'a>) -> Result<SiblingRef<'a>, DecodeError> {
+    let (sibling @ SiblingRef { dot, value, value_dot, ends_at_ms, .. }, flags) = split_sibling(reader)?;
+    let is_sound = matches!((flags & !ENDS, value), (0 | HAS_VALUE_DOT, Some(_)) | (TOMBSTONE, None))
+        && (flags & ENDS != 0) == (ends_at_ms != 0)
+        && dot.clock != Clock::ZERO
+        && value_dot.is_none_or(|made| dot.may_touch(made))
+        && may_end(&sibling);
+    if is_sound { Ok(sibling) } else { Err(DecodeError::Field) }
 }
 
 /// The oldest format that can encode this sibling.
@@ -455,9 +477,8 @@ fn encode_sibling(sibling: SiblingRef<'_>, out: &mut Vec<u8>) {
     };
     assert!(may_end(&sibling), "a value does not end before it has expired");
     let ends = if sibling.ends_at_ms == 0 { 0 } else { ENDS };
-    out.extend_from_slice(&sibling.dot.clock.raw().to_le_bytes());
-    out.extend_from_slice(&sibling.dot.actor.raw().to_le_bytes());
-    out.extend_from_slice(&sibling.expires_at_ms.to_le_bytes());
+    let words = [sibling.dot.clock.raw(), sibling.dot.actor.raw(), sibling.expires_at_ms];
+    out.extend_from_slice(words.map(u64::to_le_bytes).as_flattened());
     out.push(flags | ends);
     out.extend_from_slice(&value_bytes.to_le_bytes());
     if let Some(made) = sibling.value_dot {
