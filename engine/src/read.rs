@@ -213,6 +213,9 @@ impl<D: Disk> Engine<D> {
             }
             return self.keydir.index.prefetch(key.partition, hash, step == 1);
         }
+        if !self.config.is_alone {
+            self.keydir.side.prefetch_details(key.partition, hash);
+        }
         // In memory the new record takes the place of the old one.
         if matches!(need, Need::Read | Need::Write) || need == Need::Overwrite && self.is_memory() {
             self.prefetch_record(key.partition, hash);

@@ -124,7 +124,7 @@ impl<D: Disk> Engine<D> {
         let ReadCaches { records: cache, log: log_cache, log_hits } = &mut self.caches;
         let (segments, partition_files) = (&self.wal.segments, &self.partition_files);
         let serves = |record: &RecordRef<'_>| {
-            let has = |dot: &Dot| record.siblings().any(|sibling| sibling.dot == *dot && sibling.value.is_some());
+            let has = |dot: &Dot| record.sibling(*dot).is_some_and(|sibling| sibling.value.is_some());
             IndexHash::of(record.hash()) == entry.hash && wanted.iter().all(has)
         };
         if let Some(record) = fetched.map(|fetched| fetched.view()).filter(serves) {

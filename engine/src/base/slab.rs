@@ -75,6 +75,13 @@ impl<T> Slab<T> {
         }
     }
 
+    /// Prefetches both ends of a value.
+    #[inline]
+    pub(crate) fn prefetch(&self, number: u64) {
+        let page = self.pages.get(number as usize / PAGE_SLOTS).map_or(&[][..], Vec::as_slice);
+        page.iter().skip(number as usize % PAGE_SLOTS).take(2).for_each(super::prefetch::prefetch);
+    }
+
     #[inline]
     pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut T> {
         match self.slot_mut(number)? {

@@ -19,11 +19,12 @@ use crate::write::is_expired;
 /// Prefetch distance, in records.
 pub(crate) const PREFETCH_RECORDS: u32 = 16;
 
-/// The records not yet prefetched: for chunk pointers (`far`) and for slots (`near`). Both run ahead of the record
-/// being indexed, so that its memory is cached in time.
+/// The records not yet prefetched: for chunk pointers (`far`), for slots (`near`) and for contexts (`next`). All run ahead
+/// of the record being indexed, so that its memory is cached in time.
 pub(crate) struct PrefetchCursor<'a> {
     far: &'a [u8],
     near: &'a [u8],
+    next: &'a [u8],
 }
 
 /// The index, and the tables that change together with it.
@@ -92,6 +93,7 @@ impl KeyDirectory {
     }
 
     /// The versions of an entry. For a purged key, only the context that it hides.
+    #[inline]
     pub(crate) fn versions_of_entry(&self, partition: u16, entry: &Entry) -> Versions {
         let extra = self.extra_of(partition, entry).unwrap_or_default();
         let (actor, floor) = self.version_of(partition, entry);
@@ -117,7 +119,31 @@ impl KeyDirectory {
             let (actor, floor) = self.version_of(partition, old);
             return relation_of_plain((Dot::new(old.clock, actor), floor), new);
         }
-        self.versions_of_entry(partition, old).relation(&new.versions())
+        let exact = || self.versions_of_entry(partition, old).relation(&new.versions());
+        if new.siblings.is_none() && self.is_superseded(partition, old, new.dot, new.floor, |dot| new.covers(dot)) {
+            debug_assert_eq!(exact(), Relation::Newer);
+            return Relation::Newer;
+        }
+        exact()
+    }
+
+    /// Whether a single version is later than all that an entry has seen, and has seen all of that. Its context has this
+    /// floor, and the dots that it `covers`.
+    #[inline]
+    pub(crate) fn is_superseded(
+        &self,
+        partition: u16,
+        old: &Entry,
+        dot: Dot,
+        floor: Clock,
+        covers: impl Fn(Dot) -> bool,
+    ) -> bool {
+        let (actor, old_floor) = self.version_of(partition, old);
+        let is_seen = |&(actor, clock): &(Actor, Clock)| clock < dot.clock && covers(Dot::new(clock, actor));
+        old_floor <= floor
+            && old_floor < dot.clock
+            && is_seen(&(actor, old.clock))
+            && self.extra_of(partition, old).is_none_or(|extra| extra.context.iter().all(is_seen))
     }
 
     #[inline]
@@ -211,9 +237,10 @@ impl KeyDirectory {
 
     /// Starts prefetching index memory for `records`. Call [`KeyDirectory::prefetch_next`] before indexing each one.
     pub(crate) fn begin_prefetch<'a>(&self, records: &'a [u8]) -> PrefetchCursor<'a> {
-        let mut cursor = PrefetchCursor { far: records, near: records };
+        let mut cursor = PrefetchCursor { far: records, near: records, next: records };
         (0..PREFETCH_RECORDS).for_each(|_| self.prefetch_first(&mut cursor.far, false));
         (0..PREFETCH_RECORDS / 2).for_each(|_| self.prefetch_first(&mut cursor.near, true));
+        (0..PREFETCH_RECORDS / 8).for_each(|_| self.prefetch_context(&mut cursor.next));
         cursor
     }
 
@@ -222,20 +249,32 @@ impl KeyDirectory {
     pub(crate) fn prefetch_next(&self, cursor: &mut PrefetchCursor<'_>) {
         self.prefetch_first(&mut cursor.far, false);
         self.prefetch_first(&mut cursor.near, true);
+        self.prefetch_context(&mut cursor.next);
     }
 
     #[inline(always)]
     fn prefetch_first(&self, records: &mut &[u8], is_near: bool) {
-        if records.is_empty() {
-            return;
-        }
-        let record = RecordRef::checked_before(records);
-        if record.kind() != Kind::Mark {
-            let (partition, hash) = (record.partition(), IndexHash::of(record.hash()));
+        if let Some((partition, hash)) = take_key(records) {
             self.index.prefetch(partition, hash, is_near);
             self.trees.prefetch(partition, hash, is_near);
             self.side.prefetch(partition, hash, is_near);
         }
-        *records = &records[record.total_bytes()..];
     }
+
+    #[inline(always)]
+    fn prefetch_context(&self, records: &mut &[u8]) {
+        if self.side.has_details()
+            && let Some((partition, hash)) = take_key(records)
+        {
+            self.side.prefetch_details(partition, hash);
+        }
+    }
+}
+
+/// Takes the first of some records, and returns its key unless it is a flush marker.
+#[inline(always)]
+fn take_key(records: &mut &[u8]) -> Option<(u16, IndexHash)> {
+    let record = (!records.is_empty()).then(|| RecordRef::checked_before(records))?;
+    *records = &records[record.total_bytes()..];
+    (record.kind() != Kind::Mark).then(|| (record.partition(), IndexHash::of(record.hash())))
 }

@@ -32,6 +32,7 @@ use crate::{AnchorId, PinnedKey};
 use annulus_object::retention::{self, PINNED_MS};
 use annulus_object::value::tree::Anchor;
 use annulus_object::{Actor, Clock, Database, Version};
+use smallvec::SmallVec;
 
 pub use self::databases::DatabaseKeys;
 use self::databases::Databases;
@@ -92,13 +93,18 @@ struct Details {
     /// The purge time of a single version, if later than its expiry.
     ends_at_ms: u64,
     actor: Option<(Actor, Clock)>,
-    context: Box<[(Actor, Clock)]>,
+    /// The two other replicas need no allocation.
+    context: SmallVec<[(Actor, Clock); 2]>,
     siblings: Box<[Version]>,
 }
 
 impl Details {
     fn heap_bytes(&self) -> usize {
-        size_of_val(&*self.context) + size_of_val(&*self.siblings)
+        usize::from(self.context.spilled()) * size_of_val(&*self.context) + size_of_val(&*self.siblings)
+    }
+
+    fn has_only_context(&self) -> bool {
+        self.ends_at_ms == 0 && self.actor.is_none() && self.siblings.is_empty()
     }
 }
 
@@ -319,29 +325,36 @@ impl SideTable {
         Some(extra)
     }
 
-    /// Fast path that extends the expiry in a row with no other data, as for a refreshed session. Returns false and
-    /// changes nothing if either row has other data or the new time is earlier.
+    /// Fast path for a row that keeps its form, as that of a refreshed session or of a key that several nodes write: only
+    /// its context changes, and its expiry moves on. Returns false and changes nothing otherwise.
     #[inline]
-    fn prolong(&mut self, partition: u16, hash: IndexHash, extra: &Extra<'_>) -> bool {
-        let Extra { expires_at_ms, ends_at_ms, .. } = *extra;
-        let says_more =
-            extra.has_expired || extra.actor.is_some() || !extra.context.is_empty() || !extra.siblings.is_empty();
+    fn update_in_place(&mut self, partition: u16, hash: IndexHash, extra: &Extra<'_>) -> bool {
+        let Extra { expires_at_ms, ends_at_ms, context, .. } = *extra;
+        let says_more = extra.has_expired || extra.actor.is_some() || !extra.siblings.is_empty();
         if says_more || ends_at_ms != 0 && ends_at_ms != expires_at_ms {
             return false;
         }
         let Some(row) = self.tables[self.partitions.slot(partition)].get_mut(hash) else { return false };
         // The deadline recorded for the old time is still a lower bound, and no count changes.
-        let may = row.details().is_none()
-            && row.is_expiring()
-            && row.database() == extra.database
-            && row.has_field_expiries() == extra.has_field_expiries
-            && (row.instant()..=EXPIRY_MS_MAX).contains(&expires_at_ms);
-        if may {
-            row.0[1] = expires_at_ms << 16
-                | row.0[1] & 0xFFFF & !HAS_PURGE_TIME
-                | if ends_at_ms > 0 { HAS_PURGE_TIME } else { 0 };
+        let keeps_deadline = match expires_at_ms {
+            0 => row.instant() == 0,
+            _ => row.is_expiring() && (row.instant()..=EXPIRY_MS_MAX).contains(&expires_at_ms),
+        };
+        if !keeps_deadline || row.database() != extra.database || row.has_field_expiries() != extra.has_field_expiries {
+            return false;
         }
-        may
+        match row.details().map(|number| self.details.get_mut(number).expect("details live as long as their slot")) {
+            None if context.is_empty() => {}
+            Some(details) if details.has_only_context() && !context.is_empty() => {
+                self.heap_bytes -= details.heap_bytes();
+                details.context = SmallVec::from_slice(context);
+                self.heap_bytes += details.heap_bytes();
+            }
+            _ => return false,
+        }
+        row.0[1] =
+            expires_at_ms << 16 | row.0[1] & 0xFFFF & !HAS_PURGE_TIME | if ends_at_ms > 0 { HAS_PURGE_TIME } else { 0 };
+        true
     }
 
     /// Whether the key's row (which must exist) holds only a future expiry time, and at most an equal purge time.
@@ -365,13 +378,29 @@ impl SideTable {
         }
     }
 
+    #[inline]
+    pub(crate) fn has_details(&self) -> bool {
+        self.details.len() > 0
+    }
+
+    /// Prefetches a context, after [`SideTable::prefetch`].
+    #[inline]
+    pub(crate) fn prefetch_details(&self, partition: u16, hash: IndexHash) {
+        if self.has_details()
+            && let Some(number) = self.table(partition).get(hash).and_then(|row| row.details())
+        {
+            self.details.prefetch(number);
+        }
+    }
+
+    #[inline]
     fn details_of(&self, slot: Packed) -> Option<&Details> {
         slot.details().map(|number| self.details.get(number).expect("details live as long as their slot"))
     }
 
     /// Replaces the key's row by `extra`; an empty one removes the row. Times are clamped to [`EXPIRY_MS_MAX`].
     pub(crate) fn set(&mut self, partition: u16, hash: IndexHash, extra: Extra<'_>) {
-        if self.prolong(partition, hash, &extra) {
+        if self.update_in_place(partition, hash, &extra) {
             return;
         }
         if extra.is_empty() {
@@ -383,7 +412,7 @@ impl SideTable {
             extra.expires_at_ms > 0 && extra.ends_at_ms != extra.expires_at_ms && extra.ends_at_ms > 0;
         let has_lists = !extra.context.is_empty() || !extra.siblings.is_empty();
         let details = (extra.actor.is_some() || has_lists || is_purged_later).then(|| {
-            let (context, siblings) = (extra.context.into(), extra.siblings.into());
+            let (context, siblings) = (SmallVec::from_slice(extra.context), extra.siblings.into());
             let ends_at_ms = if is_purged_later { extra.ends_at_ms.min(EXPIRY_MS_MAX) } else { 0 };
             let details = Details { ends_at_ms, actor: extra.actor, context, siblings };
             self.heap_bytes += details.heap_bytes();

@@ -8,7 +8,7 @@ use annulus_object::{Actor, Clock, Context, Database, Dot, Version, retention};
 
 use smallvec::SmallVec;
 
-use crate::format::record::{Kind, RecordRef};
+use crate::format::record::RecordRef;
 use crate::format::sealed_run::FooterEntry;
 use crate::index::directory::KeyDirectory;
 use crate::index::side_table::Extra;
@@ -37,18 +37,21 @@ pub(crate) struct FieldsView<'a> {
 
 /// The lists of a record: the entries of its context, and its siblings.
 pub(crate) struct RecordLists {
-    context: Vec<(Actor, Clock)>,
+    context: SmallVec<[(Actor, Clock); 4]>,
     siblings: Option<SiblingDots>,
 }
 
 impl RecordLists {
+    #[inline]
     pub(crate) fn of(record: &RecordRef<'_>) -> Self {
-        // The common case.
         if record.is_plain() {
-            return Self { context: Vec::new(), siblings: None };
+            return Self { context: SmallVec::new(), siblings: None };
         }
-        let dots = || record.siblings().map(|sibling| Version::of(&sibling)).collect();
-        Self { context: record.context_entries().collect(), siblings: (record.kind() == Kind::Siblings).then(dots) }
+        if !record.has_siblings() {
+            return Self { context: record.single_context_entries().collect(), siblings: None };
+        }
+        let dots = record.siblings().map(|sibling| Version::of(&sibling)).collect();
+        Self { context: record.context_entries().collect(), siblings: Some(dots) }
     }
 }
 
@@ -89,6 +92,13 @@ impl<'a> FieldsView<'a> {
     /// Dot and context floor, if they are the whole context.
     pub(super) fn plain(&self) -> Option<(Dot, Clock)> {
         (self.siblings.is_none() && self.context.is_empty()).then_some((self.dot, self.floor))
+    }
+
+    /// Whether its context has a dot.
+    #[inline]
+    pub(super) fn covers(&self, dot: Dot) -> bool {
+        let has = |(actor, clock): (Actor, Clock)| actor == dot.actor && clock >= dot.clock;
+        dot.clock <= self.floor || has((self.dot.actor, self.dot.clock)) || self.context.iter().copied().any(has)
     }
 
     /// The dots of its siblings.

@@ -68,9 +68,12 @@ impl Versions {
     }
 
     /// A single version, with the context floor and entries that its writer had seen.
+    #[inline]
     pub(crate) fn single(version: Version, floor: Clock, entries: &[(Actor, Clock)]) -> Self {
-        let mut context = Context::from_parts(floor, entries.iter().copied());
+        let (before, after) = entries.split_at(entries.partition_point(|(actor, _)| *actor < version.dot.actor));
+        let mut context = Context::from_parts(floor, before.iter().copied());
         context.insert(version.dot);
+        after.iter().for_each(|&(actor, clock)| context.insert(Dot::new(clock, actor)));
         Self { siblings: SmallVec::from_slice(&[version]), context }
     }
 

@@ -67,15 +67,18 @@ pub(crate) struct Deltas {
 }
 
 impl Deltas {
-    /// An epoch's delta, created empty with `leaf_count` leaves if it is missing.
+    /// Changes an epoch's delta, which is created with `leaf_count` leaves if it is missing. Returns the bytes allocated.
     #[inline]
-    pub(crate) fn of(&mut self, epoch: u64, leaf_count: usize) -> &mut MerkleTree {
-        let index = self.open.iter().position(|(open, _)| *open == epoch);
-        let index = index.unwrap_or_else(|| {
-            self.open.push((epoch, MerkleTree::build(leaf_count, [])));
-            self.open.len() - 1
-        });
-        &mut self.open[index].1
+    pub(crate) fn change(&mut self, epoch: u64, leaf_count: usize, change: impl Fn(&mut MerkleTree)) -> usize {
+        if let Some((_, delta)) = self.open.iter_mut().rfind(|(open, _)| *open == epoch) {
+            let before = delta.bytes();
+            change(delta);
+            return delta.bytes() - before;
+        }
+        let (before, mut delta) = (self.bytes(), MerkleTree::build(leaf_count, []));
+        change(&mut delta);
+        self.open.push((epoch, delta));
+        self.bytes() - before
     }
 
     /// The most recently created delta.

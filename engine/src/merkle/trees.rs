@@ -116,9 +116,7 @@ impl Trees {
         let (Some(epochs), Some(deltas)) = (self.epochs, self.deltas.get_mut(slot)) else { return };
         let epoch = epochs.of(clock);
         if epochs.are_open(epoch) {
-            let before = deltas.bytes();
-            change(deltas.of(epoch, tree.leaf_count()));
-            self.bytes = self.bytes + deltas.bytes() - before;
+            self.bytes += deltas.change(epoch, tree.leaf_count(), change);
         }
     }
 

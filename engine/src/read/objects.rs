@@ -157,7 +157,7 @@ pub(crate) fn expiries_in(record: &RecordRef<'_>) -> SmallVec<[(Dot, u64); 2]> {
 
 /// Appends an object built from `versions` and the values in `record`.
 fn encode(versions: &Versions, record: Option<&RecordRef<'_>>, out: &mut Vec<u8>) {
-    let value_of = |dot: Dot| record?.siblings().find(|sibling| sibling.dot == dot).map(without_idle_expiry);
+    let value_of = |dot: Dot| record?.sibling(dot).map(without_idle_expiry);
     encode_object(&versions.context, siblings_of(versions, value_of), out);
 }
 
@@ -165,10 +165,10 @@ fn encode(versions: &Versions, record: Option<&RecordRef<'_>>, out: &mut Vec<u8>
 pub(crate) fn siblings_of<'a>(
     versions: &Versions,
     value_of: impl Fn(Dot) -> Option<SiblingRef<'a>>,
-) -> SmallVec<[SiblingRef<'a>; 4]> {
-    let sibling = |version: &Version| match version.deletes {
+) -> impl Iterator<Item = SiblingRef<'a>> {
+    let sibling = move |version: &Version| match version.deletes {
         true => version.tombstone(),
         false => value_of(version.dot).expect("a live value is not turned into a delete"),
     };
-    versions.siblings.iter().map(sibling).collect()
+    versions.siblings.iter().map(sibling)
 }

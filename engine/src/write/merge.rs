@@ -1,6 +1,8 @@
 //! The merge path: an object whose dots another node or this node's coordinator assigned is merged into its key's
 //! stored state, as dotted version vectors (Preguiça et al. 2010).
 //!
+//! Most objects have one version whose writer had seen all that is stored. Such an object is the result. Otherwise:
+//!
 //! 1. versions: the dots of the stored state are in memory. If the object would not change the siblings, nothing is
 //!    written, unless the stored record is damaged and the object has all its values, or a stored sibling loses;
 //! 2. values: if the object has every live value of the result, the stored record is not needed. Otherwise the record
@@ -20,7 +22,7 @@
 use std::rc::Rc;
 
 use annulus_object::mutation::{Mutation, mutated};
-use annulus_object::{Clock, Context, Dot, ObjectView, SiblingRef, encode_object};
+use annulus_object::{Clock, Context, ContextView, Dot, ObjectView, SiblingRef, encode_object, value};
 use smallvec::SmallVec;
 
 use crate::config::Durability;
@@ -75,6 +77,7 @@ impl<D: Disk> Engine<D> {
 
     /// The versions of a key, from memory: its siblings' dots and its context. Includes writes in flight and waiting
     /// merges (rule S2). Keys with the same 72 bits of hash are not distinguished.
+    #[inline]
     pub fn versions(&self, key: &Key<'_>) -> Versions {
         let mut versions = self.known_versions(key, false);
         self.gc.prune_context(key.partition, &mut versions);
@@ -93,8 +96,7 @@ impl<D: Disk> Engine<D> {
     /// Whether [`Engine::versions`] covers `dot` only through writes that are not durable yet. Always false without sync
     /// durability, where no reply waits for the disk.
     pub fn is_unsynced(&self, key: &Key<'_>, dot: Dot) -> bool {
-        let is_settled = self.pending.get(key.hash).is_none() && !self.waiting_merges.is_waiting(key.hash);
-        if is_settled || self.config.durability != Durability::Sync {
+        if self.is_settled(key) || self.config.durability != Durability::Sync {
             return false;
         }
         let entry = self.keydir.index.get(key.partition, IndexHash::of(key.hash));
@@ -108,12 +110,27 @@ impl<D: Disk> Engine<D> {
         let is_it = |entry: Entry| {
             !entry.has_siblings() && !entry.is_gone() && self.keydir.dot_of(key.partition, &entry) == dot
         };
-        let is_settled = self.pending.get(key.hash).is_none() && !self.waiting_merges.is_waiting(key.hash);
-        let has_only = is_settled
+        let has_only = self.is_settled(key)
             && !self.flush_all.hides(dot.clock)
             && self.keydir.index.get(key.partition, IndexHash::of(key.hash)).is_some_and(is_it);
         debug_assert!(!has_only || matches!(*self.versions(key).siblings, [only] if only.dot == dot));
         has_only
+    }
+
+    /// Fast check that a context covers all siblings in [`Engine::versions`]. Also false if the index alone cannot decide.
+    #[inline]
+    pub fn is_covered_by(&self, key: &Key<'_>, context: ContextView<'_>) -> bool {
+        let is_seen = |entry: Entry| !entry.has_siblings() && context.covers(self.keydir.dot_of(key.partition, &entry));
+        let is_covered =
+            self.is_settled(key) && self.keydir.index.get(key.partition, IndexHash::of(key.hash)).is_none_or(is_seen);
+        debug_assert!(!is_covered || self.versions(key).siblings.iter().all(|version| context.covers(version.dot)));
+        is_covered
+    }
+
+    /// Whether the index has the key's newest state.
+    #[inline]
+    fn is_settled(&self, key: &Key<'_>) -> bool {
+        self.pending.get(key.hash).is_none() && !self.waiting_merges.is_waiting(key.hash)
     }
 
     /// As [`Engine::versions`], but without waiting merges, and with the context of a purged key, which a new record of
@@ -122,6 +139,7 @@ impl<D: Disk> Engine<D> {
         self.known_versions(key, true)
     }
 
+    #[inline]
     fn known_versions(&self, key: &Key<'_>, with_hidden: bool) -> Versions {
         let mut versions = match self.pending.get(key.hash) {
             Some(pending) => Versions::of_record(&pending.view()),
@@ -221,8 +239,88 @@ impl<D: Disk> Engine<D> {
         check: SpaceCheck,
         now_ms: u64,
     ) -> Result<MergeAttempt, Refusal> {
-        let incoming = Versions::of_object(object);
         let counted = self.counted(key, now_ms);
+        match object.only_sibling().filter(|only| self.is_superseded(key, &counted, only.dot, object.context())) {
+            Some(only) => self.replace(key, object, only, &counted, check, now_ms).map(MergeAttempt::Done),
+            None => self.join(key, object, fetched, &counted, check, now_ms),
+        }
+    }
+
+    /// Fast check that a merge with a single version leaves nothing of the stored state. Also false if the index alone
+    /// cannot decide.
+    #[inline]
+    fn is_superseded(&self, key: &Key<'_>, counted: &KeyPresence, dot: Dot, context: ContextView<'_>) -> bool {
+        let (floor, covers) = (context.floor(), |dot| context.covers(dot) || mutated(Mutation::UnseenReplaced));
+        self.flush_all.newest().is_none_or(|marker| marker <= floor && marker < dot.clock)
+            && match &counted.entry {
+                Some(entry) => self.keydir.is_superseded(key.partition, entry, dot, floor, covers),
+                None => !counted.known,
+            }
+    }
+
+    /// Stores an object that supersedes the stored state.
+    #[inline]
+    fn replace(
+        &mut self,
+        key: &Key<'_>,
+        object: &ObjectView<'_>,
+        only: SiblingRef<'_>,
+        counted: &KeyPresence,
+        check: SpaceCheck,
+        now_ms: u64,
+    ) -> Result<Merged, Refusal> {
+        debug_assert!(
+            mutated(Mutation::UnseenReplaced) || {
+                let (mut stored, incoming) = (self.stored_versions(key), Versions::of_object(object));
+                !stored.is_unchanged_by(&incoming) && stored.take_in(&incoming) && stored == incoming
+            },
+            "the general merge has the same result"
+        );
+        self.check_merge(key, only.value.unwrap_or_default(), only.value.is_none(), counted, check)?;
+        let (context, mut body) = (object.context().to_context(), Vec::new());
+        let fields = fields_of(key, &[without_idle_expiry(only)], &context, &mut body);
+        let bytes = self.check_length(&fields)?;
+        let destination = self.destination_for(bytes, only.value, check)?;
+        let after = self.store_record(key, &fields, bytes, destination, counted);
+        self.adopt_clocks([only.dot].into_iter(), now_ms);
+        self.counts.merges += 1;
+        Ok(Merged { changed: true, after })
+    }
+
+    /// Admission control for a merge whose incoming value is `newest`. `deletes`: it leaves only tombstones.
+    #[inline]
+    fn check_merge(
+        &mut self,
+        key: &Key<'_>,
+        newest: &[u8],
+        deletes: bool,
+        counted: &KeyPresence,
+        check: SpaceCheck,
+    ) -> Result<(), Refusal> {
+        if self.hints.is_drop_pending(key.hash) {
+            self.counts.stalls += 1;
+            return Err(Refusal::Stall);
+        }
+        let frees = deletes || value::only_removes(newest);
+        let grows = || !counted.known && !value::is_hidden(newest) || self.grows_collection(newest);
+        match check {
+            SpaceCheck::Required => self.check_may_write(grows(), frees),
+            SpaceCheck::Admitted => self.check_admitted(!counted.known && newest.is_empty(), frees),
+        }
+    }
+
+    /// The general merge.
+    #[inline(never)]
+    fn join(
+        &mut self,
+        key: &Key<'_>,
+        object: &ObjectView<'_>,
+        fetched: Option<&Rc<Record>>,
+        counted: &KeyPresence,
+        check: SpaceCheck,
+        now_ms: u64,
+    ) -> Result<MergeAttempt, Refusal> {
+        let incoming = Versions::of_object(object);
         let mut merged = self.stored_versions(key);
         let is_known = merged.is_unchanged_by(&incoming)
             && (self.partitions.is_hints(key.partition) || !self.keyspaces.has_stored_loser(key, &merged, object));
@@ -240,18 +338,8 @@ impl<D: Disk> Engine<D> {
             return Ok(MergeAttempt::Done(Merged { changed: false, after }));
         }
         debug_assert!(merged.includes(&incoming), "a merge loses nothing of what it takes in");
-        if self.hints.is_drop_pending(key.hash) {
-            self.counts.stalls += 1;
-            return Err(Refusal::Stall);
-        }
         let newest = object.latest().and_then(|latest| latest.value).unwrap_or_default();
-        let frees =
-            merged.siblings.iter().all(|version| version.deletes) || annulus_object::value::only_removes(newest);
-        let grows = || !counted.known && !annulus_object::value::is_hidden(newest) || self.grows_collection(newest);
-        match check {
-            SpaceCheck::Required => self.check_may_write(grows(), frees)?,
-            SpaceCheck::Admitted => self.check_admitted(!counted.known && newest.is_empty(), frees)?,
-        }
+        self.check_merge(key, newest, merged.siblings.iter().all(|version| version.deletes), counted, check)?;
         if !merged.context.fits() {
             let max = self.config.limits.record_bytes_max();
             return Err(Refusal::TooLarge { bytes: merged.context.encoded_bytes(), max });
@@ -267,7 +355,7 @@ impl<D: Disk> Engine<D> {
         let source = joined.as_deref().map_or(*object, ObjectView::checked_before);
         // On a hash collision the stored state belongs to another key, and is ignored.
         let merged = if has_all || joined.is_some() { merged } else { incoming };
-        self.write_merged(key, &merged, &source, &counted, check).map(|after| {
+        self.write_merged(key, &merged, &source, counted, check).map(|after| {
             self.adopt_clocks(merged.siblings.iter().map(|version| version.dot), now_ms);
             self.counts.merges += 1;
             if let Some(place) = damaged {
@@ -306,7 +394,7 @@ impl<D: Disk> Engine<D> {
             self.counts.hash_collisions += 1;
             return Ok(None);
         }
-        let stored = |dot| record.siblings().find(|sibling| sibling.dot == dot && sibling.value.is_some());
+        let stored = |dot| record.sibling(dot).filter(|sibling| sibling.value.is_some());
         let siblings = siblings_of(merged, |dot| value_in(object, dot).or_else(|| stored(dot)));
         let mut joined = Vec::new();
         encode_object(&merged.context, siblings, &mut joined);
@@ -322,7 +410,7 @@ impl<D: Disk> Engine<D> {
         counted: &KeyPresence,
         check: SpaceCheck,
     ) -> Result<Option<Commit>, Refusal> {
-        let siblings = siblings_of(merged, |dot| value_in(source, dot));
+        let siblings: SmallVec<[_; 4]> = siblings_of(merged, |dot| value_in(source, dot)).collect();
         // A hint keeps all siblings, so that only replicas count the discarded ones.
         let is_replica = !self.partitions.is_hints(key.partition);
         let winners = self.keyspaces.winners(key, &siblings).filter(|_| is_replica);

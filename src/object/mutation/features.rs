@@ -351,4 +351,8 @@ after_protocol_bugs! {
     SalvageDropsOrphans = "salvage-drops-orphans",
     /// The merge of two inner pages uses the separator that the right one has ignored.
     MergeKeepsIgnoredSeparator = "merge-keeps-ignored-separator",
+
+    Nodes:
+    /// A replica replaces its version by a later one whose writer has not seen it.
+    UnseenReplaced = "unseen-replaced",
 }

@@ -169,9 +169,23 @@ pub(super) fn check(bytes: &[u8], kind: Kind, floor: Clock, own: (Actor, Clock))
     Ok(())
 }
 
+/// The contents of a field among checked optional fields.
+#[inline]
+pub(super) fn find(mut fields: &[u8], tag: u16) -> Option<&[u8]> {
+    loop {
+        let (header, rest) = fields.split_first_chunk::<FIELD_HEADER_BYTES>()?;
+        let header = u64::from_le_bytes(*header);
+        let length = (header >> 32) as usize;
+        if header as u16 >= tag {
+            return (header as u16 == tag).then(|| &rest[..length]);
+        }
+        fields = &rest[length.next_multiple_of(8)..];
+    }
+}
+
 /// Walks the optional fields: `(tag, bytes)`, or an error as the last item.
-pub(super) struct Fields<'a> {
-    pub(super) rest: &'a [u8],
+struct Fields<'a> {
+    rest: &'a [u8],
 }
 
 impl<'a> Iterator for Fields<'a> {
@@ -238,6 +252,7 @@ pub(super) fn value_dot(bytes: &[u8]) -> Dot {
 }
 
 /// The entries in a checked context field.
+#[inline]
 pub(super) fn entries(bytes: &[u8]) -> impl Iterator<Item = (Actor, Clock)> {
     let (chunks, _) = bytes.as_chunks::<CONTEXT_ENTRY_BYTES>();
     chunks.iter().map(|chunk| {
@@ -246,6 +261,7 @@ pub(super) fn entries(bytes: &[u8]) -> impl Iterator<Item = (Actor, Clock)> {
     })
 }
 
+#[inline]
 pub(super) fn clock(raw: u64) -> Clock {
     Clock::from_raw(raw).expect("clocks were checked")
 }

@@ -5,7 +5,7 @@
 //! Invariant: a [`RecordRef`] covers exactly one record whose lengths and contents were checked, so
 //! that no accessor can fail; only [`RecordRef::check`] also verifies the checksum.
 
-use super::optional::{self, Fields, TAG_CONTEXT, TAG_EXPIRY, TAG_PURGE_TIME, TAG_VALUE_DOT, clock};
+use super::optional::{self, TAG_CONTEXT, TAG_EXPIRY, TAG_PURGE_TIME, TAG_VALUE_DOT, clock};
 use super::{Kind, RECORD_HEADER_BYTES, RecordError, RecordHeader, array, peek_total_bytes};
 use annulus_object::{
     Actor, Clock, Context, Database, Dot, Object, ObjectView, Sibling, SiblingRef, encode_object, shown, value,
@@ -62,6 +62,7 @@ impl<'a> RecordRef<'a> {
 
     /// Length of the whole record, a multiple of 16.
     #[must_use]
+    #[inline]
     pub fn total_bytes(&self) -> usize {
         self.bytes.len()
     }
@@ -94,6 +95,7 @@ impl<'a> RecordRef<'a> {
 
     /// Partition of the key.
     #[must_use]
+    #[inline]
     pub fn partition(&self) -> u16 {
         self.header().partition
     }
@@ -225,15 +227,20 @@ impl<'a> RecordRef<'a> {
     #[must_use]
     #[inline]
     pub fn floor(&self) -> Clock {
-        let of_siblings = self.context_of_siblings().map(|context| context.floor());
-        of_siblings.unwrap_or_else(|| clock(self.header().floor))
+        let floor = clock(self.header().floor);
+        self.encoded_object().map_or(floor, |object| object.context().floor().max(floor))
     }
 
     /// Entries of the context above the floor, sorted by actor. For a single version, the dot's own entry is omitted.
     pub fn context_entries(&self) -> impl Iterator<Item = (Actor, Clock)> + use<'a> {
-        let field = self.fields().flatten().find(|field| field.0 == TAG_CONTEXT);
         let of_siblings = self.context_of_siblings().map_or_else(Vec::new, |context| context.entries().to_vec());
-        optional::entries(field.map_or(&[], |field| field.1)).chain(of_siblings)
+        self.single_context_entries().chain(of_siblings)
+    }
+
+    /// As [`RecordRef::context_entries`]; none for siblings, which carry their own.
+    #[inline]
+    pub(crate) fn single_context_entries(&self) -> impl Iterator<Item = (Actor, Clock)> + use<'a> {
+        optional::entries(self.field(TAG_CONTEXT).unwrap_or_default())
     }
 
     /// The whole context, the dots' own entries included.
@@ -242,22 +249,35 @@ impl<'a> RecordRef<'a> {
         if let Some(context) = self.context_of_siblings() {
             return context;
         }
-        let mut context = Context::from_parts(self.floor(), self.context_entries());
+        let mut context = Context::from_parts(self.floor(), self.single_context_entries());
         context.insert(self.dot());
         context
     }
 
     /// The live versions in dot order, tombstones included; none for a flush marker.
     pub fn siblings(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
+        self.single().into_iter().chain(self.encoded_object().into_iter().flat_map(|object| object.siblings()))
+    }
+
+    /// The version with this dot.
+    #[inline]
+    pub(crate) fn sibling(&self, dot: Dot) -> Option<SiblingRef<'a>> {
+        match self.encoded_object() {
+            Some(object) => object.sibling(dot),
+            None => self.single().filter(|single| single.dot == dot),
+        }
+    }
+
+    /// The version of a record that has exactly one in its own fields.
+    #[inline]
+    fn single(&self) -> Option<SiblingRef<'a>> {
         let value = match self.kind() {
-            Kind::Value => Some(Some(self.body())),
-            Kind::Tombstone => Some(None),
-            Kind::Siblings | Kind::Mark => None,
+            Kind::Value => Some(self.body()),
+            Kind::Tombstone => None,
+            Kind::Siblings | Kind::Mark => return None,
         };
         let (dot, expires_at_ms, value_dot) = (self.dot(), self.single_expires_at_ms(), self.single_value_dot());
-        let ends_at_ms = self.single_ends_at_ms();
-        let single = value.map(|value| SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms });
-        single.into_iter().chain(self.encoded_object().into_iter().flat_map(|object| object.siblings()))
+        Some(SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms: self.single_ends_at_ms() })
     }
 
     /// The state that the record carries, values copied; `None` for a flush marker.
@@ -292,6 +312,7 @@ impl<'a> RecordRef<'a> {
     }
 
     /// The encoded object of siblings.
+    #[inline]
     fn encoded_object(&self) -> Option<ObjectView<'a>> {
         self.has_siblings().then(|| ObjectView::checked_before(self.body()))
     }
@@ -318,28 +339,23 @@ impl<'a> RecordRef<'a> {
 
     #[inline]
     fn single_expires_at_ms(&self) -> u64 {
-        // The field with the smallest tag is the first.
-        match self.fields().next() {
-            Some(Ok((TAG_EXPIRY, bytes))) => u64::from_le_bytes(array(bytes, 0)),
-            _ => 0,
-        }
+        self.field(TAG_EXPIRY).map_or(0, |bytes| u64::from_le_bytes(array(bytes, 0)))
     }
 
     /// The purge time of a single version, see [`Sibling::ends_at_ms`]; 0 for siblings, which carry their own.
     #[must_use]
     #[inline]
     pub fn single_ends_at_ms(&self) -> u64 {
-        match self.fields().flatten().find(|field| field.0 == TAG_PURGE_TIME) {
+        match self.field(TAG_PURGE_TIME) {
             None => 0,
-            Some((_, [])) => self.single_expires_at_ms(),
-            Some((_, bytes)) => u64::from_le_bytes(array(bytes, 0)),
+            Some([]) => self.single_expires_at_ms(),
+            Some(bytes) => u64::from_le_bytes(array(bytes, 0)),
         }
     }
 
     #[inline]
     fn single_value_dot(&self) -> Option<Dot> {
-        let field = self.fields().flatten().find(|field| field.0 == TAG_VALUE_DOT);
-        field.map(|(_, bytes)| optional::value_dot(bytes))
+        self.field(TAG_VALUE_DOT).map(optional::value_dot)
     }
 
     /// Cuts `bytes` to the record's length.
@@ -376,7 +392,7 @@ impl<'a> RecordRef<'a> {
         }
         if header.optional_bytes > 0 {
             let own = (Actor::from_raw(header.actor), clock);
-            optional::check(self.fields().rest, kind, floor, own)?;
+            optional::check(self.fields(), kind, floor, own)?;
         }
         if kind == Kind::Siblings {
             let object = ObjectView::check(self.body()).map_err(RecordError::Siblings)?;
@@ -389,8 +405,13 @@ impl<'a> RecordRef<'a> {
     }
 
     #[inline]
-    fn fields(&self) -> Fields<'a> {
+    fn fields(&self) -> &'a [u8] {
         let optional_bytes = u32::from_le_bytes(array(self.bytes, 52)) as usize;
-        Fields { rest: &self.bytes[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + optional_bytes] }
+        &self.bytes[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + optional_bytes]
+    }
+
+    #[inline]
+    fn field(&self, tag: u16) -> Option<&'a [u8]> {
+        optional::find(self.fields(), tag)
     }
 }

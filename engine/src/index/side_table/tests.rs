@@ -86,7 +86,9 @@ fn check(table: &mut SideTable, truth: &BTreeMap<(u16, IndexHash), Owned>) {
     };
     assert_eq!(table.details.len(), truth.values().filter(has_details).count());
     assert_eq!(table.slot_bytes, table.tables.iter().map(Table::bytes).sum::<usize>());
-    let heap = |owned: &Owned| size_of_val(&*owned.context) + size_of_val(&*owned.siblings);
+    // A context of up to two entries is inline.
+    let context = |owned: &Owned| if owned.context.len() > 2 { size_of_val(&*owned.context) } else { 0 };
+    let heap = |owned: &Owned| context(owned) + size_of_val(&*owned.siblings);
     assert_eq!(table.heap_bytes, truth.values().map(heap).sum::<usize>());
     table.tables.iter().for_each(Table::check);
 }
