@@ -345,7 +345,8 @@ impl<D: Disk> Shard<D> {
         self.clients.on_closed(&mut self.core, connection);
     }
 
-    /// Handles the completion of one of the engine's file operations.
+    /// Handles the completion of one of the engine's file operations. `cargo xtask instructions` counts it by its name.
+    #[inline(never)]
     pub fn on_disk(&mut self, completion: Completion) {
         let (core, execution, mut way) = self.layers();
         execution.on_disk(core, &mut way, completion);
@@ -470,7 +471,9 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Sends the protocol's pending messages and replies, and reports unreachable nodes to it.
+    /// Sends the protocol's pending messages and replies, and reports unreachable nodes to it. `cargo xtask instructions`
+    /// counts it by its name.
+    #[inline(never)]
     fn settle_protocol(&mut self) {
         for _ in 0..LOST_ROUNDS_MAX {
             let (core, execution, mut way) = self.layers();

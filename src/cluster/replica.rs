@@ -177,8 +177,11 @@ impl Replica {
     /// The newest version that this replica has and a write does not cover. Tombstones count: the coordinator's next
     /// write must get a later timestamp than theirs (rule S16).
     fn newest_beside(&mut self, turn: &EventContext<'_>, key: &Key<'_>, object: &[u8]) -> Option<Dot> {
-        turn.store.versions(Home::Owned(key.partition), key, &mut self.stored);
         let context = ObjectView::checked_before(object).context();
+        if turn.store.is_covered_by(key, context) {
+            return None;
+        }
+        turn.store.versions(Home::Owned(key.partition), key, &mut self.stored);
         self.stored.siblings.iter().rev().map(|version| version.dot).find(|dot| !context.covers(*dot))
     }
 

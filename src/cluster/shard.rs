@@ -212,7 +212,9 @@ impl Shard {
             lines = self.parts.requests.lines();
         }
         assert!(lines <= self.parts.requests.lines(), "only the next event advances a queue (rule S2)");
-        self.parts.requests.move_up(turn, lines);
+        if lines > 0 {
+            self.parts.requests.move_up(turn, lines);
+        }
         self.parts.requests.on_time(turn);
         debug_assert!(are_answered_once(&turn.effects.list()[before..]), "a client is answered once");
     }

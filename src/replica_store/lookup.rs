@@ -8,14 +8,16 @@ use annulus_cluster::base::ids::{Home, NodeId, PartitionId};
 use annulus_cluster::data_plane::event::Key;
 use annulus_cluster::data_plane::store::{HintCursor, Store, Targets, Versions};
 use annulus_engine::{Disk, ObjectFound};
-use annulus_object::{Clock, Dot, Fullness, ObjectView};
+use annulus_object::{Clock, ContextView, Dot, Fullness, ObjectView};
 
 use super::{ReplicaStore, key_in};
 
 impl<D: Disk> Store for ReplicaStore<D> {
     fn versions(&self, home: Home, key: &Key<'_>, versions: &mut Versions) {
-        let stored = key_in(&self.engine, home, key).map(|key| self.engine.versions(&key));
-        let mut known = stored.unwrap_or_default();
+        let mut known = match key_in(&self.engine, home, key) {
+            Some(key) => self.engine.versions(&key),
+            None => annulus_engine::Versions::default(),
+        };
         for stalled in self.waiting.stalled_at(home, key.hash) {
             known.take_in(&annulus_engine::Versions::of_object(&ObjectView::checked_before(&stalled.object)));
         }
@@ -38,6 +40,10 @@ impl<D: Disk> Store for ReplicaStore<D> {
         let mut is_alone = !self.waiting.has_stalled(key.hash);
         self.engine.hinted_for(key, |_| is_alone = false);
         is_alone && self.engine.has_only(key, dot)
+    }
+
+    fn is_covered_by(&self, key: &Key<'_>, context: ContextView<'_>) -> bool {
+        !self.waiting.has_stalled(key.hash) && self.engine.is_covered_by(key, context)
     }
 
     fn hinted_for(&self, key: &Key<'_>, targets: &mut Targets) {

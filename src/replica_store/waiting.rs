@@ -229,11 +229,12 @@ impl Commits {
         }
         let queue = &mut self.queues[usize::from(commit.instance)];
         // Nearly always the newest commit. Only a store whose object was written already waits for an older one.
-        let mut place = queue.len();
-        while place > 0 && queue[place - 1].0 > commit {
-            place -= 1;
+        match queue.back() {
+            Some((last, _)) if *last > commit => {
+                queue.insert(queue.partition_point(|(other, _)| *other <= commit), (commit, token));
+            }
+            _ => queue.push_back((commit, token)),
         }
-        queue.insert(place, (commit, token));
         debug_assert!(
             queue.iter().is_sorted_by_key(|(commit, _)| *commit),
             "stores wait in the order of their commits"

@@ -62,6 +62,7 @@ use std::rc::Rc;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::event::Now as ProtocolNow;
+use annulus_cluster::placement::route::Routes;
 use annulus_engine as engine;
 use annulus_engine::{Commit, Completion, Disk, Engine, Key, Need, ReadError, ReadPlan, Record};
 use annulus_net::resp::writer;
@@ -351,6 +352,23 @@ impl<D: Disk> Execution<D> {
     /// Prefetches several keys at once: cache misses are most of the cost of a small command.
     pub fn warm<'k, Keys: Iterator<Item = &'k Key<'k>>>(&self, keys: impl Fn() -> Keys) {
         self.store.engine().warm_keys(Need::Write, keys);
+    }
+
+    /// Prefetches as much of several keys as `need` requires, and in a cluster their routes.
+    #[inline]
+    pub(super) fn prefetch<'k, Keys: Iterator<Item = &'k Key<'k>>>(
+        &self,
+        core: &Core,
+        need: Need,
+        keys: impl Fn() -> Keys,
+    ) {
+        self.store.engine().warm_keys(need, &keys);
+        if !core.cluster.is_alone {
+            let routes = &*core.cluster.view.routes;
+            for partition in keys().map(|key| key.partition).filter(|partition| routes.has(*partition)) {
+                std::hint::black_box((routes.standing(partition).mark, routes.owners(partition).first().copied()));
+            }
+        }
     }
 
     /// Runs a command on keys. Its reply goes into `out`, or later to `to`.

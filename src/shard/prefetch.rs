@@ -42,7 +42,7 @@ impl<D: Disk> Shard<D> {
                 (_, true) => Need::Overwrite,
                 _ => Need::Write,
             };
-            self.execution.engine().warm_keys(need, || keys.iter());
+            self.execution.prefetch(&self.core, need, || keys.iter());
         }
     }
 }
@@ -103,7 +103,7 @@ impl Gathered {
                 (false, true) => Need::Overwrite,
                 (false, false) => Need::Versions,
             };
-            execution.engine().warm_keys(need, || self.keys.iter());
+            execution.prefetch(core, need, || self.keys.iter());
             if self.has_paxos {
                 execution.prefetch_promises(self.keys.iter().map(|key| key.hash));
             }

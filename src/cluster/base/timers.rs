@@ -32,7 +32,7 @@ struct List {
 /// The timing wheel.
 pub(crate) struct Timers {
     entries: Vec<Entry>,
-    lists: Vec<List>,
+    lists: Box<[List; BUCKETS as usize + 1]>,
     /// The tick whose bucket is scanned next.
     tick: u64,
     /// Whether that scan has begun; it resumes at `cursor`.
@@ -45,14 +45,7 @@ pub(crate) struct Timers {
 impl Timers {
     pub(crate) fn new() -> Self {
         let empty = List { first: NONE, last: NONE };
-        Self {
-            entries: Vec::new(),
-            lists: vec![empty; BUCKETS as usize + 1],
-            tick: 0,
-            is_looking: false,
-            cursor: NONE,
-            len: 0,
-        }
+        Self { entries: Vec::new(), lists: Box::new([empty; _]), tick: 0, is_looking: false, cursor: NONE, len: 0 }
     }
 
     /// Sets the slot's deadline to `due_us`; 0 means at once.
@@ -109,6 +102,12 @@ impl Timers {
         }
         let mut ticks = (self.tick..until_us / TICK_US).take(BUCKETS as usize);
         ticks.find(|tick| has_entries(tick % u64::from(BUCKETS))).map(|tick| (tick + 1) * TICK_US)
+    }
+
+    /// False if [`Timers::pop_due`] would return nothing, and change nothing.
+    #[inline]
+    pub(crate) fn may_be_due(&self, now_us: u64) -> bool {
+        now_us / TICK_US > self.tick || self.is_looking || self.lists[AT_ONCE as usize].first != NONE
     }
 
     /// Returns a slot whose deadline has passed, if any, and clears that deadline.

@@ -551,7 +551,7 @@ impl Copies {
 
     /// Whether every replica's copy is stored, by the replica or as a hint, or is known to be missing.
     fn are_all_cared_for(&self) -> bool {
-        self.tally.states().enumerate().all(|(slot, state)| state.is_kept || self.own_hints >> slot & 1 == 1)
+        self.tally.is_complete_without(self.own_hints)
     }
 
     /// Whether a write to the local store is in flight.

@@ -544,7 +544,7 @@ impl Put {
         let key = Key { bytes: &self.copies.key, partition: self.partition, hash: self.hash };
         return_object(turn, self.origin, &key, &self.copies.object);
         if is_alone {
-            let object = ObjectView::check(&self.copies.object).expect("composed here");
+            let object = ObjectView::checked_before(&self.copies.object);
             assert!(object.context().covers(dot), "the client's next write replaces this one");
             // A write with a client's context is meant to leave siblings, and a tombstone hides nothing.
             let is_checked =

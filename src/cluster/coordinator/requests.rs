@@ -468,7 +468,17 @@ impl Requests {
     }
 
     /// Fires the due timers, until the effects reach the byte limit for one event.
+    #[inline]
     pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>) {
+        let Self { put_timers, get_timers, forward_timers, proposer_timers, digest_reads, .. } = &*self;
+        let timers = [put_timers, get_timers, forward_timers, proposer_timers, &digest_reads.timers];
+        // Every event comes here, and nearly always within the same millisecond as the one before.
+        if timers.iter().any(|timers| timers.may_be_due(turn.now.steady_us)) {
+            self.fire_timers(turn);
+        }
+    }
+
+    fn fire_timers(&mut self, turn: &mut EventContext<'_>) {
         let Now { steady_us, .. } = turn.now;
         let has_room = |turn: &EventContext<'_>| turn.effects.byte_count() < turn.common.limits.turn_bytes_max;
         while has_room(turn)

@@ -65,6 +65,8 @@ pub struct WriteTally {
     counted: u32,
     /// Those of `counted` that count only once they confirm that they serve the partition.
     unconfirmed: u32,
+    /// The sum of `keepers`, as if every replica counted and had confirmed.
+    replies: Slots,
 }
 
 /// The state of all slots, one bit per slot.
@@ -79,6 +81,28 @@ struct Slots {
     lost: u32,
     /// Slots stored by a replica that would count for PW if it confirmed that it serves.
     unconfirmed: u32,
+}
+
+impl Slots {
+    #[inline]
+    fn with(mut self, keeper: &Keeper) -> Self {
+        let bit = 1 << keeper.slot;
+        let owner = if keeper.is_owner || mutated(Mutation::FallbackCountsForPw) { bit } else { 0 };
+        match keeper.keeping {
+            Keeping::Failed => {}
+            Keeping::Lost => self.lost |= bit,
+            Keeping::Waiting => {
+                self.waiting |= bit;
+                self.owner_waiting |= owner;
+            }
+            Keeping::Stored | Keeping::Durable => {
+                self.kept |= bit;
+                self.owned |= owner;
+                self.durable |= if keeper.keeping == Keeping::Durable { bit } else { 0 };
+            }
+        }
+        self
+    }
 }
 
 /// The state of one slot: see the methods of [`WriteTally`] with the same names.
@@ -97,6 +121,7 @@ impl WriteTally {
         self.slots = slots as u8;
         self.require(quorum);
         self.keepers.clear();
+        self.replies = Slots::default();
         (self.closed, self.counted, self.unconfirmed) = (0, self.all(), 0);
     }
 
@@ -141,7 +166,9 @@ impl WriteTally {
     pub fn ask(&mut self, node: NodeId, slot: usize, is_owner: bool) {
         assert!(!self.was_asked(node), "a node counts once");
         assert!(slot < usize::from(self.slots), "a slot is one of the replicas");
-        self.keepers.push(Keeper { node, slot: slot as u8, is_owner, keeping: Keeping::Waiting });
+        let keeper = Keeper { node, slot: slot as u8, is_owner, keeping: Keeping::Waiting };
+        self.replies = self.replies.with(&keeper);
+        self.keepers.push(keeper);
     }
 
     /// Whether the node was asked.
@@ -165,11 +192,14 @@ impl WriteTally {
             Keeping::Stored => keeping == Keeping::Durable,
             Keeping::Durable => false,
         };
-        is_news.then(|| {
-            assert!(!had_it || keeping == Keeping::Durable, "a copy that was confirmed stays confirmed");
-            keeper.keeping = keeping;
-            usize::from(keeper.slot)
-        })
+        if !is_news {
+            return None;
+        }
+        assert!(!had_it || keeping == Keeping::Durable, "a copy that was confirmed stays confirmed");
+        keeper.keeping = keeping;
+        let slot = keeper.slot.into();
+        self.recount();
+        Some(slot)
     }
 
     /// Whether the write to the slot's replica may be lost, and no reply has come.
@@ -188,6 +218,7 @@ impl WriteTally {
         assert!(!self.is_kept(slot) || self.needs_replicas(), "a stored write is resent only for PW");
         let is_lost = |keeper: &&mut Keeper| usize::from(keeper.slot) == slot && keeper.keeping == Keeping::Lost;
         self.keepers.iter_mut().filter(is_lost).for_each(|keeper| keeper.keeping = Keeping::Waiting);
+        self.recount();
     }
 
     /// Records that the write to a node may be lost: a replica may be asked again, a fallback has failed. Returns the
@@ -214,13 +245,18 @@ impl WriteTally {
         self.look().kept >> slot & 1 == 1
     }
 
+    /// Whether every slot is stored, except for these, one bit each.
+    pub(crate) fn is_complete_without(&self, slots: u32) -> bool {
+        self.all() & !(self.replies.kept | slots) == 0
+    }
+
     /// Whether a reply for the slot may still come.
     #[must_use]
     pub fn is_waiting(&self, slot: usize) -> bool {
         self.look().waiting >> slot & 1 == 1
     }
 
-    /// The states of all slots, in order, from one pass over the replies.
+    /// The states of all slots, in order.
     pub(crate) fn states(&self) -> impl Iterator<Item = SlotState> {
         let Slots { kept, lost, waiting, unconfirmed, .. } = self.look();
         (0..self.slots).map(move |slot| {
@@ -246,7 +282,7 @@ impl WriteTally {
     /// Whether every slot is stored.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.look().kept == self.all()
+        self.is_complete_without(0)
     }
 
     /// Whether the write has its quorum.
@@ -283,30 +319,23 @@ impl WriteTally {
         (1 << self.slots) - 1
     }
 
+    fn recount(&mut self) {
+        self.replies = self.keepers.iter().fold(Slots::default(), Slots::with);
+        let Slots { kept, owned, durable, .. } = self.replies;
+        assert!(kept & !self.all() == 0, "only the key's replica slots count");
+        assert!((owned | durable) & !kept == 0, "owned or durable slots are kept");
+    }
+
+    #[inline]
     fn look(&self) -> Slots {
-        let mut slots = Slots::default();
-        for keeper in &self.keepers {
-            let bit = 1 << keeper.slot;
-            let counts = keeper.is_owner && self.counted & bit != 0;
-            let owner = if counts || mutated(Mutation::FallbackCountsForPw) { bit } else { 0 };
-            match keeper.keeping {
-                Keeping::Failed => {}
-                Keeping::Lost => slots.lost |= bit,
-                Keeping::Waiting => {
-                    slots.waiting |= bit;
-                    slots.owner_waiting |= owner;
-                }
-                Keeping::Stored | Keeping::Durable => {
-                    slots.kept |= bit;
-                    slots.owned |= owner & !self.unconfirmed;
-                    slots.unconfirmed |= owner & self.unconfirmed;
-                    slots.durable |= if keeper.keeping == Keeping::Durable { bit } else { 0 };
-                }
-            }
+        let counted = if mutated(Mutation::FallbackCountsForPw) { u32::MAX } else { self.counted };
+        let owned = self.replies.owned & counted;
+        Slots {
+            owned: owned & !self.unconfirmed,
+            unconfirmed: owned & self.unconfirmed,
+            owner_waiting: self.replies.owner_waiting & counted,
+            ..self.replies
         }
-        assert!(slots.kept & !self.all() == 0, "only the key's replica slots count");
-        assert!((slots.owned | slots.durable) & !slots.kept == 0, "owned or durable slots are kept");
-        slots
     }
 }
 

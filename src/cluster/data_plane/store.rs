@@ -10,7 +10,7 @@ pub(crate) mod example;
 
 use std::ops::{Range, RangeInclusive};
 
-use annulus_object::{Clock, Dot, Fullness};
+use annulus_object::{Clock, ContextView, Dot, Fullness};
 use smallvec::SmallVec;
 
 use crate::base::ids::{Home, NodeId, PartitionId};
@@ -46,6 +46,11 @@ pub trait Store {
     /// True only if this is the key's only sibling in the local replica, and the key has no hint. A store may always
     /// return false: the protocol then calls [`Store::versions`].
     fn has_only(&self, _key: &Key<'_>, _dot: Dot) -> bool {
+        false
+    }
+
+    /// True only if the context covers every sibling of the key in the local replica. A store may always return false.
+    fn is_covered_by(&self, _key: &Key<'_>, _context: ContextView<'_>) -> bool {
         false
     }
 

@@ -126,10 +126,8 @@ impl<'a> Lookahead<'a> {
             (true, false) => Need::Write,
             (true, true) => Need::Overwrite,
         };
-        dispatch
-            .execution
-            .engine()
-            .warm_keys(need, || self.commands.iter().filter_map(|command| command.known.key.as_ref()));
+        let keys = || self.commands.iter().filter_map(|command| command.known.key.as_ref());
+        dispatch.execution.prefetch(dispatch.core, need, keys);
     }
 }
 

@@ -233,6 +233,13 @@ fn is_deferred(sibling: &SiblingRef<'_>) -> bool {
 /// The sibling that holds a key's value. A rewrite of an older value does not take the place of a SET that has expired.
 #[inline]
 fn shown_of(view: ObjectView<'_>, now_ms: u64) -> Option<SiblingRef<'_>> {
+    match view.only_sibling() {
+        Some(only) => (!is_deferred(&only) && only.is_live(now_ms)).then_some(only),
+        None => shown_among_siblings(view, now_ms),
+    }
+}
+
+fn shown_among_siblings(view: ObjectView<'_>, now_ms: u64) -> Option<SiblingRef<'_>> {
     let values = || view.siblings().filter(|sibling| !is_deferred(sibling));
     let is_replaced = |birth: Dot| values().any(|other| other.value.is_some() && other.made_by().clock > birth.clock);
     // The birth of a changed value has no actor to break a tie. A SET beside it is another write, and wins.

@@ -57,7 +57,7 @@ pub(super) enum Purpose {
     /// DYN.PUT or DYN.DEL, which reply with the key's context.
     VersionedWrite(Events),
     /// The round is filled in after the request was passed to the protocol, because the request borrows from it.
-    Round(Option<Round>),
+    Round(Option<Box<Round>>),
     /// A page or an anchor. It is filled in like a round.
     Record(Option<Box<RecordOperation>>),
     /// A read of a watched key that is absent.
@@ -182,7 +182,7 @@ impl Operations {
     }
 
     pub(super) fn keep_round(&mut self, token: ClientToken, round: Round) {
-        self.all.get_mut(number_of(token)).purpose = Purpose::Round(Some(round));
+        self.all.get_mut(number_of(token)).purpose = Purpose::Round(Some(Box::new(round)));
     }
 
     /// Begins a request for a page or an anchor. [`Operations::keep_record`] follows.

@@ -276,7 +276,7 @@ impl<D: Disk> Execution<D> {
     ) {
         let Operation { to, client, hash, purpose, .. } = operation;
         match purpose {
-            Purpose::Round(round) => self.on_round_failed(core, answers, round.expect("it was kept"), failure),
+            Purpose::Round(round) => self.on_round_failed(core, answers, *round.expect("it was kept"), failure),
             Purpose::Record(record) => self.on_record_ended(core, *record.expect("it was kept"), None),
             Purpose::Transaction(_) => unreachable!("it was handed on"),
             Purpose::Reread => self.observers.watches.on_reread_failed(),
@@ -319,7 +319,7 @@ impl<D: Disk> Execution<D> {
                 reader
             }
             Purpose::Round(round) => {
-                let round = round.expect("it was kept");
+                let round = *round.expect("it was kept");
                 let Some(round) = self.repair_before_round(core, round, &object, reach, began_us) else { return };
                 let may_be_watched = self.observers.has_interest && matches!(round.tasks[0].job, Job::Lock(_));
                 if (may_be_watched || round.tasks[0].needs_version()) && !core.cluster.is_alone {
@@ -446,7 +446,7 @@ impl<D: Disk> Execution<D> {
                 None
             }
             Purpose::Round(round) => {
-                let mut round = round.expect("it was kept");
+                let mut round = *round.expect("it was kept");
                 if beside.is_some_and(|newest| round.spared.as_ref().is_none_or(|read| !read.covers(newest))) {
                     self.clean_after(&mut round);
                 }

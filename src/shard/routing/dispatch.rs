@@ -388,7 +388,7 @@ impl<D: Disk> Dispatch<'_, D> {
             if part % KEYS_AHEAD == 0 && parts > 1 {
                 own.fill_with(|| self.hashed_if_own(args[ahead.next()?]));
                 let need = if row.writes() { Need::Write } else { Need::Read };
-                self.execution.engine().warm_keys(need, || own.iter().flatten());
+                self.execution.prefetch(self.core, need, || own.iter().flatten());
             }
             let (mut part_args, known) = (part_of((row, part_row), args, at), own[part % KEYS_AHEAD]);
             let partition = known.map_or_else(

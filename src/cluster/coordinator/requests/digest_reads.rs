@@ -248,8 +248,8 @@ fn read_own(turn: &mut EventContext<'_>, command: &GetCommand<'_>, out: &mut Vec
         return (turn.common.held.versions.is_empty() && own_last.is_none()).then_some(None).ok_or(SlowPath::IsUnusual);
     }
     let object = ObjectView::checked_before(&out[start..]);
-    let is_plain = object.siblings().len() == 1 && own_last.is_none_or(|own| object.context().covers(own));
-    object.latest().filter(|_| is_plain).map(|only| Some(only.dot)).ok_or(SlowPath::IsUnusual)
+    let has_own = own_last.is_none_or(|own| object.context().covers(own));
+    object.only_sibling().filter(|_| has_own).map(|only| Some(only.dot)).ok_or(SlowPath::IsUnusual)
 }
 
 fn answer(turn: &mut EventContext<'_>, asker: (Origin, PartitionId), object: &[u8]) {

@@ -78,6 +78,7 @@ impl<'a> Unverified<'a> {
     }
 
     /// Decodes the bytes as exactly one valid message of at most `bytes_max` bytes. Does not allocate.
+    #[inline]
     pub fn check(self, bytes_max: usize) -> Result<(Header, Message<'a>), MessageError> {
         let mut reader = Reader::new(self.bytes);
         let version = reader.u8()?;
@@ -112,6 +113,7 @@ impl<'a> Unverified<'a> {
 }
 
 impl<'a> Parts<'a> {
+    #[inline]
     fn message(&mut self, kind: u8) -> Result<Message<'a>, MessageError> {
         match kind {
             kind::WRITE => self.write(),

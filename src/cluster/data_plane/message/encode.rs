@@ -50,15 +50,14 @@ impl Message<'_> {
         let (key, rest) = self.tail();
         out.reserve(HEADER_BYTES + 128 + key.len() + rest.len());
         let key_bytes = u16::try_from(key.len()).expect("a key has at most 65535 bytes");
-        out.extend_from_slice(&[VERSION, kind]);
-        out.extend_from_slice(&header.partition.to_le_bytes());
-        out.extend_from_slice(&[0; 4]);
-        out.extend_from_slice(&header.session.0.to_le_bytes());
-        out.extend_from_slice(&header.request.0.to_le_bytes());
-        out.extend_from_slice(&header.fingerprint.0.to_le_bytes());
-        out.extend_from_slice(&header.sent_ms.to_le_bytes());
-        out.extend_from_slice(&key_bytes.to_le_bytes());
-        out.extend_from_slice(&[flags, detail]);
+        let mut head = [0; HEADER_BYTES];
+        head[..2].copy_from_slice(&[VERSION, kind]);
+        head[2..4].copy_from_slice(&header.partition.to_le_bytes());
+        let words = [header.session.0, header.request.0, header.fingerprint.0, header.sent_ms];
+        head[8..40].copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
+        head[40..42].copy_from_slice(&key_bytes.to_le_bytes());
+        head[42..].copy_from_slice(&[flags, detail]);
+        out.extend_from_slice(&head);
         self.body(out);
         out.extend_from_slice(key);
         if let Message::ForwardPut(put) = self {
