@@ -81,8 +81,8 @@ pub(crate) enum Chore {
 /// Options of a run.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RunArguments {
-    /// Where the server listens
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7379")]
+    /// Where the server listens; the connections are spread over several addresses
+    #[arg(long, value_name = "HOST:PORT,...", default_value = "127.0.0.1:7379")]
     pub endpoint: String,
     /// Send every key to the node that owns it, as CLUSTER SLOTS says
     #[arg(long)]

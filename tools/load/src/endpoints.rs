@@ -56,23 +56,26 @@ pub(crate) enum EndpointError {
 #[derive(Debug, Clone)]
 pub(crate) struct Endpoints {
     addresses: Vec<SocketAddr>,
-    /// Empty for a single endpoint.
+    /// Empty unless keys are routed by slot.
     of_slot: Vec<u16>,
     /// By endpoint: whether it has a slot.
     is_primary: Vec<bool>,
 }
 
 impl Endpoints {
-    /// One address for everything.
-    pub(crate) fn single(endpoint: &str) -> Result<Self, EndpointError> {
-        let address = resolve(endpoint)?;
-        connect(address)?;
-        Ok(Self { addresses: vec![address], of_slot: Vec::new(), is_primary: vec![true] })
+    /// Addresses, separated by commas, each of which takes any request.
+    pub(crate) fn listed(endpoints: &str) -> Result<Self, EndpointError> {
+        let addresses = endpoints.split(',').map(resolve).collect::<Result<Vec<_>, _>>()?;
+        addresses.iter().try_for_each(|address| connect(*address).map(drop))?;
+        Ok(Self { is_primary: vec![true; addresses.len()], addresses, of_slot: Vec::new() })
     }
 
-    /// Asks a node of a cluster for the others.
-    pub(crate) fn cluster(endpoint: &str) -> Result<Self, EndpointError> {
-        Self::query(resolve(endpoint)?, Vec::new())
+    /// Asks the first of these nodes that answers for all others.
+    pub(crate) fn cluster(endpoints: &str) -> Result<Self, EndpointError> {
+        let ask = |endpoint| Self::query(resolve(endpoint)?, Vec::new());
+        let mut seeds = endpoints.split(',');
+        let first = ask(seeds.next().unwrap_or_default());
+        seeds.fold(first, |found, seed| found.or_else(|_| ask(seed)))
     }
 
     /// Asks an endpoint for the current slot map.
@@ -233,8 +236,8 @@ mod tests {
     #[test]
     fn who_is_not_there_is_named() {
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let error = Endpoints::single(&free.to_string()).unwrap_err().to_string();
+        let error = Endpoints::listed(&free.to_string()).unwrap_err().to_string();
         assert!(error.contains("no server answers") && error.contains(&free.to_string()), "{error}");
-        assert!(Endpoints::single("nonsense").unwrap_err().to_string().contains("HOST:PORT"));
+        assert!(Endpoints::listed("nonsense").unwrap_err().to_string().contains("HOST:PORT"));
     }
 }

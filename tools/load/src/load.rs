@@ -62,6 +62,7 @@ pub(crate) struct Load {
     connections: Vec<Connection>,
     /// Connection indices by the ring's connection id.
     by_id: Vec<usize>,
+    /// The connections for the keys of each endpoint. Without a slot map, the first has all.
     of_endpoint: Vec<Vec<usize>>,
     /// Where the search for room begins, by endpoint.
     cursors: Vec<usize>,
@@ -110,7 +111,9 @@ impl Load {
         let connections: Vec<Connection> =
             (0..count.max(spread)).map(|number| Connection::new((number + thread as usize) % spread)).collect();
         let mut of_endpoint = vec![Vec::new(); spread];
-        connections.iter().enumerate().for_each(|(index, one)| of_endpoint[one.endpoint].push(index));
+        for (index, one) in connections.iter().enumerate() {
+            of_endpoint[if endpoints.is_cluster() { one.endpoint } else { 0 }].push(index);
+        }
         let keys = settings.part(settings.keys, thread).max(1);
         let uneven = endpoints.is_cluster() || settings.verify;
         Self {
@@ -463,7 +466,7 @@ impl Load {
         }
         while let Some(index) = self.hungry.pop() {
             let one = &self.connections[index];
-            if has_room(one) && one.endpoint == endpoint {
+            if has_room(one) && (one.endpoint == endpoint || !self.endpoints.is_cluster()) {
                 // It may have room for more.
                 self.hungry.push(index);
                 return Place::Connection(index);

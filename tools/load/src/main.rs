@@ -68,7 +68,7 @@ fn run(arguments: &RunArguments) -> Result<ExitCode, Box<dyn std::error::Error>>
     // Each step of a search starts from the current slot map.
     let endpoints = || match arguments.cluster {
         true => Endpoints::cluster(&arguments.endpoint),
-        false => Endpoints::single(&arguments.endpoint),
+        false => Endpoints::listed(&arguments.endpoint),
     };
     let mut report = match arguments.slo {
         None => run::run(&settings, &endpoints()?, arguments.quiet)?,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Faults, Server, run, run_with};
+use crate::support::{Faults, Server, run, run_on, run_with};
 
 fn number(report: &serde_json::Value, path: &str) -> f64 {
     report.pointer(path).and_then(serde_json::Value::as_f64).unwrap_or_else(|| panic!("{path} in {report}"))
@@ -170,6 +170,17 @@ fn a_cluster_run_follows_the_slots_of_a_silent_node_to_a_new_one() {
     let (_, report) = run(seed.port, options);
     assert!(successor.requests() > 100 && number(&report, "/replies") > 400.0, "{report}");
     assert!(number(&report, "/errors/slot-moved") > 0.0);
+}
+
+#[test]
+fn connections_are_spread_over_several_endpoints() {
+    let servers = [Faults::default(); 3].map(Server::start);
+    let endpoints = servers.each_ref().map(|server| format!("127.0.0.1:{}", server.port)).join(",");
+    let (output, report) = run_on(&endpoints, "--closed --connections 3 --count 300 --warm-up 0s", &[]);
+    assert_eq!((output.status.code(), number(&report, "/replies")), (Some(0), 300.0));
+    assert!(servers.iter().all(|server| server.requests() > 0));
+    let (output, _) = run_on(&format!("{endpoints},"), "--closed --count 1", &[]);
+    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("HOST:PORT"));
 }
 
 #[test]

@@ -200,10 +200,15 @@ pub(crate) fn run(port: u16, options: &str) -> (Output, serde_json::Value) {
 
 /// Like [`run`], with a `--command` for each template.
 pub(crate) fn run_with(port: u16, options: &str, templates: &[&str]) -> (Output, serde_json::Value) {
+    run_on(&format!("127.0.0.1:{port}"), options, templates)
+}
+
+/// Like [`run_with`], for any value of `--endpoint`.
+pub(crate) fn run_on(endpoints: &str, options: &str, templates: &[&str]) -> (Output, serde_json::Value) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let json = directory.path().join("report.json");
     let output = Command::new(env!("CARGO_BIN_EXE_annulus-load"))
-        .args(["run", "--endpoint", &format!("127.0.0.1:{port}"), "--quiet", "--json"])
+        .args(["run", "--endpoint", endpoints, "--quiet", "--json"])
         .arg(&json)
         .args(options.split_whitespace())
         .args(templates.iter().flat_map(|template| ["--command", template]))
