@@ -1,7 +1,10 @@
 //! `cargo xtask instructions`: the instructions of one request, counted by Callgrind and compared with stored values.
 //!
-//! Only `Shard::on_received` counts. With memory durability that is all from parsing to the written reply, and nothing
-//! that depends on time. Each node hashes keys with a random secret, so runs differ by a few instructions.
+//! On one node only `Shard::on_received` counts. With memory durability that is all from parsing to the written reply, and
+//! nothing that depends on time. Each node hashes keys with a random secret, so runs differ by a few instructions.
+//!
+//! On three durable nodes, the handling of disk completions and the sending of messages count too, on all nodes. Ticks and
+//! TLS do not. Pings, hedged reads and the sizes of group commits depend on time, so these counts vary more.
 
 use super::process::Scratch;
 use super::{absolute, server, wire};
@@ -13,8 +16,6 @@ use support::process::Process;
 use support::resp::{Client, encode};
 
 const STORED: &str = "benches/instructions.json";
-/// A count may exceed its stored value by this factor.
-const TOLERANCE: f64 = 1.02;
 const PIPELINE: usize = 16;
 const KEYS: usize = 256 * PIPELINE;
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -26,6 +27,38 @@ const CASES: [&str; 6] = [
     "HSET hash:# field VALUE",
     "MGET key:# key:# key:# key:# key:# key:# key:# key:# key:# key:#",
     "EVAL return(redis.call('INCR',KEYS[1])) 1 counter:#",
+];
+
+/// Nodes, and what is counted in them.
+struct Group {
+    /// The start of its counts' names.
+    prefix: &'static str,
+    nodes: u16,
+    flags: &'static str,
+    /// Methods of `Shard`, none of which calls another.
+    functions: &'static [&'static str],
+    cases: &'static [&'static str],
+    /// A count may exceed its stored value by this factor.
+    tolerance: f64,
+}
+
+const GROUPS: [Group; 2] = [
+    Group {
+        prefix: "",
+        nodes: 1,
+        flags: "--durability memory",
+        functions: &["on_received"],
+        cases: &CASES,
+        tolerance: 1.02,
+    },
+    Group {
+        prefix: "3-node-",
+        nodes: server::COPIES,
+        flags: "--durability sync --deadline 20s --demote-when-slow false --cluster count --found 3",
+        functions: &["on_received", "on_disk", "settle_protocol"],
+        cases: CASES.split_at(4).0,
+        tolerance: 1.1,
+    },
 ];
 
 #[derive(clap::Args)]
@@ -49,64 +82,86 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     if arguments.server.is_none() {
         shell::run(&mut shell::cargo(&["build", "--release", "--locked", "--package", "annulus"]))?;
     }
-    let counts =
-        count(&absolute(arguments.server.clone().unwrap_or_else(|| shell::target().join("release/annulus")))?)?;
+    let program = absolute(arguments.server.clone().unwrap_or_else(|| shell::target().join("release/annulus")))?;
     let (path, failed) = (shell::root().join(STORED), |error: &dyn std::error::Error| format!("{STORED}: {error}"));
     let text = std::fs::read_to_string(&path).map_err(|error| failed(&error))?;
     let stored: BTreeMap<&str, u64> = serde_json::from_str(&text).map_err(|error| failed(&error))?;
-    let ratio = |name: &str| counts[name] as f64 / stored.get(name).copied().unwrap_or(0) as f64;
-    counts
-        .iter()
-        .for_each(|(name, count)| println!("{name:6}{count:>7} instructions, {:.3} of the stored value", ratio(name)));
+    let (mut counts, mut dearer) = (BTreeMap::new(), Vec::new());
+    for group in &GROUPS {
+        for (name, count) in count(&program, group)? {
+            let ratio = count as f64 / stored.get(&*name).copied().unwrap_or(0) as f64;
+            println!("{name:12}{count:>7} instructions, {ratio:.3} of the stored value");
+            dearer.extend((ratio > group.tolerance).then(|| name.clone()));
+            counts.insert(name, count);
+        }
+    }
     if arguments.store {
         return std::fs::write(path, format!("{:#}\n", serde_json::json!(counts))).map_err(|error| failed(&error));
     }
-    match counts.keys().find(|name| ratio(name) > TOLERANCE) {
-        Some(name) => Err(format!("{name} has become dearer; --store accepts that")),
-        None => Ok(()),
-    }
+    if dearer.is_empty() { Ok(()) } else { Err(format!("dearer now: {}; --store accepts that", dearer.join(", "))) }
 }
 
-/// Leaves each case's profile in the target directory, for `callgrind_annotate`.
-fn count(program: &Path) -> Result<BTreeMap<&'static str, u64>, String> {
-    let target = absolute(shell::target())?;
-    let (scratch, port) = (Scratch::create(&target, "bench-data")?, server::free_port(server::PORTS.start)?);
-    let profile = scratch.path().join("callgrind");
-    let mut valgrind =
-        shell::command("valgrind", &["--tool=callgrind", "--fair-sched=yes", "--toggle-collect=*Shard*::on_received"]);
+/// Starts a node under Callgrind, which writes its profiles to `profile` with their numbers as extensions.
+fn spawn(program: &Path, group: &Group, ports: &[u16], port: u16, profile: &Path) -> Result<Process, String> {
+    let mut valgrind = shell::command("valgrind", &["--tool=callgrind", "--fair-sched=yes"]);
+    valgrind.args(group.functions.iter().map(|function| format!("--toggle-collect=*Shard*::{function}")));
     // The rate of sampling follows the load.
     valgrind.arg("--toggle-collect=*HotKeys*::sample");
     valgrind.arg(format!("--callgrind-out-file={}", profile.display())).arg(program);
-    valgrind
-        .args(format!("serve --cores 1 --durability memory --http off --listen 127.0.0.1:{port} --data").split(' '));
-    valgrind.arg(scratch.path().join("data"));
-    let (mut node, began) = (Process::spawn_logged(valgrind, "annulus", &scratch.path().join("log"))?, Instant::now());
-    while wire::ask(port, &["DBSIZE"], DEADLINE).is_err() {
-        node.check_alive()?;
-        if began.elapsed() > DEADLINE {
-            return Err(node.failure("does not start"));
-        }
-        std::thread::sleep(Duration::from_millis(100));
+    valgrind.args(format!("serve --cores 1 --http off --listen 127.0.0.1:{port} {}", group.flags).split(' '));
+    valgrind.arg("--data").arg(profile.with_extension("data"));
+    if group.nodes > 1 {
+        let secret = profile.with_extension("secret");
+        server::write_secret(&secret)?;
+        let seeds: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        valgrind.args(["--unpinned", "--seeds", &seeds.join(",")]).arg("--secret-file").arg(secret);
     }
-    let control = |option| shell::output(&mut shell::command("callgrind_control", &[option, &node.id().to_string()]));
-    let mut counts = BTreeMap::new();
-    for (dump, case) in (1..).zip(CASES) {
-        // The first pass creates the keys.
-        for option in ["--zero", "--dump"] {
-            send(port, case).map_err(|error| format!("{case}: {error}"))?;
-            control(option)?;
+    Process::spawn_logged(valgrind, "annulus", &profile.with_extension("log"))
+}
+
+/// Leaves the profile of each case and node in the target directory, for `callgrind_annotate`.
+fn count(program: &Path, group: &Group) -> Result<Vec<(String, u64)>, String> {
+    let target = absolute(shell::target())?;
+    let scratch = Scratch::create(&target, "bench-data")?;
+    let ports: Vec<u16> = server::ports(server::free_port(server::PORTS.start)?, group.nodes).collect();
+    let profiles: Vec<PathBuf> = ports.iter().map(|port| scratch.path().join(port.to_string())).collect();
+    let spawned = ports.iter().zip(&profiles).map(|(port, profile)| spawn(program, group, &ports, *port, profile));
+    let (mut nodes, began) = (spawned.collect::<Result<Vec<_>, _>>()?, Instant::now());
+    let is_safe = |status: String| group.nodes == 1 || status.lines().any(|line| line.starts_with("SAFE."));
+    for (node, port) in nodes.iter_mut().zip(&ports) {
+        while !wire::ask(*port, &["DYN.ADMIN", "STATUS"], DEADLINE).is_ok_and(is_safe) {
+            node.check_alive()?;
+            if began.elapsed() > DEADLINE {
+                return Err(node.failure("does not start"));
+            }
+            std::thread::sleep(Duration::from_millis(100));
         }
-        let name = case.split(' ').next().unwrap_or(case);
-        let kept = target.join(format!("callgrind.{name}"));
-        let text = std::fs::rename(profile.with_extension(dump.to_string()), &kept)
-            .and_then(|()| std::fs::read_to_string(&kept));
-        let text = text.map_err(|error| format!("{}: {error}", kept.display()))?;
-        let total = text.lines().find_map(|line| line.strip_prefix("totals: ")?.parse::<u64>().ok());
-        let total =
-            total.filter(|total| *total > 0).ok_or("nothing was counted: has the program no Shard::on_received?")?;
-        counts.insert(name, total / KEYS as u64);
     }
-    node.check_alive().map(|()| counts)
+    let ids: Vec<String> = nodes.iter().map(|node| node.id().to_string()).collect();
+    let control = |option| shell::output(shell::command("callgrind_control", &[option]).args(&ids));
+    let mut counts = Vec::new();
+    for (dump, case) in (1..).zip(group.cases) {
+        let send = |port| send(port, case).map_err(|error| format!("{case}: {error}"));
+        // These passes create the keys, and give them a version from every node.
+        ports.iter().try_for_each(|port| send(*port))?;
+        control("--zero")?;
+        send(ports[0])?;
+        control("--dump")?;
+        let name = format!("{}{}", group.prefix, case.split(' ').next().unwrap_or(case));
+        let mut total = 0;
+        for (node, profile) in profiles.iter().enumerate() {
+            let kept = target.join(format!("callgrind.{name}.{node}"));
+            let text = std::fs::rename(profile.with_extension(dump.to_string()), &kept)
+                .and_then(|()| std::fs::read_to_string(&kept));
+            let text = text.map_err(|error| format!("{}: {error}", kept.display()))?;
+            total += text.lines().find_map(|line| line.strip_prefix("totals: ")?.parse::<u64>().ok()).unwrap_or(0);
+        }
+        if total == 0 {
+            return Err("nothing was counted: has the program no Shard::on_received?".into());
+        }
+        counts.push((name, total / KEYS as u64));
+    }
+    nodes.iter_mut().try_for_each(Process::check_alive).map(|()| counts)
 }
 
 /// Sends a case once for each key, and awaits each pipeline's replies.

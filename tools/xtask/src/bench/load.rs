@@ -62,8 +62,16 @@ pub(crate) struct Load {
 
 impl Load {
     /// Everything after the program's name.
-    fn arguments(&self, port: u16, report: &str) -> Vec<String> {
-        let mut words = common(port, self.workload, self.keys, self.value_bytes);
+    fn arguments(&self, endpoints: &str, report: &str) -> Vec<String> {
+        let mut words = common(endpoints, self.keys);
+        // Templates replace the workload, and refuse options without an effect.
+        let has_templates = self.extra.contains(&"--command");
+        if !has_templates {
+            words.extend(strings(&["--workload", self.workload]));
+        }
+        if !has_templates || self.extra.iter().any(|word| word.contains("__data__")) {
+            words.extend(strings(&["--value-bytes", &self.value_bytes.to_string()]));
+        }
         words.extend(match self.paced {
             Paced::Closed { connections, pipeline } => closed(connections, pipeline),
             Paced::Open { rate } => strings(&["--rate", &format!("{rate:.1}"), "--connections", &number(CONNECTIONS)]),
@@ -86,8 +94,8 @@ impl Load {
             Length::Seconds(seconds) => Duration::from_millis(u64::from(seconds) * 1000 + u64::from(self.warm_up_ms)),
             Length::Requests(count) => Duration::from_secs(count / REQUESTS_PER_SECOND),
         };
-        let port = server.load_port;
-        start(programs, server, directory, length + GRACE, |report| self.arguments(port, report))
+        let endpoints = server.endpoints();
+        start(programs, server, directory, length + GRACE, |report| self.arguments(&endpoints, report))
     }
 }
 
@@ -110,11 +118,12 @@ pub(crate) fn preload_with(
     more: &[&str],
     directory: &Path,
 ) -> Result<(), String> {
-    let port = server.load_port;
+    let endpoints = server.endpoints();
     let pipeline = (PRELOAD_BYTES / value_bytes.max(1) / u64::from(PRELOAD_CONNECTIONS)).clamp(1, 64);
     let pipeline = u32::try_from(pipeline).expect("clamped to 64");
     let arguments = |report: &str| {
-        let mut words = common(port, "set", keys, value_bytes);
+        let mut words = common(&endpoints, keys);
+        words.extend(strings(&["--workload", "set", "--value-bytes", &value_bytes.to_string()]));
         words.extend(closed(PRELOAD_CONNECTIONS, pipeline));
         words.extend(strings(more));
         words.extend(strings(&["--preload", "--warm-up", "0ms", "--count", "1", "--quiet", "--json", report]));
@@ -149,10 +158,8 @@ fn start(
     Report::parse(&text)
 }
 
-fn common(port: u16, workload: &str, keys: u64, value_bytes: u64) -> Vec<String> {
-    let (endpoint, keys, bytes) = (format!("127.0.0.1:{port}"), keys.to_string(), value_bytes.to_string());
-    let head = ["run", "--endpoint", &endpoint, "--workload", workload, "--threads", "1"];
-    strings(&[&head[..], &["--keys", &keys, "--value-bytes", &bytes]].concat())
+fn common(endpoints: &str, keys: u64) -> Vec<String> {
+    strings(&["run", "--endpoint", endpoints, "--threads", "1", "--keys", &keys.to_string()])
 }
 
 fn closed(connections: u32, pipeline: u32) -> Vec<String> {
@@ -278,14 +285,17 @@ mod tests {
             warm_up_ms: WARM_UP_MS,
             extra: Vec::new(),
         };
-        let words = load.arguments(99, "r.json").join(" ");
-        let wanted = "run --endpoint 127.0.0.1:99 --workload get --threads 1 --keys 7 --value-bytes 100 --closed \
+        let words = load.arguments("127.0.0.1:99", "r.json").join(" ");
+        let wanted = "run --endpoint 127.0.0.1:99 --threads 1 --keys 7 --workload get --value-bytes 100 --closed \
                       --connections 8 --pipeline 2 --distribution uniform --seed 3 --warm-up 300ms --duration 4s --quiet \
                       --json r.json";
         assert_eq!(words, wanted);
         load.paced = Paced::Open { rate: 1234.56 };
         load.length = Length::Requests(9);
-        let words = load.arguments(99, "r.json").join(" ");
+        let words = load.arguments("127.0.0.1:99", "r.json").join(" ");
         assert!(words.contains("--rate 1234.6 --connections 50") && words.contains("--warm-up 0ms --count 9 --quiet"));
+        load.extra = vec!["--command", "DEL __key__"];
+        let words = load.arguments("127.0.0.1:99", "r.json").join(" ");
+        assert!(!words.contains("--workload") && !words.contains("--value-bytes"), "{words}");
     }
 }

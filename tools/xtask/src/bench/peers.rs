@@ -1,9 +1,10 @@
 //! The suite `peers`: Annulus beside Valkey and Redis, under `redis-benchmark` and under `annulus-load`.
 //!
-//! A case runs under both tools where both can send it. `annulus-load` sends only single strings; `redis-benchmark` has
-//! no fixed rate and cannot send WAIT behind a SET.
+//! A case runs under both tools where both can send it. `redis-benchmark` has no fixed rate, connects to one server, and
+//! cannot send WAIT behind a SET.
 //!
-//! Invariant: the servers of a block have matching durability settings, and a case's name ends with its load tool.
+//! Invariant: the servers of a block have matching durability settings unless its title says otherwise, and a case's name
+//! ends with its load tool.
 
 use super::aims::beside;
 use super::redis_benchmark;
@@ -27,11 +28,14 @@ pub(crate) const HEADLINE: [(&str, &str); 5] = [
     ("SET P16", BENCHMARK),
     ("durable SET P1", BENCHMARK),
     ("3-node SET P1", LOAD),
-    (FIXED_RATE_CASE, LOAD),
+    ("3-node SET P1 WAIT", LOAD),
 ];
 
+/// The start of the name of a case with three servers.
+pub(crate) const REPLICATED: &str = "3-node";
+
 const FIXED_RATE: f64 = 3_000.0;
-const FIXED_RATE_CASE: &str = "3-node SET 3,000/s";
+const FIXED_RATE_CASE: &str = "3-node SET 3,000/s WAIT";
 /// The keys of `redis-benchmark`'s tests SET and GET.
 const KEY: &str = "key:__rand_int__";
 const MGET: &[&str] = &["MGET", KEY, KEY, KEY, KEY, KEY, KEY, KEY, KEY, KEY, KEY];
@@ -44,7 +48,7 @@ pub(crate) fn parts(_: &Options) -> Vec<Part> {
     blocks().map(Part::Loads).into()
 }
 
-pub(crate) fn blocks() -> [Block; 4] {
+pub(crate) fn blocks() -> [Block; 5] {
     // The SETs come first: they store the keys that `redis-benchmark` reads afterwards.
     let memory = [
         both("SET P1", "set", 1),
@@ -57,21 +61,34 @@ pub(crate) fn blocks() -> [Block; 4] {
         [benchmark("LPUSH P16", &["-t", "lpush"], 16), benchmark("ZADD P16", &["-t", "zadd"], 16)],
     ];
     let durable = [both("durable SET P1", "set", 1), both("durable SET P16", "set", 16)];
-    // No pipelines here: WAIT blocks its connection, so the peers could not profit from them.
-    let replicated = vec![
+    let (incr, one_client) = (&["--write", "incr"], || Pace::Closed { connections: 1, pipeline: 1 });
+    let asynchronous = vec![
+        load("3-node GET P1", "get", &[], saturated(1)),
+        load("3-node GET P16", "get", &[], saturated(16)),
+        load("3-node SET C1", "set", &[], one_client()),
         load("3-node SET P1", "set", &[], saturated(1)),
-        load(FIXED_RATE_CASE, "set", &[], Pace::Fixed { rate: FIXED_RATE }),
+        load("3-node SET P16", "set", &[], saturated(16)),
+        load("3-node INCR P1", "set", incr, saturated(1)),
+        load("3-node INCR P16", "set", incr, saturated(16)),
+        load("3-node HSET P1", "set", &["--key-prefix", "h:", "--command", "HSET __key__ f __data__"], saturated(1)),
+        load("3-node DEL P1", "set", &["--command", "DEL __key__"], saturated(1)),
     ];
-    let three = |setup: Setup| match setup.product {
-        Product::Annulus => setup.replicated(),
-        Product::Redis | Product::Valkey => setup.replicated().under(&["--wait", "1"]),
-    };
+    // No pipelines here: WAIT blocks its connection, so the peers could not profit from them.
+    let synchronous = vec![
+        load("3-node SET C1 WAIT", "set", &[], one_client()),
+        load("3-node SET P1 WAIT", "set", &[], saturated(1)),
+        load(FIXED_RATE_CASE, "set", &[], Pace::Fixed { rate: FIXED_RATE }),
+        load("3-node INCR P1 WAIT", "set", incr, saturated(1)),
+    ];
+    let three = || durable_servers().map(|setup| setup.replicated().with_clients_on_all());
+    let waiting = |setup: Setup| if setup.product == Product::Annulus { setup } else { setup.under(&["--wait", "1"]) };
     let tls = in_memory("Memory only, over TLS", VALUE_BYTES, KEYS, vec![load("TLS SET P1", "set", &[], saturated(1))]);
     [
         in_memory("Memory only", VALUE_BYTES, KEYS, memory.into_iter().flatten().collect()),
         Block { contestants: tls.contestants.into_iter().map(with_tls).collect(), ..tls },
         on_disk("Every reply after the data is on disk", durable_servers(), durable.into_iter().flatten().collect()),
-        on_disk("Every reply after two of three servers have the write", durable_servers().map(three), replicated),
+        on_disk("Three servers; the peers reply before a replica has the write", three(), asynchronous),
+        on_disk("Every reply after two of three servers have the write", three().map(waiting), synchronous),
     ]
 }
 
@@ -127,7 +144,18 @@ pub(crate) fn verdict(results: &Results) -> Vec<String> {
         ("GET P16", CpuUs, 0.45),
         ("durable SET P1", Throughput, 1.4),
         ("durable SET P16", Throughput, 2.5),
-        ("3-node SET P1", CpuUs, 1.0),
+        ("3-node GET P1", CpuUs, 1.1),
+        ("3-node GET P16", CpuUs, 1.2),
+        ("3-node SET C1", CpuUs, 1.2),
+        ("3-node SET P1", CpuUs, 1.1),
+        ("3-node SET P16", CpuUs, 1.0),
+        ("3-node SET P1", P99Us, 1.2),
+        ("3-node SET P16", P99Us, 1.2),
+        ("3-node INCR P1", CpuUs, 1.7),
+        ("3-node INCR P16", CpuUs, 2.0),
+        ("3-node HSET P1", CpuUs, 1.7),
+        ("3-node DEL P1", CpuUs, 1.9),
+        ("3-node SET P1 WAIT", CpuUs, 1.0),
         (FIXED_RATE_CASE, CpuUs, 0.8),
         ("TLS SET P1", CpuUs, 0.7),
     ];

@@ -3,7 +3,7 @@
 //! Invariant: only a complete run beside the peers is written, and the text outside the markers stays as it is.
 
 use super::aims::worst_ratio;
-use super::peers::{self, BENCHMARK, HEADLINE, LOAD, NODE, PEERS};
+use super::peers::{self, BENCHMARK, HEADLINE, LOAD, NODE, PEERS, REPLICATED};
 use super::results::Metric::{self, CpuUs, P50Us, P99Us, Throughput};
 use super::results::{Results, Table};
 use super::server::Programs;
@@ -178,7 +178,7 @@ fn details(results: &Results, rows: &[Row]) -> String {
     lines.join("\n") + "\n\n"
 }
 
-/// A few rows with Annulus' own figures, and the names of all cases that it loses under either tool.
+/// A few rows with Annulus' own figures, and the cases that it loses under either tool.
 fn headline(results: &Results, rows: &[Row]) -> String {
     let Results { machine, .. } = results;
     let peers: Vec<&str> = machine.versions.iter().skip(1).take(PEERS.len()).map(String::as_str).collect();
@@ -201,7 +201,11 @@ fn headline(results: &Results, rows: &[Row]) -> String {
                 named.push(row.case);
             }
         }
-        listed(&named[first..])
+        let (replicated, others): (Vec<&str>, Vec<&str>) =
+            named[first..].iter().partition(|case| case.starts_with(REPLICATED));
+        let all = rows.iter().filter(|row| row.case.starts_with(REPLICATED)).count();
+        let count = format!("{} of {all} {REPLICATED} cases", replicated.len());
+        listed(&[others, if replicated.is_empty() { vec![] } else { vec![&count] }].concat())
     };
     lines.push(String::new());
     lines.push(format!("Annulus loses in requests/s or CPU: {}.", losses(&[Throughput, CpuUs])));

@@ -185,6 +185,8 @@ impl Runner<'_> {
                 let number = self.block.cases.iter().position(|other| other.name == case.name).unwrap_or(0);
                 let seed = round + ROUNDS_MAX * u32::try_from(number).expect("few cases");
                 let warm_up_ms = if setup.copies == 1 { WARM_UP_MS } else { 0 };
+                let is_spread = setup.spreads_clients && (setup.product == Product::Annulus || *workload == "get");
+                server.loaded_copies = if is_spread { setup.copies } else { 1 };
                 let extra = [&setup.load[..], options].concat();
                 let load = Load { workload, distribution, paced, keys, value_bytes, length, seed, warm_up_ms, extra };
                 under_load(self.context, server, &load).map_err(|error| format!("{}: {error}", case.name))?

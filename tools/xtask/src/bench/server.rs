@@ -52,6 +52,8 @@ pub(crate) struct Setup {
     pub load: Vec<&'static str>,
     /// Whether a node also serves metrics over HTTP, for counters that INFO lacks.
     pub tells_metrics: bool,
+    /// The clients connect to every replica that takes their requests.
+    pub spreads_clients: bool,
 }
 
 impl Setup {
@@ -65,12 +67,18 @@ impl Setup {
             spares: 0,
             load: Vec::new(),
             tells_metrics: false,
+            spreads_clients: false,
         }
     }
 
     /// Three replicas: nodes of a cluster, or a primary and its replicas.
     pub(crate) fn replicated(self) -> Setup {
         Setup { copies: COPIES, ..self }
+    }
+
+    /// The same with clients on all replicas. Only the primary of a peer takes writes.
+    pub(crate) fn with_clients_on_all(self) -> Setup {
+        Setup { spreads_clients: true, ..self }
     }
 
     /// Adds spare nodes that can join.
@@ -224,7 +232,9 @@ pub(crate) struct Server {
     /// Commands go to the first node.
     nodes: Vec<Node>,
     /// The port to which `annulus-load` connects.
-    pub load_port: u16,
+    load_port: u16,
+    /// It connects to so many replicas.
+    pub loaded_copies: u16,
 }
 
 impl Server {
@@ -272,7 +282,7 @@ impl Server {
                 port: port + COPY_STEP * u16::try_from(number).expect("few copies"),
             })?);
         }
-        Ok(Server { nodes, load_port })
+        Ok(Server { nodes, load_port, loaded_copies: 1 })
     }
 
     /// Waits until `wanted` holds; returns the time taken.
@@ -294,6 +304,11 @@ impl Server {
 
     pub(crate) fn port(&self) -> u16 {
         self.first().port()
+    }
+
+    /// The value of `annulus-load`'s `--endpoint`.
+    pub(crate) fn endpoints(&self) -> String {
+        ports(self.load_port, self.loaded_copies).map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
     }
 
     /// All nodes, including stopped ones.
@@ -363,12 +378,12 @@ impl Server {
 }
 
 /// The ports of the replicas.
-fn ports(first: u16, copies: u16) -> impl Iterator<Item = u16> {
+pub(super) fn ports(first: u16, copies: u16) -> impl Iterator<Item = u16> {
     (0..copies).map(move |number| first + number * COPY_STEP)
 }
 
 /// Writes the secret with mode 0600, as a node requires.
-fn write_secret(path: &Path) -> Result<(), String> {
+pub(super) fn write_secret(path: &Path) -> Result<(), String> {
     use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;
     let mut options = std::fs::OpenOptions::new();

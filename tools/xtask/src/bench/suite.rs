@@ -325,7 +325,7 @@ fn larger(options: &Options) -> Vec<Part> {
     vec![Part::Loads(block), Part::Floor { part: "reads", bytes }]
 }
 
-/// A sweep over one parameter has a single peer, so that a run of all suites stays below an hour.
+/// A sweep over one parameter has a single peer, so that a run of all suites stays below 70 minutes.
 fn beside_redis(mut block: Block) -> Part {
     block.contestants.retain(|setup| setup.name != "valkey");
     block.pairs.retain(|(_, peer)| *peer != "valkey");
@@ -597,14 +597,14 @@ mod tests {
     }
 
     #[test]
-    fn a_default_run_stays_below_an_hour_and_quick_below_a_million_keys() {
+    fn a_default_run_stays_below_70_minutes_and_quick_below_a_million_keys() {
         let runs_of = |block: &Block| -> usize {
             block.cases.iter().map(|case| if case.only.is_some() { 1 } else { block.contestants.len() }).sum()
         };
         let runs: usize = blocks(false).iter().map(runs_of).sum();
         // Measured, warm-up, settling and start; loading and the restarts have the rest.
         let seconds = runs as f64 * 3.0 * (4.0 + 0.3 + 0.4);
-        assert!(seconds < 52.0 * 60.0, "{seconds} s");
+        assert!(seconds < 62.0 * 60.0, "{seconds} s");
         assert!(blocks(true).iter().all(|block| block.keys <= 1_000_000));
     }
 }

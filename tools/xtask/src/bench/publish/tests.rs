@@ -57,7 +57,7 @@ fn mixed() -> Results {
     results(|case, server| match (server, case) {
         ("valkey", _) => [100_000.0, 5.0, 400.0],
         ("redis", _) => [80_000.0, 4.0, 500.0],
-        (_, "EVAL P16, redis-benchmark") => [90_000.0, 6.0, 400.0],
+        (_, "EVAL P16, redis-benchmark" | "3-node DEL P1, annulus-load") => [90_000.0, 6.0, 400.0],
         (_, "GET P1, redis-benchmark") => [95_000.0, 4.2, 420.0],
         (_, "SET P1, annulus-load" | "SET P1, redis-benchmark") => [150_000.0, 2.0, 800.0],
         _ => [150_000.0, 2.0, 200.0],
@@ -73,7 +73,7 @@ fn the_details_compare_with_the_better_peer_and_name_the_losses() {
         "| `annulus-load` | requests/s | ratio | CPU µs | ratio | p99 µs | ratio |",
         "| EVAL P16 | 90,000 / 100,000 / 80,000 | **0.90** | 6.00 / 5.00 / 4.00 | **1.50** | 400 / 400 / 500 | 1.00 |",
         "* under `redis-benchmark`: SET P1 (p99), EVAL P16 (requests/s, CPU)",
-        "* under `annulus-load`: SET P1 (p99)",
+        "* under `annulus-load`: SET P1 (p99), 3-node DEL P1 (requests/s, CPU)",
     ] {
         assert!(text.lines().any(|found| found == line), "{line}\n{text}");
     }
@@ -91,9 +91,9 @@ On one core (AMD EPYC), with the ratio to the better of Redis 8.8.0 and Valkey 9
 | GET P1 | 95,000 (0.95) | 4.20 (1.05) | 420 (1.05) |
 | durable SET P1 | 150,000 (1.50) | 2.00 (0.50) | 200 (0.50) |
 | 3-node SET P1 | 150,000 (1.50) | 2.00 (0.50) | 200 (0.50) |
-| 3-node SET 3,000/s | 150,000 (1.50) | 2.00 (0.50) | 200 (0.50) |
+| 3-node SET P1 WAIT | 150,000 (1.50) | 2.00 (0.50) | 200 (0.50) |
 
-Annulus loses in requests/s or CPU: EVAL P16.
+Annulus loses in requests/s or CPU: EVAL P16, 1 of 13 3-node cases.
 In p99 only: SET P1.
 ";
     assert_eq!(headline(&results, &rows(&results).unwrap()), wanted);
