@@ -471,9 +471,7 @@ impl<D: Disk> Shard<D> {
         }
     }
 
-    /// Sends the protocol's pending messages and replies, and reports unreachable nodes to it. `cargo xtask instructions`
-    /// counts it by its name.
-    #[inline(never)]
+    /// Sends the protocol's pending messages and replies, and reports unreachable nodes to it.
     fn settle_protocol(&mut self) {
         for _ in 0..LOST_ROUNDS_MAX {
             let (core, execution, mut way) = self.layers();
@@ -506,7 +504,8 @@ impl<D: Disk> Shard<D> {
 
     /// Ends an event-loop iteration and flushes its output. With `more_comes`, the log write and the sends to peers are
     /// deferred, so that requests which have already arrived can join the same group commit and sends.
-    /// [`Shard::sleep_at_most`] then lets the next iteration begin at once.
+    /// [`Shard::sleep_at_most`] then lets the next iteration begin at once. `cargo xtask instructions` counts it by its name.
+    #[inline(never)]
     pub fn end_turn(&mut self, more_comes: bool) {
         self.awaits_more = more_comes;
         self.maybe_tick();

@@ -383,6 +383,8 @@ impl Shard {
 }
 
 impl Parts {
+    /// `cargo xtask instructions` leaves it out by its name.
+    #[inline(never)]
     fn on_tick(&mut self, turn: &mut EventContext<'_>) {
         turn.common.acceptor.begin(&*turn.store, turn.now.unix_ms);
         self.requests.send_digest_batches(turn);

@@ -42,7 +42,8 @@ pub enum Progress {
 }
 
 impl<D: Disk> Shard<D> {
-    /// Runs the periodic tasks if they are due.
+    /// Runs the periodic tasks if they are due. `cargo xtask instructions` leaves it out by its name.
+    #[inline(never)]
     pub(super) fn maybe_tick(&mut self) {
         let now = self.core.now.steady_ns;
         if now - self.last_tick_ns < limits::TICK.as_nanos() as u64 {

@@ -3,8 +3,8 @@
 //! On one node only `Shard::on_received` counts. With memory durability that is all from parsing to the written reply, and
 //! nothing that depends on time. Each node hashes keys with a random secret, so runs differ by a few instructions.
 //!
-//! On three durable nodes, the handling of disk completions and the sending of messages count too, on all nodes. Ticks and
-//! TLS do not. Pings, hedged reads and the sizes of group commits depend on time, so these counts vary more.
+//! On three durable nodes, the handling of disk completions and the end of each event-loop iteration count too, on all
+//! nodes. Ticks and TLS do not. Pings, hedged reads and the sizes of group commits depend on time, so these counts vary more.
 
 use super::process::Scratch;
 use super::{absolute, server, wire};
@@ -35,7 +35,7 @@ struct Group {
     prefix: &'static str,
     nodes: u16,
     flags: &'static str,
-    /// Methods of `Shard`, none of which calls another.
+    /// Each toggles the counting, so one that another calls is left out.
     functions: &'static [&'static str],
     cases: &'static [&'static str],
     /// A count may exceed its stored value by this factor.
@@ -47,7 +47,7 @@ const GROUPS: [Group; 2] = [
         prefix: "",
         nodes: 1,
         flags: "--durability memory",
-        functions: &["on_received"],
+        functions: &["Shard*::on_received"],
         cases: &CASES,
         tolerance: 1.02,
     },
@@ -55,7 +55,13 @@ const GROUPS: [Group; 2] = [
         prefix: "3-node-",
         nodes: server::COPIES,
         flags: "--durability sync --deadline 20s --demote-when-slow false --cluster count --found 3",
-        functions: &["on_received", "on_disk", "settle_protocol"],
+        functions: &[
+            "Shard*::on_received",
+            "Shard*::on_disk",
+            "Shard*::end_turn",
+            "Shard*::maybe_tick",
+            "Parts::on_tick",
+        ],
         cases: CASES.split_at(4).0,
         tolerance: 1.1,
     },
@@ -89,9 +95,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     let (mut counts, mut dearer) = (BTreeMap::new(), Vec::new());
     for group in &GROUPS {
         for (name, count) in count(&program, group)? {
-            let ratio = count as f64 / stored.get(&*name).copied().unwrap_or(0) as f64;
-            println!("{name:12}{count:>7} instructions, {ratio:.3} of the stored value");
-            dearer.extend((ratio > group.tolerance).then(|| name.clone()));
+            let ratio = stored.get(&*name).map(|stored| count as f64 / *stored as f64);
+            let beside = ratio.map_or("no stored value".into(), |ratio| format!("{ratio:.3} of the stored value"));
+            println!("{name:12}{count:>7} instructions, {beside}");
+            dearer.extend(ratio.is_none_or(|ratio| ratio > group.tolerance).then(|| name.clone()));
             counts.insert(name, count);
         }
     }
@@ -104,7 +111,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
 /// Starts a node under Callgrind, which writes its profiles to `profile` with their numbers as extensions.
 fn spawn(program: &Path, group: &Group, ports: &[u16], port: u16, profile: &Path) -> Result<Process, String> {
     let mut valgrind = shell::command("valgrind", &["--tool=callgrind", "--fair-sched=yes"]);
-    valgrind.args(group.functions.iter().map(|function| format!("--toggle-collect=*Shard*::{function}")));
+    valgrind.args(group.functions.iter().map(|function| format!("--toggle-collect=*{function}")));
     // The rate of sampling follows the load.
     valgrind.arg("--toggle-collect=*HotKeys*::sample");
     valgrind.arg(format!("--callgrind-out-file={}", profile.display())).arg(program);
