@@ -255,7 +255,7 @@ fn an_unreadable_key_refuses_ranges_until_it_is_replaced() {
         }
     }
     assert!(copies > 0);
-    drop(with_prefix(&mut node, "a:"));
+    node.cores[0].set_keyspaces(table([(keyspace("a:"), Index::Ordered)]));
     build(&mut node);
     assert!(
         matches!(with_prefix(&mut node, "a:"), Err(NoIndex::Incomplete(status)) if status.state == OrderedState::Unreadable)
