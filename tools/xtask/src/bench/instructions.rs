@@ -16,6 +16,7 @@ use support::process::Process;
 use support::resp::{Client, encode};
 
 const STORED: &str = "benches/instructions.json";
+const ON_RECEIVED: &str = "annulus::shard::Shard<D>::on_received";
 const PIPELINE: usize = 16;
 const KEYS: usize = 256 * PIPELINE;
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -35,7 +36,8 @@ struct Group {
     prefix: &'static str,
     nodes: u16,
     flags: &'static str,
-    /// Each toggles the counting, so one that another calls is left out.
+    /// Each toggles the counting, so one that another calls is left out. Callgrind ignores all but one of several
+    /// patterns that begin with the same wildcard, so these are whole names.
     functions: &'static [&'static str],
     cases: &'static [&'static str],
     /// A count may exceed its stored value by this factor.
@@ -47,7 +49,7 @@ const GROUPS: [Group; 2] = [
         prefix: "",
         nodes: 1,
         flags: "--durability memory",
-        functions: &["Shard*::on_received"],
+        functions: &[ON_RECEIVED],
         cases: &CASES,
         tolerance: 1.02,
     },
@@ -56,11 +58,11 @@ const GROUPS: [Group; 2] = [
         nodes: server::COPIES,
         flags: "--durability sync --deadline 20s --demote-when-slow false --cluster count --found 3",
         functions: &[
-            "Shard*::on_received",
-            "Shard*::on_disk",
-            "Shard*::end_turn",
-            "Shard*::maybe_tick",
-            "Parts::on_tick",
+            ON_RECEIVED,
+            "annulus::shard::Shard<D>::on_disk",
+            "annulus::shard::Shard<D>::end_turn",
+            "annulus::shard::housekeeping::<impl annulus::shard::Shard<D>>::maybe_tick",
+            "annulus_cluster::shard::Parts::on_tick",
         ],
         cases: CASES.split_at(4).0,
         tolerance: 1.1,
@@ -111,7 +113,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
 /// Starts a node under Callgrind, which writes its profiles to `profile` with their numbers as extensions.
 fn spawn(program: &Path, group: &Group, ports: &[u16], port: u16, profile: &Path) -> Result<Process, String> {
     let mut valgrind = shell::command("valgrind", &["--tool=callgrind", "--fair-sched=yes"]);
-    valgrind.args(group.functions.iter().map(|function| format!("--toggle-collect=*{function}")));
+    valgrind.args(group.functions.iter().map(|function| format!("--toggle-collect={function}")));
     // The rate of sampling follows the load.
     valgrind.arg("--toggle-collect=*HotKeys*::sample");
     valgrind.arg(format!("--callgrind-out-file={}", profile.display())).arg(program);
