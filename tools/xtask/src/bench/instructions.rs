@@ -36,9 +36,11 @@ struct Group {
     prefix: &'static str,
     nodes: u16,
     flags: &'static str,
-    /// Each toggles the counting, so one that another calls is left out. Callgrind ignores all but one of several
+    /// The counted functions, none of which calls another. Callgrind ignores all but one of several
     /// patterns that begin with the same wildcard, so these are whole names.
     functions: &'static [&'static str],
+    /// Functions that they call, and that do not count.
+    left_out: &'static [&'static str],
     cases: &'static [&'static str],
     /// A count may exceed its stored value by this factor.
     tolerance: f64,
@@ -50,6 +52,7 @@ const GROUPS: [Group; 2] = [
         nodes: 1,
         flags: "--durability memory",
         functions: &[ON_RECEIVED],
+        left_out: &[],
         cases: &CASES,
         tolerance: 1.02,
     },
@@ -57,10 +60,8 @@ const GROUPS: [Group; 2] = [
         prefix: "3-node-",
         nodes: server::COPIES,
         flags: "--durability sync --deadline 20s --demote-when-slow false --cluster count --found 3",
-        functions: &[
-            ON_RECEIVED,
-            "annulus::shard::Shard<D>::on_disk",
-            "annulus::shard::Shard<D>::end_turn",
+        functions: &[ON_RECEIVED, "annulus::shard::Shard<D>::on_disk", "annulus::shard::Shard<D>::end_turn"],
+        left_out: &[
             "annulus::shard::housekeeping::<impl annulus::shard::Shard<D>>::maybe_tick",
             "annulus_cluster::shard::Parts::on_tick",
         ],
@@ -113,7 +114,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
 /// Starts a node under Callgrind, which writes its profiles to `profile` with their numbers as extensions.
 fn spawn(program: &Path, group: &Group, ports: &[u16], port: u16, profile: &Path) -> Result<Process, String> {
     let mut valgrind = shell::command("valgrind", &["--tool=callgrind", "--fair-sched=yes"]);
-    valgrind.args(group.functions.iter().map(|function| format!("--toggle-collect={function}")));
+    valgrind.args(group.functions.iter().chain(group.left_out).map(|function| format!("--toggle-collect={function}")));
     // The rate of sampling follows the load.
     valgrind.arg("--toggle-collect=*HotKeys*::sample");
     valgrind.arg(format!("--callgrind-out-file={}", profile.display())).arg(program);
@@ -148,7 +149,7 @@ fn count(program: &Path, group: &Group) -> Result<Vec<(String, u64)>, String> {
     }
     let ids: Vec<String> = nodes.iter().map(|node| node.id().to_string()).collect();
     let control = |option| shell::output(shell::command("callgrind_control", &[option]).args(&ids));
-    let mut counts = Vec::new();
+    let (mut counts, mut unseen) = (Vec::new(), group.functions.to_vec());
     for (dump, case) in (1..).zip(group.cases) {
         let send = |port| send(port, case).map_err(|error| format!("{case}: {error}"));
         // These passes create the keys, and give them a version from every node.
@@ -163,12 +164,16 @@ fn count(program: &Path, group: &Group) -> Result<Vec<(String, u64)>, String> {
             let text = std::fs::rename(profile.with_extension(dump.to_string()), &kept)
                 .and_then(|()| std::fs::read_to_string(&kept));
             let text = text.map_err(|error| format!("{}: {error}", kept.display()))?;
+            unseen.retain(|function| !text.contains(function));
             total += text.lines().find_map(|line| line.strip_prefix("totals: ")?.parse::<u64>().ok()).unwrap_or(0);
         }
         if total == 0 {
             return Err("nothing was counted: has the program no Shard::on_received?".into());
         }
         counts.push((name, total / KEYS as u64));
+    }
+    if !unseen.is_empty() {
+        return Err(format!("not counted, perhaps renamed or inlined: {}", unseen.join(", ")));
     }
     nodes.iter_mut().try_for_each(Process::check_alive).map(|()| counts)
 }
