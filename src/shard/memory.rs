@@ -33,6 +33,9 @@ impl<D: Disk> Shard<D> {
             execution.engine().memory_bytes() - unread_bytes + REPLY_COPIES * (gathered_bytes + served_bytes);
         budget.stored.update(&mut core.reservations.stored_share, stored_bytes);
         budget.gathered.update(&mut core.reservations.gathered_share, gathered_bytes);
+        if budget.is_full_of_parts() {
+            budget.note_oldest_part(core.number, execution.oldest_part_read_us());
+        }
         clients.pace_output(budget.needs_eviction());
         core.counts.set(Metric::ClientBufferBytes, client_bytes as u64);
         core.counts.set(Metric::ScriptBytes, script_bytes as u64);

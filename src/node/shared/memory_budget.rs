@@ -6,7 +6,9 @@
 //! ```
 //!
 //! Both kinds of bytes become free without a further grant. Replies that wait for other replies do not, so they count with the
-//! stored data. That only lowers the capacity, which has a floor.
+//! stored data. That only lowers the capacity, which has a floor. While they exceed the capacity, a grant also waits for
+//! the earlier reads of multi-key commands, which hold no memory yet. Otherwise one slow key would let the other keys of all
+//! MGETs fill the node.
 //!
 //! Invariant: the first waiter gets its grant at the latest when the running commands have ended and clients have read.
 
@@ -65,6 +67,8 @@ struct Queue {
     first_since_us: u64,
     /// The grants that their cores have not taken yet.
     granted: Vec<(MemoryRequest, Reservation)>,
+    /// By core: when its oldest read for a multi-key command began. See [`MemoryBudget::note_oldest_part`].
+    oldest_parts_us: BTreeMap<u16, u64>,
 }
 
 impl Queue {
@@ -194,6 +198,16 @@ impl MemoryBudget {
         self.unread.total() > self.capacity()
     }
 
+    /// Whether the values that multi-key commands hold exceed the capacity.
+    pub(crate) fn is_full_of_parts(&self) -> bool {
+        self.gathered.total() > self.capacity()
+    }
+
+    /// Records when a core's oldest read for a multi-key command began. Each core does so while the node is full of parts.
+    pub(crate) fn note_oldest_part(&self, core: u16, began_us: Option<u64>) {
+        self.queue().oldest_parts_us.insert(core, began_us.unwrap_or(u64::MAX));
+    }
+
     /// Whether clients that do not read have to give way: commands wait for them, or their replies keep growing.
     pub(crate) fn needs_eviction(&self) -> bool {
         self.is_full_of_replies() && self.has_waiters()
@@ -212,7 +226,9 @@ impl MemoryBudget {
     /// Whether a new large request has to queue. Otherwise the fastest key of many MGETs would fill the memory, one reply after
     /// the other. In the queue the keys take turns.
     fn must_queue(&self, own: &Reservation, bytes: usize) -> bool {
-        self.has_waiters() || !self.is_small(self.gathered.total()) && self.excess(own, bytes) > 0
+        self.has_waiters()
+            || self.is_full_of_parts()
+            || !self.is_small(self.gathered.total()) && self.excess(own, bytes) > 0
     }
 
     /// Whether a reservation may grow to `bytes`. A large one that does not fit is granted while no other large one exists.
@@ -250,10 +266,11 @@ impl MemoryBudget {
         let mut queue = self.queue();
         loop {
             let is_overdue = now_us > queue.first_since_us + OVERDUE_US && !self.is_full_of_replies();
+            let awaits_part =
+                self.is_full_of_parts() && queue.oldest_parts_us.values().any(|began| *began < queue.first_since_us);
             let mut reservation = Reservation::empty(self);
-            let Some(request) = queue.pop_if(|bytes| is_overdue || self.admits(&reservation, bytes, false)) else {
-                break;
-            };
+            let is_granted = |bytes| is_overdue || !awaits_part && self.admits(&reservation, bytes, false);
+            let Some(request) = queue.pop_if(is_granted) else { break };
             reservation.set(request.bytes);
             queue.granted.push((request, reservation));
             queue.first_since_us = now_us;
@@ -371,6 +388,19 @@ mod tests {
         assert!(reserve(&budget, 10 * MIB).is_some() && reserve(&budget, 100 * MIB).is_none());
         enqueue(&budget, 0, 1, Place::PartOf(0));
         assert_eq!(budget.take_grants(0, 0).len(), 1);
+    }
+
+    #[test]
+    fn a_node_that_is_full_of_parts_waits_for_the_earlier_reads_of_all_cores() {
+        let budget = MemoryBudget::new(128 * MIB, 0);
+        budget.gathered.update(&mut 0, 65 * MIB);
+        assert!(reserve(&budget, 10 * MIB).is_none(), "it would fit, and its value would stay");
+        budget.enqueue(MemoryRequest { client: 1, place: Place::PartOf(0), core: 0, ticket: 0, bytes: 10 * MIB }, 50);
+        budget.note_oldest_part(0, None);
+        budget.note_oldest_part(1, Some(40));
+        assert!(budget.take_grants(0, 60).is_empty() && reserve(&budget, MIB).is_some());
+        budget.note_oldest_part(1, Some(55));
+        assert_eq!(budget.take_grants(0, 70).len(), 1, "later reads do not starve it");
     }
 
     #[test]

@@ -73,6 +73,13 @@ impl<D: Disk> Execution<D> {
         self.engine().describe(key, core.now.unix_ms).map_or(0, |found| found.record_bytes)
     }
 
+    /// When the oldest first read for a multi-key command began. A node without a copy does not know the value's size yet.
+    #[cold]
+    pub(in crate::shard) fn oldest_part_read_us(&self) -> Option<u64> {
+        let parts = self.operations.reads().filter(|read| matches!(place_of(read.to), Place::PartOf(_)));
+        parts.map(|read| read.began_us).min()
+    }
+
     pub(super) fn await_memory(
         &mut self,
         core: &mut Core,

@@ -215,6 +215,11 @@ impl Operations {
         token
     }
 
+    /// The quorum reads of commands.
+    pub(super) fn reads(&self) -> impl Iterator<Item = &Operation> {
+        self.all.values().filter(|operation| matches!(operation.purpose, Purpose::Read(..)))
+    }
+
     pub(super) fn get_mut(&mut self, token: ClientToken) -> &mut Operation {
         self.all.get_mut(number_of(token))
     }
