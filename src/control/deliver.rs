@@ -9,6 +9,8 @@ use std::net::SocketAddr;
 use annulus_cluster::base::ids::NodeId;
 
 use super::{Control, Host, STORE_RETRY, TELL_RETRY};
+use crate::node::view::cluster_view::ClusterView;
+use crate::node::view::health::Health;
 use crate::node_meta;
 use crate::peers::core_inbox::CoreEvent;
 
@@ -103,13 +105,23 @@ impl<H: Host> Control<H> {
             self.outgoing.datagrams.clear();
             let lost = std::mem::take(&mut self.outgoing.messages);
             self.outgoing.unreachable.extend(lost.into_iter().map(|(to, ..)| to));
-            return;
+            return self.mark_view_outdated();
         }
         if self.outgoing.is_view_old {
             self.publish();
         }
         self.send();
         self.tell_cores();
+    }
+
+    /// The other members are about to count this node as down, and its own status must not go on calling it healthy.
+    fn mark_view_outdated(&mut self) {
+        let view = self.node.view.get();
+        if !view.health.is_outdated {
+            let health = Health { is_outdated: true, ..view.health.clone() };
+            self.node.view.publish(ClusterView { number: view.number + 1, health, ..ClusterView::clone(&view) });
+            self.outgoing.view_is_old();
+        }
     }
 
     /// Persists the map, the replica states and the users if they have changed. Returns false while that fails.

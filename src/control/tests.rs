@@ -229,15 +229,17 @@ fn what_cannot_be_stored_is_told_to_nobody() {
     world.start(0, &Options { seeds: &[], ..Options::NONE });
     world.until("it is Active", |world| world.node(0).view.get().has_owners());
     world.hide_directory(0);
-    let number = world.node(0).view.get().number;
+    let members = world.node(0).view.get().members.clone();
     let weight = Weight::new(200).unwrap();
     world.request_change(0, 0, MapChange::Weight(weight));
     world.until("storing has failed", |world| world.counts(0).failed_stores > 0);
-    assert_eq!((world.node(0).view.get().number, world.answer(0)), (number, None));
+    let view = world.node(0).view.get();
+    assert_eq!((&view.members, view.health.is_outdated, world.answer(0)), (&members, true, None));
     world.bring_directory_back(0);
     let id = world.id(0);
     world.until("it is stored", |world| world.node(0).view.get().member(id).unwrap().weight == weight);
     world.until("the operator hears of it", |world| world.answer(0) == Some(Ok(())));
+    assert!(!world.node(0).view.get().health.is_outdated);
 }
 
 #[test]

@@ -64,7 +64,7 @@ pub(super) fn fields(context: &SessionCommand<'_>) -> Fields {
 fn is_healthy(view: &ClusterView) -> bool {
     let safety = &view.safety;
     let has_all = safety.is_safe() && safety.fewest >= safety.copies && view.members_down() == 0;
-    has_all && view.health.faults.is_empty() && doubt(view).is_none()
+    has_all && view.health.faults.is_empty() && !view.health.is_outdated && doubt(view).is_none()
 }
 
 /// Why no node may be taken down although the replicas that count would allow it.
@@ -122,6 +122,11 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
     }
     if !is_cluster {
         return Told { state: "SAFE", text: "Every key is on this node alone: keep backups.".to_owned() };
+    }
+    if view.health.is_outdated {
+        let text = "This node cannot store the membership map, so the others count it as down and its status is \
+                    outdated: check its disk, and ask another node.";
+        return Told { state: "WAITING", text: text.to_owned() };
     }
     let complete = |count: usize| format!("{count} complete {}", if count == 1 { "replica" } else { "replicas" });
     let mut lines = vec![match (unreachable, thin) {
@@ -354,6 +359,14 @@ mod tests {
                 "{line}"
             );
         }
+    }
+
+    #[test]
+    fn an_outdated_view_allows_nothing() {
+        let mut view = view(3, &[]);
+        view.health.is_outdated = true;
+        assert!(line(&view).starts_with("WAITING. This node cannot store") && !line(&view).contains("take down"));
+        assert!(!is_healthy(&view) && !view.allows_stopping(NodeId::new(2)));
     }
 
     #[test]

@@ -242,7 +242,8 @@ impl ClusterView {
 
     /// Whether the status line allows taking a node down.
     pub fn allows_stopping(&self, node: NodeId) -> bool {
-        let is_certain = self.doubted_member().is_none() && self.health.broken_link.is_none();
+        let is_certain =
+            self.doubted_member().is_none() && self.health.broken_link.is_none() && !self.health.is_outdated;
         is_certain && self.safety.is_safe() && !self.safety.needed.contains(&node)
     }
 

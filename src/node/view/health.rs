@@ -86,6 +86,8 @@ pub(crate) struct Health {
     pub(crate) trees: Option<(TreeHealth, NodeId)>,
     /// Since when too few members answer for this node to serve commands, in Unix milliseconds.
     pub(crate) cut_off_since_ms: Option<u64>,
+    /// The control plane cannot store its files. Until it can, it sends nothing and the rest of the view stays as it is.
+    pub(crate) is_outdated: bool,
 }
 
 impl Health {
