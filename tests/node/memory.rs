@@ -93,7 +93,9 @@ fn large_reads_wait_for_memory_in_a_cluster() {
 #[test]
 fn mgets_wait_for_memory_on_a_node_without_a_copy() {
     let _alone = machine::alone();
-    let mut cluster = Cluster::start("memory-remote", 4);
+    // The replicas send 800 MB, and the first reads wait behind that. On a busy machine they would miss the usual deadline.
+    let mut cluster = Cluster::start_with("memory-remote", 4, |options, _| options.argument("--deadline=20s"));
+    cluster.wait_members(&[0, 1, 2, 3], 4, 4);
     let (mut client, value) = (cluster.client(0), vec![b'x'; VALUE_BYTES]);
     let own = figures::status(&mut client)["node_id"].clone();
     let is_remote = |key: &String| {

@@ -28,6 +28,8 @@ const COMMAND_BYTES_MIN: usize = 192 << 20;
 const SMALL_SHARE: usize = 64;
 /// After this time the first waiter no longer waits for running commands, which may themselves wait for another node.
 const OVERDUE_US: u64 = 10_000_000;
+/// How long a node that is full of parts grants memory before it waits for their reads again.
+const GRANT_PERIOD_US: u64 = 20_000;
 
 /// The place of a waiter among those of its client. Replies leave in order, so serving a later command first would
 /// only hold memory.
@@ -69,6 +71,8 @@ struct Queue {
     granted: Vec<(MemoryRequest, Reservation)>,
     /// By core: when its oldest read for a multi-key command began. See [`MemoryBudget::note_oldest_part`].
     oldest_parts_us: BTreeMap<u16, u64>,
+    /// A node that is full of parts grants until then, and again once the reads that began before then have ended.
+    grants_until_us: u64,
 }
 
 impl Queue {
@@ -88,6 +92,18 @@ impl Queue {
             slot @ Place::Slot(_) => slot,
         };
         client.by_place.entry(place).or_default().push_back(request);
+    }
+
+    /// Whether a node that is full of parts has to wait for their reads. If not, it may begin a period of grants.
+    fn awaits_parts(&mut self, now_us: u64) -> bool {
+        if now_us < self.grants_until_us {
+            return false;
+        }
+        let has_earlier_read = self.oldest_parts_us.values().any(|began_us| *began_us < self.grants_until_us);
+        if !has_earlier_read {
+            self.grants_until_us = now_us + GRANT_PERIOD_US;
+        }
+        has_earlier_read
     }
 
     /// Takes the first waiter. A client keeps its turn for all parts of a command.
@@ -264,12 +280,11 @@ impl MemoryBudget {
     /// Grants memory to the waiters of all cores, and returns the grants of one, each with its ticket.
     pub(crate) fn take_grants(self: &Arc<Self>, core: u16, now_us: u64) -> Vec<(u32, Reservation)> {
         let mut queue = self.queue();
+        let awaits_parts = self.is_full_of_parts() && queue.awaits_parts(now_us);
         loop {
             let is_overdue = now_us > queue.first_since_us + OVERDUE_US && !self.is_full_of_replies();
-            let awaits_part =
-                self.is_full_of_parts() && queue.oldest_parts_us.values().any(|began| *began < queue.first_since_us);
             let mut reservation = Reservation::empty(self);
-            let is_granted = |bytes| is_overdue || !awaits_part && self.admits(&reservation, bytes, false);
+            let is_granted = |bytes| is_overdue || !awaits_parts && self.admits(&reservation, bytes, false);
             let Some(request) = queue.pop_if(is_granted) else { break };
             reservation.set(request.bytes);
             queue.granted.push((request, reservation));
@@ -395,12 +410,17 @@ mod tests {
         let budget = MemoryBudget::new(128 * MIB, 0);
         budget.gathered.update(&mut 0, 65 * MIB);
         assert!(reserve(&budget, 10 * MIB).is_none(), "it would fit, and its value would stay");
-        budget.enqueue(MemoryRequest { client: 1, place: Place::PartOf(0), core: 0, ticket: 0, bytes: 10 * MIB }, 50);
+        let grants_at = |now_us| {
+            let part = MemoryRequest { client: 1, place: Place::PartOf(0), core: 0, ticket: 0, bytes: 10 * MIB };
+            budget.enqueue(part, now_us);
+            budget.take_grants(0, now_us).len()
+        };
         budget.note_oldest_part(0, None);
         budget.note_oldest_part(1, Some(40));
-        assert!(budget.take_grants(0, 60).is_empty() && reserve(&budget, MIB).is_some());
-        budget.note_oldest_part(1, Some(55));
-        assert_eq!(budget.take_grants(0, 70).len(), 1, "later reads do not starve it");
+        assert_eq!([50, 60, 50 + GRANT_PERIOD_US].map(grants_at), [1, 1, 0]);
+        assert!(reserve(&budget, MIB).is_some(), "a small request overtakes");
+        budget.note_oldest_part(1, Some(60 + GRANT_PERIOD_US));
+        assert_eq!(grants_at(70 + GRANT_PERIOD_US), 2, "later reads starve nobody");
     }
 
     #[test]
