@@ -126,7 +126,7 @@ fn tell(view: &ClusterView, (now_ms, deleted): (u64, u64), is_cluster: bool) -> 
     if view.health.is_outdated {
         let text = "This node cannot store the membership map, so the others count it as down and its status is \
                     outdated: check its disk, and ask another node.";
-        return Told { state: "WAITING", text: text.to_owned() };
+        return Told { state: if safety.is_safe() { "WAITING" } else { "NOT SAFE" }, text: text.to_owned() };
     }
     let complete = |count: usize| format!("{count} complete {}", if count == 1 { "replica" } else { "replicas" });
     let mut lines = vec![match (unreachable, thin) {
