@@ -52,6 +52,7 @@ use crate::placement::route::Routes;
 use crate::rebalance::handoff::Rebalancer;
 use crate::replica::hinted_handoff::Hints;
 use crate::replica::{Replica, WriteMode};
+use forwarded::origin;
 
 /// How long a node leaves Paxos proposals to others after its demotion has ended. All nodes know of the end by then,
 /// so they return to it at the same moment, and a key never has two proposers.
@@ -552,11 +553,11 @@ impl Parts {
                 let key = Key { bytes: key, partition, hash };
                 let is_admitted = target.is_none() && turn.routes.supports_with(from, Feature::FullnessReports);
                 let mode = WriteMode { target, is_claimed, is_early, is_admitted };
-                self.replica.on_write(turn, (from, &header), mode, &key, object);
+                self.on_write(turn, (from, &header), mode, &key, object);
             }
             Message::WriteIfRoom { hash, key, object, is_accept, is_early } => {
                 let mode = WriteMode { target: None, is_claimed: is_accept, is_early, is_admitted: false };
-                self.replica.on_write(turn, (from, &header), mode, &Key { bytes: key, partition, hash }, object);
+                self.on_write(turn, (from, &header), mode, &Key { bytes: key, partition, hash }, object);
             }
             Message::Claim { ballot, hash, key } => {
                 self.replica.on_prepare(turn, from, &header, &Key { bytes: key, partition, hash }, ballot);
@@ -585,6 +586,7 @@ impl Parts {
                 self.on_forward_get(turn, command, from, &header, deadline_ms, (claims, is_last_resort));
             }
             Message::Release { hash } => self.requests.on_release(turn, origin(from, &header), hash),
+            Message::Committed { hash, ballot } => self.on_committed(turn, origin(from, &header), hash, ballot),
             Message::RenewLease { hash, transfer_us } => {
                 self.requests.renew_lease(turn, origin(from, &header), hash, transfer_us);
             }
@@ -694,8 +696,4 @@ fn are_answered_once(effects: &[Effect]) -> bool {
         _ => None,
     });
     answered.clone().enumerate().all(|(at, client)| !answered.clone().take(at).any(|before| before == client))
-}
-
-fn origin(from: NodeId, header: &Header) -> Origin {
-    Origin::Forward { from, session: header.session, request: header.request }
 }

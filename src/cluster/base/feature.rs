@@ -44,6 +44,8 @@ pub enum Feature {
     ReadFlowControl,
     /// A root may name segments of its redo log.
     LongRedoLogs,
+    /// The reply to a forwarded round may carry the prepare for its sender.
+    PiggybackedPrepares,
 }
 
 impl Feature {
@@ -59,6 +61,7 @@ impl Feature {
             | Self::Functions
             | Self::ReadFlowControl
             | Self::LongRedoLogs
+            | Self::PiggybackedPrepares
             | Self::CumulativeWrites
             | Self::WrittenObjects
             | Self::CutOffAfter

@@ -56,6 +56,12 @@ impl RequestId {
     pub const NONE: Self = Self(0);
     /// Marks the prepare of a transaction's lock. Since version 10.
     pub(crate) const LOCK_BIT: u64 = 1 << 59;
+    /// Marks a forwarded round whose sender offers its own promise. Since version 10.
+    pub(crate) const PROMISE_BIT: u64 = 1 << 58;
+
+    pub(crate) const fn offers_promise(self) -> bool {
+        self.0 & Self::PROMISE_BIT != 0
+    }
 
     pub(crate) const fn is_lock(self) -> bool {
         self.0 & Self::LOCK_BIT != 0

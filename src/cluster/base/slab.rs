@@ -88,7 +88,8 @@ impl Handle {
 
     /// Parses an untrusted request id; `None` if it is malformed.
     pub(crate) fn of_request(request: RequestId) -> Option<Handle> {
-        Self::unpack(request.0 & !RequestId::LOCK_BIT).and_then(|(handle, part)| (part == 0).then_some(handle))
+        Self::unpack(request.0 & !(RequestId::LOCK_BIT | RequestId::PROMISE_BIT))
+            .and_then(|(handle, part)| (part == 0).then_some(handle))
     }
 
     /// Parses a token into its handle and `part`; `None` if no request waits for it.

@@ -44,6 +44,13 @@ pub(crate) struct WriteRef<'a> {
     pub(crate) own_is_alone: bool,
 }
 
+impl WriteRef<'_> {
+    /// The bytes of its key and value.
+    pub(crate) fn bytes(&self) -> usize {
+        self.key.bytes.len() + self.wanted.value_bytes()
+    }
+}
+
 /// A write that outlives its event, in reusable buffers.
 #[derive(Debug, Default)]
 pub(crate) struct SavedWrite {

@@ -411,7 +411,7 @@ impl Forward {
                 turn.effects.push_written(self.key().hash, object);
                 return Next::Wait;
             }
-            ForwardOutcome::Queued | ForwardOutcome::Full(_) => {
+            ForwardOutcome::Queued | ForwardOutcome::Full(_) | ForwardOutcome::Prepared { .. } => {
                 turn.common.counters.bad_messages += 1;
                 return Next::Wait;
             }

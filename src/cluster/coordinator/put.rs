@@ -150,7 +150,7 @@ impl Put {
         (self.partition, self.hash) = (key.partition, key.hash);
         self.quorum = command.quorum;
         self.deadline_us = command.deadline_us;
-        self.bytes = key.bytes.len() + command.write.wanted.value_bytes();
+        self.bytes = command.write.bytes();
         self.seen.clear();
         self.loaded.clear();
         (self.loads, self.stamped, self.is_answered, self.repetition) = (0, None, false, command.repetition);
@@ -303,6 +303,13 @@ impl Put {
                 self.stamped = Some(stamped);
                 self.phase = Phase::Copying;
                 self.copies.start(turn, id, &write.key, (self.quorum, self.deadline_us), ballot.is_some());
+                if let Some(grant) = self.grant.filter(|_| mutated(Mutation::CommitReportedEarly)) {
+                    grant.tell_queue(
+                        turn,
+                        self.partition,
+                        &Message::Committed { hash: self.hash, ballot: stamped.dot.clock },
+                    );
+                }
                 self.settle(turn, id);
             }
             Err(Obstacle::TooManySiblings) => self.refuse(turn, Failure::TooManySiblings),
@@ -537,6 +544,7 @@ impl Put {
         }
         if let Some(grant) = self.grant {
             turn.common.acceptor.note_committed(self.hash, dot.clock);
+            grant.tell_queue(turn, self.partition, &Message::Committed { hash: self.hash, ballot: dot.clock });
             if let Some(until_us) = grant.extended_until_us {
                 end_write(turn, self.partition, self.hash, until_us);
             }
@@ -564,6 +572,9 @@ impl Put {
     fn refuse(&mut self, turn: &mut EventContext<'_>, failure: Failure) {
         assert!(self.stamped.is_none() && !self.is_answered, "a sent write is not refused");
         assert!(failure != Failure::InDoubt, "nothing was sent");
+        if let Some(grant) = self.grant {
+            grant.tell_queue(turn, self.partition, &Message::Release { hash: self.hash });
+        }
         self.is_answered = true;
         self.phase = Phase::Done;
         turn.answer_failed((self.origin, self.partition), self.repetition.refusal(failure));

@@ -134,6 +134,14 @@ impl ReadResolver {
         versions.copy_to(&mut self.others[index].versions);
     }
 
+    /// Assumes that a node has the local versions. Returns false, and assumes nothing, unless the object has just those.
+    pub(crate) fn assume_same(&mut self, node: NodeId) -> bool {
+        if self.is_unanimous() {
+            self.same.push(node);
+        }
+        self.is_unanimous()
+    }
+
     /// A deliberate bug: equal newest dots are taken for equal versions.
     fn is_taken_for_same(&self, versions: VersionsView<'_>) -> bool {
         let newest = |versions: &Versions| versions.siblings.last().map(|version| version.dot);

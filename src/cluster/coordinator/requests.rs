@@ -107,7 +107,7 @@ impl Requests {
     /// A client of this node writes.
     pub(crate) fn on_put(&mut self, turn: &mut EventContext<'_>, command: &PutCommand<'_>) {
         turn.common.retry_budget.note_write(command.write.key.hash);
-        let bytes = command.write.key.bytes.len() + command.write.wanted.value.map_or(0, <[u8]>::len);
+        let bytes = command.write.bytes();
         if !turn.common.limits.takes_value(command.write.wanted.value) {
             turn.answer_failed((command.origin, command.write.key.partition), Failure::TooLarge);
         } else if !self.has_room(turn, bytes) {

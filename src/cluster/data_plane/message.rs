@@ -61,11 +61,12 @@ pub(crate) fn asked_by(message: &[u8]) -> Option<(Session, RequestId)> {
     Some((Session(number(8)?), RequestId(number(16)?)))
 }
 
-/// Whether an outgoing encoded message is a repair that no request waits for: a read repair, or a write's copy for a
-/// non-serving holder.
+/// Whether no request waits for an outgoing encoded message: a read repair, a write's copy for a non-serving holder, or
+/// the notice of a commit.
 #[must_use]
 pub fn may_wait(message: &[u8]) -> bool {
-    message.get(1) == Some(&kind::REPAIR) && asked_by(message).is_some_and(|(_, request)| request == RequestId::NONE)
+    matches!(message.get(1), Some(&(kind::REPAIR | kind::COMMITTED)))
+        && asked_by(message).is_some_and(|(_, request)| request == RequestId::NONE)
 }
 
 /// The header of every message.
@@ -248,6 +249,13 @@ pub enum Message<'a> {
     },
     /// The sender no longer awaits a large read: see `coordinator::large_reads`. No reply. Since version 10.
     ReadEnded,
+    /// A majority has accepted the write of a ballot that the receiver has assigned. No reply. Since version 10.
+    Committed {
+        /// The key's keyed hash.
+        hash: u128,
+        /// The clock of the ballot.
+        ballot: Clock,
+    },
 }
 
 /// The content of a [`Message::Lock`].
@@ -285,6 +293,9 @@ impl<'a> Message<'a> {
             }
             Self::ForwardReply(ForwardOutcome::Found { reach, object }) => {
                 Self::ForwardReply(ForwardOutcome::Found { reach, object: strip_ends(object, rest) })
+            }
+            Self::ForwardReply(ForwardOutcome::Prepared { ballot, reach, object }) => {
+                Self::ForwardReply(ForwardOutcome::Prepared { ballot, reach, object: strip_ends(object, rest) })
             }
             // On `Busy`, the sender picks another node or retries.
             Self::WriteReply(WriteOutcome::Refused(Refusal::Floor)) => {
@@ -403,6 +414,15 @@ pub enum ForwardOutcome<'a> {
     Full(Fullness),
     /// Not a result yet: the object of a cart's write, whose acknowledgement follows. Since version 10.
     Object(&'a [u8]),
+    /// The result of a prepare, if its receiver promises the ballot and has the object's versions. Since version 10.
+    Prepared {
+        /// The ballot, which the sender has promised.
+        ballot: Dot,
+        /// Whether the object is known to be committed.
+        reach: Reach,
+        /// The encoded object; empty where there is none.
+        object: &'a [u8],
+    },
 }
 
 /// Why a node has definitely not executed a forwarded command.
@@ -484,6 +504,7 @@ mod kind {
     pub(super) const WRITE_IF_ROOM: u8 = 38;
     pub(super) const LOCK: u8 = 39;
     pub(super) const READ_ENDED: u8 = 40;
+    pub(super) const COMMITTED: u8 = 41;
 }
 
 /// Bits of the flags; each kind uses some.
@@ -534,6 +555,7 @@ mod outcome {
     pub(super) const QUEUED: u8 = 4;
     pub(super) const FULL: u8 = 5;
     pub(super) const OBJECT: u8 = 6;
+    pub(super) const PREPARED: u8 = 7;
     pub(super) const FAILED: u8 = 16;
     pub(super) const NOT: u8 = 32;
 }

@@ -32,12 +32,13 @@
 
 use annulus_object::{Actor, Clock, Dot, KeyMap, ObjectView};
 
-use crate::base::ids::{Fingerprint, NodeId, PartitionId};
+use crate::base::ids::{Fingerprint, NodeId, PartitionId, RequestId};
 use crate::base::limits::CLOCK_LAST;
 use crate::base::mutation::{Mutation, mutated};
 use crate::coordinator::read_resolver::Nodes;
 use crate::data_plane::event::Quorum;
 use crate::data_plane::event_context::EventContext;
+use crate::data_plane::message::Message;
 use crate::data_plane::store::Store;
 use crate::paxos::unanimous::{allows_unanimous, is_unanimous};
 use crate::placement::route::Routes;
@@ -139,9 +140,19 @@ pub(crate) struct Grant {
     pub(crate) mark: Fingerprint,
     /// The end of the lease's extension for this write, if it is large.
     pub(crate) extended_until_us: Option<u64>,
+    /// The acceptor that has assigned the ballot and holds the key until the accept arrives, if that is another node.
+    pub(crate) queued_at: Option<NodeId>,
 }
 
 impl Grant {
+    /// Tells that acceptor how the round has ended.
+    pub(crate) fn tell_queue(&self, context: &mut EventContext<'_>, partition: PartitionId, message: &Message<'_>) {
+        if let Some(acceptor) = self.queued_at {
+            let message = context.write_message(partition, RequestId::NONE, message);
+            context.send(acceptor, partition, &message);
+        }
+    }
+
     /// Whether this node's promise and the routes still hold, and `needed` acceptors are up. After a long lease the ballot may be
     /// below the hint watermark: a GC horizon could then pass the write before all replicas have it (rule F1).
     pub(crate) fn holds(
@@ -161,7 +172,7 @@ impl Grant {
 #[derive(Debug, Clone, Copy)]
 struct Promise {
     ballot: Dot,
-    /// The last ballot whose write this core has coordinated and a majority has accepted.
+    /// The last ballot whose write a majority has accepted, as its coordinator has seen.
     committed: Clock,
 }
 

@@ -12,7 +12,7 @@
 //! of a key wait for each other. Plain commands do not wait for Paxos rounds, so a slow acceptor delays no plain write.
 //!
 //! Dueling proposers would preempt each other. So every node forwards its rounds to the first responsive acceptor, and
-//! then the write too, which gets its dot there. Meanwhile the round keeps its place in this node's queue. All nodes
+//! then the write too, unless `thrifty` saves that. Meanwhile the round keeps its place in this node's queue. All nodes
 //! must agree on that acceptor, so a core's own latency measurements do not choose it: only a demoted or
 //! silent node is skipped.
 //!
@@ -24,6 +24,7 @@ mod forwarding;
 mod held;
 mod queued;
 mod suspects;
+mod thrifty;
 mod validation;
 
 use annulus_object::{Actor, Clock, Dot, Fullness, ObjectView, SiblingRef};
@@ -43,7 +44,6 @@ use crate::data_plane::dot_assignment::NotNow;
 use crate::data_plane::effect::{Failure, Reach};
 use crate::data_plane::event::{Key, Quorum};
 use crate::data_plane::event_context::{EventContext, Origin};
-use crate::data_plane::latency::Timing;
 use crate::data_plane::message::{ForwardOutcome, Message};
 use crate::data_plane::versions::VersionsView;
 use crate::paxos::Contention;
@@ -53,6 +53,7 @@ use crate::paxos::unanimous::{is_unanimous, other_holders, without_purged};
 use crate::paxos::unsynced::{SyncState, UnsyncedVersions};
 
 pub(crate) use queued::QueueHead;
+use thrifty::Asked;
 
 /// The number of ballots tried back to back before the round backs off.
 const TRIES_MAX: u8 = 8;
@@ -94,6 +95,10 @@ pub(crate) struct Proposer {
     refused_by: Nodes,
     /// The routes fingerprint by which another node has chosen this one to propose the round.
     sender_mark: Option<Fingerprint>,
+    /// A forwarded round may ask for a piggybacked prepare, until one has failed.
+    may_offer_promise: bool,
+    asked: Asked,
+    forwarded_us: u64,
     /// That node seemed to be down when the round arrived, so it is probably up again.
     is_sender_back: bool,
     /// The round has abandoned a silent acceptor. It does so only once: over a slow network every acceptor seems
@@ -172,6 +177,7 @@ impl Proposer {
         self.extended_to_us = now_us;
         self.sender_mark = sender_mark;
         self.options = command.options;
+        self.may_offer_promise = !self.is_lock();
         self.progress_us = None;
         self.contention = None;
         self.began_us = now_us;
@@ -196,6 +202,7 @@ impl Proposer {
         self.quorum = turn.current_quorum(self.quorum);
         self.fullness = None;
         self.contention = None;
+        self.asked = Asked::All;
         turn.refresh_fullness();
         let node = turn.common.node;
         if turn.common.awaits_clocks && !self.origin.is_forward() {
@@ -250,26 +257,13 @@ impl Proposer {
         self.resolver.start(&turn.common.held.versions, self.own_last);
         self.promised.push(node);
         self.read_own(turn, id);
-        self.send_prepare(turn, id, ballot, &acceptors);
-        self.proceed(turn, id);
-    }
-
-    fn send_prepare(&mut self, turn: &mut EventContext<'_>, id: Handle, ballot: Dot, acceptors: &[NodeId]) {
-        let node = turn.common.node;
         self.unread_holders.clear();
         if self.is_unanimous {
             // They are no acceptors, so they reply with their versions and promise nothing.
             self.unread_holders.extend_from_slice(other_holders(turn.routes, self.partition));
         }
-        let message = self.write_prepare(turn, id, ballot);
-        let timeouts = acceptors.iter().map(|acceptor| turn.timeout_us(*acceptor, Timing::Write));
-        self.late_us = turn.now.steady_us + timeouts.max().expect("this node is an acceptor");
-        for acceptor in acceptors.iter().chain(&self.unread_holders).copied().filter(|acceptor| *acceptor != node) {
-            self.waiting.push(acceptor);
-            turn.wait_for(acceptor, self.prepare_request(id), None);
-            turn.send(acceptor, self.partition, &message);
-        }
-        self.wake_us = self.deadline_us.min(self.late_us);
+        self.begin_prepare(turn, id, &acceptors);
+        self.proceed(turn, id);
     }
 
     /// Whether this node's disk lets it propose.
@@ -478,8 +472,7 @@ impl Proposer {
             nodes.into_iter().for_each(|node| turn.send(node, self.partition, &message));
             return;
         }
-        let object = self.resolver.object();
-        let seen = ObjectView::check(object).map_or(Clock::ZERO, |object| object.context().highest());
+        let seen = ObjectView::check(self.resolver.object()).map_or(Clock::ZERO, |object| object.context().highest());
         // The write of a ballot at or below an acceptor's eviction horizon would be dead on arrival.
         let seen = seen.max(turn.store.eviction_horizon(self.partition));
         if self.ballot.is_some_and(|ballot| seen >= ballot.clock) {
@@ -487,18 +480,26 @@ impl Proposer {
         }
         let has_own = self.own_last.is_none_or(|own| self.resolver.covers(own));
         let has_quorum = self.promised.len() >= self.needed() && self.unread_holders.is_empty();
+        if !(has_quorum && has_own) && self.waiting.is_empty() && self.ask_remaining(turn, id) {
+            return;
+        }
         if has_quorum && (has_own || self.waiting.is_empty()) {
             if let Some(dot) = self.rare_plain_value(turn).filter(|_| !mutated(Mutation::PlainValueNotSpread)) {
                 return self.spread_plain_value(turn, dot);
             }
             let reach = if has_own && self.is_committed(turn) { Reach::Owners } else { Reach::Nodes };
-            self.hold(turn, object.len());
+            self.hold(turn, self.resolver.object().len());
             self.note_fullness(turn);
             let mut found = self.resolver.answer(turn.routes);
             if self.is_unanimous {
                 found = without_purged(found, turn.store.floor(self.partition), |dot| self.resolver.began_with(dot));
             }
-            turn.answer_found((self.origin, self.partition), &found, reach);
+            if let (Asked::Piggybacked, Some(ballot)) = (self.asked, self.ballot) {
+                let prepared = ForwardOutcome::Prepared { ballot, reach, object: &found };
+                turn.answer_forward(self.origin, self.partition, prepared);
+            } else {
+                turn.answer_found((self.origin, self.partition), &found, reach);
+            }
             turn.common.counters.claims += 1;
             // A held round needs only the versions, and a lock may last long.
             self.shrink(turn.common.limits.buffer_keep_bytes);
@@ -652,6 +653,7 @@ impl Proposer {
                     // The deadline may have been extended.
                     self.wake_us = self.deadline_us.min(self.late_us);
                 }
+                self.hedge_prepare(turn, id);
                 self.proceed(turn, id);
             }
         }

@@ -2,9 +2,9 @@
 //!
 //! Invariant: a forwarded write is executed at most once, and no command after its deadline (rule S8).
 
-use annulus_object::ContextView;
+use annulus_object::{Clock, ContextView, ObjectView};
 
-use super::{Parts, Shard, origin};
+use super::{Parts, Shard};
 use crate::base::ids::NodeId;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind};
@@ -18,7 +18,7 @@ use crate::data_plane::effect::Failure;
 use crate::data_plane::event::Key;
 use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::{ForwardOutcome, ForwardPut, Header, Message, NotCarriedOut, Refusal, WriteOutcome};
-use crate::replica::is_owner;
+use crate::replica::{WriteMode, is_owner};
 
 /// Upper bound on the timeout of a forwarded command, in milliseconds.
 const FORWARD_MS_MAX: u64 = 600_000;
@@ -81,6 +81,30 @@ impl Parts {
             self.requests.coordinate_put(turn, &command);
         }
         self.context = context;
+    }
+
+    /// Stores another coordinator's write. An accept may end a round that its sender has forwarded here.
+    #[inline]
+    pub(super) fn on_write(
+        &mut self,
+        context: &mut EventContext<'_>,
+        (from, header): (NodeId, &Header),
+        mode: WriteMode,
+        key: &Key<'_>,
+        object: &[u8],
+    ) {
+        self.replica.on_write(context, (from, header), mode, key, object);
+        if mode.is_claimed
+            && let Some(accept) = ObjectView::checked_before(object).latest()
+        {
+            self.requests.on_remote_accept(context, origin(from, header), key.hash, accept.dot.clock);
+        }
+    }
+
+    /// Notes that another node's accept is committed. It may not have arrived here.
+    pub(super) fn on_committed(&mut self, context: &mut EventContext<'_>, sender: Origin, hash: u128, ballot: Clock) {
+        context.common.acceptor.note_committed(hash, ballot);
+        self.requests.on_remote_accept(context, sender, hash, ballot);
     }
 
     /// Handles a read or Paxos prepare forwarded by a node that takes this one for a replica.
@@ -195,4 +219,9 @@ pub(super) fn refuse_foreign(turn: &mut EventContext<'_>, from: NodeId, header: 
         }
         _ => {}
     }
+}
+
+/// The core that has sent a request.
+pub(super) fn origin(from: NodeId, header: &Header) -> Origin {
+    Origin::Forward { from, session: header.session, request: header.request }
 }

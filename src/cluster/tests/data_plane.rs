@@ -28,6 +28,7 @@ mod paxos;
 mod records;
 mod scripts;
 mod story;
+mod thrifty;
 #[path = "support/trees.rs"]
 mod trees;
 mod unanimous;

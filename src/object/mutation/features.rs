@@ -355,4 +355,12 @@ after_protocol_bugs! {
     Nodes:
     /// A replica replaces its version by a later one whose writer has not seen it.
     UnseenReplaced = "unseen-replaced",
+    /// A node takes the object of a piggybacked prepare although it has other versions.
+    PiggybackedVersionsUnchecked = "piggybacked-versions-unchecked",
+
+    Narrow:
+    /// A node takes the object of a piggybacked prepare without promising its ballot.
+    PiggybackedBallotNotPromised = "piggybacked-ballot-not-promised",
+    /// A node reports its Paxos write as committed when it has only sent it (S18).
+    CommitReportedEarly = "commit-reported-early",
 }

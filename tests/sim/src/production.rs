@@ -193,6 +193,7 @@ fn describe(message: &Message<'_>) -> Described {
         Message::Release { .. } => plain("it stays as it is".to_owned()),
         Message::Ahead { clock } => plain(format!("it is promised, up to {clock:?}")),
         Message::EvictionHorizons => plain("eviction horizons".to_owned()),
+        Message::Committed { ballot, .. } => plain(format!("{ballot:?} is committed")),
         Message::ReadEnded => plain("read ended".to_owned()),
         Message::ClockRead => plain("what time is it?".to_owned()),
         Message::ClockReply { unix_ms } => plain(format!("it is {unix_ms}")),
@@ -238,6 +239,9 @@ fn outcome_text(outcome: &annulus_cluster::data_plane::message::ForwardOutcome<'
         Outcome::Written { dot, .. } => format!("written as {dot:?}"),
         Outcome::WrittenBeside { dot, newest, .. } => format!("written as {dot:?} beside {newest:?}"),
         Outcome::Found { object, .. } => format!("found {} siblings", versions_of(object).len()),
+        Outcome::Prepared { ballot, object, .. } => {
+            format!("prepared {ballot:?}, {} siblings", versions_of(object).len())
+        }
         Outcome::Object(object) => format!("an object of {} bytes was written", object.len()),
         Outcome::Full(fullness) => format!("the quorum is full: {fullness:?}"),
         Outcome::Queued => "queued".to_owned(),

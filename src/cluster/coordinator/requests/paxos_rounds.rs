@@ -63,15 +63,16 @@ impl Requests {
         let Some(round_id) = holder.filter(is_expected) else {
             return turn.answer_failed(asker, Failure::NotCoordinating);
         };
-        let bytes = command.write.key.bytes.len() + command.write.wanted.value.map_or(0, <[u8]>::len);
+        let bytes = command.write.bytes();
         if !turn.common.limits.takes_value(command.write.wanted.value) {
             self.on_release(turn, requester, hash);
             return turn.answer_failed(asker, Failure::TooLarge);
         }
         turn.common.retry_budget.note_write(hash);
+        let has_room = self.has_room(turn, bytes);
         let proposer = self.proposers.get(round_id).expect("it is held");
         proposer.announce_write(turn, round_id, bytes);
-        let Some(grant) = proposer.hand_over(turn, bytes) else {
+        let Some(grant) = proposer.hand_over(turn, &command.write, has_room) else {
             // Use a new request id, so that a reply to the prepare is not taken for a reply to the write.
             let id = self.renew_round(round_id);
             self.number += 1;
@@ -84,7 +85,7 @@ impl Requests {
             self.after_round(turn, round_id);
             return turn.answer_failed(asker, Failure::NotCoordinating);
         }
-        let put_id = if self.has_room(turn, bytes) { self.puts.reserve() } else { None };
+        let put_id = if has_room { self.puts.reserve() } else { None };
         let Some(id) = put_id else {
             self.after_round(turn, round_id);
             return turn.answer_failed(asker, Failure::Busy);
@@ -97,6 +98,21 @@ impl Requests {
         assert!(!put.is_unstamped(), "a Paxos write gets a dot or fails at once");
         self.after_round(turn, round_id);
         self.after_put(turn, id);
+    }
+
+    /// Ends the requester's round if it has sent the accept itself.
+    #[inline]
+    pub(crate) fn on_remote_accept(
+        &mut self,
+        context: &mut EventContext<'_>,
+        requester: Origin,
+        hash: u128,
+        accept: Clock,
+    ) {
+        let head = self.head_of_queue(hash, requester);
+        if head.and_then(|id| self.proposers.get(id)).is_some_and(|head| head.is_ended_by(accept)) {
+            self.on_release(context, requester, hash);
+        }
     }
 
     /// Validates the requester's round, and answers `origin`.
@@ -213,7 +229,7 @@ impl Requests {
     ) {
         match self.proposers.get(id) {
             Some(proposer) => {
-                proposer.on_outcome(turn, from, mark, outcome);
+                proposer.on_outcome(turn, id, from, mark, outcome);
                 self.after_round(turn, id);
             }
             None => turn.common.counters.late_replies += 1,

@@ -152,11 +152,7 @@ impl<'a> Parts<'a> {
                 _ => Err(MessageError::Clock),
             },
             kind::HINT_WATERMARK_READ => Ok(Message::LowRead),
-            kind::HINT_WATERMARK_REPLY => {
-                let low = Clock::from_raw(self.reader.u64()?).ok_or(MessageError::Clock)?;
-                check_clock(low)?;
-                Ok(Message::LowReply { low, keepers: self.reader.u64()? })
-            }
+            kind::HINT_WATERMARK_REPLY => Ok(Message::LowReply { low: self.clock()?, keepers: self.reader.u64()? }),
             kind::PREPARE => {
                 let hash = self.reader.u128()?;
                 let ballot = read_dot(&mut self.reader)?.ok_or(MessageError::Field)?;
@@ -171,11 +167,8 @@ impl<'a> Parts<'a> {
             kind::LEASE_EXTENDED => {
                 Ok(Message::LeaseExtended { hash: self.reader.u128()?, transfer_us: self.reader.u32()? })
             }
-            kind::AHEAD => {
-                let clock = Clock::from_raw(self.reader.u64()?).ok_or(MessageError::Clock)?;
-                check_clock(clock)?;
-                Ok(Message::Ahead { clock })
-            }
+            kind::AHEAD => Ok(Message::Ahead { clock: self.clock()? }),
+            kind::COMMITTED => Ok(Message::Committed { hash: self.reader.u128()?, ballot: self.clock()? }),
             kind => {
                 let head = (std::mem::take(&mut self.flags), std::mem::take(&mut self.detail));
                 let message = ExchangeMessage::decode(kind, head, self.reader.take_rest());
@@ -280,15 +273,10 @@ impl<'a> Parts<'a> {
                 check_clock(context.highest())?;
                 ForwardOutcome::WrittenBeside { dot, context: context.bytes(), newest }
             }
-            outcome::FOUND => {
-                let reach = match (self.flag(flag::REACH_NODES), self.flag(flag::REACH_FEWER)) {
-                    (false, false) => Reach::Owners,
-                    (true, false) => Reach::Nodes,
-                    (false, true) => Reach::Fewer,
-                    (true, true) => return Err(MessageError::Field),
-                };
-                let object = if self.reader.rest().is_empty() { &[] } else { self.object()? };
-                ForwardOutcome::Found { reach, object }
+            outcome::FOUND => ForwardOutcome::Found { reach: self.reach()?, object: self.object_if_any()? },
+            outcome::PREPARED => {
+                let ballot = read_dot(&mut self.reader)?.ok_or(MessageError::Field)?;
+                ForwardOutcome::Prepared { ballot, reach: self.reach()?, object: self.object_if_any()? }
             }
             outcome::FULL => ForwardOutcome::Full(
                 numbered(&FULLNESSES, std::mem::take(&mut self.flags))?.ok_or(MessageError::Field)?,
@@ -321,6 +309,24 @@ impl<'a> Parts<'a> {
         let object = ObjectView::check(self.reader.take_rest())?;
         check_clock(object.context().highest())?;
         Ok(object.bytes())
+    }
+
+    fn object_if_any(&mut self) -> Result<&'a [u8], MessageError> {
+        if self.reader.rest().is_empty() { Ok(&[]) } else { self.object() }
+    }
+
+    fn clock(&mut self) -> Result<Clock, MessageError> {
+        let clock = Clock::from_raw(self.reader.u64()?).ok_or(MessageError::Clock)?;
+        check_clock(clock).map(|()| clock)
+    }
+
+    fn reach(&mut self) -> Result<Reach, MessageError> {
+        match (self.flag(flag::REACH_NODES), self.flag(flag::REACH_FEWER)) {
+            (false, false) => Ok(Reach::Owners),
+            (true, false) => Ok(Reach::Nodes),
+            (false, true) => Ok(Reach::Fewer),
+            (true, true) => Err(MessageError::Field),
+        }
     }
 
     fn own(&mut self) -> Result<Option<Dot>, MessageError> {

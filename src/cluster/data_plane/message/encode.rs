@@ -14,7 +14,8 @@
 //! forward put     hash u128 │ number u64 │ expiry u64 │ deadline u64 │ own dot 16 │ quorum 6 │ zero u16
 //!                 │ bytes of the context u32 │ value dot 16, if flagged         rest: context, value
 //! forward get     hash u128 │ deadline u64 │ own dot 16 │ quorum 6 │ zero u16   no rest
-//! forward reply   written: dot 16 │ newest dot 16, if in conflict; else nothing  rest: context or object
+//! forward reply   written: dot 16 │ newest dot 16, if in conflict;              rest: context or object
+//!                 prepared: ballot 16; else nothing
 //! clock read      nothing                                                       no rest
 //! clock reply     wall clock u64                                                no rest
 //! hint watermark read    nothing                                                no rest
@@ -22,6 +23,7 @@
 //! prepare         hash u128 │ ballot 16                                         no rest
 //! ahead           clock u64                                                     no rest
 //! release         hash u128                                                     no rest
+//! committed       hash u128 │ clock u64                                         no rest
 //! renew lease, lease extended   hash u128 │ transfer time u32                   no rest
 //! lock            hash u128; detail: 0 validate, 1 blocked, 2 awaited           no rest
 //! eviction horizons           nothing                                           no rest
@@ -127,6 +129,7 @@ impl Message<'_> {
             Message::Ahead { .. } => (kind::AHEAD, 0, 0),
             Message::Lock { signal, .. } => (kind::LOCK, 0, number(&LOCK_SIGNALS, signal)),
             Message::Release { .. } => (kind::RELEASE, 0, 0),
+            Message::Committed { .. } => (kind::COMMITTED, 0, 0),
             Message::RenewLease { .. } => (kind::RENEW_LEASE, 0, 0),
             Message::LeaseExtended { .. } => (kind::LEASE_EXTENDED, 0, 0),
         }
@@ -151,6 +154,7 @@ impl Message<'_> {
             | Message::LowRead
             | Message::LowReply { .. }
             | Message::Ahead { .. }
+            | Message::Committed { .. }
             | Message::RenewLease { .. }
             | Message::LeaseExtended { .. }
             | Message::Lock { .. }
@@ -163,9 +167,11 @@ impl Message<'_> {
             Message::ForwardReply(
                 ForwardOutcome::Written { context, .. } | ForwardOutcome::WrittenBeside { context, .. },
             ) => (&[], context),
-            Message::ForwardReply(ForwardOutcome::Found { object, .. } | ForwardOutcome::Object(object)) => {
-                (&[], object)
-            }
+            Message::ForwardReply(
+                ForwardOutcome::Found { object, .. }
+                | ForwardOutcome::Prepared { object, .. }
+                | ForwardOutcome::Object(object),
+            ) => (&[], object),
             Message::ForwardReply(_) => (&[], &[]),
             Message::Exchange(message) => (&[], message.rest()),
         }
@@ -191,7 +197,9 @@ impl Message<'_> {
                 put_dot(*own_last, out);
                 put_quorum(*quorum, out);
             }
-            Message::ForwardReply(ForwardOutcome::Written { dot, .. }) => put_dot(Some(*dot), out),
+            Message::ForwardReply(
+                ForwardOutcome::Written { dot, .. } | ForwardOutcome::Prepared { ballot: dot, .. },
+            ) => put_dot(Some(*dot), out),
             Message::ForwardReply(ForwardOutcome::WrittenBeside { dot, newest, .. }) => {
                 put_dot(Some(*dot), out);
                 put_dot(Some(*newest), out);
@@ -203,6 +211,10 @@ impl Message<'_> {
                 put_dot(Some(*ballot), out);
             }
             Message::Ahead { clock } => out.extend_from_slice(&clock.raw().to_le_bytes()),
+            Message::Committed { hash, ballot } => {
+                out.extend_from_slice(&hash.to_le_bytes());
+                out.extend_from_slice(&ballot.raw().to_le_bytes());
+            }
             Message::Release { hash } | Message::Lock { hash, .. } => out.extend_from_slice(&hash.to_le_bytes()),
             Message::RenewLease { hash, transfer_us } | Message::LeaseExtended { hash, transfer_us } => {
                 out.extend_from_slice(&hash.to_le_bytes());
@@ -248,19 +260,21 @@ fn outcome_head(reply: &ForwardOutcome<'_>) -> (u8, u8) {
     match reply {
         ForwardOutcome::Written { is_alone, .. } => (if_set(*is_alone, flag::IS_ALONE), outcome::WRITTEN),
         ForwardOutcome::WrittenBeside { .. } => (0, outcome::WRITTEN_BESIDE),
-        ForwardOutcome::Found { reach, .. } => {
-            let flag = match reach {
-                Reach::Owners => 0,
-                Reach::Nodes => flag::REACH_NODES,
-                Reach::Fewer => flag::REACH_FEWER,
-            };
-            (flag, outcome::FOUND)
-        }
+        ForwardOutcome::Found { reach, .. } => (reach_flag(*reach), outcome::FOUND),
+        ForwardOutcome::Prepared { reach, .. } => (reach_flag(*reach), outcome::PREPARED),
         ForwardOutcome::Full(fullness) => (number(&FULLNESSES, &Some(*fullness)), outcome::FULL),
         ForwardOutcome::Object(_) => (0, outcome::OBJECT),
         ForwardOutcome::Queued => (0, outcome::QUEUED),
         ForwardOutcome::Failed(failure) => (0, outcome::FAILED + number(&FAILURES, failure)),
         ForwardOutcome::NotCarriedOut(why) => (0, outcome::NOT + number(&NOT_CARRIED_OUT, why)),
+    }
+}
+
+fn reach_flag(reach: Reach) -> u8 {
+    match reach {
+        Reach::Owners => 0,
+        Reach::Nodes => flag::REACH_NODES,
+        Reach::Fewer => flag::REACH_FEWER,
     }
 }
 

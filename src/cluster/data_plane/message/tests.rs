@@ -117,11 +117,13 @@ fn visit_all(visit: &mut dyn FnMut(Message<'_>)) {
     }
     visit(Message::ForwardReply(ForwardOutcome::Written { dot: dot(6, 3), is_alone: true, context }));
     visit(Message::ForwardReply(ForwardOutcome::Queued));
+    visit(Message::Committed { hash: 7, ballot: dot(6, 3).clock });
     visit(Message::ForwardReply(ForwardOutcome::Object(object)));
     visit(Message::ForwardReply(ForwardOutcome::WrittenBeside { dot: dot(6, 3), context, newest: dot(5, 2) }));
     for object in [&[][..], object] {
         for reach in [Reach::Owners, Reach::Nodes, Reach::Fewer] {
             visit(Message::ForwardReply(ForwardOutcome::Found { reach, object }));
+            visit(Message::ForwardReply(ForwardOutcome::Prepared { ballot: dot(6, 3), reach, object }));
         }
     }
     FAILURES.into_iter().for_each(|failure| visit(Message::ForwardReply(ForwardOutcome::Failed(failure))));
@@ -293,7 +295,9 @@ fn older_members_get_objects_that_never_end() {
             Message::Write { object, .. }
             | Message::Repair { object, .. }
             | Message::ObjectReply { object: Some(object), .. }
-            | Message::ForwardReply(ForwardOutcome::Found { object, .. }) => object,
+            | Message::ForwardReply(ForwardOutcome::Found { object, .. } | ForwardOutcome::Prepared { object, .. }) => {
+                object
+            }
             other => {
                 let refusal = |why| Message::WriteReply(WriteOutcome::Refused(why));
                 let is_unknown = message == refusal(Refusal::Floor);
@@ -313,12 +317,13 @@ fn older_members_get_objects_that_never_end() {
 }
 
 #[test]
-fn only_repairs_without_a_request_may_wait() {
+fn only_repairs_and_commit_notices_without_a_request_may_wait() {
     visit_all(&mut |message| {
         for request in [0, 7] {
             let mut bytes = Vec::new();
             message.encode(&Header { request: RequestId(request), ..Header::default() }, &mut bytes);
-            assert_eq!(may_wait(&bytes), request == 0 && matches!(message, Message::Repair { .. }), "{message:?}");
+            let is_unawaited = matches!(message, Message::Repair { .. } | Message::Committed { .. });
+            assert_eq!(may_wait(&bytes), request == 0 && is_unawaited, "{message:?}");
         }
     });
 }

@@ -5,7 +5,7 @@
 use annulus_object::Clock;
 
 use super::{Phase, Proposer, deadline_ms};
-use crate::base::ids::{Fingerprint, NodeId};
+use crate::base::ids::{Fingerprint, NodeId, RequestId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
 use crate::coordinator::read_resolver::Nodes;
@@ -66,6 +66,7 @@ impl Proposer {
         (self.phase, self.awaits_store) = (Phase::Asking, false);
         self.waiting.clear();
         self.waiting.push(first);
+        self.forwarded_us = turn.now.steady_us;
         let prepare = Message::ForwardGet {
             hash: self.hash,
             key: &self.key,
@@ -75,8 +76,10 @@ impl Proposer {
             claims: true,
             is_last_resort: self.is_last_resort,
         };
-        let message = turn.write_message(self.partition, self.prepare_request(id), &prepare);
-        turn.wait_for(first, self.prepare_request(id), None);
+        let offer = if self.offers_promise(turn, first) { RequestId::PROMISE_BIT } else { 0 };
+        let request = RequestId(self.prepare_request(id).0 | offer);
+        let message = turn.write_message(self.partition, request, &prepare);
+        turn.wait_for(first, request, None);
         turn.send(first, self.partition, &message);
         self.await_acceptor(turn, first);
     }
@@ -91,6 +94,7 @@ impl Proposer {
     pub(crate) fn on_outcome(
         &mut self,
         turn: &mut EventContext<'_>,
+        id: Handle,
         from: NodeId,
         mark: Fingerprint,
         outcome: &ForwardOutcome<'_>,
@@ -119,6 +123,9 @@ impl Proposer {
             (Phase::Asking, ForwardOutcome::Found { reach, object }) => {
                 turn.answer_found(asker, object, reach);
                 self.hold(turn, object.len());
+            }
+            (Phase::Asking, ForwardOutcome::Prepared { ballot, reach, object }) => {
+                self.on_prepared(turn, id, (ballot, mark), object, reach)
             }
             // The reply carried that acceptor's clock, so the retry's deadline will be valid there.
             (Phase::Asking, ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired)) => self.begin_anew(Clock::ZERO),

@@ -6,6 +6,7 @@ use super::{Phase, Proposer, deadline_ms};
 use crate::base::ids::NodeId;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
+use crate::coordinator::compose::WriteRef;
 use crate::coordinator::put::PutCommand;
 use crate::data_plane::effect::Failure;
 use crate::data_plane::event_context::{EventContext, Origin};
@@ -144,16 +145,23 @@ impl Proposer {
         true
     }
 
-    /// Ends the round and returns the ballot for the client's write; `None` if the round was forwarded to another
-    /// acceptor.
-    pub(crate) fn hand_over(&mut self, context: &EventContext<'_>, bytes: usize) -> Option<Grant> {
+    /// Ends the round and returns the ballot for the client's write; `None` if the write has to be forwarded too.
+    pub(crate) fn hand_over(
+        &mut self,
+        context: &mut EventContext<'_>,
+        write: &WriteRef<'_>,
+        has_room: bool,
+    ) -> Option<Grant> {
         assert!(self.phase == Phase::Held, "accept follows a successful prepare");
-        if self.through.is_some() {
-            return None;
-        }
+        let grant = if self.through.is_some() {
+            self.own_grant(context, write).filter(|_| has_room)?
+        } else {
+            let extended_until_us =
+                transfer_us(write.bytes()).and_then(|_| context.common.leases.extended_until_us(self.hash));
+            Grant { ballot: self.ballot.expect("it was prepared"), mark: self.mark, extended_until_us, queued_at: None }
+        };
         self.phase = Phase::Done;
-        let extended_until_us = transfer_us(bytes).and_then(|_| context.common.leases.extended_until_us(self.hash));
-        Some(Grant { ballot: self.ballot.expect("it was prepared"), mark: self.mark, extended_until_us })
+        Some(grant)
     }
 
     /// Forwards the write to the acceptor that holds the round. It is never resent: a silent acceptor may have executed

@@ -114,10 +114,10 @@ fn a_write_that_cannot_reach_its_acceptor_is_not_in_doubt() {
     world.handle(1, Event::Unreachable { peer: node(0) });
     assert_eq!(write(&mut world, 1, round), NOT_CARRIED_OUT);
 
-    let (mut world, round) = held_by(1);
-    let write = begin_write(&mut world, 1, round, b"v");
+    let (mut world, round) = held_by(3);
+    let write = begin_write(&mut world, 3, round, b"v");
     let packet = world.packets.pop_back().unwrap();
-    world.handle(1, Event::Unsent { to: node(0), message: &packet.bytes });
+    world.handle(3, Event::Unsent { to: node(0), message: &packet.bytes });
     assert_eq!(world.told[&write], ClientReply::Failed(Failure::Busy));
 }
 

@@ -107,6 +107,7 @@ pub(crate) fn message(bytes: &[u8]) -> String {
         Message::Lock { signal, .. } => format!("lock: {signal:?}"),
         Message::RenewLease { .. } => "renew lease".to_owned(),
         Message::LeaseExtended { .. } => "lease extended".to_owned(),
+        Message::Committed { .. } => "committed".to_owned(),
         Message::Release { .. } => "release".to_owned(),
         Message::ForwardGet { key, .. } => format!("pass on: get {}", text(key)),
         Message::ForwardReply(outcome) => match outcome {
@@ -115,6 +116,9 @@ pub(crate) fn message(bytes: &[u8]) -> String {
                 format!("done: {} beside {}", dot(written), dot(newest))
             }
             ForwardOutcome::Found { object: bytes, .. } => format!("done: {}", object(bytes)),
+            ForwardOutcome::Prepared { ballot, object: bytes, .. } => {
+                format!("prepare {}: {}", dot(ballot), object(bytes))
+            }
             ForwardOutcome::Full(fullness) => format!("the quorum is full: {fullness:?}"),
             ForwardOutcome::Object(bytes) => format!("written: {}", object(bytes)),
             ForwardOutcome::Queued => "queued".to_owned(),

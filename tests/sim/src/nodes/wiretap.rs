@@ -243,6 +243,9 @@ fn describe(message: &Message<'_>) -> Option<String> {
         Message::ForwardReply(ForwardOutcome::Found { reach, object, .. }) => {
             format!("ForwardReply Found {reach:?} {}", describe_object(object))
         }
+        Message::ForwardReply(ForwardOutcome::Prepared { ballot, reach, object }) => {
+            format!("ForwardReply Prepared {ballot:?} {reach:?} {}", describe_object(object))
+        }
         Message::ForwardReply(ForwardOutcome::Written { dot, is_alone, .. }) => {
             format!("ForwardReply Written {dot:?} is_alone={is_alone}")
         }

@@ -39,6 +39,7 @@ const FUNCTIONS: u32 = 10;
 const READ_FLOW_CONTROL: u32 = 10;
 const LONG_REDO_LOGS: u32 = 10;
 const LEASES: u32 = 10;
+const PIGGYBACKED_PREPARES: u32 = 10;
 const WRITTEN_OBJECTS: u32 = 10;
 const FULLNESS: u32 = 10;
 const ANCHOR_LISTS: u32 = 10;
@@ -102,6 +103,7 @@ fn of_message(message: &Message<'_>) -> u32 {
             ForwardOutcome::Full(_) | ForwardOutcome::Failed(Failure::OutOfMemory | Failure::DiskFull) => FULLNESS,
             ForwardOutcome::Written { .. } | ForwardOutcome::Failed(_) | ForwardOutcome::NotCarriedOut(_) => FIRST,
             ForwardOutcome::Object(_) => WRITTEN_OBJECTS,
+            ForwardOutcome::Prepared { .. } => PIGGYBACKED_PREPARES,
             ForwardOutcome::Found { object, .. } => of_object(object),
             ForwardOutcome::WrittenBeside { .. } | ForwardOutcome::Queued => CONFLICT_REPORTS,
         },
@@ -109,6 +111,7 @@ fn of_message(message: &Message<'_>) -> u32 {
         Message::LowRead | Message::LowReply { .. } | Message::ClockRead | Message::ClockReply { .. } => PURGE_TIMES,
         Message::Claim { .. } | Message::Release { .. } | Message::Ahead { .. } => PAXOS,
         Message::EvictionHorizons => EVICTION,
+        Message::Committed { .. } => PIGGYBACKED_PREPARES,
         Message::ReadEnded => READ_FLOW_CONTROL,
         Message::Lock { .. } => TRANSACTIONS,
         Message::RenewLease { .. } | Message::LeaseExtended { .. } => LEASES,
