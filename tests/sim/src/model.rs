@@ -262,6 +262,8 @@ pub struct Model {
     by_partition: BTreeMap<(u16, Dot), KeyIndex>,
     /// Every assigned dot, with the node and core that assigned it.
     stamps: BTreeSet<(usize, u16, Dot)>,
+    /// The ballots that cores have got with piggybacked prepares.
+    prepared: BTreeSet<(usize, u16, Clock)>,
 }
 
 impl Model {

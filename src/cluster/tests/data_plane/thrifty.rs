@@ -128,7 +128,7 @@ fn the_notice_of_a_commit_frees_the_key_if_the_accept_was_lost() {
     world.settle();
     write(&mut world, 1, first);
     world.packets.retain(|packet| packet.to != 0);
-    world.wait(20);
+    world.wait(40);
     assert_eq!(found(&world, second), ["v"]);
 }
 

@@ -8,7 +8,7 @@
 
 use annulus_cluster::base::ids::Home;
 use annulus_cluster::data_plane::store::Versions;
-use annulus_object::{Actor, Dot, Object, Sibling};
+use annulus_object::{Actor, Clock, Dot, Object, Sibling};
 
 use super::copies::{Copies, is_refused};
 use super::{KeyIndex, Kind, Model, OpId, Outcome, Seen, Write, WriteIndex, op_of_delete, op_of_value};
@@ -51,6 +51,14 @@ impl Model {
         Err(Violation::new(Promise::Dots, None, format!("core {core} of n{node} stamped {dot:?} twice")))
     }
 
+    /// Records that a core has got a ballot from the first acceptor. It may send the accept if that node has assigned it.
+    pub(crate) fn note_prepared(&mut self, from: usize, (node, core): (usize, u16), ballot: Dot) {
+        let last_core = self.stamps.range(..(from + 1, 0, Dot::new(Clock::ZERO, Actor::from_raw(0)))).next_back();
+        if (0..=last_core.map_or(0, |stamp| stamp.1)).any(|sender| self.stamps.contains(&(from, sender, ballot))) {
+            self.prepared.insert((node, core, ballot.clock));
+        }
+    }
+
     /// Records the new writes in an object. Afterwards every sibling's dot is known.
     pub fn learn(&mut self, storing: &Storing<'_>) -> Result<Vec<WriteIndex>, Violation> {
         let mut learnt = Vec::new();
@@ -65,12 +73,13 @@ impl Model {
     fn learn_write(&mut self, storing: &Storing<'_>, sibling: &Sibling) -> Result<WriteIndex, Violation> {
         let dot = sibling.dot;
         let broken = |promise, text: String| Err(Violation::new(promise, Some(storing.key), text));
-        // A CASPaxos write has the clock of a dot that its proposer assigned, and is its key's only write at that
-        // clock.
+        // A CASPaxos write has the clock of a dot that its coordinator assigned or got with a piggybacked prepare, and is
+        // its key's only write at that clock.
         let is_claimed = dot.actor == Actor::CLAIMS;
         let stamp_of = |actor| (storing.node, storing.core, Dot::new(dot.clock, actor));
         let last = if is_claimed { Actor::from_raw(u64::MAX) } else { dot.actor };
-        if self.stamps.range(stamp_of(dot.actor)..=stamp_of(last)).next().is_none() {
+        let is_prepared = is_claimed && self.prepared.contains(&(storing.node, storing.core, dot.clock));
+        if !is_prepared && self.stamps.range(stamp_of(dot.actor)..=stamp_of(last)).next().is_none() {
             let text = format!("n{} stores {dot:?}, which it has not stamped and nobody has stored", storing.node);
             return broken(Promise::NothingInvented, text);
         }

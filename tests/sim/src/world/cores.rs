@@ -7,6 +7,7 @@
 use annulus_cluster::base::ids::{ClientToken, Home, NodeId, StoreToken};
 use annulus_cluster::data_plane::effect::{Answer, Effect, Effects};
 use annulus_cluster::data_plane::event::{Event, Key, Now};
+use annulus_cluster::data_plane::message::{ForwardOutcome, Message, Unverified};
 use annulus_cluster::data_plane::store::{Store, Versions};
 use annulus_object::{Context, Dot, Object};
 
@@ -60,6 +61,10 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             self.tell_packet(&packet);
         }
         self.hear((node, core), packet.partition, &P::told(&packet.bytes));
+        let message = Unverified::with_horizons(&packet.bytes).0.check(usize::MAX);
+        if let Ok((_, Message::ForwardReply(ForwardOutcome::Prepared { ballot, .. }))) = message {
+            self.checkers.model.note_prepared(packet.from, (node, core as u16), ballot);
+        }
         let event = Event::Message { from: node_id(packet.from), bytes: &packet.bytes };
         self.drive((node, core), event, packet.cause)
     }
