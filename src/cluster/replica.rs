@@ -27,8 +27,8 @@ use crate::data_plane::message::{
 };
 use crate::data_plane::versions::{Versions, VersionsView};
 use crate::gc::purged_versions::{Left, without_purged};
-use crate::paxos::acceptor::is_acceptor;
-use crate::paxos::drain::{Drain, expect_accept};
+use crate::paxos::acceptor::{is_acceptor, promise};
+use crate::paxos::drain::Drain;
 use crate::paxos::unsynced::{SyncState, UnsyncedVersions};
 use crate::replica::revival::{has_rewrite, without_revived};
 
@@ -335,19 +335,13 @@ impl Replica {
         key: &Key<'_>,
         ballot: Dot,
     ) {
-        let is_acceptor =
-            is_acceptor(turn, key.partition, asked.fingerprint) && !turn.common.drain.includes(key.partition);
         if asked.request.is_lock() {
             turn.common.acceptor.reserve_for_lock();
         }
-        if is_acceptor && let Err(clock) = turn.common.acceptor.give((&*turn.store, turn.now.unix_ms), key.hash, ballot)
-        {
-            turn.reply(from, asked, &Message::Ahead { clock });
-            return;
-        }
-        if is_acceptor {
-            expect_accept(turn, key.partition, key.hash);
-        }
+        let is_acceptor = match promise(turn, key.partition, key.hash, ballot, asked.fingerprint) {
+            Ok(is_acceptor) => is_acceptor,
+            Err(clock) => return turn.reply(from, asked, &Message::Ahead { clock }),
+        };
         turn.report_fullness(from, key.partition);
         self.held.look_up(&*turn.store, key);
         self.encoded.clear();

@@ -40,6 +40,7 @@ use crate::data_plane::event::Quorum;
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::message::Message;
 use crate::data_plane::store::Store;
+use crate::paxos::drain::expect_accept;
 use crate::paxos::unanimous::{allows_unanimous, is_unanimous};
 use crate::placement::route::Routes;
 use crate::replica::{counts_as_owner, is_owner};
@@ -125,6 +126,25 @@ pub fn has_claimed(object: &[u8]) -> bool {
 pub(crate) fn is_acceptor(turn: &mut EventContext<'_>, partition: PartitionId, mark: Fingerprint) -> bool {
     let is_same = turn.routes.standing(partition).mark == mark || mutated(Mutation::PromisesToOtherGuards);
     is_same && turn.takes(partition) && (counts_as_owner(turn, partition) || is_in_unanimous_quorum(turn, partition))
+}
+
+/// Promises another node's ballot. Returns false if this node gives no promises under that routes fingerprint.
+///
+/// Errors: the clock of a higher ballot that it has promised.
+#[inline]
+pub(crate) fn promise(
+    context: &mut EventContext<'_>,
+    partition: PartitionId,
+    hash: u128,
+    ballot: Dot,
+    mark: Fingerprint,
+) -> Result<bool, Clock> {
+    if !is_acceptor(context, partition, mark) || context.common.drain.includes(partition) {
+        return Ok(false);
+    }
+    context.common.acceptor.give((&*context.store, context.now.unix_ms), hash, ballot)?;
+    expect_accept(context, partition, hash);
+    Ok(true)
 }
 
 fn is_in_unanimous_quorum(context: &EventContext<'_>, partition: PartitionId) -> bool {

@@ -47,7 +47,7 @@ use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::message::{ForwardOutcome, Message};
 use crate::data_plane::versions::VersionsView;
 use crate::paxos::Contention;
-use crate::paxos::acceptor::{acceptors, can_prepare, is_acceptor, majority_of, quorum_size};
+use crate::paxos::acceptor::{Grant, acceptors, can_prepare, is_acceptor, majority_of, quorum_size};
 use crate::paxos::lease::lease_us;
 use crate::paxos::unanimous::{is_unanimous, other_holders, without_purged};
 use crate::paxos::unsynced::{SyncState, UnsyncedVersions};
@@ -98,6 +98,8 @@ pub(crate) struct Proposer {
     /// A forwarded round may ask for a piggybacked prepare, until one has failed.
     may_offer_promise: bool,
     asked: Asked,
+    /// The ballot of a piggybacked prepare, on the client's node, if that may send the accept itself.
+    grant: Option<Grant>,
     forwarded_us: u64,
     /// That node seemed to be down when the round arrived, so it is probably up again.
     is_sender_back: bool,
@@ -203,6 +205,7 @@ impl Proposer {
         self.fullness = None;
         self.contention = None;
         self.asked = Asked::All;
+        self.grant = None;
         turn.refresh_fullness();
         let node = turn.common.node;
         if turn.common.awaits_clocks && !self.origin.is_forward() {

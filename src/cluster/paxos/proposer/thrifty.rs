@@ -35,7 +35,7 @@ use crate::data_plane::event::Key;
 use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::latency::Timing;
 use crate::data_plane::versions::Versions;
-use crate::paxos::acceptor::{Grant, is_acceptor};
+use crate::paxos::acceptor::{Grant, promise};
 use crate::paxos::drain::expect_accept;
 use crate::paxos::lease::transfer_us;
 use crate::paxos::unsynced::UnsyncedVersions;
@@ -48,8 +48,7 @@ pub(super) enum Asked {
     All,
     /// One. The others are asked at this time, unless it has promised.
     One { hedge_us: u64 },
-    /// The prepare goes with the reply to the node that has forwarded the round. That node has this state too if it may
-    /// send the accept.
+    /// The prepare goes with the reply to the node that has forwarded the round.
     Piggybacked,
 }
 
@@ -152,9 +151,7 @@ impl Proposer {
         assert!(self.phase == Phase::Asking && self.through.is_some(), "only a forwarded round is prepared so");
         if self.promise(context, ballot, mark) && self.adds_nothing_to(context, ballot, object) {
             if reach == Reach::Owners || !is_recent(context, object, ballot) {
-                self.asked = Asked::Piggybacked;
-                self.ballot = Some(ballot);
-                self.mark = mark;
+                self.grant = Some(Grant { ballot, mark, extended_until_us: None, queued_at: self.through });
             }
             context.answer_found((self.origin, self.partition), object, reach);
             return self.hold(context, object.len());
@@ -167,14 +164,8 @@ impl Proposer {
     /// Promises a ballot as an acceptor. Returns false unless the promise counts at once, and there is nothing to report.
     fn promise(&self, context: &mut EventContext<'_>, ballot: Dot, mark: Fingerprint) -> bool {
         let partition = self.partition;
-        if !is_acceptor(context, partition, mark) || context.common.drain.includes(partition) {
-            return false;
-        }
         let is_promised = mutated(Mutation::PiggybackedBallotNotPromised)
-            || context.common.acceptor.give((&*context.store, context.now.unix_ms), self.hash, ballot).is_ok();
-        if is_promised {
-            expect_accept(context, partition, self.hash);
-        }
+            || promise(context, partition, self.hash, ballot, mark) == Ok(true);
         is_promised
             && context.store.keep_clock(ballot.clock)
             && ballot.clock > context.store.eviction_horizon(partition)
@@ -205,11 +196,10 @@ impl Proposer {
     /// The ballot of a forwarded round, if this node should send the accept itself. An accept that follows the end of the
     /// lease would end in doubt, and only the first acceptor can raise its next ballot above the write's context.
     pub(super) fn own_grant(&self, context: &mut EventContext<'_>, write: &WriteRef<'_>) -> Option<Grant> {
-        let ballot = self.ballot.filter(|_| self.asked == Asked::Piggybacked)?;
-        let grant = Grant { ballot, mark: self.mark, extended_until_us: None, queued_at: self.through };
+        let grant = self.grant?;
         let in_time_us = self.forwarded_us + context.common.limits.reroute_after_us + 2 * context.round_trip_us();
         let is_suitable = context.now.steady_us < in_time_us
-            && write.context.is_some_and(|seen| ballot.clock > seen.highest())
+            && write.context.is_some_and(|seen| grant.ballot.clock > seen.highest())
             && transfer_us(write.bytes()).is_none()
             && context.common.leases.extended_until_us(self.hash).is_none()
             && context.store.takes_writes()
