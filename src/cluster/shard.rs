@@ -270,11 +270,11 @@ impl Shard {
         self.common.latencies.typical_us()
     }
 
-    /// When a read is next due to be hedged, if that is before `until_us`. Any event then does it, such as
+    /// When a read or a prepare is next due to be hedged, if that is before `until_us`. Any event then does it, such as
     /// [`Event::TurnEnds`]. Other timers can wait for the next tick.
     #[must_use]
     pub fn next_due_us(&self, until_us: u64) -> Option<u64> {
-        self.parts.requests.next_read_due_us(until_us)
+        self.parts.requests.next_hedge_due_us(until_us)
     }
 
     /// The numbers of commands, replica operations and hints in flight.
@@ -532,7 +532,7 @@ impl Parts {
             return false;
         };
         horizons.for_each(|(partition, horizon)| turn.store.raise_eviction_horizon(partition, horizon));
-        let is_release = matches!(message, Message::Release { .. } | Message::Lock { .. });
+        let is_release = matches!(message, Message::Release { .. } | Message::Committed { .. } | Message::Lock { .. });
         turn.common.silent_acceptors.retain(|silent| *silent != from);
         if mutated(Mutation::RequestEndsSilence) {
             self.end_silence(turn, from);

@@ -461,9 +461,9 @@ impl Requests {
         }
     }
 
-    /// When the timer of a read or a forward is next due, if that is before `until_us`.
-    pub(crate) fn next_read_due_us(&self, until_us: u64) -> Option<u64> {
-        let timers = [&self.digest_reads.timers, &self.get_timers, &self.forward_timers];
+    /// When the timer of a read, a forward or a Paxos round is next due, if that is before `until_us`.
+    pub(crate) fn next_hedge_due_us(&self, until_us: u64) -> Option<u64> {
+        let timers = [&self.digest_reads.timers, &self.get_timers, &self.forward_timers, &self.proposer_timers];
         timers.into_iter().filter_map(|timers| timers.next_due_us(until_us)).min()
     }
 

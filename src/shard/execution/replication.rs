@@ -327,7 +327,7 @@ impl<D: Disk> Execution<D> {
         ticks
     }
 
-    /// How long the core may sleep, up to `most`, before a read is due to be hedged.
+    /// How long the core may sleep, up to `most`, before a read or a prepare is due to be hedged.
     pub(in crate::shard) fn sleep_at_most(&self, core: &Core, most: Duration) -> Duration {
         let due_us = self.replication.shard.next_due_us(core.now_us() + most.as_micros() as u64);
         due_us.map_or(most, |due_us| Duration::from_micros(due_us.saturating_sub(core.now_us())))

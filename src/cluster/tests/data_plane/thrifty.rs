@@ -57,6 +57,14 @@ fn a_silent_acceptor_delays_a_prepare_only_until_the_hedge() {
     }
 }
 
+#[test]
+fn an_idle_core_wakes_up_for_the_hedge_of_a_prepare() {
+    let mut world = world();
+    world.prepare(0, b"k");
+    let until_us = world.now(0).steady_us + 30_000;
+    assert!(world.nodes[0].shard.as_ref().expect("it runs").next_due_us(until_us).is_some());
+}
+
 /// The values that a round through node 1 finds, if the proposer alone lacks an acknowledged write.
 fn read_beside_stale_proposer() -> Vec<String> {
     let mut world = world();
@@ -128,7 +136,7 @@ fn the_notice_of_a_commit_frees_the_key_if_the_accept_was_lost() {
     world.settle();
     write(&mut world, 1, first);
     world.packets.retain(|packet| packet.to != 0);
-    world.wait(40);
+    world.settle();
     assert_eq!(found(&world, second), ["v"]);
 }
 
