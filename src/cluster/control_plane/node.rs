@@ -119,6 +119,8 @@ pub struct ControlNode {
     has_matched_map: bool,
     /// The last computed ring had target replicas.
     has_owners: bool,
+    /// This process has founded the cluster, so its ring is as new as that of the other members.
+    is_founder: bool,
     /// The resolved addresses of host names.
     addresses: BTreeMap<NodeId, SocketAddr>,
     limits: ControlLimits,
@@ -170,6 +172,7 @@ impl ControlNode {
             heard_by: BTreeSet::new(),
             has_matched_map: false,
             has_owners: false,
+            is_founder: false,
             addresses: BTreeMap::new(),
             detector: FailureDetector::new(setup.identity, &setup.limits, random.draw()),
             reachability: Reachability::new(&setup.limits, random.fork()),

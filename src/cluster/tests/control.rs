@@ -7,6 +7,7 @@ mod absent;
 mod bugs;
 #[path = "support/control_planes.rs"]
 mod control_planes;
+mod founding;
 mod noise;
 mod scripts;
 mod stories;

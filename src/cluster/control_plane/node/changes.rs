@@ -388,7 +388,7 @@ impl ControlNode {
         self.addresses.remove(&node);
         if self.placed(node) != before {
             // A node that has just started has a stale ring or none, so it does not wait.
-            let is_settled = self.has_owners && !self.introduction.is_first();
+            let is_settled = self.has_owners && (self.is_founder || !self.introduction.is_first());
             let wait_us = if is_settled { self.limits.ring_settle_us } else { 0 };
             self.ring_us.get_or_insert(now_us + wait_us);
             if before.is_none() && self.is_growing_to_copies() {

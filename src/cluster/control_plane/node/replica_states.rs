@@ -61,6 +61,13 @@ impl ControlNode {
     /// Applies the first ring of a cluster that this node has founded with others, and pushes its states to them. Paxos
     /// rounds wait until the acceptors know each other's states, and pulling those may take longer than a request may.
     pub(super) fn on_founded(&mut self, now_us: u64, ring: &Ring, effects: &mut NodeEffects) {
+        if self.map.get(self.own).is_some_and(|entry| entry.role() == Role::Active) {
+            // The ring has all changes so far. A timer that they have started would apply the next change early, on this
+            // node alone, and Paxos rounds fail while the acceptors' rings differ.
+            self.ring_us = None;
+            self.has_owners = true;
+            self.is_founder = true;
+        }
         self.change_replica_states(now_us, effects, |holdings, _, clocks| holdings.found(ring, clocks));
         self.tellers().into_iter().for_each(|member| self.push_replica_states(member, effects));
     }

@@ -18,7 +18,7 @@ use annulus_cluster::rebalance::replica_states::{Finding, ReplicaStates, State};
 use super::control_planes::{Arrival, ControlPlanes, Stall};
 
 const MS: u64 = 1_000;
-const PARTITIONS: u16 = 64;
+pub(crate) const PARTITIONS: u16 = 64;
 const NEWEST: u32 = *annulus_net::handshake::VERSIONS.end() as u32;
 
 /// Where the node of this number listens.
@@ -99,6 +99,8 @@ pub(crate) struct World {
     pub data: Option<Data>,
     /// The protocol version of nodes that start from now on, unless `data` decides it.
     pub version: u32,
+    /// Nodes apply no ring, as before a cluster is founded.
+    pub is_founding: bool,
     /// The log of notable events.
     pub said: Vec<String>,
     /// Everything that was sent: datagrams, messages.
@@ -118,6 +120,7 @@ impl World {
             random: Random::new(1),
             data: None,
             version: NEWEST,
+            is_founding: false,
             said: Vec::new(),
             sent: (Vec::new(), Vec::new()),
         }
@@ -315,7 +318,7 @@ impl World {
                 if ring.is_capped() { format!(", {} instead of 3 times", ring.copies()) } else { String::new() };
             self.say(&format!("{node:?}: ring of {}{capped}", members.join(" ")));
             let is_alone = ring.loads().all(|(member, _)| member.node == node);
-            if self.control(node).holdings().partitions() > 0 {
+            if self.control(node).holdings().partitions() > 0 && !self.is_founding {
                 self.event(node, if is_alone { NodeEvent::Founded(&ring) } else { NodeEvent::Ring(&ring) });
             }
         }
