@@ -57,6 +57,18 @@ pub(super) struct CoreStart {
     pub redo: RecoveredRedo,
 }
 
+/// Gives this core the bug that `ANNULUS_BUG` names, so that a test of real processes can show that it finds bugs. Release
+/// builds, which abort at a panic, lack this switch.
+#[cfg(panic = "unwind")]
+fn switch_on_deliberate_bug() {
+    let Ok(name) = std::env::var("ANNULUS_BUG") else { return };
+    if annulus_object::mutation::switch_on_by_name(&name) {
+        tracing::error!(name, "ANNULUS_BUG has switched on a deliberate bug");
+    } else {
+        tracing::warn!(name, "ANNULUS_BUG is ignored: this build has no such bug");
+    }
+}
+
 impl CoreStart {
     /// The core's thread, from its start to its end.
     pub(crate) fn run(self, gate: Gate) {
@@ -66,6 +78,8 @@ impl CoreStart {
         let _watchdog = annulus_script::Watchdog::start().inspect_err(|error| {
             tracing::warn!(core, %error, "no CPU timer: a script on large values can outlast busy-reply-threshold; raise `ulimit -i`");
         });
+        #[cfg(panic = "unwind")]
+        switch_on_deliberate_bug();
         let config = &self.start.node.config;
         let placement = match config.unpinned {
             true => Placement::Unbound,

@@ -10,7 +10,7 @@
 //!
 //! The list is in `protocol` and `features`. This crate has it because the cluster and the engine both have such places.
 //!
-//! Invariant: a mutation is enabled only by a test, on its own thread, and only until that test ends.
+//! Invariant: a mutation is enabled only by a test: on its own thread until it ends, or in a server that it has started.
 
 /// The tests that find a bug.
 #[derive(Clone, Copy)]
@@ -138,6 +138,15 @@ mod switch {
 
 #[cfg(feature = "mutations")]
 pub use switch::{Switched, switch};
+
+/// Switches the bug of this name on for the rest of this thread. Returns false if this build has no such bug.
+#[must_use]
+pub fn switch_on_by_name(name: &str) -> bool {
+    let bug = Mutation::ALL.iter().chain(Mutation::NARROW).copied().find(|bug| COMPILED_IN && bug.name() == name);
+    #[cfg(feature = "mutations")]
+    switch::ON.set(bug);
+    bug.is_some()
+}
 
 /// Whether a deliberate bug is on, on this thread.
 #[cfg(all(feature = "mutations", debug_assertions))]

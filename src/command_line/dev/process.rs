@@ -1,4 +1,4 @@
-//! One node of a local cluster as a process of this binary.
+//! One node of a local cluster as a process.
 //!
 //! It ends with this process, also when that one is killed.
 //!
@@ -16,8 +16,16 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::state::ProcessMark;
 use crate::boot::{notify, parent};
 
+/// Names another program for the nodes. Each start runs what the path then leads to, so a symbolic link can upgrade them.
+const PROGRAM_VARIABLE: &str = "ANNULUS_DEV_PROGRAM";
 /// How much of a log is shown when its process ended by itself.
 const TAIL_BYTES: u64 = 2000;
+
+fn program() -> io::Result<PathBuf> {
+    let Some(path) = std::env::var_os(PROGRAM_VARIABLE).map(PathBuf::from) else { return std::env::current_exe() };
+    path.canonicalize()
+        .map_err(|error| io::Error::new(error.kind(), format!("{PROGRAM_VARIABLE}: {}: {error}", path.display())))
+}
 
 /// A node's process, running or ended.
 #[derive(Debug)]
@@ -29,10 +37,10 @@ pub(super) struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// Starts this binary with these arguments, and appends its output to `log`.
+    /// Starts a node with these arguments, and appends its output to `log`.
     pub(crate) fn start(arguments: &[String], log: &Path) -> io::Result<Self> {
         let output = OpenOptions::new().create(true).append(true).open(log)?;
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = Command::new(program()?);
         // This process keeps the other end: the node ends when it is closed.
         command.env(parent::VARIABLE, "1");
         // A node must not report in the name of a service that runs this command.
