@@ -25,18 +25,18 @@ impl ErrorReply {
 pub const ERROR_REPLIES: &[ErrorReply] = &[
     ErrorReply {
         begins: "ERR … is not served by Annulus",
-        why: "the command is refused: see [refused commands](refused-commands.md)",
+        why: "the command is refused: see [refused commands](commands.md#refused-commands)",
         remedy: "what the text says",
     },
     ErrorReply { begins: "NOAUTH", why: "the client must log in", remedy: "AUTH, or the client's password option" },
     ErrorReply {
         begins: "WRONGPASS",
-        why: "the password is wrong, or the [user](users.md) is unknown or off",
+        why: "the password is wrong, or the [user](security.md#users) is unknown or off",
         remedy: "check both; `ACL LOG` shows the name that the client gave",
     },
     ErrorReply {
         begins: "NOPERM",
-        why: "the user's [rules](users.md#rules) deny the command, a key or a channel",
+        why: "the user's [rules](security.md#rules) deny the command, a key or a channel",
         remedy: "`ACL LOG` shows which; allow it with `ACL SETUSER`",
     },
     ErrorReply {
@@ -83,7 +83,7 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
     },
     ErrorReply {
         begins: "BUSY the node is overloaded",
-        why: "the command has waited longer than `shed-after`: see [overload](overload.md)",
+        why: "the command has waited longer than `shed-after`: see [overload](performance.md#overload)",
         remedy: "send it again after a random, growing pause; lower the load, or add nodes",
     },
     ErrorReply {
@@ -102,7 +102,7 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
         why: "the disk write failed, or fewer than W nodes have confirmed the write in time, or only some \
             keys of the command were written: then the text ends with why the others were refused",
         remedy: "read the key before you write again: see \
-            [consistency](consistency.md#indoubt-the-outcome-of-a-write-is-unknown)",
+            [consistency](guarantees.md#indoubt-the-outcome-of-a-write-is-unknown)",
     },
     ErrorReply {
         begins: "INDOUBT FLUSHALL is under way",

@@ -34,11 +34,7 @@ const fn list(section: &'static str, name: &'static str, meaning: &'static str) 
 /// Every key, in the order in which the listing prints them; sections are contiguous.
 pub(super) const KEYS: &[Key] = &[
     key("storage", "data", "data directory; one process at a time can use it").by_default("`./annulus-data`"),
-    key(
-        "storage",
-        "durability",
-        "`sync`, `interval` or `memory`: [what a reply guarantees](consistency.md#durability)",
-    ),
+    key("storage", "durability", "`sync`, `interval` or `memory`: [what a reply guarantees](guarantees.md#durability)"),
     key("storage", "interval", "for `durability = \"interval\"`; 10 ms to 1 s"),
     key(
         "storage",
@@ -64,11 +60,12 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "network",
         "console",
-        "the [console](console-access.md): `on`, `off`, or `insecure` to need no TLS beyond loopback",
+        "the [console](console.md#console-access): `on`, `off`, or `insecure` to need no TLS beyond loopback",
     ),
     list("network", "console-hosts", "further host names under which browsers reach the console").by_default("none"),
     key("network", "insecure", "the node may listen beyond loopback without a password"),
-    key("network", "requirepass", "password of the [user](users.md) `default`, at most 512 bytes").by_default("none"),
+    key("network", "requirepass", "password of the [user](security.md#users) `default`, at most 512 bytes")
+        .by_default("none"),
     key("network", "announce", "CLUSTER replies name every `core`, or the `node` as one, or are `off` (standalone)"),
     key("network", "announce-host", "host in CLUSTER and MOVED replies, and for other nodes").by_default("as reached"),
     key(
@@ -91,7 +88,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "security",
         "rescue",
-        "from loopback, `default` [logs in by `requirepass`](users.md#locked-out) and may do everything",
+        "from loopback, `default` [logs in by `requirepass`](security.md#locked-out) and may do everything",
     ),
     key("backup", "backup-to", "a directory or `s3://BUCKET/PATH` for [backups](backup.md); the same on every node")
         .by_default("none"),
@@ -167,13 +164,13 @@ pub(super) const KEYS: &[Key] = &[
         "cluster",
         "when-cut-off",
         "what a node does while fewer nodes answer than R or W ask for: `refuse`, or `serve` with those \
-         that do: see [consistency](consistency.md#a-node-that-is-cut-off)",
+         that do: see [consistency](guarantees.md#a-node-that-is-cut-off)",
     ),
     key(
         "cluster",
         "demote-when-slow",
         "a node that most peers find slow leaves exact commands and cluster clients to others: see \
-         [latency](latency.md#demotion)",
+         [latency](performance.md#demotion)",
     ),
     key(
         "cluster",
@@ -194,12 +191,12 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "clients",
         "page-size",
-        "bytes of a page of a [large collection](large-collections.md); a collection gets pages at three times that size",
+        "bytes of a page of a [large collection](collections.md#large-collections); a collection gets pages at three times that size",
     ),
     key(
         "clients",
         "redo-log-size",
-        "target size of a large collection's [redo log](large-collections.md#the-redo-log), up to 32 MiB; with 0 a checkpoint stores all changed pages",
+        "target size of a large collection's [redo log](collections.md#the-redo-log), up to 32 MiB; with 0 a checkpoint stores all changed pages",
     ),
     key(
         "clients",
@@ -222,7 +219,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "clients",
         "command-order",
-        "`key` or `strict`: the [order](ordering.md) of a connection's pipelined commands; with `strict` each \
+        "`key` or `strict`: the [order](guarantees.md#order-in-a-pipeline) of a connection's pipelined commands; with `strict` each \
          waits for all earlier ones",
     ),
     key(
@@ -233,18 +230,22 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "clients",
         "sentinel-master",
-        "the [master that SENTINEL names](sentinel.md): `any` node, one of this node's `zone`, or `self`",
+        "the [master that SENTINEL names](clients.md#the-sentinel-master): `any` node, one of this node's `zone`, or `self`",
     ),
     key(
         "clients",
         "coalesce-requests",
-        "how long a busy core may [let a request wait for others](latency.md#coalescing), up to 1 ms; 0 is never",
+        "how long a busy core may [let a request wait for others](performance.md#coalescing), up to 1 ms; 0 is never",
     ),
-    key("clients", "tracking-table-max-keys", "keys that a node [tracks](client-caching.md); 0 is no limit"),
+    key(
+        "clients",
+        "tracking-table-max-keys",
+        "keys that a node [tracks](clients.md#client-side-caching); 0 is no limit",
+    ),
     key(
         "clients",
         "shed-after",
-        "under [overload](overload.md), commands that have waited this long are refused with `BUSY`: 1 ms to 60 s, \
+        "under [overload](performance.md#overload), commands that have waited this long are refused with `BUSY`: 1 ms to 60 s, \
          such as `50ms`; 0 is never",
     ),
     key(

@@ -1,4 +1,4 @@
-//! The limits of the HTTP port. `manual/console-access.md` lists them.
+//! The limits of the HTTP port. `manual/console.md` lists them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Runs the commands of the README and the manual, page by page, on free ports and in a directory of the test.
+//! Runs the commands of the README and the manual, topic by topic, on free ports and in a directory of the test.
 //!
 //! A command is an indented line or a line in an `sh` fence; output belongs in a `text` fence. `→` is followed by the
 //! expected reply. `redis-cli` and `curl` lines are sent by the test's own clients. A command of `annulus` within a sentence
@@ -70,7 +70,7 @@ fn written(reply: &Reply) -> String {
     }
 }
 
-/// Somebody who follows one page.
+/// Somebody who follows one topic.
 struct Reader {
     node: Option<Node>,
     cluster: Option<LocalCluster>,
@@ -282,17 +282,18 @@ fn the_commands_of_every_page_work() {
     let mut of_sentences = Reader::new();
     let mut mentions = std::collections::BTreeSet::new();
     for path in documents() {
-        let text = read(&path);
-        let (commands, prose) = commands_and_prose(&text);
-        mentions
-            .extend(prose.split('`').skip(1).step_by(2).filter(|span| span.starts_with("annulus ")).map(str::to_owned));
-        for toml in text.split("```").filter_map(|part| part.strip_prefix("toml\n")) {
-            of_sentences.parse(&["serve", "--config", "annulus.toml"], toml);
-        }
-        if !commands.is_empty() {
-            eprintln!("{}", path.display());
-            let mut reader = Reader::new();
-            commands.into_iter().for_each(|line| reader.follow(line));
+        for text in read(&path).split("<!-- topic: ") {
+            let (commands, prose) = commands_and_prose(text);
+            let spans = prose.split('`').skip(1).step_by(2);
+            mentions.extend(spans.filter(|span| span.starts_with("annulus ")).map(str::to_owned));
+            for toml in text.split("```").filter_map(|part| part.strip_prefix("toml\n")) {
+                of_sentences.parse(&["serve", "--config", "annulus.toml"], toml);
+            }
+            if !commands.is_empty() {
+                eprintln!("{}", path.display());
+                let mut reader = Reader::new();
+                commands.into_iter().for_each(|line| reader.follow(line));
+            }
         }
     }
     assert!(mentions.len() > 20, "{mentions:?}");

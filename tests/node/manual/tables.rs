@@ -16,6 +16,14 @@ fn table(heading: &str, rows: impl IntoIterator<Item = String>) -> String {
     rows.into_iter().fold(head, |text, row| text + "| " + &row + " |\n")
 }
 
+fn pages() -> String {
+    let parts = PAGES[1..].chunk_by(|one, other| one.part == other.part).map(|pages| {
+        let rows = pages.iter().map(|page| format!("[{0}]({0}.md) | {1}", page.name, page.question));
+        format!("## {}\n\n{}", pages[0].part, table("page | question", rows))
+    });
+    parts.collect::<Vec<_>>().join("\n")
+}
+
 fn settings() -> String {
     let machine = Environment { affinity: vec![0], cpu_quota: None, memory_bytes: 8 << 30 };
     let defaults = Config::build(&Sources::none(), &machine).expect("the defaults are valid");
@@ -29,7 +37,7 @@ fn settings() -> String {
     let sections = settings.chunk_by(|a, b| a.section == b.section).map(|section| {
         let (initial, rest) = section[0].section.split_at(1);
         let rows = table("setting | default | meaning | also set by", section.iter().map(row));
-        format!("## {}{rest}\n\n{rows}", initial.to_uppercase())
+        format!("### {}{rest}\n\n{rows}", initial.to_uppercase())
     });
     sections.collect::<Vec<_>>().join("\n")
 }
@@ -59,11 +67,10 @@ fn errors() -> String {
 
 #[test]
 fn the_tables_are_current() {
-    let pages = PAGES.iter().skip(1).map(|page| format!("[{0}]({0}.md) | {1}", page.name, page.question));
     let mut tables = table::manual_tables();
-    // All commands together are too long for one page.
+    // The pages list the commands by group.
     tables.retain(|(name, _)| *name != "commands");
-    tables.extend([("settings", settings()), ("errors", errors()), ("pages", table("page | question", pages))]);
+    tables.extend([("settings", settings()), ("errors", errors()), ("pages", pages())]);
     tables.extend([
         ("metrics", metrics(false)),
         ("cluster-metrics", metrics(true)),

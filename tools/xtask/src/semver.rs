@@ -15,7 +15,7 @@ use support::release;
 
 const CHECKER: &str = "cargo-semver-checks";
 const CHECKER_VERSION: &str = "0.51.0";
-const UPGRADE_PAGE: &str = "src/manual/upgrade-crates.md";
+const UPGRADE_PAGE: &str = "src/manual/upgrade.md";
 /// The flags that the checker would pass.
 const RUSTDOC_FLAGS: &str =
     "-Z unstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow";

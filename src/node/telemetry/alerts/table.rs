@@ -146,7 +146,7 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
         metrics: "members_demoted peers_on_probation",
         condition: Above(0),
         minutes: 5,
-        action: "[find the slow node](latency.md#find-the-slow-node)",
+        action: "[find the slow node](performance.md#find-the-slow-node)",
     },
     Alert {
         name: "BackupFails",
@@ -254,7 +254,7 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
             words: "has a rate above 0.8",
         },
         minutes: 10,
-        action: "on one core: look for a [hot key](diagnosis.md#hot-keys); on all: add nodes",
+        action: "on one core: look for a [hot key](performance.md#hot-keys); on all: add nodes",
     },
     Alert {
         name: "Stalls",
@@ -282,7 +282,7 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
         metrics: "siblings_warned_total siblings_refused_total",
         condition: Grows,
         minutes: 0,
-        action: "let clients [write with a context](consistency.md#siblings-two-clients-write-the-same-key)",
+        action: "let clients [write with a context](guarantees.md#siblings-two-clients-write-the-same-key)",
     },
     Alert {
         name: "PaxosConflicts",
@@ -326,7 +326,7 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
         metrics: "coordinator_busy_total commands_shed_total",
         condition: Grows,
         minutes: 0,
-        action: "clients get `BUSY`, because the node is [overloaded](overload.md): lower the load, or add nodes",
+        action: "clients get `BUSY`, because the node is [overloaded](performance.md#overload): lower the load, or add nodes",
     },
     Alert {
         name: "ClientsWait",
@@ -334,7 +334,7 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
         metrics: "connections_waiting",
         condition: Above(0),
         minutes: 5,
-        action: "the node is [overloaded](overload.md): lower the load, or add nodes",
+        action: "the node is [overloaded](performance.md#overload): lower the load, or add nodes",
     },
     Alert {
         name: "MessagesDropped",
@@ -354,7 +354,7 @@ pub(in crate::node::telemetry) const ALERTS: &[Alert] = &[
         metrics: "keyspace_events_dropped_total",
         condition: Grows,
         minutes: 0,
-        action: "subscribers miss [events](notifications.md#guarantees): find a slow one, or choose fewer classes",
+        action: "subscribers miss [events](messages.md#guarantees): find a slow one, or choose fewer classes",
     },
     Alert {
         name: "DiskReadsMany",
