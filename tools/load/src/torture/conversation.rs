@@ -48,7 +48,7 @@ pub(crate) enum Answer {
     Bulk(Vec<u8>),
     /// No value.
     Null,
-    /// An array of strings. Other elements are omitted.
+    /// The strings of an array, also those of nested arrays. Other elements are omitted.
     Values(Vec<Vec<u8>>),
 }
 
@@ -169,14 +169,16 @@ impl Answer {
             Reply::Integer(number) => Self::Integer(number),
             Reply::Bulk(bytes) => Self::Bulk(bytes.to_vec()),
             Reply::Null => Self::Null,
-            Reply::Array(count, bytes) => {
-                let value = |reply: &Reply<'_>| match reply {
-                    Reply::Bulk(bytes) | Reply::Status(bytes) => Some(bytes.to_vec()),
-                    _ => None,
-                };
-                Self::Values(reply::elements(count, bytes).iter().filter_map(value).collect())
-            }
+            Reply::Array(..) => Self::Values(strings_in(reply)),
         })
+    }
+}
+
+fn strings_in(reply: Reply<'_>) -> Vec<Vec<u8>> {
+    match reply {
+        Reply::Bulk(bytes) | Reply::Status(bytes) => vec![bytes.to_vec()],
+        Reply::Array(count, bytes) => reply::elements(count, bytes).into_iter().flat_map(strings_in).collect(),
+        Reply::Error(_) | Reply::Integer(_) | Reply::Null => Vec::new(),
     }
 }
 
@@ -206,6 +208,7 @@ mod tests {
     fn answers_and_what_is_none() {
         assert_eq!(answer(b"+OK\r\n"), Ok(Answer::Status));
         assert_eq!(answer(b"*2\r\n$1\r\nc\r\n$1\r\nv\r\n"), Ok(Answer::Values(vec![b"c".to_vec(), b"v".to_vec()])));
+        assert_eq!(answer(b"*2\r\n:1\r\n*1\r\n$1\r\nv\r\n"), Ok(Answer::Values(vec![b"v".to_vec()])));
         assert_eq!(answer(b"-NOREPLICAS only 1\r\n"), Err(Failure::Refused("NOREPLICAS".into())));
         assert_eq!(answer(b"-INDOUBT 1 of 2\r\n"), Err(Failure::InDoubt("INDOUBT".into())));
         assert_eq!(answer(b"-MISCONF disk\r\n"), Err(Failure::InDoubt("MISCONF".into())), "unless known, a doubt");

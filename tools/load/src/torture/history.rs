@@ -27,12 +27,24 @@ pub(crate) enum Kind {
     Cart,
     /// RPUSH and LPOP of jobs
     Queue,
+    /// ZADD and ZPOPMIN on large sorted sets
+    SortedSet,
+    /// XADD and XREVRANGE
+    Stream,
 }
 
 impl Kind {
     /// All kinds.
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Set, Self::Siblings, Self::Register, Self::Delete, Self::Cart, Self::Queue];
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Set,
+        Self::Siblings,
+        Self::Register,
+        Self::Delete,
+        Self::Cart,
+        Self::Queue,
+        Self::SortedSet,
+        Self::Stream,
+    ];
     /// The kinds that run unless others are named.
     pub(crate) const DEFAULT: [Self; 4] = [Self::Set, Self::Siblings, Self::Register, Self::Delete];
 
@@ -45,6 +57,8 @@ impl Kind {
             Self::Delete => "delete",
             Self::Cart => "cart",
             Self::Queue => "queue",
+            Self::SortedSet => "sorted-set",
+            Self::Stream => "stream",
         }
     }
 }

@@ -58,6 +58,8 @@ impl ValueEnum for WorkloadName {
             Durability(Kind::Delete),
             Durability(Kind::Cart),
             Durability(Kind::Queue),
+            Durability(Kind::SortedSet),
+            Durability(Kind::Stream),
             Consistency,
             Bank,
             ListAppend,

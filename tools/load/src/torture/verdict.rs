@@ -89,7 +89,7 @@ impl Verdict {
 pub(crate) fn judge(key: Key, writes: &[Write], found: &[Sibling], skew_ns: u64) -> Verdict {
     let mut verdict = Verdict { keys: 1, acknowledged: acknowledged(writes).count() as u64, ..Verdict::default() };
     match key.kind {
-        Kind::Queue => queue::judge(key, writes, found, &mut verdict),
+        Kind::Queue | Kind::SortedSet | Kind::Stream => queue::judge(key, writes, found, &mut verdict),
         Kind::Set | Kind::Cart => set::judge(key, writes, found, &mut verdict),
         Kind::Siblings | Kind::Delete => versions::judge(key, writes, found, &mut verdict),
         Kind::Register => register::judge(key, writes, found, skew_ns, &mut verdict),

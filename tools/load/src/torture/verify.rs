@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use super::conversation::{Conversation, Failure};
 use super::history::{History, Key, Kind, Sibling};
 use super::verdict::{Verdict, judge};
-use super::workload::{cart, shown, versions};
+use super::workload::{cart, shown, stream, versions};
 
 /// Timeout for a reply or a connection.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -155,8 +155,12 @@ fn read_one(
     match key.kind {
         Kind::Register => shown(open, key, run, deadline),
         Kind::Cart => Ok(cart::contents(&open.ask(&[b"HGETALL", &key.name(run)], deadline)?.into_values()?)),
-        Kind::Queue => {
-            let jobs = open.ask(&[b"LRANGE", &key.name(run), b"0", b"-1"], deadline)?.into_values()?;
+        Kind::Stream => {
+            Ok(stream::entries(key, &open.ask(&[b"XRANGE", &key.name(run), b"-", b"+"], deadline)?.into_values()?))
+        }
+        Kind::Queue | Kind::SortedSet => {
+            let range = if key.kind == Kind::Queue { b"LRANGE" } else { b"ZRANGE" };
+            let jobs = open.ask(&[range, &key.name(run), b"0", b"-1"], deadline)?.into_values()?;
             Ok(jobs.iter().map(|job| Sibling::read(key, job)).collect())
         }
         _ => versions(open, (key, &[]), run, deadline).map(|(_, siblings)| siblings),

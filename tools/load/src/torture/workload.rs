@@ -8,6 +8,8 @@ mod queue;
 mod register;
 mod set;
 mod siblings;
+mod sorted_set;
+pub(super) mod stream;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -24,6 +26,7 @@ pub(crate) use delete::Own;
 /// value, so fewer writes per key mean more final states to check. A cart must last through a network partition.
 fn writes_per_key(kind: Kind) -> u64 {
     match kind {
+        Kind::SortedSet | Kind::Stream => 4_000,
         Kind::Cart => 800,
         Kind::Set | Kind::Queue => 100,
         Kind::Siblings => 40,
@@ -52,6 +55,12 @@ impl Keys {
     /// A key for one more write.
     fn pick(&self, kind: Kind, random: &mut StdRng) -> Key {
         self.next_in(kind, random.random_range(0..self.slots())).0
+    }
+
+    /// Like [`Keys::next_in`], with half of all attempts on one busy key.
+    fn pick_skewed(&self, kind: Kind, random: &mut StdRng) -> (Key, u32) {
+        let slot = if random.random_bool(0.5) { 0 } else { random.random_range(0..self.slots()) };
+        self.next_in(kind, slot)
     }
 
     /// The key in a slot, and the number of this attempt on it.
@@ -123,6 +132,8 @@ impl Turn<'_> {
             Kind::Delete => delete::attempt(self),
             Kind::Cart => cart::attempt(self),
             Kind::Queue => queue::attempt(self),
+            Kind::SortedSet => sorted_set::attempt(self),
+            Kind::Stream => stream::attempt(self),
         }
     }
 

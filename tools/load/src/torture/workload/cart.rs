@@ -45,8 +45,7 @@ pub(crate) fn create_keyspace(endpoint: SocketAddr) -> Result<String, Failure> {
 
 pub(crate) fn attempt(turn: &mut Turn<'_>) -> Result<(), Failure> {
     // One busy cart takes many writes on each side of a network partition.
-    let slot = if turn.random.random_bool(0.5) { 0 } else { turn.random.random_range(0..turn.keys.slots()) };
-    let (key, number) = turn.keys.next_in(Kind::Cart, slot);
+    let (key, number) = turn.keys.pick_skewed(Kind::Cart, turn.random);
     let name = key.name(&turn.keys.run);
     let draft = Draft { key, id: Some(id_of(number)), seen: Vec::new(), is_blind: false };
     match turn.random.random_range(0..8) {

@@ -3,7 +3,7 @@
 use rand::Rng;
 
 use super::{Answer, Draft, Failure, Kind, Turn};
-use crate::torture::history::{Sibling, value};
+use crate::torture::history::{Key, Sibling, value};
 
 /// Above a half, so that most pops find a job and some jobs remain for the final check.
 const PUSH_SHARE: f64 = 0.55;
@@ -11,20 +11,29 @@ const PUSH_SHARE: f64 = 0.55;
 pub(crate) fn attempt(turn: &mut Turn<'_>) -> Result<(), Failure> {
     let key = turn.keys.pick(Kind::Queue, turn.random);
     let name = key.name(&turn.keys.run);
-    let draft = |id| Draft { key, id, seen: Vec::new(), is_blind: false };
-    if turn.random.random_bool(PUSH_SHARE) {
-        let id = turn.next_id();
-        turn.write(draft(Some(id)), &[b"RPUSH", &name, &value(key, &[id])])?;
-        return Ok(());
+    if !turn.random.random_bool(PUSH_SHARE) {
+        return pop(turn, key, &[b"LPOP", &name]);
     }
-    let (mut pop, answer) = turn.send(draft(None), &[b"LPOP", &name]);
-    if let Ok(Answer::Bulk(job)) = &answer {
+    let id = turn.next_id();
+    let draft = Draft { key, id: Some(id), seen: Vec::new(), is_blind: false };
+    turn.write(draft, &[b"RPUSH", &name, &value(key, &[id])]).map(drop)
+}
+
+/// Sends a command whose reply is a job, or begins with one.
+pub(super) fn pop(turn: &mut Turn<'_>, key: Key, command: &[&[u8]]) -> Result<(), Failure> {
+    let (mut pop, answer) = turn.send(Draft { key, id: None, seen: Vec::new(), is_blind: false }, command);
+    let job = match &answer {
+        Ok(Answer::Bulk(job)) => Some(job),
+        Ok(Answer::Values(values)) => values.first(),
+        _ => None,
+    };
+    if let Some(job) = job {
         let job = Sibling::read(key, job);
         pop.seen = job.ids().to_vec();
         turn.own.note_read(key, vec![job]);
     }
     // A pop of an empty queue has written nothing.
-    if answer != Ok(Answer::Null) {
+    if job.is_some() || answer.is_err() {
         turn.history.push(key, pop);
     }
     answer.map(drop)
