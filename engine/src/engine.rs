@@ -344,6 +344,7 @@ impl<D: Disk> Engine<D> {
     pub fn begin_close(&mut self) {
         self.closing = true;
         self.abandon_snapshot();
+        self.end_idle_logs();
     }
 
     /// True when shutdown has begun and no read or write waits for the disk.

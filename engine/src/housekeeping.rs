@@ -96,6 +96,8 @@ impl<D: Disk> Engine<D> {
         self.write_flush_marker();
         self.review_damage();
         self.pace_compaction();
+        // After the compactor, which seals only a log that has nothing queued.
+        self.end_idle_logs();
         self.continue_snapshot();
         self.resume_transfers(false);
         self.extend_reserve();

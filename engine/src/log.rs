@@ -23,6 +23,8 @@ pub(crate) struct WriteAheadLog<F> {
     pub(crate) next_segment_number: u32,
     /// Per instance: the newest commit that is written without waiting for the interval.
     pub(crate) hurried: [Option<Commit>; 2],
+    /// Per instance: when its last frame became durable, if that has records.
+    pub(crate) last_records_us: [Option<u64>; 2],
     pub(crate) atomic: AtomicFrames,
     /// The smallest clock of this core's records in redo records that are not deleted, in any core's log.
     pub(crate) redo_from: Clock,
@@ -44,6 +46,7 @@ impl<F: File> WriteAheadLog<F> {
             identity,
             preparing: [false; 2],
             hurried: [None; 2],
+            last_records_us: [None; 2],
             atomic: AtomicFrames::default(),
             redo_from: Clock::MAX,
             next_segment_number: 0,

@@ -87,6 +87,17 @@ pub struct Corruption {
     pub what: &'static str,
 }
 
+/// The one kind of damage that is known to cost no record.
+const DAMAGED_HEADER: &str = "the segment's header is damaged; its frames were read";
+
+impl Corruption {
+    /// Whether records may be missing because of it.
+    #[must_use]
+    pub fn may_have_lost_records(&self) -> bool {
+        self.what != DAMAGED_HEADER
+    }
+}
+
 /// The working state of a recovery. Only the report is used once the store is open.
 #[derive(Default)]
 pub(crate) struct Recovery {
@@ -162,6 +173,7 @@ impl<D: Disk> Engine<D> {
             let log_tail = sealed.first().map_or(log_tail, |file| self.wal.segments.get(*file).sequence.max(log_tail));
             let log = &mut self.wal.instances[usize::from(instance)];
             log.continue_after(sealed.into(), tip.crc, tip.ordinal, log_tail);
+            self.wal.last_records_us[usize::from(instance)] = tip.has_records.then_some(0);
             self.log_scanner().reuse(instance, spares).await;
         }
         let newest = found.iter().map(|(_, header)| header.sequence).max().unwrap_or(0);

@@ -18,6 +18,7 @@ pub(crate) mod commit;
 pub(crate) mod dots;
 pub(crate) mod flush_all;
 pub(crate) mod fullness;
+mod last_frame;
 pub(crate) mod merge;
 pub(crate) mod pending;
 pub(crate) mod redo;

@@ -3,7 +3,7 @@
 //! Invariant: a merged frame is intact and has its segment's current sequence; damage to acknowledged data is reported.
 
 use super::reader::SegmentReader;
-use super::{Corruption, LogScanner};
+use super::{Corruption, DAMAGED_HEADER, LogScanner};
 use crate::Error;
 use crate::disk::{Disk, DiskError, File};
 use crate::format::frame::{BLOCK_BYTES, FRAME_HEADER_BYTES, FrameHeader};
@@ -32,6 +32,7 @@ pub(super) struct Tip {
     pub(super) crc: u32,
     pub(super) ordinal: u64,
     pub(super) log_tail: u64,
+    pub(super) has_records: bool,
 }
 
 impl<D: Disk> LogScanner<'_, D> {
@@ -55,7 +56,7 @@ impl<D: Disk> LogScanner<'_, D> {
             let segment = self.wal.segments.get(*file);
             let (path, bytes) = (segment.path.clone(), segment.bytes);
             if segment.header_damaged {
-                let what = "the segment's header is damaged; its frames were read";
+                let what = DAMAGED_HEADER;
                 self.recovery.report.corruption.push(Corruption { path: path.clone(), offset: 0, what });
             }
             // A segment is allocated at full length before its first write.

@@ -51,6 +51,7 @@ impl<D: Disk> Engine<D> {
             let header = frame.header();
             assert_eq!(header.sequence, scanned.header.sequence, "frames of an earlier use do not count");
             tip.crc = *crc;
+            tip.has_records = header.records > 0;
             tip.ordinal = tip.ordinal.max(header.ordinal);
             for record in frame.records() {
                 let (at, record) = record.map_err(|error| Error::Frame { path: path.clone(), error })?;

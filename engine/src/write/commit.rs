@@ -42,6 +42,10 @@ impl<D: Disk> Engine<D> {
                     self.enter_durable();
                 }
                 self.after_durable(instance, log_tail);
+                self.wal.last_records_us[instance] = (records > 0).then_some(self.now_us);
+                if self.closing {
+                    self.end_idle_logs();
+                }
             }
             Err(error) => {
                 let failed = self.wal.instances[instance].on_failed(&mut self.wal.segments);
