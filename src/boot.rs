@@ -19,6 +19,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use annulus_cluster::control_plane::membership::Membership;
+use annulus_engine::Corruption;
 use annulus_net::listener;
 use annulus_object::Clock;
 
@@ -43,6 +44,7 @@ use crate::shard::routing::mesh::Mesh;
 mod anew;
 pub mod check;
 mod core;
+pub(crate) mod damage;
 pub mod exit;
 mod files;
 mod health;
@@ -115,7 +117,7 @@ impl BootError {
 
 /// A core's report to the boot thread.
 enum Report {
-    Recovered { core: u16, clock: Clock, damaged: bool },
+    Recovered { core: u16, clock: Clock, damage: Vec<Corruption> },
     Ended { core: u16, result: Result<Ended, String> },
 }
 
@@ -170,10 +172,13 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     };
     let cores = start_cores(&start, &watchdog, base, cores)?;
     drop(start);
-    let (clock, damaged) = wait_recovered(&reports, node.map.cores(), &health.startup)?;
+    let (clock, damage) = wait_recovered(&reports, node.map.cores(), &health.startup)?;
+    if is_alone {
+        damage::check(&node.config.data, &damage)?;
+    }
     meta.clock = meta.clock.max(clock.raw());
     save(&meta_file, |stored| stored.clock = meta.clock)?;
-    if damaged {
+    if !damage.is_empty() {
         replace_damaged_actor(&node, &meta_file)?;
     }
     // The new layout is stored, and holds all data of the old one.
@@ -416,15 +421,19 @@ fn start_cores(
 
 /// Waits until every core has recovered. Returns their highest clock, and whether any found damage. Logs the
 /// progress meanwhile.
-fn wait_recovered(reports: &Receiver<Report>, mut cores: u16, startup: &Startup) -> Result<(Clock, bool), BootError> {
-    let (mut clock, mut damaged) = (Clock::ZERO, false);
+fn wait_recovered(
+    reports: &Receiver<Report>,
+    mut cores: u16,
+    startup: &Startup,
+) -> Result<(Clock, Vec<Corruption>), BootError> {
+    let (mut clock, mut damage) = (Clock::ZERO, Vec::new());
     while cores > 0 {
         match reports.recv_timeout(LOG_EVERY) {
             Err(RecvTimeoutError::Timeout) => tracing::info!("{}", startup.line(now().steady_ns / 1_000_000_000)),
-            Ok(Report::Recovered { clock: of_core, damaged: of_core_damaged, .. }) => {
+            Ok(Report::Recovered { clock: of_core, damage: found, .. }) => {
                 cores -= 1;
                 clock = clock.max(of_core);
-                damaged |= of_core_damaged;
+                damage.extend(found);
             }
             Ok(Report::Ended { core, result }) => {
                 let error = result.err().unwrap_or_else(|| "ended before it served".to_owned());
@@ -433,7 +442,7 @@ fn wait_recovered(reports: &Receiver<Report>, mut cores: u16, startup: &Startup)
             Err(_) => return Err(BootError::System("a core ended without a word".to_owned())),
         }
     }
-    Ok((clock, damaged))
+    Ok((clock, damage))
 }
 
 /// Serves until every core has ended.

@@ -109,10 +109,10 @@ impl CoreStart {
         replay_redo(core, &mut engine, redo).await;
         log_recovery(core, &engine);
         let clock = engine.clock();
-        let damaged = !engine.recovery().corruption.is_empty();
+        let damage = engine.recovery().corruption.clone();
         start
             .sender
-            .send(Report::Recovered { core, clock, damaged })
+            .send(Report::Recovered { core, clock, damage })
             .map_err(|_| "another core failed to start".to_owned())?;
         while start.node.phase() == Phase::Loading {
             glommio::timer::sleep(LOADING_POLL).await;

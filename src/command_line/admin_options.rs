@@ -54,7 +54,7 @@ Without a node:
   restore SNAPSHOT --data DIR                make a data directory of a snapshot
   restore SNAPSHOT --data DIR --cluster NAME the same for a node of a new cluster: disaster recovery, or a drill
   restore SNAPSHOT --data DIR --partition N  add one partition of a snapshot to what a stopped node has of it
-  forget-missing --data DIR                  let a stopped node go on without files that are gone for good
+  forget-missing --data DIR                  let a stopped node go on without files or records that are lost
   backup list|verify --backup PLACE          list the backups in a directory or bucket, or check them
   alerts                                     print alert rules for Prometheus: see `annulus help alerts`
   dashboard                                  print a dashboard for Grafana

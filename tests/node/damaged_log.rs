@@ -1,4 +1,5 @@
-//! Truncated and bit-flipped files under a real node: it starts with the intact data, or names the corruption.
+//! Truncated and bit-flipped files under a real node: it serves all data, or names the damage and waits for
+//! its operator to accept it.
 //!
 //! Exhaustive damage (every byte, every disk call) is the engine's own test on its faulty disk. Here it is shown
 //! that the whole process neither panics nor serves bytes that nobody wrote, and that it says what it found.
@@ -6,8 +7,9 @@
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use support::directory::{Directory, files_below};
-use support::node::Options;
+use support::node::{Options, binary};
 use support::random::Random;
 
 const KEYS: usize = 400;
@@ -54,27 +56,17 @@ fn busiest(directory: &Path) -> (PathBuf, u64) {
 /// What became of one damaged directory.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
-    /// it named the damage and did not start
+    /// It has named the damage, and has not started.
     Refused,
-    /// it serves; how many of the keys are gone
-    Serves { missing: usize, reported: bool },
+    /// It serves, without this many keys.
+    Serves { missing: usize },
 }
 
 fn open_damaged(directory: &Directory, what: &str) -> Outcome {
     let mut node = options(directory.path()).spawn();
-    let started = std::time::Instant::now();
-    let ready = loop {
-        let said = node.said();
-        if said.lines().any(|line| line.starts_with("ready ")) {
-            break true;
-        }
-        if node.has_ended() {
-            break false;
-        }
-        assert!(started.elapsed() < support::TIMEOUT, "{what}: neither ready nor ended:\n{said}");
-        std::thread::sleep(std::time::Duration::from_millis(2));
-    };
-    if !ready {
+    let is_ready = |said: String| said.lines().any(|line| line.starts_with("ready "));
+    support::wait_until(what, || is_ready(node.said()) || node.has_ended());
+    if !is_ready(node.said()) {
         let status = node.wait_exit();
         let said = node.said();
         assert!(status.code().is_some_and(|code| code != 0), "{what}: {status}\n{said}");
@@ -94,12 +86,26 @@ fn open_damaged(directory: &Directory, what: &str) -> Outcome {
     }
     client.words("SET after damage").expect_ok();
     node.expect_alive();
-    let reported = names_damage(&node.said());
     node.kill();
     // What it serves now it must still serve after the next start.
     let node = options(directory.path()).start();
     assert_eq!(node.client().words("GET after").bytes(), b"damage", "{what}: written after the damage and lost");
-    Outcome::Serves { missing, reported }
+    Outcome::Serves { missing }
+}
+
+/// Checks that the node serves all keys, or else only after its operator has accepted the damage. Returns the number of
+/// keys that are lost.
+fn lost_keys(directory: &Directory, what: &str) -> usize {
+    if let Outcome::Serves { missing } = open_damaged(directory, what) {
+        assert_eq!(missing, 0, "{what}: keys are gone, and the node serves");
+        return 0;
+    }
+    assert_eq!(open_damaged(directory, what), Outcome::Refused, "{what}: a second start");
+    let accept = Command::new(binary()).args(["admin", "forget-missing", "--data"]).arg(directory.path()).output();
+    let accept = accept.expect("the binary can be started");
+    assert!(accept.status.success() && accept.stdout.starts_with(b"given up: "), "{what}: {accept:?}");
+    let Outcome::Serves { missing } = open_damaged(directory, what) else { panic!("{what}: it was accepted") };
+    missing
 }
 
 fn names_damage(said: &str) -> bool {
@@ -118,11 +124,11 @@ fn flipped_bits_are_named() {
     let origin = written();
     let (path, end) = busiest(origin.path());
     let relative = path.strip_prefix(origin.path()).expect("below it").to_path_buf();
-    let mut noticed = 0;
+    let mut lost = 0;
     for round in 0..12 {
         let copy = origin.duplicate("rot-flip");
         let file = OpenOptions::new().read(true).write(true).open(copy.path().join(&relative)).expect("the copy");
-        // Not the last frames: a bad last one is a torn tail, which is no corruption.
+        // Not the last frames: after a crash, a bad last one is a torn write.
         // Not padding either, which is zero and which nothing covers.
         let mut byte = [0];
         let mut offset = 0;
@@ -132,20 +138,35 @@ fn flipped_bits_are_named() {
         }
         byte[0] ^= 1 << random.below(8);
         file.write_all_at(&byte, offset).expect("inside the file");
-        let outcome = open_damaged(&copy, &format!("round {round}, bit at {offset} of {}", relative.display()));
-        eprintln!("bit at {offset}: {outcome:?}");
-        match outcome {
-            Outcome::Serves { missing, reported } => {
-                assert!(
-                    reported || missing == 0,
-                    "bit at {offset}: {missing} keys are gone and nothing was said (seed {seed})"
-                );
-                noticed += usize::from(reported);
-            }
-            Outcome::Refused => noticed += 1,
-        }
+        lost += lost_keys(&copy, &format!("round {round}, bit at {offset} of {}", relative.display()));
     }
-    assert!(noticed > 0, "no flipped bit was noticed");
+    assert!(lost > 0, "no flipped bit has cost a key");
+}
+
+#[test]
+fn a_flipped_bit_in_the_last_write_is_named_after_a_stop_or_an_idle_second() {
+    for is_stopped in [true, false] {
+        let directory = Directory::new("rot-last");
+        let mut node = options(directory.path()).start();
+        let mut client = node.client();
+        client.words("SET k old").expect_ok();
+        client.command(&[b"SET", b"k", &[b'v'; 2000]]).expect_ok();
+        let (path, at) = crate::scrub::record_below(directory.path().into());
+        let file = OpenOptions::new().read(true).write(true).open(path).unwrap();
+        if is_stopped {
+            node.stop();
+        } else {
+            let mut next_block = [0; 4096];
+            support::wait_until("an empty frame", || {
+                file.read_exact_at(&mut next_block, at.next_multiple_of(4096)).unwrap();
+                next_block != [0; 4096]
+            });
+            node.kill();
+        }
+        file.write_all_at(b"V", at).unwrap();
+        let (status, said) = options(directory.path()).start_refused();
+        assert!(status.code() == Some(3) && said.contains("forget-missing"), "{said}");
+    }
 }
 
 /// A segment cut anywhere: a prefix of the writes, or named damage; never a panic, never foreign bytes.
@@ -167,12 +188,14 @@ fn truncated_segments_give_a_prefix() {
         };
         let file = OpenOptions::new().write(true).open(copy.path().join(&relative)).expect("the copy");
         file.set_len(length).expect("a file can be cut");
-        let outcome = open_damaged(&copy, &format!("round {round}, cut at {length} of {}", relative.display()));
-        eprintln!("cut at {length}: {outcome:?}");
-        if let Outcome::Serves { missing, reported } = outcome {
-            assert!(length < end || missing == 0, "nothing was cut off, and {missing} keys are gone");
-            assert!(reported || missing == 0 || length < end, "{missing} keys are gone and nothing was said");
+        let what = format!("round {round}, cut at {length} of {}", relative.display());
+        if length < 4096 {
+            // A crash during its allocation leaves the same file, so this need not be named.
+            open_damaged(&copy, &what);
+            continue;
         }
+        let lost = lost_keys(&copy, &what);
+        assert!(length < end || lost == 0, "nothing was cut off, and {lost} keys are gone");
     }
 }
 
@@ -206,7 +229,7 @@ fn damaged_metadata_is_named() {
             let what = format!("{damage} {}", relative.display());
             let outcome = open_damaged(&copy, &what);
             eprintln!("{what}: {outcome:?}");
-            assert!(matches!(outcome, Outcome::Refused | Outcome::Serves { missing: 0, .. }), "{what}: {outcome:?}");
+            assert!(matches!(outcome, Outcome::Refused | Outcome::Serves { missing: 0 }), "{what}: {outcome:?}");
             checked += 1;
         }
     }

@@ -165,6 +165,8 @@ fn describe(
 fn purpose_of(name: &str) -> &'static str {
     match name {
         LOCK_FILE => "lock against a second process",
+        "found-damage" => "list of the damage that keeps the node from starting",
+        "accepted-damage" => "list of the damage that the node starts with",
         _ if name.ends_with(".new") || name.ends_with(".founding") => "unfinished replacement of a file",
         _ if name.ends_with(".damaged") => "damaged file that the node has set aside",
         _ => "unknown",
