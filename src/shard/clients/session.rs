@@ -67,8 +67,10 @@ pub(crate) struct Barriers {
     pub(crate) exact_on_other_keys: u32,
     /// Behind a command that went to another core, or anywhere but to the executor.
     pub(crate) elsewhere: u32,
-    /// Behind a script or an EXEC, which may be repeated as a transaction.
-    pub(crate) script: u32,
+    /// Behind a write, or a script or an EXEC, which may be repeated as a transaction.
+    pub(crate) write: u32,
+    /// Behind a command on all keys.
+    pub(crate) listing: u32,
     /// Behind a reply that has several slots.
     pub(crate) reply_parts: u32,
     /// The barrier at which the client's next command waits.

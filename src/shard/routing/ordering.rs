@@ -6,7 +6,8 @@
 //! | a plain write, and an EXEC that writes | exact commands, deletes, and an EXEC that writes |
 //! | a transaction, a blocking move, a script's first run on the node | all but PUBLISH and SPUBLISH |
 //! | any | those three; but consecutive transactions are pipelined to one coordinator (rule TX16) |
-//! | a command on all keys | scripts and EXEC |
+//! | a command on all keys | writes, scripts and EXEC |
+//! | a write | commands on all keys |
 //! | DYN.TRACE, DYN.ADMIN KEY; any, with strict order | all |
 //!
 //! A plain write does not wait here for exact commands on its own key: the key queue puts it behind them, and ends a
@@ -44,8 +45,10 @@ struct Needs {
     commands: bool,
     /// The barrier behind exact commands.
     exact: bool,
-    /// The barrier behind scripts.
-    scripts: bool,
+    /// The barrier behind writes and scripts.
+    writes: bool,
+    /// The barrier behind commands on all keys.
+    listings: bool,
     /// The barrier behind all commands.
     all: bool,
 }
@@ -55,13 +58,20 @@ impl Needs {
         if row.command() != Some(Command::Exec) {
             let is_plain_write = row.access_class(args) == Some(Access::Overwrite) || is_versioned_write(row);
             let all = matches!(row.command(), Some(Command::DynTrace | Command::DynAdminKey));
-            let scripts = is_on_all_keys(row);
-            return Self { window: publishes(row), commands: follows_all(row), exact: is_plain_write, scripts, all };
+            return Self {
+                window: publishes(row),
+                commands: follows_all(row),
+                exact: is_plain_write,
+                writes: is_on_all_keys(row),
+                listings: may_write(row),
+                all,
+            };
         }
         queued(client).fold(Self::default(), |needs, row| Self {
             window: needs.window || publishes(row),
             commands: needs.commands || follows_all(row),
             exact: needs.exact || may_write(row),
+            listings: needs.listings || may_write(row),
             ..needs
         })
     }
@@ -76,7 +86,7 @@ fn follows_all(row: &Row) -> bool {
 }
 
 fn is_on_all_keys(row: &Row) -> bool {
-    matches!(row.route, Route::EveryCore(_) | Route::Cursor | Route::Range)
+    matches!(row.route, Route::EveryCore(_) | Route::Cursor | Route::Range | Route::Slot)
 }
 
 /// Whether a command only opens a MULTI or joins its queue.
@@ -186,6 +196,10 @@ impl<D: Disk> Dispatch<'_, D> {
             self.raise_barriers(row, before);
             if is_exact {
                 self.raise_exact_barrier(only_key(row, args));
+            } else if is_on_all_keys(row) {
+                // Only a command behind the exact barrier looks at the others.
+                self.raise_exact_barrier(None);
+                self.requester.barriers.listing = self.requester.barriers.exact;
             }
             if is_exclusive {
                 self.requester.alone = Some(Alone::Runs);
@@ -229,7 +243,8 @@ impl<D: Disk> Dispatch<'_, D> {
             _ if is_pipelined => None,
             _ if meets_transaction && !mutated(Mutation::TransactionUnordered) => Some(barriers.command),
             Needs { commands: true, .. } => Some(barriers.command),
-            Needs { scripts: true, .. } => Some(barriers.script),
+            Needs { writes: true, .. } => Some(barriers.write),
+            Needs { listings: true, .. } if replies.awaits_before(barriers.listing) => Some(barriers.listing),
             Needs { exact: true, .. } if is_exact_key(barriers, client, key) => Some(barriers.exact_on_other_keys),
             Needs { exact: true, .. } => Some(barriers.exact),
             _ => None,
@@ -269,8 +284,8 @@ impl<D: Disk> Dispatch<'_, D> {
         if !publishes(row) {
             barriers.command = behind;
         }
-        if matches!(row.route, Route::Script | Route::Rounds) {
-            barriers.script = behind;
+        if row.writes() || matches!(row.route, Route::Script | Route::Rounds) {
+            barriers.write = behind;
         }
         let is_on_keys = matches!(row.route, Route::OneKey | Route::Script | Route::Gather(_) | Route::Rounds);
         if !is_on_keys || self.core.counts.get(Metric::MeshSent) != before.mesh_sent {

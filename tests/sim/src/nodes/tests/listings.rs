@@ -402,3 +402,13 @@ fn many_cores_list_over_the_links_of_their_partitions() {
     world.run_to_true_liveness();
     expect_all_keys(&mut world);
 }
+
+#[test]
+fn a_listing_sees_the_earlier_writes_of_its_pipeline_and_no_later_one() {
+    let (mut world, clients) = cluster::<3>(2);
+    for (number, client) in (0..12).zip(clients.into_iter().cycle()) {
+        let key = format!("key:{number}");
+        let said = world.ask(client, &format!("INCR {key}; KEYS *; DEL {key}; KEYS *; SET {key} v; KEYS *; DEL {key}"));
+        assert_eq!([&said[1], &said[3], &said[5]], [&array(&[&key]), "*0", &array(&[&key])]);
+    }
+}
