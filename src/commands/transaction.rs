@@ -80,7 +80,8 @@ pub(crate) struct Transaction {
     pub(crate) asker: Asker,
     /// Earlier releases run this form key by key (rule TX17).
     pub(crate) has_per_key_form: bool,
-    /// Each of its keys needs a majority in that form too. So after a missing one, the fallback could only tear it.
+    /// It has watched keys, or each of its keys needs a majority in that form too. So after a missing majority, the
+    /// fallback could only tear it.
     pub(crate) needs_majorities: bool,
     /// Its connection may have submitted further transactions behind it.
     pub(crate) is_pipelined: bool,

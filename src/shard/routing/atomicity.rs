@@ -7,7 +7,8 @@
 //! | MSETNX, combining commands | atomic | atomic | atomic | per key |
 //! | MSET, MGET, DEL, EXISTS | per key | per key | atomic | per key |
 //!
-//! Invariant: under `auto`, a form that can run key by key does so when its transaction is impossible.
+//! Invariant: under `auto`, a form that can run key by key does so when its transaction is impossible. A MULTI
+//! with WATCH is refused without a majority instead, because its client asks for isolation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -163,8 +164,8 @@ impl Shape {
             }
         }
         shape.keys += first_classes.len();
-        shape.needs_majorities =
-            exact_keys.len() == first_classes.len() && !shape.has_keyless_command && !core.runtime.relaxed_commands;
+        let is_all_exact = exact_keys.len() == first_classes.len() && !shape.has_keyless_command;
+        shape.needs_majorities = (is_all_exact || !multi.watched.is_empty()) && !core.runtime.relaxed_commands;
         shape.is_small_multi = shape.keys <= PIPELINED_KEYS_MAX && shape.bytes <= PIPELINED_BYTES_MAX;
         shape.is_atomic_only |= written_watched.len() > 1;
         shape

@@ -29,6 +29,7 @@ use crate::commands::call::Scope;
 use crate::commands::paged::OpenTree;
 use crate::commands::table::Route;
 use crate::commands::transaction::{Ending, KeyResult, KeyUse, LockedKey, Needs, Refusal, RefusalKind, Workspace};
+use crate::config::runtime::TransactionMode;
 use crate::node::shared::memory_budget::{Place, Reservation};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
@@ -38,7 +39,7 @@ use crate::shard::execution::trees::OwnedKey;
 
 /// After so many passes the transactions that have ended commit without the others.
 const PASSES_MAX: u32 = 4;
-/// Later attempts tolerate concurrent plain writes and expiries, which could otherwise starve a batch (rule TX4).
+/// Later attempts may tolerate concurrent plain writes and expiries.
 pub(super) const STRICT_ATTEMPTS: u32 = 3;
 /// A batch is refused after so many aborts, or so many request timeouts after its first.
 const ABORTS_MAX: u32 = 32;
@@ -154,6 +155,12 @@ pub(super) struct TransactionBatch {
 }
 
 impl TransactionBatch {
+    /// Whether it commits beside concurrent plain writes and expiries, which could otherwise starve it (rule TX4). Under
+    /// `strict` it is refused instead.
+    pub(super) fn tolerates_races(&self, core: &Core) -> bool {
+        self.aborts >= STRICT_ATTEMPTS && core.runtime.transactions != TransactionMode::Strict
+    }
+
     fn workspace(&mut self) -> &mut Workspace {
         let Phase::Locking(workspace) = &mut self.phase else { unreachable!("the batch is locking") };
         workspace
@@ -545,7 +552,7 @@ impl<D: Disk> Execution<D> {
         let attempt = &batch.attempt;
         // The cores of a node learn of its first peer one by one.
         let has_joined = if core.cluster.is_alone { attempt.has_paxos_lock } else { attempt.has_local_lock };
-        if has_joined || attempt.has_expired_key() && batch.aborts < STRICT_ATTEMPTS {
+        if has_joined || attempt.has_expired_key() && !batch.tolerates_races(core) {
             self.unlock_all(core, &mut batch, Phase::Committing);
             return self.retry_batch(core, batch, None);
         }
@@ -593,6 +600,10 @@ impl<D: Disk> Execution<D> {
 
     /// Repeats a batch that has had no effect and holds no lock, or else refuses it. Without a `reason`, a key has changed.
     pub(super) fn retry_batch(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>, reason: Option<Refusal>) {
+        let is_starving = reason.is_none() && batch.aborts >= STRICT_ATTEMPTS && !batch.tolerates_races(core);
+        if is_starving && batch.members.len() > 1 {
+            return self.split_batch(core, batch, &refusal(RefusalKind::Other, CHANGED_MEANWHILE));
+        }
         let deadline_us = *batch.deadline_us.get_or_insert(core.now_us() + RETRY_TIMEOUTS * core.timeout_us());
         if batch.aborts >= ABORTS_MAX || batch.aborts >= STRICT_ATTEMPTS && core.now_us() >= deadline_us {
             let reason = reason.unwrap_or_else(|| refusal(RefusalKind::Other, CHANGED_MEANWHILE));

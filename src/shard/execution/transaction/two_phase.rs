@@ -81,13 +81,12 @@ impl<D: Disk> Execution<D> {
 
     pub(super) fn on_voted(&mut self, core: &mut Core, number: u64, hash: u128, vote: Vote) {
         let mut batch = self.transactions.batches.take(number);
+        let is_strict = !batch.tolerates_races(core);
         let votes = votes_of(&mut batch.phase);
         votes.in_flight -= 1;
-
         if vote.has_intent {
             votes.intents.push(batch.attempt.keys[&hash].clone());
         }
-        let is_strict = batch.aborts < STRICT_ATTEMPTS;
         core.counts.add(Metric::TransactionRaces, (vote.has_unread && !is_strict).into());
         let is_conflict = vote.has_unread && is_strict && !mutated(Mutation::PlainWriteIgnored);
         let failure = vote.failure.filter(|_| !(vote.has_intent && mutated(Mutation::CommitBeforeIntents)));

@@ -117,6 +117,7 @@ fn without_a_majority_only_released_forms_run_key_by_key() {
     for refused in [
         "MULTI; DECR a; INCR n; EXEC",
         "MULTI; SET a 3; RENAME b c; EXEC",
+        "WATCH b; MULTI; SET a 3; EXEC",
         "CONFIG SET transactions strict; MSET a 3 b 3",
     ] {
         assert!(world.ask_last(client, refused).starts_with("-NOQUORUM "), "{refused}");
@@ -182,4 +183,22 @@ fn woken_moves_of_a_standalone_node_precede_the_next_command_of_the_pushing_clie
         world.say(pusher, command);
         assert_eq!(world.receive(pusher, 1), [reply], "{command}");
     }
+}
+
+#[test]
+fn only_a_strict_transaction_never_commits_beside_a_plain_write_that_it_has_not_read() {
+    let races = |mode| {
+        let (mut world, [client, writers @ ..]) = cluster_with::<3>(1, &[("transactions", mode)]);
+        for _ in 0..10 {
+            writers.into_iter().zip(["a", "b"]).for_each(|(writer, key)| {
+                world.say(writer, &vec![format!("SET {key} 1"); 300].join(";"));
+            });
+            let reply = world.ask_last(client, "MULTI; INCR a; INCR b; EXEC");
+            assert!(reply.starts_with("*2 ") || reply.starts_with("-BUSY "), "{reply}");
+            writers.into_iter().for_each(|writer| drop(world.receive(writer, 300)));
+        }
+        world.count(Metric::TransactionRaces)
+    };
+    assert_ne!(races("auto"), 0);
+    assert_eq!(races("strict"), 0);
 }
