@@ -54,12 +54,12 @@ pub static PAGES: &[Page] = pages! {
     Develop:
     "clients" "How do I use it from Django or another library, in Sentinel mode, or with client-side caching?"
         "django, python, javascript, nodejs, java, go, php, ruby, rust, rails, laravel, spring, library, \
-         framework, redis-benchmark",
+         framework, sidekiq, redis-benchmark",
         "sentinel" => "master, switch-master",
         "client-caching" => "client-side caching, invalidation, bcast";
     "collections" "How do hashes, lists, sets, job queues and merged carts work, also with millions of elements?"
         "collection, hash, list, sorted set, bitmap, hyperloglog, job queue, blocking pop, receipt, \
-         deferred write, fold, celery, sidekiq",
+         deferred write, fold, celery",
         "field-expiry" => "field expiry, field ttl",
         "large-collections" => "page, b+tree, redo log, checkpoint, sweeper, salvage";
     "streams" "How do streams and consumer groups work in a cluster?"
@@ -114,7 +114,7 @@ pub static PAGES: &[Page] = pages! {
     "operations" "What does a node do at start and stop, when it is full, and when data is damaged?"
         "start, stop, shutdown, crash, disk, disk watermark, full, damage, corrupt, corruption, scrub, \
          forget-missing";
-    "upgrade" "How do I upgrade, and what do clients notice?"
+    "upgrade" "How do I upgrade, and can I go back?"
         "update, downgrade, rollback",
         "upgrade-crates" => "crate, api";
 

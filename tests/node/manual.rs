@@ -38,6 +38,8 @@ fn shown(query: &str) -> String {
 fn pages_are_short_and_compiled_in() {
     let readme = read(&root().join("README.md"));
     assert!(readme.len() <= 7_000 && readme.lines().count() <= 120, "the README has more than 7 KB or 120 lines");
+    let words: usize = PAGES.iter().map(|page| page.markdown.split_whitespace().count()).sum();
+    assert!(words <= 55_000, "the manual has {words} words: move what only maintainers need to a crate's README");
     assert!(read(&root().join("benches/README.md")).len() <= 12_000, "benches/README.md has more than 12 KB");
     for path in std::fs::read_dir(root().join("src/manual")).unwrap().map(|entry| entry.unwrap().path()) {
         let is_page = path.extension().is_some_and(|ending| ending == "md");
@@ -100,9 +102,10 @@ const TERMS: &[(&str, &str)] = &[
          tombstone GC, GC horizon, hint watermark, purge, purge time, flush marker, write-ahead log, log flush, \
          compaction, event-loop iteration, prefetch, watchdog",
     ),
+    ("local-cluster", "getting started"),
     (
         "guarantees",
-        "linearizable, network partition, quorum, context, sibling, guarantee",
+        "linearizable, network partition, quorum, context, sibling, guarantee, eventual consistency, split brain",
     ),
     ("performance", "performance"),
     ("zones", "zone, rack, data centre, data center, availability zone, WAN"),
