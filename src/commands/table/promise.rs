@@ -105,7 +105,7 @@ impl Promise {
             },
             Self::Listing => Terms {
                 name: "listing",
-                concurrent: "KEYS and SCAN merge all reachable replicas. The others ask one, so a new write can be missing",
+                concurrent: "KEYS, SCAN and DYN.RANGE merge all reachable replicas. The others ask one, so a new write can be missing",
                 split: "NOQUORUM while the core that is asked for some partition does not answer",
                 retry: "Safe",
             },

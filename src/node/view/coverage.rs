@@ -89,7 +89,7 @@ pub(crate) fn replica_cores(
 }
 
 /// The core of the first reachable complete replica. One that waits for hints comes last, after a demoted one.
-pub(crate) fn first_complete_core(view: &ClusterView, map: &CoreMap, partition: PartitionId) -> Option<PeerCore> {
+fn first_complete_core(view: &ClusterView, map: &CoreMap, partition: PartitionId) -> Option<PeerCore> {
     let complete = replica_cores(view, map, partition).filter(|it| view.routes.is_complete_replica(partition, it.node));
     complete.min_by_key(|it| (view.health.is_behind(it.node), view.routes.is_demoted(it.node)))
 }

@@ -181,7 +181,12 @@ impl Gather {
 }
 
 /// Writes the first `count` keys of sorted arrays.
-fn write_sorted<'a>(parts: impl Iterator<Item = &'a [u8]>, count: usize, is_reverse: bool, out: &mut Vec<u8>) {
+pub(super) fn write_sorted<'a>(
+    parts: impl Iterator<Item = &'a [u8]>,
+    count: usize,
+    is_reverse: bool,
+    out: &mut Vec<u8>,
+) {
     let mut keys: Vec<&[u8]> = parts.filter_map(reader::array_items).flatten().filter_map(reader::read_bulk).collect();
     // The stable sort merges runs that are sorted already.
     keys.sort_by(|one, other| if is_reverse { other.cmp(one) } else { one.cmp(other) });

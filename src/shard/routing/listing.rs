@@ -1,4 +1,4 @@
-//! KEYS, and one step of SCAN, as quorum reads: every reachable replica lists its keys, and the lists are merged.
+//! KEYS, DYN.RANGE and one step of SCAN as quorum reads: every reachable replica lists its keys, and the lists are merged.
 //!
 //! A key that only some replicas have is either new or deleted. A read from all of them decides which, and repairs them.
 //! A replica asks for that read by listing a key twice: a transaction's intent creates or deletes it.
@@ -15,11 +15,13 @@ use annulus_engine::keyed_hash;
 use annulus_net::resp::reader::{array_items, read_bulk};
 use annulus_net::resp::{Protocol, writer};
 use annulus_object::Database;
+use annulus_object::keyspace::Policy;
 
 use super::Routing;
 use super::gather::Gather;
 use super::mesh::RequestFlags;
 use super::peer_parts::BUSY;
+use super::range::RangePages;
 use super::remote::{self, Expected};
 use crate::commands::consistency::{Asker, Count};
 use crate::commands::glob;
@@ -53,15 +55,25 @@ pub(super) struct Step {
     pub(super) count: usize,
 }
 
+/// The keys that a listing covers in its partitions.
+#[derive(Clone)]
+pub(super) enum Span {
+    /// KEYS.
+    All,
+    Step(Step),
+    Range(RangePages),
+}
+
 /// The partitions that each of some cores lists.
 type Round = BTreeMap<PeerCore, Vec<PartitionId>>;
 
 pub(super) struct Listing {
     to: ReplyTo,
     query: Query,
-    /// `None` for KEYS.
-    step: Option<Step>,
+    span: Span,
     view: Arc<ClusterView>,
+    /// That of the keyspace in which the pattern or the range lies.
+    policy: Policy,
     /// Any replica will do for R, because the node or the pattern's keyspace serves when it is cut off.
     does_with_any: bool,
     /// The first is in flight. KEYS has one for each replica of a partition, so that no link carries several long replies.
@@ -93,19 +105,23 @@ impl Listing {
     pub(super) fn new(
         core: &Core,
         query: Query,
-        step: Option<Step>,
+        span: Span,
         partitions: impl Iterator<Item = PartitionId>,
     ) -> Result<Self, String> {
-        let (keyspaces, prefix) =
-            (&core.cluster.keyspaces, glob::literal_prefix(query.pattern.as_deref().unwrap_or_default()));
-        let serves =
-            keyspaces.find_in(query.database, prefix).and_then(|index| keyspaces.list()[index].policy.serves_cut_off);
+        let prefix = match &span {
+            Span::Range(pages) => pages.prefix(),
+            _ => glob::literal_prefix(query.pattern.as_deref().unwrap_or_default()),
+        };
+        let keyspaces = &core.cluster.keyspaces;
+        let policy =
+            keyspaces.find_in(query.database, prefix).map_or(Policy::DEFAULT, |index| keyspaces.list()[index].policy);
         let mut listing = Self {
-            does_with_any: serves.unwrap_or(core.cluster.is_cut_off),
+            does_with_any: policy.serves_cut_off.unwrap_or(core.cluster.is_cut_off),
             to: ReplyTo::Nobody,
             query,
-            step,
+            span,
             view: Arc::clone(&core.cluster.view),
+            policy,
             rounds: VecDeque::new(),
             answered: BTreeMap::new(),
             replies: Vec::new(),
@@ -115,30 +131,40 @@ impl Listing {
             found: Vec::new(),
             found_count: 0,
         };
+        listing.plan_rounds(core, partitions)?;
+        Ok(listing)
+    }
+
+    fn plan_rounds(&mut self, core: &Core, partitions: impl Iterator<Item = PartitionId>) -> Result<(), String> {
         for partition in partitions {
-            let replicas: Vec<_> = coverage::replica_cores(&listing.view, &core.map, partition).collect();
+            let mut replicas: Vec<_> = coverage::replica_cores(&self.view, &core.map, partition).collect();
+            if matches!(self.span, Span::Range(_)) {
+                // A partial replica refuses a range.
+                replicas.retain(|replica| self.view.routes.is_complete_replica(partition, replica.node));
+            }
             let nodes: Vec<_> = replicas.iter().map(|replica| replica.node).collect();
-            if !listing.is_quorum(core, partition, &nodes) {
+            if !self.is_quorum(core, partition, &nodes) {
                 return Err(format!("NOQUORUM too few replicas of partition {partition} are reachable and up to date"));
             }
-            listing.answered.insert(partition, Vec::new());
+            self.answered.insert(partition, Vec::new());
             for (place, replica) in replicas.into_iter().enumerate() {
-                let round = if step.is_some() { 0 } else { place };
-                listing.rounds.resize_with(listing.rounds.len().max(round + 1), Round::new);
-                listing.rounds[round].entry(replica).or_default().push(partition);
+                let round = if matches!(self.span, Span::All) { place } else { 0 };
+                self.rounds.resize_with(self.rounds.len().max(round + 1), Round::new);
+                self.rounds[round].entry(replica).or_default().push(partition);
             }
         }
-        Ok(listing)
+        Ok(())
     }
 
     /// Whether these replicas may answer for a partition. As for GET, R may be a sloppy quorum, and PR may not.
     fn is_quorum(&self, core: &Core, partition: PartitionId, nodes: &[NodeId]) -> bool {
         let view = &self.view;
-        let quorum = self.query.asker.consistency.quorum(&core.cluster.quorums, view.copies);
-        let complete = nodes.iter().filter(|node| view.routes.is_complete_replica(partition, **node));
-        let current = complete.clone().filter(|node| !view.health.is_behind(**node)).count();
+        let quorum = core.quorum(self.query.asker.consistency, &self.policy);
+        let is_complete = |node: &NodeId| view.routes.is_complete_replica(partition, *node);
+        let complete = nodes.iter().copied().filter(is_complete);
+        let current = complete.clone().filter(|node| !view.health.is_behind(*node)).count();
         // A partial replica stands in for no other one.
-        let partial = nodes.len() - complete.clone().count();
+        let partial = coverage::replica_cores(view, &core.map, partition).filter(|it| !is_complete(&it.node)).count();
         let is_sloppy = self.error.is_none() && core.cluster.reachable >= usize::from(quorum.r) + partial;
         let has_r = current > 0 && (complete.count() >= quorum.r.into() || is_sloppy);
         let has_all = nodes.len() == view.routes.owners(partition).len();
@@ -159,9 +185,14 @@ impl Listing {
                 self.error.get_or_insert(reply);
                 continue;
             }
-            if let Some(Step { from, end, .. }) = self.step {
-                let at = remote::read_step(&reply, from, end, form_for(core, peer)).expect("it was checked").reached;
-                self.reached = Some(self.reached.map_or((at, at), |(least, most)| (least.min(at), most.max(at))));
+            match &mut self.span {
+                Span::All => {}
+                Span::Step(Step { from, end, .. }) => {
+                    let step = remote::read_step(&reply, *from, *end, form_for(core, peer));
+                    let at = step.expect("it was checked").reached;
+                    self.reached = Some(self.reached.map_or((at, at), |(least, most)| (least.min(at), most.max(at))));
+                }
+                Span::Range(pages) => pages.on_reply(&reply),
             }
             partitions.into_iter().for_each(|partition| self.answered.entry(partition).or_default().push(peer.node));
             self.replies.push((peer.node, reply));
@@ -173,11 +204,21 @@ impl Listing {
         let replies = std::mem::take(&mut self.replies);
         let mut keys = Vec::new();
         for (node, reply) in &replies {
-            let list = if self.step.is_some() { array_items(reply).and_then(Iterator::last) } else { Some(&reply[..]) };
+            let list = match self.span {
+                Span::Step(_) => array_items(reply).and_then(Iterator::last),
+                Span::All | Span::Range(_) => Some(&reply[..]),
+            };
             keys.extend(list.and_then(array_items).into_iter().flatten().filter_map(read_bulk).map(|key| (key, *node)));
         }
         keys.sort_unstable();
+        let mut wanted = usize::MAX;
+        if let Span::Range(pages) = &self.span {
+            wanted = pages.select(&mut keys);
+        }
         for same in keys.chunk_by(|one, other| one.0 == other.0) {
+            if self.found_count >= wanted {
+                break;
+            }
             let (key, partition) = (same[0].0, partition_of(core, same[0].0));
             // Beside a majority, a replica that bootstraps disputes nothing.
             let is_agreed = |nodes: &[NodeId]| {
@@ -213,10 +254,22 @@ impl Listing {
         }
     }
 
+    /// Plans a further page if a range has too few keys, because some of them were deleted. Returns whether it did.
+    fn plan_next_page(&mut self, core: &Core) -> Result<bool, String> {
+        let Span::Range(pages) = &mut self.span else { return Ok(false) };
+        if !pages.advance(self.found_count)? {
+            return Ok(false);
+        }
+        self.view = Arc::clone(&core.cluster.view);
+        self.error = None;
+        let partitions = std::mem::take(&mut self.answered).into_keys();
+        self.plan_rounds(core, partitions).map(|()| true)
+    }
+
     /// The reply, as one replica would send it to another node.
     fn reply(&self) -> Vec<u8> {
         let mut reply = Vec::with_capacity(self.found.len() + 64);
-        if let Some((step, (least, most))) = self.step.zip(self.reached) {
+        if let (Span::Step(step), Some((least, most))) = (&self.span, self.reached) {
             let next = if mutated(Mutation::ScanFollowsFarthestReplica) { most } else { least };
             let cursor = if next == Position::at(step.end) { 0 } else { next.cursor(CursorForm::Peer) };
             writer::array_header(&mut reply, 2);
@@ -224,7 +277,10 @@ impl Listing {
         }
         writer::array_header(&mut reply, self.found_count);
         reply.extend_from_slice(&self.found);
-        reply
+        match &self.span {
+            Span::Range(pages) => pages.reply(&reply),
+            Span::All | Span::Step(_) => reply,
+        }
     }
 }
 
@@ -251,12 +307,8 @@ impl Routing {
         let listing = self.listings.get_mut(number);
         if let Some(round) = listing.rounds.pop_front() {
             listing.take_lists(core, round, replies);
-            if let Some(next) = listing.rounds.front() {
-                if !self.parts.has_room(next.len()) {
-                    return Some((self.listings.remove(number).to, format!("-{BUSY}\r\n").into_bytes()));
-                }
-                self.ask_replicas(core, links, number);
-                return None;
+            if !listing.rounds.is_empty() {
+                return self.begin_next_round(core, links, number);
             }
             let lacks_quorum = || !listing.answered.iter().all(|(of, nodes)| listing.is_quorum(core, *of, nodes));
             if let Some(error) = listing.error.clone().filter(|_| lacks_quorum()) {
@@ -270,11 +322,24 @@ impl Routing {
         } else {
             listing.take_types(&replies);
         }
-        if listing.disputed.is_empty() {
-            let listing = self.listings.remove(number);
-            return Some((listing.to, listing.reply()));
+        if !listing.disputed.is_empty() {
+            self.read_disputed(core, number);
+            return None;
         }
-        self.read_disputed(core, number);
+        let reply = match listing.plan_next_page(core) {
+            Ok(true) => return self.begin_next_round(core, links, number),
+            Ok(false) => listing.reply(),
+            Err(text) => format!("-{text}\r\n").into_bytes(),
+        };
+        Some((self.listings.remove(number).to, reply))
+    }
+
+    /// Ends the listing with an error if the round has no room.
+    fn begin_next_round(&mut self, core: &mut Core, links: &mut Links, number: u32) -> Option<(ReplyTo, Vec<u8>)> {
+        if !self.parts.has_room(self.listings.get_mut(number).rounds[0].len()) {
+            return Some((self.listings.remove(number).to, format!("-{BUSY}\r\n").into_bytes()));
+        }
+        self.ask_replicas(core, links, number);
         None
     }
 
@@ -287,14 +352,18 @@ impl Routing {
 
     fn ask_replicas(&mut self, core: &mut Core, links: &mut Links, number: u32) {
         let listing = self.listings.get_mut(number);
-        let (round, query, step) = (listing.rounds[0].clone(), listing.query.clone(), listing.step);
+        let (round, query, span) = (listing.rounds[0].clone(), listing.query.clone(), listing.span.clone());
         for (to, (peer, partitions)) in self.gather_for(number, round.len()).zip(round) {
-            if let Some(step) = step {
-                self.ask_step(core, links, peer, &query, step, to);
-                continue;
-            }
+            let mut args: Vec<&[u8]> = match &span {
+                Span::All => vec![b"KEYS", query.pattern.as_deref().unwrap_or(b"*")],
+                Span::Range(pages) => pages.arguments(),
+                Span::Step(step) => {
+                    self.ask_step(core, links, peer, &query, *step, to);
+                    continue;
+                }
+            };
             let partitions = PartitionSet::encode(partitions.into_iter());
-            let args: [&[u8]; 3] = [b"KEYS", query.pattern.as_deref().unwrap_or(b"*"), &partitions];
+            args.push(&partitions);
             self.ask_core(core, links, peer, &query.request(0, &args), Expected::Keys, to);
         }
     }

@@ -9,7 +9,7 @@ use annulus_object::Database;
 
 use super::Routing;
 use super::gather::Gather;
-use super::listing::{Listing, Query};
+use super::listing::{Listing, Query, Span};
 use crate::commands::consistency::Asker;
 use crate::commands::table::{self, Gather as GatherKind};
 use crate::limits;
@@ -80,7 +80,7 @@ impl Routing {
             Err(format!("ERR the pattern has {} bytes; at most {most} go to other nodes", pattern.len()))
         } else {
             let query = Query { protocol, asker, database, pattern: Some(pattern), of_type: None };
-            Listing::new(core, query, None, (0..).take(core.map.partitions() as usize))
+            Listing::new(core, query, Span::All, (0..).take(core.map.partitions() as usize))
         };
         match listing.and_then(|listing| self.admit(listing)) {
             Ok(listing) => {

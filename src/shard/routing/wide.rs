@@ -19,7 +19,7 @@ use annulus_object::Database;
 use super::Routing;
 use super::dispatch::{Dispatch, request_head};
 use super::gather::Gather;
-use super::listing::{self, Listing, Query, Step};
+use super::listing::{self, Listing, Query, Span, Step};
 use super::peer_parts::BUSY;
 use super::remote;
 use crate::commands::consistency::Asker;
@@ -93,7 +93,7 @@ impl Walk {
         step.end = end.into();
         self.step = step;
         self.form = CursorForm::Peer;
-        Listing::new(core, self.query.clone(), Some(step), first..end)
+        Listing::new(core, self.query.clone(), Span::Step(step), first..end)
     }
 
     /// The reply to its client.
@@ -151,14 +151,14 @@ impl<D: Disk> Dispatch<'_, D> {
         let (protocol, asker) = client.reply_as();
         let query =
             Query { protocol, asker, database: client.database, pattern: Some(args[1].to_vec()), of_type: None };
-        if let Some(listing) = self.admit_listing(Listing::new(self.core, query, None, partitions.into_iter())) {
+        if let Some(listing) = self.admit_listing(Listing::new(self.core, query, Span::All, partitions.into_iter())) {
             let to = self.requester.reserve();
             self.routing.begin_listing(self.core, self.links, listing, to);
         }
     }
 
     /// Replies with an error if a listing cannot begin.
-    fn admit_listing(&mut self, listing: Result<Listing, String>) -> Option<Listing> {
+    pub(super) fn admit_listing(&mut self, listing: Result<Listing, String>) -> Option<Listing> {
         listing.and_then(|listing| self.routing.admit(listing)).map_err(|text| self.refuse(&text)).ok()
     }
 

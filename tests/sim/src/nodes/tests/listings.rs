@@ -353,7 +353,7 @@ fn a_cluster_lists_each_key_once_on_any_port_or_says_why_not() {
     world.isolate(3);
     assert_eq!(range(&mut world, base), array(&keys));
     let alone = world.client(3, 0);
-    assert!(world.ask(alone, "DYN.RANGE [k: [k:99")[0].starts_with("-NOQUORUM no complete replica of partition"));
+    assert!(world.ask(alone, "DYN.RANGE [k: [k:99")[0].starts_with("-NOQUORUM too few replicas of partition"));
 }
 
 #[test]
@@ -411,4 +411,52 @@ fn a_listing_sees_the_earlier_writes_of_its_pipeline_and_no_later_one() {
         let said = world.ask(client, &format!("INCR {key}; KEYS *; DEL {key}; KEYS *; SET {key} v; KEYS *; DEL {key}"));
         assert_eq!([&said[1], &said[3], &said[5]], [&array(&[&key]), "*0", &array(&[&key])]);
     }
+}
+
+/// A node misses the deletes of the first and last keys and some new keys, and returns while their hints cannot reach it.
+/// Returns whether every page of a range is exact.
+fn ranges_exactly_beside_a_stale_replica(bug: Option<Mutation>) -> bool {
+    let (mut world, clients) = cluster::<3>(2);
+    let name = |number: usize| format!("k:{number:03}");
+    let names = |numbers: &mut dyn Iterator<Item = usize>| numbers.map(name).collect::<Vec<_>>();
+    world.ask(clients[0], "DYN.ADMIN KEYSPACE SET k: index ordered");
+    world.ask(clients[0], &format!("MSET {} x", names(&mut (0..300).step_by(2)).join(" x ")));
+    world.run_for(SECOND);
+    world.isolate(0);
+    let deleted = names(&mut (0..100).chain(200..300).step_by(2));
+    let new = names(&mut (101..200).step_by(2));
+    let writes = format!("DEL {}; MSET {} x", deleted.join(" "), new.join(" x "));
+    assert_eq!(world.ask(clients[1], &writes), [":100", "+OK"]);
+    assert!(world.ask_last(clients[0], "DYN.RANGE [k: (k:z").starts_with("-NOQUORUM too few"));
+    world.mend_link(0, 2);
+    let is_up = |world: &World, node, peer| world.node(node).view.get().routes.is_up(node_id(peer));
+    world.run_to("the return", |world| is_up(world, 2, 0) && is_up(world, 0, 2)).unwrap();
+    let _switched = switch(bug);
+    [
+        (0, "COUNT 3", names(&mut (100..103))),
+        (2, "COUNT 7 REV", names(&mut (193..200).rev())),
+        (0, "", names(&mut (100..200))),
+    ]
+    .into_iter()
+    .all(|(node, options, keys)| {
+        world.ask_last(clients[node], &format!("DYN.RANGE [k: (k:z {options}")) == array(&keys)
+    })
+}
+
+#[test]
+fn a_range_is_a_quorum_read() {
+    assert!(ranges_exactly_beside_a_stale_replica(None));
+    for bug in [Mutation::ListingDropsDisputedKeys, Mutation::ListingKeepsDisputedKeys] {
+        assert!(!ranges_exactly_beside_a_stale_replica(Some(bug)), "{bug:?}");
+    }
+}
+
+#[test]
+fn a_listing_needs_the_quorum_of_its_keyspace() {
+    let (mut world, [client, ..]) = cluster::<3>(1);
+    world.ask(client, "DYN.ADMIN KEYSPACE SET k: pr all; MSET k:a 1 other 2");
+    world.isolate(2);
+    let said = world.ask(client, "KEYS k:*; SCAN 0 MATCH k:*; DYN.RANGE [k: (k:z; KEYS o*");
+    assert!(said[..3].iter().all(|reply| reply.starts_with("-NOQUORUM too few")), "{said:?}");
+    assert_eq!(said[3], array(&["other"]));
 }
