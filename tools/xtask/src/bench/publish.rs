@@ -210,7 +210,17 @@ fn headline(results: &Results, rows: &[Row]) -> String {
     lines.push(String::new());
     lines.push(format!("Annulus loses in requests/s or CPU: {}.", losses(&[Throughput, CpuUs])));
     lines.push(format!("In p99 only: {}.", losses(&[P99Us])));
+    let worst = [false, true].map(|is_replicated| worst_cpu(rows, is_replicated));
+    lines.push(format!("Worst CPU ratios: {}.", listed(&Vec::from_iter(worst.into_iter().flatten()))));
     lines.join("\n") + "\n"
+}
+
+/// The case of one node, or of three, with the highest ratio of CPU time.
+fn worst_cpu(rows: &[Row], is_replicated: bool) -> Option<String> {
+    let rows = rows.iter().filter(|row| row.case.starts_with(REPLICATED) == is_replicated);
+    let ratios = rows.filter_map(|row| Some((row.case, row.cells.iter().find(|cell| cell.metric == CpuUs)?.ratio)));
+    let (case, ratio) = ratios.max_by(|one, other| one.1.total_cmp(&other.1))?;
+    Some(format!("{case} {ratio:.2}"))
 }
 
 fn table_row(head: &str, cells: impl Iterator<Item = String>) -> String {

@@ -95,6 +95,7 @@ On one core (AMD EPYC), with the ratio to the better of Redis 8.8.0 and Valkey 9
 
 Annulus loses in requests/s or CPU: EVAL P16, 1 of 13 3-node cases.
 In p99 only: SET P1.
+Worst CPU ratios: EVAL P16 1.50, 3-node DEL P1 1.50.
 ";
     assert_eq!(headline(&results, &rows(&results).unwrap()), wanted);
 }
