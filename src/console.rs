@@ -1,4 +1,4 @@
-//! The HTTP port: health, metrics and the web console, on hyper and one thread that is no core.
+//! The HTTP port: health, metrics and the web console, on hyper and a separate thread.
 //!
 //! ```text
 //! server ─▶ node_site ─┬─ health                    /health/*, /metrics: no login

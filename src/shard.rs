@@ -73,7 +73,7 @@ use crate::node::view::cluster_view::ClusterView;
 use crate::node::{Node, Phase};
 use crate::peers::Channel;
 use crate::peers::core_inbox::{Connected, CoreEvent, PeerCore};
-use answers::WayBack;
+use answers::ReplyRouter;
 use clients::Clients;
 use core::Core;
 use execution::request::{Reply, ReplyTo, Request};
@@ -160,9 +160,9 @@ impl<D: Disk> Shard<D> {
     }
 
     /// Splits the borrow into the core state, execution, and the reply path.
-    fn layers(&mut self) -> (&mut Core, &mut Execution<D>, WayBack<'_>) {
+    fn layers(&mut self) -> (&mut Core, &mut Execution<D>, ReplyRouter<'_>) {
         let Self { core, clients, routing, execution, links, .. } = self;
-        (core, execution, WayBack { clients, routing, links })
+        (core, execution, ReplyRouter { clients, routing, links })
     }
 
     /// Begins an event-loop iteration.

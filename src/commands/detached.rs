@@ -4,7 +4,7 @@ use annulus_object::value::tree::{Missing, TreeId};
 
 use super::call::Stop;
 use super::data::Version;
-use super::draft::{Change, Content, Metadata, NewValue, Rivals, Source, Value};
+use super::draft::{Change, Content, Metadata, NewValue, SiblingValues, Source, Value};
 use super::paged::{OpenTree, Pagination};
 
 pub(crate) const UNREADABLE: &str =
@@ -15,7 +15,7 @@ pub(crate) const UNREADABLE: &str =
 pub(crate) struct DetachedKey {
     value: Option<(Vec<u8>, Metadata)>,
     version: Version,
-    rivals: Rivals,
+    rivals: SiblingValues,
     pagination: Option<Pagination>,
     pub(crate) tree: Option<Box<OpenTree>>,
     /// For the tree of a collection that outgrows its record.
@@ -76,7 +76,7 @@ impl Source for DetachedKey {
         Ok(self.version.clone())
     }
 
-    fn rivals(&mut self) -> Result<Rivals, Stop> {
+    fn rivals(&mut self) -> Result<SiblingValues, Stop> {
         Ok(self.rivals.clone())
     }
 

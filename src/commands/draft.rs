@@ -80,16 +80,16 @@ impl<'a> Content<'a> {
 }
 
 /// Strings in their stored form, each with its expiry. The newest comes first.
-pub(crate) type Rivals = Vec<(Vec<u8>, u64)>;
+pub(crate) type SiblingValues = Vec<(Vec<u8>, u64)>;
 
 /// The live strings among a key's siblings beside the shown one, if that is a string too.
 pub(crate) fn rivals_among<'a>(
     siblings: impl Iterator<Item = SiblingRef<'a>>,
     shown: Option<SiblingRef<'a>>,
     now_ms: u64,
-) -> Rivals {
+) -> SiblingValues {
     let is_string = |sibling: &SiblingRef<'_>| sibling.value.is_some_and(|stored| string_of(stored).is_ok());
-    let Some(shown) = shown.filter(is_string) else { return Rivals::new() };
+    let Some(shown) = shown.filter(is_string) else { return SiblingValues::new() };
     let mut rivals: Vec<_> = siblings
         .filter(|it| {
             it.dot != shown.dot && !super::data::is_same_value(it, &shown) && it.is_live(now_ms) && is_string(it)
@@ -114,8 +114,8 @@ pub(crate) trait Source {
     fn version(&mut self) -> Result<Version, Stop>;
 
     /// The strings that are concurrent with the key's string.
-    fn rivals(&mut self) -> Result<Rivals, Stop> {
-        Ok(Rivals::new())
+    fn rivals(&mut self) -> Result<SiblingValues, Stop> {
+        Ok(SiblingValues::new())
     }
 
     /// A collection that an earlier command has copied and that is not written yet. It is edited in place.
@@ -628,8 +628,8 @@ impl Source for Draft<'_> {
         self.source.version()
     }
 
-    fn rivals(&mut self) -> Result<Rivals, Stop> {
-        if self.change == Change::None { self.source.rivals() } else { Ok(Rivals::new()) }
+    fn rivals(&mut self) -> Result<SiblingValues, Stop> {
+        if self.change == Change::None { self.source.rivals() } else { Ok(SiblingValues::new()) }
     }
 
     #[inline]

@@ -145,7 +145,7 @@ impl Driver {
     pub async fn run(mut self) -> io::Result<Ended> {
         loop {
             let wait = self.wait();
-            if wait != Wait::No && self.shard.engine().has_unentered() {
+            if wait != Wait::No && self.shard.engine().has_unindexed() {
                 self.use_idle_time()?;
             }
             if wait != Wait::No && self.may_spin() {

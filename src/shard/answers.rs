@@ -12,13 +12,13 @@ use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 
 /// The components that a reply may pass through.
-pub(super) struct WayBack<'a> {
+pub(super) struct ReplyRouter<'a> {
     pub(super) clients: &'a mut Clients,
     pub(super) routing: &'a mut Routing,
     pub(super) links: &'a mut Links,
 }
 
-impl Answers for WayBack<'_> {
+impl Answers for ReplyRouter<'_> {
     fn answer(&mut self, core: &mut Core, to: ReplyTo, write: impl FnOnce(&mut Core, &mut Vec<u8>) -> Reply) {
         let write = |core: &mut Core, out: &mut Vec<u8>| {
             let reply = write(core, out);
@@ -61,7 +61,7 @@ impl Answers for WayBack<'_> {
     }
 }
 
-impl WayBack<'_> {
+impl ReplyRouter<'_> {
     /// Passes on a reply that does not go directly to a client or another core.
     fn pass_on(&mut self, core: &mut Core, to: ReplyTo, reply: &[u8]) {
         match to {

@@ -75,8 +75,13 @@ impl<D: Disk> Engine<D> {
 
     /// Whether [`Engine::enter_durable`] has anything to do.
     #[inline]
-    pub fn has_unentered(&self) -> bool {
+    pub fn has_unindexed(&self) -> bool {
         self.wal.instances.iter().any(|log| log.unentered.is_some())
+    }
+
+    #[doc(hidden)]
+    pub fn has_unentered(&self) -> bool {
+        self.has_unindexed()
     }
 
     /// Indexes the records of the last durable frame, if they are still pending. Call it when the core is idle;

@@ -15,7 +15,7 @@ fn with_unentered_writes() -> Node {
     node.settle_all();
     ["a", "b"].into_iter().for_each(|key| put(&mut node, key, 10));
     node.turn(1);
-    assert!(node.cores[0].has_unentered() && node.told.acknowledged == 2);
+    assert!(node.cores[0].has_unindexed() && node.told.acknowledged == 2);
     node
 }
 
@@ -42,7 +42,7 @@ fn a_random_key_is_found_among_many_whose_deletes_were_just_acknowledged() {
     (1..80).for_each(|number| node.write(format!("k{number}").as_bytes(), None));
     node.turn(1);
     let (now_ms, core) = (node.now_ms, &mut node.cores[0]);
-    assert!(core.has_unentered());
+    assert!(core.has_unindexed());
     assert!(
         (0..20)
             .all(|random| core.random_entry(annulus_object::Database::ZERO, random << 58, now_ms, |_| true).is_some())
@@ -53,10 +53,10 @@ fn a_random_key_is_found_among_many_whose_deletes_were_just_acknowledged() {
 fn among_others_the_index_has_every_write_that_was_acknowledged() {
     let mut node = with_unentered_writes();
     node.cores[0].join_others();
-    assert!(!node.cores[0].has_unentered());
+    assert!(!node.cores[0].has_unindexed());
     ["c", "d"].into_iter().for_each(|key| put(&mut node, key, 10));
     node.turn(1);
-    assert!(!node.cores[0].has_unentered() && node.told.acknowledged == 4);
+    assert!(!node.cores[0].has_unindexed() && node.told.acknowledged == 4);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::commands::Args;
 use crate::commands::call::Stop;
 use crate::commands::data::Version;
 use crate::commands::draft::{
-    Change, Computed, Content, Draft, Metadata, NewValue, Rivals, Source, Value, content_after,
+    Change, Computed, Content, Draft, Metadata, NewValue, SiblingValues, Source, Value, content_after,
 };
 use crate::commands::draft_tree::{DraftTree, PackedWork};
 use crate::commands::paged::{OpenTree, Pagination};
@@ -276,8 +276,8 @@ impl Source for LayeredKey {
         self.locked.source.version()
     }
 
-    fn rivals(&mut self) -> Result<Rivals, Stop> {
-        if self.is_changed() { Ok(Rivals::new()) } else { self.locked.source.rivals() }
+    fn rivals(&mut self) -> Result<SiblingValues, Stop> {
+        if self.is_changed() { Ok(SiblingValues::new()) } else { self.locked.source.rivals() }
     }
 
     fn pending_collection(&mut self) -> Option<&mut Vec<u8>> {

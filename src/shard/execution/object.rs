@@ -18,7 +18,7 @@ use super::deferred::Folded;
 use crate::commands::Args;
 use crate::commands::call::Stop;
 use crate::commands::data::{Version, version_of};
-use crate::commands::draft::{Change, Metadata, Rivals, Source, Value, rivals_among};
+use crate::commands::draft::{Change, Metadata, SiblingValues, Source, Value, rivals_among};
 
 /// The expiry of a value that a FLUSHALL or an eviction has removed.
 const REMOVED_MS: u64 = 1;
@@ -312,7 +312,7 @@ impl Source for ReadObject<'_> {
         Ok(version_of(self.siblings(), self.now_ms))
     }
 
-    fn rivals(&mut self) -> Result<Rivals, Stop> {
+    fn rivals(&mut self) -> Result<SiblingValues, Stop> {
         Ok(rivals_among(self.siblings(), self.shown, self.now_ms))
     }
 }

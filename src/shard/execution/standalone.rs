@@ -28,7 +28,7 @@ use super::trees::OwnedKey;
 use super::{Answers, Applied, Execution, Fetched, Reading};
 use crate::commands::call::{self, Stop};
 use crate::commands::data::{self, Outcome, Version, version_of};
-use crate::commands::draft::{Change, Metadata, NewValue, Rivals, Source, Value, rivals_among};
+use crate::commands::draft::{Change, Metadata, NewValue, SiblingValues, Source, Value, rivals_among};
 use crate::commands::growth::only_removes;
 use crate::commands::paged::OpenTree;
 use crate::commands::table::{Access, Group};
@@ -215,9 +215,9 @@ impl<D: Disk> Source for EngineKey<'_, D> {
         Ok(self.record()?.map_or_else(Version::new, |record| version_of(record.siblings(), now_ms)))
     }
 
-    fn rivals(&mut self) -> Result<Rivals, Stop> {
+    fn rivals(&mut self) -> Result<SiblingValues, Stop> {
         let now_ms = self.now_ms;
-        Ok(self.record()?.map_or_else(Rivals::new, |it| rivals_among(it.siblings(), it.shown(now_ms), now_ms)))
+        Ok(self.record()?.map_or_else(SiblingValues::new, |it| rivals_among(it.siblings(), it.shown(now_ms), now_ms)))
     }
 }
 

@@ -12,7 +12,7 @@ use crate::commands::Args;
 use crate::commands::call::{NotLoaded, Stop};
 use crate::commands::data::Version;
 use crate::commands::detached::UNREADABLE;
-use crate::commands::draft::{Change, Content, Metadata, NewValue, Rivals, Source, Value};
+use crate::commands::draft::{Change, Content, Metadata, NewValue, SiblingValues, Source, Value};
 use crate::commands::paged::{OpenTree, Pagination, Paging};
 use crate::shard::core::Core;
 use crate::shard::execution::object::ReadObject;
@@ -230,7 +230,7 @@ impl<D: Disk> Source for TreeSource<'_, D> {
         self.object.as_mut().map_or_else(|| self.key.version(), Source::version)
     }
 
-    fn rivals(&mut self) -> Result<Rivals, Stop> {
+    fn rivals(&mut self) -> Result<SiblingValues, Stop> {
         self.object.as_mut().map_or_else(|| self.key.rivals(), Source::rivals)
     }
 

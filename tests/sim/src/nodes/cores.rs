@@ -374,7 +374,7 @@ impl World {
     fn sleep(&mut self, id: CoreId, shard: &mut SimulatedShard) {
         let has_arrivals = if shard.takes_requests() { !shard.mesh().is_quiet() } else { shard.mesh().has_replies() };
         let sleep = if has_arrivals { Duration::ZERO } else { shard.sleep_at_most() };
-        if !sleep.is_zero() && shard.engine().has_unentered() {
+        if !sleep.is_zero() && shard.engine().has_unindexed() {
             shard.engine().enter_durable();
         }
         let now = self.now;
