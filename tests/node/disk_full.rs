@@ -4,52 +4,14 @@
 //! Needs root and a free loop device; without them the test says so loudly and does nothing, except in CI
 //! (`ANNULUS_CI` set), where that is a failure.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::path::Path;
 use support::directory::Directory;
+use support::loop_device::LoopDevice;
 use support::machine;
 use support::node::Options;
 use support::resp::Client;
 
 const IMAGE_BYTES: u64 = 320 << 20;
-
-fn run(program: &str, arguments: &[&str]) -> Result<Output, String> {
-    let output = Command::new(program).args(arguments).output().map_err(|error| format!("{program}: {error}"))?;
-    if output.status.success() {
-        return Ok(output);
-    }
-    Err(format!("{program} {arguments:?}: {}", String::from_utf8_lossy(&output.stderr).trim()))
-}
-
-/// A mounted image; unmounted when dropped, before its directory goes.
-struct Mounted {
-    point: PathBuf,
-    _directory: Directory,
-}
-
-impl Mounted {
-    fn new() -> Result<Mounted, String> {
-        let directory = Directory::new("disk-full");
-        let (image, point) = (directory.path().join("image"), directory.path().join("mounted"));
-        let file = std::fs::File::create(&image).map_err(|error| error.to_string())?;
-        file.set_len(IMAGE_BYTES).map_err(|error| error.to_string())?;
-        std::fs::create_dir(&point).map_err(|error| error.to_string())?;
-        let (image, text) = (image.to_string_lossy().into_owned(), point.to_string_lossy().into_owned());
-        run("mkfs.ext4", &["-q", "-F", "-m", "0", &image])?;
-        run("mount", &["-o", "loop", &image, &text])?;
-        Ok(Mounted { point, _directory: directory })
-    }
-}
-
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        let point = self.point.to_string_lossy().into_owned();
-        if let Err(error) = run("umount", &[&point]) {
-            eprintln!("{error}; trying lazily");
-            let _ = run("umount", &["-l", &point]);
-        }
-    }
-}
 
 fn options(data: &Path) -> Options {
     Options::new(data).cores(1).argument("--hot-log-bytes").argument("32MiB")
@@ -82,11 +44,12 @@ fn expect_all(client: &mut Client, numbers: std::ops::Range<usize>) {
 #[test]
 fn a_full_disk_refuses_writes_and_loses_nothing() {
     let _alone = machine::alone();
-    let mounted = match Mounted::new() {
+    let directory = Directory::new("disk-full");
+    let mounted = match LoopDevice::mount(directory.path(), IMAGE_BYTES) {
         Ok(mounted) => mounted,
         Err(why) => return support::skip(&format!("no loop-mounted file system here: {why}")),
     };
-    let data = mounted.point.join("data");
+    let data = mounted.path().join("data");
     let mut node = options(&data).start();
     let mut client = node.client();
     let (written, refusal) = fill(&mut client);

@@ -10,6 +10,7 @@ pub mod figures;
 pub mod inspect;
 pub mod ledger;
 pub mod local_cluster;
+pub mod loop_device;
 pub mod machine;
 pub mod mirror;
 pub mod node;

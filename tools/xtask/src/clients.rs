@@ -10,7 +10,7 @@
 //! Invariant: a script, or a whole run, that made no check fails.
 
 pub(crate) mod install;
-mod server;
+pub(crate) mod server;
 
 use crate::shell;
 use Servers::{Cluster, Standalone, TlsCluster};

@@ -17,7 +17,7 @@ mod latency;
 mod numbers;
 mod page;
 pub(crate) mod placement;
-mod plot;
+pub(crate) mod plot;
 mod scale;
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
 //! Clients of Python and JavaScript come from their registries, in pinned versions, into `target/clients`. `redis-cli` and
 //! the clients of PHP and Ruby are Debian's packages: root installs them, any other user is told the command.
 //!
-//! Invariant: a returned interpreter can be run, and its scripts have a timeout.
+//! Invariant: a returned interpreter can be run, and its scripts have a timeout unless the caller ends them.
 
 use crate::shell::{self, apt};
 use std::path::{Path, PathBuf};
@@ -34,6 +34,13 @@ impl Interpreter {
         command.args(script.split(' ')).current_dir(&self.directory);
         // Python would leave compiled modules beside the scripts, and print progress only at the end.
         command.env("PYTHONDONTWRITEBYTECODE", "1").env("PYTHONUNBUFFERED", "1");
+        command
+    }
+
+    /// A script without a timeout, for a caller that ends it by a signal.
+    pub(crate) fn unlimited(&self, script: &str) -> Command {
+        let mut command = shell::command(&self.program, &[script]);
+        command.current_dir(&self.directory);
         command
     }
 }

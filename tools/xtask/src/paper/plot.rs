@@ -12,12 +12,12 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 use super::numbers::{grouped, max, min};
 
 /// The palette of Okabe and Ito, which colour-blind readers can tell apart.
-pub(super) const BLUE: RGBColor = RGBColor(0, 114, 178);
-pub(super) const RED: RGBColor = RGBColor(213, 94, 0);
-pub(super) const GREEN: RGBColor = RGBColor(0, 158, 115);
-pub(super) const AMBER: RGBColor = RGBColor(230, 159, 0);
+pub(crate) const BLUE: RGBColor = RGBColor(0, 114, 178);
+pub(crate) const RED: RGBColor = RGBColor(213, 94, 0);
+pub(crate) const GREEN: RGBColor = RGBColor(0, 158, 115);
+pub(crate) const AMBER: RGBColor = RGBColor(230, 159, 0);
 /// For the paper's results, targets and the load.
-pub(super) const GREY: RGBColor = RGBColor(130, 136, 145);
+pub(crate) const GREY: RGBColor = RGBColor(130, 136, 145);
 const INK: RGBColor = RGBColor(36, 41, 47);
 const GRID: RGBColor = RGBColor(230, 232, 235);
 const WIDTH: u32 = 900;
@@ -25,10 +25,10 @@ const FONT_SIZE: u32 = 15;
 /// The share of a category's width that its bars fill.
 const BARS_WIDTH: f64 = 0.7;
 
-pub(super) type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
-pub(super) type Drawn = Result<(), DrawingAreaErrorKind<std::io::Error>>;
+pub(crate) type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
+pub(crate) type Drawn = Result<(), DrawingAreaErrorKind<std::io::Error>>;
 
-pub(super) enum Scale {
+pub(crate) enum Scale {
     Linear,
     Log,
     /// The names of 0, 1, 2 and so on.
@@ -36,15 +36,17 @@ pub(super) enum Scale {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Mark {
+pub(crate) enum Mark {
     /// A line with a dot at each point.
     Line,
+    /// A line through many points, without dots.
+    Curve,
     Dashed,
     /// Bars, each labelled with its value by this function.
     Bars(fn(f64) -> String),
 }
 
-pub(super) struct Series {
+pub(crate) struct Series {
     /// A series without a name is not in the legend.
     name: String,
     colour: RGBColor,
@@ -52,18 +54,18 @@ pub(super) struct Series {
     points: Vec<(f64, f64)>,
 }
 
-pub(super) struct Chart {
+pub(crate) struct Chart {
     /// The quantity on the y axis, with its unit.
-    pub(super) title: String,
-    pub(super) x_title: &'static str,
-    pub(super) x: Scale,
-    pub(super) y: Scale,
-    pub(super) series: Vec<Series>,
-    pub(super) height: u32,
+    pub(crate) title: String,
+    pub(crate) x_title: &'static str,
+    pub(crate) x: Scale,
+    pub(crate) y: Scale,
+    pub(crate) series: Vec<Series>,
+    pub(crate) height: u32,
 }
 
 impl Series {
-    pub(super) fn new(
+    pub(crate) fn new(
         name: &str,
         colour: RGBColor,
         mark: Mark,
@@ -73,7 +75,7 @@ impl Series {
     }
 
     /// One bar for each category.
-    pub(super) fn bars(
+    pub(crate) fn bars(
         name: &str,
         colour: RGBColor,
         label: fn(f64) -> String,
@@ -83,7 +85,7 @@ impl Series {
     }
 
     /// A level to compare with.
-    pub(super) fn level(name: &str, y: f64, x: Range<f64>) -> Series {
+    pub(crate) fn level(name: &str, y: f64, x: Range<f64>) -> Series {
         Series::new(name, GREY, Mark::Dashed, [(x.start, y), (x.end, y)])
     }
 }
@@ -143,12 +145,12 @@ impl Ranged for Axis {
     }
 }
 
-pub(super) fn text(size: u32, anchor: HPos) -> TextStyle<'static> {
+pub(crate) fn text(size: u32, anchor: HPos) -> TextStyle<'static> {
     ("sans-serif", size).into_font().color(&INK).pos(Pos::new(anchor, VPos::Center))
 }
 
 /// Draws on a white canvas, and returns the SVG.
-pub(super) fn canvas(size: (u32, u32), draw: &dyn Fn(&Area) -> Drawn) -> Result<String, String> {
+pub(crate) fn canvas(size: (u32, u32), draw: &dyn Fn(&Area) -> Drawn) -> Result<String, String> {
     let mut svg = String::new();
     let area = SVGBackend::with_string(&mut svg, size).into_drawing_area();
     let drawn = area.fill(&WHITE).and_then(|()| draw(&area)).and_then(|()| area.present());
@@ -157,7 +159,7 @@ pub(super) fn canvas(size: (u32, u32), draw: &dyn Fn(&Area) -> Drawn) -> Result<
 }
 
 /// Draws the charts in rows of `columns`.
-pub(super) fn draw(charts: &[Chart], columns: usize) -> Result<String, String> {
+pub(crate) fn draw(charts: &[Chart], columns: usize) -> Result<String, String> {
     canvas((WIDTH, charts.chunks(columns).map(|row| row[0].height).sum()), &|area| {
         let mut rest = area.clone();
         for row in charts.chunks(columns) {
@@ -237,7 +239,7 @@ impl Chart {
         for series in self.series.iter().filter(|series| !series.name.is_empty()) {
             match series.mark {
                 Mark::Bars(_) => area.draw(&Rectangle::new([(x, y - 5), (x + 18, y + 5)], series.colour.filled()))?,
-                Mark::Line | Mark::Dashed => series.draw_line(area, vec![(x, y), (x + 18, y)])?,
+                Mark::Line | Mark::Curve | Mark::Dashed => series.draw_line(area, vec![(x, y), (x + 18, y)])?,
             }
             area.draw_text(&series.name, &text(FONT_SIZE, HPos::Left), (x + 25, y))?;
             x += 44 + series.name.chars().count() as i32 * 6;
@@ -252,7 +254,9 @@ impl Series {
         if matches!(self.mark, Mark::Dashed) {
             return area.draw(&plotters::element::DashedPathElement::new(pixels, 7, 4, stroke));
         }
-        pixels.iter().try_for_each(|pixel| area.draw(&Circle::new(*pixel, 3, self.colour.filled())))?;
+        if matches!(self.mark, Mark::Line) {
+            pixels.iter().try_for_each(|pixel| area.draw(&Circle::new(*pixel, 3, self.colour.filled())))?;
+        }
         area.draw(&PathElement::new(pixels, stroke))
     }
 }
