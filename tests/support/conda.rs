@@ -18,7 +18,8 @@ struct Package {
     prefix: OnceLock<Result<PathBuf, String>>,
 }
 
-static PACKAGES: [Package; 4] = [
+static PACKAGES: [Package; 5] = [
+    Package::new("mdbook", "0.5.2", "--version"),
     Package::new("prometheus", "2.34.0", "--version"),
     Package::new("redis-server", "8.8.0", "--version"),
     Package::new("seaweedfs", "4.18", "version"),
@@ -53,7 +54,9 @@ impl Package {
     fn has_version(&self, program: &Path) -> bool {
         Command::new(program).arg(self.version_argument).output().is_ok_and(|output| {
             let text = [output.stdout, output.stderr].concat();
-            String::from_utf8_lossy(&text).split([' ', '=', '\n']).any(|word| word == self.version)
+            String::from_utf8_lossy(&text)
+                .split([' ', '=', '\n'])
+                .any(|word| word.trim_start_matches('v') == self.version)
         })
     }
 

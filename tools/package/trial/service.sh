@@ -34,6 +34,7 @@ says denied fails runuser -u nobody cat $config
 says denied fails runuser -u nobody ls /var/lib/annulus
 says Usage annulus-load --help
 says '^\.TH' zcat /usr/share/man/man1/annulus.1.gz
+says 'Guarantees' cat /usr/share/doc/annulus/html/src/manual/guarantees.html
 says annulus bash -c '. /usr/share/bash-completion/completions/annulus && complete -p annulus'
 
 step "systemd starts the node, and starts it again after a kill"

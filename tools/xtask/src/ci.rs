@@ -3,7 +3,7 @@
 //! Every step runs even when an earlier one failed, so that one run shows all that is wrong; the last lines are the
 //! test runners' own results, and the status is 0 only when every step's is.
 
-use crate::{clients, console, semver, shell, tidy};
+use crate::{clients, console, semver, shell, site, tidy};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ const SEEDS_TESTS: &str = "campaign::tests::seeds_";
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// Also the slow checks: S3, Prometheus, an upgrade from the last release, the full matrix, clients, the browser,
-    /// rustdoc, fuzz targets, release builds, public Rust items
+    /// rustdoc, the site, fuzz targets, release builds, public Rust items
     #[arg(long)]
     full: bool,
     /// Only the slow checks, after the others have passed
@@ -109,6 +109,7 @@ fn slow_steps(report: &mut Report) {
     report.step("documentation", || {
         shell::run(lint(&["doc", "--workspace", "--no-deps", "--locked"]).env("RUSTDOCFLAGS", "-D warnings"))
     });
+    report.step("site", || site::build().map(|_| Vec::new()));
     report.step("fuzz targets", fuzz);
     report.step("shipped builds", shipped_builds);
     report.step("public items", || semver::run(support::release::LAST).map(|()| Vec::new()));

@@ -1,5 +1,5 @@
 //! The project's own chores, run as `cargo xtask NAME`: ci, tidy, soak, clients, console, bench, instructions, paper,
-//! placement, pgo, package, semver, kernel.
+//! placement, pgo, site, package, semver, kernel.
 //!
 //! Not part of the product. A chore prints what it does and ends with a status other than 0 when anything failed.
 
@@ -15,6 +15,7 @@ mod paper;
 mod pgo;
 mod semver;
 mod shell;
+mod site;
 mod soak;
 mod tidy;
 
@@ -36,7 +37,7 @@ enum Chore {
     Semver(semver::Arguments),
     /// What rustc and clippy do not check: layout, places of unsafe code, links, licences
     Tidy,
-    /// Kill rounds for a long time
+    /// Five nodes with all features in use, through an upgrade, faults and changes of members, for a long time
     Soak(soak::Arguments),
     /// Unmodified clients of other languages against a node with two cores, and against three of which one dies
     Clients(clients::Arguments),
@@ -52,6 +53,8 @@ enum Chore {
     Placement(paper::placement::Arguments),
     /// The server, optimised by a profile of its own work
     Pgo,
+    /// The manual as a site with a search
+    Site,
     /// The Debian package, and its trial on a clean root file system
     Package(package::Arguments),
     /// Durable nodes on Linux 6.1 under QEMU: starts, and a kill of the guest under load
@@ -74,6 +77,7 @@ fn main() -> ExitCode {
         Chore::Paper(arguments) => paper::run(&arguments),
         Chore::Placement(arguments) => paper::placement::run(&arguments),
         Chore::Pgo => pgo::run(),
+        Chore::Site => site::build().map(|site| println!("Open {}", site.join("index.html").display())),
         Chore::Package(arguments) => package::run(&arguments),
         Chore::Kernel(arguments) => kernel::run(&arguments),
         Chore::KernelGuest(step) => kernel::guest::run(&step),

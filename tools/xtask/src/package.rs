@@ -1,10 +1,10 @@
 //! `cargo xtask package`: the Debian package, `target/package/annulus.deb`, and its trial on a clean root file system.
 //!
-//! The files of `tools/package/`, the programs, and what the server prints about its command line are gathered in one
-//! directory, which cargo-deb packs. CI does not run this, because the release build takes minutes.
+//! The files of `tools/package/`, the programs, the manual's site, and what the server prints about its command line
+//! are gathered in one directory, which cargo-deb packs. CI does not run this, because the release build takes minutes.
 
-use crate::pgo;
 use crate::shell::{self, at};
+use crate::{pgo, site};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -40,7 +40,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     }
     let target = shell::root().join(shell::target());
     let files = target.join("package-files");
-    gather(&programs(arguments, &target)?, &files)?;
+    let site = site::build()?;
+    gather(&programs(arguments, &target)?, &site, &files)?;
 
     let package = target.join("package/annulus.deb");
     let version = format!("{}-{}", env!("CARGO_PKG_VERSION"), arguments.revision);
@@ -79,7 +80,7 @@ fn programs(arguments: &Arguments, target: &Path) -> Result<[PathBuf; 3], String
 }
 
 /// Fills `files` anew with everything that `tools/package/deb.toml` names.
-fn gather(programs: &[PathBuf; 3], files: &Path) -> Result<(), String> {
+fn gather(programs: &[PathBuf; 3], site: &Path, files: &Path) -> Result<(), String> {
     if files.exists() {
         fs::remove_dir_all(files).map_err(at(files))?;
     }
@@ -97,6 +98,7 @@ fn gather(programs: &[PathBuf; 3], files: &Path) -> Result<(), String> {
     }
     copy(sources.join("deb.toml"), "Cargo.toml")?;
     copy(shell::root().join("LICENSE"), "LICENSE")?;
+    fs::rename(site, files.join("html")).map_err(at(site))?;
 
     let server = || Command::new(files.join("annulus"));
     for name in ["bash", "fish", "zsh"] {

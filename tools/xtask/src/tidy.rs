@@ -2,7 +2,7 @@
 //!
 //! Each rule is a pure function of the sources to a list of findings; this file collects the sources, runs the rules and prints.
 
-mod documents;
+pub(crate) mod documents;
 mod layering;
 mod licences;
 #[cfg(test)]
@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// The allowed top-level names, besides a licence and dot files: one listing shows the project's parts.
 const TOP_LEVEL: &[&str] =
-    &["Cargo.toml", "Cargo.lock", "src", "engine", "net", "benches", "tests", "tools", "README.md"];
+    &["Cargo.toml", "Cargo.lock", "src", "engine", "net", "benches", "tests", "tools", "README.md", "CHANGELOG.md"];
 
 /// Files and directories that may switch off the lint against `unsafe`.
 const UNSAFE: &[&str] = &[

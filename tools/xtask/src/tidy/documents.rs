@@ -62,7 +62,7 @@ fn files_in_backticks(line: &str) -> Vec<&str> {
 }
 
 /// Resolves `.` and `..` by name.
-fn normal(path: &Path) -> PathBuf {
+pub(crate) fn normal(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for part in path.components() {
         match part {
