@@ -12,6 +12,9 @@ use crate::node::view::coverage::PartitionSet;
 
 const SYNTAX: &str = "ERR syntax error";
 
+/// In a part's partition field, it lets a partial replica answer too. Older versions ignore it, and refuse.
+pub(crate) const ALLOWS_PARTIAL: u16 = 1;
+
 /// The arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RangeOptions {

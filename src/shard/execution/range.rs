@@ -27,8 +27,12 @@ impl<D: Disk> Execution<D> {
         let (view, owned) = (&core.cluster.view, core.map.owned(core.number));
         let place = || format!("node {} core {}", view.own, core.number);
         for partition in partitions.iter() {
-            let is_complete = || core.cluster.is_alone || view.routes.is_complete_replica(partition, view.own);
-            if !owned.contains(&partition.into()) || !is_complete() {
+            let may_answer = || match request.partition {
+                _ if core.cluster.is_alone => true,
+                range::ALLOWS_PARTIAL => view.routes.owners(partition).contains(&view.own),
+                _ => view.routes.is_complete_replica(partition, view.own),
+            };
+            if !owned.contains(&partition.into()) || !may_answer() {
                 let place = place();
                 return Err(format!("NOQUORUM {place} is no complete replica of partition {partition}: send it again"));
             }

@@ -162,7 +162,7 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     #[inline(always)]
-    fn route(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
+    pub(super) fn route(&mut self, row: &'static Row, args: Args<'_>, known: Known<'_>) {
         match row.route {
             Route::OneKey => self.route_known_key(row, args, known),
             Route::Protocol => {
@@ -644,7 +644,7 @@ pub fn request_head(client: &ClientState, partition: u16) -> (RequestFlags, Aske
 }
 
 /// The maximum key length, which depends on whether the key is stored without a prefix.
-fn key_bytes_max(is_plain: bool) -> usize {
+pub(super) fn key_bytes_max(is_plain: bool) -> usize {
     usize::from(u16::MAX) - if is_plain { 0 } else { Database::NAME_BYTES }
 }
 

@@ -1,9 +1,10 @@
 //! KEYS, DYN.RANGE and one step of SCAN as quorum reads: every reachable replica lists its keys, and the lists are merged.
 //!
 //! A key that only some replicas have is either new or deleted. A read from all of them decides which, and repairs them.
+//! If that fails, as beside a damaged record, a read with the client's own quorum decides, or else the listing fails.
 //! A replica asks for that read by listing a key twice: a transaction's intent creates or deletes it.
 //!
-//! Invariant: a key that some replica lists is left out only if such a read has found it absent.
+//! Invariant: a disputed key is listed only if such a read has found it, and left out only if one has found it absent.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use annulus_object::Database;
 use annulus_object::keyspace::Policy;
 
 use super::Routing;
+use super::dispatch::key_bytes_max;
 use super::gather::Gather;
 use super::mesh::RequestFlags;
 use super::peer_parts::BUSY;
@@ -25,6 +27,7 @@ use super::range::RangePages;
 use super::remote::{self, Expected};
 use crate::commands::consistency::{Asker, Count};
 use crate::commands::glob;
+use crate::commands::range::ALLOWS_PARTIAL;
 use crate::commands::table::{self, Gather as GatherKind};
 use crate::node::slot;
 use crate::node::view::cluster_view::ClusterView;
@@ -76,6 +79,8 @@ pub(super) struct Listing {
     policy: Policy,
     /// Any replica will do for R, because the node or the pattern's keyspace serves when it is cut off.
     does_with_any: bool,
+    /// The complete replicas of some partition are no quorum, so a range asks the partial ones too.
+    asks_partial: bool,
     /// The first is in flight. KEYS has one for each replica of a partition, so that no link carries several long replies.
     rounds: VecDeque<Round>,
     /// The replicas that have answered for each partition, their replies, and the first error of another.
@@ -86,6 +91,8 @@ pub(super) struct Listing {
     reached: Option<(Position, Position)>,
     /// The reads of the first ones are in flight after the last round.
     disputed: VecDeque<Vec<u8>>,
+    /// A read from all replicas has failed, so the further ones have the client's quorum.
+    has_failed_read: bool,
     /// RESP bulk strings.
     found: Vec<u8>,
     found_count: usize,
@@ -117,6 +124,7 @@ impl Listing {
             keyspaces.find_in(query.database, prefix).map_or(Policy::DEFAULT, |index| keyspaces.list()[index].policy);
         let mut listing = Self {
             does_with_any: policy.serves_cut_off.unwrap_or(core.cluster.is_cut_off),
+            asks_partial: false,
             to: ReplyTo::Nobody,
             query,
             span,
@@ -128,6 +136,7 @@ impl Listing {
             error: None,
             reached: None,
             disputed: VecDeque::new(),
+            has_failed_read: false,
             found: Vec::new(),
             found_count: 0,
         };
@@ -138,11 +147,18 @@ impl Listing {
     fn plan_rounds(&mut self, core: &Core, partitions: impl Iterator<Item = PartitionId>) -> Result<(), String> {
         for partition in partitions {
             let mut replicas: Vec<_> = coverage::replica_cores(&self.view, &core.map, partition).collect();
+            let mut nodes: Vec<_> = replicas.iter().map(|replica| replica.node).collect();
             if matches!(self.span, Span::Range(_)) {
-                // A partial replica refuses a range.
-                replicas.retain(|replica| self.view.routes.is_complete_replica(partition, replica.node));
+                // A partial replica of an older version refuses a range, so it is asked only if it is needed.
+                let is_complete = |node: &NodeId| self.view.routes.is_complete_replica(partition, *node);
+                let complete: Vec<_> = nodes.iter().copied().filter(is_complete).collect();
+                if self.is_quorum(core, partition, &complete) {
+                    replicas.retain(|replica| complete.contains(&replica.node));
+                    nodes = complete;
+                } else {
+                    self.asks_partial = true;
+                }
             }
-            let nodes: Vec<_> = replicas.iter().map(|replica| replica.node).collect();
             if !self.is_quorum(core, partition, &nodes) {
                 return Err(format!("NOQUORUM too few replicas of partition {partition} are reachable and up to date"));
             }
@@ -182,6 +198,8 @@ impl Listing {
                 // A silent node is waited for only once.
                 self.rounds.iter_mut().for_each(|later| later.retain(|other, _| other.node != peer.node));
                 self.rounds.retain(|later| !later.is_empty());
+                // A replica that is busy or builds its index is not cut off.
+                self.does_with_any &= reply.starts_with(b"-NOQUORUM ");
                 self.error.get_or_insert(reply);
                 continue;
             }
@@ -234,6 +252,8 @@ impl Listing {
                 // The next step lists it.
                 _ if self.reached.is_some_and(|(least, most)| least < most && position() >= least) => {}
                 None => {}
+                // Only a faulty node lists it, and it cannot be read.
+                Some(_) if key.len() > key_bytes_max(self.query.database.stores_plainly(key)) => {}
                 Some(_) if same.windows(2).any(|pair| pair[0] == pair[1]) => self.disputed.push_back(key.to_vec()),
                 Some(nodes) if is_agreed(nodes) || mutated(Mutation::ListingKeepsDisputedKeys) => self.add(key),
                 Some(_) if mutated(Mutation::ListingDropsDisputedKeys) => {}
@@ -242,16 +262,23 @@ impl Listing {
         }
     }
 
-    /// Takes the replies to TYPE. A key whose read has failed is listed.
-    fn take_types(&mut self, replies: &[ReplyBytes]) {
+    /// Takes the replies to TYPE. The error is the reply.
+    fn take_types(&mut self, replies: &[ReplyBytes]) -> Result<(), Vec<u8>> {
+        let is_last_attempt = self.has_failed_read;
         for reply in replies {
             let key = self.disputed.pop_front().expect("each read is of a disputed key");
-            let found = reply.strip_prefix(b"+").map(<[u8]>::trim_ascii_end);
-            if found.is_none_or(|found| found != b"none" && self.query.of_type.is_none_or(|it| it.as_bytes() == found))
-            {
-                self.add(&key);
+            match reply.strip_prefix(b"+").map(<[u8]>::trim_ascii_end) {
+                Some(b"none") => {}
+                Some(found) if self.query.of_type.is_some_and(|wanted| wanted.as_bytes() != found) => {}
+                Some(_) => self.add(&key),
+                None if is_last_attempt => return Err(reply.to_vec()),
+                None => {
+                    self.has_failed_read = true;
+                    self.disputed.push_back(key);
+                }
             }
         }
+        Ok(())
     }
 
     /// Plans a further page if a range has too few keys, because some of them were deleted. Returns whether it did.
@@ -319,8 +346,8 @@ impl Routing {
                 self.walks.get_mut(walk).scan.stop();
             }
             listing.merge(core);
-        } else {
-            listing.take_types(&replies);
+        } else if let Err(error) = listing.take_types(&replies) {
+            return Some((self.listings.remove(number).to, error));
         }
         if !listing.disputed.is_empty() {
             self.read_disputed(core, number);
@@ -353,6 +380,7 @@ impl Routing {
     fn ask_replicas(&mut self, core: &mut Core, links: &mut Links, number: u32) {
         let listing = self.listings.get_mut(number);
         let (round, query, span) = (listing.rounds[0].clone(), listing.query.clone(), listing.span.clone());
+        let flag = if listing.asks_partial { ALLOWS_PARTIAL } else { 0 };
         for (to, (peer, partitions)) in self.gather_for(number, round.len()).zip(round) {
             let mut args: Vec<&[u8]> = match &span {
                 Span::All => vec![b"KEYS", query.pattern.as_deref().unwrap_or(b"*")],
@@ -364,7 +392,7 @@ impl Routing {
             };
             let partitions = PartitionSet::encode(partitions.into_iter());
             args.push(&partitions);
-            self.ask_core(core, links, peer, &query.request(0, &args), Expected::Keys, to);
+            self.ask_core(core, links, peer, &query.request(flag, &args), Expected::Keys, to);
         }
     }
 
@@ -414,7 +442,7 @@ impl Routing {
 
     fn read_disputed(&mut self, core: &mut Core, number: u32) {
         let listing = self.listings.get_mut(number);
-        let mut query = listing.query.clone();
+        let (mut query, reads_all) = (listing.query.clone(), !listing.has_failed_read);
         let with_quorum = |key: &Vec<u8>| {
             let partition = partition_of(core, key);
             let nodes = &listing.answered[&partition];
@@ -424,8 +452,10 @@ impl Routing {
         let reads: Vec<_> = listing.disputed.iter().take(READS_MAX).map(with_quorum).collect();
         query.asker.consistency.attributes = false;
         for (to, (name, partition, r, pr)) in self.gather_for(number, reads.len()).zip(reads) {
-            query.asker.consistency.set(Count::R, r.try_into().expect("replicas are few"));
-            query.asker.consistency.set(Count::Pr, pr.try_into().expect("replicas are few"));
+            if reads_all {
+                query.asker.consistency.set(Count::R, r.try_into().expect("replicas are few"));
+                query.asker.consistency.set(Count::Pr, pr.try_into().expect("replicas are few"));
+            }
             self.run_on(core, core.map.core_of(partition), &query.request(partition, &[b"TYPE", &name]), to);
         }
     }

@@ -460,3 +460,40 @@ fn a_listing_needs_the_quorum_of_its_keyspace() {
     assert!(said[..3].iter().all(|reply| reply.starts_with("-NOQUORUM too few")), "{said:?}");
     assert_eq!(said[3], array(&["other"]));
 }
+
+#[test]
+fn a_range_is_served_while_the_new_replicas_are_partial() {
+    let mut world = World::scripted(Shape { founders: 1, ..three_nodes() });
+    world.found().unwrap();
+    world.script(0, "DYN.ADMIN KEYSPACE SET k: index ordered").unwrap();
+    world.script(0, "MSET k:a 1 k:b 2").unwrap();
+    // The new replicas have to catch up with each other too, so this keeps them partial.
+    world.cut(1, &[2]);
+    (1..3).for_each(|node| world.ask_to_join(node));
+    world.run_to("the joins", |world| world.node(0).view.get().active().count() == 3).unwrap();
+    assert_eq!(world.script(0, "DYN.RANGE [k: (k:z").unwrap(), array(&["k:a", "k:b"]));
+    let view = world.node(0).view.get();
+    assert!((0..4).all(|partition| view.routes.standing(partition).whole.count_ones() == 1));
+}
+
+#[test]
+fn a_deleted_key_is_not_listed_when_its_read_fails() {
+    let mut world = World::scripted(Shape { partitions: 1, ..three_nodes() });
+    world.found().unwrap();
+    let clients = [0, 1].map(|node| world.client(node, 0));
+    world.ask(clients[0], "SET k v");
+    world.isolate(0);
+    assert_eq!(world.ask(clients[1], "DEL k"), [":1"]);
+    world.mend_link(0, 2);
+    let is_up = |world: &World, node, peer| world.node(node).view.get().routes.is_up(node_id(peer));
+    world.run_to("the return", |world| is_up(world, 2, 0) && is_up(world, 0, 2)).unwrap();
+    world.ask(clients[0], "KEYS other");
+    // The other replica's list arrives, but no later request reaches it.
+    world.delay_messages_of(2, 100 * MILLISECOND);
+    world.say(clients[0], "KEYS *");
+    world.run_for(50 * MILLISECOND);
+    world.silence(0);
+    let said = world.receive(clients[0], 1).remove(0);
+    // Anti-entropy may have repaired the stale replica.
+    assert!(said.starts_with("-NOQUORUM ") || said == "*0", "{said}");
+}
