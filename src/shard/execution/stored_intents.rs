@@ -6,6 +6,8 @@
 //! | KEYS, SCAN | is listed twice, which makes the listing read the key |
 //! | DBSIZE, DYN.RANGE, RANDOMKEY, a slot's keys | counts as the image that its batch has decided; the listing first asks for that |
 //!
+//! Without the decision such a listing fails. As with GET, it gets the before-image only if it may be stale.
+//!
 //! Intents are noted as they arrive. The scan of pinned keys adds those from before a restart, or from a bootstrap.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,8 +22,10 @@ use annulus_object::{Context, Database, Dot, KeyMap, ObjectView, value};
 use super::Execution;
 use super::request::{Parked, ReplyTo, Request};
 use super::trees::OwnedKey;
+use crate::commands::consistency::{Consistency, Count};
 use crate::commands::data::parse_integer;
-use crate::commands::table::Command;
+use crate::commands::range;
+use crate::commands::table::{Command, Route};
 use crate::node::view::coverage::PartitionSet;
 use crate::shard::core::Core;
 
@@ -66,8 +70,8 @@ pub(super) struct StoredIntents {
     pub(super) arrivals: u64,
     held: VecDeque<HeldListing>,
     held_bytes: usize,
-    /// The next listing has waited already.
-    is_resuming: bool,
+    /// The batches for which the next listing has waited already, ascending.
+    awaited: Option<Box<[BatchId]>>,
     pruned_us: u64,
 }
 
@@ -106,6 +110,34 @@ impl StoredIntents {
         let names = undecided.map(|intent| Database::split(intent.key.borrow().bytes));
         names.filter_map(|(of, key)| (of == database).then_some(key)).collect()
     }
+}
+
+/// Selects the keys on which a core's part of a listing depends.
+fn key_filter(core: &Core, request: &Request<'_>) -> impl Fn(&Key<'_>) -> bool + use<> {
+    let (partitions, range) = match request.row.route {
+        Route::Slot => (None, None),
+        Route::Range => {
+            let part = range::parse_part(request.database, request.args).ok();
+            part.map(|(options, partitions)| (partitions, options.range)).unzip()
+        }
+        _ => (PartitionSet::of_part(request.args.get(1).copied(), core.cluster.coverage.as_ref()), None),
+    };
+    let (database, of_slot) = (request.database, (request.row.route == Route::Slot).then_some(request.partition));
+    move |key| {
+        let (of, name) = Database::split(key.bytes);
+        of == database
+            && of_slot.is_none_or(|partition| partition == key.partition)
+            && partitions.as_ref().is_none_or(|partitions| partitions.contains(key.partition))
+            && range.as_ref().is_none_or(|range| range.contains(name))
+    }
+}
+
+/// Whether a read of a key needs no majority: by its R, or because the key is served on a node that is cut off.
+fn may_be_stale(core: &Core, consistency: Consistency, key: &Key<'_>) -> bool {
+    let policy = core.cluster.keyspaces.policy(key.bytes);
+    let quorum = core.quorum(consistency, policy);
+    let majority = quorum.n - quorum.n / 2;
+    quorum.pr < majority && (quorum.r < majority || core.serves_cut_off(policy) && consistency.said(Count::R).is_none())
 }
 
 impl<D: Disk> Execution<D> {
@@ -161,8 +193,8 @@ impl<D: Disk> Execution<D> {
         writer::integer(reply, count.saturating_sub_unsigned(counted.count() as u64).max(0));
     }
 
-    /// Holds a command on all keys back if it has to wait for outcomes, and returns whether it did. Without room it
-    /// fails, because its reply could miss a committed transaction.
+    /// Holds a command on all keys back if it has to wait for outcomes, and returns whether it did. Without room, or
+    /// without an outcome after the wait, it fails, because its reply could miss a committed transaction.
     pub(in crate::shard) fn hold_listing(
         &mut self,
         core: &Core,
@@ -172,8 +204,10 @@ impl<D: Disk> Execution<D> {
         use Command::{ClusterCountKeysInSlot, ClusterGetKeysInSlot, DbSize, DynRange, RandomKey};
         let asks_one_replica =
             matches!(request.command(), DbSize | DynRange | RandomKey | ClusterCountKeysInSlot | ClusterGetKeysInSlot);
-        let has_waited = std::mem::take(&mut self.observers.intents.is_resuming);
-        if has_waited || !asks_one_replica || mutated(Mutation::ListingMissesCommit) {
+        if let Some(batches) = self.observers.intents.awaited.take() {
+            return if self.lacks_outcome(core, request, &batches) { Err(Failure::ReadTimeout) } else { Ok(false) };
+        }
+        if !asks_one_replica || mutated(Mutation::ListingMissesCommit) {
             return Ok(false);
         }
         self.prune_intents();
@@ -193,6 +227,20 @@ impl<D: Disk> Execution<D> {
         intents.held_bytes += listing.bytes();
         intents.held.push_back(listing);
         Ok(true)
+    }
+
+    /// Whether a listing needs an outcome of these batches that is still unknown. It then asks for that again.
+    fn lacks_outcome(&mut self, core: &Core, request: &Request<'_>, batches: &[BatchId]) -> bool {
+        self.prune_intents();
+        let is_listed = key_filter(core, request);
+        self.observers.intents.table.values().any(|intent| {
+            let key = intent.key.borrow();
+            intent.exists_before != intent.exists_after
+                && batches.binary_search(&intent.batch).is_ok()
+                && is_listed(&key)
+                && !may_be_stale(core, request.asker.consistency, &key)
+                && self.transactions.inquire(core, intent.batch)
+        })
     }
 
     pub(in crate::shard) fn held_listing_bytes(&self) -> usize {
@@ -217,7 +265,7 @@ impl<D: Disk> Execution<D> {
         let intents = &mut self.observers.intents;
         let listing = intents.held.pop_front().expect("it was counted");
         intents.held_bytes -= listing.bytes();
-        intents.is_resuming = true;
+        intents.awaited = Some(listing.batches);
         listing.command
     }
 }

@@ -1,25 +1,27 @@
 //! Commands on all keys beside intents (rule TX27).
 
 use annulus_cluster::base::mutation::Mutation;
+use annulus_cluster::placement::route::Routes;
 
 use super::{Fate, assert_catches, prepared};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::World;
+use crate::nodes::machine::node_id;
 use crate::nodes::shape::Shape;
 use crate::nodes::tests::connections::{Client, array, bulk};
 use crate::nodes::tests::scripted::three_nodes;
 
 const SETUP: &str = "DYN.ADMIN KEYSPACE SET k: index ordered; SET k:a 1";
 
-/// The listings, each with its reply if this is the only key. The first three read all replicas.
+/// The listings, each with its reply if this is the only key. The first four read all replicas.
 fn listings(key: &str) -> [(&'static str, String); 6] {
     [
         ("KEYS *", array(&[key])),
         ("KEYS k:*", array(&[key])),
         ("SCAN 0 COUNT 1000 TYPE string", format!("*2 $1 0 {}", array(&[key]))),
-        ("DBSIZE", ":1".to_owned()),
-        ("RANDOMKEY", bulk(key)),
         ("DYN.RANGE [k: [k:z", array(&[key])),
+        ("RANDOMKEY", bulk(key)),
+        ("DBSIZE", ":1".to_owned()),
     ]
 }
 
@@ -81,11 +83,12 @@ fn thousands_of_listings_wait_for_a_transaction() {
 #[test]
 fn a_listing_without_room_to_wait_is_refused() {
     let (mut world, _) = prepared(Shape { partitions: 1, ..three_nodes() }, SETUP);
-    let long_range = format!("DYN.RANGE [k: [k:{}", "z".repeat(60_000));
-    let mut replies = list_after_copy(&mut world, "k:b", &long_range, 300);
+    // It asks only one replica, which parses the count after the wait.
+    let long_listing = format!("CLUSTER GETKEYSINSLOT 0 {}", "z".repeat(60_000));
+    let mut replies = list_after_copy(&mut world, "k:b", &long_listing, 300);
     replies.dedup();
     let [first, refusal] = &replies[..] else { panic!("{replies:?}") };
-    assert_eq!(*first, array(&["k:a", "k:b"]));
+    assert_eq!(first, "-ERR Invalid number of keys");
     assert!(refusal.starts_with("-BUSY too many"), "{refusal}");
     assert_eq!(list_after_copy(&mut world, "k:c", "DBSIZE", 1), [":3"], "the room is free again");
 }
@@ -142,4 +145,28 @@ fn listings_find_the_key_that_a_large_delete_leaves() {
     for (listing, expected) in listings("k:a").into_iter().rev() {
         assert_eq!(world.ask_last(client, listing), expected, "{listing}");
     }
+}
+
+/// A client of the only node that is left after a committed RENAME. That node has an intent.
+fn alone_with_intent(setup: &str) -> (World, Client) {
+    let (mut world, clients) = prepared(three_nodes(), setup);
+    world.orphan_intents("RENAME k:a k:b", &["k:a", "k:b"], Fate::Committed);
+    let left = (1..3).find(|node| world.has_intent(*node, "k:b")).unwrap();
+    world.halt(3 - left);
+    let is_up = |world: &World, node| world.node(left).view.get().routes.is_up(node_id(node));
+    world.run_to("the failures", |world| !is_up(world, 0) && !is_up(world, 3 - left)).unwrap();
+    (world, clients[left])
+}
+
+#[test]
+fn a_listing_without_the_outcome_fails_unless_it_may_be_stale() {
+    let (mut world, client) = alone_with_intent(SETUP);
+    for (listing, _) in listings("k:b") {
+        let said = world.ask_last(client, listing);
+        assert!(said.starts_with("-NOQUORUM "), "{listing}: {said}");
+    }
+    assert_eq!(world.ask_last(client, "SELECT 1; DBSIZE"), ":0", "the intents are in another database");
+    assert!(world.ask_last(client, "SELECT 0; DYN.CONSISTENCY R 1; DBSIZE").starts_with(':'));
+    let (mut world, client) = alone_with_intent("DYN.ADMIN KEYSPACE SET k: when-cut-off serve; SET k:a 1");
+    assert!(world.ask_last(client, "DBSIZE").starts_with(':'));
 }
