@@ -32,6 +32,7 @@ pub mod messages;
 mod ordering;
 pub mod peer_parts;
 mod permissions;
+mod queued_listings;
 mod range;
 mod referral;
 pub mod remote;

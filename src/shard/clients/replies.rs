@@ -57,6 +57,22 @@ enum Slot {
     },
 }
 
+/// Replies that are kept instead of sent, to become part of a later reply.
+#[derive(Debug, Default)]
+pub(crate) struct Captured {
+    pub(crate) replies: Vec<Vec<u8>>,
+    /// The next muted reply joins them.
+    pub(crate) takes_next: bool,
+}
+
+impl Captured {
+    fn on_muted(&mut self, reply: &[u8]) {
+        if std::mem::take(&mut self.takes_next) {
+            self.replies.push(reply.to_vec());
+        }
+    }
+}
+
 /// The pending replies of one client.
 #[derive(Debug, Default)]
 pub struct Replies {
@@ -86,6 +102,7 @@ pub struct Replies {
     pub(crate) deferred: u64,
     /// The deferred replies that have come, until the core takes them.
     pub(crate) completed: Completed,
+    pub(crate) captured: Captured,
 }
 
 impl Replies {
@@ -190,6 +207,7 @@ impl Replies {
     pub(crate) fn answer_muted(&mut self, write: impl FnOnce(u32, &mut Vec<u8>) -> Reply) -> Says {
         let mut unsent = Vec::new();
         if write(self.next_slot(), &mut unsent) == Reply::Ready {
+            self.captured.on_muted(&unsent);
             return Says::of(&unsent);
         }
         self.defer(true);
@@ -233,6 +251,7 @@ impl Replies {
         }
         let says = Says::of(&target[start..]);
         if is_muted {
+            self.captured.on_muted(&target[start..]);
             target.truncate(start);
         }
         let bytes = target.len() - start;

@@ -85,7 +85,7 @@ fn follows_all(row: &Row) -> bool {
     publishes(row) && !mutated(Mutation::PublishOvertakes) || row.command() == Some(Command::ScriptFlush)
 }
 
-fn is_on_all_keys(row: &Row) -> bool {
+pub(super) fn is_on_all_keys(row: &Row) -> bool {
     matches!(row.route, Route::EveryCore(_) | Route::Cursor | Route::Range | Route::Slot)
 }
 
@@ -100,7 +100,7 @@ fn is_versioned_write(row: &Row) -> bool {
 }
 
 /// The row of EVAL has no WRITE flag, as in Redis.
-fn may_write(row: &Row) -> bool {
+pub(super) fn may_write(row: &Row) -> bool {
     row.writes() || row.route == Route::Script && !row.has(flag::READONLY)
 }
 
@@ -162,6 +162,12 @@ impl<D: Disk> Dispatch<'_, D> {
         let may_wait =
             !is_plain || replies.awaits_before(barriers.exact) || replies.awaits_before(barriers.any) && is_strict();
         if may_wait && let Some(blocked) = self.await_libraries(row, args) {
+            return blocked;
+        }
+        if may_wait
+            && row.command() == Some(Command::Exec)
+            && let Some(blocked) = self.await_leading_listings()
+        {
             return blocked;
         }
         let client = &mut self.requester.client;

@@ -29,11 +29,13 @@ use crate::commands::transaction::{Statement, Transaction};
 use crate::commands::transactions::{self, Share};
 use crate::commands::unit::{Ran, Unit};
 use crate::commands::{Args, scripts};
-use crate::shard::clients::replies::Says;
+use crate::shard::clients::replies::{Captured, Says};
 use crate::shard::execution::request::{ReplyBytes, ReplyTo};
 use crate::shard::routing::atomicity::{AtomicOptions, is_statement, splits_by_key};
 use crate::shard::routing::dispatch::{Dispatch, check_keys, part_of};
 use crate::shard::routing::gather::Gather;
+use crate::shard::routing::ordering::is_on_all_keys;
+use crate::shard::routing::queued_listings::{BETWEEN_WRITES, encloses_listing};
 use crate::shard::routing::signal::{Signal, SignalKind};
 
 /// The index of a unit, and of a command in it.
@@ -195,12 +197,15 @@ impl<D: Disk> Dispatch<'_, D> {
             return self.reads_watched(row, args);
         };
         let room = match transactions::may_queue(row, command, args) {
+            true if encloses_listing(transaction, row) => Err(BETWEEN_WRITES.to_owned()),
             true => transaction.share.grow(&self.core.transactions, args),
             false => Err("ERR Command not allowed inside a transaction".to_owned()),
         };
         match room {
             Ok(()) => {
                 transaction.queued.get_or_insert_default().push((row, Packed::of(args)));
+                // An EXEC that was refused may have left some.
+                self.requester.replies.captured = Captured::default();
                 self.reply(|out| out.extend_from_slice(writer::QUEUED));
             }
             Err(text) => self.refuse(&text),
@@ -274,7 +279,11 @@ impl<D: Disk> Dispatch<'_, D> {
             return self.reply(|out| writer::null_array(out, protocol));
         }
         let (mut statements, mut database) = (Vec::new(), client.database);
-        let check = |(row, command)| self.check_queued(&mut statements, &mut database, row, command);
+        let mut listed = std::mem::take(&mut self.requester.replies.captured).replies.into_iter();
+        let check = |(row, command)| match is_on_all_keys(row).then(|| listed.next()).flatten() {
+            Some(reply) => Ok(Queued::Answered(reply)),
+            None => self.check_queued(&mut statements, &mut database, row, command),
+        };
         let exec = match queued.into_iter().flatten().map(check).collect() {
             Ok(commands) => Exec { commands, share },
             Err(text) => return self.refuse(&format!("EXECABORT Transaction discarded because of: {text}")),

@@ -202,3 +202,26 @@ fn only_a_strict_transaction_never_commits_beside_a_plain_write_that_it_has_not_
     assert_ne!(races("auto"), 0);
     assert_eq!(races("strict"), 0);
 }
+
+fn assert_listings_keep_their_place<const NODES: usize>(mode: &str) {
+    let (mut world, clients) = cluster_with::<NODES>(2, &[("transactions", mode)]);
+    let client = clients[0];
+    world.ask(client, "SET c 1; SELECT 1; SET other 1; SELECT 0");
+    let said = world.ask_last(client, "MULTI; KEYS *; DBSIZE; DEL c d; KEYS *; EXEC");
+    assert_eq!(said, format!("*4 {} :1 :1 *0", array(&["c"])));
+    let said = world.ask(client, "SET c 1; MULTI; SCAN x; KEYS *; SELECT 1; RANDOMKEY; DEL other; EXEC; SELECT 0");
+    assert_eq!(said[7], format!("*5 -ERR invalid cursor {} +OK $5 other :1", array(&["c"])));
+    let said = world.ask(client, "WATCH c; SET c 2; MULTI; DBSIZE; DEL c; EXEC; MULTI; KEYS *; INCR c; EXEC");
+    assert_eq!([&said[5], &said[9]], ["*-1", &format!("*2 {} :3", array(&["c"]))]);
+    let said = world.ask(client, "MULTI; SET d 1; DBSIZE; DEL c; EXEC; EXISTS c d");
+    assert!(said[3].contains("between two writes") && said[4].starts_with("-EXECABORT "), "{said:?}");
+    assert_eq!(said[5], ":1");
+}
+
+#[test]
+fn a_listing_in_a_multi_sees_no_later_write() {
+    for mode in ["auto", "per-key"] {
+        assert_listings_keep_their_place::<1>(mode);
+        assert_listings_keep_their_place::<3>(mode);
+    }
+}
