@@ -210,7 +210,8 @@ impl<D: Disk> ReplicaStore<D> {
         has_none && self.moving == 0 && self.ended.is_empty()
     }
 
-    /// Begins the merge of an object. `None` for a hint if the limit on hint targets is reached.
+    /// Begins the merge of an object. `None` for a hint if the limit on hint targets is reached, and for a write that
+    /// only this node's own flush marker would delete.
     fn merge(
         &mut self,
         token: StoreToken,
@@ -219,6 +220,9 @@ impl<D: Disk> ReplicaStore<D> {
         object: &ObjectView<'_>,
         now: Now,
     ) -> Option<Result<Merge, Refusal>> {
+        if object.latest().is_some_and(|latest| !self.engine.admits_replica_write(latest.dot.clock)) {
+            return None;
+        }
         if let Home::Hinted { target, .. } = home {
             self.engine.add_hint_partition(target.raw())?;
         }

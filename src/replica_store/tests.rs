@@ -76,6 +76,10 @@ impl Bench {
     }
 
     fn open(disk: MemoryDisk, durability: Durability) -> Bench {
+        Bench::open_as(disk, durability, false)
+    }
+
+    fn open_as(disk: MemoryDisk, durability: Durability, is_alone: bool) -> Bench {
         let config = Config {
             core: 0,
             cores: 1,
@@ -88,7 +92,7 @@ impl Bench {
             actor: Actor::new(77, 1),
             clock: Clock::ZERO,
             durability,
-            is_alone: false,
+            is_alone,
             hot_log_bytes: 256 << 10,
             hot_log_bytes_max: 256 << 10,
             cache_bytes: 0,
@@ -624,4 +628,27 @@ fn a_damaged_hint_is_dropped_by_its_name() {
     assert_eq!(bench.store.damaged_partition_from(0), None, "no replica is asked for a hint");
     assert!(bench.store.forget(HINT, &name, dot(101, 1)));
     bench.until("the end of the damage", |engine| engine.statistics().partitions_damaged == 0);
+}
+
+#[test]
+fn a_write_below_the_flush_marker_of_the_standalone_time_is_refused() {
+    let mut bench = Bench::open_as(MemoryDisk::new(1), Durability::Sync, true);
+    let marker = bench.store.engine_mut().flush_all(START_MS + 60_000).unwrap().dot.clock;
+    bench.settle();
+    let below = Clock::from_unix_ms(START_MS, 1);
+    let at = |clock: Clock| object(dot(clock.raw(), 1), b"value");
+    bench.store(1, OWNED, b"k", &at(below));
+    assert_eq!(bench.settle(), [Told::Stored(1, Ok(()))], "a round of a standalone node that the FLUSHALL has passed");
+
+    bench.store.engine_mut().join_others();
+    for home in [OWNED, HINT] {
+        bench.store(2, home, b"k", &at(below));
+        assert_eq!(bench.settle(), [Told::Stored(2, Err(StoreFailure::Refused))]);
+    }
+    bench.store(3, OWNED, b"later", &at(marker.next()));
+    assert_eq!(bench.settle(), [Told::Stored(3, Ok(()))]);
+
+    bench.store.engine_mut().flush_to(below);
+    bench.store(4, OWNED, b"k", &at(below));
+    assert_eq!(bench.settle(), [Told::Stored(4, Ok(()))], "the whole cluster has deleted it");
 }

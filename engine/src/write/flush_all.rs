@@ -30,6 +30,8 @@ pub(crate) struct FlushAllState {
     pub(crate) cluster: ClusterFlushAll,
     /// The newest durable flush marker: its clock and its segment.
     pub(crate) marker: Option<(Clock, u16)>,
+    /// A refusal by [`Engine::admits_replica_write`] has been logged.
+    has_warned: bool,
 }
 
 impl FlushAllState {
@@ -73,6 +75,22 @@ impl<D: Disk> Engine<D> {
         self.drop_up_to(clock);
         self.recount_pending();
         self.write_flush_marker();
+    }
+
+    /// Whether a member may acknowledge a write with this clock. It may not if a FLUSHALL of its standalone time would
+    /// delete the write: the other members do not know that marker, so their later writes can be below it.
+    pub fn admits_replica_write(&mut self, clock: Clock) -> bool {
+        if self.config.is_alone || !self.flush_all.hides(clock) || clock <= self.flush_all.cluster.to {
+            return true;
+        }
+        if !std::mem::replace(&mut self.flush_all.has_warned, true) {
+            tracing::warn!(
+                core = self.config.core,
+                until_unix_ms = self.flush_all.newest().map(Clock::unix_ms),
+                "writes of other members are refused: their clocks are behind this node's last FLUSHALL"
+            );
+        }
+        false
     }
 
     /// Logs the outstanding flush marker, if there is room.
