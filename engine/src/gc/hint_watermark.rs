@@ -11,18 +11,19 @@
 //!
 //! A member's snapshot has a second watermark, for hints of Paxos writes only, which covers all that it holds. A majority of
 //! the replicas has each acknowledged Paxos write, so a restore needs no such hint. And a hinted root or page would
-//! replace a part of the large collection in the replicas' earlier snapshots.
+//! replace a part of the large collection in the replicas' earlier snapshots. Plain siblings of such a write are kept.
 //!
 //! Invariant: every stored or pending hint is above the watermark. A replica still accepts older writes: see
 //! [`Engine::has_unwritten`].
 
 use annulus_object::mutation::{Mutation, mutated};
-use annulus_object::{Actor, Clock, Dot};
+use annulus_object::{Actor, Clock, Context, Dot};
 
 use crate::disk::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError, File, OpenMode};
 use crate::engine::Engine;
 use crate::format::frame::BLOCK_BYTES;
+use crate::index::versions::Versions;
 use crate::work::WorkKind;
 
 /// The file of the hint watermark, beside the core's log.
@@ -60,9 +61,25 @@ pub(crate) struct HintWatermark {
 impl HintWatermark {
     /// Whether recovery skips a hint with these versions, because they are Paxos writes from a snapshot.
     pub(crate) fn is_restored_paxos_hint(&self, mut dots: impl Iterator<Item = Dot>) -> bool {
-        self.restored > Clock::ZERO
-            && dots.all(|dot| dot.actor == Actor::CLAIMS && dot.clock <= self.restored)
-            && !mutated(Mutation::RestoreKeepsPaxosHints)
+        self.restored > Clock::ZERO && dots.all(|dot| self.is_restored_paxos_write(dot))
+    }
+
+    /// The remainder of a hint that has a Paxos value from a snapshot beside other siblings; `None` for any other hint.
+    ///
+    /// The remainder covers only its own dots. The hint's context would delete the versions that the Paxos write has
+    /// replaced, and those are the ones in the replicas' snapshots.
+    pub(crate) fn without_restored_paxos_value(&self, mut hint: Versions) -> Option<Versions> {
+        if !hint.siblings.iter().any(|version| !version.deletes && self.is_restored_paxos_write(version.dot)) {
+            return None;
+        }
+        hint.siblings.retain(|version| !self.is_restored_paxos_write(version.dot));
+        hint.context = Context::default();
+        hint.context.keep_only(hint.siblings.iter().map(|version| version.dot));
+        (!hint.siblings.is_empty()).then_some(hint)
+    }
+
+    fn is_restored_paxos_write(&self, dot: Dot) -> bool {
+        dot.actor == Actor::CLAIMS && dot.clock <= self.restored && !mutated(Mutation::RestoreKeepsPaxosHints)
     }
 
     /// Notes that a write of `clock` begins, and returns the block to write.

@@ -98,8 +98,14 @@ impl<D: Disk> Engine<D> {
     /// Merges the versions of one record into the index.
     pub(super) fn merge_version(&mut self, partition: u16, view: &FieldsView<'_>, place: Place, bytes: usize) {
         view.dots().for_each(|dot| self.observe_dot(dot));
-        if self.partitions.is_hints(partition) && self.gc.hint_watermark.is_restored_paxos_hint(view.dots()) {
-            return;
+        if self.partitions.is_hints(partition) {
+            if self.gc.hint_watermark.is_restored_paxos_hint(view.dots()) {
+                return;
+            }
+            let watermark = &self.gc.hint_watermark;
+            if let Some(rest) = view.siblings.and_then(|_| watermark.without_restored_paxos_value(view.versions())) {
+                return self.merge_part(partition, view, &rest, (place, bytes));
+            }
         }
         let (hash, mut hides) = (IndexHash::of(view.hash), false);
         if let Some(old) = self.keydir.index.get(partition, hash) {

@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-use annulus_object::{Clock, Object};
+use annulus_object::{Clock, Object, encode_object};
 
 use super::partitions::tail_of;
 use super::runs::{Owner, read_runs};
@@ -21,6 +21,7 @@ use crate::format::record::{RecordRef, peek_total_bytes};
 use crate::format::segment::SegmentHeader;
 use crate::gc::hint_watermark::StoredWatermark;
 use crate::hints::{home_of, target_of};
+use crate::index::versions::Versions;
 use crate::index::{IndexHash, Place};
 use crate::log::instance::{LARGE, SMALL, Write};
 use crate::log::segments::SegmentState;
@@ -206,9 +207,17 @@ impl<D: Disk> Engine<D> {
         if self.hints.moved_bytes > self.config.memory_bytes {
             return Err(Error::TooManyHints(self.hints.moved_bytes));
         }
+        let object = match self.gc.hint_watermark.without_restored_paxos_value(Versions::of_record(record)) {
+            None => record.object().expect("not a flush marker"),
+            Some(rest) => {
+                let mut bytes = Vec::new();
+                encode_object(&rest.context, record.siblings().filter(|sibling| rest.has(sibling.dot)), &mut bytes);
+                Object::decode(&bytes).expect("it was just encoded")
+            }
+        };
         let moved = self.hints.moved.entry(record.hash()).or_default();
         moved.key = record.key().to_vec();
-        moved.object.merge(record.object().expect("not a flush marker"));
+        moved.object.merge(object);
         Ok(())
     }
 

@@ -32,6 +32,23 @@ type RecordLocation = (Place, usize);
 /// The unmerged keys, and the locations of the records that hold parts of their state.
 pub(crate) type UnmergedKeys = BTreeMap<(u16, IndexHash), Vec<RecordLocation>>;
 
+/// The index's view of versions that no record has in this form yet.
+fn view_of(hash: u128, database: Database, versions: &Versions) -> FieldsView<'_> {
+    let latest = versions.latest();
+    FieldsView {
+        hash,
+        dot: latest.map_or_else(|| highest_dot(&versions.context), |latest| latest.dot),
+        floor: versions.context.floor(),
+        expires_at_ms: 0,
+        ends_at_ms: 0,
+        context: versions.context.entries(),
+        siblings: Some(&versions.siblings),
+        is_tombstone: latest.is_none_or(|latest| latest.deletes),
+        database: if latest.is_some() { database } else { Database::ZERO },
+        has_field_expiries: false,
+    }
+}
+
 impl<D: Disk> Engine<D> {
     /// Merges a record into an entry that is concurrent with it.
     pub(super) fn note_unmerged(&mut self, partition: u16, old: &Entry, view: &FieldsView<'_>, found: RecordLocation) {
@@ -58,6 +75,16 @@ impl<D: Disk> Engine<D> {
         self.enter_versions(partition, (hash, self.keydir.database_of(partition, entry)), &versions, found);
     }
 
+    /// Merges only some of a record's versions. If they become the key's state, they get a record of their own.
+    pub(super) fn merge_part(&mut self, partition: u16, view: &FieldsView<'_>, part: &Versions, found: RecordLocation) {
+        let (place, bytes) = found;
+        self.merge_version(partition, &view_of(view.hash, view.database, part), place, bytes);
+        let hash = IndexHash::of(view.hash);
+        if self.keydir.index.get(partition, hash).is_some_and(|entry| entry.place == place) {
+            self.recovery.unmerged.entry((partition, hash)).or_insert_with(|| vec![found]);
+        }
+    }
+
     fn enter_versions(
         &mut self,
         partition: u16,
@@ -65,20 +92,7 @@ impl<D: Disk> Engine<D> {
         versions: &Versions,
         (place, bytes): RecordLocation,
     ) {
-        let latest = versions.latest();
-        let view = FieldsView {
-            hash,
-            dot: latest.map_or_else(|| highest_dot(&versions.context), |latest| latest.dot),
-            floor: versions.context.floor(),
-            expires_at_ms: 0,
-            ends_at_ms: 0,
-            context: versions.context.entries(),
-            siblings: Some(&versions.siblings),
-            is_tombstone: latest.is_none_or(|latest| latest.deletes),
-            database: if latest.is_some() { database } else { Database::ZERO },
-            has_field_expiries: false,
-        };
-        self.enter(partition, &view, place, bytes);
+        self.enter(partition, &view_of(hash, database, versions), place, bytes);
     }
 
     /// Joins the records of every unmerged key. With `moves` (a migration), the key is first removed from the index,

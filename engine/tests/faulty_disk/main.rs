@@ -24,6 +24,7 @@ mod partition_damage;
 mod portions;
 mod purge;
 mod repair;
+mod restored_hints;
 mod rules;
 mod scripts;
 mod scrub;
