@@ -3,11 +3,16 @@
 //! Every restored replica is partial until it was compared with the others: two nodes' snapshots are never of the same
 //! instant, so a quorum of them may lack an acknowledged write that the third has. Members that are not restored yet
 //! are in the map, and tombstone GC waits for them.
+//!
+//! Only a new cluster records its snapshots' rings in the map. A node that rejoins its old cluster would gossip the
+//! record to the running members, who would compare it with that of any later restore, and refuse older versions. So
+//! such a restore prints its ring for the operator to compare.
 
-use std::hash::{BuildHasher, RandomState};
+use std::hash::{BuildHasher, Hasher, RandomState};
 use std::path::Path;
 
 use annulus_cluster::control_plane::membership::Membership;
+use siphasher::sip::SipHasher13;
 
 use super::source::Source;
 use super::{RestoreError, at, copy, target};
@@ -71,7 +76,53 @@ impl Member {
                 "start it with --cluster {name} and the other restored nodes as --seeds; the cluster has {} members",
                 map.iter().count()
             )),
+            (Some(map), None) if self.meta.cluster.has_others => Some(format!(
+                "its ring is {:016x}: if you restore all nodes, each must print the same, or a partition may be in no \
+                 snapshot; with --cluster the nodes check that",
+                ring_digest(map)
+            )),
             _ => None,
         }
+    }
+}
+
+/// A digest of all that decides where partitions are placed.
+fn ring_digest(map: &Membership) -> u64 {
+    let mut hasher = SipHasher13::new();
+    hasher.write_u8(map.settings().copies().unwrap_or(0));
+    for member in map.placed() {
+        hasher.write(&member.node.raw().to_le_bytes());
+        hasher.write(&member.weight.get().to_le_bytes());
+        hasher.write(member.zone.name().as_bytes());
+        hasher.write_u8(u8::MAX);
+    }
+    hasher.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use annulus_cluster::base::ids::NodeId;
+    use annulus_cluster::control_plane::membership::{Role, SettingChange};
+
+    use super::*;
+
+    #[test]
+    fn a_restore_into_the_old_cluster_prints_its_ring() {
+        let advice = |map: &Membership| {
+            let mut meta = NodeMeta::found(1, 16).unwrap();
+            meta.cluster.has_others = true;
+            Member { meta, map: Some(map.clone()) }.advice(None).unwrap()
+        };
+        let (mut map, author) = (Membership::default(), NodeId::new(1));
+        let mut printed = Vec::new();
+        for node in 1..=4 {
+            map.set_role(NodeId::new(node), map.epoch().next(), author, Role::Active).unwrap();
+            printed.push(advice(&map));
+        }
+        map.configure(map.epoch().next(), author, SettingChange::Copies(4));
+        assert_eq!(printed.last(), Some(&advice(&map)), "no partition has moved yet");
+        map.configure(map.epoch().next(), author, SettingChange::CopiesStep(4));
+        printed.push(advice(&map));
+        assert!(printed.windows(2).all(|pair| pair[0] != pair[1]), "{printed:?}");
     }
 }
