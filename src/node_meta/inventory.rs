@@ -2,14 +2,17 @@
 //!
 //! ```text
 //! 5d0a11f2 inventory 1 of start 17           first line: format version, and the node generation that wrote it
-//! 0b8e9f31 + - log-0001/core-00/small-00001.log a file that exists
-//! 77c0de12 + 65536 partitions/p00001-00000002.part   the same with its length, after a clean shutdown
+//! 0b8e9f31 + - partitions/p00001-00000002.part   a file that exists
+//! 77c0de12 + 65536 log-0001/core-00/small-00001.log   the same with its minimum length
 //! 1f2e3d4c - - log-0001/core-00/small-00001.log a file that is about to be removed
 //! ```
 //!
 //! Each line starts with the CRC-32 of the text after the space. Startup rewrites the list from the directory; later
 //! changes are appended. A file is listed only once its name is durable, and its removal is recorded before it is
 //! removed. So after any crash every listed file exists, unless it was removed externally.
+//!
+//! A clean shutdown lists every file's length. A log segment never shrinks, so its length is listed as soon as it is
+//! durable. Recovery alone cannot tell a segment that was truncated to nothing from one whose allocation was interrupted.
 //!
 //! A list that cannot be maintained (for example on a full disk) is removed, because a wrong list would falsely report
 //! data loss. A list from an earlier start than the last is ignored: an older version, which keeps no list, has run
@@ -37,6 +40,8 @@ const FORMAT_VERSION: u32 = 1;
 const PARTITIONS: &str = "partitions";
 /// Name prefix of the write-ahead log's directories, each of which has one subdirectory per core.
 const LOG_PREFIX: &str = "log-";
+/// Name suffix of the write-ahead log's segments.
+const SEGMENT_SUFFIX: &str = ".log";
 /// The list is rewritten when its lines exceed twice its files by this number.
 const SPARE_LINES: usize = 4096;
 /// Maximum number of missing files that a report names per directory.
@@ -69,7 +74,7 @@ pub struct Inventory {
     directory: PathBuf,
     /// `None` if the list could not be maintained.
     list: Option<File>,
-    files: BTreeSet<String>,
+    files: Files,
     lines: usize,
     start: u32,
     /// The path after which [`Inventory::look`] continues.
@@ -199,30 +204,47 @@ impl Inventory {
     /// Starts a new inventory of `directory` for the generation in `meta`. The caller holds the directory's lock, and
     /// no files may be changing yet. Errors: a directory cannot be read or synced.
     pub fn begin(directory: &Path, meta: &NodeMeta) -> io::Result<Self> {
-        let files = find_files(directory)?;
+        let files = find_files(directory)?.into_iter().map(|path| (path, None)).collect();
         let start = meta.cluster.generation;
         let directory = directory.to_owned();
         let mut inventory = Self { directory, list: None, files, lines: 0, start, looked_at: String::new() };
+        inventory.measure_segments();
         inventory.write_anew(false);
         Ok(inventory)
     }
 
-    /// Lists new files, whose names are durable.
+    /// Lists new files, whose names are durable, and the lengths of the segments that were allocated meanwhile.
     pub fn add(&mut self, paths: impl IntoIterator<Item = String>) {
-        let new: Vec<String> = paths.into_iter().filter(|path| self.files.insert(path.clone())).collect();
-        self.append('+', &new);
+        let mut changed: BTreeSet<String> = paths.into_iter().filter(|path| !self.files.contains_key(path)).collect();
+        self.files.extend(changed.iter().map(|path| (path.clone(), None)));
+        changed.extend(self.measure_segments());
+        self.append('+', &Vec::from_iter(changed));
+    }
+
+    /// Notes the lengths of the segments that have none yet, and returns those segments. A segment can be listed while it
+    /// is still empty, because any sync of its directory lists it. Its allocation ends with another sync.
+    fn measure_segments(&mut self) -> Vec<String> {
+        let mut measured = Vec::new();
+        let logs = self.files.iter_mut().take_while(|(path, _)| path.starts_with(LOG_PREFIX));
+        for (path, bytes) in logs.filter(|(path, bytes)| bytes.is_none() && path.ends_with(SEGMENT_SUFFIX)) {
+            *bytes = durable_length(&self.directory.join(path)).ok().filter(|bytes| *bytes > 0);
+            if bytes.is_some() {
+                measured.push(path.clone());
+            }
+        }
+        measured
     }
 
     /// Records that files are about to be removed; durable when this returns.
     pub fn remove<'a>(&mut self, paths: impl IntoIterator<Item = &'a str>) {
-        let gone: Vec<String> = paths.into_iter().filter_map(|path| self.files.take(path)).collect();
+        let gone: Vec<String> = paths.into_iter().filter_map(|path| Some(self.files.remove_entry(path)?.0)).collect();
         self.append('-', &gone);
     }
 
     /// Records that the logs of all layouts but `kept` are about to be removed; durable when this returns.
     pub fn remove_layouts_but(&mut self, kept: u32) {
         let is_other = |path: &&String| layout(path).is_some_and(|layout| layout != kept);
-        let gone: Vec<String> = self.files.iter().filter(is_other).cloned().collect();
+        let gone: Vec<String> = self.files.keys().filter(is_other).cloned().collect();
         self.remove(gone.iter().map(String::as_str));
     }
 
@@ -237,7 +259,7 @@ impl Inventory {
     /// Lists all files with their lengths at shutdown; they do not change until the next start.
     pub fn end(&mut self) {
         // If a file has disappeared, keep the old list, so that the next start reports it.
-        if self.files.iter().all(|path| self.directory.join(path).exists()) {
+        if self.files.keys().all(|path| self.directory.join(path).exists()) {
             self.write_anew(true);
         }
     }
@@ -245,7 +267,7 @@ impl Inventory {
     /// Checks that `node.meta` and the next `count` listed files exist, and returns the first missing one.
     pub fn look(&mut self, count: usize) -> Option<String> {
         let from = Bound::Excluded(std::mem::take(&mut self.looked_at));
-        let next: Vec<&String> = self.files.range((from, Bound::Unbounded)).take(count).collect();
+        let next: Vec<&String> = self.files.range((from, Bound::Unbounded)).map(|(path, _)| path).take(count).collect();
         // Wrap around at the end of the list.
         self.looked_at = if next.len() < count {
             String::new()
@@ -263,7 +285,8 @@ impl Inventory {
         if self.lines > 2 * self.files.len() + SPARE_LINES {
             return self.write_anew(false);
         }
-        let lines: String = paths.iter().map(|path| line(&format!("{sign} - {path}"))).collect();
+        let lines: String =
+            paths.iter().map(|path| file_line(sign, path, self.files.get(path).copied().flatten())).collect();
         if let Err(error) = list.write_all(lines.as_bytes()).and_then(|()| list.sync_data()) {
             self.give_up(&error);
         }
@@ -278,12 +301,12 @@ impl Inventory {
 
     fn try_write_anew(&self, with_lengths: bool) -> io::Result<File> {
         let mut text = line(&format!("inventory {FORMAT_VERSION} of start {}", self.start));
-        for path in &self.files {
-            let length = match with_lengths {
-                true => fs::metadata(self.directory.join(path))?.len().to_string(),
-                false => "-".to_owned(),
+        for (path, bytes) in &self.files {
+            let bytes = match with_lengths {
+                true => Some(fs::metadata(self.directory.join(path))?.len()),
+                false => *bytes,
             };
-            text.push_str(&line(&format!("+ {length} {path}")));
+            text.push_str(&file_line('+', path, bytes));
         }
         let new = self.directory.join(NEW_NAME);
         let _ = fs::remove_file(&new);
@@ -379,6 +402,21 @@ fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
+/// The length of a growing file that survives a crash. It is read before the sync, which then covers it.
+fn durable_length(path: &Path) -> io::Result<u64> {
+    let file = File::open(path)?;
+    let bytes = file.metadata()?.len();
+    file.sync_data()?;
+    Ok(bytes)
+}
+
+fn file_line(sign: char, path: &str, bytes: Option<u64>) -> String {
+    match bytes {
+        Some(bytes) => line(&format!("{sign} {bytes} {path}")),
+        None => line(&format!("{sign} - {path}")),
+    }
+}
+
 fn line(text: &str) -> String {
     let mut line = String::with_capacity(text.len() + 10);
     writeln!(line, "{:08x} {text}", crc32fast::hash(text.as_bytes())).expect("writing to a string");
@@ -450,6 +488,28 @@ mod tests {
     }
 
     #[test]
+    fn a_truncated_segment_is_told_from_an_interrupted_allocation_after_a_crash() {
+        let root = directory();
+        let text = || lack(root.path(), &meta()).unwrap().text();
+        let new = "log-0001/core-00/large-00002.log";
+        let mut inventory = Inventory::begin(root.path(), &meta()).unwrap();
+        fs::write(root.path().join(new), "").unwrap();
+        inventory.add([new.to_owned()]);
+        assert_eq!(text(), "", "it was not allocated yet");
+        fs::write(root.path().join(new), [0; 9]).unwrap();
+        inventory.add([]);
+        for path in [new, SEGMENT] {
+            fs::write(root.path().join(path), "").unwrap();
+        }
+        let expected = format!("{new} (0 of 9 bytes are there), {SEGMENT} (0 of 7 bytes are there)");
+        assert_eq!(text(), expected);
+        let mut later = meta();
+        later.take_generation();
+        inventory.go_on_as(later.cluster.generation);
+        assert_eq!(lack(root.path(), &later).unwrap().text(), expected, "a rewritten list keeps the lengths");
+    }
+
+    #[test]
     fn what_comes_and_goes_is_listed_in_time() {
         let root = directory();
         let is_whole = || lack(root.path(), &meta()).unwrap().is_nothing();
@@ -492,7 +552,7 @@ mod tests {
         fs::write(root.path().join(hint), "").unwrap();
         let inventory = Inventory::begin(root.path(), &meta()).unwrap();
         assert_eq!(inventory.files.len(), 6, "{:?}", inventory.files);
-        assert!(inventory.files.contains(hint));
+        assert!(inventory.files.contains_key(hint));
     }
 
     #[test]

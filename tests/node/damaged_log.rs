@@ -110,7 +110,7 @@ fn lost_keys(directory: &Directory, what: &str) -> usize {
 
 fn names_damage(said: &str) -> bool {
     let said = said.to_lowercase();
-    ["corrupt", "damage", "torn", "checksum", "truncated", "bad frame", "suspect", "node.meta has"]
+    ["corrupt", "damage", "torn", "checksum", "truncated", "bad frame", "suspect", "node.meta has", "bytes are there"]
         .iter()
         .any(|word| said.contains(word))
 }
@@ -184,16 +184,12 @@ fn truncated_segments_give_a_prefix() {
             0 => 0,
             1 => 4096,
             2 => end,
+            3 => 100,
             _ => random.below(end),
         };
         let file = OpenOptions::new().write(true).open(copy.path().join(&relative)).expect("the copy");
         file.set_len(length).expect("a file can be cut");
         let what = format!("round {round}, cut at {length} of {}", relative.display());
-        if length < 4096 {
-            // A crash during its allocation leaves the same file, so this need not be named.
-            open_damaged(&copy, &what);
-            continue;
-        }
         let lost = lost_keys(&copy, &what);
         assert!(length < end || lost == 0, "nothing was cut off, and {lost} keys are gone");
     }
