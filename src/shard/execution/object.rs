@@ -4,6 +4,8 @@
 //! of the write that created it, which later writes keep as their value dot (rule S10). So a rewrite of an old value
 //! neither hides a concurrent SET nor escapes a FLUSHALL.
 
+mod siblings;
+
 use std::borrow::Cow;
 
 use annulus_cluster::base::mutation::{Mutation, mutated};

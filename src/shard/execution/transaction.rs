@@ -47,7 +47,6 @@ use message::{Mailbox, Message};
 
 pub(super) use batch_memory::BatchMemory;
 pub(super) use cleanup::CleanupWaiter;
-pub(super) use intents::rewrite_keeping_siblings;
 pub(super) use long_pass::LongPass;
 pub(super) use message::BatchRef;
 pub(in crate::shard) use message::Envelope;

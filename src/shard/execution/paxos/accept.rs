@@ -25,7 +25,6 @@ use crate::shard::execution::quorum::put_request;
 use crate::shard::execution::receipts::history_clock;
 use crate::shard::execution::suspects::request_options;
 use crate::shard::execution::task::{Job, Task};
-use crate::shard::execution::transaction::rewrite_keeping_siblings;
 use crate::shard::execution::{Answers, Execution};
 
 /// Whether a round without a change has to make its key's value the only sibling.
@@ -45,11 +44,17 @@ fn must_clean(round: &Round, object: &ReadObject<'_>) -> bool {
     }
 }
 
+/// Whether a key has siblings that a copy of its value may spare (rule S21). Released versions replace them.
+#[inline]
+fn keeps_siblings(core: &Core, object: &ReadObject<'_>) -> bool {
+    object.has_rivals() && core.cluster.view.routes.supports(Feature::Transactions)
+}
+
 /// Only a write of this round proves that the state which it has seen is committed.
 #[inline]
 fn must_commit(core: &Core, round: &Round, object: &ReadObject<'_>, reach: Reach) -> bool {
     let needs_proof = |task: &Task| match task.job {
-        Job::Run(_) => reach != Reach::Owners,
+        Job::Run(_) => reach != Reach::Owners && !(keeps_siblings(core, object) && object.shows_plain_value()),
         // The engine of a standalone node also stops at a deferred write that has expired.
         Job::Cleanup(_) => {
             core.cluster.is_alone || reach != Reach::Owners && !mutated(Mutation::CleanupTrustsQuorumRead)
@@ -187,8 +192,9 @@ impl<D: Disk> Execution<D> {
                 return self.on_committed(core, answers, round, None);
             }
             None if round.intent.is_some() || matches!(round.tasks[0].job, Job::Cleanup(_)) => {
-                rewrite_keeping_siblings(object)
+                object.rewrite_keeping_siblings()
             }
+            None if keeps_siblings(core, object) => object.rewrite_keeping_siblings(),
             None => (rewrite(), None),
         };
         round.spared = sparing.is_some().then(|| Box::new(object.context()));

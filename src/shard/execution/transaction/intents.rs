@@ -10,14 +10,13 @@ use annulus_cluster::data_plane::event::{Event, Put};
 use annulus_cluster::transaction::decision::{Decision, Outcome};
 use annulus_engine::Disk;
 use annulus_object::value::transaction::{BatchId, Intent};
-use annulus_object::{Actor, Clock, Context, Dot, Write, value};
+use annulus_object::{Context, Dot, Write, value};
 
 use super::locks::HeldLock;
 use super::message::Message;
 use super::outcomes::outcome_of;
 use super::{CleanupWaiter, TransactionRequest};
 use crate::commands::consistency::Asker;
-use crate::commands::data::is_same_value;
 use crate::commands::transaction::KeyResult;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
@@ -49,49 +48,6 @@ pub(super) struct Voting {
     dot: Option<Dot>,
 }
 
-/// A tombstone that discards no write under last-writer-wins.
-const NO_VALUE: Write<'static> =
-    Write { value_dot: Some(Dot::new(Clock::ZERO.next(), Actor::CLAIMS)), ..Write::DELETE };
-
-/// The write that commits an object's state. If clients have yet to choose between siblings, it comes with a context that
-/// spares the plain ones.
-///
-/// It always carries the shown value. It supersedes any write in doubt with a lower ballot, whose context may cover the spared
-/// siblings, so a later merge may leave only this write.
-pub(in crate::shard::execution) fn rewrite_keeping_siblings<'a>(
-    object: &ReadObject<'a>,
-) -> (Write<'a>, Option<Context>) {
-    let write = object.latest().map_or(NO_VALUE, |_| object.rewrite_with_birth());
-    let Some(shown) = object.shown().filter(|_| object.has_rivals() && !object.is_folded()) else {
-        return (write, None);
-    };
-    let plain = || object.siblings().filter(|it| it.is_live(object.now_ms) && it.dot.actor != Actor::CLAIMS);
-    let originals = plain().filter(|sibling| is_same_value(sibling, &shown)).count();
-    let has_paxos_value = object
-        .siblings()
-        .any(|it| it.is_live(object.now_ms) && it.dot.actor == Actor::CLAIMS && !is_same_value(&it, &shown));
-    // An older value must not outlast a SET that expires (rule S16).
-    if originals == plain().count() || has_paxos_value && !object.is_persistent() {
-        return (write, None);
-    }
-    let kept: Vec<Dot> = plain().map(|sibling| sibling.dot).collect();
-    let mut context = object.context().without(&kept);
-    for sibling in object.siblings().filter(|sibling| sibling.dot.actor == Actor::CLAIMS) {
-        context.insert(sibling.dot);
-    }
-    (if originals > 0 && mutated(Mutation::RewriteOmitsShownValue) { NO_VALUE } else { write }, Some(context))
-}
-
-/// Whether a plain value hides all Paxos writes. The prepare has spread that value to a majority, so a read needs no rewrite,
-/// which would replace a Paxos sibling.
-fn shows_plain_value(object: &ReadObject<'_>) -> bool {
-    let plain = object.shown().filter(|shown| shown.dot.actor != Actor::CLAIMS && shown.value_dot.is_none());
-    let Some(plain) = plain.filter(|_| !object.is_folded()) else { return false };
-    // A later delete may be in doubt, and hide a newer value.
-    object.siblings().all(|other| other.is_live(object.now_ms) || other.dot.clock < plain.dot.clock)
-        && !mutated(Mutation::ReadRewritesPlainValue)
-}
-
 impl<D: Disk> Execution<D> {
     pub(super) fn on_prepare(&mut self, core: &mut Core, id: Option<BatchId>, hash: u128, mut result: KeyResult) {
         let mut held = self.transactions.locks.take(hash);
@@ -104,10 +60,10 @@ impl<D: Disk> Execution<D> {
         if self.has_vanished(core, round, &object, after) {
             return self.vote(core, held, Vote { failure: Some(Failure::Busy), ..Vote::default() });
         }
-        let (before, sparing) = rewrite_keeping_siblings(&object);
+        let (before, sparing) = object.rewrite_keeping_siblings();
         let keeps_siblings = sparing.is_some();
         let context = sparing.unwrap_or_else(|| object.context());
-        let is_chosen = (*reach == Reach::Owners || object.latest().is_none() || shows_plain_value(&object))
+        let is_chosen = (*reach == Reach::Owners || object.latest().is_none() || object.shows_plain_value())
             && !matches!(round.intent, Some(Outcome::Unlisted(_)));
         match (after, id) {
             (Some(after), Some(id)) => {

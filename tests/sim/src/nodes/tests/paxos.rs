@@ -2,9 +2,10 @@
 
 use annulus_cluster::base::mutation::{Mutation, switch};
 
-use super::connections::{bulk, integer};
+use super::connections::{Client, bulk, integer};
 use super::scripted::{cluster, cluster_with};
-use crate::clock::MILLISECOND;
+use crate::clock::{MILLISECOND, SECOND};
+use crate::nodes::World;
 
 #[test]
 fn locks_and_counters_are_exact_whichever_node_is_asked() {
@@ -169,4 +170,49 @@ fn a_set_replaces_an_earlier_value_with_a_later_timestamp() {
     assert!(!earlier_value_hides_set());
     let _on = switch(Some(Mutation::HiddenSetStays));
     assert!(earlier_value_hides_set());
+}
+
+/// Writes `k` with an empty context. `arguments` are the value and its options.
+fn add_sibling(world: &mut World, client: Client, arguments: &str) {
+    let command = ["DYN.PUT", "k"].into_iter().chain(arguments.split(' ')).chain(["CONTEXT", ""]);
+    world.say_bytes(client, &command.map(str::as_bytes).collect::<Vec<_>>());
+    assert!(!world.receive(client, 1)[0].starts_with('-'));
+    world.run_for(50 * MILLISECOND);
+}
+
+/// The values of `k`, the newest first.
+fn siblings(world: &mut World, client: Client) -> String {
+    world.ask_last(client, "DYN.GET k").split(' ').skip(4).step_by(2).collect::<Vec<_>>().join(" ")
+}
+
+/// The proposer of `k` restarts, and so does not know that its last write was committed (rule S18).
+fn siblings_after_failed_setnx(mut world: World) -> String {
+    let proposer = world.replicas_of("k")[0];
+    world.crash(proposer, MILLISECOND, false);
+    world.heal().unwrap();
+    world.run_for(SECOND);
+    let client = world.client(proposer, 0);
+    assert_eq!(world.ask(client, "SETNX k eggs; GET k"), [":0", &bulk("bread")]);
+    siblings(&mut world, client)
+}
+
+#[test]
+fn a_failed_setnx_keeps_an_older_paxos_sibling() {
+    let (mut world, [client, ..]) = cluster::<3>(1);
+    assert_eq!(world.ask(client, "SETNX k milk"), [":1"]);
+    add_sibling(&mut world, client, "bread");
+    assert_eq!(siblings_after_failed_setnx(world), "bread milk");
+}
+
+#[test]
+fn a_failed_setnx_keeps_an_older_plain_sibling() {
+    let (mut world, clients) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
+    world.isolate(2);
+    add_sibling(&mut world, clients[2], "milk");
+    world.run_for(SECOND);
+    assert_eq!(world.ask(clients[0], "SETNX k bread"), [":1"]);
+    world.mend().unwrap();
+    // A read of all replicas repairs them.
+    assert!(world.ask_last(clients[0], "DYN.GET k R 3").starts_with("*3 "));
+    assert_eq!(siblings_after_failed_setnx(world), "bread milk");
 }

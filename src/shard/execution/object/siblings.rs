@@ -1,0 +1,98 @@
+//! Paxos writes that copy a key's value, and keep its siblings (rule S21).
+//!
+//! All Paxos writes share one actor, so such a write can spare only plain siblings.
+//!
+//! Invariant: a write that spares siblings carries the shown value, and hides them for as long as that value does.
+
+use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_object::{Actor, Clock, Context, Dot, SiblingRef, Write};
+
+use super::ReadObject;
+use crate::commands::data::is_same_value;
+
+/// A tombstone that discards no write under last-writer-wins.
+const NO_VALUE: Write<'static> =
+    Write { value_dot: Some(Dot::new(Clock::ZERO.next(), Actor::CLAIMS)), ..Write::DELETE };
+
+impl<'a> ReadObject<'a> {
+    /// The write that commits its state. If clients have yet to choose between siblings, it comes with a context that spares
+    /// the plain ones.
+    ///
+    /// It always carries the shown value. It supersedes any write in doubt with a lower ballot, whose context may cover the
+    /// spared siblings, so a later merge may leave only this write.
+    pub(in crate::shard::execution) fn rewrite_keeping_siblings(&self) -> (Write<'a>, Option<Context>) {
+        let write = self.latest().map_or(NO_VALUE, |_| self.rewrite_with_birth());
+        let Some(shown) = self.shown.filter(|_| self.has_rivals() && !self.is_folded()) else {
+            return (write, None);
+        };
+        let has_paxos_value = self
+            .siblings()
+            .any(|it| it.is_live(self.now_ms) && it.dot.actor == Actor::CLAIMS && !is_same_value(&it, &shown));
+        // An older value must not outlast a SET that expires (rule S16).
+        if has_paxos_value && !self.is_persistent() {
+            return (write, None);
+        }
+        let kept: Vec<_> = self.plain_values().collect();
+        let context = self.context_sparing(&shown, &kept);
+        let omits_value = mutated(Mutation::RewriteOmitsShownValue)
+            && context.is_some()
+            && kept.iter().any(|sibling| is_same_value(sibling, &shown));
+        (if omits_value { NO_VALUE } else { write }, context)
+    }
+
+    /// Whether a plain value hides all Paxos writes. The prepare has spread that value to a majority, so a read needs no
+    /// rewrite, which would replace a Paxos sibling.
+    pub(in crate::shard::execution) fn shows_plain_value(&self) -> bool {
+        let plain = self.shown.filter(|shown| shown.dot.actor != Actor::CLAIMS && shown.value_dot.is_none());
+        let Some(plain) = plain.filter(|_| !self.is_folded()) else { return false };
+        // A later delete may be in doubt, and hide a newer value.
+        self.siblings().all(|other| other.is_live(self.now_ms) || other.dot.clock < plain.dot.clock)
+            && !mutated(Mutation::ReadRewritesPlainValue)
+    }
+
+    fn plain_values(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {
+        let now_ms = self.now_ms;
+        self.siblings().filter(move |sibling| sibling.is_live(now_ms) && sibling.dot.actor != Actor::CLAIMS)
+    }
+
+    /// The context of a copy of `shown` that spares the `kept` siblings. `None` if they have no other value, or if a further
+    /// sibling would stay and could change a read: a context cannot spare one dot of an actor and cover a later one.
+    fn context_sparing(&self, shown: &SiblingRef<'_>, kept: &[SiblingRef<'_>]) -> Option<Context> {
+        if kept.iter().all(|sibling| is_same_value(sibling, shown)) {
+            return None;
+        }
+        let kept: Vec<Dot> = kept.iter().map(|sibling| sibling.dot).collect();
+        let mut context = self.context().without(&kept);
+        for sibling in self.siblings().filter(|sibling| sibling.dot.actor == Actor::CLAIMS) {
+            context.insert(sibling.dot);
+        }
+        // A newer SET hides a copy even when it has expired.
+        let is_harmless = |other: SiblingRef<'_>| {
+            other.value.is_none() || !other.is_live(self.now_ms) && other.made_by().clock <= shown.made_by().clock
+        };
+        let mut others = self.siblings().filter(|other| !kept.contains(&other.dot) && !context.covers(other.dot));
+        others.all(is_harmless).then_some(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use annulus_object::encode_object;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_is_not_left_beside_a_newer_set_that_has_expired() {
+        let dot = |clock, node| Dot::new(Clock::from_raw(clock).unwrap(), Actor::new(node, 1));
+        let set = |dot, expires_at_ms| SiblingRef { value: Some(b"v"), expires_at_ms, ..SiblingRef::tombstone(dot) };
+        for (expired, spares) in [(dot(3, 1), false), (dot(3, 2), true)] {
+            let siblings = [set(dot(1, 1), 0), set(dot(2, 1), 0), set(expired, 5)];
+            let context = Context::from_parts(Clock::ZERO, siblings.map(|it| (it.dot.actor, it.dot.clock)));
+            let mut bytes = Vec::new();
+            encode_object(&context, siblings, &mut bytes);
+            let (_, sparing) = ReadObject::new(&bytes, 10).rewrite_keeping_siblings();
+            assert_eq!(sparing.is_some(), spares);
+            assert!(sparing.is_none_or(|context| context.covers(expired)));
+        }
+    }
+}
