@@ -16,6 +16,7 @@
 //! Invariant: the object includes everything that this node had of the key when the dot was assigned.
 
 use annulus_object::value::or_map::{self, Changes, Joined};
+use annulus_object::value::transaction::{Image, Intent};
 use annulus_object::{
     Actor, CONTEXT_ENTRIES_MAX, Clock, Context, Dot, ObjectView, SiblingRef, Version, Write, encode_object, lww,
     retention, value,
@@ -260,11 +261,15 @@ pub(crate) fn compose(
     }
     let value_dot = value_dot.filter(|made| value.is_some() && dot.may_touch(*made));
     // The policy may become last-writer-wins later, where a rewrite outside Paxos looks like a new write (rule L4).
-    let records_birth = is_lww || ballot.is_none() && write.wanted.value_dot.is_some() && turn.routes.knows_conflicts();
+    let records_birth = ballot.is_none() && write.wanted.value_dot.is_some() && turn.routes.knows_conflicts();
     let earliest_purge_ms = common.cluster_time.earliest_purge_ms(turn.now, deadline_us);
     let (ends_at_ms, acknowledge_by) = match replaced.end_with(write, dot, earliest_purge_ms) {
         _ if let Some(ends_at_ms) = retention::purge_time_of(&write.wanted) => (ends_at_ms, None),
-        0 if records_birth => (lww::purge_time_of(&write.wanted, dot), None),
+        0 if is_lww => (lww::purge_time_of(&write.wanted, dot), None),
+        0 if records_birth => {
+            let dated = dated_by_intent(write, loaded, &stays, turn.store.floor(write.key.partition));
+            (lww::purge_time_of(&dated, dot), None)
+        }
         0 => (0, None),
         ends_at_ms => (ends_at_ms, Some(common.cluster_time.acknowledge_by(turn.now, ends_at_ms))),
     };
@@ -290,6 +295,29 @@ pub(crate) fn compose(
     }
     common.counters.siblings_warned += u64::from(stays.len() >= common.limits.siblings_warn && !may_join);
     Ok(Composed { dot, is_alone: stays.is_empty(), beside, acknowledge_by })
+}
+
+/// Dates a delete that leaves an intent: after the before-image if it has seen that, and else before all values. A rollback
+/// compares only their clocks, because the merge has joined their contexts (rule TX18).
+fn dated_by_intent<'a>(
+    write: &WriteRef<'a>,
+    loaded: Option<ObjectView<'_>>,
+    stays: &[Dot],
+    horizon: Clock,
+) -> Write<'a> {
+    let Some(seen) = write.context.filter(|_| write.wanted.value.is_none()) else { return write.wanted };
+    let found = loaded.and_then(|loaded| Intent::find(loaded.bytes()));
+    let Some((dot, intent)) = found.filter(|(dot, _)| stays.contains(dot)) else { return write.wanted };
+    let Write { value, value_dot, .. } = intent.image(Image::Before);
+    let before = SiblingRef { value, value_dot: value.and(value_dot), ..SiblingRef::tombstone(dot) };
+    let is_seen = |original: &Dot| {
+        // Tombstone GC prunes an old original from the context of its copy.
+        let may_be_pruned = original.clock <= horizon.min(seen.highest()) || seen.includes(intent.replaces());
+        before.is_copy_seen_by(seen) || write.own == Some(*original) || may_be_pruned
+    };
+    let just_after = |original: Dot| Clock::from_unix_ms(original.clock.unix_ms() + 1, 0);
+    let birth = before.copy_of().filter(is_seen).map_or(Clock::ZERO.next(), just_after);
+    Write { value_dot: Some(Dot::new(birth, Actor::CLAIMS)), ..write.wanted }
 }
 
 /// A deferred write as part of this node's run, if its key is at the sibling limit or large (rule D8).

@@ -5,7 +5,7 @@ mod interference;
 
 use annulus_cluster::base::mutation::{Mutation, switch};
 
-use super::connections::Client;
+use super::connections::{Client, context_in};
 use super::interception::Envelope;
 use super::interception::MessageKind::{Accept, AcceptIntent, Prepare, Replicate, Signal};
 use super::scripted::{LASTING, cluster_with};
@@ -117,14 +117,16 @@ impl Stage {
         client
     }
 
-    /// Gives `$x` concurrent values, of which the last is the newest.
-    fn add_siblings(&mut self, values: &[&str]) {
+    /// Gives `$x` concurrent values, of which the last is the newest. Returns the context of that write.
+    fn add_siblings(&mut self, values: &[&str]) -> String {
+        let mut context = String::new();
         for value in values {
             let client = self.world.client(2, 0);
             self.world.say_bytes(client, &["DYN.PUT", self.keys[0].as_str(), *value, "CONTEXT", ""].map(str::as_bytes));
-            assert!(!self.world.receive(client, 1)[0].starts_with('-'));
+            context = context_in(&self.world.receive(client, 1)[0]);
             self.world.run_for(10 * MILLISECOND);
         }
+        context
     }
 
     /// The concurrent values of `$x`, the newest first.

@@ -8,7 +8,7 @@ use super::{AUDIT, Stage, Subject, TRANSFER, check};
 use crate::clock::{MILLISECOND, SECOND};
 use crate::nodes::tests::connections::context_in;
 use crate::nodes::tests::interception::Envelope;
-use crate::nodes::tests::interception::MessageKind::{Accept, Prepare, Replicate, Validate};
+use crate::nodes::tests::interception::MessageKind::{Accept, AcceptIntent, Prepare, Replicate, Validate};
 use crate::nodes::tests::scripted::{LASTING, cluster_with};
 use crate::nodes::transactions::TAKEOVER;
 
@@ -240,4 +240,36 @@ fn a_delete_that_has_not_seen_a_value_leaves_its_rollback() {
         assert!(!stage.ask(1, &format!("DYN.DEL $x CONTEXT {stale}")).starts_with('-'));
         stage.ask(1, AUDIT)
     });
+}
+
+#[test]
+fn a_delete_that_has_seen_only_a_newer_sibling_leaves_a_rollback() {
+    fn is_missed(subject: Subject, message: Envelope) -> bool {
+        subject == X && message.to == 2 && matches!(message.kind, Accept | AcceptIntent | Replicate)
+    }
+    let mut stage = Stage::new([1, 1]);
+    // The first ballots are ahead of the wall clock.
+    stage.world.run_for(SECOND);
+    stage.hold(is_missed);
+    assert_eq!(stage.ask(1, "INCR $x"), "11");
+    stage.hold(|subject, it| subject == Record || is_missed(subject, it));
+    stage.begin(0, TRANSFER);
+    stage.world.run_for(50 * MILLISECOND);
+    stage.kill(0);
+    let context = stage.ask(2, "DYN.PUT $x 50");
+    stage.world.lose_held();
+    assert!(!stage.ask(1, &format!("DYN.DEL $x CONTEXT {context}")).starts_with('-'));
+    assert_eq!(stage.ask(1, AUDIT), "11 10");
+}
+
+#[test]
+fn a_rollback_yields_to_the_delete_of_a_sibling_by_its_writer() {
+    let mut stage = Stage::new([1, 1]);
+    stage.ask(0, "DEL $x");
+    let context = stage.add_siblings(&["20", "30"]);
+    stage.begin_until(0, TRANSFER, |subject, _| subject == Record);
+    stage.kill(0);
+    stage.world.lose_held();
+    assert!(!stage.ask(1, &format!("DYN.DEL $x CONTEXT {context}")).starts_with('-'));
+    assert_eq!(stage.ask(1, AUDIT), "20 10");
 }
