@@ -7,7 +7,8 @@
 //! new dot  > own clock, everything local, everything seen                                                     (S2)
 //! object   = stays + the new version;   context = everything local + seen + the new dot                  (S2, S3)
 //! purge at = when the new version and all that it replaces have expired; never, if some of that is not local,
-//!            if it deletes a value that has not expired, or under last-writer-wins                        (E1, L2)
+//!            if it deletes a value that has not expired, under last-writer-wins,                          (E1, L2)
+//!            or if a silent replica may have a Paxos write in doubt                                           (E6)
 //! ```
 //!
 //! Surviving siblings are read first and sent with their values. The new dot's context entry covers all earlier dots of
@@ -29,6 +30,7 @@ use crate::data_plane::dot_assignment::NotNow;
 use crate::data_plane::event::{Key, Now};
 use crate::data_plane::event_context::EventContext;
 use crate::data_plane::store::Versions;
+use crate::paxos::acceptor::Grant;
 
 /// Deferred writes join a run once they take this part of the largest object.
 const DEFERRED_SHARE: usize = 16;
@@ -152,18 +154,20 @@ pub(crate) enum Obstacle {
     TooLarge,
 }
 
-/// Assigns a dot to a write and encodes its object into `object`. A Paxos write takes its dot from `ballot`. `seen` is
+/// Assigns a dot to a write and encodes its object into `object`. A Paxos write takes its dot from `grant`. `seen` is
 /// the context read from other replicas (rule S7); `loaded` is the object read from the local store.
 pub(crate) fn compose(
     turn: &mut EventContext<'_>,
     write: &WriteRef<'_>,
     (seen, loaded): (&Context, Option<ObjectView<'_>>),
-    (is_owner, ballot): (bool, Option<Dot>),
+    (is_owner, grant): (bool, Option<Grant>),
     deadline_us: u64,
     object: &mut Vec<u8>,
 ) -> Result<Composed, Obstacle> {
     let nothing = Context::default();
     let write = &mutate(*write, &nothing);
+    let ballot = grant.map(|grant| grant.ballot);
+    let may_supersede_unread = grant.is_some_and(|grant| grant.may_supersede_unread(turn, write.key.partition));
     let common = &mut *turn.common;
     if !common.limits.takes_value(write.wanted.value) {
         return Err(Obstacle::TooLarge);
@@ -185,6 +189,8 @@ pub(crate) fn compose(
     if changes.is_some_and(|changes| changes.required.iter().any(is_missing)) {
         return Err(Obstacle::NotNow);
     }
+    // A write in doubt may have extended the expiry of these versions (rule E6).
+    let awaits_replicas = may_supersede_unread && !versions.siblings.is_empty();
     let mut stays = staying(&versions.siblings, write);
     let beside = ballot.and(stays.last().copied());
     if let Some(ballot) = ballot.filter(|_| !stays.is_empty()) {
@@ -213,7 +219,7 @@ pub(crate) fn compose(
         write.wanted.value.is_none() && !versions.siblings.iter().all(|version| version.is_over(turn.now.unix_ms));
     // Under last-writer-wins a version must also outlast the concurrent writes that have not arrived yet (rule L2).
     let is_lww = turn.routes.keyspaces().policy(write.key.bytes).is_lww() && !mutated(Mutation::LwwTombstoneEnds);
-    let may_end = turn.routes.knows_ends() && !deletes_live_value && !is_lww;
+    let may_end = turn.routes.knows_ends() && !deletes_live_value && !is_lww && !awaits_replicas;
     let replaced = if may_end { end_of_replaced(versions, write, seen, &stays) } else { Replaced::Stays };
     let context = &mut versions.context;
     let above = see(context, write, seen);

@@ -296,13 +296,13 @@ impl Put {
         assert!(self.stamped.is_none() && !self.is_answered, "a write gets one dot, and before its reply");
         // Use the current ring: a fallback assigns dots under stricter rules (rule S4).
         let is_owner = turn.preference_list(self.partition, self.quorum.n).owners.contains(&turn.common.node);
-        let ballot = self.grant.map(|grant| grant.ballot);
-        match compose(turn, &write, (&self.seen, loaded), (is_owner, ballot), self.deadline_us, &mut self.copies.object)
+        let grant = self.grant;
+        match compose(turn, &write, (&self.seen, loaded), (is_owner, grant), self.deadline_us, &mut self.copies.object)
         {
             Ok(stamped) => {
                 self.stamped = Some(stamped);
                 self.phase = Phase::Copying;
-                self.copies.start(turn, id, &write.key, (self.quorum, self.deadline_us), ballot.is_some());
+                self.copies.start(turn, id, &write.key, (self.quorum, self.deadline_us), grant.is_some());
                 if let Some(grant) = self.grant.filter(|_| mutated(Mutation::CommitReportedEarly)) {
                     grant.tell_queue(
                         turn,

@@ -152,6 +152,12 @@ fn is_in_unanimous_quorum(context: &EventContext<'_>, partition: PartitionId) ->
     is_owner(context, partition) && allows_unanimous(context.routes, partition, serving)
 }
 
+/// Whether a replica is down or suspected. It may have a write in doubt that no other node has.
+pub(crate) fn has_silent_replica(context: &EventContext<'_>, partition: PartitionId) -> bool {
+    let is_silent = |node: NodeId| !context.routes.is_up(node) || context.is_suspected(node);
+    context.routes.owners(partition).iter().any(|replica| *replica != context.common.node && is_silent(*replica))
+}
+
 /// The result of a successful prepare phase, needed for the accept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Grant {
@@ -165,6 +171,13 @@ pub(crate) struct Grant {
 }
 
 impl Grant {
+    /// Whether its write may supersede a write in doubt that the prepare has not read (rule E6). A stand-in proposes because
+    /// some node has no answer from the first replica.
+    pub(crate) fn may_supersede_unread(&self, context: &EventContext<'_>, partition: PartitionId) -> bool {
+        let proposer = self.queued_at.unwrap_or(context.common.node);
+        context.routes.owners(partition).first() != Some(&proposer) || has_silent_replica(context, partition)
+    }
+
     /// Tells that acceptor how the round has ended.
     pub(crate) fn tell_queue(&self, context: &mut EventContext<'_>, partition: PartitionId, message: &Message<'_>) {
         if let Some(acceptor) = self.queued_at {

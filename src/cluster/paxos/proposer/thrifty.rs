@@ -35,7 +35,7 @@ use crate::data_plane::event::Key;
 use crate::data_plane::event_context::{EventContext, Origin};
 use crate::data_plane::latency::Timing;
 use crate::data_plane::versions::Versions;
-use crate::paxos::acceptor::{Grant, promise};
+use crate::paxos::acceptor::{Grant, has_silent_replica, promise};
 use crate::paxos::drain::expect_accept;
 use crate::paxos::lease::transfer_us;
 use crate::paxos::unsynced::UnsyncedVersions;
@@ -70,6 +70,7 @@ impl Proposer {
             && self.sender_mark == Some(self.mark)
             && acceptors.contains(&from)
             && self.has_object
+            && !self.must_withhold_purge_time(context)
             && self.resolver.assume_same(from)
         {
             self.asked = Asked::Piggybacked;
@@ -85,6 +86,12 @@ impl Proposer {
             }
             None => self.send_prepare(context, id, acceptors),
         }
+    }
+
+    /// Whether this node has to compose the write, because the sender may not know of a silent replica (rule E6).
+    fn must_withhold_purge_time(&self, context: &EventContext<'_>) -> bool {
+        context.common.held.versions.siblings.iter().any(|version| !version.awaits_tombstone_gc())
+            && has_silent_replica(context, self.partition)
     }
 
     fn send_prepare(&mut self, context: &mut EventContext<'_>, id: Handle, acceptors: &[NodeId]) {

@@ -6,7 +6,7 @@ use annulus_object::Context;
 use annulus_object::value::or_map::OrMap;
 use annulus_object::value::{Collection, CollectionType};
 
-use crate::data_plane::world::{ClientReply, World, WriteOptions, quiet_limits, values};
+use crate::data_plane::world::{ClientReply, START_MS, World, WriteOptions, node, quiet_limits, values};
 
 fn is_granted(world: &mut World) -> bool {
     let round = world.prepare(0, b"k");
@@ -189,6 +189,42 @@ fn a_key_is_prepared_for_a_delete_while_all_disks_are_full() {
         world.wait(1_100);
         assert_eq!(matches!(world.told[&delete], ClientReply::Found { .. }), has_reserve, "through node {through}");
         assert!(matches!(world.told[&other], ClientReply::Failed(_)), "only deletes use the reserve");
+    }
+}
+
+/// Whether an expiring Paxos write through a node gets a purge time. It replaces a value with the same expiry, or nothing.
+fn has_purge_time(through: usize, replaces: bool, fault: fn(&mut World)) -> bool {
+    let mut world = World::new(3);
+    world.nodes.iter_mut().for_each(|node| node.store.is_in_memory = true);
+    world.wait(1_000);
+    let options = WriteOptions { value: Some(b"v"), expires_at_ms: START_MS + 100_000, ..WriteOptions::default() };
+    if replaces {
+        world.put(0, b"k", &options);
+        world.wait(20);
+    }
+    fault(&mut world);
+    let round = world.prepare(through, b"k");
+    world.wait(20);
+    let ClientReply::Found { object, .. } = &world.told[&round] else { panic!("a majority answers") };
+    let options = WriteOptions { context: Some(object.context().clone()), ..options };
+    let write = world.write(through, b"k", &options, Some(round));
+    world.settle();
+    assert!(matches!(world.told[&write], ClientReply::Written { .. }));
+    world.owned(1, b"k").siblings()[0].ends_at_ms != 0
+}
+
+/// That replica may have extended the expiry in doubt, and would bring the old value back after the purge (rule E6).
+#[test]
+fn a_paxos_write_awaits_tombstone_gc_while_a_replica_is_silent() {
+    let all_know = |world: &mut World| world.set_up(2, false);
+    let proposer_knows = |world: &mut World| _ = world.nodes[0].ring.down.insert(node(2));
+    let stands_in = |world: &mut World| world.nodes.iter_mut().for_each(|it| it.ring.demoted = Some(node(0)));
+    for through in 0..2 {
+        assert!(has_purge_time(through, true, |_| {}), "{through}");
+        assert!(has_purge_time(through, false, all_know), "{through}");
+        assert!(!has_purge_time(through, true, all_know), "{through}");
+        assert!(!has_purge_time(through, true, proposer_knows), "{through}");
+        assert!(!has_purge_time(through, true, stands_in), "{through}");
     }
 }
 
