@@ -14,16 +14,24 @@ use crate::commands::table::{Command, Row};
 use crate::commands::transactions::Transaction;
 use crate::shard::clients::session::{Blocked, Requester};
 
-pub(super) const BETWEEN_WRITES: &str = "ERR a command on all keys, such as KEYS or DBSIZE, cannot stand between two writes of a MULTI: put it first or last";
+/// The replies of so many listings may wait for their transaction. No output limit counts them until then.
+const LEADING_MAX: usize = 16;
+const TOO_MANY: &str = "ERR at most 16 commands on all keys, such as KEYS or DBSIZE, may precede a MULTI's writes";
+const BETWEEN_WRITES: &str = "ERR a command on all keys, such as KEYS or DBSIZE, cannot stand between two writes of a MULTI: put it first or last";
 
-/// Whether a further command would put a listing between two writes.
-pub(super) fn encloses_listing(multi: &Transaction, row: &Row) -> bool {
+/// Checks that a further command leaves every listing a place. The error is the reply.
+pub(super) fn check_listings(multi: &Transaction, row: &Row) -> Result<(), String> {
     if multi.is_aborted || !may_write(row) {
-        return false;
+        return Ok(());
     }
     let queued = multi.queued.as_deref().unwrap_or_default();
     let last_write = queued.iter().rposition(|(row, _)| may_write(row));
-    last_write.is_some_and(|at| queued[at..].iter().any(|(row, _)| is_on_all_keys(row)))
+    let listings = queued[last_write.unwrap_or(0)..].iter().filter(|(row, _)| is_on_all_keys(row)).count();
+    match last_write {
+        Some(_) if listings > 0 => Err(BETWEEN_WRITES.to_owned()),
+        None if listings > LEADING_MAX => Err(TOO_MANY.to_owned()),
+        _ => Ok(()),
+    }
 }
 
 /// The commands before the first write; none if nothing is written.

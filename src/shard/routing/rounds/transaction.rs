@@ -35,7 +35,7 @@ use crate::shard::routing::atomicity::{AtomicOptions, is_statement, splits_by_ke
 use crate::shard::routing::dispatch::{Dispatch, check_keys, part_of};
 use crate::shard::routing::gather::Gather;
 use crate::shard::routing::ordering::is_on_all_keys;
-use crate::shard::routing::queued_listings::{BETWEEN_WRITES, encloses_listing};
+use crate::shard::routing::queued_listings::check_listings;
 use crate::shard::routing::signal::{Signal, SignalKind};
 
 /// The index of a unit, and of a command in it.
@@ -197,8 +197,9 @@ impl<D: Disk> Dispatch<'_, D> {
             return self.reads_watched(row, args);
         };
         let room = match transactions::may_queue(row, command, args) {
-            true if encloses_listing(transaction, row) => Err(BETWEEN_WRITES.to_owned()),
-            true => transaction.share.grow(&self.core.transactions, args),
+            true => {
+                check_listings(transaction, row).and_then(|()| transaction.share.grow(&self.core.transactions, args))
+            }
             false => Err("ERR Command not allowed inside a transaction".to_owned()),
         };
         match room {

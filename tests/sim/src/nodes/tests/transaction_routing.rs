@@ -216,6 +216,10 @@ fn assert_listings_keep_their_place<const NODES: usize>(mode: &str) {
     let said = world.ask(client, "MULTI; SET d 1; DBSIZE; DEL c; EXEC; EXISTS c d");
     assert!(said[3].contains("between two writes") && said[4].starts_with("-EXECABORT "), "{said:?}");
     assert_eq!(said[5], ":1");
+    for (listings, reply) in [(16, "*17 "), (17, "-EXECABORT ")] {
+        let said = world.ask_last(client, &format!("MULTI; {}SET d 1; EXEC", "DBSIZE; ".repeat(listings)));
+        assert!(said.starts_with(reply), "{said}");
+    }
 }
 
 #[test]
