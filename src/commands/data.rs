@@ -66,14 +66,9 @@ pub(crate) fn has_expired(expires_at_ms: u64, now_ms: u64) -> bool {
     (1..=now_ms).contains(&expires_at_ms)
 }
 
-/// Whether an expiry (0 = never) comes no later than another.
-pub(crate) fn expires_by(expires_at_ms: u64, latest_ms: u64) -> bool {
-    latest_ms == 0 || has_expired(expires_at_ms, latest_ms)
-}
-
-/// Whether one sibling is a copy of the other, with any expiry. A copy may stay beside its original (rules S21 and S22).
+/// Whether one sibling is an unchanged copy of the other. A transaction may leave a copy beside its original (rule TX3).
 pub(crate) fn is_same_value(one: &SiblingRef<'_>, other: &SiblingRef<'_>) -> bool {
-    one.made_by() == other.made_by() && one.value == other.value
+    one.made_by() == other.made_by() && one.expires_at_ms == other.expires_at_ms && one.value == other.value
 }
 
 /// The siblings that have a value which has not expired, the newest first.

@@ -9,7 +9,7 @@
 //! A change that the delete has not seen, such as an INCR on the other side, stays like any concurrent write. The
 //! tombstone waits for the rewrite however long the partition lasts, because it has no purge time (rule E1).
 //!
-//! Invariant: a sibling is dropped only beside a tombstone that is later than its original, and that its writer had not seen.
+//! Invariant: a sibling is dropped only beside a tombstone that its writer had not seen.
 
 use annulus_object::{Object, ObjectView, Sibling, SiblingRef, encode_object};
 
@@ -38,13 +38,9 @@ pub(crate) fn without_revived(object: &[u8], replica: &Versions) -> Option<Vec<u
     encode_object(&replica.context, tombstones, &mut encoded);
     let mut merged = Object::decode(object).ok()?;
     merged.merge(Object::decode(&encoded).ok()?);
-    let unseen = merged.siblings().iter().map(|sibling| sibling.dot).filter(|dot| replica.has_sibling(*dot)).max()?;
-    // An expired value is a tombstone too, but has not deleted itself or a later value (rule S22).
-    let is_revived = |sibling: &Sibling| {
-        let copy = sibling.borrowed();
-        copy.is_copy_seen_by(&replica.context) && copy.copy_of().is_some_and(|original| original.clock < unseen.clock)
-    };
-    if !merged.context().fits() || !merged.drop_ended(is_revived) {
+    let is_unseen = merged.siblings().iter().any(|sibling| replica.has_sibling(sibling.dot));
+    let is_revived = |sibling: &Sibling| sibling.borrowed().is_copy_seen_by(&replica.context);
+    if !is_unseen || !merged.context().fits() || !merged.drop_ended(is_revived) {
         return None;
     }
     encoded.clear();
@@ -107,14 +103,6 @@ mod tests {
         let mut both = rewritten(with_value(), dot(3, 2));
         both.merge(replica.clone());
         assert_eq!(merge(&rewritten(both, dot(4, 2)), &replica), None);
-    }
-
-    #[test]
-    fn an_original_that_has_expired_leaves_the_copy_that_has_spared_it() {
-        let expired = Sibling { value: None, ..with_value().siblings()[0].clone() };
-        let copy = rewritten(with_value(), dot(3, 2)).siblings()[0].clone();
-        let [copy, expired] = [copy, expired].map(|sibling| Object::single(sibling, Context::default()));
-        assert_eq!(merge(&copy, &expired), None);
     }
 
     #[test]

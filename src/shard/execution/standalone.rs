@@ -64,7 +64,7 @@ pub(crate) struct EngineKey<'a, D: Disk> {
 /// Why a change was not written.
 pub(crate) enum Unwritten {
     Refused(Refusal),
-    /// A new expiry is stored together with the value, and the value is not loaded or has siblings.
+    /// A new expiry is stored together with the value, and the value is not loaded.
     Stopped(Stop),
 }
 
@@ -129,11 +129,6 @@ impl<'a, D: Disk> EngineKey<'a, D> {
                 self.put(value.bytes(args), *expires_at_ms)
             }
             Change::Expiry(expires_at_ms) => {
-                let rivals = self.rivals().map_err(Unwritten::Stopped)?;
-                if rivals.iter().any(|(_, rival_ms)| data::expires_by(*rival_ms, *expires_at_ms)) {
-                    // Only a round spares siblings (rule S22).
-                    return Err(Unwritten::Stopped(Stop::NotLoaded));
-                }
                 let Some(stored) = self.bytes().map_err(Unwritten::Stopped)?.map(<[u8]>::to_vec) else {
                     return Ok(());
                 };

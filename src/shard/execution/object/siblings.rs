@@ -1,4 +1,4 @@
-//! Paxos writes that copy a key's value, and keep its siblings (rules S21 and S22).
+//! Paxos writes that copy a key's value, and keep its siblings (rule S21).
 //!
 //! All Paxos writes share one actor, so such a write can spare only plain siblings.
 //!
@@ -8,7 +8,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_object::{Actor, Clock, Context, Dot, SiblingRef, Write};
 
 use super::ReadObject;
-use crate::commands::data::{expires_by, is_same_value};
+use crate::commands::data::is_same_value;
 
 /// A tombstone that discards no write under last-writer-wins.
 const NO_VALUE: Write<'static> =
@@ -38,19 +38,6 @@ impl<'a> ReadObject<'a> {
             && context.is_some()
             && kept.iter().any(|sibling| is_same_value(sibling, &shown));
         (if omits_value { NO_VALUE } else { write }, context)
-    }
-
-    /// The context for a copy of its string with this expiry. It spares the plain siblings that expire no later: GET never
-    /// shows those.
-    pub(in crate::shard::execution) fn context_sparing_until(&self, expires_at_ms: u64) -> Option<Context> {
-        let shown = self.shown.filter(|_| self.collection_type().is_none() && !self.is_folded())?;
-        let kept: Vec<_> = self.plain_values().filter(|it| expires_by(it.expires_at_ms, expires_at_ms)).collect();
-        let (read, sparing) = (self.context(), self.context_sparing(&shown, &kept)?);
-        // Once it has expired, a version after the original would pass for its delete, and drop the copy (rule S17).
-        let original = shown.copy_of().unwrap_or(shown.dot);
-        let mut seen = sparing.clone();
-        seen.raise_floor(original.clock);
-        seen.includes(&read).then_some(sparing)
     }
 
     /// Whether a plain value hides all Paxos writes. The prepare has spread that value to a majority, so a read needs no

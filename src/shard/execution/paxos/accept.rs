@@ -50,16 +50,6 @@ fn keeps_siblings(core: &Core, object: &ReadObject<'_>) -> bool {
     object.has_rivals() && core.cluster.view.routes.supports(Feature::Transactions)
 }
 
-/// The context for a round's copy of its key's value, if that spares siblings (rule S22). A SET has to replace them (rule S16).
-#[inline]
-fn sparing_context(core: &Core, round: &Round, object: &ReadObject<'_>, copy: &Write<'_>) -> Option<Context> {
-    let may_spare = round.mode == CommitMode::Paxos
-        && keeps_siblings(core, object)
-        && !round.target().policy.is_lww()
-        && !round.tasks.iter().any(|task| matches!(task.job, Job::Resolve(_)));
-    may_spare.then(|| object.context_sparing_until(copy.expires_at_ms))?
-}
-
 /// Only a write of this round proves that the state which it has seen is committed.
 #[inline]
 fn must_commit(core: &Core, round: &Round, object: &ReadObject<'_>, reach: Reach) -> bool {
@@ -195,11 +185,8 @@ impl<D: Disk> Execution<D> {
         };
         let changed = changed.or_else(|| Some(Write { value: Some(collected.as_ref()?), ..rewrite() }));
         let (write, sparing) = match changed {
-            Some(copy) if matches!(change, Change::Expiry(_)) => (copy, sparing_context(core, &round, object, &copy)),
             Some(write) => (write, None),
-            None if must_fence || must_clean(&round, object) => {
-                (rewrite(), sparing_context(core, &round, object, &rewrite()))
-            }
+            None if must_fence || must_clean(&round, object) => (rewrite(), None),
             None if !must_commit(core, &round, object, reach) => {
                 self.release(core, &round);
                 return self.on_committed(core, answers, round, None);

@@ -216,38 +216,3 @@ fn a_failed_setnx_keeps_an_older_plain_sibling() {
     assert!(world.ask_last(clients[0], "DYN.GET k R 3").starts_with("*3 "));
     assert_eq!(siblings_after_failed_setnx(world), "bread milk");
 }
-
-fn check_sliding_expiry<const NODES: usize>() {
-    let (mut world, clients) = cluster::<NODES>(1);
-    let client = clients[0];
-    add_sibling(&mut world, client, "milk EX 5");
-    add_sibling(&mut world, client, "bread EX 5");
-    for (command, reply, ttl) in
-        [("EXPIRE k 10", ":1", ":10"), ("PERSIST k", ":1", ":-1"), ("GETEX k EX 6", "$5 bread", ":6")]
-    {
-        assert_eq!(world.ask(client, &format!("{command}; TTL k; GET k")), [reply, ttl, "$5 bread"], "{NODES}");
-        assert_eq!(siblings(&mut world, client), "bread milk", "{command}, {NODES}");
-    }
-    world.run_for(7 * SECOND);
-    assert_eq!(world.ask(client, "GET k"), ["$-1"]);
-    assert_eq!(siblings(&mut world, client), "");
-}
-
-#[test]
-fn a_new_expiry_keeps_the_siblings_that_expire_before_it() {
-    check_sliding_expiry::<1>();
-    check_sliding_expiry::<3>();
-}
-
-#[test]
-fn no_sibling_outlasts_a_new_expiry() {
-    for values in [["milk", "eggs PX 900", "bread PX 900"], ["milk PX 900", "eggs", "bread PX 900"]] {
-        let (mut world, [client, ..]) = cluster::<3>(1);
-        for value in values {
-            add_sibling(&mut world, client, value);
-        }
-        assert_eq!(world.ask(client, "EXPIRE k 1; GET k"), [":1", "$5 bread"]);
-        world.run_for(2 * SECOND);
-        assert_eq!(world.ask(client, "GET k"), ["$-1"], "{values:?}");
-    }
-}
