@@ -44,6 +44,9 @@ fn must_clean(round: &Round, object: &ReadObject<'_>) -> bool {
     }
 }
 
+/// An object of this size stays within a record's 32 MiB together with a copy of its value.
+const SPARED_BYTES_MAX: usize = 15 << 20;
+
 /// Whether a key has siblings that a copy of its value may spare (rule S21). Released versions replace them.
 #[inline]
 fn keeps_siblings(core: &Core, object: &ReadObject<'_>) -> bool {
@@ -194,7 +197,9 @@ impl<D: Disk> Execution<D> {
             None if round.intent.is_some() || matches!(round.tasks[0].job, Job::Cleanup(_)) => {
                 object.rewrite_keeping_siblings()
             }
-            None if keeps_siblings(core, object) => object.rewrite_keeping_siblings(),
+            None if keeps_siblings(core, object) && object.encoded().len() <= SPARED_BYTES_MAX => {
+                object.rewrite_keeping_siblings()
+            }
             None => (rewrite(), None),
         };
         round.spared = sparing.is_some().then(|| Box::new(object.context()));
