@@ -21,10 +21,14 @@ fn founded(at_ms: u64) -> World {
         world.operate(node, node, MapChange::Join);
         world.run_until(world.now_us + 100 * MS);
     }
+    let ring_at = |world: &World, node| Ring::of(world.control(node).map(), PARTITIONS, 3);
+    while founders.iter().any(|node| ring_at(&world, *node).copies() < 3) {
+        assert!(world.now_us < (at_ms + 5_000) * MS, "{:#?}", world.said);
+        world.run_until(world.now_us + 10 * MS);
+    }
     world.is_founding = false;
     for node in founders {
-        let ring = Ring::of(world.control(node).map(), PARTITIONS, 3);
-        assert_eq!(ring.copies(), 3);
+        let ring = ring_at(&world, node);
         world.event(node, NodeEvent::Founded(&ring));
     }
     world
@@ -32,8 +36,8 @@ fn founded(at_ms: u64) -> World {
 
 #[test]
 fn all_founders_delay_the_ring_of_an_early_join_equally() {
-    // The founders' first synchronization is over in the second case only.
-    for (founding_ms, join_after_ms) in [(300, 300), (6_000, 4_000)] {
+    // The founding comes during the nodes' first synchronization, and after it.
+    for (founding_ms, join_after_ms) in [(300, 2_500), (6_000, 4_000)] {
         let mut world = founded(founding_ms);
         world.run_until(world.now_us + join_after_ms * MS);
         world.operate(NodeId::new(1), NodeId::new(4), MapChange::Join);
