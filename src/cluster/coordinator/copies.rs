@@ -81,6 +81,8 @@ pub(crate) struct Copies {
     strictness: Strictness,
     /// The write is a Paxos accept: only acceptors count, and they refuse it if they promised a higher ballot.
     is_claimed: bool,
+    /// One of them has.
+    is_preempted: bool,
     /// Nodes acknowledge the write before its commit.
     is_early: bool,
     /// Replicas up to this fullness must store their copies: see [`crate::data_plane::fullness`].
@@ -146,6 +148,7 @@ impl Copies {
         assert!(!self.object.is_empty(), "the object was composed");
         self.tally.start(self.owners.len(), quorum);
         (self.strictness, self.is_claimed) = (Strictness::None, is_claimed);
+        self.is_preempted = false;
         self.is_early = (quorum.dw == 0 || mutated(Mutation::EarlyAckIsDurable))
             && (!is_claimed || mutated(Mutation::AcceptAckedEarly))
             && turn.policy(key.bytes).acks_early;
@@ -436,11 +439,17 @@ impl Copies {
     /// An acceptor has promised a higher ballot. It is up, so it gets the object as a repair, and needs no hint.
     pub(crate) fn on_preempted(&mut self, context: &mut EventContext<'_>, acceptor: NodeId) {
         let Some(slot) = self.tally.answer(acceptor, Keeping::Failed) else { return };
+        self.is_preempted = true;
         self.tally.close(slot);
         self.own_hints |= 1 << slot;
         let repair = Message::Repair { hash: self.hash, key: &self.key, object: &self.object };
         let message = context.write_message(self.partition, RequestId::NONE, &repair);
         context.send(acceptor, self.partition, &message);
+    }
+
+    /// Whether an accept waits only for suspected nodes, in place of an acceptor that would answer a new round.
+    pub(crate) fn is_preempted_beside_suspects(&self, context: &EventContext<'_>) -> bool {
+        self.is_preempted && self.awaited().all(|node| context.is_suspected(node))
     }
 
     /// Asks a replica that stored the write under other routes whether it serves the partition.

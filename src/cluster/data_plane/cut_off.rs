@@ -33,7 +33,8 @@ impl RequestOptions {
     pub const SHRINKING: Self = Self(7);
     /// A Paxos round fails once too many acceptors are cut off, so that its client can go on without them.
     pub const ENDS_WHEN_CUT_OFF: Self = Self(8);
-    /// The client can settle this accept by its receipt, so it does not wait for a suspected proposer.
+    /// The client can settle this accept by its receipt, so it does not wait for a suspected proposer, nor for a suspected
+    /// acceptor after another has promised a higher ballot.
     pub const HAS_RECEIPT: Self = Self(16);
     /// The deadline was extended.
     const IS_EXTENDED: Self = Self(32);

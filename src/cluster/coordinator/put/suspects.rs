@@ -47,7 +47,10 @@ impl Put {
         }
         let key = Key { bytes: &self.copies.key, partition: self.partition, hash: self.hash };
         if self.grant.is_some() {
-            let is_over = !context.suspects().is_empty() && context.is_round_cut_off(&key, self.quorum, self.options);
+            let can_settle =
+                || self.options.has(RequestOptions::HAS_RECEIPT) && self.copies.is_preempted_beside_suspects(context);
+            let is_over = !context.suspects().is_empty()
+                && (can_settle() || context.is_round_cut_off(&key, self.quorum, self.options));
             return if is_over { Verdict::Impossible } else { verdict };
         }
         let full = context.current_quorum(self.quorum);

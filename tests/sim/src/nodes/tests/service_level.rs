@@ -1,7 +1,8 @@
 //! Dynamo's service level on five nodes: the requests that fail or take over 300 ms while a fault begins, lasts and ends.
 //!
 //! Each node has one client for each kind of request, at 25 requests a second, and no client retries. Cart requests run at
-//! every running node, and the others at the nodes that still reach all members but one.
+//! every running node, and the others at the nodes that still reach all members but one. With `ANNULUS_STORY=1` a
+//! failed test prints its messages.
 
 use std::ops::Range;
 
@@ -14,6 +15,7 @@ use crate::clock::{Instant, MILLISECOND, SECOND};
 use crate::nodes::World;
 use crate::nodes::shape::Shape;
 use crate::seeds::{Consumer, Random};
+use crate::trace::Trace;
 
 const PERIOD: Instant = 40 * MILLISECOND;
 const LATE: Instant = 300 * MILLISECOND;
@@ -92,8 +94,11 @@ fn assert_served(cart_nodes: Range<usize>, other_nodes: Range<usize>, fault: imp
     for _ in 0..200 {
         load.step(&mut world, LASTING);
     }
+    world.trace = Trace::new(std::env::var_os("ANNULUS_STORY").is_some());
+    world.tell(|| "the fault begins".to_owned());
     fault(&mut world);
     load.finish_after(&mut world, FAULT + SECOND);
+    print!("{}", world.trace.story(None));
     let Load { failed, late, .. } = load;
     let are_in_doubt = failed.iter().all(|text| text.starts_with("-INDOUBT"));
     assert!(late.is_empty() && failed.len() <= 3 && are_in_doubt, "failed: {failed:#?}, late: {late:#?}");
