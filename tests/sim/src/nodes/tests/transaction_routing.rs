@@ -106,8 +106,11 @@ fn a_script_lists_the_keys_of_all_cores_and_nodes() {
 #[test]
 fn without_a_majority_only_released_forms_run_key_by_key() {
     let (mut world, [client, ..]) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
-    world.ask(client, "SADD s x; SADD t x");
+    let watcher = world.client(0, 0);
+    world.ask(watcher, "SADD s x; SADD t x; WATCH s");
     world.isolate(0);
+    let said = world.ask_last(watcher, "MULTI; SET a 3; EXEC");
+    assert!(said.starts_with("-NOQUORUM "), "{said}");
     assert_eq!(world.ask_last(client, "MULTI; SET a 1; SET b 1; EXPIRE b 999; EXEC"), "*3 +OK +OK :1");
     assert_eq!(world.count(Metric::TransactionFallbacks), 0, "no key needs a majority");
     let said = world.ask(client, "MULTI; SET a 2; INCR n; EXEC; GET a; SINTER s t");
@@ -117,7 +120,6 @@ fn without_a_majority_only_released_forms_run_key_by_key() {
     for refused in [
         "MULTI; DECR a; INCR n; EXEC",
         "MULTI; SET a 3; RENAME b c; EXEC",
-        "WATCH b; MULTI; SET a 3; EXEC",
         "CONFIG SET transactions strict; MSET a 3 b 3",
     ] {
         assert!(world.ask_last(client, refused).starts_with("-NOQUORUM "), "{refused}");
@@ -183,24 +185,6 @@ fn woken_moves_of_a_standalone_node_precede_the_next_command_of_the_pushing_clie
         world.say(pusher, command);
         assert_eq!(world.receive(pusher, 1), [reply], "{command}");
     }
-}
-
-#[test]
-fn only_a_strict_transaction_never_commits_beside_a_plain_write_that_it_has_not_read() {
-    let races = |mode| {
-        let (mut world, [client, writers @ ..]) = cluster_with::<3>(1, &[("transactions", mode)]);
-        for _ in 0..10 {
-            writers.into_iter().zip(["a", "b"]).for_each(|(writer, key)| {
-                world.say(writer, &vec![format!("SET {key} 1"); 300].join(";"));
-            });
-            let reply = world.ask_last(client, "MULTI; INCR a; INCR b; EXEC");
-            assert!(reply.starts_with("*2 ") || reply.starts_with("-BUSY "), "{reply}");
-            writers.into_iter().for_each(|writer| drop(world.receive(writer, 300)));
-        }
-        world.count(Metric::TransactionRaces)
-    };
-    assert_ne!(races("auto"), 0);
-    assert_eq!(races("strict"), 0);
 }
 
 fn assert_listings_keep_their_place<const NODES: usize>(mode: &str) {

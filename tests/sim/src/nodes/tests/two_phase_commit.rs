@@ -3,6 +3,7 @@
 
 mod interference;
 
+use annulus::node::telemetry::metrics::Metric;
 use annulus_cluster::base::mutation::{Mutation, switch};
 
 use super::connections::{Client, context_in};
@@ -217,6 +218,25 @@ fn a_transaction_that_sees_a_set_sees_the_one_before() {
             stage.world.deliver_held();
             stage.receive(client, 1)
         });
+    }
+}
+
+#[test]
+fn a_fourth_attempt_tolerates_a_set_unless_transactions_are_strict() {
+    for (mode, races) in [("auto", 1), ("strict", 0)] {
+        let mut stage = Stage::with_flags([0, 1], &[("transactions", mode)]);
+        let client = stage.begin(0, TRANSFER);
+        for _ in 0..4 {
+            stage.hold(|subject, it| subject == Y && it.from == 0 && it.kind == Prepare);
+            stage.world.run_to_held();
+            stage.world.run_for(2 * MILLISECOND);
+            assert_eq!(stage.ask(1, "SET $x 20"), "+OK");
+            stage.world.deliver_held();
+        }
+        assert_eq!(stage.receive(client, 1), "19 11");
+        // A core publishes its counts at its next tick.
+        stage.world.run_for(SECOND / 2);
+        assert_eq!(stage.world.count(Metric::TransactionRaces), races, "{mode}");
     }
 }
 
