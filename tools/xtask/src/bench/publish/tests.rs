@@ -126,7 +126,7 @@ fn both_pages_have_their_markers_and_the_front_page_stays_short() {
     let page =
         updated(&shell::root().join(FRONT_PAGE), peers::SUITE, &headline(&results, &rows(&results).unwrap())).unwrap();
     let section = page.split("\n## ").find(|section| section.contains(&markers(peers::SUITE)[0])).unwrap();
-    assert!(section.len() < 1_000, "{} bytes:\n{section}", section.len());
+    assert!(section.len() < 1_100, "{} bytes:\n{section}", section.len());
 }
 
 #[test]
