@@ -447,11 +447,6 @@ impl Copies {
         context.send(acceptor, self.partition, &message);
     }
 
-    /// Whether an accept waits only for suspected nodes, in place of an acceptor that would answer a new round.
-    pub(crate) fn is_preempted_beside_suspects(&self, context: &EventContext<'_>) -> bool {
-        self.is_preempted && self.awaited().all(|node| context.is_suspected(node))
-    }
-
     /// Asks a replica that stored the write under other routes whether it serves the partition.
     fn ask_if_serving(&mut self, turn: &mut EventContext<'_>, id: Handle, slot: usize) {
         self.due_us[slot] = turn.now.steady_us + turn.timeout_us(self.owners[slot], Timing::Read);

@@ -114,10 +114,26 @@ impl Copies {
         self.tally.waiting().map(|(node, _)| node)
     }
 
+    /// Whether a preempted accept waits only for suspects, while a new round has a quorum without them.
+    pub(crate) fn is_preempted_beside_suspects(&self, context: &EventContext<'_>) -> bool {
+        if !self.is_preempted || self.is_large() {
+            return false;
+        }
+        let lost = (0..self.owners.len()).filter(|slot| self.tally.is_lost(*slot)).map(|slot| self.owners[slot]);
+        let answers =
+            |node: NodeId| node == context.common.node || context.routes.is_up(node) && !context.is_suspected(node);
+        self.awaited().chain(lost).all(|node| context.is_suspected(node))
+            && Self::is_enough(context, self.partition, self.quorum, answers)
+    }
+
+    /// Whether a node may be silent because it is busy with this very write.
+    fn is_large(&self) -> bool {
+        carrying_us(self.object.len()) > TIMED_CARRYING_US_MAX
+    }
+
     /// Times out the slots that wait only for suspects and have another fallback. Returns true if there is one.
     pub(crate) fn expire_suspects(&mut self, context: &EventContext<'_>) -> bool {
-        // A node may be silent because it is busy with this very write.
-        if carrying_us(self.object.len()) > TIMED_CARRYING_US_MAX {
+        if self.is_large() {
             return false;
         }
         let mut has_expired = false;
