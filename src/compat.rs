@@ -1,5 +1,5 @@
 //! The paths under which version 0.1.0 had this crate's modules and types, for programs that were written against them.
-//! `CHANGELOG.md` names the changes that no alias can undo.
+//! `src/CHANGELOG.md` names the changes that no alias can undo.
 
 pub use crate::boot::check;
 pub use crate::command_line as cli;

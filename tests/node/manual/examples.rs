@@ -70,7 +70,7 @@ fn written(reply: &Reply) -> String {
     }
 }
 
-/// Somebody who follows one topic.
+/// Runs the examples of one manual topic, in their order.
 struct Reader {
     node: Option<Node>,
     cluster: Option<LocalCluster>,

@@ -91,7 +91,7 @@ fn parts() -> Result<Vec<Part>, String> {
     let figures: BTreeSet<PathBuf> =
         files.filter(|path| path.extension().is_some_and(|ending| ending == "md")).collect();
     parts.push(("Benchmarks".into(), figures.into_iter().collect()));
-    parts.push(("Versions".into(), vec!["CHANGELOG.md".into()]));
+    parts.push(("Versions".into(), vec!["src/CHANGELOG.md".into()]));
     Ok(parts)
 }
 

@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// The allowed top-level names, besides a licence and dot files: one listing shows the project's parts.
 const TOP_LEVEL: &[&str] =
-    &["Cargo.toml", "Cargo.lock", "src", "engine", "net", "benches", "tests", "tools", "README.md", "CHANGELOG.md"];
+    &["Cargo.toml", "Cargo.lock", "src", "engine", "net", "benches", "tests", "tools", "README.md"];
 
 /// Files and directories that may switch off the lint against `unsafe`.
 const UNSAFE: &[&str] = &[
