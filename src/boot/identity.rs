@@ -53,7 +53,8 @@ pub(super) fn identify(
     // Rule S1: a node that may have lost acknowledged writes never assigns dots as the same actor again.
     let forgets = |durability| durability == Some(Durability::Memory);
     let may_have_lost = !meta.clean || lacks_files || forgets(meta.durability) || forgets(Some(config.durability));
-    if !founded && may_have_lost {
+    // Released builds counted on into the range of the versioned actors.
+    if !founded && (may_have_lost || meta.incarnation > Actor::INCARNATION_MAX) {
         meta.take_incarnation().map_err(data)?;
         tracing::info!(incarnation = meta.incarnation, clean = meta.clean, "a new incarnation");
     }

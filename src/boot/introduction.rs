@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::Endpoint;
-use annulus_object::Clock;
+use annulus_object::{Actor, Clock};
 
 use crate::config::{ClusterConfig, Config, Seed};
 use crate::control;
@@ -137,9 +137,8 @@ fn settle(meta: &mut NodeMeta, introduced: Introduced) -> Result<(), MetaError> 
     meta.clock = Clock::from_unix_ms(clock_ms, 0).raw();
     meta.cluster.has_others = true;
     // A node that has used up its incarnations comes back as a new node.
-    let Some(known) = known.filter(|known| known.incarnation < u16::MAX && known.generation < u32::MAX) else {
-        return Ok(());
-    };
+    let may_return = |known: &KnownNode| known.incarnation < Actor::INCARNATION_MAX && known.generation < u32::MAX;
+    let Some(known) = known.filter(may_return) else { return Ok(()) };
     meta.return_as(known.node.raw(), known.incarnation, known.generation)?;
     tracing::warn!(
         node = %known.node,
@@ -324,7 +323,7 @@ mod tests {
         let meta = come(&[("seeds", "127.0.0.1:7001")], &|_, _| Ok(told(Some(known))));
         assert_eq!((meta.node_id, meta.incarnation, meta.cluster.generation), (0xabc, 8, 12));
         assert!(meta.cluster.is_refilling && meta.cluster.has_others);
-        let used_up = KnownNode { incarnation: u16::MAX, ..known };
+        let used_up = KnownNode { incarnation: Actor::INCARNATION_MAX, ..known };
         let meta = come(&[("seeds", "127.0.0.1:7001")], &|_, _| Ok(told(Some(used_up))));
         assert!(meta.node_id != 0xabc && meta.incarnation == 1 && !meta.cluster.is_refilling);
     }

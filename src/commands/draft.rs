@@ -7,13 +7,13 @@
 
 mod change;
 mod field_expiry;
+mod siblings;
 mod stream;
 #[cfg(test)]
 mod tests;
 
 use std::borrow::Cow;
 
-use annulus_object::SiblingRef;
 use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::tree::{Missing, Tree};
 use annulus_object::value::{self, Collection, CollectionMut, CollectionType, Elements, TypedValue};
@@ -28,6 +28,7 @@ use super::paged::{Editor, OpenTree, Pagination};
 use super::several_keys::inputs::bounded_range;
 pub(crate) use change::{Change, NewValue};
 pub(crate) use field_expiry::watched_version;
+pub(crate) use siblings::{SiblingValues, rivals_among};
 
 /// A value that a command has computed. Numbers need no allocation.
 pub(crate) type Computed = SmallVec<[u8; 24]>;
@@ -79,26 +80,6 @@ impl<'a> Content<'a> {
     }
 }
 
-/// Strings in their stored form, each with its expiry. The newest comes first.
-pub(crate) type SiblingValues = Vec<(Vec<u8>, u64)>;
-
-/// The live strings among a key's siblings beside the shown one, if that is a string too.
-pub(crate) fn rivals_among<'a>(
-    siblings: impl Iterator<Item = SiblingRef<'a>>,
-    shown: Option<SiblingRef<'a>>,
-    now_ms: u64,
-) -> SiblingValues {
-    let is_string = |sibling: &SiblingRef<'_>| sibling.value.is_some_and(|stored| string_of(stored).is_ok());
-    let Some(shown) = shown.filter(is_string) else { return SiblingValues::new() };
-    let mut rivals: Vec<_> = siblings
-        .filter(|it| {
-            it.dot != shown.dot && !super::data::is_same_value(it, &shown) && it.is_live(now_ms) && is_string(it)
-        })
-        .collect();
-    rivals.sort_unstable_by_key(|rival| std::cmp::Reverse(rival.newness()));
-    rivals.iter().map(|rival| (rival.value.unwrap_or_default().to_vec(), rival.expires_at_ms)).collect()
-}
-
 /// The stored state of one key. `None` means that the key does not exist or has expired.
 pub(crate) trait Source {
     fn value(&mut self) -> Result<Option<Value<'_>>, Stop>;
@@ -115,7 +96,7 @@ pub(crate) trait Source {
 
     /// The strings that are concurrent with the key's string.
     fn rivals(&mut self) -> Result<SiblingValues, Stop> {
-        Ok(SiblingValues::new())
+        Ok(SiblingValues::default())
     }
 
     /// A collection that an earlier command has copied and that is not written yet. It is edited in place.
@@ -629,7 +610,7 @@ impl Source for Draft<'_> {
     }
 
     fn rivals(&mut self) -> Result<SiblingValues, Stop> {
-        if self.change == Change::None { self.source.rivals() } else { Ok(SiblingValues::new()) }
+        if self.change == Change::None { self.source.rivals() } else { Ok(SiblingValues::default()) }
     }
 
     #[inline]

@@ -52,6 +52,7 @@ mod tests;
 
 use std::sync::{Arc, Mutex};
 
+use annulus_object::Actor;
 pub use core_map::CoreMap;
 pub use durability::Durability;
 pub use error::MetaError;
@@ -151,7 +152,7 @@ impl NodeMeta {
     /// only once saved. Errors: the random number source failed.
     pub fn take_incarnation(&mut self) -> Result<(), MetaError> {
         let before = (self.node_id, self.incarnation);
-        match self.incarnation.checked_add(1) {
+        match incarnation_after(self.incarnation) {
             Some(next) => self.incarnation = next,
             None => {
                 self.node_id = random_node_id()?;
@@ -165,7 +166,7 @@ impl NodeMeta {
     /// Becomes a new actor with an incarnation above `above`, one that is known to have been used. Takes effect only
     /// once saved. Errors: there is no higher incarnation, or the random number source failed.
     pub fn take_incarnation_above(&mut self, above: u16) -> Result<(), MetaError> {
-        let least = above.checked_add(1).ok_or(MetaError::IncarnationsUsedUp)?;
+        let least = incarnation_after(above).ok_or(MetaError::IncarnationsUsedUp)?;
         if self.incarnation >= least {
             return self.take_incarnation();
         }
@@ -177,7 +178,7 @@ impl NodeMeta {
     /// it has caught up. Takes effect only once saved. Errors: there is no higher incarnation.
     pub fn return_as(&mut self, node_id: u64, incarnation: u16, generation: u32) -> Result<(), MetaError> {
         let above = self.incarnation.max(incarnation);
-        self.incarnation = above.checked_add(1).ok_or(MetaError::IncarnationsUsedUp)?;
+        self.incarnation = incarnation_after(above).ok_or(MetaError::IncarnationsUsedUp)?;
         self.node_id = node_id;
         self.cluster.generation = self.cluster.generation.max(generation);
         self.note_loss(Loss::Disk);
@@ -201,6 +202,10 @@ impl NodeMeta {
             && self.partitions.is_power_of_two()
             && self.partitions >= u32::from(self.cores)
     }
+}
+
+fn incarnation_after(used: u16) -> Option<u16> {
+    (used < Actor::INCARNATION_MAX).then(|| used + 1)
 }
 
 impl std::fmt::Debug for NodeMeta {

@@ -2,6 +2,8 @@
 //!
 //! Invariant: a node that may have lost data remembers this across restarts until it has caught up.
 
+use annulus_object::Actor;
+
 use super::NodeMeta;
 use crate::Durability;
 
@@ -65,7 +67,7 @@ impl NodeMeta {
         self.note_loss(Loss::Restored);
         if self.cluster.has_others {
             let skipped_to = self.incarnation.checked_add(SKIPPED_INCARNATIONS + u16::from(random));
-            self.incarnation = skipped_to.filter(|next| *next < u16::MAX).unwrap_or(self.incarnation);
+            self.incarnation = skipped_to.filter(|next| *next < Actor::INCARNATION_MAX).unwrap_or(self.incarnation);
         }
     }
 

@@ -273,12 +273,12 @@ fn an_incarnation_is_above_all_that_are_remembered() {
     assert_eq!(meta.incarnation, 4, "its own was used, too");
     meta.take_incarnation_above(90).unwrap();
     assert_eq!(meta.incarnation, 91);
-    assert!(matches!(meta.take_incarnation_above(u16::MAX), Err(MetaError::IncarnationsUsedUp)));
+    assert!(matches!(meta.take_incarnation_above(Actor::INCARNATION_MAX), Err(MetaError::IncarnationsUsedUp)));
 }
 
 #[test]
 fn used_up_incarnations_make_a_new_node() {
-    let mut meta = NodeMeta { incarnation: u16::MAX, ..meta(1) };
+    let mut meta = NodeMeta { incarnation: Actor::INCARNATION_MAX, ..meta(1) };
     meta.take_incarnation().unwrap();
     assert_eq!(meta.incarnation, 1);
     assert!(meta.node_id != 0xabcdef && meta.node_id > 0 && meta.node_id >> NODE_ID_BITS == 0);

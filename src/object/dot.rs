@@ -15,6 +15,8 @@ const LOGICAL_BITS: u32 = 14;
 const LOGICAL_MAX: u16 = (1 << LOGICAL_BITS) - 1;
 const MS_MAX: u64 = (1 << (CLOCK_BITS - LOGICAL_BITS)) - 1;
 pub(crate) const NODE_MAX: u64 = (1 << 48) - 1;
+/// The bit of an incarnation that marks a versioned actor.
+const VERSIONED: u16 = 1 << 15;
 /// The epoch of all clocks: 2020-01-01T00:00:00Z in Unix milliseconds.
 const EPOCH_UNIX_MS: u64 = 1_577_836_800_000;
 
@@ -26,6 +28,8 @@ impl Actor {
     /// The actor of all CASPaxos writes, whichever node proposes them; no node has the id 0. A context has one clock
     /// per actor, so such a write replaces every CASPaxos write of its key with an older ballot, seen or not.
     pub const CLAIMS: Actor = Actor::new(0, 1);
+    /// A node's last incarnation. The bit above it marks a [versioned](Actor::versioned) actor.
+    pub const INCARNATION_MAX: u16 = VERSIONED - 1;
 
     /// The actor of `node` (below 2^48, asserted) in `incarnation`.
     #[must_use]
@@ -44,6 +48,25 @@ impl Actor {
     #[must_use]
     pub const fn incarnation(self) -> u16 {
         (self.0 & 0xffff) as u16
+    }
+
+    /// The second actor of this node and incarnation, which writes the values of DYN.PUT. Copies keep it in their value
+    /// dot, so a command can tell the siblings that a client will merge from those of concurrent SETs (rule S22).
+    #[must_use]
+    pub const fn versioned(self) -> Actor {
+        Actor(self.0 | VERSIONED as u64)
+    }
+
+    /// The inverse of [`Actor::versioned`]; any other actor stays the same.
+    #[must_use]
+    pub const fn unversioned(self) -> Actor {
+        Actor(self.0 & !(VERSIONED as u64))
+    }
+
+    /// Whether it comes from [`Actor::versioned`].
+    #[must_use]
+    pub const fn is_versioned(self) -> bool {
+        self.incarnation() & VERSIONED != 0
     }
 
     /// Node id and incarnation in one word, as stored and sent.

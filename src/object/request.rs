@@ -2,7 +2,7 @@
 //!
 //! A layer that needs more (the waiting client, the context, the quorum) wraps these types instead of duplicating them.
 
-use crate::Dot;
+use crate::{Actor, Clock, Dot};
 
 /// A key with its precomputed partition and hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +41,10 @@ impl<'a> Write<'a> {
     pub const fn value(value: &'a [u8], expires_at_ms: u64) -> Self {
         Self { value: Some(value), expires_at_ms, value_dot: None }
     }
+
+    /// Stands in for the value dot of a new value whose coordinator uses its [versioned](Actor::versioned) actor. It is
+    /// never stored.
+    pub const VERSIONED: Dot = Dot::new(Clock::ZERO.next(), Actor::new(0, 0).versioned());
 
     /// Whether a full node takes it: it deletes the key, or only removes elements.
     pub fn only_removes(&self) -> bool {

@@ -46,6 +46,8 @@ pub enum Feature {
     LongRedoLogs,
     /// The reply to a forwarded round may carry the prepare for its sender.
     PiggybackedPrepares,
+    /// DYN.PUT writes under its coordinator's versioned actor.
+    VersionedActors,
 }
 
 impl Feature {
@@ -62,6 +64,7 @@ impl Feature {
             | Self::ReadFlowControl
             | Self::LongRedoLogs
             | Self::PiggybackedPrepares
+            | Self::VersionedActors
             | Self::CumulativeWrites
             | Self::WrittenObjects
             | Self::CutOffAfter

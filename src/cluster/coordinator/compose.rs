@@ -165,7 +165,9 @@ pub(crate) fn compose(
     object: &mut Vec<u8>,
 ) -> Result<Composed, Obstacle> {
     let nothing = Context::default();
-    let write = &mutate(*write, &nothing);
+    let is_versioned = write.wanted.value_dot == Some(Write::VERSIONED);
+    let wanted = Write { value_dot: write.wanted.value_dot.filter(|_| !is_versioned), ..write.wanted };
+    let write = &mutate(WriteRef { wanted, ..*write }, &nothing);
     let ballot = grant.map(|grant| grant.ballot);
     let may_supersede_unread = grant.is_some_and(|grant| grant.may_supersede_unread(turn, write.key.partition));
     let common = &mut *turn.common;
@@ -190,7 +192,8 @@ pub(crate) fn compose(
         return Err(Obstacle::NotNow);
     }
     // A write in doubt may have extended the expiry of these versions (rule E6).
-    let awaits_replicas = may_supersede_unread && !versions.siblings.is_empty();
+    let awaits_replicas =
+        may_supersede_unread && !versions.siblings.is_empty() && !mutated(Mutation::PurgeBesideSilentReplica);
     let mut stays = staying(&versions.siblings, write);
     let beside = ballot.and(stays.last().copied());
     if let Some(ballot) = ballot.filter(|_| !stays.is_empty()) {
@@ -237,6 +240,8 @@ pub(crate) fn compose(
     let mut dot = stamped.map_err(|NotNow| Obstacle::NotNow)?;
     if ballot.is_some() && !mutated(Mutation::OlderBallotStays) {
         dot.actor = Actor::CLAIMS;
+    } else if is_versioned {
+        dot.actor = dot.actor.versioned();
     }
     assert!(!context.covers(dot), "a new dot is not in the context (rule S1)");
     assert!(!versions.siblings.iter().any(|known| known.dot == dot), "no two writes have one dot");

@@ -98,13 +98,15 @@ pub(crate) struct Begun {
     owners: u8,
     /// Only the replicas can have data of the partition.
     are_all: bool,
+    is_moving: bool,
 }
 
 impl Begun {
     /// Captures the current time and routes.
     pub(crate) fn new(turn: &EventContext<'_>, owners: &[NodeId], state: &PartitionState) -> Self {
         let owners = u8::try_from(owners.len()).expect("replicas are few");
-        Self { at_us: turn.now.steady_us, mark: state.mark, owners, are_all: !state.is_elsewhere }
+        let PartitionState { mark, is_elsewhere, is_moving, .. } = *state;
+        Self { at_us: turn.now.steady_us, mark, owners, are_all: !is_elsewhere, is_moving }
     }
 
     /// When a read that has asked `peer` times out.
@@ -255,6 +257,7 @@ impl Get {
         self.ring = begun.mark;
         self.fetching.clear();
         self.tally.start((begun.owners.into(), begun.are_all, begun.mark), self.quorum.r, self.quorum.pr);
+        self.tally.is_rebalancing = begun.is_moving;
         if !begun.are_all && self.can_ask_all_holders(turn) {
             self.tally.require_holders(other_holders(turn.routes, self.partition), begun.mark);
         }
@@ -383,10 +386,7 @@ impl Get {
         (is_owner, versions): (bool, VersionsView<'_>),
     ) {
         let knowing = if versions.context().is_empty() { Knowing::Absent } else { Knowing::Found };
-        if !is_owner || self.tally.other_holders().contains(&from) {
-            self.tally.see_routes(mark);
-        }
-        if self.phase != Phase::Reading || !self.tally.answer(from, knowing, is_owner) {
+        if self.phase != Phase::Reading || !self.tally.answer_under(from, knowing, is_owner, mark) {
             turn.common.counters.late_replies += 1;
             return;
         }

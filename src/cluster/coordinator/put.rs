@@ -196,6 +196,7 @@ impl Put {
         let state = turn.routes.standing(self.partition);
         let r = turn.shrunk(&self.saved.borrowed().key, self.quorum, self.options).r;
         self.gathered.start((list.owners.len(), !state.is_elsewhere, state.mark), r, pr);
+        self.gathered.is_rebalancing = state.is_moving;
         self.gathered.trusts_partial |= turn.trusts_partial(self.partition, self.saved.borrowed().key.bytes);
         let node = turn.common.node;
         let is_owner = list.owners.contains(&node);
@@ -239,10 +240,7 @@ impl Put {
             return self.settle(turn, id);
         }
         let knowing = if versions.context().is_empty() { Knowing::Absent } else { Knowing::Found };
-        if !is_owner {
-            self.gathered.see_routes(mark);
-        }
-        if self.phase != Phase::Gathering || !self.gathered.answer(from, knowing, is_owner) {
+        if self.phase != Phase::Gathering || !self.gathered.answer_under(from, knowing, is_owner, mark) {
             turn.common.counters.late_replies += 1;
             return;
         }
@@ -389,7 +387,7 @@ impl Put {
         if part == OWN_COPY && !is_stored && self.grant.is_none() && !mutated(Mutation::SameActorAfterFailedAppend) {
             // Other replicas have the write, but this node loses it: the actor's next dot would wrongly cover it (rule
             // S1).
-            turn.common.dots.retire(stamped.dot.actor, turn.effects);
+            turn.common.dots.retire(stamped.dot.actor.unversioned(), turn.effects);
         }
         self.copies.on_stored(turn, id, part, is_stored);
         self.settle(turn, id);

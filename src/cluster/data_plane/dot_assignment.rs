@@ -4,7 +4,8 @@
 //! A context holds one clock per actor. So a new dot implies that its writer has seen all earlier writes of that actor
 //! to the key. That is false once this node has lost one of them: a write that its store failed to keep, a hint that it
 //! coordinated as a fallback and has handed off, or a whole partition that it gave up. Then the actor is retired and
-//! the node requests a new incarnation. No dot is assigned until the store uses that.
+//! the node requests a new incarnation. No dot is assigned until the store uses that. An actor and its
+//! [versioned](Actor::versioned) one retire together.
 //!
 //! Invariant: the actor of a dot from [`DotAssigner::stamp`] still knows all its dots in that partition.
 
@@ -117,7 +118,7 @@ impl DotAssigner {
             return;
         }
         let own = context.entries().iter().filter(|(actor, _)| actor.node() == self.node.raw());
-        if let Some(actor) = own.map(|(actor, _)| *actor).max() {
+        if let Some(actor) = own.map(|(actor, _)| actor.unversioned()).max() {
             let forgot = self.forgot.entry(partition).or_insert(actor);
             *forgot = actor.max(*forgot);
         }
@@ -167,7 +168,7 @@ mod tests {
         context.insert(Dot::new(Clock::from_raw(9).unwrap(), Actor::new(6, 1)));
         dots.forget(7, &context);
         assert_eq!(stamps(&mut dots, 2, 7, false), (true, 0), "nothing of its own");
-        context.insert(Dot::new(Clock::from_raw(8).unwrap(), actor(2)));
+        context.insert(Dot::new(Clock::from_raw(8).unwrap(), actor(2).versioned()));
         dots.forget(7, &context);
         assert_eq!(stamps(&mut dots, 2, 8, false), (true, 0), "another partition");
         let mut effects = Effects::default();

@@ -359,6 +359,8 @@ struct Witness {
     /// The node's reply counts as a complete replica's.
     counts: bool,
     knowing: Knowing,
+    /// The routes fingerprint of its reply.
+    fingerprint: Fingerprint,
 }
 
 /// Counts the replies to a read.
@@ -368,6 +370,10 @@ pub struct ReadTally {
     /// Set if only the replicas can have data, under the routes with this fingerprint.
     are_all: Option<Fingerprint>,
     need: (u8, u8),
+    /// The coordinator's routes fingerprint.
+    fingerprint: Fingerprint,
+    /// The partition is being rebalanced, so only replicas with equal fingerprints count together for PR (rule S23).
+    pub(crate) is_rebalancing: bool,
     /// A partial replica that has the key counts before all replicas have replied.
     pub(crate) trusts_partial: bool,
     /// A fallback that lacks the key counts too.
@@ -386,6 +392,8 @@ impl ReadTally {
         self.owners = owners;
         self.trusts_partial = mutated(Mutation::PartialReplicaCounts);
         self.trusts_absent = false;
+        self.fingerprint = mark;
+        self.is_rebalancing = false;
         self.are_all = (are_all || mutated(Mutation::AbsentWithoutWitness)).then_some(mark);
         self.need = (r.saturating_sub(fewer).max(1), pr.saturating_sub(fewer));
         self.witnesses.clear();
@@ -411,7 +419,8 @@ impl ReadTally {
     /// Records that a node is asked. A node is asked once (asserted).
     pub fn ask(&mut self, node: NodeId, is_owner: bool) {
         assert!(!self.was_asked(node), "a node counts once");
-        self.witnesses.push(Witness { node, is_owner, counts: is_owner, knowing: Knowing::Waiting });
+        let fingerprint = self.fingerprint;
+        self.witnesses.push(Witness { node, is_owner, counts: is_owner, knowing: Knowing::Waiting, fingerprint });
         let owners = self.witnesses.iter().filter(|witness| witness.is_owner).count();
         assert!(owners <= self.owners, "a read asks no more replicas than one ring has (rule S11)");
     }
@@ -432,6 +441,18 @@ impl ReadTally {
             witness.counts &= counts;
         }
         was_open
+    }
+
+    /// As [`ReadTally::answer`], for another node's reply with its routes fingerprint.
+    pub(crate) fn answer_under(&mut self, node: NodeId, knowing: Knowing, counts: bool, mark: Fingerprint) -> bool {
+        if !counts || self.other_holders.contains(&node) {
+            self.see_routes(mark);
+        }
+        let is_new = self.answer(node, knowing, counts);
+        if let Some(witness) = self.witnesses.iter_mut().find(|witness| is_new && witness.node == node) {
+            witness.fingerprint = mark;
+        }
+        is_new
     }
 
     /// Records the routes fingerprint of a node that does not count. If that differs, the node may have handed off its
@@ -494,7 +515,15 @@ impl ReadTally {
         };
         let others = answered().filter(|other| !is_counted(other) && may_count(other) && knows(other)).count();
         assert!(owners <= self.owners, "no more replicas count than exist");
-        (owners, owners + others)
+        if !self.is_rebalancing || self.need.1 < 2 || mutated(Mutation::HandoffCountsTwice) {
+            return (owners, owners + others);
+        }
+        // A holder that replies before its handoff and a target that replies after it have the same serving place.
+        let agreeing = |one: &Witness| {
+            let agrees = |other: &&Witness| other.knowing == Knowing::Waiting || other.fingerprint == one.fingerprint;
+            answered().filter(is_counted).filter(agrees).count()
+        };
+        (answered().map(agreeing).max().unwrap_or(0), owners + others)
     }
 
     /// Whether the read has, or can get, its quorum without asking further nodes.

@@ -128,7 +128,7 @@ fn dump(call: &mut Call<'_>) -> Result<(), Stop> {
     let reply = match content {
         Content::Stored(stored) => {
             let mut siblings = vec![Sibling { expires_at_ms, payload: annulus_rdb::dump(&value_of(stored)?) }];
-            for (stored, expires_at_ms) in call.key.rivals()? {
+            for (stored, expires_at_ms) in call.key.rivals()?.hidden {
                 siblings.push(Sibling { expires_at_ms, payload: annulus_rdb::dump(&value_of(&stored)?) });
             }
             Dump::Siblings(siblings).encode()

@@ -174,8 +174,12 @@ fn getex(call: &mut Call<'_>) -> Result<(), Stop> {
     // As in Redis, the reply for a missing key takes precedence over an invalid expiry.
     let Some(old) = call.key.describe()? else { return call.reply.null() };
     let expires_at_ms = expires_at_ms?;
+    let is_new = old.expires_at_ms != expires_at_ms;
+    if is_new {
+        call.key.check_may_rewrite(expires_at_ms)?;
+    }
     get(call)?;
-    if old.expires_at_ms != expires_at_ms {
+    if is_new {
         call.key.set_expiry(expires_at_ms);
     }
     Ok(())

@@ -40,6 +40,7 @@ impl Draft<'_> {
 
     /// Sets the expiry that TTL shows, as [`Draft::set_expiry`] does for other values.
     pub(crate) fn set_key_expiry(&mut self, expires_at_ms: u64) -> Result<(), Stop> {
+        self.check_may_rewrite(expires_at_ms)?;
         if !has_expired(expires_at_ms, self.now_ms) && self.expiry_summary()?.is_some() {
             let summary = match self.edit(Hash, 0, 0)? {
                 Editor::Packed(mut packed) => packed.summarize_expiries(expires_at_ms),

@@ -277,7 +277,7 @@ impl Source for LayeredKey {
     }
 
     fn rivals(&mut self) -> Result<SiblingValues, Stop> {
-        if self.is_changed() { Ok(SiblingValues::new()) } else { self.locked.source.rivals() }
+        if self.is_changed() { Ok(SiblingValues::default()) } else { self.locked.source.rivals() }
     }
 
     fn pending_collection(&mut self) -> Option<&mut Vec<u8>> {

@@ -363,4 +363,12 @@ after_protocol_bugs! {
     PiggybackedBallotNotPromised = "piggybacked-ballot-not-promised",
     /// A node reports its Paxos write as committed when it has only sent it (S18).
     CommitReportedEarly = "commit-reported-early",
+    /// A round that changes nothing replaces all siblings when it writes again (S21).
+    RewriteDropsSiblings = "rewrite-drops-siblings",
+    /// A Paxos write gets a purge time while a replica is silent (E6).
+    PurgeBesideSilentReplica = "purge-beside-silent-replica",
+    /// EXPIRE replaces the concurrent values of DYN.PUT by the newest (S22).
+    ExpiryDropsSiblings = "expiry-drops-siblings",
+    /// A strict read counts a holder before its handoff, and the target after it (S23).
+    HandoffCountsTwice = "handoff-counts-twice",
 }

@@ -188,7 +188,9 @@ impl<D: Disk> Execution<D> {
         let default_expiry_ms = request.policy.default_expiry_ms(core.now.unix_ms);
         let write = &if has_default_expiry { Write { expires_at_ms: default_expiry_ms, ..*write } } else { *write };
         let escaped = write.value.and_then(value::escaped);
-        let write = &Write { value: escaped.as_deref().or(write.value), ..*write };
+        let is_versioned = write.value.is_some() && core.cluster.view.routes.supports(Feature::VersionedActors);
+        let value_dot = is_versioned.then_some(Write::VERSIONED);
+        let write = &Write { value: escaped.as_deref().or(write.value), value_dot, ..*write };
         let token =
             self.operations.insert(core, request.target(), to, WriteFacts::of(write), Purpose::VersionedWrite(events));
         let put = match seen {

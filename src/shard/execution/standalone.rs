@@ -217,7 +217,8 @@ impl<D: Disk> Source for EngineKey<'_, D> {
 
     fn rivals(&mut self) -> Result<SiblingValues, Stop> {
         let now_ms = self.now_ms;
-        Ok(self.record()?.map_or_else(SiblingValues::new, |it| rivals_among(it.siblings(), it.shown(now_ms), now_ms)))
+        let record = self.record()?.filter(|record| record.kind() == Kind::Siblings);
+        Ok(record.map(|it| rivals_among(it.siblings(), it.shown(now_ms), now_ms)).unwrap_or_default())
     }
 }
 

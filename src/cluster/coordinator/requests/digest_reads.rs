@@ -116,7 +116,8 @@ impl DigestReads {
         }
         match command.quorum.r.max(command.quorum.pr) {
             0 | 1 => self.answer_alone(turn, command),
-            2 => {
+            // A digest reply that agrees has no routes fingerprint (rule S23).
+            2 if !state.is_moving || command.quorum.pr < 2 => {
                 let peer = first_to_ask(turn, owners).ok_or(SlowPath::IsUnusual)?;
                 self.add(turn, command, (peer, Begun::new(turn, owners, &state)))
             }

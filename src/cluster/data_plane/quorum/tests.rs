@@ -225,3 +225,31 @@ fn a_stale_holder_does_not_end_a_read_before_the_other_holders_reply() {
     tally.answer(newest, Knowing::Found, false);
     assert_eq!(tally.verdict(), Verdict::Met);
 }
+
+/// The holder has replied to a strict read. Returns the verdicts after its handoff, as the target and a third replica reply.
+fn verdicts_around_a_handoff() -> [Verdict; 2] {
+    let ([holder, target, third], after) = ([1, 2, 3].map(node), Fingerprint(8));
+    let mut tally = ReadTally::default();
+    tally.start((3, true, ROUTES), 2, 2);
+    tally.is_rebalancing = true;
+    for asked in [holder, target, third] {
+        tally.ask(asked, true);
+    }
+    tally.answer_under(holder, Knowing::Absent, true, ROUTES);
+    [target, third].map(|replying| {
+        tally.answer_under(replying, Knowing::Absent, true, after);
+        tally.verdict()
+    })
+}
+
+#[test]
+fn a_holder_and_the_target_of_its_handoff_are_no_strict_quorum() {
+    assert_eq!(verdicts_around_a_handoff(), [Verdict::Pending, Verdict::Met]);
+}
+
+#[cfg(feature = "mutations")]
+#[test]
+fn a_handoff_that_counts_twice_is_noticed() {
+    let _on = crate::base::mutation::switch(Some(Mutation::HandoffCountsTwice));
+    assert_eq!(verdicts_around_a_handoff()[0], Verdict::Met);
+}

@@ -233,6 +233,12 @@ mod mutations {
     use annulus_cluster::base::mutation::{Mutation, switch};
 
     #[test]
+    fn a_purge_time_beside_a_silent_replica() {
+        let _on = switch(Some(Mutation::PurgeBesideSilentReplica));
+        assert!(super::has_purge_time(0, true, |world| world.set_up(2, false)));
+    }
+
+    #[test]
     fn equal_copies_commit() {
         let _on = switch(Some(Mutation::EqualCopiesCommit));
         assert_eq!(super::is_taken_for_committed(), [true, true]);

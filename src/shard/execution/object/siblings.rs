@@ -9,6 +9,7 @@ use annulus_object::{Actor, Clock, Context, Dot, SiblingRef, Write};
 
 use super::ReadObject;
 use crate::commands::data::is_same_value;
+use crate::commands::draft::rivals_among;
 
 /// A tombstone that discards no write under last-writer-wins.
 const NO_VALUE: Write<'static> =
@@ -48,6 +49,11 @@ impl<'a> ReadObject<'a> {
         // A later delete may be in doubt, and hide a newer value.
         self.siblings().all(|other| other.is_live(self.now_ms) || other.dot.clock < plain.dot.clock)
             && !mutated(Mutation::ReadRewritesPlainValue)
+    }
+
+    /// Whether a client has yet to merge its siblings (rule S22).
+    pub(in crate::shard::execution) fn awaits_merge(&self) -> bool {
+        rivals_among(self.siblings(), self.shown, self.now_ms).awaits_merge
     }
 
     fn plain_values(&self) -> impl Iterator<Item = SiblingRef<'a>> + use<'a> {

@@ -32,7 +32,7 @@ use crate::shard::execution::{Answers, Execution};
 fn must_clean(round: &Round, object: &ReadObject<'_>) -> bool {
     let has = |is_job: fn(Job) -> bool| round.tasks.iter().any(|task| is_job(task.job));
     let is_cleanup = has(|job| matches!(job, Job::Resolve(_)))
-        || has(|job| matches!(job, Job::Purge)) && !object.is_persistent()
+        || has(|job| matches!(job, Job::Purge)) && !object.is_persistent() && !object.awaits_merge()
         || has(|job| matches!(job, Job::Fold(_))) && object.has_obsolete_pinned();
     let must_clean = is_cleanup && object.has_hidden_values() && !mutated(Mutation::ReplacedValueStays);
     // Only a Paxos round rewrites a collection (rule G1). It also fences a write in doubt, and folds deferred ones.
@@ -50,7 +50,9 @@ const SPARED_BYTES_MAX: usize = 15 << 20;
 /// Whether a key has siblings that a copy of its value may spare (rule S21). Released versions replace them.
 #[inline]
 fn keeps_siblings(core: &Core, object: &ReadObject<'_>) -> bool {
-    object.has_rivals() && core.cluster.view.routes.supports(Feature::Transactions)
+    object.has_rivals()
+        && core.cluster.view.routes.supports(Feature::Transactions)
+        && !mutated(Mutation::RewriteDropsSiblings)
 }
 
 /// Only a write of this round proves that the state which it has seen is committed.

@@ -198,10 +198,13 @@ fn siblings_after_failed_setnx(mut world: World) -> String {
 
 #[test]
 fn a_failed_setnx_keeps_an_older_paxos_sibling() {
-    let (mut world, [client, ..]) = cluster::<3>(1);
-    assert_eq!(world.ask(client, "SETNX k milk"), [":1"]);
-    add_sibling(&mut world, client, "bread");
-    assert_eq!(siblings_after_failed_setnx(world), "bread milk");
+    for (bug, expected) in [(None, "bread milk"), (Some(Mutation::RewriteDropsSiblings), "bread")] {
+        let _on = switch(bug);
+        let (mut world, [client, ..]) = cluster::<3>(1);
+        assert_eq!(world.ask(client, "SETNX k milk"), [":1"]);
+        add_sibling(&mut world, client, "bread");
+        assert_eq!(siblings_after_failed_setnx(world), expected);
+    }
 }
 
 #[test]
@@ -215,4 +218,55 @@ fn a_failed_setnx_keeps_an_older_plain_sibling() {
     // A read of all replicas repairs them.
     assert!(world.ask_last(clients[0], "DYN.GET k R 3").starts_with("*3 "));
     assert_eq!(siblings_after_failed_setnx(world), "bread milk");
+}
+
+/// Sends every form of a new expiry to a key with two siblings. Returns whether all were refused, and the values that are left.
+fn change_expiry_beside_siblings<const NODES: usize>() -> (bool, String) {
+    let (mut world, clients) = cluster::<NODES>(1);
+    let (client, other) = (clients[0], clients[NODES - 1]);
+    add_sibling(&mut world, client, "milk");
+    // The older sibling is a copy.
+    assert_eq!(world.ask(client, "EXPIRE k 100"), [":1"]);
+    add_sibling(&mut world, other, "bread EX 100");
+    let commands = ["EXPIRE k 200", "PERSIST k", "GETEX k EX 9", "MULTI; INCR other; PEXPIRE k 9000; EXEC"];
+    let replies = commands.map(|command| world.ask_last(other, command));
+    (replies.iter().all(|reply| reply.contains("-TOOMANYSIBLINGS a new expiry")), siblings(&mut world, client))
+}
+
+#[test]
+fn a_new_expiry_drops_no_value_of_dyn_put() {
+    for change in [change_expiry_beside_siblings::<1>, change_expiry_beside_siblings::<4>] {
+        assert_eq!(change(), (true, "bread milk".into()));
+        let _on = switch(Some(Mutation::ExpiryDropsSiblings));
+        assert_eq!(change(), (false, "bread".into()));
+    }
+}
+
+/// Each side of a network partition writes `k`, and gives it an expiry. Returns the reply to a new expiry afterwards.
+fn expiry_after_split(write: impl Fn(&mut World, Client, &str)) -> String {
+    let (mut world, clients) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
+    world.isolate(2);
+    for (client, value) in [(clients[2], "milk"), (clients[0], "bread")] {
+        write(&mut world, client, value);
+        assert_eq!(world.ask(client, "EXPIRE k 500"), [":1"]);
+    }
+    world.mend().unwrap();
+    // A read of all replicas repairs them.
+    assert!(world.ask_last(clients[0], "DYN.GET k R 3").starts_with("*3 "));
+    world.ask_last(clients[1], "EXPIRE k 900")
+}
+
+#[test]
+fn a_new_expiry_chooses_among_sets_but_not_among_the_values_of_dyn_put() {
+    let set = |world: &mut World, client, value: &str| assert_eq!(world.ask(client, &format!("SET k {value}")), ["+OK"]);
+    assert_eq!(expiry_after_split(set), ":1");
+    assert!(expiry_after_split(add_sibling).starts_with("-TOOMANYSIBLINGS "));
+}
+
+#[test]
+fn an_expiry_in_the_past_deletes_all_siblings() {
+    let (mut world, [client, ..]) = cluster::<3>(1);
+    add_sibling(&mut world, client, "milk");
+    add_sibling(&mut world, client, "bread");
+    assert_eq!(world.ask(client, "GETEX k PXAT 1; EXISTS k"), [&bulk("bread"), ":0"]);
 }
