@@ -18,7 +18,7 @@ pub mod failures;
 pub(crate) mod fields;
 pub mod glob;
 pub(crate) mod growth;
-pub mod packed;
+pub mod owned_args;
 pub(crate) mod paged;
 pub mod server;
 pub mod session;

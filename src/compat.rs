@@ -129,6 +129,11 @@ pub(crate) mod in_env {
 }
 
 pub(crate) mod in_commands {
+    /// Now [`crate::commands::owned_args`].
+    pub mod packed {
+        pub use crate::commands::owned_args::OwnedArgs as Packed;
+    }
+
     /// Now the access class of a command's row.
     pub mod claims {
         use crate::commands::table::{self, Access, Command};

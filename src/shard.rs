@@ -174,7 +174,7 @@ impl<D: Disk> Shard<D> {
         self.core.iteration_began_ns = self.core.stopwatch_ns();
         self.clients.begin_turn();
         self.follow_users();
-        if !self.core.cluster.is_alone {
+        if !self.core.cluster.is_standalone() {
             self.routing.mesh.limit_backlog(self.execution.window_size());
             self.execution.step_worker(&mut self.core);
         }
@@ -598,7 +598,7 @@ impl<D: Disk> Shard<D> {
             return self.execution.sleep_at_most(&self.core, limits::MEMORY_POLL);
         }
         let is_waiting = has_waiting || self.execution.is_stalled() || !self.execution.engine().is_quiet();
-        let is_joining = self.core.cluster.is_alone && self.execution.local.is_closing;
+        let is_joining = self.core.cluster.is_standalone() && self.execution.local.is_closing;
         if is_waiting
             || is_joining
             || self.execution.awaits_cut()
@@ -607,7 +607,7 @@ impl<D: Disk> Shard<D> {
         {
             return self.execution.sleep_at_most(&self.core, limits::TICK / 4);
         }
-        if !self.core.cluster.is_alone || self.core.unpublished { limits::TICK } else { limits::IDLE_SLEEP }
+        if !self.core.cluster.is_standalone() || self.core.unpublished { limits::TICK } else { limits::IDLE_SLEEP }
     }
 
     /// Whether requests from other cores are accepted: not while the engine's buffers are full or the protocol is at

@@ -35,7 +35,7 @@ pub(crate) trait Cluster {
 
 /// A majority of a partition's replicas that are complete and reachable. Further attempts choose other ones.
 pub(super) fn majority(view: &ClusterView, partition: u16, attempt: usize) -> Result<Vec<NodeId>, BackupError> {
-    if view.is_alone() {
+    if view.is_standalone() {
         return Ok(vec![view.own]);
     }
     let all = view.routes.owners(partition);

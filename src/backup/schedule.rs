@@ -62,7 +62,8 @@ fn keep_schedule(node: &Node, target: &Target) {
 
 fn is_due(node: &Node) -> bool {
     let view = node.view.get();
-    let is_first = view.is_alone() || view.active().find(|member| member.is_up).is_some_and(|it| it.node == view.own);
+    let is_first =
+        view.is_standalone() || view.active().find(|member| member.is_up).is_some_and(|it| it.node == view.own);
     let period = |unix_ms: u64| node.config.backup.period(unix_ms);
     let is_ready = view.has_owners() && !view.is_settling;
     is_first && is_ready && period(node.backups.newest_ms.load(Ordering::Relaxed)) < period(unix_ms())

@@ -14,6 +14,7 @@ pub(crate) mod revival;
 use annulus_object::{Clock, Dot, ObjectView, encode_object};
 use smallvec::SmallVec;
 
+use crate::base::feature::Feature;
 use crate::base::ids::{Home, NodeId, StoreToken};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind, Slab};
@@ -104,14 +105,14 @@ impl Replica {
     }
 
     /// Promises that wait count against the same limit as operations.
-    fn has_room(&self, turn: &EventContext<'_>) -> bool {
-        self.len() < turn.common.limits.replica_operations_max
+    fn has_room(&self, context: &EventContext<'_>) -> bool {
+        self.len() < context.common.limits.replica_operations_max
     }
 
     /// Stores a coordinator's write.
     pub(crate) fn on_write(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         (from, asked): (NodeId, &Header),
         mode: WriteMode,
         key: &Key<'_>,
@@ -119,55 +120,60 @@ impl Replica {
     ) {
         let WriteMode { target, is_claimed, .. } = mode;
         // Rounds that go on without this node's promise must not prolong its drain.
-        let is_awaited =
-            is_claimed && (!turn.common.drain.includes(key.partition) || turn.common.acceptor.awaits_accept(key.hash));
-        if is_claimed && !is_promised(turn, asked, key, object) && !mutated(Mutation::PromisedWriteTaken) {
-            turn.reply(from, asked, &Message::WriteReply(WriteOutcome::Refused(Refusal::Promised)));
+        let is_awaited = is_claimed
+            && (!context.common.drain.includes(key.partition) || context.common.acceptor.awaits_accept(key.hash));
+        if is_claimed && !is_promised(context, asked, key, object) && !mutated(Mutation::PromisedWriteTaken) {
+            context.reply(from, asked, &Message::WriteReply(WriteOutcome::Refused(Refusal::Promised)));
             return;
         }
         let mut rest = std::mem::take(&mut self.encoded);
         let left = match target {
             Some(_) => Left::Object(object),
-            None => self.admit(turn, key, object, &mut rest),
+            None => self.admit(context, key, object, &mut rest),
         };
-        let is_checked = target.is_none() && turn.routes.reports_conflicts_to(from);
-        let beside = if is_checked { self.newest_beside(turn, key, object) } else { None };
-        self.keep(turn, (from, asked), WriteMode { is_claimed: is_awaited, ..mode }, beside, key, left);
+        let is_checked = target.is_none() && context.routes.reports_conflicts_to(from);
+        let beside = if is_checked { self.newest_beside(context, key, object) } else { None };
+        self.keep(context, (from, asked), WriteMode { is_claimed: is_awaited, ..mode }, beside, key, left);
         self.encoded = rest;
     }
 
     /// The part of an object that this node stores as a replica. `rest` is scratch.
     fn admit<'a>(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         key: &Key<'_>,
         object: &'a [u8],
         rest: &'a mut Vec<u8>,
     ) -> Left<'a> {
-        let Some(merged) = self.merge_without_revived(turn, key, object) else {
-            return without_purged(&*turn.store, key, object, rest);
+        let Some(merged) = self.merge_without_revived(context, key, object) else {
+            return without_purged(&*context.store, key, object, rest);
         };
-        let (Left::Object(left) | Left::Others(left)) = without_purged(&*turn.store, key, &merged, rest);
+        let (Left::Object(left) | Left::Others(left)) = without_purged(&*context.store, key, &merged, rest);
         *rest = left.to_vec();
         Left::Object(rest)
     }
 
     /// The object to store where a rewrite meets the tombstone of its value, whichever of the two is here (rule S17).
-    fn merge_without_revived(&mut self, turn: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) -> Option<Vec<u8>> {
-        if object.is_empty() || !turn.routes.knows_conflicts() {
+    fn merge_without_revived(
+        &mut self,
+        context: &mut EventContext<'_>,
+        key: &Key<'_>,
+        object: &[u8],
+    ) -> Option<Vec<u8>> {
+        if object.is_empty() || !context.routes.supports(Feature::ConflictRules) {
             return None;
         }
         let (home, view) = (Home::Owned(key.partition), ObjectView::checked_before(object));
         if has_rewrite(object) {
-            turn.store.versions(home, key, &mut self.stored);
+            context.store.versions(home, key, &mut self.stored);
             return without_revived(object, &self.stored);
         }
         if view.siblings().any(|sibling| sibling.value.is_some()) {
             return None;
         }
-        self.newest_beside(turn, key, object)?;
+        self.newest_beside(context, key, object)?;
         let mut own = Vec::new();
-        if !turn.store.object_at_once(home, key, &mut own) || !has_rewrite(&own) {
+        if !context.store.object_at_once(home, key, &mut own) || !has_rewrite(&own) {
             return None;
         }
         self.stored.copy_from_object(view);
@@ -176,18 +182,18 @@ impl Replica {
 
     /// The newest version that this replica has and a write does not cover. Tombstones count: the coordinator's next
     /// write must get a later timestamp than theirs (rule S16).
-    fn newest_beside(&mut self, turn: &EventContext<'_>, key: &Key<'_>, object: &[u8]) -> Option<Dot> {
-        let context = ObjectView::checked_before(object).context();
-        if turn.store.is_covered_by(key, context) {
+    fn newest_beside(&mut self, context: &EventContext<'_>, key: &Key<'_>, object: &[u8]) -> Option<Dot> {
+        let seen = ObjectView::checked_before(object).context();
+        if context.store.is_covered_by(key, seen) {
             return None;
         }
-        turn.store.versions(Home::Owned(key.partition), key, &mut self.stored);
-        self.stored.siblings.iter().rev().map(|version| version.dot).find(|dot| !context.covers(*dot))
+        context.store.versions(Home::Owned(key.partition), key, &mut self.stored);
+        self.stored.siblings.iter().rev().map(|version| version.dot).find(|dot| !seen.covers(*dot))
     }
 
     fn keep(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         (from, asked): (NodeId, &Header),
         WriteMode { target, is_claimed, is_early, is_admitted }: WriteMode,
         beside: Option<Dot>,
@@ -195,63 +201,63 @@ impl Replica {
         left: Left<'_>,
     ) {
         let (object, mut refusal) = match left {
-            Left::Object(object) => (object, self.refusal(turn, asked.partition, (target, object))),
+            Left::Object(object) => (object, self.refusal(context, asked.partition, (target, object))),
             Left::Others(others) => (others, Some(Refusal::Floor)),
         };
-        turn.common.counters.strays += u64::from(refusal == Some(Refusal::Floor));
-        if mutated(Mutation::SiblingCapOnMerge) && self.is_above_cap(turn, key, object) {
+        context.common.counters.strays += u64::from(refusal == Some(Refusal::Floor));
+        if mutated(Mutation::SiblingCapOnMerge) && self.is_above_cap(context, key, object) {
             refusal = Some(Refusal::Busy);
         }
-        let handle = if refusal.is_none() && self.has_room(turn) { self.operations.reserve() } else { None };
+        let handle = if refusal.is_none() && self.has_room(context) { self.operations.reserve() } else { None };
         let Some(handle) = handle else {
             let refusal = refusal.unwrap_or(Refusal::Busy);
-            turn.reply(from, asked, &Message::WriteReply(WriteOutcome::Refused(refusal)));
+            context.reply(from, asked, &Message::WriteReply(WriteOutcome::Refused(refusal)));
             return;
         };
         if mutated(Mutation::ReplicaAcksBeforeDurable) {
-            turn.reply(from, asked, &Message::WriteReply(WriteOutcome::Stored { is_durable: true }));
+            context.reply(from, asked, &Message::WriteReply(WriteOutcome::Stored { is_durable: true }));
         }
-        turn.common.counters.hints_taken += u64::from(target.is_some());
+        context.common.counters.hints_taken += u64::from(target.is_some());
         let operation = self.operations.get(handle).expect("just allocated");
         assert!(operation.loads == 0, "an operation ends after its reads");
         (operation.from, operation.asked) = (Some(from), *asked);
-        operation.is_stable = turn.store.is_stable(key) && (!is_early || mutated(Mutation::EarlyAckIsDurable));
+        operation.is_stable = context.store.is_stable(key) && (!is_early || mutated(Mutation::EarlyAckIsDurable));
         operation.beside = beside;
         operation.is_accept = is_claimed;
         let partition = key.partition;
         let target = target.filter(|_| !mutated(Mutation::HintKeptAsOwn));
         let home = target.map_or(Home::Owned(partition), |target| Home::Hinted { partition, target });
-        assert!(target != Some(turn.common.node), "this node stores its own writes as a replica, never as hints");
+        assert!(target != Some(context.common.node), "this node stores its own writes as a replica, never as hints");
         let is_admitted = is_admitted && !mutated(Mutation::AdmittedWriteRefused);
-        store(turn, handle.token(0).early_if(is_early).admitted_if(is_admitted), home, key, object);
+        store(context, handle.token(0).early_if(is_early).admitted_if(is_admitted), home, key, object);
     }
 
     /// Whether a merge would exceed the sibling limit.
-    fn is_above_cap(&mut self, turn: &EventContext<'_>, key: &Key<'_>, object: &[u8]) -> bool {
-        self.held.look_up(&*turn.store, key);
+    fn is_above_cap(&mut self, context: &EventContext<'_>, key: &Key<'_>, object: &[u8]) -> bool {
+        self.held.look_up(&*context.store, key);
         let mut merged = Versions::default();
         merged.copy_from_object(ObjectView::check(object).expect("checked with the message"));
         merged.merge(&self.held.versions);
-        merged.siblings.len() > turn.common.limits.siblings_max
+        merged.siblings.len() > context.common.limits.siblings_max
     }
 
     /// The reason to refuse a write, if there is one.
     fn refusal(
         &self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         partition: u16,
         (target, object): (Option<NodeId>, &[u8]),
     ) -> Option<Refusal> {
         let Some(target) = target else {
-            return (!turn.takes(partition)).then_some(Refusal::NotOwner);
+            return (!context.takes(partition)).then_some(Refusal::NotOwner);
         };
-        let has_room = turn.store.hint_count(target) < turn.common.limits.hints_per_target_max;
-        if target == turn.common.node {
+        let has_room = context.store.hint_count(target) < context.common.limits.hints_per_target_max;
+        if target == context.common.node {
             Some(Refusal::NotOwner)
-        } else if !is_young(turn, object) {
+        } else if !is_young(context, object) {
             Some(Refusal::Floor)
-        } else if !has_room || !turn.store.takes_writes() {
-            turn.common.counters.hints_refused += 1;
+        } else if !has_room || !context.store.takes_writes() {
+            context.common.counters.hints_refused += 1;
             Some(Refusal::Hints)
         } else {
             None
@@ -259,58 +265,64 @@ impl Replica {
     }
 
     /// Stores a repair from another node. No reply is sent.
-    pub(crate) fn on_repair(&mut self, turn: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) {
+    pub(crate) fn on_repair(&mut self, context: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) {
         let mut rest = std::mem::take(&mut self.encoded);
-        let (Left::Object(object) | Left::Others(object)) = self.admit(turn, key, object, &mut rest);
-        if turn.takes(key.partition) && !object.is_empty() {
-            let key_span = turn.effects.write(|out| out.extend_from_slice(key.bytes));
-            let object_span = turn.effects.write(|out| out.extend_from_slice(object));
-            turn.store_object(StoreToken::NOBODY, Home::Owned(key.partition), key.hash, (key_span, object_span));
+        let (Left::Object(object) | Left::Others(object)) = self.admit(context, key, object, &mut rest);
+        if context.takes(key.partition) && !object.is_empty() {
+            let key_span = context.effects.write(|out| out.extend_from_slice(key.bytes));
+            let object_span = context.effects.write(|out| out.extend_from_slice(object));
+            context.store_object(StoreToken::NOBODY, Home::Owned(key.partition), key.hash, (key_span, object_span));
         }
         self.encoded = rest;
     }
 
     /// Replies with a key's local versions, at once and from memory.
-    pub(crate) fn on_version_read(&mut self, turn: &mut EventContext<'_>, from: NodeId, asked: &Header, key: &Key<'_>) {
-        self.held.look_up(&*turn.store, key);
+    pub(crate) fn on_version_read(
+        &mut self,
+        context: &mut EventContext<'_>,
+        from: NodeId,
+        asked: &Header,
+        key: &Key<'_>,
+    ) {
+        self.held.look_up(&*context.store, key);
         if mutated(Mutation::DeletedAsAbsent) && self.held.versions.siblings.iter().all(|version| version.deletes) {
             self.held.versions.clear();
         }
         self.encoded.clear();
         self.held.versions.encode(&mut self.encoded);
-        let is_owner = counts_as_owner(turn, key.partition);
-        turn.reply(from, asked, &Message::VersionReply { is_owner, versions: &self.encoded });
+        let is_owner = counts_as_owner(context, key.partition);
+        context.reply(from, asked, &Message::VersionReply { is_owner, versions: &self.encoded });
     }
 
     /// Replies to a batched digest read, at once and from memory.
     pub(crate) fn on_digest_read(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         from: NodeId,
         asked: &Header,
         digest_requests: DigestRequests<'_>,
     ) {
         let mut digest_replies = std::mem::take(&mut self.digest_replies);
         digest_replies.clear();
-        digest_requests.iter().for_each(|request| self.digest_of(turn, request).write(&mut digest_replies));
+        digest_requests.iter().for_each(|request| self.digest_of(context, request).write(&mut digest_replies));
         let partitions = digest_requests.iter().map(|request| request.partition);
-        turn.reply_about(from, asked, &Message::BundleReply(DigestReplies::written(&digest_replies)), partitions);
+        context.reply_about(from, asked, &Message::BundleReply(DigestReplies::written(&digest_replies)), partitions);
         self.digest_replies = digest_replies;
     }
 
     fn digest_of(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         DigestRequest { partition, hash, dot }: DigestRequest,
     ) -> DigestReply<'_> {
-        if turn.store.partition_from(partition) != Some(partition) {
+        if context.store.partition_from(partition) != Some(partition) {
             return DigestReply::Unknown;
         }
-        let (key, is_owner) = (Key { bytes: &[], partition, hash }, counts_as_owner(turn, partition));
-        if is_owner && dot.is_some_and(|dot| turn.store.has_only(&key, dot)) {
+        let (key, is_owner) = (Key { bytes: &[], partition, hash }, counts_as_owner(context, partition));
+        if is_owner && dot.is_some_and(|dot| context.store.has_only(&key, dot)) {
             return DigestReply::Same;
         }
-        self.held.look_up(&*turn.store, &key);
+        self.held.look_up(&*context.store, &key);
         let versions = &self.held.versions;
         let is_same = match dot {
             Some(dot) if mutated(Mutation::SameIfSeen) => versions.context.covers(dot),
@@ -323,32 +335,32 @@ impl Replica {
         self.encoded.clear();
         versions.encode(&mut self.encoded);
         let versions = VersionsView::checked_before(&self.encoded);
-        DigestReply::Versions { is_owner, mark: turn.routes.standing(partition).mark, versions }
+        DigestReply::Versions { is_owner, mark: context.routes.standing(partition).mark, versions }
     }
 
     /// Handles a Paxos prepare: promises the ballot, and replies with the local versions.
     pub(crate) fn on_prepare(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         from: NodeId,
         asked: &Header,
         key: &Key<'_>,
         ballot: Dot,
     ) {
         if asked.request.is_lock() {
-            turn.common.acceptor.reserve_for_lock();
+            context.common.acceptor.reserve_for_lock();
         }
-        let is_acceptor = match promise(turn, key.partition, key.hash, ballot, asked.fingerprint) {
+        let is_acceptor = match promise(context, key.partition, key.hash, ballot, asked.fingerprint) {
             Ok(is_acceptor) => is_acceptor,
-            Err(clock) => return turn.reply(from, asked, &Message::Ahead { clock }),
+            Err(clock) => return context.reply(from, asked, &Message::Ahead { clock }),
         };
-        turn.report_fullness(from, key.partition);
-        self.held.look_up(&*turn.store, key);
+        context.report_fullness(from, key.partition);
+        self.held.look_up(&*context.store, key);
         self.encoded.clear();
         self.held.versions.encode(&mut self.encoded);
-        let unsynced = UnsyncedVersions::of(turn.store, key, &self.held);
-        let counts = is_acceptor && turn.store.keep_clock(ballot.clock) && unsynced.is_empty();
-        let may_wait = turn.store.takes_promises() && self.has_room(turn);
+        let unsynced = UnsyncedVersions::of(context.store, key, &self.held);
+        let counts = is_acceptor && context.store.keep_clock(ballot.clock) && unsynced.is_empty();
+        let may_wait = context.store.takes_promises() && self.has_room(context);
         if is_acceptor && !counts && may_wait {
             self.unsent_promises.push(UnsentPromise {
                 to: from,
@@ -359,46 +371,57 @@ impl Replica {
                 unsynced,
             });
         } else {
-            turn.reply(from, asked, &Message::VersionReply { is_owner: counts, versions: &self.encoded });
+            context.reply(from, asked, &Message::VersionReply { is_owner: counts, versions: &self.encoded });
         }
     }
 
     /// Sends the promises that no longer wait for the disk. If the store can no longer write, the rest are sent as
     /// replies without a promise.
-    pub(crate) fn send_promises(&mut self, turn: &mut EventContext<'_>) {
+    pub(crate) fn send_promises(&mut self, context: &mut EventContext<'_>) {
         self.unsent_promises.retain_mut(|UnsentPromise { to, asked, hash, clock, versions, unsynced }| {
             let key = Key { bytes: &[], partition: asked.partition, hash: *hash };
-            let state = unsynced.poll(turn.store, &key, &mut self.held);
-            let is_kept = turn.store.keep_clock(*clock) && state == SyncState::Synced;
-            let waits = !is_kept && state != SyncState::Lost && turn.store.takes_promises();
+            let state = unsynced.poll(context.store, &key, &mut self.held);
+            let is_kept = context.store.keep_clock(*clock) && state == SyncState::Synced;
+            let waits = !is_kept && state != SyncState::Lost && context.store.takes_promises();
             if !waits {
-                let is_owner = is_kept && is_acceptor(turn, asked.partition, asked.fingerprint);
-                turn.reply(*to, asked, &Message::VersionReply { is_owner, versions });
+                let is_owner = is_kept && is_acceptor(context, asked.partition, asked.fingerprint);
+                context.reply(*to, asked, &Message::VersionReply { is_owner, versions });
             }
             waits
         });
     }
 
     /// Replies with a key's whole object.
-    pub(crate) fn on_object_read(&mut self, turn: &mut EventContext<'_>, from: NodeId, asked: &Header, key: &Key<'_>) {
-        self.held.look_up(&*turn.store, key);
+    pub(crate) fn on_object_read(
+        &mut self,
+        context: &mut EventContext<'_>,
+        from: NodeId,
+        asked: &Header,
+        key: &Key<'_>,
+    ) {
+        self.held.look_up(&*context.store, key);
         let homes: SmallVec<[Home; 2]> = self.held.homes.clone();
-        let handle = if homes.is_empty() || !self.has_room(turn) { None } else { self.operations.reserve() };
+        let handle = if homes.is_empty() || !self.has_room(context) { None } else { self.operations.reserve() };
         let Some(handle) = handle else {
             // Either the key is absent (an empty object), or the replica is overloaded (`None`).
             let object = homes.is_empty().then_some(&[][..]);
-            return reply_with_object(turn, from, asked, object);
+            return reply_with_object(context, from, asked, object);
         };
         let operation = self.operations.get(handle).expect("just allocated");
         (operation.from, operation.asked) = (Some(from), *asked);
         operation.is_accept = false;
         operation.loads = u8::try_from(homes.len()).expect("few nodes are stood in for");
         operation.object.get_or_insert_default().clear();
-        homes.into_iter().for_each(|home| turn.load(handle.token(0), home, key));
+        homes.into_iter().for_each(|home| context.load(handle.token(0), home, key));
     }
 
     /// Replies to the coordinator once the store has finished a write.
-    pub(crate) fn on_stored(&mut self, turn: &mut EventContext<'_>, handle: Handle, result: Result<(), StoreFailure>) {
+    pub(crate) fn on_stored(
+        &mut self,
+        context: &mut EventContext<'_>,
+        handle: Handle,
+        result: Result<(), StoreFailure>,
+    ) {
         let Some(operation) = self.operations.get(handle) else { return };
         let is_durable = operation.is_stable;
         let outcome = match (result, operation.beside) {
@@ -407,14 +430,14 @@ impl Replica {
             (Err(_), _) => WriteOutcome::Refused(Refusal::Store),
         };
         let from = operation.from.expect("every operation was asked for");
-        turn.report_fullness(from, operation.asked.partition);
-        turn.reply(from, &operation.asked, &Message::WriteReply(outcome));
+        context.report_fullness(from, operation.asked.partition);
+        context.reply(from, &operation.asked, &Message::WriteReply(outcome));
         self.operations.release(handle);
     }
 
     /// Handles the result of a local read, and replies after the last one.
-    pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, handle: Handle, object: Option<&[u8]>) {
-        let keep = turn.common.limits.buffer_keep_bytes;
+    pub(crate) fn on_loaded(&mut self, context: &mut EventContext<'_>, handle: Handle, object: Option<&[u8]>) {
+        let keep = context.common.limits.buffer_keep_bytes;
         let Some(operation) = self.operations.get(handle) else { return };
         let object = object.or_else(|| mutated(Mutation::LoadFailureAsAbsent).then_some(&[][..]));
         let merged = operation.object.as_mut().zip(object).is_some_and(|(merged, object)| merge_into(merged, object));
@@ -427,7 +450,7 @@ impl Replica {
             return;
         }
         let from = operation.from.expect("every operation was asked for");
-        reply_with_object(turn, from, &operation.asked, operation.object.as_deref());
+        reply_with_object(context, from, &operation.asked, operation.object.as_deref());
         operation.object.iter_mut().for_each(|object| crate::coordinator::compose::shrink(object, keep));
         self.operations.release(handle);
     }
@@ -440,40 +463,41 @@ fn reply_with_object(context: &mut EventContext<'_>, from: NodeId, asked: &Heade
 }
 
 /// Whether a Paxos accept may be stored: no higher ballot was promised, and the proposer agrees on the acceptors.
-fn is_promised(turn: &mut EventContext<'_>, asked: &Header, key: &Key<'_>, object: &[u8]) -> bool {
+fn is_promised(context: &mut EventContext<'_>, asked: &Header, key: &Key<'_>, object: &[u8]) -> bool {
     let Some(newest) = ObjectView::checked_before(object).latest() else { return false };
-    is_acceptor(turn, key.partition, asked.fingerprint)
-        && turn.common.acceptor.give((&*turn.store, turn.now.unix_ms), key.hash, newest.dot).is_ok()
+    is_acceptor(context, key.partition, asked.fingerprint)
+        && context.common.acceptor.give((&*context.store, context.now.unix_ms), key.hash, newest.dot).is_ok()
 }
 
 /// Whether a hint is new enough to be stored: it must be above the hint watermark that peers may have been sent.
-pub(crate) fn is_young(turn: &EventContext<'_>, object: &[u8]) -> bool {
+pub(crate) fn is_young(context: &EventContext<'_>, object: &[u8]) -> bool {
     let newest = ObjectView::checked_before(object).latest();
-    newest.is_none_or(|newest| turn.store.takes_hint(newest.dot)) || mutated(Mutation::OldHintTaken)
+    newest.is_none_or(|newest| context.store.takes_hint(newest.dot)) || mutated(Mutation::OldHintTaken)
 }
 
 /// Whether this node is a serving replica by its own routes, at the largest replication factor.
-pub(crate) fn is_owner(turn: &EventContext<'_>, partition: u16) -> bool {
-    turn.routes.owners(partition).contains(&turn.common.node)
+pub(crate) fn is_owner(context: &EventContext<'_>, partition: u16) -> bool {
+    context.routes.owners(partition).contains(&context.common.node)
 }
 
 /// Whether this node is a complete serving replica, whose reply counts as a replica's in a read quorum.
-pub(crate) fn counts_as_owner(turn: &mut EventContext<'_>, partition: u16) -> bool {
-    if turn.is_complete_replica(partition, turn.common.node) && !turn.common.rebalancer.is_released(partition) {
+pub(crate) fn counts_as_owner(context: &mut EventContext<'_>, partition: u16) -> bool {
+    if context.is_complete_replica(partition, context.common.node) && !context.common.rebalancer.is_released(partition)
+    {
         return true;
     }
-    let is_serving = is_owner(turn, partition);
-    turn.common.counters.words_uncounted += u64::from(is_serving);
+    let is_serving = is_owner(context, partition);
+    context.common.counters.words_uncounted += u64::from(is_serving);
     is_serving && mutated(Mutation::RefillingOwnerCounts)
 }
 
-fn store(turn: &mut EventContext<'_>, token: StoreToken, home: Home, key: &Key<'_>, object: &[u8]) {
-    let key_span = turn.effects.write(|out| out.extend_from_slice(key.bytes));
-    let object_span = turn.effects.write(|out| match mutated(Mutation::NewestSiblingOnly) {
+fn store(context: &mut EventContext<'_>, token: StoreToken, home: Home, key: &Key<'_>, object: &[u8]) {
+    let key_span = context.effects.write(|out| out.extend_from_slice(key.bytes));
+    let object_span = context.effects.write(|out| match mutated(Mutation::NewestSiblingOnly) {
         true => write_newest(object, out),
         false => out.extend_from_slice(object),
     });
-    turn.store_object(token, home, key.hash, (key_span, object_span));
+    context.store_object(token, home, key.hash, (key_span, object_span));
 }
 
 /// A deliberate bug: the newest sibling alone, with the whole context.

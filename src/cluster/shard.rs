@@ -8,6 +8,7 @@
 mod carts;
 mod forwarded;
 mod locks;
+mod messages;
 mod silent_peers;
 
 use annulus_object::{Actor, Context, Database, Fullness};
@@ -16,9 +17,8 @@ use crate::anti_entropy::exchange::{DirtyPairs, Exchanges, Taking};
 use crate::anti_entropy::pair_status::{PairFact, PairFacts};
 use crate::base::budget::{Budget, FULL_SHARE};
 use crate::base::counters::Counters;
-use crate::base::feature::Feature;
-use crate::base::ids::{ClientToken, NodeId, RequestId, Session, StoreToken};
-use crate::base::limits::{CLOCK_LAST, Limits};
+use crate::base::ids::{ClientToken, NodeId, Session, StoreToken};
+use crate::base::limits::Limits;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind};
 use crate::coordinator::compose::WriteRef;
@@ -32,26 +32,25 @@ use crate::data_plane::avoided_nodes::AvoidedNodes;
 use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::dot_assignment::DotAssigner;
 use crate::data_plane::effect::{Effect, Effects};
-use crate::data_plane::event::{Event, Get, Key, Now, Put, Quorum, StoreFailure};
+use crate::data_plane::event::{Event, Get, Now, Put, Quorum, StoreFailure};
 use crate::data_plane::event_context::{Common, EventContext, HybridTime, Origin};
 use crate::data_plane::fullness::FullnessReports;
-use crate::data_plane::latency::{Latencies, Timing};
+use crate::data_plane::latency::Latencies;
 use crate::data_plane::local_versions::LocalVersions;
-use crate::data_plane::message::{ForwardOutcome, Header, Message, Refusal, Unverified, WriteOutcome, asked_by};
+use crate::data_plane::message::{Refusal, WriteOutcome, asked_by};
 use crate::data_plane::retry_budget::RetryBudget;
 use crate::data_plane::store::Store;
 use crate::data_plane::suspicion::Suspicion;
-use crate::data_plane::versions::VersionsView;
 use crate::gc::clocks::MemberClocks;
 use crate::gc::eviction::HorizonAnnouncer;
-use crate::gc::horizon::{Horizons, mark_of};
+use crate::gc::horizon::Horizons;
 use crate::paxos::acceptor::{Acceptor, majority_of, promises_needed};
 use crate::paxos::drain::{self, Drain};
 use crate::paxos::lease::Leases;
 use crate::placement::route::Routes;
 use crate::rebalance::handoff::Rebalancer;
+use crate::replica::Replica;
 use crate::replica::hinted_handoff::Hints;
-use crate::replica::{Replica, WriteMode};
 use forwarded::origin;
 
 /// How long a node leaves Paxos proposals to others after its demotion has ended. All nodes know of the end by then,
@@ -168,44 +167,44 @@ impl Shard {
         effects: &mut Effects,
     ) {
         let before = effects.list().len();
-        let turn = &mut EventContext { now, store, routes, effects, common: &mut self.common };
+        let context = &mut EventContext { now, store, routes, effects, common: &mut self.common };
         // Queued commands continue after this event, which may report that an earlier write was not stored.
         let mut lines = self.parts.requests.lines();
         let mut is_release = matches!(event, Event::Release { .. });
         match event {
-            Event::Put(put) => self.parts.on_put(turn, &put, options),
-            Event::Get(get) => self.parts.on_get(turn, &get, options, false),
-            Event::HotGet(get) => self.parts.on_get(turn, &get, options, true),
-            Event::Claim(get) => self.parts.on_prepare(turn, &get, options, false),
-            Event::PrepareToDelete(get) => self.parts.on_prepare(turn, &get, options, true),
+            Event::Put(put) => self.parts.on_put(context, &put, options),
+            Event::Get(get) => self.parts.on_get(context, &get, options, false),
+            Event::HotGet(get) => self.parts.on_get(context, &get, options, true),
+            Event::Claim(get) => self.parts.on_prepare(context, &get, options, false),
+            Event::PrepareToDelete(get) => self.parts.on_prepare(context, &get, options, true),
             Event::ClaimedPut { claim: proposer, put } => {
-                self.parts.on_accept(turn, Origin::Client(proposer), &command_of(&put, options))
+                self.parts.on_accept(context, Origin::Client(proposer), &command_of(&put, options))
             }
             Event::Release { claim: proposer, hash } => {
-                self.parts.requests.on_release(turn, Origin::Client(proposer), hash)
+                self.parts.requests.on_release(context, Origin::Client(proposer), hash)
             }
-            Event::Message { from, bytes } => is_release = self.parts.on_message(turn, from, bytes),
-            Event::Unreachable { peer } => self.parts.on_unreachable(turn, peer),
-            Event::Unsent { to, message } => self.parts.on_unsent(turn, to, message),
-            Event::Stored { token, result } => self.parts.on_stored(turn, token, result),
+            Event::Message { from, bytes } => is_release = self.parts.on_message(context, from, bytes),
+            Event::Unreachable { peer } => self.parts.on_unreachable(context, peer),
+            Event::Unsent { to, message } => self.parts.on_unsent(context, to, message),
+            Event::Stored { token, result } => self.parts.on_stored(context, token, result),
             Event::Loaded { token, home: _, key, hash, object } => {
-                self.parts.on_loaded(turn, token, (key, hash), object);
+                self.parts.on_loaded(context, token, (key, hash), object);
             }
             Event::RecordsRead { token, records, next } => {
-                self.parts.exchanges.on_records_read(turn, token, (records, next));
+                self.parts.exchanges.on_records_read(context, token, (records, next));
             }
-            Event::RecordsTaken { token, is_taken } => self.parts.exchanges.on_records_taken(turn, token, is_taken),
-            Event::ClockKept => self.parts.resume_promises(turn),
-            Event::TurnEnds => self.parts.requests.send_digest_batches(turn),
-            Event::Tick => self.parts.on_tick(turn),
+            Event::RecordsTaken { token, is_taken } => self.parts.exchanges.on_records_taken(context, token, is_taken),
+            Event::ClockKept => self.parts.resume_promises(context),
+            Event::TurnEnds => self.parts.requests.send_digest_batches(context),
+            Event::Tick => self.parts.on_tick(context),
             Event::Liveness { node, up: true } => {
-                turn.common.silent.remove(node);
+                context.common.silent.remove(node);
                 self.parts.requests.hurry();
-                self.parts.hints.on_up(turn, node);
+                self.parts.hints.on_up(context, node);
             }
             Event::Liveness { node, up: false } => {
-                turn.common.suspicion.has_lost_member = true;
-                self.parts.on_unreachable(turn, node);
+                context.common.suspicion.has_lost_member = true;
+                self.parts.on_unreachable(context, node);
             }
         }
         if is_release {
@@ -214,10 +213,10 @@ impl Shard {
         }
         assert!(lines <= self.parts.requests.lines(), "only the next event advances a queue (rule S2)");
         if lines > 0 {
-            self.parts.requests.move_up(turn, lines);
+            self.parts.requests.move_up(context, lines);
         }
-        self.parts.requests.on_time(turn);
-        debug_assert!(are_answered_once(&turn.effects.list()[before..]), "a client is answered once");
+        self.parts.requests.on_time(context);
+        debug_assert!(are_answered_once(&context.effects.list()[before..]), "a client is answered once");
     }
 
     /// The time for expiry checks, in Unix milliseconds: the wall clock of `now`, unless that is far from the time on
@@ -351,11 +350,11 @@ impl Shard {
         routes: &dyn Routes,
         effects: &mut Effects,
     ) {
-        let turn = &mut EventContext { now, store, routes, effects, common: &mut self.common };
-        turn.with_rebalancer(|rebalancer, turn| rebalancer.follow(turn, decided));
-        turn.common.drain.end();
-        turn.common.pair_facts.follow(routes);
-        turn.common.latencies.has_new_routes = true;
+        let context = &mut EventContext { now, store, routes, effects, common: &mut self.common };
+        context.with_rebalancer(|rebalancer, context| rebalancer.follow(context, decided));
+        context.common.drain.end();
+        context.common.pair_facts.follow(routes);
+        context.common.latencies.has_new_routes = true;
         self.parts.requests.hurry();
     }
 
@@ -386,89 +385,94 @@ impl Shard {
 impl Parts {
     /// `cargo xtask instructions` leaves it out by its name.
     #[inline(never)]
-    fn on_tick(&mut self, turn: &mut EventContext<'_>) {
-        turn.common.acceptor.begin(&*turn.store, turn.now.unix_ms);
-        self.requests.send_digest_batches(turn);
+    fn on_tick(&mut self, context: &mut EventContext<'_>) {
+        context.common.acceptor.begin(&*context.store, context.now.unix_ms);
+        self.requests.send_digest_batches(context);
         // The log write that was to persist the clock may have failed.
-        self.resume_promises(turn);
-        self.requests.prune_leases(turn);
-        large_reads::on_tick(turn);
-        self.begin_large_reads(turn);
-        self.clocks.on_tick(turn);
-        turn.probe_peers();
-        self.watch_peers(turn);
-        if turn.routes.is_demoted(turn.common.node) {
-            turn.common.demoted_until_us = turn.now.steady_us + DEMOTION_TAIL_US;
+        self.resume_promises(context);
+        self.requests.prune_leases(context);
+        large_reads::on_tick(context);
+        self.begin_large_reads(context);
+        self.clocks.on_tick(context);
+        context.probe_peers();
+        self.watch_peers(context);
+        if context.routes.is_demoted(context.common.node) {
+            context.common.demoted_until_us = context.now.steady_us + DEMOTION_TAIL_US;
         }
-        turn.tick_fullness();
-        self.eviction.on_tick(turn);
-        self.hints.on_tick(turn);
-        self.exchanges.on_tick(turn);
-        self.horizons.on_tick(turn);
-        turn.with_rebalancer(Rebalancer::on_tick);
+        context.tick_fullness();
+        self.eviction.on_tick(context);
+        self.hints.on_tick(context);
+        self.exchanges.on_tick(context);
+        self.horizons.on_tick(context);
+        context.with_rebalancer(Rebalancer::on_tick);
     }
 
-    fn on_put(&mut self, turn: &mut EventContext<'_>, put: &Put<'_>, options: RequestOptions) {
+    fn on_put(&mut self, context: &mut EventContext<'_>, put: &Put<'_>, options: RequestOptions) {
         assert!(!put.is_repeatable || put.context.is_some(), "a blind write is carried out once");
         let is_repeatable = put.is_repeatable || (put.write.value.is_none() && put.context.is_some());
         // Under last-writer-wins a second execution would discard the writes since the first (rule S8).
-        let is_repeatable = is_repeatable && !turn.policy(put.key.bytes).is_lww();
+        let is_repeatable = is_repeatable && !context.policy(put.key.bytes).is_lww();
         let repetition = if is_repeatable { Repetition::Allowed } else { Repetition::Forbidden };
-        self.requests.on_put(turn, &PutCommand { repetition, ..command_of(put, options) });
+        self.requests.on_put(context, &PutCommand { repetition, ..command_of(put, options) });
     }
 
-    fn on_accept(&mut self, turn: &mut EventContext<'_>, requester: Origin, command: &PutCommand<'_>) {
+    fn on_accept(&mut self, context: &mut EventContext<'_>, requester: Origin, command: &PutCommand<'_>) {
         assert!(command.write.context.is_some(), "a client writes what it has read");
-        let quorum @ Quorum { n, w, pw, .. } = turn.shrink_write(&command.write.key, command.quorum, command.options);
+        let quorum @ Quorum { n, w, pw, .. } =
+            context.shrink_write(&command.write.key, command.quorum, command.options);
         let quorum = Quorum { pw: majority_of(n).max(w).max(pw), ..quorum };
-        self.requests.on_accept(turn, requester, &PutCommand { quorum, ..*command });
+        self.requests.on_accept(context, requester, &PutCommand { quorum, ..*command });
     }
 
-    fn on_prepare(&mut self, turn: &mut EventContext<'_>, get: &Get<'_>, options: RequestOptions, deletes: bool) {
+    fn on_prepare(&mut self, context: &mut EventContext<'_>, get: &Get<'_>, options: RequestOptions, deletes: bool) {
         let quorum = Quorum { pr: promises_needed(get.quorum), ..get.quorum };
         let Get { client, key, own_last, deadline_us, .. } = *get;
         let origin = Origin::Client(client);
         let command = GetCommand { origin, key, own_last, quorum, options, deadline_us, writes: 0 };
-        self.requests.on_prepare(turn, &command, deletes, None);
+        self.requests.on_prepare(context, &command, deletes, None);
     }
 
     /// Retries the Paxos promises that wait for the store to persist its clock.
-    fn resume_promises(&mut self, turn: &mut EventContext<'_>) {
-        self.replica.send_promises(turn);
+    fn resume_promises(&mut self, context: &mut EventContext<'_>) {
+        self.replica.send_promises(context);
         self.requests.resume_promises();
     }
 
-    fn on_get(&mut self, turn: &mut EventContext<'_>, get: &Get<'_>, options: RequestOptions, is_hot: bool) {
+    fn on_get(&mut self, context: &mut EventContext<'_>, get: &Get<'_>, options: RequestOptions, is_hot: bool) {
         let origin = Origin::Client(get.client);
         let Get { key, own_last, quorum, deadline_us, .. } = *get;
-        let writes = turn.common.retry_budget.writes(key.hash);
-        self.requests.on_get(turn, &GetCommand { origin, key, own_last, quorum, options, deadline_us, writes }, is_hot);
+        let writes = context.common.retry_budget.writes(key.hash);
+        self.requests.on_get(
+            context,
+            &GetCommand { origin, key, own_last, quorum, options, deadline_us, writes },
+            is_hot,
+        );
     }
 
-    fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
-        turn.avoid_for_writes(node);
-        turn.common.suspicion.on_unreachable(node);
-        turn.common.fullness.forget(node);
-        turn.common.large_reads.on_unreachable(node);
-        turn.common.latencies.on_unreachable(node);
-        turn.common.leases.on_unreachable(node, turn.now.steady_us);
-        self.requests.on_unreachable(turn, node);
-        self.hints.on_unreachable(turn, node);
-        self.exchanges.on_unreachable(turn, node);
+    fn on_unreachable(&mut self, context: &mut EventContext<'_>, node: NodeId) {
+        context.avoid_for_writes(node);
+        context.common.suspicion.on_unreachable(node);
+        context.common.fullness.forget(node);
+        context.common.large_reads.on_unreachable(node);
+        context.common.latencies.on_unreachable(node);
+        context.common.leases.on_unreachable(node, context.now.steady_us);
+        self.requests.on_unreachable(context, node);
+        self.hints.on_unreachable(context, node);
+        self.exchanges.on_unreachable(context, node);
         self.horizons.on_unreachable(node);
     }
 
     /// Handles a message that was dropped for lack of send capacity. A peer that awaits a reply or anti-entropy data
     /// notices the loss by itself.
-    fn on_unsent(&mut self, turn: &mut EventContext<'_>, to: NodeId, message: &[u8]) {
+    fn on_unsent(&mut self, context: &mut EventContext<'_>, to: NodeId, message: &[u8]) {
         let Some((session, request)) = asked_by(message) else { return };
-        large_reads::on_unsent(turn, Origin::Forward { from: to, session, request });
-        let Some(id) = Handle::of_request(request).filter(|_| session == turn.common.session) else { return };
+        large_reads::on_unsent(context, Origin::Forward { from: to, session, request });
+        let Some(id) = Handle::of_request(request).filter(|_| session == context.common.session) else { return };
         match id.kind {
             Kind::Put | Kind::Get | Kind::DigestBatch | Kind::Forward | Kind::Claim => {
-                self.requests.on_unsent(turn, id, to)
+                self.requests.on_unsent(context, id, to)
             }
-            Kind::Handover => self.hints.on_outcome(turn, id, to, WriteOutcome::Refused(Refusal::Busy)),
+            Kind::Handover => self.hints.on_outcome(context, id, to, WriteOutcome::Refused(Refusal::Busy)),
             Kind::Replica
             | Kind::Exchange
             | Kind::Supply
@@ -479,16 +483,16 @@ impl Parts {
         }
     }
 
-    fn on_stored(&mut self, turn: &mut EventContext<'_>, token: StoreToken, result: Result<(), StoreFailure>) {
+    fn on_stored(&mut self, context: &mut EventContext<'_>, token: StoreToken, result: Result<(), StoreFailure>) {
         // A refused write was never visible.
         if result == Err(StoreFailure::Unknown) {
-            self.exchanges.on_store_failed(turn);
+            self.exchanges.on_store_failed(context);
         }
         let Some((id, part)) = Handle::of_token(token) else { return };
         match id.kind {
-            Kind::Put => self.requests.on_stored(turn, (id, part), result),
-            Kind::Replica => self.replica.on_stored(turn, id, result),
-            Kind::Handover => self.hints.on_stored(turn, id, result),
+            Kind::Put => self.requests.on_stored(context, (id, part), result),
+            Kind::Replica => self.replica.on_stored(context, id, result),
+            Kind::Handover => self.hints.on_stored(context, id, result),
             Kind::Get
             | Kind::Forward
             | Kind::Exchange
@@ -504,13 +508,19 @@ impl Parts {
         }
     }
 
-    fn on_loaded(&mut self, turn: &mut EventContext<'_>, token: StoreToken, key: (&[u8], u128), object: Option<&[u8]>) {
+    fn on_loaded(
+        &mut self,
+        context: &mut EventContext<'_>,
+        token: StoreToken,
+        key: (&[u8], u128),
+        object: Option<&[u8]>,
+    ) {
         let Some((id, _)) = Handle::of_token(token) else { return };
         match id.kind {
-            Kind::Put | Kind::Get | Kind::Claim => self.requests.on_loaded(turn, id, object),
-            Kind::Replica => self.replica.on_loaded(turn, id, object),
-            Kind::Handover => self.hints.on_loaded(turn, id, key, object),
-            Kind::Supply => self.exchanges.on_loaded(turn, id, key, object),
+            Kind::Put | Kind::Get | Kind::Claim => self.requests.on_loaded(context, id, object),
+            Kind::Replica => self.replica.on_loaded(context, id, object),
+            Kind::Handover => self.hints.on_loaded(context, id, key, object),
+            Kind::Supply => self.exchanges.on_loaded(context, id, key, object),
             Kind::Forward
             | Kind::Exchange
             | Kind::CatchUp
@@ -522,160 +532,6 @@ impl Parts {
             }
         }
     }
-
-    /// Dispatches a peer's message. Returns true if it releases a Paxos round.
-    fn on_message(&mut self, turn: &mut EventContext<'_>, from: NodeId, bytes: &[u8]) -> bool {
-        let (unverified, horizons) = Unverified::with_horizons(bytes);
-        let checked = unverified.check(turn.common.limits.message_bytes_max);
-        let Some((header, message)) = checked.ok().filter(|(header, _)| turn.routes.has(header.partition)) else {
-            turn.common.counters.bad_messages += 1;
-            return false;
-        };
-        horizons.for_each(|(partition, horizon)| turn.store.raise_eviction_horizon(partition, horizon));
-        let is_release = matches!(message, Message::Release { .. } | Message::Committed { .. } | Message::Lock { .. });
-        turn.common.silent_acceptors.retain(|silent| *silent != from);
-        if mutated(Mutation::RequestEndsSilence) {
-            self.end_silence(turn, from);
-        }
-        turn.common.clock.observe(header.sent_ms, turn.now);
-        let is_same = header.fingerprint == turn.routes.standing(header.partition).mark;
-        turn.common.counters.ring_differs += u64::from(!is_same);
-        let partition = header.partition;
-        turn.common.peer_requests += u64::from(message.is_read_or_write());
-        let is_foreign = turn.store.partition_from(partition) != Some(partition);
-        match message {
-            Message::BundleRead(digest_requests) => self.replica.on_digest_read(turn, from, &header, digest_requests),
-            Message::EvictionHorizons => {}
-            Message::ReadEnded => self.on_read_ended(turn, origin(from, &header)),
-            Message::Fullness(fullness) => turn.on_fullness(from, partition, fullness),
-            _ if is_foreign => forwarded::refuse_foreign(turn, from, &header, &message),
-            Message::Write { target, hash, key, object, is_claimed, is_early, .. } => {
-                let key = Key { bytes: key, partition, hash };
-                let is_admitted = target.is_none() && turn.routes.supports_with(from, Feature::FullnessReports);
-                let mode = WriteMode { target, is_claimed, is_early, is_admitted };
-                self.on_write(turn, (from, &header), mode, &key, object);
-            }
-            Message::WriteIfRoom { hash, key, object, is_accept, is_early } => {
-                let mode = WriteMode { target: None, is_claimed: is_accept, is_early, is_admitted: false };
-                self.on_write(turn, (from, &header), mode, &Key { bytes: key, partition, hash }, object);
-            }
-            Message::Claim { ballot, hash, key } => {
-                self.replica.on_prepare(turn, from, &header, &Key { bytes: key, partition, hash }, ballot);
-            }
-            Message::Exchange(request) if request.is_request() => {
-                self.exchanges.on_request(turn, (from, &header), &request);
-            }
-            Message::Repair { hash, key, object } => {
-                if header.request != RequestId::NONE {
-                    count_exchanged_object(turn, partition, from, key.len() + object.len());
-                }
-                self.replica.on_repair(turn, &Key { bytes: key, partition, hash }, object);
-            }
-            Message::VersionRead { hash, key } => {
-                self.replica.on_version_read(turn, from, &header, &Key { bytes: key, partition, hash });
-            }
-            Message::ObjectRead { hash, key } => {
-                self.on_object_read(turn, from, &header, &Key { bytes: key, partition, hash });
-            }
-            Message::ForwardPut(put) => self.on_forward_put(turn, from, &header, &put),
-            Message::ForwardGet { hash, key, quorum, deadline_ms, own_last, claims, is_last_resort } => {
-                let key = Key { bytes: key, partition, hash };
-                let origin = origin(from, &header);
-                let options = RequestOptions::default().with_if(RequestOptions::IS_LOCK, header.request.is_lock());
-                let command = GetCommand { origin, key, own_last, quorum, options, deadline_us: 0, writes: 0 };
-                self.on_forward_get(turn, command, from, &header, deadline_ms, (claims, is_last_resort));
-            }
-            Message::Release { hash } => self.requests.on_release(turn, origin(from, &header), hash),
-            Message::Committed { hash, ballot } => self.on_committed(turn, origin(from, &header), hash, ballot),
-            Message::RenewLease { hash, transfer_us } => {
-                self.requests.renew_lease(turn, origin(from, &header), hash, transfer_us);
-            }
-            Message::LeaseExtended { hash, transfer_us } => {
-                turn.common.leases.on_reported(hash, turn.now.steady_us + u64::from(transfer_us), from);
-            }
-            Message::Lock { hash, signal } => self.on_lock_signal(turn, from, &header, hash, signal),
-            Message::LowRead => {
-                let (low, keepers) = (turn.store.low(), mark_of(turn.routes));
-                turn.reply(from, &header, &Message::LowReply { low, keepers });
-            }
-            Message::ClockRead => {
-                let unix_ms = turn.now.unix_ms.min(CLOCK_LAST.unix_ms());
-                turn.reply(from, &header, &Message::ClockReply { unix_ms });
-            }
-            Message::ClockReply { unix_ms } if header.session == turn.common.session => {
-                self.on_clock_reply(turn, from, header.request, unix_ms);
-            }
-            reply => return self.on_reply(turn, from, &header, &reply),
-        }
-        is_release
-    }
-
-    /// Dispatches a reply to one of this core's requests. Returns true if it may release a Paxos round.
-    fn on_reply(&mut self, turn: &mut EventContext<'_>, from: NodeId, header: &Header, reply: &Message<'_>) -> bool {
-        let id = Handle::of_request(header.request)
-            .filter(|_| header.session == turn.common.session || mutated(Mutation::StaleReplyAccepted));
-        let Some(id) = id else {
-            turn.common.counters.late_replies += 1;
-            return false;
-        };
-        let is_validation = self.requests.is_validating(id);
-        self.end_silence(turn, from);
-        turn.common.silent.on_answer(from, header.request, turn.now.steady_us);
-        let timing = if matches!(reply, Message::WriteReply(_)) { Timing::Write } else { Timing::Read };
-        let is_refusal = matches!(reply, Message::WriteReply(WriteOutcome::Refused(_)));
-        turn.common.latencies.on_reply(from, header.request, timing, is_refusal, turn.now.steady_us);
-        match (id.kind, *reply) {
-            (Kind::Put, Message::WriteReply(outcome)) => {
-                self.requests.on_outcome(turn, id, (from, header.fingerprint), outcome);
-            }
-            (Kind::Handover, Message::WriteReply(outcome)) => self.hints.on_outcome(turn, id, from, outcome),
-            (Kind::Put | Kind::Get | Kind::Claim, Message::VersionReply { is_owner, versions }) => {
-                let versions = VersionsView::checked_before(versions);
-                self.requests.on_versions(turn, id, (from, header.fingerprint), (is_owner, versions));
-            }
-            (Kind::Get | Kind::Claim, Message::ObjectReply { is_owner, object }) => {
-                self.requests.on_object(turn, id, from, (is_owner, object));
-            }
-            (Kind::DigestBatch, Message::BundleReply(digest_replies)) => {
-                self.requests.on_digest_reply(turn, id, from, digest_replies)
-            }
-            (Kind::Claim, Message::Ahead { clock }) => self.requests.on_ahead(turn, id, from, clock),
-            (Kind::Exchange, Message::Exchange(answer)) => self.exchanges.on_answer(turn, id, from, &answer),
-            (Kind::CatchUp, Message::Exchange(answer)) => {
-                let is_same = header.fingerprint == turn.routes.standing(header.partition).mark;
-                self.exchanges.on_catch_up_answer(turn, id, (from, is_same), &answer);
-            }
-            (Kind::Floor, Message::LowReply { low, keepers }) => {
-                self.horizons.on_hint_watermark(turn, id, from, (low, keepers))
-            }
-            (Kind::Floor, Message::Exchange(answer)) => {
-                let is_same = header.fingerprint == turn.routes.standing(header.partition).mark;
-                self.horizons.on_answer(turn, id, (from, is_same), &answer);
-            }
-            (Kind::Claim, Message::ForwardReply(outcome)) => {
-                self.requests.on_round_outcome(turn, id, from, header.fingerprint, &outcome);
-            }
-            (Kind::Forward | Kind::Get, Message::ForwardReply(ForwardOutcome::Queued)) => {
-                if !self.requests.on_queued(turn, id, from) {
-                    turn.reply(from, header, &Message::ReadEnded);
-                }
-            }
-            (Kind::Forward, Message::ForwardReply(outcome)) => {
-                self.requests.on_forward_outcome(turn, id, from, &outcome);
-            }
-            _ => turn.common.counters.bad_messages += 1,
-        }
-        is_validation
-    }
-}
-
-/// Counts an object that anti-entropy has brought.
-fn count_exchanged_object(context: &mut EventContext<'_>, partition: u16, from: NodeId, bytes: usize) {
-    context.common.counters.exchange_objects_received += 1;
-    context.note_pair((partition, from), |fact| {
-        fact.objects_received += 1;
-        fact.bytes_received += bytes as u64;
-    });
 }
 
 fn command_of<'a>(put: &Put<'a>, options: RequestOptions) -> PutCommand<'a> {

@@ -75,7 +75,7 @@ pub fn config_set(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
 /// Libraries set `notify-keyspace-events` through one node, so the membership map holds it.
 fn set_event_classes(context: &mut SessionCommand<'_>, classes: EventClasses) -> Answer {
     let view = context.node.view.get();
-    if classes.has(EventClasses::NEW) && !view.is_alone() {
+    if classes.has(EventClasses::NEW) && !view.is_standalone() {
         return context.refuse(
             "ERR CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - a cluster has no class \
              'n', because its SET does not read the key",

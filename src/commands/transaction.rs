@@ -19,9 +19,9 @@ use annulus_net::resp::Protocol;
 use annulus_object::Database;
 use annulus_script::Script;
 
-use super::consistency::Asker;
+use super::consistency::ClientOptions;
 use super::data::{Version, parse_database};
-use super::packed::Packed;
+use super::owned_args::OwnedArgs;
 use super::table::{Route, Row};
 use super::{Args, keys, scripts, several_keys};
 use crate::node::shared::event_queue::Events;
@@ -65,7 +65,7 @@ fn database_of_key(row: &Row, args: Args<'_>, at: usize, selected: Database) -> 
 pub(crate) struct Statement {
     pub(crate) row: &'static Row,
     pub(crate) database: Database,
-    pub(crate) args: Packed,
+    pub(crate) args: OwnedArgs,
     /// The script of an EVAL, which a SCRIPT FLUSH may remove from the cache meanwhile.
     pub(crate) script: Option<Arc<Script>>,
 }
@@ -77,7 +77,7 @@ pub(crate) struct Transaction {
     /// The distinct stored names of the keys that it names or watches. A script may touch others.
     pub(crate) keys: Vec<Vec<u8>>,
     pub(crate) protocol: Protocol,
-    pub(crate) asker: Asker,
+    pub(crate) asker: ClientOptions,
     /// Earlier releases run this form key by key (rule TX17).
     pub(crate) has_per_key_form: bool,
     /// It has watched keys, or each of its keys needs a majority in that form too. So after a missing majority, the
@@ -94,7 +94,7 @@ impl Transaction {
     pub(crate) fn new(
         statements: Vec<Statement>,
         watched: Vec<(Vec<u8>, Version)>,
-        (protocol, asker): (Protocol, Asker),
+        (protocol, asker): (Protocol, ClientOptions),
     ) -> Self {
         let mut keys: Vec<_> = watched.iter().map(|(name, _)| name.clone()).collect();
         for Statement { row, database, args, .. } in &statements {
@@ -154,7 +154,7 @@ pub(crate) enum Ending {
     /// A reply for each statement, and each PUBLISH of a script with the index of its statement.
     Done {
         replies: Vec<Vec<u8>>,
-        messages: Vec<(usize, Packed)>,
+        messages: Vec<(usize, OwnedArgs)>,
         events: Events,
         /// The duration of the run that has counted.
         run_ns: u64,

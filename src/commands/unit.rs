@@ -21,7 +21,7 @@ use super::data::keys::QUIET_EXISTS;
 use super::data::{Version, parse_integer};
 use super::draft::{Source, watched_version};
 use super::draft_tree::PackedWork;
-use super::packed::Packed;
+use super::owned_args::OwnedArgs;
 use super::several_keys::excerpt::{self, READ_EXCERPT, WITH_EXCERPTS};
 use super::stream::read::LAST_ID;
 use super::table::{self, Access, Command, Row, rows};
@@ -48,14 +48,14 @@ pub struct Unit {
     /// Whether one of its commands may write.
     pub writes: bool,
     watch: Vec<u8>,
-    commands: Packed,
+    commands: OwnedArgs,
     count: usize,
 }
 
 impl Unit {
     /// A unit without commands.
     pub fn new(name: Vec<u8>) -> Self {
-        Self { name, writes: false, watch: Vec::new(), commands: Packed::default(), count: 0 }
+        Self { name, writes: false, watch: Vec::new(), commands: OwnedArgs::default(), count: 0 }
     }
 
     /// Asks for the version that the key has before the commands.

@@ -176,7 +176,7 @@ impl<H: Host> Control<H> {
     fn ask_flush(&mut self, flush: &mut Flush, only_alone: bool) -> Leading {
         let said = self.control.map().flushes().chain([(self.own, *flush)]);
         let clock = above_all(said).max(Clock::from_unix_ms(self.now().unix_ms, 0));
-        let clock = if self.control.holdings().knows_conflicts() { by_birth(clock) } else { clock };
+        let clock = if self.control.holdings().supports(Feature::ConflictRules) { by_birth(clock) } else { clock };
         let leading = Leading::begin(self.own, clock, flush, only_alone);
         if self.has_transactions() { leading.with_pause() } else { leading }
     }

@@ -13,6 +13,7 @@ mod report;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::control_plane::control_message::write_health;
@@ -352,7 +353,7 @@ impl<H: Host> Control<H> {
         let trees = conditions.iter().map(|(node, condition)| (condition.trees, *node));
         health.trees = trees.max().filter(|(worst, _)| *worst != TreeHealth::Whole);
         // An older member would go on sending Paxos rounds to a demoted one.
-        if self.control.holdings().knows_conflicts() {
+        if self.control.holdings().supports(Feature::ConflictRules) {
             let demoted = conditions.iter().filter(|(_, condition)| condition.is_demoted).map(|(node, _)| *node);
             health.demoted = demotion::counted(demoted.collect(), self.routing.ring().loads().count());
         }

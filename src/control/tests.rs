@@ -84,11 +84,11 @@ fn a_node_without_seeds_is_a_cluster_of_one_that_others_join() {
     let mut world = World::new();
     world.start(0, &Options { seeds: &[], ..Options::NONE });
     world.until("it is Active", |world| world.node(0).view.get().has_owners());
-    assert!(world.node(0).view.get().is_alone() && !world.meta(0).cluster.has_others);
+    assert!(world.node(0).view.get().is_standalone() && !world.meta(0).cluster.has_others);
     let zoned = Options { seeds: &[0], zone: Some("australia-southeast1-a"), ..Options::NONE };
     world.start(1, &zoned);
     world.until("they have met", |world| (0..2).all(|at| world.roles(at).len() == 2));
-    assert_eq!((world.role(0, 1), world.node(0).view.get().is_alone()), (Role::Joining, false));
+    assert_eq!((world.role(0, 1), world.node(0).view.get().is_standalone()), (Role::Joining, false));
     world.until("its zone is known", |world| {
         let view = world.node(0).view.get();
         view.member(world.id(1)).is_some_and(|member| member.zone == Zone::new("australia-southeast1-a").unwrap())

@@ -3,6 +3,7 @@
 //!
 //! Invariant: a signal has no reply, and a stale one has no effect beyond one more attempt.
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{Disk, Key};
@@ -27,7 +28,9 @@ fn send(core: &Core, links: &mut Links, peer: PeerCore, kind: SignalKind, key: &
 /// Asks a replica to report a key's writes, unless this node stores them itself.
 fn watch_at_replica(core: &Core, links: &mut Links, key: &Key<'_>) {
     let view = &core.cluster.view;
-    if core.cluster.is_alone || view.routes.owners(key.partition).contains(&view.own) || !view.routes.knows_conflicts()
+    if core.cluster.is_standalone()
+        || view.routes.owners(key.partition).contains(&view.own)
+        || !view.routes.supports(Feature::ConflictRules)
     {
         return;
     }
@@ -121,7 +124,7 @@ impl<D: Disk> Shard<D> {
     /// Runs each second.
     pub(super) fn tick_waiters(&mut self) {
         let Self { core, execution, links, .. } = self;
-        execution.observers.waiters.tick(!core.cluster.is_alone, |key| watch_at_replica(core, links, key));
+        execution.observers.waiters.tick(!core.cluster.is_standalone(), |key| watch_at_replica(core, links, key));
         self.routing.script_listings.expire(self.core.now_us());
         self.unblock_closed();
     }

@@ -36,7 +36,7 @@ use crate::limits;
 use crate::node::shared::tracking::ClientRef;
 use crate::node::telemetry::metrics::Metric;
 use fair_queue::{Allowance, FairQueue, Grant, Waiter};
-use replies::Says;
+use replies::ReplyKind;
 use session::{Blocked, Requester, Session};
 use sessions::Sessions;
 
@@ -184,7 +184,7 @@ impl Clients {
         if let Some((duration_ns, label)) = slow {
             core.note_slow(label, client.peer, duration_ns);
         }
-        core.counts.add(Metric::CommandErrors, u64::from(says != Says::Done));
+        core.counts.add(Metric::CommandErrors, u64::from(says != ReplyKind::Done));
         pending_acks.on_reply(replies, says);
         core.completed.take_from(&mut replies.completed);
         core.begin(session.requester.begin_alone());

@@ -108,7 +108,7 @@ pub enum Lone {
 pub struct Surroundings {
     /// The members, and the replicas of each partition.
     pub view: Arc<ClusterView>,
-    /// The node is standalone: commands run directly on the engine.
+    /// The released name of [`Surroundings::is_standalone`].
     pub is_alone: bool,
     /// The partitions have replicas. Until then no command on keys is served.
     pub has_owners: bool,
@@ -129,24 +129,30 @@ pub struct Surroundings {
 }
 
 impl Surroundings {
+    /// Whether commands run directly on the engine, because the node has no peers.
+    #[inline]
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.is_alone
+    }
+
     /// Tells handlers what the members support. The next tick brings the cluster time.
     fn configure(&self, collections: &mut CollectionState) {
-        let lacks = |feature| !self.is_alone && !self.view.routes.supports(feature);
+        let lacks = |feature| !self.is_standalone() && !self.view.routes.supports(feature);
         collections.refuses_streams = lacks(Feature::Streams);
         collections.field_expiry = ExpiryContext {
             has_old_member: lacks(Feature::FieldExpiry),
-            cluster_time_ms: (!self.is_alone).then_some(0),
+            cluster_time_ms: (!self.is_standalone()).then_some(0),
         };
     }
 
     fn new(view: Arc<ClusterView>, config: &Config, (map, core): (&CoreMap, u16)) -> Self {
-        let is_alone = view.is_alone();
-        let coverage = (!is_alone).then(|| OwnCoverage::of(&view, map, core));
+        let is_standalone = view.is_standalone();
+        let coverage = (!is_standalone).then(|| OwnCoverage::of(&view, map, core));
         let configured = config.quorums_at(view.wanted);
         let in_force = configured.capped(view.copies);
         let reachable = view.active().filter(|member| member.is_up).count();
         let among = in_force.among(reachable);
-        let is_cut_off = config.when_cut_off == WhenCutOff::Serve && among != in_force && !is_alone;
+        let is_cut_off = config.when_cut_off == WhenCutOff::Serve && among != in_force && !is_standalone;
         let quorums = if is_cut_off { among } else { configured };
         let keyspaces = Arc::clone(view.routes.shared_keyspaces());
         let has_weaker_keyspace = keyspaces.list().iter().any(|Keyspace { policy, .. }| {
@@ -154,7 +160,7 @@ impl Surroundings {
             policy.acks_early || sets_writes && view.copies > 1
         });
         Self {
-            is_alone,
+            is_alone: is_standalone,
             has_owners: view.has_owners(),
             coverage,
             quorums,
@@ -408,7 +414,7 @@ impl Core {
         assert!(view.number > self.cluster.view.number, "views are numbered as they follow each other");
         let mut now = Surroundings::new(view, &self.node.config, (&self.map, self.number));
         // A node never becomes standalone again: other nodes may still hold data of its partitions.
-        if !self.cluster.is_alone && now.is_alone {
+        if !self.cluster.is_standalone() && now.is_standalone() {
             now.is_alone = false;
             now.coverage = Some(OwnCoverage::of(&now.view, &self.map, self.number));
         }

@@ -363,7 +363,7 @@ impl<D: Disk> Execution<D> {
         keys: impl Fn() -> Keys,
     ) {
         self.store.engine().warm_keys(need, &keys);
-        if !core.cluster.is_alone {
+        if !core.cluster.is_standalone() {
             let routes = &*core.cluster.view.routes;
             for partition in keys().map(|key| key.partition).filter(|partition| routes.has(*partition)) {
                 std::hint::black_box((routes.standing(partition).mark, routes.owners(partition).first().copied()));
@@ -434,7 +434,9 @@ impl<D: Disk> Execution<D> {
                     self.continue_inspection(core, inspection, Some(result), out)
                 });
             }
-            Reading::Batch(hash) if core.cluster.is_alone => self.run_local_tasks(core, answers, hash, Some(result)),
+            Reading::Batch(hash) if core.cluster.is_standalone() => {
+                self.run_local_tasks(core, answers, hash, Some(result))
+            }
             Reading::Batch(hash) => self.tasks.retry(hash, VecDeque::new()),
             Reading::Command(command) => self.on_fetched(core, answers, command, result),
         }
@@ -455,7 +457,7 @@ impl<D: Disk> Execution<D> {
     #[inline]
     pub(super) fn can_retry_stalled(&self, core: &Core) -> bool {
         let is_on_key = self.stalled.front().is_some_and(|first| first.row.key_argument().is_some());
-        is_on_key && !core.cluster.is_alone && self.has_room() && self.has_room_to_wait()
+        is_on_key && !core.cluster.is_standalone() && self.has_room() && self.has_room_to_wait()
     }
 
     /// The size of the admission window.
@@ -479,7 +481,8 @@ impl<D: Disk> Execution<D> {
     /// including those that wait for a record. In a cluster, where they may wait for another node, it sees the current
     /// state. It waits for no escalated script, which may itself wait for a listing.
     pub fn must_wait_for_keys(&self, core: &Core) -> bool {
-        core.cluster.is_alone && !(self.queues.len() == self.escalations.held_queues && self.local.open.is_empty())
+        core.cluster.is_standalone()
+            && !(self.queues.len() == self.escalations.held_queues && self.local.open.is_empty())
     }
 
     /// Holds back a reply until the commit that it depends on is durable.
@@ -511,13 +514,13 @@ impl<D: Disk> Execution<D> {
         self.store.engine_mut().set_time(core.now_us());
         self.store.tick(core.store_now());
         self.follow_admission();
-        self.local.is_gate_closed = core.cluster.is_alone && core.node.transaction_gate.is_closed();
+        self.local.is_gate_closed = core.cluster.is_standalone() && core.node.transaction_gate.is_closed();
         self.tick_redo();
         self.tick_folds(core);
         self.tick_removals(core);
         self.reread_watched(core);
         self.cart_cache.expire(core.now.unix_ms, core.cluster.view.dead);
-        if !core.cluster.is_alone {
+        if !core.cluster.is_standalone() {
             let now = ProtocolNow { unix_ms: core.now.unix_ms, steady_us: core.now_us() };
             core.collections.field_expiry.cluster_time_ms = self.replication.shard().cluster_time_ms(now).or(Some(0));
         }

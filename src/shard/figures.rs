@@ -20,7 +20,7 @@ pub(crate) fn publish<D: Disk>(core: &mut Core, execution: &Execution<D>, links:
     let view = core.node.view.get();
     let on_probation = execution.on_probation();
     let figures = [
-        (Metric::AdmissionWindow, if core.cluster.is_alone { 0 } else { execution.window_size() as u64 }),
+        (Metric::AdmissionWindow, if core.cluster.is_standalone() { 0 } else { execution.window_size() as u64 }),
         (Metric::KeyHits, core.hits),
         (Metric::KeyMisses, core.misses),
         (Metric::KeysExpired, counts.expired),

@@ -39,7 +39,7 @@ impl<D: Disk> Shard<D> {
     pub(super) fn follow_event_classes(&mut self) {
         let (view, core) = (self.core.node.view.get(), &mut self.core);
         let mut classes = EventClasses(view.routes.event_classes().unwrap_or(0));
-        if !view.is_alone() || !core.cluster.is_alone {
+        if !view.is_standalone() || !core.cluster.is_standalone() {
             classes = classes.without(EventClasses::NEW);
         }
         core.runtime.event_classes = classes;

@@ -26,7 +26,7 @@ impl<D: Disk> Shard<D> {
     #[inline]
     pub(super) fn admit_arrival(&mut self, index: u32) -> Allowance {
         // Deep pipelines are fastest if they run where they were received. A standalone node gives that up only to shed.
-        let is_timed = !self.core.cluster.is_alone || !self.core.runtime.shed_after.is_zero();
+        let is_timed = !self.core.cluster.is_standalone() || !self.core.runtime.shed_after.is_zero();
         let has_time =
             !is_timed || self.core.timing_started_ns().saturating_sub(self.core.iteration_began_ns) < PHASE_NS;
         if has_time && self.clients.waiting.is_empty() && !self.execution.is_stalled() && !self.execution.has_backlog()
@@ -35,7 +35,7 @@ impl<D: Disk> Shard<D> {
         }
         let session = self.clients.session(index);
         let is_idle = session.waiting_since_ns.is_none() && session.requester.replies.outstanding() == 0;
-        let overtakes = is_idle && (self.core.cluster.is_alone || self.execution.open_reserve());
+        let overtakes = is_idle && (self.core.cluster.is_standalone() || self.execution.open_reserve());
         Allowance::Commands(usize::from(overtakes))
     }
 
@@ -58,7 +58,7 @@ impl<D: Disk> Shard<D> {
     }
 
     fn run_quanta(&mut self) {
-        let quantum = if self.core.cluster.is_alone { STANDALONE_QUANTUM } else { QUANTUM };
+        let quantum = if self.core.cluster.is_standalone() { STANDALONE_QUANTUM } else { QUANTUM };
         let end_ns = self.core.stopwatch_ns() + PHASE_NS;
         while self.has_capacity()
             && let Some(grant) = self.clients.next_waiting(quantum)

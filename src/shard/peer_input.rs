@@ -11,7 +11,7 @@ use super::execution::request::Request;
 use super::execution::tracking::is_tracking_frame;
 use super::execution::transaction::is_outcome_frame;
 use super::routing::flow_control;
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::table::Route;
 use crate::node::shared::control_inbox::ToControl;
 use crate::peers::Channel;
@@ -23,7 +23,7 @@ impl<D: Disk> Shard<D> {
         let mut later: Vec<(PeerCore, Channel, Vec<u8>)> = Vec::new();
         let Self { core, execution, links, gathered, .. } = self;
         links.peers.on_received(connection, bytes, core.now_us(), &mut |peer, channel, bytes| match channel {
-            Channel::Data if core.cluster.is_alone && execution.local.is_closing => {}
+            Channel::Data if core.cluster.is_standalone() && execution.local.is_closing => {}
             Channel::Data => gathered.push(core, execution, peer.node, bytes),
             Channel::Trace => core.tracer.on_frame(bytes, core.now.steady_ns / 1000),
             Channel::Control => match referral(bytes) {
@@ -61,7 +61,7 @@ impl<D: Disk> Shard<D> {
         let Self { core, routing, links, .. } = self;
         let Some((flags, part, to)) = routing.parts.begin(core, links, (peer, message)) else { return };
         core.start_timing();
-        let reply_as = (flags.protocol(), Asker::internal());
+        let reply_as = (flags.protocol(), ClientOptions::internal());
         let request = Request::new(part.row, reply_as, flags.database(), flags.partition(), &part.args);
         match part.row.route {
             Route::Messages => self.deliver_from_peer(&request),

@@ -57,7 +57,7 @@ use super::core::Core;
 use super::execution::request::{Parked, ReplyBytes, ReplyTo, Request};
 use super::slab::Slab;
 use crate::commands::Args;
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::limits;
 use crate::node::telemetry::metrics::Metric;
 use flushdb::FlushDb;
@@ -65,7 +65,7 @@ use gather::Gather;
 use listing::Listing;
 use mesh::{Mesh, RequestFlags};
 use peer_parts::PeerParts;
-use rounds::Rounds;
+use rounds::MultiStepCommand;
 use rounds::pop::BlockedClients;
 use script_listing::ScriptListings;
 use surveys::PendingSurvey;
@@ -88,7 +88,7 @@ pub struct Routing {
     /// FLUSHDBs.
     flushdbs: Slab<FlushDb>,
     /// Multi-round commands, such as transactions. `ended_rounds` has their completed rounds, with the replies.
-    rounds: Slab<Rounds>,
+    rounds: Slab<MultiStepCommand>,
     ended_rounds: VecDeque<(u32, Vec<ReplyBytes>)>,
     /// Those that wait for a transaction, by session and in order, and the bytes of these transactions.
     submitted: BTreeMap<u32, VecDeque<u32>>,
@@ -140,7 +140,14 @@ impl Routing {
     }
 
     /// Sends a command to another core of this node.
-    pub fn send(&mut self, here: &mut Core, core: u16, to: ReplyTo, head: (RequestFlags, Asker), args: Args<'_>) {
+    pub fn send(
+        &mut self,
+        here: &mut Core,
+        core: u16,
+        to: ReplyTo,
+        head: (RequestFlags, ClientOptions),
+        args: Args<'_>,
+    ) {
         here.counts.add(Metric::MeshSent, 1);
         self.mesh.requests_to(core).push_request(to.token(), head, |out| {
             writer::array_header(out, args.len());

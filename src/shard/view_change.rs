@@ -17,7 +17,7 @@ impl<D: Disk> Shard<D> {
     /// began, so that a stream of views cannot prolong it.
     pub(super) fn follow_when_drained(&mut self, newest: &Arc<ClusterView>) {
         let may_wait = newest.may_follow_late(&self.core.cluster.view);
-        if self.core.cluster.is_alone && !newest.is_alone() {
+        if self.core.cluster.is_standalone() && !newest.is_standalone() {
             // A node that joins others may then write only through them.
             self.execution.local.is_closing = true;
             self.commit_open_batches(true);
@@ -28,7 +28,7 @@ impl<D: Disk> Shard<D> {
                 return;
             }
         }
-        let may_wait = may_wait && !self.core.cluster.view.is_alone();
+        let may_wait = may_wait && !self.core.cluster.view.is_standalone();
         while self.core.cluster.view.number < newest.number {
             let view = self.next_view.take().filter(|_| may_wait).unwrap_or_else(|| Arc::clone(newest));
             if may_wait && !self.execution.drain_rounds(&self.core, &*view.routes) {
@@ -44,8 +44,11 @@ impl<D: Disk> Shard<D> {
     fn follow(&mut self, view: Arc<ClusterView>) {
         self.commit_open_batches(true);
         let before = self.core.see(Arc::clone(&view));
-        assert!(!self.core.cluster.is_alone || before.is_alone, "a cluster node never becomes standalone");
-        if before.is_alone && !self.core.cluster.is_alone {
+        assert!(
+            !self.core.cluster.is_standalone() || before.is_standalone(),
+            "a cluster node never becomes standalone"
+        );
+        if before.is_standalone() && !self.core.cluster.is_standalone() {
             self.execution.join_others();
         }
         self.follow_keyspaces(&before);

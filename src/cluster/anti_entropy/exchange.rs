@@ -27,6 +27,7 @@
 use annulus_object::Clock;
 
 use crate::base::budget::Budget;
+use crate::base::feature::Feature;
 use crate::base::ids::{NodeId, PartitionId, StoreToken};
 use crate::base::limits::{Limits, WINDOW_GROWTH_MAX};
 use crate::base::mutation::{Mutation, mutated};
@@ -83,16 +84,16 @@ fn cut_in_use(cut: u64) -> u64 {
 
 /// Removes tombstones at or below the GC horizon, which may have arrived late, from the tree. Returns whether there
 /// were any.
-pub(crate) fn leaves_out(turn: &mut EventContext<'_>, partition: PartitionId) -> bool {
-    let floor = turn.store.floor(partition);
-    floor > Clock::ZERO && turn.store.leave_out(partition, floor)
+pub(crate) fn leaves_out(context: &mut EventContext<'_>, partition: PartitionId) -> bool {
+    let floor = context.store.floor(partition);
+    floor > Clock::ZERO && context.store.leave_out(partition, floor)
 }
 
 /// Whether this replica has acknowledged a version up to `up_to` that its tree still lacks. Its root then proves
 /// nothing: the hint that delivered the version may already be dropped, so no hint watermark protects it either (rule
 /// F9).
-pub(crate) fn has_unwritten(turn: &EventContext<'_>, partition: PartitionId, up_to: Clock) -> bool {
-    turn.store.has_unwritten(partition, up_to) && !mutated(Mutation::FloorOverUnwritten)
+pub(crate) fn has_unwritten(context: &EventContext<'_>, partition: PartitionId, up_to: Clock) -> bool {
+    context.store.has_unwritten(partition, up_to) && !mutated(Mutation::FloorOverUnwritten)
 }
 
 /// All exchanges of a core.
@@ -158,57 +159,59 @@ impl Exchanges {
     }
 
     /// Fails exchanges that timed out, resumes throttled ones, and starts those that are due.
-    pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
-        let limits = &turn.common.limits;
-        let (epoch, bits) = (epoch_of(turn.now, limits), limits.exchange_epoch_bits);
-        turn.store.open_epoch(epoch, bits);
-        while let Some(slot) = self.timers.pop_due(turn.now.steady_us) {
+    pub(crate) fn on_tick(&mut self, context: &mut EventContext<'_>) {
+        let limits = &context.common.limits;
+        let (epoch, bits) = (epoch_of(context.now, limits), limits.exchange_epoch_bits);
+        context.store.open_epoch(epoch, bits);
+        while let Some(slot) = self.timers.pop_due(context.now.steady_us) {
             if let Some(handle) = self.comparisons.at(slot) {
-                self.fail(turn, handle);
+                self.fail(context, handle);
             }
         }
-        self.supply.go_on(turn);
-        self.on_catch_ups_tick(turn);
-        self.damage.on_tick(turn);
+        self.supply.go_on(context);
+        self.on_catch_ups_tick(context);
+        self.damage.on_tick(context);
         for slot in 0..self.comparisons.slots() {
             let Some(handle) = self.comparisons.at(slot) else { continue };
             if self.comparisons.get(handle).is_some_and(|comparison| comparison.waits) {
-                self.go_on(turn, handle);
+                self.go_on(context, handle);
             }
         }
-        while self.comparisons.len() < turn.window(turn.common.limits.exchanges_max) && self.sums.has_any(turn.now) {
-            if !self.begin(turn) {
+        while self.comparisons.len() < context.window(context.common.limits.exchanges_max)
+            && self.sums.has_any(context.now)
+        {
+            if !self.begin(context) {
                 break;
             }
         }
     }
 
     /// Starts the next exchange; returns false if none is due.
-    fn begin(&mut self, turn: &mut EventContext<'_>) -> bool {
-        let mut dirty = std::mem::take(&mut turn.common.dirty);
-        let is_owner = |partition, node: NodeId| turn.routes.owners(partition).contains(&node);
-        let worth = |partition, node| is_owner(partition, node) && is_owner(partition, turn.common.node);
-        let may_begin = |pair: (PartitionId, NodeId)| turn.is_usable(pair.1) && !self.are_compared(pair);
-        let known = dirty.take(turn.now, worth, may_begin);
-        turn.common.dirty = dirty;
-        let next = known.or_else(|| self.schedule.next(turn));
+    fn begin(&mut self, context: &mut EventContext<'_>) -> bool {
+        let mut dirty = std::mem::take(&mut context.common.dirty);
+        let is_owner = |partition, node: NodeId| context.routes.owners(partition).contains(&node);
+        let worth = |partition, node| is_owner(partition, node) && is_owner(partition, context.common.node);
+        let may_begin = |pair: (PartitionId, NodeId)| context.is_usable(pair.1) && !self.are_compared(pair);
+        let known = dirty.take(context.now, worth, may_begin);
+        context.common.dirty = dirty;
+        let next = known.or_else(|| self.schedule.next(context));
         let Some(pair) = next else { return false };
         if known.is_none() && self.are_compared(pair) {
             return true;
         }
-        self.start(turn, pair, known.is_some());
+        self.start(context, pair, known.is_some());
         true
     }
 
-    fn start(&mut self, turn: &mut EventContext<'_>, pair: (PartitionId, NodeId), is_dirty: bool) {
+    fn start(&mut self, context: &mut EventContext<'_>, pair: (PartitionId, NodeId), is_dirty: bool) {
         let handle = self.comparisons.reserve().expect("there is room for one");
-        let cut = cut_of(epoch_of(turn.now, &turn.common.limits));
+        let cut = cut_of(epoch_of(context.now, &context.common.limits));
         let comparison = self.comparisons.get(handle).expect("just allocated");
         comparison.start(pair, cut, is_dirty);
-        assert!(pair.1 != turn.common.node, "a replica's peer is another node");
-        turn.common.counters.exchanges += 1;
-        turn.common.counters.exchanges_of_dirty += u64::from(is_dirty);
-        self.ask_root(turn, handle);
+        assert!(pair.1 != context.common.node, "a replica's peer is another node");
+        context.common.counters.exchanges += 1;
+        context.common.counters.exchanges_of_dirty += u64::from(is_dirty);
+        self.ask_root(context, handle);
     }
 
     /// Whether an exchange for this pair is in flight.
@@ -216,31 +219,32 @@ impl Exchanges {
         self.comparisons.iter().any(|comparison| (comparison.partition, comparison.peer) == (partition, Some(node)))
     }
 
-    fn ask_root(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
+    fn ask_root(&mut self, context: &mut EventContext<'_>, handle: Handle) {
         let comparison = self.comparisons.get(handle).expect("it is in flight");
         let (partition, cut) = (comparison.partition, comparison.cut);
-        let root = turn.store.root_at(partition, cut_in_use(cut));
-        let floor = if turn.routes.knows_ends() { turn.store.floor(partition) } else { Clock::ZERO };
+        let root = context.store.root_at(partition, cut_in_use(cut));
+        let floor =
+            if context.routes.supports(Feature::PurgeTimes) { context.store.floor(partition) } else { Clock::ZERO };
         self.sums.spend(1);
-        self.ask(turn, handle, &ExchangeMessage::RootRead { cut, root, floor });
+        self.ask(context, handle, &ExchangeMessage::RootRead { cut, root, floor });
     }
 
-    fn ask(&mut self, turn: &mut EventContext<'_>, handle: Handle, request: &ExchangeMessage<'_>) {
+    fn ask(&mut self, context: &mut EventContext<'_>, handle: Handle, request: &ExchangeMessage<'_>) {
         // A new request id keeps a duplicate reply to an earlier request from matching this one.
         let handle = self.comparisons.renew(handle);
         let comparison = self.comparisons.get(handle).expect("it is in flight");
         comparison.waits = false;
         let (partition, peer) = (comparison.partition, comparison.peer.expect("every exchange has another side"));
-        let message = turn.write_message(partition, handle.request(), &Message::Exchange(*request));
-        turn.send(peer, partition, &message);
-        self.timers.set(handle.slot(), turn.now.steady_us + turn.exchange_timeout_us());
+        let message = context.write_message(partition, handle.request(), &Message::Exchange(*request));
+        context.send(peer, partition, &message);
+        self.timers.set(handle.slot(), context.now.steady_us + context.exchange_timeout_us());
     }
 
     /// Takes the next step of an exchange, if the budgets allow it.
-    fn go_on(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
-        let limits = &turn.common.limits;
+    fn go_on(&mut self, context: &mut EventContext<'_>, handle: Handle) {
+        let limits = &context.common.limits;
         let has_room = self.supply.has_room(limits, 2 * limits.exchange_keys_per_message);
-        let may_go_on = self.sums.has_any(turn.now) && self.keys.has_any(turn.now) && has_room;
+        let may_go_on = self.sums.has_any(context.now) && self.keys.has_any(context.now) && has_room;
         let comparison = self.comparisons.get(handle).expect("it is in flight");
         if !may_go_on {
             comparison.waits = true;
@@ -248,12 +252,12 @@ impl Exchanges {
             return;
         }
         let mut nodes = std::mem::take(&mut self.wanted);
-        if let Some(request) = comparison.next_request(turn, &mut nodes) {
-            self.ask(turn, handle, &request);
+        if let Some(request) = comparison.next_request(context, &mut nodes) {
+            self.ask(context, handle, &request);
         } else {
-            turn.common.counters.exchanges_differing += 1;
+            context.common.counters.exchanges_differing += 1;
             let pair = (comparison.partition, comparison.peer.expect("every exchange has another side"));
-            turn.note_pair(pair, |fact| {
+            context.note_pair(pair, |fact| {
                 fact.exchanges += 1;
                 fact.differing += 1;
             });
@@ -265,50 +269,50 @@ impl Exchanges {
     /// Handles a request from a replica that initiated an exchange, catch-up or handoff.
     pub(crate) fn on_request(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         (from, asked): (NodeId, &Header),
         request: &ExchangeMessage<'_>,
     ) {
         match *request {
             ExchangeMessage::Wanted(hashes) => {
-                if turn.concerns(asked.partition, from) {
-                    self.supply.add(turn, (from, asked.partition), hashes.iter());
+                if context.concerns(asked.partition, from) {
+                    self.supply.add(context, (from, asked.partition), hashes.iter());
                 }
                 return;
             }
             ExchangeMessage::Gone { floor, keys } => {
                 let is_known =
-                    turn.is_complete_replica(asked.partition, from) && floor >= turn.store.floor(asked.partition);
+                    context.is_complete_replica(asked.partition, from) && floor >= context.store.floor(asked.partition);
                 for (hash, left) in keys.iter().filter(|_| is_known) {
                     left.copy_to(&mut self.other);
-                    turn.store.bury(asked.partition, hash, floor, &self.other);
+                    context.store.bury(asked.partition, hash, floor, &self.other);
                 }
                 return;
             }
             ExchangeMessage::Offer { round } => {
-                turn.with_rebalancer(|rebalancer, turn| rebalancer.on_offer(turn, (from, asked), round));
-                return self.begin_catch_ups(turn);
+                context.with_rebalancer(|rebalancer, context| rebalancer.on_offer(context, (from, asked), round));
+                return self.begin_catch_ups(context);
             }
             ExchangeMessage::Promise { round } => {
-                if asked.session == turn.common.session || mutated(Mutation::StaleReplyAccepted) {
-                    turn.with_rebalancer(|rebalancer, turn| {
-                        rebalancer.on_promise(turn, (asked.partition, from), round)
+                if asked.session == context.common.session || mutated(Mutation::StaleReplyAccepted) {
+                    context.with_rebalancer(|rebalancer, context| {
+                        rebalancer.on_promise(context, (asked.partition, from), round)
                     });
                 }
                 return;
             }
             _ => {}
         }
-        if let Some(why) = refusal(turn, (from, asked), request) {
+        if let Some(why) = refusal(context, (from, asked), request) {
             if why == ExchangeRefusal::Floor {
-                turn.compare_soon(asked.partition, from);
+                context.compare_soon(asked.partition, from);
             }
-            return refuse(turn, (from, asked), why);
+            return refuse(context, (from, asked), why);
         }
         if let ExchangeMessage::RecordsRead { from: place, .. } = *request {
-            return self.batches.add(turn, (from, asked), place);
+            return self.batches.add(context, (from, asked), place);
         }
-        let (sums, keys) = self.answers.answer(turn, (from, asked), request);
+        let (sums, keys) = self.answers.answer(context, (from, asked), request);
         self.sums.spend(sums);
         self.keys.spend(keys);
     }
@@ -316,71 +320,71 @@ impl Exchanges {
     /// Handles the peer's reply in an exchange that this core initiated.
     pub(crate) fn on_answer(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         handle: Handle,
         from: NodeId,
         answer: &ExchangeMessage<'_>,
     ) {
         let Some(comparison) = self.comparisons.get(handle).filter(|comparison| comparison.peer == Some(from)) else {
-            turn.common.counters.late_replies += 1;
+            context.common.counters.late_replies += 1;
             return;
         };
         self.timers.clear(handle.slot());
         match *answer {
             ExchangeMessage::Equal if !comparison.differs => {
-                turn.common.counters.exchanges_equal += 1;
+                context.common.counters.exchanges_equal += 1;
                 let (partition, cut, bits) =
-                    (comparison.partition, comparison.cut, turn.common.limits.exchange_epoch_bits);
-                let now_ms = turn.now.unix_ms;
-                turn.note_pair((partition, from), |fact| fact.note_equal(cut, bits, now_ms));
+                    (comparison.partition, comparison.cut, context.common.limits.exchange_epoch_bits);
+                let now_ms = context.now.unix_ms;
+                context.note_pair((partition, from), |fact| fact.note_equal(cut, bits, now_ms));
                 self.end(handle);
             }
-            ExchangeMessage::Differs { .. } if !comparison.differs && leaves_out(turn, comparison.partition) => {
-                self.ask_root(turn, handle);
+            ExchangeMessage::Differs { .. } if !comparison.differs && leaves_out(context, comparison.partition) => {
+                self.ask_root(context, handle);
             }
             ExchangeMessage::Differs { leaf_bits, is_level } if !comparison.differs => {
                 comparison.is_level = is_level;
-                let own = turn.store.leaf_bits_at(comparison.partition, cut_in_use(comparison.cut));
+                let own = context.store.leaf_bits_at(comparison.partition, cut_in_use(comparison.cut));
                 comparison.descend(own.min(u32::from(leaf_bits)));
-                self.go_on(turn, handle);
+                self.go_on(context, handle);
             }
-            ExchangeMessage::Sums(sums) => self.on_sums(turn, handle, sums),
+            ExchangeMessage::Sums(sums) => self.on_sums(context, handle, sums),
             ExchangeMessage::Keys { next, keys } if comparison.range.is_some() => {
-                self.on_keys(turn, handle, next, keys);
+                self.on_keys(context, handle, next, keys);
             }
             ExchangeMessage::Refused { why: ExchangeRefusal::Behind, epoch } if !comparison.is_retried => {
                 // Retry at the peer's cutoff: a tree with no open epochs shows its current state at any cutoff.
                 comparison.is_retried = true;
                 comparison.cut = comparison.cut.min(cut_of(epoch));
-                self.ask_root(turn, handle);
+                self.ask_root(context, handle);
             }
             ExchangeMessage::Refused { why: ExchangeRefusal::Floor, .. } => self.end(handle),
-            _ => self.fail(turn, handle),
+            _ => self.fail(context, handle),
         }
     }
 
-    fn on_sums(&mut self, turn: &mut EventContext<'_>, handle: Handle, others: SumList<'_>) {
+    fn on_sums(&mut self, context: &mut EventContext<'_>, handle: Handle, others: SumList<'_>) {
         let comparison = self.comparisons.get(handle).expect("it is in flight");
-        comparison.read_sums(&*turn.store, &mut self.own_sums);
+        comparison.read_sums(&*context.store, &mut self.own_sums);
         self.sums.spend(self.own_sums.len());
         if comparison.compare(&self.own_sums, others.iter()) {
-            self.go_on(turn, handle);
+            self.go_on(context, handle);
         } else {
-            self.fail(turn, handle);
+            self.fail(context, handle);
         }
     }
 
-    fn on_keys(&mut self, turn: &mut EventContext<'_>, handle: Handle, next: Option<u64>, keys: KeyList<'_>) {
+    fn on_keys(&mut self, context: &mut EventContext<'_>, handle: Handle, next: Option<u64>, keys: KeyList<'_>) {
         let comparison = self.comparisons.get(handle).expect("it is in flight");
         let partition = comparison.partition;
         let Some(told) = comparison.told(next, keys) else {
-            turn.common.counters.bad_messages += 1;
-            self.fail(turn, handle);
+            context.common.counters.bad_messages += 1;
+            self.fail(context, handle);
             return;
         };
         self.own_keys.clear();
-        let (own, max) = (&mut self.own_keys, turn.common.limits.exchange_keys_per_message);
-        let own_next = turn.store.visit_versions(partition, told.clone(), max, &mut |hash, versions| {
+        let (own, max) = (&mut self.own_keys, context.common.limits.exchange_keys_per_message);
+        let own_next = context.store.visit_versions(partition, told.clone(), max, &mut |hash, versions| {
             own.push((hash, versions.clone()));
         });
         debug_assert!(own.is_sorted_by(|one, next| one.0 < next.0), "keys are compared in the order of their hashes");
@@ -392,21 +396,21 @@ impl Exchanges {
             comparison.skip_range();
         }
         let peer = comparison.peer.expect("every exchange has another side");
-        let (floor, is_level) = (turn.store.floor(partition), comparison.is_level);
-        self.join(turn, (partition, end), (floor, is_level), keys);
+        let (floor, is_level) = (context.store.floor(partition), comparison.is_level);
+        self.join(context, (partition, end), (floor, is_level), keys);
         // Older members do not support GC horizons.
-        if !self.gone.is_empty() && turn.routes.knows_ends() {
+        if !self.gone.is_empty() && context.routes.supports(Feature::PurgeTimes) {
             let gone = ExchangeMessage::Gone { floor, keys: KeyList::written(&self.gone) };
-            let message = turn.write_message(partition, handle.request(), &Message::Exchange(gone));
-            turn.send(peer, partition, &message);
+            let message = context.write_message(partition, handle.request(), &Message::Exchange(gone));
+            context.send(peer, partition, &message);
         }
         if !self.wanted.is_empty() && !mutated(Mutation::ExchangeOneWay) {
             let wanted = ExchangeMessage::Wanted(HashList::written(&self.wanted));
-            let message = turn.write_message(partition, handle.request(), &Message::Exchange(wanted));
-            turn.send(peer, partition, &message);
+            let message = context.write_message(partition, handle.request(), &Message::Exchange(wanted));
+            context.send(peer, partition, &message);
         }
-        self.supply.add(turn, (peer, partition), self.lacking.iter().copied());
-        self.go_on(turn, handle);
+        self.supply.add(context, (peer, partition), self.lacking.iter().copied());
+        self.go_on(context, handle);
     }
 
     /// Merge-joins the local keys with the peer's up to `end`, to find the keys that each side lacks.
@@ -415,7 +419,7 @@ impl Exchanges {
     /// horizon.
     fn join(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         (partition, end): (PartitionId, u64),
         (floor, is_level): (Clock, bool),
         keys: KeyList<'_>,
@@ -441,7 +445,7 @@ impl Exchanges {
             }
             let is_over = is_level && has_more(ours, &self.other, floor);
             if is_over {
-                turn.store.bury(partition, hash, floor, &self.other);
+                context.store.bury(partition, hash, floor, &self.other);
             }
             let (own_lacks, other_lacks) = lacks(ours, &self.other, floor);
             if own_lacks {
@@ -453,52 +457,52 @@ impl Exchanges {
             count += 1;
         }
         self.keys.spend(count);
-        turn.common.counters.exchange_keys += count as u64;
+        context.common.counters.exchange_keys += count as u64;
     }
 
     /// Handles the completed read of an object that another replica lacks.
     pub(crate) fn on_loaded(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         handle: Handle,
         key: (&[u8], u128),
         object: Option<&[u8]>,
     ) {
-        self.supply.on_loaded(turn, handle, key, object);
+        self.supply.on_loaded(context, handle, key, object);
     }
 
     /// Handles the completed read of a batch of records that another node requested.
     pub(crate) fn on_records_read(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         token: StoreToken,
         (records, next): (Option<&[u8]>, Option<u64>),
     ) {
-        self.batches.on_read(turn, token, records, next);
+        self.batches.on_read(context, token, records, next);
     }
 
     /// Abandons all work that involves an unreachable node.
-    pub(crate) fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
+    pub(crate) fn on_unreachable(&mut self, context: &mut EventContext<'_>, node: NodeId) {
         self.supply.on_unreachable(node);
         self.batches.on_unreachable(node);
-        self.on_catch_ups_unreachable(turn, node);
+        self.on_catch_ups_unreachable(context, node);
         for slot in 0..self.comparisons.slots() {
             let Some(handle) = self.comparisons.at(slot) else { continue };
             if self.comparisons.get(handle).is_some_and(|comparison| comparison.peer == Some(node)) {
-                self.fail(turn, handle);
+                self.fail(context, handle);
             }
         }
     }
 
     /// Ends an incomplete exchange. A pair that is known to differ is scheduled again.
-    fn fail(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
-        turn.common.counters.exchanges_failed += 1;
+    fn fail(&mut self, context: &mut EventContext<'_>, handle: Handle) {
+        context.common.counters.exchanges_failed += 1;
         let comparison = self.comparisons.get(handle).expect("it is in flight");
         let pair = (comparison.partition, comparison.peer.expect("every exchange has another side"));
-        turn.note_pair(pair, |fact| fact.failed += 1);
+        context.note_pair(pair, |fact| fact.failed += 1);
         if comparison.is_dirty {
-            let has_room = turn.common.dirty.bring_back(&turn.common.limits, turn.now, pair);
-            turn.common.counters.dirty_dropped += u64::from(!has_room);
+            let has_room = context.common.dirty.bring_back(&context.common.limits, context.now, pair);
+            context.common.counters.dirty_dropped += u64::from(!has_room);
         }
         self.end(handle);
     }

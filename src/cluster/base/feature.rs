@@ -4,8 +4,12 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Feature {
+    /// Purge times, GC horizons and pings.
+    PurgeTimes,
     /// CASPaxos rounds for read-modify-write commands.
     Paxos,
+    /// Rules S16 and S17 about conflicting writes.
+    ConflictRules,
     /// Hashes, lists, sets and sorted sets.
     Collections,
     /// A value dot tells a change of a value from a copy, and a rewritten tombstone keeps its birth.
@@ -55,8 +59,9 @@ impl Feature {
     #[must_use]
     pub const fn since_version(self) -> u32 {
         match self {
+            Self::PurgeTimes => 3,
             Self::Paxos => 5,
-            Self::Collections | Self::ValueDots => 7,
+            Self::ConflictRules | Self::Collections | Self::ValueDots => 7,
             Self::UnanimousQuorum
             | Self::LeaseRenewal
             | Self::FullnessReports

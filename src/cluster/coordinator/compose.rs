@@ -24,6 +24,7 @@ use annulus_object::{
 };
 use smallvec::SmallVec;
 
+use crate::base::feature::Feature;
 use crate::base::limits::{CLOCK_LAST, Limits};
 use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::dot_assignment::NotNow;
@@ -157,7 +158,7 @@ pub(crate) enum Obstacle {
 /// Assigns a dot to a write and encodes its object into `object`. A Paxos write takes its dot from `grant`. `seen` is
 /// the context read from other replicas (rule S7); `loaded` is the object read from the local store.
 pub(crate) fn compose(
-    turn: &mut EventContext<'_>,
+    context: &mut EventContext<'_>,
     write: &WriteRef<'_>,
     (seen, loaded): (&Context, Option<ObjectView<'_>>),
     (is_owner, grant): (bool, Option<Grant>),
@@ -169,15 +170,15 @@ pub(crate) fn compose(
     let wanted = Write { value_dot: write.wanted.value_dot.filter(|_| !is_versioned), ..write.wanted };
     let write = &mutate(WriteRef { wanted, ..*write }, &nothing);
     let ballot = grant.map(|grant| grant.ballot);
-    let may_supersede_unread = grant.is_some_and(|grant| grant.may_supersede_unread(turn, write.key.partition));
-    let common = &mut *turn.common;
+    let may_supersede_unread = grant.is_some_and(|grant| grant.may_supersede_unread(context, write.key.partition));
+    let common = &mut *context.common;
     if !common.limits.takes_value(write.wanted.value) {
         return Err(Obstacle::TooLarge);
     }
     if is_owner && common.rebalancer.is_closed(write.key.partition) {
         return Err(Obstacle::NotNow);
     }
-    common.held.look_up(&*turn.store, &write.key);
+    common.held.look_up(&*context.store, &write.key);
     let versions = &mut common.held.versions;
     if mutated(Mutation::BlindContextLiveOnly) && write.context.is_none() {
         versions.context = Context::from_parts(
@@ -186,7 +187,7 @@ pub(crate) fn compose(
         );
     }
     // A deferred removal must not reach a replica before the addition that it removes (rule D7).
-    let is_missing = |dot: &Dot| !versions.context.covers(*dot) && dot.clock > turn.store.floor(write.key.partition);
+    let is_missing = |dot: &Dot| !versions.context.covers(*dot) && dot.clock > context.store.floor(write.key.partition);
     let changes = write.wanted.value.and_then(Changes::of).filter(|_| !mutated(Mutation::RemovalBeforeAddition));
     if changes.is_some_and(|changes| changes.required.iter().any(is_missing)) {
         return Err(Obstacle::NotNow);
@@ -219,23 +220,23 @@ pub(crate) fn compose(
     }
     // Another replica may have extended the value's expiry, and only the tombstone can stop that rewrite (rule S17).
     let deletes_live_value =
-        write.wanted.value.is_none() && !versions.siblings.iter().all(|version| version.is_over(turn.now.unix_ms));
+        write.wanted.value.is_none() && !versions.siblings.iter().all(|version| version.is_over(context.now.unix_ms));
     // Under last-writer-wins a version must also outlast the concurrent writes that have not arrived yet (rule L2).
-    let is_lww = turn.routes.keyspaces().policy(write.key.bytes).is_lww() && !mutated(Mutation::LwwTombstoneEnds);
-    let may_end = turn.routes.knows_ends() && !deletes_live_value && !is_lww && !awaits_replicas;
+    let is_lww = context.routes.keyspaces().policy(write.key.bytes).is_lww() && !mutated(Mutation::LwwTombstoneEnds);
+    let may_end = context.routes.supports(Feature::PurgeTimes) && !deletes_live_value && !is_lww && !awaits_replicas;
     let replaced = if may_end { end_of_replaced(versions, write, seen, &stays) } else { Replaced::Stays };
-    let context = &mut versions.context;
-    let above = see(context, write, seen);
-    if context.entries().len() >= CONTEXT_ENTRIES_MAX {
+    let merged = &mut versions.context;
+    let above = see(merged, write, seen);
+    if merged.entries().len() >= CONTEXT_ENTRIES_MAX {
         return Err(Obstacle::TooManySiblings);
     }
-    let lost_by = turn.routes.standing(write.key.partition).lost_by;
-    let (at, place) = ((turn.now.unix_ms, above), (write.key.partition, is_owner, lost_by));
+    let lost_by = context.routes.standing(write.key.partition).lost_by;
+    let (at, place) = ((context.now.unix_ms, above), (write.key.partition, is_owner, lost_by));
     let stamped = match ballot.filter(|_| !mutated(Mutation::BallotIsNoDot)) {
         Some(ballot) if ballot.clock > above => Ok(ballot),
         // The unused dot lifts the next round's ballot above the context.
-        Some(_) => common.dots.stamp(turn.store, at, place, turn.effects).and(Err(NotNow)),
-        None => common.dots.stamp(turn.store, at, place, turn.effects),
+        Some(_) => common.dots.stamp(context.store, at, place, context.effects).and(Err(NotNow)),
+        None => common.dots.stamp(context.store, at, place, context.effects),
     };
     let mut dot = stamped.map_err(|NotNow| Obstacle::NotNow)?;
     if ballot.is_some() && !mutated(Mutation::OlderBallotStays) {
@@ -243,23 +244,23 @@ pub(crate) fn compose(
     } else if is_versioned {
         dot.actor = dot.actor.versioned();
     }
-    assert!(!context.covers(dot), "a new dot is not in the context (rule S1)");
+    assert!(!merged.covers(dot), "a new dot is not in the context (rule S1)");
     assert!(!versions.siblings.iter().any(|known| known.dot == dot), "no two writes have one dot");
     if mutated(Mutation::ContextNotOnWire) {
-        *context = Context::from_parts(Clock::ZERO, stays.iter().map(|dot| (dot.actor, dot.clock)));
+        *merged = Context::from_parts(Clock::ZERO, stays.iter().map(|dot| (dot.actor, dot.clock)));
     }
-    context.insert(dot);
+    merged.insert(dot);
     // The context must cover replaced versions, or a replica that still has them would bring them back (rule S2).
     assert!(
-        mutated(Mutation::ContextNotOnWire) || versions.siblings.iter().all(|known| context.covers(known.dot)),
+        mutated(Mutation::ContextNotOnWire) || versions.siblings.iter().all(|known| merged.covers(known.dot)),
         "the context covers what is replaced and what stays"
     );
     assert!(
-        mutated(Mutation::ContextNotOnWire) || write.context.is_none_or(|seen| context.includes(seen)),
+        mutated(Mutation::ContextNotOnWire) || write.context.is_none_or(|seen| merged.includes(seen)),
         "the context covers what the client has seen"
     );
     assert!(
-        mutated(Mutation::ContextNotOnWire) || context.includes(seen),
+        mutated(Mutation::ContextNotOnWire) || merged.includes(seen),
         "a plain delete replaces all that other replicas reported (rule S7)"
     );
     // The new dot is above everything seen, and so above `value_dot`, the write that created a rewritten value.
@@ -272,17 +273,18 @@ pub(crate) fn compose(
     }
     let value_dot = value_dot.filter(|made| value.is_some() && dot.may_touch(*made));
     // The policy may become last-writer-wins later, where a rewrite outside Paxos looks like a new write (rule L4).
-    let records_birth = ballot.is_none() && write.wanted.value_dot.is_some() && turn.routes.knows_conflicts();
-    let earliest_purge_ms = common.cluster_time.earliest_purge_ms(turn.now, deadline_us);
+    let records_birth =
+        ballot.is_none() && write.wanted.value_dot.is_some() && context.routes.supports(Feature::ConflictRules);
+    let earliest_purge_ms = common.cluster_time.earliest_purge_ms(context.now, deadline_us);
     let (ends_at_ms, acknowledge_by) = match replaced.end_with(write, dot, earliest_purge_ms) {
         _ if let Some(ends_at_ms) = retention::purge_time_of(&write.wanted) => (ends_at_ms, None),
         0 if is_lww => (lww::purge_time_of(&write.wanted, dot), None),
         0 if records_birth => {
-            let dated = dated_by_intent(write, loaded, &stays, turn.store.floor(write.key.partition));
+            let dated = dated_by_intent(write, loaded, &stays, context.store.floor(write.key.partition));
             (lww::purge_time_of(&dated, dot), None)
         }
         0 => (0, None),
-        ends_at_ms => (ends_at_ms, Some(common.cluster_time.acknowledge_by(turn.now, ends_at_ms))),
+        ends_at_ms => (ends_at_ms, Some(common.cluster_time.acknowledge_by(context.now, ends_at_ms))),
     };
     let new = SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms };
     let kept = loaded
@@ -291,7 +293,7 @@ pub(crate) fn compose(
         .filter(|sibling| stays.contains(&sibling.dot) && !mutated(Mutation::SingleVersionOnWire));
     assert!(write.context.is_some() || stays.is_empty(), "a blind write replaces all that is here");
     object.clear();
-    encode_object(context, kept.chain([new]), object);
+    encode_object(merged, kept.chain([new]), object);
     let siblings = || ObjectView::check(object).map_or(0, |view| view.siblings().len());
     debug_assert!(
         mutated(Mutation::SingleVersionOnWire) || siblings() == stays.len() + 1,

@@ -99,28 +99,28 @@ pub(crate) struct Copies {
 
 impl Copies {
     /// Whether enough nodes are up for the write's quorum. Sends nothing.
-    pub(crate) fn is_possible(turn: &EventContext<'_>, partition: u16, quorum: Quorum) -> bool {
-        Self::is_enough(turn, partition, quorum, |node| node == turn.common.node || turn.routes.is_up(node))
+    pub(crate) fn is_possible(context: &EventContext<'_>, partition: u16, quorum: Quorum) -> bool {
+        Self::is_enough(context, partition, quorum, |node| node == context.common.node || context.routes.is_up(node))
     }
 
     /// Whether enough nodes are up and have not timed out recently.
-    pub(crate) fn is_likely(turn: &EventContext<'_>, partition: u16, quorum: Quorum) -> bool {
-        Self::is_enough(turn, partition, quorum, |node| turn.is_usable(node))
+    pub(crate) fn is_likely(context: &EventContext<'_>, partition: u16, quorum: Quorum) -> bool {
+        Self::is_enough(context, partition, quorum, |node| context.is_usable(node))
     }
 
     /// Whether the nodes that pass a test form the write's quorum.
     pub(crate) fn is_enough(
-        turn: &EventContext<'_>,
+        context: &EventContext<'_>,
         partition: u16,
         quorum: Quorum,
         answers: impl Fn(NodeId) -> bool,
     ) -> bool {
-        let list = turn.preference_list(partition, quorum.n);
+        let list = context.preference_list(partition, quorum.n);
         let owners = list.owners.iter().filter(|owner| answers(**owner)).count();
         let all = owners + list.fallbacks().filter(|fallback| answers(*fallback)).count();
         let most = all.min(list.owners.len());
         let is_strict = || {
-            let counted = counted_owners(turn, partition, (list.owners.len(), quorum.pw));
+            let counted = counted_owners(context, partition, (list.owners.len(), quorum.pw));
             let owners = list.owners.iter().enumerate();
             let counted = owners.filter(|(slot, owner)| counted >> slot & 1 == 1 && answers(**owner)).count();
             counted >= usize::from(quorum.pw)
@@ -132,15 +132,15 @@ impl Copies {
     /// Sends the object, already composed in `object`, to all replicas.
     pub(crate) fn start(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         key: &Key<'_>,
         (quorum, deadline_us): (Quorum, u64),
         is_claimed: bool,
     ) {
-        let list = turn.preference_list(key.partition, quorum.n);
+        let list = context.preference_list(key.partition, quorum.n);
         (self.partition, self.hash, self.quorum, self.deadline_us) = (key.partition, key.hash, quorum, deadline_us);
-        self.started_us = turn.now.steady_us;
+        self.started_us = context.now.steady_us;
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
         self.owners.clear();
@@ -151,48 +151,48 @@ impl Copies {
         self.is_preempted = false;
         self.is_early = (quorum.dw == 0 || mutated(Mutation::EarlyAckIsDurable))
             && (!is_claimed || mutated(Mutation::AcceptAckedEarly))
-            && turn.policy(key.bytes).acks_early;
+            && context.policy(key.bytes).acks_early;
         if is_claimed || quorum.pw > 0 {
-            self.count_strictly(turn, quorum.pw);
+            self.count_strictly(context, quorum.pw);
         }
-        self.admitted_fullness = turn.admitted_fullness(key.partition, quorum);
+        self.admitted_fullness = context.admitted_fullness(key.partition, quorum);
         self.due_us.clear();
-        let due_us = turn.now.steady_us + turn.common.limits.reroute_after_us + carrying_us(self.object.len());
+        let due_us = context.now.steady_us + context.common.limits.reroute_after_us + carrying_us(self.object.len());
         self.due_us.resize(self.owners.len(), due_us);
         assert!(!self.is_storing(), "the write that had this place before has heard of its own copy (rule S1)");
         (self.own_hints, self.open_hints, self.is_own_open) = (0, 0, true);
-        let message = self.write_message(turn, id, None);
+        let message = self.write_message(context, id, None);
         for (slot, &owner) in list.owners.iter().enumerate() {
-            if owner == turn.common.node {
+            if owner == context.common.node {
                 self.tally.ask(owner, slot, true);
                 let home = Home::Owned(self.partition);
-                let spans = self.spans(turn, &message);
-                turn.store_object(self.own_token(turn, id), home, self.hash, spans);
+                let spans = self.spans(context, &message);
+                context.store_object(self.own_token(context, id), home, self.hash, spans);
                 if mutated(Mutation::AckBeforeStored) {
                     self.tally.answer(owner, Keeping::Durable);
                 }
-            } else if turn.routes.is_up(owner) {
+            } else if context.routes.is_up(owner) {
                 self.tally.ask(owner, slot, true);
-                self.send_to_replica(turn, id, owner, &message);
+                self.send_to_replica(context, id, owner, &message);
             }
         }
-        self.tell_successors(turn, key);
-        if !self.tally.was_asked(turn.common.node) {
-            self.stand_in_itself(turn, id, &message);
+        self.tell_successors(context, key);
+        if !self.tally.was_asked(context.common.node) {
+            self.stand_in_itself(context, id, &message);
         }
-        assert!(self.tally.was_asked(turn.common.node), "the coordinator stores its write (rule S4)");
+        assert!(self.tally.was_asked(context.common.node), "the coordinator stores its write (rule S4)");
         for slot in 0..self.owners.len() {
             let owner = self.owners[slot];
             let is_missing = !self.tally.was_asked(owner)
-                || turn.is_avoided(owner)
-                    && self.grace_until_us(turn, slot, Urgency::ClientWaits) <= turn.now.steady_us;
+                || context.is_avoided(owner)
+                    && self.grace_until_us(context, slot, Urgency::ClientWaits) <= context.now.steady_us;
             if !is_missing {
-                self.wait_for(turn, id, owner, slot);
+                self.wait_for(context, id, owner, slot);
                 continue;
             }
-            self.due_us[slot] += turn.common.latencies.distance_us(owner);
+            self.due_us[slot] += context.common.latencies.distance_us(owner);
             if !self.is_stood_in_for(slot, owner) {
-                self.stand_in(turn, id, slot);
+                self.stand_in(context, id, slot);
             }
         }
     }
@@ -220,13 +220,13 @@ impl Copies {
     }
 
     /// Decides which replicas count for PW.
-    fn count_strictly(&mut self, turn: &EventContext<'_>, pw: u8) {
-        let state = turn.routes.standing(self.partition);
+    fn count_strictly(&mut self, context: &EventContext<'_>, pw: u8) {
+        let state = context.routes.standing(self.partition);
         let complete = state.whole & ((1 << self.owners.len()) - 1);
         let counted = if self.is_claimed {
-            acceptor_positions(turn.routes, self.partition, self.quorum.n)
+            acceptor_positions(context.routes, self.partition, self.quorum.n)
         } else {
-            counted_owners(turn, self.partition, (self.owners.len(), pw))
+            counted_owners(context, self.partition, (self.owners.len(), pw))
         };
         self.tally.count_owners(counted);
         if self.is_claimed && mutated(Mutation::PromisesToOtherGuards) {
@@ -241,16 +241,16 @@ impl Copies {
     }
 
     /// Sends the object to the target replicas that may serve next.
-    fn tell_successors(&self, turn: &mut EventContext<'_>, key: &Key<'_>) {
-        let successors = turn.routes.successors(self.partition);
+    fn tell_successors(&self, context: &mut EventContext<'_>, key: &Key<'_>) {
+        let successors = context.routes.successors(self.partition);
         if successors.is_empty() {
             return;
         }
         let repair = Message::Repair { hash: self.hash, key: key.bytes, object: &self.object };
-        let message = turn.write_message(self.partition, RequestId::NONE, &repair);
+        let message = context.write_message(self.partition, RequestId::NONE, &repair);
         for &holder in successors {
-            if holder != turn.common.node && turn.routes.is_up(holder) {
-                turn.send(holder, self.partition, &message);
+            if holder != context.common.node && context.routes.is_up(holder) {
+                context.send(holder, self.partition, &message);
             }
         }
     }
@@ -262,99 +262,99 @@ impl Copies {
 
     /// This node coordinates without being a replica. It must store what it assigns a dot to (rule S4), and does so as
     /// a hint for a missing replica.
-    fn stand_in_itself(&mut self, turn: &mut EventContext<'_>, id: Handle, message: &Span) {
-        assert!(!self.owners.contains(&turn.common.node), "a replica keeps its own copy");
-        let is_missing = |owner: &NodeId| !self.tally.was_asked(*owner) || turn.is_suspected(*owner);
-        let is_avoided = |owner: &NodeId| turn.is_avoided(*owner);
+    fn stand_in_itself(&mut self, context: &mut EventContext<'_>, id: Handle, message: &Span) {
+        assert!(!self.owners.contains(&context.common.node), "a replica keeps its own copy");
+        let is_missing = |owner: &NodeId| !self.tally.was_asked(*owner) || context.is_suspected(*owner);
+        let is_avoided = |owner: &NodeId| context.is_avoided(*owner);
         let slot = self.owners.iter().position(is_missing).or_else(|| self.owners.iter().position(is_avoided));
         let slot = slot.unwrap_or(0);
-        turn.common.counters.fallback_puts += 1;
-        self.tally.ask(turn.common.node, slot, false);
+        context.common.counters.fallback_puts += 1;
+        self.tally.ask(context.common.node, slot, false);
         let home = Home::Hinted { partition: self.partition, target: self.owners[slot] };
-        let spans = self.spans(turn, message);
-        turn.store_object(self.own_token(turn, id), home, self.hash, spans);
+        let spans = self.spans(context, message);
+        context.store_object(self.own_token(context, id), home, self.hash, spans);
     }
 
     /// Asks the next healthy fallback to store the slot's copy as a hint. Returns false if there is none.
-    fn stand_in(&mut self, turn: &mut EventContext<'_>, id: Handle, slot: usize) -> bool {
-        let Some(node) = self.next_fallback(turn, slot) else {
+    fn stand_in(&mut self, context: &mut EventContext<'_>, id: Handle, slot: usize) -> bool {
+        let Some(node) = self.next_fallback(context, slot) else {
             self.tally.close(slot);
             if !self.tally.is_waiting(slot) {
-                self.hint_here(turn, id, slot);
+                self.hint_here(context, id, slot);
             }
             return false;
         };
         assert!(!self.owners.contains(&node), "a fallback is not one of the replicas");
         self.tally.ask(node, slot, false);
-        turn.common.counters.sloppy_copies += 1;
-        self.wait_for(turn, id, node, slot);
-        let message = self.write_message(turn, id, Some(self.owners[slot]));
-        turn.send(node, self.partition, &message);
+        context.common.counters.sloppy_copies += 1;
+        self.wait_for(context, id, node, slot);
+        let message = self.write_message(context, id, Some(self.owners[slot]));
+        context.send(node, self.partition, &message);
         true
     }
 
     /// The next responsive fallback, if possible in a second zone. If none is left and no reply is expected, one that timed out recently.
-    fn next_fallback(&self, turn: &EventContext<'_>, slot: usize) -> Option<NodeId> {
-        let list = turn.preference_list(self.partition, self.quorum.n);
+    fn next_fallback(&self, context: &EventContext<'_>, slot: usize) -> Option<NodeId> {
+        let list = context.preference_list(self.partition, self.quorum.n);
         // The ring may have changed: one of this write's replicas may be listed as a fallback now.
         let is_new = |node: &NodeId| !self.tally.was_asked(*node) && !self.owners.contains(node);
-        let usable = || list.fallbacks().filter(|node| is_new(node) && turn.is_usable(*node));
-        let own_zone = turn.routes.zone(turn.common.node);
-        let is_elsewhere = |node: &NodeId| turn.routes.zone(*node) != own_zone;
+        let usable = || list.fallbacks().filter(|node| is_new(node) && context.is_usable(*node));
+        let own_zone = context.routes.zone(context.common.node);
+        let is_elsewhere = |node: &NodeId| context.routes.zone(*node) != own_zone;
         let awaited =
-            self.tally.waiting().filter(|(node, of)| *of != slot && turn.is_usable(*node)).map(|(node, _)| node);
+            self.tally.waiting().filter(|(node, of)| *of != slot && context.is_usable(*node)).map(|(node, _)| node);
         let has_second_zone = awaited.chain(self.tally.redundant_copies()).any(|node| is_elsewhere(&node));
         if let Some(node) = usable().find(|node| has_second_zone || is_elsewhere(node)).or_else(|| usable().next()) {
             return Some(node);
         }
-        let is_left = |node: &NodeId| is_new(node) && turn.routes.is_up(*node) && *node != turn.common.node;
+        let is_left = |node: &NodeId| is_new(node) && context.routes.is_up(*node) && *node != context.common.node;
         let left = || list.fallbacks().filter(is_left);
-        let replying = left().find(|node| !turn.is_suspected(*node));
+        let replying = left().find(|node| !context.is_suspected(*node));
         match self.tally.is_waiting(slot) {
-            true => replying.filter(|_| self.awaits_only_suspects(turn, slot)),
+            true => replying.filter(|_| self.awaits_only_suspects(context, slot)),
             false => replying.or_else(|| left().next()),
         }
     }
 
     /// Stores a local hint for the slot's replica, because no other node has its copy.
-    fn hint_here(&mut self, turn: &mut EventContext<'_>, id: Handle, slot: usize) {
+    fn hint_here(&mut self, context: &mut EventContext<'_>, id: Handle, slot: usize) {
         let (bit, target) = (1 << slot, self.owners[slot]);
         if self.own_hints & bit != 0 || self.tally.is_kept(slot) {
             return;
         }
         self.own_hints |= bit;
-        let has_room =
-            turn.store.hint_count(target) < turn.common.limits.hints_per_target_max && turn.store.takes_spare_hint();
+        let has_room = context.store.hint_count(target) < context.common.limits.hints_per_target_max
+            && context.store.takes_spare_hint();
         // A hint that is too old would be lost at the next restart.
-        if target == turn.common.node || !has_room || !is_young(turn, &self.object) {
-            self.give_up(turn, target);
+        if target == context.common.node || !has_room || !is_young(context, &self.object) {
+            self.give_up(context, target);
             return;
         }
         assert!(self.open_hints & bit == 0, "a hint of its own is kept once");
-        turn.common.counters.hints_own += 1;
+        context.common.counters.hints_own += 1;
         self.open_hints |= bit;
-        let key = turn.effects.write(|out| out.extend_from_slice(&self.key));
-        let object = turn.effects.write(|out| out.extend_from_slice(&self.object));
+        let key = context.effects.write(|out| out.extend_from_slice(&self.key));
+        let object = context.effects.write(|out| out.extend_from_slice(&self.object));
         let home = Home::Hinted { partition: self.partition, target };
-        turn.store_object(id.token(OWN_HINT | slot as u8), home, self.hash, (key, object));
+        context.store_object(id.token(OWN_HINT | slot as u8), home, self.hash, (key, object));
     }
 
-    fn give_up(&self, turn: &mut EventContext<'_>, node: NodeId) {
-        turn.common.counters.dirty += 1;
-        turn.note_dirty(self.partition, node);
-        turn.effects.push(Effect::Dirty { partition: self.partition, node });
+    fn give_up(&self, context: &mut EventContext<'_>, node: NodeId) {
+        context.common.counters.dirty += 1;
+        context.note_dirty(self.partition, node);
+        context.effects.push(Effect::Dirty { partition: self.partition, node });
     }
 
     /// Handles the store's result for the local copy or a local hint.
-    pub(crate) fn on_stored(&mut self, turn: &mut EventContext<'_>, id: Handle, part: u8, is_stored: bool) {
+    pub(crate) fn on_stored(&mut self, context: &mut EventContext<'_>, id: Handle, part: u8, is_stored: bool) {
         if part == OWN_COPY {
             assert!(self.is_own_open, "the own copy ends once");
             self.is_own_open = false;
             let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
             let has_waited = !self.is_early || mutated(Mutation::EarlyAckIsDurable);
-            let is_durable = is_stored && has_waited && turn.store.is_stable(&key);
-            let own = (turn.common.node, turn.routes.standing(self.partition).mark);
-            self.on_outcome(turn, id, own, is_stored, is_durable);
+            let is_durable = is_stored && has_waited && context.store.is_stable(&key);
+            let own = (context.common.node, context.routes.standing(self.partition).mark);
+            self.on_outcome(context, id, own, is_stored, is_durable);
             return;
         }
         let slot = usize::from(part & !OWN_HINT);
@@ -365,7 +365,7 @@ impl Copies {
             self.count_own_hint(slot);
         }
         if !is_stored {
-            self.give_up(turn, self.owners[slot]);
+            self.give_up(context, self.owners[slot]);
         }
     }
 
@@ -381,7 +381,7 @@ impl Copies {
     /// Handles a node's acknowledgement or refusal of its copy.
     pub(crate) fn on_outcome(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         (node, mark): (NodeId, Fingerprint),
         is_stored: bool,
@@ -389,7 +389,7 @@ impl Copies {
     ) {
         match self.strictness {
             // This node stored its own copy under those routes, even if its routes have changed since.
-            Strictness::Serving(same) if mark == same || node == turn.common.node => self.tally.confirm(node),
+            Strictness::Serving(same) if mark == same || node == context.common.node => self.tally.confirm(node),
             Strictness::Fixed(only) if mark != only => self.tally.discount(node),
             Strictness::None | Strictness::Serving(_) | Strictness::Fixed(_) => {}
         }
@@ -403,9 +403,9 @@ impl Copies {
         };
         let Some(slot) = self.tally.answer(node, keeping) else { return };
         if !is_stored && !self.tally.is_kept(slot) && !self.is_stood_in_for(slot, node) {
-            self.stand_in(turn, id, slot);
+            self.stand_in(context, id, slot);
         } else if self.tally.is_unconfirmed(slot) {
-            self.ask_if_serving(turn, id, slot);
+            self.ask_if_serving(context, id, slot);
         }
     }
 
@@ -448,12 +448,12 @@ impl Copies {
     }
 
     /// Asks a replica that stored the write under other routes whether it serves the partition.
-    fn ask_if_serving(&mut self, turn: &mut EventContext<'_>, id: Handle, slot: usize) {
-        self.due_us[slot] = turn.now.steady_us + turn.timeout_us(self.owners[slot], Timing::Read);
-        if turn.routes.is_up(self.owners[slot]) {
+    fn ask_if_serving(&mut self, context: &mut EventContext<'_>, id: Handle, slot: usize) {
+        self.due_us[slot] = context.now.steady_us + context.timeout_us(self.owners[slot], Timing::Read);
+        if context.routes.is_up(self.owners[slot]) {
             let read = Message::VersionRead { hash: self.hash, key: &self.key };
-            let message = turn.write_message(self.partition, id.request(), &read);
-            turn.send(self.owners[slot], self.partition, &message);
+            let message = context.write_message(self.partition, id.request(), &read);
+            context.send(self.owners[slot], self.partition, &message);
         }
     }
 
@@ -470,59 +470,59 @@ impl Copies {
     }
 
     /// Resends overdue lost copies that the quorum may need, and asks unconfirmed replicas again whether they serve.
-    pub(crate) fn send_again(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    pub(crate) fn send_again(&mut self, context: &mut EventContext<'_>, id: Handle) {
         for slot in 0..self.owners.len() {
             let owner = self.owners[slot];
-            let is_due = self.due_us[slot] <= turn.now.steady_us;
+            let is_due = self.due_us[slot] <= context.now.steady_us;
             let is_needed = || !self.tally.is_kept(slot) || self.tally.needs_replicas();
             if is_due && self.tally.is_unconfirmed(slot) {
-                self.ask_if_serving(turn, id, slot);
-            } else if is_due && self.tally.is_lost(slot) && is_needed() && turn.routes.is_up(owner) {
+                self.ask_if_serving(context, id, slot);
+            } else if is_due && self.tally.is_lost(slot) && is_needed() && context.routes.is_up(owner) {
                 self.tally.ask_again(slot);
-                self.wait_for(turn, id, owner, slot);
-                turn.common.counters.copies_again += 1;
-                self.admitted_fullness = turn.admitted_fullness(self.partition, self.quorum);
-                let message = self.write_message(turn, id, None);
-                self.send_to_replica(turn, id, owner, &message);
+                self.wait_for(context, id, owner, slot);
+                context.common.counters.copies_again += 1;
+                self.admitted_fullness = context.admitted_fullness(self.partition, self.quorum);
+                let message = self.write_message(context, id, None);
+                self.send_to_replica(context, id, owner, &message);
             }
         }
     }
 
     /// Notes that a node was asked for a slot, and when that times out.
-    fn wait_for(&mut self, turn: &mut EventContext<'_>, id: Handle, node: NodeId, slot: usize) {
+    fn wait_for(&mut self, context: &mut EventContext<'_>, id: Handle, node: NodeId, slot: usize) {
         let carrying_us = carrying_us(self.object.len());
-        self.due_us[slot] = turn.now.steady_us + turn.timeout_us(node, Timing::Write) + carrying_us;
+        self.due_us[slot] = context.now.steady_us + context.timeout_us(node, Timing::Write) + carrying_us;
         // A large write takes long on a healthy node too.
-        turn.wait_for(node, id.request(), (carrying_us <= TIMED_CARRYING_US_MAX).then_some(Timing::Write));
+        context.wait_for(node, id.request(), (carrying_us <= TIMED_CARRYING_US_MAX).then_some(Timing::Write));
     }
 
     /// The only zone that has stored the write so far, if there are several zones and W asks for several copies.
-    fn only_zone(&self, turn: &EventContext<'_>) -> Option<u16> {
+    fn only_zone(&self, context: &EventContext<'_>) -> Option<u16> {
         // One lookup decides for a cluster with one zone.
-        turn.routes.zone(self.owners[0]).or_else(|| turn.routes.zone(turn.common.node))?;
-        let mut zones = self.tally.redundant_copies().filter_map(|node| turn.routes.zone(node));
+        context.routes.zone(self.owners[0]).or_else(|| context.routes.zone(context.common.node))?;
+        let mut zones = self.tally.redundant_copies().filter_map(|node| context.routes.zone(node));
         let first = zones.next()?;
         zones.all(|zone| zone == first).then_some(first)
     }
 
     /// If the write is stored in one zone only: until when a node of another zone may still store it in time.
-    pub(crate) fn awaits_second_zone_us(&self, turn: &EventContext<'_>) -> Option<u64> {
-        let only = self.only_zone(turn).filter(|_| !mutated(Mutation::AckInOneZone))?;
+    pub(crate) fn awaits_second_zone_us(&self, context: &EventContext<'_>) -> Option<u64> {
+        let only = self.only_zone(context).filter(|_| !mutated(Mutation::AckInOneZone))?;
         // A node that has timed out is waited for again once it replies to anything.
-        let answers = |node| turn.routes.is_up(node) && (!turn.is_avoided(node) || turn.is_slow(node));
-        let is_elsewhere = |node| turn.routes.zone(node).is_some_and(|zone| zone != only) && answers(node);
+        let answers = |node| context.routes.is_up(node) && (!context.is_avoided(node) || context.is_slow(node));
+        let is_elsewhere = |node| context.routes.zone(node).is_some_and(|zone| zone != only) && answers(node);
         let lost = self.owners.iter().copied().zip(0..).filter(|(_, slot)| self.tally.is_lost(*slot));
         let awaited = self.tally.waiting().chain(lost).filter(|(node, _)| is_elsewhere(*node));
         let due_us = awaited.map(|(_, slot)| self.due_us[slot]).max()?;
-        Some(due_us.min(self.halfway_us())).filter(|until_us| *until_us > turn.now.steady_us)
+        Some(due_us.min(self.halfway_us())).filter(|until_us| *until_us > context.now.steady_us)
     }
 
     /// At the deadline, stores a local hint for every replica with no known copy.
-    pub(crate) fn give_hints(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    pub(crate) fn give_hints(&mut self, context: &mut EventContext<'_>, id: Handle) {
         for slot in 0..self.owners.len() {
             // The local copy may still be stored.
-            if self.owners[slot] != turn.common.node || !self.is_own_open {
-                self.hint_here(turn, id, slot);
+            if self.owners[slot] != context.common.node || !self.is_own_open {
+                self.hint_here(context, id, slot);
             }
         }
         assert!(self.is_own_open || self.are_all_cared_for(), "no missing replica is retried after the deadline");
@@ -532,8 +532,9 @@ impl Copies {
     ///
     /// If the replication factor has risen since the write was sent, new replicas may have bootstrapped without it, so
     /// it needs a majority of the new number (rule N3). Paxos acceptors refuse such a write instead.
-    pub(crate) fn verdict(&mut self, turn: &EventContext<'_>) -> Verdict {
-        if let Some(copies) = turn.routes.changed_copies().filter(|copies| *copies > self.quorum.n && !self.is_claimed)
+    pub(crate) fn verdict(&mut self, context: &EventContext<'_>) -> Verdict {
+        if let Some(copies) =
+            context.routes.changed_copies().filter(|copies| *copies > self.quorum.n && !self.is_claimed)
         {
             self.tally.require(self.quorum.resized(copies));
         }
@@ -567,18 +568,18 @@ impl Copies {
         ObjectView::check(&self.object).is_ok_and(|object| object.has_ends())
     }
 
-    fn write_message(&self, turn: &mut EventContext<'_>, id: Handle, target: Option<NodeId>) -> Span {
-        let remaining_us = self.deadline_us.saturating_sub(turn.now.steady_us);
+    fn write_message(&self, context: &mut EventContext<'_>, id: Handle, target: Option<NodeId>) -> Span {
+        let remaining_us = self.deadline_us.saturating_sub(context.now.steady_us);
         let is_claimed = self.is_claimed && target.is_none();
         let (hash, key, object) = (self.hash, &self.key, &self.object);
         let write = Message::Write { target, hash, remaining_us, key, object, is_claimed, is_early: self.is_early };
-        turn.write_message(self.partition, id.request(), &write)
+        context.write_message(self.partition, id.request(), &write)
     }
 
     /// The key and object within a message. The local store gets the same bytes as the peers, possibly without purge
     /// times.
-    fn spans(&self, turn: &EventContext<'_>, message: &Span) -> (Span, Span) {
-        let end = message.start + declared_bytes(turn.effects.bytes(message)).expect("a message has a header");
+    fn spans(&self, context: &EventContext<'_>, message: &Span) -> (Span, Span) {
+        let end = message.start + declared_bytes(context.effects.bytes(message)).expect("a message has a header");
         let key = message.start + WRITE_KEY_AT as u32;
         let object = key + self.key.len() as u32;
         let bytes = (end as usize).checked_sub(object as usize).expect("a message ends with its object");
@@ -590,9 +591,9 @@ impl Copies {
 
 /// The replicas that count for PW, one bit each: the complete ones. If those are fewer than PW, all count, so that
 /// replicas that lost their data do not block writes.
-fn counted_owners(turn: &EventContext<'_>, partition: u16, (owners, pw): (usize, u8)) -> u32 {
+fn counted_owners(context: &EventContext<'_>, partition: u16, (owners, pw): (usize, u8)) -> u32 {
     let all = (1 << owners) - 1;
-    let complete = turn.routes.standing(partition).whole & all;
+    let complete = context.routes.standing(partition).whole & all;
     let is_enough = complete.count_ones() >= u32::from(pw) && !mutated(Mutation::PartOwnerCountsForPw);
     if is_enough { complete } else { all }
 }

@@ -22,6 +22,7 @@
 use annulus_object::{Dot, Write};
 use smallvec::SmallVec;
 
+use crate::base::feature::Feature;
 use crate::base::ids::NodeId;
 use crate::base::limits::carrying_us;
 use crate::base::mutation::{Mutation, mutated};
@@ -164,13 +165,13 @@ impl Forward {
     }
 
     /// Records the key's write count, so that `is_overtaken` detects later writes.
-    pub(crate) fn note_writes(&mut self, turn: &EventContext<'_>) {
-        self.writes = turn.common.retry_budget.writes(self.key().hash);
+    pub(crate) fn note_writes(&mut self, context: &EventContext<'_>) {
+        self.writes = context.common.retry_budget.writes(self.key().hash);
     }
 
     /// Whether a client of this core has written the key since; possibly the same client, later in its pipeline.
-    pub(crate) fn is_overtaken(&self, turn: &EventContext<'_>) -> bool {
-        turn.common.retry_budget.writes(self.key().hash) != self.writes
+    pub(crate) fn is_overtaken(&self, context: &EventContext<'_>) -> bool {
+        context.common.retry_budget.writes(self.key().hash) != self.writes
     }
 
     pub(crate) fn key(&self) -> Key<'_> {
@@ -178,15 +179,15 @@ impl Forward {
     }
 
     /// Sends the command to the next responsive replica.
-    pub(crate) fn send_on(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
+    pub(crate) fn send_on(&mut self, context: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         self.held_for = None;
         if let Some(left_us) = self.queued_with_us.take() {
-            self.deadline_us = turn.now.steady_us + left_us;
+            self.deadline_us = context.now.steady_us + left_us;
         }
-        let Some((owner, share_us)) = self.next_owner(turn) else { return self.end_of_list(turn) };
-        assert!(owner != turn.common.node, "a command is passed to another node");
+        let Some((owner, share_us)) = self.next_owner(context) else { return self.end_of_list(context) };
+        assert!(owner != context.common.node, "a command is passed to another node");
         assert!(!self.tried.contains(&owner), "a replica is asked once, or it could apply a write twice (rule S8)");
-        if self.awaits_ping(turn, owner) {
+        if self.awaits_ping(context, owner) {
             self.current = None;
             self.held_for = Some(owner);
             self.wake_us = self.deadline_us;
@@ -194,18 +195,18 @@ impl Forward {
         }
         self.current = Some(owner);
         self.ends_us = self.deadline_us;
-        let timeout_us = turn.forward_timeout_us(owner, if self.is_put { Timing::Write } else { Timing::Read });
-        if self.is_put && self.may_be_repeated() && self.has_time_left(turn) {
-            self.ends_us = self.deadline_us.min(turn.now.steady_us + share_us.max(2 * timeout_us));
+        let timeout_us = context.forward_timeout_us(owner, if self.is_put { Timing::Write } else { Timing::Read });
+        if self.is_put && self.may_be_repeated() && self.has_time_left(context) {
+            self.ends_us = self.deadline_us.min(context.now.steady_us + share_us.max(2 * timeout_us));
         }
-        turn.wait_for(owner, id.request(), None);
-        self.send(turn, id, owner, number);
-        self.late_us = self.ends_us.min(turn.now.steady_us + timeout_us + carrying_us(self.bytes));
+        context.wait_for(owner, id.request(), None);
+        self.send(context, id, owner, number);
+        self.late_us = self.ends_us.min(context.now.steady_us + timeout_us + carrying_us(self.bytes));
         self.wake_us = self.late_us;
         if !self.is_put && self.tried.is_empty() {
             // The coordinator hedges its own read first.
             self.wake_us =
-                self.late_us.min(turn.now.steady_us + 2 * (turn.hedge_after_us(owner) + turn.round_trip_us()));
+                self.late_us.min(context.now.steady_us + 2 * (context.hedge_after_us(owner) + context.round_trip_us()));
         }
         Next::Wait
     }
@@ -260,12 +261,13 @@ impl Forward {
     }
 
     /// Sends a late read to another replica too, if one is responsive and the budget allows. The first reply counts.
-    fn hedge(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
+    fn hedge(&mut self, context: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         assert!(!self.is_put, "a write that may have been executed is not sent again (rule S8)");
         self.tried.extend(self.current);
-        let is_prompt = |owner| turn.is_usable(owner) && turn.rank(owner).responsiveness == Responsiveness::Normal;
-        if self.next_owner(turn).is_some_and(|(owner, _)| is_prompt(owner)) && turn.take_hedges(1) {
-            return self.send_on(turn, id, number);
+        let is_prompt =
+            |owner| context.is_usable(owner) && context.rank(owner).responsiveness == Responsiveness::Normal;
+        if self.next_owner(context).is_some_and(|(owner, _)| is_prompt(owner)) && context.take_hedges(1) {
+            return self.send_on(context, id, number);
         }
         self.tried.pop();
         self.wake_us = self.late_us;
@@ -273,33 +275,33 @@ impl Forward {
     }
 
     /// The next replica to ask, and its share of the remaining time.
-    fn next_owner(&self, turn: &EventContext<'_>) -> Option<(NodeId, u64)> {
+    fn next_owner(&self, context: &EventContext<'_>) -> Option<(NodeId, u64)> {
         let key = self.key();
-        let list = turn.preference_list(key.partition, self.quorum.n);
+        let list = context.preference_list(key.partition, self.quorum.n);
         let is_left = |owner: &NodeId| {
-            *owner != turn.common.node && turn.is_reachable(*owner, key.bytes) && !self.tried.contains(owner)
+            *owner != context.common.node && context.is_reachable(*owner, key.bytes) && !self.tried.contains(owner)
         };
         let left: SmallVec<[NodeId; 4]> = list.owners.iter().copied().filter(is_left).collect();
-        let time_us = self.deadline_us.saturating_sub(turn.now.steady_us);
+        let time_us = self.deadline_us.saturating_sub(context.now.steady_us);
         // A command that cannot be retried elsewhere is not used to probe a node that timed out.
-        let is_unsure = |owner: NodeId| !self.may_be_repeated() && turn.is_doubted(owner);
+        let is_unsure = |owner: NodeId| !self.may_be_repeated() && context.is_doubted(owner);
         let rotated = left.iter().copied().cycle().skip(self.rotation % left.len().max(1)).take(left.len());
-        let usable = rotated.filter(|owner| turn.is_usable(*owner));
+        let usable = rotated.filter(|owner| context.is_usable(*owner));
         // While a member does not resolve conflicting writes (rule S16), writes keep to one coordinator.
-        let is_ranked = !self.is_put || turn.routes.knows_conflicts();
-        if let Some(owner) = usable.min_by_key(|owner| (is_unsure(*owner), is_ranked.then(|| turn.rank(*owner)))) {
+        let is_ranked = !self.is_put || context.routes.supports(Feature::ConflictRules);
+        if let Some(owner) = usable.min_by_key(|owner| (is_unsure(*owner), is_ranked.then(|| context.rank(*owner)))) {
             return Some((owner, time_us / (left.len() as u64 + 1)));
         }
         // If all have timed out, prefer a slow replica to a silent one. Asking more than two would make a slow link
         // slower.
-        let owner = left.iter().min_by_key(|owner| (turn.is_suspected(**owner), !turn.is_slow(**owner)))?;
+        let owner = left.iter().min_by_key(|owner| (context.is_suspected(**owner), !context.is_slow(**owner)))?;
         let is_second = self.repetition == Repetition::Suspected;
         Some((*owner, if is_second { time_us } else { time_us / 2 }))
     }
 
     /// All replicas were asked, or none is up.
-    fn end_of_list(&mut self, turn: &EventContext<'_>) -> Next {
-        if self.may_be_answered && !self.can_coordinate(turn) {
+    fn end_of_list(&mut self, context: &EventContext<'_>) -> Next {
+        if self.may_be_answered && !self.can_coordinate(context) {
             (self.ends_us, self.wake_us) = (self.deadline_us, self.deadline_us);
             return Next::Wait;
         }
@@ -312,14 +314,15 @@ impl Forward {
     }
 
     /// Whether enough time is left to ask another replica.
-    fn has_time_left(&self, turn: &EventContext<'_>) -> bool {
-        turn.now.steady_us + 2 * (turn.common.limits.reroute_after_us + turn.round_trip_us()) <= self.deadline_us
+    fn has_time_left(&self, context: &EventContext<'_>) -> bool {
+        context.now.steady_us + 2 * (context.common.limits.reroute_after_us + context.round_trip_us())
+            <= self.deadline_us
     }
 
-    fn send(&self, turn: &mut EventContext<'_>, id: Handle, owner: NodeId, number: &mut u64) {
+    fn send(&self, context: &mut EventContext<'_>, id: Handle, owner: NodeId, number: &mut u64) {
         assert!(self.current == Some(owner), "an answer is expected from whom the command is sent to");
-        let remaining_ms = self.deadline_us.saturating_sub(turn.now.steady_us) / 1000;
-        let deadline_ms = turn.common.clock.read(turn.now) + remaining_ms;
+        let remaining_ms = self.deadline_us.saturating_sub(context.now.steady_us) / 1000;
+        let deadline_ms = context.common.clock.read(context.now) + remaining_ms;
         let write = self.saved.borrowed();
         let (key, hash) = (write.key.bytes, write.key.hash);
         let message = if self.is_put {
@@ -332,27 +335,27 @@ impl Forward {
                 context: write.context.map(|_| &self.context[..]).filter(|_| !mutated(Mutation::ForwardLosesContext)),
                 own_last: write.own.filter(|_| !mutated(Mutation::ForwardLosesOwnLast)),
                 own_is_alone: write.own_is_alone,
-                quorum: turn.shrink_write(&write.key, self.quorum, self.options),
+                quorum: context.shrink_write(&write.key, self.quorum, self.options),
                 deadline_ms,
                 is_claimed: false,
             })
         } else {
-            let (quorum, own_last) = (turn.shrunk(&write.key, self.quorum, self.options), self.own_last);
+            let (quorum, own_last) = (context.shrunk(&write.key, self.quorum, self.options), self.own_last);
             Message::ForwardGet { hash, key, quorum, deadline_ms, own_last, claims: false, is_last_resort: false }
         };
-        let span = turn.write_message(write.key.partition, id.request(), &message);
-        turn.send(owner, write.key.partition, &span);
+        let span = context.write_message(write.key.partition, id.request(), &message);
+        context.send(owner, write.key.partition, &span);
     }
 
     /// Resends the command to the same replica.
-    pub(crate) fn send_again(&self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) {
-        self.send(turn, id, self.current.expect("a replica was asked"), number);
+    pub(crate) fn send_again(&self, context: &mut EventContext<'_>, id: Handle, number: &mut u64) {
+        self.send(context, id, self.current.expect("a replica was asked"), number);
     }
 
     /// Handles a replica's reply.
     pub(crate) fn on_outcome(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         from: NodeId,
         outcome: &ForwardOutcome<'_>,
@@ -367,7 +370,7 @@ impl Forward {
         };
         let is_welcome = is_served && self.tried.contains(&from);
         if self.current != Some(from) && !is_welcome {
-            turn.common.counters.late_replies += 1;
+            context.common.counters.late_replies += 1;
             return Next::Wait;
         }
         if let (Some(left_us), ForwardOutcome::Found { .. } | ForwardOutcome::Failed(_)) =
@@ -378,26 +381,28 @@ impl Forward {
         }
         let asker = (self.origin, self.key().partition);
         match *outcome {
-            ForwardOutcome::Written { dot, is_alone, context } => turn.answer_written(asker, dot, is_alone, context),
-            ForwardOutcome::WrittenBeside { dot, context, newest } => {
-                turn.answer_written_beside(asker, dot, context, newest)
+            ForwardOutcome::Written { dot, is_alone, context: seen } => {
+                context.answer_written(asker, dot, is_alone, seen)
+            }
+            ForwardOutcome::WrittenBeside { dot, context: seen, newest } => {
+                context.answer_written_beside(asker, dot, seen, newest)
             }
             // Another replica may reach more nodes. If none does, this node coordinates the read and waits for them.
             ForwardOutcome::Found { reach, .. }
-                if !is_enough(reach) && self.has_time_left(turn) && !self.is_overtaken(turn) =>
+                if !is_enough(reach) && self.has_time_left(context) && !self.is_overtaken(context) =>
             {
                 self.tried.push(from);
-                return self.send_on(turn, id, number);
+                return self.send_on(context, id, number);
             }
-            ForwardOutcome::Found { reach, object } => turn.answer_found(asker, object, reach),
-            ForwardOutcome::Failed(failure) if self.may_be_served_elsewhere(turn, failure) => {
+            ForwardOutcome::Found { reach, object } => context.answer_found(asker, object, reach),
+            ForwardOutcome::Failed(failure) if self.may_be_served_elsewhere(context, failure) => {
                 self.tried.push(from);
-                return self.send_on(turn, id, number);
+                return self.send_on(context, id, number);
             }
-            ForwardOutcome::Failed(Failure::InDoubt) if self.may_be_repeated() && self.has_time_left(turn) => {
-                return self.on_unreachable(turn, id, number);
+            ForwardOutcome::Failed(Failure::InDoubt) if self.may_be_repeated() && self.has_time_left(context) => {
+                return self.on_unreachable(context, id, number);
             }
-            ForwardOutcome::Failed(failure) => self.fail(turn, failure),
+            ForwardOutcome::Failed(failure) => self.fail(context, failure),
             // The reply carried the replica's clock, so the retry's deadline will be valid there.
             ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired) if !self.has_retried => {
                 self.has_retried = true;
@@ -405,14 +410,14 @@ impl Forward {
             }
             ForwardOutcome::NotCarriedOut(_) => {
                 self.tried.push(from);
-                return self.send_on(turn, id, number);
+                return self.send_on(context, id, number);
             }
             ForwardOutcome::Object(object) => {
-                turn.effects.push_written(self.key().hash, object);
+                context.effects.push_written(self.key().hash, object);
                 return Next::Wait;
             }
             ForwardOutcome::Queued | ForwardOutcome::Full(_) | ForwardOutcome::Prepared { .. } => {
-                turn.common.counters.bad_messages += 1;
+                context.common.counters.bad_messages += 1;
                 return Next::Wait;
             }
         }
@@ -432,14 +437,14 @@ impl Forward {
 
     /// Whether a replica's failure is worth a retry elsewhere: the replica is cut off from the others, or it is busy
     /// and an earlier replica may have executed the write, so the client cannot be given a definite refusal.
-    fn may_be_served_elsewhere(&self, turn: &EventContext<'_>, failure: Failure) -> bool {
+    fn may_be_served_elsewhere(&self, context: &EventContext<'_>, failure: Failure) -> bool {
         let is_meant = match failure {
             Failure::NoReplicas => true,
             Failure::ReadTimeout => !self.is_put,
             Failure::Busy => self.repetition == Repetition::Suspected,
             _ => false,
         };
-        is_meant && self.has_time_left(turn) && (self.is_put || !self.is_overtaken(turn))
+        is_meant && self.has_time_left(context) && (self.is_put || !self.is_overtaken(context))
     }
 
     /// Whether `node` is the replica whose reply is awaited.
@@ -448,13 +453,13 @@ impl Forward {
     }
 
     /// The current replica is unreachable, or reports the outcome as in doubt.
-    pub(crate) fn on_unreachable(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
+    pub(crate) fn on_unreachable(&mut self, context: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
         if let Some(replica) = self.held_for {
             self.tried.push(replica);
-            return self.send_on(turn, id, number);
+            return self.send_on(context, id, number);
         }
         if !self.may_be_repeated() {
-            self.fail(turn, Failure::InDoubt);
+            self.fail(context, Failure::InDoubt);
             return Next::Done;
         }
         if self.is_put {
@@ -463,38 +468,38 @@ impl Forward {
                 "a blind write that may have been applied is not sent to another replica (rule S8)"
             );
             self.repetition = Repetition::Suspected;
-            turn.common.counters.forwards_again += 1;
+            context.common.counters.forwards_again += 1;
         }
         self.tried.extend(self.current.take());
-        self.send_on(turn, id, number)
+        self.send_on(context, id, number)
     }
 
-    fn fail(&self, turn: &mut EventContext<'_>, failure: Failure) {
-        turn.answer_failed((self.origin, self.key().partition), self.repetition.refusal(failure));
+    fn fail(&self, context: &mut EventContext<'_>, failure: Failure) {
+        context.answer_failed((self.origin, self.key().partition), self.repetition.refusal(failure));
     }
 
     /// Handles the forward's timer.
-    pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
-        if turn.now.steady_us >= self.deadline_us {
+    pub(crate) fn on_time(&mut self, context: &mut EventContext<'_>, id: Handle, number: &mut u64) -> Next {
+        if context.now.steady_us >= self.deadline_us {
             let of_write = if self.is_held() { Failure::NoReplicas } else { Failure::InDoubt };
-            self.fail(turn, if self.is_put { of_write } else { Failure::ReadTimeout });
+            self.fail(context, if self.is_put { of_write } else { Failure::ReadTimeout });
             return Next::Done;
         }
         if self.is_held() {
-            return self.send_on(turn, id, number);
+            return self.send_on(context, id, number);
         }
-        if turn.now.steady_us < self.late_us {
-            return self.hedge(turn, id, number);
+        if context.now.steady_us < self.late_us {
+            return self.hedge(context, id, number);
         }
         // New commands avoid this replica. This one moves on too, once that is allowed.
-        self.current.into_iter().for_each(|owner| turn.avoid_if_silent(owner));
+        self.current.into_iter().for_each(|owner| context.avoid_if_silent(owner));
         self.wake_us = self.ends_us;
-        let waits = self.is_put && turn.now.steady_us < self.ends_us && !mutated(Mutation::BlindPutRetried);
+        let waits = self.is_put && context.now.steady_us < self.ends_us && !mutated(Mutation::BlindPutRetried);
         if waits {
             return Next::Wait;
         }
         self.may_be_answered = self.is_put;
-        self.on_unreachable(turn, id, number)
+        self.on_unreachable(context, id, number)
     }
 
     /// Frees large buffers when the command ends.

@@ -103,21 +103,21 @@ pub(crate) struct Begun {
 
 impl Begun {
     /// Captures the current time and routes.
-    pub(crate) fn new(turn: &EventContext<'_>, owners: &[NodeId], state: &PartitionState) -> Self {
+    pub(crate) fn new(context: &EventContext<'_>, owners: &[NodeId], state: &PartitionState) -> Self {
         let owners = u8::try_from(owners.len()).expect("replicas are few");
         let PartitionState { mark, is_elsewhere, is_moving, .. } = *state;
-        Self { at_us: turn.now.steady_us, mark, owners, are_all: !is_elsewhere, is_moving }
+        Self { at_us: context.now.steady_us, mark, owners, are_all: !is_elsewhere, is_moving }
     }
 
     /// When a read that has asked `peer` times out.
-    pub(crate) fn late_us(&self, turn: &EventContext<'_>, peer: NodeId) -> u64 {
-        self.at_us + turn.timeout_us(peer, Timing::Read)
+    pub(crate) fn late_us(&self, context: &EventContext<'_>, peer: NodeId) -> u64 {
+        self.at_us + context.timeout_us(peer, Timing::Read)
     }
 
     /// When that read is hedged, or times out if there is no other replica to ask.
-    pub(crate) fn hedge_us(&self, turn: &EventContext<'_>, peer: NodeId) -> u64 {
-        let late_us = self.late_us(turn, peer);
-        if self.owners > 2 { late_us.min(self.at_us + turn.hedge_after_us(peer)) } else { late_us }
+    pub(crate) fn hedge_us(&self, context: &EventContext<'_>, peer: NodeId) -> u64 {
+        let late_us = self.late_us(context, peer);
+        if self.owners > 2 { late_us.min(self.at_us + context.hedge_after_us(peer)) } else { late_us }
     }
 }
 
@@ -173,7 +173,7 @@ pub(crate) struct Get {
 
 impl Get {
     /// Initializes the read.
-    pub(crate) fn begin(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) {
+    pub(crate) fn begin(&mut self, context: &mut EventContext<'_>, command: &GetCommand<'_>) {
         let key = command.key;
         self.origin = command.origin;
         self.options = command.options;
@@ -181,12 +181,12 @@ impl Get {
         self.key.clear();
         self.key.extend_from_slice(key.bytes);
         (self.own_last, self.quorum, self.deadline_us) = (command.own_last, command.quorum, command.deadline_us);
-        self.loading_us = carrying_us(turn.store.object_bytes(&key));
+        self.loading_us = carrying_us(context.store.object_bytes(&key));
         self.deadline_us += self.loading_us;
         (self.has_object, self.is_cold, self.has_hedge, self.loads) = (false, false, false, 0);
         (self.asked, self.is_late, self.is_answered) = (Asked::Nobody, false, false);
         (self.retry_us, self.writes) = (NODES_RETRY_US, command.writes);
-        turn.common.counters.gets += 1;
+        context.common.counters.gets += 1;
     }
 
     /// Waits behind a write of the key.
@@ -195,40 +195,40 @@ impl Get {
     }
 
     /// Starts or retries the read.
-    pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    pub(crate) fn start(&mut self, context: &mut EventContext<'_>, id: Handle) {
         assert!(self.phase != Phase::Reading, "a read starts when it waits");
         assert!(self.loads == 0 && !self.is_answered, "none of it is in flight");
-        (self.phase, self.quorum) = (Phase::Reading, turn.current_quorum(self.quorum));
+        (self.phase, self.quorum) = (Phase::Reading, context.current_quorum(self.quorum));
         (self.has_object, self.asked, self.is_late) = (false, Asked::Nobody, false);
-        self.shrink_quorum(turn);
+        self.shrink_quorum(context);
         // No replica is asked for a write that was replaced, deleted or evicted for good.
-        self.own_last = self.own_last.filter(|own| own.clock > turn.store.settled_to(self.partition));
-        let list = turn.preference_list(self.partition, self.quorum.n);
-        let node = turn.common.node;
+        self.own_last = self.own_last.filter(|own| own.clock > context.store.settled_to(self.partition));
+        let list = context.preference_list(self.partition, self.quorum.n);
+        let node = context.common.node;
         let is_cold = std::mem::take(&mut self.is_cold);
         self.is_owner = list.owners.contains(&node);
-        self.counts = self.is_owner && counts_as_owner(turn, self.partition);
-        let primaries = list.owners.iter().filter(|owner| **owner == node || turn.routes.is_up(**owner)).count();
+        self.counts = self.is_owner && counts_as_owner(context, self.partition);
+        let primaries = list.owners.iter().filter(|owner| **owner == node || context.routes.is_up(**owner)).count();
         if primaries < usize::from(self.quorum.pr) {
-            if !self.begins_anew(turn) {
-                self.fail(turn, Failure::NoReplicas);
+            if !self.begins_anew(context) {
+                self.fail(context, Failure::NoReplicas);
             }
             return;
         }
         // The ring may have changed while the read was queued.
-        let begun = Begun::new(turn, list.owners, &turn.routes.standing(self.partition));
-        self.start_counting(turn, begun);
-        let late_us = list.owners.iter().map(|owner| begun.late_us(turn, *owner)).max();
-        self.late_us = late_us.unwrap_or(begun.at_us + turn.common.limits.reroute_after_us);
+        let begun = Begun::new(context, list.owners, &context.routes.standing(self.partition));
+        self.start_counting(context, begun);
+        let late_us = list.owners.iter().map(|owner| begun.late_us(context, *owner)).max();
+        self.late_us = late_us.unwrap_or(begun.at_us + context.common.limits.reroute_after_us);
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
-        turn.common.held.look_up(&*turn.store, &key);
-        self.resolver.start(&turn.common.held.versions, self.own_last);
-        if turn.common.held.homes.is_empty() {
+        context.common.held.look_up(&*context.store, &key);
+        self.resolver.start(&context.common.held.versions, self.own_last);
+        if context.common.held.homes.is_empty() {
             self.tally.answer(node, Knowing::Absent, self.counts);
             self.has_object = self.resolver.see_object(node, &[]);
         } else {
-            let homes: SmallVec<[Home; 2]> = turn.common.held.homes.clone();
-            let store = &mut *turn.store;
+            let homes: SmallVec<[Home; 2]> = context.common.held.homes.clone();
+            let store = &mut *context.store;
             let is_here = !is_cold
                 && homes.len() == 1
                 && self.resolver.see_own(node, |object| store.object_at_once(homes[0], &key, object));
@@ -239,30 +239,30 @@ impl Get {
                 self.loads = u8::try_from(homes.len()).expect("few nodes are stood in for");
                 self.own.get_or_insert_default().clear();
                 self.late_us += self.loading_us;
-                homes.into_iter().for_each(|home| turn.load(id.token(0), home, &key));
+                homes.into_iter().for_each(|home| context.load(id.token(0), home, &key));
             }
         }
         let wanted = usize::from(self.quorum.r.max(self.quorum.pr).max(1)) - usize::from(self.counts);
         if self.own_last.is_some_and(|own| !self.resolver.began_with(own)) {
-            self.ask_all(turn, id);
+            self.ask_all(context, id);
         } else if wanted > 0 {
-            self.ask_enough(turn, id, wanted);
+            self.ask_enough(context, id, wanted);
         }
         let next_us = if self.asked == Asked::Enough { self.all_us.min(self.late_us) } else { self.late_us };
         self.wake_us = self.deadline_us.min(next_us);
-        self.proceed(turn, id);
+        self.proceed(context, id);
     }
 
-    fn start_counting(&mut self, turn: &EventContext<'_>, begun: Begun) {
+    fn start_counting(&mut self, context: &EventContext<'_>, begun: Begun) {
         self.ring = begun.mark;
         self.fetching.clear();
         self.tally.start((begun.owners.into(), begun.are_all, begun.mark), self.quorum.r, self.quorum.pr);
         self.tally.is_rebalancing = begun.is_moving;
-        if !begun.are_all && self.can_ask_all_holders(turn) {
-            self.tally.require_holders(other_holders(turn.routes, self.partition), begun.mark);
+        if !begun.are_all && self.can_ask_all_holders(context) {
+            self.tally.require_holders(other_holders(context.routes, self.partition), begun.mark);
         }
-        self.choose_witnesses(turn);
-        self.tally.ask(turn.common.node, self.is_owner);
+        self.choose_witnesses(context);
+        self.tally.ask(context.common.node, self.is_owner);
     }
 
     /// Whether the read may need a unanimous quorum, and all of its nodes are up.
@@ -275,23 +275,23 @@ impl Get {
 
     /// Continues a read that began in a digest batch: this node was a complete replica, had `object`, and has asked
     /// `peer`.
-    pub(crate) fn resume(&mut self, turn: &EventContext<'_>, (peer, begun): (NodeId, Begun), object: &[u8]) {
+    pub(crate) fn resume(&mut self, context: &EventContext<'_>, (peer, begun): (NodeId, Begun), object: &[u8]) {
         assert!(self.phase == Phase::Done, "a free slot holds no read in flight");
         (self.phase, self.asked) = (Phase::Reading, if begun.owners > 2 { Asked::Enough } else { Asked::All });
         (self.is_owner, self.counts, self.has_object) = (true, true, true);
-        self.own_last = self.own_last.filter(|own| own.clock > turn.store.settled_to(self.partition));
-        self.start_counting(turn, begun);
-        self.resolver.start_with(turn.common.node, object, self.own_last);
-        self.tally.answer(turn.common.node, if object.is_empty() { Knowing::Absent } else { Knowing::Found }, true);
+        self.own_last = self.own_last.filter(|own| own.clock > context.store.settled_to(self.partition));
+        self.start_counting(context, begun);
+        self.resolver.start_with(context.common.node, object, self.own_last);
+        self.tally.answer(context.common.node, if object.is_empty() { Knowing::Absent } else { Knowing::Found }, true);
         self.tally.ask(peer, true);
-        (self.all_us, self.late_us) = (begun.hedge_us(turn, peer), begun.late_us(turn, peer));
+        (self.all_us, self.late_us) = (begun.hedge_us(context, peer), begun.late_us(context, peer));
         self.wake_us = self.deadline_us.min(self.all_us);
     }
 
     /// Handles the digest reply about the `own` object. Returns true if the read's timer should fire now.
     pub(crate) fn on_digest_reply(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         (from, digest_reply): (NodeId, DigestReply<'_>),
         own: &[u8],
@@ -299,12 +299,12 @@ impl Get {
         match digest_reply {
             DigestReply::Unknown => return self.on_unreachable(from),
             DigestReply::Versions { is_owner, mark, versions } => {
-                self.on_versions(turn, id, (from, mark), (is_owner, versions));
+                self.on_versions(context, id, (from, mark), (is_owner, versions));
             }
             DigestReply::Same => {
                 let mut versions = Vec::new();
                 encode_versions(own, &mut versions);
-                self.on_versions(turn, id, (from, self.ring), (true, VersionsView::checked_before(&versions)));
+                self.on_versions(context, id, (from, self.ring), (true, VersionsView::checked_before(&versions)));
             }
         }
         false
@@ -312,98 +312,99 @@ impl Get {
 
     /// Asks `wanted` other replicas for their versions, the best ranked first. Asks all of them if one
     /// is unresponsive.
-    fn ask_enough(&mut self, turn: &mut EventContext<'_>, id: Handle, wanted: usize) {
-        let list = turn.preference_list(self.partition, self.quorum.n);
-        let node = turn.common.node;
+    fn ask_enough(&mut self, context: &mut EventContext<'_>, id: Handle, wanted: usize) {
+        let list = context.preference_list(self.partition, self.quorum.n);
+        let node = context.common.node;
         let mut others: Nodes = list.owners.iter().copied().filter(|owner| *owner != node).collect();
-        if others.len() <= wanted || !others.iter().all(|owner| answers(turn, *owner)) {
-            return self.ask_all(turn, id);
+        if others.len() <= wanted || !others.iter().all(|owner| answers(context, *owner)) {
+            return self.ask_all(context, id);
         }
         self.asked = Asked::Enough;
-        others.sort_unstable_by_key(|owner| rank(turn, *owner));
-        self.all_us = turn.now.steady_us + turn.hedge_after_us(others[wanted - 1]);
+        others.sort_unstable_by_key(|owner| rank(context, *owner));
+        self.all_us = context.now.steady_us + context.hedge_after_us(others[wanted - 1]);
         let read = Message::VersionRead { hash: self.hash, key: &self.key };
-        let message = turn.write_message(self.partition, id.request(), &read);
+        let message = context.write_message(self.partition, id.request(), &read);
         for &owner in &others[..wanted] {
             self.tally.ask(owner, true);
-            turn.wait_for(owner, id.request(), Some(Timing::Read));
-            turn.send(owner, self.partition, &message);
+            context.wait_for(owner, id.request(), Some(Timing::Read));
+            context.send(owner, self.partition, &message);
         }
     }
 
     /// Asks the remaining replicas for their versions, and fallbacks in place of those that are down.
-    fn ask_all(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    fn ask_all(&mut self, context: &mut EventContext<'_>, id: Handle) {
         self.asked = Asked::All;
-        let list = turn.preference_list(self.partition, self.quorum.n);
-        let node = turn.common.node;
+        let list = context.preference_list(self.partition, self.quorum.n);
+        let node = context.common.node;
         let read = Message::VersionRead { hash: self.hash, key: &self.key };
-        let message = turn.write_message(self.partition, id.request(), &read);
+        let message = context.write_message(self.partition, id.request(), &read);
         // A node that became a replica after the read started may lack the key: it counts as a fallback (rule S11).
-        let are_owners = turn.routes.standing(self.partition).mark == self.ring;
+        let are_owners = context.routes.standing(self.partition).mark == self.ring;
         let mut missing = 0;
         for &owner in list.owners.iter().filter(|owner| **owner != node) {
-            missing += usize::from(!turn.is_usable(owner));
-            if turn.routes.is_up(owner) && !self.gives_up_on(turn, owner) && !self.tally.was_asked(owner) {
+            missing += usize::from(!context.is_usable(owner));
+            if context.routes.is_up(owner) && !self.gives_up_on(context, owner) && !self.tally.was_asked(owner) {
                 self.tally.ask(owner, are_owners);
                 // A farther replica needs more time than the one that was asked first.
-                self.late_us = self.late_us.max(turn.now.steady_us + 2 * turn.common.latencies.distance_us(owner));
-                turn.wait_for(owner, id.request(), Some(Timing::Read));
-                turn.send(owner, self.partition, &message);
+                self.late_us =
+                    self.late_us.max(context.now.steady_us + 2 * context.common.latencies.distance_us(owner));
+                context.wait_for(owner, id.request(), Some(Timing::Read));
+                context.send(owner, self.partition, &message);
             }
         }
         for holder in Nodes::from_slice(self.tally.other_holders()) {
             if !self.tally.was_asked(holder) {
                 self.tally.ask(holder, false);
-                turn.send(holder, self.partition, &message);
+                context.send(holder, self.partition, &message);
             }
         }
-        self.ask_fallbacks(turn, id, missing);
+        self.ask_fallbacks(context, id, missing);
     }
 
-    fn ask_fallbacks(&mut self, turn: &mut EventContext<'_>, id: Handle, most: usize) {
+    fn ask_fallbacks(&mut self, context: &mut EventContext<'_>, id: Handle, most: usize) {
         if most == 0 {
             return;
         }
-        let list = turn.preference_list(self.partition, self.quorum.n);
+        let list = context.preference_list(self.partition, self.quorum.n);
         let read = Message::VersionRead { hash: self.hash, key: &self.key };
-        let message = turn.write_message(self.partition, id.request(), &read);
-        let is_needed = |node| self.tally.trusts_absent && turn.is_reachable(node, &self.key);
-        let is_new = |node: &NodeId| !self.tally.was_asked(*node) && (turn.is_usable(*node) || is_needed(*node));
+        let message = context.write_message(self.partition, id.request(), &read);
+        let is_needed = |node| self.tally.trusts_absent && context.is_reachable(node, &self.key);
+        let is_new = |node: &NodeId| !self.tally.was_asked(*node) && (context.is_usable(*node) || is_needed(*node));
         let nodes: SmallVec<[NodeId; 4]> = list.fallbacks().filter(is_new).take(most).collect();
         for node in nodes {
             self.tally.ask(node, false);
-            turn.wait_for(node, id.request(), Some(Timing::Read));
-            turn.send(node, self.partition, &message);
+            context.wait_for(node, id.request(), Some(Timing::Read));
+            context.send(node, self.partition, &message);
         }
     }
 
     /// Handles another node's versions.
     pub(crate) fn on_versions(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         (from, mark): (NodeId, Fingerprint),
         (is_owner, versions): (bool, VersionsView<'_>),
     ) {
         let knowing = if versions.context().is_empty() { Knowing::Absent } else { Knowing::Found };
         if self.phase != Phase::Reading || !self.tally.answer_under(from, knowing, is_owner, mark) {
-            turn.common.counters.late_replies += 1;
+            context.common.counters.late_replies += 1;
             return;
         }
         self.resolver.see(from, versions);
         if self.asked == Asked::Enough && self.resolver.is_disputed() {
             // The reply does not wait for the remaining replicas. They are asked only for read repair.
-            self.ask_all(turn, id);
+            self.ask_all(context, id);
         }
-        self.proceed(turn, id);
+        self.proceed(context, id);
     }
 
     /// Handles the result of a local read.
-    pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
+    pub(crate) fn on_loaded(&mut self, context: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
         assert!(self.loads > 0, "a read of the store ends once");
         self.loads -= 1;
         let object = object.or_else(|| mutated(Mutation::LoadFailureAsAbsent).then_some(&[][..]));
-        let node = turn.common.node;
+        let node = context.common.node;
         let is_only = self.loads == 0 && self.own.as_ref().is_some_and(Vec::is_empty);
         let is_seen = if is_only {
             object.is_some_and(|object| self.resolver.see_object(node, object))
@@ -418,22 +419,22 @@ impl Get {
             self.own.as_ref().is_some_and(|own| self.resolver.see_object(node, own))
         };
         // This node may have handed off the partition during the disk read.
-        let is_seen = is_seen && (!self.counts || counts_as_owner(turn, self.partition));
+        let is_seen = is_seen && (!self.counts || counts_as_owner(context, self.partition));
         self.tally.answer(node, if is_seen { Knowing::Found } else { Knowing::Failed }, self.counts);
         self.has_object = true;
-        self.proceed(turn, id);
+        self.proceed(context, id);
     }
 
     /// Handles an object fetched from another node.
     pub(crate) fn on_object(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         from: NodeId,
         object: (bool, Option<&[u8]>),
     ) {
         if self.phase != Phase::Reading {
-            turn.common.counters.late_replies += 1;
+            context.common.counters.late_replies += 1;
             return;
         }
         self.fetching.retain(|node| *node != from);
@@ -442,7 +443,7 @@ impl Get {
         } else {
             self.lose(from);
         }
-        self.proceed(turn, id);
+        self.proceed(context, id);
     }
 
     /// Discounts a node that cannot deliver the versions it reported.
@@ -466,33 +467,33 @@ impl Get {
     }
 
     /// Handles the read's timer, which also fires when a node becomes unreachable.
-    pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    pub(crate) fn on_time(&mut self, context: &mut EventContext<'_>, id: Handle) {
         if self.phase == Phase::Done {
             return;
         }
-        if turn.now.steady_us >= self.deadline_us || (self.phase == Phase::Waiting && self.is_overtaken(turn)) {
-            self.finish(turn);
+        if context.now.steady_us >= self.deadline_us || (self.phase == Phase::Waiting && self.is_overtaken(context)) {
+            self.finish(context);
             return;
         }
         match self.phase {
-            Phase::Waiting => return self.start(turn, id),
+            Phase::Waiting => return self.start(context, id),
             Phase::Queued => return self.queue(),
             Phase::Reading | Phase::Done => {}
         }
         if self.is_late {
             self.wake_us = self.deadline_us;
-        } else if turn.now.steady_us >= self.late_us {
-            self.on_late(turn, id);
+        } else if context.now.steady_us >= self.late_us {
+            self.on_late(context, id);
         } else {
             self.wake_us = self.deadline_us.min(self.late_us);
             if self.asked == Asked::Enough {
-                self.maybe_hedge(turn, id);
+                self.maybe_hedge(context, id);
             }
         }
-        if self.is_late && !self.is_answered && self.may_have_new_replica(turn) {
-            self.ask_silent_again(turn, id);
+        if self.is_late && !self.is_answered && self.may_have_new_replica(context) {
+            self.ask_silent_again(context, id);
         }
-        self.proceed(turn, id);
+        self.proceed(context, id);
     }
 
     fn may_have_new_replica(&self, context: &EventContext<'_>) -> bool {
@@ -511,58 +512,59 @@ impl Get {
     }
 
     /// Hedged read: asks the remaining replicas if one of the first is late and the budget allows, or is unreachable.
-    fn maybe_hedge(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    fn maybe_hedge(&mut self, context: &mut EventContext<'_>, id: Handle) {
         // A read that waits only for the local disk needs no other node.
-        let is_late = turn.now.steady_us >= self.all_us && self.tally.waiting().any(|late| late != turn.common.node);
-        if self.tally.verdict() == Verdict::Impossible || (is_late && (self.has_hedge || turn.take_hedges(1))) {
-            self.ask_all(turn, id);
+        let is_late =
+            context.now.steady_us >= self.all_us && self.tally.waiting().any(|late| late != context.common.node);
+        if self.tally.verdict() == Verdict::Impossible || (is_late && (self.has_hedge || context.take_hedges(1))) {
+            self.ask_all(context, id);
         }
     }
 
     /// Handles a timeout: asks fallbacks, which may have hints, and stops waiting for the local disk.
-    fn on_late(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    fn on_late(&mut self, context: &mut EventContext<'_>, id: Handle) {
         self.is_late = true;
         self.wake_us = self.deadline_us;
-        let node = turn.common.node;
+        let node = context.common.node;
         let silent: SmallVec<[NodeId; 4]> = self.tally.waiting().filter(|silent| *silent != node).collect();
-        silent.iter().for_each(|silent| turn.avoid(*silent));
+        silent.iter().for_each(|silent| context.avoid(*silent));
         if self.asked == Asked::Enough || (!self.has_object && self.asked == Asked::Nobody) {
-            self.ask_all(turn, id);
+            self.ask_all(context, id);
         } else {
-            self.ask_fallbacks(turn, id, silent.len());
+            self.ask_fallbacks(context, id, silent.len());
         }
         if !self.has_object {
-            self.bypass_disk(turn, id);
+            self.bypass_disk(context, id);
         }
     }
 
     /// Fetches the object from another node while the local disk is slow.
-    fn bypass_disk(&mut self, turn: &mut EventContext<'_>, id: Handle) {
-        if let Some(other) = self.resolver.instead_of(turn.common.node) {
-            self.fetch(turn, id, other);
+    fn bypass_disk(&mut self, context: &mut EventContext<'_>, id: Handle) {
+        if let Some(other) = self.resolver.instead_of(context.common.node) {
+            self.fetch(context, id, other);
         }
     }
 
-    fn fetch(&mut self, turn: &mut EventContext<'_>, id: Handle, node: NodeId) {
+    fn fetch(&mut self, context: &mut EventContext<'_>, id: Handle, node: NodeId) {
         self.fetching.push(node);
         let read = Message::ObjectRead { hash: self.hash, key: &self.key };
-        let message = turn.write_message(self.partition, id.request(), &read);
-        turn.send(node, self.partition, &message);
+        let message = context.write_message(self.partition, id.request(), &read);
+        context.send(node, self.partition, &message);
     }
 
     /// Advances the read as far as the replies so far allow.
-    fn proceed(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    fn proceed(&mut self, context: &mut EventContext<'_>, id: Handle) {
         if !self.has_object {
             // The local disk is late, and another node may have replied since.
             if self.is_late {
-                self.bypass_disk(turn, id);
+                self.bypass_disk(context, id);
             }
             return;
         }
         // Wait for the objects that are still missing.
-        if let Some(nodes) = self.resolver.missing(turn.common.node) {
-            turn.common.counters.merged_reads += u64::from(!nodes.is_empty());
-            nodes.into_iter().for_each(|node| self.fetch(turn, id, node));
+        if let Some(nodes) = self.resolver.missing(context.common.node) {
+            context.common.counters.merged_reads += u64::from(!nodes.is_empty());
+            nodes.into_iter().for_each(|node| self.fetch(context, id, node));
             return;
         }
         if !self.is_answered {
@@ -570,31 +572,32 @@ impl Get {
             let mut verdict = self.tally.verdict();
             let needs_all = if verdict == Verdict::Met { !has_own } else { self.tally.is_settled() };
             if needs_all && self.asked != Asked::All {
-                self.ask_all(turn, id);
+                self.ask_all(context, id);
                 verdict = self.tally.verdict();
             }
             let is_settled = self.tally.is_settled();
             match verdict {
                 // Without a replica, only all fallbacks together know what this side has written.
-                Verdict::Met if has_own && !self.tally.trusts_absent || is_settled => self.answer(turn),
-                _ if is_settled && self.begins_anew(turn) => return,
-                _ if is_settled => self.answer_what_is_known(turn),
+                Verdict::Met if has_own && !self.tally.trusts_absent || is_settled => self.answer(context),
+                _ if is_settled && self.begins_anew(context) => return,
+                _ if is_settled => self.answer_what_is_known(context),
                 _ => return,
             }
         }
         if self.tally.is_settled() {
             assert!(self.is_answered, "a read ends after its answer");
-            self.repair(turn);
+            self.repair(context);
             self.phase = Phase::Done;
         }
     }
 
     /// Schedules a retry if time and the retry budget allow. Returns true if the read now waits.
-    fn begins_anew(&mut self, turn: &EventContext<'_>) -> bool {
-        let at_us = turn.now.steady_us + self.retry_us;
+    fn begins_anew(&mut self, context: &EventContext<'_>) -> bool {
+        let at_us = context.now.steady_us + self.retry_us;
         // A forwarding node retries with another replica itself. A local read in flight belongs to this attempt.
-        let may = !self.origin.is_forward() && self.loads == 0 && at_us < self.deadline_us && !self.is_overtaken(turn);
-        if may && (self.is_counted || turn.common.retry_budget.has_room(&turn.common.limits, 0)) {
+        let may =
+            !self.origin.is_forward() && self.loads == 0 && at_us < self.deadline_us && !self.is_overtaken(context);
+        if may && (self.is_counted || context.common.retry_budget.has_room(&context.common.limits, 0)) {
             (self.phase, self.wake_us, self.retry_us) = (Phase::Waiting, at_us, next_retry_us(self.retry_us));
         }
         self.phase == Phase::Waiting
@@ -609,8 +612,8 @@ impl Get {
     }
 
     /// Whether a retry might see a write that the same client sent after this read.
-    fn is_overtaken(&self, turn: &EventContext<'_>) -> bool {
-        turn.common.retry_budget.writes(self.hash) != self.writes
+    fn is_overtaken(&self, context: &EventContext<'_>) -> bool {
+        context.common.retry_budget.writes(self.hash) != self.writes
     }
 
     /// Whether the result covers the client's own last write (read-your-writes).
@@ -618,68 +621,68 @@ impl Get {
         self.own_last.is_none_or(|own| self.resolver.covers(own)) || mutated(Mutation::ReadIgnoresOwnLast)
     }
 
-    fn answer(&mut self, turn: &mut EventContext<'_>) {
+    fn answer(&mut self, context: &mut EventContext<'_>) {
         assert!(!self.is_answered && self.has_object, "a client is answered once, with what was read");
         self.is_answered = true;
         let reach = if self.tally.has_owners() && self.has_own() { Reach::Owners } else { Reach::Nodes };
-        turn.answer_found((self.origin, self.partition), &self.resolver.answer(turn.routes), reach);
+        context.answer_found((self.origin, self.partition), &self.resolver.answer(context.routes), reach);
     }
 
     /// Replies with what is known, or fails: too few nodes have replied, and no more will.
-    fn answer_what_is_known(&mut self, turn: &mut EventContext<'_>) {
+    fn answer_what_is_known(&mut self, context: &mut EventContext<'_>) {
         assert!(!self.is_answered && self.has_object, "a client is answered once, with what was read");
         let is_anything_known = self.tally.counted().1 > 0;
         if is_anything_known && self.tally.has_primaries() {
             self.is_answered = true;
             let is_met = self.tally.verdict() == Verdict::Met;
             let reach = if is_met { Reach::Nodes } else { Reach::Fewer };
-            turn.answer_found((self.origin, self.partition), &self.resolver.answer(turn.routes), reach);
+            context.answer_found((self.origin, self.partition), &self.resolver.answer(context.routes), reach);
         } else {
-            self.fail(turn, Failure::ReadTimeout);
+            self.fail(context, Failure::ReadTimeout);
         }
     }
 
     /// The deadline has passed.
-    fn finish(&mut self, turn: &mut EventContext<'_>) {
+    fn finish(&mut self, context: &mut EventContext<'_>) {
         if self.phase == Phase::Queued {
-            self.fail(turn, Failure::Busy);
+            self.fail(context, Failure::Busy);
         } else if !self.is_answered && self.has_object {
             if !mutated(Mutation::ReadAnswersWithoutTold) {
                 self.resolver.lose_missing().into_iter().for_each(|node| self.tally.withdraw(node));
             }
-            self.answer_what_is_known(turn);
+            self.answer_what_is_known(context);
         } else if !self.is_answered {
-            self.fail(turn, Failure::ReadTimeout);
+            self.fail(context, Failure::ReadTimeout);
         }
         if self.has_object {
-            self.repair(turn);
+            self.repair(context);
         }
         self.phase = Phase::Done;
     }
 
-    fn fail(&mut self, turn: &mut EventContext<'_>, failure: Failure) {
+    fn fail(&mut self, context: &mut EventContext<'_>, failure: Failure) {
         assert!(!self.is_answered, "a client is answered once");
         assert!(failure != Failure::InDoubt, "a read changes nothing");
         self.is_answered = true;
         self.phase = Phase::Done;
-        turn.answer_failed((self.origin, self.partition), failure);
+        context.answer_failed((self.origin, self.partition), failure);
     }
 
     /// Read repair: sends the result to stale replicas.
-    fn repair(&mut self, turn: &mut EventContext<'_>) {
+    fn repair(&mut self, context: &mut EventContext<'_>) {
         // This includes partial replicas, which do not count yet because they have lost their disk.
-        let owners = turn.preference_list(self.partition, self.quorum.n).owners;
+        let owners = context.preference_list(self.partition, self.quorum.n).owners;
         let told = self.tally.told().filter(|node| owners.contains(node));
         // Replicas may agree on siblings from before last-writer-wins. The client has not seen the losers, so they must
         // go, or tombstone GC would uncover them.
-        let has_loser = turn.policy(&self.key).is_lww() && lww::has_loser(self.resolver.object());
+        let has_loser = context.policy(&self.key).is_lww() && lww::has_loser(self.resolver.object());
         let stale = if has_loser { told.collect() } else { self.resolver.stale(told) };
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
         if !stale.is_empty() {
-            repair(turn, &key, &self.resolver.answer(turn.routes), stale.into_iter());
+            repair(context, &key, &self.resolver.answer(context.routes), stale.into_iter());
         }
-        if self.tally.trusts_absent && !self.resolver.stale([turn.common.node].into_iter()).is_empty() {
-            repair_own_hint(turn, &key, &self.resolver.answer(turn.routes));
+        if self.tally.trusts_absent && !self.resolver.stale([context.common.node].into_iter()).is_empty() {
+            repair_own_hint(context, &key, &self.resolver.answer(context.routes));
         }
     }
 

@@ -143,7 +143,7 @@ enum Lack {
 
 impl Put {
     /// Initializes the write.
-    pub(crate) fn begin(&mut self, turn: &mut EventContext<'_>, command: &PutCommand<'_>) {
+    pub(crate) fn begin(&mut self, context: &mut EventContext<'_>, command: &PutCommand<'_>) {
         let key = command.write.key;
         self.origin = command.origin;
         self.options = command.options;
@@ -157,7 +157,7 @@ impl Put {
         (self.retry_us, self.grant) = (NODES_RETRY_US, None);
         (self.is_blind, self.has_value) = (command.write.context.is_none(), command.write.wanted.value.is_some());
         self.beside = None;
-        turn.common.counters.puts += 1;
+        context.common.counters.puts += 1;
     }
 
     /// Waits behind an earlier write of the key.
@@ -167,7 +167,7 @@ impl Put {
     }
 
     /// Starts or retries the write. With `fresh`, the command need not be copied.
-    pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle, fresh: Option<&WriteRef<'_>>) {
+    pub(crate) fn start(&mut self, context: &mut EventContext<'_>, id: Handle, fresh: Option<&WriteRef<'_>>) {
         let write = fresh.copied().unwrap_or_else(|| self.saved.borrowed());
         let is_plain_delete =
             write.context.is_none() && write.wanted.value.is_none() && !mutated(Mutation::DeleteDoesNotRead);
@@ -175,7 +175,7 @@ impl Put {
             Some(write) if is_plain_delete => self.saved.save(write),
             _ => {}
         }
-        if is_plain_delete { self.gather(turn, id) } else { self.stamp(turn, id, fresh) }
+        if is_plain_delete { self.gather(context, id) } else { self.stamp(context, id, fresh) }
     }
 
     /// Whether later commands for the key have to wait.
@@ -189,47 +189,47 @@ impl Put {
     }
 
     /// Reads the other replicas' versions, so that the delete replaces them (rule S7).
-    fn gather(&mut self, turn: &mut EventContext<'_>, id: Handle) {
-        (self.phase, self.quorum) = (Phase::Gathering, turn.current_quorum(self.quorum));
+    fn gather(&mut self, context: &mut EventContext<'_>, id: Handle) {
+        (self.phase, self.quorum) = (Phase::Gathering, context.current_quorum(self.quorum));
         let pr = if mutated(Mutation::DeleteReadsAnybody) { 0 } else { self.quorum.pr };
-        let list = turn.preference_list(self.partition, self.quorum.n);
-        let state = turn.routes.standing(self.partition);
-        let r = turn.shrunk(&self.saved.borrowed().key, self.quorum, self.options).r;
+        let list = context.preference_list(self.partition, self.quorum.n);
+        let state = context.routes.standing(self.partition);
+        let r = context.shrunk(&self.saved.borrowed().key, self.quorum, self.options).r;
         self.gathered.start((list.owners.len(), !state.is_elsewhere, state.mark), r, pr);
         self.gathered.is_rebalancing = state.is_moving;
-        self.gathered.trusts_partial |= turn.trusts_partial(self.partition, self.saved.borrowed().key.bytes);
-        let node = turn.common.node;
+        self.gathered.trusts_partial |= context.trusts_partial(self.partition, self.saved.borrowed().key.bytes);
+        let node = context.common.node;
         let is_owner = list.owners.contains(&node);
         let write = self.saved.borrowed();
-        turn.common.held.look_up(&*turn.store, &write.key);
-        let knowing = if turn.common.held.versions.is_empty() { Knowing::Absent } else { Knowing::Found };
-        let counts = is_owner && counts_as_owner(turn, self.partition);
+        context.common.held.look_up(&*context.store, &write.key);
+        let knowing = if context.common.held.versions.is_empty() { Knowing::Absent } else { Knowing::Found };
+        let counts = is_owner && counts_as_owner(context, self.partition);
         self.gathered.ask(node, is_owner);
         self.gathered.answer(node, knowing, counts);
         let read = Message::VersionRead { hash: self.hash, key: write.key.bytes };
-        let message = turn.write_message(self.partition, id.request(), &read);
+        let message = context.write_message(self.partition, id.request(), &read);
         for &owner in list.owners {
-            if owner != node && turn.is_reachable(owner, write.key.bytes) {
+            if owner != node && context.is_reachable(owner, write.key.bytes) {
                 self.gathered.ask(owner, true);
-                turn.send(owner, self.partition, &message);
+                context.send(owner, self.partition, &message);
             }
         }
         // Fallbacks may have hints for the missing replicas.
         let missing = list.owners.iter().filter(|owner| !self.gathered.was_asked(**owner)).count();
-        let is_usable = |node: &NodeId| *node != turn.common.node && turn.is_usable(*node);
+        let is_usable = |node: &NodeId| *node != context.common.node && context.is_usable(*node);
         let fallbacks: SmallVec<[NodeId; 4]> = list.fallbacks().filter(is_usable).take(missing).collect();
         for node in fallbacks {
             self.gathered.ask(node, false);
-            turn.send(node, self.partition, &message);
+            context.send(node, self.partition, &message);
         }
         self.wake_us = self.deadline_us;
-        self.on_gathered(turn, id);
+        self.on_gathered(context, id);
     }
 
     /// Handles another node's versions.
     pub(crate) fn on_versions(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         (from, mark): (NodeId, Fingerprint),
         (is_owner, versions): (bool, VersionsView<'_>),
@@ -237,95 +237,105 @@ impl Put {
         // A reply that does not cover the write is a late one from a delete's gathering phase.
         if self.stamped.is_some_and(|stamped| is_owner && versions.context().covers(stamped.dot)) {
             self.copies.on_serving(from);
-            return self.settle(turn, id);
+            return self.settle(context, id);
         }
         let knowing = if versions.context().is_empty() { Knowing::Absent } else { Knowing::Found };
         if self.phase != Phase::Gathering || !self.gathered.answer_under(from, knowing, is_owner, mark) {
-            turn.common.counters.late_replies += 1;
+            context.common.counters.late_replies += 1;
             return;
         }
         self.seen.merge(&versions.context().to_context());
-        self.on_gathered(turn, id);
+        self.on_gathered(context, id);
     }
 
-    fn on_gathered(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    fn on_gathered(&mut self, context: &mut EventContext<'_>, id: Handle) {
         match self.gathered.verdict() {
             Verdict::Pending => {}
-            Verdict::Met => self.stamp(turn, id, None),
-            Verdict::Impossible => self.await_nodes(turn, None),
+            Verdict::Met => self.stamp(context, id, None),
+            Verdict::Impossible => self.await_nodes(context, None),
         }
     }
 
     /// Assigns the dot and sends the copies, if possible.
-    fn stamp(&mut self, turn: &mut EventContext<'_>, id: Handle, fresh: Option<&WriteRef<'_>>) {
-        if turn.now.steady_us >= self.deadline_us && !mutated(Mutation::StampAfterDeadline) {
+    fn stamp(&mut self, context: &mut EventContext<'_>, id: Handle, fresh: Option<&WriteRef<'_>>) {
+        if context.now.steady_us >= self.deadline_us && !mutated(Mutation::StampAfterDeadline) {
             // A node that was paused must not execute a write after the client's deadline (rule S8).
-            self.refuse(turn, Failure::Busy);
+            self.refuse(context, Failure::Busy);
             return;
         }
-        self.quorum = turn.current_quorum(self.quorum);
+        self.quorum = context.current_quorum(self.quorum);
         if self.grant.is_some() {
-            self.quorum.pw = quorum_size(turn.routes, self.partition, self.quorum.n, self.quorum.pw);
+            self.quorum.pw = quorum_size(context.routes, self.partition, self.quorum.n, self.quorum.pw);
         }
         let shrunk = || {
-            turn.shrunk(&fresh.map_or_else(|| self.saved.borrowed().key, |write| write.key), self.quorum, self.options)
+            context.shrunk(
+                &fresh.map_or_else(|| self.saved.borrowed().key, |write| write.key),
+                self.quorum,
+                self.options,
+            )
         };
-        if !Copies::is_possible(turn, self.partition, self.quorum)
-            && !Copies::is_possible(turn, self.partition, shrunk())
+        if !Copies::is_possible(context, self.partition, self.quorum)
+            && !Copies::is_possible(context, self.partition, shrunk())
         {
-            self.await_nodes(turn, fresh);
+            self.await_nodes(context, fresh);
             return;
         }
         if let Some(grant) = self.grant
-            && !grant.holds(turn, (self.partition, self.hash), (self.quorum.n, self.quorum.pw))
+            && !grant.holds(context, (self.partition, self.hash), (self.quorum.n, self.quorum.pw))
         {
-            self.refuse(turn, Failure::NotCoordinating);
+            self.refuse(context, Failure::NotCoordinating);
             return;
         }
         let loaded = (!self.loaded.is_empty()).then(|| ObjectView::check(&self.loaded).expect("checked when loaded"));
         let write = fresh.copied().unwrap_or_else(|| self.saved.borrowed());
         // The commands of a Paxos round were admitted one by one, after its prepare.
         if self.grant.is_none()
-            && let Some(fullness) = turn.quorum_refusal(&write.key, &write.wanted, self.quorum)
+            && let Some(fullness) = context.quorum_refusal(&write.key, &write.wanted, self.quorum)
         {
-            self.refuse(turn, Failure::of_fullness(fullness));
+            self.refuse(context, Failure::of_fullness(fullness));
             return;
         }
         assert!(self.stamped.is_none() && !self.is_answered, "a write gets one dot, and before its reply");
         // Use the current ring: a fallback assigns dots under stricter rules (rule S4).
-        let is_owner = turn.preference_list(self.partition, self.quorum.n).owners.contains(&turn.common.node);
+        let is_owner = context.preference_list(self.partition, self.quorum.n).owners.contains(&context.common.node);
         let grant = self.grant;
-        match compose(turn, &write, (&self.seen, loaded), (is_owner, grant), self.deadline_us, &mut self.copies.object)
-        {
+        match compose(
+            context,
+            &write,
+            (&self.seen, loaded),
+            (is_owner, grant),
+            self.deadline_us,
+            &mut self.copies.object,
+        ) {
             Ok(stamped) => {
                 self.stamped = Some(stamped);
                 self.phase = Phase::Copying;
-                self.copies.start(turn, id, &write.key, (self.quorum, self.deadline_us), grant.is_some());
+                self.copies.start(context, id, &write.key, (self.quorum, self.deadline_us), grant.is_some());
                 if let Some(grant) = self.grant.filter(|_| mutated(Mutation::CommitReportedEarly)) {
                     grant.tell_queue(
-                        turn,
+                        context,
                         self.partition,
                         &Message::Committed { hash: self.hash, ballot: stamped.dot.clock },
                     );
                 }
-                self.settle(turn, id);
+                self.settle(context, id);
             }
-            Err(Obstacle::TooManySiblings) => self.refuse(turn, Failure::TooManySiblings),
-            Err(Obstacle::TooLarge) => self.refuse(turn, Failure::TooLarge),
+            Err(Obstacle::TooManySiblings) => self.refuse(context, Failure::TooManySiblings),
+            Err(Obstacle::TooLarge) => self.refuse(context, Failure::TooLarge),
             Err(obstacle) => {
                 if let Some(write) = fresh {
                     self.saved.save(write);
                 }
                 match obstacle {
-                    Obstacle::NeedValues => self.load(turn, id),
+                    Obstacle::NeedValues => self.load(context, id),
                     // A forwarding node finds another replica sooner than this node gets a new actor. A Paxos round
                     // reads again.
                     _ if self.origin.is_forward() || self.grant.is_some() => {
-                        self.refuse(turn, Failure::NotCoordinating)
+                        self.refuse(context, Failure::NotCoordinating)
                     }
                     _ => {
                         (self.phase, self.lacks) = (Phase::Waiting, Lack::Actor);
-                        self.wake_us = self.deadline_us.min(turn.now.steady_us + STAMP_RETRY_US);
+                        self.wake_us = self.deadline_us.min(context.now.steady_us + STAMP_RETRY_US);
                     }
                 }
             }
@@ -334,10 +344,10 @@ impl Put {
 
     /// Waits for more nodes to respond. A client that retries on an error may get its write executed twice, so this
     /// node retries for it until the deadline. A forwarded write is refused: its sender finds another replica sooner.
-    fn await_nodes(&mut self, turn: &mut EventContext<'_>, fresh: Option<&WriteRef<'_>>) {
-        let may_wait = self.is_counted || turn.common.retry_budget.has_room(&turn.common.limits, self.bytes);
-        if self.origin.is_forward() || self.grant.is_some() || !may_wait || turn.now.steady_us >= self.deadline_us {
-            self.refuse(turn, Failure::NoReplicas);
+    fn await_nodes(&mut self, context: &mut EventContext<'_>, fresh: Option<&WriteRef<'_>>) {
+        let may_wait = self.is_counted || context.common.retry_budget.has_room(&context.common.limits, self.bytes);
+        if self.origin.is_forward() || self.grant.is_some() || !may_wait || context.now.steady_us >= self.deadline_us {
+            self.refuse(context, Failure::NoReplicas);
             return;
         }
         if let Some(write) = fresh {
@@ -346,37 +356,37 @@ impl Put {
         // The surviving siblings may have changed by then.
         self.loaded.clear();
         (self.phase, self.lacks) = (Phase::Waiting, Lack::Nodes);
-        self.wake_us = self.deadline_us.min(turn.now.steady_us + self.retry_us);
+        self.wake_us = self.deadline_us.min(context.now.steady_us + self.retry_us);
         self.retry_us = next_retry_us(self.retry_us);
     }
 
     /// Reads the surviving siblings.
-    fn load(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    fn load(&mut self, context: &mut EventContext<'_>, id: Handle) {
         (self.phase, self.wake_us) = (Phase::Loading, self.deadline_us);
         self.loaded.clear();
-        let homes: SmallVec<[Home; 2]> = turn.common.held.homes.clone();
+        let homes: SmallVec<[Home; 2]> = context.common.held.homes.clone();
         assert!(!homes.is_empty(), "siblings are somewhere");
         self.loads = u8::try_from(homes.len()).expect("few nodes are stood in for");
         let key = self.saved.borrowed().key;
-        homes.into_iter().for_each(|home| turn.load(id.token(0), home, &key));
+        homes.into_iter().for_each(|home| context.load(id.token(0), home, &key));
     }
 
     /// Handles the result of a local read.
-    pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
+    pub(crate) fn on_loaded(&mut self, context: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
         assert!(self.phase == Phase::Loading && self.loads > 0, "reads end while they are waited for");
         self.loads -= 1;
         if !object.is_some_and(|object| merge_into(&mut self.loaded, object)) {
             // The write cannot be sent without the surviving siblings. Nothing was sent yet.
-            self.refuse(turn, Failure::NotCoordinating);
+            self.refuse(context, Failure::NotCoordinating);
         } else if self.loads == 0 {
-            self.stamp(turn, id, None);
+            self.stamp(context, id, None);
         }
     }
 
     /// Handles the store's result for the local copy or a local hint.
     pub(crate) fn on_stored(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         part: u8,
         result: Result<(), StoreFailure>,
@@ -387,22 +397,22 @@ impl Put {
         if part == OWN_COPY && !is_stored && self.grant.is_none() && !mutated(Mutation::SameActorAfterFailedAppend) {
             // Other replicas have the write, but this node loses it: the actor's next dot would wrongly cover it (rule
             // S1).
-            turn.common.dots.retire(stamped.dot.actor.unversioned(), turn.effects);
+            context.common.dots.retire(stamped.dot.actor.unversioned(), context.effects);
         }
-        self.copies.on_stored(turn, id, part, is_stored);
-        self.settle(turn, id);
+        self.copies.on_stored(context, id, part, is_stored);
+        self.settle(context, id);
     }
 
     /// A replica has stored its copy or refused it.
     pub(crate) fn on_outcome(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         from: (NodeId, Fingerprint),
         outcome: WriteOutcome,
     ) {
         if self.phase != Phase::Copying {
-            turn.common.counters.late_replies += 1;
+            context.common.counters.late_replies += 1;
             return;
         }
         assert!(self.stamped.is_some(), "a replicated write has a dot");
@@ -412,20 +422,20 @@ impl Put {
                 self.beside = self.beside.max(Some(newest));
                 (true, is_durable)
             }
-            WriteOutcome::Refused(Refusal::NotOwner) if self.is_new_replica(turn, from.0) => {
+            WriteOutcome::Refused(Refusal::NotOwner) if self.is_new_replica(context, from.0) => {
                 // It has not heard of the ring yet, so it gets the copy again, like a lost one.
                 self.copies.on_unreachable(from.0, true);
-                self.copies.reroute(turn, id, self.urgency(false));
-                return self.settle(turn, id);
+                self.copies.reroute(context, id, self.urgency(false));
+                return self.settle(context, id);
             }
-            WriteOutcome::Refused(Refusal::Promised) if self.copies.needs_no_fallback_for(turn, from) => {
-                self.copies.on_preempted(turn, from.0);
-                return self.settle(turn, id);
+            WriteOutcome::Refused(Refusal::Promised) if self.copies.needs_no_fallback_for(context, from) => {
+                self.copies.on_preempted(context, from.0);
+                return self.settle(context, id);
             }
             WriteOutcome::Refused(_) => (false, false),
         };
-        self.copies.on_outcome(turn, id, from, is_stored, is_durable);
-        self.settle(turn, id);
+        self.copies.on_outcome(context, id, from, is_stored, is_durable);
+        self.settle(context, id);
     }
 
     fn is_new_replica(&self, context: &EventContext<'_>, node: NodeId) -> bool {
@@ -455,37 +465,39 @@ impl Put {
     }
 
     /// Stops waiting for more nodes, and refuses the write.
-    pub(crate) fn give_up(&mut self, turn: &mut EventContext<'_>) {
+    pub(crate) fn give_up(&mut self, context: &mut EventContext<'_>) {
         assert!(self.awaits_nodes(), "only a waiting write is given up");
-        self.refuse(turn, Failure::NoReplicas);
+        self.refuse(context, Failure::NoReplicas);
     }
 
     /// Handles the write's timer, which also fires when a node becomes unreachable. With `is_crowded`, an acknowledged
     /// write does not wait for late copies.
-    pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle, is_crowded: bool) {
-        let is_over = turn.now.steady_us >= self.deadline_us;
+    pub(crate) fn on_time(&mut self, context: &mut EventContext<'_>, id: Handle, is_crowded: bool) {
+        let is_over = context.now.steady_us >= self.deadline_us;
         // The deadline may have been extended.
         self.wake_us = self.deadline_us;
         match self.phase {
             Phase::Done => {}
-            Phase::Gathering if is_over => self.refuse(turn, Failure::NoReplicas),
-            Phase::Waiting if self.awaits_nodes() && is_over => self.give_up(turn),
-            Phase::Waiting if is_over => self.refuse(turn, Failure::NotCoordinating),
-            Phase::Queued | Phase::Loading if is_over => self.refuse(turn, Failure::Busy),
-            Phase::Gathering => self.on_gathered(turn, id),
-            Phase::Waiting if !self.awaits_nodes() && mutated(Mutation::DeleteForgetsOwn) => self.stamp(turn, id, None),
+            Phase::Gathering if is_over => self.refuse(context, Failure::NoReplicas),
+            Phase::Waiting if self.awaits_nodes() && is_over => self.give_up(context),
+            Phase::Waiting if is_over => self.refuse(context, Failure::NotCoordinating),
+            Phase::Queued | Phase::Loading if is_over => self.refuse(context, Failure::Busy),
+            Phase::Gathering => self.on_gathered(context, id),
+            Phase::Waiting if !self.awaits_nodes() && mutated(Mutation::DeleteForgetsOwn) => {
+                self.stamp(context, id, None)
+            }
             // A plain delete reads the versions again: this node may have handed off the partition since.
-            Phase::Waiting => self.start(turn, id, None),
+            Phase::Waiting => self.start(context, id, None),
             Phase::Queued | Phase::Loading => {}
             Phase::Copying => {
                 if !is_over {
-                    self.copies.reroute(turn, id, self.urgency(is_crowded));
+                    self.copies.reroute(context, id, self.urgency(is_crowded));
                     // Once the client has its reply, hints are enough.
                     if !self.is_answered {
-                        self.copies.send_again(turn, id);
+                        self.copies.send_again(context, id);
                     }
                 }
-                self.settle(turn, id);
+                self.settle(context, id);
             }
         }
     }
@@ -499,28 +511,28 @@ impl Put {
     }
 
     /// Replies once the outcome is decided, and ends the write when nothing is left to do.
-    fn settle(&mut self, turn: &mut EventContext<'_>, id: Handle) {
-        let is_over = turn.now.steady_us >= self.deadline_us;
+    fn settle(&mut self, context: &mut EventContext<'_>, id: Handle) {
+        let is_over = context.now.steady_us >= self.deadline_us;
         if is_over {
             // At the deadline either a last reply or the timer may come first. Neither may leave a replica without a
             // hint.
-            self.copies.give_hints(turn, id);
+            self.copies.give_hints(context, id);
         }
         let asker = (self.origin, self.partition);
         let mut until_us = self.deadline_us;
         if !self.is_answered {
-            match self.verdict(turn) {
-                Verdict::Met => match self.copies.awaits_second_zone_us(turn).filter(|_| !is_over) {
+            match self.verdict(context) {
+                Verdict::Met => match self.copies.awaits_second_zone_us(context).filter(|_| !is_over) {
                     Some(due_us) => until_us = until_us.min(due_us),
-                    None => self.answer_written(turn),
+                    None => self.answer_written(context),
                 },
                 Verdict::Pending if !is_over => {}
                 _ if mutated(Mutation::TimeoutForgotten) => self.is_answered = true,
-                _ if mutated(Mutation::TimeoutAsSuccess) => self.answer_written(turn),
+                _ if mutated(Mutation::TimeoutAsSuccess) => self.answer_written(context),
                 _ => {
                     assert!(self.stamped.is_some(), "only what was sent is in doubt");
                     self.is_answered = true;
-                    turn.answer_failed(asker, Failure::InDoubt);
+                    context.answer_failed(asker, Failure::InDoubt);
                 }
             }
         }
@@ -528,54 +540,54 @@ impl Put {
             self.phase = Phase::Done;
             return;
         }
-        let next_us = self.copies.next_reroute_us(turn, !self.is_answered).map_or(until_us, |due| due.min(until_us));
+        let next_us = self.copies.next_reroute_us(context, !self.is_answered).map_or(until_us, |due| due.min(until_us));
         self.wake_us = if is_over { u64::MAX } else { next_us };
     }
 
-    fn answer_written(&mut self, turn: &mut EventContext<'_>) {
+    fn answer_written(&mut self, context: &mut EventContext<'_>) {
         assert!(!self.is_answered, "a client is answered once");
         self.is_answered = true;
         let stamped @ Composed { dot, is_alone, beside, .. } = self.stamped.expect("a kept write has a dot");
         let asker = (self.origin, self.partition);
-        if stamped.is_late(turn.now) {
-            return turn.answer_failed(asker, Failure::InDoubt);
+        if stamped.is_late(context.now) {
+            return context.answer_failed(asker, Failure::InDoubt);
         }
         if let Some(grant) = self.grant {
-            turn.common.acceptor.note_committed(self.hash, dot.clock);
-            grant.tell_queue(turn, self.partition, &Message::Committed { hash: self.hash, ballot: dot.clock });
+            context.common.acceptor.note_committed(self.hash, dot.clock);
+            grant.tell_queue(context, self.partition, &Message::Committed { hash: self.hash, ballot: dot.clock });
             if let Some(until_us) = grant.extended_until_us {
-                end_write(turn, self.partition, self.hash, until_us);
+                end_write(context, self.partition, self.hash, until_us);
             }
         }
         let key = Key { bytes: &self.copies.key, partition: self.partition, hash: self.hash };
-        return_object(turn, self.origin, &key, &self.copies.object);
+        return_object(context, self.origin, &key, &self.copies.object);
         if is_alone {
             let object = ObjectView::checked_before(&self.copies.object);
             assert!(object.context().covers(dot), "the client's next write replaces this one");
             // A write with a client's context is meant to leave siblings, and a tombstone hides nothing.
             let is_checked =
-                self.has_value && (self.is_blind || self.grant.is_some()) && turn.reports_conflicts_to(asker.0);
+                self.has_value && (self.is_blind || self.grant.is_some()) && context.reports_conflicts_to(asker.0);
             match self.beside.max(beside).filter(|_| is_checked) {
-                None => turn.answer_written(asker, dot, true, object.context().bytes()),
-                Some(newest) => turn.answer_written_beside(asker, dot, object.context().bytes(), newest),
+                None => context.answer_written(asker, dot, true, object.context().bytes()),
+                Some(newest) => context.answer_written_beside(asker, dot, object.context().bytes(), newest),
             }
         } else {
-            let mut context = Vec::new();
-            self.saved.context().encode(&mut context);
-            turn.answer_written(asker, dot, false, &context);
+            let mut seen = Vec::new();
+            self.saved.context().encode(&mut seen);
+            context.answer_written(asker, dot, false, &seen);
         }
     }
 
     /// Fails a write of which nothing was sent.
-    fn refuse(&mut self, turn: &mut EventContext<'_>, failure: Failure) {
+    fn refuse(&mut self, context: &mut EventContext<'_>, failure: Failure) {
         assert!(self.stamped.is_none() && !self.is_answered, "a sent write is not refused");
         assert!(failure != Failure::InDoubt, "nothing was sent");
         if let Some(grant) = self.grant {
-            grant.tell_queue(turn, self.partition, &Message::Release { hash: self.hash });
+            grant.tell_queue(context, self.partition, &Message::Release { hash: self.hash });
         }
         self.is_answered = true;
         self.phase = Phase::Done;
-        turn.answer_failed((self.origin, self.partition), self.repetition.refusal(failure));
+        context.answer_failed((self.origin, self.partition), self.repetition.refusal(failure));
     }
 
     /// Frees large buffers when the write ends.

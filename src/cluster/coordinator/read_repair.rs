@@ -18,18 +18,23 @@ use crate::gc::purged_versions::{Left, without_purged};
 use crate::replica::{is_owner, is_young};
 
 /// Sends the object to the stale replicas, which may include this node.
-pub(crate) fn repair(turn: &mut EventContext<'_>, key: &Key<'_>, object: &[u8], stale: impl Iterator<Item = NodeId>) {
-    send(turn, key, object, stale, |turn| turn.common.repairs.take(turn.now));
-}
-
-/// Like `repair`, but exempt from the rate limit, for a Paxos round that waits for it.
-pub(crate) fn repair_now(
-    turn: &mut EventContext<'_>,
+pub(crate) fn repair(
+    context: &mut EventContext<'_>,
     key: &Key<'_>,
     object: &[u8],
     stale: impl Iterator<Item = NodeId>,
 ) {
-    send(turn, key, object, stale, |_| true);
+    send(context, key, object, stale, |context| context.common.repairs.take(context.now));
+}
+
+/// Like `repair`, but exempt from the rate limit, for a Paxos round that waits for it.
+pub(crate) fn repair_now(
+    context: &mut EventContext<'_>,
+    key: &Key<'_>,
+    object: &[u8],
+    stale: impl Iterator<Item = NodeId>,
+) {
+    send(context, key, object, stale, |_| true);
 }
 
 /// Like `repair_now`, for a full replica that the round's quorum needs. It would refuse a repair.
@@ -58,23 +63,23 @@ fn repair_here(context: &mut EventContext<'_>, token: StoreToken, key: &Key<'_>,
 
 /// Stores the object as a hint on this fallback. A removal that follows the read must include the additions that it
 /// removes (rule D7), and only another fallback may have them.
-pub(crate) fn repair_own_hint(turn: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) {
-    let Some(&target) = turn.routes.owners(key.partition).first() else { return };
-    if is_owner(turn, key.partition) || !is_young(turn, object) {
+pub(crate) fn repair_own_hint(context: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) {
+    let Some(&target) = context.routes.owners(key.partition).first() else { return };
+    if is_owner(context, key.partition) || !is_young(context, object) {
         return;
     }
-    turn.common.counters.read_repairs += 1;
-    store_here(turn, StoreToken::NOBODY, Home::Hinted { partition: key.partition, target }, key, object);
+    context.common.counters.read_repairs += 1;
+    store_here(context, StoreToken::NOBODY, Home::Hinted { partition: key.partition, target }, key, object);
 }
 
-fn store_here(turn: &mut EventContext<'_>, token: StoreToken, home: Home, key: &Key<'_>, object: &[u8]) {
-    let key_span = turn.effects.write(|out| out.extend_from_slice(key.bytes));
-    let object_span = turn.effects.write(|out| out.extend_from_slice(object));
-    turn.store_object(token, home, key.hash, (key_span, object_span));
+fn store_here(context: &mut EventContext<'_>, token: StoreToken, home: Home, key: &Key<'_>, object: &[u8]) {
+    let key_span = context.effects.write(|out| out.extend_from_slice(key.bytes));
+    let object_span = context.effects.write(|out| out.extend_from_slice(object));
+    context.store_object(token, home, key.hash, (key_span, object_span));
 }
 
 fn send(
-    turn: &mut EventContext<'_>,
+    context: &mut EventContext<'_>,
     key: &Key<'_>,
     object: &[u8],
     stale: impl Iterator<Item = NodeId>,
@@ -91,20 +96,23 @@ fn send(
     }
     let mut message = None;
     for node in stale {
-        assert!(turn.routes.owners(key.partition).contains(&node), "a fallback's copy is a hint, and is not repaired");
-        if !may(turn) {
-            turn.common.counters.read_repairs_skipped += 1;
+        assert!(
+            context.routes.owners(key.partition).contains(&node),
+            "a fallback's copy is a hint, and is not repaired"
+        );
+        if !may(context) {
+            context.common.counters.read_repairs_skipped += 1;
             continue;
         }
-        turn.common.counters.read_repairs += 1;
-        if node == turn.common.node {
-            repair_here(turn, StoreToken::NOBODY, key, object);
+        context.common.counters.read_repairs += 1;
+        if node == context.common.node {
+            repair_here(context, StoreToken::NOBODY, key, object);
             continue;
         }
         let message = message.get_or_insert_with(|| {
             let repair = Message::Repair { hash: key.hash, key: key.bytes, object };
-            turn.write_message(key.partition, RequestId::NONE, &repair)
+            context.write_message(key.partition, RequestId::NONE, &repair)
         });
-        turn.send(node, key.partition, message);
+        context.send(node, key.partition, message);
     }
 }

@@ -11,6 +11,7 @@ use std::borrow::Cow;
 use annulus_object::{ContextView, Dot, ObjectView};
 use smallvec::SmallVec;
 
+use crate::base::feature::Feature;
 use crate::base::ids::NodeId;
 use crate::base::mutation::{Mutation, mutated};
 use crate::coordinator::compose::shrink;
@@ -78,7 +79,7 @@ impl ReadResolver {
     /// The merged object for a client: without the rewrites of a value that one of the nodes has deleted (rule S17).
     pub(crate) fn answer(&self, routes: &dyn Routes) -> Cow<'_, [u8]> {
         let mut object = Cow::Borrowed(self.object());
-        if !self.is_unanimous() && has_rewrite(&object) && routes.knows_conflicts() {
+        if !self.is_unanimous() && has_rewrite(&object) && routes.supports(Feature::ConflictRules) {
             let reference = versions_of(&self.reference);
             for versions in self.others.iter().map(|witness| &witness.versions).chain([&reference]) {
                 object = without_revived(&object, versions).map_or(object, Cow::Owned);

@@ -81,131 +81,131 @@ impl Requests {
     }
 
     /// Whether there is capacity for one more command of this size.
-    pub(crate) fn has_room(&self, turn: &EventContext<'_>, bytes: usize) -> bool {
-        let limits = &turn.common.limits;
-        self.len() < limits.requests_max && turn.common.request_bytes + bytes <= limits.request_bytes_max
+    pub(crate) fn has_room(&self, context: &EventContext<'_>, bytes: usize) -> bool {
+        let limits = &context.common.limits;
+        self.len() < limits.requests_max && context.common.request_bytes + bytes <= limits.request_bytes_max
     }
 
     /// Whether this node can coordinate the write as a replica now.
-    pub(crate) fn is_put_coordinator(turn: &mut EventContext<'_>, command: &PutCommand<'_>) -> bool {
+    pub(crate) fn is_put_coordinator(context: &mut EventContext<'_>, command: &PutCommand<'_>) -> bool {
         let partition = command.write.key.partition;
-        let is_owner = turn.preference_list(partition, command.quorum.n).owners.contains(&turn.common.node);
-        let takes = command.write.wanted.only_removes() || turn.store.takes_writes();
-        let takes = takes && turn.own_refusal(&command.write.key, &command.write.wanted).is_none();
-        let takes = takes && !turn.common.rebalancer.is_closed(partition);
-        let unix_ms = turn.now.unix_ms;
-        let common = &mut *turn.common;
-        is_owner && takes && common.dots.is_possible(turn.store, unix_ms, partition, turn.effects)
+        let is_owner = context.preference_list(partition, command.quorum.n).owners.contains(&context.common.node);
+        let takes = command.write.wanted.only_removes() || context.store.takes_writes();
+        let takes = takes && context.own_refusal(&command.write.key, &command.write.wanted).is_none();
+        let takes = takes && !context.common.rebalancer.is_closed(partition);
+        let unix_ms = context.now.unix_ms;
+        let common = &mut *context.common;
+        is_owner && takes && common.dots.is_possible(context.store, unix_ms, partition, context.effects)
     }
 
     /// Whether so many commands are in flight that acknowledged writes must end early.
-    fn is_crowded(&self, turn: &EventContext<'_>) -> bool {
-        let limits = &turn.common.limits;
-        self.len() * 2 > limits.requests_max || turn.common.request_bytes * 2 > limits.request_bytes_max
+    fn is_crowded(&self, context: &EventContext<'_>) -> bool {
+        let limits = &context.common.limits;
+        self.len() * 2 > limits.requests_max || context.common.request_bytes * 2 > limits.request_bytes_max
     }
 
     /// A client of this node writes.
-    pub(crate) fn on_put(&mut self, turn: &mut EventContext<'_>, command: &PutCommand<'_>) {
-        turn.common.retry_budget.note_write(command.write.key.hash);
+    pub(crate) fn on_put(&mut self, context: &mut EventContext<'_>, command: &PutCommand<'_>) {
+        context.common.retry_budget.note_write(command.write.key.hash);
         let bytes = command.write.bytes();
-        if !turn.common.limits.takes_value(command.write.wanted.value) {
-            turn.answer_failed((command.origin, command.write.key.partition), Failure::TooLarge);
-        } else if !self.has_room(turn, bytes) {
-            turn.answer_failed((command.origin, command.write.key.partition), Failure::Busy);
-        } else if Self::is_put_coordinator(turn, command) {
-            self.coordinate_put(turn, command);
+        if !context.common.limits.takes_value(command.write.wanted.value) {
+            context.answer_failed((command.origin, command.write.key.partition), Failure::TooLarge);
+        } else if !self.has_room(context, bytes) {
+            context.answer_failed((command.origin, command.write.key.partition), Failure::Busy);
+        } else if Self::is_put_coordinator(context, command) {
+            self.coordinate_put(context, command);
         } else {
-            self.pass_on(turn, command.write.key.hash, |forward| forward.begin_put(command));
+            self.pass_on(context, command.write.key.hash, |forward| forward.begin_put(command));
         }
     }
 
     /// A client of this node reads. Forwarded reads of a key that `is_hot` rotate over its replicas.
-    pub(crate) fn on_get(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>, is_hot: bool) {
-        let list = turn.preference_list(command.key.partition, command.quorum.n);
-        if !self.has_room(turn, 0) {
-            turn.answer_failed((command.origin, command.key.partition), Failure::Busy);
-        } else if list.owners.contains(&turn.common.node) {
-            self.coordinate_get(turn, command);
+    pub(crate) fn on_get(&mut self, context: &mut EventContext<'_>, command: &GetCommand<'_>, is_hot: bool) {
+        let list = context.preference_list(command.key.partition, command.quorum.n);
+        if !self.has_room(context, 0) {
+            context.answer_failed((command.origin, command.key.partition), Failure::Busy);
+        } else if list.owners.contains(&context.common.node) {
+            self.coordinate_get(context, command);
         } else {
-            turn.common.latencies.earn_hedge();
+            context.common.latencies.earn_hedge();
             self.hot_reads += u64::from(is_hot);
             // A plain count would send each of three alternating hot keys to one replica.
             let rotation = if is_hot { self.hot_reads.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40 } else { 0 };
-            self.pass_on(turn, command.key.hash, |forward| forward.begin_get(command, rotation as usize));
+            self.pass_on(context, command.key.hash, |forward| forward.begin_get(command, rotation as usize));
         }
     }
 
     /// Forwards a command to a replica.
-    fn pass_on(&mut self, turn: &mut EventContext<'_>, hash: u128, begin: impl FnOnce(&mut Forward)) {
-        self.digest_reads.send_before_write(turn, hash);
-        self.make_way(turn, hash);
+    fn pass_on(&mut self, context: &mut EventContext<'_>, hash: u128, begin: impl FnOnce(&mut Forward)) {
+        self.digest_reads.send_before_write(context, hash);
+        self.make_way(context, hash);
         let id = self.forwards.reserve().expect("there is room");
         let forward = self.forwards.get(id).expect("just allocated");
         begin(forward);
-        forward.note_writes(turn);
-        turn.common.request_bytes += forward.bytes;
-        let next = forward.send_on(turn, id, &mut self.number);
-        self.after_forward(turn, id, next);
+        forward.note_writes(context);
+        context.common.request_bytes += forward.bytes;
+        let next = forward.send_on(context, id, &mut self.number);
+        self.after_forward(context, id, next);
     }
 
     /// Coordinates a write here.
-    pub(crate) fn coordinate_put(&mut self, turn: &mut EventContext<'_>, command: &PutCommand<'_>) {
+    pub(crate) fn coordinate_put(&mut self, context: &mut EventContext<'_>, command: &PutCommand<'_>) {
         let Some(id) = self.puts.reserve() else {
-            turn.answer_failed(
+            context.answer_failed(
                 (command.origin, command.write.key.partition),
                 command.repetition.refusal(Failure::Busy),
             );
             return;
         };
-        self.digest_reads.send_before_write(turn, command.write.key.hash);
-        self.make_way(turn, command.write.key.hash);
+        self.digest_reads.send_before_write(context, command.write.key.hash);
+        self.make_way(context, command.write.key.hash);
         let put = self.puts.get(id).expect("just allocated");
         assert!(put.phase == PutPhase::Done, "a free slot holds no write in flight");
-        put.begin(turn, command);
-        turn.common.request_bytes += put.bytes;
+        put.begin(context, command);
+        context.common.request_bytes += put.bytes;
         let hash = put.hash;
         if self.queue.is_taken(hash) {
             put.queue(command);
             self.queue.wait(hash, id);
         } else {
-            put.start(turn, id, Some(&command.write));
+            put.start(context, id, Some(&command.write));
         }
-        self.after_put(turn, id);
+        self.after_put(context, id);
     }
 
     /// Coordinates a read here.
-    pub(crate) fn coordinate_get(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) {
-        turn.common.latencies.earn_hedge();
-        self.make_way(turn, command.key.hash);
+    pub(crate) fn coordinate_get(&mut self, context: &mut EventContext<'_>, command: &GetCommand<'_>) {
+        context.common.latencies.earn_hedge();
+        self.make_way(context, command.key.hash);
         let is_behind = self.queue.is_taken(command.key.hash);
-        let Err(why) = (if is_behind { Err(SlowPath::IsUnusual) } else { self.digest_reads.begin(turn, command) })
+        let Err(why) = (if is_behind { Err(SlowPath::IsUnusual) } else { self.digest_reads.begin(context, command) })
         else {
             return;
         };
         let Some(id) = self.gets.reserve() else {
-            turn.answer_failed((command.origin, command.key.partition), Failure::Busy);
+            context.answer_failed((command.origin, command.key.partition), Failure::Busy);
             return;
         };
         let get = self.gets.get(id).expect("just allocated");
         assert!(get.phase == GetPhase::Done, "a free slot holds no read in flight");
-        get.begin(turn, command);
+        get.begin(context, command);
         get.is_cold = why == SlowPath::IsCold;
         if is_behind {
             get.queue();
             self.queue.wait(get.hash, id);
         } else {
-            get.start(turn, id);
+            get.start(context, id);
         }
-        self.after_get(turn, id);
+        self.after_get(context, id);
     }
 
     /// Fails the key's write that waits for more nodes, if any, because another command for the key has arrived.
-    fn make_way(&mut self, turn: &mut EventContext<'_>, hash: u128) {
+    fn make_way(&mut self, context: &mut EventContext<'_>, hash: u128) {
         let Some(id) = self.queue.ahead(hash) else { return };
         let put = self.puts.get(id).expect("it is on its way");
         if put.awaits_nodes() {
-            put.give_up(turn);
-            self.after_put(turn, id);
+            put.give_up(context);
+            self.after_put(context, id);
         }
     }
 
@@ -215,11 +215,11 @@ impl Requests {
     }
 
     /// Advances the first `lines` key queues, each by at most one write, and within the byte limit for one event.
-    pub(crate) fn move_up(&mut self, turn: &mut EventContext<'_>, lines: usize) {
+    pub(crate) fn move_up(&mut self, context: &mut EventContext<'_>, lines: usize) {
         for _ in 0..lines {
             let hash = self.queue.take_moving().expect("counted just now");
             while self.queue.has_behind(hash) {
-                if turn.effects.byte_count() >= turn.common.limits.turn_bytes_max {
+                if context.effects.byte_count() >= context.common.limits.turn_bytes_max {
                     self.queue.hold(hash);
                     break;
                 }
@@ -229,8 +229,8 @@ impl Requests {
                     "a command proceeds only when no write of its key awaits its dot (rule S2)"
                 );
                 if id.kind == Kind::Put {
-                    self.puts.get(id).expect("it waits").start(turn, id, None);
-                    self.after_put(turn, id);
+                    self.puts.get(id).expect("it waits").start(context, id, None);
+                    self.after_put(context, id);
                     if mutated(Mutation::LineMovesAtOnce) {
                         continue;
                     }
@@ -238,27 +238,27 @@ impl Requests {
                     break;
                 }
                 if id.kind == Kind::Claim {
-                    self.proposers.get(id).expect("it waits").start(turn, id);
-                    self.after_round(turn, id);
+                    self.proposers.get(id).expect("it waits").start(context, id);
+                    self.after_round(context, id);
                     if self.queue.is_taken(hash) {
                         break;
                     }
                     continue;
                 }
-                self.gets.get(id).expect("it waits").start(turn, id);
-                self.after_get(turn, id);
+                self.gets.get(id).expect("it waits").start(context, id);
+                self.after_get(context, id);
             }
         }
     }
 
     /// Sets a write's next deadline, or ends it.
-    fn after_put(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    fn after_put(&mut self, context: &mut EventContext<'_>, id: Handle) {
         let put = self.puts.get(id).expect("it is in flight");
         if put.awaits_nodes() && self.queue.has_behind(put.hash) {
-            put.give_up(turn);
+            put.give_up(context);
         }
         let waits = put.awaits_nodes();
-        turn.common.retry_budget.count(&mut put.is_counted, waits, put.bytes);
+        context.common.retry_budget.count(&mut put.is_counted, waits, put.bytes);
         if put.is_unstamped() {
             if put.phase != PutPhase::Queued {
                 self.queue.enter(put.hash, id);
@@ -267,9 +267,9 @@ impl Requests {
             self.queue.leave(put.hash, id);
         }
         if put.phase == PutPhase::Done {
-            assert!(turn.common.request_bytes >= put.bytes, "a request's bytes are released once");
-            turn.common.request_bytes -= put.bytes;
-            put.shrink(turn.common.limits.buffer_keep_bytes);
+            assert!(context.common.request_bytes >= put.bytes, "a request's bytes are released once");
+            context.common.request_bytes -= put.bytes;
+            put.shrink(context.common.limits.buffer_keep_bytes);
             self.put_timers.clear(id.slot());
             self.puts.release(id);
         } else if put.wake_us == u64::MAX {
@@ -282,15 +282,15 @@ impl Requests {
         }
     }
 
-    fn after_get(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    fn after_get(&mut self, context: &mut EventContext<'_>, id: Handle) {
         let get = self.gets.get(id).expect("it is in flight");
         let waits = get.phase == GetPhase::Waiting;
-        turn.common.retry_budget.count(&mut get.is_counted, waits, 0);
+        context.common.retry_budget.count(&mut get.is_counted, waits, 0);
         if get.phase == GetPhase::Done {
             if !self.queue.is_empty() {
                 self.queue.leave(get.hash, id);
             }
-            get.shrink(turn.common.limits.buffer_keep_bytes);
+            get.shrink(context.common.limits.buffer_keep_bytes);
             self.get_timers.clear(id.slot());
             self.gets.release(id);
         } else {
@@ -302,101 +302,101 @@ impl Requests {
     /// Handles the store's result for a write.
     pub(crate) fn on_stored(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         (id, part): (Handle, u8),
         result: Result<(), StoreFailure>,
     ) {
         if let Some(put) = self.puts.get(id) {
-            put.on_stored(turn, id, part, result);
-            self.after_put(turn, id);
+            put.on_stored(context, id, part, result);
+            self.after_put(context, id);
         }
     }
 
     /// Handles the result of a local read.
-    pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
+    pub(crate) fn on_loaded(&mut self, context: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
         if id.kind == Kind::Put {
             if let Some(put) = self.puts.get(id) {
-                put.on_loaded(turn, id, object);
-                self.after_put(turn, id);
+                put.on_loaded(context, id, object);
+                self.after_put(context, id);
             }
         } else if id.kind == Kind::Claim {
             if let Some(proposer) = self.proposers.get(id) {
-                proposer.on_loaded(turn, id, object);
-                self.after_round(turn, id);
+                proposer.on_loaded(context, id, object);
+                self.after_round(context, id);
             }
         } else if let Some(get) = self.gets.get(id) {
-            get.on_loaded(turn, id, object);
-            self.after_get(turn, id);
+            get.on_loaded(context, id, object);
+            self.after_get(context, id);
         }
     }
 
     /// Handles a replica's reply to a write.
     pub(crate) fn on_outcome(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         from: (NodeId, Fingerprint),
         outcome: WriteOutcome,
     ) {
         match self.puts.get(id) {
             Some(put) => {
-                put.on_outcome(turn, id, from, outcome);
-                self.after_put(turn, id);
+                put.on_outcome(context, id, from, outcome);
+                self.after_put(context, id);
             }
-            None => turn.common.counters.late_replies += 1,
+            None => context.common.counters.late_replies += 1,
         }
     }
 
     /// Handles a node's versions.
     pub(crate) fn on_versions(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         from: (NodeId, Fingerprint),
         versions: (bool, VersionsView<'_>),
     ) {
         match id.kind {
             Kind::Put if self.puts.get(id).is_some() => {
-                self.puts.get(id).expect("it is there").on_versions(turn, id, from, versions);
-                self.after_put(turn, id);
+                self.puts.get(id).expect("it is there").on_versions(context, id, from, versions);
+                self.after_put(context, id);
             }
             Kind::Get if self.gets.get(id).is_some() => {
-                self.gets.get(id).expect("it is there").on_versions(turn, id, from, versions);
-                self.after_get(turn, id);
+                self.gets.get(id).expect("it is there").on_versions(context, id, from, versions);
+                self.after_get(context, id);
             }
             Kind::Claim if self.proposers.get(id).is_some() => {
-                self.proposers.get(id).expect("it is there").on_versions(turn, id, from, versions);
-                self.after_round(turn, id);
+                self.proposers.get(id).expect("it is there").on_versions(context, id, from, versions);
+                self.after_round(context, id);
             }
-            _ => turn.common.counters.late_replies += 1,
+            _ => context.common.counters.late_replies += 1,
         }
     }
 
     /// Handles an object fetched from a node.
     pub(crate) fn on_object(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         from: NodeId,
         object: (bool, Option<&[u8]>),
     ) {
         match id.kind {
             Kind::Claim if self.proposers.get(id).is_some() => {
-                self.proposers.get(id).expect("it is there").on_object(turn, id, from, object);
-                self.after_round(turn, id);
+                self.proposers.get(id).expect("it is there").on_object(context, id, from, object);
+                self.after_round(context, id);
             }
             Kind::Get if self.gets.get(id).is_some() => {
-                self.gets.get(id).expect("it is there").on_object(turn, id, from, object);
-                self.after_get(turn, id);
+                self.gets.get(id).expect("it is there").on_object(context, id, from, object);
+                self.after_get(context, id);
             }
-            _ => turn.common.counters.late_replies += 1,
+            _ => context.common.counters.late_replies += 1,
         }
     }
 
     /// Wakes all commands that wait for a node that will not reply.
-    pub(crate) fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
-        let is_up = turn.routes.is_up(node);
-        self.lose_digest_batches_of(turn, node);
+    pub(crate) fn on_unreachable(&mut self, context: &mut EventContext<'_>, node: NodeId) {
+        let is_up = context.routes.is_up(node);
+        self.lose_digest_batches_of(context, node);
         for slot in 0..self.puts.slots() {
             if self.puts.at(slot).and_then(|id| self.puts.get(id)).is_some_and(|put| put.on_unreachable(node, is_up)) {
                 self.put_timers.set(slot, 0);
@@ -412,8 +412,8 @@ impl Requests {
             let Some(id) = self.forwards.at(slot) else { continue };
             let forward = self.forwards.get(id).expect("it is there");
             if forward.is_waiting_for(node) {
-                let next = forward.on_unreachable(turn, id, &mut self.number);
-                self.after_forward_of_many(turn, id, next);
+                let next = forward.on_unreachable(context, id, &mut self.number);
+                self.after_forward_of_many(context, id, next);
             }
         }
     }
@@ -435,7 +435,7 @@ impl Requests {
 
     /// Handles a command's message that could not be sent to a live node. A write's copy is resent on its timer; a read
     /// or a forward goes to another node at once.
-    pub(crate) fn on_unsent(&mut self, turn: &mut EventContext<'_>, id: Handle, node: NodeId) {
+    pub(crate) fn on_unsent(&mut self, context: &mut EventContext<'_>, id: Handle, node: NodeId) {
         match id.kind {
             Kind::Put => {
                 let is_due = |put: &mut Put| put.on_unreachable(node, true) && put.phase != PutPhase::Copying;
@@ -448,15 +448,15 @@ impl Requests {
                     self.get_timers.set(id.slot(), 0);
                 }
             }
-            Kind::DigestBatch => self.lose_digest_batch(turn, id),
+            Kind::DigestBatch => self.lose_digest_batch(context, id),
             Kind::Claim => {
-                if self.proposers.get(id).is_some_and(|proposer| proposer.on_unsent(turn, id, node)) {
+                if self.proposers.get(id).is_some_and(|proposer| proposer.on_unsent(context, id, node)) {
                     self.proposer_timers.set(id.slot(), 0);
                 }
             }
             _ => {
                 let outcome = ForwardOutcome::NotCarriedOut(NotCarriedOut::NotCoordinating);
-                self.on_forward_outcome(turn, id, node, &outcome);
+                self.on_forward_outcome(context, id, node, &outcome);
             }
         }
     }
@@ -469,71 +469,74 @@ impl Requests {
 
     /// Fires the due timers, until the effects reach the byte limit for one event.
     #[inline]
-    pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>) {
+    pub(crate) fn on_time(&mut self, context: &mut EventContext<'_>) {
         let Self { put_timers, get_timers, forward_timers, proposer_timers, digest_reads, .. } = &*self;
         let timers = [put_timers, get_timers, forward_timers, proposer_timers, &digest_reads.timers];
         // Every event comes here, and nearly always within the same millisecond as the one before.
-        if timers.iter().any(|timers| timers.may_be_due(turn.now.steady_us)) {
-            self.fire_timers(turn);
+        if timers.iter().any(|timers| timers.may_be_due(context.now.steady_us)) {
+            self.fire_timers(context);
         }
     }
 
-    fn fire_timers(&mut self, turn: &mut EventContext<'_>) {
-        let Now { steady_us, .. } = turn.now;
-        let has_room = |turn: &EventContext<'_>| turn.effects.byte_count() < turn.common.limits.turn_bytes_max;
-        while has_room(turn)
+    fn fire_timers(&mut self, context: &mut EventContext<'_>) {
+        let Now { steady_us, .. } = context.now;
+        let has_room = |context: &EventContext<'_>| context.effects.byte_count() < context.common.limits.turn_bytes_max;
+        while has_room(context)
             && let Some(slot) = self.put_timers.pop_due(steady_us)
         {
             let (id, is_crowded) =
-                (self.puts.at(slot).expect("a deadline is of a write in flight"), self.is_crowded(turn));
+                (self.puts.at(slot).expect("a deadline is of a write in flight"), self.is_crowded(context));
             let put = self.puts.get(id).expect("it is there");
-            put.on_time(turn, id, is_crowded);
+            put.on_time(context, id, is_crowded);
             assert!(
                 put.phase == PutPhase::Done || put.wake_us > steady_us,
                 "a write due again at once would never end"
             );
-            self.after_put(turn, id);
+            self.after_put(context, id);
         }
-        self.digest_batches_on_time(turn);
-        while has_room(turn)
+        self.digest_batches_on_time(context);
+        while has_room(context)
             && let Some(slot) = self.get_timers.pop_due(steady_us)
         {
             let id = self.gets.at(slot).expect("a deadline is of a read in flight");
             let get = self.gets.get(id).expect("it is there");
-            get.on_time(turn, id);
+            get.on_time(context, id);
             assert!(get.phase == GetPhase::Done || get.wake_us > steady_us, "a read due again at once would never end");
-            self.after_get(turn, id);
+            self.after_get(context, id);
         }
-        while has_room(turn)
+        while has_room(context)
             && let Some(slot) = self.forward_timers.pop_due(steady_us)
         {
             let id = self.forwards.at(slot).expect("a deadline is of a command in flight");
             let forward = self.forwards.get(id).expect("it is there");
-            let next = forward.on_time(turn, id, &mut self.number);
+            let next = forward.on_time(context, id, &mut self.number);
             assert!(next != Next::Wait || forward.wake_us > steady_us, "a write due again at once would never end");
-            self.after_forward_of_many(turn, id, next);
+            self.after_forward_of_many(context, id, next);
         }
-        self.rounds_on_time(turn);
+        self.rounds_on_time(context);
         let is_idle = self.len() == 0;
         assert!(!is_idle || !self.queue.has_commands(), "a key would stay locked for ever");
         let has_bytes = self.puts.len() + self.forwards.len() > 0;
-        assert!(has_bytes || turn.common.request_bytes == 0, "leaked request bytes would eventually refuse all writes");
+        assert!(
+            has_bytes || context.common.request_bytes == 0,
+            "leaked request bytes would eventually refuse all writes"
+        );
     }
 
     /// Handles a replica's reply to a forwarded command.
     pub(crate) fn on_forward_outcome(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         from: NodeId,
         outcome: &ForwardOutcome<'_>,
     ) {
         match self.forwards.get(id) {
             Some(forward) => {
-                let next = forward.on_outcome(turn, id, from, outcome, &mut self.number);
-                self.after_forward(turn, id, next);
+                let next = forward.on_outcome(context, id, from, outcome, &mut self.number);
+                self.after_forward(context, id, next);
             }
-            None => turn.common.counters.late_replies += 1,
+            None => context.common.counters.late_replies += 1,
         }
     }
 
@@ -553,10 +556,10 @@ impl Requests {
     }
 
     /// Sets a forward's timer, or ends it.
-    fn after_forward(&mut self, turn: &mut EventContext<'_>, mut id: Handle, next: Next) {
+    fn after_forward(&mut self, context: &mut EventContext<'_>, mut id: Handle, next: Next) {
         if next == Next::Again {
             id = self.forwards.renew(id);
-            self.forwards.get(id).expect("it is in flight").send_again(turn, id, &mut self.number);
+            self.forwards.get(id).expect("it is in flight").send_again(context, id, &mut self.number);
         }
         let forward = self.forwards.get(id).expect("it is in flight");
         if matches!(next, Next::Wait | Next::Again) {
@@ -566,60 +569,63 @@ impl Requests {
             self.forward_timers.set(id.slot(), forward.wake_us);
             return;
         }
-        turn.common.counters.forwards += 1;
-        assert!(turn.common.request_bytes >= forward.bytes, "a request's bytes are released once");
-        turn.common.request_bytes -= forward.bytes;
+        context.common.counters.forwards += 1;
+        assert!(context.common.request_bytes >= forward.bytes, "a request's bytes are released once");
+        context.common.request_bytes -= forward.bytes;
         if next == Next::Coordinate {
-            self.coordinate_as_fallback(turn, id);
+            self.coordinate_as_fallback(context, id);
         }
         let forward = self.forwards.get(id).expect("it is in flight");
-        forward.shrink(turn.common.limits.buffer_keep_bytes);
+        forward.shrink(context.common.limits.buffer_keep_bytes);
         self.forward_timers.clear(id.slot());
         self.forwards.release(id);
     }
 
     /// Like `after_forward`, for one of many forwards that continue in one event. The event may have assigned a dot for
     /// the key already. The next write must see that one, which is visible only from the next event on (rule S2).
-    fn after_forward_of_many(&mut self, turn: &mut EventContext<'_>, id: Handle, next: Next) {
+    fn after_forward_of_many(&mut self, context: &mut EventContext<'_>, id: Handle, next: Next) {
         if next == Next::Coordinate
             && !mutated(Mutation::ReturnedPutsStampedAtOnce)
             && let Some(hash) = self.forwards.get(id).and_then(|forward| forward.hash_of_put())
         {
             self.queue.hold(hash);
         }
-        self.after_forward(turn, id, next);
+        self.after_forward(context, id, next);
     }
 
     /// Coordinates a forward locally, because no replica is left to ask.
-    fn coordinate_as_fallback(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    fn coordinate_as_fallback(&mut self, context: &mut EventContext<'_>, id: Handle) {
         // Moved out, because the new request goes into another slab.
         let forward = std::mem::take(self.forwards.get(id).expect("it is in flight"));
         if forward.is_put() {
             let command = forward.put_command();
             let partition = command.write.key.partition;
-            let list = turn.preference_list(partition, command.quorum.n);
-            let node = turn.common.node;
+            let list = context.preference_list(partition, command.quorum.n);
+            let node = context.common.node;
             let may_keep = list.owners.contains(&node) || list.fallbacks().any(|fallback| fallback == node);
             // A write that waited here would overwrite the same client's later write (rule S9).
-            let may_wait = !forward.is_overtaken(turn) || Copies::is_possible(turn, partition, command.quorum);
+            let may_wait = !forward.is_overtaken(context) || Copies::is_possible(context, partition, command.quorum);
             let (key, write) = (&command.write.key, &command.write.wanted);
-            let refusal =
-                if may_keep { turn.own_refusal(key, write) } else { turn.quorum_refusal(key, write, command.quorum) };
+            let refusal = if may_keep {
+                context.own_refusal(key, write)
+            } else {
+                context.quorum_refusal(key, write, command.quorum)
+            };
             if !may_wait {
-                turn.answer_failed((command.origin, partition), command.repetition.refusal(Failure::NoReplicas));
+                context.answer_failed((command.origin, partition), command.repetition.refusal(Failure::NoReplicas));
             } else if let Some(fullness) = refusal {
-                turn.answer_failed(
+                context.answer_failed(
                     (command.origin, partition),
                     command.repetition.refusal(Failure::of_fullness(fullness)),
                 );
-            } else if may_keep && turn.store.takes_writes() {
-                self.coordinate_put(turn, &command);
+            } else if may_keep && context.store.takes_writes() {
+                self.coordinate_put(context, &command);
             } else {
                 let failure = if may_keep { Failure::NotCoordinating } else { Failure::NoReplicas };
-                turn.answer_failed((command.origin, partition), command.repetition.refusal(failure));
+                context.answer_failed((command.origin, partition), command.repetition.refusal(failure));
             }
         } else {
-            self.coordinate_get(turn, &forward.get_command());
+            self.coordinate_get(context, &forward.get_command());
         }
         *self.forwards.get(id).expect("it is in flight") = forward;
     }

@@ -308,7 +308,7 @@ impl<'a> EventContext<'a> {
         let sent_ms = self.common.clock.read(self.now);
         let fingerprint = self.routes.standing(partition).mark;
         let header = Header { partition, session, request, fingerprint, sent_ms };
-        let span = self.effects.write(|out| match self.routes.knows_ends() {
+        let span = self.effects.write(|out| match self.routes.supports(Feature::PurgeTimes) {
             true => message.encode(&header, out),
             false => message.without_ends(&mut Vec::new()).encode(&header, out),
         });
@@ -390,7 +390,7 @@ impl<'a> EventContext<'a> {
     /// As [`Routes::reports_conflicts_to`], for a command's origin.
     pub(crate) fn reports_conflicts_to(&self, origin: Origin) -> bool {
         match origin {
-            Origin::Client(_) => self.routes.knows_conflicts(),
+            Origin::Client(_) => self.routes.supports(Feature::ConflictRules),
             Origin::Forward { from, .. } => self.routes.reports_conflicts_to(from),
         }
     }

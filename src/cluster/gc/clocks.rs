@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::feature::Feature;
 use crate::base::ids::{NodeId, RequestId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::data_plane::event::Now;
@@ -72,35 +73,36 @@ pub(crate) struct MemberClocks {
 
 impl MemberClocks {
     /// Passes the cluster time to the store.
-    pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
-        if !turn.routes.knows_ends() {
+    pub(crate) fn on_tick(&mut self, context: &mut EventContext<'_>) {
+        if !context.routes.supports(Feature::PurgeTimes) {
             *self = Self::default();
-            turn.common.awaits_clocks = false;
-            turn.store.settle(0);
+            context.common.awaits_clocks = false;
+            context.store.settle(0);
             return;
         }
-        if self.looked_us.is_none_or(|looked_us| turn.now.steady_us >= looked_us + LOOK_EVERY_US) {
-            self.looked_us = Some(turn.now.steady_us);
-            if self.look(turn.now, turn.common.node, turn.routes.members()) {
-                turn.common.latencies.probe_all();
+        if self.looked_us.is_none_or(|looked_us| context.now.steady_us >= looked_us + LOOK_EVERY_US) {
+            self.looked_us = Some(context.now.steady_us);
+            if self.look(context.now, context.common.node, context.routes.members()) {
+                context.common.latencies.probe_all();
             }
         }
-        turn.common.cluster_time = ClusterTime { ahead_ms: self.middle_ms };
-        let common_ms = turn.common.cluster_time.at(turn.now).unwrap_or(0);
-        turn.store.settle(if mutated(Mutation::OwnClockExpires) { turn.now.unix_ms } else { common_ms });
+        context.common.cluster_time = ClusterTime { ahead_ms: self.middle_ms };
+        let common_ms = context.common.cluster_time.at(context.now).unwrap_or(0);
+        context.store.settle(if mutated(Mutation::OwnClockExpires) { context.now.unix_ms } else { common_ms });
         if self.began_us.is_none()
-            && turn.routes.members().iter().any(|node| *node != turn.common.node && turn.routes.is_up(*node))
+            && context.routes.members().iter().any(|node| *node != context.common.node && context.routes.is_up(*node))
         {
-            self.began_us = Some(turn.now.steady_us);
+            self.began_us = Some(context.now.steady_us);
         }
-        let is_young =
-            self.began_us.is_some_and(|began_us| turn.now.steady_us < began_us + AWAITED_US + 3 * turn.round_trip_us());
+        let is_young = self
+            .began_us
+            .is_some_and(|began_us| context.now.steady_us < began_us + AWAITED_US + 3 * context.round_trip_us());
         let awaits_clocks = is_young && self.middle_ms.is_none();
-        if awaits_clocks && !turn.common.awaits_clocks {
+        if awaits_clocks && !context.common.awaits_clocks {
             // The clocks that nodes reported before they joined were discarded.
-            turn.common.latencies.probe_all();
+            context.common.latencies.probe_all();
         }
-        turn.common.awaits_clocks = awaits_clocks;
+        context.common.awaits_clocks = awaits_clocks;
     }
 
     /// Recomputes the median. Returns true if the members' clocks must be read again at once.

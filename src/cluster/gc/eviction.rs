@@ -33,35 +33,35 @@ pub(crate) struct HorizonAnnouncer {
 
 impl HorizonAnnouncer {
     /// Sends the horizons that are due to the holders of their partitions, in one message for each core.
-    pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
-        if !turn.store.evicts() {
+    pub(crate) fn on_tick(&mut self, context: &mut EventContext<'_>) {
+        if !context.store.evicts() {
             return;
         }
-        let repeats = turn.now.steady_us >= self.repeat_at_us;
+        let repeats = context.now.steady_us >= self.repeat_at_us;
         if repeats {
-            self.repeat_at_us = turn.now.steady_us + REPEAT_US;
+            self.repeat_at_us = context.now.steady_us + REPEAT_US;
         }
         // A partition whose core is unknown gets a message of its own.
         let mut due: BTreeMap<(NodeId, Result<u16, PartitionId>), Vec<PartitionId>> = BTreeMap::new();
-        let mut next = turn.store.partition_from(0);
-        while let Some(partition) = next.filter(|partition| turn.routes.has(*partition)) {
-            next = turn.store.partition_from(partition + 1);
-            let horizon = turn.store.eviction_horizon(partition);
+        let mut next = context.store.partition_from(0);
+        while let Some(partition) = next.filter(|partition| context.routes.has(*partition)) {
+            next = context.store.partition_from(partition + 1);
+            let horizon = context.store.eviction_horizon(partition);
             self.announced.resize(self.announced.len().max(usize::from(partition) + 1), Clock::ZERO);
             let has_risen = std::mem::replace(&mut self.announced[usize::from(partition)], horizon) < horizon;
-            if !(repeats && horizon > Clock::ZERO || has_risen && turn.is_holder(partition)) {
+            if !(repeats && horizon > Clock::ZERO || has_risen && context.is_holder(partition)) {
                 continue;
             }
-            let holders = turn.routes.owners(partition).iter().chain(turn.routes.guests(partition));
-            for &node in holders.filter(|node| **node != turn.common.node && turn.routes.is_up(**node)) {
-                let core = turn.routes.core_for_digests(node, partition).ok_or(partition);
+            let holders = context.routes.owners(partition).iter().chain(context.routes.guests(partition));
+            for &node in holders.filter(|node| **node != context.common.node && context.routes.is_up(**node)) {
+                let core = context.routes.core_for_digests(node, partition).ok_or(partition);
                 due.entry((node, core)).or_default().push(partition);
             }
         }
         for ((node, _), partitions) in due {
-            let message = turn.write_message(partitions[0], RequestId::NONE, &Message::EvictionHorizons);
-            let message = turn.append_horizons(message, partitions[1..].iter().copied());
-            turn.send(node, partitions[0], &message);
+            let message = context.write_message(partitions[0], RequestId::NONE, &Message::EvictionHorizons);
+            let message = context.append_horizons(message, partitions[1..].iter().copied());
+            context.send(node, partitions[0], &message);
         }
     }
 }

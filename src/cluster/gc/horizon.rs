@@ -31,6 +31,7 @@ use annulus_object::Clock;
 use siphasher::sip::SipHasher13;
 
 use crate::anti_entropy::exchange::{cut_of, end_of, epoch_of, has_unwritten, leaves_out};
+use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 use crate::base::limits::WINDOW_GROWTH_MAX;
 use crate::base::mutation::{Mutation, mutated};
@@ -96,91 +97,92 @@ impl Horizons {
     }
 
     /// Ends rounds that timed out, and examines the next partitions.
-    pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
-        while let Some(slot) = self.timers.pop_due(turn.now.steady_us) {
+    pub(crate) fn on_tick(&mut self, context: &mut EventContext<'_>) {
+        while let Some(slot) = self.timers.pop_due(context.now.steady_us) {
             if let Some(handle) = self.rounds.at(slot) {
                 self.end(handle);
             }
         }
-        if !turn.routes.knows_ends() {
+        if !context.routes.supports(Feature::PurgeTimes) {
             return;
         }
         for _ in 0..LOOKS_MAX {
-            if turn.now.steady_us < self.next_us || self.rounds.len() >= turn.window(ROUNDS_MAX) {
+            if context.now.steady_us < self.next_us || self.rounds.len() >= context.window(ROUNDS_MAX) {
                 return;
             }
             let from = PartitionId::try_from(self.partition).ok();
-            let Some(partition) = from.and_then(|from| turn.store.partition_from(from)) else {
-                return self.end_pass(turn);
+            let Some(partition) = from.and_then(|from| context.store.partition_from(from)) else {
+                return self.end_pass(context);
             };
             self.partition = u32::from(partition) + 1;
             self.looked += 1;
             self.next_us += self.spacing_us;
-            self.look(turn, partition);
+            self.look(context, partition);
         }
     }
 
-    fn end_pass(&mut self, turn: &EventContext<'_>) {
-        let interval_us = turn.common.limits.floor_interval_us;
+    fn end_pass(&mut self, context: &EventContext<'_>) {
+        let interval_us = context.common.limits.floor_interval_us;
         self.spacing_us = interval_us / self.looked.max(1);
-        let next_us = self.began_us.map_or(0, |began_us| began_us + interval_us).max(turn.now.steady_us);
+        let next_us = self.began_us.map_or(0, |began_us| began_us + interval_us).max(context.now.steady_us);
         (self.began_us, self.next_us) = (Some(next_us), next_us);
         (self.partition, self.looked) = (0, 0);
     }
 
     /// Starts a round if this node is the partition's first replica and there is something to purge.
-    fn look(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) {
-        let is_first = turn.routes.owners(partition).first() == Some(&turn.common.node);
-        if !is_first || !is_quiet(turn, partition) || !turn.store.has_forgettable(partition, Clock::MAX) {
+    fn look(&mut self, context: &mut EventContext<'_>, partition: PartitionId) {
+        let is_first = context.routes.owners(partition).first() == Some(&context.common.node);
+        if !is_first || !is_quiet(context, partition) || !context.store.has_forgettable(partition, Clock::MAX) {
             return;
         }
-        let low = turn.store.low();
-        let next = Clock::from_unix_ms(turn.store.floor(partition).unix_ms() + turn.common.limits.floor_step_ms, 0);
-        if low < next || !turn.store.has_forgettable(partition, low) {
+        let low = context.store.low();
+        let next =
+            Clock::from_unix_ms(context.store.floor(partition).unix_ms() + context.common.limits.floor_step_ms, 0);
+        if low < next || !context.store.has_forgettable(partition, low) {
             return;
         }
-        let own = turn.common.node;
-        let others = turn.routes.keepers().iter().copied().filter(|node| *node != own);
+        let own = context.common.node;
+        let others = context.routes.keepers().iter().copied().filter(|node| *node != own);
         let others: Nodes = match mutated(Mutation::SilentMemberSkipped) {
-            true => others.filter(|node| turn.routes.is_up(*node)).collect(),
+            true => others.filter(|node| context.routes.is_up(*node)).collect(),
             false => others.collect(),
         };
-        if others.iter().any(|node| !turn.routes.is_up(*node)) {
+        if others.iter().any(|node| !context.routes.is_up(*node)) {
             return;
         }
         let Some(handle) = self.rounds.reserve() else { return };
-        turn.common.counters.floor_rounds += 1;
+        context.common.counters.floor_rounds += 1;
         let round = self.rounds.get(handle).expect("just allocated");
         *round = Round {
             partition,
-            mark: turn.routes.standing(partition).mark,
+            mark: context.routes.standing(partition).mark,
             step: HorizonStep::Lows,
             waiting: others,
             cut: u64::MAX,
             floor: low,
         };
-        self.ask(turn, handle, &Message::LowRead);
-        self.go_on(turn, handle);
+        self.ask(context, handle, &Message::LowRead);
+        self.go_on(context, handle);
     }
 
     /// Sends a request to all nodes in `waiting`.
-    fn ask(&mut self, turn: &mut EventContext<'_>, handle: Handle, request: &Message<'_>) {
+    fn ask(&mut self, context: &mut EventContext<'_>, handle: Handle, request: &Message<'_>) {
         let round = self.rounds.get(handle).expect("it is in flight");
         let (partition, waiting) = (round.partition, round.waiting.clone());
-        let message = turn.write_message(partition, handle.request(), request);
-        waiting.into_iter().for_each(|node| turn.send(node, partition, &message));
-        self.timers.set(handle.slot(), turn.now.steady_us + turn.exchange_timeout_us());
+        let message = context.write_message(partition, handle.request(), request);
+        waiting.into_iter().for_each(|node| context.send(node, partition, &message));
+        self.timers.set(handle.slot(), context.now.steady_us + context.exchange_timeout_us());
     }
 
     /// Handles a node's hint watermark. `keepers` is its fingerprint of the nodes that may hold hints.
     pub(crate) fn on_hint_watermark(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         handle: Handle,
         from: NodeId,
         (low, keepers): (Clock, u64),
     ) {
-        let is_same = keepers == mark_of(turn.routes);
+        let is_same = keepers == mark_of(context.routes);
         let Some(round) = self.rounds.get(handle).filter(|round| round.step == HorizonStep::Lows) else { return };
         if !is_same {
             // The two nodes disagree on the membership.
@@ -188,13 +190,13 @@ impl Horizons {
         }
         round.waiting.retain(|waiting| *waiting != from);
         round.floor = round.floor.min(low);
-        self.go_on(turn, handle);
+        self.go_on(context, handle);
     }
 
     /// Handles a replica's reply to a root comparison. `is_same`: both sides agree on which replicas count.
     pub(crate) fn on_answer(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         handle: Handle,
         (from, is_same): (NodeId, bool),
         answer: &ExchangeMessage<'_>,
@@ -210,7 +212,7 @@ impl Horizons {
             self.end(handle);
             if let Some(handle) = is_lower.then(|| self.rounds.reserve()).flatten() {
                 *self.rounds.get(handle).expect("just allocated") = again;
-                self.go_on(turn, handle);
+                self.go_on(context, handle);
             }
             return;
         }
@@ -218,63 +220,65 @@ impl Horizons {
             let partition = round.partition;
             self.end(handle);
             if let ExchangeMessage::Differs { .. } = answer {
-                turn.compare_soon(partition, from);
+                context.compare_soon(partition, from);
             }
             return;
         }
         round.waiting.retain(|waiting| *waiting != from);
-        self.go_on(turn, handle);
+        self.go_on(context, handle);
     }
 
     /// Takes the next step once all replies have arrived.
-    fn go_on(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
+    fn go_on(&mut self, context: &mut EventContext<'_>, handle: Handle) {
         let round = self.rounds.get(handle).expect("it is in flight");
         if !round.waiting.is_empty() {
             return;
         }
         let partition = round.partition;
-        if round.mark != turn.routes.standing(partition).mark || !is_quiet(turn, partition) {
+        if round.mark != context.routes.standing(partition).mark || !is_quiet(context, partition) {
             return self.end(handle);
         }
         match round.step {
             HorizonStep::Lows => {
-                let limits = &turn.common.limits;
-                round.cut = round.cut.min(cut_of(epoch_of(turn.now, limits)));
+                let limits = &context.common.limits;
+                round.cut = round.cut.min(cut_of(epoch_of(context.now, limits)));
                 round.floor = round.floor.min(end_of(round.cut, limits));
-                if round.floor <= turn.store.floor(partition) || !turn.store.has_forgettable(partition, round.floor) {
+                if round.floor <= context.store.floor(partition)
+                    || !context.store.has_forgettable(partition, round.floor)
+                {
                     return self.end(handle);
                 }
-                if has_unwritten(turn, partition, round.floor) {
+                if has_unwritten(context, partition, round.floor) {
                     return self.end(handle);
                 }
                 round.step = HorizonStep::Trees;
-                leaves_out(turn, partition);
+                leaves_out(context, partition);
                 if mutated(Mutation::FloorWithoutRoots) {
-                    return self.go_on(turn, handle);
+                    return self.go_on(context, handle);
                 }
             }
-            HorizonStep::Trees if has_unwritten(turn, partition, round.floor) => return self.end(handle),
+            HorizonStep::Trees if has_unwritten(context, partition, round.floor) => return self.end(handle),
             HorizonStep::Trees => {
                 // Another replica may have reported a higher horizon meanwhile.
-                turn.store.raise_floor(partition, round.floor);
-                turn.common.counters.floors_raised += 1;
+                context.store.raise_floor(partition, round.floor);
+                context.common.counters.floors_raised += 1;
                 round.step = HorizonStep::Announcing;
             }
             HorizonStep::Announcing => return self.end(handle),
         }
-        self.compare(turn, handle);
+        self.compare(context, handle);
     }
 
-    fn compare(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
-        let own = turn.common.node;
+    fn compare(&mut self, context: &mut EventContext<'_>, handle: Handle) {
+        let own = context.common.node;
         let round = self.rounds.get(handle).expect("it is in flight");
         let (partition, cut) = (round.partition, round.cut);
-        round.waiting = turn.routes.owners(partition).iter().copied().filter(|owner| *owner != own).collect();
+        round.waiting = context.routes.owners(partition).iter().copied().filter(|owner| *owner != own).collect();
         if round.waiting.is_empty() {
-            return self.go_on(turn, handle);
+            return self.go_on(context, handle);
         }
-        let (floor, root) = (turn.store.floor(partition), turn.store.root_at(partition, cut));
-        self.ask(turn, handle, &Message::Exchange(ExchangeMessage::RootRead { cut, root, floor }));
+        let (floor, root) = (context.store.floor(partition), context.store.root_at(partition, cut));
+        self.ask(context, handle, &Message::Exchange(ExchangeMessage::RootRead { cut, root, floor }));
     }
 
     /// Ends the rounds that wait for an unreachable node.
@@ -294,8 +298,8 @@ impl Horizons {
 }
 
 /// Whether all replicas of a partition are complete and no other node holds any of its data.
-fn is_quiet(turn: &EventContext<'_>, partition: PartitionId) -> bool {
-    let (routes, state) = (turn.routes, turn.routes.standing(partition));
+fn is_quiet(context: &EventContext<'_>, partition: PartitionId) -> bool {
+    let (routes, state) = (context.routes, context.routes.standing(partition));
     let are_complete = (0..routes.owners(partition).len()).all(|position| state.whole >> position & 1 == 1);
     let are_alone = routes.guests(partition).is_empty() && routes.ghosts(partition).is_empty();
     are_complete && are_alone && !state.is_elsewhere && !state.is_moving && !state.is_part

@@ -32,6 +32,7 @@
 
 use annulus_object::{Actor, Clock, Dot, KeyMap, ObjectView};
 
+use crate::base::feature::Feature;
 use crate::base::ids::{Fingerprint, NodeId, PartitionId, RequestId};
 use crate::base::limits::CLOCK_LAST;
 use crate::base::mutation::{Mutation, mutated};
@@ -59,8 +60,8 @@ pub(crate) fn majority_of(n: u8) -> u8 {
 }
 
 /// The acceptors of a key that are up, including this node if it is one.
-pub(crate) fn acceptors(turn: &EventContext<'_>, partition: PartitionId, n: u8) -> Nodes {
-    acceptors_by(turn.routes, turn.common.node, partition, n)
+pub(crate) fn acceptors(context: &EventContext<'_>, partition: PartitionId, n: u8) -> Nodes {
+    acceptors_by(context.routes, context.common.node, partition, n)
 }
 
 /// One bit per serving replica, set if it is an acceptor.
@@ -112,7 +113,7 @@ pub fn read_reaches_acceptors(routes: &dyn Routes, partition: PartitionId, quoru
     let complete = (0..owners().count()).filter(|place| state.whole >> place & 1 == 1).count();
     let asks_all_holders = !state.is_elsewhere || is_unanimous(routes, partition, quorum.n);
     let may_count_partial = asks_all_holders && owners().all(|owner| routes.is_up(*owner));
-    routes.knows_claims() && quorum.r >= needed && (complete >= usize::from(needed) || !may_count_partial)
+    routes.supports(Feature::Paxos) && quorum.r >= needed && (complete >= usize::from(needed) || !may_count_partial)
 }
 
 /// Whether a checked object, empty where there is none, has a version written by a Paxos round.
@@ -123,9 +124,11 @@ pub fn has_claimed(object: &[u8]) -> bool {
 }
 
 /// Whether this node is an acceptor of a partition, for a proposer whose routes have the fingerprint `mark`.
-pub(crate) fn is_acceptor(turn: &mut EventContext<'_>, partition: PartitionId, mark: Fingerprint) -> bool {
-    let is_same = turn.routes.standing(partition).mark == mark || mutated(Mutation::PromisesToOtherGuards);
-    is_same && turn.takes(partition) && (counts_as_owner(turn, partition) || is_in_unanimous_quorum(turn, partition))
+pub(crate) fn is_acceptor(context: &mut EventContext<'_>, partition: PartitionId, mark: Fingerprint) -> bool {
+    let is_same = context.routes.standing(partition).mark == mark || mutated(Mutation::PromisesToOtherGuards);
+    is_same
+        && context.takes(partition)
+        && (counts_as_owner(context, partition) || is_in_unanimous_quorum(context, partition))
 }
 
 /// Promises another node's ballot. Returns false if this node gives no promises under that routes fingerprint.
@@ -190,14 +193,14 @@ impl Grant {
     /// below the hint watermark: a GC horizon could then pass the write before all replicas have it (rule F1).
     pub(crate) fn holds(
         &self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         (partition, hash): (PartitionId, u128),
         (n, needed): (u8, u8),
     ) -> bool {
-        is_acceptor(turn, partition, self.mark)
-            && (turn.store.takes_hint(self.ballot) || mutated(Mutation::BallotBelowWatermark))
-            && acceptors(turn, partition, n).len() >= usize::from(needed)
-            && turn.common.acceptor.give((&*turn.store, turn.now.unix_ms), hash, self.ballot).is_ok()
+        is_acceptor(context, partition, self.mark)
+            && (context.store.takes_hint(self.ballot) || mutated(Mutation::BallotBelowWatermark))
+            && acceptors(context, partition, n).len() >= usize::from(needed)
+            && context.common.acceptor.give((&*context.store, context.now.unix_ms), hash, self.ballot).is_ok()
     }
 }
 

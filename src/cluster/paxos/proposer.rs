@@ -194,96 +194,99 @@ impl Proposer {
     }
 
     /// Sends the prepare to the acceptors, or forwards the round to the first of them.
-    pub(crate) fn start(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    pub(crate) fn start(&mut self, context: &mut EventContext<'_>, id: Handle) {
         let is_new = matches!(self.phase, Phase::Done | Phase::Queued | Phase::Again);
         assert!(is_new, "a round starts when it waits");
         if self.phase == Phase::Queued {
-            self.leave_queue(turn);
+            self.leave_queue(context);
         }
-        self.follow_lease(turn);
-        self.quorum = turn.current_quorum(self.quorum);
+        self.follow_lease(context);
+        self.quorum = context.current_quorum(self.quorum);
         self.fullness = None;
         self.contention = None;
         self.asked = Asked::All;
         self.grant = None;
-        turn.refresh_fullness();
-        let node = turn.common.node;
-        if turn.common.awaits_clocks && !self.origin.is_forward() {
+        context.refresh_fullness();
+        let node = context.common.node;
+        if context.common.awaits_clocks && !self.origin.is_forward() {
             // With a wrong clock, the command could take a lock that has not expired.
             self.wait();
             self.awaits_store = true;
             return;
         }
-        if self.deletes && !self.is_last_resort && turn.routes.knows_conflicts() && self.first_acceptor(turn).is_none()
+        if self.deletes
+            && !self.is_last_resort
+            && context.routes.supports(Feature::ConflictRules)
+            && self.first_acceptor(context).is_none()
         {
             self.is_last_resort = true;
             self.refused_by.clear();
         }
         self.through =
-            if self.origin.is_forward() { None } else { self.first_acceptor(turn).filter(|first| *first != node) };
+            if self.origin.is_forward() { None } else { self.first_acceptor(context).filter(|first| *first != node) };
         if let Some(first) = self.through {
-            return self.pass_on(turn, id, first);
+            return self.pass_on(context, id, first);
         }
-        self.mark = turn.routes.standing(self.partition).mark;
-        self.is_unanimous = is_unanimous(turn.routes, self.partition, self.quorum.n);
+        self.mark = context.routes.standing(self.partition).mark;
+        self.is_unanimous = is_unanimous(context.routes, self.partition, self.quorum.n);
         (self.has_object, self.loads) = (false, 0);
         self.promised.clear();
         self.waiting.clear();
         // No replica is asked for a write that was replaced, deleted or evicted for good.
-        self.own_last = self.own_last.filter(|own| own.clock > turn.store.settled_to(self.partition));
-        let is_able = is_acceptor(turn, self.partition, self.mark)
-            && turn.is_complete_replica(self.partition, node)
-            && self.has_disk(turn);
-        let acceptors = acceptors(turn, self.partition, self.quorum.n);
-        if self.origin.is_forward() && (!is_able || self.yields(turn, &acceptors) || self.is_misdirected(turn)) {
-            return self.fail(turn, Failure::NotCoordinating);
+        self.own_last = self.own_last.filter(|own| own.clock > context.store.settled_to(self.partition));
+        let is_able = is_acceptor(context, self.partition, self.mark)
+            && context.is_complete_replica(self.partition, node)
+            && self.has_disk(context);
+        let acceptors = acceptors(context, self.partition, self.quorum.n);
+        if self.origin.is_forward() && (!is_able || self.yields(context, &acceptors) || self.is_misdirected(context)) {
+            return self.fail(context, Failure::NotCoordinating);
         }
-        if !is_able && self.is_refused_beyond_cut_off(turn) {
-            return self.fail(turn, Failure::NoReplicas);
+        if !is_able && self.is_refused_beyond_cut_off(context) {
+            return self.fail(context, Failure::NoReplicas);
         }
-        if !is_able || acceptors.len() < self.needed() || turn.common.drain.includes(self.partition) {
+        if !is_able || acceptors.len() < self.needed() || context.common.drain.includes(self.partition) {
             return self.wait();
         }
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
-        turn.common.held.look_up(&*turn.store, &key);
-        let Some(ballot) = self.stamp(turn) else {
+        context.common.held.look_up(&*context.store, &key);
+        let Some(ballot) = self.stamp(context) else {
             self.wait();
             self.awaits_store = true;
             return;
         };
         // The local disk persists the clock while the other acceptors are asked.
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
-        self.unsynced = UnsyncedVersions::of(turn.store, &key, &turn.common.held);
-        self.awaits_store = !turn.store.keep_clock(ballot.clock) || !self.unsynced.is_empty();
+        self.unsynced = UnsyncedVersions::of(context.store, &key, &context.common.held);
+        self.awaits_store = !context.store.keep_clock(ballot.clock) || !self.unsynced.is_empty();
         self.phase = Phase::Asking;
         self.unpromised.clear();
-        self.resolver.start(&turn.common.held.versions, self.own_last);
+        self.resolver.start(&context.common.held.versions, self.own_last);
         self.promised.push(node);
-        self.read_own(turn, id);
+        self.read_own(context, id);
         self.unread_holders.clear();
         if self.is_unanimous {
             // They are no acceptors, so they reply with their versions and promise nothing.
-            self.unread_holders.extend_from_slice(other_holders(turn.routes, self.partition));
+            self.unread_holders.extend_from_slice(other_holders(context.routes, self.partition));
         }
-        self.begin_prepare(turn, id, &acceptors);
-        self.proceed(turn, id);
+        self.begin_prepare(context, id, &acceptors);
+        self.proceed(context, id);
     }
 
     /// Whether this node's disk lets it propose.
-    fn has_disk(&self, turn: &EventContext<'_>) -> bool {
-        if self.is_last_resort { turn.store.takes_promises() } else { turn.can_propose() }
+    fn has_disk(&self, context: &EventContext<'_>) -> bool {
+        if self.is_last_resort { context.store.takes_promises() } else { context.can_propose() }
     }
 
     /// Assigns a ballot above every local version of the key, and promises it locally.
-    fn stamp(&mut self, turn: &mut EventContext<'_>) -> Option<Dot> {
-        let lost_by = turn.routes.standing(self.partition).lost_by;
-        let common = &mut *turn.common;
+    fn stamp(&mut self, context: &mut EventContext<'_>) -> Option<Dot> {
+        let lost_by = context.routes.standing(self.partition).lost_by;
+        let common = &mut *context.common;
         for _ in 0..TRIES_MAX {
-            let at = (turn.now.unix_ms, self.above.max(common.held.versions.context.highest()));
-            let stamped = common.dots.stamp(turn.store, at, (self.partition, true, lost_by), turn.effects);
+            let at = (context.now.unix_ms, self.above.max(common.held.versions.context.highest()));
+            let stamped = common.dots.stamp(context.store, at, (self.partition, true, lost_by), context.effects);
             let ballot = stamped.map_err(|NotNow| ()).ok()?;
             self.ballot = Some(ballot);
-            match common.acceptor.give((&*turn.store, turn.now.unix_ms), self.hash, ballot) {
+            match common.acceptor.give((&*context.store, context.now.unix_ms), self.hash, ballot) {
                 Ok(()) => return Some(ballot),
                 Err(clock) => self.above = self.above.max(clock),
             }
@@ -292,11 +295,11 @@ impl Proposer {
     }
 
     /// Reads the local copy.
-    fn read_own(&mut self, turn: &mut EventContext<'_>, id: Handle) {
-        let node = turn.common.node;
+    fn read_own(&mut self, context: &mut EventContext<'_>, id: Handle) {
+        let node = context.common.node;
         let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
-        let homes: SmallVec<[Home; 2]> = turn.common.held.homes.clone();
-        let store = &mut *turn.store;
+        let homes: SmallVec<[Home; 2]> = context.common.held.homes.clone();
+        let store = &mut *context.store;
         self.has_object = match homes[..] {
             [] => self.resolver.see_object(node, &[]),
             [home] => self.resolver.see_own(node, |object| store.object_at_once(home, &key, object)),
@@ -305,7 +308,7 @@ impl Proposer {
         if !self.has_object {
             self.loads = u8::try_from(homes.len()).expect("few nodes are stood in for");
             self.own.get_or_insert_default().clear();
-            homes.into_iter().for_each(|home| turn.load(id.token(0), home, &key));
+            homes.into_iter().for_each(|home| context.load(id.token(0), home, &key));
         }
     }
 
@@ -324,20 +327,20 @@ impl Proposer {
     /// acceptor.
     pub(crate) fn on_versions(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         (from, mark): (NodeId, Fingerprint),
         (is_acceptor, versions): (bool, VersionsView<'_>),
     ) {
         if self.phase == Phase::Validating {
-            return self.on_validation_reply(turn, from, (is_acceptor && self.has_mark(mark)).then_some(versions));
+            return self.on_validation_reply(context, from, (is_acceptor && self.has_mark(mark)).then_some(versions));
         }
         // An acceptor that withholds a renewal may have other routes when the accept arrives. A lock's doubt is harmless.
         if self.phase == Phase::Held && !is_acceptor && !self.is_lock() && !mutated(Mutation::WithheldRenewalIgnored) {
-            self.on_promise_lost(turn, from);
+            self.on_promise_lost(context, from);
         }
         if !self.is_answered_by(from) {
-            turn.common.counters.late_replies += 1;
+            context.common.counters.late_replies += 1;
             return;
         }
         if self.unread_holders.contains(&from) {
@@ -346,7 +349,7 @@ impl Proposer {
             self.promised.push(from);
         }
         self.resolver.see(from, versions);
-        self.proceed(turn, id);
+        self.proceed(context, id);
     }
 
     fn is_answered_by(&mut self, node: NodeId) -> bool {
@@ -356,14 +359,14 @@ impl Proposer {
     }
 
     /// Handles a rejected prepare: the acceptor has promised a higher ballot.
-    pub(crate) fn on_ahead(&mut self, turn: &mut EventContext<'_>, from: NodeId, clock: Clock) {
+    pub(crate) fn on_ahead(&mut self, context: &mut EventContext<'_>, from: NodeId, clock: Clock) {
         if self.phase == Phase::Validating {
-            self.on_validation_reply(turn, from, None);
+            self.on_validation_reply(context, from, None);
         } else if self.is_answered_by(from) {
-            turn.common.counters.claims_again += 1;
+            context.common.counters.claims_again += 1;
             self.begin_anew(clock);
         } else if self.phase == Phase::Held {
-            self.on_promise_lost(turn, from);
+            self.on_promise_lost(context, from);
         }
     }
 
@@ -375,7 +378,7 @@ impl Proposer {
     }
 
     /// Handles the result of a local read.
-    pub(crate) fn on_loaded(&mut self, turn: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
+    pub(crate) fn on_loaded(&mut self, context: &mut EventContext<'_>, id: Handle, object: Option<&[u8]>) {
         assert!(self.loads > 0, "a read of the store ends once");
         self.loads -= 1;
         let merged = self.own.as_mut().zip(object).is_some_and(|(own, object)| merge_into(own, object));
@@ -385,30 +388,30 @@ impl Proposer {
         if self.loads > 0 || self.phase != Phase::Asking {
             return;
         }
-        let node = turn.common.node;
+        let node = context.common.node;
         self.unpromised.extend(self.resolver.unreported(node, self.own.as_deref()));
-        self.has_object = self.resolver.see_fetched(node, (turn.is_holder(self.partition), self.own.as_deref()));
-        self.own.iter_mut().for_each(|own| shrink(own, turn.common.limits.buffer_keep_bytes));
-        if self.has_object { self.proceed(turn, id) } else { self.fail(turn, Failure::NotCoordinating) }
+        self.has_object = self.resolver.see_fetched(node, (context.is_holder(self.partition), self.own.as_deref()));
+        self.own.iter_mut().for_each(|own| shrink(own, context.common.limits.buffer_keep_bytes));
+        if self.has_object { self.proceed(context, id) } else { self.fail(context, Failure::NotCoordinating) }
     }
 
     /// Handles an object fetched from another node.
     pub(crate) fn on_object(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         from: NodeId,
         object: (bool, Option<&[u8]>),
     ) {
         if self.phase != Phase::Asking {
-            turn.common.counters.late_replies += 1;
+            context.common.counters.late_replies += 1;
             return;
         }
         self.unpromised.extend(self.resolver.unreported(from, object.1));
         if !self.resolver.see_fetched(from, object) {
             self.lose(from);
         }
-        self.proceed(turn, id);
+        self.proceed(context, id);
     }
 
     /// Discounts a node that cannot deliver the versions it reported.
@@ -446,22 +449,22 @@ impl Proposer {
     }
 
     /// Advances the round as far as the replies so far allow.
-    fn proceed(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    fn proceed(&mut self, context: &mut EventContext<'_>, id: Handle) {
         if let Some(acceptor) = self.through.filter(|_| self.phase == Phase::Asking) {
             if self.waiting.is_empty() {
                 self.refused_by.push(acceptor);
-                turn.common.silent_acceptors.retain(|silent| *silent != acceptor && turn.routes.is_up(*silent));
-                turn.common.silent_acceptors.push(acceptor);
+                context.common.silent_acceptors.retain(|silent| *silent != acceptor && context.routes.is_up(*silent));
+                context.common.silent_acceptors.push(acceptor);
                 self.begin_anew(Clock::ZERO);
             }
             return;
         }
         if self.awaits_clock() {
             let key = Key { bytes: &self.key, partition: self.partition, hash: self.hash };
-            let state = self.unsynced.poll(turn.store, &key, &mut turn.common.held);
-            let is_kept = turn.store.keep_clock(self.ballot.expect("prepare was sent").clock);
+            let state = self.unsynced.poll(context.store, &key, &mut context.common.held);
+            let is_kept = context.store.keep_clock(self.ballot.expect("prepare was sent").clock);
             self.awaits_store = !is_kept || state != SyncState::Synced;
-            if state == SyncState::Lost || self.awaits_store && !turn.store.takes_promises() {
+            if state == SyncState::Lost || self.awaits_store && !context.store.takes_promises() {
                 // Another acceptor may be able to propose it.
                 return self.begin_anew(Clock::ZERO);
             }
@@ -469,43 +472,43 @@ impl Proposer {
         if !self.has_object || self.phase != Phase::Asking || self.awaits_store {
             return;
         }
-        if let Some(nodes) = self.resolver.missing(turn.common.node) {
+        if let Some(nodes) = self.resolver.missing(context.common.node) {
             let read = Message::ObjectRead { hash: self.hash, key: &self.key };
-            let message = turn.write_message(self.partition, id.request(), &read);
-            nodes.into_iter().for_each(|node| turn.send(node, self.partition, &message));
+            let message = context.write_message(self.partition, id.request(), &read);
+            nodes.into_iter().for_each(|node| context.send(node, self.partition, &message));
             return;
         }
         let seen = ObjectView::check(self.resolver.object()).map_or(Clock::ZERO, |object| object.context().highest());
         // The write of a ballot at or below an acceptor's eviction horizon would be dead on arrival.
-        let seen = seen.max(turn.store.eviction_horizon(self.partition));
+        let seen = seen.max(context.store.eviction_horizon(self.partition));
         if self.ballot.is_some_and(|ballot| seen >= ballot.clock) {
             return self.begin_anew(seen);
         }
         let has_own = self.own_last.is_none_or(|own| self.resolver.covers(own));
         let has_quorum = self.promised.len() >= self.needed() && self.unread_holders.is_empty();
-        if !(has_quorum && has_own) && self.waiting.is_empty() && self.ask_remaining(turn, id) {
+        if !(has_quorum && has_own) && self.waiting.is_empty() && self.ask_remaining(context, id) {
             return;
         }
         if has_quorum && (has_own || self.waiting.is_empty()) {
-            if let Some(dot) = self.rare_plain_value(turn).filter(|_| !mutated(Mutation::PlainValueNotSpread)) {
-                return self.spread_plain_value(turn, dot);
+            if let Some(dot) = self.rare_plain_value(context).filter(|_| !mutated(Mutation::PlainValueNotSpread)) {
+                return self.spread_plain_value(context, dot);
             }
-            let reach = if has_own && self.is_committed(turn) { Reach::Owners } else { Reach::Nodes };
-            self.hold(turn, self.resolver.object().len());
-            self.note_fullness(turn);
-            let mut found = self.resolver.answer(turn.routes);
+            let reach = if has_own && self.is_committed(context) { Reach::Owners } else { Reach::Nodes };
+            self.hold(context, self.resolver.object().len());
+            self.note_fullness(context);
+            let mut found = self.resolver.answer(context.routes);
             if self.is_unanimous {
-                found = without_purged(found, turn.store.floor(self.partition), |dot| self.resolver.began_with(dot));
+                found = without_purged(found, context.store.floor(self.partition), |dot| self.resolver.began_with(dot));
             }
             if let (Asked::Piggybacked, Some(ballot)) = (self.asked, self.ballot) {
                 let prepared = ForwardOutcome::Prepared { ballot, reach, object: &found };
-                turn.answer_forward(self.origin, self.partition, prepared);
+                context.answer_forward(self.origin, self.partition, prepared);
             } else {
-                turn.answer_found((self.origin, self.partition), &found, reach);
+                context.answer_found((self.origin, self.partition), &found, reach);
             }
-            turn.common.counters.claims += 1;
+            context.common.counters.claims += 1;
             // A held round needs only the versions, and a lock may last long.
-            self.shrink(turn.common.limits.buffer_keep_bytes);
+            self.shrink(context.common.limits.buffer_keep_bytes);
         } else if self.waiting.is_empty() {
             self.wait();
         }
@@ -516,11 +519,11 @@ impl Proposer {
     ///
     /// Copies on a majority do not prove that for a Paxos write: repair stores it without checking promises, so a write
     /// with a higher ballot that has not seen it may still replace it. Only its proposer knows.
-    fn is_committed(&self, turn: &EventContext<'_>) -> bool {
-        let (object, floor) = (self.resolver.object(), turn.store.floor(self.partition));
+    fn is_committed(&self, context: &EventContext<'_>) -> bool {
+        let (object, floor) = (self.resolver.object(), context.store.floor(self.partition));
         let is_committed = |sibling: SiblingRef<'_>| match sibling.dot.actor {
             Actor::CLAIMS if !mutated(Mutation::EqualCopiesCommit) => {
-                turn.common.acceptor.is_committed(self.hash, sibling.dot.clock)
+                context.common.acceptor.is_committed(self.hash, sibling.dot.clock)
             }
             _ => sibling.dot.clock <= floor || self.is_on_majority(sibling.dot),
         };
@@ -536,11 +539,11 @@ impl Proposer {
     ///
     /// The round's write replaces such a value. If that write ends in doubt, a later round may miss both and replace
     /// the write in turn. The value would then be gone, and no client would have seen it.
-    fn rare_plain_value(&self, turn: &EventContext<'_>) -> Option<Dot> {
+    fn rare_plain_value(&self, context: &EventContext<'_>) -> Option<Dot> {
         // A hint may still have an evicted value, which no replica would store.
-        let (object, floor) = (self.resolver.object(), turn.store.settled_to(self.partition));
+        let (object, floor) = (self.resolver.object(), context.store.settled_to(self.partition));
         let is_rare = |value: &SiblingRef<'_>| {
-            let is_plain = value.dot.actor != Actor::CLAIMS && value.is_live(turn.now.unix_ms);
+            let is_plain = value.dot.actor != Actor::CLAIMS && value.is_live(context.now.unix_ms);
             is_plain && value.dot.clock > floor && !self.is_on_majority(value.dot)
         };
         let rare = (!object.is_empty()).then(|| ObjectView::checked_before(object).siblings().find(is_rare));
@@ -590,11 +593,11 @@ impl Proposer {
     }
 
     /// Sets the retry time of a round that has just begun to wait.
-    pub(crate) fn schedule(&mut self, turn: &EventContext<'_>) {
+    pub(crate) fn schedule(&mut self, context: &EventContext<'_>) {
         if self.phase == Phase::Waiting && self.wake_us == 0 {
             self.tries = 0;
             let wait_us = if self.awaits_store { STORE_RETRY_US } else { self.retry_us };
-            self.wake_us = self.deadline_us.min(turn.now.steady_us + wait_us);
+            self.wake_us = self.deadline_us.min(context.now.steady_us + wait_us);
             self.retry_us = if self.awaits_store { self.retry_us } else { next_retry_us(self.retry_us) };
         }
     }
@@ -605,11 +608,12 @@ impl Proposer {
     }
 
     /// Fails the round, because the retry budget is exhausted.
-    pub(crate) fn give_up(&mut self, turn: &mut EventContext<'_>) {
+    pub(crate) fn give_up(&mut self, context: &mut EventContext<'_>) {
         assert!(self.awaits_nodes(), "only a waiting round gives up");
         // One transaction may have more locks than the budget allows to wait.
-        let is_crowded = self.is_lock() && can_prepare(turn.routes, turn.common.node, self.partition, self.quorum);
-        self.fail(turn, if is_crowded { Failure::Busy } else { Failure::NoReplicas });
+        let is_crowded =
+            self.is_lock() && can_prepare(context.routes, context.common.node, self.partition, self.quorum);
+        self.fail(context, if is_crowded { Failure::Busy } else { Failure::NoReplicas });
     }
 
     /// Resets the backoff, because other acceptors may reply now. Returns true if the round waits.
@@ -621,34 +625,34 @@ impl Proposer {
     }
 
     /// Handles the round's timer, which also fires when a node becomes unreachable.
-    pub(crate) fn on_time(&mut self, turn: &mut EventContext<'_>, id: Handle) {
-        let now_us = turn.now.steady_us;
-        self.follow_lease(turn);
+    pub(crate) fn on_time(&mut self, context: &mut EventContext<'_>, id: Handle) {
+        let now_us = context.now.steady_us;
+        self.follow_lease(context);
         match self.phase {
             Phase::Done | Phase::Again => {}
             Phase::Held if now_us >= self.wake_us => {
-                turn.common.counters.claims_expired += 1;
+                context.common.counters.claims_expired += 1;
                 self.phase = Phase::Done;
             }
             Phase::Held => {}
             Phase::Writing if self.waiting.is_empty() || now_us >= self.deadline_us => {
-                self.fail(turn, Failure::InDoubt)
+                self.fail(context, Failure::InDoubt)
             }
             Phase::Writing => {}
-            Phase::Validating => self.conclude_validation(turn),
+            Phase::Validating => self.conclude_validation(context),
             _ if now_us >= self.deadline_us => {
-                let is_contended = self.progress_us.is_some_and(|progress_us| now_us < progress_us + lease_us(turn));
-                self.fail(turn, if is_contended { Failure::Busy } else { Failure::NoReplicas });
+                let is_contended = self.progress_us.is_some_and(|progress_us| now_us < progress_us + lease_us(context));
+                self.fail(context, if is_contended { Failure::Busy } else { Failure::NoReplicas });
             }
             Phase::Queued => {}
             Phase::Waiting => self.phase = Phase::Again,
             Phase::Asking => {
                 if now_us >= self.late_us {
                     let late: Nodes = self.waiting.clone();
-                    late.into_iter().for_each(|node| turn.avoid_if_silent(node));
+                    late.into_iter().for_each(|node| context.avoid_if_silent(node));
                     self.wake_us = self.deadline_us;
-                    if self.through.is_some() && !self.has_turned_away && self.may_turn_away(turn) {
-                        self.send_release(turn, id);
+                    if self.through.is_some() && !self.has_turned_away && self.may_turn_away(context) {
+                        self.send_release(context, id);
                         self.waiting.clear();
                         self.has_turned_away = true;
                     }
@@ -656,8 +660,8 @@ impl Proposer {
                     // The deadline may have been extended.
                     self.wake_us = self.deadline_us.min(self.late_us);
                 }
-                self.hedge_prepare(turn, id);
-                self.proceed(turn, id);
+                self.hedge_prepare(context, id);
+                self.proceed(context, id);
             }
         }
     }
@@ -674,10 +678,10 @@ impl Proposer {
     }
 
     /// Ends the round with an error.
-    fn fail(&mut self, turn: &mut EventContext<'_>, failure: Failure) {
+    fn fail(&mut self, context: &mut EventContext<'_>, failure: Failure) {
         assert!(self.phase != Phase::Held, "a client is answered once");
         self.phase = Phase::Done;
-        turn.answer_failed((self.origin, self.partition), failure);
+        context.answer_failed((self.origin, self.partition), failure);
     }
 
     /// Frees large buffers when the round ends.
@@ -688,6 +692,6 @@ impl Proposer {
 }
 
 /// Converts a steady-clock deadline to the hybrid clock, for other nodes.
-fn deadline_ms(turn: &mut EventContext<'_>, deadline_us: u64) -> u64 {
-    turn.common.clock.read(turn.now) + deadline_us.saturating_sub(turn.now.steady_us) / 1000
+fn deadline_ms(context: &mut EventContext<'_>, deadline_us: u64) -> u64 {
+    context.common.clock.read(context.now) + deadline_us.saturating_sub(context.now.steady_us) / 1000
 }

@@ -117,7 +117,12 @@ pub trait Routes {
 
     /// Whether every member supports a feature.
     fn supports(&self, feature: Feature) -> bool {
-        if feature == Feature::Paxos { self.knows_claims() } else { self.knows_conflicts() }
+        // The default goes by the released methods, so that their overrides still take effect.
+        match feature {
+            Feature::PurgeTimes => self.knows_ends(),
+            Feature::Paxos => self.knows_claims(),
+            _ => self.knows_conflicts(),
+        }
     }
 
     /// Whether a node may get the messages of a feature. A removed member may lack a feature that all others support.

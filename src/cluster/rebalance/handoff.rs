@@ -56,8 +56,8 @@ const REPORT_AGAIN_US: u64 = 1_000_000;
 const LOOKS_MAX: usize = 256;
 
 /// The time for which a partition first refuses writes, at the measured round trip.
-fn closed_us(turn: &EventContext<'_>) -> u64 {
-    CLOSED_US_MAX + ROUND_TRIPS * turn.round_trip_us()
+fn closed_us(context: &EventContext<'_>) -> u64 {
+    CLOSED_US_MAX + ROUND_TRIPS * context.round_trip_us()
 }
 
 /// A task to catch up with one peer on one partition.
@@ -163,47 +163,47 @@ impl HandoffStep {
 
 impl Rebalancer {
     /// Handles new routes. The control plane has decided this core's reports up to number `decided`.
-    pub(crate) fn follow(&mut self, turn: &mut EventContext<'_>, decided: u64) {
+    pub(crate) fn follow(&mut self, context: &mut EventContext<'_>, decided: u64) {
         self.has_begun = true;
         for (partition, _) in self.reports.extract_if(.., |_, report| report.number <= decided) {
             // If the report was rejected, the bootstrap waits for news from other nodes.
             if let Some(bootstrap) = self.bootstraps.get_mut(&partition) {
-                bootstrap.not_before_us = turn.now.steady_us + PAUSE_US.0;
+                bootstrap.not_before_us = context.now.steady_us + PAUSE_US.0;
             }
         }
-        let mut next = turn.store.partition_from(0);
+        let mut next = context.store.partition_from(0);
         while let Some(partition) = next {
-            self.follow_one(turn, partition);
-            next = partition.checked_add(1).and_then(|from| turn.store.partition_from(from));
+            self.follow_one(context, partition);
+            next = partition.checked_add(1).and_then(|from| context.store.partition_from(from));
         }
         self.begun.retain(|partition| self.bootstraps.contains_key(partition));
         self.count_closed();
     }
 
-    fn follow_one(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) {
+    fn follow_one(&mut self, context: &mut EventContext<'_>, partition: PartitionId) {
         let is_undecided = self.reports.contains_key(&partition);
-        let is_target = turn.routes.heirs(partition).contains(&turn.common.node);
+        let is_target = context.routes.heirs(partition).contains(&context.common.node);
         if !is_target {
             self.completed.remove(&partition);
         }
-        if !turn.is_holder(partition) {
+        if !context.is_holder(partition) {
             self.bootstraps.remove(&partition);
             let is_released =
                 self.leaving.remove(&partition).is_some_and(|leaving| leaving.step == HandoffStep::Released);
             if is_released && !mutated(Mutation::DeletedBeforeStored) {
-                turn.effects.push(Effect::Drop { partition });
-            } else if !is_released && !is_undecided && turn.store.has_any(partition) {
-                if turn.routes.standing(partition).is_handed_over {
+                context.effects.push(Effect::Drop { partition });
+            } else if !is_released && !is_undecided && context.store.has_any(partition) {
+                if context.routes.standing(partition).is_handed_over {
                     // The node stopped while erasing its replica. The remainder may hold a value without the tombstone
                     // that hid it.
-                    turn.effects.push(Effect::Drop { partition });
+                    context.effects.push(Effect::Drop { partition });
                 } else if !mutated(Mutation::FoundIsIgnored) {
-                    self.report(turn, partition, Finding::Found);
+                    self.report(context, partition, Finding::Found);
                 }
             }
             return;
         }
-        let state = turn.routes.standing(partition);
+        let state = context.routes.standing(partition);
         if is_target && state.is_part {
             let (mark, is_repeat) = (state.mark, self.completed.contains(&partition));
             let bootstrap = Bootstrap { mark, covered: Nodes::new(), not_before_us: 0, failures: 0, is_repeat };
@@ -220,14 +220,14 @@ impl Rebalancer {
             return;
         }
         let leaving = self.leaving.entry(partition).or_insert_with(Handoff::new);
-        if leaving.awaits_targets && may_be_copied(turn, partition) {
+        if leaving.awaits_targets && may_be_copied(context, partition) {
             // Offer each partition as soon as its targets are ready. The backoffs began together, and would expire
             // together.
             (leaving.awaits_targets, leaving.until_us, leaving.pause_us) = (false, 0, PAUSE_US.0);
         }
         if leaving.step == HandoffStep::Released && !is_undecided {
             // The control plane rejected the release: the serving or target replicas have changed.
-            leaving.rest(turn.now);
+            leaving.rest(context.now);
         }
     }
 
@@ -271,15 +271,15 @@ impl Rebalancer {
     }
 
     /// Resends undecided reports and advances the handoffs.
-    pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
+    pub(crate) fn on_tick(&mut self, context: &mut EventContext<'_>) {
         if !self.has_begun {
-            self.follow(turn, 0);
+            self.follow(context, 0);
         }
-        let now_us = turn.now.steady_us;
+        let now_us = context.now.steady_us;
         for (partition, report) in &mut self.reports {
             if now_us >= report.at_us + REPORT_AGAIN_US {
                 report.at_us = now_us;
-                turn.effects.push(report.effect(*partition));
+                context.effects.push(report.effect(*partition));
             }
         }
         let released = self.leaving.values().filter(|leaving| leaving.step == HandoffStep::Released).count();
@@ -296,64 +296,66 @@ impl Rebalancer {
             }
         }
         if !due.is_empty() {
-            due.into_iter().for_each(|partition| self.go_on(turn, partition));
+            due.into_iter().for_each(|partition| self.go_on(context, partition));
             self.count_closed();
         }
     }
 
     /// Takes the next step of a handoff.
-    fn go_on(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) {
-        let (may, state) = (may_be_copied(turn, partition), turn.routes.standing(partition));
+    fn go_on(&mut self, context: &mut EventContext<'_>, partition: PartitionId) {
+        let (may, state) = (may_be_copied(context, partition), context.routes.standing(partition));
         let leaving = self.leaving.get_mut(&partition).expect("it is being given up");
-        let is_over = turn.now.steady_us >= leaving.until_us;
+        let is_over = context.now.steady_us >= leaving.until_us;
         leaving.awaits_targets = !may && leaving.step != HandoffStep::Released;
         match leaving.step {
             HandoffStep::Released => {}
-            _ if !may => leaving.rest(turn.now),
-            HandoffStep::Resting if leaving.copied == Some(state.mark) => leaving.rest(turn.now),
-            HandoffStep::Resting => self.offer(turn, partition, HandoffStep::Offered),
+            _ if !may => leaving.rest(context.now),
+            HandoffStep::Resting if leaving.copied == Some(state.mark) => leaving.rest(context.now),
+            HandoffStep::Resting => self.offer(context, partition, HandoffStep::Offered),
             // While there are fewer members than the replication factor, no node drops data.
-            HandoffStep::Offered if leaving.has_all(turn, partition) && !state.can_take_over => {
+            HandoffStep::Offered if leaving.has_all(context, partition) && !state.can_take_over => {
                 leaving.copied = Some(state.mark);
-                leaving.rest(turn.now);
-                self.report(turn, partition, Finding::Copied);
+                leaving.rest(context.now);
+                self.report(context, partition, Finding::Copied);
             }
-            HandoffStep::Offered if leaving.has_all(turn, partition) => {
-                if is_over || is_first_to_go(turn, partition) {
+            HandoffStep::Offered if leaving.has_all(context, partition) => {
+                if is_over || is_first_to_go(context, partition) {
                     leaving.step = HandoffStep::Closed;
                     leaving.until_us =
-                        turn.now.steady_us + (closed_us(turn) << leaving.timeouts.min(CLOSED_DOUBLINGS_MAX));
+                        context.now.steady_us + (closed_us(context) << leaving.timeouts.min(CLOSED_DOUBLINGS_MAX));
                 }
             }
             // A target with much to fetch takes long. The offer is repeated in case it was lost.
-            HandoffStep::Offered if is_over => self.offer(turn, partition, HandoffStep::Offered),
+            HandoffStep::Offered if is_over => self.offer(context, partition, HandoffStep::Offered),
             HandoffStep::Closed | HandoffStep::Asking if is_over => {
                 leaving.timeouts = leaving.timeouts.saturating_add(1);
-                leaving.rest(turn.now);
+                leaving.rest(context.now);
             }
-            HandoffStep::Closed if !turn.store.is_arriving(partition) && !turn.common.taking.has_any(partition) => {
-                self.offer(turn, partition, HandoffStep::Asking)
+            HandoffStep::Closed
+                if !context.store.is_arriving(partition) && !context.common.taking.has_any(partition) =>
+            {
+                self.offer(context, partition, HandoffStep::Asking)
             }
-            HandoffStep::Asking if leaving.has_all(turn, partition) => {
+            HandoffStep::Asking if leaving.has_all(context, partition) => {
                 leaving.step = HandoffStep::Released;
-                self.report(turn, partition, Finding::Released);
+                self.report(context, partition, Finding::Released);
                 if mutated(Mutation::DeletedBeforeStored) {
-                    turn.effects.push(Effect::Drop { partition });
+                    context.effects.push(Effect::Drop { partition });
                 }
             }
             // A busy target discards the offer after this time.
-            HandoffStep::Asking if turn.now.steady_us >= leaving.offered_us + closed_us(turn) => {
-                self.offer(turn, partition, HandoffStep::Asking)
+            HandoffStep::Asking if context.now.steady_us >= leaving.offered_us + closed_us(context) => {
+                self.offer(context, partition, HandoffStep::Asking)
             }
             HandoffStep::Offered | HandoffStep::Closed | HandoffStep::Asking => {}
         }
     }
 
     /// Asks all target replicas to catch up and to acknowledge that they keep all of this node's data.
-    fn offer(&mut self, turn: &mut EventContext<'_>, partition: PartitionId, step: HandoffStep) {
+    fn offer(&mut self, context: &mut EventContext<'_>, partition: PartitionId, step: HandoffStep) {
         let leaving = self.leaving.get_mut(&partition).expect("it is being given up");
         let is_again = leaving.step == step;
-        leaving.offered_us = turn.now.steady_us;
+        leaving.offered_us = context.now.steady_us;
         if !is_again {
             self.rounds += 1;
             (leaving.step, leaving.round) = (step, self.rounds);
@@ -361,22 +363,22 @@ impl Rebalancer {
         }
         // The last round keeps the deadline that was set when the partition closed.
         if step == HandoffStep::Offered {
-            leaving.until_us = turn.now.steady_us + leaving.pause_us;
+            leaving.until_us = context.now.steady_us + leaving.pause_us;
             leaving.pause_us = (2 * leaving.pause_us).min(PAUSE_US.1);
         }
         let offer = ExchangeMessage::Offer { round: leaving.round };
-        let message = turn.write_message(partition, RequestId::NONE, &Message::Exchange(offer));
+        let message = context.write_message(partition, RequestId::NONE, &Message::Exchange(offer));
         for target_replica in
-            turn.routes.heirs(partition).iter().filter(|target_replica| !leaving.promised.contains(target_replica))
+            context.routes.heirs(partition).iter().filter(|target_replica| !leaving.promised.contains(target_replica))
         {
-            turn.send(*target_replica, partition, &message);
+            context.send(*target_replica, partition, &message);
         }
     }
 
     /// Handles a target replica's acknowledgement: it has all data that this node had at the offer, and will keep it.
     pub(crate) fn on_promise(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         (partition, from): (PartitionId, NodeId),
         round: u64,
     ) {
@@ -384,21 +386,21 @@ impl Rebalancer {
         match leaving.filter(|leaving| leaving.round == round && !leaving.promised.contains(&from)) {
             Some(leaving) => {
                 leaving.promised.push(from);
-                if leaving.step == HandoffStep::Offered && leaving.has_all(turn, partition) {
-                    leaving.until_us = turn.now.steady_us + TURN_US + 2 * ROUND_TRIPS * turn.round_trip_us();
+                if leaving.step == HandoffStep::Offered && leaving.has_all(context, partition) {
+                    leaving.until_us = context.now.steady_us + TURN_US + 2 * ROUND_TRIPS * context.round_trip_us();
                 }
-                self.go_on(turn, partition);
+                self.go_on(context, partition);
                 self.count_closed();
             }
-            None => turn.common.counters.late_replies += 1,
+            None => context.common.counters.late_replies += 1,
         }
     }
 
     /// Queues a handoff offer if this node is a complete target replica of the partition.
-    pub(crate) fn on_offer(&mut self, turn: &EventContext<'_>, (from, asked): (NodeId, &Header), round: u64) {
+    pub(crate) fn on_offer(&mut self, context: &EventContext<'_>, (from, asked): (NodeId, &Header), round: u64) {
         let partition = asked.partition;
-        let offer = Offer { from, asked: *asked, round, until_us: turn.now.steady_us + closed_us(turn) };
-        if !keeps_all(turn, partition) {
+        let offer = Offer { from, asked: *asked, round, until_us: context.now.steady_us + closed_us(context) };
+        if !keeps_all(context, partition) {
             return;
         }
         self.offers.retain(|(of, offer)| (*of, offer.from) != (partition, from));
@@ -411,29 +413,29 @@ impl Rebalancer {
     /// `is_under_way` returns whether a partition already has a task in flight.
     pub(crate) fn next_catch_up(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         may_fill: bool,
         is_under_way: impl Fn(PartitionId) -> bool,
     ) -> Option<CatchUpTask> {
         // A node that requests avoid for being slow is not avoided here: no other node can supply its data.
         let is_due = |(partition, offer): &(PartitionId, Offer)| {
-            !is_under_way(*partition) && turn.routes.is_up(offer.from) && knows_its_turn(turn, *partition)
+            !is_under_way(*partition) && context.routes.is_up(offer.from) && knows_its_turn(context, *partition)
         };
-        self.offers.retain(|(_, offer)| turn.now.steady_us < offer.until_us);
+        self.offers.retain(|(_, offer)| context.now.steady_us < offer.until_us);
         if let Some(index) = self.offers.iter().position(is_due) {
             let (partition, offer) = self.offers.remove(index);
             return Some(CatchUpTask { partition, peer: offer.from, offer: Some(offer) });
         }
-        if may_fill { self.next_to_fill(turn, is_under_way) } else { None }
+        if may_fill { self.next_to_fill(context, is_under_way) } else { None }
     }
 
     /// The next bootstrap task: partitions in `begun` first, then round robin.
     fn next_to_fill(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         is_under_way: impl Fn(PartitionId) -> bool,
     ) -> Option<CatchUpTask> {
-        let now_us = turn.now.steady_us;
+        let now_us = context.now.steady_us;
         let is_ready = |partition, bootstrap: &Bootstrap| now_us >= bootstrap.not_before_us && !is_under_way(partition);
         let mut begun = self.begun.iter().copied().take(LOOKS_MAX).collect::<SmallVec<[_; 16]>>().into_iter();
         for _ in 0..begun.len() + LOOKS_MAX.min(self.bootstraps.len()) {
@@ -447,9 +449,9 @@ impl Rebalancer {
                 continue;
             }
             self.begun.remove(&partition);
-            let peer = bootstrap.next_peer(turn, partition);
+            let peer = bootstrap.next_peer(context, partition);
             // No task is needed if no other node can hold any of the data.
-            if !self.end_bootstrap(turn, partition)
+            if !self.end_bootstrap(context, partition)
                 && let Some(peer) = peer
             {
                 return Some(CatchUpTask { partition, peer, offer: None });
@@ -460,45 +462,46 @@ impl Rebalancer {
 
     /// Handles a finished task: this node has all data that the peer had at its start. `is_same`: both agree on which
     /// replicas count.
-    pub(crate) fn on_caught_up(&mut self, turn: &mut EventContext<'_>, task: CatchUpTask, is_same: bool) {
+    pub(crate) fn on_caught_up(&mut self, context: &mut EventContext<'_>, task: CatchUpTask, is_same: bool) {
         let CatchUpTask { partition, peer, offer } = task;
-        if let Some(offer) = offer.filter(|_| keeps_all(turn, partition)) {
+        if let Some(offer) = offer.filter(|_| keeps_all(context, partition)) {
             // A node that acknowledges a handoff discards the acknowledgements of its own.
             if let Some(leaving) = self.leaving.get_mut(&partition) {
-                leaving.rest(turn.now);
+                leaving.rest(context.now);
             }
             let promise = Message::Exchange(ExchangeMessage::Promise { round: offer.round });
-            turn.reply(offer.from, &offer.asked, &promise);
+            context.reply(offer.from, &offer.asked, &promise);
         }
         let Some(bootstrap) = self.bootstraps.get_mut(&partition) else { return };
         self.begun.insert(partition);
-        if !is_same || bootstrap.mark != turn.routes.standing(partition).mark {
-            bootstrap.not_before_us = turn.now.steady_us + PAUSE_US.0;
+        if !is_same || bootstrap.mark != context.routes.standing(partition).mark {
+            bootstrap.not_before_us = context.now.steady_us + PAUSE_US.0;
             return;
         }
         if !bootstrap.covered.contains(&peer) {
             bootstrap.covered.push(peer);
         }
-        if self.end_bootstrap(turn, partition) {
-            turn.common.counters.partitions_refilled += 1;
+        if self.end_bootstrap(context, partition) {
+            context.common.counters.partitions_refilled += 1;
         }
     }
 
     /// Reports the replica as complete as soon as that is allowed. Returns false if it must first catch up with more
     /// peers.
-    fn end_bootstrap(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) -> bool {
-        let is_enough = self.bootstraps.get(&partition).is_some_and(|bootstrap| bootstrap.is_enough(turn, partition));
-        if is_enough && !turn.routes.standing(partition).waits_for_seat {
+    fn end_bootstrap(&mut self, context: &mut EventContext<'_>, partition: PartitionId) -> bool {
+        let is_enough =
+            self.bootstraps.get(&partition).is_some_and(|bootstrap| bootstrap.is_enough(context, partition));
+        if is_enough && !context.routes.standing(partition).waits_for_seat {
             self.completed.insert(partition);
-            self.report(turn, partition, Finding::Whole);
+            self.report(context, partition, Finding::Whole);
         }
         is_enough
     }
 
     /// Handles a failed task: the peer did not reply, or could not supply everything.
-    pub(crate) fn on_failed(&mut self, turn: &EventContext<'_>, task: CatchUpTask) {
+    pub(crate) fn on_failed(&mut self, context: &EventContext<'_>, task: CatchUpTask) {
         if let Some(bootstrap) = self.bootstraps.get_mut(&task.partition).filter(|_| task.offer.is_none()) {
-            bootstrap.not_before_us = turn.now.steady_us + PAUSE_US.0;
+            bootstrap.not_before_us = context.now.steady_us + PAUSE_US.0;
             bootstrap.failures += 1;
         }
     }
@@ -508,11 +511,11 @@ impl Rebalancer {
         self.bootstraps.values_mut().for_each(|bootstrap| bootstrap.covered.clear());
     }
 
-    fn report(&mut self, turn: &mut EventContext<'_>, partition: PartitionId, finding: Finding) {
+    fn report(&mut self, context: &mut EventContext<'_>, partition: PartitionId, finding: Finding) {
         self.reported += 1;
-        let mark = turn.routes.standing(partition).mark;
-        let report = Report { finding, mark, number: self.reported, at_us: turn.now.steady_us };
-        turn.effects.push(report.effect(partition));
+        let mark = context.routes.standing(partition).mark;
+        let report = Report { finding, mark, number: self.reported, at_us: context.now.steady_us };
+        context.effects.push(report.effect(partition));
         self.reports.insert(partition, report);
     }
 }
@@ -551,8 +554,8 @@ impl Handoff {
     }
 
     /// Whether all target replicas have acknowledged.
-    fn has_all(&self, turn: &EventContext<'_>, partition: PartitionId) -> bool {
-        let mut targets = turn.routes.heirs(partition).iter();
+    fn has_all(&self, context: &EventContext<'_>, partition: PartitionId) -> bool {
+        let mut targets = context.routes.heirs(partition).iter();
         match mutated(Mutation::OnePromiseIsEnough) {
             true => !self.promised.is_empty(),
             false => targets.all(|target_replica| self.promised.contains(target_replica)),
@@ -562,48 +565,48 @@ impl Handoff {
 
 impl Bootstrap {
     /// The next complete replica to catch up with or, if none is left, the next node that may hold data.
-    fn next_peer(&self, turn: &EventContext<'_>, partition: PartitionId) -> Option<NodeId> {
+    fn next_peer(&self, context: &EventContext<'_>, partition: PartitionId) -> Option<NodeId> {
         let is_left =
-            |node: &NodeId| *node != turn.common.node && !self.covered.contains(node) && turn.routes.is_up(*node);
-        let complete: Nodes = complete_replicas(turn, partition).filter(is_left).collect();
+            |node: &NodeId| *node != context.common.node && !self.covered.contains(node) && context.routes.is_up(*node);
+        let complete: Nodes = complete_replicas(context, partition).filter(is_left).collect();
         // Spread the partitions over the source nodes.
         if !complete.is_empty() {
             return Some(complete[(usize::from(partition) + self.failures) % complete.len()]);
         }
-        let others: Nodes = holders(turn, partition).filter(is_left).collect();
+        let others: Nodes = holders(context, partition).filter(is_left).collect();
         others.get(self.failures % others.len().max(1)).copied()
     }
 
     /// Whether the covered peers intersect every majority of the serving replicas, or include every possible holder.
-    fn is_enough(&self, turn: &EventContext<'_>, partition: PartitionId) -> bool {
-        let has = |node: &NodeId| *node == turn.common.node || self.covered.contains(node);
-        let complete = complete_replicas(turn, partition).filter(|node| self.covered.contains(node)).count();
-        complete >= enough(turn.routes.owners(partition).len()) && self.is_confirmed(turn, partition)
-            || holders(turn, partition).all(|node| has(&node))
+    fn is_enough(&self, context: &EventContext<'_>, partition: PartitionId) -> bool {
+        let has = |node: &NodeId| *node == context.common.node || self.covered.contains(node);
+        let complete = complete_replicas(context, partition).filter(|node| self.covered.contains(node)).count();
+        complete >= enough(context.routes.owners(partition).len()) && self.is_confirmed(context, partition)
+            || holders(context, partition).all(|node| has(&node))
             || mutated(Mutation::WholeByAnyOne)
     }
 
     /// Whether a repeated bootstrap has compared with every complete replica that is up. Otherwise two target replicas
     /// could demote each other for ever: each completes by stale news that the other is complete, then takes its place
     /// unchecked.
-    fn is_confirmed(&self, turn: &EventContext<'_>, partition: PartitionId) -> bool {
-        let is_compared = |node| self.covered.contains(&node) || !turn.routes.is_up(node);
+    fn is_confirmed(&self, context: &EventContext<'_>, partition: PartitionId) -> bool {
+        let is_compared = |node| self.covered.contains(&node) || !context.routes.is_up(node);
         !self.is_repeat
-            || complete_replicas(turn, partition).all(is_compared)
+            || complete_replicas(context, partition).all(is_compared)
             || mutated(Mutation::ReplicasDemoteEachOther)
     }
 }
 
 /// The other serving replicas that are complete.
-fn complete_replicas<'a>(turn: &EventContext<'a>, partition: PartitionId) -> impl Iterator<Item = NodeId> + use<'a> {
-    let (complete, own) = (turn.routes.standing(partition).whole, turn.common.node);
-    let owners = turn.routes.owners(partition).iter().copied().enumerate();
+fn complete_replicas<'a>(context: &EventContext<'a>, partition: PartitionId) -> impl Iterator<Item = NodeId> + use<'a> {
+    let (complete, own) = (context.routes.standing(partition).whole, context.common.node);
+    let owners = context.routes.owners(partition).iter().copied().enumerate();
     owners.filter(move |(position, node)| complete >> position & 1 == 1 && *node != own).map(|(_, node)| node)
 }
 
 /// All nodes that may hold data of a partition.
-fn holders<'a>(turn: &EventContext<'a>, partition: PartitionId) -> impl Iterator<Item = NodeId> + use<'a> {
-    let routes = turn.routes;
+fn holders<'a>(context: &EventContext<'a>, partition: PartitionId) -> impl Iterator<Item = NodeId> + use<'a> {
+    let routes = context.routes;
     let lists: SmallVec<[&[NodeId]; 3]> =
         SmallVec::from([routes.owners(partition), routes.guests(partition), routes.ghosts(partition)]);
     lists.into_iter().flatten().copied()
@@ -618,29 +621,29 @@ pub(crate) fn enough(owners: usize) -> usize {
 }
 
 /// Whether this node is a complete target replica of a partition.
-fn keeps_all(turn: &EventContext<'_>, partition: PartitionId) -> bool {
-    let is_target = turn.routes.heirs(partition).contains(&turn.common.node);
-    is_target && turn.is_holder(partition) && !turn.routes.standing(partition).is_part
+fn keeps_all(context: &EventContext<'_>, partition: PartitionId) -> bool {
+    let is_target = context.routes.heirs(partition).contains(&context.common.node);
+    is_target && context.is_holder(partition) && !context.routes.standing(partition).is_part
 }
 
 /// Whether this node knows which target replica starts serving after a handoff. If it had not heard of a target that
 /// completed earlier, both would take the same position, and their strict quorums might not intersect.
-fn knows_its_turn(turn: &EventContext<'_>, partition: PartitionId) -> bool {
-    turn.routes.standing(partition).are_heirs_whole || mutated(Mutation::PromisesOutOfTurn)
+fn knows_its_turn(context: &EventContext<'_>, partition: PartitionId) -> bool {
+    context.routes.standing(partition).are_heirs_whole || mutated(Mutation::PromisesOutOfTurn)
 }
 
 /// Whether all target replicas of a partition are complete and up.
-fn may_be_copied(turn: &EventContext<'_>, partition: PartitionId) -> bool {
-    let targets = turn.routes.heirs(partition);
-    turn.routes.standing(partition).are_heirs_whole
-        && targets.iter().all(|target_replica| turn.routes.is_up(*target_replica))
+fn may_be_copied(context: &EventContext<'_>, partition: PartitionId) -> bool {
+    let targets = context.routes.heirs(partition);
+    context.routes.standing(partition).are_heirs_whole
+        && targets.iter().all(|target_replica| context.routes.is_up(*target_replica))
 }
 
 /// Whether this node is next to close. Outgoing holders close one at a time, so that writes find enough replicas.
-fn is_first_to_go(turn: &EventContext<'_>, partition: PartitionId) -> bool {
-    let targets = turn.routes.heirs(partition);
-    let goes = |node: &NodeId| !targets.contains(node) && turn.routes.is_up(*node);
-    holders(turn, partition).filter(goes).min() == Some(turn.common.node)
+fn is_first_to_go(context: &EventContext<'_>, partition: PartitionId) -> bool {
+    let targets = context.routes.heirs(partition);
+    let goes = |node: &NodeId| !targets.contains(node) && context.routes.is_up(*node);
+    holders(context, partition).filter(goes).min() == Some(context.common.node)
 }
 
 #[cfg(test)]

@@ -61,12 +61,12 @@ struct Replay {
 
 impl Replay {
     /// Backs off exponentially from the target.
-    fn pause(&mut self, turn: &EventContext<'_>) {
+    fn pause(&mut self, context: &EventContext<'_>) {
         self.window = 1;
         // Hints that fail together count as one failure.
-        if turn.now.steady_us >= self.not_before_us {
-            self.not_before_us = turn.now.steady_us + self.pause_us;
-            self.pause_us = (self.pause_us * 2).min(turn.common.limits.hint_backoff_us.1);
+        if context.now.steady_us >= self.not_before_us {
+            self.not_before_us = context.now.steady_us + self.pause_us;
+            self.pause_us = (self.pause_us * 2).min(context.common.limits.hint_backoff_us.1);
         }
     }
 }
@@ -117,27 +117,27 @@ impl Hints {
     }
 
     /// Fails the hints that have timed out, and starts new passes.
-    pub(crate) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
-        while let Some(slot) = self.timers.pop_due(turn.now.steady_us) {
+    pub(crate) fn on_tick(&mut self, context: &mut EventContext<'_>) {
+        while let Some(slot) = self.timers.pop_due(context.now.steady_us) {
             if let Some(handle) = self.handovers.at(slot) {
-                self.fail(turn, handle);
+                self.fail(context, handle);
             }
         }
-        if turn.now.steady_us >= self.next_scan_us {
-            self.next_scan_us = turn.now.steady_us + turn.common.limits.hint_scan_us;
-            self.scan(turn);
+        if context.now.steady_us >= self.next_scan_us {
+            self.next_scan_us = context.now.steady_us + context.common.limits.hint_scan_us;
+            self.scan(context);
         }
-        (0..self.replays.len()).for_each(|index| self.go_on(turn, index));
+        (0..self.replays.len()).for_each(|index| self.go_on(context, index));
         let in_flight: usize = self.replays.iter().map(|replay| replay.in_flight).sum();
         assert!(in_flight == self.handovers.len(), "a target that seems busy for ever would never get its hints");
     }
 
     /// Discovers targets, and starts a new pass for those whose last one has ended.
-    fn scan(&mut self, turn: &mut EventContext<'_>) {
+    fn scan(&mut self, context: &mut EventContext<'_>) {
         let replays = &mut self.replays;
-        replays.retain(|replay| replay.in_flight > 0 || turn.store.hint_count(replay.target) > 0);
-        let pause_us = turn.common.limits.hint_backoff_us.0;
-        turn.store.hint_targets(&mut |target| {
+        replays.retain(|replay| replay.in_flight > 0 || context.store.hint_count(replay.target) > 0);
+        let pause_us = context.common.limits.hint_backoff_us.0;
+        context.store.hint_targets(&mut |target| {
             if let Err(index) = replays.binary_search_by_key(&target, |replay| replay.target) {
                 let replay = Replay {
                     target,
@@ -168,32 +168,33 @@ impl Hints {
     }
 
     /// Resets the backoff for a node that is up again.
-    pub(crate) fn on_up(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
+    pub(crate) fn on_up(&mut self, context: &mut EventContext<'_>, node: NodeId) {
         if let Ok(index) = self.replays.binary_search_by_key(&node, |replay| replay.target) {
             let replay = &mut self.replays[index];
-            (replay.not_before_us, replay.pause_us) = (0, turn.common.limits.hint_backoff_us.0);
+            (replay.not_before_us, replay.pause_us) = (0, context.common.limits.hint_backoff_us.0);
         }
         self.next_scan_us = 0;
     }
 
     /// Sends a target's next hints, as far as its window allows.
-    fn go_on(&mut self, turn: &mut EventContext<'_>, index: usize) {
+    fn go_on(&mut self, context: &mut EventContext<'_>, index: usize) {
         let mut looks = LOOKS_MAX;
         if mutated(Mutation::HintNeverReplayed) {
             return;
         }
-        let by_share = scaled(turn.window(turn.common.limits.hints_in_flight_max), turn.common.background_share);
+        let by_share =
+            scaled(context.window(context.common.limits.hints_in_flight_max), context.common.background_share);
         loop {
             let replay = &mut self.replays[index];
-            let by_bytes = turn.common.limits.hint_bytes_in_flight_max / replay.largest.max(1);
+            let by_bytes = context.common.limits.hint_bytes_in_flight_max / replay.largest.max(1);
             let window = replay.window.min(by_bytes.max(1)).min(by_share);
-            if replay.is_at_end || replay.in_flight >= window || turn.now.steady_us < replay.not_before_us {
+            if replay.is_at_end || replay.in_flight >= window || context.now.steady_us < replay.not_before_us {
                 return;
             }
             let most = (window - replay.in_flight).min(looks);
             self.found.clear();
             let found = &mut self.found;
-            turn.store.hints(replay.target, replay.cursor, most, &mut |partition, hash, _| {
+            context.store.hints(replay.target, replay.cursor, most, &mut |partition, hash, _| {
                 found.push((partition, hash));
             });
             let last = found.last().map(|(_, hash)| *hash);
@@ -207,7 +208,7 @@ impl Hints {
             assert!(found.len() <= most, "a store shows no more hints than it was asked for");
             looks -= found.len();
             let found = std::mem::take(&mut self.found);
-            let are_started = found.iter().all(|(partition, hash)| self.start(turn, index, *partition, *hash));
+            let are_started = found.iter().all(|(partition, hash)| self.start(context, index, *partition, *hash));
             self.found = found;
             if !are_started || looks == 0 || last.is_none() {
                 break;
@@ -215,19 +216,20 @@ impl Hints {
         }
         let replay = &mut self.replays[index];
         if replay.has_failed && replay.in_flight == 0 {
-            replay.pause(turn);
+            replay.pause(context);
         }
     }
 
     /// Starts to deliver a hint, if its receivers are responsive. Returns false if no more hints may be in flight.
-    fn start(&mut self, turn: &mut EventContext<'_>, index: usize, partition: PartitionId, hash: u128) -> bool {
+    fn start(&mut self, context: &mut EventContext<'_>, index: usize, partition: PartitionId, hash: u128) -> bool {
         let target = self.replays[index].target;
-        if receivers(turn, partition, target).is_none() {
+        if receivers(context, partition, target).is_none() {
             self.replays[index].has_failed = true;
             return true;
         }
-        assert!(target != turn.common.node, "a node keeps no hints for itself");
-        let has_room = self.handovers.len() < turn.window(turn.common.limits.hints_in_flight_max) * TARGETS_AT_ONCE;
+        assert!(target != context.common.node, "a node keeps no hints for itself");
+        let has_room =
+            self.handovers.len() < context.window(context.common.limits.hints_in_flight_max) * TARGETS_AT_ONCE;
         let Some(handle) = has_room.then(|| self.handovers.reserve()).flatten() else {
             // The rest waits for the next pass.
             self.replays[index].is_at_end = true;
@@ -237,8 +239,8 @@ impl Hints {
         let handover = self.handovers.get(handle).expect("just allocated");
         (handover.target, handover.partition, handover.hash) = (Some(target), partition, hash);
         handover.waiting.clear();
-        self.timers.set(handle.slot(), turn.now.steady_us + turn.common.limits.hint_timeout_us);
-        turn.load(handle.token(0), Home::Hinted { partition, target }, &Key { bytes: &[], partition, hash });
+        self.timers.set(handle.slot(), context.now.steady_us + context.common.limits.hint_timeout_us);
+        context.load(handle.token(0), Home::Hinted { partition, target }, &Key { bytes: &[], partition, hash });
         true
     }
 
@@ -246,28 +248,28 @@ impl Hints {
     /// hash.
     pub(crate) fn on_loaded(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         handle: Handle,
         (key, hash): (&[u8], u128),
         object: Option<&[u8]>,
     ) {
         let Some(handover) = self.handovers.get(handle) else { return };
         let target = handover.target.expect("every handover has a target");
-        let receivers = receivers(turn, handover.partition, target);
+        let receivers = receivers(context, handover.partition, target);
         if object.is_none() {
-            drop_if_damaged(turn, target, &Key { bytes: &[], partition: handover.partition, hash: handover.hash });
+            drop_if_damaged(context, target, &Key { bytes: &[], partition: handover.partition, hash: handover.hash });
         }
         let (Some(object), Some((receivers, is_rerouted))) = (object, receivers) else {
-            self.fail(turn, handle);
+            self.fail(context, handle);
             return;
         };
         if object.is_empty() {
             // The hint was dropped meanwhile.
-            self.end(turn, handle);
+            self.end(context, handle);
             return;
         }
         let Ok(view) = ObjectView::check(object) else {
-            self.fail(turn, handle);
+            self.fail(context, handle);
             return;
         };
         if let Some(replay) = self.replays.iter_mut().find(|replay| replay.target == target) {
@@ -275,64 +277,69 @@ impl Hints {
         }
         handover.handed.copy_from_object(view);
         assert!(!handover.handed.siblings.is_empty(), "a hint holds a write, or it could never be dropped");
-        let is_old = view.siblings().all(|sibling| sibling.dot.clock.unix_ms() + 1_000 < turn.now.unix_ms);
+        let is_old = view.siblings().all(|sibling| sibling.dot.clock.unix_ms() + 1_000 < context.now.unix_ms);
         let is_forgotten = (mutated(Mutation::HintForgottenByAge) && is_old)
             || (mutated(Mutation::HintSkipsTombstones) && view.siblings().all(|sibling| sibling.value.is_none()));
         handover.key.clear();
         handover.key.extend_from_slice(key);
         (handover.waiting, handover.is_rerouted, handover.hash) = (receivers, is_rerouted, hash);
         let partition = handover.partition;
-        if !handover.waiting.contains(&turn.common.node)
-            && needs_own_copy(turn, &Key { bytes: key, partition, hash }, &handover.handed)
+        if !handover.waiting.contains(&context.common.node)
+            && needs_own_copy(context, &Key { bytes: key, partition, hash }, &handover.handed)
         {
-            handover.waiting.push(turn.common.node);
+            handover.waiting.push(context.common.node);
         }
-        let remaining_us = turn.common.limits.hint_timeout_us + carrying_us(object.len());
-        let is_full = |node: &NodeId| turn.fullness_of(*node, partition).is_some();
-        let write = match handover.waiting.iter().any(is_full) && turn.routes.supports(Feature::FullnessReports) {
+        let remaining_us = context.common.limits.hint_timeout_us + carrying_us(object.len());
+        let is_full = |node: &NodeId| context.fullness_of(*node, partition).is_some();
+        let write = match handover.waiting.iter().any(is_full) && context.routes.supports(Feature::FullnessReports) {
             true => Message::WriteIfRoom { hash, key, object, is_accept: false, is_early: false },
             false => {
                 Message::Write { target: None, hash, remaining_us, key, object, is_claimed: false, is_early: false }
             }
         };
-        let message = turn.write_message(partition, handle.request(), &write);
+        let message = context.write_message(partition, handle.request(), &write);
         let mut is_purged = false;
         for &node in handover.waiting.iter().filter(|_| !is_forgotten) {
-            if node != turn.common.node {
-                turn.send(node, partition, &message);
+            if node != context.common.node {
+                context.send(node, partition, &message);
                 continue;
             }
             let (own, mut rest) = (Key { bytes: key, partition, hash }, Vec::new());
-            let merged = without_own_deleted(turn, &own, object);
-            match without_purged(&*turn.store, &own, merged.as_deref().unwrap_or(object), &mut rest) {
+            let merged = without_own_deleted(context, &own, object);
+            match without_purged(&*context.store, &own, merged.as_deref().unwrap_or(object), &mut rest) {
                 Left::Others(_) => is_purged = true,
                 Left::Object(left) => {
-                    let key = turn.effects.write(|out| out.extend_from_slice(key));
-                    let object = turn.effects.write(|out| out.extend_from_slice(left));
-                    turn.store_object(handle.token(OWN_COPY), Home::Owned(partition), hash, (key, object));
+                    let key = context.effects.write(|out| out.extend_from_slice(key));
+                    let object = context.effects.write(|out| out.extend_from_slice(left));
+                    context.store_object(handle.token(OWN_COPY), Home::Owned(partition), hash, (key, object));
                 }
             }
         }
-        self.timers.set(handle.slot(), turn.now.steady_us + remaining_us + turn.round_trip_us());
+        self.timers.set(handle.slot(), context.now.steady_us + remaining_us + context.round_trip_us());
         if is_forgotten || mutated(Mutation::HintForgottenWhenSent) {
-            self.forget(turn, handle);
-            self.end(turn, handle);
+            self.forget(context, handle);
+            self.end(context, handle);
         } else if is_purged {
-            let own = turn.common.node;
-            self.on_receipt(turn, handle, own, true);
+            let own = context.common.node;
+            self.on_receipt(context, handle, own, true);
         }
     }
 
     /// Handles the store's result, if this node is one of the receivers.
-    pub(crate) fn on_stored(&mut self, turn: &mut EventContext<'_>, handle: Handle, result: Result<(), StoreFailure>) {
-        let node = turn.common.node;
-        self.on_receipt(turn, handle, node, result.is_ok());
+    pub(crate) fn on_stored(
+        &mut self,
+        context: &mut EventContext<'_>,
+        handle: Handle,
+        result: Result<(), StoreFailure>,
+    ) {
+        let node = context.common.node;
+        self.on_receipt(context, handle, node, result.is_ok());
     }
 
     /// Handles a replica's acknowledgement or refusal of a hint.
     pub(crate) fn on_outcome(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         handle: Handle,
         from: NodeId,
         outcome: WriteOutcome,
@@ -342,36 +349,36 @@ impl Hints {
             outcome,
             WriteOutcome::Stored { .. } | WriteOutcome::StoredBeside { .. } | WriteOutcome::Refused(Refusal::Floor)
         );
-        self.on_receipt(turn, handle, from, is_over);
+        self.on_receipt(context, handle, from, is_over);
     }
 
-    fn on_receipt(&mut self, turn: &mut EventContext<'_>, handle: Handle, from: NodeId, is_stored: bool) {
+    fn on_receipt(&mut self, context: &mut EventContext<'_>, handle: Handle, from: NodeId, is_stored: bool) {
         let Some(handover) = self.handovers.get(handle) else {
-            turn.common.counters.late_replies += 1;
+            context.common.counters.late_replies += 1;
             return;
         };
         if !handover.waiting.contains(&from) {
             return;
         }
         if !is_stored {
-            self.fail(turn, handle);
+            self.fail(context, handle);
             return;
         }
         handover.waiting.retain(|waiting| *waiting != from);
         if handover.waiting.is_empty() {
             let target = handover.target;
-            self.forget(turn, handle);
+            self.forget(context, handle);
             if let Some(replay) = self.replays.iter_mut().find(|replay| Some(replay.target) == target) {
-                replay.window = (replay.window + 1).min(turn.window(turn.common.limits.hints_in_flight_max));
+                replay.window = (replay.window + 1).min(context.window(context.common.limits.hints_in_flight_max));
                 // A pass can be long. Its occasional failures must not add up to the longest backoff.
-                replay.pause_us = turn.common.limits.hint_backoff_us.0;
+                replay.pause_us = context.common.limits.hint_backoff_us.0;
             }
-            self.end(turn, handle);
+            self.end(context, handle);
         }
     }
 
     /// Drops a hint that all receivers have acknowledged, unless it has changed since it was sent.
-    fn forget(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
+    fn forget(&mut self, context: &mut EventContext<'_>, handle: Handle) {
         let handover = self.handovers.get(handle).expect("it has just been acknowledged");
         assert!(
             handover.waiting.is_empty()
@@ -384,75 +391,75 @@ impl Hints {
         let target = handover.target.expect("every handover has a target");
         let home = Home::Hinted { partition, target };
         let key = Key { bytes: &handover.key, partition, hash };
-        turn.store.versions(home, &key, &mut self.kept);
+        context.store.versions(home, &key, &mut self.kept);
         let newest = handover.handed.siblings.last().map(|version| version.dot);
         let is_same = self.kept == handover.handed || mutated(Mutation::HintForgetsAdded);
         let Some(dot) = newest.filter(|_| is_same) else { return };
         assert!(handover.handed.context.covers(dot), "a hint's context covers its versions");
-        turn.common.counters.hints_handed_over += 1;
-        turn.common.counters.hints_rerouted += u64::from(handover.is_rerouted);
+        context.common.counters.hints_handed_over += 1;
+        context.common.counters.hints_rerouted += u64::from(handover.is_rerouted);
         if let Ok(index) = self.replays.binary_search_by_key(&target, |replay| replay.target) {
             self.replays[index].handed_over += 1;
         }
-        turn.store.versions(Home::Owned(partition), &key, &mut self.kept);
+        context.store.versions(Home::Owned(partition), &key, &mut self.kept);
         if !self.kept.includes(&handover.handed) {
-            turn.common.dots.forget(partition, &handover.handed.context);
+            context.common.dots.forget(partition, &handover.handed.context);
         }
-        let span = turn.effects.write(|out| out.extend_from_slice(&handover.key));
-        turn.effects.push(Effect::Forget { home, key: span, hash, dot });
+        let span = context.effects.write(|out| out.extend_from_slice(&handover.key));
+        context.effects.push(Effect::Forget { home, key: span, hash, dot });
     }
 
     /// Fails the hints that wait for an unreachable node.
-    pub(crate) fn on_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
+    pub(crate) fn on_unreachable(&mut self, context: &mut EventContext<'_>, node: NodeId) {
         for slot in 0..self.handovers.slots() {
             let Some(handle) = self.handovers.at(slot) else { continue };
             let handover = self.handovers.get(handle).expect("it is there");
             if handover.waiting.contains(&node) {
-                self.fail(turn, handle);
+                self.fail(context, handle);
             }
         }
     }
 
     /// Ends a failed delivery. A later pass retries it, after a backoff.
-    fn fail(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
-        turn.common.counters.hint_failures += 1;
+    fn fail(&mut self, context: &mut EventContext<'_>, handle: Handle) {
+        context.common.counters.hint_failures += 1;
         let handover = self.handovers.get(handle).expect("it is in flight");
         let target = handover.target.expect("every handover has a target");
         if let Ok(index) = self.replays.binary_search_by_key(&target, |replay| replay.target) {
             let replay = &mut self.replays[index];
             replay.has_failed = true;
             replay.failures += 1;
-            replay.pause(turn);
+            replay.pause(context);
         }
-        self.end(turn, handle);
+        self.end(context, handle);
     }
 
-    fn end(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
+    fn end(&mut self, context: &mut EventContext<'_>, handle: Handle) {
         let handover = self.handovers.get(handle).expect("it is in flight");
-        shrink(&mut handover.key, turn.common.limits.buffer_keep_bytes);
+        shrink(&mut handover.key, context.common.limits.buffer_keep_bytes);
         let target = handover.target.expect("every handover has a target");
         self.timers.clear(handle.slot());
         self.handovers.release(handle);
         if let Ok(index) = self.replays.binary_search_by_key(&target, |replay| replay.target) {
             assert!(self.replays[index].in_flight > 0, "a hint on its way ends once");
             self.replays[index].in_flight -= 1;
-            self.go_on(turn, index);
+            self.go_on(context, index);
         }
     }
 }
 
 /// Drops a hint whose record is damaged. It can never be handed over, and would stop tombstone GC in the whole cluster.
 /// Anti-entropy brings its target the write from the other replicas.
-fn drop_if_damaged(turn: &mut EventContext<'_>, target: NodeId, name: &Key<'_>) {
+fn drop_if_damaged(context: &mut EventContext<'_>, target: NodeId, name: &Key<'_>) {
     let (home, mut lost) = (Home::Hinted { partition: name.partition, target }, Versions::default());
-    if !turn.store.is_damaged(home, name) {
+    if !context.store.is_damaged(home, name) {
         return;
     }
-    turn.store.versions(home, name, &mut lost);
+    context.store.versions(home, name, &mut lost);
     let Some(newest) = lost.siblings.last() else { return };
-    turn.common.dots.forget(name.partition, &lost.context);
-    let key = turn.effects.write(|_| {});
-    turn.effects.push(Effect::Forget { home, key, hash: name.hash, dot: newest.dot });
+    context.common.dots.forget(name.partition, &lost.context);
+    let key = context.effects.write(|_| {});
+    context.effects.push(Effect::Forget { home, key, hash: name.hash, dot: newest.dot });
 }
 
 /// The object to store where a hint has a rewrite of a value that this replica has deleted (rule S17).
@@ -483,15 +490,19 @@ fn needs_own_copy(context: &EventContext<'_>, key: &Key<'_>, hint: &Versions) ->
 
 /// The nodes that get a hint, all at once, and whether they replace its target; `None` while any of them is
 /// unresponsive.
-fn receivers(turn: &EventContext<'_>, partition: PartitionId, target: NodeId) -> Option<(SmallVec<[NodeId; 4]>, bool)> {
-    let (owners, targets) = (turn.routes.owners(partition), turn.routes.heirs(partition));
+fn receivers(
+    context: &EventContext<'_>,
+    partition: PartitionId,
+    target: NodeId,
+) -> Option<(SmallVec<[NodeId; 4]>, bool)> {
+    let (owners, targets) = (context.routes.owners(partition), context.routes.heirs(partition));
     if mutated(Mutation::HintToAnyOwner) {
-        let any = owners.iter().find(|owner| **owner != turn.common.node && turn.is_usable(**owner));
+        let any = owners.iter().find(|owner| **owner != context.common.node && context.is_usable(**owner));
         return any.map(|owner| (SmallVec::from_slice(&[*owner]), false));
     }
-    let is_rerouted = !owners.contains(&target) && !turn.routes.guests(partition).contains(&target);
+    let is_rerouted = !owners.contains(&target) && !context.routes.guests(partition).contains(&target);
     let receivers = if is_rerouted { SmallVec::from_slice(targets) } else { SmallVec::from_slice(&[target]) };
-    let takes = |node: &NodeId| turn.is_usable(*node) && (*node != turn.common.node || turn.takes(partition));
+    let takes = |node: &NodeId| context.is_usable(*node) && (*node != context.common.node || context.takes(partition));
     let are_usable = !receivers.is_empty() && receivers.iter().all(takes);
     are_usable.then_some((receivers, is_rerouted))
 }

@@ -42,26 +42,26 @@ impl Parts {
     /// Handles a write forwarded by a node that takes this one for a replica.
     pub(super) fn on_forward_put(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         from: NodeId,
         header: &Header,
         put: &ForwardPut<'_>,
     ) {
-        let (origin, partition, quorum) = (origin(from, header), header.partition, turn.current_quorum(put.quorum));
+        let (origin, partition, quorum) = (origin(from, header), header.partition, context.current_quorum(put.quorum));
         // A duplicate gets no second reply: the two replies might differ.
         if !self.once.is_new(header.session, put.number) && !mutated(Mutation::ForwardExecutedTwice) {
-            turn.common.counters.forwards_dropped += 1;
+            context.common.counters.forwards_dropped += 1;
             return;
         }
-        let Some(deadline_us) = self.deadline_us(turn, (origin, partition), put.deadline_ms) else { return };
-        let mut context = std::mem::take(&mut self.context);
+        let Some(deadline_us) = self.deadline_us(context, (origin, partition), put.deadline_ms) else { return };
+        let mut seen = std::mem::take(&mut self.context);
         if let Some(bytes) = put.context {
-            context = ContextView::check(bytes).expect("checked with the message").to_context();
+            seen = ContextView::check(bytes).expect("checked with the message").to_context();
         }
         let write = WriteRef {
             key: Key { bytes: put.key, partition, hash: put.hash },
             wanted: put.write,
-            context: put.context.map(|_| &context),
+            context: put.context.map(|_| &seen),
             own: put.own_last,
             own_is_alone: put.own_is_alone,
         };
@@ -69,18 +69,18 @@ impl Parts {
         let command = PutCommand { origin, write, quorum, options, deadline_us, repetition: Repetition::Forbidden };
         let bytes = put.key.len() + put.write.value_bytes();
         if put.is_claimed && put.context.is_some() {
-            self.on_accept(turn, origin, &command);
-        } else if !self.requests.has_room(turn, bytes) {
-            turn.answer_failed((origin, partition), Failure::Busy);
-        } else if !Requests::is_put_coordinator(turn, &command) {
-            let is_owner = is_owner(turn, partition);
+            self.on_accept(context, origin, &command);
+        } else if !self.requests.has_room(context, bytes) {
+            context.answer_failed((origin, partition), Failure::Busy);
+        } else if !Requests::is_put_coordinator(context, &command) {
+            let is_owner = is_owner(context, partition);
             let why = if is_owner { NotCarriedOut::NotCoordinating } else { NotCarriedOut::NotOwner };
-            turn.answer_forward(origin, partition, ForwardOutcome::NotCarriedOut(why));
+            context.answer_forward(origin, partition, ForwardOutcome::NotCarriedOut(why));
         } else {
-            turn.common.counters.forwarded += 1;
-            self.requests.coordinate_put(turn, &command);
+            context.common.counters.forwarded += 1;
+            self.requests.coordinate_put(context, &command);
         }
-        self.context = context;
+        self.context = seen;
     }
 
     /// Stores another coordinator's write. An accept may end a round that its sender has forwarded here.
@@ -110,7 +110,7 @@ impl Parts {
     /// Handles a read or Paxos prepare forwarded by a node that takes this one for a replica.
     pub(super) fn on_forward_get(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         mut command: GetCommand<'_>,
         from: NodeId,
         header: &Header,
@@ -118,17 +118,17 @@ impl Parts {
         (claims, is_last_resort): (bool, bool),
     ) {
         let (origin, partition) = (command.origin, command.key.partition);
-        let Some(deadline_us) = self.deadline_us(turn, (origin, partition), deadline_ms) else { return };
-        (command.deadline_us, command.quorum) = (deadline_us, turn.current_quorum(command.quorum));
+        let Some(deadline_us) = self.deadline_us(context, (origin, partition), deadline_ms) else { return };
+        (command.deadline_us, command.quorum) = (deadline_us, context.current_quorum(command.quorum));
         if claims {
-            return self.requests.on_prepare(turn, &command, is_last_resort, Some(header.fingerprint));
+            return self.requests.on_prepare(context, &command, is_last_resort, Some(header.fingerprint));
         }
-        let (GetCommand { own_last, quorum, .. }, timeout_us) = (command, deadline_us - turn.now.steady_us);
+        let (GetCommand { own_last, quorum, .. }, timeout_us) = (command, deadline_us - context.now.steady_us);
         let reader = Reader { from, header: *header, kind: ReadKind::Forwarded { own_last, quorum, timeout_us } };
-        if large_reads::try_queue(turn, reader, &command.key) {
-            return self.begin_large_reads(turn);
+        if large_reads::try_queue(context, reader, &command.key) {
+            return self.begin_large_reads(context);
         }
-        self.begin_read(turn, &command);
+        self.begin_read(context, &command);
     }
 
     pub(super) fn on_object_read(
@@ -172,15 +172,15 @@ impl Parts {
         }
     }
 
-    fn begin_read(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) {
+    fn begin_read(&mut self, context: &mut EventContext<'_>, command: &GetCommand<'_>) {
         let (origin, partition) = (command.origin, command.key.partition);
-        if !self.requests.has_room(turn, 0) {
-            turn.answer_failed((origin, partition), Failure::Busy);
-        } else if !is_owner(turn, partition) {
-            turn.answer_forward(origin, partition, ForwardOutcome::NotCarriedOut(NotCarriedOut::NotOwner));
+        if !self.requests.has_room(context, 0) {
+            context.answer_failed((origin, partition), Failure::Busy);
+        } else if !is_owner(context, partition) {
+            context.answer_forward(origin, partition, ForwardOutcome::NotCarriedOut(NotCarriedOut::NotOwner));
         } else {
-            turn.common.counters.forwarded += 1;
-            self.requests.coordinate_get(turn, command);
+            context.common.counters.forwarded += 1;
+            self.requests.coordinate_get(context, command);
         }
     }
 
@@ -188,34 +188,34 @@ impl Parts {
     /// `None`.
     fn deadline_us(
         &self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         (origin, partition): (Origin, u16),
         deadline_ms: u64,
     ) -> Option<u64> {
-        let now_ms = turn.common.clock.read(turn.now);
+        let now_ms = context.common.clock.read(context.now);
         if mutated(Mutation::ForwardIgnoresDeadline) {
-            return Some(turn.now.steady_us + FORWARD_MS_MAX * 1000);
+            return Some(context.now.steady_us + FORWARD_MS_MAX * 1000);
         }
         if deadline_ms <= now_ms {
-            turn.common.counters.forwards_dropped += 1;
-            turn.answer_forward(origin, partition, ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired));
+            context.common.counters.forwards_dropped += 1;
+            context.answer_forward(origin, partition, ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired));
             return None;
         }
-        Some(turn.now.steady_us + (deadline_ms - now_ms).min(FORWARD_MS_MAX) * 1000)
+        Some(context.now.steady_us + (deadline_ms - now_ms).min(FORWARD_MS_MAX) * 1000)
     }
 }
 
 /// Refuses a message for another core's partition: this node restarted with a different core count, and the sender does
 /// not know yet. A write or forwarded command is refused at once; other requests time out and go to other nodes.
-pub(super) fn refuse_foreign(turn: &mut EventContext<'_>, from: NodeId, header: &Header, message: &Message<'_>) {
-    turn.common.counters.misdirected += 1;
+pub(super) fn refuse_foreign(context: &mut EventContext<'_>, from: NodeId, header: &Header, message: &Message<'_>) {
+    context.common.counters.misdirected += 1;
     match message {
         Message::Write { .. } | Message::WriteIfRoom { .. } => {
-            turn.reply(from, header, &Message::WriteReply(WriteOutcome::Refused(Refusal::Busy)));
+            context.reply(from, header, &Message::WriteReply(WriteOutcome::Refused(Refusal::Busy)));
         }
         Message::ForwardPut(_) | Message::ForwardGet { .. } => {
             let outcome = ForwardOutcome::NotCarriedOut(NotCarriedOut::NotCoordinating);
-            turn.answer_forward(origin(from, header), header.partition, outcome);
+            context.answer_forward(origin(from, header), header.partition, outcome);
         }
         _ => {}
     }

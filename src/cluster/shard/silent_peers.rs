@@ -1,6 +1,7 @@
 //! Pings peers, and passes their silence and their replies to [`crate::data_plane::suspicion`].
 
 use super::{Parts, Shard};
+use crate::base::feature::Feature;
 use crate::base::ids::{NodeId, PartitionId, RequestId};
 use crate::data_plane::cut_off::Suspects;
 use crate::data_plane::event_context::EventContext;
@@ -39,9 +40,9 @@ impl Parts {
         let (routes, now_us) = (context.routes, context.now.steady_us);
         let (suspicion, latencies) = (&mut context.common.suspicion, &context.common.latencies);
         let last_tick_us = suspicion.ticked_us;
-        suspicion.advance(now_us, |node| routes.is_up(node) && routes.knows_ends());
+        suspicion.advance(now_us, |node| routes.is_up(node) && routes.supports(Feature::PurgeTimes));
         let mut overdue = Vec::new();
-        if self.requests.len() > 0 && routes.knows_ends() && latencies.has_silent_peer(last_tick_us) {
+        if self.requests.len() > 0 && routes.supports(Feature::PurgeTimes) && latencies.has_silent_peer(last_tick_us) {
             self.requests.visit_awaited(routes, &mut |node, partition| {
                 if let Some(round_trip_us) = latencies.round_trip_if_silent(node, last_tick_us)
                     && routes.is_up(node)
@@ -96,7 +97,7 @@ impl Parts {
 impl EventContext<'_> {
     /// Whether this core would suspect a peer that falls silent. Version 0.1.0 answers no ping.
     pub(crate) fn can_ping(&self, node: NodeId) -> bool {
-        self.routes.knows_ends() && self.common.latencies.has_replied(node, 0)
+        self.routes.supports(Feature::PurgeTimes) && self.common.latencies.has_replied(node, 0)
     }
 
     /// Whether a peer answers pings in time and is no slower than the others. Its late reply waits for a disk or a third node.
@@ -121,7 +122,7 @@ impl EventContext<'_> {
         let since_us = self.now.steady_us.saturating_sub(silent_us);
         if let Some(round_trip_us) = self.common.latencies.round_trip_if_silent(node, since_us)
             && self.routes.is_up(node)
-            && self.routes.knows_ends()
+            && self.routes.supports(Feature::PurgeTimes)
             && self.common.suspicion.begin_ping(node, partition, round_trip_us, silent_us)
         {
             self.ping(node, partition);
@@ -144,7 +145,9 @@ impl EventContext<'_> {
     /// Sends the latency probes that are due. Their replies also carry the peers' clocks.
     pub(super) fn probe_peers(&mut self) {
         // Any partition of this core serves to address a core on the peer.
-        let Some(partition) = self.store.partition_from(0).filter(|_| self.routes.knows_ends()) else { return };
+        let Some(partition) = self.store.partition_from(0).filter(|_| self.routes.supports(Feature::PurgeTimes)) else {
+            return;
+        };
         let common = &mut *self.common;
         for node in common.latencies.on_tick(common.node, self.routes, self.now.steady_us, &common.limits) {
             self.send_probe(node, partition);

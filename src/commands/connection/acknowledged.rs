@@ -98,7 +98,7 @@ pub fn wait_aof(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
     let quorum = in_force(context);
     let (_, dw) = context.client.promised.at_most(quorum.w, quorum.dw);
     // On a standalone node only the durability of the node and of the keyspaces matters.
-    let dw = match context.node.view.get().is_alone() {
+    let dw = match context.node.view.get().is_standalone() {
         true => {
             u8::from(context.node.config.durability == Durability::Sync && !context.client.promised.has_early_write)
         }

@@ -13,7 +13,7 @@ use crate::commands::acl::login::Credential;
 use crate::commands::acl::user::{DEFAULT, User};
 use crate::commands::connection::failed_setup::FailedSetup;
 use crate::commands::connection::tracking::{TrackingState, TrackingTag};
-use crate::commands::consistency::{Asker, Consistency, Promised};
+use crate::commands::consistency::{ClientOptions, Consistency, Promised};
 use crate::commands::messages::Subscriptions;
 use crate::commands::table::Command;
 use crate::commands::transactions::Transaction;
@@ -195,14 +195,14 @@ impl ClientState {
 
     /// The client id and consistency settings that accompany its commands to their key's core.
     #[inline]
-    pub fn asker(&self) -> Asker {
+    pub fn asker(&self) -> ClientOptions {
         let user = self.user.as_ref().map_or(UserId::UNRESTRICTED, |user| user.id);
-        Asker { client: self.id, consistency: self.consistency, user, tracking: self.tracking_tag }
+        ClientOptions { client: self.id, consistency: self.consistency, user, tracking: self.tracking_tag }
     }
 
     /// The protocol and client for which replies are written.
     #[inline]
-    pub fn reply_as(&self) -> (Protocol, Asker) {
+    pub fn reply_as(&self) -> (Protocol, ClientOptions) {
         (self.protocol, self.asker())
     }
 

@@ -239,7 +239,7 @@ impl Consistency {
 
 /// The client of a command, as far as the key's core needs to know it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Asker {
+pub struct ClientOptions {
     /// The client: unique in the node's lifetime.
     pub client: u64,
     /// The client's consistency settings.
@@ -249,13 +249,17 @@ pub struct Asker {
     pub(crate) tracking: TrackingTag,
 }
 
-impl Asker {
+/// The released name of [`ClientOptions`].
+#[doc(hidden)]
+pub use ClientOptions as Asker;
+
+impl ClientOptions {
     /// The node itself, in a request that no client has sent.
     pub(crate) fn internal() -> Self {
         Self { client: 0, consistency: Consistency::default(), user: UserId::UNRESTRICTED, tracking: TrackingTag(0) }
     }
 
-    /// Bytes of [`Asker::to_bytes`].
+    /// Bytes of [`ClientOptions::to_bytes`].
     pub const BYTES: usize = 16 + Consistency::BYTES;
 
     /// Encodes it for a message between the cores of a node, without its tracking tag.
@@ -268,7 +272,7 @@ impl Asker {
         bytes
     }
 
-    /// The inverse of [`Asker::to_bytes`].
+    /// The inverse of [`ClientOptions::to_bytes`].
     #[inline]
     pub fn from_bytes(bytes: &[u8; Self::BYTES]) -> Self {
         let (client, rest) = bytes.split_first_chunk().expect("it begins with the client");
@@ -369,8 +373,8 @@ mod tests {
         let mut consistency = said(&[(Count::R, 1), (Count::Dw, 0)]);
         consistency.attributes = true;
         for consistency in [consistency, Consistency::default()] {
-            let asker = Asker { client: 1 << 40, consistency, user: UserId(7), tracking: TrackingTag(0) };
-            assert_eq!(Asker::from_bytes(&asker.to_bytes()), asker);
+            let asker = ClientOptions { client: 1 << 40, consistency, user: UserId(7), tracking: TrackingTag(0) };
+            assert_eq!(ClientOptions::from_bytes(&asker.to_bytes()), asker);
         }
     }
 }

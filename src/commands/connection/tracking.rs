@@ -10,7 +10,7 @@ use annulus_net::resp::writer;
 
 use crate::commands::call::{NOT_AN_INTEGER, SYNTAX_ERROR};
 use crate::commands::client_state::ClientState;
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::data::parse_integer;
 use crate::commands::session::{SessionCommand, ok};
 use crate::commands::table::refusals::OLD_TRACKING;
@@ -45,7 +45,7 @@ impl TrackingTag {
     }
 }
 
-impl Asker {
+impl ClientOptions {
     /// The client, if the keys that this command reads are tracked for it.
     #[inline]
     pub(crate) fn tracked_reader(self) -> Option<ClientRef> {
@@ -241,7 +241,9 @@ pub(crate) fn switch(context: &mut SessionCommand<'_>, args: Args<'_>) {
     let view = context.node.view.get();
     let result = match (Options::parse(context.node, &args[3..]), args[2].to_ascii_uppercase().as_slice()) {
         (Err(text), _) => Err(text.to_owned()),
-        (Ok(options), b"ON") if view.is_alone() || view.routes.supports(Feature::Tracking) => enable(context, &options),
+        (Ok(options), b"ON") if view.is_standalone() || view.routes.supports(Feature::Tracking) => {
+            enable(context, &options)
+        }
         (Ok(_), b"ON") => return table::refuse(context.out, "CLIENT TRACKING", &OLD_TRACKING),
         (Ok(_), b"OFF") => {
             context.client.stop_tracking();

@@ -13,7 +13,7 @@ use annulus_net::resp::writer;
 use crate::commands::Args;
 use crate::commands::client_state::ClientState;
 use crate::commands::data::Version;
-use crate::commands::packed::Packed;
+use crate::commands::owned_args::OwnedArgs;
 use crate::commands::session::{SessionCommand, ok};
 use crate::commands::table::{Command, Group, Route, Row, flag};
 use crate::limits;
@@ -99,7 +99,7 @@ impl Drop for Share {
 #[derive(Debug, Default)]
 pub struct Transaction {
     /// The commands since MULTI; `None` before it.
-    pub queued: Option<Vec<(&'static Row, Packed)>>,
+    pub queued: Option<Vec<(&'static Row, OwnedArgs)>>,
     /// A command since MULTI was refused.
     pub is_aborted: bool,
     /// Stored names, each with the version that WATCH has seen.

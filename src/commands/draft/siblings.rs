@@ -25,9 +25,7 @@ pub(crate) fn rivals_among<'a>(
     let is_string = |sibling: &SiblingRef<'_>| sibling.value.is_some_and(|stored| string_of(stored).is_ok());
     let Some(shown) = shown.filter(is_string) else { return SiblingValues::default() };
     let mut rivals: Vec<_> = siblings
-        .filter(|it| {
-            it.dot != shown.dot && !is_same_value(it, &shown) && it.is_live(now_ms) && is_string(it)
-        })
+        .filter(|it| it.dot != shown.dot && !is_same_value(it, &shown) && it.is_live(now_ms) && is_string(it))
         .collect();
     rivals.sort_unstable_by_key(|rival| std::cmp::Reverse(rival.newness()));
     let is_versioned = |sibling: &SiblingRef<'_>| sibling.made_by().actor.is_versioned();
@@ -42,7 +40,10 @@ pub(crate) fn rivals_among<'a>(
 impl Draft<'_> {
     /// Refuses a new expiry for a string whose siblings a client has yet to merge: only the shown one would stay (rule S22).
     pub(crate) fn check_may_rewrite(&mut self, expires_at_ms: u64) -> Result<(), Stop> {
-        if has_expired(expires_at_ms, self.now_ms) || !self.rivals()?.awaits_merge || mutated(Mutation::ExpiryDropsSiblings) {
+        if has_expired(expires_at_ms, self.now_ms)
+            || !self.rivals()?.awaits_merge
+            || mutated(Mutation::ExpiryDropsSiblings)
+        {
             return Ok(());
         }
         Err("TOOMANYSIBLINGS a new expiry would drop concurrent values of DYN.PUT; nothing was written: read them with \

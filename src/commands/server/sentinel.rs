@@ -194,7 +194,7 @@ fn instance(node: &Node, view: &ClusterView, member: &MemberView, local: SocketA
 
 /// The reachable serving members whose address for clients is known.
 fn living(view: &ClusterView) -> impl Iterator<Item = &MemberView> {
-    let owns = |member: &MemberView| member.role == Role::Active || (view.is_alone() && view.has_owners());
+    let owns = |member: &MemberView| member.role == Role::Active || (view.is_standalone() && view.has_owners());
     let has_address = |member: &MemberView| member.node == view.own || member.announced.is_some();
     let answers = |member: &MemberView| member.is_up && view.health.answers(member.node);
     view.members.iter().filter(move |member| answers(member) && owns(member) && has_address(member))

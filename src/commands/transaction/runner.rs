@@ -17,7 +17,7 @@ use crate::commands::call::{self, ReplyWriter, Scope, Stop};
 use crate::commands::data::{Version, parse_database};
 use crate::commands::draft::{Source, watched_version};
 use crate::commands::growth::GrowthLimit;
-use crate::commands::packed::Packed;
+use crate::commands::owned_args::OwnedArgs;
 use crate::commands::scripts::host::{self, RunState, ScriptKeys};
 use crate::commands::table::{self, Command, Route, Row};
 use crate::commands::{Args, failures, messages, scan_options, scripts, sort};
@@ -82,7 +82,7 @@ pub(super) struct Progress {
     /// With those of its messages.
     reply_bytes: usize,
     replies: Vec<Vec<u8>>,
-    messages: Vec<(usize, Packed)>,
+    messages: Vec<(usize, OwnedArgs)>,
     /// A script has failed, and only a rollback of the transaction undoes its edits of a tree.
     must_restart: bool,
 }
@@ -374,7 +374,7 @@ impl ScriptKeys for Runner<'_> {
             }
             _ => {
                 messages::refusal_of_name(args[1]).map_or(Ok(()), Err)?;
-                let message = Packed::of(args);
+                let message = OwnedArgs::of(args);
                 self.progress.reply_bytes += message.bytes() + MESSAGE_BYTES;
                 self.progress.messages.push((self.progress.replies.len(), message));
                 self.check_limits(0)?;

@@ -174,8 +174,14 @@ impl ClusterView {
     }
 
     /// Whether this node is standalone: the view has no other members, except removed ones.
-    pub fn is_alone(&self) -> bool {
+    pub fn is_standalone(&self) -> bool {
         self.members.iter().all(|member| member.node == self.own || member.role == Role::Removed)
+    }
+
+    /// The released name of [`ClusterView::is_standalone`].
+    #[doc(hidden)]
+    pub fn is_alone(&self) -> bool {
+        self.is_standalone()
     }
 
     /// Whether a core may keep the `current` view a little longer. It must not miss a failure, a loss of its own data, or a

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::replies::{Replies, Says};
+use super::replies::{Replies, ReplyKind};
 use crate::shard::execution::request::ReplyBytes;
 
 /// Whether a write of the connection is in doubt, and whether WAIT has reported it.
@@ -91,8 +91,8 @@ impl PendingAcks {
 
     /// Records the outcome of a reply that has filled its slot, and sends the acknowledgements that are now due.
     #[inline]
-    pub fn on_reply(&mut self, replies: &mut Replies, says: Says) {
-        if says == Says::InDoubt {
+    pub fn on_reply(&mut self, replies: &mut Replies, says: ReplyKind) {
+        if says == ReplyKind::InDoubt {
             self.doubt = Doubt::Untold;
         }
         while let Some((slot, promise)) = self.waiting.pop_front_if(|(slot, _)| replies.is_next(*slot)) {
@@ -168,7 +168,7 @@ mod tests {
     fn a_doubt_is_told_until_the_client_writes_again() {
         let (mut pending_acks, mut replies) = (PendingAcks::default(), Replies::default());
         wait(&mut pending_acks, &mut replies);
-        pending_acks.on_reply(&mut replies, Says::InDoubt);
+        pending_acks.on_reply(&mut replies, ReplyKind::InDoubt);
         // Nobody has told of it yet.
         pending_acks.note_write();
         (0..2).for_each(|_| wait(&mut pending_acks, &mut replies));

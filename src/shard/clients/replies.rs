@@ -19,7 +19,7 @@ const EXPECTED_BYTES_MAX: usize = 1 << 20;
 
 /// The outcome of a command, as its reply reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Says {
+pub enum ReplyKind {
     /// It was carried out, or the client wants no reply.
     Done,
     /// It was answered with an error.
@@ -28,7 +28,11 @@ pub enum Says {
     InDoubt,
 }
 
-impl Says {
+/// The released name of [`ReplyKind`].
+#[doc(hidden)]
+pub use ReplyKind as Says;
+
+impl ReplyKind {
     /// Classifies a complete reply.
     #[inline]
     pub fn of(reply: &[u8]) -> Self {
@@ -154,7 +158,7 @@ impl Replies {
     /// Lets `write` answer the next command. A ready reply is queued for output. A deferred one gets the slot whose
     /// number `write` was given.
     #[inline]
-    pub fn answer(&mut self, write: impl FnOnce(u32, &mut Vec<u8>) -> Reply) -> Says {
+    pub fn answer(&mut self, write: impl FnOnce(u32, &mut Vec<u8>) -> Reply) -> ReplyKind {
         let ahead = u32::try_from(self.slots.len()).expect("slots are bounded by the session");
         let slot = self.first_slot.wrapping_add(ahead);
         let is_direct = self.slots.is_empty();
@@ -166,10 +170,10 @@ impl Replies {
         if write(slot, target) == Reply::Later {
             target.truncate(start);
             self.defer(false);
-            return Says::Done;
+            return ReplyKind::Done;
         }
         let bytes = target.len() - start;
-        let says = Says::of(&target[start..]);
+        let says = ReplyKind::of(&target[start..]);
         if is_direct {
             self.burst_has_direct = true;
         } else {
@@ -204,14 +208,14 @@ impl Replies {
 
     /// As [`Replies::answer`], for a client that wants no reply. A deferred command still gets a slot, so that later
     /// commands can wait for it.
-    pub(crate) fn answer_muted(&mut self, write: impl FnOnce(u32, &mut Vec<u8>) -> Reply) -> Says {
+    pub(crate) fn answer_muted(&mut self, write: impl FnOnce(u32, &mut Vec<u8>) -> Reply) -> ReplyKind {
         let mut unsent = Vec::new();
         if write(self.next_slot(), &mut unsent) == Reply::Ready {
             self.captured.on_muted(&unsent);
-            return Says::of(&unsent);
+            return ReplyKind::of(&unsent);
         }
         self.defer(true);
-        Says::Done
+        ReplyKind::Done
     }
 
     #[inline]
@@ -236,7 +240,7 @@ impl Replies {
     }
 
     /// Lets `write` fill a reserved slot; `None` if the reply is deferred again. An empty reply means no reply.
-    pub fn fill(&mut self, slot: u32, write: impl FnOnce(&mut Vec<u8>) -> Reply) -> Option<Says> {
+    pub fn fill(&mut self, slot: u32, write: impl FnOnce(&mut Vec<u8>) -> Reply) -> Option<ReplyKind> {
         let index = slot.wrapping_sub(self.first_slot) as usize;
         assert!(index < self.slots.len(), "a slot leaves only after it was filled");
         let Slot::Missing { arrived_ns, is_muted, label } = self.slots[index] else { panic!("a slot is filled once") };
@@ -249,7 +253,7 @@ impl Replies {
             target.truncate(start);
             return None;
         }
-        let says = Says::of(&target[start..]);
+        let says = ReplyKind::of(&target[start..]);
         if is_muted {
             self.captured.on_muted(&target[start..]);
             target.truncate(start);
@@ -281,7 +285,7 @@ impl Replies {
     }
 
     /// Fills a reserved slot with a complete reply.
-    pub fn fill_with(&mut self, slot: u32, reply: &[u8]) -> Says {
+    pub fn fill_with(&mut self, slot: u32, reply: &[u8]) -> ReplyKind {
         let filled = self.fill(slot, |out| {
             out.extend_from_slice(reply);
             Reply::Ready
@@ -390,7 +394,7 @@ impl Replies {
 
 #[cfg(test)]
 mod tests {
-    use super::{Replies, Reply, Says};
+    use super::{Replies, Reply, ReplyKind};
 
     fn output(replies: &mut Replies) -> String {
         let output = replies.take_output(Vec::new());
@@ -441,8 +445,8 @@ mod tests {
             assert_eq!(replies.fill(slot, half), None);
         }
         assert_eq!(replies.outstanding(), 2);
-        assert_eq!(replies.fill_with(slots[1], b"-INDOUBT x"), Says::InDoubt);
-        assert_eq!(replies.fill_with(slots[0], b"-ERR x"), Says::Error);
+        assert_eq!(replies.fill_with(slots[1], b"-INDOUBT x"), ReplyKind::InDoubt);
+        assert_eq!(replies.fill_with(slots[0], b"-ERR x"), ReplyKind::Error);
         assert_eq!(output(&mut replies), "-ERR x-INDOUBT x");
     }
 

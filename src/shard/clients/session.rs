@@ -11,7 +11,7 @@ use annulus_net::ring::ConnectionId;
 
 use super::fair_queue::Allowance;
 use super::pending_acks::{PendingAck, PendingAcks};
-use super::replies::{Replies, Says};
+use super::replies::{Replies, ReplyKind};
 use super::timing::Arrivals;
 use crate::commands::client_state::{Buffers, ClientState, Listed};
 use crate::limits;
@@ -124,7 +124,7 @@ pub struct Requester {
 impl Requester {
     /// Lets `run` answer the current command: at once into the buffer, or later to the destination that it is given.
     #[inline]
-    pub fn answer(&mut self, run: impl FnOnce(ReplyTo, &mut Vec<u8>) -> Reply) -> Says {
+    pub fn answer(&mut self, run: impl FnOnce(ReplyTo, &mut Vec<u8>) -> Reply) -> ReplyKind {
         let session = self.index;
         let run = |slot, out: &mut Vec<u8>| run(ReplyTo::Session { session, slot }, out);
         if self.client.is_muted() { self.replies.answer_muted(run) } else { self.replies.answer(run) }

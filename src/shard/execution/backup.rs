@@ -56,7 +56,7 @@ fn own_partition(core: &Core, request: &Request<'_>) -> Result<u16, String> {
     let Replica { node, partition } = Replica::parse(request.args, core.map.partitions())?;
     let view = &core.cluster.view;
     let is_here = node == view.own && core.map.core_of(partition) == core.number;
-    match is_here && (core.cluster.is_alone || view.routes.is_complete_replica(partition, node)) {
+    match is_here && (core.cluster.is_standalone() || view.routes.is_complete_replica(partition, node)) {
         true => Ok(partition),
         false => Err(format!("NOQUORUM node {node} is no complete replica of partition {partition}: send it again")),
     }

@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn a_set_that_an_increment_has_built_on_is_not_written_again() {
         let (set, rival) = (dot(10, Actor::new(1, 1)), dot(10, Actor::new(2, 1)));
-        let own = OwnWrite { dot: set, is_alone: true, absent_from_ms: 0 };
+        let own = OwnWrite { dot: set, has_no_siblings: true, absent_from_ms: 0 };
         let conflict = Conflict { own, newest: dot(11, Actor::CLAIMS) };
         let (increment, birth) = (dot(12, Actor::CLAIMS), Dot::of_change(set.clock, 0));
         // With a rival of the same clock, the increment may have built on that one.

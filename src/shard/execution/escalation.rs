@@ -22,7 +22,7 @@ use super::request::{Parked, Reply, ReplyTo};
 use super::task::{Job, Origin, Task};
 use super::{Answers, Execution};
 use crate::commands::data::Version;
-use crate::commands::packed::Packed;
+use crate::commands::owned_args::OwnedArgs;
 use crate::commands::table::refusals::OLD_MEMBER;
 use crate::commands::table::{self, Route, Row};
 use crate::commands::transaction::{Ending, Statement, Transaction};
@@ -53,7 +53,7 @@ pub(in crate::shard) struct Escalated {
     pub(in crate::shard) to: ReplyTo,
     pub(in crate::shard) reply: Vec<u8>,
     /// The PUBLISH commands that precede the reply.
-    pub(in crate::shard) messages: Vec<Packed>,
+    pub(in crate::shard) messages: Vec<OwnedArgs>,
 }
 
 /// The core of the first key's hash tag, or else of its text before the first colon (rule TX14).
@@ -80,7 +80,7 @@ pub(super) fn is_likely(core: &mut Core, command: &Parked) -> bool {
 /// The transaction of a script or a unit. The error is the reply.
 fn transaction_of(core: &mut Core, command: &Parked) -> Result<Transaction, Vec<u8>> {
     let mut error = Vec::new();
-    if !core.cluster.is_alone && !core.cluster.view.routes.supports(Feature::Transactions) {
+    if !core.cluster.is_standalone() && !core.cluster.view.routes.supports(Feature::Transactions) {
         table::refuse(&mut error, "A script on several keys", &OLD_MEMBER);
         return Err(error);
     }
@@ -88,7 +88,7 @@ fn transaction_of(core: &mut Core, command: &Parked) -> Result<Transaction, Vec<
     let database = name.map_or(command.database, |name| Database::split(name).0);
     let mut statement = |row: &'static Row, args: Args<'_>| {
         let script = row.command().filter(|_| row.route == Route::Script).map(|eval| core.scripts.find(eval, args));
-        script.transpose().map(|script| Statement { row, database, args: Packed::of(args), script })
+        script.transpose().map(|script| Statement { row, database, args: OwnedArgs::of(args), script })
     };
     let (mut args, mut watched) = (command.arguments(), Vec::new());
     let statements = if command.row.route == Route::Script {

@@ -105,8 +105,8 @@ impl<D: Disk> Execution<D> {
     ) -> Result<Reply, Blocked> {
         let (id, hash) = (request.queue(), request.the_key().hash);
         // The engine knows nothing of other nodes or contexts.
-        if !core.cluster.is_alone || matches!(request.row.route, Route::Protocol) || request.carries_context() {
-            let may_be_held = core.cluster.is_alone || !self.local.open.is_empty();
+        if !core.cluster.is_standalone() || matches!(request.row.route, Route::Protocol) || request.carries_context() {
+            let may_be_held = core.cluster.is_standalone() || !self.local.open.is_empty();
             if may_be_held && matches!(self.tasks.state(hash), Some(BatchState::Open(_) | BatchState::Locked)) {
                 return Err(if self.queues.is_free(id, position) { Blocked::NoRoom } else { Blocked::Behind });
             }
@@ -292,7 +292,7 @@ impl<D: Disk> Execution<D> {
         mut fetched: Option<&Fetched>,
     ) {
         core.start_timing();
-        if !core.cluster.is_alone {
+        if !core.cluster.is_standalone() {
             self.supersede_writes(core, id);
         }
         while let Some(first) = self.queues.take_first(id) {

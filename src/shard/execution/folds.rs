@@ -108,7 +108,7 @@ impl<D: Disk> Execution<D> {
 
     /// No deferred write can still reach a standalone node.
     fn horizon_for_folds(&self, core: &Core, partition: u16) -> Clock {
-        if core.cluster.is_alone { Clock::MAX } else { self.engine().floor(partition) }
+        if core.cluster.is_standalone() { Clock::MAX } else { self.engine().floor(partition) }
     }
 
     fn propose_fold(&mut self, core: &Core, key: Key<'_>) {

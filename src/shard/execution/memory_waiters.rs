@@ -172,7 +172,7 @@ impl<D: Disk> Execution<D> {
         let queue = self.tasks.get(hash);
         let first = queue.waiting.front().filter(|first| matches!(first.job, Job::Run(_)) && queue.in_doubt.is_none());
         let Some((first, command)) = first.and_then(|first| Some((first, first.command()?))) else { return true };
-        let mode = if core.cluster.is_alone { CommitMode::Local } else { first.least_mode };
+        let mode = if core.cluster.is_standalone() { CommitMode::Local } else { first.least_mode };
         let combines =
             core.reservations.is_large(command.bytes()) && unit::has_excerpts(command.row, &command.arguments());
         let bytes = self.record_bytes(core, &command.target().key).max(if combines { command.bytes() } else { 0 });

@@ -16,7 +16,7 @@ use super::request::{Parked, ReplyBytes, ReplyTo, Target};
 use super::transaction::TransactionRequest;
 use super::trees::{OwnedKey, RecordOperation};
 use super::window::{AdmissionWindow, RequestClass};
-use crate::commands::consistency::{Asker, Consistency};
+use crate::commands::consistency::{ClientOptions, Consistency};
 use crate::commands::table::Row;
 use crate::limits;
 use crate::node::shared::event_queue::Events;
@@ -37,7 +37,7 @@ pub(super) enum Reader {
 pub(super) struct CartRead {
     pub(super) reader: Reader,
     pub(super) key: OwnedKey,
-    pub(super) asker: Asker,
+    pub(super) asker: ClientOptions,
     pub(super) policy: Policy,
     pub(super) repairs: u8,
 }

@@ -25,7 +25,7 @@ const NONE: u32 = u32::MAX;
 pub(super) struct OwnWrite {
     pub(super) dot: Dot,
     /// It had no siblings at its coordinator.
-    pub(super) is_alone: bool,
+    pub(super) has_no_siblings: bool,
     /// The expiry of its value in Unix milliseconds, 0 for never, or [`OwnWrite::DELETED`].
     pub(super) absent_from_ms: u64,
 }
@@ -120,7 +120,7 @@ impl OwnWrites {
     /// value has expired: replicas drop it, so a read would wait in vain for one that has it.
     #[inline]
     pub fn get(&self, client: u64, hash: u128, now_ms: u64) -> Option<(Dot, bool)> {
-        self.last(client, hash).filter(|own| !own.has_expired(now_ms)).map(|own| (own.dot, own.is_alone))
+        self.last(client, hash).filter(|own| !own.has_expired(now_ms)).map(|own| (own.dot, own.has_no_siblings))
     }
 
     /// The client's last write of the key with this hash, expired or not.
@@ -134,8 +134,8 @@ impl OwnWrites {
 
     /// Records an acknowledged write. A client's writes of one key are acknowledged in dot order; if one is late, the
     /// newer entry stays.
-    pub fn insert(&mut self, client: u64, hash: u128, (dot, is_alone): (Dot, bool), expires_at_ms: u64) {
-        self.note(client, hash, OwnWrite { dot, is_alone, absent_from_ms: expires_at_ms });
+    pub fn insert(&mut self, client: u64, hash: u128, (dot, has_no_siblings): (Dot, bool), expires_at_ms: u64) {
+        self.note(client, hash, OwnWrite { dot, has_no_siblings, absent_from_ms: expires_at_ms });
     }
 
     /// As [`OwnWrites::insert`].
@@ -308,10 +308,10 @@ mod tests {
         ) {
             let mut writes = OwnWrites::with_entries(entries_max);
             let mut model: VecDeque<(u64, u128, Dot, bool)> = VecDeque::new();
-            for (clock, (client, hash, is_alone)) in (1..).zip(asked) {
-                writes.insert(client, hash, (dot(clock), is_alone), 0);
+            for (clock, (client, hash, has_no_siblings)) in (1..).zip(asked) {
+                writes.insert(client, hash, (dot(clock), has_no_siblings), 0);
                 model.retain(|entry| (entry.0, entry.1) != (client, hash));
-                model.push_back((client, hash, dot(clock), is_alone));
+                model.push_back((client, hash, dot(clock), has_no_siblings));
                 if model.len() > entries_max {
                     model.pop_front();
                 }

@@ -52,7 +52,7 @@ use super::transaction::CleanupWaiter;
 use super::trees::{OwnedKey, PendingCheckpoint, UnfinishedReply};
 use super::worker::RUN_NS_MAX;
 use super::{Answers, Execution};
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::draft::Change;
 use crate::commands::table::refusals::{OLD_MEMBER, OLD_MEMBER_OR_RELAXED};
 use crate::commands::table::{self, Access, Command};
@@ -254,7 +254,7 @@ impl<D: Disk> Execution<D> {
         } else {
             core.cluster.keyspaces.policy(key.bytes)
         };
-        self.tasks.push(Task::internal(Target { key, asker: Asker::internal(), policy }, job));
+        self.tasks.push(Task::internal(Target { key, asker: ClientOptions::internal(), policy }, job));
     }
 
     /// Queues a purge after a round's write met a concurrent SET. If that SET expires, the older value must not remain.
@@ -296,10 +296,10 @@ impl<D: Disk> Execution<D> {
         if !self.reserve_for_batch(core, hash) {
             return;
         }
-        let is_closed = self.tasks.is_closed && !core.cluster.is_alone;
+        let is_closed = self.tasks.is_closed && !core.cluster.is_standalone();
         let queue = self.tasks.of(hash);
         queue.enter(BatchState::Loading);
-        if core.cluster.is_alone && queue.in_doubt.is_none() && queue.waiting[0].is_local {
+        if core.cluster.is_standalone() && queue.in_doubt.is_none() && queue.waiting[0].is_local {
             return self.run_local_tasks(core, answers, hash, None);
         }
         if queue.tries == 0 {
@@ -434,7 +434,7 @@ impl<D: Disk> Execution<D> {
         let ran = self.run_batch(core, &mut round, object);
         let additions = core.collections.additions.take();
         // A batch ends after its first slow command.
-        let is_late = core.stopwatch_ns().saturating_sub(began_ns) > RUN_NS_MAX && !core.cluster.is_alone;
+        let is_late = core.stopwatch_ns().saturating_sub(began_ns) > RUN_NS_MAX && !core.cluster.is_standalone();
         let last = round.tasks.back_mut().expect("a batch has a task");
         match ran {
             Ok(_) if is_late && !last.is_long && round.prepare.is_some() && round.long_reply.is_none() => {

@@ -95,7 +95,7 @@ impl<D: Disk> Execution<D> {
     pub(in crate::shard) fn pause_for_flush(&mut self, core: &Core) -> bool {
         let (purge, view) = (&mut self.observers.purge, &core.cluster.view);
         let is_new = std::mem::replace(&mut purge.proposal, view.question) != view.question;
-        if is_new && !core.cluster.is_alone && !mutated(Mutation::TransactionsDuringFlush) {
+        if is_new && !core.cluster.is_standalone() && !mutated(Mutation::TransactionsDuringFlush) {
             purge.paused_until_us = Some(core.now_us() + limits::FLUSH_PAUSE_US);
         }
         let Some(until_us) = purge.paused_until_us else { return false };

@@ -35,7 +35,7 @@ use super::tracking::ReadVersion;
 use super::trees::OwnedKey;
 use super::{Answers, Execution};
 use crate::commands::call::{self, ReplyWriter};
-use crate::commands::consistency::{Asker, Bounds};
+use crate::commands::consistency::{Bounds, ClientOptions};
 use crate::commands::draft::Change;
 use crate::commands::dynamo::{self, Circumstances, Parsed, Wanted};
 use crate::config::EventClasses;
@@ -54,7 +54,7 @@ impl Written<'_> {
     /// A reply with the write's context before it, as an attribute.
     pub(super) fn with_attribute(&self, hash: u128, reply: &[u8]) -> ReplyBytes {
         let mut out = Vec::new();
-        dynamo::write_written_attribute(&mut out, (self.own.dot, self.own.is_alone, self.context), hash);
+        dynamo::write_written_attribute(&mut out, (self.own.dot, self.own.has_no_siblings, self.context), hash);
         out.extend_from_slice(reply);
         ReplyBytes::from_vec(out)
     }
@@ -138,7 +138,7 @@ impl<D: Disk> Execution<D> {
         let own = own.filter(|own| !own.has_expired(core.now.unix_ms));
         Put {
             own_last: own.map(|own| own.dot),
-            own_is_alone: own.is_some_and(|own| own.is_alone),
+            own_is_alone: own.is_some_and(|own| own.has_no_siblings),
             ..put_request(core, token, request.target(), write)
         }
     }
@@ -171,7 +171,8 @@ impl<D: Disk> Execution<D> {
     }
 
     fn begin_dynamo(&mut self, core: &Core, request: &Request<'_>, parsed: &Parsed<'_>, to: ReplyTo) -> Reply {
-        let request = &Request { asker: Asker { consistency: parsed.consistency, ..request.asker }, ..*request };
+        let request =
+            &Request { asker: ClientOptions { consistency: parsed.consistency, ..request.asker }, ..*request };
         let Wanted::Write { write, seen, is_repeatable } = &parsed.wanted else {
             let is_tracked = self.observers.tracking.wants_read(request.asker, request.the_key());
             return self.begin_read(core, request, Reader::DynGet(is_tracked.then(|| Box::new(request.park(to)))), to);
@@ -229,8 +230,8 @@ impl<D: Disk> Execution<D> {
         if !has_failed && !matches!(operation.purpose, Purpose::Record(_)) {
             self.operations.window.on_completed(operation.class, core.now_us() - operation.began_us);
         }
-        let written = |dot: Dot, is_alone, context| {
-            let own = OwnWrite { dot, is_alone, absent_from_ms: operation.written.absent_from_ms };
+        let written = |dot: Dot, has_no_siblings, context| {
+            let own = OwnWrite { dot, has_no_siblings, absent_from_ms: operation.written.absent_from_ms };
             Written { own, context: effects.bytes(context) }
         };
         match answer {
@@ -324,7 +325,7 @@ impl<D: Disk> Execution<D> {
                 let round = *round.expect("it was kept");
                 let Some(round) = self.repair_before_round(core, round, &object, reach, began_us) else { return };
                 let may_be_watched = self.observers.has_interest && matches!(round.tasks[0].job, Job::Lock(_));
-                if (may_be_watched || round.tasks[0].needs_version()) && !core.cluster.is_alone {
+                if (may_be_watched || round.tasks[0].needs_version()) && !core.cluster.is_standalone() {
                     let read = self.read_point(core, partition, began_us);
                     self.observers.watches.on_read(core, hash, &object, read);
                 }
@@ -468,7 +469,7 @@ impl<D: Disk> Execution<D> {
         }
         let Some(mut blind) = blind else {
             let mut reply = Vec::new();
-            dynamo::write_written(&mut reply, (own.dot, own.is_alone, written.context), hash);
+            dynamo::write_written(&mut reply, (own.dot, own.has_no_siblings, written.context), hash);
             return self.finish(core, answers, id, to, &reply);
         };
         if blind.command.carries_context() {
@@ -488,7 +489,7 @@ impl<D: Disk> Execution<D> {
 fn dated_by_context<'a>(core: &Core, request: &Request<'_>, write: Write<'a>, seen: &Context) -> Write<'a> {
     if write.value.is_some()
         || request.policy.is_lww()
-        || core.cluster.is_alone
+        || core.cluster.is_standalone()
         || !core.cluster.view.routes.supports(Feature::Transactions)
         || mutated(Mutation::PartialDeleteDropsImage)
     {
@@ -546,7 +547,7 @@ pub(super) fn put_request<'a>(core: &Core, token: ClientToken, target: Target<'a
 }
 
 #[inline]
-pub(super) fn quorum(core: &Core, asker: Asker, policy: &Policy) -> Quorum {
+pub(super) fn quorum(core: &Core, asker: ClientOptions, policy: &Policy) -> Quorum {
     let quorum = core.quorum(asker.consistency, policy);
     assert!(quorum.r > 0 && quorum.w > 0, "a read and a write need a replica");
     assert!(quorum.r <= quorum.n && quorum.w <= quorum.n, "no request waits for more replicas than the key has");

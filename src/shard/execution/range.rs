@@ -28,7 +28,7 @@ impl<D: Disk> Execution<D> {
         let place = || format!("node {} core {}", view.own, core.number);
         for partition in partitions.iter() {
             let may_answer = || match request.partition {
-                _ if core.cluster.is_alone => true,
+                _ if core.cluster.is_standalone() => true,
                 range::ALLOWS_PARTIAL => view.routes.owners(partition).contains(&view.own),
                 _ => view.routes.is_complete_replica(partition, view.own),
             };

@@ -36,7 +36,7 @@ const REPAIRS_MAX: u8 = 3;
 
 #[inline]
 pub(super) fn is_cart(core: &Core, policy: &Policy) -> bool {
-    policy.conflicts == Conflicts::Merge && !core.cluster.is_alone
+    policy.conflicts == Conflicts::Merge && !core.cluster.is_standalone()
 }
 
 /// Whether a read shows a state from before its connection's last write. That happens when fallbacks hold the write or

@@ -110,7 +110,7 @@ impl<D: Disk> Execution<D> {
 
     #[cold]
     fn check_removals(&mut self, core: &mut Core, written: Option<&Key<'_>>) {
-        while core.cluster.is_alone || self.removals.in_flight < IN_FLIGHT_MAX && self.replication.has_room() {
+        while core.cluster.is_standalone() || self.removals.in_flight < IN_FLIGHT_MAX && self.replication.has_room() {
             if let Some(removed) = self.removals.due.pop() {
                 self.check_removal(core, removed);
                 continue;
@@ -141,7 +141,7 @@ impl<D: Disk> Execution<D> {
         }
         let name = removed.name.clone();
         let key = self.key(&name, removed.removal.partition);
-        if !core.cluster.is_alone && !mutated(Mutation::ExpiredByStaleReplica) {
+        if !core.cluster.is_standalone() && !mutated(Mutation::ExpiredByStaleReplica) {
             self.removals.in_flight += 1;
             self.read_majority(core, key, Purpose::Removal(Box::new(removed)));
         } else if matches!(self.tasks.state(key.hash), Some(BatchState::Open(_) | BatchState::Locked)) {

@@ -315,7 +315,7 @@ impl<D: Disk> Execution<D> {
     /// Ticks the protocol if a tick is due, and returns whether it did.
     pub fn maybe_tick_protocol(&mut self, core: &Core) -> bool {
         let now_us = core.now_us();
-        let has_work = !core.cluster.is_alone || !self.replication.is_idle();
+        let has_work = !core.cluster.is_standalone() || !self.replication.is_idle();
         assert!(now_us >= self.replication.last_tick_us, "the steady clock never goes back");
         let ticks = has_work && now_us - self.replication.last_tick_us >= TICK_US;
         if ticks {
@@ -369,7 +369,7 @@ impl<D: Disk> Execution<D> {
             }
             // Answers let further commands start, which adds new effects.
             let mut done = self.replication.full.pop_front().unwrap_or_else(|| self.replication.take_buffer());
-            for (hash, object) in done.written_objects().filter(|_| !core.cluster.is_alone) {
+            for (hash, object) in done.written_objects().filter(|_| !core.cluster.is_standalone()) {
                 self.cart_cache.insert(hash, object, core.now_us());
             }
             for effect in done.list() {

@@ -9,8 +9,8 @@ use annulus_object::keyspace::Policy;
 use smallvec::SmallVec;
 
 use super::key_queue::QueueId;
-use crate::commands::consistency::Asker;
-use crate::commands::packed::Packed;
+use crate::commands::consistency::ClientOptions;
+use crate::commands::owned_args::OwnedArgs;
 use crate::commands::table::{Access, Command, Row};
 use crate::commands::{Args, dynamo, unit};
 
@@ -62,7 +62,7 @@ pub enum ReplyTo {
         emptying: u32,
     },
     /// A multi-round command that this core coordinates.
-    Rounds {
+    MultiStepCommand {
         /// Index of the command.
         number: u32,
     },
@@ -115,7 +115,7 @@ impl ReplyTo {
             Self::Core { .. }
             | Self::Peer { .. }
             | Self::Emptying { .. }
-            | Self::Rounds { .. }
+            | Self::MultiStepCommand { .. }
             | Self::Listing { .. }
             | Self::Trace { .. } => {
                 unreachable!("a request is forwarded once: the core it reaches has what it is about")
@@ -141,7 +141,7 @@ impl ReplyTo {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Target<'a> {
     pub(super) key: Key<'a>,
-    pub(super) asker: Asker,
+    pub(super) asker: ClientOptions,
     pub(super) policy: &'a Policy,
 }
 
@@ -153,7 +153,7 @@ pub struct Request<'a> {
     /// The RESP version of its reply.
     pub protocol: Protocol,
     /// The client, and its consistency settings.
-    pub asker: Asker,
+    pub asker: ClientOptions,
     /// Its partition, if it has one.
     pub partition: u16,
     /// The database of a command on all keys. A single key encodes its own database.
@@ -169,7 +169,12 @@ pub struct Request<'a> {
 impl<'a> Request<'a> {
     /// A command on one key, which is this core's.
     #[inline]
-    pub fn on_key(row: &'static Row, (protocol, asker): (Protocol, Asker), key: Key<'a>, args: Args<'a>) -> Self {
+    pub fn on_key(
+        row: &'static Row,
+        (protocol, asker): (Protocol, ClientOptions),
+        key: Key<'a>,
+        args: Args<'a>,
+    ) -> Self {
         let (partition, database) = (key.partition, Database::ZERO);
         Self { row, protocol, asker, partition, database, key: Some(key), policy: Policy::DEFAULT, args }
     }
@@ -178,7 +183,7 @@ impl<'a> Request<'a> {
     #[inline]
     pub(in crate::shard) fn new(
         row: &'static Row,
-        (protocol, asker): (Protocol, Asker),
+        (protocol, asker): (Protocol, ClientOptions),
         database: Database,
         partition: u16,
         args: Args<'a>,
@@ -188,7 +193,7 @@ impl<'a> Request<'a> {
 
     /// A command of the node itself, without a key.
     pub(in crate::shard) fn internal(row: &'static Row, args: Args<'a>) -> Self {
-        Self::new(row, (Protocol::Resp2, Asker::internal()), Database::ZERO, 0, args)
+        Self::new(row, (Protocol::Resp2, ClientOptions::internal()), Database::ZERO, 0, args)
     }
 
     /// Borrows a parked command as a request.
@@ -245,7 +250,7 @@ impl<'a> Request<'a> {
 }
 
 #[inline]
-fn carries_context(row: &Row, asker: Asker) -> bool {
+fn carries_context(row: &Row, asker: ClientOptions) -> bool {
     let consistency = asker.consistency;
     consistency.attributes && row.command().is_some_and(|command| dynamo::has_attribute(command, consistency))
 }
@@ -258,7 +263,7 @@ pub struct Parked {
     /// The RESP version of its reply.
     pub protocol: Protocol,
     /// The client, and its consistency settings.
-    pub asker: Asker,
+    pub asker: ClientOptions,
     /// Where its reply goes.
     pub to: ReplyTo,
     /// Its partition.
@@ -269,7 +274,7 @@ pub struct Parked {
     pub(super) policy: Policy,
     /// Which argument is its key, and the key's hash.
     key: Option<(usize, u128)>,
-    args: Packed,
+    args: OwnedArgs,
 }
 
 impl Parked {
@@ -282,7 +287,7 @@ impl Parked {
             assert_eq!(args[argument].len(), key.bytes.len(), "the key is one of the arguments");
             (argument, key.hash)
         });
-        Self { row, protocol, asker, to, partition, database, key, policy, args: Packed::of(args) }
+        Self { row, protocol, asker, to, partition, database, key, policy, args: OwnedArgs::of(args) }
     }
 
     /// Lends it as a request.

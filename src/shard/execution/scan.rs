@@ -200,7 +200,7 @@ impl Scan {
             began: start,
             end: owned.end,
             listed: listed_by(core, request),
-            ends_walk: !core.cluster.is_alone,
+            ends_walk: !core.cluster.is_standalone(),
             budget: usize::MAX,
             looks_left: usize::MAX,
             partitions_left: limits::SCAN_PARTITIONS_MAX,
@@ -347,7 +347,7 @@ impl<D: Disk> Execution<D> {
             return;
         }
         let range = scan.range.insert(KeyRange::of_prefix(scan.database, prefix));
-        let first = if core.cluster.is_alone { None } else { core.cluster.coverage().next(0) };
+        let first = if core.cluster.is_standalone() { None } else { core.cluster.coverage().next(0) };
         let is_listed = first.zip(scan.listed.as_ref()).is_none_or(|(first, listed)| listed.contains(first));
         let first = first.map_or(core.map.owned(core.number).start, u32::from);
         if is_listed && scan.position <= Position::at(first) && first < scan.end {

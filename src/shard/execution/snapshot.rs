@@ -88,7 +88,7 @@ impl<D: Disk> Execution<D> {
         match done {
             Done::Prepared(Err(error)) => self.end_snapshot(core, Err(error)),
             Done::Prepared(Ok(())) if is_draining => self.end_snapshot(core, Err("the node stops".to_owned())),
-            Done::Prepared(Ok(())) if core.cluster.is_alone => {
+            Done::Prepared(Ok(())) if core.cluster.is_standalone() => {
                 self.snapshot.as_mut().expect("it was prepared for a part").cut = Cut::AwaitsTransactions;
                 self.continue_standalone_cut(core);
             }
@@ -143,7 +143,7 @@ impl<D: Disk> Execution<D> {
     fn begin_cut(&mut self, core: &mut Core) {
         let directory = self.snapshot.as_ref().map(|part| part.directory.to_string_lossy().into_owned());
         let directory = directory.expect("it was prepared for a part");
-        let begun = match core.cluster.is_alone {
+        let begun = match core.cluster.is_standalone() {
             true => self.engine_mut().begin_snapshot(&directory),
             false => self.engine_mut().begin_open_snapshot(&directory),
         };

@@ -517,7 +517,7 @@ impl<D: Disk> Execution<D> {
         batch.source.merges = open.conflicts == Conflicts::Merge;
         batch.source.resume(open.tree.take());
         // A node that has joined others since may write only through them.
-        let committed = match core.cluster.is_alone.then(|| batch.commit(core, &[])) {
+        let committed = match core.cluster.is_standalone().then(|| batch.commit(core, &[])) {
             None => Committed::Refused(failures::reply(Failure::Busy)),
             Some(Ok(committed)) => committed,
             Some(Err(missing)) => {
@@ -552,7 +552,7 @@ impl<D: Disk> Execution<D> {
         hash: u128,
         fetched: Option<&Fetched>,
     ) {
-        assert!(core.cluster.is_alone, "a member writes only through its replicas");
+        assert!(core.cluster.is_standalone(), "a member writes only through its replicas");
         let mut round =
             Round::new(hash, take_batch(&mut self.tasks.of(hash).waiting, CommitMode::Local), CommitMode::Local);
         if let Job::Lock(_) = round.tasks[0].job {

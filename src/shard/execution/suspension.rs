@@ -11,7 +11,7 @@ use super::task::{Job, Task};
 use super::task_queues::BatchState;
 use super::trees::FetchAccount;
 use super::{Answers, Execution, Reading};
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::detached::UNREADABLE;
 use crate::commands::paged::{OpenTree, Unavailable};
 use crate::commands::transaction::{Refusal, RefusalKind};
@@ -51,7 +51,8 @@ impl<D: Disk> Execution<D> {
             }
             Missing::Fold if round.mode == CommitMode::Paxos => {
                 // A long command lets a round of its own commit the fold.
-                let fold = Task::internal(Target { asker: Asker::internal(), ..round.target() }, Job::Checkpoint);
+                let fold =
+                    Task::internal(Target { asker: ClientOptions::internal(), ..round.target() }, Job::Checkpoint);
                 if self.discard_run(core, answers, &mut round) {
                     round.tasks.push_front(fold);
                     self.tasks.retry(hash, round.tasks);
@@ -105,7 +106,8 @@ impl<D: Disk> Execution<D> {
         } else if is_log_full {
             first.stops.checkpoints += 1;
             first.stops.oldest_patch = open.tree.oldest_patch();
-            checkpoint = Some(Task::internal(Target { asker: Asker::internal(), ..first.target() }, Job::Checkpoint));
+            checkpoint =
+                Some(Task::internal(Target { asker: ClientOptions::internal(), ..first.target() }, Job::Checkpoint));
         }
         let client =
             round.tasks[0].command().filter(|_| matches!(round.tasks[0].job, Job::Run(_)) && round.doubt.is_none());

@@ -13,7 +13,7 @@ use super::long_command::LongCommand;
 use super::request::{Parked, ReplyBytes, ReplyTo, Request, Target};
 use super::transaction::{BatchRef, CleanupWaiter};
 use super::trees::OwnedKey;
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::table::Access;
 use crate::commands::unit;
 use crate::limits;
@@ -46,7 +46,7 @@ pub(super) enum Job {
 #[derive(Debug)]
 pub(super) enum Origin {
     Client(Parked),
-    Node(OwnedKey, Asker, Policy),
+    Node(OwnedKey, ClientOptions, Policy),
 }
 
 /// How often a task has stopped for its key's tree.

@@ -20,7 +20,7 @@ use super::batch::Batch;
 use super::request::{ReplyTo, Request};
 use super::trees::TreeSource;
 use super::{Applied, Execution, Observers};
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::draft::Change;
 use crate::commands::table::{Command, Route, Row};
 use crate::commands::unit;
@@ -73,7 +73,7 @@ impl Tracking {
     }
 
     /// Whether a read has to pass its version to [`Tracking::on_read`].
-    pub(super) fn wants_read(&self, asker: Asker, key: &Key<'_>) -> bool {
+    pub(super) fn wants_read(&self, asker: ClientOptions, key: &Key<'_>) -> bool {
         asker.tracked_reader().is_some() || self.reporter.has_prefix_of(key)
     }
 
@@ -145,7 +145,7 @@ impl Tracking {
         if !self.is_active {
             return;
         }
-        if now.is_alone != before.is_alone {
+        if now.is_standalone() != before.is_standalone() {
             self.tracker.flush(core, "the node has joined a cluster");
         }
         // Last-writer-wins shows other siblings.

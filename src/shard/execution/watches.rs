@@ -30,7 +30,7 @@ use super::operations::{Purpose, WriteFacts};
 use super::quorum::get_request;
 use super::request::{ReplyTo, Target};
 use super::trees::OwnedKey;
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::shard::core::Core;
 
 /// The interval between two reads of an absent key.
@@ -251,7 +251,7 @@ impl<D: Disk> Execution<D> {
 
     /// Begins a read for the node itself, from a majority of the key's replicas.
     pub(super) fn read_majority(&mut self, core: &Core, key: Key<'_>, purpose: Purpose) {
-        let target = Target { key, asker: Asker::internal(), policy: core.cluster.keyspaces.policy(key.bytes) };
+        let target = Target { key, asker: ClientOptions::internal(), policy: core.cluster.keyspaces.policy(key.bytes) };
         let token = self.operations.insert(core, target, ReplyTo::Nobody, WriteFacts::default(), purpose);
         let get = get_request(core, token, target, None);
         let replicas = get.quorum.r.max(get.quorum.n / 2 + 1);

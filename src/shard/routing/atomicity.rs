@@ -77,7 +77,7 @@ struct Shape {
 }
 
 pub(super) fn supports_transactions(core: &Core) -> bool {
-    core.cluster.is_alone
+    core.cluster.is_standalone()
         || core.cluster.view.routes.supports(Feature::Transactions)
         || mutated(Mutation::IntentsBesideOlderMember)
 }
@@ -119,7 +119,8 @@ fn has_calls(script: &Script) -> bool {
 
 impl Shape {
     fn of_multi(core: &mut Core, multi: &transactions::Transaction, mut database: Database) -> Self {
-        let mut shape = Self { prefers_atomic: core.cluster.is_alone || !multi.watched.is_empty(), ..Self::default() };
+        let mut shape =
+            Self { prefers_atomic: core.cluster.is_standalone() || !multi.watched.is_empty(), ..Self::default() };
         let watched = multi.watched.keys().map(|name| Database::split(name));
         let mut first_classes: BTreeMap<_, _> = watched.map(|(of, key)| ((of.number(), key), Access::Exact)).collect();
         let mut written_watched = BTreeSet::new();
@@ -152,7 +153,7 @@ impl Shape {
                 let first = *first_classes.entry((database.number(), key)).or_insert(class);
                 let keyspaces = &core.cluster.keyspaces;
                 let conflicts = || keyspaces.policy_at(keyspaces.find_in(database, key)).conflicts;
-                if !core.cluster.is_alone && needs_majority(core, row, class, first, conflicts()) {
+                if !core.cluster.is_standalone() && needs_majority(core, row, class, first, conflicts()) {
                     shape.prefers_atomic = true;
                     // The other classes may still run on a quorum.
                     exact_keys
@@ -175,7 +176,7 @@ impl Shape {
         let atomic = |may_fall_back| {
             let Self { needs_majorities, has_script, .. } = *self;
             // In the fallback a script may need a transaction, which a suspended pipeline would hold back.
-            let is_pipelined = self.is_small_multi && !has_script && (core.cluster.is_alone || needs_majorities);
+            let is_pipelined = self.is_small_multi && !has_script && (core.cluster.is_standalone() || needs_majorities);
             let is_exclusive = self.has_keyless_command || may_fall_back && !is_pipelined;
             Path::Atomic(AtomicOptions { may_fall_back, needs_majorities, is_exclusive, has_script })
         };
@@ -250,6 +251,6 @@ impl<D: Disk> Dispatch<'_, D> {
     /// Whether the client has set an R below a majority, so that its reads wait for no further replica.
     fn asks_for_minority(&self) -> bool {
         let r = self.requester.client.consistency.said(Count::R);
-        !self.core.cluster.is_alone && r.is_some_and(|r| 2 * usize::from(r) <= self.core.cluster.view.copies)
+        !self.core.cluster.is_standalone() && r.is_some_and(|r| 2 * usize::from(r) <= self.core.cluster.view.copies)
     }
 }

@@ -12,7 +12,7 @@ use super::gather::Gather;
 use super::mesh::RequestFlags;
 use crate::commands::call::{self, ReplyWriter, Scope};
 use crate::commands::client_state::{Buffers, ClientState};
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::draft::Unloaded;
 use crate::commands::session::{self, Answer, SessionCommand};
 use crate::commands::table::{self, Command, Gather as GatherKind, Route, Row, Service, Unknown, flag};
@@ -25,7 +25,7 @@ use crate::node::telemetry::metrics::Metric;
 use crate::node::view::coverage::{CursorForm, Extent, Position};
 use crate::node::view::topology;
 use crate::shard::clients::pending_acks::PendingAck;
-use crate::shard::clients::replies::Says;
+use crate::shard::clients::replies::ReplyKind;
 use crate::shard::clients::session::Requester;
 use crate::shard::core::{Core, Lone};
 use crate::shard::execution::Execution;
@@ -143,7 +143,7 @@ impl<D: Disk> Dispatch<'_, D> {
     /// Lowers the guarantee that WAIT reports to that of a write's keyspaces.
     fn lower_guarantee(&mut self, row: &Row, args: Args<'_>) {
         let (core, client) = (&*self.core, &mut self.requester.client);
-        if core.cluster.is_alone && client.promised.has_early_write {
+        if core.cluster.is_standalone() && client.promised.has_early_write {
             return;
         }
         let (table, database) = (&*core.cluster.keyspaces, client.database);
@@ -174,7 +174,7 @@ impl<D: Disk> Dispatch<'_, D> {
             Route::EveryCore(_) if row.command() == Some(Command::FlushDb) => self.empty_database(args),
             Route::EveryCore(kind) => {
                 self.count_keys(row, args);
-                if self.core.cluster.is_alone {
+                if self.core.cluster.is_standalone() {
                     if row.command() == Some(Command::FlushAll) {
                         self.core.node.transaction_gate.close(self.covered_cores().len());
                     }
@@ -246,7 +246,7 @@ impl<D: Disk> Dispatch<'_, D> {
     fn run_here(&mut self, row: &'static Row, key: Key<'_>, args: Args<'_>) {
         let Self { core, execution, requester, .. } = self;
         let request = Request::on_key(row, requester.client.reply_as(), key, args);
-        if requester.answer(|to, out| execution.run(core, &request, to, out)) != Says::Done {
+        if requester.answer(|to, out| execution.run(core, &request, to, out)) != ReplyKind::Done {
             core.counts.add(Metric::CommandErrors, 1);
         }
     }
@@ -438,7 +438,7 @@ impl<D: Disk> Dispatch<'_, D> {
             Reply::Ready
         });
         let says = says.expect("the reply is whole");
-        self.core.counts.add(Metric::CommandErrors, u64::from(says != Says::Done));
+        self.core.counts.add(Metric::CommandErrors, u64::from(says != ReplyKind::Done));
         pending_acks.on_reply(replies, says);
     }
 
@@ -493,7 +493,7 @@ impl<D: Disk> Dispatch<'_, D> {
             return self.refuse("ERR invalid cursor");
         };
         self.count_pattern(options.pattern.unwrap_or_default());
-        if !self.core.cluster.is_alone {
+        if !self.core.cluster.is_standalone() {
             return self.route_wide_scan(row, args, position);
         }
         let to = self.requester.reserve();
@@ -639,7 +639,7 @@ impl<D: Disk> Dispatch<'_, D> {
 }
 
 /// The header of a client's command that is forwarded to another core.
-pub fn request_head(client: &ClientState, partition: u16) -> (RequestFlags, Asker) {
+pub fn request_head(client: &ClientState, partition: u16) -> (RequestFlags, ClientOptions) {
     (RequestFlags::new(client.protocol, partition).of(client.database), client.asker())
 }
 

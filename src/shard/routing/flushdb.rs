@@ -27,7 +27,7 @@ use super::dispatch::Dispatch;
 use super::gather::Gather;
 use super::wide::Walk;
 use crate::commands::Args;
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::events::OF_FLUSHDB;
 use crate::commands::server::may_flush_with;
 use crate::commands::session::syntax_error;
@@ -47,7 +47,7 @@ const REPEATS_MAX: u8 = 3;
 pub struct FlushDb {
     to: ReplyTo,
     protocol: Protocol,
-    asker: Asker,
+    asker: ClientOptions,
     database: Database,
     step: FlushDbStep,
     /// The position in each partition's preference list of the replica whose keys it walks.
@@ -131,7 +131,7 @@ impl Routing {
             FlushDbStep::Deletes(Some(next)) => self.find_next(core, links, number, next),
             FlushDbStep::Deletes(None) => {
                 (flushdb.replica, flushdb.coverage) = (flushdb.replica + 1, None);
-                match flushdb.replica < core.cluster.view.copies && !core.cluster.is_alone {
+                match flushdb.replica < core.cluster.view.copies && !core.cluster.is_standalone() {
                     true => self.find_next(core, links, number, Position::at(0)),
                     false => Some(self.end_flushdb(number, writer::OK)),
                 }
@@ -150,7 +150,7 @@ impl Routing {
         flushdb.step = FlushDbStep::AtOnce;
         let (protocol, asker, database) = (flushdb.protocol, flushdb.asker, flushdb.database);
         let to = ReplyTo::Emptying { emptying: number };
-        if core.cluster.is_alone {
+        if core.cluster.is_standalone() {
             let cores = core.map.cores();
             core.node.transaction_gate.close(cores.into());
             let parts = (usize::from(cores), true);

@@ -93,7 +93,7 @@ impl<D: Disk> Dispatch<'_, D> {
         };
         let (by, library) = (client.user_name().escape_ascii(), library.escape_ascii());
         tracing::info!(peer = %client.peer, %by, what = client.last_command, %library, "a change of functions was requested");
-        let is_idempotent = client.on_core_port || !self.core.cluster.is_alone;
+        let is_idempotent = client.on_core_port || !self.core.cluster.is_standalone();
         self.submit_change(UserChange::of_libraries(0, UserAction::Libraries(LibraryChange { action, is_idempotent })));
     }
 
@@ -113,7 +113,7 @@ impl<D: Disk> Dispatch<'_, D> {
 
     fn needs_libraries(&mut self, row: &Row, args: Args<'_>) -> bool {
         let may_be_stale = match row.command() {
-            _ if self.core.cluster.is_alone || !row.check_arity(args.len()) => false,
+            _ if self.core.cluster.is_standalone() || !row.check_arity(args.len()) => false,
             Some(Command::FCall | Command::FCallRo) => self.core.scripts.functions().function(args[1]).is_none(),
             command => matches!(command, Some(Command::FunctionList | Command::FunctionDump)),
         };

@@ -9,7 +9,7 @@ use crate::commands::failures::says_nothing_done;
 use crate::commands::range;
 use crate::commands::table::Gather as Kind;
 use crate::limits;
-use crate::shard::clients::replies::Says;
+use crate::shard::clients::replies::ReplyKind;
 use crate::shard::execution::request::{ReplyBytes, ReplyTo};
 
 const TOO_LARGE: &[u8] = b"-ERR the values of these keys do not fit into memory-limit: name fewer keys\r\n";
@@ -114,7 +114,7 @@ impl Gather {
         let parts = || self.parts.iter().flatten().map(|part| &part[..]);
         let failed = || parts().filter(|part| part.first() == Some(&b'-'));
         let Some(first) = failed().next() else { return false };
-        if let Some(doubt) = failed().find(|error| Says::of(error) == Says::InDoubt) {
+        if let Some(doubt) = failed().find(|error| ReplyKind::of(error) == ReplyKind::InDoubt) {
             out.extend_from_slice(doubt);
             return true;
         }

@@ -9,7 +9,7 @@ use super::atomicity::script_of;
 use super::dispatch::Dispatch;
 use crate::commands::client_state::ClientState;
 use crate::commands::connection::pause::PauseMode;
-use crate::commands::packed::Packed;
+use crate::commands::owned_args::OwnedArgs;
 use crate::commands::server::monitor::Lines;
 use crate::commands::table::{Command, Route, Row, flag};
 use crate::commands::{Args, scripts, transactions};
@@ -18,7 +18,7 @@ use crate::shard::clients::session::{Blocked, Requester};
 use crate::shard::core::Core;
 
 /// The commands that an EXEC is about to run; none for another command.
-fn queued<'c>(client: &'c ClientState, row: &Row) -> &'c [(&'static Row, Packed)] {
+fn queued<'c>(client: &'c ClientState, row: &Row) -> &'c [(&'static Row, OwnedArgs)] {
     let runs = client.transaction.as_ref().filter(|multi| row.command() == Some(Command::Exec) && !multi.is_aborted);
     runs.and_then(|multi| multi.queued.as_deref()).unwrap_or_default()
 }

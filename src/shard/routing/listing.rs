@@ -25,7 +25,7 @@ use super::mesh::RequestFlags;
 use super::peer_parts::BUSY;
 use super::range::RangePages;
 use super::remote::{self, Expected};
-use crate::commands::consistency::{Asker, Count};
+use crate::commands::consistency::{ClientOptions, Count};
 use crate::commands::glob;
 use crate::commands::range::ALLOWS_PARTIAL;
 use crate::commands::table::{self, Gather as GatherKind};
@@ -44,7 +44,7 @@ const READS_MAX: usize = 256;
 #[derive(Clone)]
 pub(super) struct Query {
     pub(super) protocol: Protocol,
-    pub(super) asker: Asker,
+    pub(super) asker: ClientOptions,
     pub(super) database: Database,
     pub(super) pattern: Option<Vec<u8>>,
     pub(super) of_type: Option<&'static str>,

@@ -22,7 +22,7 @@ use annulus_object::Database;
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use crate::commands::connection::tracking::TrackingTag;
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::limits;
 use crate::node::shared::memory_budget::Reservation;
 use crate::shard::execution::request::Reply;
@@ -69,7 +69,7 @@ impl Batch {
     pub fn push_request(
         &mut self,
         token: u64,
-        (flags, asker): (RequestFlags, Asker),
+        (flags, asker): (RequestFlags, ClientOptions),
         write: impl FnOnce(&mut Vec<u8>),
     ) {
         self.push(token, flags.0, |bytes| {
@@ -98,7 +98,8 @@ impl Batch {
         let (token, flags, message, next) = self.message(offset)?;
         let (asker, rest) = message.split_first_chunk().expect("a request begins with who asks");
         let (tag, command) = rest.split_first_chunk().expect("the tracking tag follows");
-        let asker = Asker { tracking: TrackingTag(u16::from_le_bytes(*tag)), ..Asker::from_bytes(asker) };
+        let asker =
+            ClientOptions { tracking: TrackingTag(u16::from_le_bytes(*tag)), ..ClientOptions::from_bytes(asker) };
         Some((Request { token, flags, asker, command }, next))
     }
 
@@ -136,7 +137,7 @@ pub struct Request<'a> {
     /// How to run it.
     pub flags: RequestFlags,
     /// The client, and its consistency settings.
-    pub asker: Asker,
+    pub asker: ClientOptions,
     /// RESP.
     pub command: &'a [u8],
 }

@@ -97,7 +97,7 @@ impl Routing {
 
     /// Sends a published message to one core of every other node.
     fn publish_to_nodes(&mut self, core: &mut Core, links: &mut Links, flags: RequestFlags, args: Args<'_>) {
-        if core.cluster.is_alone {
+        if core.cluster.is_standalone() {
             return;
         }
         let number = self.parts.order.next(|| core.next_random());

@@ -277,7 +277,7 @@ impl<D: Disk> Dispatch<'_, D> {
     fn only_log_is_awaited(&self) -> bool {
         let Self { core, routing, execution, requester, .. } = self;
         let is_quiet = execution.is_idle() && !execution.is_stalled() && execution.readings.is_empty();
-        let is_local = core.cluster.is_alone && !requester.replies.awaits_before(requester.barriers.elsewhere);
+        let is_local = core.cluster.is_standalone() && !requester.replies.awaits_before(requester.barriers.elsewhere);
         is_local && is_quiet && !routing.has_due()
     }
 

@@ -9,7 +9,7 @@ use super::dispatch::{Dispatch, Known};
 use super::ordering::{is_on_all_keys, may_write};
 use crate::commands::client_state::ReplyMode;
 use crate::commands::connection::database_named;
-use crate::commands::packed::Packed;
+use crate::commands::owned_args::OwnedArgs;
 use crate::commands::table::{Command, Row};
 use crate::commands::transactions::Transaction;
 use crate::shard::clients::session::{Blocked, Requester};
@@ -35,7 +35,7 @@ pub(super) fn check_listings(multi: &Transaction, row: &Row) -> Result<(), Strin
 }
 
 /// The commands before the first write; none if nothing is written.
-fn leading(multi: &Transaction) -> &[(&'static Row, Packed)] {
+fn leading(multi: &Transaction) -> &[(&'static Row, OwnedArgs)] {
     let queued = multi.queued.as_deref().filter(|_| !multi.is_aborted && !multi.is_outdated).unwrap_or_default();
     &queued[..queued.iter().position(|(row, _)| may_write(row)).unwrap_or(0)]
 }

@@ -133,7 +133,7 @@ impl<D: Disk> Dispatch<'_, D> {
             return;
         }
         self.count_scan(options.range.common_prefix());
-        if self.core.cluster.is_alone {
+        if self.core.cluster.is_standalone() {
             return self.route_local_range(row, &options, args);
         }
         let partitions = partitions_of(&options.range, self.core.map.partitions());

@@ -33,14 +33,14 @@ use super::gather::Gather;
 use crate::commands::Args;
 use crate::commands::blocking::may_block;
 use crate::commands::client_state::ReplyMode;
-use crate::commands::consistency::Asker;
-use crate::commands::packed::Packed;
+use crate::commands::consistency::ClientOptions;
+use crate::commands::owned_args::OwnedArgs;
 use crate::commands::several_keys::KeyUsage;
 use crate::commands::table::{self, Command, Gather as GatherKind, Row};
 use crate::commands::transaction::{Form, form};
 use crate::commands::unit::Unit;
 use crate::node::slot;
-use crate::shard::clients::replies::Says;
+use crate::shard::clients::replies::ReplyKind;
 use crate::shard::clients::session::Alone;
 use crate::shard::execution::request::{ReplyBytes, ReplyTo, Request};
 use atomic::{Purpose, Submitted};
@@ -49,18 +49,22 @@ use new_keys::NewKeys;
 use pop::Pop;
 use transaction::Plan;
 
-/// A multi-round command in flight.
-pub struct Rounds {
+/// A command of several steps in flight.
+pub struct MultiStepCommand {
     session: u32,
     /// Its reply slot. A client that wants no reply has one too, because the slot keeps the session alive.
     slot: u32,
     is_muted: bool,
-    reply_as: (Protocol, Asker),
+    reply_as: (Protocol, ClientOptions),
     job: Job,
     submitted: Option<Box<Submitted>>,
     /// The coordinator holds back the client's later transactions until it ends.
     resumes_pipeline: bool,
 }
+
+/// The released name of [`MultiStepCommand`].
+#[doc(hidden)]
+pub use MultiStepCommand as Rounds;
 
 enum Job {
     Atomic(Purpose),
@@ -85,9 +89,9 @@ struct Ending {
     reply: Vec<u8>,
     /// Commands without a key, which run now. The reply continues with each one's reply, then with the bytes paired
     /// with it.
-    rest: Vec<(Packed, Vec<u8>)>,
+    rest: Vec<(OwnedArgs, Vec<u8>)>,
     /// The PUBLISH commands of scripts, each with the number of commands of `rest` that come before it.
-    messages: Vec<(usize, Packed)>,
+    messages: Vec<(usize, OwnedArgs)>,
     /// An error within the reply says that a write is in doubt.
     is_in_doubt: bool,
 }
@@ -150,7 +154,7 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     /// The client as the parts of its command see it. Attributes belong to whole replies.
-    fn reply_as(&self) -> (Protocol, Asker) {
+    fn reply_as(&self) -> (Protocol, ClientOptions) {
         let (protocol, mut asker) = self.requester.client.reply_as();
         asker.consistency.attributes = false;
         (protocol, asker)
@@ -169,7 +173,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let (session, slot, is_muted) = (requester.index, requester.replies.reserve(), requester.client.is_muted());
         assert!(requester.alone.is_none(), "a client that is held runs no command");
         requester.alone = holds_client.then_some(Alone::Runs);
-        self.routing.rounds.insert(Rounds {
+        self.routing.rounds.insert(MultiStepCommand {
             session,
             slot,
             is_muted,
@@ -185,7 +189,7 @@ impl<D: Disk> Dispatch<'_, D> {
             return self.routing.end_round(number, Vec::new());
         }
         let (protocol, asker) = self.routing.rounds.get_mut(number).reply_as;
-        let to = (ReplyTo::Rounds { number }, protocol);
+        let to = (ReplyTo::MultiStepCommand { number }, protocol);
         let mut gather = Gather::new(GatherKind::Positions, to, (units.len(), true), 0);
         // The round that writes has one unit.
         if units.len() > 1 && matches!(self.routing.rounds.get_mut(number).job, Job::Combine(_)) {
@@ -224,13 +228,13 @@ impl<D: Disk> Dispatch<'_, D> {
                 return None;
             }
         };
-        let Rounds { session, slot, is_muted, resumes_pipeline, reply_as: (_, asker), .. } =
+        let MultiStepCommand { session, slot, is_muted, resumes_pipeline, reply_as: (_, asker), .. } =
             self.routing.rounds.remove(number);
         if resumes_pipeline {
             self.execution.resume_pipeline(self.requester.coordinator, asker.client);
         }
         if ending.is_in_doubt {
-            self.requester.promises.on_reply(&mut self.requester.replies, Says::InDoubt);
+            self.requester.promises.on_reply(&mut self.requester.replies, ReplyKind::InDoubt);
         }
         let to = ReplyTo::Session { session, slot };
         if ending.rest.is_empty() {

@@ -10,7 +10,7 @@ use annulus_object::Database;
 use super::Routing;
 use super::gather::Gather;
 use super::listing::{Listing, Query, Span};
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::table::{self, Gather as GatherKind};
 use crate::limits;
 use crate::shard::core::Core;
@@ -64,8 +64,8 @@ impl Routing {
         database: Database,
         pattern: Vec<u8>,
     ) {
-        let (protocol, asker) = (Protocol::Resp2, Asker::internal());
-        if core.cluster.is_alone {
+        let (protocol, asker) = (Protocol::Resp2, ClientOptions::internal());
+        if core.cluster.is_standalone() {
             let gather = self.gather_keys(core, token, core.map.cores().into());
             let args: [&[u8]; 2] = [b"KEYS", &pattern];
             let row = table::lookup(args[0]).expect("KEYS has a row");

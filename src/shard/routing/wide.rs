@@ -22,7 +22,7 @@ use super::gather::Gather;
 use super::listing::{self, Listing, Query, Span, Step};
 use super::peer_parts::BUSY;
 use super::remote;
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::server::may_flush_with;
 use crate::commands::session::syntax_error;
 use crate::commands::table::{Command, Gather as GatherKind, Row};
@@ -59,7 +59,7 @@ impl Walk {
         (position, only, count): (Position, Option<NodeId>, usize),
         coverage: Arc<Coverage>,
         to: ReplyTo,
-        (protocol, asker): (Protocol, Asker),
+        (protocol, asker): (Protocol, ClientOptions),
         database: Database,
     ) -> Self {
         assert_eq!(row.command(), Some(Command::Scan));
@@ -78,7 +78,7 @@ impl Walk {
 
     /// Makes it list expired keys too, if other nodes judge them by their own clocks.
     pub(super) fn with_expired_keys(mut self, core: &Core) -> Self {
-        let applies = !core.cluster.is_alone && core.cluster.view.routes.supports(Feature::ExpiredKeyScans);
+        let applies = !core.cluster.is_standalone() && core.cluster.view.routes.supports(Feature::ExpiredKeyScans);
         self.query.of_type = applies.then_some(UNPURGED);
         self
     }

@@ -55,17 +55,17 @@ impl Batches {
     }
 
     /// Queues a request for the records from position `from`.
-    pub(super) fn add(&mut self, turn: &mut EventContext<'_>, (node, asked): (NodeId, &Header), from: u64) {
-        let until_us = turn.now.steady_us + turn.common.limits.batch_timeout_us();
+    pub(super) fn add(&mut self, context: &mut EventContext<'_>, (node, asked): (NodeId, &Header), from: u64) {
+        let until_us = context.now.steady_us + context.common.limits.batch_timeout_us();
         let asker = Asker { node, asked: *asked, from, until_us };
         if self.asks_again(asker) {
             return;
         }
-        if self.waiting.len() >= WAITING_MAX || turn.common.limits.batches_read_max == 0 {
-            return refuse(turn, (node, asked), ExchangeRefusal::Records);
+        if self.waiting.len() >= WAITING_MAX || context.common.limits.batches_read_max == 0 {
+            return refuse(context, (node, asked), ExchangeRefusal::Records);
         }
         self.waiting.push_back(asker);
-        self.go_on(turn);
+        self.go_on(context);
     }
 
     /// Whether the request repeats a pending one, which then keeps its place. A node awaits one reply per partition, so
@@ -91,21 +91,21 @@ impl Batches {
     }
 
     /// Starts as many reads as the limit allows.
-    fn go_on(&mut self, turn: &mut EventContext<'_>) {
-        self.waiting.retain(|asker| turn.now.steady_us < asker.until_us);
+    fn go_on(&mut self, context: &mut EventContext<'_>) {
+        self.waiting.retain(|asker| context.now.steady_us < asker.until_us);
         while !self.waiting.is_empty() {
             let Some(handle) = self.reads.reserve() else { return };
             let asker = self.waiting.pop_front().expect("one waits");
             *self.reads.get(handle).expect("just allocated") = Some(asker);
             let (token, partition, from) = (handle.token(0), asker.asked.partition, asker.from);
-            turn.effects.push(Effect::ReadRecords { token, partition, from });
+            context.effects.push(Effect::ReadRecords { token, partition, from });
         }
     }
 
     /// Replies with the batch that was read, or refuses if the read failed.
     pub(super) fn on_read(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         token: StoreToken,
         records: Option<&[u8]>,
         next: Option<u64>,
@@ -116,14 +116,14 @@ impl Batches {
         if let Some(Asker { node, asked, .. }) = asker {
             match records {
                 Some(records) => {
-                    turn.common.counters.batches_sent += 1;
-                    turn.common.counters.batch_bytes_sent += records.len() as u64;
-                    turn.reply(node, &asked, &Message::Exchange(ExchangeMessage::Records { next, records }));
+                    context.common.counters.batches_sent += 1;
+                    context.common.counters.batch_bytes_sent += records.len() as u64;
+                    context.reply(node, &asked, &Message::Exchange(ExchangeMessage::Records { next, records }));
                 }
-                None => refuse(turn, (node, &asked), ExchangeRefusal::Records),
+                None => refuse(context, (node, &asked), ExchangeRefusal::Records),
             }
         }
-        self.go_on(turn);
+        self.go_on(context);
     }
 
     /// Drops the requests of an unreachable node.

@@ -114,13 +114,13 @@ fn has(store: &dyn Store, partition: PartitionId, hash: u128, told: &Versions) -
 /// Whether a partition accepts batches. Their records are stored unfiltered, so they could resurrect versions purged
 /// below a GC horizon (rule S6). A replica with a horizon was once complete, and the walk fetches the little that it
 /// may lack.
-fn takes_batches(turn: &EventContext<'_>, partition: PartitionId) -> bool {
-    turn.store.floor(partition) == Clock::ZERO
+fn takes_batches(context: &EventContext<'_>, partition: PartitionId) -> bool {
+    context.store.floor(partition) == Clock::ZERO
 }
 
 /// Passes a received batch to the store. Returns the task's next phase.
 fn take_batch(
-    turn: &mut EventContext<'_>,
+    context: &mut EventContext<'_>,
     partition: PartitionId,
     from: u64,
     answer: &ExchangeMessage<'_>,
@@ -129,11 +129,11 @@ fn take_batch(
     let ExchangeMessage::Records { next, records } = *answer else { return CatchUpStep::Taking };
     if !records.is_empty() {
         // A partition that is being handed off accepts no new data.
-        let may_take = turn.takes(partition) && takes_batches(turn, partition);
-        let token = if may_take { turn.common.taking.begin(partition, records.len()) } else { None };
+        let may_take = context.takes(partition) && takes_batches(context, partition);
+        let token = if may_take { context.common.taking.begin(partition, records.len()) } else { None };
         let Some(token) = token else { return CatchUpStep::Taking };
-        let records = turn.effects.write(|out| out.extend_from_slice(records));
-        turn.effects.push(Effect::TakeRecords { token, partition, records });
+        let records = context.effects.write(|out| out.extend_from_slice(records));
+        context.effects.push(Effect::TakeRecords { token, partition, records });
     }
     match next {
         Some(next) if next != from => CatchUpStep::Batches(next),
@@ -148,75 +148,76 @@ fn missing_max(limits: &Limits) -> usize {
 
 impl Exchanges {
     /// Starts catch-up tasks, up to the concurrency limit.
-    pub(crate) fn begin_catch_ups(&mut self, turn: &mut EventContext<'_>) {
-        while self.catch_ups.len() < turn.common.limits.errands_max {
+    pub(crate) fn begin_catch_ups(&mut self, context: &mut EventContext<'_>) {
+        while self.catch_ups.len() < context.common.limits.errands_max {
             let is_under_way =
                 |partition| self.catch_ups.iter().any(|one| one.task.is_some_and(|task| task.partition == partition));
             // One slot is reserved for handoffs: their senders accept no writes until they are acknowledged.
-            let may_fill = self.catch_ups.len() + 1 < turn.common.limits.errands_max.max(2)
+            let may_fill = self.catch_ups.len() + 1 < context.common.limits.errands_max.max(2)
                 && self.catch_ups.iter().all(|one| !one.waits_for_room());
-            let task = turn.with_rebalancer(|rebalancer, turn| rebalancer.next_catch_up(turn, may_fill, is_under_way));
+            let task = context
+                .with_rebalancer(|rebalancer, context| rebalancer.next_catch_up(context, may_fill, is_under_way));
             let Some(task) = task else { return };
             assert!(
-                task.peer != turn.common.node,
+                task.peer != context.common.node,
                 "a node cannot become complete by catching up with itself (rule S11)"
             );
             let handle = self.catch_ups.reserve().expect("there is room for one");
             let one = self.catch_ups.get(handle).expect("just allocated");
             one.task = Some(task);
-            let asks_for_batches = turn.common.limits.batches_read_max > 0
-                && !turn.routes.is_mixed()
-                && takes_batches(turn, task.partition);
+            let asks_for_batches = context.common.limits.batches_read_max > 0
+                && !context.routes.is_mixed()
+                && takes_batches(context, task.partition);
             one.step = if asks_for_batches { CatchUpStep::Batches(0) } else { CatchUpStep::Taking };
             one.walk.start((task.partition, task.peer), NO_CUT, false);
             (one.is_same, one.awaits, one.tries) = (true, false, 0);
-            one.asked_us = turn.now.steady_us;
+            one.asked_us = context.now.steady_us;
             one.missing.clear();
-            turn.common.counters.errands += 1;
-            self.advance_catch_up(turn, handle);
+            context.common.counters.errands += 1;
+            self.advance_catch_up(context, handle);
         }
     }
 
     /// Whether another batch may be requested from `peer`.
-    fn has_room_for_batch(&self, turn: &EventContext<'_>, peer: NodeId) -> bool {
+    fn has_room_for_batch(&self, context: &EventContext<'_>, peer: NodeId) -> bool {
         let asks = self.catch_ups.iter().filter(|one| one.awaits && matches!(one.step, CatchUpStep::Batches(_)));
         let (mut asked, mut asked_of_peer) = (0, 0);
         for task in asks.filter_map(|one| one.task) {
             asked += 1;
             asked_of_peer += usize::from(task.peer == peer);
         }
-        let taking = &turn.common.taking;
-        taking.has_room(&turn.common.limits, asked) && taking.may_ask_node(asked_of_peer)
+        let taking = &context.common.taking;
+        taking.has_room(&context.common.limits, asked) && taking.may_ask_node(asked_of_peer)
     }
 
-    fn ask_catch_up(&mut self, turn: &mut EventContext<'_>, handle: Handle, request: &ExchangeMessage<'_>) {
+    fn ask_catch_up(&mut self, context: &mut EventContext<'_>, handle: Handle, request: &ExchangeMessage<'_>) {
         let within_us = match request {
-            ExchangeMessage::RecordsRead { .. } => turn.common.limits.batch_timeout_us() + turn.round_trip_us(),
-            _ => turn.exchange_timeout_us(),
+            ExchangeMessage::RecordsRead { .. } => context.common.limits.batch_timeout_us() + context.round_trip_us(),
+            _ => context.exchange_timeout_us(),
         };
         let handle = self.catch_ups.renew(handle);
         let one = self.catch_ups.get(handle).expect("it is in flight");
         one.awaits = true;
         let CatchUpTask { partition, peer, .. } = one.task.expect("it has a task");
-        let message = turn.write_message(partition, handle.request(), &Message::Exchange(*request));
-        turn.send(peer, partition, &message);
-        self.task_timers.set(handle.slot(), turn.now.steady_us + within_us);
+        let message = context.write_message(partition, handle.request(), &Message::Exchange(*request));
+        context.send(peer, partition, &message);
+        self.task_timers.set(handle.slot(), context.now.steady_us + within_us);
     }
 
     /// Retries or fails requests that timed out, advances all tasks, and starts new ones.
-    pub(super) fn on_catch_ups_tick(&mut self, turn: &mut EventContext<'_>) {
-        while let Some(slot) = self.task_timers.pop_due(turn.now.steady_us) {
+    pub(super) fn on_catch_ups_tick(&mut self, context: &mut EventContext<'_>) {
+        while let Some(slot) = self.task_timers.pop_due(context.now.steady_us) {
             let Some(handle) = self.catch_ups.at(slot) else { continue };
-            if !self.ask_for_batch_again(turn, handle) {
-                self.fail_catch_up(turn, handle);
+            if !self.ask_for_batch_again(context, handle) {
+                self.fail_catch_up(context, handle);
             }
         }
-        self.advance_catch_ups(turn, |_| true);
-        self.begin_catch_ups(turn);
+        self.advance_catch_ups(context, |_| true);
+        self.begin_catch_ups(context);
     }
 
     /// Advances the tasks that `which` selects, the one with the oldest last request first.
-    fn advance_catch_ups(&mut self, turn: &mut EventContext<'_>, which: impl Fn(&CatchUp) -> bool) {
+    fn advance_catch_ups(&mut self, context: &mut EventContext<'_>, which: impl Fn(&CatchUp) -> bool) {
         let mut handles: SmallVec<[(u64, Handle); 64]> = SmallVec::new();
         for slot in 0..self.catch_ups.slots() {
             let handle = self.catch_ups.at(slot);
@@ -226,35 +227,35 @@ impl Exchanges {
         handles.sort_unstable_by_key(|(asked_us, _)| *asked_us);
         for (_, handle) in handles {
             if self.catch_ups.get(handle).is_some_and(|one| which(one)) {
-                self.advance_catch_up(turn, handle);
+                self.advance_catch_up(context, handle);
             }
         }
     }
 
-    fn advance_catch_up(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
+    fn advance_catch_up(&mut self, context: &mut EventContext<'_>, handle: Handle) {
         let one = self.catch_ups.get(handle).expect("it is in flight");
         let CatchUpTask { partition, peer, offer } = one.task.expect("it has a task");
         let before = one.missing.len();
-        one.note_arrived(&*turn.store, partition);
+        one.note_arrived(&*context.store, partition);
         if one.missing.len() < before {
-            (one.asked_us, one.tries) = (turn.now.steady_us, 0);
+            (one.asked_us, one.tries) = (context.now.steady_us, 0);
         }
         if one.awaits {
             return;
         }
-        let has_room = one.missing.len() * 2 <= missing_max(&turn.common.limits);
+        let has_room = one.missing.len() * 2 <= missing_max(&context.common.limits);
         let may_ask =
-            one.waits_for_room() && turn.common.taking.may_ask(partition) && self.has_room_for_batch(turn, peer);
+            one.waits_for_room() && context.common.taking.may_ask(partition) && self.has_room_for_batch(context, peer);
         let one = self.catch_ups.get(handle).expect("it is in flight");
-        let taking = &turn.common.taking;
+        let taking = &context.common.taking;
         // The walk does not depend on the last batches.
         let timeouts = u64::from(one.batch_timeouts(TAKING_TIMEOUTS));
-        let is_late = turn.now.steady_us >= one.asked_us + timeouts * turn.common.limits.batch_timeout_us();
+        let is_late = context.now.steady_us >= one.asked_us + timeouts * context.common.limits.batch_timeout_us();
         match one.step {
             CatchUpStep::Batches(from) if may_ask => {
-                one.asked_us = turn.now.steady_us;
-                let has = turn.store.key_count(partition);
-                return self.ask_catch_up(turn, handle, &ExchangeMessage::RecordsRead { from, has });
+                one.asked_us = context.now.steady_us;
+                let has = context.store.key_count(partition);
+                return self.ask_catch_up(context, handle, &ExchangeMessage::RecordsRead { from, has });
             }
             // A peer that is handing off accepts no writes meanwhile, so its task starts the walk instead of waiting
             // for room.
@@ -266,53 +267,53 @@ impl Exchanges {
             }
             CatchUpStep::Batches(_) | CatchUpStep::Taking => {
                 one.step = CatchUpStep::Walking;
-                let root = turn.store.root_at(partition, NO_CUT);
+                let root = context.store.root_at(partition, NO_CUT);
                 let request = ExchangeMessage::RootRead { cut: NO_CUT, root, floor: Clock::ZERO };
-                return self.ask_catch_up(turn, handle, &request);
+                return self.ask_catch_up(context, handle, &request);
             }
-            CatchUpStep::Walking if has_room && self.keys.has_any(turn.now) => return self.walk_on(turn, handle),
-            CatchUpStep::Walked if one.missing.is_empty() && !turn.store.is_at_risk(partition) => {
-                return self.end_catch_up(turn, handle);
+            CatchUpStep::Walking if has_room && self.keys.has_any(context.now) => return self.walk_on(context, handle),
+            CatchUpStep::Walked if one.missing.is_empty() && !context.store.is_at_risk(partition) => {
+                return self.end_catch_up(context, handle);
             }
             CatchUpStep::Walking | CatchUpStep::Walked => {}
         }
-        if !one.missing.is_empty() && turn.now.steady_us >= one.asked_us + turn.exchange_timeout_us() {
+        if !one.missing.is_empty() && context.now.steady_us >= one.asked_us + context.exchange_timeout_us() {
             one.tries += 1;
             if one.tries > TRIES_MAX {
-                return self.fail_catch_up(turn, handle);
+                return self.fail_catch_up(context, handle);
             }
-            self.ask_for_missing(turn, handle, 0);
+            self.ask_for_missing(context, handle, 0);
         }
     }
 
-    fn walk_on(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
+    fn walk_on(&mut self, context: &mut EventContext<'_>, handle: Handle) {
         let one = self.catch_ups.get(handle).expect("it is in flight");
         let mut nodes = std::mem::take(&mut self.wanted);
-        let request = one.walk.next_request(turn, &mut nodes);
+        let request = one.walk.next_request(context, &mut nodes);
         let is_over = request.is_none();
         if is_over {
             one.step = CatchUpStep::Walked;
         }
         if let Some(request) = request {
-            self.ask_catch_up(turn, handle, &request);
+            self.ask_catch_up(context, handle, &request);
         }
         self.wanted = nodes;
         if is_over {
-            self.advance_catch_up(turn, handle);
+            self.advance_catch_up(context, handle);
         }
     }
 
     /// Handles the peer's reply. `is_same`: both sides agree on which replicas count.
     pub(crate) fn on_catch_up_answer(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         handle: Handle,
         (from, is_same): (NodeId, bool),
         answer: &ExchangeMessage<'_>,
     ) {
         let is_asked = |one: &&mut CatchUp| one.awaits && one.task.is_some_and(|task| task.peer == from);
         let Some(one) = self.catch_ups.get(handle).filter(is_asked) else {
-            turn.common.counters.late_replies += 1;
+            context.common.counters.late_replies += 1;
             return;
         };
         self.task_timers.clear(handle.slot());
@@ -322,17 +323,17 @@ impl Exchanges {
             if !is_same && matches!(answer, ExchangeMessage::Refused { why: ExchangeRefusal::Ring, .. }) {
                 // The peer has not learned of the ring change yet. It will serve batches soon, whereas a walk would
                 // fetch single keys.
-                return self.fail_catch_up(turn, handle);
+                return self.fail_catch_up(context, handle);
             }
-            one.step = take_batch(turn, partition, from, answer);
+            one.step = take_batch(context, partition, from, answer);
             one.tries = 0;
-            return self.advance_catch_up(turn, handle);
+            return self.advance_catch_up(context, handle);
         }
         one.is_same &= is_same;
         match *answer {
             ExchangeMessage::Equal if !one.walk.differs => one.step = CatchUpStep::Walked,
             ExchangeMessage::Differs { leaf_bits, .. } if !one.walk.differs => {
-                let own = turn.store.leaf_bits_at(partition, NO_CUT);
+                let own = context.store.leaf_bits_at(partition, NO_CUT);
                 one.walk.descend(own.min(u32::from(leaf_bits)));
             }
             ExchangeMessage::Refused { why: ExchangeRefusal::Behind, .. } if !one.walk.differs => one.walk.descend(0),
@@ -341,25 +342,25 @@ impl Exchanges {
                 one.step = CatchUpStep::Walked;
             }
             ExchangeMessage::Sums(sums) => {
-                one.walk.read_sums(&*turn.store, &mut self.own_sums);
+                one.walk.read_sums(&*context.store, &mut self.own_sums);
                 self.sums.spend(self.own_sums.len());
                 if !one.walk.compare(&self.own_sums, sums.iter()) {
-                    return self.fail_catch_up(turn, handle);
+                    return self.fail_catch_up(context, handle);
                 }
             }
             ExchangeMessage::Keys { next, keys } if one.walk.range.is_some() => {
-                if !self.on_catch_up_keys(turn, handle, next, keys) {
-                    return self.fail_catch_up(turn, handle);
+                if !self.on_catch_up_keys(context, handle, next, keys) {
+                    return self.fail_catch_up(context, handle);
                 }
             }
-            _ => return self.fail_catch_up(turn, handle),
+            _ => return self.fail_catch_up(context, handle),
         }
-        self.advance_catch_up(turn, handle);
+        self.advance_catch_up(context, handle);
     }
 
     /// Handles a batch timeout: the peer's disk may be busy with other batches or with clients. Returns false if the
     /// request that timed out was not for a batch.
-    fn ask_for_batch_again(&mut self, turn: &mut EventContext<'_>, handle: Handle) -> bool {
+    fn ask_for_batch_again(&mut self, context: &mut EventContext<'_>, handle: Handle) -> bool {
         let one = self.catch_ups.get(handle).expect("it is in flight");
         let CatchUpStep::Batches(from) = one.step else { return false };
         one.tries += 1;
@@ -368,8 +369,8 @@ impl Exchanges {
             return self.end_batches(handle);
         }
         let partition = one.task.expect("it has a task").partition;
-        let has = turn.store.key_count(partition);
-        self.ask_catch_up(turn, handle, &ExchangeMessage::RecordsRead { from, has });
+        let has = context.store.key_count(partition);
+        self.ask_catch_up(context, handle, &ExchangeMessage::RecordsRead { from, has });
         true
     }
 
@@ -384,11 +385,11 @@ impl Exchanges {
     }
 
     /// Handles the completed write of a batch. If the store did not accept all of it, the walk fetches the rest.
-    pub(crate) fn on_records_taken(&mut self, turn: &mut EventContext<'_>, token: StoreToken, is_taken: bool) {
-        let (partition, bytes) = turn.common.taking.end(token);
+    pub(crate) fn on_records_taken(&mut self, context: &mut EventContext<'_>, token: StoreToken, is_taken: bool) {
+        let (partition, bytes) = context.common.taking.end(token);
         if is_taken {
-            turn.common.counters.batches_taken += 1;
-            turn.common.counters.batch_bytes_taken += bytes as u64;
+            context.common.counters.batches_taken += 1;
+            context.common.counters.batch_bytes_taken += bytes as u64;
         }
         let is_of = |one: &CatchUp| one.task.is_some_and(|task| task.partition == partition);
         for slot in 0..self.catch_ups.slots() {
@@ -398,14 +399,14 @@ impl Exchanges {
                 self.end_batches(handle);
             }
         }
-        self.advance_catch_ups(turn, |one| is_of(one) || one.waits_for_room());
-        self.begin_catch_ups(turn);
+        self.advance_catch_ups(context, |one| is_of(one) || one.waits_for_room());
+        self.begin_catch_ups(context);
     }
 
     /// Handles the peer's keys of a range. Returns false if the reply is invalid.
     fn on_catch_up_keys(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         handle: Handle,
         next: Option<u64>,
         keys: KeyList<'_>,
@@ -413,29 +414,29 @@ impl Exchanges {
         let one = self.catch_ups.get(handle).expect("it is in flight");
         let partition = one.task.expect("it has a task").partition;
         let Some(told) = one.walk.told(next, keys) else {
-            turn.common.counters.bad_messages += 1;
+            context.common.counters.bad_messages += 1;
             return false;
         };
         let from = one.missing.len();
         let mut count = 0;
         for (hash, view) in keys.iter() {
             view.copy_to(&mut self.other);
-            if !has(&*turn.store, partition, hash, &self.other) {
+            if !has(&*context.store, partition, hash, &self.other) {
                 one.missing.push((hash, self.other.clone()));
             }
             count += 1;
         }
         one.walk.pass(*told.end());
         self.keys.spend(count);
-        turn.common.counters.exchange_keys += count as u64;
-        self.ask_for_missing(turn, handle, from);
+        context.common.counters.exchange_keys += count as u64;
+        self.ask_for_missing(context, handle, from);
         true
     }
 
     /// Requests the objects in `missing`, starting at index `from`.
-    fn ask_for_missing(&mut self, turn: &mut EventContext<'_>, handle: Handle, from: usize) {
+    fn ask_for_missing(&mut self, context: &mut EventContext<'_>, handle: Handle, from: usize) {
         let one = self.catch_ups.get(handle).expect("it is in flight");
-        one.asked_us = turn.now.steady_us;
+        one.asked_us = context.now.steady_us;
         let mut missing: Vec<u128> = one.missing[from..].iter().map(|(hash, _)| *hash).collect();
         if missing.is_empty() {
             return;
@@ -445,23 +446,23 @@ impl Exchanges {
         self.wanted.clear();
         missing.into_iter().for_each(|hash| write_hash(hash, &mut self.wanted));
         let wanted = Message::Exchange(ExchangeMessage::Wanted(HashList::written(&self.wanted)));
-        let message = turn.write_message(partition, handle.request(), &wanted);
-        turn.send(peer, partition, &message);
+        let message = context.write_message(partition, handle.request(), &wanted);
+        context.send(peer, partition, &message);
     }
 
-    fn end_catch_up(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
+    fn end_catch_up(&mut self, context: &mut EventContext<'_>, handle: Handle) {
         let one = self.catch_ups.get(handle).expect("it is in flight");
         let (task, is_same) = (one.task.take().expect("it has a task"), one.is_same);
         self.release_catch_up(handle);
-        turn.with_rebalancer(|rebalancer, turn| rebalancer.on_caught_up(turn, task, is_same));
-        self.begin_catch_ups(turn);
+        context.with_rebalancer(|rebalancer, context| rebalancer.on_caught_up(context, task, is_same));
+        self.begin_catch_ups(context);
     }
 
-    fn fail_catch_up(&mut self, turn: &mut EventContext<'_>, handle: Handle) {
+    fn fail_catch_up(&mut self, context: &mut EventContext<'_>, handle: Handle) {
         let task = self.catch_ups.get(handle).and_then(|one| one.task.take()).expect("it has a task");
-        turn.common.counters.errands_failed += 1;
+        context.common.counters.errands_failed += 1;
         self.release_catch_up(handle);
-        turn.with_rebalancer(|rebalancer, turn| rebalancer.on_failed(turn, task));
+        context.with_rebalancer(|rebalancer, context| rebalancer.on_failed(context, task));
     }
 
     fn release_catch_up(&mut self, handle: Handle) {
@@ -470,23 +471,23 @@ impl Exchanges {
     }
 
     /// Fails the tasks whose peer is unreachable.
-    pub(super) fn on_catch_ups_unreachable(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
+    pub(super) fn on_catch_ups_unreachable(&mut self, context: &mut EventContext<'_>, node: NodeId) {
         for slot in 0..self.catch_ups.slots() {
             let Some(handle) = self.catch_ups.at(slot) else { continue };
             let is_with = |one: &mut CatchUp| one.task.is_some_and(|task| task.peer == node);
             if self.catch_ups.get(handle).is_some_and(is_with) {
-                self.fail_catch_up(turn, handle);
+                self.fail_catch_up(context, handle);
             }
         }
     }
 
     /// Fails all tasks: the store has lost data that it appeared to have, so earlier comparisons are void.
-    pub(crate) fn on_store_failed(&mut self, turn: &mut EventContext<'_>) {
+    pub(crate) fn on_store_failed(&mut self, context: &mut EventContext<'_>) {
         for slot in 0..self.catch_ups.slots() {
             if let Some(handle) = self.catch_ups.at(slot) {
-                self.fail_catch_up(turn, handle);
+                self.fail_catch_up(context, handle);
             }
         }
-        turn.common.rebalancer.on_store_failed();
+        context.common.rebalancer.on_store_failed();
     }
 }

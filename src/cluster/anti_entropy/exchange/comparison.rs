@@ -87,12 +87,12 @@ impl Comparison {
     /// The next request, or `None` when the comparison is complete. `nodes` is the buffer for its node list.
     pub(super) fn next_request<'a>(
         &mut self,
-        turn: &EventContext<'_>,
+        context: &EventContext<'_>,
         nodes: &'a mut Vec<u8>,
     ) -> Option<ExchangeMessage<'a>> {
         let messages =
-            || turn.store.key_count(self.partition) / turn.common.limits.exchange_keys_per_message as u64 + 1;
-        match self.next(if turn.window(1) > 1 { u64::MAX / messages() } else { 0 }) {
+            || context.store.key_count(self.partition) / context.common.limits.exchange_keys_per_message as u64 + 1;
+        match self.next(if context.window(1) > 1 { u64::MAX / messages() } else { 0 }) {
             Next::Sums { parent_bits, bits } => {
                 nodes.clear();
                 write_nodes(self.asked.iter().copied(), nodes);

@@ -37,25 +37,25 @@ pub(super) struct DamageRepair {
 
 impl DamageRepair {
     /// Requests the next damaged keys, at most as many as one exchange message holds.
-    pub(super) fn on_tick(&mut self, turn: &mut EventContext<'_>) {
-        if turn.now.steady_us < self.next_us {
+    pub(super) fn on_tick(&mut self, context: &mut EventContext<'_>) {
+        if context.now.steady_us < self.next_us {
             return;
         }
-        self.next_us = turn.now.steady_us + STEP_US;
-        let mut room = turn.common.limits.exchange_keys_per_message;
+        self.next_us = context.now.steady_us + STEP_US;
+        let mut room = context.common.limits.exchange_keys_per_message;
         for _ in 0..PARTITIONS_MAX {
             let from = PartitionId::try_from(self.partition).ok();
-            let Some(partition) = from.and_then(|from| turn.store.damaged_partition_from(from)) else {
-                return self.end_pass(turn);
+            let Some(partition) = from.and_then(|from| context.store.damaged_partition_from(from)) else {
+                return self.end_pass(context);
             };
             let from = if u32::from(partition) == self.partition { self.from } else { 0 };
             self.hashes.clear();
             // The extra key is the cursor for the next step.
-            turn.store.damaged_keys(partition, from, room + 1, &mut self.hashes);
+            context.store.damaged_keys(partition, from, room + 1, &mut self.hashes);
             let next = self.hashes.get(room).copied();
             self.hashes.truncate(room);
             room -= self.hashes.len();
-            self.repair(turn, partition);
+            self.repair(context, partition);
             (self.partition, self.from) = (u32::from(partition) + u32::from(next.is_none()), next.unwrap_or(0));
             if room == 0 {
                 return;
@@ -64,37 +64,39 @@ impl DamageRepair {
     }
 
     /// Requests the damaged keys of a partition, or discards its damaged files if no such keys remain.
-    fn repair(&mut self, turn: &mut EventContext<'_>, partition: PartitionId) {
+    fn repair(&mut self, context: &mut EventContext<'_>, partition: PartitionId) {
         let found = self.hashes.iter().fold(u128::from(partition) + 1, |sum, hash| sum.wrapping_add(*hash));
         self.found = self.found.wrapping_add(found);
-        let own = turn.common.node;
-        let mut others: Nodes = turn.routes.owners(partition).iter().copied().filter(|owner| *owner != own).collect();
+        let own = context.common.node;
+        let mut others: Nodes =
+            context.routes.owners(partition).iter().copied().filter(|owner| *owner != own).collect();
         if self.hashes.is_empty() {
             // Recovery may have lost records of these files. An operator may need the files until other replicas have
             // restored the data.
-            let is_complete = turn.is_complete_replica(partition, own) && !turn.routes.standing(partition).is_part;
+            let is_complete =
+                context.is_complete_replica(partition, own) && !context.routes.standing(partition).is_part;
             if is_complete && !others.is_empty() || mutated(Mutation::DamageDiscardedEarly) {
-                turn.store.discard_damaged_files(partition);
+                context.store.discard_damaged_files(partition);
             }
             return;
         }
-        others.retain(|owner| turn.routes.is_up(*owner));
+        others.retain(|owner| context.routes.is_up(*owner));
         let Some(&peer) = others.get(self.passes % others.len().max(1)) else { return };
         self.wanted.clear();
         self.hashes.iter().for_each(|hash| write_hash(*hash, &mut self.wanted));
         let wanted = Message::Exchange(ExchangeMessage::Wanted(HashList::written(&self.wanted)));
-        let message = turn.write_message(partition, RequestId::NONE, &wanted);
-        turn.send(peer, partition, &message);
+        let message = context.write_message(partition, RequestId::NONE, &wanted);
+        context.send(peer, partition, &message);
     }
 
-    fn end_pass(&mut self, turn: &EventContext<'_>) {
+    fn end_pass(&mut self, context: &EventContext<'_>) {
         let found = std::mem::take(&mut self.found);
         let is_stuck = found == std::mem::replace(&mut self.found_before, found);
         (self.partition, self.from) = (0, 0);
         if found != 0 {
             self.passes += 1;
             self.pause_us = if is_stuck { (2 * self.pause_us).min(PAUSE_US.1) } else { PAUSE_US.0 };
-            self.next_us = turn.now.steady_us + self.pause_us;
+            self.next_us = context.now.steady_us + self.pause_us;
         }
     }
 }

@@ -42,27 +42,27 @@ pub(super) struct Schedule {
 
 impl Schedule {
     /// The next pair that is due and whose peer is reachable.
-    pub(super) fn next(&mut self, turn: &EventContext<'_>) -> Option<(PartitionId, NodeId)> {
+    pub(super) fn next(&mut self, context: &EventContext<'_>) -> Option<(PartitionId, NodeId)> {
         if self.round_us.is_none() {
             // The cutoff lags: an earlier round would cover no write made since startup.
-            let limits = &turn.common.limits;
+            let limits = &context.common.limits;
             let lag_us = 1000 << (limits.exchange_epoch_bits + 2);
-            let first_us = turn.now.steady_us + limits.exchange_interval_us.min(lag_us);
+            let first_us = context.now.steady_us + limits.exchange_interval_us.min(lag_us);
             (self.round_us, self.next_us, self.owners) = (Some(first_us), first_us, (0, 1));
         }
         for _ in 0..LOOKS_MAX {
-            if turn.now.steady_us < self.next_us {
+            if context.now.steady_us < self.next_us {
                 return None;
             }
-            let Some(pair) = self.step(turn) else {
-                self.end_round(turn);
+            let Some(pair) = self.step(context) else {
+                self.end_round(context);
                 return None;
             };
             let (partition, node) = pair;
-            if begins(turn, partition, node) {
+            if begins(context, partition, node) {
                 self.pairs += 1;
                 self.next_us += self.spacing_us;
-                if turn.is_usable(node) {
+                if context.is_usable(node) {
                     return Some(pair);
                 }
             }
@@ -72,20 +72,20 @@ impl Schedule {
 
     /// The next partition in which this node is one of the current two replicas, and the other one; `None` at the end
     /// of the round.
-    fn step(&mut self, turn: &EventContext<'_>) -> Option<(PartitionId, NodeId)> {
+    fn step(&mut self, context: &EventContext<'_>) -> Option<(PartitionId, NodeId)> {
         loop {
             let from = PartitionId::try_from(self.partition).ok();
-            let Some(partition) = from.and_then(|from| turn.store.partition_from(from)) else {
+            let Some(partition) = from.and_then(|from| context.store.partition_from(from)) else {
                 self.next_owners()?;
                 continue;
             };
             self.partition = u32::from(partition) + 1;
-            let owners = turn.routes.owners(partition);
+            let owners = context.routes.owners(partition);
             let (first, second) = self.owners;
             self.has_more_owners |= owners.len() > second + 1;
             match (owners.get(first), owners.get(second)) {
-                (Some(first), Some(second)) if *first == turn.common.node => return Some((partition, *second)),
-                (Some(first), Some(second)) if *second == turn.common.node => return Some((partition, *first)),
+                (Some(first), Some(second)) if *first == context.common.node => return Some((partition, *second)),
+                (Some(first), Some(second)) if *second == context.common.node => return Some((partition, *first)),
                 _ => {}
             }
         }
@@ -104,18 +104,18 @@ impl Schedule {
         Some(())
     }
 
-    fn end_round(&mut self, turn: &EventContext<'_>) {
-        let interval_us = turn.common.limits.exchange_interval_us;
+    fn end_round(&mut self, context: &EventContext<'_>) {
+        let interval_us = context.common.limits.exchange_interval_us;
         self.spacing_us = interval_us / self.pairs.max(1);
-        let next_us = (self.round_us.unwrap_or_default() + interval_us).max(turn.now.steady_us);
+        let next_us = (self.round_us.unwrap_or_default() + interval_us).max(context.now.steady_us);
         (self.round_us, self.next_us) = (Some(next_us), next_us);
         (self.partition, self.owners, self.has_more_owners, self.pairs) = (0, (0, 1), false, 0);
     }
 }
 
 /// Whether this node initiates the partition's exchanges with `node`.
-fn begins(turn: &EventContext<'_>, partition: PartitionId, node: NodeId) -> bool {
-    let own = turn.common.node;
+fn begins(context: &EventContext<'_>, partition: PartitionId, node: NodeId) -> bool {
+    let own = context.common.node;
     assert!(own != node, "the peer is another node");
     if partition.is_multiple_of(2) { own < node } else { own > node }
 }

@@ -58,37 +58,37 @@ impl Supply {
     /// Queues objects of which a node lacks versions.
     pub(super) fn add(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         (node, partition): (NodeId, PartitionId),
         hashes: impl Iterator<Item = u128>,
     ) {
         for hash in hashes {
-            if self.has_room(&turn.common.limits, 1) {
-                assert!(node != turn.common.node, "this node lacks nothing that it has");
+            if self.has_room(&context.common.limits, 1) {
+                assert!(node != context.common.node, "this node lacks nothing that it has");
                 self.waiting.push_back(Lacking { node, partition, hash });
             } else {
-                turn.common.counters.exchange_objects_skipped += 1;
+                context.common.counters.exchange_objects_skipped += 1;
             }
         }
-        self.go_on(turn);
+        self.go_on(context);
     }
 
     /// Starts as many reads as the budget and the limit allow.
-    pub(super) fn go_on(&mut self, turn: &mut EventContext<'_>) {
-        while !self.waiting.is_empty() && self.budget.has_any(turn.now) {
+    pub(super) fn go_on(&mut self, context: &mut EventContext<'_>) {
+        while !self.waiting.is_empty() && self.budget.has_any(context.now) {
             let Some(handle) = self.loads.reserve() else { return };
             let lacking = self.waiting.pop_front().expect("one waits");
             *self.loads.get(handle).expect("just allocated") = Some(lacking);
-            self.budget.spend(cost(turn, &lacking));
+            self.budget.spend(cost(context, &lacking));
             let (partition, hash) = (lacking.partition, lacking.hash);
-            turn.load(handle.token(0), Home::Owned(partition), &Key { bytes: &[], partition, hash });
+            context.load(handle.token(0), Home::Owned(partition), &Key { bytes: &[], partition, hash });
         }
     }
 
     /// Sends an object whose read has completed.
     pub(super) fn on_loaded(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         handle: Handle,
         (key, hash): (&[u8], u128),
         object: Option<&[u8]>,
@@ -104,19 +104,19 @@ impl Supply {
                 let single = mutated(Mutation::ExchangeSendsSingleVersions).then(|| latest_alone(object));
                 let object = single.as_deref().unwrap_or(object);
                 let repair = Message::Repair { hash, key, object };
-                let message = turn.write_message(lacking.partition, handle.request(), &repair);
-                turn.send(lacking.node, lacking.partition, &message);
+                let message = context.write_message(lacking.partition, handle.request(), &repair);
+                context.send(lacking.node, lacking.partition, &message);
                 // A large object counts as many.
-                self.budget.spend(object.len() / OBJECT_BYTES * cost(turn, &lacking));
-                turn.common.counters.exchange_objects_sent += 1;
-                turn.note_pair((lacking.partition, lacking.node), |fact| {
+                self.budget.spend(object.len() / OBJECT_BYTES * cost(context, &lacking));
+                context.common.counters.exchange_objects_sent += 1;
+                context.note_pair((lacking.partition, lacking.node), |fact| {
                     fact.objects_sent += 1;
                     fact.bytes_sent += (key.len() + object.len()) as u64;
                 });
             }
-            None => turn.common.counters.exchange_objects_skipped += 1,
+            None => context.common.counters.exchange_objects_skipped += 1,
         }
-        self.go_on(turn);
+        self.go_on(context);
     }
 
     /// Drops the objects queued for an unreachable node.
@@ -126,9 +126,9 @@ impl Supply {
 }
 
 /// The budget cost of a small object.
-fn cost(turn: &EventContext<'_>, lacking: &Lacking) -> usize {
-    let limits = &turn.common.limits;
-    match turn.is_complete_replica(lacking.partition, lacking.node) {
+fn cost(context: &EventContext<'_>, lacking: &Lacking) -> usize {
+    let limits = &context.common.limits;
+    match context.is_complete_replica(lacking.partition, lacking.node) {
         true => (limits.filling_objects_per_second / limits.exchange_objects_per_second) as usize,
         false => 1,
     }

@@ -105,48 +105,48 @@ impl DigestReads {
 
     /// Batches a read, or replies at once, if it qualifies for the fast path. No write of its key may be waiting for
     /// its dot.
-    pub(super) fn begin(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) -> Result<(), SlowPath> {
-        let (key, node) = (&command.key, turn.common.node);
-        let owners = turn.preference_list(key.partition, command.quorum.n).owners;
-        let state = turn.routes.standing(key.partition);
+    pub(super) fn begin(&mut self, context: &mut EventContext<'_>, command: &GetCommand<'_>) -> Result<(), SlowPath> {
+        let (key, node) = (&command.key, context.common.node);
+        let owners = context.preference_list(key.partition, command.quorum.n).owners;
+        let state = context.routes.standing(key.partition);
         let is_complete = owners.iter().position(|owner| *owner == node).is_some_and(|at| state.whole >> at & 1 == 1);
-        turn.store.hinted_for(key, &mut self.targets);
-        if !is_complete || turn.common.rebalancer.is_released(key.partition) || !self.targets.is_empty() {
+        context.store.hinted_for(key, &mut self.targets);
+        if !is_complete || context.common.rebalancer.is_released(key.partition) || !self.targets.is_empty() {
             return Err(SlowPath::IsUnusual);
         }
         match command.quorum.r.max(command.quorum.pr) {
-            0 | 1 => self.answer_alone(turn, command),
+            0 | 1 => self.answer_alone(context, command),
             // A digest reply that agrees has no routes fingerprint (rule S23).
             2 if !state.is_moving || command.quorum.pr < 2 => {
-                let peer = first_to_ask(turn, owners).ok_or(SlowPath::IsUnusual)?;
-                self.add(turn, command, (peer, Begun::new(turn, owners, &state)))
+                let peer = first_to_ask(context, owners).ok_or(SlowPath::IsUnusual)?;
+                self.add(context, command, (peer, Begun::new(context, owners, &state)))
             }
             _ => Err(SlowPath::IsUnusual),
         }
     }
 
-    fn answer_alone(&mut self, turn: &mut EventContext<'_>, command: &GetCommand<'_>) -> Result<(), SlowPath> {
+    fn answer_alone(&mut self, context: &mut EventContext<'_>, command: &GetCommand<'_>) -> Result<(), SlowPath> {
         self.object.clear();
-        let own = read_own(turn, command, &mut self.object);
+        let own = read_own(context, command, &mut self.object);
         if own.is_ok() {
-            answer(turn, (command.origin, command.key.partition), &self.object);
+            answer(context, (command.origin, command.key.partition), &self.object);
         }
-        shrink(&mut self.object, turn.common.limits.buffer_keep_bytes);
+        shrink(&mut self.object, context.common.limits.buffer_keep_bytes);
         own.map(|_| ())
     }
 
     fn add(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         command: &GetCommand<'_>,
         (peer, begun): (NodeId, Begun),
     ) -> Result<(), SlowPath> {
         let GetCommand { origin, key, own_last, quorum, options, deadline_us, writes } = *command;
         let Key { partition, hash, .. } = key;
-        let at = self.open_for(turn, peer, partition).ok_or(SlowPath::IsUnusual)?;
+        let at = self.open_for(context, peer, partition).ok_or(SlowPath::IsUnusual)?;
         let batch = self.all.get(self.open[at].2).expect("it is open");
         let start = batch.bytes.len();
-        let dot = read_own(turn, command, &mut batch.bytes).inspect_err(|_| batch.bytes.truncate(start))?;
+        let dot = read_own(context, command, &mut batch.bytes).inspect_err(|_| batch.bytes.truncate(start))?;
         let object = start..batch.bytes.len();
         batch.bytes.extend_from_slice(key.bytes);
         let (key_end, get) = (batch.bytes.len(), None);
@@ -168,15 +168,15 @@ impl DigestReads {
         DigestRequest { partition, hash, dot }.write(&mut batch.digest_requests);
         self.reads += 1;
         if batch.reads.len() == QUESTIONS_MAX || batch.bytes.len() >= BYTES_MAX {
-            self.send(turn, at);
+            self.send(context, at);
         }
         Ok(())
     }
 
     /// The index of the open batch for the peer's core that has the partition; `None` if the peer takes no digest
     /// reads, or there is no capacity.
-    fn open_for(&mut self, turn: &EventContext<'_>, peer: NodeId, partition: PartitionId) -> Option<usize> {
-        let core = turn.routes.core_for_digests(peer, partition)?;
+    fn open_for(&mut self, context: &EventContext<'_>, peer: NodeId, partition: PartitionId) -> Option<usize> {
+        let core = context.routes.core_for_digests(peer, partition)?;
         self.open.iter().position(|open| (open.0, open.1) == (peer, core)).or_else(|| {
             let id = self.all.reserve()?;
             let batch = self.all.get(id).expect("just allocated");
@@ -192,17 +192,17 @@ impl DigestReads {
     }
 
     /// Sends all open batches.
-    pub(super) fn send_all(&mut self, turn: &mut EventContext<'_>) {
-        (0..self.open.len()).rev().for_each(|at| self.send(turn, at));
+    pub(super) fn send_all(&mut self, context: &mut EventContext<'_>) {
+        (0..self.open.len()).rev().for_each(|at| self.send(context, at));
     }
 
     /// Sends the open batches that read a key about to be written. A Paxos prepare need not call this: its write
     /// follows in a later event-loop iteration.
-    pub(super) fn send_before_write(&mut self, turn: &mut EventContext<'_>, hash: u128) {
+    pub(super) fn send_before_write(&mut self, context: &mut EventContext<'_>, hash: u128) {
         for at in (0..self.open.len()).rev() {
             let reads = &self.all.get(self.open[at].2).expect("it is open").reads;
             if reads.iter().any(|read| read.hash == hash) && !mutated(Mutation::WriteOvertakesQuestion) {
-                self.send(turn, at);
+                self.send(context, at);
             }
         }
     }
@@ -212,16 +212,16 @@ impl DigestReads {
         self.all.iter().filter_map(|batch| Some((batch.peer?, batch.reads.first()?.partition)))
     }
 
-    fn send(&mut self, turn: &mut EventContext<'_>, at: usize) {
+    fn send(&mut self, context: &mut EventContext<'_>, at: usize) {
         let (peer, _, id) = self.open.remove(at);
         let batch = self.all.get(id).expect("it is open");
         let Some(first) = batch.reads.first() else { return self.release(id) };
         let digest_requests = Message::BundleRead(DigestRequests::written(&batch.digest_requests));
-        let message = turn.write_message(first.partition, id.request(), &digest_requests);
-        turn.wait_for(peer, id.request(), Some(Timing::Read));
-        turn.send(peer, first.partition, &message);
-        turn.common.counters.bundles += 1;
-        let late_us = first.begun.hedge_us(turn, peer);
+        let message = context.write_message(first.partition, id.request(), &digest_requests);
+        context.wait_for(peer, id.request(), Some(Timing::Read));
+        context.send(peer, first.partition, &message);
+        context.common.counters.bundles += 1;
+        let late_us = first.begun.hedge_us(context, peer);
         self.timers.set(id.slot(), batch.reads.iter().map(|read| read.deadline_us).fold(late_us, u64::min));
     }
 
@@ -237,25 +237,31 @@ impl DigestReads {
 }
 
 /// Appends the key's local object, and returns its only dot; `None` if the key is unknown.
-fn read_own(turn: &mut EventContext<'_>, command: &GetCommand<'_>, out: &mut Vec<u8>) -> Result<Option<Dot>, SlowPath> {
+fn read_own(
+    context: &mut EventContext<'_>,
+    command: &GetCommand<'_>,
+    out: &mut Vec<u8>,
+) -> Result<Option<Dot>, SlowPath> {
     let (key, start) = (&command.key, out.len());
-    if !turn.store.object_at_once(Home::Owned(key.partition), key, out) {
+    if !context.store.object_at_once(Home::Owned(key.partition), key, out) {
         return Err(SlowPath::IsCold);
     }
     // A write below these horizons that is not here was replaced, deleted or evicted.
-    let own_last = command.own_last.filter(|own| own.clock > turn.store.settled_to(key.partition));
+    let own_last = command.own_last.filter(|own| own.clock > context.store.settled_to(key.partition));
     if out.len() == start {
-        turn.common.held.look_up(&*turn.store, key);
-        return (turn.common.held.versions.is_empty() && own_last.is_none()).then_some(None).ok_or(SlowPath::IsUnusual);
+        context.common.held.look_up(&*context.store, key);
+        return (context.common.held.versions.is_empty() && own_last.is_none())
+            .then_some(None)
+            .ok_or(SlowPath::IsUnusual);
     }
     let object = ObjectView::checked_before(&out[start..]);
     let has_own = own_last.is_none_or(|own| object.context().covers(own));
     object.only_sibling().filter(|_| has_own).map(|only| Some(only.dot)).ok_or(SlowPath::IsUnusual)
 }
 
-fn answer(turn: &mut EventContext<'_>, asker: (Origin, PartitionId), object: &[u8]) {
-    turn.common.counters.gets += 1;
-    turn.answer_found(asker, object, Reach::Owners);
+fn answer(context: &mut EventContext<'_>, asker: (Origin, PartitionId), object: &[u8]) {
+    context.common.counters.gets += 1;
+    context.answer_found(asker, object, Reach::Owners);
 }
 
 impl Requests {
@@ -265,51 +271,51 @@ impl Requests {
     }
 
     /// Sends all open batches.
-    pub(crate) fn send_digest_batches(&mut self, turn: &mut EventContext<'_>) {
-        self.digest_reads.send_all(turn);
+    pub(crate) fn send_digest_batches(&mut self, context: &mut EventContext<'_>) {
+        self.digest_reads.send_all(context);
     }
 
     /// Handles the reply to a batch.
     pub(crate) fn on_digest_reply(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         from: NodeId,
         digest_replies: DigestReplies<'_>,
     ) {
         let is_open = self.digest_reads.open.iter().any(|open| open.2 == id);
         let Some(batch) = self.digest_reads.all.get(id).filter(|batch| batch.peer == Some(from) && !is_open) else {
-            turn.common.counters.late_replies += 1;
+            context.common.counters.late_replies += 1;
             return;
         };
         if digest_replies.iter().count() != batch.reads.len() {
-            turn.common.counters.bad_messages += 1;
+            context.common.counters.bad_messages += 1;
             return;
         }
-        self.end_digest_batch(turn, id, digest_replies.iter());
+        self.end_digest_batch(context, id, digest_replies.iter());
     }
 
     /// Moves the reads of a lost or unsent batch to the slow path.
-    pub(super) fn lose_digest_batch(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    pub(super) fn lose_digest_batch(&mut self, context: &mut EventContext<'_>, id: Handle) {
         if self.digest_reads.all.get(id).is_some() {
             self.digest_reads.open.retain(|open| open.2 != id);
-            self.end_digest_batch(turn, id, std::iter::repeat(DigestReply::Unknown));
+            self.end_digest_batch(context, id, std::iter::repeat(DigestReply::Unknown));
         }
     }
 
     /// Treats all batches for an unreachable node as lost.
-    pub(super) fn lose_digest_batches_of(&mut self, turn: &mut EventContext<'_>, node: NodeId) {
+    pub(super) fn lose_digest_batches_of(&mut self, context: &mut EventContext<'_>, node: NodeId) {
         for slot in 0..self.digest_reads.all.slots() {
             let Some(id) = self.digest_reads.all.at(slot) else { continue };
             if self.digest_reads.all.get(id).is_some_and(|batch| batch.peer == Some(node)) {
-                self.lose_digest_batch(turn, id);
+                self.lose_digest_batch(context, id);
             }
         }
     }
 
     fn end_digest_batch<'a>(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         digest_replies: impl Iterator<Item = DigestReply<'a>>,
     ) {
@@ -318,13 +324,13 @@ impl Requests {
         for (read, digest_reply) in batch.reads.iter().zip(digest_replies) {
             if !batch.is_late && digest_reply == DigestReply::Same {
                 self.digest_reads.reads -= 1;
-                answer(turn, (read.origin, read.partition), &batch.bytes[read.object.clone()]);
+                answer(context, (read.origin, read.partition), &batch.bytes[read.object.clone()]);
                 continue;
             }
-            let get = if batch.is_late { read.get } else { self.make_get(turn, (read, peer), &batch.bytes) };
+            let get = if batch.is_late { read.get } else { self.make_get(context, (read, peer), &batch.bytes) };
             let Some((get_id, get)) = get.and_then(|id| Some((id, self.gets.get(id)?))) else { continue };
-            let is_due = get.on_digest_reply(turn, get_id, (peer, digest_reply), &batch.bytes[read.object.clone()]);
-            self.after_get(turn, get_id);
+            let is_due = get.on_digest_reply(context, get_id, (peer, digest_reply), &batch.bytes[read.object.clone()]);
+            self.after_get(context, get_id);
             if is_due {
                 self.get_timers.set(get_id.slot(), 0);
             }
@@ -334,8 +340,8 @@ impl Requests {
     }
 
     /// Moves the reads of overdue batches to the slow path: early if the budget allows hedging them all.
-    pub(super) fn digest_batches_on_time(&mut self, turn: &mut EventContext<'_>) {
-        while let Some(slot) = self.digest_reads.timers.pop_due(turn.now.steady_us) {
+    pub(super) fn digest_batches_on_time(&mut self, context: &mut EventContext<'_>) {
+        while let Some(slot) = self.digest_reads.timers.pop_due(context.now.steady_us) {
             let id = self.digest_reads.all.at(slot).expect("a deadline is of a batch in flight");
             let batch = self.digest_reads.all.get(id).expect("it is there");
             if batch.is_late {
@@ -344,18 +350,18 @@ impl Requests {
             }
             let peer = batch.peer.expect("a batch is for a node");
             let deadlines = batch.reads.iter().map(|read| read.deadline_us);
-            let timeout_us = deadlines.fold(batch.reads[0].begun.late_us(turn, peer), u64::min);
-            if turn.now.steady_us < timeout_us && !turn.take_hedges(batch.reads.len()) {
+            let timeout_us = deadlines.fold(batch.reads[0].begun.late_us(context, peer), u64::min);
+            if context.now.steady_us < timeout_us && !context.take_hedges(batch.reads.len()) {
                 self.digest_reads.timers.set(slot, timeout_us);
                 continue;
             }
             let mut batch = std::mem::take(batch);
             batch.is_late = true;
             for read in &mut batch.reads {
-                read.get = self.make_get(turn, (read, peer), &batch.bytes);
+                read.get = self.make_get(context, (read, peer), &batch.bytes);
                 if let Some(id) = read.get {
                     self.gets.get(id).expect("just allocated").has_hedge = true;
-                    self.after_get(turn, id);
+                    self.after_get(context, id);
                 }
             }
             self.digest_reads.timers.set(slot, batch.reads.iter().map(|read| read.deadline_us).fold(0, u64::max));
@@ -364,17 +370,22 @@ impl Requests {
     }
 
     /// Turns a batched read into a `Get` that has already asked `peer`.
-    fn make_get(&mut self, turn: &mut EventContext<'_>, (read, peer): (&Read, NodeId), bytes: &[u8]) -> Option<Handle> {
+    fn make_get(
+        &mut self,
+        context: &mut EventContext<'_>,
+        (read, peer): (&Read, NodeId),
+        bytes: &[u8],
+    ) -> Option<Handle> {
         let Read { origin, partition, hash, own_last, quorum, options, deadline_us, writes, .. } = *read;
         self.digest_reads.reads -= 1;
         let Some(id) = self.gets.reserve() else {
-            turn.answer_failed((origin, partition), Failure::Busy);
+            context.answer_failed((origin, partition), Failure::Busy);
             return None;
         };
         let key = Key { bytes: &bytes[read.object.end..read.key_end], partition, hash };
         let get = self.gets.get(id).expect("just allocated");
-        get.begin(turn, &GetCommand { origin, key, own_last, quorum, options, deadline_us, writes });
-        get.resume(turn, (peer, read.begun), &bytes[read.object.clone()]);
+        get.begin(context, &GetCommand { origin, key, own_last, quorum, options, deadline_us, writes });
+        get.resume(context, (peer, read.begun), &bytes[read.object.clone()]);
         Some(id)
     }
 }

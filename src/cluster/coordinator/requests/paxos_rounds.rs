@@ -27,77 +27,77 @@ impl Requests {
     /// comes with its sender's routes fingerprint.
     pub(crate) fn on_prepare(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         command: &GetCommand<'_>,
         deletes: bool,
         sender_mark: Option<Fingerprint>,
     ) {
         let asker = (command.origin, command.key.partition);
-        let id = if self.has_room(turn, 0) { self.proposers.reserve() } else { None };
-        let Some(id) = id else { return turn.answer_failed(asker, Failure::Busy) };
+        let id = if self.has_room(context, 0) { self.proposers.reserve() } else { None };
+        let Some(id) = id else { return context.answer_failed(asker, Failure::Busy) };
         let hash = command.key.hash;
         if command.origin.is_forward() {
             // The sending core runs one round per key at a time, so it has abandoned its previous one.
-            self.on_release(turn, command.origin, hash);
+            self.on_release(context, command.origin, hash);
         }
         let proposer = self.proposers.get(id).expect("just allocated");
         assert!(proposer.phase == Phase::Done, "a free slot holds no Paxos round in flight");
-        proposer.begin(turn, command, deletes, sender_mark);
-        if command.origin.is_forward() && !turn.store.takes_promises() && turn.refresh_fullness().is_some() {
+        proposer.begin(context, command, deletes, sender_mark);
+        if command.origin.is_forward() && !context.store.takes_promises() && context.refresh_fullness().is_some() {
             // It must not queue behind this node's own round, which may be waiting at the sender.
-            proposer.release(turn, id);
+            proposer.release(context, id);
         } else if self.queue.is_taken(queue_of(hash)) {
-            proposer.queue(turn, self.queue.prepared(queue_of(hash)), QueueHead::Other);
+            proposer.queue(context, self.queue.prepared(queue_of(hash)), QueueHead::Other);
             self.queue.wait(queue_of(hash), id);
         } else {
-            proposer.start(turn, id);
+            proposer.start(context, id);
         }
-        self.after_round(turn, id);
+        self.after_round(context, id);
     }
 
     /// Starts the accept phase with the client's write.
-    pub(crate) fn on_accept(&mut self, turn: &mut EventContext<'_>, requester: Origin, command: &PutCommand<'_>) {
+    pub(crate) fn on_accept(&mut self, context: &mut EventContext<'_>, requester: Origin, command: &PutCommand<'_>) {
         let (hash, asker) = (command.write.key.hash, (command.origin, command.write.key.partition));
-        let holder = self.lease_holder(turn, hash, requester);
+        let holder = self.lease_holder(context, hash, requester);
         let is_expected = |id: &Handle| self.proposers.get(*id).is_some_and(|held| held.expects_write(command.origin));
         let Some(round_id) = holder.filter(is_expected) else {
-            return turn.answer_failed(asker, Failure::NotCoordinating);
+            return context.answer_failed(asker, Failure::NotCoordinating);
         };
         let bytes = command.write.bytes();
-        if !turn.common.limits.takes_value(command.write.wanted.value) {
-            self.on_release(turn, requester, hash);
-            return turn.answer_failed(asker, Failure::TooLarge);
+        if !context.common.limits.takes_value(command.write.wanted.value) {
+            self.on_release(context, requester, hash);
+            return context.answer_failed(asker, Failure::TooLarge);
         }
-        turn.common.retry_budget.note_write(hash);
-        let has_room = self.has_room(turn, bytes);
+        context.common.retry_budget.note_write(hash);
+        let has_room = self.has_room(context, bytes);
         let proposer = self.proposers.get(round_id).expect("it is held");
-        proposer.announce_write(turn, round_id, bytes);
-        let Some(grant) = proposer.hand_over(turn, &command.write, has_room) else {
+        proposer.announce_write(context, round_id, bytes);
+        let Some(grant) = proposer.hand_over(context, &command.write, has_room) else {
             // Use a new request id, so that a reply to the prepare is not taken for a reply to the write.
             let id = self.renew_round(round_id);
             self.number += 1;
             let proposer = self.proposers.get(id).expect("it is held");
-            proposer.write_through(turn, id, command, self.number);
-            return self.after_round(turn, id);
+            proposer.write_through(context, id, command, self.number);
+            return self.after_round(context, id);
         };
-        turn.refresh_fullness();
-        if !command.write.wanted.only_removes() && !turn.can_propose() {
-            self.after_round(turn, round_id);
-            return turn.answer_failed(asker, Failure::NotCoordinating);
+        context.refresh_fullness();
+        if !command.write.wanted.only_removes() && !context.can_propose() {
+            self.after_round(context, round_id);
+            return context.answer_failed(asker, Failure::NotCoordinating);
         }
         let put_id = if has_room { self.puts.reserve() } else { None };
         let Some(id) = put_id else {
-            self.after_round(turn, round_id);
-            return turn.answer_failed(asker, Failure::Busy);
+            self.after_round(context, round_id);
+            return context.answer_failed(asker, Failure::Busy);
         };
         let put = self.puts.get(id).expect("just allocated");
-        put.begin(turn, command);
-        turn.common.request_bytes += put.bytes;
+        put.begin(context, command);
+        context.common.request_bytes += put.bytes;
         put.grant = Some(grant);
-        put.start(turn, id, Some(&command.write));
+        put.start(context, id, Some(&command.write));
         assert!(!put.is_unstamped(), "a Paxos write gets a dot or fails at once");
-        self.after_round(turn, round_id);
-        self.after_put(turn, id);
+        self.after_round(context, round_id);
+        self.after_put(context, id);
     }
 
     /// Ends the requester's round if it has sent the accept itself.
@@ -170,15 +170,15 @@ impl Requests {
     }
 
     /// Ends the requester's round without a write.
-    pub(crate) fn on_release(&mut self, turn: &mut EventContext<'_>, requester: Origin, hash: u128) {
+    pub(crate) fn on_release(&mut self, context: &mut EventContext<'_>, requester: Origin, hash: u128) {
         // A queued round that its sender has abandoned would later hold the key for nobody.
         let head = self.head_of_queue(hash, requester);
         let is_own = |id: &Handle| self.proposers.get(*id).is_some_and(|proposer| proposer.is_of(requester));
         if let Some(id) =
             head.or_else(|| requester.is_forward().then(|| self.queue.behind(queue_of(hash)).find(is_own))?)
         {
-            self.proposers.get(id).expect("it is queued").release(turn, id);
-            self.after_round(turn, id);
+            self.proposers.get(id).expect("it is queued").release(context, id);
+            self.after_round(context, id);
         }
     }
 
@@ -221,7 +221,7 @@ impl Requests {
     /// Handles the reply of the acceptor that a round was forwarded to.
     pub(crate) fn on_round_outcome(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         from: NodeId,
         mark: Fingerprint,
@@ -229,43 +229,43 @@ impl Requests {
     ) {
         match self.proposers.get(id) {
             Some(proposer) => {
-                proposer.on_outcome(turn, id, from, mark, outcome);
-                self.after_round(turn, id);
+                proposer.on_outcome(context, id, from, mark, outcome);
+                self.after_round(context, id);
             }
-            None => turn.common.counters.late_replies += 1,
+            None => context.common.counters.late_replies += 1,
         }
     }
 
     /// Handles a rejected prepare: the acceptor has promised a higher ballot.
-    pub(crate) fn on_ahead(&mut self, turn: &mut EventContext<'_>, id: Handle, from: NodeId, clock: Clock) {
+    pub(crate) fn on_ahead(&mut self, context: &mut EventContext<'_>, id: Handle, from: NodeId, clock: Clock) {
         match self.proposers.get(id) {
             Some(proposer) => {
-                proposer.on_ahead(turn, from, clock);
-                self.after_round(turn, id);
+                proposer.on_ahead(context, from, clock);
+                self.after_round(context, id);
             }
-            None => turn.common.counters.late_replies += 1,
+            None => context.common.counters.late_replies += 1,
         }
     }
 
     /// Sets a round's timer, restarts the round, or ends it.
-    pub(super) fn after_round(&mut self, turn: &mut EventContext<'_>, mut id: Handle) {
+    pub(super) fn after_round(&mut self, context: &mut EventContext<'_>, mut id: Handle) {
         while self.proposers.get(id).is_some_and(|proposer| proposer.phase == Phase::Again) {
             id = self.renew_round(id);
-            self.proposers.get(id).expect("it is in flight").start(turn, id);
+            self.proposers.get(id).expect("it is in flight").start(context, id);
         }
         let proposer = self.proposers.get(id).expect("it is in flight");
-        proposer.schedule(turn);
+        proposer.schedule(context);
         self.may_await_clock |= proposer.awaits_clock();
-        let may_wait = proposer.is_counted || turn.common.retry_budget.has_room(&turn.common.limits, 0);
+        let may_wait = proposer.is_counted || context.common.retry_budget.has_room(&context.common.limits, 0);
         if proposer.awaits_nodes() && !may_wait {
-            proposer.give_up(turn);
+            proposer.give_up(context);
         }
-        turn.common.retry_budget.count(&mut proposer.is_counted, proposer.phase == Phase::Waiting, 0);
+        context.common.retry_budget.count(&mut proposer.is_counted, proposer.phase == Phase::Waiting, 0);
         if proposer.phase == Phase::Done {
             if !self.queue.is_empty() {
                 self.queue.leave(queue_of(proposer.hash), id);
             }
-            self.end_round(turn, id);
+            self.end_round(context, id);
             return;
         }
         if proposer.phase != Phase::Queued {
@@ -277,7 +277,7 @@ impl Requests {
         self.proposer_timers.set(id.slot(), proposer.wake_us);
         if proposer.phase == Phase::Queued || proposer.blocks_queue() {
             let hash = proposer.hash;
-            self.report_contention(turn, hash);
+            self.report_contention(context, hash);
         }
     }
 
@@ -291,10 +291,10 @@ impl Requests {
         renewed
     }
 
-    fn end_round(&mut self, turn: &mut EventContext<'_>, id: Handle) {
+    fn end_round(&mut self, context: &mut EventContext<'_>, id: Handle) {
         let proposer = self.proposers.get(id).expect("it is in flight");
         assert!(proposer.phase == Phase::Done, "a round ends once");
-        proposer.shrink(turn.common.limits.buffer_keep_bytes);
+        proposer.shrink(context.common.limits.buffer_keep_bytes);
         self.proposer_timers.clear(id.slot());
         self.proposers.release(id);
     }
@@ -310,20 +310,20 @@ impl Requests {
     }
 
     /// Fires the due timers of rounds.
-    pub(super) fn rounds_on_time(&mut self, turn: &mut EventContext<'_>) {
-        while turn.effects.byte_count() < turn.common.limits.turn_bytes_max
-            && let Some(slot) = self.proposer_timers.pop_due(turn.now.steady_us)
+    pub(super) fn rounds_on_time(&mut self, context: &mut EventContext<'_>) {
+        while context.effects.byte_count() < context.common.limits.turn_bytes_max
+            && let Some(slot) = self.proposer_timers.pop_due(context.now.steady_us)
         {
             let id = self.proposers.at(slot).expect("a deadline is of a round in flight");
             let proposer = self.proposers.get(id).expect("it is there");
-            proposer.on_time(turn, id);
+            proposer.on_time(context, id);
             if proposer.phase == Phase::Queued {
                 let queue = queue_of(proposer.hash);
                 let head = self.queue.ahead(queue).and_then(|head| self.proposers.get(head));
                 let head = head.map_or(QueueHead::Other, |head| head.as_queue_head());
-                self.proposers.get(id).expect("it is there").queue(turn, self.queue.prepared(queue), head);
+                self.proposers.get(id).expect("it is there").queue(context, self.queue.prepared(queue), head);
             }
-            self.after_round(turn, id);
+            self.after_round(context, id);
         }
     }
 

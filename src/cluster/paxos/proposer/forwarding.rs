@@ -23,27 +23,28 @@ const QUEUE_TIMEOUTS: u64 = 2;
 
 impl Proposer {
     /// The first responsive acceptor that has not refused, in an order on which all nodes agree.
-    pub(super) fn first_acceptor(&self, turn: &EventContext<'_>) -> Option<NodeId> {
-        let mut acceptors = acceptors(turn, self.partition, self.quorum.n);
-        if is_unanimous(turn.routes, self.partition, self.quorum.n) {
-            acceptors.retain(|acceptor| turn.is_complete_replica(self.partition, *acceptor));
+    pub(super) fn first_acceptor(&self, context: &EventContext<'_>) -> Option<NodeId> {
+        let mut acceptors = acceptors(context, self.partition, self.quorum.n);
+        if is_unanimous(context.routes, self.partition, self.quorum.n) {
+            acceptors.retain(|acceptor| context.is_complete_replica(self.partition, *acceptor));
         }
-        let is_able = |acceptor: &NodeId| *acceptor != turn.common.node || self.has_disk(turn);
+        let is_able = |acceptor: &NodeId| *acceptor != context.common.node || self.has_disk(context);
         let left =
             acceptors.iter().copied().filter(|acceptor| !self.refused_by.contains(acceptor) && is_able(acceptor));
-        let is_silent = |node: &NodeId| turn.is_suspected(*node) || turn.common.silent_acceptors.contains(node);
-        left.min_by_key(|node| (is_silent(node), turn.is_demoted(*node)))
+        let is_silent = |node: &NodeId| context.is_suspected(*node) || context.common.silent_acceptors.contains(node);
+        left.min_by_key(|node| (is_silent(node), context.is_demoted(*node)))
     }
 
     /// Whether this node leaves a forwarded round to others: it reaches too few acceptors, or it is demoted and they have a
     /// quorum without it.
-    pub(super) fn yields(&self, turn: &EventContext<'_>, acceptors: &Nodes) -> bool {
-        if (acceptors.len() < self.needed() || self.is_cut_off(turn)) && !turn.routes.standing(self.partition).is_moving
+    pub(super) fn yields(&self, context: &EventContext<'_>, acceptors: &Nodes) -> bool {
+        if (acceptors.len() < self.needed() || self.is_cut_off(context))
+            && !context.routes.standing(self.partition).is_moving
         {
             return true;
         }
-        let others = || acceptors.iter().filter(|other| !turn.is_demoted(**other)).count();
-        turn.is_demoted(turn.common.node)
+        let others = || acceptors.iter().filter(|other| !context.is_demoted(**other)).count();
+        context.is_demoted(context.common.node)
             && (mutated(Mutation::DemotedAlwaysYields) || (!self.is_last_resort && others() >= self.needed()))
     }
 
@@ -62,53 +63,53 @@ impl Proposer {
             || others.count() >= usize::from(quorum_size(context.routes, self.partition, n, pr))
     }
 
-    pub(super) fn pass_on(&mut self, turn: &mut EventContext<'_>, id: Handle, first: NodeId) {
+    pub(super) fn pass_on(&mut self, context: &mut EventContext<'_>, id: Handle, first: NodeId) {
         (self.phase, self.awaits_store) = (Phase::Asking, false);
         self.waiting.clear();
         self.waiting.push(first);
-        self.forwarded_us = turn.now.steady_us;
+        self.forwarded_us = context.now.steady_us;
         let prepare = Message::ForwardGet {
             hash: self.hash,
             key: &self.key,
             quorum: self.quorum,
-            deadline_ms: deadline_ms(turn, self.deadline_us),
+            deadline_ms: deadline_ms(context, self.deadline_us),
             own_last: self.own_last,
             claims: true,
             is_last_resort: self.is_last_resort,
         };
-        let offer = if self.offers_promise(turn, first) { RequestId::PROMISE_BIT } else { 0 };
+        let offer = if self.offers_promise(context, first) { RequestId::PROMISE_BIT } else { 0 };
         let request = RequestId(self.prepare_request(id).0 | offer);
-        let message = turn.write_message(self.partition, request, &prepare);
-        turn.wait_for(first, request, None);
-        turn.send(first, self.partition, &message);
-        self.await_acceptor(turn, first);
+        let message = context.write_message(self.partition, request, &prepare);
+        context.wait_for(first, request, None);
+        context.send(first, self.partition, &message);
+        self.await_acceptor(context, first);
     }
 
-    fn await_acceptor(&mut self, turn: &EventContext<'_>, acceptor: NodeId) {
-        let queue_us = QUEUE_TIMEOUTS * turn.common.limits.reroute_after_us;
-        self.late_us = turn.now.steady_us + turn.forward_timeout_us(acceptor, Timing::Read) + queue_us;
+    fn await_acceptor(&mut self, context: &EventContext<'_>, acceptor: NodeId) {
+        let queue_us = QUEUE_TIMEOUTS * context.common.limits.reroute_after_us;
+        self.late_us = context.now.steady_us + context.forward_timeout_us(acceptor, Timing::Read) + queue_us;
         self.wake_us = self.deadline_us.min(self.late_us);
     }
 
     /// Handles the reply of the acceptor that the round was forwarded to.
     pub(crate) fn on_outcome(
         &mut self,
-        turn: &mut EventContext<'_>,
+        context: &mut EventContext<'_>,
         id: Handle,
         from: NodeId,
         mark: Fingerprint,
         outcome: &ForwardOutcome<'_>,
     ) {
         if self.through != Some(from) || !self.waiting.contains(&from) {
-            turn.common.counters.late_replies += 1;
+            context.common.counters.late_replies += 1;
             return;
         }
         if self.phase == Phase::Asking && *outcome == ForwardOutcome::Queued {
-            self.progress_us = Some(turn.now.steady_us);
-            return self.await_acceptor(turn, from);
+            self.progress_us = Some(context.now.steady_us);
+            return self.await_acceptor(context, from);
         }
         if let ForwardOutcome::Object(object) = *outcome {
-            return turn.effects.push_written(self.hash, object);
+            return context.effects.push_written(self.hash, object);
         }
         if let ForwardOutcome::Full(fullness) = *outcome {
             self.fullness = Some(fullness);
@@ -116,22 +117,23 @@ impl Proposer {
         }
         self.waiting.clear();
         if self.phase == Phase::Writing {
-            turn.common.leases.end_transfer(self.hash, turn.now.steady_us);
+            context.common.leases.end_transfer(self.hash, context.now.steady_us);
         }
         let asker = (self.origin, self.partition);
         match (self.phase, *outcome) {
             (Phase::Asking, ForwardOutcome::Found { reach, object }) => {
-                turn.answer_found(asker, object, reach);
-                self.hold(turn, object.len());
+                context.answer_found(asker, object, reach);
+                self.hold(context, object.len());
             }
             (Phase::Asking, ForwardOutcome::Prepared { ballot, reach, object }) => {
-                self.on_prepared(turn, id, (ballot, mark), object, reach)
+                self.on_prepared(context, id, (ballot, mark), object, reach)
             }
             // The reply carried that acceptor's clock, so the retry's deadline will be valid there.
             (Phase::Asking, ForwardOutcome::NotCarriedOut(NotCarriedOut::Expired)) => self.begin_anew(Clock::ZERO),
             // One of the two nodes is about to get new routes. A second proposer would then duel with the first.
             (Phase::Asking, ForwardOutcome::NotCarriedOut(_))
-                if mark != turn.routes.standing(self.partition).mark && self.retry_us < turn.common.limits.claim_us =>
+                if mark != context.routes.standing(self.partition).mark
+                    && self.retry_us < context.common.limits.claim_us =>
             {
                 self.wait()
             }
@@ -139,23 +141,23 @@ impl Proposer {
                 self.refused_by.push(from);
                 self.begin_anew(Clock::ZERO);
             }
-            (Phase::Writing, ForwardOutcome::Written { dot, is_alone, context }) => {
+            (Phase::Writing, ForwardOutcome::Written { dot, is_alone, context: seen }) => {
                 self.phase = Phase::Done;
-                turn.answer_written(asker, dot, is_alone, context);
+                context.answer_written(asker, dot, is_alone, seen);
             }
-            (Phase::Writing, ForwardOutcome::WrittenBeside { dot, context, newest }) => {
+            (Phase::Writing, ForwardOutcome::WrittenBeside { dot, context: seen, newest }) => {
                 self.phase = Phase::Done;
-                turn.answer_written_beside(asker, dot, context, newest);
+                context.answer_written_beside(asker, dot, seen, newest);
             }
             (Phase::Validating, ForwardOutcome::Found { reach, .. }) => {
                 self.phase = Phase::Done;
-                turn.answer_found(asker, &[], reach);
+                context.answer_found(asker, &[], reach);
             }
             (Phase::Writing | Phase::Validating, ForwardOutcome::NotCarriedOut(_)) => {
-                self.fail(turn, Failure::NotCoordinating)
+                self.fail(context, Failure::NotCoordinating)
             }
-            (_, ForwardOutcome::Failed(failure)) => self.fail(turn, failure),
-            _ => turn.common.counters.bad_messages += 1,
+            (_, ForwardOutcome::Failed(failure)) => self.fail(context, failure),
+            _ => context.common.counters.bad_messages += 1,
         }
     }
 }

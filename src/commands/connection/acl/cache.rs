@@ -7,7 +7,7 @@ use annulus_cluster::control_plane::users::{UserName, UserTable};
 
 use super::user::User;
 use crate::commands::Args;
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::table::Row;
 use crate::node::shared::functions::FunctionCatalog;
 use crate::node::shared::users::{DenialReason, Denied, PublishedUsers, SharedUsers, UserId};
@@ -108,9 +108,9 @@ impl UserCache {
     }
 }
 
-impl From<Asker> for ScriptCaller {
+impl From<ClientOptions> for ScriptCaller {
     #[inline]
-    fn from(asker: Asker) -> Self {
+    fn from(asker: ClientOptions) -> Self {
         Self { client: asker.client, user: asker.user }
     }
 }

@@ -16,7 +16,7 @@ use annulus_object::Database;
 use super::ReadPattern;
 use super::excerpt::{Excerpt, Selection, WITH_EXCERPTS};
 use crate::commands::Args;
-use crate::commands::packed::Packed;
+use crate::commands::owned_args::OwnedArgs;
 use crate::commands::table::Row;
 use crate::commands::unit::{Ran, Unit};
 use crate::limits;
@@ -58,7 +58,7 @@ pub(crate) enum Step {
 /// A command on several keys in flight.
 pub(crate) struct ReadPlan {
     pub(crate) row: &'static Row,
-    pub(crate) command: Packed,
+    pub(crate) command: OwnedArgs,
     database: Database,
     pattern: ReadPattern,
     /// Ordered by name. The following fields are indexes into it.
@@ -83,7 +83,7 @@ impl ReadPlan {
         let index = |at: usize| keys.partition_point(|key| key.name.as_slice() < args[at]);
         Self {
             row,
-            command: Packed::of(args),
+            command: OwnedArgs::of(args),
             database,
             pattern: row.several_keys().expect("the row has several keys").pattern,
             own: index(positions[0]),

@@ -8,12 +8,12 @@ use annulus_object::value::tree::{Tree, TreeId};
 use annulus_object::{Database, value};
 
 use crate::commands::call::{Scope, Stop};
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::data::Version;
 use crate::commands::detached::DetachedKey;
 use crate::commands::draft::{Change, Metadata, Source, Value};
 use crate::commands::growth::GrowthLimit;
-use crate::commands::packed::Packed;
+use crate::commands::owned_args::OwnedArgs;
 use crate::commands::paged::{OpenTree, Pagination, Paging};
 use crate::commands::scripts::Scripts;
 use crate::commands::transaction::{Ending, KeyResult, LockedKey, Needs, Statement, Transaction, Workspace};
@@ -29,9 +29,13 @@ pub(super) fn transaction(text: &str) -> Transaction {
         };
         let row = table::resolve(args[0], args.get(1).copied()).expect(text);
         assert!(row.check_arity(args.len()), "{text}");
-        Statement { row, database: Database::ZERO, args: Packed::of(&args), script: None }
+        Statement { row, database: Database::ZERO, args: OwnedArgs::of(&args), script: None }
     };
-    Transaction::new(text.split("; ").map(statement).collect(), Vec::new(), (Protocol::Resp2, Asker::internal()))
+    Transaction::new(
+        text.split("; ").map(statement).collect(),
+        Vec::new(),
+        (Protocol::Resp2, ClientOptions::internal()),
+    )
 }
 
 /// The replies with `|` for line ends, followed by `!` for each message.

@@ -62,7 +62,7 @@ fn must_commit(core: &Core, round: &Round, object: &ReadObject<'_>, reach: Reach
         Job::Run(_) => reach != Reach::Owners && !(keeps_siblings(core, object) && object.shows_plain_value()),
         // The engine of a standalone node also stops at a deferred write that has expired.
         Job::Cleanup(_) => {
-            core.cluster.is_alone || reach != Reach::Owners && !mutated(Mutation::CleanupTrustsQuorumRead)
+            core.cluster.is_standalone() || reach != Reach::Owners && !mutated(Mutation::CleanupTrustsQuorumRead)
         }
         _ => false,
     };

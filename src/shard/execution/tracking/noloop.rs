@@ -6,7 +6,7 @@
 use annulus_object::{Dot, KeyMap};
 
 use super::message::{Cause, Report};
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 
 /// A write is remembered, and delays the reports of its key, for at most this time.
 const REMEMBERED_US: u64 = 200_000;
@@ -37,7 +37,7 @@ impl NoloopWrites {
     }
 
     /// Observes any other command whose batch changes the key.
-    pub(super) fn on_change(&mut self, asker: Asker, hash: u128) {
+    pub(super) fn on_change(&mut self, asker: ClientOptions, hash: u128) {
         if self.writes.get(&hash).is_some_and(|write| write.client != asker.client || !asker.tracking.is_noloop()) {
             self.forget(hash);
         }

@@ -80,7 +80,7 @@ fn cause_of(mut dots: impl Iterator<Item = Dot>) -> Option<Cause> {
 fn is_replica(core: &Core, partition: u16) -> bool {
     let view = &core.cluster.view;
     core.map.core_of(partition) == core.number
-        && (core.cluster.is_alone || view.routes.owners(partition).contains(&view.own))
+        && (core.cluster.is_standalone() || view.routes.owners(partition).contains(&view.own))
 }
 
 /// Whether the store has moved beyond the version of a read, or cannot tell (rule C1).
@@ -91,7 +91,7 @@ fn is_outdated<D: Disk>(core: &Core, store: &ReplicaStore<D>, key: &Key<'_>, rea
     let mut stored = Versions::default();
     store.versions(Home::Owned(key.partition), key, &mut stored);
     let mut dots = stored.siblings.iter().map(|version| version.dot);
-    match core.cluster.is_alone {
+    match core.cluster.is_standalone() {
         _ if mutated(Mutation::WatchWithoutVersion) => false,
         // A delete may leave no tombstone.
         true => digest_of(dots) != read.digest,
@@ -118,7 +118,7 @@ impl Reporter {
 
     /// Whether a frame begins or continues a session.
     pub(super) fn accept(&mut self, core: &Core, peer: PeerCore, header: Header) -> bool {
-        if header.number == 0 && !core.cluster.is_alone {
+        if header.number == 0 && !core.cluster.is_standalone() {
             self.end_session(peer);
             self.sessions
                 .insert(peer, Session { sequence: Sequence::new(header.session), heard_us: 0, partitions: 0..0 });

@@ -115,7 +115,7 @@ impl Sessions {
     pub(super) fn majority(&mut self, core: &Core, partition: u16) -> Option<SmallVec<[Peer; 4]>> {
         let view = &core.cluster.view;
         let replicas =
-            if core.cluster.is_alone { std::slice::from_ref(&view.own) } else { view.routes.owners(partition) };
+            if core.cluster.is_standalone() { std::slice::from_ref(&view.own) } else { view.routes.owners(partition) };
         let if_trusted = |node: &NodeId| match *node == view.own {
             true => Some(None),
             false => peer_of(core, *node, partition).filter(|peer| self.open(core, *peer).is_trusted).map(Some),

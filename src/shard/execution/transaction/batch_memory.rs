@@ -57,7 +57,7 @@ impl BatchMemory {
     pub(super) fn new(core: &Core, transactions: usize, reservation: Option<Reservation>) -> Self {
         Self(Arc::new(Shared {
             large_bytes: core.reservations.large_bytes,
-            record_copies: if core.cluster.is_alone { LOCAL_COPIES } else { REPLICATED_COPIES },
+            record_copies: if core.cluster.is_standalone() { LOCAL_COPIES } else { REPLICATED_COPIES },
             is_divisible: transactions > 1,
             budget: Arc::clone(&core.node.memory_budget),
             account: Mutex::new(Account { reservation, ..Account::default() }),

@@ -15,7 +15,7 @@ use annulus_object::value::transaction::{BatchId, CommitRecord};
 use super::commit_records::RecordChange;
 use super::message::{BatchRef, Message};
 use super::{Transactions, owned_key};
-use crate::commands::consistency::{Asker, Count};
+use crate::commands::consistency::{ClientOptions, Count};
 use crate::limits;
 use crate::node::shared::memory_budget::Reservation;
 use crate::shard::core::Core;
@@ -119,7 +119,7 @@ impl Cleanups {
     /// The task of a cleanup, which the caller queues.
     pub(super) fn task(&mut self, core: &Core, key: Key<'_>, waiter: CleanupWaiter) -> Task {
         self.in_flight += 1;
-        let (mut asker, majority) = (Asker::internal(), majority_quorum(core, key.partition).w);
+        let (mut asker, majority) = (ClientOptions::internal(), majority_quorum(core, key.partition).w);
         asker.consistency.set(Count::R, majority);
         asker.consistency.set(Count::W, majority);
         Task::internal(Target { key, asker, policy: core.cluster.keyspaces.policy(key.bytes) }, Job::Cleanup(waiter))
@@ -216,7 +216,7 @@ impl<D: Disk> Execution<D> {
             && let Some((key, waiter)) = transactions.cleanups.ready.pop_front()
         {
             let task = transactions.cleanups.task(core, key.borrow(), waiter);
-            match core.cluster.is_alone || has_majority(core, task.target()) {
+            match core.cluster.is_standalone() || has_majority(core, task.target()) {
                 true => self.tasks.push(task),
                 false => transactions.on_cleanup_ended(key.borrow().hash, waiter, false),
             }

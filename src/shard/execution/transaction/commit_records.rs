@@ -20,7 +20,7 @@ use annulus_object::{Actor, Clock, Dot, Write};
 
 use super::TransactionRequest;
 use super::message::Message;
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
@@ -153,7 +153,7 @@ pub(super) fn is_record_available(core: &Core, partition: u16) -> bool {
 }
 
 fn target_of(key: Key<'_>) -> Target<'_> {
-    Target { key, asker: Asker::internal(), policy: &Policy::DEFAULT }
+    Target { key, asker: ClientOptions::internal(), policy: &Policy::DEFAULT }
 }
 
 impl<D: Disk> Execution<D> {

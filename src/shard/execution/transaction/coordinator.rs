@@ -246,7 +246,8 @@ impl Batches {
     }
 
     pub(super) fn begin(&mut self, core: &mut Core, members: Vec<Pending>, resources: Vec<u128>) {
-        let clients = members.iter().filter(|_| !core.cluster.is_alone).map(|member| member.transaction.asker.client);
+        let clients =
+            members.iter().filter(|_| !core.cluster.is_standalone()).map(|member| member.transaction.asker.client);
         let batch = TransactionBatch {
             number: 0,
             phase: Phase::Waiting(0),
@@ -551,7 +552,7 @@ impl<D: Disk> Execution<D> {
     fn commit_batch(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>) {
         let attempt = &batch.attempt;
         // The cores of a node learn of its first peer one by one.
-        let has_joined = if core.cluster.is_alone { attempt.has_paxos_lock } else { attempt.has_local_lock };
+        let has_joined = if core.cluster.is_standalone() { attempt.has_paxos_lock } else { attempt.has_local_lock };
         if has_joined || attempt.has_expired_key() && !batch.tolerates_races(core) {
             self.unlock_all(core, &mut batch, Phase::Committing);
             return self.retry_batch(core, batch, None);
@@ -588,7 +589,7 @@ impl<D: Disk> Execution<D> {
         }
         if used.is_empty() {
             self.end_batch(core, *batch, None);
-        } else if core.cluster.is_alone {
+        } else if core.cluster.is_standalone() {
             batch.trace(core, "commit");
             let own = BatchRef { core: core.number, number: batch.number };
             self.transactions.batches.keep(batch);

@@ -20,7 +20,7 @@ use super::commit_records::is_record_available;
 use super::message::Message;
 use super::outcomes::remote_coordinator;
 use super::{CleanupWaiter, Transactions};
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::shard::core::Core;
 use crate::shard::execution::acceptors::has_majority;
 use crate::shard::execution::batch::CommitMode;
@@ -38,7 +38,7 @@ const STALE_WAIT_US: u64 = 500_000;
 struct ParkedRead {
     token: ClientToken,
     key: OwnedKey,
-    asker: Asker,
+    asker: ClientOptions,
     /// `None` for a read outside a round.
     mode: Option<CommitMode>,
     object: Vec<u8>,
@@ -137,7 +137,8 @@ impl<D: Disk> Execution<D> {
         let is_valid = |(_, intent): &(_, Intent<'_>)| u32::from(intent.batch().partition()) < core.map.partitions();
         let Some((_, intent)) = Intent::find(object).filter(is_valid) else { return false };
         let key = OwnedKey::of(&Key { bytes: intent.key(), partition: operation.partition, hash: operation.hash });
-        let (asker, since_us) = (Asker { consistency: operation.consistency, ..Asker::internal() }, core.now_us());
+        let (asker, since_us) =
+            (ClientOptions { consistency: operation.consistency, ..ClientOptions::internal() }, core.now_us());
         let read =
             ParkedRead { token, key, asker, mode, object: object.to_vec(), reach, since_us, renewed_us: since_us };
         let (id, transactions) = (intent.batch(), &mut self.transactions);

@@ -16,7 +16,7 @@ use super::locks::HeldLock;
 use super::message::Message;
 use super::outcomes::outcome_of;
 use super::{CleanupWaiter, TransactionRequest};
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::transaction::KeyResult;
 use crate::shard::core::Core;
 use crate::shard::execution::Execution;
@@ -172,9 +172,9 @@ impl<D: Disk> Execution<D> {
             voting.dot = Some(dot);
             // The clients may get their replies before this core gets the decision.
             let (own, target) =
-                (OwnWrite { dot, is_alone: true, absent_from_ms: voting.absent_from_ms }, held.round.target());
+                (OwnWrite { dot, has_no_siblings: true, absent_from_ms: voting.absent_from_ms }, held.round.target());
             for client in &voting.writers {
-                let target = Target { asker: Asker { client: *client, ..target.asker }, ..target };
+                let target = Target { asker: ClientOptions { client: *client, ..target.asker }, ..target };
                 self.note_own_write(core, target, Written { own, context: effects.bytes(context) });
             }
         }

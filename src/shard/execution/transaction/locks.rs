@@ -17,7 +17,7 @@ use super::intents::Voting;
 use super::message::{BatchRef, Message};
 use super::{BatchMemory, CleanupWaiter, Transactions, locate, refusal, refusal_of};
 use crate::commands::call::{self, NotLoaded, Stop};
-use crate::commands::consistency::Asker;
+use crate::commands::consistency::ClientOptions;
 use crate::commands::detached::DetachedKey;
 use crate::commands::draft::Source;
 use crate::commands::paged::{OpenTree, Paging};
@@ -49,7 +49,7 @@ const KEPT_CAPACITY: usize = 1024;
 pub(super) struct LockRequest {
     pub(super) batch: BatchRef,
     pub(super) key: OwnedKey,
-    pub(super) asker: Asker,
+    pub(super) asker: ClientOptions,
     /// The read has to show the last writes of these clients.
     pub(super) clients: Arc<[u64]>,
     pub(super) fails_fast: bool,
@@ -256,7 +256,8 @@ impl<D: Disk> Lender<'_, D> {
         source.generation = observers.watches.generation(key.hash);
         let version = observers.tracking.on_locked(&mut source, self.has_tracking_clients);
         let grant = Grant { version, ..Grant::of(&mut source, policy, fullness, self.now_ms).ok()? };
-        let task = Task::internal(Target { key: *key, asker: Asker::internal(), policy }, Job::Lock(self.batch));
+        let task =
+            Task::internal(Target { key: *key, asker: ClientOptions::internal(), policy }, Job::Lock(self.batch));
         let held = HeldLock::new(self.batch, Round::new(key.hash, [task].into(), CommitMode::Local), &grant);
         tasks.begin(key.hash, BatchState::Locked);
         transactions.locks.keys.insert(key.hash, KeyLocks { batches: [self.batch].into(), held: Some(held) });
@@ -266,7 +267,7 @@ impl<D: Disk> Lender<'_, D> {
 
 impl<D: Disk> Execution<D> {
     pub(super) fn lender(&mut self, core: &Core, batch: BatchRef) -> Lender<'_, D> {
-        let keyspaces = core.cluster.is_alone.then(|| Arc::clone(&core.cluster.keyspaces));
+        let keyspaces = core.cluster.is_standalone().then(|| Arc::clone(&core.cluster.keyspaces));
         Lender {
             execution: self,
             batch,
@@ -282,9 +283,10 @@ impl<D: Disk> Execution<D> {
         let (batch, key) = (request.batch, request.key.borrow());
         let writes =
             request.clients.iter().filter_map(|client| Some((self.own_writes.last(*client, key.hash)?.dot, *client)));
-        let asker = Asker { client: writes.max().map_or(request.asker.client, |(_, client)| client), ..request.asker };
+        let asker =
+            ClientOptions { client: writes.max().map_or(request.asker.client, |(_, client)| client), ..request.asker };
         let target = Target { key, asker, policy: core.cluster.keyspaces.policy(key.bytes) };
-        if request.fails_fast && !core.cluster.is_alone && !has_majority(core, target) {
+        if request.fails_fast && !core.cluster.is_standalone() && !has_majority(core, target) {
             return self.transactions.refuse_lock(batch, &key, refusal_of(Failure::NoReplicas));
         }
         if !request.memory.try_add_record(key.hash, self.record_bytes(core, &key)) {
@@ -450,7 +452,7 @@ impl<D: Disk> Execution<D> {
             self.observers.tracking.on_read(Some(*reader), &key, version);
         }
         // In a cluster the intent and its cleanup are writes of the node.
-        if let Some(client) = noloop_writer.filter(|_| core.cluster.is_alone) {
+        if let Some(client) = noloop_writer.filter(|_| core.cluster.is_standalone()) {
             self.observers.expect_own_write(core, client, &key);
         }
         self.transactions.locks.keep(held);
@@ -473,7 +475,7 @@ impl<D: Disk> Execution<D> {
 
     pub(super) fn renew_locks(&mut self, core: &Core) {
         let (locks, now_us) = (&mut self.transactions.locks, core.now_us());
-        if now_us < locks.next_renewal_us || core.cluster.is_alone {
+        if now_us < locks.next_renewal_us || core.cluster.is_standalone() {
             return;
         }
         locks.next_renewal_us = now_us + RENEWAL_US / 4;

@@ -85,7 +85,7 @@ fn is_majority(core: &Core, partition: u16, replicas: impl Iterator<Item = NodeI
 
 /// Whether a majority of a partition's replicas is complete and up.
 pub(super) fn has_majority(core: &Core, partition: u16) -> bool {
-    core.cluster.is_alone || is_majority(core, partition, complete_replicas(core, partition))
+    core.cluster.is_standalone() || is_majority(core, partition, complete_replicas(core, partition))
 }
 
 impl AnchorLists {

@@ -265,7 +265,7 @@ impl Records {
 }
 
 fn are_all_replicas_up(core: &Core, partition: u16) -> bool {
-    core.cluster.is_alone
+    core.cluster.is_standalone()
         || reachable_replicas(core, partition).count() == core.cluster.view.routes.owners(partition).len()
 }
 
@@ -301,7 +301,7 @@ impl<D: Disk> Execution<D> {
                     Requester::Fetch(..) | Requester::Verification(..) => unreachable!("it only reads"),
                 }
             } else if records.begun < BEGUN_MAX {
-                if records.begun.is_multiple_of(PREFETCHED) && core.cluster.is_alone {
+                if records.begun.is_multiple_of(PREFETCHED) && core.cluster.is_standalone() {
                     let next = records.queue.iter().take(PREFETCHED).map(|operation| operation.key.borrow());
                     let keys: SmallVec<[Key<'_>; PREFETCHED]> = next.collect();
                     self.store.engine().warm_keys(Need::Overwrite, || keys.iter());
@@ -325,7 +325,7 @@ impl<D: Disk> Execution<D> {
                 }
                 Some(*readers)
             }
-            Action::Write(update) if core.cluster.is_alone => {
+            Action::Write(update) if core.cluster.is_standalone() => {
                 match self.write_local(core, &key, update, operation.loaded.take()) {
                     Ok(commit) => return self.trees.records.await_commit(commit, requester),
                     Err(NotWritten::Stalled) => {

@@ -152,7 +152,7 @@ fn is_root_of(tree: TreeId, sibling: &SiblingRef<'_>) -> bool {
 
 /// Whether this node sweeps a partition.
 fn is_first_replica(core: &Core, partition: u16) -> bool {
-    core.cluster.is_alone || reachable_replicas(core, partition).next() == Some(core.cluster.view.own)
+    core.cluster.is_standalone() || reachable_replicas(core, partition).next() == Some(core.cluster.view.own)
 }
 
 impl<D: Disk> Execution<D> {
@@ -212,7 +212,7 @@ impl<D: Disk> Execution<D> {
             }
             return;
         }
-        let (tree, is_waiting) = (sweep.tree, sweep.swept_us.filter(|_| !core.cluster.is_alone));
+        let (tree, is_waiting) = (sweep.tree, sweep.swept_us.filter(|_| !core.cluster.is_standalone()));
         let (name, phase) = match (is_waiting, sweep.marker) {
             (Some(swept_us), None) if core.now_us() < swept_us + GRACE_US => return,
             (Some(_), None) => (InternalName::Page(tree, 0), Phase::Marker),
@@ -288,7 +288,7 @@ impl<D: Disk> Execution<D> {
                 // A late checkpoint has renewed the anchor, and may write pages after the marker.
                 (sweep.marker, sweep.swept_us) = (None, None);
             }
-            let is_last = sweep.marker.is_some() || core.cluster.is_alone && sweep.swept_us.is_some();
+            let is_last = sweep.marker.is_some() || core.cluster.is_standalone() && sweep.swept_us.is_some();
             sweep.has_failed = false;
             sweeper.enter(id, Phase::Pages { next: FIRST_PAGE, ceiling: anchor.ceiling, is_last });
             return sweeper.due.push_back(id);
@@ -303,7 +303,7 @@ impl<D: Disk> Execution<D> {
         let siblings =
             || (!object.is_empty()).then(|| ObjectView::checked_before(object).siblings()).into_iter().flatten();
         let is_hidden = || siblings().any(|sibling| sibling.is_live(now_ms) && is_root_of(sweep.tree, &sibling));
-        if shown.is_some_and(|shown| is_root_of(sweep.tree, &shown)) || core.cluster.is_alone && is_hidden() {
+        if shown.is_some_and(|shown| is_root_of(sweep.tree, &shown)) || core.cluster.is_standalone() && is_hidden() {
             sweep.fences = 0;
             sweep.earliest_field_ms = shown.and_then(|it| ExpirySummary::of(it.value?)).map(ExpirySummary::earliest_ms);
             if sweep.has_expired_fields(core) && !self.tasks.expiring.contains(&sweep.owner.hash) {
@@ -315,9 +315,9 @@ impl<D: Disk> Execution<D> {
         }
         sweep.seen = None;
         let (owner, tree) = (sweep.owner.clone(), sweep.tree);
-        if core.cluster.is_alone && self.transactions.holds_tree(owner.hash, tree) {
+        if core.cluster.is_standalone() && self.transactions.holds_tree(owner.hash, tree) {
             sweep.fences = 0;
-        } else if core.cluster.is_alone {
+        } else if core.cluster.is_standalone() {
             sweeper.enter(id, Phase::Commit);
             let commit = self.store.engine_mut().hurry_commit(&owner.borrow());
             self.trees.records.await_commit(commit, Requester::Sweep(id));

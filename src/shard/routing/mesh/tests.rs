@@ -9,7 +9,7 @@ fn batches_cross_with_their_tokens() {
     let flags = RequestFlags::new(Protocol::Resp3, 1023);
     let mut consistency = Consistency::default();
     consistency.set(Count::R, 1);
-    let asker = Asker { client: 77, consistency, ..Asker::internal() };
+    let asker = ClientOptions { client: 77, consistency, ..ClientOptions::internal() };
     meshes[0].requests_to(1).push_request(7, (flags, asker), |bytes| bytes.extend_from_slice(b"GET"));
     meshes[0].requests_to(1).push_request(8, (flags, asker), |bytes| bytes.extend_from_slice(b"SET"));
     let mut woken = Vec::new();
@@ -38,7 +38,7 @@ fn a_full_queue_keeps_the_batch() {
     let mut meshes = Mesh::for_cores(2);
     let mut sent = 0;
     for token in 0..limits::MESH_QUEUE_MESSAGES as u64 + 3 {
-        let asker = Asker { client: token, ..Asker::internal() };
+        let asker = ClientOptions { client: token, ..ClientOptions::internal() };
         meshes[0].requests_to(1).push_request(token, (RequestFlags::new(Protocol::Resp2, 0), asker), |_| {});
         meshes[0].flush(|_| sent += 1);
     }
@@ -88,7 +88,7 @@ fn one_of_64_cores_holds_little_after_traffic_through_all_queues() {
     let mut meshes = Mesh::for_cores(64);
     for round in 0..2 * queue_slots(64) {
         let value = vec![0; if round % 16 == 0 { 100_000 } else { 100 }];
-        let head = (RequestFlags::new(Protocol::Resp2, 0), Asker::internal());
+        let head = (RequestFlags::new(Protocol::Resp2, 0), ClientOptions::internal());
         for (from, to) in (1..64).flat_map(|other| [(0, other), (other, 0)]) {
             let sender = &mut meshes[usize::from(from)];
             sender.requests_to(to).push_request(0, head, |out| out.extend_from_slice(&value));

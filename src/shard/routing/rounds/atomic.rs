@@ -13,7 +13,7 @@ use super::combine::Combine;
 use super::new_keys::NewKeys;
 use super::transaction::Exec;
 use super::{Ending, Job, Next, trace};
-use crate::commands::packed::Packed;
+use crate::commands::owned_args::OwnedArgs;
 use crate::commands::table::refusals::OLD_MEMBER;
 use crate::commands::table::{self, Command, Route, Row};
 use crate::commands::transaction::{Ending as Outcome, RefusalKind, Statement, Transaction};
@@ -134,7 +134,7 @@ impl<D: Disk> Dispatch<'_, D> {
             script = Some(self.core.scripts.find(command, args)?);
         }
         check_keys(database, row, args)?;
-        Ok(Statement { row, database, args: Packed::of(args), script })
+        Ok(Statement { row, database, args: OwnedArgs::of(args), script })
     }
 
     /// Begins the transaction of one command.

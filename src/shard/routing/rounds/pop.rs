@@ -32,7 +32,7 @@ use smallvec::SmallVec;
 
 use super::atomic::{ending_of, falls_back};
 use super::{Job, Next};
-use crate::commands::packed::Packed;
+use crate::commands::owned_args::OwnedArgs;
 use crate::commands::several_keys::{KeyLayout, KeyPositions, KeyUsage};
 use crate::commands::table::{Group, Row};
 use crate::commands::transaction::{Statement, Transaction};
@@ -127,9 +127,9 @@ enum Atomicity {
 /// Such a pop in flight.
 pub(super) struct Pop {
     row: &'static Row,
-    command: Packed,
+    command: OwnedArgs,
     /// The command with only its first key, and that key's index among the arguments.
-    on_first_key: Packed,
+    on_first_key: OwnedArgs,
     key_at: usize,
     /// The distinct stored names of the keys that it pops, and their indexes in the order of the names.
     names: Vec<Vec<u8>>,
@@ -180,7 +180,7 @@ fn is_move(row: &Row) -> bool {
 }
 
 /// A pop's arguments with only its first key.
-fn on_first_key(row: &Row, args: Args<'_>, positions: &[usize]) -> Packed {
+fn on_first_key(row: &Row, args: Args<'_>, positions: &[usize]) -> OwnedArgs {
     let several = row.several_keys().expect("its route says so");
     let mut args = args.to_vec();
     if several.usage == KeyUsage::FirstNonEmpty {
@@ -191,7 +191,7 @@ fn on_first_key(row: &Row, args: Args<'_>, positions: &[usize]) -> Packed {
     if let KeyLayout::Counted(at) = several.layout {
         args[usize::from(at)] = b"1";
     }
-    Packed::of(&args)
+    OwnedArgs::of(&args)
 }
 
 impl Pop {
@@ -226,7 +226,7 @@ impl Pop {
         if let Some(KeyLayout::Counted(at)) = row.several_keys().map(|several| several.layout) {
             args[usize::from(at)] = count.as_bytes();
         }
-        Statement { row, database, args: Packed::of(&args), script: None }
+        Statement { row, database, args: OwnedArgs::of(&args), script: None }
     }
 
     /// Records the reply of an attempt. Returns whether the pop goes on.
@@ -329,7 +329,7 @@ impl<D: Disk> Dispatch<'_, D> {
         untried.push_prefix(names.len());
         let mut pop = Pop {
             row,
-            command: Packed::of(args),
+            command: OwnedArgs::of(args),
             on_first_key: on_first_key(row, args, &positions),
             key_at: positions[0],
             names,
@@ -433,13 +433,13 @@ impl<D: Disk> Dispatch<'_, D> {
                     pop.try_all_keys();
                     return self.submit_attempt(number, index);
                 }
-                if pop.atomicity == Atomicity::Move && reason == Reason::Woken && self.core.cluster.is_alone {
+                if pop.atomicity == Atomicity::Move && reason == Reason::Woken && self.core.cluster.is_standalone() {
                     pop.skips_probe = true;
                     return self.submit_attempt(number, index);
                 }
                 return Next::Round(vec![pop.attempt(index, reason)]);
             };
-            let (row, command, mut reply) = (pop.row, Packed::of(&checked()), Vec::new());
+            let (row, command, mut reply) = (pop.row, OwnedArgs::of(&checked()), Vec::new());
             writer::error(&mut reply, &self.log_denial(denial, "toplevel", row, &command.arguments()));
             return self.end_pop(number, &reply);
         }

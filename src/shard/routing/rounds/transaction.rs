@@ -23,13 +23,13 @@ use super::{Ending, Job, Next, atomic};
 use crate::commands::client_state::ClientState;
 use crate::commands::connection::database_named;
 use crate::commands::data::Version;
-use crate::commands::packed::Packed;
+use crate::commands::owned_args::OwnedArgs;
 use crate::commands::table::{Command, Gather as GatherKind, Route, Row, flag};
 use crate::commands::transaction::{Statement, Transaction};
 use crate::commands::transactions::{self, Share};
 use crate::commands::unit::{Ran, Unit};
 use crate::commands::{Args, scripts};
-use crate::shard::clients::replies::{Captured, Says};
+use crate::shard::clients::replies::{Captured, ReplyKind};
 use crate::shard::execution::request::{ReplyBytes, ReplyTo};
 use crate::shard::routing::atomicity::{AtomicOptions, is_statement, splits_by_key};
 use crate::shard::routing::dispatch::{Dispatch, check_keys, part_of};
@@ -48,7 +48,7 @@ enum Source {
     /// A command on several keys, and whether it writes.
     Several(GatherKind, bool, Vec<Place>),
     /// A command without a key.
-    Last(Packed),
+    Last(OwnedArgs),
 }
 
 /// A queued command at its EXEC.
@@ -56,7 +56,7 @@ enum Queued {
     Answered(Vec<u8>),
     /// The transaction's next statement.
     Statement,
-    Keyless(Packed),
+    Keyless(OwnedArgs),
 }
 
 /// An EXEC apart from its statements.
@@ -67,7 +67,7 @@ pub(super) struct Exec {
 
 impl Exec {
     /// The reply after the commit.
-    pub(super) fn end(self, replies: Vec<Vec<u8>>, mut messages: Vec<(usize, Packed)>) -> Ending {
+    pub(super) fn end(self, replies: Vec<Vec<u8>>, mut messages: Vec<(usize, OwnedArgs)>) -> Ending {
         let (mut ending, mut keyless_before) = (Ending::default(), Vec::with_capacity(replies.len()));
         writer::array_header(&mut ending.reply, self.commands.len());
         let mut replies = replies.into_iter();
@@ -204,7 +204,7 @@ impl<D: Disk> Dispatch<'_, D> {
         };
         match room {
             Ok(()) => {
-                transaction.queued.get_or_insert_default().push((row, Packed::of(args)));
+                transaction.queued.get_or_insert_default().push((row, OwnedArgs::of(args)));
                 // An EXEC that was refused may have left some.
                 self.requester.replies.captured = Captured::default();
                 self.reply(|out| out.extend_from_slice(writer::QUEUED));
@@ -244,7 +244,7 @@ impl<D: Disk> Dispatch<'_, D> {
     fn reads_watched(&mut self, row: &'static Row, args: Args<'_>) -> bool {
         let ClientState { database, transaction: Some(transaction), .. } = &self.requester.client else { return false };
         let is_read = row.has(flag::READONLY) && matches!(row.route, Route::OneKey | Route::Gather(_));
-        if self.core.cluster.is_alone || !is_read || check_keys(*database, row, args).is_err() {
+        if self.core.cluster.is_standalone() || !is_read || check_keys(*database, row, args).is_err() {
             return false;
         }
         let mut units = Units::default();
@@ -301,7 +301,7 @@ impl<D: Disk> Dispatch<'_, D> {
         statements: &mut Vec<Statement>,
         database: &mut Database,
         row: &'static Row,
-        packed: Packed,
+        packed: OwnedArgs,
     ) -> Result<Queued, String> {
         let (command, args) = (row.command().expect("refused rows are not queued"), packed.arguments());
         if let Some(reply) = self.denial_at_exec(row, &args) {
@@ -387,7 +387,7 @@ impl Plan {
 
     fn end(&mut self, client: &mut ClientState) -> Ending {
         let ran: Vec<Ran<'_>> = self.replies.iter().map(|reply| Ran::of(reply)).collect();
-        let is_in_doubt = self.replies.iter().any(|reply| Says::of(reply) == Says::InDoubt);
+        let is_in_doubt = self.replies.iter().any(|reply| ReplyKind::of(reply) == ReplyKind::InDoubt);
         let mut ending = Ending { is_in_doubt, ..Ending::default() };
         match &mut self.purpose {
             Purpose::Exec { .. } => writer::array_header(&mut ending.reply, self.sources.len()),

@@ -5,6 +5,7 @@
 //! once every member is upgraded. Every acknowledged probe write must survive.
 
 use annulus::peers::Channel;
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::placement::route::Routes;
 use annulus_cluster::rebalance::replica_states::CLAIMS_SINCE_VERSION;
 use annulus_history::Request;
@@ -167,7 +168,8 @@ impl World {
         // A node that is shutting down still answers its clients.
         let mut serving = self.machines.iter().filter_map(|machine| Some(&machine.process.as_ref()?.node));
         let mut has_paxos = || {
-            self.upgrade.all_speak(CLAIMS_SINCE_VERSION) && serving.all(|node| node.view.get().routes.knows_claims())
+            self.upgrade.all_speak(CLAIMS_SINCE_VERSION)
+                && serving.all(|node| node.view.get().routes.supports(Feature::Paxos))
         };
         if !self.upgrade.is_mixed() || has_paxos() {
             return;

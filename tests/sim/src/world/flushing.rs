@@ -6,6 +6,7 @@
 //!
 //! Invariant: the checkers count a write as flushed only if some node has declared it deleted.
 
+use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::flushall::{Flush, Going, Leading, above_all, by_birth, dead_to, question};
 use annulus_cluster::rebalance::replica_states::FLUSHES_SINCE_VERSION;
@@ -62,7 +63,7 @@ impl<D: Disk, P: Protocol<Watched<D::Core>>> World<D, P> {
             return;
         }
         let clock = above_all(machine.said()).max(Clock::from_unix_ms(machine.clock.read(self.now).unix_ms, 0));
-        let clock = if machine.known.holdings.knows_conflicts() { by_birth(clock) } else { clock };
+        let clock = if machine.known.holdings.supports(Feature::ConflictRules) { by_birth(clock) } else { clock };
         let leading = Leading::begin(node_id(node), clock, &mut machine.flushes[node], false);
         machine.led = Some(Led { leading, began: self.now });
         self.tell(None, || format!("a client of n{node} wants everything deleted"));

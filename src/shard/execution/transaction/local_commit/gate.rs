@@ -11,7 +11,7 @@ use crate::shard::execution::Execution;
 fn is_awaited(core: &Core) -> bool {
     core.node.transaction_gate.is_closed()
         || core.node.have_cores_drained()
-        || core.node.view.newer_than(core.cluster.view.number).is_some_and(|view| !view.is_alone())
+        || core.node.view.newer_than(core.cluster.view.number).is_some_and(|view| !view.is_standalone())
 }
 
 impl LocalCommits {
@@ -25,7 +25,7 @@ impl LocalCommits {
 
     /// Whether a batch may begin to lock its keys.
     pub(in crate::shard::execution::transaction) fn try_enter(&mut self, core: &Core) -> bool {
-        if !core.cluster.is_alone || mutated(Mutation::BarrierWithoutDrain) {
+        if !core.cluster.is_standalone() || mutated(Mutation::BarrierWithoutDrain) {
             return true;
         }
         if is_awaited(core) {
@@ -40,7 +40,7 @@ impl<D: Disk> Execution<D> {
     /// Call it before messages leave, so that a participant is counted before its coordinator no longer is.
     pub(in crate::shard::execution::transaction) fn update_gate(&mut self, core: &Core) {
         let has_work = || self.transactions.batches.has_running() || self.engine().is_cleaning_redo();
-        let is_busy = core.cluster.is_alone && has_work();
+        let is_busy = core.cluster.is_standalone() && has_work();
         self.transactions.local.set_busy(core, is_busy);
     }
 

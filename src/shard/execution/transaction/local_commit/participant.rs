@@ -188,7 +188,7 @@ impl<D: Disk> Execution<D> {
         keys: Vec<(OwnedKey, KeyResult)>,
         is_one_phase: bool,
     ) {
-        assert!(core.cluster.is_alone, "the first join waits for standalone batches");
+        assert!(core.cluster.is_standalone(), "the first join waits for standalone batches");
         let keys = keys.into_iter().map(|(key, result)| self.stage(core, key, result)).collect();
         self.advance_part(core, Part { batch, keys, is_one_phase });
     }

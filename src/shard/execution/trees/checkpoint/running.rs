@@ -200,7 +200,7 @@ impl<D: Disk> Execution<D> {
         };
         let is_late = core.now_us() > running.began_us + RENEWAL_US;
         let has_anchor =
-            || !core.cluster.is_alone || engine.describe(&engine.key(&anchor_name, partition), 0).is_some();
+            || !core.cluster.is_standalone() || engine.describe(&engine.key(&anchor_name, partition), 0).is_some();
         match running.phase {
             Phase::Root | Phase::Anchor if running.has_failed => {}
             Phase::Root if state.ceiling < ceiling || !has_anchor() => return write_anchor(running, Phase::Anchor),

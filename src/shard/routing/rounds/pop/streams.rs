@@ -10,7 +10,7 @@ use annulus_object::value::tree::cursor_of;
 
 use super::{Pop, Reason};
 use crate::commands::Args;
-use crate::commands::packed::Packed;
+use crate::commands::owned_args::OwnedArgs;
 use crate::commands::stream::read::{LAST_ID, ReadOptions};
 use crate::commands::table::{Group, Row};
 use crate::commands::unit::{Ran, Unit};
@@ -54,7 +54,7 @@ impl Pop {
             let reply = Ran::of(reply).last_reply();
             args[at] = reader::read_bulk(reply).ok_or(reply)?;
         }
-        self.command = Packed::of(&args);
+        self.command = OwnedArgs::of(&args);
         Ok(())
     }
 

@@ -258,7 +258,8 @@ fn expiry_after_split(write: impl Fn(&mut World, Client, &str)) -> String {
 
 #[test]
 fn a_new_expiry_chooses_among_sets_but_not_among_the_values_of_dyn_put() {
-    let set = |world: &mut World, client, value: &str| assert_eq!(world.ask(client, &format!("SET k {value}")), ["+OK"]);
+    let set =
+        |world: &mut World, client, value: &str| assert_eq!(world.ask(client, &format!("SET k {value}")), ["+OK"]);
     assert_eq!(expiry_after_split(set), ":1");
     assert!(expiry_after_split(add_sibling).starts_with("-TOOMANYSIBLINGS "));
 }

@@ -154,7 +154,7 @@ fn a_standalone_node_keeps_its_trees_through_the_first_join() -> Outcome {
         world.write_pages(0, &with_elements(&format!("SADD {key}"), 0..60))?;
     }
     world.script(0, &format!("{}; DEL dead", with_elements("SREM set", 0..10)))?;
-    assert!(world.machines[0].serving().is_some_and(|node| node.view.get().is_alone()));
+    assert!(world.machines[0].serving().is_some_and(|node| node.view.get().is_standalone()));
     // The join interrupts the writes of the list.
     let mut length = 100;
     (1..3).for_each(|node| world.start(node));

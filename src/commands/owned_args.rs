@@ -6,12 +6,12 @@ use super::Args;
 
 /// Arguments in one buffer.
 #[derive(Debug, Clone, Default)]
-pub struct Packed {
+pub struct OwnedArgs {
     bytes: Vec<u8>,
     ends: SmallVec<[usize; 4]>,
 }
 
-impl Packed {
+impl OwnedArgs {
     /// Copies the arguments.
     pub fn of(args: Args<'_>) -> Self {
         let mut packed = Self::default();
