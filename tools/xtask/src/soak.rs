@@ -39,13 +39,14 @@ pub(crate) const RELEASE: [&str; 9] =
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// At least this long; every event happens once in any case, which takes about twelve minutes
+    /// At least this long; every event happens once in any case, and the steady state lasts
+    /// eight minutes, which takes about twenty
     #[arg(long, default_value_t = 0)]
     minutes: u64,
     /// Chooses the order of events, their nodes and the clients' requests; from the clock unless told
     #[arg(long)]
     seed: Option<u64>,
-    /// Only these events, once each and in this order
+    /// Only these events, once each and in this order; memory and disk are then not judged
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with = "minutes")]
     events: Vec<Event>,
     /// Take annulus and annulus-load from this directory instead of making a release build
@@ -97,7 +98,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     std::fs::write(&plot, usage.plot()?).map_err(at(&plot))?;
     println!("\n{}\n{}plots of memory and disk: {}", soak.report, usage.table(soak.report.steady), plot.display());
     outcome.and_then(|()| usage.check(soak.report.steady)).map_err(|why| format!("seed {seed}: {why}"))?;
-    println!("passed: no abort, lost write or wrong answer");
+    let resources = if soak.report.steady.is_some() { "level off" } else { "were not judged" };
+    println!("passed: no abort, lost write or wrong answer; memory and disk {resources}");
     Ok(())
 }
 
@@ -162,7 +164,7 @@ impl Soak<'_> {
                 }
             }
             let steady_from = Instant::now();
-            while began.elapsed() < length || steady_from.elapsed() < length / 4 {
+            while began.elapsed() < length || steady_from.elapsed() < resources::STEADY_MIN.max(length / 4) {
                 self.phase(Event::Steady)?;
             }
             self.report.steady = Some((steady_from, Instant::now()));

@@ -12,7 +12,7 @@ use super::Setup;
 use super::cluster::{Cluster, NODES, PASSWORD};
 use super::events::Event;
 use super::report::Report;
-use crate::shell::at;
+use crate::shell::{self, at};
 
 /// The workloads that the last release serves too.
 const WORKLOADS: &str = "set,siblings,register,delete,cart,queue,sorted-set";
@@ -20,14 +20,17 @@ const WORKLOADS: &str = "set,siblings,register,delete,cart,queue,sorted-set";
 const BACKGROUND: [(&str, &str); 3] = [
     ("items", "--key-prefix item: --keys 20000 --value-bytes 500-4000 --gets 30 --rate 120"),
     ("sessions", "--key-prefix session: --workload insert --rate 50"),
-    ("leaderboard", "--workload leaderboard --keys 20000 --preload --rate 20"),
+    ("leaderboard", "--workload leaderboard --keys 20000 --rate 20"),
 ];
+/// Fills the leaderboard through one node, which redirects nothing.
+const PRELOAD: &str = "run --workload leaderboard --keys 20000 --preload --rate 20 --duration 1s --endpoint";
 /// The time for a load to inject its faults and to verify its writes.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(600);
 /// A missed service level is reported, and fails no soak: the nodes and clients share a machine.
 const TOLERATED: &str = "the service level was missed";
 
 pub(super) fn start_background(setup: &Setup, cluster: &Cluster) -> Result<Vec<Process>, String> {
+    shell::output(load_generator(setup, cluster, "app").args(PRELOAD.split(' ')).arg(cluster.endpoint(0)))?;
     let start = |(name, flags): &(&str, &str)| {
         let mut load = load_generator(setup, cluster, "app");
         load.args([

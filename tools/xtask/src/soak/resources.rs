@@ -14,7 +14,7 @@ use crate::paper::plot::{self, AMBER, BLUE, Chart, GREEN, GREY, Mark, RED, Scale
 const INTERVAL: Duration = Duration::from_secs(5);
 const MIB: f64 = (1 << 20) as f64;
 /// A shorter steady state cannot show a level: caches still fill, and compaction has hardly begun.
-const STEADY_MIN: Duration = Duration::from_secs(8 * 60);
+pub(super) const STEADY_MIN: Duration = Duration::from_secs(8 * 60);
 /// From the first to the second half of the steady state, a node's median may grow by this factor and by so many MiB.
 const GROWTH_FACTOR_MAX: f64 = 1.1;
 const GROWTH_MIB_MAX: f64 = 16.0;
@@ -98,21 +98,21 @@ impl Usage {
             for (node, samples) in nodes.iter().enumerate() {
                 let peak = samples.iter().map(|sample| sample.1).fold(0.0, f64::max);
                 let halves = steady.and_then(|steady| halves(samples, steady));
-                let halves =
-                    halves.map_or("too short to judge".into(), |[first, second]| format!("{first:.0}, {second:.0}"));
+                let halves = halves.map_or("not judged".into(), |[first, second]| format!("{first:.0}, {second:.0}"));
                 text += &format!("{:<26}{peak:>9.0}  {halves}\n", format!("{name} of node {node}"));
             }
         }
         text
     }
 
-    /// Fails if a node's memory or disk still grows in the steady state.
+    /// Fails if a node's memory or disk still grows in the steady state, or was not measured for long enough.
     pub(super) fn check(&self, steady: Option<(Instant, Instant)>) -> Result<(), String> {
+        let Some(steady) = steady else { return Ok(()) };
         for Quantity { name, nodes } in &self.quantities {
             for (node, samples) in nodes.iter().enumerate() {
-                if let Some([first, second]) = steady.and_then(|steady| halves(samples, steady))
-                    && second > first * GROWTH_FACTOR_MAX + GROWTH_MIB_MAX
-                {
+                let [first, second] =
+                    halves(samples, steady).ok_or(format!("the {name} of node {node} has too few samples"))?;
+                if second > first * GROWTH_FACTOR_MAX + GROWTH_MIB_MAX {
                     return Err(format!("the {name} of node {node} grows from {first:.0} to {second:.0} MiB"));
                 }
             }
@@ -157,5 +157,6 @@ mod tests {
     fn a_leak_fails_and_a_sawtooth_does_not() {
         assert_eq!(check(12, |minute| 200 + 10 * minute), Err("the memory of node 0 grows from 230 to 290 MiB".into()));
         assert_eq!(check(12, |minute| 200 + 50 * (minute % 3)), Ok(()));
+        assert_eq!(check(7, |_| 200), Err("the memory of node 0 has too few samples".into()));
     }
 }
