@@ -36,7 +36,7 @@ impl Answers for ReplyRouter<'_> {
             | ReplyTo::Gather { .. }
             | ReplyTo::Walk { .. }
             | ReplyTo::Emptying { .. }
-            | ReplyTo::MultiStepCommand { .. }
+            | ReplyTo::Rounds { .. }
             | ReplyTo::Listing { .. }
             | ReplyTo::Survey { .. }
             | ReplyTo::Trace { .. }
@@ -68,7 +68,7 @@ impl ReplyRouter<'_> {
             ReplyTo::Nobody => {}
             ReplyTo::Gather { gather, part } => {
                 let Some(merged) = self.routing.fill(gather, part, reply) else { return };
-                if let ReplyTo::MultiStepCommand { number } = merged.to() {
+                if let ReplyTo::Rounds { number } = merged.to() {
                     return self.routing.end_round(number, merged.into_parts());
                 }
                 if merged.to() == ReplyTo::Nobody {
@@ -87,7 +87,7 @@ impl ReplyRouter<'_> {
                     Reply::Ready
                 });
             }
-            ReplyTo::MultiStepCommand { .. } | ReplyTo::Listing { .. } => {
+            ReplyTo::Rounds { .. } | ReplyTo::Listing { .. } => {
                 unreachable!("the units of a round answer through a gather")
             }
             ReplyTo::Walk { walk } => {

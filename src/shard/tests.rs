@@ -475,7 +475,7 @@ impl Cluster {
         replies
     }
 
-    /// ReplyKind, settles, and gives the replies.
+    /// Says, settles, and gives the replies.
     fn ask(&mut self, client: usize, commands: &str) -> Vec<String> {
         self.say(client, commands);
         self.settle();

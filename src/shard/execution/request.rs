@@ -62,7 +62,7 @@ pub enum ReplyTo {
         emptying: u32,
     },
     /// A multi-round command that this core coordinates.
-    MultiStepCommand {
+    Rounds {
         /// Index of the command.
         number: u32,
     },
@@ -115,7 +115,7 @@ impl ReplyTo {
             Self::Core { .. }
             | Self::Peer { .. }
             | Self::Emptying { .. }
-            | Self::MultiStepCommand { .. }
+            | Self::Rounds { .. }
             | Self::Listing { .. }
             | Self::Trace { .. } => {
                 unreachable!("a request is forwarded once: the core it reaches has what it is about")

@@ -189,7 +189,7 @@ impl<D: Disk> Dispatch<'_, D> {
             return self.routing.end_round(number, Vec::new());
         }
         let (protocol, asker) = self.routing.rounds.get_mut(number).reply_as;
-        let to = (ReplyTo::MultiStepCommand { number }, protocol);
+        let to = (ReplyTo::Rounds { number }, protocol);
         let mut gather = Gather::new(GatherKind::Positions, to, (units.len(), true), 0);
         // The round that writes has one unit.
         if units.len() > 1 && matches!(self.routing.rounds.get_mut(number).job, Job::Combine(_)) {

@@ -58,7 +58,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let partition = slot::partition(slot::of_key(command[at]), self.core.map.partitions());
         let (origin, name) = (serde_json::to_vec(&origin).expect("three numbers"), database.name(command[at]));
         let part = [&[args[0], &origin], &command[..at], &[&name], &command[at + 1..]].concat();
-        let to = (ReplyTo::MultiStepCommand { number: self.add_job(Job::Trace, true) }, self.requester.client.protocol);
+        let to = (ReplyTo::Rounds { number: self.add_job(Job::Trace, true) }, self.requester.client.protocol);
         self.requester.replies.exempt_last_from_timing();
         let gather = self.routing.gathers.insert(Gather::new(GatherKind::Positions, to, (1, true), 0));
         self.give(self.core.map.core_of(partition), row, partition, &part, ReplyTo::Gather { gather, part: 0 });
