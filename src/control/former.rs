@@ -11,6 +11,7 @@
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Entry, Membership, Role};
 use annulus_cluster::control_plane::node::{MapChange, NodeEvent};
+use annulus_object::Actor;
 
 use super::{Control, Fatal, Host};
 use crate::node_meta::{self, NodeMeta};
@@ -56,7 +57,7 @@ fn silent_here(own: NodeId, map: &Membership, is_up: impl Fn(NodeId) -> bool) ->
     let (node, entry) = members().find(|(node, entry)| is_here(entry) && !is_up(*node))?;
     // If all incarnations are used up, the node keeps its new id.
     let incarnation = entry.incarnation_most().max(own_entry.incarnation_most());
-    let can_return = incarnation < u16::MAX && members().any(|(node, _)| is_up(node));
+    let can_return = incarnation < Actor::INCARNATION_MAX && members().any(|(node, _)| is_up(node));
     can_return.then_some((node, incarnation))
 }
 

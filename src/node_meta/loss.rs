@@ -66,8 +66,9 @@ impl NodeMeta {
         self.clean = false;
         self.note_loss(Loss::Restored);
         if self.cluster.has_others {
-            let skipped_to = self.incarnation.checked_add(SKIPPED_INCARNATIONS + u16::from(random));
-            self.incarnation = skipped_to.filter(|next| *next < Actor::INCARNATION_MAX).unwrap_or(self.incarnation);
+            // At the last incarnation the next start takes a new node id.
+            let skipped_to = self.incarnation.saturating_add(SKIPPED_INCARNATIONS + u16::from(random));
+            self.incarnation = skipped_to.min(Actor::INCARNATION_MAX);
         }
     }
 

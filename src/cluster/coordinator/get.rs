@@ -579,7 +579,9 @@ impl Get {
             match verdict {
                 // Without a replica, only all fallbacks together know what this side has written.
                 Verdict::Met if has_own && !self.tally.trusts_absent || is_settled => self.answer(context),
-                _ if is_settled && self.begins_anew(context) => return,
+                _ if (is_settled || self.is_late && self.tally.has_mixed_routes()) && self.begins_anew(context) => {
+                    return;
+                }
                 _ if is_settled => self.answer_what_is_known(context),
                 _ => return,
             }

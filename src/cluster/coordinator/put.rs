@@ -250,9 +250,9 @@ impl Put {
 
     fn on_gathered(&mut self, context: &mut EventContext<'_>, id: Handle) {
         match self.gathered.verdict() {
-            Verdict::Pending => {}
+            Verdict::Pending if !self.gathered.has_mixed_routes() => {}
             Verdict::Met => self.stamp(context, id, None),
-            Verdict::Impossible => self.await_nodes(context, None),
+            Verdict::Pending | Verdict::Impossible => self.await_nodes(context, None),
         }
     }
 

@@ -540,6 +540,12 @@ impl ReadTally {
         }
     }
 
+    /// Whether enough replicas have replied for PR, but under different routes. They will soon agree (rule S23).
+    pub(crate) fn has_mixed_routes(&self) -> bool {
+        let replied = || self.witnesses.iter().filter(|witness| witness.counts && witness.has_answered()).count();
+        self.is_rebalancing && replied() >= usize::from(self.need.1) && !self.has_primaries()
+    }
+
     /// Whether enough replicas have replied for both R and PR.
     #[must_use]
     pub fn has_owners(&self) -> bool {

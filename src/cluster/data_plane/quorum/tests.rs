@@ -238,6 +238,7 @@ fn verdicts_around_a_handoff() -> [Verdict; 2] {
     tally.answer_under(holder, Knowing::Absent, true, ROUTES);
     [target, third].map(|replying| {
         tally.answer_under(replying, Knowing::Absent, true, after);
+        assert_eq!(tally.has_mixed_routes(), tally.verdict() == Verdict::Pending);
         tally.verdict()
     })
 }

@@ -11,6 +11,7 @@ use super::ReadObject;
 use crate::commands::data::is_same_value;
 use crate::commands::draft::rivals_among;
 
+const SPARED_BYTES_MAX: usize = 15 << 20;
 /// A tombstone that discards no write under last-writer-wins.
 const NO_VALUE: Write<'static> =
     Write { value_dot: Some(Dot::new(Clock::ZERO.next(), Actor::CLAIMS)), ..Write::DELETE };
@@ -41,14 +42,24 @@ impl<'a> ReadObject<'a> {
         (if omits_value { NO_VALUE } else { write }, context)
     }
 
-    /// Whether a plain value hides all Paxos writes. The prepare has spread that value to a majority, so a read needs no
-    /// rewrite, which would replace a Paxos sibling.
-    pub(in crate::shard::execution) fn shows_plain_value(&self) -> bool {
+    /// Whether a read goes without a rewrite, which could replace a sibling that no client has read (rules S21 and S22).
+    pub(in crate::shard::execution) fn needs_no_rewrite(&self) -> bool {
+        let may_drop = |shown: SiblingRef<'_>| shown.dot.actor != Actor::CLAIMS || !self.has_room_for_copy();
+        (self.shows_plain_value() || self.shown.is_some_and(may_drop) && self.awaits_merge())
+            && !mutated(Mutation::ReadRewritesPlainValue)
+    }
+
+    /// Whether it stays within a record's 32 MiB together with a copy of its value.
+    pub(in crate::shard::execution) fn has_room_for_copy(&self) -> bool {
+        self.encoded().len() <= SPARED_BYTES_MAX
+    }
+
+    /// Whether a plain value hides all Paxos writes. The prepare has spread that value to a majority.
+    fn shows_plain_value(&self) -> bool {
         let plain = self.shown.filter(|shown| shown.dot.actor != Actor::CLAIMS && shown.value_dot.is_none());
         let Some(plain) = plain.filter(|_| !self.is_folded()) else { return false };
         // A later delete may be in doubt, and hide a newer value.
         self.siblings().all(|other| other.is_live(self.now_ms) || other.dot.clock < plain.dot.clock)
-            && !mutated(Mutation::ReadRewritesPlainValue)
     }
 
     /// Whether a client has yet to merge its siblings (rule S22).
@@ -86,6 +97,23 @@ mod tests {
     use annulus_object::encode_object;
 
     use super::*;
+
+    #[test]
+    fn values_of_dyn_put_without_room_for_a_copy_are_not_written_again() {
+        let dot = |clock, actor| Dot::new(Clock::from_raw(clock).unwrap(), actor);
+        let dots = [dot(1, Actor::new(1, 1).versioned()), dot(2, Actor::CLAIMS)];
+        for (bytes, is_rewritten) in [(1, true), (SPARED_BYTES_MAX, false)] {
+            let values = [vec![1; bytes], vec![2]];
+            let siblings = [0, 1].map(|at| SiblingRef { value: Some(&values[at]), ..SiblingRef::tombstone(dots[at]) });
+            let mut encoded = Vec::new();
+            encode_object(
+                &Context::from_parts(Clock::ZERO, dots.map(|it| (it.actor, it.clock))),
+                siblings,
+                &mut encoded,
+            );
+            assert_eq!(ReadObject::new(&encoded, 10).needs_no_rewrite(), !is_rewritten);
+        }
+    }
 
     #[test]
     fn a_copy_is_not_left_beside_a_newer_set_that_has_expired() {

@@ -44,9 +44,6 @@ fn must_clean(round: &Round, object: &ReadObject<'_>) -> bool {
     }
 }
 
-/// An object of this size stays within a record's 32 MiB together with a copy of its value.
-const SPARED_BYTES_MAX: usize = 15 << 20;
-
 /// Whether a key has siblings that a copy of its value may spare (rule S21). Released versions replace them.
 #[inline]
 fn keeps_siblings(core: &Core, object: &ReadObject<'_>) -> bool {
@@ -59,7 +56,7 @@ fn keeps_siblings(core: &Core, object: &ReadObject<'_>) -> bool {
 #[inline]
 fn must_commit(core: &Core, round: &Round, object: &ReadObject<'_>, reach: Reach) -> bool {
     let needs_proof = |task: &Task| match task.job {
-        Job::Run(_) => reach != Reach::Owners && !(keeps_siblings(core, object) && object.shows_plain_value()),
+        Job::Run(_) => reach != Reach::Owners && !(keeps_siblings(core, object) && object.needs_no_rewrite()),
         // The engine of a standalone node also stops at a deferred write that has expired.
         Job::Cleanup(_) => {
             core.cluster.is_standalone() || reach != Reach::Owners && !mutated(Mutation::CleanupTrustsQuorumRead)
@@ -199,9 +196,7 @@ impl<D: Disk> Execution<D> {
             None if round.intent.is_some() || matches!(round.tasks[0].job, Job::Cleanup(_)) => {
                 object.rewrite_keeping_siblings()
             }
-            None if keeps_siblings(core, object) && object.encoded().len() <= SPARED_BYTES_MAX => {
-                object.rewrite_keeping_siblings()
-            }
+            None if keeps_siblings(core, object) && object.has_room_for_copy() => object.rewrite_keeping_siblings(),
             None => (rewrite(), None),
         };
         round.spared = sparing.is_some().then(|| Box::new(object.context()));

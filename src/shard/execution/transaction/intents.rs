@@ -63,7 +63,7 @@ impl<D: Disk> Execution<D> {
         let (before, sparing) = object.rewrite_keeping_siblings();
         let keeps_siblings = sparing.is_some();
         let context = sparing.unwrap_or_else(|| object.context());
-        let is_chosen = (*reach == Reach::Owners || object.latest().is_none() || object.shows_plain_value())
+        let is_chosen = (*reach == Reach::Owners || object.latest().is_none() || object.needs_no_rewrite())
             && !matches!(round.intent, Some(Outcome::Unlisted(_)));
         match (after, id) {
             (Some(after), Some(id)) => {

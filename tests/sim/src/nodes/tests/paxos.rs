@@ -185,13 +185,17 @@ fn siblings(world: &mut World, client: Client) -> String {
     world.ask_last(client, "DYN.GET k").split(' ').skip(4).step_by(2).collect::<Vec<_>>().join(" ")
 }
 
-/// The proposer of `k` restarts, and so does not know that its last write was committed (rule S18).
-fn siblings_after_failed_setnx(mut world: World) -> String {
+/// The proposer of `k` restarts, and so does not know that its last write was committed (rule S18). Returns its client.
+fn restart_proposer(world: &mut World) -> Client {
     let proposer = world.replicas_of("k")[0];
     world.crash(proposer, MILLISECOND, false);
     world.heal().unwrap();
     world.run_for(SECOND);
-    let client = world.client(proposer, 0);
+    world.client(proposer, 0)
+}
+
+fn siblings_after_failed_setnx(mut world: World) -> String {
+    let client = restart_proposer(&mut world);
     assert_eq!(world.ask(client, "SETNX k eggs; GET k"), [":0", &bulk("bread")]);
     siblings(&mut world, client)
 }
@@ -211,7 +215,7 @@ fn a_failed_setnx_keeps_an_older_paxos_sibling() {
 fn a_failed_setnx_keeps_an_older_plain_sibling() {
     let (mut world, clients) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
     world.isolate(2);
-    add_sibling(&mut world, clients[2], "milk");
+    assert_eq!(world.ask(clients[2], "SET k milk"), ["+OK"]);
     world.run_for(SECOND);
     assert_eq!(world.ask(clients[0], "SETNX k bread"), [":1"]);
     world.mend().unwrap();
@@ -242,26 +246,33 @@ fn a_new_expiry_drops_no_value_of_dyn_put() {
     }
 }
 
-/// Each side of a network partition writes `k`, and gives it an expiry. Returns the reply to a new expiry afterwards.
-fn expiry_after_split(write: impl Fn(&mut World, Client, &str)) -> String {
+/// Each side of a network partition writes `k`, and gives it an expiry. Returns the first word of the reply to a new expiry
+/// afterwards, and the values that are left.
+fn expiry_after_split(majority_is_first: bool, write: impl Fn(&mut World, Client, &str)) -> [String; 2] {
     let (mut world, clients) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
-    world.isolate(2);
-    for (client, value) in [(clients[2], "milk"), (clients[0], "bread")] {
-        write(&mut world, client, value);
-        assert_eq!(world.ask(client, "EXPIRE k 500"), [":1"]);
+    let [proposer, _, cut_off] = world.replicas_of("k")[..] else { panic!("it has three replicas") };
+    let sides = if majority_is_first { [proposer, cut_off] } else { [cut_off, proposer] };
+    world.isolate(cut_off);
+    for (node, value) in sides.into_iter().zip(["milk", "bread"]) {
+        write(&mut world, clients[node], value);
+        assert_eq!(world.ask(clients[node], "EXPIRE k 500"), [":1"]);
     }
     world.mend().unwrap();
     // A read of all replicas repairs them.
     assert!(world.ask_last(clients[0], "DYN.GET k R 3").starts_with("*3 "));
-    world.ask_last(clients[1], "EXPIRE k 900")
+    let client = restart_proposer(&mut world);
+    let reply = world.ask_last(client, "EXPIRE k 900");
+    [reply.split(' ').next().unwrap().into(), siblings(&mut world, client)]
 }
 
 #[test]
 fn a_new_expiry_chooses_among_sets_but_not_among_the_values_of_dyn_put() {
     let set =
         |world: &mut World, client, value: &str| assert_eq!(world.ask(client, &format!("SET k {value}")), ["+OK"]);
-    assert_eq!(expiry_after_split(set), ":1");
-    assert!(expiry_after_split(add_sibling).starts_with("-TOOMANYSIBLINGS "));
+    for majority_is_first in [false, true] {
+        assert_eq!(expiry_after_split(majority_is_first, set), [":1", "bread"]);
+        assert_eq!(expiry_after_split(majority_is_first, add_sibling), ["-TOOMANYSIBLINGS", "bread milk"]);
+    }
 }
 
 #[test]
