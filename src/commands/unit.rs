@@ -160,7 +160,7 @@ pub(crate) fn only_expires_or_deletes(row: &Row, args: Args<'_>) -> bool {
     let is_allowed = |(row, args): (&Row, Args<'_>)| match row.access_class(args) {
         Some(Access::Read) => {
             matches!(row.group, table::Group::Hash | table::Group::Set)
-                || matches!(row.name, "ttl" | "pttl" | "exists" | "type")
+                || matches!(row.name, "ttl" | "pttl" | "expiretime" | "pexpiretime" | "exists" | "touch" | "type")
         }
         Some(Access::Expiry | Access::Delete) => row.group != table::Group::String,
         _ => false,

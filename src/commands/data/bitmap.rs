@@ -61,9 +61,10 @@ fn setbit(call: &mut Call<'_>) -> Result<(), Stop> {
         Some(1) => mask,
         _ => return Err("ERR bit is not an integer or out of range".into()),
     };
-    if call.scope.collections.events.is_on() {
-        let changes = call.key.string()?.and_then(|old| old.get(index)).is_none_or(|old| old & mask != bit);
-        call.notify("setbit", changes);
+    let changes = call.key.string()?.and_then(|old| old.get(index)).is_none_or(|old| old & mask != bit);
+    call.notify("setbit", changes);
+    if !changes {
+        return call.reply.integer(bit != 0);
     }
     call.key.edit_string(index + 1, |string| {
         let old = string[index];

@@ -51,7 +51,10 @@ impl Halt {
     }
 
     fn too_many_keys() -> Self {
-        Self::at_limit(&format!("a transaction has at most {} keys", limits::TRANSACTION_KEYS_MAX))
+        let most = limits::TRANSACTION_KEYS_MAX;
+        Self::at_limit(&format!(
+            "a transaction has at most {most} keys, and a script or the patterns of SORT as many more"
+        ))
     }
 
     pub(super) fn when_full(limit: GrowthLimit) -> Self {

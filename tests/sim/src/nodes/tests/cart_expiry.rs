@@ -27,6 +27,15 @@ fn a_cut_off_cart_takes_a_sliding_expiry() {
     assert_eq!(world.ask(client, "HMGET cart:1 old new; TTL cart:1"), [&array(&["1", "100"]), ":-1"]);
 }
 
+#[test]
+fn a_cut_off_cart_takes_a_new_expiry_beside_any_read_of_its_expiry() {
+    let (mut world, [minority, ..]) = split_carts("HSET cart:1 old 1; EXPIRE cart:1 100");
+    for read in ["TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME", "EXISTS", "TOUCH"] {
+        let reply = world.ask_last(minority, &format!("MULTI; {read} cart:1; EXPIRE cart:1 100; EXEC"));
+        assert!(reply.starts_with("*2 :") && reply.ends_with(" :1"), "{read}: {reply}");
+    }
+}
+
 /// One side of a cart with ten seconds to live sends `before`, and the other `beside`. When the old expiry has long
 /// passed, the first side sends `after`. Returns the members and the time to live, for each side as the first.
 fn outcomes(before: &str, beside: &str, after: &str) -> [(String, usize); 2] {

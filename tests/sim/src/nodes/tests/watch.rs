@@ -232,3 +232,13 @@ fn a_flush_or_an_eviction_hides_no_change() {
     let _switched = switch(Some(Mutation::WatchIgnoresHorizons));
     assert!(commits_after(three_nodes(), flush) && commits_after(cache(), evict));
 }
+
+#[test]
+fn a_setbit_that_changes_nothing_is_no_change() {
+    let (mut world, [watcher, other, _]) = cluster::<3>(1);
+    for (bit, reply) in [(0, "*1 +OK"), (1, "*-1")] {
+        world.ask(watcher, "SET a 1; WATCH a");
+        assert_eq!(world.ask(other, &format!("SETBIT a 0 {bit}")), [":0"]);
+        assert_eq!(world.ask_last(watcher, "MULTI; SET b 1; EXEC"), reply);
+    }
+}
