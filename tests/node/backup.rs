@@ -257,6 +257,20 @@ fn an_unmounted_directory_is_noticed_after_a_restart_and_is_read_without_a_node(
 }
 
 #[test]
+fn a_string_that_the_target_cannot_take_is_found_before_anything_is_written() {
+    let directory = Directory::new("backup-large-string");
+    let path = directory.path().display();
+    let node = start(&directory, "node", &format!("--backup-to {path} --backup-every never"));
+    ask(&mut node.client(), &format!("MSET large {} small 1", "v".repeat((1 << 20) + 1)));
+    succeeds(node.port, "admin backup now");
+    let other = start(&directory, "other", "");
+    ask(&mut other.client(), "CONFIG SET proto-max-bulk-len 1mb");
+    assert!(fails(other.port, &format!("import --backup {path} --dry-run")).contains("--skip-unsupported"));
+    assert!(succeeds(other.port, &format!("import --backup {path} --skip-unsupported")).contains("large"));
+    assert_eq!(strings(&ask(&mut other.client(), "KEYS *")), ["small"]);
+}
+
+#[test]
 fn a_damaged_record_is_reported_and_stops_no_other_key() {
     let directory = Directory::new("backup-record");
     let (path, value) = (directory.path().display(), "v".repeat(2000));

@@ -183,7 +183,7 @@ impl Import {
             }
             Ok(summary)
         });
-        let advice = "Some keys are written. Run the import again with --replace.";
+        let advice = "Some keys may have been written. Run the import again with --replace.";
         let summary = written.map_err(|error| error.followed_by(advice))?;
         unless_gaps(&summary, self.report(&summary, None, began))
     }

@@ -80,7 +80,7 @@ impl Filter<'_> {
     fn has_room_for_each_element(self, value: &Value) -> bool {
         let fits = |bytes: usize| bytes + 2 * Element::OVERHEAD_BYTES + COLLECTION_HEADER_BYTES <= self.value_bytes_max;
         match value {
-            Value::String(_) => true,
+            Value::String(string) => string.len() <= self.value_bytes_max,
             Value::List(elements) | Value::Set(elements) => elements.iter().all(|element| fits(element.len())),
             Value::Hash(fields) => fields.iter().all(|(field, value)| fits(field.len() + value.len())),
             Value::ExpiringHash(fields) => {
