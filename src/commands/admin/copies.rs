@@ -61,8 +61,7 @@ fn fields(node: &Node, view: &ClusterView, protocol: Protocol) -> Fields {
 pub(crate) fn write_changed(node: &Node, protocol: Protocol, configured: &Configured, out: &mut Vec<u8>) {
     let (view, founding) = (node.view.get(), node.config.quorums.copies);
     let from = configured.before.copies().unwrap_or(founding);
-    let mut warnings = warnings(&node.config, &view, from, configured.after.target_copies().unwrap_or(from));
-    warnings.extend(super::keyspaces::unconfirmed(&view, configured, "number"));
+    let warnings = warnings(&node.config, &view, from, configured.after.target_copies().unwrap_or(from));
     let list = |out: &mut Vec<u8>| {
         writer::array_header(out, warnings.len());
         warnings.iter().for_each(|text| writer::bulk(out, text.as_bytes()));

@@ -122,13 +122,13 @@ pub(super) fn change(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer
     }
 }
 
-/// The warning that some members have not heard of a changed setting.
-pub(super) fn unconfirmed(view: &ClusterView, configured: &Configured, setting: &str) -> Option<String> {
+/// The warning that some members have not heard of a changed policy.
+fn unconfirmed(view: &ClusterView, configured: &Configured) -> Option<String> {
     let names: Vec<String> = configured.unaware.iter().take(NAMED_MAX).map(|node| name_of(view, *node)).collect();
     let more = if configured.unaware.len() > NAMED_MAX { " and others" } else { "" };
     (!names.is_empty()).then(|| {
         format!(
-            "not confirmed yet by {}{more}, where the old {setting} applies until the change arrives",
+            "not confirmed yet by {}{more}, where the old policy applies until the change arrives",
             names.join(", ")
         )
     })
@@ -149,7 +149,7 @@ pub(super) fn write_changed(
     };
     let (before, after) = (effective(&configured.before), effective(&configured.after));
     let mut warnings = advice::weakened(&before, &after);
-    warnings.extend(unconfirmed(&view, configured, "policy"));
+    warnings.extend(unconfirmed(&view, configured));
     let list = |out: &mut Vec<u8>| {
         writer::array_header(out, warnings.len());
         warnings.iter().for_each(|text| writer::bulk(out, text.as_bytes()));
