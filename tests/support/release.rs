@@ -24,14 +24,24 @@ pub fn sources(commit: &str) -> Result<PathBuf, String> {
 
 /// The last release's server: `ANNULUS_RELEASED_BINARY`, else a debug build, which takes minutes the first time.
 pub fn server() -> Result<PathBuf, String> {
+    build_server("debug", &["--config", "profile.dev.package.annulus.opt-level=0"])
+}
+
+/// As [`server`], but optimised, for heavy loads. Its build takes longer.
+pub fn optimised_server() -> Result<PathBuf, String> {
+    let settings = ["--config", "profile.release.lto='off'", "--config", "profile.release.codegen-units=16"];
+    build_server("release", &[&["--release", "--config", "profile.release.opt-level=2"][..], &settings].concat())
+}
+
+fn build_server(directory: &str, flags: &[&str]) -> Result<PathBuf, String> {
     if let Some(path) = std::env::var_os("ANNULUS_RELEASED_BINARY") {
         return Ok(path.into());
     }
     let sources = sources(LAST)?;
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.current_dir(&sources).args(["build", "--quiet", "--locked", "--bin", "annulus", "--target-dir", "target"]);
-    run(cargo.args(["--config", "profile.dev.package.annulus.opt-level=0"]))?;
-    Ok(sources.join("target/debug/annulus"))
+    run(cargo.args(flags))?;
+    Ok(sources.join("target").join(directory).join("annulus"))
 }
 
 fn run(command: &mut Command) -> Result<(), String> {

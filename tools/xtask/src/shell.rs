@@ -78,7 +78,8 @@ pub(crate) fn output(command: &mut Command) -> Result<String, String> {
     let text = shown(command);
     let output = command.output().map_err(|error| format!("{text}: {error}"))?;
     if !output.status.success() {
-        return Err(format!("{text}: {}\n{}", output.status, String::from_utf8_lossy(&output.stderr)));
+        let printed = [output.stdout, output.stderr].concat();
+        return Err(format!("{text}: {}\n{}", output.status, String::from_utf8_lossy(&printed)));
     }
     String::from_utf8(output.stdout).map_err(|_| format!("{text}: printed bytes that are no text"))
 }

@@ -123,7 +123,7 @@ impl Setup {
         Ok(Self {
             server: binaries.join("annulus"),
             load_generator: binaries.join("annulus-load"),
-            released_server: upgrades.then(support::release::server).transpose()?,
+            released_server: upgrades.then(support::release::optimised_server).transpose()?,
             bug: arguments.bug.clone(),
             javascript: install::node(&target.join("clients"))?,
             directory,
