@@ -108,7 +108,7 @@ pub(crate) struct Arguments {
     /// The servers listen on free ports from this one upwards [default: from about 20000]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..32_000))]
     first_port: Option<u16>,
-    /// Write the results of the suites peers and transactions into README.md and benches/; for plain release builds
+    /// Write the results into README.md and benches/; for plain release builds, and without a name all suites shown there
     #[arg(long, conflicts_with_all = ["quick", "pgo"])]
     update_docs: bool,
 }
@@ -146,7 +146,10 @@ impl Arguments {
     }
 
     fn is_wanted(&self, suite: &Suite) -> bool {
-        self.suites.is_empty() || self.suites.iter().any(|name| name == suite.name)
+        match self.suites.is_empty() {
+            true => !self.update_docs || publish::page_of(suite.name, &shell::root()).is_some(),
+            false => self.suites.iter().any(|name| name == suite.name),
+        }
     }
 
     fn programs(&self) -> Result<Programs, String> {
@@ -164,12 +167,10 @@ impl Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     let programs = arguments.programs()?;
     if arguments.update_docs {
-        let wanted = SUITES.iter().filter(|suite| arguments.is_wanted(suite)).map(|suite| suite.name);
-        let published: Vec<_> = wanted.filter(|name| publish::SUITES.contains(name)).collect();
-        if published.is_empty() {
-            return Err(format!("--update-docs needs the suite {}", publish::SUITES.join(" or ")));
+        if let Some(suite) = arguments.suites.iter().find(|suite| publish::page_of(suite, &shell::root()).is_none()) {
+            return Err(format!("--update-docs: no page of benches/ shows the suite {suite}"));
         }
-        published.iter().try_for_each(|suite| publish::check(suite, &programs, &shell::root()))?;
+        publish::check(&programs, &shell::root())?;
     }
     if !arguments.no_build {
         if arguments.pgo {
@@ -199,7 +200,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
         if let Some(failure) = &results.failure {
             println!("FAILED {}: {failure}", suite.name);
             failures.push(suite.name);
-        } else if arguments.update_docs && publish::SUITES.contains(&suite.name) {
+        } else if arguments.update_docs {
             publish::write(&results, &shell::root())?;
         }
     }

@@ -1,4 +1,4 @@
-//! Writes the results of the suites `peers` and `transactions` between their markers in `benches/` and `README.md`.
+//! Writes the results of a suite between its markers, on whichever page of `benches/` has them, and in `README.md`.
 //!
 //! Invariant: only a complete run beside the peers is written, and the text outside the markers stays as it is.
 
@@ -7,42 +7,45 @@ use super::peers::{self, BENCHMARK, HEADLINE, LOAD, NODE, PEERS, REPLICATED};
 use super::results::Metric::{self, CpuUs, P50Us, P99Us, Throughput};
 use super::results::{Results, Table};
 use super::server::Programs;
-use super::table::{absolute, ratio};
+use super::table::{self, absolute, ratio};
 use super::transactions;
 use super::verdict::median;
 use std::path::Path;
 
-pub(crate) const SUITES: [&str; 2] = [peers::SUITE, transactions::SUITE];
 const DETAILS_PAGE: &str = "benches/README.md";
-const TRANSACTIONS_PAGE: &str = "benches/transactions.md";
 const FRONT_PAGE: &str = "README.md";
 const COLUMNS: [(Metric, &str); 3] = [(Throughput, "requests/s"), (CpuUs, "CPU µs"), (P99Us, "p99 µs")];
 /// A smaller difference counts as a tie: rounds differ by more than this.
 const TIE_PERCENT: f64 = 5.0;
 
+/// The page of `benches/` that has a suite's markers, relative to `root`.
+pub(crate) fn page_of(suite: &str, root: &Path) -> Option<String> {
+    let files = std::fs::read_dir(root.join("benches")).ok()?.flatten();
+    let mut pages = files.filter_map(|file| Some(format!("benches/{}", file.file_name().to_str()?)));
+    pages.find(|page| page.ends_with(".md") && updated(&root.join(page), suite, "").is_ok())
+}
+
 /// Checks that the results can be written, before anything is measured.
-pub(crate) fn check(suite: &str, programs: &Programs, root: &Path) -> Result<(), String> {
-    let (is_installed, needed, pages) = match suite {
-        transactions::SUITE => (programs.redis.is_some(), "redis-server", &[TRANSACTIONS_PAGE][..]),
-        _ => (
-            programs.redis.is_some() && programs.valkey.is_some() && programs.benchmark.is_some(),
-            "valkey-server, redis-server and redis-benchmark",
-            &[DETAILS_PAGE, FRONT_PAGE][..],
-        ),
-    };
-    if !is_installed {
-        return Err(format!("--update-docs needs {needed} on the path; {DETAILS_PAGE} says how to install them"));
+pub(crate) fn check(programs: &Programs, root: &Path) -> Result<(), String> {
+    if programs.redis.is_none() || programs.valkey.is_none() || programs.benchmark.is_none() {
+        return Err(format!(
+            "--update-docs needs valkey-server, redis-server and redis-benchmark on the path; {DETAILS_PAGE} says how to \
+             install them"
+        ));
     }
-    pages.iter().try_for_each(|page| updated(&root.join(page), suite, "").map(drop))
+    updated(&root.join(FRONT_PAGE), peers::SUITE, "").map(drop)
 }
 
 /// Updates the suite's pages below `root`.
 pub(crate) fn write(results: &Results, root: &Path) -> Result<(), String> {
-    let sections = if results.suite == transactions::SUITE {
-        vec![(TRANSACTIONS_PAGE, beside_first(results).ok_or("a server was not measured")?)]
-    } else {
-        let rows = rows(results)?;
-        vec![(DETAILS_PAGE, details(results, &rows)), (FRONT_PAGE, headline(results, &rows))]
+    let page = page_of(&results.suite, root).ok_or("no page has the suite's markers")?;
+    let sections = match results.suite.as_str() {
+        transactions::SUITE => vec![(&*page, beside_first(results).ok_or("a server was not measured")?)],
+        peers::SUITE => {
+            let rows = rows(results)?;
+            vec![(&*page, details(results, &rows)), (FRONT_PAGE, headline(results, &rows))]
+        }
+        _ => vec![(&*page, summary(results))],
     };
     for (page, text) in sections {
         let path = root.join(page);
@@ -127,6 +130,16 @@ fn conditions(results: &Results) -> Vec<String> {
             runs().count()
         ),
     ]
+}
+
+/// The command, the conditions, the verdict and the tables.
+fn summary(results: &Results) -> String {
+    let mut lines = vec![String::new(), format!("    {} --update-docs", results.command), String::new()];
+    lines.extend(conditions(results));
+    lines.extend(results.verdict.iter().map(|line| format!("* {line}")));
+    lines.push(String::new());
+    lines.extend(table::brief(results));
+    lines.join("\n") + "\n"
 }
 
 /// The conditions, and for each metric a table of medians with their ratios to the first server's.

@@ -67,6 +67,16 @@ pub(crate) fn markdown(results: &Results) -> String {
     text
 }
 
+/// Each table's ratios, or its absolute figures if it compares nothing.
+pub(crate) fn brief(results: &Results) -> Vec<String> {
+    let of_table = |table: &Table| {
+        let lines = Some(ratios(table)).filter(|lines| !lines.is_empty()).unwrap_or_else(|| absolutes(table));
+        let caption = lines.first().map(|caption| format!("{}. {caption}", table.title));
+        caption.into_iter().chain(lines.into_iter().skip(1))
+    };
+    results.tables.iter().flat_map(of_table).collect()
+}
+
 /// The client's share says nothing as a ratio.
 fn is_compared(metric: Metric) -> bool {
     metric != Metric::ClientShare

@@ -120,9 +120,8 @@ fn only_the_text_between_the_markers_changes() {
 #[test]
 fn both_pages_have_their_markers_and_the_front_page_stays_short() {
     let results = results(|_, server| if server == NODE { [1e6, 100.0, 20_000.0] } else { [2e6, 50.0, 10_000.0] });
-    for (suite, page) in SUITES.into_iter().zip([DETAILS_PAGE, TRANSACTIONS_PAGE]) {
-        updated(&shell::root().join(page), suite, "").unwrap();
-    }
+    assert_eq!(page_of(peers::SUITE, &shell::root()).as_deref(), Some(DETAILS_PAGE));
+    assert_eq!(page_of("no-such-suite", &shell::root()), None);
     let page =
         updated(&shell::root().join(FRONT_PAGE), peers::SUITE, &headline(&results, &rows(&results).unwrap())).unwrap();
     let section = page.split("\n## ").find(|section| section.contains(&markers(peers::SUITE)[0])).unwrap();
@@ -140,4 +139,15 @@ fn a_table_beside_one_peer_has_ratios_and_no_gap() {
     }
     let text = beside_first(&results).unwrap();
     assert!(text.contains("\n| EVAL P16, redis-benchmark | 4.00 | 6.00 (1.50) |\n"), "{text}");
+}
+
+#[test]
+fn a_summary_has_ratios_or_else_absolute_figures() {
+    let mut results = mixed();
+    results.tables[0].contestants = vec![contestant(&Setup::new(NODE, Product::Redis, &[]))];
+    results.tables[0].columns = vec![CpuUs];
+    let row = |results: &Results| summary(results).lines().find(|line| line.starts_with("| EVAL")).map(String::from);
+    assert_eq!(row(&results).unwrap(), "| EVAL P16, redis-benchmark | annulus | 6.00 (6.00–6.00) |");
+    results.tables[0].pairs = vec![(NODE.into(), "redis".into())];
+    assert_eq!(row(&results).unwrap(), "| EVAL P16, redis-benchmark | annulus / redis | 1.50 (1.50–1.50) |");
 }
