@@ -16,6 +16,8 @@ pub mod error_replies;
 pub(crate) mod events;
 pub mod failures;
 pub(crate) mod fields;
+#[cfg(feature = "testing")]
+pub mod fuzzing;
 pub mod glob;
 pub(crate) mod growth;
 pub mod owned_args;

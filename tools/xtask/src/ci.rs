@@ -169,12 +169,10 @@ fn shipped_builds() -> Outcome {
     shell::run(&mut lint(&["check", "--release", "--workspace", "--locked", "--bin", "annulus"]))
 }
 
-/// The fuzz targets are a workspace of their own, whose runtime needs a nightly compiler to link: they are formatted and
-/// type-checked, with the versions that the product is built with, and run by hand (tests/fuzz).
+/// The fuzz targets are a workspace of their own. They are formatted and type-checked here; `cargo xtask fuzz` runs them.
 fn fuzz() -> Outcome {
-    let root = shell::root();
-    let (lock, manifest) = (root.join("tests/fuzz/Cargo.lock"), "tests/fuzz/Cargo.toml");
-    std::fs::copy(root.join("Cargo.lock"), &lock).map_err(|error| format!("{}: {error}", lock.display()))?;
+    let manifest = crate::fuzz::MANIFEST;
+    crate::fuzz::copy_lock_file()?;
     shell::run(&mut lint(&["fmt", "--check", "--manifest-path", manifest]))?;
     // Nothing is linked, so the fuzzer's own runtime need not be there: it takes a minute to compile.
     let runtime = shell::target().join("none/libfuzzer.a");

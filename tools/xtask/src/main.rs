@@ -1,5 +1,5 @@
-//! The project's own chores, run as `cargo xtask NAME`: ci, tidy, soak, clients, console, bench, instructions, paper,
-//! placement, pgo, site, package, semver, kernel.
+//! The project's own chores, run as `cargo xtask NAME`: ci, tidy, soak, fuzz, clients, console, bench, instructions,
+//! paper, placement, pgo, site, package, semver, kernel.
 //!
 //! Not part of the product. A chore prints what it does and ends with a status other than 0 when anything failed.
 
@@ -9,6 +9,7 @@ mod bench;
 mod ci;
 mod clients;
 mod console;
+mod fuzz;
 mod kernel;
 mod package;
 mod paper;
@@ -39,6 +40,8 @@ enum Chore {
     Tidy,
     /// Five nodes with all features in use, through an upgrade, faults and changes of members, for a long time
     Soak(soak::Arguments),
+    /// The parsers under libFuzzer
+    Fuzz(fuzz::Arguments),
     /// Unmodified clients of other languages against a node with two cores, and against three of which one dies
     Clients(clients::Arguments),
     /// The web console: types, lints and format of its JavaScript, then its views and the demo in headless Chromium
@@ -70,6 +73,7 @@ fn main() -> ExitCode {
         Chore::Semver(arguments) => semver::run(&arguments.commit),
         Chore::Tidy => tidy::run(),
         Chore::Soak(arguments) => soak::run(&arguments),
+        Chore::Fuzz(arguments) => fuzz::run(&arguments),
         Chore::Clients(arguments) => clients::run(&arguments),
         Chore::Console(arguments) => console::run(&arguments),
         Chore::Bench(arguments) => bench::run(&arguments),
