@@ -282,3 +282,21 @@ fn an_expiry_in_the_past_deletes_all_siblings() {
     add_sibling(&mut world, client, "bread");
     assert_eq!(world.ask(client, "GETEX k PXAT 1; EXISTS k"), [&bulk("bread"), ":0"]);
 }
+
+fn alternate_put_and_expire<const NODES: usize>() {
+    let (mut world, clients) = cluster::<NODES>(1);
+    let mut context = String::new();
+    for value in ["milk", "bread", "eggs"] {
+        world.say_bytes(clients[0], &["DYN.PUT", "k", value, "CONTEXT", &context].map(str::as_bytes));
+        context = world.receive(clients[0], 1)[0].split(' ').nth(1).unwrap().into();
+        assert_eq!(world.ask(clients[0], "EXPIRE k 100"), [":1"], "{value}");
+        world.run_for(50 * MILLISECOND);
+    }
+    assert_eq!(siblings(&mut world, clients[0]), "eggs");
+}
+
+#[test]
+fn a_context_covers_its_value_after_a_new_expiry() {
+    alternate_put_and_expire::<1>();
+    alternate_put_and_expire::<4>();
+}
