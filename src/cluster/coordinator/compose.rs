@@ -218,8 +218,9 @@ pub(crate) fn compose(
     if !stays.iter().all(is_loaded) {
         return Err(Obstacle::NeedValues);
     }
-    if let Some(loaded) = loaded.filter(|_| is_versioned) {
-        stays.retain(|dot| !loaded.siblings().any(|sibling| sibling.dot == *dot && has_seen_original(write, &sibling)));
+    // A new expiry has only copied the value that the client has written or read (rule S22).
+    if let Some((loaded, own)) = loaded.zip(write.own).filter(|(_, own)| is_versioned && own.actor.is_versioned()) {
+        stays.retain(|dot| !loaded.siblings().any(|sibling| sibling.dot == *dot && sibling.copy_of() == Some(own)));
     }
     // Another replica may have extended the value's expiry, and only the tombstone can stop that rewrite (rule S17).
     let deletes_live_value =
@@ -311,13 +312,6 @@ pub(crate) fn compose(
     }
     common.counters.siblings_warned += u64::from(stays.len() >= common.limits.siblings_warn && !may_join);
     Ok(Composed { dot, is_alone: stays.is_empty(), beside, acknowledge_by })
-}
-
-/// Whether a sibling only gives another expiry to a value of DYN.PUT that the write's client has seen (rule S22).
-fn has_seen_original(write: &WriteRef<'_>, sibling: &SiblingRef<'_>) -> bool {
-    let is_seen =
-        |original: Dot| write.own == Some(original) || write.context.is_some_and(|seen| seen.covers(original));
-    sibling.copy_of().is_some_and(|original| original.actor.is_versioned() && is_seen(original))
 }
 
 /// Dates a delete that leaves an intent: after the before-image if it has seen that, and else before all values. A rollback

@@ -250,9 +250,9 @@ impl Put {
 
     fn on_gathered(&mut self, context: &mut EventContext<'_>, id: Handle) {
         match self.gathered.verdict() {
-            Verdict::Pending if !self.gathered.has_mixed_routes() => {}
+            Verdict::Pending => {}
             Verdict::Met => self.stamp(context, id, None),
-            Verdict::Pending | Verdict::Impossible => self.await_nodes(context, None),
+            Verdict::Impossible => self.await_nodes(context, None),
         }
     }
 

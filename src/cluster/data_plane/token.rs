@@ -10,7 +10,9 @@
 //! damaged, made up or meant for another key. The empty text is the empty context.
 //!
 //! The own dot is that of a write that had siblings. As a context entry it would cover the actor's earlier dots, which
-//! this client has not read; by itself it covers only the client's own write.
+//! this client has not read; by itself it covers only the client's own write. It also names a value of DYN.PUT that the
+//! client has written or read, whose copies the next DYN.PUT replaces (rule S22). The context would not do: it covers
+//! values that had expired when they were read.
 //!
 //! Invariant: a token that decodes was encoded by a node of this cluster for the same key.
 
@@ -69,7 +71,7 @@ impl Token {
     /// The token for the reply to a write: see [`crate::data_plane::effect::Answer::Written`].
     #[must_use]
     pub fn of_write(dot: Dot, is_alone: bool, context: Context) -> Self {
-        Self { context, own: (!is_alone).then_some(dot) }
+        Self { context, own: (!is_alone || dot.actor.is_versioned()).then_some(dot) }
     }
 
     /// Appends the text for the key with this hash.

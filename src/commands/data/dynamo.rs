@@ -105,7 +105,8 @@ pub fn write_found(out: &mut Vec<u8>, object: &[u8], hash: u128, now_ms: u64) {
         live_siblings(object, now_ms).filter_map(|sibling| crate::commands::draft::string_of(sibling.value?).ok());
     let values: SmallVec<[&[u8]; 4]> = strings.collect();
     writer::array_header(out, 1 + values.len());
-    write_token(out, &seen_with(object), hash);
+    let own = live_siblings(object, now_ms).map(|sibling| sibling.made_by()).find(|birth| birth.actor.is_versioned());
+    write_token(out, &Token { own, ..seen_with(object) }, hash);
     values.iter().for_each(|value| writer::bulk(out, value));
 }
 

@@ -27,11 +27,8 @@ impl<'a> ReadObject<'a> {
         let Some(shown) = self.shown.filter(|_| self.has_rivals() && !self.is_folded()) else {
             return (write, None);
         };
-        let has_paxos_value = self
-            .siblings()
-            .any(|it| it.is_live(self.now_ms) && it.dot.actor == Actor::CLAIMS && !is_same_value(&it, &shown));
         // An older value must not outlast a SET that expires (rule S16).
-        if has_paxos_value && !self.is_persistent() {
+        if self.hides_paxos_value() && !self.is_persistent() {
             return (write, None);
         }
         let kept: Vec<_> = self.plain_values().collect();
@@ -44,9 +41,17 @@ impl<'a> ReadObject<'a> {
 
     /// Whether a read goes without a rewrite, which could replace a sibling that no client has read (rules S21 and S22).
     pub(in crate::shard::execution) fn needs_no_rewrite(&self) -> bool {
-        let may_drop = |shown: SiblingRef<'_>| shown.dot.actor != Actor::CLAIMS || !self.has_room_for_copy();
-        (self.shows_plain_value() || self.shown.is_some_and(may_drop) && self.awaits_merge())
+        (self.shows_plain_value() || self.awaits_merge() && self.rewrite_drops_value())
             && !mutated(Mutation::ReadRewritesPlainValue)
+    }
+
+    fn rewrite_drops_value(&self) -> bool {
+        self.hides_paxos_value() || !self.has_room_for_copy() || self.rewrite_keeping_siblings().1.is_none()
+    }
+
+    fn hides_paxos_value(&self) -> bool {
+        let is_hidden = |it: &SiblingRef<'_>| self.shown.is_some_and(|shown| !is_same_value(it, &shown));
+        self.siblings().any(|it| it.is_live(self.now_ms) && it.dot.actor == Actor::CLAIMS && is_hidden(&it))
     }
 
     /// Whether it stays within a record's 32 MiB together with a copy of its value.

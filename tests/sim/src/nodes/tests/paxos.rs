@@ -283,20 +283,47 @@ fn an_expiry_in_the_past_deletes_all_siblings() {
     assert_eq!(world.ask(client, "GETEX k PXAT 1; EXISTS k"), [&bulk("bread"), ":0"]);
 }
 
+/// Returns the context of the reply.
+fn put(world: &mut World, client: Client, value: &str, context: &str) -> String {
+    world.say_bytes(client, &["DYN.PUT", "k", value, "CONTEXT", context].map(str::as_bytes));
+    world.receive(client, 1)[0].split(' ').nth(1).unwrap().into()
+}
+
+fn read_context(world: &mut World, client: Client) -> String {
+    world.ask_last(client, "DYN.GET k").split(' ').nth(2).unwrap().into()
+}
+
 fn alternate_put_and_expire<const NODES: usize>() {
     let (mut world, clients) = cluster::<NODES>(1);
     let mut context = String::new();
     for value in ["milk", "bread", "eggs"] {
-        world.say_bytes(clients[0], &["DYN.PUT", "k", value, "CONTEXT", &context].map(str::as_bytes));
-        context = world.receive(clients[0], 1)[0].split(' ').nth(1).unwrap().into();
+        context = put(&mut world, clients[0], value, &context);
         assert_eq!(world.ask(clients[0], "EXPIRE k 100"), [":1"], "{value}");
         world.run_for(50 * MILLISECOND);
     }
-    assert_eq!(siblings(&mut world, clients[0]), "eggs");
+    let context = read_context(&mut world, clients[0]);
+    assert_eq!(world.ask(clients[0], "EXPIRE k 200"), [":1"]);
+    world.run_for(50 * MILLISECOND);
+    put(&mut world, clients[0], "tea", &context);
+    assert_eq!(siblings(&mut world, clients[0]), "tea");
 }
 
 #[test]
 fn a_context_covers_its_value_after_a_new_expiry() {
     alternate_put_and_expire::<1>();
     alternate_put_and_expire::<4>();
+}
+
+#[test]
+fn a_context_does_not_cover_the_extension_of_a_value_that_had_expired() {
+    let (mut world, [majority, _, cut_off]) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
+    add_sibling(&mut world, majority, "milk EX 4");
+    world.isolate(2);
+    assert_eq!(world.ask(majority, "EXPIRE k 1000"), [":1"]);
+    world.run_for(4 * SECOND);
+    assert_eq!(siblings(&mut world, cut_off), "");
+    let context = read_context(&mut world, cut_off);
+    world.mend().unwrap();
+    put(&mut world, majority, "bread", &context);
+    assert_eq!(siblings(&mut world, majority), "bread milk");
 }
