@@ -64,7 +64,7 @@ pub(crate) struct EngineKey<'a, D: Disk> {
 /// Why a change was not written.
 pub(crate) enum Unwritten {
     Refused(Refusal),
-    /// A new expiry is stored together with the value, and the value is not loaded.
+    /// A new expiry is stored together with the value, and the value is not loaded or needs a round.
     Stopped(Stop),
 }
 
@@ -108,6 +108,12 @@ impl<'a, D: Disk> EngineKey<'a, D> {
         }
     }
 
+    /// Whether DYN.PUT has written the key's value. Only a round makes a copy that names its original (rule S22).
+    fn has_versioned_value(&mut self) -> Result<bool, Stop> {
+        let now_ms = self.now_ms;
+        Ok(self.record()?.is_some_and(|it| it.shown(now_ms).is_some_and(|shown| shown.made_by().actor.is_versioned())))
+    }
+
     /// Writes the change that a command with these arguments has made.
     #[inline]
     pub(crate) fn write(&mut self, change: &Change, args: Args<'_>) -> Result<(), Unwritten> {
@@ -129,6 +135,9 @@ impl<'a, D: Disk> EngineKey<'a, D> {
                 self.put(value.bytes(args), *expires_at_ms)
             }
             Change::Expiry(expires_at_ms) => {
+                if self.has_versioned_value().map_err(Unwritten::Stopped)? {
+                    return Err(Unwritten::Stopped(Stop::NotLoaded));
+                }
                 let Some(stored) = self.bytes().map_err(Unwritten::Stopped)?.map(<[u8]>::to_vec) else {
                     return Ok(());
                 };
