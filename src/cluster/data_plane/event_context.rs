@@ -281,8 +281,12 @@ impl<'a> EventContext<'a> {
     /// Whether a node holds, may hold or is to hold data of a partition, by this node's routes.
     pub(crate) fn concerns(&self, partition: PartitionId, node: NodeId) -> bool {
         let routes = self.routes;
-        let lists =
-            [routes.owners(partition), routes.heirs(partition), routes.guests(partition), routes.ghosts(partition)];
+        let lists = [
+            routes.owners(partition),
+            routes.target_replicas(partition),
+            routes.guests(partition),
+            routes.ghosts(partition),
+        ];
         lists.iter().any(|nodes| nodes.contains(&node))
     }
 

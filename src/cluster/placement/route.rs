@@ -53,6 +53,12 @@ pub trait Routes {
     }
 
     /// The target replicas of a partition: those that the ring names.
+    fn target_replicas(&self, partition: PartitionId) -> &[NodeId] {
+        self.heirs(partition)
+    }
+
+    /// The released name of `target_replicas`. It holds the default, so that an old override still takes effect.
+    #[doc(hidden)]
     fn heirs(&self, partition: PartitionId) -> &[NodeId] {
         self.owners(partition)
     }

@@ -182,7 +182,7 @@ impl Rebalancer {
 
     fn follow_one(&mut self, context: &mut EventContext<'_>, partition: PartitionId) {
         let is_undecided = self.reports.contains_key(&partition);
-        let is_target = context.routes.heirs(partition).contains(&context.common.node);
+        let is_target = context.routes.target_replicas(partition).contains(&context.common.node);
         if !is_target {
             self.completed.remove(&partition);
         }
@@ -368,8 +368,11 @@ impl Rebalancer {
         }
         let offer = ExchangeMessage::Offer { round: leaving.round };
         let message = context.write_message(partition, RequestId::NONE, &Message::Exchange(offer));
-        for target_replica in
-            context.routes.heirs(partition).iter().filter(|target_replica| !leaving.promised.contains(target_replica))
+        for target_replica in context
+            .routes
+            .target_replicas(partition)
+            .iter()
+            .filter(|target_replica| !leaving.promised.contains(target_replica))
         {
             context.send(*target_replica, partition, &message);
         }
@@ -555,7 +558,7 @@ impl Handoff {
 
     /// Whether all target replicas have acknowledged.
     fn has_all(&self, context: &EventContext<'_>, partition: PartitionId) -> bool {
-        let mut targets = context.routes.heirs(partition).iter();
+        let mut targets = context.routes.target_replicas(partition).iter();
         match mutated(Mutation::OnePromiseIsEnough) {
             true => !self.promised.is_empty(),
             false => targets.all(|target_replica| self.promised.contains(target_replica)),
@@ -622,7 +625,7 @@ pub(crate) fn enough(owners: usize) -> usize {
 
 /// Whether this node is a complete target replica of a partition.
 fn keeps_all(context: &EventContext<'_>, partition: PartitionId) -> bool {
-    let is_target = context.routes.heirs(partition).contains(&context.common.node);
+    let is_target = context.routes.target_replicas(partition).contains(&context.common.node);
     is_target && context.is_holder(partition) && !context.routes.standing(partition).is_part
 }
 
@@ -634,14 +637,14 @@ fn knows_its_turn(context: &EventContext<'_>, partition: PartitionId) -> bool {
 
 /// Whether all target replicas of a partition are complete and up.
 fn may_be_copied(context: &EventContext<'_>, partition: PartitionId) -> bool {
-    let targets = context.routes.heirs(partition);
+    let targets = context.routes.target_replicas(partition);
     context.routes.standing(partition).are_heirs_whole
         && targets.iter().all(|target_replica| context.routes.is_up(*target_replica))
 }
 
 /// Whether this node is next to close. Outgoing holders close one at a time, so that writes find enough replicas.
 fn is_first_to_go(context: &EventContext<'_>, partition: PartitionId) -> bool {
-    let targets = context.routes.heirs(partition);
+    let targets = context.routes.target_replicas(partition);
     let goes = |node: &NodeId| !targets.contains(node) && context.routes.is_up(*node);
     holders(context, partition).filter(goes).min() == Some(context.common.node)
 }

@@ -47,7 +47,7 @@ impl Safety {
     pub fn of_routes(routes: &dyn Routes, partitions: u16, is_up: impl Fn(NodeId) -> bool) -> Self {
         let mut safety = Self::default();
         for partition in 0..partitions {
-            let (targets, owners) = (routes.heirs(partition), routes.owners(partition));
+            let (targets, owners) = (routes.target_replicas(partition), routes.owners(partition));
             safety.add(targets, owners, &routes.standing(partition), &is_up);
         }
         safety

@@ -495,7 +495,7 @@ fn receivers(
     partition: PartitionId,
     target: NodeId,
 ) -> Option<(SmallVec<[NodeId; 4]>, bool)> {
-    let (owners, targets) = (context.routes.owners(partition), context.routes.heirs(partition));
+    let (owners, targets) = (context.routes.owners(partition), context.routes.target_replicas(partition));
     if mutated(Mutation::HintToAnyOwner) {
         let any = owners.iter().find(|owner| **owner != context.common.node && context.is_usable(**owner));
         return any.map(|owner| (SmallVec::from_slice(&[*owner]), false));

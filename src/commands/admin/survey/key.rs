@@ -139,7 +139,7 @@ pub(super) fn merge(survey: &Survey, name: &[u8], partitions: u32) -> Fields {
     let mut copies: Vec<_> = replicas.iter().map(|node| (*node, "replica", own_copy(survey, *node))).collect();
     for node in survey.nodes.keys().copied().filter(|node| !replicas.contains(node)) {
         match own_copy(survey, node) {
-            object if routes.heirs(partition).contains(&node) => copies.push((node, "joining", object)),
+            object if routes.target_replicas(partition).contains(&node) => copies.push((node, "joining", object)),
             Some(object) => copies.push((node, "former", Some(object))),
             None => {}
         }

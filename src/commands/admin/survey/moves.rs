@@ -49,7 +49,7 @@ fn holders_of(view: &ClusterView, partition: u16) -> impl Iterator<Item = NodeId
         .owners(partition)
         .iter()
         .chain(view.routes.guests(partition))
-        .chain(view.routes.heirs(partition))
+        .chain(view.routes.target_replicas(partition))
         .copied()
 }
 
@@ -65,7 +65,7 @@ struct Move {
 }
 
 fn moves_of(view: &ClusterView, partition: u16) -> impl Iterator<Item = Move> {
-    let targets = view.routes.heirs(partition);
+    let targets = view.routes.target_replicas(partition);
     let mut old = holders_of(view, partition).filter(|node| !targets.contains(node));
     let mut new = targets.iter().copied().filter(move |node| !view.routes.is_complete_replica(partition, *node));
     std::iter::repeat_with(move || Move { from: old.next(), to: new.next() })
@@ -73,7 +73,7 @@ fn moves_of(view: &ClusterView, partition: u16) -> impl Iterator<Item = Move> {
 }
 
 fn waits_for(view: &ClusterView, partition: u16, one: Move) -> String {
-    let mut involved = one.to.into_iter().chain(one.from).chain(view.routes.heirs(partition).iter().copied());
+    let mut involved = one.to.into_iter().chain(one.from).chain(view.routes.target_replicas(partition).iter().copied());
     if let Some(down) = involved.find(|node| view.member(*node).is_some_and(|member| !member.is_up)) {
         return format!("{}: down", name_of(view, down));
     }
