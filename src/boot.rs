@@ -201,10 +201,15 @@ pub fn serve(config: Config) -> Result<(), BootError> {
         // A core that failed has reported it.
         let _ = core.join();
     }
-    store_end(&meta_file, &ended?)?;
+    let ended = ended?;
+    store_end(&meta_file, &ended)?;
     files.end();
     drop(http);
-    told.or_else(|error| anew::maybe_begin(error, &is_asked_to_stop))
+    told.or_else(|error| anew::maybe_begin(error, &is_asked_to_stop))?;
+    match ended.kept_everything {
+        true => Ok(()),
+        false => Err(BootError::Data("the node has ended after failed writes; its log has the cause".into())),
+    }
 }
 
 /// Rule: an actor that may have lost acknowledged writes never assigns a dot again.

@@ -3,6 +3,8 @@
 //! Invariant: the inventory starts before the first core opens its store, and is complete when the last core has
 //! stopped.
 
+use std::fs::File;
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,6 +13,7 @@ use super::{BootError, Report};
 use crate::config::{Config, Durability};
 use crate::env::disk::SharedInventory;
 use crate::node::Node;
+use crate::node::files::members_file;
 use crate::node_meta::SharedMeta;
 use crate::node_meta::inventory::Inventory;
 use crate::peers::core_inbox::CoreEvent;
@@ -25,6 +28,8 @@ pub(super) struct Files {
     meta: SharedMeta,
     /// A missing file has been logged. That happens once, not at every check.
     has_told: bool,
+    /// The data directory of a standalone node, until its file `members` is listed.
+    awaits_members: Option<PathBuf>,
 }
 
 impl Files {
@@ -34,7 +39,20 @@ impl Files {
         let failed = |error: std::io::Error| BootError::Data(format!("{}: {error}", config.data.display()));
         let inventory = (config.durability != Durability::Memory).then(begin).transpose().map_err(failed)?;
         let inventory = inventory.map(|inventory| Arc::new(Mutex::new(inventory)));
-        Ok(Self { inventory, meta: Arc::clone(meta), has_told: false })
+        let awaits_members = config.cluster.is_none().then(|| config.data.clone());
+        let mut files = Self { inventory, meta: Arc::clone(meta), has_told: false, awaits_members };
+        files.list_members();
+        Ok(files)
+    }
+
+    /// Lists the only copy of a standalone node's keyspaces, once its name is durable.
+    fn list_members(&mut self) {
+        let is_durable = |data: &mut PathBuf| {
+            data.join(members_file::FILE_NAME).exists() && File::open(data).and_then(|data| data.sync_all()).is_ok()
+        };
+        if self.awaits_members.take_if(is_durable).is_some() {
+            self.with(|inventory| inventory.add([members_file::FILE_NAME.to_owned()]));
+        }
     }
 
     /// Changes the inventory, if there is one.
@@ -69,6 +87,7 @@ impl Files {
                 Err(RecvTimeoutError::Timeout) => {}
             }
             self.follow_generation();
+            self.list_members();
             let Some(gone) = self.with(|inventory| inventory.look(LOOKS)).flatten() else { continue };
             if !std::mem::replace(&mut self.has_told, true) {
                 tracing::error!(
@@ -85,8 +104,9 @@ impl Files {
     }
 
     /// Completes the inventory, after all cores have stopped.
-    pub(crate) fn end(self) {
+    pub(crate) fn end(mut self) {
         self.follow_generation();
+        self.list_members();
         self.with(Inventory::end);
     }
 }

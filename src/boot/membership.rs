@@ -55,11 +55,16 @@ pub(super) fn secrets(config: &Config) -> Result<Option<ClusterSecrets>, BootErr
     secrets.map_err(|error| BootError::Secret(error.to_string()))
 }
 
-/// The stored membership map. An unreadable one is set aside, and the seeds supply a new one.
+/// The stored membership map. A member sets an unreadable one aside, and the seeds supply a new one.
 pub(super) fn stored_map(config: &Config) -> Result<Membership, BootError> {
     match members_file::read(&config.data) {
         Ok(map) => Ok(map.unwrap_or_default()),
         Err(error @ (MembersError::Io { .. } | MembersError::Newer { .. })) => Err(BootError::Data(error.to_string())),
+        Err(error) if config.cluster.is_none() => Err(BootError::Data(format!(
+            "{error}. It has this node's keyspaces: take it from a snapshot; or remove it, run `annulus admin \
+             forget-missing --data {}`, and set the keyspaces again",
+            config.data.display()
+        ))),
         Err(error) => {
             tracing::warn!(%error, "the stored membership map cannot be used: it is set aside, and the seeds are asked for the members and the keyspaces");
             let aside = members_file::set_aside(&config.data);

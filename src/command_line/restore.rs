@@ -155,10 +155,10 @@ fn restore_all(source: &Source, data: &Path, new_cluster: Option<&str>) -> Resul
         let advice = "restore another snapshot, or start the node and read about damage in `annulus help operations`";
         damaged(format!("it is restored, but has damage: {error}; {advice}"))
     })?;
-    let advice = member.advice(new_cluster).map(|advice| format!("\n{advice}")).unwrap_or_default();
+    let advice = member.advice(new_cluster);
     let cores = source.meta.cores;
     Ok(format!(
-        "restored {files} partition files and {segments} segments of {cores} cores, {bytes} bytes, to {}\nthe node takes a new incarnation when it starts{advice}",
+        "restored {files} partition files and {segments} segments of {cores} cores, {bytes} bytes, to {}\nthe node takes a new incarnation when it starts\n{advice}",
         data.display()
     ))
 }

@@ -1,5 +1,6 @@
 //! Missing data files: a node reports them, both at startup and while it runs.
 
+use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use support::directory::{Directory, files_below};
@@ -85,4 +86,41 @@ fn a_node_whose_files_are_removed_takes_no_more_writes() {
     assert_eq!(client.words("GET a").bytes(), b"1");
     wait_until("the log to tell why", || node.said().contains("was removed under the running node"));
     node.expect_alive();
+}
+
+#[test]
+fn a_node_that_takes_no_more_writes_exits_with_an_error() {
+    let directory = Directory::new("missing-exit");
+    let data = directory.path().join("data");
+    let mut node = options(&data).start();
+    let mut client = node.client();
+    client.words("SET a 1").expect_ok();
+    std::fs::remove_file(log(&data)).expect("our own file");
+    wait_until("writes to be refused", || client.words("SET b 1").error().is_some());
+    node.signal(Signal::TERM);
+    assert_eq!(node.wait_exit().code(), Some(1), "{}", node.said());
+}
+
+#[test]
+fn a_standalone_node_does_not_start_without_its_keyspaces() {
+    let directory = Directory::new("missing-members");
+    let data = directory.path().join("data");
+    let mut node = options(&data).start();
+    assert_eq!(node.client().words("DYN.ADMIN KEYSPACE SET s: ttl 1h").error(), None);
+    node.stop();
+    let (members, whole) = (data.join("members"), std::fs::read(data.join("members")).expect("it has the keyspace"));
+    let expect_refusal = || {
+        let (status, said) = options(&data).start_refused();
+        assert!(!status.success() && said.contains("members") && said.contains("forget-missing"), "{said}");
+    };
+    std::fs::write(&members, [&whole[..whole.len() - 1], &[!whole[whole.len() - 1]]].concat()).expect("our own file");
+    expect_refusal();
+    std::fs::remove_file(&members).expect("our own file");
+    expect_refusal();
+
+    std::fs::write(&members, whole).expect("our own file");
+    let mut node = options(&data).start();
+    node.client().words("SET s:1 v").expect_ok();
+    assert!(node.client().words("TTL s:1").integer() > 0);
+    node.stop();
 }

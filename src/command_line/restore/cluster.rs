@@ -21,6 +21,8 @@ use crate::node::files::replica_states_file;
 use crate::node::files::secrets::name_hash;
 use crate::node_meta::NodeMeta;
 
+const DRILL: &str = "for a drill, give it another --backup-to: its runs would count as the original's newest";
+
 /// The identity and membership map of the restored node.
 pub(super) struct Member {
     pub(super) meta: NodeMeta,
@@ -65,23 +67,26 @@ impl Member {
         }
     }
 
-    /// Advice for the operator, if any.
-    pub(super) fn advice(&self, new_cluster: Option<&str>) -> Option<String> {
+    /// Advice for the operator.
+    pub(super) fn advice(&self, new_cluster: Option<&str>) -> String {
         match (&self.map, new_cluster) {
-            (None, _) if self.meta.cluster.has_others => Some(
+            (None, _) if self.meta.cluster.has_others => {
                 "this snapshot does not know its cluster's members: if you restore all nodes, start them all before you join any"
-                    .to_owned(),
-            ),
-            (Some(map), Some(name)) => Some(format!(
+                    .to_owned()
+            }
+            (Some(map), Some(name)) => format!(
                 "start it with --cluster {name} and the other restored nodes as --seeds; the cluster has {} members",
                 map.iter().count()
-            )),
-            (Some(map), None) if self.meta.cluster.has_others => Some(format!(
+            ),
+            (Some(map), None) if self.meta.cluster.has_others => format!(
                 "its ring is {:016x}: if you restore all nodes, each must print the same, or a partition may be in no \
                  snapshot; with --cluster the nodes check that",
                 ring_digest(map)
-            )),
-            _ => None,
+            ),
+            (None, _) => format!(
+                "this snapshot has no file `members`, so the node has no keyspaces: if it had some, set them again\n{DRILL}"
+            ),
+            (Some(_), None) => DRILL.to_owned(),
         }
     }
 }
@@ -111,7 +116,7 @@ mod tests {
         let advice = |map: &Membership| {
             let mut meta = NodeMeta::found(1, 16).unwrap();
             meta.cluster.has_others = true;
-            Member { meta, map: Some(map.clone()) }.advice(None).unwrap()
+            Member { meta, map: Some(map.clone()) }.advice(None)
         };
         let (mut map, author) = (Membership::default(), NodeId::new(1));
         let mut printed = Vec::new();

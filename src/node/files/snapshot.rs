@@ -119,9 +119,8 @@ impl Desk {
         meta.clean = false;
         let users = users_file::read(&self.node.config.data).map_err(|error| error.to_string())?;
         on_mount(directory, move |directory| {
-            if let Some(map) = map {
-                members_file::write(directory, &map).map_err(|error| error.to_string())?;
-            }
+            // Even an empty map is written, so that a restore can report a missing one.
+            members_file::write(directory, &map.unwrap_or_default()).map_err(|error| error.to_string())?;
             if let Some(holdings) = holdings {
                 replica_states_file::write(directory, &holdings).map_err(|error| error.to_string())?;
             }
