@@ -81,7 +81,8 @@ impl Ledger {
         self.checked += 1;
         let sent = self.state(local).sent;
         match found.map(|value| content::check(key, value)) {
-            None if at_least == 0 => {}
+            // Until its first write is acknowledged, a key may hold whatever an earlier run left there.
+            _ if at_least == 0 => {}
             None => self.find_lost(key, format!("write {at_least} was acknowledged, nothing is there")),
             Some(Ok(sequence)) if sequence > sent => {
                 self.find_mismatch(key, format!("write {sequence} was never sent, the last was {sent}"));
@@ -177,5 +178,19 @@ mod tests {
         assert_eq!(counts(&ledger), (1, 0, 0));
         ledger.finish_read(0, 0, at_least, Some(&value(0, first)));
         assert_eq!(counts(&ledger), (2, 0, 1));
+    }
+
+    #[test]
+    fn a_leftover_value_is_a_finding_only_after_the_first_acknowledged_write() {
+        let mut ledger = Ledger::default();
+        let at_least = ledger.start_read(0);
+        ledger.finish_read(0, 0, at_least, Some(&value(0, 7)));
+        let first = ledger.start_write(0);
+        ledger.finish_read(0, 0, at_least, Some(b"of a run without --verify"));
+        assert_eq!(counts(&ledger), (2, 0, 0));
+        ledger.finish_write(0, first);
+        let at_least = ledger.start_read(0);
+        ledger.finish_read(0, 0, at_least, Some(&value(0, 7)));
+        assert_eq!(counts(&ledger), (3, 1, 0));
     }
 }
