@@ -249,6 +249,8 @@ impl RunArguments {
         let key_sizes = self.key_bytes.unwrap_or(Sizes { least: least_key, most: least_key });
         within("key-bytes", key_sizes.least, least_key, KEY_BYTES_MAX)?;
         within("key-bytes", key_sizes.most, least_key, KEY_BYTES_MAX)?;
+        self.check_length()?;
+        self.check_files()?;
         let unless_told = if self.count.is_some() { DURATION_MAX } else { DURATION };
         let settings = Settings {
             mode,
@@ -267,7 +269,7 @@ impl RunArguments {
             key_prefix: key_prefix.to_owned(),
             requests: self.requests(preset)?,
             value_sizes,
-            preload: self.preload || self.verify || self.preload_command.is_some(),
+            preload: self.preloads(),
             wait: within("wait", self.wait, 0, WAIT_MAX)?,
             verify: self.verify,
             warm_up: within_times("warm-up", self.warm_up)?,
@@ -280,6 +282,33 @@ impl RunArguments {
             Some(unused) if !settings.requests.is_empty() => Err(unused),
             _ => Ok(settings),
         }
+    }
+
+    /// Refuses a run that would neither measure nor preload anything.
+    fn check_length(&self) -> Result<(), BadOption> {
+        for (option, is_zero) in [("count", self.count == Some(0)), ("duration", self.duration == Some(Duration::ZERO))]
+        {
+            if is_zero && !self.preloads() {
+                return Err(BadOption { option, why: "must be more than 0, or nothing is measured".to_owned() });
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses one file for both reports. A device such as /dev/stdout can take both.
+    fn check_files(&self) -> Result<(), BadOption> {
+        let (Some(json), Some(html)) = (&self.json, &self.html) else { return Ok(()) };
+        let resolve = |path: &PathBuf| {
+            path.canonicalize().or_else(|_| std::path::absolute(path)).unwrap_or_else(|_| path.clone())
+        };
+        if resolve(json) == resolve(html) && (json.is_file() || !json.exists()) {
+            return Err(BadOption { option: "html", why: "names the same file as --json".to_owned() });
+        }
+        Ok(())
+    }
+
+    fn preloads(&self) -> bool {
+        self.preload || self.verify || self.preload_command.is_some()
     }
 
     fn open_loop(&self, rate: f64) -> Mode {
@@ -345,9 +374,13 @@ impl RunArguments {
         let mix = match self.workload {
             _ if !self.command.is_empty() => self.command.iter().map(Template::name).collect::<Vec<_>>().join(", "),
             Named::Mixed => format!("mixed, {} % reads", self.gets.unwrap_or(GETS_PERCENT)),
+            Named::Set if settings.write == Write::Incr => "incr".to_owned(),
             named => name(&named),
         };
         let spread = self.distribution.map(|spread| format!(", {}", name(&spread))).unwrap_or_default();
+        if settings.write == Write::Incr {
+            return format!("{mix}{spread}, counters");
+        }
         if !settings.requests.is_empty() && !unused::sends_values(settings) {
             return format!("{mix}{spread}");
         }
@@ -427,6 +460,9 @@ mod tests {
             ("--closed --verify --value-bytes 8", "value-bytes"),
             ("--closed --key-bytes 4", "key-bytes"),
             ("--closed --keys 0", "keys"),
+            ("--closed --count 0", "count"),
+            ("--closed --duration 0s", "duration"),
+            ("--closed --json z --html ./z", "html"),
             ("--closed --key-prefix longer: --key-bytes 16", "key-bytes"),
             ("--closed --workload hash --verify", "verify"),
             ("--closed --command PING --wait 1", "wait"),
@@ -449,5 +485,13 @@ mod tests {
         }
         assert!(time("x").is_err() && time("3 parsecs").is_err() && time("-1s").is_err());
         assert!(Arguments::try_parse_from(["annulus-load", "run", "--rate", "1", "--closed"]).is_err());
+    }
+
+    #[test]
+    fn increments_are_not_named_as_values() {
+        let name = |options| parse(options).workload_name(&settings(options).unwrap());
+        assert_eq!(name("--closed --workload set --write incr"), "incr, counters");
+        assert_eq!(name("--closed --workload a --write incr"), "a, counters");
+        assert_eq!(name("--closed --workload set"), "set, values of 100 B");
     }
 }
