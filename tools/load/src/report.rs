@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 /// Version of the stored format.
 pub(crate) const FORMAT: u32 = 1;
+/// The end of a run gives no meaningful rate if it is shorter than this many seconds.
+const PARTIAL_MIN_S: f64 = 0.1;
 
 /// One run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -127,6 +129,9 @@ pub(crate) struct Second {
     pub p999: f64,
     /// Largest.
     pub max: f64,
+    /// Its length in seconds, if the run ended within it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partial_s: Option<f64>,
 }
 
 /// The load generator's own performance.
@@ -177,6 +182,18 @@ pub(crate) struct Step {
     pub generator_limited: bool,
     /// The target was met.
     pub met: bool,
+}
+
+impl Second {
+    /// Converts one of its counts to a rate.
+    pub(crate) fn rate(&self, count: u64) -> f64 {
+        count as f64 / self.partial_s.filter(|length| *length > 0.0).unwrap_or(1.0)
+    }
+
+    /// False for the few last replies that follow a run's last whole second.
+    pub(crate) fn is_shown(&self) -> bool {
+        self.at == 0 || self.errors > 0 || self.partial_s.is_none_or(|length| length >= PARTIAL_MIN_S)
+    }
 }
 
 impl Latency {

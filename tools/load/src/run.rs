@@ -56,10 +56,11 @@ fn watch(ended: &Receiver<SecondTally>, threads: u32, quiet: bool) -> Vec<Second
     let mut seconds: Vec<Second> = Vec::new();
     let mut finish = |tally: &SecondTally| {
         let second = tally.report();
-        if !quiet {
-            let Second { at, replies, errors, p50, p99, max, .. } = second;
+        if !quiet && second.is_shown() {
+            let Second { at, errors, p50, p99, max, .. } = second;
+            let rate = second.rate(second.replies);
             let line = format!(
-                "{:>4} s {replies:>9}/s  errors {errors}  p50 {p50:.0} µs  p99 {p99:.0} µs  max {max:.0} µs",
+                "{:>4} s {rate:>9.0}/s  errors {errors}  p50 {p50:.0} µs  p99 {p99:.0} µs  max {max:.0} µs",
                 at + 1
             );
             // Stderr may be closed.

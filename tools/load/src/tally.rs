@@ -16,6 +16,7 @@ const ERROR_KINDS_MAX: usize = 32;
 /// Resolution and maximum of the latency histograms, in nanoseconds.
 const LEAST_NS: u64 = 100;
 const MOST_NS: u64 = 600_000_000_000;
+const SECOND_NS: u64 = 1_000_000_000;
 
 /// An empty histogram of latencies.
 pub(crate) fn histogram(digits: u8) -> Histogram<u64> {
@@ -30,12 +31,14 @@ pub(crate) struct SecondTally {
     replies: u64,
     errors: u64,
     latency: Histogram<u64>,
+    /// Less than a second if the run ended within it.
+    length_ns: u64,
 }
 
 impl SecondTally {
     /// An empty one.
     pub(crate) fn new(at: u64) -> Self {
-        Self { at, replies: 0, errors: 0, latency: histogram(2) }
+        Self { at, replies: 0, errors: 0, latency: histogram(2), length_ns: SECOND_NS }
     }
 
     /// Adds another thread's.
@@ -43,6 +46,7 @@ impl SecondTally {
         assert_eq!(self.at, other.at, "seconds are added to themselves");
         self.replies += other.replies;
         self.errors += other.errors;
+        self.length_ns = self.length_ns.max(other.length_ns);
         self.latency.add(&other.latency).expect("the same bounds");
     }
 
@@ -57,6 +61,7 @@ impl SecondTally {
             p99: latency.p99,
             p999: latency.p999,
             max: latency.max,
+            partial_s: (self.length_ns < SECOND_NS).then(|| self.length_ns as f64 / 1e9),
         }
     }
 }
@@ -143,6 +148,13 @@ impl Tally {
         }
     }
 
+    /// Passes the remaining seconds of a run that took `length_ns` to `ended`. The last is partial.
+    pub(crate) fn roll_to_end(&mut self, length_ns: u64, mut ended: impl FnMut(SecondTally)) {
+        self.roll(length_ns / SECOND_NS, &mut ended);
+        self.second.length_ns = length_ns % SECOND_NS;
+        self.roll(length_ns / SECOND_NS + 1, ended);
+    }
+
     /// Adds another thread's tally. Busy and elapsed time take the maximum.
     pub(crate) fn add(&mut self, other: &Self) {
         self.due += other.due;
@@ -210,5 +222,16 @@ mod tests {
         assert_eq!(tally.error_count(), 100);
         assert_eq!(tally.errors.len(), ERROR_KINDS_MAX + 1);
         assert_eq!(tally.errors["other"], 100 - ERROR_KINDS_MAX as u64);
+    }
+
+    #[test]
+    fn a_partial_second_is_scaled() {
+        let mut tally = Tally::new(0);
+        let mut seconds = Vec::new();
+        (0..100).for_each(|_| tally.reply(Operation::Read, 1_000));
+        tally.roll_to_end(250_000_000, |ended| seconds.push(ended.report()));
+        let [only] = &seconds[..] else { panic!("{seconds:?}") };
+        assert_eq!((only.replies, only.rate(only.replies), only.is_shown()), (100, 400.0, true));
+        assert!(!Second { at: 3, replies: 2, partial_s: Some(0.0002), ..Second::default() }.is_shown());
     }
 }

@@ -221,9 +221,9 @@ impl Worker {
 
     /// Waits for the last replies. A run that `--count` has ended lasts until the last of them.
     fn finish(&mut self, start: u64) -> Result<(), WorkerError> {
-        let ended = self.load.tally.elapsed_ns / 1_000_000_000;
         let deadline = Instant::now() + self.settings.timeout;
         while self.load.pending() > 0 && Instant::now() < deadline {
+            self.roll((self.now_ns() - start) / 1_000_000_000);
             let pending = self.load.pending();
             self.turn(&mut Source::Nothing, None)?;
             if self.load.is_exhausted() && self.load.pending() < pending {
@@ -238,7 +238,9 @@ impl Worker {
         }
         self.load.tally.sent_bytes = self.sent_bytes;
         self.load.tally.received_bytes = self.received_bytes;
-        self.roll(ended + 1);
+        let length_ns = self.now_ns() - start;
+        // The receiver is gone if the run was aborted.
+        self.load.tally.roll_to_end(length_ns, |ended| drop(self.shared.seconds.send(ended)));
         Ok(())
     }
 

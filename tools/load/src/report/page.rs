@@ -195,7 +195,8 @@ fn percentile_curve(report: &Report) -> Result<String, PageError> {
 
 fn throughput_over_time(seconds: &[Second]) -> Result<String, PageError> {
     let line = |name: &str, color, figure: fn(&Second) -> u64| {
-        let points = seconds.iter().map(|second| (second.at, (figure(second) as f64).min(MOST)));
+        let shown = seconds.iter().filter(|second| second.is_shown());
+        let points = shown.map(|second| (second.at, second.rate(figure(second)).min(MOST)));
         Line { name: name.to_owned(), color, pieces: pieces(points) }
     };
     let lines = [line("replies", 0, |second| second.replies), line("errors", RED, |second| second.errors)];

@@ -15,7 +15,16 @@ const HOSTILE_ESCAPED: &str = "&lt;script&gt;alert(&#39;&quot;&amp;&#39;)&lt;/sc
 /// A report with something in every field.
 pub(crate) fn full() -> Report {
     let operations = [("get", 180), ("set", 400)].map(|(name, us)| (name.to_owned(), distribution(us, 9_000)));
-    let second = |at| Second { at, replies: 6000, errors: at % 2, p50: 180.0, p99: 410.0, p999: 2100.0, max: 25_000.0 };
+    let second = |at| Second {
+        at,
+        replies: 6000,
+        errors: at % 2,
+        p50: 180.0,
+        p99: 410.0,
+        p999: 2100.0,
+        max: 25_000.0,
+        partial_s: None,
+    };
     let step = |rate: f64, met, generator_limited| Step {
         rate,
         throughput: rate - 2.0,

@@ -224,3 +224,12 @@ fn an_unused_option_is_a_warning() {
     assert!(output.status.success());
     assert!(String::from_utf8_lossy(&output.stderr).contains("warning: --gets: has no effect"), "{output:?}");
 }
+
+#[test]
+fn the_wait_for_the_last_replies_has_its_own_seconds() {
+    let server = Server::start(Faults { pauses: Some((1, Duration::from_millis(1900))), ..Faults::default() });
+    let (_, report) = run(server.port, "--closed --connections 1 --count 1 --warm-up 0s --timeout 60s");
+    let seconds = report["seconds"].as_array().expect("seconds");
+    assert_eq!(number(&report, "/seconds/0/replies"), 0.0, "{report}");
+    assert!(seconds.len() > 1 && seconds[seconds.len() - 1]["partial_s"].is_f64(), "{report}");
+}
