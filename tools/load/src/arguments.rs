@@ -172,6 +172,10 @@ pub(crate) struct RunArguments {
     /// Check every value that is read, and at the end that no acknowledged write is lost; implies --preload
     #[arg(long)]
     verify: bool,
+    /// Exit with status 4 if more than this share of the requests fails or gets no reply, or if a closed loop has no
+    /// success for more than this share of its time
+    #[arg(long, value_name = "PERCENT", conflicts_with = "slo")]
+    pub max_errors: Option<f64>,
     /// Write the report as JSON
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
@@ -251,6 +255,7 @@ impl RunArguments {
         within("key-bytes", key_sizes.most, least_key, KEY_BYTES_MAX)?;
         self.check_length()?;
         self.check_files()?;
+        within("max-errors", self.max_errors.unwrap_or(0.0), 0.0, 100.0)?;
         let unless_told = if self.count.is_some() { DURATION_MAX } else { DURATION };
         let settings = Settings {
             mode,
@@ -461,6 +466,7 @@ mod tests {
             ("--closed --key-bytes 4", "key-bytes"),
             ("--closed --keys 0", "keys"),
             ("--closed --count 0", "count"),
+            ("--closed --max-errors 101", "max-errors"),
             ("--closed --duration 0s", "duration"),
             ("--closed --json z --html ./z", "html"),
             ("--closed --key-prefix longer: --key-bytes 16", "key-bytes"),

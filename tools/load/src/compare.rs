@@ -13,7 +13,7 @@ use crate::report::text::{self, ALL, NOTHING, count, latency, per_second, percen
 use crate::report::{FORMAT, Latency, Report};
 
 /// Arguments that other lines compare, or that do not change what was measured.
-const COMPARED_ELSEWHERE: [&str; 13] = [
+const COMPARED_ELSEWHERE: [&str; 14] = [
     "--endpoint",
     "--json",
     "--html",
@@ -27,6 +27,7 @@ const COMPARED_ELSEWHERE: [&str; 13] = [
     "--slo",
     "--verify",
     "--quiet",
+    "--max-errors",
 ];
 /// Runs whose lengths differ by less than this share were equally long.
 const SAME_LENGTH: f64 = 0.05;
@@ -117,6 +118,7 @@ fn doubts(side: &str, report: &Report) -> Vec<String> {
     if let Some(found) = report.verification.as_ref().filter(|found| text::failed(found)) {
         lines.push(format!("{side}: verification {}", text::verification(found)));
     }
+    lines.extend(text::failure_warnings(report).iter().map(|warning| format!("{side}: {warning}")));
     if report.replies == 0 {
         lines.push(format!("{side} has no replies"));
     }

@@ -152,6 +152,7 @@ impl Load {
 
     /// Sets the time range in which due requests are measured.
     pub(crate) fn measure(&mut self, measured: std::ops::Range<u64>) {
+        self.tally.end_gap(measured.start);
         self.measured = measured;
     }
 
@@ -292,14 +293,23 @@ impl Load {
             return self.sent(connection, index, Outstanding { step, ..one });
         }
         if one.measured {
-            self.tally.reply(one.operation, now_ns.saturating_sub(one.due_ns));
+            self.count_reply(one, now_ns);
         }
+    }
+
+    fn count_reply(&mut self, one: Outstanding, now_ns: u64) {
+        self.tally.reply(one.operation, now_ns.saturating_sub(one.due_ns));
+        self.tally.end_gap(now_ns);
     }
 
     fn on_error_reply(&mut self, measured: bool, text: &[u8]) {
         let word = text.split(|byte| *byte == b' ').next().unwrap_or_default();
         self.was_redirected |= matches!(word, b"MOVED" | b"CLUSTERDOWN" | b"LOADING");
-        self.count_error(measured, &String::from_utf8_lossy(word));
+        let kind = String::from_utf8_lossy(word);
+        self.count_error(measured, &kind);
+        if measured {
+            self.tally.error_text(&kind, text);
+        }
     }
 
     fn count_error(&mut self, measured: bool, kind: &str) {

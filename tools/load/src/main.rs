@@ -45,6 +45,8 @@ use report::Report;
 const EXIT_VERIFICATION: u8 = 3;
 /// No request was answered, or the run could not start.
 const EXIT_FAILED: u8 = 1;
+/// The run missed an objective that an option has set.
+const EXIT_MISSED: u8 = 4;
 
 fn main() -> ExitCode {
     let Arguments { chore, credentials } = Arguments::parse();
@@ -94,12 +96,26 @@ fn run(arguments: &RunArguments) -> Result<ExitCode, Box<dyn std::error::Error>>
     report.endpoint.clone_from(&arguments.endpoint);
     report.workload = arguments.workload_name(&settings);
     write_report(arguments, &report)?;
-    let verified = report.verification.as_ref().is_none_or(|found| !report::text::failed(found));
-    Ok(match (verified, report.replies) {
-        (false, _) => ExitCode::from(EXIT_VERIFICATION),
-        (true, 0) => ExitCode::from(EXIT_FAILED),
-        (true, _) => ExitCode::SUCCESS,
-    })
+    let Some((status, reason)) = failure(arguments, &report) else { return Ok(ExitCode::SUCCESS) };
+    // Stderr may be closed.
+    let _ = writeln!(std::io::stderr(), "annulus-load: {reason}");
+    Ok(ExitCode::from(status))
+}
+
+/// The exit status and its reason, unless the run succeeded.
+fn failure(arguments: &RunArguments, report: &Report) -> Option<(u8, &'static str)> {
+    let failed_share = report.failed_share().max(report.outage_share());
+    if report.verification.as_ref().is_some_and(report::text::failed) {
+        Some((EXIT_VERIFICATION, "the verification failed"))
+    } else if report.due == 0 {
+        Some((EXIT_FAILED, "no request was due in the measured time"))
+    } else if report.replies == 0 {
+        Some((EXIT_FAILED, "no request succeeded"))
+    } else if arguments.max_errors.is_some_and(|percent| failed_share > percent / 100.0) {
+        Some((EXIT_MISSED, "the failures exceed --max-errors"))
+    } else {
+        None
+    }
 }
 
 fn write_report(arguments: &RunArguments, report: &Report) -> Result<(), Box<dyn std::error::Error>> {

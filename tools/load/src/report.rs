@@ -70,6 +70,12 @@ pub(crate) struct Report {
     /// Hits, misses and bytes; older reports lack them.
     #[serde(default)]
     pub traffic: Option<Traffic>,
+    /// The server's first text for each kind of error.
+    #[serde(default)]
+    pub first_errors: BTreeMap<String, String>,
+    /// In a closed loop: the seconds in which requests failed and none succeeded, in the thread with the most.
+    #[serde(default)]
+    pub outage_s: Option<f64>,
 }
 
 /// Hits, misses and bytes of the measured time.
@@ -182,6 +188,18 @@ pub(crate) struct Step {
     pub generator_limited: bool,
     /// The target was met.
     pub met: bool,
+}
+
+impl Report {
+    /// The share of the due requests that got an error or no reply, 0 to 1.
+    pub(crate) fn failed_share(&self) -> f64 {
+        self.due.saturating_sub(self.replies) as f64 / self.due.max(1) as f64
+    }
+
+    /// The share of a closed loop's time that was an outage, 0 to 1.
+    pub(crate) fn outage_share(&self) -> f64 {
+        self.outage_s.filter(|_| self.elapsed_s > 0.0).map_or(0.0, |outage_s| outage_s / self.elapsed_s)
+    }
 }
 
 impl Second {

@@ -132,6 +132,8 @@ fn report(settings: &Settings, loads: &[Load], seconds: Vec<Second>, started_uni
             sent_bytes_per_s: per_second(tally.sent_bytes),
             received_bytes_per_s: per_second(tally.received_bytes),
         }),
+        first_errors: tally.first_errors.clone(),
+        outage_s: (settings.mode == Mode::Closed).then(|| elapsed_s.min(tally.outage_ns as f64 / 1e9)),
     }
 }
 

@@ -99,6 +99,8 @@ mod tests {
             sweep: Vec::new(),
             slo_us: None,
             traffic: None,
+            first_errors: std::collections::BTreeMap::new(),
+            outage_s: None,
         }
     }
 

@@ -13,6 +13,10 @@ use crate::workload::Operation;
 
 /// Maximum number of distinct error kinds. Further kinds count as "other".
 const ERROR_KINDS_MAX: usize = 32;
+/// Maximum length of an error's text in the report.
+const ERROR_TEXT_BYTES_MAX: usize = 200;
+/// A shorter gap between successful requests is no outage.
+const OUTAGE_MIN_NS: u64 = 100_000_000;
 /// Resolution and maximum of the latency histograms, in nanoseconds.
 const LEAST_NS: u64 = 100;
 const MOST_NS: u64 = 600_000_000_000;
@@ -73,6 +77,13 @@ pub(crate) struct Tally {
     pub due: u64,
     /// Errors by kind.
     pub errors: BTreeMap<String, u64>,
+    /// The server's first text for each kind of error.
+    pub first_errors: BTreeMap<String, String>,
+    /// Total length of the gaps between successful requests in which a request failed.
+    pub outage_ns: u64,
+    /// When the current gap began, and whether a request has failed in it.
+    gap_start_ns: u64,
+    has_failed_in_gap: bool,
     /// Latencies by [`Operation::index`].
     pub latencies: Vec<Histogram<u64>>,
     /// Lookups that found something.
@@ -98,6 +109,10 @@ impl Tally {
         Self {
             due: 0,
             errors: BTreeMap::new(),
+            first_errors: BTreeMap::new(),
+            outage_ns: 0,
+            gap_start_ns: 0,
+            has_failed_in_gap: false,
             latencies: vec![histogram(3); Operation::NAMES.len() + templates],
             hits: 0,
             misses: 0,
@@ -126,8 +141,26 @@ impl Tally {
     /// Counts a failed request. `kind` is one word.
     pub(crate) fn error(&mut self, kind: &str) {
         self.second.errors += 1;
+        self.has_failed_in_gap = true;
         let known = self.errors.len() < ERROR_KINDS_MAX || self.errors.contains_key(kind);
         *self.errors.entry(if known { kind } else { "other" }.to_owned()).or_default() += 1;
+    }
+
+    /// Keeps the first text of a kind of error that was counted.
+    pub(crate) fn error_text(&mut self, kind: &str, text: &[u8]) {
+        if self.errors.contains_key(kind) && !self.first_errors.contains_key(kind) {
+            let text = String::from_utf8_lossy(&text[..text.len().min(ERROR_TEXT_BYTES_MAX)]);
+            self.first_errors.insert(kind.to_owned(), text.into_owned());
+        }
+    }
+
+    /// Ends a gap without successful requests: at each of them, and at both ends of the measured time.
+    pub(crate) fn end_gap(&mut self, now_ns: u64) {
+        let gap_ns = now_ns.saturating_sub(self.gap_start_ns);
+        if std::mem::take(&mut self.has_failed_in_gap) && gap_ns >= OUTAGE_MIN_NS {
+            self.outage_ns += gap_ns;
+        }
+        self.gap_start_ns = now_ns;
     }
 
     /// Requests that were answered.
@@ -155,7 +188,7 @@ impl Tally {
         self.roll(length_ns / SECOND_NS + 1, ended);
     }
 
-    /// Adds another thread's tally. Busy and elapsed time take the maximum.
+    /// Adds another thread's tally. Busy, elapsed and outage time take the maximum.
     pub(crate) fn add(&mut self, other: &Self) {
         self.due += other.due;
         self.hits += other.hits;
@@ -167,6 +200,10 @@ impl Tally {
             mine.add(theirs).expect("the same bounds");
         }
         self.lateness.add(&other.lateness).expect("the same bounds");
+        for (kind, text) in &other.first_errors {
+            self.first_errors.entry(kind.clone()).or_insert_with(|| text.clone());
+        }
+        self.outage_ns = self.outage_ns.max(other.outage_ns);
         self.busy_ns = self.busy_ns.max(other.busy_ns);
         self.elapsed_ns = self.elapsed_ns.max(other.elapsed_ns);
     }

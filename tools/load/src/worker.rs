@@ -236,6 +236,7 @@ impl Worker {
             there.into_iter().for_each(|id| self.ring.close(id));
             self.load.abandon("unanswered");
         }
+        self.load.tally.end_gap(start + self.load.tally.elapsed_ns);
         self.load.tally.sent_bytes = self.sent_bytes;
         self.load.tally.received_bytes = self.received_bytes;
         let length_ns = self.now_ns() - start;

@@ -48,9 +48,28 @@ fn line<'a>(text: &'a str, start: &str) -> Vec<&'a str> {
     found.unwrap_or_else(|| panic!("no line begins with {start:?}:\n{text}")).split_whitespace().collect()
 }
 
+fn without_errors() -> Report {
+    Report { due: full().replies, errors: BTreeMap::new(), first_errors: BTreeMap::new(), ..full() }
+}
+
+#[test]
+fn failed_requests_are_a_warning() {
+    let errors = BTreeMap::from([("refused".into(), 1500), ("unanswered".into(), 500)]);
+    let b = Report { due: 20_000, errors, outage_s: Some(2.0), ..full() };
+    let text = Files::new().compare(&without_errors(), &b);
+    for expected in [
+        "B: of 20,000 requests, 1,500 (7.50 %) failed and 500 (2.50 %) got no reply in time; the latencies leave them out",
+        "B: no request succeeded for 2.0 s (67 % of the run)",
+        "B: first refused error: refused for a reason",
+    ] {
+        assert!(text.contains(&format!("warning: {expected}")), "{text}");
+    }
+    assert!(!text.contains("warning: A"), "{text}");
+}
+
 #[test]
 fn a_report_beside_itself() {
-    let text = Files::new().compare(&full(), &full());
+    let text = Files::new().compare(&without_errors(), &without_errors());
     assert!(!text.contains("warning") && !text.contains("only in"), "{text}");
     assert_eq!(line(&text, "throughput"), ["throughput", "6,000/s", "6,000/s", "1.000"]);
     assert_eq!(line(&text, "misses"), ["misses", "750/s", "750/s", "1.000"]);
@@ -86,7 +105,7 @@ fn ratios_are_of_b_to_a() {
 
 #[test]
 fn settings_that_differ_are_named_before_the_ratios() {
-    let (a, mut b) = (full(), full());
+    let (a, mut b) = (without_errors(), without_errors());
     b.endpoint = "elsewhere:7000".into();
     b.mode = "closed".into();
     b.rate = None;

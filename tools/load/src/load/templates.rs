@@ -67,7 +67,7 @@ impl Load {
             connection.outstanding.push_front(Outstanding { step, ..one });
             self.outstanding += 1;
         } else if one.measured && !has_failed {
-            self.tally.reply(one.operation, now_ns.saturating_sub(one.due_ns));
+            self.count_reply(one, now_ns);
         }
     }
 }

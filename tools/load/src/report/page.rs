@@ -83,6 +83,9 @@ fn warnings(report: &Report) -> String {
     if let Some(reason) = &report.generator.limited {
         html += &format!("<p class=\"warning\">load generator limited: {}</p>\n", escape(reason));
     }
+    for warning in text::failure_warnings(report) {
+        html += &format!("<p class=\"warning\">{}</p>\n", escape(&warning));
+    }
     if let Some(found) = report.verification.as_ref().filter(|found| text::failed(found)) {
         let examples: String = found.examples.iter().map(|line| format!("<br>{}", escape(line))).collect();
         html += &format!("<p class=\"warning\">verification {}{examples}</p>\n", escape(&text::verification(found)));

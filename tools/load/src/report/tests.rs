@@ -72,6 +72,8 @@ pub(crate) fn full() -> Report {
             sent_bytes_per_s: 540e3,
             received_bytes_per_s: 2.5e6,
         }),
+        first_errors: BTreeMap::from([("refused".into(), "refused for a reason".into())]),
+        outage_s: None,
     }
 }
 
@@ -104,6 +106,8 @@ pub(crate) fn empty() -> Report {
         sweep: Vec::new(),
         slo_us: None,
         traffic: None,
+        first_errors: BTreeMap::new(),
+        outage_s: None,
     }
 }
 
@@ -190,6 +194,7 @@ fn a_report_without_later_fields_is_read() {
     let fields = stored.as_object_mut().unwrap();
     assert!(fields.remove("sweep").is_some() && fields.remove("slo_us").is_some());
     assert!(fields.remove("traffic").is_some());
+    assert!(fields.remove("first_errors").is_some() && fields.remove("outage_s").is_some());
     assert_eq!(serde_json::from_value::<Report>(stored).unwrap(), empty());
 }
 
@@ -360,6 +365,7 @@ fn page_escapes_what_it_is_given() {
     report.mode = HOSTILE.into();
     report.command.push(HOSTILE.into());
     report.errors.insert(HOSTILE.into(), 1);
+    report.first_errors.insert(HOSTILE.into(), HOSTILE.into());
     report.operations.insert(HOSTILE.into(), report.latency.clone());
     report.generator.limited = Some(HOSTILE.into());
     report.verification = Some(Verification { lost: 1, examples: vec![HOSTILE.into()], ..Verification::default() });

@@ -30,6 +30,9 @@ pub(crate) fn write(report: &Report, out: &mut impl Write) -> io::Result<()> {
     if let Some(reason) = &report.generator.limited {
         writeln!(out, "load generator limited: {}", printable(reason))?;
     }
+    for warning in failure_warnings(report) {
+        writeln!(out, "warning: {warning}")?;
+    }
     writeln!(out)?;
     write_table(out, &latency_rows(report))?;
     if report.sweep.is_empty() {
@@ -113,6 +116,31 @@ fn errors(report: &Report) -> String {
         report.errors.iter().map(|(kind, errors)| format!("{} {}", printable(kind), count(*errors))).collect();
     let total = count(errors_total(report));
     if kinds.is_empty() { total } else { format!("{total}: {}", kinds.join(", ")) }
+}
+
+/// Warnings about the requests that failed, one for each line.
+pub(crate) fn failure_warnings(report: &Report) -> Vec<String> {
+    let failed = report.due.saturating_sub(report.replies);
+    if failed == 0 {
+        return Vec::new();
+    }
+    let part = |number: u64| format!("{} ({:.2} %)", count(number), 100.0 * number as f64 / report.due as f64);
+    let unanswered = report.errors.get("unanswered").map_or(0, |unanswered| failed.min(*unanswered));
+    let mut lines = vec![format!(
+        "of {}, {} failed and {} got no reply in time; the latencies leave them out",
+        counted(report.due, "request"),
+        part(failed - unanswered),
+        part(unanswered),
+    )];
+    if let Some(outage_s) = report.outage_s.filter(|outage_s| *outage_s > 0.0) {
+        lines.push(format!(
+            "no request succeeded for {outage_s:.1} s ({} of the run); a closed loop sends few requests in that time",
+            percent(report.outage_share()),
+        ));
+    }
+    let first = |(kind, text): (&String, &String)| format!("first {} error: {}", printable(kind), printable(text));
+    lines.extend(report.first_errors.iter().map(first));
+    lines
 }
 
 /// Whether verification found mismatches or lost writes, or could not read every key.

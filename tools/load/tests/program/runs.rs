@@ -233,3 +233,26 @@ fn the_wait_for_the_last_replies_has_its_own_seconds() {
     assert_eq!(number(&report, "/seconds/0/replies"), 0.0, "{report}");
     assert!(seconds.len() > 1 && seconds[seconds.len() - 1]["partial_s"].is_f64(), "{report}");
 }
+
+#[test]
+fn errors_are_a_warning_and_fail_the_run_only_above_a_given_share() {
+    let server = Server::start(Faults { refuses: Some(10), ..Faults::default() });
+    for (limit, status) in [("", 0), ("--max-errors 100", 0), ("--max-errors 9.5", 4)] {
+        let options = format!("--closed --connections 1 --workload set --count 100 --warm-up 0s {limit}");
+        let (output, _) = run(server.port, &options);
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(output.status.code(), Some(status), "{output:?}");
+        assert!(text.contains("warning: of 100 requests, 10 (10.00 %) failed"), "{text}");
+        assert!(text.contains("warning: first OOM error: OOM command not allowed\n"), "{text}");
+    }
+}
+
+#[test]
+fn the_outage_of_a_closed_loop_is_measured_in_time() {
+    let server = Server::start(Faults { dies: Some(100), ..Faults::default() });
+    let (output, report) = run(server.port, "--closed --connections 1 --count 120 --warm-up 0s --max-errors 20");
+    assert!(number(&report, "/replies") == 99.0 && number(&report, "/outage_s") > 0.0, "{report}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("warning: no request succeeded for"), "{output:?}");
+    let is_above = number(&report, "/outage_s") > 0.2 * number(&report, "/elapsed_s");
+    assert_eq!(output.status.code(), Some(if is_above { 4 } else { 0 }), "{report}");
+}
