@@ -111,6 +111,8 @@ fn failure(arguments: &RunArguments, report: &Report) -> Option<(u8, &'static st
         Some((EXIT_FAILED, "no request was due in the measured time"))
     } else if report.replies == 0 {
         Some((EXIT_FAILED, "no request succeeded"))
+    } else if arguments.slo.is_some() && report::text::highest_met(report).is_none() {
+        Some((EXIT_MISSED, "no rate that was tried meets --slo"))
     } else if arguments.max_errors.is_some_and(|percent| failed_share > percent / 100.0) {
         Some((EXIT_MISSED, "the failures exceed --max-errors"))
     } else {

@@ -1,7 +1,8 @@
 //! Searches for the highest rate that meets a latency target.
 //!
 //! The rate doubles until a step misses the target, then the search bisects. A step misses if its p99.9 is above the
-//! target, if there were errors, if too few due requests were answered, or if the generator could not sustain the rate.
+//! target, if there were errors, or if too few due requests were answered. Latencies include the generator's lateness,
+//! so a step that meets the target passes regardless of it. A miss while the generator was the limit is inconclusive.
 //!
 //! Invariant: the answer is a rate that was really run and met the target.
 
@@ -55,7 +56,7 @@ fn judge(rate: f64, slo_us: f64, report: &Report) -> Step {
     let errors = report.errors.values().sum();
     let generator_limited = report.generator.limited.is_some();
     let answered = report.due > 0 && report.replies as f64 >= report.due as f64 * ANSWERED_PART;
-    let met = errors == 0 && answered && !generator_limited && report.latency.p999 <= slo_us;
+    let met = errors == 0 && answered && report.latency.p999 <= slo_us;
     Step {
         rate,
         throughput: report.throughput,
@@ -130,5 +131,14 @@ mod tests {
     fn says_when_nothing_met_the_target() {
         let (steps, _) = sweep(0.0);
         assert!(!steps.is_empty() && steps.iter().all(|step| !step.met));
+    }
+
+    #[test]
+    fn a_late_generator_does_not_fail_a_rate_that_meets_the_target() {
+        let generator = Generator { limited: Some("late".to_owned()), ..Generator::default() };
+        let late = Report { generator, ..report(5000.0, 5000.0) };
+        assert!(judge(5000.0, 50_000.0, &late).met);
+        let missed = judge(5000.0, 1000.0, &late);
+        assert!(!missed.met && missed.generator_limited);
     }
 }

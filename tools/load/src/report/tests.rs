@@ -59,8 +59,8 @@ pub(crate) fn full() -> Report {
         verification: Some(Verification { checked: 9000, keys_at_end: 500, ..Verification::default() }),
         sweep: vec![
             step(4000.0, true, false),
-            step(6000.0, true, false),
-            step(7000.0, true, true),
+            step(6000.0, true, true),
+            step(7000.0, false, true),
             step(8000.0, false, false),
         ],
         slo_us: Some(5000.0),
@@ -215,8 +215,8 @@ fn text_of_a_full_report() {
             "sent          540.00 kB/s\n",
             "43 % of one CPU in its busiest thread, requests left late by 12.5 µs at p99\n",
             "verification  passed: 9,000 reads checked, 0 mismatches, 0 lost acknowledged writes, 500 keys read at the end\n",
-            "generator limited\n",
-            "highest rate that meets p99.9 ≤ 5000 µs: 6,000/s\n",
+            "inconclusive: generator limited\n",
+            "highest rate that meets p99.9 ≤ 5000 µs: 6,000/s (inconclusive at 7,000/s: the load generator was the limit)\n",
         ],
     );
     assert!(!text.contains("load generator limited") && !text.contains("FAILED"));

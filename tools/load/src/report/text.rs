@@ -184,8 +184,8 @@ fn latency_cells(of: &Latency) -> Vec<String> {
 /// One step of a sweep, in the order of [`STEP_HEADS`].
 pub(crate) fn step_cells(step: &Step) -> Vec<String> {
     let result = match step {
-        Step { generator_limited: true, .. } => "generator limited",
         Step { met: true, .. } => "met",
+        Step { generator_limited: true, .. } => "inconclusive: generator limited",
         _ => "missed",
     };
     vec![
@@ -199,18 +199,23 @@ pub(crate) fn step_cells(step: &Step) -> Vec<String> {
     ]
 }
 
-/// The step with the highest rate that met the target, excluding generator-limited steps.
+/// The step with the highest rate that met the target.
 pub(crate) fn highest_met(report: &Report) -> Option<&Step> {
-    let met = report.sweep.iter().filter(|step| step.met && !step.generator_limited);
+    let met = report.sweep.iter().filter(|step| step.met);
     met.max_by(|a, b| a.rate.total_cmp(&b.rate))
 }
 
 /// The result of the sweep, if there was one with a target.
 pub(crate) fn sweep_result(report: &Report) -> Option<String> {
     let slo = latency(report.slo_us.filter(|_| !report.sweep.is_empty())?);
+    let lowest_miss = report.sweep.iter().filter(|step| !step.met).min_by(|a, b| a.rate.total_cmp(&b.rate));
+    let caveat = match lowest_miss.filter(|step| step.generator_limited) {
+        Some(step) => format!(" (inconclusive at {}: the load generator was the limit)", per_second(step.rate)),
+        None => String::new(),
+    };
     Some(match highest_met(report) {
-        Some(step) => format!("highest rate that meets p99.9 ≤ {slo}: {}", per_second(step.rate)),
-        None => format!("no rate that was tried meets p99.9 ≤ {slo}"),
+        Some(step) => format!("highest rate that meets p99.9 ≤ {slo}: {}{caveat}", per_second(step.rate)),
+        None => format!("no rate that was tried meets p99.9 ≤ {slo}{caveat}"),
     })
 }
 

@@ -141,14 +141,12 @@ fn a_search_ends_with_a_rate_that_met_the_target() {
         server.port,
         "--rate 200 --slo 10s --timeout 500ms --connections 2 --duration 100ms --warm-up 0s --keys 100",
     );
-    assert_eq!(output.status.code(), Some(0));
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
     let steps = report["sweep"].as_array().expect("steps");
     assert!(steps.len() > 1);
     let best =
         steps.iter().filter(|step| step["met"] == true).filter_map(|step| step["rate"].as_f64()).fold(0.0, f64::max);
-    // A machine that is busy otherwise may keep the client from any rate, which it says.
-    assert!(steps[0]["met"] == true || steps[0]["generator_limited"] == true, "{report}");
-    assert!(best == 0.0 || number(&report, "/rate") == best, "{report}");
+    assert_eq!(number(&report, "/rate"), best, "{report}");
 }
 
 #[test]
@@ -255,4 +253,11 @@ fn the_outage_of_a_closed_loop_is_measured_in_time() {
     assert!(String::from_utf8_lossy(&output.stdout).contains("warning: no request succeeded for"), "{output:?}");
     let is_above = number(&report, "/outage_s") > 0.2 * number(&report, "/elapsed_s");
     assert_eq!(output.status.code(), Some(if is_above { 4 } else { 0 }), "{report}");
+}
+
+#[test]
+fn a_search_fails_if_no_rate_meets_the_target() {
+    let server = Server::start(Faults::default());
+    let (output, _) = run(server.port, "--rate 1000 --slo 1us --connections 1 --duration 50ms --warm-up 0s");
+    assert_eq!(output.status.code(), Some(4), "{output:?}");
 }
