@@ -47,6 +47,9 @@ const OPEN_PIPELINE: u32 = 1024;
 /// Default and maximum measured duration.
 const DURATION: Duration = Duration::from_secs(8);
 const DURATION_MAX: Duration = Duration::from_secs(100 * 3600);
+/// A run with a count and no duration is given up after this many timeouts without a reply, but not before this time.
+const SILENT_TIMEOUTS: u32 = 6;
+const SILENCE_MIN: Duration = Duration::from_secs(1);
 /// Default starting rate of a search, in requests per second.
 const FIRST_RATE: f64 = 1000.0;
 
@@ -157,6 +160,8 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "TIME", value_parser = time)]
     duration: Option<Duration>,
     /// End after so many requests, or after --duration if that comes first
+    ///
+    /// Without --duration the run fails after six times --timeout without any reply.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     /// How long the last replies are waited for; also the timeout of each WAIT
@@ -282,6 +287,8 @@ impl RunArguments {
             count: self.count,
             seed: self.seed,
             timeout: within_times("timeout", self.timeout)?,
+            silence_max: (self.count.is_some() && self.duration.is_none())
+                .then(|| self.timeout.saturating_mul(SILENT_TIMEOUTS).max(SILENCE_MIN)),
         };
         match self.unused(&settings).into_iter().next() {
             Some(unused) if !settings.requests.is_empty() => Err(unused),

@@ -9,6 +9,7 @@ mod failover;
 mod templates;
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use annulus_net::ring::ConnectionId;
 use rand::rngs::StdRng;
@@ -26,6 +27,10 @@ use crate::workload::{KeyChoice, Operation, Write, mix};
 
 /// Maximum requests waiting for room on a connection. Further due requests count as errors.
 const BACKLOG_MAX: usize = 1 << 20;
+/// Maximum scheduled requests per event-loop iteration, so that a thread that is behind still sees replies and deadlines.
+const BATCH_MAX: usize = 4096;
+/// The kind of error of the requests that the generator was too slow to make.
+pub(crate) const UNSENT: &str = "unsent";
 
 #[derive(Debug, Clone, Copy)]
 struct Wanted {
@@ -93,6 +98,10 @@ pub(crate) struct Load {
     remaining: u64,
     /// Requests due in this time range are measured.
     measured: std::ops::Range<u64>,
+    /// Since when a reply has been awaited without any bytes from a server.
+    silent_since_ns: Option<u64>,
+    /// The run was ended because the server stayed silent.
+    pub has_given_up: bool,
     /// Errors of unmeasured requests.
     pub setup_errors: Tally,
     /// Counters of measured requests.
@@ -140,6 +149,8 @@ impl Load {
             wait: settings.wait_behind_a_write(),
             remaining: settings.count.map_or(u64::MAX, |count| settings.part(count, thread)),
             measured: 0..0,
+            silent_since_ns: None,
+            has_given_up: false,
             setup_errors: Tally::new(0),
             tally: Tally::new(settings.requests.len()),
             ledger: settings.verify.then(Ledger::default),
@@ -180,6 +191,19 @@ impl Load {
     /// True when the count of requests is reached.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.remaining == 0
+    }
+
+    /// How long no server has replied although requests were made.
+    pub(crate) fn silence(&self, now_ns: u64) -> Duration {
+        Duration::from_nanos(self.silent_since_ns.map_or(0, |since_ns| now_ns.saturating_sub(since_ns)))
+    }
+
+    /// The measured requests that the schedule still holds, unless the run was given up.
+    pub(crate) fn unsent(&self, source: &Source) -> u64 {
+        match source {
+            Source::Scheduled(schedule) if !self.has_given_up => schedule.due_in(&self.measured).min(self.remaining),
+            _ => 0,
+        }
     }
 
     /// All connections.
@@ -244,6 +268,7 @@ impl Load {
             self.on_reply(connection, index, oldest, reply, now_ns);
         });
         self.connections[index] = connection;
+        self.silent_since_ns = (self.pending() > 0).then_some(now_ns);
         self.feed(index);
         result
     }
@@ -323,6 +348,7 @@ impl Load {
                 break;
             }
         }
+        let mut scheduled = 0;
         loop {
             let due_ns = match source {
                 Source::Nothing => return,
@@ -335,7 +361,8 @@ impl Load {
                     self.place(wanted, now_ns, false);
                     continue;
                 }
-                Source::Scheduled(schedule) if schedule.next_ns() <= now_ns => {
+                Source::Scheduled(schedule) if schedule.next_ns() <= now_ns && scheduled < BATCH_MAX => {
+                    scheduled += 1;
                     let due_ns = schedule.next_ns();
                     schedule.advance(&mut self.random);
                     due_ns
@@ -364,6 +391,7 @@ impl Load {
             Operation::Template(request) => self.choose_template_key(request),
             _ => self.choice.existing(&mut self.random),
         };
+        self.silent_since_ns.get_or_insert(now_ns);
         let measured = self.measured.contains(&due_ns);
         if measured {
             self.remaining -= 1;

@@ -43,7 +43,7 @@ use report::Report;
 
 /// Verification found wrong or lost values, or could not read every key.
 const EXIT_VERIFICATION: u8 = 3;
-/// No request was answered, or the run could not start.
+/// No request was answered, or the run could not start or was given up.
 const EXIT_FAILED: u8 = 1;
 /// The run missed an objective that an option has set.
 const EXIT_MISSED: u8 = 4;
@@ -107,6 +107,8 @@ fn failure(arguments: &RunArguments, report: &Report) -> Option<(u8, &'static st
     let failed_share = report.failed_share().max(report.outage_share());
     if report.verification.as_ref().is_some_and(report::text::failed) {
         Some((EXIT_VERIFICATION, "the verification failed"))
+    } else if report.gave_up {
+        Some((EXIT_FAILED, "gave up before --count was reached, as the server had stopped replying"))
     } else if report.due == 0 {
         Some((EXIT_FAILED, "no request was due in the measured time"))
     } else if report.replies == 0 {

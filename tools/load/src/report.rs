@@ -76,6 +76,9 @@ pub(crate) struct Report {
     /// In a closed loop: the seconds in which requests failed and none succeeded, in the thread with the most.
     #[serde(default)]
     pub outage_s: Option<f64>,
+    /// The run ended before its count, because the server had stopped replying.
+    #[serde(default)]
+    pub gave_up: bool,
 }
 
 /// Hits, misses and bytes of the measured time.

@@ -10,7 +10,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use crate::endpoints::Endpoints;
 use crate::ledger::Ledger;
-use crate::load::Load;
+use crate::load::{Load, UNSENT};
 use crate::report::{FORMAT, Generator, Report, Second, Traffic, Verification};
 use crate::settings::{Mode, Settings};
 use crate::tally::{SecondTally, Tally};
@@ -134,6 +134,7 @@ fn report(settings: &Settings, loads: &[Load], seconds: Vec<Second>, started_uni
         }),
         first_errors: tally.first_errors.clone(),
         outage_s: (settings.mode == Mode::Closed).then(|| elapsed_s.min(tally.outage_ns as f64 / 1e9)),
+        gave_up: loads.iter().any(|load| load.has_given_up),
     }
 }
 
@@ -142,6 +143,8 @@ fn generator(settings: &Settings, tally: &Tally, p50_us: f64) -> Generator {
     let lateness_p99 = tally.lateness.value_at_quantile(0.99) as f64 / 1000.0;
     let limited = if cpu_share > CPU_SHARE_MAX {
         Some(format!("a thread of the client used {:.0} % of a CPU; give it --threads or more CPUs", cpu_share * 100.0))
+    } else if let Some(unsent) = tally.errors.get(UNSENT) {
+        Some(format!("it was too slow to make {unsent} of the requests; give it --threads or more CPUs"))
     } else if settings.mode != Mode::Closed && lateness_p99 > (p50_us * LATENESS_PART).max(LATENESS_LEAST_US) {
         Some(format!("requests left late by {lateness_p99:.0} µs (p99) although the server had taken those before"))
     } else {

@@ -41,6 +41,12 @@ impl Schedule {
         self.next_ns as u64
     }
 
+    /// How many of the coming requests are due in a time range; for Poisson arrivals, the expected number.
+    pub(crate) fn due_in(&self, range: &std::ops::Range<u64>) -> u64 {
+        let from_ns = self.next_ns().max(range.start);
+        (range.end.saturating_sub(from_ns) as f64 / self.gap_ns).ceil() as u64
+    }
+
     /// Advances to the next request.
     pub(crate) fn advance(&mut self, random: &mut StdRng) {
         let factor: f64 = match self.arrivals {

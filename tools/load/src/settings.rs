@@ -63,6 +63,8 @@ pub(crate) struct Settings {
     pub seed: u64,
     /// How long the last replies are waited for.
     pub timeout: Duration,
+    /// A run that only a count ends is given up after this long without a reply.
+    pub silence_max: Option<Duration>,
 }
 
 impl Settings {

@@ -102,6 +102,7 @@ mod tests {
             traffic: None,
             first_errors: std::collections::BTreeMap::new(),
             outage_s: None,
+            gave_up: false,
         }
     }
 

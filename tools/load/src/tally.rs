@@ -140,10 +140,15 @@ impl Tally {
 
     /// Counts a failed request. `kind` is one word.
     pub(crate) fn error(&mut self, kind: &str) {
-        self.second.errors += 1;
+        self.add_errors(kind, 1);
+    }
+
+    /// Counts several failed requests of one kind.
+    pub(crate) fn add_errors(&mut self, kind: &str, count: u64) {
+        self.second.errors += count;
         self.has_failed_in_gap = true;
         let known = self.errors.len() < ERROR_KINDS_MAX || self.errors.contains_key(kind);
-        *self.errors.entry(if known { kind } else { "other" }.to_owned()).or_default() += 1;
+        *self.errors.entry(if known { kind } else { "other" }.to_owned()).or_default() += count;
     }
 
     /// Keeps the first text of a kind of error that was counted.

@@ -16,7 +16,7 @@ use annulus_net::tls::{Stream, Transport};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::endpoints::{self, EndpointError, Endpoints};
-use crate::load::Load;
+use crate::load::{Load, UNSENT};
 use crate::refresh::SlotRefresh;
 use crate::schedule::Source;
 use crate::settings::Settings;
@@ -191,7 +191,7 @@ impl Worker {
         }
     }
 
-    /// Returns the time at which the warm-up ended.
+    /// Returns the time at which the warm-up ended. A thread that is behind its schedule has the timeout to catch up.
     fn measure(&mut self) -> Result<u64, WorkerError> {
         let warm_from = self.now_ns();
         let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).expect("less than 500 years");
@@ -208,10 +208,20 @@ impl Worker {
         loop {
             let now = self.now_ns();
             self.roll(now.saturating_sub(start) / 1_000_000_000);
-            if now >= end || self.load.is_exhausted() {
+            let is_catching_up = self.load.unsent(&source) > 0 && now < end + nanos(self.settings.timeout);
+            if (now >= end && !is_catching_up) || self.load.is_exhausted() {
+                break;
+            }
+            if self.settings.silence_max.is_some_and(|limit| self.load.silence(now) > limit) {
+                self.load.has_given_up = true;
                 break;
             }
             self.turn(&mut source, Some(end))?;
+        }
+        let unsent = self.load.unsent(&source);
+        if unsent > 0 {
+            self.load.tally.due += unsent;
+            self.load.tally.add_errors(UNSENT, unsent);
         }
         let busy = (thread_cpu() - cpu).saturating_sub(self.spun - spun);
         self.load.tally.busy_ns = nanos(busy);
@@ -221,7 +231,8 @@ impl Worker {
 
     /// Waits for the last replies. A run that `--count` has ended lasts until the last of them.
     fn finish(&mut self, start: u64) -> Result<(), WorkerError> {
-        let deadline = Instant::now() + self.settings.timeout;
+        let overrun = Duration::from_nanos(self.load.tally.elapsed_ns).saturating_sub(self.settings.duration);
+        let deadline = Instant::now() + self.settings.timeout.saturating_sub(overrun);
         while self.load.pending() > 0 && Instant::now() < deadline {
             self.roll((self.now_ns() - start) / 1_000_000_000);
             let pending = self.load.pending();

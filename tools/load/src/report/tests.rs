@@ -74,6 +74,7 @@ pub(crate) fn full() -> Report {
         }),
         first_errors: BTreeMap::from([("refused".into(), "refused for a reason".into())]),
         outage_s: None,
+        gave_up: false,
     }
 }
 
@@ -108,6 +109,7 @@ pub(crate) fn empty() -> Report {
         traffic: None,
         first_errors: BTreeMap::new(),
         outage_s: None,
+        gave_up: false,
     }
 }
 
@@ -193,7 +195,7 @@ fn a_report_without_later_fields_is_read() {
     let mut stored = serde_json::to_value(empty()).unwrap();
     let fields = stored.as_object_mut().unwrap();
     assert!(fields.remove("sweep").is_some() && fields.remove("slo_us").is_some());
-    assert!(fields.remove("traffic").is_some());
+    assert!(fields.remove("traffic").is_some() && fields.remove("gave_up").is_some());
     assert!(fields.remove("first_errors").is_some() && fields.remove("outage_s").is_some());
     assert_eq!(serde_json::from_value::<Report>(stored).unwrap(), empty());
 }

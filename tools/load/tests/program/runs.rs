@@ -261,3 +261,26 @@ fn a_search_fails_if_no_rate_meets_the_target() {
     let (output, _) = run(server.port, "--rate 1000 --slo 1us --connections 1 --duration 50ms --warm-up 0s");
     assert_eq!(output.status.code(), Some(4), "{output:?}");
 }
+
+#[test]
+fn a_counted_run_gives_up_on_a_dead_or_silent_server() {
+    let dies = Faults { dies: Some(10), ..Faults::default() };
+    let pauses = Faults { pauses: Some((10, Duration::from_secs(100))), ..Faults::default() };
+    for faults in [dies, pauses] {
+        let server = Server::start(faults);
+        let (output, report) = run(server.port, "--closed --connections 1 --count 2000 --warm-up 0s --timeout 100ms");
+        assert_eq!((output.status.code(), report["gave_up"].as_bool()), (Some(1), Some(true)), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("gave up"), "{output:?}");
+    }
+}
+
+#[test]
+fn a_rate_beyond_the_generator_ends_at_the_timeout_and_counts_what_was_not_sent() {
+    let server = Server::start(Faults::default());
+    let (_, report) =
+        run(server.port, "--rate 1000000000 --connections 1 --duration 100ms --warm-up 0s --timeout 100ms");
+    let errors: f64 =
+        report["errors"].as_object().expect("by kind").values().filter_map(serde_json::Value::as_f64).sum();
+    assert_eq!(number(&report, "/replies") + errors, number(&report, "/due"));
+    assert!(number(&report, "/errors/unsent") > 9e7 && report["generator"]["limited"].is_string(), "{report}");
+}
