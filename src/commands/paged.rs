@@ -36,7 +36,8 @@ impl Paging {
         PageSizes::of(of_type, self.page_bytes)
     }
 
-    /// A packed collection that grows beyond this size becomes a tree. No root is much shorter than the lower bound.
+    /// A packed collection that grows beyond this size becomes a tree. A tree takes less CPU from about 6 KiB on one node
+    /// and 4 KiB on three, but more memory. No root is much shorter than the lower bound.
     pub(crate) fn packed_bytes_max(self) -> usize {
         (3 * self.page_bytes).max(128)
     }

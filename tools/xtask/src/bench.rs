@@ -9,6 +9,7 @@
 pub(crate) mod admission;
 mod aims;
 mod cluster;
+mod collections;
 mod commands;
 mod compaction;
 mod copies;

@@ -92,7 +92,7 @@ pub(crate) fn blocks() -> [Block; 5] {
     ]
 }
 
-fn durable_servers() -> [Setup; 3] {
+pub(super) fn durable_servers() -> [Setup; 3] {
     [
         Setup::new(NODE, Product::Annulus, &["--durability", "sync"]),
         Setup::new("redis", Product::Redis, AOF),
@@ -100,7 +100,7 @@ fn durable_servers() -> [Setup; 3] {
     ]
 }
 
-fn on_disk(title: &str, contestants: [Setup; 3], cases: Vec<Case>) -> Block {
+pub(super) fn on_disk(title: &str, contestants: [Setup; 3], cases: Vec<Case>) -> Block {
     Block {
         contestants: contestants.into(),
         columns: vec![Throughput, CpuUs, KernelCpuUs, P50Us, P99Us, P999Us, ClientShare],

@@ -132,11 +132,10 @@ fn conditions(results: &Results) -> Vec<String> {
     ]
 }
 
-/// The command, the conditions, the verdict and the tables.
+/// The command, the conditions and the tables.
 fn summary(results: &Results) -> String {
     let mut lines = vec![String::new(), format!("    {} --update-docs", results.command), String::new()];
     lines.extend(conditions(results));
-    lines.extend(results.verdict.iter().map(|line| format!("* {line}")));
     lines.push(String::new());
     lines.extend(table::brief(results));
     lines.join("\n") + "\n"

@@ -5,6 +5,7 @@
 use super::admission;
 use super::aims;
 use super::cluster;
+use super::collections;
 use super::commands;
 use super::compaction::Compaction;
 use super::copying;
@@ -264,6 +265,7 @@ pub(crate) const SUITES: &[Suite] = &[
         verdict: transactions::verdict,
         ..suite(transactions::SUITE, "Bull, MULTI and LMOVE beside Redis", |_| vec![Part::Transactions])
     },
+    suite("collections", "Large collections beside Valkey and Redis", collections::parts),
     Suite { verdict: streams::verdict, ..suite("streams", "XADD beside RPUSH", |_| vec![Part::Streams]) },
     suite("floor", "What the raw machine can do, beside a node", floor),
 ];
