@@ -9,6 +9,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use super::membership::has_no_peers;
 use super::{BootError, Report};
 use crate::config::{Config, Durability};
 use crate::env::disk::SharedInventory;
@@ -39,7 +40,8 @@ impl Files {
         let failed = |error: std::io::Error| BootError::Data(format!("{}: {error}", config.data.display()));
         let inventory = (config.durability != Durability::Memory).then(begin).transpose().map_err(failed)?;
         let inventory = inventory.map(|inventory| Arc::new(Mutex::new(inventory)));
-        let awaits_members = config.cluster.is_none().then(|| config.data.clone());
+        let awaits_members =
+            has_no_peers(&meta.lock().expect("a panic ends the process").1).then(|| config.data.clone());
         let mut files = Self { inventory, meta: Arc::clone(meta), has_told: false, awaits_members };
         files.list_members();
         Ok(files)

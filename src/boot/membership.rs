@@ -55,16 +55,12 @@ pub(super) fn secrets(config: &Config) -> Result<Option<ClusterSecrets>, BootErr
     secrets.map_err(|error| BootError::Secret(error.to_string()))
 }
 
-/// The stored membership map. A member sets an unreadable one aside, and the seeds supply a new one.
+/// The stored membership map. An unreadable one is set aside, and the seeds supply a new one. A node without peers has
+/// failed the preflight instead.
 pub(super) fn stored_map(config: &Config) -> Result<Membership, BootError> {
     match members_file::read(&config.data) {
         Ok(map) => Ok(map.unwrap_or_default()),
         Err(error @ (MembersError::Io { .. } | MembersError::Newer { .. })) => Err(BootError::Data(error.to_string())),
-        Err(error) if config.cluster.is_none() => Err(BootError::Data(format!(
-            "{error}. It has this node's keyspaces: take it from a snapshot; or remove it, run `annulus admin \
-             forget-missing --data {}`, and set the keyspaces again",
-            config.data.display()
-        ))),
         Err(error) => {
             tracing::warn!(%error, "the stored membership map cannot be used: it is set aside, and the seeds are asked for the members and the keyspaces");
             let aside = members_file::set_aside(&config.data);
@@ -77,7 +73,12 @@ pub(super) fn stored_map(config: &Config) -> Result<Membership, BootError> {
 /// Whether the node is standalone: the engine may assume that no other node has, or will have, versions of its keys.
 pub(super) fn is_alone(meta: &NodeMeta, map: &Membership) -> bool {
     let own = NodeId::new(meta.node_id);
-    !meta.cluster.has_others && meta.cluster.founding == 0 && map.stamps().all(|(node, _)| node == own)
+    has_no_peers(meta) && map.stamps().all(|(node, _)| node == own)
+}
+
+/// Whether no other node has, or is about to get, a copy of its membership map.
+pub(super) fn has_no_peers(meta: &NodeMeta) -> bool {
+    !meta.cluster.has_others && meta.cluster.founding == 0
 }
 
 /// Whether the node was in the ring when it last ran.

@@ -1,11 +1,12 @@
 //! `annulus admin forget-missing`: lets a standalone node start without files or records that are lost for good.
 //!
-//! Invariant: the next start takes a new incarnation, because acknowledged writes may have been in those files.
+//! Invariant: after a loss of data files the next start takes a new incarnation, because acknowledged writes may have been in those files.
 
 use std::path::Path;
 
 use crate::boot::check::DataLock;
 use crate::boot::damage;
+use crate::node::files::members_file;
 use crate::node_meta::{self, MetaFile, inventory};
 
 /// Records the missing files and the damage as given up, and returns the text to print. An error explains why nothing was changed.
@@ -26,6 +27,10 @@ pub fn run(data: &Path) -> Result<String, String> {
     }
     if meta.cluster.has_others {
         return Err(format!("{shown} is of a node of a cluster: start it, and it bootstraps from the other replicas"));
+    }
+    if losses == [members_file::FILE_NAME] {
+        inventory::give_up(data, &meta, |_| true).map_err(failed)?;
+        return Ok("given up: members\nthe node can start now, with all its keys: set its keyspaces again".to_owned());
     }
     meta.clean = false;
     file.save(&meta).map_err(|error| error.to_string())?;

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Membership, SettingChange, Settings};
 use annulus_cluster::control_plane::route_table::RouteTable;
+use annulus_cluster::placement::route::Routes;
 
 use crate::node::Node;
 use crate::node::files::members_file;
@@ -31,6 +32,10 @@ impl Node {
         self.wake_cores();
     }
 
+    pub(crate) fn has_keyspaces(&self) -> bool {
+        self.view.get().routes.keyspaces().entries().next().is_some()
+    }
+
     /// Stores a change, and publishes it. Blocks on the disk.
     pub(crate) fn configure_standalone(&self, change: SettingChange) -> Result<Fulfilled, NotDone> {
         let _one_at_a_time = self.settings_lock.0.lock().expect("a panic ends the process");
@@ -39,7 +44,13 @@ impl Node {
             NotDone::NotStored
         };
         let directory = &self.config.data;
-        let mut map: Membership = members_file::read(directory).map_err(|error| failed(&error))?.unwrap_or_default();
+        let stored = members_file::read(directory).map_err(|error| failed(&error))?;
+        if stored.is_none() && self.has_keyspaces() {
+            return Err(failed(&std::io::Error::other(
+                "the file `members`, which has the other keyspaces, is missing",
+            )));
+        }
+        let mut map: Membership = stored.unwrap_or_default();
         map.settings().allow(change)?;
         let before = map.settings().clone();
         map.configure(map.epoch().next(), NodeId::new(self.node_id), change);

@@ -174,17 +174,14 @@ impl Lack {
     /// Describes the missing files for an operator, grouped by directory.
     pub fn text(&self) -> String {
         let mut by_directory: BTreeMap<&str, Vec<&Missing>> = BTreeMap::new();
-        for missing in &self.missing {
+        // The missing files already imply that their directory is affected.
+        for missing in self.missing.iter().filter(|missing| missing.path != PARTITIONS || self.missing.len() == 1) {
             by_directory.entry(parent(&missing.path)).or_default().push(missing);
         }
         let one = |missing: &&Missing| match missing.short {
             None => missing.path.clone(),
             Some((found, wanted)) => format!("{} ({found} of {wanted} bytes are there)", missing.path),
         };
-        if by_directory.len() > 1 {
-            // The missing files already imply that their directory is affected.
-            by_directory.remove("");
-        }
         let texts = by_directory.iter().map(|(directory, missing)| {
             let (count, all) = (missing.len(), self.listed.get(*directory).copied().unwrap_or_default());
             if count == all && count > 1 && missing.iter().all(|missing| missing.short.is_none()) {
@@ -302,7 +299,8 @@ impl Inventory {
     fn try_write_anew(&self, with_lengths: bool) -> io::Result<File> {
         let mut text = line(&format!("inventory {FORMAT_VERSION} of start {}", self.start));
         for (path, bytes) in &self.files {
-            let bytes = match with_lengths {
+            // A file in the directory itself has a checksum, and may be replaced by its copy from a snapshot.
+            let bytes = match with_lengths && !parent(path).is_empty() {
                 true => Some(fs::metadata(self.directory.join(path))?.len()),
                 false => *bytes,
             };

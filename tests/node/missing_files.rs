@@ -111,7 +111,7 @@ fn a_standalone_node_does_not_start_without_its_keyspaces() {
     let (members, whole) = (data.join("members"), std::fs::read(data.join("members")).expect("it has the keyspace"));
     let expect_refusal = || {
         let (status, said) = options(&data).start_refused();
-        assert!(!status.success() && said.contains("members") && said.contains("forget-missing"), "{said}");
+        assert!(status.code() == Some(3) && said.contains("members") && said.contains("forget-missing"), "{said}");
     };
     std::fs::write(&members, [&whole[..whole.len() - 1], &[!whole[whole.len() - 1]]].concat()).expect("our own file");
     expect_refusal();
@@ -122,5 +122,14 @@ fn a_standalone_node_does_not_start_without_its_keyspaces() {
     let mut node = options(&data).start();
     node.client().words("SET s:1 v").expect_ok();
     assert!(node.client().words("TTL s:1").integer() > 0);
+    std::fs::remove_file(&members).expect("our own file");
+    assert!(node.client().words("DYN.ADMIN KEYSPACE SET t: ttl 1h").error().is_some(), "it would drop `s:`");
+    node.kill();
+
+    let forgotten = Command::new(binary()).args(["admin", "forget-missing", "--data"]).arg(&data).output();
+    assert!(forgotten.expect("the binary can be started").stdout.starts_with(b"given up: members\n"));
+    assert!(!data.join("accepted-damage").exists(), "no damage of records is accepted with it");
+    let mut node = options(&data).start();
+    assert_eq!(node.client().words("GET s:1").bytes(), b"v");
     node.stop();
 }

@@ -11,7 +11,9 @@ use rustix::fs::{Access, access, statfs, statvfs};
 
 use super::data_lock::{DataLock, LockError};
 use super::{Finding, Ports};
+use crate::boot::membership::has_no_peers;
 use crate::config::{Config, Durability};
+use crate::node::files::members_file::{self, MembersError};
 use crate::node::files::users_file;
 use crate::node_meta::{self, MetaError, NodeMeta, inventory};
 
@@ -48,6 +50,7 @@ pub(super) fn findings(config: &Config, ports: Ports) -> Vec<Finding> {
     let is_new = matches!(meta, Ok(None));
     if let Ok(Some(meta)) = &meta {
         findings.push(files(&config.data, meta));
+        findings.extend(damaged_keyspaces(config, meta));
         // `annulus serve` checks these itself.
         if ports == Ports::Probe {
             findings.extend(lost_users(config, meta));
@@ -183,6 +186,18 @@ fn lost_users(config: &Config, meta: &NodeMeta) -> Option<Finding> {
     } else {
         Finding::fail("users", text, "copy it from a snapshot, or start with --rescue and define the users again")
     })
+}
+
+/// Reports a standalone node's damaged file `members`. No seed can replace it.
+fn damaged_keyspaces(config: &Config, meta: &NodeMeta) -> Option<Finding> {
+    let error = members_file::read(&config.data).err().filter(|_| has_no_peers(meta))?;
+    let remedy = format!(
+        "it has this node's keyspaces: copy it from a snapshot; or remove it, run `annulus admin forget-missing --data {}`, \
+         and set the keyspaces again",
+        config.data.display()
+    );
+    matches!(error, MembersError::Damaged(_) | MembersError::NoMap { .. })
+        .then(|| Finding::fail("keyspaces", error.to_string(), remedy))
 }
 
 /// Checks that all of the node's files exist and are accessible.

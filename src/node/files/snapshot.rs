@@ -117,10 +117,14 @@ impl Desk {
         let holdings = self.stored_states().filter(|now| Some(now) == states_before.as_ref());
         let mut meta = self.meta.lock().expect("a panic ends the process").1.clone();
         meta.clean = false;
+        // An empty map tells a restore that no keyspaces are missing.
+        let has_nothing = !meta.cluster.has_others && !self.node.has_keyspaces();
+        let map = map.or_else(|| has_nothing.then(Default::default));
         let users = users_file::read(&self.node.config.data).map_err(|error| error.to_string())?;
         on_mount(directory, move |directory| {
-            // Even an empty map is written, so that a restore can report a missing one.
-            members_file::write(directory, &map.unwrap_or_default()).map_err(|error| error.to_string())?;
+            if let Some(map) = map {
+                members_file::write(directory, &map).map_err(|error| error.to_string())?;
+            }
             if let Some(holdings) = holdings {
                 replica_states_file::write(directory, &holdings).map_err(|error| error.to_string())?;
             }

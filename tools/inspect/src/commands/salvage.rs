@@ -27,6 +27,8 @@ use crate::version::Version;
 
 /// A standalone node that had users does not start without this file.
 const USERS_FILE: &str = node_meta::small_file::Kind::USERS.name();
+/// The only copy of a standalone node's keyspaces. A member gets its map from the others.
+const MEMBERS_FILE: &str = node_meta::small_file::Kind::MEMBERS.name();
 
 /// Counts of the data copied and lost.
 #[derive(Default)]
@@ -43,8 +45,9 @@ pub(crate) fn run(source: &Path, destination: &Path, out: &mut dyn Write) -> Res
     let mut store = Store::open_with(source, |_| Scope { rescue: true, ..Scope::default() })?;
     create(source, destination)?;
     let mut findings = store.findings.clone();
-    let has_users = source.join(USERS_FILE).exists();
-    for name in [store.meta().map(|_| node_meta::FILE_NAME), has_users.then_some(USERS_FILE)].into_iter().flatten() {
+    let is_standalone = store.meta().is_some_and(|meta| !meta.cluster.has_others);
+    let names = [store.meta().map(|_| node_meta::FILE_NAME), Some(USERS_FILE), is_standalone.then_some(MEMBERS_FILE)];
+    for name in names.into_iter().flatten().filter(|name| source.join(name).exists()) {
         let (from, to) = (source.join(name), destination.join(name));
         fs::copy(&from, &to).map_err(|error| Failure::io("copy", &from, error))?;
         sync(&to)?;

@@ -33,12 +33,14 @@ fn a_sound_directory_is_copied_whole() {
 }
 
 #[test]
-fn the_copy_has_the_users_and_is_private() {
+fn the_copy_has_the_users_and_keyspaces_and_is_private() {
     let (directory, scratch) = (directory(), TempDir::new().unwrap());
     fs::write(directory.path().join("users"), "any bytes").unwrap();
+    fs::write(directory.path().join("members"), "other bytes").unwrap();
     let copy = scratch.path().join("copy");
     inspect(&["salvage", text(directory.path()), text(&copy)]).expect(0);
     assert_eq!(fs::read_to_string(copy.join("users")).unwrap(), "any bytes");
+    assert_eq!(fs::read_to_string(copy.join("members")).unwrap(), "other bytes");
     assert_eq!(fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o700);
 }
 
