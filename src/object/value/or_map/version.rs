@@ -198,7 +198,7 @@ impl<'a> ElementVersion<'a> {
                 version.removed = Progress::read(reader)?;
             }
         }
-        Ok(version)
+        if version.is_total() || version.is_live() { Ok(version) } else { Err(DecodeError::Field) }
     }
 }
 
@@ -244,4 +244,19 @@ pub(super) fn shown<'v>(versions: &'v [ElementVersion<'_>], is_cumulative: bool)
         Some(sum) if newest().expires_at_ms() == 0 => sum.into_bytes().into(),
         Some(sum) => Field::new(sum.as_bytes(), newest().expires_at_ms()).encode().into_owned().into(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_value_that_is_not_live_is_refused() {
+        let mut stored = Vec::new();
+        ElementVersion { age: 1, ..ElementVersion::value(0, &b"v"[..]) }.encode(b"v", &mut stored);
+        assert!(ElementVersion::read(&mut Reader::new(&stored), b"v").is_ok());
+        // The clock follows the tag and the kind.
+        stored[17..25].fill(0);
+        assert!(ElementVersion::read(&mut Reader::new(&stored), b"v").is_err());
+    }
 }
