@@ -39,6 +39,9 @@ use crate::peers::core_inbox::{CoreEvent, CoreInbox};
 use crate::shard::routing::mesh::{Doorbell, Message};
 use crate::shard::{Now, Progress, Shard};
 
+/// Receives stay single-shot this long after a request has waited for memory. Each switch cancels all armed receives.
+const SINGLE_SHOT_TIME: Duration = Duration::from_secs(1);
+
 /// Number of the base port's listener; a core's own has 1.
 pub const BASE_LISTENER: u16 = 0;
 /// Number of a core's own listener.
@@ -79,6 +82,7 @@ pub struct Driver {
     drain_began: Option<Instant>,
     turn_began: Instant,
     accepts_tried: Instant,
+    single_shot_until: Instant,
     handovers: Vec<(u16, OwnedFd)>,
     /// Consecutive iterations that ended with more requests waiting.
     gathered_turns: u32,
@@ -122,6 +126,7 @@ impl Driver {
             drain_began: None,
             turn_began: Instant::now(),
             accepts_tried: Instant::now(),
+            single_shot_until: Instant::now(),
             handovers: Vec::new(),
             gathered_turns: 0,
             spin_credit: 0,
@@ -446,6 +451,10 @@ impl Driver {
         for (connection, receives) in outbox.receives.drain(..) {
             if receives { self.ring.resume(connection) } else { self.ring.pause(connection) }
         }
+        if self.shard.has_requests_without_room() {
+            self.single_shot_until = self.turn_began + SINGLE_SHOT_TIME;
+        }
+        self.ring.set_single_shot(self.turn_began < self.single_shot_until);
         outbox.closes.drain(..).for_each(|connection| self.transport.close(&mut self.ring, connection));
         self.has_told_cores = !outbox.wakes.is_empty();
         outbox.wakes.drain(..).for_each(|core| self.ring_at(core));

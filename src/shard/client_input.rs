@@ -74,6 +74,12 @@ impl<D: Disk> Shard<D> {
         self.clients.stop_input(&mut self.core, index, rest, stopped);
     }
 
+    /// Whether further long requests should stay in their sockets.
+    #[inline]
+    pub(crate) fn has_requests_without_room(&self) -> bool {
+        self.clients.long_requests.lacks_room()
+    }
+
     /// Runs the buffered input of sessions that are no longer blocked.
     pub(super) fn resume_sessions(&mut self) {
         self.clients.long_requests.set_backlog(&self.core, self.execution.trees.checkpoint_bytes());

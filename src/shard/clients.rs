@@ -269,7 +269,9 @@ impl Clients {
         let session = self.sessions.get_mut(index);
         let reads_on = session.blocked == Blocked::Paused
             || session.requester.client.is_blocked && self.input_bytes < input_bytes_max(core) / 4;
-        let pauses = session.blocked != Blocked::No && session.unparsed_bytes() > BLOCKED_INPUT_BYTES && !reads_on;
+        let lacks_room = session.blocked == Blocked::Memory && self.long_requests.lacks_room();
+        let has_enough = session.unparsed_bytes() > BLOCKED_INPUT_BYTES || lacks_room;
+        let pauses = session.blocked != Blocked::No && has_enough && !reads_on;
         if !session.closed && std::mem::replace(&mut session.paused, pauses) != pauses {
             core.outbox.receives.extend(session.connection.map(|connection| (connection, !pauses)));
         }

@@ -64,6 +64,15 @@ fn large_commands_wait_for_memory() {
 }
 
 #[test]
+fn the_long_requests_of_many_clients_wait_in_their_sockets() {
+    let _alone = machine::alone();
+    let directory = Directory::new("memory-sockets");
+    let node = Options::new(directory.path()).cores(1).argument("--unpinned").argument("--memory-limit=128MiB").start();
+    burst(&node, 500, &[b"SET", b"key", &vec![b'x'; 1 << 20]], |reply| reply.to_string() == "+OK");
+    expect_within(&node, 128, "SET");
+}
+
+#[test]
 fn large_pushes_for_one_core_wait_on_all_cores() {
     let _alone = machine::alone();
     let directory = Directory::new("memory-pushes");

@@ -105,6 +105,14 @@ impl<B: StableBytes> Ring<B> {
         }
     }
 
+    /// While this is on, each connection gets one buffer per iteration. A multishot receive empties its socket before a pause
+    /// can stop it.
+    pub fn set_single_shot(&mut self, is_single_shot: bool) {
+        for connection in self.sockets.set_single_shot(is_single_shot) {
+            self.cancel_receive(connection);
+        }
+    }
+
     /// Stops receiving until [`Ring::resume`]; a few events may still come.
     pub fn pause(&mut self, connection: ConnectionId) {
         if self.sockets.pause(connection) {

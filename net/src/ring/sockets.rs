@@ -94,6 +94,8 @@ pub(super) struct Sockets {
     slots: Vec<Option<Socket>>,
     free: Vec<u32>,
     arrivals: u64,
+    /// No receive is multishot.
+    is_single_shot: bool,
 }
 
 impl Sockets {
@@ -169,8 +171,19 @@ impl Sockets {
         std::mem::replace(&mut socket.singles, MISFITS_MAX) == 0 && socket.receiving
     }
 
+    /// Forbids or allows multishot receives. Returns the connections whose armed receives must be cancelled for that.
+    pub(super) fn set_single_shot(&mut self, is_single_shot: bool) -> Vec<ConnectionId> {
+        if std::mem::replace(&mut self.is_single_shot, is_single_shot) || !is_single_shot {
+            return Vec::new();
+        }
+        let is_multishot = |socket: &Socket| socket.receiving && socket.singles == 0 && !socket.closing;
+        let armed = self.slots.iter().enumerate().filter(|(_, slot)| slot.as_ref().is_some_and(is_multishot));
+        armed.map(|(index, _)| ConnectionId::from_index(index)).collect()
+    }
+
     /// Marks a receive as armed, and returns its descriptor, buffer group and kind.
     pub(super) fn start_receive(&mut self, connection: ConnectionId) -> (RawFd, Group, Receive) {
+        let may_be_multishot = !self.is_single_shot;
         let socket = self.get_mut(connection);
         assert!(!socket.receiving, "one receive is armed at a time");
         socket.receiving = true;
@@ -179,7 +192,7 @@ impl Sockets {
             socket.low_water = awaited;
         }
         let receive = match (socket.singles, socket.low_water) {
-            (0, _) => Receive::Many,
+            (0, _) if may_be_multishot => Receive::Many,
             (_, 1) => Receive::One,
             _ => Receive::Gathered,
         };

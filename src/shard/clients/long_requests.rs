@@ -45,6 +45,12 @@ impl LongRequests {
         self.waiting.len() + self.readers.len()
     }
 
+    /// Whether a session waits for room for its request.
+    #[inline]
+    pub(in crate::shard) fn lacks_room(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     #[inline]
     pub(in crate::shard) fn is_idle(&self) -> bool {
         self.len() == 0 && self.unanswered.is_empty()
