@@ -284,7 +284,10 @@ impl<D: Disk> Dispatch<'_, D> {
                     (client.last_moved_ms, client.moved_partition) = (core.now.unix_ms, partition);
                 }
                 core.counts.add(Metric::CommandErrors, 1);
-                return self.reply(|out| writer::error(out, &format!("MOVED {slot} {target}")));
+                let mut moved = Vec::new();
+                writer::error(&mut moved, &format!("MOVED {slot} {target}"));
+                core.latency.record_rejection(Some(row.number()), &moved);
+                return self.reply(|out| out.extend_from_slice(&moved));
             }
         }
         if is_plain {

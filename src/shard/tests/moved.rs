@@ -43,6 +43,7 @@ fn a_client_at_a_node_that_does_not_own_its_key_is_told_once_a_second() {
         assert_eq!(fleet.ask(at, &format!("SET {key} v")), ["+OK|"], "forwarded");
         (0..1000).for_each(|_| _ = fleet.turn());
     }
+    assert!(fleet.ask(at, "INFO errorstats")[0].contains("errorstat_MOVED:count=2"));
     // Others are told for themselves; who came by the base port never.
     let other = (3, fleet.connect_to_core(3, 0));
     assert_eq!(fleet.ask(other, &format!("SET {key} 1; SET {key} 2")), [moved.clone(), moved], "neither overtakes");
