@@ -167,8 +167,20 @@ impl<D: Disk> Engine<D> {
         expires_at_ms: u64,
         now_ms: u64,
     ) -> Result<Written, Refusal> {
+        self.put_copy(key, value, expires_at_ms, None, now_ms)
+    }
+
+    /// As [`Engine::put_admitted`], for an unchanged value. `original` becomes the record's value dot.
+    pub fn put_copy(
+        &mut self,
+        key: &Key<'_>,
+        value: &[u8],
+        expires_at_ms: u64,
+        original: Option<Dot>,
+        now_ms: u64,
+    ) -> Result<Written, Refusal> {
         self.make_room_for_value(key, value)?;
-        let before = PriorState { check: SpaceCheck::Admitted, ..self.before(key, now_ms) };
+        let before = PriorState { check: SpaceCheck::Admitted, original, ..self.before(key, now_ms) };
         self.check_may_assign_dot()?;
         self.check_admitted(false, value::only_removes(value))?;
         self.write(key, Kind::Value, value, expires_at_ms, &before, now_ms)
@@ -201,6 +213,7 @@ impl<D: Disk> Engine<D> {
             above: self.dots.clock.last().max(self.dots.highest),
             seen: None,
             check: SpaceCheck::Required,
+            original: None,
         };
         if self.is_memory() {
             self.keydir.index.clear();
@@ -319,7 +332,7 @@ impl<D: Disk> Engine<D> {
         let (floor, context) =
             seen.as_ref().map_or((self.dots.context_floor, &[][..]), |seen| (seen.floor(), seen.entries()));
         // The length does not depend on the clock, as long as the clock is above every version in the context.
-        let value_dot = self.birth_in_tree(key, value);
+        let value_dot = before.original.or_else(|| self.birth_in_tree(key, value));
         let above = value_dot.map_or(before.above, |birth| birth.clock.max(before.above));
         let bare = RecordFields::bare(key, kind, Dot::new(above.next(), self.dots.actor), floor);
         let mut fields = RecordFields { expires_at_ms, context, value, value_dot, ..bare };
@@ -552,6 +565,8 @@ pub(crate) struct PriorState {
     seen: Option<Context>,
     /// Whether the write has yet to pass the disk watermarks.
     check: SpaceCheck,
+    /// The write whose value the new one copies.
+    original: Option<Dot>,
 }
 
 /// Whether a key exists before a write, and whether the key count includes it.
@@ -577,10 +592,10 @@ impl<D: Disk> Engine<D> {
             (None, None) => Some(Clock::ZERO),
         };
         if let Some(above) = plain.filter(|_| !self.waiting_merges.is_waiting(key.hash)) {
-            return PriorState { counted, above, seen: None, check: SpaceCheck::Required };
+            return PriorState { counted, above, seen: None, check: SpaceCheck::Required, original: None };
         }
         let seen = self.versions(key).context;
-        PriorState { counted, above: seen.highest(), seen: Some(seen), check: SpaceCheck::Required }
+        PriorState { counted, above: seen.highest(), seen: Some(seen), check: SpaceCheck::Required, original: None }
     }
 
     /// The entry's clock if a new dot's actor and the context floor cover its whole state (the common case), else

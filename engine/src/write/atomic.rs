@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use annulus_object::mutation::{Mutation, mutated};
-use annulus_object::{Dot, retention, value};
+use annulus_object::{Dot, Write, retention, value};
 
 use super::commit_of;
 use super::fullness::SpaceCheck;
@@ -86,6 +86,17 @@ impl<D: Disk> Engine<D> {
         expires_at_ms: u64,
         now_ms: u64,
     ) -> Result<(), Refusal> {
+        self.prepare_copy(batch, key, Write { value, expires_at_ms, value_dot: None }, now_ms)
+    }
+
+    /// As [`Engine::prepare_write`], for a value that may name the write which it copies.
+    pub fn prepare_copy(
+        &mut self,
+        batch: &mut WriteBatch,
+        key: &Key<'_>,
+        Write { value, expires_at_ms, value_dot }: Write<'_>,
+        now_ms: u64,
+    ) -> Result<(), Refusal> {
         let before = self.before(key, now_ms);
         if value.is_none() && !before.counted.existed {
             return Ok(());
@@ -98,16 +109,17 @@ impl<D: Disk> Engine<D> {
         }
         let mut seen = before.seen.unwrap_or_default();
         seen.raise_floor(self.dots.context_floor);
-        let bare = RecordFields::bare(key, kind, Dot::new(before.above.next(), self.dots.actor), seen.floor());
+        let above = value_dot.map_or(before.above, |original| original.clock.max(before.above));
+        let bare = RecordFields::bare(key, kind, Dot::new(above.next(), self.dots.actor), seen.floor());
         let ends_at_ms = if value::is_transactional(value) { retention::PINNED_MS } else { 0 };
-        let mut fields = RecordFields { expires_at_ms, ends_at_ms, context: seen.entries(), value, ..bare };
+        let mut fields = RecordFields { expires_at_ms, ends_at_ms, context: seen.entries(), value, value_dot, ..bare };
         let bytes = self.check_length(&fields)?;
         if self.is_memory() {
             return Ok(());
         }
         self.instance_for(bytes, None, SpaceCheck::Admitted)?;
         debug_assert!(self.replaces_all(key, &fields), "a write covers all versions of its key");
-        fields.dot.clock = self.dots.clock.stamp(now_ms, before.above);
+        fields.dot.clock = self.dots.clock.stamp(now_ms, above);
         let start = batch.0.len();
         batch.0.resize(start + bytes, 0);
         record::encode(&fields, &mut batch.0[start..]);

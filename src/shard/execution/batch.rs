@@ -79,7 +79,7 @@ pub(super) enum Missing {
     Room,
     /// Working memory for its reply.
     Memory,
-    /// A round that folds the key's deferred writes, or copies a value of DYN.PUT.
+    /// A round that folds the key's deferred writes.
     Fold,
     /// The obstacle of this tree, whose root depends on this commit.
     Tree(Box<OpenTree>, Option<Commit>),

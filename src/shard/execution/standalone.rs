@@ -14,7 +14,7 @@ use annulus_cluster::data_plane::effect::Failure;
 use annulus_engine::record::{Kind, RecordRef};
 use annulus_engine::{Commit, Disk, Durability, Engine, Found, Key, ReadPlan, Refusal};
 use annulus_object::keyspace::Conflicts;
-use annulus_object::value;
+use annulus_object::{Dot, value};
 
 use super::batch::{Batch, CommitMode, Missing};
 use super::executor::Blocked;
@@ -64,7 +64,7 @@ pub(crate) struct EngineKey<'a, D: Disk> {
 /// Why a change was not written.
 pub(crate) enum Unwritten {
     Refused(Refusal),
-    /// A new expiry is stored together with the value, and the value is not loaded or needs a round.
+    /// A new expiry is stored together with the value, and the value is not loaded.
     Stopped(Stop),
 }
 
@@ -108,10 +108,12 @@ impl<'a, D: Disk> EngineKey<'a, D> {
         }
     }
 
-    /// Whether DYN.PUT has written the key's value. Only a round makes a copy that names its original (rule S22).
-    fn has_versioned_value(&mut self) -> Result<bool, Stop> {
+    /// The DYN.PUT that has written the key's value. A copy names it, so that a client's context still covers the value
+    /// (rule S22).
+    pub(super) fn versioned_original(&mut self) -> Result<Option<Dot>, Stop> {
         let now_ms = self.now_ms;
-        Ok(self.record()?.is_some_and(|it| it.shown(now_ms).is_some_and(|shown| shown.made_by().actor.is_versioned())))
+        let original = self.record()?.and_then(|record| Some(record.shown(now_ms)?.made_by()));
+        Ok(original.filter(|original| original.actor.is_versioned()))
     }
 
     /// Writes the change that a command with these arguments has made.
@@ -135,15 +137,13 @@ impl<'a, D: Disk> EngineKey<'a, D> {
                 self.put(value.bytes(args), *expires_at_ms)
             }
             Change::Expiry(expires_at_ms) => {
-                if self.has_versioned_value().map_err(Unwritten::Stopped)? {
-                    return Err(Unwritten::Stopped(Stop::NotLoaded));
-                }
+                let original = self.versioned_original().map_err(Unwritten::Stopped)?;
                 let Some(stored) = self.bytes().map_err(Unwritten::Stopped)?.map(<[u8]>::to_vec) else {
                     return Ok(());
                 };
-                // It adds nothing.
-                self.is_admitted = true;
-                self.put(&stored, *expires_at_ms)
+                let written = self.engine.put_copy(self.key, &stored, *expires_at_ms, original, self.now_ms);
+                self.after = written.map_err(Unwritten::Refused)?.after;
+                Ok(())
             }
             Change::Delete | Change::SetAndDelete => {
                 match self.engine.delete(self.key, self.now_ms).map_err(Unwritten::Refused)? {

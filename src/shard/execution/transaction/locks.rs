@@ -19,7 +19,7 @@ use super::{BatchMemory, CleanupWaiter, Transactions, locate, refusal, refusal_o
 use crate::commands::call::{self, NotLoaded, Stop};
 use crate::commands::consistency::ClientOptions;
 use crate::commands::detached::DetachedKey;
-use crate::commands::draft::Source;
+use crate::commands::draft::{Source, string_of};
 use crate::commands::paged::{OpenTree, Paging};
 use crate::commands::transaction::{LockedKey, Refusal, RefusalKind};
 use crate::node::core_map::CoreMap;
@@ -64,6 +64,8 @@ pub(super) struct Grant {
     pub(super) read_ms: u64,
     pub(super) highest: Clock,
     pub(super) is_local: bool,
+    /// See [`EngineKey::versioned_original`].
+    original: Option<Dot>,
     /// For client tracking, while the node has any.
     version: Option<Box<ReadVersion>>,
 }
@@ -78,18 +80,21 @@ impl Grant {
     ) -> Result<Self, Stop> {
         let object = source.object;
         source.merges = policy.conflicts == Conflicts::Merge || object.is_some_and(|object| has_versions(&object));
-        let (bytes, expires_at_ms) = source.value()?.map_or((0, 0), |value| (value.bytes.len(), value.expires_at_ms));
+        let value = source.value()?;
+        let is_string = value.as_ref().is_some_and(|value| string_of(value.bytes).is_ok());
+        let (bytes, expires_at_ms) = value.map_or((0, 0), |value| (value.bytes.len(), value.expires_at_ms));
         let mut key = LockedKey {
             source: DetachedKey::of(source),
             default_ttl_ms: policy.default_expiry_ms(read_ms).saturating_sub(read_ms),
             tracks_additions: source.merges && object.is_some(),
             growth_limit: fullness.map(|fullness| source.growth_limit(fullness)),
         };
+        let original = if is_string && object.is_none() { source.key.versioned_original()? } else { None };
         source.load_recent_segments();
         key.source.tree = source.take_tree();
         let highest = object.map_or(source.key.engine.clock(), |object| object.highest());
         let expires_at_ms = (expires_at_ms != 0).then_some(expires_at_ms);
-        Ok(Self { key, bytes, expires_at_ms, read_ms, highest, is_local: object.is_none(), version: None })
+        Ok(Self { key, bytes, expires_at_ms, read_ms, highest, is_local: object.is_none(), original, version: None })
     }
 }
 
@@ -106,6 +111,7 @@ pub(super) struct HeldLock {
     /// A log write has failed since the key was copied.
     is_stale: bool,
     lent_tree: Option<TreeId>,
+    original: Option<Dot>,
     version: Option<Box<ReadVersion>>,
     renewed_us: u64,
 }
@@ -124,6 +130,7 @@ impl HeldLock {
             is_awaited: false,
             is_stale: false,
             lent_tree,
+            original: grant.original,
             version: grant.version.clone(),
             renewed_us: 0,
         })
@@ -168,6 +175,11 @@ impl Locks {
 
     pub(super) fn is_stale(&self, hash: u128) -> bool {
         self.keys[&hash].held.as_ref().is_some_and(|held| held.is_stale)
+    }
+
+    /// The DYN.PUT that has written a locked key's value, on a standalone node.
+    pub(super) fn versioned_original(&self, hash: u128) -> Option<Dot> {
+        self.keys[&hash].held.as_ref()?.original
     }
 
     fn remove(&mut self, hash: u128, batch: BatchRef) {

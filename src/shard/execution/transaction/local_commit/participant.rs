@@ -6,8 +6,8 @@
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_engine::{Commit, Disk, Durability, Engine, Redo, Refusal, WriteBatch};
 use annulus_object::keyspace::Conflicts;
-use annulus_object::value;
 use annulus_object::value::tree::RootId;
+use annulus_object::{Dot, Write, value};
 
 use super::{Failure, LocalMessage, Vote};
 use crate::commands::draft::{Change, NewValue};
@@ -30,6 +30,8 @@ struct StagedKey {
     change: Change,
     /// The value to store, if the change does not hold it: a root, or the value that gets a new expiry.
     stored: Option<Vec<u8>>,
+    /// The DYN.PUT whose value gets a new expiry.
+    original: Option<Dot>,
     checkpoint: Option<Box<PendingCheckpoint>>,
 }
 
@@ -110,7 +112,8 @@ impl Part {
                 // A short request may produce a large value.
                 engine.check_may_grow(bytes.len())?;
             }
-            engine.prepare_write(&mut records, &staged.key.borrow(), value, expires_at_ms, now_ms)?;
+            let write = Write { value, expires_at_ms, value_dot: staged.original };
+            engine.prepare_copy(&mut records, &staged.key.borrow(), write, now_ms)?;
         }
         Ok(records)
     }
@@ -123,7 +126,7 @@ impl Part {
         for staged in &self.keys {
             let (key, Some((value, expires_at_ms))) = (staged.key.borrow(), staged.write()) else { continue };
             if let Some(value) = value {
-                engine.put_admitted(&key, value, expires_at_ms, now_ms)?;
+                engine.put_copy(&key, value, expires_at_ms, staged.original, now_ms)?;
             }
             // A cache may have evicted a tree's pages while its root was locked (rule P7).
             let is_evicted = |root: RootId| root.tree.birth() <= engine.eviction_horizon(key.partition);
@@ -205,7 +208,9 @@ impl<D: Disk> Execution<D> {
             source.encode_root(core, &change, None)
         };
         let (stored, checkpoint) = root.map_or((kept_value, None), |root| (Some(root.stored), root.checkpoint));
-        StagedKey { key, change, stored, checkpoint }
+        let original = self.transactions.locks.versioned_original(key.borrow().hash);
+        let original = original.filter(|_| matches!(change, Change::Expiry(_)));
+        StagedKey { key, change, stored, original, checkpoint }
     }
 
     pub(super) fn continue_parts(&mut self, core: &Core) {
