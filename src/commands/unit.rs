@@ -12,14 +12,13 @@
 use std::collections::BTreeMap;
 
 use annulus_net::resp::{reader, writer};
-use annulus_object::{Dot, SiblingRef};
 use smallvec::SmallVec;
 
 use super::Args;
 use super::blocking::BEHIND_WAITERS;
 use super::call::{Call, Stop};
 use super::data::keys::QUIET_EXISTS;
-use super::data::{Version, parse_integer, version_of};
+use super::data::{Version, parse_integer};
 use super::draft::{Source, watched_version};
 use super::draft_tree::PackedWork;
 use super::owned_args::OwnedArgs;
@@ -210,15 +209,6 @@ pub(crate) fn reply_of(replies: &[Vec<u8>]) -> Vec<u8> {
 /// Whether the reply of a unit has its key's version for later use.
 pub fn tells_version(args: Args<'_>) -> bool {
     args[2] == [TELL]
-}
-
-/// Replaces the first dot of the version in such a reply. An error stays as it is.
-pub(crate) fn set_told_dot(reply: &mut [u8], dot: Dot) {
-    if reply.starts_with(b"*") {
-        let version = reply.splitn_mut(3, |byte| *byte == b'\n').nth(2).expect("two headers precede the version");
-        let new = version_of([SiblingRef { value: Some(&[]), ..SiblingRef::tombstone(dot) }].into_iter(), 0);
-        version[..new.len()].copy_from_slice(&new);
-    }
 }
 
 /// The access class of a unit. One that only reads, or begins by replacing the value, is as available as GET, SET and

@@ -47,7 +47,7 @@ impl Draft<'_> {
             return Ok(());
         }
         Err("TOOMANYSIBLINGS a new expiry would drop concurrent values of DYN.PUT; nothing was written: read them with \
-             DYN.GET, and write the merged value and its expiry with DYN.PUT or SET"
+             DYN.GET, and write the merged value and its expiry with DYN.PUT and that CONTEXT"
             .into())
     }
 }

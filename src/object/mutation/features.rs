@@ -127,6 +127,8 @@ after_protocol_bugs! {
     Narrow:
     /// WATCH trusts that a member took no writes while it was cut off (X1).
     WatchIgnoresReturn = "watch-ignores-return",
+    /// A WATCH that has written its key again (S18) runs further rounds until its deadline.
+    WatchRepeatsUntilDeadline = "watch-repeats-until-deadline",
     /// A replica takes a watch without comparing the version that was read (C1).
     WatchWithoutVersion = "watch-without-version",
     /// A client reads on before the members know its prefix (C1).
@@ -365,6 +367,8 @@ after_protocol_bugs! {
     CommitReportedEarly = "commit-reported-early",
     /// A round that changes nothing replaces all siblings when it writes again (S21).
     RewriteDropsSiblings = "rewrite-drops-siblings",
+    /// The round that replaces an intent drops its image beside a newer value of DYN.PUT (S22).
+    RewriteDropsHiddenValue = "rewrite-drops-hidden-value",
     /// A Paxos write gets a purge time while a replica is silent (E6).
     PurgeBesideSilentReplica = "purge-beside-silent-replica",
     /// EXPIRE replaces the concurrent values of DYN.PUT by the newest (S22).

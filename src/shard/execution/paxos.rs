@@ -62,8 +62,6 @@ use crate::shard::core::Core;
 
 /// Maximum number of rounds that the first command of a key attempts.
 const TRIES_MAX: u8 = 64;
-/// After so many rounds a WATCH keeps an outdated version, so its transaction fails.
-const WATCH_TRIES_MAX: u8 = 3;
 /// Maximum number of keys whose acceptor state is prefetched before their rounds begin.
 const PREFETCHED_MAX: usize = 256;
 /// The timeout of one attempt while no majority is reachable. Commands that need no majority run between attempts.
@@ -79,8 +77,8 @@ pub(super) struct Round {
     pub(super) prepare: Option<ClientToken>,
     /// The last write of the first task's connection, which the read has to show.
     own: Option<OwnWrite>,
-    /// Its only task has reported the key's version for WATCH, and the round writes the key again (rule S18).
-    told_version: Option<ToldVersion>,
+    /// Its only task has reported the key's version, which the round's own write replaces.
+    tells_old_version: bool,
     /// Earlier writes of its tasks that ended in doubt.
     pub(super) doubt: Option<Box<Doubt>>,
     /// One of those writes has taken effect, so the tasks do not run again.
@@ -123,17 +121,6 @@ enum Sent {
     Other,
 }
 
-/// The effect of a round's unchanged write on the version that it has reported.
-#[derive(Debug, Clone, Copy)]
-enum ToldVersion {
-    /// It still holds: the key is absent, or a tree.
-    Unchanged,
-    /// It consists of one dot, and the write's dot takes that one's place.
-    OneDot,
-    /// Only another round can tell it.
-    Outdated,
-}
-
 impl Round {
     pub(super) fn new(hash: u128, tasks: VecDeque<Task>, mode: CommitMode) -> Self {
         Self {
@@ -143,7 +130,7 @@ impl Round {
             prepare: None,
             has_applied: false,
             own: None,
-            told_version: None,
+            tells_old_version: false,
             doubt: None,
             sent: Sent::NoChange,
             fullness: None,
@@ -514,6 +501,13 @@ impl<D: Disk> Execution<D> {
         queue.tries < TRIES_MAX && core.now_us() < queue.deadline_us
     }
 
+    /// Two nodes that both repeat a WATCH can keep each other's write uncommitted (rule S18). So the repetitions end well
+    /// before the deadline; the version is then outdated, and fails its transaction.
+    fn may_repeat_watch(&mut self, core: &Core, hash: u128) -> bool {
+        let has_time = core.now_us() + core.timeout_us() / 2 < self.tasks.of(hash).deadline_us;
+        (has_time || mutated(Mutation::WatchRepeatsUntilDeadline)) && self.may_retry(core, hash)
+    }
+
     /// Ends a successful round, with or without a write.
     pub(super) fn on_committed(
         &mut self,
@@ -524,7 +518,7 @@ impl<D: Disk> Execution<D> {
     ) {
         if let Some(written) = written {
             self.checkpoint_after(core, &mut round, written.own.dot);
-            if round.told_version.is_some() && round.mode == CommitMode::Paxos {
+            if round.tells_old_version && round.mode == CommitMode::Paxos {
                 self.observers.watches.on_rewrite(round.hash, written.own.dot);
             }
         }
@@ -537,15 +531,8 @@ impl<D: Disk> Execution<D> {
         if let Some(anchor) = &round.fence {
             self.on_fenced(core, **anchor);
         }
-        match round.told_version.zip(written) {
-            Some((ToldVersion::OneDot, written)) => unit::set_told_dot(&mut round.tasks[0].reply, written.own.dot),
-            // Two nodes that both repeat can keep each other's write uncommitted until their deadlines.
-            Some((ToldVersion::Outdated, _))
-                if self.tasks.of(round.hash).tries < WATCH_TRIES_MAX && self.may_retry(core, round.hash) =>
-            {
-                return self.tasks.retry(round.hash, round.tasks);
-            }
-            _ => {}
+        if round.tells_old_version && self.may_repeat_watch(core, round.hash) {
+            return self.tasks.retry(round.hash, round.tasks);
         }
         for task in &mut round.tasks {
             core.notifier.commit(None, std::mem::take(&mut task.events));

@@ -2,14 +2,15 @@
 //!
 //! All Paxos writes share one actor, so such a write can spare only plain siblings.
 //!
-//! Invariant: a write that spares siblings carries the shown value, and hides them for as long as that value does.
+//! Invariant: a write that spares siblings carries the shown value, and hides them for as long as that value does; or else it
+//! carries the hidden image of an intent, which a client has yet to merge (rule S22).
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_object::{Actor, Clock, Context, Dot, SiblingRef, Write};
 
 use super::ReadObject;
 use crate::commands::data::is_same_value;
-use crate::commands::draft::rivals_among;
+use crate::commands::draft::{rivals_among, string_of};
 
 const SPARED_BYTES_MAX: usize = 15 << 20;
 /// A tombstone that discards no write under last-writer-wins.
@@ -28,7 +29,7 @@ impl<'a> ReadObject<'a> {
             return (write, None);
         };
         // An older value must not outlast a SET that expires (rule S16).
-        if self.hides_paxos_value() && !self.is_persistent() {
+        if self.hidden_paxos_value().is_some() && !self.is_persistent() {
             return (write, None);
         }
         let kept: Vec<_> = self.plain_values().collect();
@@ -39,6 +40,20 @@ impl<'a> ReadObject<'a> {
         (if omits_value { NO_VALUE } else { write }, context)
     }
 
+    /// The same for a round that replaces an intent. If a value has arrived beside the intent and hides its image, only this
+    /// write can keep the image until a client merges them (rule S22).
+    pub(in crate::shard::execution) fn rewrite_of_image(&self) -> (Write<'a>, Option<Context>) {
+        let is_string = |it: &SiblingRef<'_>| it.value.is_some_and(|stored| string_of(stored).is_ok());
+        match self.hidden_paxos_value().filter(is_string) {
+            Some(image) if self.awaits_merge() && !mutated(Mutation::RewriteDropsHiddenValue) => {
+                let value_dot = Some(image.value_dot_of_copy());
+                let copy = Write { value: image.value, expires_at_ms: image.expires_at_ms, value_dot };
+                (copy, Some(self.context_without(&Vec::from_iter(self.plain_values()))))
+            }
+            _ => self.rewrite_keeping_siblings(),
+        }
+    }
+
     /// Whether a read goes without a rewrite, which could replace a sibling that no client has read (rules S21 and S22).
     pub(in crate::shard::execution) fn needs_no_rewrite(&self) -> bool {
         (self.shows_plain_value() || self.awaits_merge() && self.rewrite_drops_value())
@@ -46,12 +61,12 @@ impl<'a> ReadObject<'a> {
     }
 
     fn rewrite_drops_value(&self) -> bool {
-        self.hides_paxos_value() || !self.has_room_for_copy() || self.rewrite_keeping_siblings().1.is_none()
+        self.hidden_paxos_value().is_some() || !self.has_room_for_copy() || self.rewrite_keeping_siblings().1.is_none()
     }
 
-    fn hides_paxos_value(&self) -> bool {
+    fn hidden_paxos_value(&self) -> Option<SiblingRef<'a>> {
         let is_hidden = |it: &SiblingRef<'_>| self.shown.is_some_and(|shown| !is_same_value(it, &shown));
-        self.siblings().any(|it| it.is_live(self.now_ms) && it.dot.actor == Actor::CLAIMS && is_hidden(&it))
+        self.siblings().find(|it| it.is_live(self.now_ms) && it.dot.actor == Actor::CLAIMS && is_hidden(it))
     }
 
     /// Whether it stays within a record's 32 MiB together with a copy of its value.
@@ -83,17 +98,23 @@ impl<'a> ReadObject<'a> {
         if kept.iter().all(|sibling| is_same_value(sibling, shown)) {
             return None;
         }
+        let context = self.context_without(kept);
+        // A newer SET hides a copy even when it has expired.
+        let is_harmless = |other: SiblingRef<'_>| {
+            other.value.is_none() || !other.is_live(self.now_ms) && other.made_by().clock <= shown.made_by().clock
+        };
+        let stays = |other: &SiblingRef<'_>| !context.covers(other.dot) && kept.iter().all(|it| it.dot != other.dot);
+        self.siblings().filter(stays).all(is_harmless).then_some(context)
+    }
+
+    /// The context of a write that replaces all Paxos writes, and none of the `kept` siblings.
+    fn context_without(&self, kept: &[SiblingRef<'_>]) -> Context {
         let kept: Vec<Dot> = kept.iter().map(|sibling| sibling.dot).collect();
         let mut context = self.context().without(&kept);
         for sibling in self.siblings().filter(|sibling| sibling.dot.actor == Actor::CLAIMS) {
             context.insert(sibling.dot);
         }
-        // A newer SET hides a copy even when it has expired.
-        let is_harmless = |other: SiblingRef<'_>| {
-            other.value.is_none() || !other.is_live(self.now_ms) && other.made_by().clock <= shown.made_by().clock
-        };
-        let mut others = self.siblings().filter(|other| !kept.contains(&other.dot) && !context.covers(other.dot));
-        others.all(is_harmless).then_some(context)
+        context
     }
 }
 

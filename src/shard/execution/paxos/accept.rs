@@ -10,7 +10,7 @@ use annulus_engine::Disk;
 use annulus_object::value::{self, or_map};
 use annulus_object::{Actor, Context, Dot, Write};
 
-use super::{Round, Sent, ToldVersion, WriteSet, write_for};
+use super::{Round, Sent, WriteSet, write_for};
 use crate::commands::draft::{Change, NewValue};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
@@ -65,19 +65,6 @@ fn must_commit(core: &Core, round: &Round, object: &ReadObject<'_>, reach: Reach
     };
     round.intent.is_some()
         || round.mode == CommitMode::Paxos && round.tasks.iter().any(needs_proof) && object.latest().is_some()
-}
-
-/// The effect of a copy of the key's state on the version that WATCH compares.
-fn told_version(core: &Core, round: &Round, object: &ReadObject<'_>) -> ToldVersion {
-    let live = object.siblings().filter(|sibling| sibling.is_live(object.now_ms)).count();
-    match object.visible() {
-        _ if core.cluster.is_standalone() || round.mode != CommitMode::Paxos || round.intent.is_some() => {
-            ToldVersion::Outdated
-        }
-        _ if object.is_folded() || live > 1 => ToldVersion::Outdated,
-        Some(_) if !object.is_paged() => ToldVersion::OneDot,
-        _ => ToldVersion::Unchanged,
-    }
 }
 
 /// Whether a change leaves the fields of a packed hash with field expiries as they are. EXPIRE rewrites its summary, and
@@ -207,7 +194,7 @@ impl<D: Disk> Execution<D> {
                 return self.on_committed(core, answers, round, None);
             }
             None if round.intent.is_some() || matches!(round.tasks[0].job, Job::Cleanup(_)) => {
-                object.rewrite_keeping_siblings()
+                object.rewrite_of_image()
             }
             None if keeps_siblings(core, object) && object.has_room_for_copy() => object.rewrite_keeping_siblings(),
             None => (rewrite(), None),
@@ -221,8 +208,7 @@ impl<D: Disk> Execution<D> {
             _ => write,
         };
         assert!(round.mode >= CommitMode::Quorum, "a batch of reads writes nothing");
-        round.told_version =
-            (changed.is_none() && round.tasks[0].tells_version()).then(|| told_version(core, &round, object));
+        round.tells_old_version = changed.is_none() && round.tasks[0].tells_version();
         let replaces = !matches!(round.sent, Sent::Deferred) || mutated(Mutation::DeferredWriteReplaces);
         let target = round.target();
         let mut context = if replaces { sparing.unwrap_or_else(|| object.context()) } else { Context::default() };

@@ -60,7 +60,10 @@ impl<D: Disk> Execution<D> {
         if self.has_vanished(core, round, &object, after) {
             return self.vote(core, held, Vote { failure: Some(Failure::Busy), ..Vote::default() });
         }
-        let (before, sparing) = object.rewrite_keeping_siblings();
+        let (before, sparing) = match after.is_none() && round.intent.is_some() {
+            true => object.rewrite_of_image(),
+            false => object.rewrite_keeping_siblings(),
+        };
         let keeps_siblings = sparing.is_some();
         let context = sparing.unwrap_or_else(|| object.context());
         let is_chosen = (*reach == Reach::Owners || object.latest().is_none() || object.needs_no_rewrite())

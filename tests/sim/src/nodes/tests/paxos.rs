@@ -293,16 +293,16 @@ fn read_context(world: &mut World, client: Client) -> String {
     world.ask_last(client, "DYN.GET k").split(' ').nth(2).unwrap().into()
 }
 
-fn alternate_put_and_expire<const NODES: usize>() {
-    let (mut world, clients) = cluster::<NODES>(1);
+fn alternate_put_and_expire<const NODES: usize>(cores: u16, flags: &[(&'static str, &str)], expire: &str) {
+    let (mut world, clients) = cluster_with::<NODES>(cores, flags);
     let mut context = String::new();
     for value in ["milk", "bread", "eggs"] {
         context = put(&mut world, clients[0], value, &context);
-        assert_eq!(world.ask(clients[0], "EXPIRE k 100"), [":1"], "{value}");
+        assert!(world.ask_last(clients[0], expire).ends_with(":1"), "{value}");
         world.run_for(50 * MILLISECOND);
     }
     let context = read_context(&mut world, clients[0]);
-    assert_eq!(world.ask(clients[0], "EXPIRE k 200"), [":1"]);
+    assert!(world.ask_last(clients[0], expire).ends_with(":1"));
     world.run_for(50 * MILLISECOND);
     put(&mut world, clients[0], "tea", &context);
     assert_eq!(siblings(&mut world, clients[0]), "tea");
@@ -310,8 +310,47 @@ fn alternate_put_and_expire<const NODES: usize>() {
 
 #[test]
 fn a_context_covers_its_value_after_a_new_expiry() {
-    alternate_put_and_expire::<1>();
-    alternate_put_and_expire::<4>();
+    for expire in ["EXPIRE k 100", "MULTI; INCR a; INCR b; INCR c; EXPIRE k 100; EXEC"] {
+        alternate_put_and_expire::<1>(1, &[], expire);
+        alternate_put_and_expire::<1>(2, &[], expire);
+        alternate_put_and_expire::<1>(2, &[("durability", "memory")], expire);
+        alternate_put_and_expire::<4>(1, &[], expire);
+    }
+}
+
+/// How often a value of DYN.PUT is lost, if another one arrives at each moment of a transaction that renews the key's expiry.
+fn values_lost_beside(transaction: &str) -> usize {
+    let (mut world, clients) = cluster::<3>(1);
+    let others = [0, 1, 2].map(|node| world.client(node, 0));
+    let mut lost = 0;
+    for step in 0..120 {
+        let (client, other) = (clients[step % 3], others[step / 3 % 3]);
+        world.ask(client, "DEL k");
+        add_sibling(&mut world, client, if step % 4 == 0 { "milk" } else { "milk EX 500" });
+        if step % 2 == 0 {
+            assert_eq!(world.ask(client, "EXPIRE k 600"), [":1"]);
+        }
+        world.say(client, transaction);
+        world.run_for(step as u64 * MILLISECOND / 10);
+        add_sibling(&mut world, other, if step % 5 == 0 { "bread" } else { "bread EX 500" });
+        world.run_for(SECOND);
+        assert_eq!(world.replies(client).len(), transaction.split("; ").count());
+        // The next transaction finds what the cleanup has left.
+        world.ask(other, "MULTI; GET k; INCR other; EXEC");
+        let values = siblings(&mut world, client);
+        lost += usize::from(!values.contains("bread") || !values.contains("milk"));
+    }
+    lost
+}
+
+#[test]
+fn a_transaction_drops_no_value_of_dyn_put_that_it_has_not_changed() {
+    let renewal = "MULTI; EXPIRE k 1000; INCR other; EXEC";
+    for transaction in [renewal, "MULTI; INCR other; PERSIST k; EXEC", "MULTI; GET k; INCR other; EXEC"] {
+        assert_eq!(values_lost_beside(transaction), 0, "{transaction}");
+    }
+    let _on = switch(Some(Mutation::RewriteDropsHiddenValue));
+    assert!(values_lost_beside(renewal) > 0);
 }
 
 #[test]

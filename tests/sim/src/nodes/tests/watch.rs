@@ -243,49 +243,24 @@ fn a_setbit_that_changes_nothing_is_no_change() {
     }
 }
 
-/// Three distant nodes, and a client of each replica of the key `k`.
-fn distant_nodes() -> (World, [Client; 3]) {
+/// Whether two distant watchers behind a write get no error, however their rounds interleave. The first acceptor passes a
+/// key on before its last write is committed, so each of these rounds has to write again.
+fn two_watchers_succeed() -> bool {
     let shape = Shape { distances: [40 * MILLISECOND; 3], has_small_pages: false, ..three_nodes() };
     let (mut world, replicas) = World::founded(shape, "k").unwrap();
-    let clients = replicas.map(|node| world.client(node, 0));
-    (world, clients)
-}
-
-/// The first acceptor passes a key on before its last write is committed, so each of these rounds has to write again.
-#[test]
-fn two_watchers_behind_a_write_do_not_keep_each_other_waiting() {
-    let (mut world, [first, second, third]) = distant_nodes();
-    for write in ["INCR k", "DEL k", "RPUSH k a"] {
-        for delay_ms in (0..240).step_by(20) {
-            world.ask_on(first, if write == "DEL k" { "DEL @; INCR @" } else { "DEL @" }, "k");
-            world.say(second, &format!("{write}; WATCH k"));
-            world.run_for(delay_ms * MILLISECOND);
-            world.say(third, "WATCH k");
-            world.run_for(SECOND);
-            let replies = [second, third].map(|client| world.replies(client).pop());
-            assert_eq!(replies.each_ref().map(Option::as_deref), [Some("+OK"); 2], "{write}, {delay_ms} ms");
-            for client in [second, third] {
-                world.ask_on(client, "UNWATCH", "k");
-            }
-        }
-    }
+    let [_, second, third] = replicas.map(|node| world.client(node, 0));
+    (0..240).step_by(10).all(|delay_ms| {
+        world.say(second, "UNWATCH; INCR k; WATCH k");
+        world.run_for(delay_ms * MILLISECOND);
+        world.say(third, "UNWATCH; WATCH k");
+        world.run_for(5 * SECOND);
+        [second, third].iter().all(|client| world.replies(*client).last().is_some_and(|reply| reply == "+OK"))
+    })
 }
 
 #[test]
-fn a_watch_that_writes_its_key_again_reports_the_new_version() {
-    let (mut world, [first, second, third]) = distant_nodes();
-    for (write, change) in [("INCR k", "INCR k"), ("RPUSH k a", "RPUSH k b"), ("DEL k", "SET k 1; DEL k")] {
-        for is_changed in [false, true] {
-            world.ask_on(first, if write == "DEL k" { "INCR @" } else { "DEL @" }, "k");
-            world.say(first, write);
-            world.run_for(50 * MILLISECOND);
-            world.ask_on(second, "WATCH @", "k");
-            world.receive(first, 1);
-            if is_changed {
-                world.ask_on(third, change, "k");
-            }
-            assert_eq!(world.commits(second), !is_changed, "{write}");
-            world.ask_on(first, "DEL @", "k");
-        }
-    }
+fn two_watchers_do_not_keep_each_other_waiting_until_their_deadlines() {
+    assert!(two_watchers_succeed());
+    let _switched = switch(Some(Mutation::WatchRepeatsUntilDeadline));
+    assert!(!two_watchers_succeed());
 }
