@@ -18,6 +18,8 @@ use crate::{BackupError, spool};
 
 /// The payloads have checksums and no compression.
 const LIMITS: Limits = Limits { element_bytes_max: usize::MAX / 2, value_bytes_max: usize::MAX / 2 };
+/// The rest of a layer is given up after so many unreadable objects in a row. Its index may claim any number of them.
+const UNREADABLE_MAX: usize = 1024;
 
 /// A key with its whole value.
 #[derive(Debug, Clone, PartialEq)]
@@ -87,9 +89,15 @@ pub(crate) fn read_entries<E: From<BackupError>>(
     let (mut leaves, mut collections) = (BTreeMap::new(), Vec::new());
     let mut spool = spool();
     for (position, (layer, changes)) in layers.iter().enumerate() {
+        let mut unreadable = 0;
         for number in 0..changes.objects {
             let malformed = || BackupError::malformed(&layer.name(number));
-            let data = damage.note(store.get(&layer.name(number)))?.unwrap_or_default();
+            let data = damage.note(store.get(&layer.name(number)))?;
+            unreadable = if data.is_some() { 0 } else { unreadable + 1 };
+            if unreadable == UNREADABLE_MAX {
+                break;
+            }
+            let data = data.unwrap_or_default();
             let entries = damage.note(layer.entries(number, &data))?.unwrap_or_default();
             for Entry { id, content, .. } in entries.into_iter().filter(|entry| index.take(entry, position)) {
                 if !id.is_key() {

@@ -2,6 +2,7 @@
 
 use super::store::{Injected, State};
 use super::*;
+use crate::backup::layer::Layer;
 use crate::backup::salvage::Salvage;
 use crate::node::slot;
 
@@ -219,4 +220,21 @@ fn a_rebuilt_cluster_leaves_its_predecessors_backups_alone() {
         backups.members = None;
         assert_eq!(backups.run(&mut fleet, 0).partitions, first.partitions);
     }
+}
+
+#[test]
+fn an_index_that_claims_countless_objects_ends_the_read() {
+    let scene = Scene::new(1, 1);
+    let store = &scene.backups.store;
+    let manifest = Manifest::read(store, *scene.history.keys().last().unwrap()).unwrap();
+    let name = Layer { partition: 0, run: manifest.run }.name("index");
+    // The first byte is the number of objects.
+    store.put(&name, [&[0xff; 8][..], &store.get(&name).unwrap()].concat()).unwrap();
+    let (mut salvage, mut keys) = (Salvage::new(store, &manifest), 0);
+    let count = |_, _| {
+        keys += 1;
+        Ok::<_, BackupError>(())
+    };
+    salvage.read_partition(0, count).unwrap();
+    assert_eq!((keys, salvage.damage.errors().len()), (manifest.partitions[0].keys, 1024));
 }
