@@ -434,10 +434,7 @@ impl<D: Disk> Execution<D> {
                     self.continue_inspection(core, inspection, Some(result), out)
                 });
             }
-            Reading::Batch(hash) if core.cluster.is_standalone() => {
-                self.run_local_tasks(core, answers, hash, Some(result))
-            }
-            Reading::Batch(hash) => self.tasks.retry(hash, VecDeque::new()),
+            Reading::Batch(hash) => self.continue_loading(core, answers, hash, Some(result)),
             Reading::Command(command) => self.on_fetched(core, answers, command, result),
         }
     }

@@ -220,7 +220,7 @@ pub(crate) fn compose(
     }
     // A new expiry has only copied the value that the client has written or read (rule S22).
     if let Some((loaded, own)) = loaded.zip(write.own).filter(|(_, own)| is_versioned && own.actor.is_versioned()) {
-        stays.retain(|dot| !loaded.siblings().any(|sibling| sibling.dot == *dot && sibling.copy_of() == Some(own)));
+        stays.retain(|dot| !loaded.siblings().any(|sibling| sibling.dot == *dot && is_copy_of(&sibling, own)));
     }
     // Another replica may have extended the value's expiry, and only the tombstone can stop that rewrite (rule S17).
     let deletes_live_value =
@@ -312,6 +312,15 @@ pub(crate) fn compose(
     }
     common.counters.siblings_warned += u64::from(stays.len() >= common.limits.siblings_warn && !may_join);
     Ok(Composed { dot, is_alone: stays.is_empty(), beside, acknowledge_by })
+}
+
+/// Whether a sibling is an unchanged copy of a write's value, or an intent that stands for one with either outcome.
+fn is_copy_of(sibling: &SiblingRef<'_>, original: Dot) -> bool {
+    let is_copy = |image: Write<'_>| image.value.is_some() && image.value_dot == Some(original);
+    match sibling.value.and_then(Intent::decode) {
+        Some(intent) => is_copy(intent.image(Image::Before)) && is_copy(intent.image(Image::After)),
+        None => sibling.copy_of() == Some(original),
+    }
 }
 
 /// Dates a delete that leaves an intent: after the before-image if it has seen that, and else before all values. A rollback

@@ -369,6 +369,8 @@ after_protocol_bugs! {
     RewriteDropsSiblings = "rewrite-drops-siblings",
     /// The round that replaces an intent drops its image beside a newer value of DYN.PUT (S22).
     RewriteDropsHiddenValue = "rewrite-drops-hidden-value",
+    /// A standalone node locks a key whose DYN.PUT still waits for the disk (S22).
+    LockIgnoresVersionedWrite = "lock-ignores-versioned-write",
     /// A Paxos write gets a purge time while a replica is silent (E6).
     PurgeBesideSilentReplica = "purge-beside-silent-replica",
     /// EXPIRE replaces the concurrent values of DYN.PUT by the newest (S22).

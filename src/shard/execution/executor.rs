@@ -107,7 +107,11 @@ impl<D: Disk> Execution<D> {
         // The engine knows nothing of other nodes or contexts.
         if !core.cluster.is_standalone() || matches!(request.row.route, Route::Protocol) || request.carries_context() {
             let may_be_held = core.cluster.is_standalone() || !self.local.open.is_empty();
-            if may_be_held && matches!(self.tasks.state(hash), Some(BatchState::Open(_) | BatchState::Locked)) {
+            let is_held = || match self.tasks.state(hash) {
+                Some(BatchState::Loading) => self.operations.are_writes_awaited(hash),
+                state => matches!(state, Some(BatchState::Open(_) | BatchState::Locked)),
+            };
+            if may_be_held && is_held() {
                 return Err(if self.queues.is_free(id, position) { Blocked::NoRoom } else { Blocked::Behind });
             }
             return self.start_replicated(core, request, position, to, out);

@@ -1,11 +1,12 @@
 //! The table of a core's requests in flight in the replication protocol.
 
 use annulus_cluster::base::ids::ClientToken;
+use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::event::Quorum;
 use annulus_engine::Key;
 use annulus_net::resp::Protocol;
-use annulus_object::Write;
 use annulus_object::keyspace::Policy;
+use annulus_object::{KeyMap, Write};
 
 use super::own_writes::OwnWrite;
 use super::paxos::Round;
@@ -81,6 +82,16 @@ pub(super) struct Operation {
     is_reserved: bool,
     pub(super) is_lww: bool,
     pub(super) is_cart: bool,
+    /// It counts in [`Operations::standalone_writes`].
+    is_standalone_write: bool,
+}
+
+/// A key's writes in flight, on a standalone node.
+#[derive(Debug, Default)]
+struct KeyWrites {
+    count: usize,
+    /// A transaction's lock waits for their end.
+    is_awaited: bool,
 }
 
 /// The facts of a write that are needed after its value was sent.
@@ -113,6 +124,10 @@ pub(super) struct Operations {
     pub(super) uses_reserve: bool,
     /// Counts the reads of [`Reader::Command`].
     pub(super) command_reads: u64,
+    /// The protocol stores these writes past any lock, possibly after a disk read.
+    standalone_writes: KeyMap<KeyWrites>,
+    /// The key whose awaited writes have just ended.
+    pub(super) unblocked: Option<u128>,
 }
 
 impl Operations {
@@ -154,6 +169,11 @@ impl Operations {
             (Purpose::Write(_) | Purpose::VersionedWrite(_), _) => RequestClass::Write,
             (Purpose::Round(_) | Purpose::Record(_) | Purpose::Transaction(_), _) => RequestClass::Round,
         };
+        let is_standalone_write =
+            matches!(purpose, Purpose::Write(_) | Purpose::VersionedWrite(_)) && core.cluster.is_standalone();
+        if is_standalone_write {
+            self.standalone_writes.entry(hash).or_default().count += 1;
+        }
         let is_reserved = self.uses_reserve;
         self.reserved += usize::from(is_reserved);
         self.window.on_begun(self.all.len() + 1 - self.reserved - self.records);
@@ -172,6 +192,7 @@ impl Operations {
             is_reserved,
             is_lww,
             is_cart,
+            is_standalone_write,
         };
         ClientToken(self.all.insert(operation).into())
     }
@@ -201,6 +222,7 @@ impl Operations {
             is_reserved: false,
             is_lww: false,
             is_cart: false,
+            is_standalone_write: false,
         };
         ClientToken(self.all.insert(operation).into())
     }
@@ -230,7 +252,34 @@ impl Operations {
         self.reserved -= usize::from(operation.is_reserved);
         self.records -= usize::from(matches!(operation.purpose, Purpose::Record(_) | Purpose::Transaction(_)));
         self.value_bytes -= operation.written.value_bytes;
+        if operation.is_standalone_write {
+            self.end_standalone_write(operation.hash);
+        }
         operation
+    }
+
+    fn end_standalone_write(&mut self, hash: u128) {
+        let writes = self.standalone_writes.get_mut(&hash).expect("the write was counted");
+        writes.count -= 1;
+        if writes.count == 0 {
+            self.unblocked = writes.is_awaited.then_some(hash);
+            self.standalone_writes.remove(&hash);
+        }
+    }
+
+    /// Whether the protocol may still store a write of a standalone node's key. A lock must not copy that key yet.
+    pub(super) fn is_writing(&self, hash: u128) -> bool {
+        self.standalone_writes.contains_key(&hash) && !mutated(Mutation::LockIgnoresVersionedWrite)
+    }
+
+    /// Reports the end of a key's writes in [`Operations::unblocked`].
+    pub(super) fn await_writes(&mut self, hash: u128) {
+        self.standalone_writes.get_mut(&hash).expect("the key is being written").is_awaited = true;
+    }
+
+    /// Whether a lock waits for a key's writes, so that no further one may begin.
+    pub(super) fn are_writes_awaited(&self, hash: u128) -> bool {
+        self.standalone_writes.get(&hash).is_some_and(|writes| writes.is_awaited)
     }
 }
 

@@ -562,6 +562,9 @@ impl<D: Disk> Execution<D> {
         fetched: Option<&Fetched>,
     ) {
         assert!(core.cluster.is_standalone(), "a member writes only through its replicas");
+        if matches!(self.tasks.of(hash).waiting[0].job, Job::Lock(_)) && self.operations.is_writing(hash) {
+            return self.operations.await_writes(hash);
+        }
         let mut round =
             Round::new(hash, take_batch(&mut self.tasks.of(hash).waiting, CommitMode::Local), CommitMode::Local);
         if let Job::Lock(_) = round.tasks[0].job {
@@ -589,6 +592,20 @@ impl<D: Disk> Execution<D> {
                 }
                 self.end_tasks(round, |this, to, reply| this.reply_after(core, answers, &committed, to, reply));
             }
+        }
+    }
+
+    /// Resumes a local batch that has waited for its key's record or writes. The node may have joined a cluster meanwhile.
+    pub(super) fn continue_loading(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        hash: u128,
+        fetched: Option<&Fetched>,
+    ) {
+        match core.cluster.is_standalone() {
+            true => self.run_local_tasks(core, answers, hash, fetched),
+            false => self.tasks.retry(hash, Default::default()),
         }
     }
 

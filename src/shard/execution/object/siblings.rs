@@ -40,12 +40,14 @@ impl<'a> ReadObject<'a> {
         (if omits_value { NO_VALUE } else { write }, context)
     }
 
-    /// The same for a round that replaces an intent. If a value has arrived beside the intent and hides its image, only this
+    /// The same for a round that replaces an intent. If a DYN.PUT has arrived beside the intent and hides its image, only this
     /// write can keep the image until a client merges them (rule S22).
     pub(in crate::shard::execution) fn rewrite_of_image(&self) -> (Write<'a>, Option<Context>) {
         let is_string = |it: &SiblingRef<'_>| it.value.is_some_and(|stored| string_of(stored).is_ok());
+        // A SET, in contrast, replaces the image.
+        let is_beside_put = || self.plain_values().any(|it| it.made_by().actor.is_versioned());
         match self.hidden_paxos_value().filter(is_string) {
-            Some(image) if self.awaits_merge() && !mutated(Mutation::RewriteDropsHiddenValue) => {
+            Some(image) if self.awaits_merge() && is_beside_put() && !mutated(Mutation::RewriteDropsHiddenValue) => {
                 let value_dot = Some(image.value_dot_of_copy());
                 let copy = Write { value: image.value, expires_at_ms: image.expires_at_ms, value_dot };
                 (copy, Some(self.context_without(&Vec::from_iter(self.plain_values()))))

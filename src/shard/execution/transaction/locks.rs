@@ -254,9 +254,12 @@ impl<D: Disk> Lender<'_, D> {
     }
 
     pub(super) fn try_lock(&mut self, key: &Key<'_>, memory: &BatchMemory) -> Option<Grant> {
-        let Execution { store, trees, tasks, observers, transactions, .. } = &mut *self.execution;
+        let Execution { store, trees, tasks, observers, transactions, operations, .. } = &mut *self.execution;
         let policy = self.keyspaces.as_ref()?.policy(key.bytes);
-        if self.map.core_of(key.partition) != self.batch.core || tasks.state(key.hash).is_some() {
+        if self.map.core_of(key.partition) != self.batch.core
+            || tasks.state(key.hash).is_some()
+            || operations.is_writing(key.hash)
+        {
             return None;
         }
         let record = store.engine().describe(key, self.now_ms);

@@ -366,3 +366,62 @@ fn a_context_does_not_cover_the_extension_of_a_value_that_had_expired() {
     put(&mut world, majority, "bread", &context);
     assert_eq!(siblings(&mut world, majority), "bread milk");
 }
+
+#[test]
+fn a_context_covers_its_value_under_an_intent() {
+    let (mut world, clients) = cluster::<3>(1);
+    let mut context = String::new();
+    for step in 0..12 {
+        let client = clients[step % 3];
+        context = put(&mut world, client, &format!("v{step}"), &context);
+        assert!(world.ask_last(client, "MULTI; INCR other; EXPIRE k 100; EXEC").ends_with(":1"), "{step}");
+    }
+    put(&mut world, clients[0], "tea", &context);
+    world.run_for(SECOND);
+    assert_eq!(siblings(&mut world, clients[0]), "tea");
+}
+
+#[test]
+fn a_set_during_a_transaction_replaces_a_value_of_dyn_put() {
+    let (mut world, [client, other, _]) = cluster::<3>(1);
+    for step in 0..60 {
+        world.ask(client, "DEL k");
+        add_sibling(&mut world, client, "milk");
+        world.say(client, "MULTI; EXPIRE k 1000; INCR other; EXEC");
+        world.run_for(step * MILLISECOND / 10);
+        assert_eq!(world.ask(other, "SET k bread"), ["+OK"]);
+        world.receive(client, 4);
+        world.run_for(SECOND);
+        assert_eq!(siblings(&mut world, client), "bread", "{step}");
+    }
+}
+
+/// How often a standalone node loses a value of DYN.PUT, if that and a transaction both read their key from the disk.
+fn values_lost_on_a_cold_key() -> usize {
+    let (mut world, _) = cluster::<1>(1);
+    let is_lost = |step: &i64| {
+        let client = world.client(0, 0);
+        world.ask(client, "DEL k");
+        add_sibling(&mut world, client, "milk");
+        let clients = [restart_proposer(&mut world), world.client(0, 0)];
+        world.machines[0].slow_disk = (world.now + SECOND, 10 * MILLISECOND);
+        let send = |world: &mut World, is_put: bool| match is_put {
+            true => world.say_bytes(clients[1], &["DYN.PUT", "k", "bread", "CONTEXT", ""].map(str::as_bytes)),
+            false => world.say(clients[0], "MULTI; EXPIRE k 1000; INCR other; EXEC"),
+        };
+        send(&mut world, *step < 0);
+        world.run_for(step.unsigned_abs() * MILLISECOND);
+        send(&mut world, *step >= 0);
+        world.receive(clients[0], 4);
+        assert!(!world.receive(clients[1], 1)[0].starts_with('-'));
+        siblings(&mut world, clients[0]) != "bread milk"
+    };
+    (-12..12).filter(is_lost).count()
+}
+
+#[test]
+fn a_standalone_transaction_waits_for_a_dyn_put_in_flight() {
+    assert_eq!(values_lost_on_a_cold_key(), 0);
+    let _on = switch(Some(Mutation::LockIgnoresVersionedWrite));
+    assert!(values_lost_on_a_cold_key() > 0);
+}
