@@ -1,6 +1,6 @@
 //! `annulus admin forget-missing`: lets a standalone node start without files or records that are lost for good.
 //!
-//! Invariant: after a loss of data files the next start takes a new incarnation, because acknowledged writes may have been in those files.
+//! Invariant: after a loss of data files the next start takes a new incarnation, because they may have had acknowledged writes.
 
 use std::path::Path;
 
