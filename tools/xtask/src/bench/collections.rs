@@ -1,7 +1,7 @@
-//! The suite `collections`: one large collection of each kind under `redis-benchmark`, beside Valkey and Redis.
+//! The suite `collections`: one large collection of each kind under `redis-benchmark`, beside Redis.
 
 use super::peers::{durable_servers, on_disk};
-use super::suite::{Case, KEYS, Options, Part, VALUE_BYTES, Work, in_memory};
+use super::suite::{Case, KEYS, Options, Part, VALUE_BYTES, Work, beside_redis, in_memory};
 
 /// The reads follow the writes, which fill their keys.
 const COMMANDS: [(&str, &[&str]); 5] = [
@@ -27,7 +27,7 @@ pub(crate) fn parts(_: &Options) -> Vec<Part> {
     let blocks = [
         in_memory("Memory only", VALUE_BYTES, KEYS, cases(COMMANDS.len())),
         on_disk("Every reply after the data is on disk", durable_servers(), cases(WRITES)),
-        on_disk("Three servers, with clients on the first; the peers replicate asynchronously", three, cases(WRITES)),
+        on_disk("Three servers, with clients on the first; Redis replicates asynchronously", three, cases(WRITES)),
     ];
-    blocks.map(Part::Loads).into()
+    blocks.map(beside_redis).into()
 }

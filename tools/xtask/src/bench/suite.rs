@@ -32,7 +32,7 @@ pub(crate) const KEYS: u64 = 100_000;
 pub(crate) const CONNECTIONS: u32 = 50;
 /// The maximum total size of one contestant's values in the suite `values`.
 const VALUES_BYTES_MAX: u64 = 256 << 20;
-/// The data size of the suite `larger-than-memory`, without and with `--quick`.
+/// The size of the file that the suite `floor` reads, without and with `--quick`.
 const LARGE_BYTES: u64 = 1 << 30;
 const LARGE_BYTES_QUICK: u64 = 256 << 20;
 /// The size of the overwritten data: 8 times the log's budget and the cache, which have their minimum size with
@@ -197,8 +197,6 @@ pub(crate) const SUITES: &[Suite] = &[
     },
     Suite { verdict: aims::memory, ..suite("memory", "No persistence: fixed rates, and an idle server", memory) },
     suite("durable", "Writes that reach the disk within an interval", durable),
-    suite("larger-than-memory", "Uniform GETs of values that are not cached", larger),
-    suite("pipeline", "Requests outstanding on each of 50 connections", pipeline),
     Suite { verdict: aims::values, ..suite("values", "Sizes of values", values) },
     suite("connections", "Connections, one request outstanding on each", connections),
     Suite {
@@ -265,7 +263,7 @@ pub(crate) const SUITES: &[Suite] = &[
         verdict: transactions::verdict,
         ..suite(transactions::SUITE, "Bull, MULTI and LMOVE beside Redis", |_| vec![Part::Transactions])
     },
-    suite("collections", "Large collections beside Valkey and Redis", collections::parts),
+    suite("collections", "Large collections beside Redis", collections::parts),
     Suite { verdict: streams::verdict, ..suite("streams", "XADD beside RPUSH", |_| vec![Part::Streams]) },
     suite("floor", "What the raw machine can do, beside a node", floor),
 ];
@@ -307,40 +305,16 @@ fn durable(_: &Options) -> Vec<Part> {
     })]
 }
 
-/// Bytes of the data that is larger than the cache, and of the file that the raw machine reads.
+/// Bytes of the file that the raw machine reads.
 fn large_bytes(options: &Options) -> u64 {
     if options.quick { LARGE_BYTES_QUICK } else { LARGE_BYTES }
 }
 
-fn larger(options: &Options) -> Vec<Part> {
-    let bytes = large_bytes(options);
-    let loops = [(8, 1), (1, 8), (2, 8), (4, 8)];
-    let cases = loops
-        .map(|(connections, pipeline)| closed(&format!("GET {connections}×P{pipeline}"), "get", connections, pipeline));
-    let flags = ["--durability", "interval", "--cache", "64mb"];
-    let title = format!("{} MiB of 1 KiB values, 64 MiB of cache", bytes >> 20);
-    let block = Block {
-        contestants: vec![Setup::new("annulus", Product::Annulus, &flags)],
-        columns: vec![Throughput, CpuUs, DeviceReads, QueueDepth, P50Us, P99Us, P999Us, ClientShare],
-        ..in_memory(&title, 1024, bytes / 1024, cases.into())
-    };
-    vec![Part::Loads(block), Part::Floor { part: "reads", bytes }]
-}
-
 /// A sweep over one parameter has a single peer, so that a run of all suites stays below 70 minutes.
-fn beside_redis(mut block: Block) -> Part {
+pub(super) fn beside_redis(mut block: Block) -> Part {
     block.contestants.retain(|setup| setup.name != "valkey");
     block.pairs.retain(|(_, peer)| *peer != "valkey");
     Part::Loads(block)
-}
-
-fn pipeline(_: &Options) -> Vec<Part> {
-    let mut cases = Vec::new();
-    for depth in [4, 64] {
-        cases.push(closed(&format!("SET P{depth}"), "set", CONNECTIONS, depth));
-        cases.push(closed(&format!("GET P{depth}"), "get", CONNECTIONS, depth));
-    }
-    vec![beside_redis(in_memory("Memory only", VALUE_BYTES, KEYS, cases))]
 }
 
 fn values(_: &Options) -> Vec<Part> {
