@@ -70,8 +70,7 @@ fn render(results: &Value) -> Result<Section, String> {
         "The paper says that gossiping the full routing table works well for a couple of hundred nodes, and gives no \
          measurement. Here the production failure detector and gossip run without data, and {} % of the datagrams are \
          lost. Their timing [grows with the logarithm](../src/cluster/README.md#liveness-at-scale) of the cluster size. \
-         Membership counts as stable if it always converges and no reachable node is declared dead. \
-         [cluster.md](cluster.md#a-thousand-nodes) has a longer run with more nodes.",
+         Membership counts as stable if it always converges and no reachable node is declared dead.",
         loss_per_million / 1e4
     ));
     let svg = plot::draw(&Vec::from_iter(charts.iter().map(|quantity| quantity.chart(&sizes))), 2)?;
