@@ -45,10 +45,16 @@ fn check_command(parser: &mut Parser, message: &[u8]) {
             Err(text) => assert!(!text.is_empty() && !text.contains(['\r', '\n']), "it is an error's text"),
             Ok(part) => {
                 let command = part.row.command().expect("refused rows are not accepted");
-                assert!(part.row.check_arity(part.args.len()));
+                // A listing may name its partitions in a further argument.
+                let is_listing = matches!(command, Command::DbSize | Command::RandomKey | Command::Keys);
+                let count = part.args.len();
+                assert!(part.row.check_arity(count) || is_listing && part.row.check_arity(count - 1));
                 match command {
                     Command::DbSize | Command::RandomKey | Command::Keys | Command::DynRange => {}
                     Command::Publish | Command::SPublish | Command::Ping => {}
+                    Command::DynBackupKeys | Command::DynBackupVersions => {}
+                    // The question of a survey, and no command of an operator.
+                    Command::DynAdmin => assert_eq!(part.args[0], b"report"),
                     Command::Scan => assert!(step_end(flags.partition()).is_some_and(|end| end <= OWNED.end)),
                     Command::ClusterCountKeysInSlot | Command::ClusterGetKeysInSlot => {
                         assert!(OWNED.contains(&u32::from(flags.partition())));
