@@ -158,20 +158,10 @@ impl<D: Disk> Engine<D> {
         self.write(key, Kind::Value, value, expires_at_ms, &before, now_ms)
     }
 
-    /// As [`Engine::put`], for a write that a full store takes like a delete, such as a value with a new expiry.
+    /// As [`Engine::put`], for a write that a full store takes like a delete, such as a value with a new expiry. The write
+    /// that created an unchanged value is its `original`, and becomes the record's value dot.
     #[inline(never)]
     pub fn put_admitted(
-        &mut self,
-        key: &Key<'_>,
-        value: &[u8],
-        expires_at_ms: u64,
-        now_ms: u64,
-    ) -> Result<Written, Refusal> {
-        self.put_copy(key, value, expires_at_ms, None, now_ms)
-    }
-
-    /// As [`Engine::put_admitted`], for an unchanged value. `original` becomes the record's value dot.
-    pub fn put_copy(
         &mut self,
         key: &Key<'_>,
         value: &[u8],

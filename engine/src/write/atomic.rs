@@ -74,23 +74,11 @@ pub(super) fn key_of<'a>(record: &RecordRef<'a>) -> Key<'a> {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Adds a key's next record to a batch; `None` deletes the key. The store does not change, and the caller keeps other
-    /// writers away from the key. A full store takes the write like a delete.
+    /// Adds a key's next record to a batch; a write without a value deletes the key. The store does not change, and the
+    /// caller keeps other writers away from the key. A full store takes the write like a delete.
     ///
     /// With memory durability nothing is added: success means that [`Engine::put_admitted`] takes the value.
     pub fn prepare_write(
-        &mut self,
-        batch: &mut WriteBatch,
-        key: &Key<'_>,
-        value: Option<&[u8]>,
-        expires_at_ms: u64,
-        now_ms: u64,
-    ) -> Result<(), Refusal> {
-        self.prepare_copy(batch, key, Write { value, expires_at_ms, value_dot: None }, now_ms)
-    }
-
-    /// As [`Engine::prepare_write`], for a value that may name the write which it copies.
-    pub fn prepare_copy(
         &mut self,
         batch: &mut WriteBatch,
         key: &Key<'_>,

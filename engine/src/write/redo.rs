@@ -14,9 +14,9 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use annulus_object::Clock;
 use annulus_object::mutation::{Mutation, mutated};
 use annulus_object::value::redo::RedoChunk;
+use annulus_object::{Clock, Write};
 
 use super::atomic::{WriteBatch, key_of};
 use super::fullness::SpaceCheck;
@@ -206,7 +206,7 @@ impl<D: Disk> Engine<D> {
         let slot = redo.free_slots.last().copied().unwrap_or(Slot { partition, number: redo.next_slot });
         let (name, mut batch) = (RedoChunk::name(slot.partition, slot.number), WriteBatch::default());
         let key = self.key(&name, slot.partition);
-        self.prepare_write(&mut batch, &key, Some(&value), RedoChunk::EXPIRES_AT_MS, now_ms)?;
+        self.prepare_write(&mut batch, &key, Write::value(&value, RedoChunk::EXPIRES_AT_MS), now_ms)?;
         let commit = self.write_atomically(&batch, now_ms)?;
         self.hurry(commit);
         self.redo.next_slot += u32::from(self.redo.free_slots.pop().is_none());

@@ -234,7 +234,7 @@ fn new_expiries_leave_the_reserve_to_removals() {
                 let (name, now_ms) = (format!("string-{}", taken % KEYS), history.node.now_ms);
                 let core = &mut history.node.cores[0];
                 let key = core.key(name.as_bytes(), partition_of(name.as_bytes()));
-                match core.put_admitted(&key, &vec![7; bytes], now_ms + 3_600_000, now_ms) {
+                match core.put_admitted(&key, &vec![7; bytes], now_ms + 3_600_000, None, now_ms) {
                     Ok(_) => taken += 1,
                     Err(Refusal::Stall | Refusal::DiskFull) => break,
                     Err(other) => panic!("{other:?}"),

@@ -83,7 +83,7 @@ pub(super) struct Operation {
     pub(super) is_lww: bool,
     pub(super) is_cart: bool,
     /// It counts in [`Operations::standalone_writes`].
-    is_standalone_write: bool,
+    pub(super) is_standalone_write: bool,
 }
 
 /// A key's writes in flight, on a standalone node.
@@ -126,8 +126,6 @@ pub(super) struct Operations {
     pub(super) command_reads: u64,
     /// The protocol stores these writes past any lock, possibly after a disk read.
     standalone_writes: KeyMap<KeyWrites>,
-    /// The key whose awaited writes have just ended.
-    pub(super) unblocked: Option<u128>,
 }
 
 impl Operations {
@@ -252,19 +250,14 @@ impl Operations {
         self.reserved -= usize::from(operation.is_reserved);
         self.records -= usize::from(matches!(operation.purpose, Purpose::Record(_) | Purpose::Transaction(_)));
         self.value_bytes -= operation.written.value_bytes;
-        if operation.is_standalone_write {
-            self.end_standalone_write(operation.hash);
-        }
         operation
     }
 
-    fn end_standalone_write(&mut self, hash: u128) {
+    /// Counts the end of a standalone node's write. Returns whether a lock has waited for it, and may now copy the key.
+    pub(super) fn end_standalone_write(&mut self, hash: u128) -> bool {
         let writes = self.standalone_writes.get_mut(&hash).expect("the write was counted");
         writes.count -= 1;
-        if writes.count == 0 {
-            self.unblocked = writes.is_awaited.then_some(hash);
-            self.standalone_writes.remove(&hash);
-        }
+        writes.count == 0 && self.standalone_writes.remove(&hash).is_some_and(|writes| writes.is_awaited)
     }
 
     /// Whether the protocol may still store a write of a standalone node's key. A lock must not copy that key yet.
@@ -272,7 +265,7 @@ impl Operations {
         self.standalone_writes.contains_key(&hash) && !mutated(Mutation::LockIgnoresVersionedWrite)
     }
 
-    /// Reports the end of a key's writes in [`Operations::unblocked`].
+    /// Notes that a lock waits for the end of a key's writes.
     pub(super) fn await_writes(&mut self, hash: u128) {
         self.standalone_writes.get_mut(&hash).expect("the key is being written").is_awaited = true;
     }

@@ -223,8 +223,8 @@ impl<D: Disk> Execution<D> {
             return;
         }
         let operation = self.operations.remove(token);
-        if let Some(hash) = self.operations.unblocked.take() {
-            self.continue_loading(core, answers, hash, None);
+        if operation.is_standalone_write && self.operations.end_standalone_write(operation.hash) {
+            self.continue_loading(core, answers, operation.hash, None);
         }
         if let Purpose::Transaction(request) = operation.purpose {
             return self.on_transaction_answer(core, request, token, answer, effects);

@@ -141,7 +141,7 @@ impl<'a, D: Disk> EngineKey<'a, D> {
                 let Some(stored) = self.bytes().map_err(Unwritten::Stopped)?.map(<[u8]>::to_vec) else {
                     return Ok(());
                 };
-                let written = self.engine.put_copy(self.key, &stored, *expires_at_ms, original, self.now_ms);
+                let written = self.engine.put_admitted(self.key, &stored, *expires_at_ms, original, self.now_ms);
                 self.after = written.map_err(Unwritten::Refused)?.after;
                 Ok(())
             }
@@ -158,7 +158,7 @@ impl<'a, D: Disk> EngineKey<'a, D> {
     #[inline]
     pub(super) fn put(&mut self, value: &[u8], expires_at_ms: u64) -> Result<(), Unwritten> {
         let written = match self.is_admitted {
-            true => self.engine.put_admitted(self.key, value, expires_at_ms, self.now_ms),
+            true => self.engine.put_admitted(self.key, value, expires_at_ms, None, self.now_ms),
             false => self.engine.put(self.key, value, expires_at_ms, self.now_ms),
         };
         self.after = written.map_err(Unwritten::Refused)?.after;

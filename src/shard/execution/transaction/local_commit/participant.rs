@@ -113,7 +113,7 @@ impl Part {
                 engine.check_may_grow(bytes.len())?;
             }
             let write = Write { value, expires_at_ms, value_dot: staged.original };
-            engine.prepare_copy(&mut records, &staged.key.borrow(), write, now_ms)?;
+            engine.prepare_write(&mut records, &staged.key.borrow(), write, now_ms)?;
         }
         Ok(records)
     }
@@ -126,7 +126,7 @@ impl Part {
         for staged in &self.keys {
             let (key, Some((value, expires_at_ms))) = (staged.key.borrow(), staged.write()) else { continue };
             if let Some(value) = value {
-                engine.put_copy(&key, value, expires_at_ms, staged.original, now_ms)?;
+                engine.put_admitted(&key, value, expires_at_ms, staged.original, now_ms)?;
             }
             // A cache may have evicted a tree's pages while its root was locked (rule P7).
             let is_evicted = |root: RootId| root.tree.birth() <= engine.eviction_horizon(key.partition);
