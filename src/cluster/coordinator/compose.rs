@@ -317,7 +317,7 @@ pub(crate) fn compose(
 /// Whether a sibling is an unchanged copy of a write's value, or an intent that stands for one with either outcome.
 fn is_copy_of(sibling: &SiblingRef<'_>, original: Dot) -> bool {
     let is_copy = |image: Write<'_>| image.value.is_some() && image.value_dot == Some(original);
-    match sibling.value.and_then(Intent::decode) {
+    match sibling.value.and_then(Intent::decode).filter(|_| !mutated(Mutation::IntentHidesCopy)) {
         Some(intent) => is_copy(intent.image(Image::Before)) && is_copy(intent.image(Image::After)),
         None => sibling.copy_of() == Some(original),
     }

@@ -367,7 +367,7 @@ after_protocol_bugs! {
     CommitReportedEarly = "commit-reported-early",
     /// A round that changes nothing replaces all siblings when it writes again (S21).
     RewriteDropsSiblings = "rewrite-drops-siblings",
-    /// The round that replaces an intent drops its image beside a newer value of DYN.PUT (S22).
+    /// A round that writes or replaces an intent drops a Paxos value beside a newer one of DYN.PUT (S22).
     RewriteDropsHiddenValue = "rewrite-drops-hidden-value",
     /// A standalone node locks a key whose DYN.PUT still waits for the disk (S22).
     LockIgnoresVersionedWrite = "lock-ignores-versioned-write",
@@ -377,4 +377,10 @@ after_protocol_bugs! {
     ExpiryDropsSiblings = "expiry-drops-siblings",
     /// A strict read counts a holder before its handoff, and the target after it (S23).
     HandoffCountsTwice = "handoff-counts-twice",
+    /// A DYN.PUT leaves an intent that stands for a copy of the value that it replaces (S22).
+    IntentHidesCopy = "intent-hides-copy",
+    /// The round that replaces an intent keeps its image beside a newer SET (S22).
+    ImageOutlivesSet = "image-outlives-set",
+    /// A value of DYN.PUT that has expired hides an older sibling with a renewed expiry (S22).
+    ExpiredPutHidesCopy = "expired-put-hides-copy",
 }

@@ -243,13 +243,22 @@ fn shown_of(view: ObjectView<'_>, now_ms: u64) -> Option<SiblingRef<'_>> {
 
 fn shown_among_siblings(view: ObjectView<'_>, now_ms: u64) -> Option<SiblingRef<'_>> {
     let values = || view.siblings().filter(|sibling| !is_deferred(sibling));
-    let is_replaced = |birth: Dot| values().any(|other| other.value.is_some() && other.made_by().clock > birth.clock);
+    let is_replaced = |birth: Dot| values().any(|other| hides_copies_of(&other, birth));
     // The birth of a changed value has no actor to break a tie. A SET beside it is another write, and wins.
     let is_set_at =
         |clock| values().any(|set| set.value.is_some() && set.value_dot.is_none() && set.dot.clock == clock);
     let loses_tie = |sibling: &SiblingRef<'_>| sibling.last_change().is_some() && is_set_at(sibling.made_by().clock);
     shown(values().filter(|sibling| !loses_tie(sibling)), now_ms)
         .filter(|shown| !shown.value_dot.is_some_and(is_replaced))
+}
+
+/// Whether a sibling hides the rewrites of a value with this birth, even after its own expiry. A newer value does, unless both
+/// come from DYN.PUT, whose values stay until a client merges them (rule S22).
+fn hides_copies_of(sibling: &SiblingRef<'_>, birth: Dot) -> bool {
+    let are_versioned = birth.actor.is_versioned() && sibling.made_by().actor.is_versioned();
+    sibling.value.is_some()
+        && sibling.made_by().clock > birth.clock
+        && (!are_versioned || mutated(Mutation::ExpiredPutHidesCopy))
 }
 
 /// The write for a change that a command with these arguments made without reading its key.

@@ -189,7 +189,10 @@ impl<D: Disk> Execution<D> {
         let default_expiry_ms = request.policy.default_expiry_ms(core.now.unix_ms);
         let write = &if has_default_expiry { Write { expires_at_ms: default_expiry_ms, ..*write } } else { *write };
         let escaped = write.value.and_then(value::escaped);
-        let is_versioned = write.value.is_some() && core.cluster.view.routes.supports(Feature::VersionedActors);
+        // Under last-writer-wins no client merges siblings.
+        let is_versioned = write.value.is_some()
+            && !request.policy.is_lww()
+            && core.cluster.view.routes.supports(Feature::VersionedActors);
         let value_dot = is_versioned.then_some(Write::VERSIONED);
         let write = &Write { value: escaped.as_deref().or(write.value), value_dot, ..*write };
         let token =

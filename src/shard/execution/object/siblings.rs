@@ -3,12 +3,12 @@
 //! All Paxos writes share one actor, so such a write can spare only plain siblings.
 //!
 //! Invariant: a write that spares siblings carries the shown value, and hides them for as long as that value does; or else it
-//! carries the hidden image of an intent, which a client has yet to merge (rule S22).
+//! carries the hidden value of an earlier Paxos write, which a client has yet to merge (rule S22).
 
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_object::{Actor, Clock, Context, Dot, SiblingRef, Write};
 
-use super::ReadObject;
+use super::{ReadObject, hides_copies_of};
 use crate::commands::data::is_same_value;
 use crate::commands::draft::{rivals_among, string_of};
 
@@ -40,12 +40,13 @@ impl<'a> ReadObject<'a> {
         (if omits_value { NO_VALUE } else { write }, context)
     }
 
-    /// The same for a round that replaces an intent. If a DYN.PUT has arrived beside the intent and hides its image, only this
-    /// write can keep the image until a client merges them (rule S22).
+    /// The same for a round that writes or replaces an intent. If a DYN.PUT hides the value of the last Paxos write, only this
+    /// write can keep that value until a client merges them (rule S22).
     pub(in crate::shard::execution) fn rewrite_of_image(&self) -> (Write<'a>, Option<Context>) {
         let is_string = |it: &SiblingRef<'_>| it.value.is_some_and(|stored| string_of(stored).is_ok());
         // A SET, in contrast, replaces the image.
-        let is_beside_put = || self.plain_values().any(|it| it.made_by().actor.is_versioned());
+        let is_beside_put =
+            || self.plain_values().any(|it| it.made_by().actor.is_versioned()) || mutated(Mutation::ImageOutlivesSet);
         match self.hidden_paxos_value().filter(is_string) {
             Some(image) if self.awaits_merge() && is_beside_put() && !mutated(Mutation::RewriteDropsHiddenValue) => {
                 let value_dot = Some(image.value_dot_of_copy());
@@ -101,10 +102,8 @@ impl<'a> ReadObject<'a> {
             return None;
         }
         let context = self.context_without(kept);
-        // A newer SET hides a copy even when it has expired.
-        let is_harmless = |other: SiblingRef<'_>| {
-            other.value.is_none() || !other.is_live(self.now_ms) && other.made_by().clock <= shown.made_by().clock
-        };
+        let is_harmless =
+            |other: SiblingRef<'_>| !other.is_live(self.now_ms) && !hides_copies_of(&other, shown.made_by());
         let stays = |other: &SiblingRef<'_>| !context.covers(other.dot) && kept.iter().all(|it| it.dot != other.dot);
         self.siblings().filter(stays).all(is_harmless).then_some(context)
     }

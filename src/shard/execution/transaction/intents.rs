@@ -60,7 +60,9 @@ impl<D: Disk> Execution<D> {
         if self.has_vanished(core, round, &object, after) {
             return self.vote(core, held, Vote { failure: Some(Failure::Busy), ..Vote::default() });
         }
-        let (before, sparing) = match after.is_none() && round.intent.is_some() {
+        // Only a committed state can leave its shown value to a plain sibling, which a write in doubt may have replaced.
+        let may_carry_hidden = if after.is_some() { *reach == Reach::Owners } else { round.intent.is_some() };
+        let (before, sparing) = match may_carry_hidden {
             true => object.rewrite_of_image(),
             false => object.rewrite_keeping_siblings(),
         };

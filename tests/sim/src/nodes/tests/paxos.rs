@@ -367,24 +367,10 @@ fn a_context_does_not_cover_the_extension_of_a_value_that_had_expired() {
     assert_eq!(siblings(&mut world, majority), "bread milk");
 }
 
-#[test]
-fn a_context_covers_its_value_under_an_intent() {
-    let (mut world, clients) = cluster::<3>(1);
-    let mut context = String::new();
-    for step in 0..12 {
-        let client = clients[step % 3];
-        context = put(&mut world, client, &format!("v{step}"), &context);
-        assert!(world.ask_last(client, "MULTI; INCR other; EXPIRE k 100; EXEC").ends_with(":1"), "{step}");
-    }
-    put(&mut world, clients[0], "tea", &context);
-    world.run_for(SECOND);
-    assert_eq!(siblings(&mut world, clients[0]), "tea");
-}
-
-#[test]
-fn a_set_during_a_transaction_replaces_a_value_of_dyn_put() {
+/// Whether a value of DYN.PUT ever stays beside a SET that arrives during a transaction that renews the key's expiry.
+fn value_outlives_set() -> bool {
     let (mut world, [client, other, _]) = cluster::<3>(1);
-    for step in 0..60 {
+    (0..60).any(|step| {
         world.ask(client, "DEL k");
         add_sibling(&mut world, client, "milk");
         world.say(client, "MULTI; EXPIRE k 1000; INCR other; EXEC");
@@ -392,8 +378,37 @@ fn a_set_during_a_transaction_replaces_a_value_of_dyn_put() {
         assert_eq!(world.ask(other, "SET k bread"), ["+OK"]);
         world.receive(client, 4);
         world.run_for(SECOND);
-        assert_eq!(siblings(&mut world, client), "bread", "{step}");
-    }
+        siblings(&mut world, client) != "bread"
+    })
+}
+
+#[test]
+fn a_set_during_a_transaction_replaces_a_value_of_dyn_put() {
+    assert!(!value_outlives_set());
+    let _on = switch(Some(Mutation::ImageOutlivesSet));
+    assert!(value_outlives_set());
+}
+
+/// A newer sibling expires before an older one whose expiry was renewed. Returns the key's value then, and its siblings later.
+fn outlast_newer_sibling<const NODES: usize>() -> [String; 2] {
+    let (mut world, clients) = cluster::<NODES>(1);
+    let client = clients[0];
+    add_sibling(&mut world, client, "milk EX 100");
+    assert_eq!(world.ask(client, "EXPIRE k 500"), [":1"]);
+    add_sibling(&mut world, client, "bread EX 1");
+    world.run_for(SECOND);
+    let value = world.ask_last(client, "EXPIRE k 600; GET k");
+    world.run_for(30 * SECOND);
+    [value, siblings(&mut world, client)]
+}
+
+#[test]
+fn a_value_of_dyn_put_outlasts_a_newer_sibling_that_expires() {
+    let expected = [bulk("milk"), "milk".into()];
+    assert_eq!(outlast_newer_sibling::<1>(), expected);
+    assert_eq!(outlast_newer_sibling::<3>(), expected);
+    let _on = switch(Some(Mutation::ExpiredPutHidesCopy));
+    assert_ne!(outlast_newer_sibling::<3>(), expected);
 }
 
 /// How often a standalone node loses a value of DYN.PUT, if that and a transaction both read their key from the disk.
@@ -424,4 +439,15 @@ fn a_standalone_transaction_waits_for_a_dyn_put_in_flight() {
     assert_eq!(values_lost_on_a_cold_key(), 0);
     let _on = switch(Some(Mutation::LockIgnoresVersionedWrite));
     assert!(values_lost_on_a_cold_key() > 0);
+}
+
+#[test]
+fn a_renewed_set_does_not_return_when_the_dyn_put_that_has_seen_it_expires() {
+    let (mut world, [client, ..]) = cluster::<3>(1);
+    assert_eq!(world.ask(client, "SET k milk"), ["+OK"]);
+    let context = read_context(&mut world, client);
+    assert_eq!(world.ask(client, "EXPIRE k 500"), [":1"]);
+    assert!(!world.ask_last(client, &format!("DYN.PUT k bread CONTEXT {context} EX 1")).starts_with('-'));
+    world.run_for(SECOND);
+    assert_eq!(world.ask(client, "GET k"), ["$-1"]);
 }

@@ -118,12 +118,13 @@ impl Stage {
         client
     }
 
-    /// Gives `$x` concurrent values, of which the last is the newest. Returns the context of that write.
+    /// Gives `$x` concurrent values, each with its options. Returns the context of the last write, which is the newest.
     fn add_siblings(&mut self, values: &[&str]) -> String {
         let mut context = String::new();
         for value in values {
             let client = self.world.client(2, 0);
-            self.world.say_bytes(client, &["DYN.PUT", self.keys[0].as_str(), *value, "CONTEXT", ""].map(str::as_bytes));
+            let command = ["DYN.PUT", &self.keys[0]].into_iter().chain(value.split(' ')).chain(["CONTEXT", ""]);
+            self.world.say_bytes(client, &command.map(str::as_bytes).collect::<Vec<_>>());
             context = context_in(&self.world.receive(client, 1)[0]);
             self.world.run_for(10 * MILLISECOND);
         }

@@ -273,3 +273,46 @@ fn a_rollback_yields_to_the_delete_of_a_sibling_by_its_writer() {
     assert!(!stage.ask(1, &format!("DYN.DEL $x CONTEXT {context}")).starts_with('-'));
     assert_eq!(stage.ask(1, AUDIT), "20 10");
 }
+
+#[test]
+fn a_rollback_keeps_a_paxos_value_that_a_dyn_put_hides() {
+    for value in ["50", "50 EX 500"] {
+        check("50 10", &[(Mutation::RewriteDropsHiddenValue, "50")], || {
+            let mut stage = Stage::new([1, 1]);
+            stage.add_siblings(&[value]);
+            stage.begin_until(0, TRANSFER, |subject, it| subject == Record && it.kind == Accept);
+            stage.kill(0);
+            stage.world.lose_held();
+            assert_eq!(stage.ask(1, AUDIT), "50 10");
+            stage.world.run_for(SECOND);
+            stage.siblings()
+        });
+    }
+}
+
+#[test]
+fn a_commit_replaces_a_paxos_value_that_a_dyn_put_hides() {
+    let mut stage = Stage::new([1, 1]);
+    stage.add_siblings(&["50"]);
+    assert_eq!(stage.ask(0, TRANSFER), "49 11");
+    assert_eq!(stage.siblings(), "49");
+    stage.world.run_for(SECOND);
+    assert_eq!(stage.siblings(), "49");
+}
+
+#[test]
+fn a_context_covers_its_value_under_an_intent() {
+    check("30", &[(Mutation::IntentHidesCopy, "30 20")], || {
+        let mut stage = Stage::new([1, 1]);
+        stage.ask(0, "DEL $x");
+        let context = stage.add_siblings(&["20"]);
+        let renewal = "MULTI; EXPIRE $x 500; INCR $y; EXEC";
+        let client = stage.begin_until(0, renewal, |subject, it| subject == Record && it.kind == Accept);
+        stage.world.run_for(2 * MILLISECOND);
+        assert!(!stage.ask(2, &format!("DYN.PUT $x 30 CONTEXT {context}")).starts_with('-'));
+        stage.world.deliver_held();
+        assert!(stage.receive(client, 4).ends_with("1 11"));
+        stage.world.run_for(SECOND);
+        stage.siblings()
+    });
+}
