@@ -77,7 +77,7 @@ pub(crate) static ROWS: &[Row] = rows! { Hash:
         => data(hscan, Read, "key cursor [MATCH pattern] [COUNT count] [NOVALUES]", "O(log N + COUNT) for N fields",
             "Returns some fields with their values, and the cursor with which to go on.")
         .access(RO | ACCESS).tips(RANDOM);
-    "dyn.hdump" 2 (1 1 1) [READONLY NOSCRIPT] "0.2.0"
+    "dyn.hdump" 2 (1 1 1) [READONLY NOSCRIPT] "0.3.0"
         => data(hdump, Read, "key", WHOLE, "Internal: returns each field, its value and its expiry, for an export.")
         .access(RO | ACCESS).tips(&["nondeterministic_output_order"]);
 };

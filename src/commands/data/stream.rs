@@ -94,10 +94,10 @@ pub(crate) static ROWS: &[Row] = rows! { Stream:
         .access(RW | DELETE).tips(&["nondeterministic_output"]);
     "xinfo" -2 () [] "5.0.0"
         => served(Command::XInfo, Route::Session, "", VARIES, "Describes streams.").container(XINFO);
-    "dyn.xdump" -2 (1 1 1) [READONLY NOSCRIPT] "0.2.0"
+    "dyn.xdump" -2 (1 1 1) [READONLY NOSCRIPT] "0.3.0"
         => data(transfer::xdump, Exact, "key [STALE] [cursor]", RANGE, "Internal: returns the next part of a stream, for an export.")
         .options(&[(&["STALE"], Read)]).access(RO | ACCESS).tips(&["nondeterministic_output"]);
-    "dyn.xload" 3 (1 1 1) [WRITE DENYOOM NOSCRIPT] "0.2.0"
+    "dyn.xload" 3 (1 1 1) [WRITE DENYOOM NOSCRIPT] "0.3.0"
         => data(transfer::xload, Exact, "key part", EACH, "Internal: adds a part of a stream, for an import.")
         .access(RW | UPDATE).categories_instead(category::STREAM | category::DANGEROUS);
 };

@@ -33,7 +33,7 @@ static ADMIN: &[Row] = rows! { Server:
     "dyn.admin|copies" -2 () [ADMIN NOSCRIPT STALE] "0.2.0"
         => served(DynAdminCopies, Session, "[number [WAIT]]", "O(N) for N partitions",
             "Returns the replication factor, or changes it step by step. With WAIT it answers when the last rebalance has ended.");
-    "dyn.admin|events" 2 () [ADMIN NOSCRIPT STALE] "0.2.0"
+    "dyn.admin|events" 2 () [ADMIN NOSCRIPT STALE] "0.3.0"
         => served(DynAdminEvents, Session, "", "O(N) for N nodes", "Returns all nodes' newest log lines.")
         .tips(SURVEY);
     "dyn.admin|forget" -3 () [ADMIN NOSCRIPT STALE] "0.1.0"
@@ -89,7 +89,7 @@ static ADMIN: &[Row] = rows! { Server:
     "dyn.admin|remove" 3 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminRemove, Session, "node", "O(N) for N partitions",
             "Removes a node that does not answer: the others take over its partitions. Replies when it is removed.");
-    "dyn.admin|resources" 2 () [ADMIN NOSCRIPT STALE] "0.2.0"
+    "dyn.admin|resources" 2 () [ADMIN NOSCRIPT STALE] "0.3.0"
         => served(DynAdminResources, Session, "", "O(N) for N nodes", "Returns each node's capacity and certificate expiry.")
         .tips(SURVEY);
     "dyn.admin|ring" -2 () [ADMIN NOSCRIPT STALE] "0.1.0"
