@@ -19,7 +19,7 @@ use crate::endpoints::{self, EndpointError, Endpoints};
 use crate::load::{Load, UNSENT};
 use crate::refresh::SlotRefresh;
 use crate::schedule::Source;
-use crate::settings::Settings;
+use crate::settings::{Mode, Settings};
 use crate::tally::SecondTally;
 use crate::workload::Operation;
 
@@ -229,15 +229,17 @@ impl Worker {
         Ok(start)
     }
 
-    /// Waits for the last replies. A run that `--count` has ended lasts until the last of them.
+    /// Waits for the last replies. An open loop, whose backlog may be long, and a run that `--count` has ended last until the
+    /// last of them.
     fn finish(&mut self, start: u64) -> Result<(), WorkerError> {
+        let lasts = self.settings.mode != Mode::Closed || self.load.is_exhausted();
         let overrun = Duration::from_nanos(self.load.tally.elapsed_ns).saturating_sub(self.settings.duration);
         let deadline = Instant::now() + self.settings.timeout.saturating_sub(overrun);
         while self.load.pending() > 0 && Instant::now() < deadline {
             self.roll((self.now_ns() - start) / 1_000_000_000);
             let pending = self.load.pending();
             self.turn(&mut Source::Nothing, None)?;
-            if self.load.is_exhausted() && self.load.pending() < pending {
+            if lasts && self.load.pending() < pending {
                 self.load.tally.elapsed_ns = self.now_ns() - start;
             }
         }

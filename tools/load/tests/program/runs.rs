@@ -216,6 +216,13 @@ fn a_counted_run_lasts_until_its_last_reply() {
 }
 
 #[test]
+fn an_open_loop_lasts_until_its_backlog_is_answered() {
+    let server = Server::start(Faults { pauses: Some((1, Duration::from_secs(2))), ..Faults::default() });
+    let (_, report) = run(server.port, "--rate 200 --connections 1 --duration 500ms --warm-up 0s --timeout 60s");
+    assert!(number(&report, "/replies") > 0.0 && number(&report, "/elapsed_s") > 1.9, "{report}");
+}
+
+#[test]
 fn an_unused_option_is_a_warning() {
     let server = Server::start(Faults::default());
     let (output, _) = run(server.port, "--closed --connections 1 --count 4 --warm-up 0s --workload a --gets 9");
