@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Barrier};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::endpoints::Endpoints;
 use crate::ledger::Ledger;
@@ -139,7 +139,9 @@ fn report(settings: &Settings, loads: &[Load], seconds: Vec<Second>, started_uni
 }
 
 fn generator(settings: &Settings, tally: &Tally, p50_us: f64) -> Generator {
-    let cpu_share = if tally.elapsed_ns > 0 { tally.busy_ns as f64 / tally.elapsed_ns as f64 } else { 0.0 };
+    // The elapsed time of an open loop includes the wait for its backlog, in which nothing is sent.
+    let sending_ns = Duration::from_nanos(tally.elapsed_ns).min(settings.duration).as_nanos() as f64;
+    let cpu_share = if sending_ns > 0.0 { (tally.busy_ns as f64 / sending_ns).min(1.0) } else { 0.0 };
     let lateness_p99 = tally.lateness.value_at_quantile(0.99) as f64 / 1000.0;
     let limited = if cpu_share > CPU_SHARE_MAX {
         Some(format!("a thread of the client used {:.0} % of a CPU; give it --threads or more CPUs", cpu_share * 100.0))
