@@ -121,6 +121,7 @@ pub(crate) fn facts_of(node: &Node) -> ClusterFacts {
         deleted_users: deleted.filter_map(|name| String::from_utf8(name.to_vec()).ok()).collect(),
         members: view.members.iter().map(|member| member.node.raw()).collect(),
         libraries: if functions.libraries.is_empty() { Vec::new() } else { functions.dump() },
+        name: node.config.cluster.as_ref().map(|cluster| cluster.name.clone()),
     }
 }
 

@@ -156,13 +156,19 @@ pub struct ClusterFacts {
     /// The payload of FUNCTION DUMP; empty without libraries.
     #[serde(default, with = "base64_text", skip_serializing_if = "Vec::is_empty")]
     pub libraries: Vec<u8>,
+    /// Its name; `None` for a standalone node, and in the runs of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
 }
 
 impl ClusterFacts {
-    /// A cluster's id follows from its secret, so a rebuilt one has the same. But all its nodes have new ids.
+    /// A cluster's id follows from its secret, so a rebuilt one has the same. But all its nodes have new ids. One that is
+    /// restored from snapshots has the same nodes too, but another name.
     pub fn is_same(&self, later: &Self) -> bool {
         let is_unknown = self.members.is_empty() || later.members.is_empty();
-        self.id == later.id && (is_unknown || self.members.iter().any(|member| later.members.contains(member)))
+        self.id == later.id
+            && (is_unknown || self.members.iter().any(|member| later.members.contains(member)))
+            && self.name.as_ref().zip(later.name.as_ref()).is_none_or(|(name, later)| name == later)
     }
 }
 

@@ -62,11 +62,15 @@ impl NodeMeta {
     /// Records a restore from a snapshot. The member may have used later incarnations than the snapshot knows. While it
     /// is cut off, no peer tells it so, and its dots would replace writes that it has lost (rule S1). So it skips far
     /// ahead; `random` keeps two restores of one snapshot apart.
+    ///
+    /// A node that was never in a cluster takes a new id, so that its backups do not count as the original's.
     pub fn note_restore(&mut self, random: u8) {
         self.clean = false;
         self.note_loss(Loss::Restored);
-        if self.cluster.has_others {
-            // At the last incarnation the next start takes a new node id.
+        // At the last incarnation the next start takes a new node id.
+        if self.cluster.name_hash == [0; 8] {
+            self.incarnation = Actor::INCARNATION_MAX;
+        } else if self.cluster.has_others {
             let skipped_to = self.incarnation.saturating_add(SKIPPED_INCARNATIONS + u16::from(random));
             self.incarnation = skipped_to.min(Actor::INCARNATION_MAX);
         }

@@ -2,7 +2,8 @@
 
 mod bucket;
 
-use std::os::unix::fs::FileExt;
+use std::io::Write as _;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -254,6 +255,36 @@ fn an_unmounted_directory_is_noticed_after_a_restart_and_is_read_without_a_node(
     assert!(fails(node.port, "admin backup now").contains("has lost its backups") && files_below(&place).is_empty());
     succeeds(node.port, "admin backup now --force");
     assert!(!succeeds(node.port, "admin status").contains("Backups fail"));
+}
+
+#[test]
+fn a_node_that_is_restored_from_a_snapshot_takes_the_originals_backups_over_only_by_force() {
+    for is_member in [false, true] {
+        let directory = Directory::new("backup-drill");
+        let [place, snapshot, secret] = ["place", "snapshot", "secret"].map(|name| directory.path().join(name));
+        std::fs::create_dir(&place).unwrap();
+        let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&secret).unwrap();
+        file.write_all(b"a secret of the drill's cluster").unwrap();
+        let start_as = |name: &str| {
+            let flags = format!("--backup-to {} --backup-every never", place.display());
+            let cluster = format!(" --cluster {name} --secret-file {}", secret.display());
+            start(&directory, name, &(flags + if is_member { &cluster } else { "" }))
+        };
+        let original = start_as("original");
+        succeeds(original.port, &format!("admin snapshot {}", snapshot.display()));
+        back_up(&mut original.client());
+        let restore = ["admin", "restore", "snapshot", "--data", "drill", "--cluster", "drill"];
+        let restore = &restore[..if is_member { 7 } else { 5 }];
+        let output = Command::new(binary()).args(restore).current_dir(directory.path()).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("another --backup-to"), "{output:?}");
+
+        let drill = start_as("drill");
+        assert!(fails(drill.port, "admin backup now").contains("the backups of another cluster"));
+        succeeds(original.port, "admin backup now");
+        succeeds(drill.port, "admin backup now --force");
+        succeeds(drill.port, "admin backup now");
+        assert!(fails(original.port, "admin backup now").contains("the backups of another cluster"));
+    }
 }
 
 #[test]

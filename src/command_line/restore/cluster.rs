@@ -21,7 +21,8 @@ use crate::node::files::replica_states_file;
 use crate::node::files::secrets::name_hash;
 use crate::node_meta::NodeMeta;
 
-const DRILL: &str = "for a drill, give it another --backup-to: its runs would count as the original's newest";
+const NEW_BACKUPS: &str =
+    "give it another --backup-to, or take the original's place over with `annulus admin backup now --force`";
 
 /// The identity and membership map of the restored node.
 pub(super) struct Member {
@@ -75,7 +76,7 @@ impl Member {
                     .to_owned()
             }
             (Some(map), Some(name)) => format!(
-                "start it with --cluster {name} and the other restored nodes as --seeds; the cluster has {} members",
+                "start it with --cluster {name} and the other restored nodes as --seeds; the cluster has {} members\n{NEW_BACKUPS}",
                 map.iter().count()
             ),
             (Some(map), None) if self.meta.cluster.has_others => format!(
@@ -83,10 +84,13 @@ impl Member {
                  snapshot; with --cluster the nodes check that",
                 ring_digest(map)
             ),
+            (Some(_), None) if self.meta.cluster.name_hash != [0; 8] => {
+                "it takes the place of the original, also in its backups: for a drill, restore with --cluster".to_owned()
+            }
             (None, _) => format!(
-                "this snapshot has no file `members`, so the node has no keyspaces: if it had some, set them again\n{DRILL}"
+                "this snapshot has no file `members`, so the node has no keyspaces: if it had some, set them again\n{NEW_BACKUPS}"
             ),
-            (Some(_), None) => DRILL.to_owned(),
+            (Some(_), None) => NEW_BACKUPS.to_owned(),
         }
     }
 }
