@@ -148,7 +148,7 @@ impl<D: Disk> Engine<D> {
         !due.is_empty()
     }
 
-    /// Marks a value, or the latest of several siblings, as expired. On a standalone node it becomes a tombstone, or is
+    /// Marks a value, or all of several siblings, as expired. On a standalone node it becomes a tombstone, or is
     /// removed with memory durability. In a cluster, or beside siblings, it stays until its expiry time has passed on
     /// all nodes or a write replaces it.
     pub(crate) fn expire(&mut self, partition: u16, hash: IndexHash, name: Option<&[u8]>) {

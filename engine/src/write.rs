@@ -401,7 +401,7 @@ impl<D: Disk> Engine<D> {
         self.pending.writes_databases |= Database::split(key.bytes).0 != Database::ZERO;
         let bytes = record.len();
         let view = RecordRef::checked_before(&record);
-        let counts = !view.deletes() && !view.is_hidden();
+        let counts = view.has_value() && !view.is_hidden();
         let write = PendingWrite { commit, partition: key.partition, record, earlier: None };
         if let Some(old) = self.pending.table.insert(key.hash, write, bytes) {
             assert!(old.commit.instance != commit.instance || old.commit <= commit, "a later write has a later commit");
@@ -565,8 +565,7 @@ pub(crate) struct KeyPresence {
     existed: bool,
     /// Whether the key has an index entry or a pending write.
     pub(crate) known: bool,
-    /// Whether [`Engine::keys`] counts it, judged by its latest sibling. An expired value counts until its expiry is
-    /// processed.
+    /// Whether [`Engine::keys`] counts it. An expired value counts until its expiry is processed.
     pub(crate) counts: bool,
     /// The index entry, unless a pending write hides it.
     pub(crate) entry: Option<Entry>,
@@ -604,7 +603,7 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn counted(&mut self, key: &Key<'_>, now_ms: u64) -> KeyPresence {
         if let Some(pending) = self.pending.get(key.hash) {
             let record = pending.view();
-            let counts = !record.deletes() && !record.is_hidden() && !self.flush_all.hides(record.dot().clock);
+            let counts = record.has_value() && !record.is_hidden() && !self.flush_all.hides(record.dot().clock);
             let existed = record.is_shown(now_ms) && !self.flush_all.hides(record.dot().clock);
             return KeyPresence { existed, known: true, counts, entry: None };
         }

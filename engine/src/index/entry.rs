@@ -124,8 +124,8 @@ pub struct Flags(u8);
 impl Flags {
     /// A live version without anything special.
     pub const NONE: Flags = Flags(0);
-    /// The entry is not counted as a key: its version, or its latest sibling, is deleted or expired. A single version
-    /// is then invisible; another sibling may still be visible.
+    /// The entry is not counted as a key: all its versions are deleted or expired. In the footer of a run, the flag
+    /// describes only the latest sibling.
     pub const TOMBSTONE: Flags = Flags(1);
     /// The entry has a side table row: an expiry time, a context, siblings, or an actor that did not fit the actor
     /// table.

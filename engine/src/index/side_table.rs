@@ -13,8 +13,8 @@
 //! `instant` is the expiry time. With `ends` it is also the purge time; with `bare` it is only the purge time, and
 //! there is no expiry. Any other purge time is in the details.
 //!
-//! A row waits for one deadline at a time: first its expiry, by this node's clock; then, once marked expired, for that
-//! time to have passed on all nodes; then its purge time.
+//! A row waits first for its expiry, by this node's clock; then, once marked expired, for that time to have passed on all
+//! nodes; then for its purge time. A sibling's purge time may come before the row's expiry, and then it waits for both.
 //!
 //! The table neither reads a clock nor removes due rows, and does not check that the index has an entry for every row.
 //!
@@ -62,7 +62,7 @@ const _: () = assert!(Database::COUNT <= 1 << (16 - DATABASE_SHIFT), "a row has 
 /// The row of one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extra<'a> {
-    /// When the value expires, in Unix milliseconds; 0 is never.
+    /// When the value expires, in Unix milliseconds; 0 is never. With siblings, when the last of them does.
     pub expires_at_ms: u64,
     /// The value has been marked as expired.
     pub has_expired: bool,
@@ -129,8 +129,13 @@ impl Awaited {
     }
 }
 
-/// A row's next deadline.
-fn awaited(details: &Slab<Details>, row: Packed) -> Option<Awaited> {
+/// The expiry that a row waits for.
+fn awaited_expiry(row: Packed) -> Option<u64> {
+    row.is_expiring().then(|| row.expires_at_ms())
+}
+
+/// The time that must next pass on all nodes for a row.
+fn awaited_everywhere(details: &Slab<Details>, row: Packed) -> Option<u64> {
     let details = row.details().map(|number| details.get(number).expect("details live as long as their slot"));
     let siblings = details.map_or(&[][..], |details| &details.siblings);
     let of_single =
@@ -139,14 +144,10 @@ fn awaited(details: &Slab<Details>, row: Packed) -> Option<Awaited> {
     let first_purge_time = purge_time.filter(|purge_time| *purge_time > 0).min();
     let expires = Some(row.expires_at_ms()).filter(|expires| *expires > 0);
     match expires {
-        Some(expires) if !row.has(EXPIRED) && first_purge_time.is_none_or(|end| expires <= end) => {
-            Some(Awaited::Expiry(expires))
-        }
+        Some(expires) if !row.has(EXPIRED) => first_purge_time.filter(|purge_time| *purge_time < expires),
         // After that the value's bytes are no longer needed.
-        Some(expires) if row.has(EXPIRED) && siblings.is_empty() && !retention::outlives_expiry(of_single) => {
-            Some(Awaited::Passed(expires))
-        }
-        _ => first_purge_time.map(Awaited::Passed),
+        Some(expires) if siblings.is_empty() && !retention::outlives_expiry(of_single) => Some(expires),
+        _ => first_purge_time,
     }
 }
 
@@ -494,10 +495,11 @@ impl SideTable {
         }
     }
 
-    /// Whether a row's key counts for its database. Like the index, this goes by the latest sibling.
+    /// Whether a row's key counts for its database.
     fn is_counted(&self, row: Packed) -> bool {
-        let latest = self.details_of(row).and_then(|details| details.siblings.last());
-        row.database() != Database::ZERO && !row.has(EXPIRED) && !latest.is_some_and(|latest| latest.deletes)
+        let siblings = self.details_of(row).map_or(&[][..], |details| &details.siblings);
+        let has_value = siblings.is_empty() || siblings.iter().any(|version| !version.deletes);
+        row.database() != Database::ZERO && !row.has(EXPIRED) && has_value
     }
 
     /// Whether any key, even an expired one or a hint, is in a database other than 0.
@@ -571,8 +573,11 @@ impl SideTable {
                 let mut next = u64::MAX;
                 for row in rows.take_while(|row| earliest.stretch(row.high()) == stretch) {
                     looks = looks.saturating_sub(1);
-                    let awaited = awaited(details, *row).filter(|awaited| awaited.place() == until.place());
-                    let Some(instant) = awaited.map(Awaited::instant) else { continue };
+                    let awaited = match until {
+                        Awaited::Expiry(_) => awaited_expiry(*row),
+                        Awaited::Passed(_) => awaited_everywhere(details, *row),
+                    };
+                    let Some(instant) = awaited else { continue };
                     next = next.min(instant);
                     if instant <= until_ms {
                         due.push((partition, row.hash()));
@@ -635,10 +640,19 @@ impl SideTable {
         tables + self.slot_bytes + self.details.bytes() + self.heap_bytes + self.earliest_bytes + self.databases.bytes()
     }
 
-    /// Registers a row's next deadline, so that the row is found when due.
+    /// Registers a row's next deadlines, so that the row is found when due.
     #[inline]
     fn note_awaited(&mut self, partition: u16, row: Packed) {
-        let Some(awaited) = awaited(&self.details, row) else { return };
+        if let Some(instant) = awaited_expiry(row) {
+            self.note_deadline(partition, row, Awaited::Expiry(instant));
+        }
+        if let Some(instant) = awaited_everywhere(&self.details, row) {
+            self.note_deadline(partition, row, Awaited::Passed(instant));
+        }
+    }
+
+    #[inline]
+    fn note_deadline(&mut self, partition: u16, row: Packed, awaited: Awaited) {
         let number = self.partitions.slot(partition);
         let rows = self.tables[number].len();
         self.least[awaited.place()] = self.least[awaited.place()].min(awaited.instant());

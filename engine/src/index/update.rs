@@ -21,13 +21,14 @@ pub(crate) struct FieldsView<'a> {
     /// With siblings, the latest one's dot.
     pub(crate) dot: Dot,
     pub(crate) floor: Clock,
+    /// With siblings, the latest one's.
     pub(crate) expires_at_ms: u64,
     /// The purge time of a single version; siblings have their own.
     pub(crate) ends_at_ms: u64,
     pub(crate) context: &'a [(Actor, Clock)],
     /// `None` for a single version.
     pub(crate) siblings: Option<&'a [Version]>,
-    /// Whether the version, or the latest sibling, is a tombstone.
+    /// Whether no version has a value.
     pub(crate) is_tombstone: bool,
     /// The database that the key counts for, see [`RecordRef::database`].
     pub(crate) database: Database,
@@ -66,7 +67,7 @@ impl<'a> FieldsView<'a> {
             ends_at_ms: record.single_ends_at_ms(),
             context: &lists.context,
             siblings: lists.siblings.as_deref(),
-            is_tombstone: record.deletes(),
+            is_tombstone: !record.has_value(),
             database: record.database(),
             has_field_expiries: expires_at_ms != 0 && record.has_field_expiries(),
         }
@@ -83,7 +84,8 @@ impl<'a> FieldsView<'a> {
             ends_at_ms: found.ends_at_ms,
             context: &found.context,
             siblings: found.siblings.as_deref(),
-            is_tombstone: entry.is_tombstone(),
+            // The footer's flag is that of the latest sibling.
+            is_tombstone: entry.is_tombstone() && found.siblings.iter().flatten().all(|version| version.deletes),
             database: found.database,
             has_field_expiries: entry.flags.contains(Flags::FIELD_EXPIRIES),
         }
@@ -123,6 +125,25 @@ impl<'a> FieldsView<'a> {
     }
 }
 
+/// When the last value among siblings expires; 0 is never. Where a footer lacks an expiry time, the purge time is an upper bound.
+fn last_expiry(siblings: &[Version]) -> u64 {
+    let expiries = siblings.iter().filter(|version| !version.deletes).map(|version| match version.expires_at_ms {
+        0 if version.ends_at_ms != retention::PINNED_MS => version.ends_at_ms,
+        expires_at_ms => expires_at_ms,
+    });
+    expiries.max_by_key(|at_ms| (*at_ms == 0, *at_ms)).unwrap_or(0)
+}
+
+/// The siblings with the expiry time of the latest, which a footer has apart from them.
+#[cold]
+fn with_latest_expiry(siblings: &[Version], expires_at_ms: u64) -> SiblingDots {
+    let mut siblings = SiblingDots::from_slice(siblings);
+    if let Some(latest) = siblings.last_mut().filter(|latest| !latest.deletes && latest.expires_at_ms == 0) {
+        latest.expires_at_ms = expires_at_ms;
+    }
+    siblings
+}
+
 impl KeyDirectory {
     /// Removes the `purged` siblings of a key and keeps those in `left`. Returns false and changes nothing if `left` is
     /// empty.
@@ -135,29 +156,24 @@ impl KeyDirectory {
     ) -> bool {
         let extra = self.side.get(partition, entry.hash).expect("siblings are in the side table");
         assert!(extra.siblings.len() == purged.len() + left.len(), "each sibling stays or goes");
-        let Some(latest) = left.last().copied() else { return false };
+        if left.is_empty() {
+            return false;
+        }
         let context = extra.context.to_vec();
-        // If the latest sibling's expiry time is unknown, its purge time is an upper bound.
-        let is_newest_left = extra.siblings.last().is_some_and(|newest| newest.dot == latest.dot);
-        let (expires_at_ms, has_expired) = match is_newest_left {
-            true => (extra.expires_at_ms, extra.has_expired),
-            false if latest.deletes => (0, false),
-            false if latest.expires_at_ms > 0 => (latest.expires_at_ms, false),
-            false if latest.ends_at_ms == retention::PINNED_MS => (0, false),
-            false => (latest.ends_at_ms, false),
-        };
+        let has_value = left.iter().any(|version| !version.deletes);
+        let has_expired = extra.has_expired && has_value;
+        let expires_at_ms = if has_expired { extra.expires_at_ms } else { last_expiry(left) };
         let rest = Extra { expires_at_ms, has_expired, ends_at_ms: 0, context: &context, siblings: left, ..extra };
         self.side.set(partition, entry.hash, rest);
-        if !is_newest_left {
-            let flags = entry.flags.without(Flags::TOMBSTONE).without(Flags::EXPIRED);
-            let flags = if latest.deletes { flags.with(Flags::TOMBSTONE) } else { flags };
+        if !has_value {
+            let flags = entry.flags.with(Flags::TOMBSTONE).without(Flags::EXPIRED);
             let updated = self.index.update(partition, entry.hash, |entry| entry.flags = flags);
             assert!(updated.is_some(), "the key is indexed");
         }
         true
     }
 
-    /// Fills in the siblings' expiry times from their record. Run footers written by older releases lack them.
+    /// Fills in the siblings' expiry times from their record. A run's footer may lack them.
     pub(crate) fn learn_expiry(&mut self, partition: u16, hash: IndexHash, expiries: &[(Dot, u64)]) {
         let Some(extra) = self.side.get(partition, hash) else { return };
         let expiry_of = |version: &Version| {
@@ -173,12 +189,8 @@ impl KeyDirectory {
         };
         let siblings: SmallVec<[Version; 2]> = extra.siblings.iter().map(learn).collect();
         let context = extra.context.to_vec();
-        let newest = siblings.last().map_or(0, |newest| newest.expires_at_ms);
-        let (expires_at_ms, has_expired) = match extra.expires_at_ms {
-            0 => (newest, false),
-            known => (known, extra.has_expired),
-        };
-        let learnt = Extra { expires_at_ms, has_expired, context: &context, siblings: &siblings, ..extra };
+        let expires_at_ms = if extra.has_expired { extra.expires_at_ms } else { last_expiry(&siblings) };
+        let learnt = Extra { expires_at_ms, context: &context, siblings: &siblings, ..extra };
         self.side.set(partition, hash, learnt);
     }
 
@@ -214,8 +226,10 @@ impl KeyDirectory {
             Ok(slot) => (slot, None),
             Err(_) => (ACTOR_IN_SIDE_TABLE, Some((record.dot.actor, record.floor))),
         };
-        let siblings = record.siblings.unwrap_or_default();
-        let FieldsView { expires_at_ms, ends_at_ms, context, database, has_field_expiries, .. } = *record;
+        let FieldsView { ends_at_ms, context, database, has_field_expiries, .. } = *record;
+        let completed = record.siblings.map(|siblings| with_latest_expiry(siblings, record.expires_at_ms));
+        let expires_at_ms = completed.as_deref().map_or(record.expires_at_ms, last_expiry);
+        let siblings = completed.as_deref().unwrap_or_default();
         let extra = Extra {
             expires_at_ms,
             has_expired: false,

@@ -43,7 +43,7 @@ fn view_of(hash: u128, database: Database, versions: &Versions) -> FieldsView<'_
         ends_at_ms: 0,
         context: versions.context.entries(),
         siblings: Some(&versions.siblings),
-        is_tombstone: latest.is_none_or(|latest| latest.deletes),
+        is_tombstone: versions.siblings.iter().all(|version| version.deletes),
         database: if latest.is_some() { database } else { Database::ZERO },
         has_field_expiries: false,
     }

@@ -34,7 +34,7 @@ pub(crate) fn check_counts(node: &mut Node) {
             for database in Database::all() {
                 let counted = core.keys_of(database, |of| of == partition);
                 let found = entries.iter().filter(|entry| core.may_be_of(entry, database)).count() as u64;
-                // A key counts by its latest sibling, and is shown if any of them has a value.
+                // A scan also returns a key whose siblings have all expired.
                 assert!(counted <= found, "{counted} of {found} keys in database {}", database.number());
                 let random = core.random_entry(database, counted, now_ms, |of| of == partition);
                 assert_eq!(random.is_some(), counted > 0);

@@ -108,6 +108,7 @@ fn run(seed: u64, mix: &Mix) -> (Met, Told) {
     let mut random = Random(seed);
     let mut node = Node::closed(MemoryDisk::new(seed ^ 0x0b1e), mix.durability);
     node.is_alone = false;
+    node.has_cluster_time = true;
     node.open(1 + random.below(3) as u16, None).expect("an empty disk opens");
     let mut objects = Objects::new(node);
     for step in 0..mix.steps {

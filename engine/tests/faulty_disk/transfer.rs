@@ -30,6 +30,7 @@ fn store_of(seed: u64, durability: Durability, incarnation: u16) -> Objects {
     }
     // Every other one does a little of its background work a turn, so that much comes in between.
     node.work_steps = (seed % 4 < 2).then_some(2);
+    node.has_cluster_time = true;
     node.open(1, None).unwrap();
     Objects::new(node)
 }

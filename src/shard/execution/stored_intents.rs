@@ -171,9 +171,12 @@ impl<D: Disk> Execution<D> {
                 Some(Image::After) => intent.exists_after,
                 _ => intent.exists_before,
             };
-            // The index goes by the newest sibling.
-            let newest = || self.engine().versions(&intent.key.borrow()).siblings.last().map(|version| version.dot);
-            !exists && newest() == Some(intent.dot) && !mutated(Mutation::ListingShowsIntent)
+            // A later plain write stays, whatever the intent stands for.
+            let newest_value = || {
+                let versions = self.engine().versions(&intent.key.borrow());
+                versions.siblings.iter().rfind(|version| !version.deletes).map(|version| version.dot)
+            };
+            !exists && newest_value() == Some(intent.dot) && !mutated(Mutation::ListingShowsIntent)
         };
         let mut keys = BTreeMap::new();
         for intent in self.observers.intents.table.values().filter(is_absent) {

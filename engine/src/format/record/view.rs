@@ -168,6 +168,16 @@ impl<'a> RecordRef<'a> {
         }
     }
 
+    /// Whether any version has a value, expired or not.
+    #[inline]
+    pub(crate) fn has_value(&self) -> bool {
+        match self.kind() {
+            Kind::Value => true,
+            Kind::Tombstone | Kind::Mark => false,
+            Kind::Siblings => self.siblings().any(|sibling| sibling.value.is_some()),
+        }
+    }
+
     /// Whether any version has a typed value.
     #[must_use]
     pub fn is_typed(&self) -> bool {

@@ -23,13 +23,13 @@ impl Owned {
         Extra { expires_at_ms, has_expired, ends_at_ms, actor, context, siblings, database, ..Extra::default() }
     }
 
-    /// When its expiry is to be noted, or else when something of it has to have passed everywhere.
+    /// When its expiry is to be noted, and when something of it has to have passed everywhere.
     fn awaits(&self) -> (Option<u64>, Option<u64>) {
         let purge_time = self.siblings.iter().map(|version| version.ends_at_ms).chain([self.ends_at_ms]);
         let first_purge_time = purge_time.filter(|purge_time| *purge_time > 0).min();
         let is_expiring = self.expires_at_ms > 0 && !self.has_expired;
-        if is_expiring && first_purge_time.is_none_or(|end| self.expires_at_ms <= end) {
-            return (Some(self.expires_at_ms), None);
+        if is_expiring {
+            return (Some(self.expires_at_ms), first_purge_time.filter(|end| *end < self.expires_at_ms));
         }
         let drops_value = self.has_expired && self.siblings.is_empty();
         (None, if drops_value { Some(self.expires_at_ms) } else { first_purge_time })
@@ -72,7 +72,9 @@ fn check(table: &mut SideTable, truth: &BTreeMap<(u16, IndexHash), Owned>) {
     assert_eq!((table.len, table.expiring()), (truth.len(), expiring));
     assert_eq!(table.has_databases(), truth.values().any(|owned| owned.database != Database::ZERO));
     for (partition, database) in (5..8).flat_map(|partition| Database::all().skip(1).map(move |of| (partition, of))) {
-        let is_live = |owned: &Owned| !owned.has_expired && !owned.siblings.last().is_some_and(|latest| latest.deletes);
+        let is_live = |owned: &Owned| {
+            !owned.has_expired && (owned.siblings.is_empty() || owned.siblings.iter().any(|it| !it.deletes))
+        };
         let of = truth.iter().filter(|((at, _), owned)| *at == partition && owned.database == database);
         let live: Vec<&Owned> = of.map(|(_, owned)| owned).filter(|owned| is_live(owned)).collect();
         let expiring = live.iter().filter(|owned| owned.expires_at_ms > 0).count() as u64;

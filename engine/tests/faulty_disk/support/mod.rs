@@ -86,6 +86,8 @@ pub(crate) struct Node {
     pub durability: Durability,
     /// No other node has versions of its keys.
     pub is_alone: bool,
+    /// It knows a cluster time, so its footers have the expiry of each sibling. That time is too early to purge anything.
+    pub has_cluster_time: bool,
     pub now_ms: u64,
     pub now_us: u64,
     pub told: Told,
@@ -141,6 +143,7 @@ impl Node {
             incarnation: 1,
             durability,
             is_alone: true,
+            has_cluster_time: false,
             now_ms: START_MS,
             now_us: 1,
             told: Told::default(),
@@ -195,7 +198,10 @@ impl Node {
         for core in 0..cores {
             let config = self.config(core, cores, migrate_from);
             let progress = Arc::clone(&config.progress);
-            let engine = block_on(Engine::open(self.disk.for_core(core), config))?;
+            let mut engine = block_on(Engine::open(self.disk.for_core(core), config))?;
+            if self.has_cluster_time {
+                engine.settle(self.limits.passed_after_ms + 1);
+            }
             assert_eq!(
                 progress.bytes_done(),
                 progress.bytes_total(),

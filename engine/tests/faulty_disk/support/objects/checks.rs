@@ -172,13 +172,8 @@ impl Objects {
             assert_eq!(engine.merkle_tree(partition).root(), expected.root(), "the tree of partition {partition}");
         }
         let now_ms = self.node.now_ms;
-        let counted = |key: &&Vec<u8>| {
-            let object = self.visible(key);
-            object.latest().is_some_and(|latest| latest.borrowed().is_live(now_ms))
-        };
-        let counted = keys.iter().filter(counted).count();
-        assert_eq!(self.node.counted_keys(), counted as u64, "keys counted: by their latest sibling");
         let mut expected: Vec<_> = keys.into_iter().filter(|key| shown(&self.visible(key), now_ms).is_some()).collect();
+        assert_eq!(self.node.counted_keys(), expected.len() as u64, "keys counted");
         expected.sort();
         assert_eq!(self.node.scan_keys(3), expected, "keys scanned");
     }

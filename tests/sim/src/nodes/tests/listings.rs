@@ -237,13 +237,29 @@ fn a_key_is_shown_as_long_as_a_sibling_of_it_has_a_value() {
     world.ask(client, &format!("DYN.DEL k CONTEXT {first}"));
     let other = world.client(1, 0);
     for client in [client, other] {
-        assert_eq!(world.ask(client, "GET k; KEYS *"), [bulk("two"), "*1 $1 k".to_owned()]);
+        assert_eq!(world.ask(client, "GET k; KEYS *; DBSIZE; RANDOMKEY"), ["$3 two", "*1 $1 k", ":1", "$1 k"]);
         assert_eq!(world.scan(client, "").0, Ok(vec!["k".to_owned()]));
     }
     let last = context_in(&world.ask(client, "DYN.GET k R 3")[0]);
     world.ask(client, &format!("DYN.DEL k CONTEXT {last}"));
     assert_eq!(world.ask(other, "GET k; KEYS *; DBSIZE; RANDOMKEY"), ["$-1", "*0", ":0", "$-1"]);
     assert_eq!(world.scan(other, "").0, Ok(Vec::new()));
+}
+
+#[test]
+fn a_key_counts_until_its_last_sibling_expires() {
+    for database in [0, 3] {
+        let (mut world, [client, ..]) = cluster::<3>(1);
+        world.ask(client, &format!("SELECT {database}"));
+        for (value, seconds) in [("one", "4"), ("two", "2")] {
+            world.say_bytes(client, &["DYN.PUT", "k", value, "CONTEXT", "", "EX", seconds].map(str::as_bytes));
+            world.receive(client, 1);
+        }
+        world.run_for(3 * SECOND);
+        assert_eq!(world.ask(client, "GET k; DBSIZE; RANDOMKEY"), ["$3 one", ":1", "$1 k"]);
+        world.run_for(2 * SECOND);
+        assert_eq!(world.ask(client, "GET k; DBSIZE; RANDOMKEY"), ["$-1", ":0", "$-1"]);
+    }
 }
 
 #[test]
