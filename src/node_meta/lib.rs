@@ -233,8 +233,8 @@ fn random_node_id() -> Result<u64, MetaError> {
         let mut bytes = [0; 8];
         random(&mut bytes)?;
         let id = u64::from_le_bytes(bytes) >> (u64::BITS - NODE_ID_BITS);
-        // The highest id names the cluster's settings in gossip.
-        if id > 0 && id < (1 << NODE_ID_BITS) - 1 {
+        // The highest ids look like markers, and the last of them names the cluster's settings in gossip.
+        if id > 0 && !Actor::new(id, 0).is_marker() {
             return Ok(id);
         }
     }

@@ -22,6 +22,7 @@
 
 mod context;
 mod database;
+mod deletes;
 mod dot;
 mod key_map;
 pub mod keyspace;

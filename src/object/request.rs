@@ -42,8 +42,8 @@ impl<'a> Write<'a> {
         Self { value: Some(value), expires_at_ms, value_dot: None }
     }
 
-    /// Stands in for the value dot of a new value whose coordinator uses its [versioned](Actor::versioned) actor. It is
-    /// never stored.
+    /// Stands in for the value dot of a new value whose coordinator uses its [versioned](Actor::versioned) actor, and of a
+    /// delete with a client's context. Its clock is the lowest, so such a delete is older than every value that it has not seen.
     pub const VERSIONED: Dot = Dot::new(Clock::ZERO.next(), Actor::new(0, 0).versioned());
 
     /// Whether a full node takes it: it deletes the key, or only removes elements.

@@ -167,7 +167,8 @@ pub(crate) fn compose(
 ) -> Result<Composed, Obstacle> {
     let nothing = Context::default();
     let is_versioned = write.wanted.value_dot == Some(Write::VERSIONED);
-    let wanted = Write { value_dot: write.wanted.value_dot.filter(|_| !is_versioned), ..write.wanted };
+    let is_versioned_value = is_versioned && write.wanted.value.is_some();
+    let wanted = Write { value_dot: write.wanted.value_dot.filter(|_| !is_versioned_value), ..write.wanted };
     let write = &mutate(WriteRef { wanted, ..*write }, &nothing);
     let ballot = grant.map(|grant| grant.ballot);
     let may_supersede_unread = grant.is_some_and(|grant| grant.may_supersede_unread(context, write.key.partition));
@@ -234,6 +235,11 @@ pub(crate) fn compose(
     if merged.entries().len() >= CONTEXT_ENTRIES_MAX {
         return Err(Obstacle::TooManySiblings);
     }
+    if let Some(sent) = write.context.filter(|_| is_versioned && !is_versioned_value)
+        && !mutated(Mutation::DeleteNotRecorded)
+    {
+        merged.record_delete(sent, write.own);
+    }
     let lost_by = context.routes.standing(write.key.partition).lost_by;
     let (at, place) = ((context.now.unix_ms, above), (write.key.partition, is_owner, lost_by));
     let stamped = match ballot.filter(|_| !mutated(Mutation::BallotIsNoDot)) {
@@ -245,7 +251,7 @@ pub(crate) fn compose(
     let mut dot = stamped.map_err(|NotNow| Obstacle::NotNow)?;
     if ballot.is_some() && !mutated(Mutation::OlderBallotStays) {
         dot.actor = Actor::CLAIMS;
-    } else if is_versioned {
+    } else if is_versioned_value {
         dot.actor = dot.actor.versioned();
     }
     assert!(!merged.covers(dot), "a new dot is not in the context (rule S1)");
@@ -282,11 +288,7 @@ pub(crate) fn compose(
     let earliest_purge_ms = common.cluster_time.earliest_purge_ms(context.now, deadline_us);
     let (ends_at_ms, acknowledge_by) = match replaced.end_with(write, dot, earliest_purge_ms) {
         _ if let Some(ends_at_ms) = retention::purge_time_of(&write.wanted) => (ends_at_ms, None),
-        0 if is_lww => (lww::purge_time_of(&write.wanted, dot), None),
-        0 if records_birth => {
-            let dated = dated_by_intent(write, loaded, &stays, context.store.floor(write.key.partition));
-            (lww::purge_time_of(&dated, dot), None)
-        }
+        0 if is_lww || records_birth => (lww::purge_time_of(&write.wanted, dot), None),
         0 => (0, None),
         ends_at_ms => (ends_at_ms, Some(common.cluster_time.acknowledge_by(context.now, ends_at_ms))),
     };
@@ -321,29 +323,6 @@ fn is_copy_of(sibling: &SiblingRef<'_>, original: Dot) -> bool {
         Some(intent) => is_copy(intent.image(Image::Before)) && is_copy(intent.image(Image::After)),
         None => sibling.copy_of() == Some(original),
     }
-}
-
-/// Dates a delete that leaves an intent: after the before-image if it has seen that, and else before all values. A rollback
-/// compares only their clocks, because the merge has joined their contexts (rule TX18).
-fn dated_by_intent<'a>(
-    write: &WriteRef<'a>,
-    loaded: Option<ObjectView<'_>>,
-    stays: &[Dot],
-    horizon: Clock,
-) -> Write<'a> {
-    let Some(seen) = write.context.filter(|_| write.wanted.value.is_none()) else { return write.wanted };
-    let found = loaded.and_then(|loaded| Intent::find(loaded.bytes()));
-    let Some((dot, intent)) = found.filter(|(dot, _)| stays.contains(dot)) else { return write.wanted };
-    let Write { value, value_dot, .. } = intent.image(Image::Before);
-    let before = SiblingRef { value, value_dot: value.and(value_dot), ..SiblingRef::tombstone(dot) };
-    let is_seen = |original: &Dot| {
-        // Tombstone GC prunes an old original from the context of its copy.
-        let may_be_pruned = original.clock <= horizon.min(seen.highest()) || seen.includes(intent.replaces());
-        before.is_copy_seen_by(seen) || write.own == Some(*original) || may_be_pruned
-    };
-    let just_after = |original: Dot| Clock::from_unix_ms(original.clock.unix_ms() + 1, 0);
-    let birth = before.copy_of().filter(is_seen).map_or(Clock::ZERO.next(), just_after);
-    Write { value_dot: Some(Dot::new(birth, Actor::CLAIMS)), ..write.wanted }
 }
 
 /// A deferred write as part of this node's run, if its key is at the sibling limit or large (rule D8).

@@ -367,7 +367,7 @@ after_protocol_bugs! {
     CommitReportedEarly = "commit-reported-early",
     /// A round that changes nothing replaces all siblings when it writes again (S21).
     RewriteDropsSiblings = "rewrite-drops-siblings",
-    /// A round that writes or replaces an intent drops a Paxos value beside a newer one of DYN.PUT (S22).
+    /// A round that replaces an intent drops a Paxos value beside a newer one of DYN.PUT (S22).
     RewriteDropsHiddenValue = "rewrite-drops-hidden-value",
     /// A standalone node locks a key whose DYN.PUT still waits for the disk (S22).
     LockIgnoresVersionedWrite = "lock-ignores-versioned-write",
@@ -383,4 +383,8 @@ after_protocol_bugs! {
     ImageOutlivesSet = "image-outlives-set",
     /// A value of DYN.PUT that has expired hides an older sibling with a renewed expiry (S22).
     ExpiredPutHidesCopy = "expired-put-hides-copy",
+    /// A DYN.DEL does not record its context, so a rollback restores the value that it has deleted (TX18).
+    DeleteNotRecorded = "delete-not-recorded",
+    /// A transaction writes an intent in place of siblings that a client has yet to merge (S22).
+    IntentReplacesSiblings = "intent-replaces-siblings",
 }

@@ -213,12 +213,7 @@ impl<'a> Intent<'a> {
                 own = version_of(self.before, Dot::new(dot.clock.previous().max(Clock::ZERO.next()), dot.actor));
             }
         }
-        // The intent has hidden the copy from rule S17.
-        let deletes_original = |other: &SiblingRef<'_>| {
-            let is_later = own.copy_of().is_some_and(|original| lww::birth(other).clock > original.clock);
-            other.value.is_none() && is_later && !self.replaces.covers(other.dot)
-        };
-        if siblings.iter().any(deletes_original) {
+        if own.copy_of().is_some_and(|original| self.is_deleted(original, &context, &siblings)) {
             own = SiblingRef::tombstone(own.dot);
         }
         siblings.push(own);
@@ -229,6 +224,15 @@ impl<'a> Intent<'a> {
         let mut resolved = Vec::new();
         encode_object(&context, siblings, &mut resolved);
         resolved
+    }
+
+    /// Whether a delete that the batch has not read removes a copy of `original`. The intent has hidden that copy from rule
+    /// S17. A delete with a client's context must have seen the value; any other must be later.
+    fn is_deleted(&self, original: Dot, context: &Context, siblings: &[SiblingRef<'_>]) -> bool {
+        // Tombstone GC prunes an old original from the context of its copy, so a client may have seen only the copy.
+        let is_seen = context.was_deleted(original) || self.replaces.last_writes().all(|it| context.was_deleted(it));
+        let mut unread = siblings.iter().filter(|other| other.value.is_none() && !self.replaces.covers(other.dot));
+        unread.any(|tombstone| is_seen || lww::birth(tombstone).clock > original.clock)
     }
 }
 

@@ -182,7 +182,8 @@ impl<'a> ReadObject<'a> {
     /// Whether a value with this birth certainly comes from a write. The birth of a changed value names no actor, so it
     /// may be that of another node's write with the same clock.
     pub(super) fn is_born_of(&self, birth: Dot, write: Dot) -> bool {
-        let is_rival = |(actor, clock)| ![write.actor, Actor::CLAIMS].contains(&actor) && clock >= write.clock;
+        let is_other = |actor: Actor| ![write.actor, Actor::CLAIMS].contains(&actor) && !actor.is_marker();
+        let is_rival = |(actor, clock)| is_other(actor) && clock >= write.clock;
         let has_rival = || self.view.is_some_and(|view| view.context().entries().any(is_rival));
         birth == write || birth.clock == write.clock && birth.actor != Actor::CLAIMS && !has_rival()
     }

@@ -17,7 +17,7 @@ use annulus_engine::Disk;
 use annulus_net::resp::writer;
 use annulus_object::keyspace::Policy;
 use annulus_object::value::transaction::Intent;
-use annulus_object::{Actor, Clock, Context, Dot, Write, lww, value};
+use annulus_object::{Dot, Write, lww, value};
 
 use super::batch::{Batch, CommitMode, Missing};
 use super::conflict::Conflict;
@@ -190,7 +190,7 @@ impl<D: Disk> Execution<D> {
         let write = &if has_default_expiry { Write { expires_at_ms: default_expiry_ms, ..*write } } else { *write };
         let escaped = write.value.and_then(value::escaped);
         // Under last-writer-wins no client merges siblings.
-        let is_versioned = write.value.is_some()
+        let is_versioned = (write.value.is_some() || seen.is_some() && !mutated(Mutation::PartialDeleteDropsImage))
             && !request.policy.is_lww()
             && core.cluster.view.routes.supports(Feature::VersionedActors);
         let value_dot = is_versioned.then_some(Write::VERSIONED);
@@ -204,7 +204,7 @@ impl<D: Disk> Execution<D> {
                 context: Some(&seen.context),
                 own_last: seen.own,
                 is_repeatable: *is_repeatable,
-                ..put_request(core, token, request.target(), dated_by_context(core, request, *write, &seen.context))
+                ..put_request(core, token, request.target(), *write)
             },
         };
         self.tell_with(core, Event::Put(put), request_options(core, request.target()));
@@ -488,25 +488,6 @@ impl<D: Disk> Execution<D> {
                 self.finish(core, answers, id, to, &blind.reply);
             }
         }
-    }
-}
-
-/// A delete with a context is only as new as the versions that it has seen, so that a rollback keeps later ones (rule TX18).
-fn dated_by_context<'a>(core: &Core, request: &Request<'_>, write: Write<'a>, seen: &Context) -> Write<'a> {
-    if write.value.is_some()
-        || request.policy.is_lww()
-        || core.cluster.is_standalone()
-        || !core.cluster.view.routes.supports(Feature::Transactions)
-        || mutated(Mutation::PartialDeleteDropsImage)
-    {
-        return write;
-    }
-    Write {
-        value_dot: Some(Dot::new(
-            Clock::from_unix_ms(seen.highest().unix_ms().min(core.now.unix_ms) + 1, 0),
-            Actor::CLAIMS,
-        )),
-        ..write
     }
 }
 

@@ -40,7 +40,7 @@ impl<'a> ReadObject<'a> {
         (if omits_value { NO_VALUE } else { write }, context)
     }
 
-    /// The same for a round that writes or replaces an intent. If a DYN.PUT hides the value of the last Paxos write, only this
+    /// The same for a round that replaces an intent. If a DYN.PUT hides the value of the last Paxos write, only this
     /// write can keep that value until a client merges them (rule S22).
     pub(in crate::shard::execution) fn rewrite_of_image(&self) -> (Write<'a>, Option<Context>) {
         let is_string = |it: &SiblingRef<'_>| it.value.is_some_and(|stored| string_of(stored).is_ok());

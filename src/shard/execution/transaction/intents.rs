@@ -60,9 +60,11 @@ impl<D: Disk> Execution<D> {
         if self.has_vanished(core, round, &object, after) {
             return self.vote(core, held, Vote { failure: Some(Failure::Busy), ..Vote::default() });
         }
-        // Only a committed state can leave its shown value to a plain sibling, which a write in doubt may have replaced.
-        let may_carry_hidden = if after.is_some() { *reach == Reach::Owners } else { round.intent.is_some() };
-        let (before, sparing) = match may_carry_hidden {
+        // A rollback can write only one value, and a superseded write in doubt may take the others along (rule S22).
+        if after.is_some() && object.awaits_merge() && !mutated(Mutation::IntentReplacesSiblings) {
+            return self.vote(core, held, Vote { failure: Some(Failure::TooManySiblings), ..Vote::default() });
+        }
+        let (before, sparing) = match after.is_none() && round.intent.is_some() {
             true => object.rewrite_of_image(),
             false => object.rewrite_keeping_siblings(),
         };

@@ -27,6 +27,8 @@ const NAME_BYTES_MAX: usize = 4 << 20;
 
 const TOO_LARGE: &str = "ERR a key's old and new value exceed one record together, or the names of the changed keys \
     exceed 4 MiB; nothing was changed: make the transaction smaller";
+const UNMERGED: &str = "TOOMANYSIBLINGS a rollback could drop a key's concurrent values of DYN.PUT; nothing was changed: \
+    read them with DYN.GET, and write the merged value with DYN.PUT and that CONTEXT";
 const IN_DOUBT: &[u8] =
     b"-INDOUBT too few nodes have confirmed the commit in time; all of the transaction takes effect \
     or none: read before retrying\r\n";
@@ -147,9 +149,8 @@ impl<D: Disk> Execution<D> {
             (Decision::Aborted, None | Some(Veto::Conflict)) => self.retry_batch(core, batch, None),
             (Decision::Aborted, Some(Veto::Failed(failure))) => match failure {
                 Failure::TooLarge => self.split_batch(core, batch, &refusal(RefusalKind::Limit, TOO_LARGE)),
-                Failure::TooManySiblings | Failure::OutOfMemory | Failure::DiskFull => {
-                    self.split_batch(core, batch, &refusal_of(failure));
-                }
+                Failure::TooManySiblings => self.split_batch(core, batch, &refusal(RefusalKind::Limit, UNMERGED)),
+                Failure::OutOfMemory | Failure::DiskFull => self.split_batch(core, batch, &refusal_of(failure)),
                 _ if batch.aborts >= STRICT_ATTEMPTS && batch.members.len() > 1 => {
                     self.split_batch(core, batch, &refusal_of(failure))
                 }

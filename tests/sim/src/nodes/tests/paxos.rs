@@ -304,8 +304,11 @@ fn alternate_put_and_expire<const NODES: usize>(cores: u16, flags: &[(&'static s
     let context = read_context(&mut world, clients[0]);
     assert!(world.ask_last(clients[0], expire).ends_with(":1"));
     world.run_for(50 * MILLISECOND);
-    put(&mut world, clients[0], "tea", &context);
+    let context = put(&mut world, clients[0], "tea", &context);
     assert_eq!(siblings(&mut world, clients[0]), "tea");
+    assert!(world.ask_last(clients[0], expire).ends_with(":1"));
+    world.run_for(50 * MILLISECOND);
+    assert_eq!(world.ask_last(clients[0], &format!("DYN.DEL k CONTEXT {context}; EXISTS k")), ":0");
 }
 
 #[test]

@@ -168,26 +168,38 @@ fn the_forwarded_round_of_a_dead_node_delays_no_other() {
     }
 }
 
+/// Node 0 alone has an INCR that replaces these values of `$x`. It is away while `meanwhile` runs. Returns both keys afterwards.
+fn with_write_in_doubt(values: &[&str], meanwhile: impl Fn(&mut Stage, &str)) -> String {
+    let mut stage = Stage::new([0, 1]);
+    let client = stage.begin(1, "DYN.GET $x; DEL $x");
+    let stale = context_in(&stage.world.receive(client, 2)[0]);
+    stage.add_siblings(values);
+    stage.hold(|_, it| it.from == 0 && matches!(it.kind, Accept | Replicate));
+    assert_eq!(stage.ask(0, "INCR $x"), "-INDOUBT");
+    stage.world.crash(0, 3 * SECOND, false);
+    stage.world.lose_held();
+    meanwhile(&mut stage, &stale);
+    stage.world.heal().unwrap();
+    stage.ask(0, AUDIT)
+}
+
 #[test]
 fn a_superseded_write_in_doubt_takes_no_shown_value_along() {
-    let script = |siblings: &[&str]| {
-        let mut stage = Stage::new([0, 1]);
-        stage.add_siblings(siblings);
-        stage.hold(|_, it| it.from == 0 && matches!(it.kind, Accept | Replicate));
-        assert_eq!(stage.ask(0, "INCR $x"), "-INDOUBT");
-        stage.world.crash(0, 3 * SECOND, false);
-        stage.world.lose_held();
+    let roll_back = |stage: &mut Stage, _: &str| {
         // The SET aborts the first attempt, whose intent is rolled back.
         let script = "EVAL if(redis.call('get',KEYS[2])=='10')then(redis.call)('incr',KEYS[1])end 2 $x $y";
         let client = stage.begin_until(1, script, |subject, it| subject == X && it.kind == Prepare);
         assert_eq!(stage.ask(1, "SET $y 20"), "+OK");
         stage.world.deliver_held();
         stage.receive(client, 1);
-        stage.world.heal().unwrap();
-        stage.ask(0, AUDIT)
     };
-    assert_eq!(script(&["50"]), "50 20");
-    check("50 20", &[(Mutation::RewriteOmitsShownValue, "20")], || script(&["40", "50"]));
+    assert_eq!(with_write_in_doubt(&["50"], roll_back), "50 20");
+    let read = |stage: &mut Stage, stale: &str| {
+        // Beside a later tombstone, a transaction that reads the key writes it again.
+        assert!(!stage.ask(1, &format!("DYN.DEL $x CONTEXT {stale}")).starts_with('-'));
+        assert_eq!(stage.ask(1, AUDIT), "50 10");
+    };
+    check("50 10", &[(Mutation::RewriteOmitsShownValue, "10")], || with_write_in_doubt(&["40", "50"], read));
 }
 
 #[test]
@@ -242,36 +254,76 @@ fn a_delete_that_has_not_seen_a_value_leaves_its_rollback() {
     });
 }
 
-#[test]
-fn a_delete_that_has_seen_only_a_newer_sibling_leaves_a_rollback() {
-    fn is_missed(subject: Subject, message: Envelope) -> bool {
-        subject == X && message.to == 2 && matches!(message.kind, Accept | AcceptIntent | Replicate)
-    }
-    let mut stage = Stage::new([1, 1]);
-    // The first ballots are ahead of the wall clock.
-    stage.world.run_for(SECOND);
-    stage.hold(is_missed);
-    assert_eq!(stage.ask(1, "INCR $x"), "11");
-    stage.hold(|subject, it| subject == Record || is_missed(subject, it));
+fn is_missed_by_2(subject: Subject, message: Envelope) -> bool {
+    subject == X && message.to == 2 && matches!(message.kind, Accept | AcceptIntent | Replicate)
+}
+
+/// A transfer has written its intents, but not on node 2, and has lost its coordinator.
+fn abandon_transfer(stage: &mut Stage) {
+    stage.hold(|subject, it| subject == Record || is_missed_by_2(subject, it));
     stage.begin(0, TRANSFER);
     stage.world.run_for(50 * MILLISECOND);
     stage.kill(0);
-    let context = stage.ask(2, "DYN.PUT $x 50");
+}
+
+/// Deletes `$x` through a node, and returns both keys after the rollback.
+fn delete_beside_intent(stage: &mut Stage, node: usize, context: &str) -> String {
+    if node != 2 {
+        // The delete needs node 2 for its quorum.
+        stage.world.lose_held();
+    }
+    assert!(!stage.ask(node, &format!("DYN.DEL $x CONTEXT {context}")).starts_with('-'));
     stage.world.lose_held();
-    assert!(!stage.ask(1, &format!("DYN.DEL $x CONTEXT {context}")).starts_with('-'));
-    assert_eq!(stage.ask(1, AUDIT), "11 10");
+    stage.ask(1, AUDIT)
+}
+
+/// Node 1 has the intent, and node 2 has neither that nor the value.
+#[test]
+fn a_delete_that_has_seen_only_a_newer_sibling_leaves_a_rollback() {
+    for node in [1, 2] {
+        check("11 10", &[(Mutation::PartialDeleteDropsImage, "10")], || {
+            let mut stage = Stage::new([1, 1]);
+            // The first ballots are ahead of the wall clock.
+            stage.world.run_for(SECOND);
+            stage.hold(is_missed_by_2);
+            assert_eq!(stage.ask(1, "INCR $x"), "11");
+            abandon_transfer(&mut stage);
+            let context = stage.ask(2, "DYN.PUT $x 50");
+            delete_beside_intent(&mut stage, node, &context)
+        });
+    }
+}
+
+#[test]
+fn a_rollback_yields_to_a_delete_that_has_seen_its_value() {
+    for write in ["SET $x 20", "INCR $x", "DYN.PUT $x 20", "DYN.PUT $x 20; EXPIRE $x 5000"] {
+        // After three minutes tombstone GC has pruned the contexts.
+        for (node, age) in [(1, SECOND), (2, SECOND), (2, 180 * SECOND)] {
+            check("deleted", &[(Mutation::DeleteNotRecorded, "restored")], || {
+                let mut stage = Stage::new([1, 1]);
+                stage.ask(1, write);
+                stage.world.run_for(age);
+                let client = stage.begin(2, "DYN.GET $x");
+                let context = context_in(&stage.world.receive(client, 1)[0]);
+                abandon_transfer(&mut stage);
+                if delete_beside_intent(&mut stage, node, &context) == "10" { "deleted" } else { "restored" }.to_owned()
+            });
+        }
+    }
 }
 
 #[test]
 fn a_rollback_yields_to_the_delete_of_a_sibling_by_its_writer() {
     let mut stage = Stage::new([1, 1]);
     stage.ask(0, "DEL $x");
-    let context = stage.add_siblings(&["20", "30"]);
+    let context = stage.add_siblings(&["20"]);
     stage.begin_until(0, TRANSFER, |subject, _| subject == Record);
     stage.kill(0);
     stage.world.lose_held();
+    stage.add_siblings(&["30"]);
     assert!(!stage.ask(1, &format!("DYN.DEL $x CONTEXT {context}")).starts_with('-'));
-    assert_eq!(stage.ask(1, AUDIT), "20 10");
+    assert_eq!(stage.ask(1, AUDIT), "30 10");
+    assert_eq!(stage.siblings(), "30");
 }
 
 #[test]
@@ -279,10 +331,10 @@ fn a_rollback_keeps_a_paxos_value_that_a_dyn_put_hides() {
     for value in ["50", "50 EX 500"] {
         check("50 10", &[(Mutation::RewriteDropsHiddenValue, "50")], || {
             let mut stage = Stage::new([1, 1]);
-            stage.add_siblings(&[value]);
             stage.begin_until(0, TRANSFER, |subject, it| subject == Record && it.kind == Accept);
             stage.kill(0);
             stage.world.lose_held();
+            stage.add_siblings(&[value]);
             assert_eq!(stage.ask(1, AUDIT), "50 10");
             stage.world.run_for(SECOND);
             stage.siblings()
@@ -291,13 +343,33 @@ fn a_rollback_keeps_a_paxos_value_that_a_dyn_put_hides() {
 }
 
 #[test]
-fn a_commit_replaces_a_paxos_value_that_a_dyn_put_hides() {
-    let mut stage = Stage::new([1, 1]);
-    stage.add_siblings(&["50"]);
-    assert_eq!(stage.ask(0, TRANSFER), "49 11");
-    assert_eq!(stage.siblings(), "49");
-    stage.world.run_for(SECOND);
-    assert_eq!(stage.siblings(), "49");
+fn no_intent_replaces_siblings_that_a_client_has_yet_to_merge() {
+    check("50 10", &[(Mutation::IntentReplacesSiblings, "50")], || {
+        let mut stage = Stage::new([1, 1]);
+        stage.add_siblings(&["50"]);
+        stage.hold(|subject, _| subject == Record);
+        stage.begin(0, TRANSFER);
+        stage.world.run_for(50 * MILLISECOND);
+        stage.kill(0);
+        stage.world.lose_held();
+        assert_eq!(stage.ask(1, AUDIT), "50 10");
+        stage.siblings()
+    });
+}
+
+#[test]
+fn a_transaction_that_changes_unmerged_siblings_is_refused_or_runs_key_by_key() {
+    let multi = "MULTI; DECR $x; INCR $y; EXEC";
+    for (mode, ending, values) in [("auto", "49 11", "49"), ("strict", "-TOOMANYSIBLINGS", "50 10")] {
+        let mut stage = Stage::with_flags([1, 1], &[("transactions", mode)]);
+        stage.add_siblings(&["50"]);
+        assert_eq!(stage.ask(0, TRANSFER), "-TOOMANYSIBLINGS");
+        assert_eq!(stage.ask(0, AUDIT), "50 10");
+        assert!(stage.ask(0, multi).ends_with(ending), "{mode}");
+        assert_eq!(stage.siblings(), values);
+        assert_eq!(stage.ask(0, "SET $x 20; SET $y 20"), "+OK +OK");
+        assert_eq!(stage.ask(0, TRANSFER), "19 21");
+    }
 }
 
 #[test]
