@@ -43,12 +43,20 @@ impl Context {
 
     /// Whether a recorded delete has seen this write. The floor proves nothing here.
     pub(crate) fn was_deleted(&self, dot: Dot) -> bool {
+        self.was_deleted_up_to(dot) || self.clock_of(marker(dot.actor, EXACTLY)) == Some(dot.clock)
+    }
+
+    /// Whether recorded deletes have seen all writes that the entries of `other` cover, and there are some.
+    pub(crate) fn was_all_deleted(&self, other: &Context) -> bool {
+        other.last_writes().next().is_some() && other.last_writes().all(|dot| self.was_deleted_up_to(dot))
+    }
+
+    fn was_deleted_up_to(&self, dot: Dot) -> bool {
         self.clock_of(marker(dot.actor, UP_TO)) >= Some(dot.clock)
-            || self.clock_of(marker(dot.actor, EXACTLY)) == Some(dot.clock)
     }
 
     /// The entries that are not markers.
-    pub(crate) fn last_writes(&self) -> impl Iterator<Item = Dot> {
+    fn last_writes(&self) -> impl Iterator<Item = Dot> {
         let writers = self.entries().iter().filter(|(actor, _)| !actor.is_marker());
         writers.map(|&(actor, clock)| Dot::new(clock, actor))
     }
@@ -83,6 +91,9 @@ mod tests {
         for unseen in [dot(6, 1), dot(6, 2), dot(8, 2), dot(1, 3)] {
             assert!(!merged.was_deleted(unseen), "{unseen:?}");
         }
+        assert!(merged.was_all_deleted(&context_of(&[dot(5, 1)])));
+        assert!(!merged.was_all_deleted(&context_of(&[dot(7, 2)])), "it has not seen that actor's earlier writes");
+        assert!(!merged.was_all_deleted(&Context::default()));
     }
 
     #[test]

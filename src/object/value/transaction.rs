@@ -230,7 +230,7 @@ impl<'a> Intent<'a> {
     /// S17. A delete with a client's context must have seen the value; any other must be later.
     fn is_deleted(&self, original: Dot, context: &Context, siblings: &[SiblingRef<'_>]) -> bool {
         // Tombstone GC prunes an old original from the context of its copy, so a client may have seen only the copy.
-        let is_seen = context.was_deleted(original) || self.replaces.last_writes().all(|it| context.was_deleted(it));
+        let is_seen = context.was_deleted(original) || context.was_all_deleted(&self.replaces);
         let mut unread = siblings.iter().filter(|other| other.value.is_none() && !self.replaces.covers(other.dot));
         unread.any(|tombstone| is_seen || lww::birth(tombstone).clock > original.clock)
     }
