@@ -155,7 +155,9 @@ impl<D: Disk> Engine<D> {
         self.counts.expired += 1;
         let entry = self.keydir.index.get(partition, hash).expect("expiring keys are indexed");
         assert!(!entry.is_tombstone() || entry.has_siblings(), "a value expires once");
-        if self.reports_removal(RemovalCause::Expired, partition, &entry) {
+        if self.reports_removal(RemovalCause::Expired, partition, &entry)
+            && !self.keydir.is_deleted_after_expiry(partition, &entry)
+        {
             self.report_removal(RemovalCause::Expired, partition, &entry, name);
         }
         if !self.config.is_alone || entry.has_siblings() {

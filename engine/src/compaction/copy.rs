@@ -239,7 +239,7 @@ impl<D: Disk> Engine<D> {
                 let part = last.map_or(0, |((_, part), _)| part + 1);
                 let target = self.target(job, partition, part > 0).ok_or("a partition has as many files as it can")?;
                 let mut writer = RunWriter::new(target, self.keydir.index.len_in(partition));
-                if self.gc.passed_ms > 0 {
+                if self.gc.passed_ms > 0 || self.config.is_alone {
                     // All members support purge times, so no downgrade to a version without them can follow.
                     writer.footer.tell_expiry();
                 }

@@ -170,6 +170,12 @@ impl KeyDirectory {
         entry.has_siblings() && self.extra_of(partition, entry).is_some_and(has_value)
     }
 
+    /// Whether an entry's latest sibling is a tombstone that was written when all other siblings had expired.
+    pub(crate) fn is_deleted_after_expiry(&self, partition: u16, entry: &Entry) -> bool {
+        let extra = self.extra_of(partition, entry).unwrap_or_default();
+        extra.siblings.last().is_some_and(|latest| latest.deletes && latest.dot.clock.unix_ms() >= extra.expires_at_ms)
+    }
+
     /// Number of durable keys of a database in a partition.
     pub(crate) fn durable_keys_of(&self, partition: u16, database: Database) -> usize {
         let keys = |count: &DatabaseKeys| usize::try_from(count.keys).expect("keys fit memory");

@@ -134,6 +134,7 @@ impl<D: Disk> Engine<D> {
         let pending =
             self.pending.table.remove_if(hash, |pending| pending.commit == commit && pending.view().dot() == dot);
         self.pending.drop_earlier_write(hash, commit);
+        // There is no pending entry if a newer write had replaced it and has failed.
         let was_pending = pending.is_some() || self.pending.get(hash).is_some();
         // A flush marker that is not yet durable may fail. Until then it only hides records.
         let is_deleted_by_flush_all = self.flush_all.has_deleted(dot.clock);
@@ -173,9 +174,8 @@ impl<D: Disk> Engine<D> {
         if entry.has_siblings() && record.oldest_clock() <= dead {
             // The record was in flight during the FLUSHALL.
             self.purge_siblings(partition, &entry, |version| version.dot.clock <= dead);
-        }
-        // There is no pending entry if a newer write had replaced it and has failed.
-        if self.flush_all.pending.is_none() && was_pending && !self.partitions.is_hints(partition) {
+            self.recount_pending();
+        } else if self.flush_all.pending.is_none() && was_pending && !self.partitions.is_hints(partition) {
             let was_live = old.is_some_and(|old| !old.is_tombstone() && !was_hidden);
             // The removed write may be a later record of this frame, with the same latest dot but other siblings.
             let last = pending.as_ref().map_or(*record, PendingWrite::view);

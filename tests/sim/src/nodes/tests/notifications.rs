@@ -61,6 +61,25 @@ fn the_setting_belongs_to_the_cluster() {
     assert_eq!(world.ask(client, "CONFIG GET notify*"), setting("xE"));
 }
 
+#[test]
+fn a_key_with_siblings_expires_with_its_last_value() {
+    let (mut world, [client, ..]) = cluster::<3>(1);
+    let subscriber = listen(&mut world, 2, "x");
+    let mut put = |key: &str, value: &str, seconds: &str| {
+        world.say_bytes(client, &["DYN.PUT", key, value, "CONTEXT", "", "EX", seconds].map(str::as_bytes));
+        super::connections::context_in(&world.receive(client, 1)[0])
+    };
+    put("expires", "milk", "3");
+    put("expires", "bread", "1");
+    put("deleted", "milk", "1");
+    let context = put("deleted", "bread", "100");
+    world.run_for(2 * SECOND);
+    world.ask(client, &format!("DYN.DEL deleted CONTEXT {context}"));
+    assert!(heard(&mut world, subscriber).is_empty());
+    world.run_for(3 * SECOND);
+    assert_eq!(heard(&mut world, subscriber), ["expired expires"]);
+}
+
 fn check_commands<const NODES: usize>() {
     let (mut world, clients) = cluster::<NODES>(2);
     let subscriber = listen(&mut world, NODES - 1, "Am");
