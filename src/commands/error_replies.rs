@@ -175,7 +175,7 @@ pub const ERROR_REPLIES: &[ErrorReply] = &[
     },
     ErrorReply {
         begins: "TOOMANYSIBLINGS",
-        why: "writers that do not read have made 64 siblings of a key, or a new expiry would drop a sibling",
+        why: "writers that do not read have made 64 siblings of a key, or a new expiry or a transaction could drop a sibling",
         remedy: "`DYN.GET` the key, and `DYN.PUT` it with the context; or DEL it",
     },
     ErrorReply {

@@ -108,7 +108,7 @@ pub enum Lone {
 pub struct Surroundings {
     /// The members, and the replicas of each partition.
     pub view: Arc<ClusterView>,
-    /// The released name of [`Surroundings::is_standalone`].
+    /// Whether the node is standalone. The field keeps its released name.
     pub is_alone: bool,
     /// The partitions have replicas. Until then no command on keys is served.
     pub has_owners: bool,
