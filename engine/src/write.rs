@@ -401,7 +401,7 @@ impl<D: Disk> Engine<D> {
         self.pending.writes_databases |= Database::split(key.bytes).0 != Database::ZERO;
         let bytes = record.len();
         let view = RecordRef::checked_before(&record);
-        let counts = view.has_value() && !view.is_hidden();
+        let counts = view.counts_as_key();
         let write = PendingWrite { commit, partition: key.partition, record, earlier: None };
         if let Some(old) = self.pending.table.insert(key.hash, write, bytes) {
             assert!(old.commit.instance != commit.instance || old.commit <= commit, "a later write has a later commit");
@@ -603,7 +603,7 @@ impl<D: Disk> Engine<D> {
     pub(crate) fn counted(&mut self, key: &Key<'_>, now_ms: u64) -> KeyPresence {
         if let Some(pending) = self.pending.get(key.hash) {
             let record = pending.view();
-            let counts = record.has_value() && !record.is_hidden() && !self.flush_all.hides(record.dot().clock);
+            let counts = record.counts_as_key() && !self.flush_all.hides(record.dot().clock);
             let existed = record.is_shown(now_ms) && !self.flush_all.hides(record.dot().clock);
             return KeyPresence { existed, known: true, counts, entry: None };
         }

@@ -278,8 +278,8 @@ impl<D: Disk> Engine<D> {
         let mut count = 0;
         for entry in entries {
             count += 1;
-            let found = sealed.footer.describe(&entry);
-            let view = FieldsView::of_footer(&found);
+            let mut found = sealed.footer.describe(&entry);
+            let view = FieldsView::of_footer(&mut found);
             self.adopt_clocks(view.dots(), self.now_ms);
             let oldest = view.dots().map(|dot| dot.clock).min().unwrap_or(entry.clock);
             let old = self.keydir.index.get(partition, entry.hash);

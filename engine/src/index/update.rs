@@ -74,7 +74,12 @@ impl<'a> FieldsView<'a> {
     }
 
     /// The hash's lower bits are zeros: the index does not know them either.
-    pub(crate) fn of_footer(found: &'a FooterEntry) -> Self {
+    pub(crate) fn of_footer(found: &'a mut FooterEntry) -> Self {
+        // A footer always has the expiry time of the latest sibling, but apart from the list.
+        let latest = found.siblings.as_mut().and_then(|siblings| siblings.last_mut());
+        if let Some(latest) = latest.filter(|latest| !latest.deletes && latest.expires_at_ms == 0) {
+            latest.expires_at_ms = found.expires_at_ms;
+        }
         let entry = &found.entry;
         Self {
             hash: entry.hash.widen(),
@@ -132,16 +137,6 @@ fn last_expiry(siblings: &[Version]) -> u64 {
         expires_at_ms => expires_at_ms,
     });
     expiries.max_by_key(|at_ms| (*at_ms == 0, *at_ms)).unwrap_or(0)
-}
-
-/// The siblings with the expiry time of the latest, which a footer has apart from them.
-#[cold]
-fn with_latest_expiry(siblings: &[Version], expires_at_ms: u64) -> SiblingDots {
-    let mut siblings = SiblingDots::from_slice(siblings);
-    if let Some(latest) = siblings.last_mut().filter(|latest| !latest.deletes && latest.expires_at_ms == 0) {
-        latest.expires_at_ms = expires_at_ms;
-    }
-    siblings
 }
 
 impl KeyDirectory {
@@ -227,9 +222,8 @@ impl KeyDirectory {
             Err(_) => (ACTOR_IN_SIDE_TABLE, Some((record.dot.actor, record.floor))),
         };
         let FieldsView { ends_at_ms, context, database, has_field_expiries, .. } = *record;
-        let completed = record.siblings.map(|siblings| with_latest_expiry(siblings, record.expires_at_ms));
-        let expires_at_ms = completed.as_deref().map_or(record.expires_at_ms, last_expiry);
-        let siblings = completed.as_deref().unwrap_or_default();
+        let expires_at_ms = record.siblings.map_or(record.expires_at_ms, last_expiry);
+        let siblings = record.siblings.unwrap_or_default();
         let extra = Extra {
             expires_at_ms,
             has_expired: false,

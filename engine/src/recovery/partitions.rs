@@ -225,8 +225,8 @@ impl<D: Disk> Engine<D> {
         let footer = run.footer();
         assert_eq!(footer.len(), run.trailer.entries as usize, "the footer tells of every record of the run");
         let mut classes = 0;
-        for found in footer.iter() {
-            let (entry, view) = (found.entry, FieldsView::of_footer(&found));
+        for mut found in footer.iter() {
+            let (entry, view) = (found.entry, FieldsView::of_footer(&mut found));
             let bytes = class_bytes(entry.size_class);
             classes += bytes as u64;
             let place = Place { file: place_file, block: entry.place.block };

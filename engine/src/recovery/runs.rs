@@ -272,6 +272,7 @@ impl<F: File> RunSearch<F> {
     ) -> Result<FoundRun, Error> {
         assert!(start.is_multiple_of(BLOCK) && start <= end, "a run begins at a block");
         let mut builder = FooterBuilder::new(0);
+        builder.tell_expiry();
         let (mut held, mut held_start, mut at) = (AlignedBuffer::default(), start, start);
         loop {
             let from = usize::try_from(at - held_start).expect("the buffer fits memory");

@@ -76,6 +76,7 @@ impl Supplement {
         let (number, sequence) = next_in_chain(manifest, partition);
         let file = PartitionFileHeader { cluster_id: manifest.cluster_id, node: manifest.node, number, partition };
         let (mut contents, mut footer) = (AlignedBuffer::default(), FooterBuilder::new(records.len()));
+        footer.tell_expiry();
         contents.resize_zeroed(RUN_BLOCK_BYTES);
         file.encode(contents.as_mut_slice());
         while contents.len() < 2 * WAITING_BYTES

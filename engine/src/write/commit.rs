@@ -179,7 +179,7 @@ impl<D: Disk> Engine<D> {
             let was_live = old.is_some_and(|old| !old.is_tombstone() && !was_hidden);
             // The removed write may be a later record of this frame, with the same latest dot but other siblings.
             let last = pending.as_ref().map_or(*record, PendingWrite::view);
-            self.pending.added_keys -= i64::from(last.has_value() && !last.is_hidden()) - i64::from(was_live);
+            self.pending.added_keys -= i64::from(last.counts_as_key()) - i64::from(was_live);
         }
         // The cache may still hold an older record of the key. Readers compare its dot with the index.
         if let (Some(pending), false, false) = (pending, view.is_tombstone, is_in_log_cache) {
@@ -287,7 +287,7 @@ impl<D: Disk> Engine<D> {
         let change = |(hash, write): (u128, &PendingWrite)| {
             let entry = self.keydir.index.get(write.partition, IndexHash::of(hash));
             let record = write.view();
-            let is_value = record.has_value() && !record.is_hidden() && !self.flush_all.hides(record.dot().clock);
+            let is_value = record.counts_as_key() && !self.flush_all.hides(record.dot().clock);
             i64::from(is_value)
                 - i64::from(
                     entry.is_some_and(|entry| is_live(entry) && !self.keydir.is_hidden(write.partition, entry.hash)),

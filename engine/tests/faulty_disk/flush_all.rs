@@ -150,3 +150,20 @@ fn a_record_with_a_dead_sibling_is_not_compacted_for_ever() {
     assert!(written < 3 << 20, "{written}");
     assert_eq!(node.cores[0].keys(), 200);
 }
+
+#[test]
+fn pending_writes_are_recounted_when_a_flush_takes_a_sibling() {
+    let mut node = Node::among_others(Durability::Sync, tiny());
+    let flush_ms = node.now_ms + 1_000;
+    let dot = Dot::new(Clock::from_unix_ms(flush_ms + 1, 7), Actor::new(2, 1));
+    let tombstone = Sibling { dot, expires_at_ms: 0, value: None, value_dot: None, ends_at_ms: 0 };
+    let mut mixed = value(node.now_ms, 1, b"old");
+    mixed.merge(Object::single(tombstone, Context::default()));
+    assert!(node.take(b"k", &mixed));
+    assert!(node.take(b"k", &value(flush_ms + 2, 3, b"young")));
+    node.cores[0].flush_to(Clock::from_unix_ms(flush_ms, 0));
+    assert_eq!(node.counted_keys(), 1);
+    node.settle_all();
+    assert_eq!(node.counted_keys(), 1);
+    assert_eq!(node.read(b"k").unwrap(), Some(b"young".to_vec()));
+}

@@ -163,3 +163,25 @@ fn a_quiet_log_gives_back_what_a_burst_has_made() {
     assert!(most > budget && after.log_bytes <= budget, "{most} and then {} of {budget}", after.log_bytes);
     assert!(after.counts.segments_removed > 0);
 }
+
+#[test]
+fn a_standalone_run_has_the_expiry_of_each_sibling() {
+    let mut node = Node::closed(annulus_engine::disk::memory::MemoryDisk::new(1), Durability::Sync);
+    node.limits = tiny();
+    node.open(1, None).unwrap();
+    // The older sibling lives longer. Nothing reads the key, because a read would learn the expiries from its record.
+    let mut cart = value(&node, 1, 50, (600_000, 0));
+    cart.merge(value(&node, 2, 50, (300_000, 0)));
+    assert!(node.take(b"cart", &cart));
+    for number in 0..400 {
+        node.write(format!("filler-{number}").as_bytes(), Some((vec![7; 900], 0)));
+        node.settle_all();
+    }
+    node.restart(true, 1);
+    assert!(node.told.drains > 0, "the log was flushed into runs");
+    for (by_ms, keys) in [(400_000, 401), (300_000, 400)] {
+        node.now_ms += by_ms;
+        node.settle_all();
+        assert_eq!(node.counted_keys(), keys);
+    }
+}

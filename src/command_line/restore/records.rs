@@ -117,7 +117,9 @@ impl NewRun {
         let file = File::options().write(true).create_new(true).open(&path).map_err(at(&path))?;
         let mut buffer = vec![0; RUN_BLOCK_BYTES];
         header.encode(&mut buffer);
-        Ok(Self { path, file, header, footer: FooterBuilder::new(0), end: BLOCK, buffer })
+        let mut footer = FooterBuilder::new(0);
+        footer.tell_expiry();
+        Ok(Self { path, file, header, footer, end: BLOCK, buffer })
     }
 
     /// Appends a record, verbatim.

@@ -91,7 +91,9 @@ impl OpenRun {
         let mut block = vec![0; RUN_BLOCK_BYTES];
         header.encode(&mut block);
         file.write_all(&block).map_err(|error| Failure::io("write", &path, error))?;
-        Ok(Self { path, file, header, footer: FooterBuilder::new(0), records_bytes: 0, tail: Vec::new() })
+        let mut footer = FooterBuilder::new(0);
+        footer.tell_expiry();
+        Ok(Self { path, file, header, footer, records_bytes: 0, tail: Vec::new() })
     }
 
     fn write(&mut self, record: &RecordRef<'_>) -> Result<(), Failure> {

@@ -194,6 +194,12 @@ impl<'a> RecordRef<'a> {
         self.is_typed() && self.siblings().filter_map(|sibling| sibling.value).all(value::is_hidden)
     }
 
+    /// Whether DBSIZE counts its key until the values expire.
+    #[inline]
+    pub(crate) fn counts_as_key(&self) -> bool {
+        self.has_value() && !self.is_hidden()
+    }
+
     /// Whether its only version is a hash with field expiries.
     #[inline]
     pub(crate) fn has_field_expiries(&self) -> bool {
