@@ -96,6 +96,18 @@ mod tests {
         assert!(!merged.was_all_deleted(&Context::default()));
     }
 
+    /// Records store these numbers, so no release may derive others.
+    #[test]
+    fn stored_markers_keep_their_meaning() {
+        let at = |clock, actor| Dot::new(Clock::from_raw(clock).unwrap(), Actor::from_raw(actor));
+        let stored = context_of(&[at(5, 0xffff_0c93_a7b7_9aed), at(7, 0xffff_95e6_3934_d29e)]);
+        let (seen, own) = (at(5, 0x0123_4567_89ab_cdef), at(7, 0x0fed_cba9_8765_4321));
+        let mut recorded = Context::default();
+        recorded.record_delete(&context_of(&[seen]), Some(own));
+        assert_eq!(recorded, stored);
+        assert!(stored.was_deleted(seen) && stored.was_deleted(own));
+    }
+
     #[test]
     fn repeated_deletes_add_no_further_entries() {
         let mut context = Context::default();

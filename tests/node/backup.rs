@@ -426,3 +426,14 @@ fn collections_that_had_pages_before_their_keyspace_merged_are_restored() {
     assert!(String::from_utf8_lossy(&repeated.stderr).contains("remove its keyspace"), "{repeated:?}");
     assert_eq!(["HLEN cart:hash", "SCARD cart:set"].map(|line| ask(&mut client, line).integer()), [2, 2]);
 }
+
+#[test]
+fn stored_manifests_with_and_without_the_clusters_name_are_read() {
+    let read = |rest: &str| -> annulus_backup_format::manifest::ClusterFacts {
+        serde_json::from_str(&format!(r#"{{"id":"1cea","keyspaces":[],"users":"","members":[7]{rest}}}"#)).unwrap()
+    };
+    let [unnamed, original, drill] = ["", r#","name":"shop""#, r#","name":"drill""#].map(read);
+    assert_eq!(original.name.as_deref(), Some("shop"));
+    assert!(unnamed.is_same(&original) && original.is_same(&unnamed) && original.is_same(&original));
+    assert!(!original.is_same(&drill));
+}

@@ -48,7 +48,13 @@ fn check_command(parser: &mut Parser, message: &[u8]) {
                 // A listing may name its partitions in a further argument.
                 let is_listing = matches!(command, Command::DbSize | Command::RandomKey | Command::Keys);
                 let count = part.args.len();
-                assert!(part.row.check_arity(count) || is_listing && part.row.check_arity(count - 1));
+                if is_listing && part.row.check_arity(count - 1) {
+                    let (pairs, rest) = part.args[count - 1].as_chunks();
+                    let named: Vec<u32> = pairs.iter().map(|pair| u16::from_le_bytes(*pair).into()).collect();
+                    assert!(rest.is_empty() && named.is_sorted() && named.iter().all(|it| OWNED.contains(it)));
+                } else {
+                    assert!(part.row.check_arity(count));
+                }
                 match command {
                     Command::DbSize | Command::RandomKey | Command::Keys | Command::DynRange => {}
                     Command::Publish | Command::SPublish | Command::Ping => {}
