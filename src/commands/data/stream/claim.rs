@@ -7,7 +7,7 @@ use annulus_object::value::tree::Missing;
 
 use super::budget::{ReadBudget, reply_bytes};
 use super::groups::{self, NamedConsumer};
-use super::{apply_with, ids, write_entry};
+use super::{apply_with, both, ids, write_entry};
 use crate::commands::Args;
 use crate::commands::call::{Call, ReplyWriter, SYNTAX_ERROR, Stop};
 use crate::commands::data::parse_integer;
@@ -128,10 +128,10 @@ pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), Stop> {
         group.last_delivered_id = claims.options.last_id;
         claims.edits.put(Record::Group(group));
     }
-    let found = Missing::collect(ids.iter().map(|id| Ok((*id, stream.entry(*id)?, stream.pending(group.name, *id)?))))?;
+    let found = Missing::collect(ids.iter().map(|id| both(stream.entry(*id), stream.pending(group.name, *id))))?;
     // An id may be named twice.
     let (mut latest, mut repeated_bytes) = (BTreeMap::new(), 0);
-    for (id, entry, stored) in found {
+    for (&id, (entry, stored)) in ids.iter().zip(found) {
         if let Some(new) = claims.claim(entry, latest.get(&id).copied().or(stored))
             && latest.insert(id, new).is_some()
         {
