@@ -297,7 +297,8 @@ pub(crate) static CASES: &[Case] = &[
     linear("ZRANGEBYLEX @lex - +"),
     logarithmic("ZREVRANGEBYLEX @lex + [00000001 LIMIT 0 3"),
     logarithmic("ZRANGESTORE @none @zset 0 2"),
-    linear("ZRANGESTORE @zset @zset 1 -1"),
+    // It removes one member however often it runs, so the result of the small trial still needs pages.
+    linear("ZRANGESTORE @zset @zset (0 +inf BYSCORE"),
     linear("ZREMRANGEBYRANK @zset 1 $half"),
     linear("ZREMRANGEBYSCORE @zset $half +inf"),
     linear("ZREMRANGEBYLEX @lex [00000002 +"),
@@ -347,7 +348,7 @@ pub(crate) static CASES: &[Case] = &[
     linear("XGROUP DESTROY @stream g"),
     logarithmic("XGROUP CREATECONSUMER @stream g bob"),
     linear("XGROUP DELCONSUMER @stream g ann"),
-    logarithmic("XREADGROUP GROUP g bob COUNT 2 STREAMS @stream >"),
+    logarithmic("XREADGROUP GROUP g bob COUNT $two STREAMS @stream >"),
     linear("XREADGROUP GROUP g ann COUNT $batch STREAMS @stream @small-stream 0 >"),
     logarithmic("XACK @stream g 1 $half $count"),
     logarithmic("XPENDING @stream g"),

@@ -14,6 +14,7 @@
 //! | `$length` | the length of these lists |
 //! | `$count`, `$half` | the number of stored elements; half of it |
 //! | `$batch` | that number, or as many entries as one command delivers |
+//! | `$two` | 2, or 1 if the long entry is above `DELIVERY_BYTES` |
 //! | `$dump` | Redis' DUMP of the first key |
 //! | `$part` | a part of a stream with the group `new`, which has read nothing |
 //! | `$script`, `$sha` | [`SCRIPT`]; its digest |
@@ -166,6 +167,7 @@ impl Fixture {
                 "$count" => command.push(count.max(1).to_string().into()),
                 "$half" => command.push((count / 2).max(1).to_string().into()),
                 "$batch" => command.push(count.clamp(1, DELIVERY_BYTES / element_bytes).to_string().into()),
+                "$two" => command.push(if long_bytes > Some(DELIVERY_BYTES) { "1" } else { "2" }.into()),
                 "$part" => command.push(b"\xEEg\x03new\0\0\0".into()),
                 "$script" => command.push(SCRIPT.into()),
                 "$sha" => command.push(redis.command(&[b"SCRIPT", b"LOAD", SCRIPT.as_bytes()]).bytes().into()),

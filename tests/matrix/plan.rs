@@ -23,6 +23,7 @@ const REGRESSIONS: &[&str] = &[
     "HSET @hash $new 1, Small, TenfoldCommands, OneCore, Multi, Warm, Resp2",
     "SUBSTR @string -5 -1, Default, TenfoldValues, ThreeNodes, Script, Cold, Resp2",
     "DYN.DEL @string, Small, Absent, OneCore, Alone, Full, Resp3",
+    "XCLAIM @stream g bob 0 $half $count FORCE, Small, TenfoldValues, ThreeNodes, Pipeline, Cold, Resp3",
 ];
 
 /// Bytes of the fixtures of one batch.

@@ -25,8 +25,13 @@ const FIRST_RESTLESS_COUNTER: usize = 5;
 const READINGS_MAX: usize = 100;
 /// The nodes count as idle after so many equal readings.
 const EQUAL_READINGS: usize = 4;
+
 /// The most growth of linear work. Trees get deeper too; quadratic work grows up to 100-fold.
-const LINEAR_GROWTH_MAX: u64 = 30;
+fn linear_growth_max(cell: &Cell, counter: &str) -> u64 {
+    // Such a hash has two trees. Both get twice as deep, and the command runs again for each level that it loads.
+    let names_many_fields = cell.case.text.contains("@expiring") && cell.case.text.contains("$olds");
+    if names_many_fields && counter == "core_collection_visited_pages" { 60 } else { 30 }
+}
 
 /// The most growth of logarithmic work. Linear work grows 10-fold.
 fn logarithmic_growth_max(cell: &Cell) -> u64 {
@@ -113,14 +118,18 @@ pub(crate) fn check_growth(cell: &Cell, small: Work, large: Work) -> Result<(), 
         let (fixed, of_checkpoint) = match name {
             // The sweeper frees the pages of earlier cells too.
             "pages_freed" => continue,
+            // A full node undoes the edit that it refuses, with any split.
+            "core_collection_copied_bytes" if cell.condition == Condition::Full => ((2 * fixed).max(8 * page_bytes), 0),
             "core_collection_copied_bytes" => (fixed.max(8 * page_bytes), 0),
             "pages_written" => (fixed, written),
             "paxos_rounds" => (fixed, pages),
             "link_sent_bytes" => (fixed, pages * (2 * page_bytes + 1024)),
             _ => (fixed, 0),
         };
-        let growth_max =
-            if is_linear || moves_whole_string(cell, name) { LINEAR_GROWTH_MAX } else { logarithmic_growth_max(cell) };
+        let growth_max = match is_linear || moves_whole_string(cell, name) {
+            true => linear_growth_max(cell, name),
+            false => logarithmic_growth_max(cell),
+        };
         let (small, large) = (small.get(name), large.get(name));
         if large > growth_max * small.max(commands * fixed) + of_checkpoint {
             return Err(format!("work: {name} grows from {small} to {large}, more than {growth_max}-fold"));
