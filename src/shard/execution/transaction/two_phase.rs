@@ -2,6 +2,8 @@
 //!
 //! Invariant: a batch asks for its entry only after all its intents are chosen and all its reads are validated.
 
+use std::collections::BTreeSet;
+
 use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::transaction::decision::Decision;
@@ -43,9 +45,36 @@ enum Veto {
 pub(super) struct Votes {
     id: Option<BatchId>,
     unsent: Vec<(OwnedKey, KeyResult)>,
+    /// These vote after all others: see [`take_watched_writes`].
+    last: Vec<(OwnedKey, KeyResult)>,
+    /// Their hashes. No attempt tolerates a plain write of these keys, because it must fail the WATCH.
+    watched: BTreeSet<u128>,
     in_flight: usize,
     intents: Vec<OwnedKey>,
     veto: Option<Veto>,
+}
+
+impl Votes {
+    fn next_to_send(&mut self) -> Option<(OwnedKey, KeyResult)> {
+        if self.unsent.is_empty() && (self.in_flight == 0 || self.veto.is_some()) {
+            self.unsent = std::mem::take(&mut self.last);
+        }
+        self.unsent.pop_if(|_| self.in_flight < WINDOW)
+    }
+}
+
+/// Takes the keys that a transaction both watches and writes. They vote last, because a rollback gives a key a new version.
+/// After another key's veto, the next attempt or the fallback would then answer null, and so would each retry of the client.
+fn take_watched_writes(batch: &TransactionBatch, keys: &mut Vec<(OwnedKey, KeyResult)>) -> Vec<(OwnedKey, KeyResult)> {
+    let transactions = batch.members.iter().map(|member| &member.transaction);
+    let watches: BTreeSet<_> =
+        transactions.flat_map(|it| it.watched.iter().map(|(name, _)| (name, it.asker.client))).collect();
+    if watches.is_empty() {
+        return Vec::new();
+    }
+    let is_watched =
+        |result: &KeyResult| result.writers.iter().any(|client| watches.contains(&(&result.name, *client)));
+    keys.extract_if(.., |(_, result)| result.usage == KeyUse::Written && is_watched(result)).collect()
 }
 
 fn votes_of(phase: &mut Phase) -> &mut Votes {
@@ -76,15 +105,18 @@ impl<D: Disk> Execution<D> {
             self.transactions.outcomes.begin_own(id);
         }
         let veto = is_too_large.then_some(Veto::Failed(Failure::TooLarge));
-        batch.phase = Phase::Voting(Votes { id, unsent: keys, in_flight: 0, intents: Vec::new(), veto });
+        let last = take_watched_writes(&batch, &mut keys);
+        let watched = last.iter().map(|(key, _)| key.borrow().hash).collect();
+        batch.phase = Phase::Voting(Votes { id, unsent: keys, last, watched, in_flight: 0, intents: Vec::new(), veto });
         batch.trace(core, "prepare");
         self.continue_voting(core, batch);
     }
 
     pub(super) fn on_voted(&mut self, core: &mut Core, number: u64, hash: u128, vote: Vote) {
         let mut batch = self.transactions.batches.take(number);
-        let is_strict = !batch.tolerates_races(core);
+        let tolerates_races = batch.tolerates_races(core);
         let votes = votes_of(&mut batch.phase);
+        let is_strict = !tolerates_races || votes.watched.contains(&hash);
         votes.in_flight -= 1;
         if vote.has_intent {
             votes.intents.push(batch.attempt.keys[&hash].clone());
@@ -98,7 +130,7 @@ impl<D: Disk> Execution<D> {
 
     fn continue_voting(&mut self, core: &mut Core, mut batch: Box<TransactionBatch>) {
         let votes = votes_of(&mut batch.phase);
-        while let Some((key, result)) = votes.unsent.pop_if(|_| votes.in_flight < WINDOW) {
+        while let Some((key, result)) = votes.next_to_send() {
             let key = key.borrow();
             if votes.veto.is_some() {
                 self.send_unlock(core, &key, result.tree);

@@ -242,6 +242,29 @@ fn a_fourth_attempt_tolerates_a_set_unless_transactions_are_strict() {
 }
 
 #[test]
+fn a_watch_outlasts_conflicts_on_another_key_and_tolerates_no_set_of_its_own() {
+    for last_write in ["SET $x 20", "SET $y 30"] {
+        let mut stage = Stage::new([0, 1]);
+        let client = stage.begin(0, "WATCH $y; MULTI; DECR $x; INCR $y; EXEC");
+        for attempt in 1..=4 {
+            match attempt == 4 && last_write.contains("$y") {
+                true => stage.hold(|subject, it| subject == X && it.kind == AcceptIntent),
+                false => stage.hold(|subject, it| subject == Y && it.from == 0 && it.kind == Prepare),
+            }
+            stage.world.run_to_held();
+            stage.world.run_for(2 * MILLISECOND);
+            assert_eq!(stage.ask(1, if attempt == 4 { last_write } else { "SET $x 20" }), "+OK");
+            stage.world.deliver_held();
+        }
+        let is_committed = stage.receive(client, 5).ends_with("19 11");
+        assert_eq!(is_committed, last_write.contains("$x"));
+        if !is_committed {
+            assert_eq!(stage.ask(2, AUDIT), "20 30");
+        }
+    }
+}
+
+#[test]
 fn a_batch_whose_intent_is_lost_runs_again() {
     check("9 11", &[(Mutation::CommitBeforeIntents, "10 11")], || {
         let mut stage = Stage::new([1, 1]);

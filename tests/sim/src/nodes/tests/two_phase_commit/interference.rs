@@ -373,6 +373,16 @@ fn a_transaction_that_changes_unmerged_siblings_is_refused_or_runs_key_by_key() 
 }
 
 #[test]
+fn a_refused_attempt_fails_no_watch_of_its_fallback() {
+    for writes in ["DECR $x; INCR $y", "INCR $y; DECR $x"] {
+        let mut stage = Stage::new([1, 1]);
+        stage.add_siblings(&["50"]);
+        stage.ask(0, &format!("WATCH $y; MULTI; {writes}; EXEC"));
+        assert_eq!(stage.ask(0, AUDIT), "49 11");
+    }
+}
+
+#[test]
 fn a_context_covers_its_value_under_an_intent() {
     check("30", &[(Mutation::IntentHidesCopy, "30 20")], || {
         let mut stage = Stage::new([1, 1]);
