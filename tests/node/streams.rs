@@ -60,5 +60,5 @@ fn a_claim_reads_no_pages_ahead_at_the_ends_of_its_stream() {
     client.words("CONFIG SET page-size 32").expect_ok();
     assert_eq!(client.words("XCLAIM s g bob 0 300 600 FORCE").items().len(), 2);
     let fetched = Figures::of(&mut client).get("pages_fetched");
-    assert!((1..=45).contains(&fetched), "{fetched} pages were fetched");
+    assert!((1..=28).contains(&fetched), "{fetched} pages were fetched");
 }
