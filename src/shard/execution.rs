@@ -465,6 +465,7 @@ impl<D: Disk> Execution<D> {
     /// Adapts the admission window to the latency of recent requests.
     #[inline]
     pub(super) fn adjust_window(&mut self, core: &Core) {
+        self.operations.window.on_waiting(self.queues.waiting_count());
         self.operations.adjust_window(core.now_us());
     }
 

@@ -105,7 +105,8 @@ pub(in crate::shard) struct KeyQueues {
     queues: KeyMap<KeyQueue>,
     /// Queues whose first command may start.
     ready: VecDeque<QueueId>,
-    /// Bytes of the commands that wait.
+    /// The commands that wait, and their bytes.
+    waiting_count: usize,
     waiting_bytes: usize,
 }
 
@@ -117,9 +118,9 @@ impl KeyQueues {
     }
 
     /// Commands that wait.
-    #[cfg(test)]
+    #[inline]
     pub(in crate::shard) fn waiting_count(&self) -> usize {
-        self.queues.values().filter_map(|queue| queue.backlog.as_ref()).map(|backlog| backlog.waiting.len()).sum()
+        self.waiting_count
     }
 
     pub(super) fn len(&self) -> usize {
@@ -169,6 +170,7 @@ impl KeyQueues {
 
     /// Queues a command, at the back or the front.
     pub(super) fn wait(&mut self, id: QueueId, waiting: Waiting, position: Position) {
+        self.waiting_count += 1;
         self.waiting_bytes += waiting.command.bytes();
         let queue = self.queues.entry(id.0).or_insert(KeyQueue { running: 0, mode: Mode::Write, backlog: None });
         let backlog = queue.backlog.get_or_insert_default();
@@ -188,7 +190,10 @@ impl KeyQueues {
         let Entry::Occupied(mut entry) = self.queues.entry(id.0) else { return None };
         let first = entry.get_mut().backlog.as_mut().and_then(|backlog| backlog.waiting.pop_front());
         match &first {
-            Some(first) => self.waiting_bytes -= first.command.bytes(),
+            Some(first) => {
+                self.waiting_count -= 1;
+                self.waiting_bytes -= first.command.bytes();
+            }
             None if entry.get().running == 0 => {
                 let backlog = entry.remove().backlog.unwrap_or_default();
                 assert!(backlog.superseded.is_empty(), "a superseded write is answered with the one that replaced it");

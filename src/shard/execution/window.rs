@@ -67,6 +67,8 @@ pub(super) struct AdmissionWindow {
     busy_us: u64,
     /// The most requests in flight in this interval.
     peak: usize,
+    /// The most commands that have waited for their key in this interval. They are outside the window.
+    waiting_peak: usize,
     /// Since when requests have been admitted only while too few were in flight to form a queue.
     unloaded_since_us: Option<u64>,
     /// The latency that the last adjustment was based on.
@@ -84,6 +86,7 @@ impl Default for AdmissionWindow {
             iterations: 0,
             busy_us: 0,
             peak: 0,
+            waiting_peak: 0,
             unloaded_since_us: None,
             last_latency_us: 0,
         }
@@ -101,6 +104,12 @@ impl AdmissionWindow {
     #[inline]
     pub(super) fn on_begun(&mut self, in_flight: usize) {
         self.peak = self.peak.max(in_flight);
+    }
+
+    /// Records how many commands wait for an earlier command on their key.
+    #[inline]
+    pub(super) fn on_waiting(&mut self, commands: usize) {
+        self.waiting_peak = self.waiting_peak.max(commands);
     }
 
     /// Records a request that has succeeded. A failure says nothing about queues: it comes at once, or at the deadline.
@@ -151,8 +160,11 @@ impl AdmissionWindow {
             wanted = self.size - moving as usize + moving.midpoint(fitting) as usize;
             self.last_latency_us = lowest_us;
         }
-        // The latency says nothing about a window that is mostly unused.
-        if 2 * self.peak >= self.size {
+        // The latency says nothing about a window that is mostly unused. Commands that wait for their key count towards
+        // shrinking it: they take the core's time, and only a full window makes their connections wait.
+        let waiting = std::mem::take(&mut self.waiting_peak);
+        let used = if wanted < self.size { self.peak + waiting } else { self.peak };
+        if 2 * used >= self.size {
             self.size = wanted.clamp(SIZE_MIN, limits::REPLICATED_COMMANDS_MAX);
         }
         (self.interval_began_us, self.completions, self.peak) = (now_us, [Completions::NONE; CLASSES], in_flight);
@@ -231,6 +243,20 @@ mod tests {
             (0..400).for_each(|_| window.on_completed(RequestClass::Write, 40_000));
             window.maybe_adjust(INTERVAL_US, 0);
             assert_eq!(window.size(), size);
+        }
+    }
+
+    #[test]
+    fn commands_that_wait_for_their_key_let_a_mostly_unused_window_shrink_but_not_grow() {
+        use std::cmp::Ordering::{Equal, Less};
+        for (waiting, iteration_us, change) in [(5000, 20_000, Less), (0, 20_000, Equal), (5000, 100, Equal)] {
+            let mut window = AdmissionWindow { size: 2000, ..AdmissionWindow::default() };
+            window.on_begun(500);
+            window.on_waiting(waiting);
+            window.on_iteration(iteration_us);
+            (0..1000).for_each(|_| window.on_completed(RequestClass::Write, INTERVAL_US / 2));
+            window.maybe_adjust(INTERVAL_US, 0);
+            assert_eq!(window.size().cmp(&2000), change, "{waiting} wait, iterations of {iteration_us} µs");
         }
     }
 
