@@ -96,7 +96,7 @@ pub(super) struct Attempt {
     has_paxos_lock: bool,
     /// Its further locks do not wait for a majority to return.
     fails_fast: bool,
-    endings: Vec<Ending>,
+    pub(super) endings: Vec<Ending>,
 }
 
 impl Attempt {

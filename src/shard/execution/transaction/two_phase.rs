@@ -45,7 +45,7 @@ enum Veto {
 pub(super) struct Votes {
     id: Option<BatchId>,
     unsent: Vec<(OwnedKey, KeyResult)>,
-    /// These vote after all others: see [`take_watched_writes`].
+    /// These vote after all others: see [`take_watched`].
     last: Vec<(OwnedKey, KeyResult)>,
     /// Their hashes. No attempt tolerates a plain write of these keys, because it must fail the WATCH.
     watched: BTreeSet<u128>,
@@ -63,18 +63,16 @@ impl Votes {
     }
 }
 
-/// Takes the keys that a transaction both watches and writes. They vote last, because a rollback gives a key a new version.
-/// After another key's veto, the next attempt or the fallback would then answer null, and so would each retry of the client.
-fn take_watched_writes(batch: &TransactionBatch, keys: &mut Vec<(OwnedKey, KeyResult)>) -> Vec<(OwnedKey, KeyResult)> {
-    let transactions = batch.members.iter().map(|member| &member.transaction);
-    let watches: BTreeSet<_> =
-        transactions.flat_map(|it| it.watched.iter().map(|(name, _)| (name, it.asker.client))).collect();
-    if watches.is_empty() {
-        return Vec::new();
-    }
-    let is_watched =
-        |result: &KeyResult| result.writers.iter().any(|client| watches.contains(&(&result.name, *client)));
-    keys.extract_if(.., |(_, result)| result.usage == KeyUse::Written && is_watched(result)).collect()
+/// Takes the keys that the transactions which have run are watching. They vote last, for two reasons:
+///
+/// * A rollback gives a written key a new version. After another key's veto, the next attempt or the fallback would answer
+///   null, and so would each retry of the client.
+/// * A key that is only read must stay unchanged until the other keys have their intents.
+fn take_watched(batch: &TransactionBatch, keys: &mut Vec<(OwnedKey, KeyResult)>) -> Vec<(OwnedKey, KeyResult)> {
+    let members = batch.members.iter().zip(&batch.attempt.endings);
+    let done = members.filter(|(_, ending)| matches!(ending, Ending::Done { .. }));
+    let names: BTreeSet<_> = done.flat_map(|(member, _)| &member.transaction.watched).map(|(name, _)| name).collect();
+    keys.extract_if(.., |(_, result)| names.contains(&result.name)).collect()
 }
 
 fn votes_of(phase: &mut Phase) -> &mut Votes {
@@ -105,7 +103,7 @@ impl<D: Disk> Execution<D> {
             self.transactions.outcomes.begin_own(id);
         }
         let veto = is_too_large.then_some(Veto::Failed(Failure::TooLarge));
-        let last = take_watched_writes(&batch, &mut keys);
+        let last = take_watched(&batch, &mut keys);
         let watched = last.iter().map(|(key, _)| key.borrow().hash).collect();
         batch.phase = Phase::Voting(Votes { id, unsent: keys, last, watched, in_flight: 0, intents: Vec::new(), veto });
         batch.trace(core, "prepare");

@@ -383,6 +383,48 @@ fn a_refused_attempt_fails_no_watch_of_its_fallback() {
 }
 
 #[test]
+fn a_watched_key_that_is_only_read_is_validated_after_the_intents() {
+    let mut stage = Stage::new([0, 1]);
+    let transaction = "WATCH $x; MULTI; INCR $y; EXEC";
+    let client = stage.begin_until(0, transaction, |subject, it| subject == Y && it.kind == AcceptIntent);
+    stage.world.run_for(5 * MILLISECOND);
+    assert_eq!(stage.ask(1, "SET $x 20"), "+OK");
+    stage.world.deliver_held();
+    assert_eq!(stage.world.receive(client, 4)[3], "*-1");
+    assert_eq!(stage.ask(2, AUDIT), "20 10");
+}
+
+#[test]
+fn a_value_too_large_for_an_intent_fails_no_watch_of_the_fallback() {
+    let mut stage = Stage::new([1, 1]);
+    let partition = stage.world.partition_of(&stage.keys[0]);
+    let bytes = stage.world.engine_of(0, partition).value_bytes_max();
+    let [old, new] = ["o", "n"].map(|letter| letter.repeat(bytes * 2 / 3));
+    assert_eq!(stage.ask(0, &format!("SET $x {old}")), "+OK");
+    let replies = stage.ask(0, &format!("WATCH $y; MULTI; INCR $y; SET $x {new}; EXEC"));
+    assert!(replies.ends_with("11 +OK"), "{replies}");
+    stage.world.run_for(SECOND);
+    assert_eq!(stage.world.count(Metric::TransactionFallbacks), 1);
+}
+
+#[test]
+fn a_refused_member_of_a_batch_fails_no_watch_of_another() {
+    let mut stage = Stage::new([1, 1]);
+    stage.add_siblings(&["50"]);
+    let watcher = stage.begin(0, "WATCH b:2 $y; MULTI; INCR b:0; INCR $y");
+    stage.receive(watcher, 4);
+    // The two others wait for `b:0`, and then share a batch.
+    let first = stage.begin_until(0, "EVAL <calls> 2 b:0 b:1 INCR,b:0 INCR,b:1", |_, it| it.kind == AcceptIntent);
+    let refused = stage.begin(0, "EVAL <calls> 2 b:0 $x INCR,b:0 DECR,$x");
+    stage.world.say(watcher, "EXEC");
+    stage.world.run_for(2 * MILLISECOND);
+    stage.world.deliver_held();
+    assert_eq!(stage.receive(first, 1), "1 1");
+    assert_eq!(stage.receive(refused, 1), "-TOOMANYSIBLINGS");
+    assert_eq!(stage.receive(watcher, 1), "2 11");
+}
+
+#[test]
 fn a_context_covers_its_value_under_an_intent() {
     check("30", &[(Mutation::IntentHidesCopy, "30 20")], || {
         let mut stage = Stage::new([1, 1]);
