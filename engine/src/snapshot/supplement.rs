@@ -156,3 +156,41 @@ impl<D: Disk> Engine<D> {
         self.continue_snapshot();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use annulus_object::{Actor, Context, Dot, Sibling};
+
+    use super::*;
+    use crate::format::sealed_run::{FooterRef, Trailer};
+
+    #[test]
+    fn a_footer_has_the_expiry_of_each_sibling() {
+        let mut supplement = Supplement::default();
+        for expires_at_ms in [5000, 7000] {
+            let dot = Dot::new(Clock::from_raw(1).unwrap(), Actor::new(expires_at_ms, 1));
+            let sibling = Sibling { dot, expires_at_ms, value: Some(vec![1]), value_dot: None, ends_at_ms: 0 };
+            let mut bytes = Vec::new();
+            Object::single(sibling, Context::default()).encode(&mut bytes);
+            supplement
+                .add(&Key { bytes: b"cart", partition: 0, hash: 1 }, &ObjectView::checked_before(&bytes))
+                .unwrap();
+        }
+        let mut manifest = Manifest {
+            core: 0,
+            cores: 1,
+            layout: 1,
+            partitions: 0..1,
+            node: 1,
+            cluster_id: [0; 16],
+            files: Vec::new(),
+            segments: Vec::new(),
+        };
+        let (_, contents) = supplement.next_file(&mut manifest).unwrap();
+        let (file, last_block) = (contents.as_slice(), contents.len() - RUN_BLOCK_BYTES);
+        let trailer = Trailer::decode(&file[last_block..], last_block as u64).unwrap();
+        let footer = FooterRef::check(&file[usize::try_from(trailer.footer_start()).unwrap()..], &trailer).unwrap();
+        let siblings = footer.iter().flat_map(|entry| entry.siblings.unwrap());
+        assert_eq!(siblings.map(|it| it.expires_at_ms).collect::<Vec<_>>(), [5000, 7000]);
+    }
+}

@@ -155,3 +155,34 @@ impl NewRun {
         Ok(trailer.end())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use annulus_engine::object_record;
+    use annulus_engine::sealed_run::FooterRef;
+    use annulus_object::{Actor, Clock, Context, Dot, Key, Object, ObjectView, Sibling};
+
+    use super::*;
+
+    #[test]
+    fn a_footer_has_the_expiry_of_each_sibling() {
+        let (mut object, mut bytes) = (Object::default(), Vec::new());
+        for expires_at_ms in [5000, 7000] {
+            let dot = Dot::new(Clock::from_raw(1).unwrap(), Actor::new(expires_at_ms, 1));
+            let sibling = Sibling { dot, expires_at_ms, value: Some(vec![1]), value_dot: None, ends_at_ms: 0 };
+            object.merge(Object::single(sibling, Context::default()));
+        }
+        object.encode(&mut bytes);
+        let record = object_record(&Key { bytes: b"cart", partition: 0, hash: 1 }, &ObjectView::checked_before(&bytes));
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("run");
+        let header = PartitionFileHeader { cluster_id: [0; 16], node: 1, number: 1, partition: 0 };
+        let mut run = NewRun::create(path.clone(), header).unwrap();
+        run.append(&RecordRef::check(&record.unwrap()).unwrap()).unwrap();
+        let trailer = runs(&path, run.seal(1).unwrap(), false).unwrap()[0];
+        let file = std::fs::read(&path).unwrap();
+        let footer = FooterRef::check(&file[usize::try_from(trailer.footer_start()).unwrap()..], &trailer).unwrap();
+        let siblings = footer.iter().flat_map(|entry| entry.siblings.unwrap());
+        assert_eq!(siblings.map(|it| it.expires_at_ms).collect::<Vec<_>>(), [5000, 7000]);
+    }
+}

@@ -4,8 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use crate::support::*;
-use annulus_engine::sealed_run::{RUN_BLOCK_BYTES, Trailer};
-use annulus_object::{Actor, Dot};
+use annulus_engine::object_record;
+use annulus_engine::sealed_run::{FooterRef, RUN_BLOCK_BYTES, Trailer};
+use annulus_object::{Actor, Context, Dot, Key, Object, ObjectView, Sibling};
 use tempfile::TempDir;
 
 fn directory() -> TempDir {
@@ -42,6 +43,29 @@ fn the_copy_has_the_users_and_keyspaces_and_is_private() {
     assert_eq!(fs::read_to_string(copy.join("users")).unwrap(), "any bytes");
     assert_eq!(fs::read_to_string(copy.join("members")).unwrap(), "other bytes");
     assert_eq!(fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o700);
+}
+
+#[test]
+fn a_footer_of_the_copy_has_the_expiry_of_each_sibling() {
+    let (mut object, mut bytes, name) = (Object::default(), Vec::new(), key(0, 0));
+    for node in [1, 2] {
+        let (dot, expires_at_ms) = (Dot::new(at(5), Actor::new(node, 1)), FAR_MS + node);
+        let sibling = Sibling { dot, expires_at_ms, value: Some(vec![1]), value_dot: None, ends_at_ms: 0 };
+        object.merge(Object::single(sibling, Context::default()));
+    }
+    object.encode(&mut bytes);
+    let key = Key { bytes: &name, partition: 0, hash: hash_of(&name) };
+    let mut part = PartFile::new(0, 1);
+    part.run(1, 0, None, &[object_record(&key, &ObjectView::checked_before(&bytes)).unwrap()]);
+    let (directory, scratch) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let copy = scratch.path().join("copy");
+    inspect(&["salvage", text(&part.write(directory.path())), text(&copy)]).expect(0);
+    let file = fs::read(copy.join("partitions").join(part.name())).unwrap();
+    let last_block = file.len() - RUN_BLOCK_BYTES;
+    let trailer = Trailer::decode(&file[last_block..], last_block as u64).unwrap();
+    let footer = FooterRef::check(&file[usize::try_from(trailer.footer_start()).unwrap()..], &trailer).unwrap();
+    let siblings = footer.iter().flat_map(|entry| entry.siblings.unwrap());
+    assert_eq!(siblings.map(|it| it.expires_at_ms).collect::<Vec<_>>(), [FAR_MS + 1, FAR_MS + 2]);
 }
 
 #[test]
