@@ -133,6 +133,7 @@ impl AdmissionWindow {
     pub(super) fn maybe_adjust(&mut self, now_us: u64, in_flight: usize) {
         if in_flight == 0 && self.peak == 0 {
             (self.interval_began_us, self.iterations, self.busy_us) = (now_us, 0, 0);
+            self.waiting_peak = 0;
         } else if now_us - self.interval_began_us >= INTERVAL_US {
             self.adjust(now_us, in_flight);
         }

@@ -45,8 +45,8 @@ enum Veto {
 pub(super) struct Votes {
     id: Option<BatchId>,
     unsent: Vec<(OwnedKey, KeyResult)>,
-    /// These vote after all others: see [`take_watched`].
-    last: Vec<(OwnedKey, KeyResult)>,
+    /// The watched keys, in groups that vote one after the other, the last group first: see [`take_watched`].
+    later: Vec<Vec<(OwnedKey, KeyResult)>>,
     /// Their hashes. No attempt tolerates a plain write of these keys, because it must fail the WATCH.
     watched: BTreeSet<u128>,
     in_flight: usize,
@@ -56,23 +56,31 @@ pub(super) struct Votes {
 
 impl Votes {
     fn next_to_send(&mut self) -> Option<(OwnedKey, KeyResult)> {
-        if self.unsent.is_empty() && (self.in_flight == 0 || self.veto.is_some()) {
-            self.unsent = std::mem::take(&mut self.last);
+        while self.unsent.is_empty()
+            && (self.in_flight == 0 || self.veto.is_some())
+            && let Some(group) = self.later.pop()
+        {
+            self.unsent = group;
         }
         self.unsent.pop_if(|_| self.in_flight < WINDOW)
     }
 }
 
-/// Takes the keys that the transactions which have run are watching. They vote last, for two reasons:
+/// Takes the keys that a transaction of the batch has watched and found unchanged. Returns the groups of [`Votes::later`].
 ///
-/// * A rollback gives a written key a new version. After another key's veto, the next attempt or the fallback would answer
-///   null, and so would each retry of the client.
-/// * A key that is only read must stay unchanged until the other keys have their intents.
-fn take_watched(batch: &TransactionBatch, keys: &mut Vec<(OwnedKey, KeyResult)>) -> Vec<(OwnedKey, KeyResult)> {
+/// * Written keys vote after the unwatched ones, because a rollback gives a key a new version. If another key always vetoes,
+///   the fallback would answer null, and so would each retry of the client.
+/// * Keys that are only read vote last, because they must stay unchanged until all intents are chosen.
+fn take_watched(batch: &TransactionBatch, keys: &mut Vec<(OwnedKey, KeyResult)>) -> Vec<Vec<(OwnedKey, KeyResult)>> {
     let members = batch.members.iter().zip(&batch.attempt.endings);
     let done = members.filter(|(_, ending)| matches!(ending, Ending::Done { .. }));
     let names: BTreeSet<_> = done.flat_map(|(member, _)| &member.transaction.watched).map(|(name, _)| name).collect();
-    keys.extract_if(.., |(_, result)| names.contains(&result.name)).collect()
+    if names.is_empty() {
+        return Vec::new();
+    }
+    let watched = keys.extract_if(.., |(_, result)| names.contains(&result.name));
+    let (written, read) = watched.partition(|(_, result)| result.usage == KeyUse::Written);
+    vec![read, written]
 }
 
 fn votes_of(phase: &mut Phase) -> &mut Votes {
@@ -103,9 +111,10 @@ impl<D: Disk> Execution<D> {
             self.transactions.outcomes.begin_own(id);
         }
         let veto = is_too_large.then_some(Veto::Failed(Failure::TooLarge));
-        let last = take_watched(&batch, &mut keys);
-        let watched = last.iter().map(|(key, _)| key.borrow().hash).collect();
-        batch.phase = Phase::Voting(Votes { id, unsent: keys, last, watched, in_flight: 0, intents: Vec::new(), veto });
+        let later = take_watched(&batch, &mut keys);
+        let watched = later.iter().flatten().map(|(key, _)| key.borrow().hash).collect();
+        batch.phase =
+            Phase::Voting(Votes { id, unsent: keys, later, watched, in_flight: 0, intents: Vec::new(), veto });
         batch.trace(core, "prepare");
         self.continue_voting(core, batch);
     }

@@ -384,14 +384,16 @@ fn a_refused_attempt_fails_no_watch_of_its_fallback() {
 
 #[test]
 fn a_watched_key_that_is_only_read_is_validated_after_the_intents() {
-    let mut stage = Stage::new([0, 1]);
-    let transaction = "WATCH $x; MULTI; INCR $y; EXEC";
-    let client = stage.begin_until(0, transaction, |subject, it| subject == Y && it.kind == AcceptIntent);
-    stage.world.run_for(5 * MILLISECOND);
-    assert_eq!(stage.ask(1, "SET $x 20"), "+OK");
-    stage.world.deliver_held();
-    assert_eq!(stage.world.receive(client, 4)[3], "*-1");
-    assert_eq!(stage.ask(2, AUDIT), "20 10");
+    for watched in ["$x", "$x $y"] {
+        let mut stage = Stage::new([0, 1]);
+        let transaction = format!("WATCH {watched}; MULTI; INCR $y; EXEC");
+        let client = stage.begin_until(0, &transaction, |subject, it| subject == Y && it.kind == AcceptIntent);
+        stage.world.run_for(5 * MILLISECOND);
+        assert_eq!(stage.ask(1, "SET $x 20"), "+OK");
+        stage.world.deliver_held();
+        assert_eq!(stage.world.receive(client, 4)[3], "*-1", "{watched}");
+        assert_eq!(stage.ask(2, AUDIT), "20 10");
+    }
 }
 
 #[test]
