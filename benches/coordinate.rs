@@ -4,7 +4,7 @@
 //!
 //! `cargo bench -p benches --bench coordinate` measures; `cargo test -p benches --benches` runs each once.
 
-#[path = "../src/cluster/tests/support/coordinator.rs"]
+#[path = "../src/crates/cluster/tests/support/coordinator.rs"]
 mod coordinator;
 
 use coordinator::Coordinator;

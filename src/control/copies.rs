@@ -1,5 +1,5 @@
 //! Changes the replication factor by one at a time, like Raft's single-server membership change (Ongaro 2014, section
-//! 4.1). `src/cluster/README.md` has the safety argument.
+//! 4.1). `src/crates/cluster/README.md` has the safety argument.
 //!
 //! An operator writes only the target. Each member's health report says under which settings and ring it sees no
 //! rebalance. When all members report the same, the Active member with the lowest id writes the next step. So a change

@@ -1,5 +1,5 @@
 //! Locks and commits the keys of transactions: two-phase locking, and in a cluster two-phase commit over CASPaxos. The rules
-//! TX are in `src/cluster/transaction/README.md`.
+//! TX are in `src/crates/cluster/transaction/README.md`.
 //!
 //! One core of the client's node, the *coordinator*, runs a batch of transactions on copies of their keys. The cores of those
 //! keys on the same node are its *participants*.

@@ -11,7 +11,7 @@
 //! Invariant: the same options give the same numbers, wall time excepted.
 
 mod announced;
-#[path = "../../../src/cluster/tests/support/control_planes.rs"]
+#[path = "../../../src/crates/cluster/tests/support/control_planes.rs"]
 mod control_planes;
 pub mod measure;
 pub mod report;

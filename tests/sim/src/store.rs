@@ -20,11 +20,11 @@ use crate::node::{CoreStore, Disk, DiskCounts, Done, Opening, Troubles};
 use crate::seeds::Random;
 use crate::timing::distributions::LogNormal;
 
-#[path = "../../../src/cluster/tests/support/objects.rs"]
+#[path = "../../../src/crates/cluster/tests/support/objects.rs"]
 mod objects;
-#[path = "../../../src/cluster/tests/support/records.rs"]
+#[path = "../../../src/crates/cluster/tests/support/records.rs"]
 mod records;
-#[path = "../../../src/cluster/tests/support/trees.rs"]
+#[path = "../../../src/crates/cluster/tests/support/trees.rs"]
 mod trees;
 
 mod batches;

@@ -20,10 +20,10 @@ const UNSAFE: &[&str] = &[
     "benches/floor/ring.rs",
     "engine/src/base/prefetch.rs",
     "net/src/ring",
-    "src/cluster/tests/allocations.rs",
+    "src/crates/cluster/tests/allocations.rs",
     "src/env/",
-    "src/script/raw.rs",
-    "src/script/watchdog.rs",
+    "src/crates/script/raw.rs",
+    "src/crates/script/watchdog.rs",
     "tools/inspect/src/map.rs",
 ];
 

@@ -69,8 +69,8 @@ fn render(results: &Value) -> Result<Section, String> {
     section.paragraph(&format!(
         "The paper says that gossiping the full routing table works well for a couple of hundred nodes, and gives no \
          measurement. Here the production failure detector and gossip run without data, and {} % of the datagrams are \
-         lost. Their timing [grows with the logarithm](../src/cluster/README.md#liveness-at-scale) of the cluster size. \
-         Membership counts as stable if it always converges and no reachable node is declared dead.",
+         lost. Their timing [grows with the logarithm](../src/crates/cluster/README.md#liveness-at-scale) of the \
+         cluster size. Membership counts as stable if it always converges and no reachable node is declared dead.",
         loss_per_million / 1e4
     ));
     let svg = plot::draw(&Vec::from_iter(charts.iter().map(|quantity| quantity.chart(&sizes))), 2)?;

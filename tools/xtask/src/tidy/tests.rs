@@ -81,7 +81,7 @@ fn a_layer_uses_only_layers_below_it_in_the_table() {
         ("src/shard/clients/input.rs", "use super::*;\nuse crate::shard::{core::Core, execution::Reply};"),
         ("src/node.rs", "/// [`crate::boot`]\n#[cfg(test)]\nmod tests {\n    use crate::boot;\n}"),
         ("src/node/tests/http.rs", "use crate::boot;"),
-        ("src/node_meta/file.rs", "use crate::boot;"),
+        ("src/crates/node_meta/file.rs", "use crate::boot;"),
     ] {
         assert_eq!(found(&layers, path, text), [0; 0], "{path}: {text}");
     }

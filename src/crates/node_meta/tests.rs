@@ -251,7 +251,7 @@ fn logs_without_meta_are_not_taken_over() {
 /// The fixture holds the exact bytes that the first version of this program wrote.
 #[test]
 fn the_first_format_is_read_and_was_never_in_a_cluster() {
-    let bytes = include_bytes!("../../tests/fixtures/format-1/data/node.meta");
+    let bytes = include_bytes!("../../../tests/fixtures/format-1/data/node.meta");
     let chosen = choose(bytes).unwrap();
     assert_eq!((chosen.meta.cluster, chosen.meta.layout), (ClusterMeta::default(), 3));
     assert_eq!(u32::from_le_bytes(bytes[12..16].try_into().unwrap()), 1);

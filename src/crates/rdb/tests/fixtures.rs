@@ -6,9 +6,9 @@ use std::io::BufReader;
 use super::*;
 use crate::Unsupported;
 
-pub(super) const REDIS_7: &[u8] = include_bytes!("../../../tests/fixtures/rdb/redis-7.2.rdb");
-pub(super) const REDIS_8: &[u8] = include_bytes!("../../../tests/fixtures/rdb/redis-8.8.rdb");
-pub(super) const VALKEY_9: &[u8] = include_bytes!("../../../tests/fixtures/rdb/valkey-9.1.rdb");
+pub(super) const REDIS_7: &[u8] = include_bytes!("../../../../tests/fixtures/rdb/redis-7.2.rdb");
+pub(super) const REDIS_8: &[u8] = include_bytes!("../../../../tests/fixtures/rdb/redis-8.8.rdb");
+pub(super) const VALKEY_9: &[u8] = include_bytes!("../../../../tests/fixtures/rdb/valkey-9.1.rdb");
 
 type Contents = BTreeMap<String, Result<Value, Unsupported>>;
 

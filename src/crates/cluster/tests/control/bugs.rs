@@ -1,5 +1,5 @@
-//! Mutation tests of the membership map (`src/object/mutation.rs`, `Mutation::MAP`): each scenario passes without
-//! its deliberate bug and fails with it. Run with `--features mutations`.
+//! Mutation tests of the membership map (`src/crates/object/mutation.rs`, `Mutation::MAP`): each scenario passes
+//! without its deliberate bug and fails with it. Run with `--features mutations`.
 
 use super::stories::{self, Story};
 
