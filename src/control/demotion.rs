@@ -3,6 +3,7 @@
 //! Each core avoids slow peers by its own measurements. That cannot choose a key's Paxos proposer or its primary, on
 //! which all nodes must agree. So a health report tells its receiver whether it is on probation, and a node that most
 //! of its peers tell so sets a flag in its own reports. One node decides, and all others follow within a round trip.
+//! A demotion begins about half a second after the node has become slow.
 //!
 //! Invariant: a demoted node keeps its data and counts for every quorum.
 

@@ -1,6 +1,10 @@
 //! Serves the connections that wait for capacity, and sheds their commands under overload. `clients/fair_queue.rs`
 //! decides the order; `execution/window.rs` decides how much capacity a core of a cluster has.
 //!
+//! A connection waits when the admission window is full, the disk is behind, another core has a backlog, or the
+//! event-loop iteration has run for [`PHASE_NS`]. A standalone node applies that time limit only if `shed-after` is set.
+//! Only the commands of clients are shed, never the requests of other nodes.
+//!
 //! Invariant: a command is shed only after the event-loop iteration has used up its capacity.
 
 use std::time::Duration;

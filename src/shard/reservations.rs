@@ -13,8 +13,10 @@ use crate::node::shared::memory_budget::{MemoryBudget, Reservation};
 /// A reply is copied on its way to the client's buffer.
 pub(super) const REPLY_COPIES: usize = 2;
 
-/// Values of this share of the large size count towards a burst, and a burst of so many large sizes needs reservations.
+/// A value counts towards a burst if it has at least the large size divided by this number, which is 1 KiB.
 const MEDIUM_SHARE: usize = 32;
+/// Once a pipeline or an MGET has asked for this many times the large size, which is 256 KiB, each further value that
+/// counts towards its burst needs a reservation.
 const BURST_SIZES: usize = 8;
 
 /// The values that one pipeline or multi-key command has just asked for in a row.

@@ -1,6 +1,7 @@
 //! Each core's load over the last 15 minutes, for DYN.ADMIN TOP.
 //!
-//! A core stores its running totals once a second, so the load of any period is the difference of two samples.
+//! A core stores its running totals once a second, so the load of any period is the difference of two samples. The
+//! samples take about 0.7 MiB for each core.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;

@@ -3,7 +3,8 @@
 //!
 //! The covering node is the first reachable replica, with demoted ones last, or else the first reachable fallback node.
 //! An announced endpoint covers only the partitions of which it is primary, so that clients can query every endpoint
-//! and add up the results. Any other port covers the whole cluster: see [`Extent`].
+//! and add up the results. Any other port covers the whole cluster: see [`Extent`]. For DBSIZE and RANDOMKEY,
+//! such a port prefers a complete replica that has caught up with its hints.
 //!
 //! SCAN visits partitions in numerical order, whichever core covers them at the time, so a rebalance cannot make it
 //! skip one. Consecutive partitions are usually on different nodes; [`BaseScan`] follows a limited number of such hops

@@ -11,7 +11,8 @@
 //! The number of queues grows with the square of the cores. So their length and the spare buffers shrink as cores are
 //! added, and a core's memory for them does not grow.
 //!
-//! Invariant: nothing else is shared between cores. A queue that is full delays its sender; nothing is dropped.
+//! Invariant: a core reaches the keys of another core only through these queues. The state that cores do share is in
+//! `node`. A queue that is full delays its sender; nothing is dropped.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,7 +1,8 @@
 //! DYN.ADMIN MOVES: the replicas that a rebalance still has to move, by old and new node.
 //!
 //! The moves follow from this node's view. The holders report how many keys they have, and the bytes left are an
-//! estimate: the keys that the new replica lacks, times the mean size of a record.
+//! estimate: the keys that the new replica lacks, times the mean size of a record. The rate in a row is that of the
+//! whole receiving node, not of that move alone.
 
 use std::collections::BTreeMap;
 

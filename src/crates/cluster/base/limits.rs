@@ -66,7 +66,8 @@ pub struct Limits {
     /// The shortest delay after which a request is rerouted from a silent node to another, in microseconds. Measured
     /// round trips lengthen it.
     pub reroute_after_us: u64,
-    /// How long requests avoid a node that did not answer, in microseconds.
+    /// How long requests avoid a node that did not answer, in microseconds. If a write has timed out there, the node's
+    /// copies of further writes also go to a fallback during this time.
     pub avoid_us: u64,
     /// How much longer requests that cannot be rerouted avoid that node, unless it has answered meanwhile, in
     /// microseconds.

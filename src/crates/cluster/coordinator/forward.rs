@@ -204,7 +204,7 @@ impl Forward {
         self.late_us = self.ends_us.min(context.now.steady_us + timeout_us + carrying_us(self.bytes));
         self.wake_us = self.late_us;
         if !self.is_put && self.tried.is_empty() {
-            // The coordinator hedges its own read first.
+            // A forwarded read is hedged after twice the usual time, so that its coordinator hedges its own read first.
             self.wake_us =
                 self.late_us.min(context.now.steady_us + 2 * (context.hedge_after_us(owner) + context.round_trip_us()));
         }

@@ -31,7 +31,8 @@ use crate::data_plane::message::{ForwardOutcome, Header, Message, NotCarriedOut}
 
 /// Smaller objects bypass the window.
 const LARGE_BYTES: usize = 32 << 10;
-/// Half of a link's queue. A larger object has the window to itself.
+/// The bytes of large reads that one core has in flight for other nodes: half of a link's queue. Further reads wait. A
+/// larger object has the window to itself.
 const WINDOW_BYTES: usize = 16 << 20;
 const NOTICE_PERIOD_US: u64 = 250_000;
 /// A read that has waited this long is refused.

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!  limit      four times the lower median of the peers' smoothed round trips: one slow peer cannot raise it
-//!  overdue    the timed read is older than the limit
+//!  overdue    the timed read is older than the limit; such a peer is asked last
 //!  probation  the time beyond the limit adds up and decays; the sum is large, and far above that of other peers
 //!  distance   the shortest recent round trip; every timeout grows by it, and nearer zones are asked first
 //! ```

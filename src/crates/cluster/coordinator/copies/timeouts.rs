@@ -3,8 +3,8 @@
 //! A hint costs a further write and a handoff, and a busy replica usually stores its copy a little later. So the slot goes
 //! to a fallback
 //!
-//! * without a grace period, if the replica has recently timed out on a write, or if it is silent and the quorum or a
-//!   second zone depends on it;
+//! * without a grace period, if the replica has recently timed out on a write, if it is silent and the quorum or a
+//!   second zone depends on it, or if the client has its reply and the coordinator is overloaded;
 //! * after 250 ms, if the client still waits, and the replica is suspected or a second zone depends on it;
 //! * otherwise after 500 ms. When all nodes are busy, fallbacks only add to their load.
 //!
