@@ -36,14 +36,15 @@ pub static PAGES: &[Page] = pages! {
          replication factor, preference list, coordinator, fallback, majority, sloppy quorum, hint, \
          hinted handoff, digest read, batched digest read, read repair, always writeable, dot, version vector, \
          dotted version vector, vector clock, causal context, hybrid logical clock, incarnation, paxos, caspaxos, \
-         consensus, ballot, caspaxos round, proposer, acceptor, prepare, accept";
+         consensus, ballot, caspaxos round, proposer, acceptor, prepare, accept, strategy 3, virtual nodes, vnode, \
+         load balancing, load balancer";
     "background-work" "How do anti-entropy, gossip, rebalancing, tombstone GC and compaction work?"
         "anti-entropy, merkle tree, cutoff epoch, membership, gossip, failure detector, failure detection, swim, \
          heartbeat, fingerprint, rebalance, rebalancing, bootstrap, catch-up task, handoff, partition handoff, \
          replica state, target replica, serving replica, complete replica, partial replica, non-serving holder, \
          former holder, tombstone, tombstone gc, garbage collection, gc horizon, hint watermark, purge, \
          purge time, flush marker, write-ahead log, wal, commit log, group commit, log flush, compaction, \
-         storage engine, event loop, event-loop iteration, prefetch, watchdog";
+         storage engine, event loop, event-loop iteration, prefetch, watchdog, thread per core, shard per core";
     "guarantees" "What does `OK` guarantee? Two clients wrote at once: what do I read? In which order does a pipeline run?"
         "consistency, eventual consistency, guarantee, sibling, conflict, concurrent, two clients, at once, \
          quorum, context, stale, clock, durability, durable, strict quorum, linearizable, linearizability, \
@@ -101,7 +102,8 @@ pub static PAGES: &[Page] = pages! {
         "health, slow",
         "alerts" => "alert, when to act, prometheus, grafana, dashboard";
     "performance" "Which node, key or request is slow? What happens under overload?"
-        "diagnosis, speed, throughput, benchmark, top, hot key, slow request, trace, tracing, moves",
+        "diagnosis, speed, throughput, benchmark, top, hot key, slow request, trace, tracing, moves, p99.9, \
+         p999, percentile",
         "latency" =>
             "slow node, tail latency, p99, hedged read, hedging, probation, demotion, demoted, outlier, \
              gray failure, snitch, speculative retry, round trip, coalescing",
@@ -113,7 +115,8 @@ pub static PAGES: &[Page] = pages! {
         "console-access" => "https, token, reverse proxy";
     "operations" "What does a node do at start and stop, when it is full, and when data is damaged?"
         "start, stop, shutdown, crash, disk, disk watermark, full, damage, corrupt, corruption, scrub, \
-         forget-missing";
+         forget-missing",
+        "inspect" => "annulus-inspect, inspector, partition file, data file";
     "upgrade" "How do I upgrade, and can I go back?"
         "update, downgrade, rollback",
         "upgrade-crates" => "crate, api";

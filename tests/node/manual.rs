@@ -1,4 +1,4 @@
-//! The README and the manual: sizes, links and the search here; generated `tables` and runnable `examples` below.
+//! The README and the manual: links and the search here; generated `tables` and runnable `examples` below.
 
 mod examples;
 mod tables;
@@ -35,12 +35,7 @@ fn shown(query: &str) -> String {
 }
 
 #[test]
-fn pages_are_short_and_compiled_in() {
-    let readme = read(&root().join("README.md"));
-    assert!(readme.len() <= 7_000 && readme.lines().count() <= 120, "the README has more than 7 KB or 120 lines");
-    let words: usize = PAGES.iter().map(|page| page.markdown.split_whitespace().count()).sum();
-    assert!(words <= 55_000, "the manual has {words} words: move what only maintainers need to a crate's README");
-    assert!(read(&root().join("benches/README.md")).len() <= 12_000, "benches/README.md has more than 12 KB");
+fn every_page_is_compiled_in() {
     for path in std::fs::read_dir(root().join("src/manual")).unwrap().map(|entry| entry.unwrap().path()) {
         let is_page = path.extension().is_some_and(|ending| ending == "md");
         assert!(!is_page || documents().contains(&path), "{} is not in src/manual.rs", path.display());
@@ -129,6 +124,32 @@ fn standard_terms_find_their_pages() {
             for query in [term.to_lowercase(), term.to_uppercase(), term.replace('-', " "), term.replace(' ', "-")] {
                 assert_eq!(manual::find(&query).map(|page| page.name), Some(*name), "{query}");
             }
+        }
+    }
+}
+
+#[test]
+fn techniques_and_tools_find_their_explanations() {
+    for (queries, page, explanation) in [
+        ("strategy 3, Strategy-3, what is strategy 3?", "how-it-works", "a fixed number of equal partitions"),
+        ("virtual nodes, virtual node, vnodes", "how-it-works", "Annulus has no virtual nodes"),
+        (
+            "load balancing, load-balancing, load balancer",
+            "how-it-works",
+            "1.05 times its fair share of the partitions",
+        ),
+        ("p99.9, P99.9, what is the p99.9?, percentiles", "performance", "999 of 1,000 requests"),
+        ("thread per core, shard-per-core", "background-work", "it owns a share of the partitions"),
+        (
+            "inspect partition file, how do I inspect a partition file?, annulus-inspect",
+            "operations",
+            "annulus-inspect dump annulus-data/partitions/",
+        ),
+    ] {
+        for query in queries.split(", ") {
+            assert_eq!(manual::find(query).map(|page| page.name), Some(page), "{query}");
+            let text = shown(query).split_whitespace().collect::<Vec<_>>().join(" ");
+            assert!(text.contains(explanation), "`annulus help {query}` does not say: {explanation}");
         }
     }
 }

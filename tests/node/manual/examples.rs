@@ -28,6 +28,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("docker ", "needs a container engine"),
     ("cargo ", "would build or test the project within its own test"),
     ("redis-benchmark ", "is a benchmark"),
+    ("annulus-inspect ", "is the program of another package, which tests it"),
 ];
 
 /// Questions that are asked where a sentence names them.
@@ -129,7 +130,7 @@ impl Reader {
     }
 
     fn follow(&mut self, line: &str) {
-        let line = line.replace("cargo run -- ", "annulus ");
+        let line = line.replace("cargo run -- ", "annulus ").replace("target/debug/annulus ", "annulus ");
         let (command, expected) =
             line.split_once('→').map_or((&*line, None), |(left, right)| (left, Some(right.trim())));
         let words = words(command.split(" # ").next().unwrap_or_default());
