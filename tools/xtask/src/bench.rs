@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: whole comparisons of Annulus beside Redis and Valkey, on one machine, by one command.
+//! `cargo xtask bench`: whole comparisons of Annulus beside Redis, Valkey and others, on one machine, by one command.
 //!
 //! Servers share one CPU, the load generator has another; all use 127.0.0.1. Rounds are interleaved and results are
 //! ratios within a round, so drift in the machine's speed affects both sides.
@@ -8,16 +8,19 @@
 
 pub(crate) mod admission;
 mod aims;
+mod chart;
 mod cluster;
 mod collections;
 mod commands;
 mod compaction;
+mod comparison;
 mod copies;
 mod copying;
 mod counters;
 mod exchange;
 pub(crate) mod figures;
 mod floor;
+mod headline;
 pub(crate) mod instructions;
 pub(crate) mod load;
 pub(crate) mod machine;
@@ -28,6 +31,7 @@ mod overwrite;
 mod peers;
 pub(crate) mod process;
 mod publish;
+mod quorum;
 mod redis_benchmark;
 mod restart;
 pub(crate) mod results;
@@ -109,7 +113,8 @@ pub(crate) struct Arguments {
     /// The servers listen on free ports from this one upwards [default: from about 20000]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..32_000))]
     first_port: Option<u16>,
-    /// Write the results into README.md and benches/; for plain release builds, and without a name all suites shown there
+    /// Write the results into README.md and benches/; for plain release builds, and without a name all suites shown there.
+    /// The suites quorum and headline need at least five rounds of five seconds
     #[arg(long, conflicts_with_all = ["quick", "pgo"])]
     update_docs: bool,
 }
@@ -168,10 +173,9 @@ impl Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     let programs = arguments.programs()?;
     if arguments.update_docs {
-        if let Some(suite) = arguments.suites.iter().find(|suite| publish::page_of(suite, &shell::root()).is_none()) {
-            return Err(format!("--update-docs: no page of benches/ shows the suite {suite}"));
+        for suite in SUITES.iter().filter(|suite| arguments.is_wanted(suite)) {
+            publish::check(suite.name, &arguments.options(), &programs, &shell::root())?;
         }
-        publish::check(&programs, &shell::root())?;
     }
     if !arguments.no_build {
         if arguments.pgo {
@@ -263,6 +267,10 @@ fn run_suite(context: &Context, suite: &Suite, arguments: &Arguments) -> Results
             Part::Outage(plan) => outage::run(context, &plan),
             Part::Moving(plan) => moving::run(context, &plan),
             Part::Admission => admission::run(context),
+            Part::Quorum => {
+                results.machine.versions = quorum::store::versions(context.programs);
+                quorum::run(context)
+            }
             Part::Copying => copying::run(context),
             Part::Transactions => transactions::run(context),
             Part::Streams => streams::run(context),

@@ -1,6 +1,6 @@
 //! The suite `collections`: one large collection of each kind under `redis-benchmark`, beside Redis.
 
-use super::peers::{durable_servers, on_disk};
+use super::comparison::{durable_servers, on_disk};
 use super::suite::{Case, KEYS, Options, Part, VALUE_BYTES, Work, beside_redis, in_memory};
 
 /// The reads follow the writes, which fill their keys.

@@ -26,7 +26,7 @@ pub(crate) struct Machine {
     /// The file system of the data directories.
     pub file_system: String,
     pub device: String,
-    /// The versions of Annulus, Redis, Valkey and `redis-benchmark`, in this order.
+    /// The versions of Annulus and then of the other programs, each beginning with the product's name.
     pub versions: Vec<String>,
     pub commit: String,
     /// UTC
@@ -50,6 +50,16 @@ impl Machine {
             commit: commit(),
             date: known(&said(&mut shell::command("date", &["-u", "+%Y-%m-%d %H:%M UTC"]))),
         }
+    }
+
+    /// The version number of a peer, such as `Valkey`.
+    pub(crate) fn version_of(&self, product: &str) -> Option<&str> {
+        self.versions.iter().find(|line| line.starts_with(product))?.rsplit(' ').next()
+    }
+
+    /// A peer's name with its version number.
+    pub(crate) fn named_version(&self, product: &str) -> String {
+        format!("{product} {}", self.version_of(product).unwrap_or(UNKNOWN))
     }
 
     /// One line each for hardware, system and versions.
@@ -103,8 +113,12 @@ fn file_system(data: &Path) -> String {
     text.lines().last().unwrap_or_default().to_string()
 }
 
+pub(crate) fn annulus_version(programs: &Programs) -> String {
+    known(&said(Command::new(&programs.annulus).arg("version")))
+}
+
 fn versions(programs: &Programs) -> Vec<String> {
-    let mut lines = vec![known(&said(Command::new(&programs.annulus).arg("version")))];
+    let mut lines = vec![annulus_version(programs)];
     for (name, other) in [("redis-server", &programs.redis), ("valkey-server", &programs.valkey)] {
         match other {
             Some(program) => lines.push(short_version(&said(Command::new(program).arg("--version")))),

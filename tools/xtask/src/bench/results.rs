@@ -235,6 +235,40 @@ pub(crate) struct Results {
     pub failure: Option<String>,
 }
 
+/// The results of a made-up run with one table, for the tests of reports.
+#[cfg(test)]
+pub(crate) fn example(suite: &str, versions: &[&str], runs: Vec<Run>) -> Results {
+    let machine = Machine {
+        cpu: "AMD EPYC".into(),
+        cpus: 2,
+        server_cpu: 0,
+        client_cpu: 1,
+        memory_mib: 1024,
+        kernel: "6.1".into(),
+        file_system: "ext4".into(),
+        device: "vda".into(),
+        versions: versions.iter().map(ToString::to_string).collect(),
+        commit: "abc".into(),
+        date: "2026-01-01 00:00 UTC".into(),
+    };
+    let table =
+        Table { title: String::new(), contestants: vec![], pairs: vec![], columns: vec![], runs, notes: vec![] };
+    Results {
+        format: FORMAT,
+        suite: suite.into(),
+        about: String::new(),
+        command: String::new(),
+        rounds: 1,
+        seconds: 1,
+        machine,
+        tables: vec![table],
+        floor: vec![],
+        notes: vec![],
+        verdict: vec![],
+        failure: None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

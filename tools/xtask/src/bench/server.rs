@@ -133,7 +133,8 @@ impl Setup {
                 let founds = if number < usize::from(self.copies) { &founds[..] } else { &[] };
                 return named.iter().chain(founds).map(|word| (*word).to_string()).collect();
             }
-            (Product::Redis | Product::Valkey, 0) => &[],
+            // By default, a primary waits five seconds before it sends its data to a new replica.
+            (Product::Redis | Product::Valkey, 0) => &["--repl-diskless-sync-delay", "0"],
             (Product::Redis | Product::Valkey, _) => &["--replicaof", "127.0.0.1", first],
         };
         words.iter().map(|word| (*word).to_string()).collect()
@@ -283,6 +284,11 @@ impl Server {
             })?);
         }
         Ok(Server { nodes, load_port, loaded_copies: 1 })
+    }
+
+    /// A server whose nodes the caller has started. There must be at least one.
+    pub(crate) fn of_nodes(nodes: Vec<Node>) -> Server {
+        Server { load_port: nodes[0].port(), nodes, loaded_copies: 1 }
     }
 
     /// Waits until `wanted` holds; returns the time taken.

@@ -10,10 +10,12 @@ use super::commands;
 use super::compaction::Compaction;
 use super::copying;
 use super::exchange::{self, Exchange};
+use super::headline;
 use super::moving::{self, Moving};
 use super::outage::{self, Outage};
 use super::overwrite::Overwrite;
 use super::peers;
+use super::quorum;
 use super::results::Metric::{
     self, BytesPerKey, ClientShare, Compactions, CpuUs, DeviceReads, Drains, IdleCpuMs, KernelCpuUs, P50Us, P99Us,
     P999Us, QueueDepth, RecordReads, ResidentMib, Throughput,
@@ -67,7 +69,7 @@ pub(crate) struct Suite {
     pub name: &'static str,
     pub about: &'static str,
     pub parts: fn(&Options) -> Vec<Part>,
-    /// One line for each target, saying whether it was met.
+    /// One line for each target, saying whether it was met, or for each reason to doubt the figures.
     pub verdict: fn(&Results) -> Vec<String>,
 }
 
@@ -89,6 +91,7 @@ pub(crate) enum Part {
     Outage(Outage),
     Moving(Moving),
     Admission,
+    Quorum,
     Copying,
     Transactions,
     Streams,
@@ -103,6 +106,7 @@ impl Part {
             Part::Loads(_)
             | Part::Restart { .. }
             | Part::Floor { .. }
+            | Part::Quorum
             | Part::Zones
             | Part::Transactions
             | Part::Streams => (true, Some(options.seconds)),
@@ -192,8 +196,20 @@ pub(crate) enum Whose {
 /// All, in the order in which they are run.
 pub(crate) const SUITES: &[Suite] = &[
     Suite {
+        verdict: quorum::report::caveats,
+        ..suite(
+            quorum::SUITE,
+            "Beside etcd, MongoDB and Valkey: writes on two disks, and the pause when a node dies",
+            |_| vec![Part::Quorum],
+        )
+    },
+    Suite {
+        verdict: headline::verdict,
+        ..suite(headline::SUITE, "Beside Valkey and Redis: the loads of the front page", headline::parts)
+    },
+    Suite {
         verdict: peers::verdict,
-        ..suite(peers::SUITE, "Beside Valkey and Redis, under two load tools", peers::parts)
+        ..suite(peers::SUITE, "Beside Valkey and Redis: further commands and loads", peers::parts)
     },
     Suite { verdict: aims::memory, ..suite("memory", "No persistence: fixed rates, and an idle server", memory) },
     suite("durable", "Writes that reach the disk within an interval", durable),

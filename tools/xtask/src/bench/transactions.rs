@@ -2,7 +2,7 @@
 //!
 //! Invariant: every run has a new server, and an error reply fails it.
 
-use super::peers::AOF;
+use super::comparison::AOF;
 use super::process::pinned;
 use super::results::Metric::{CpuUs, P50Us, Throughput};
 use super::results::{Results, Run, Table, Values};
