@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 /// The commit of the last release.
-pub const LAST: &str = "37082b4a";
+pub const LAST: &str = "a29c209f";
 
 /// Unpacks a commit below cargo's target directory, once. Fails in a shallow clone, or outside a clone.
 pub fn sources(commit: &str) -> Result<PathBuf, String> {

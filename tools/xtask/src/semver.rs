@@ -3,10 +3,6 @@
 //! This file makes the rustdoc JSON itself, for two reasons. One `cargo doc` serves the whole workspace, with its lock
 //! file. And the checker ignores `#[doc(hidden)]` items, but ours are aliases that released programs use, so the
 //! attribute is replaced on both sides.
-//!
-//! A released enum may get a variant that the upgrade page names: see `added_variants`.
-
-mod added_variants;
 
 use crate::shell;
 use std::path::{Path, PathBuf};
@@ -15,7 +11,6 @@ use support::release;
 
 const CHECKER: &str = "cargo-semver-checks";
 const CHECKER_VERSION: &str = "0.51.0";
-const UPGRADE_PAGE: &str = "src/manual/upgrade.md";
 /// The flags that the checker would pass.
 const RUSTDOC_FLAGS: &str =
     "-Z unstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow";
@@ -41,13 +36,9 @@ pub(crate) fn run(commit: &str) -> Result<(), String> {
     let current = place.join("current");
     document(&shell::root(), &build, &current)?;
     let libraries = json_files(&released);
-    let page = std::fs::read_to_string(shell::root().join(UPGRADE_PAGE))
-        .map_err(|error| format!("{UPGRADE_PAGE}: {error}"))?;
     let mut broken = Vec::new();
     for library in &libraries {
         let file = library.file_name().expect("a file has a name");
-        added_variants::hide_in_file(library, &current.join(file), &page)
-            .map_err(|error| format!("{}: {error}", file.display()))?;
         let mut check = Command::new(&checker);
         check.args(["semver-checks", "--release-type", "minor"]);
         check.arg("--baseline-rustdoc").arg(library).arg("--current-rustdoc").arg(current.join(file));
