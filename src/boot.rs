@@ -24,7 +24,7 @@ use annulus_net::listener;
 use annulus_object::Clock;
 
 use self::check::DataLock;
-use crate::config::{Config, QuorumConfig};
+use crate::config::{Config, IS_OPTIMISED, QuorumConfig, UNOPTIMISED_WARNING};
 use crate::control::Fatal;
 use crate::env::disk::SharedInventory;
 use crate::env::driver::{Doorbells, Ended, now};
@@ -128,6 +128,9 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     let log = logging::install(config.runtime.log_level).map_err(BootError::System)?;
     panics::install();
     config.log();
+    if !IS_OPTIMISED {
+        tracing::warn!("{UNOPTIMISED_WARNING}");
+    }
     let security = Security::read(&config)?;
     let _lock = preflight(&config)?;
     let secrets = membership::secrets(&config)?;

@@ -52,6 +52,12 @@ use console::ConsoleConfig;
 use limits::ConfigLimits as Limits;
 use security::SecurityConfig;
 
+/// Whether cargo has optimised this program, as `src/build.rs` reports it.
+pub(crate) const IS_OPTIMISED: bool = option_env!("ANNULUS_OPTIMISED").is_some();
+/// What a node and a local cluster say when they start, unless [`IS_OPTIMISED`].
+pub(crate) const UNOPTIMISED_WARNING: &str = "this server was built without optimisation, and is many times slower \
+    than a release build; use `cargo run --release` to measure it or to serve real traffic";
+
 /// The unit that CLUSTER replies announce as a Redis Cluster node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Announce {

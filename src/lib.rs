@@ -25,6 +25,7 @@
 
 mod backup;
 pub mod boot;
+mod bugs;
 mod client;
 pub mod command_line;
 pub mod commands;
@@ -40,6 +41,8 @@ pub mod peers;
 pub mod shard;
 
 pub use annulus_node_meta as node_meta;
+#[cfg(feature = "testing")]
+pub use bugs::deliberate_bug;
 
 #[doc(hidden)]
 pub use compat::*;

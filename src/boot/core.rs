@@ -60,13 +60,17 @@ pub(super) struct CoreStart {
 /// Gives this core the bug that `ANNULUS_BUG` names, so that a test of real processes can show that it finds bugs. Release
 /// builds, which abort at a panic, lack this switch.
 #[cfg(panic = "unwind")]
-fn switch_on_deliberate_bug() {
-    let Ok(name) = std::env::var("ANNULUS_BUG") else { return };
-    if annulus_object::mutation::switch_on_by_name(&name) {
+fn switch_on_deliberate_bug() -> Option<annulus_object::mutation::BugGuard> {
+    use annulus_object::mutation::{Bug, COMPILED_IN, switch_on_by_name};
+
+    let name = std::env::var("ANNULUS_BUG").ok()?;
+    let guard = if COMPILED_IN { crate::bugs::by_name(&name).map(Bug::switch_on) } else { None };
+    if guard.is_some() || switch_on_by_name(&name) {
         tracing::error!(name, "ANNULUS_BUG has switched on a deliberate bug");
     } else {
         tracing::warn!(name, "ANNULUS_BUG is ignored: this build has no such bug");
     }
+    guard
 }
 
 impl CoreStart {
@@ -79,7 +83,7 @@ impl CoreStart {
             tracing::warn!(core, %error, "no CPU timer: a script on large values can outlast busy-reply-threshold; raise `ulimit -i`");
         });
         #[cfg(panic = "unwind")]
-        switch_on_deliberate_bug();
+        let _bug = switch_on_deliberate_bug();
         let config = &self.start.node.config;
         let placement = match config.unpinned {
             true => Placement::Unbound,

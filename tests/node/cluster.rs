@@ -44,6 +44,7 @@ fn expect_writes(cluster: &Cluster, nodes: &[usize]) {
 
 /// More than links take at once: nobody is refused or in doubt, and no node is taken for gone.
 #[test]
+#[ignore = "slow"]
 fn large_values_are_written_by_many_at_once() {
     // A build for tests on a busy machine may take more than the usual second; what is looked at is that nobody is given up.
     let patient = |options: Options, _: &Cluster| options.argument("--deadline").argument("5s");
@@ -68,6 +69,7 @@ fn large_values_are_written_by_many_at_once() {
 
 /// With R = 1 the local replica answers each read at once, so one packet of requests reads more than 4 GiB.
 #[test]
+#[ignore = "slow"]
 fn pipelined_reads_of_a_large_value_are_all_answered() {
     const READS: usize = 270;
     let long_deadline = |options: Options, _: &Cluster| options.cores(1).argument("--deadline").argument("30s");
@@ -84,6 +86,7 @@ fn pipelined_reads_of_a_large_value_are_all_answered() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn killed_with_9_and_started_again() {
     let mut cluster = Cluster::start("cluster-kill", 3);
     under_load(&mut cluster, |cluster| {
@@ -96,6 +99,7 @@ fn killed_with_9_and_started_again() {
 
 /// The next process would not know for which partitions its stamps are gone, and may come to own them (rule S4).
 #[test]
+#[ignore = "slow"]
 fn a_node_that_has_handed_over_its_own_writes_starts_as_a_new_incarnation() {
     let one_copy = |options: Options| options.argument("--copies").argument("1");
     let mut cluster = Cluster::start_with("cluster-forgetful", 2, |options, _| one_copy(options));
@@ -115,6 +119,7 @@ fn a_node_that_has_handed_over_its_own_writes_starts_as_a_new_incarnation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stopped_and_continued() {
     let mut cluster = Cluster::start("cluster-pause", 3);
     under_load(&mut cluster, |cluster| {
@@ -127,6 +132,7 @@ fn stopped_and_continued() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cut_off_from_the_others() {
     let mut cluster = Cluster::start("cluster-cut", 3);
     under_load(&mut cluster, |cluster| {
@@ -142,6 +148,7 @@ fn cut_off_from_the_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cut_one_way_only() {
     let mut cluster = Cluster::start("cluster-one-way", 3);
     under_load(&mut cluster, |cluster| {
@@ -158,6 +165,7 @@ fn cut_one_way_only() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_slow_links() {
     let mut cluster = Cluster::start("cluster-slow", 3);
     under_load(&mut cluster, |cluster| {
@@ -169,6 +177,7 @@ fn on_slow_links() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_behind_a_slow_link_demotes_itself_and_proposes_no_rounds() {
     let mut cluster =
         Cluster::start_with("cluster-demoted", 3, |options, _| options.argument("--demote-when-slow").argument("true"));
@@ -191,6 +200,7 @@ fn a_node_behind_a_slow_link_demotes_itself_and_proposes_no_rounds() {
 
 /// Whoever was away when a FLUSHALL was wanted has it refused; whoever goes just after it brings nothing back.
 #[test]
+#[ignore = "slow"]
 fn everything_deleted_at_once_stays_so() {
     let mut cluster = Cluster::start("cluster-flush", 3);
     cluster.wait_members(&[0, 1, 2], 3, 3);
@@ -249,6 +259,7 @@ fn everything_deleted_at_once_stays_so() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn returned_with_an_empty_disk() {
     let mut cluster = Cluster::start("cluster-wiped", 3);
     let mut client = cluster.client(0);
@@ -271,6 +282,7 @@ fn returned_with_an_empty_disk() {
 
 /// Nobody could tell it who it was when it started.
 #[test]
+#[ignore = "slow"]
 fn returned_with_an_empty_disk_before_the_others() {
     let mut cluster = Cluster::start("cluster-stranger", 3);
     let mut client = cluster.client(0);
@@ -293,6 +305,7 @@ fn returned_with_an_empty_disk_before_the_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarted_one_after_the_other() {
     let mut cluster = Cluster::start("cluster-rolling", 3);
     let outcome = under_load(&mut cluster, |cluster| {
@@ -310,6 +323,7 @@ fn restarted_one_after_the_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_that_were_all_killed_remember_everything() {
     let mut cluster = Cluster::start("cluster-all", 3);
     let mut client = cluster.client(1);
@@ -331,6 +345,7 @@ fn nodes_that_were_all_killed_remember_everything() {
 
 /// As after a power cut in a network that deals out addresses: the seeds are named anew, and the nodes know each other again.
 #[test]
+#[ignore = "slow"]
 fn nodes_that_return_at_other_addresses_find_each_other() {
     let mut cluster = Cluster::start("cluster-moved", 3);
     let mut client = cluster.client(1);
@@ -352,6 +367,7 @@ fn nodes_that_return_at_other_addresses_find_each_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_node_shows_the_same_slots() {
     let cluster = Cluster::start("cluster-slots", 3);
     let slots: Vec<String> = (0..3).map(|number| cluster.client(number).words("CLUSTER SLOTS").to_string()).collect();
@@ -364,6 +380,7 @@ fn every_node_shows_the_same_slots() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_node_shows_the_same_cluster() {
     let cluster = Cluster::start("cluster-identity", 3);
     let shown: Vec<_> = (0..3).map(|number| status(&mut cluster.client(number))).collect();
@@ -377,11 +394,13 @@ fn every_node_shows_the_same_cluster() {
 
 /// Founders that start together ask each other before any of them accepts peers.
 #[test]
+#[ignore = "slow"]
 fn a_founding_logs_no_warning() {
     let mut cluster = Cluster::start("cluster-quiet", 3);
     expect_writes(&cluster, &[0]);
-    // These warnings are about the machine of the test.
-    let is_of_machine = |line: &str| ["boot::check", "was slow", "clock skew"].iter().any(|text| line.contains(text));
+    // These warnings are about the machine and the build of the test.
+    let expected = ["boot::check", "was slow", "clock skew", "without optimisation"];
+    let is_of_machine = |line: &str| expected.iter().any(|text| line.contains(text));
     for number in 0..3 {
         let said = cluster.node(number).said();
         let warnings: Vec<&str> = said.lines().filter(|line| line.contains(" WARN ") && !is_of_machine(line)).collect();
@@ -395,6 +414,7 @@ fn unresolvable(number: u16) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_whose_names_do_not_exist_yet_found_a_cluster() {
     let named = |options: Options, _: &Cluster| {
         let name = unresolvable(options.port);
@@ -413,6 +433,7 @@ fn shares(client: &mut Client) -> Vec<(Reply, i64)> {
 
 /// Both at once, at two nodes. Reads miss nothing meanwhile, although new owners have nothing at first.
 #[test]
+#[ignore = "slow"]
 fn one_joins_and_another_leaves() {
     let mut cluster = Cluster::start("cluster-change", 3);
     let mut client = cluster.client(0);

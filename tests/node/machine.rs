@@ -1,10 +1,11 @@
-//! A node and its machine: the measurement of the disk, and reports to systemd.
+//! A node and its machine: the measurement of the disk, the kind of build, and reports to systemd.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::Command;
 
 use support::directory::Directory;
+use support::figures::Figures;
 use support::node::{Options, binary, free_ports};
 
 #[test]
@@ -21,6 +22,16 @@ fn the_check_measures_the_disk_on_request_and_leaves_nothing() {
     let said = check(&["--measure-disk"]);
     assert!(said.lines().any(|line| line.contains("sync latency") && line.contains("median")), "{said}");
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn a_server_without_optimisation_says_so() {
+    let directory = Directory::new("unoptimised");
+    let mut node = Options::new(directory.path()).cores(1).durability("memory").start();
+    let is_optimised = Figures::of(&mut node.client()).get("optimised_build") == 1;
+    node.stop();
+    assert_eq!(is_optimised, binary().parent().is_some_and(|profile| profile.ends_with("release")));
+    assert_eq!(node.said().contains("built without optimisation"), !is_optimised, "{}", node.said());
 }
 
 /// The messages up to the one with `READY=1`.

@@ -30,7 +30,7 @@ use super::zones::Zones;
 use super::{DevError, control, failed, site};
 use crate::boot::check::DataLock;
 use crate::command_line::admin::Credentials;
-use crate::config::Environment;
+use crate::config::{Environment, IS_OPTIMISED, UNOPTIMISED_WARNING};
 use handle::ClusterHandle;
 
 /// A node that has not exited this long after SIGTERM is killed.
@@ -123,6 +123,9 @@ pub(crate) fn run(options: &Options, zones: Option<&Zones>, cores: &[u16]) -> Re
 
 impl Cluster {
     fn run(mut self, listener: TcpListener, stop: &AtomicBool) -> Result<(), DevError> {
+        if !IS_OPTIMISED {
+            say(&format!("warning: {UNOPTIMISED_WARNING}"));
+        }
         let credentials = credentials(&self.options);
         let endpoints: Vec<SocketAddr> = self.plan.iter().map(|node| node.listen).collect();
         let directory = self.options.directory.clone();

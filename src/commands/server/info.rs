@@ -14,7 +14,7 @@ use crate::commands::Args;
 use crate::commands::connection::REDIS_VERSION;
 use crate::commands::latency;
 use crate::commands::session::SessionCommand;
-use crate::config::{Announce, Durability};
+use crate::config::{Announce, Durability, IS_OPTIMISED};
 use crate::node::shared::subscriptions::Kind;
 use crate::node::telemetry::metrics::Metric;
 use crate::node::{Node, Phase};
@@ -362,6 +362,7 @@ fn annulus(lines: &mut Lines, context: &SessionCommand<'_>) {
     lines.add("core_collection_copied_bytes", annulus_object::value::work::copied_bytes());
     lines.add("core_collection_visited_pages", annulus_object::value::work::visited_pages());
     lines.add("backup_failing", metrics.sum(Metric::BackupFailing));
+    lines.add("optimised_build", u8::from(IS_OPTIMISED));
 }
 
 /// As Redis shows sizes: `1.50M`.

@@ -8,7 +8,8 @@
 //! These are not environment faults, which are injected from outside. Each is a mistake that an earlier draft made, or
 //! that a refactoring might introduce.
 //!
-//! The list is in `protocol` and `features`. This crate has it because the cluster and the engine both have such places.
+//! [`Mutation`] lists the bugs up to version 0.3.0, in `protocol` and `features`, and is closed. A new bug is a [`Bug`],
+//! which its own crate declares: `src/bugs.rs` shows how.
 //!
 //! Invariant: a mutation is enabled only by a test: on its own thread until it ends, or in a server that it has started.
 
@@ -43,7 +44,7 @@ macro_rules! in_groups {
     }};
 }
 
-/// A group may have several sections. New bugs go at the end of the list, so that released variants keep their numbers.
+/// A group may have several sections.
 macro_rules! mutations {
     ($($group:ident: $($(#[doc = $text:literal])+ $name:ident = $word:literal,)+)+) => {
         /// A deliberate bug.
@@ -100,8 +101,10 @@ macro_rules! mutations {
 
 #[macro_use]
 mod protocol;
+mod bug;
 mod features;
 
+pub use bug::{Bug, BugGuard};
 pub use features::Mutation;
 
 /// Whether this build has the deliberate bugs.

@@ -151,6 +151,20 @@ impl Arguments {
         arguments
     }
 
+    /// The bug that `--mutation` names, unless it is a variant of `Mutation`, which [`Options`] carries.
+    #[cfg(feature = "mutations")]
+    fn declared_bug(&self) -> Result<Option<annulus_object::mutation::Bug>, String> {
+        let Some(name) = self.mutation.as_deref() else { return Ok(None) };
+        if sim::hunt::by_name(name).is_some() {
+            return Ok(None);
+        }
+        match annulus::deliberate_bug(name) {
+            None => Err(format!("there is no deliberate bug {name:?}: see src/bugs.rs and src/crates/object/mutation")),
+            Some(_) if self.hunt => Err(format!("--hunt does not know {name}: run a campaign with --seeds instead")),
+            found => Ok(found),
+        }
+    }
+
     fn versions(&self) -> VersionChoice {
         match (self.mixed_versions, self.newest_version) {
             (true, _) => VersionChoice::Mixed,
@@ -174,7 +188,7 @@ impl Arguments {
             keeps_story: self.story,
             store: [StoreKind::Plain, StoreKind::Engine].into_iter().find(|kind| kind.name() == self.store),
             #[cfg(feature = "mutations")]
-            mutation: self.mutation.as_deref().map(|name| sim::hunt::by_name(name).expect("a deliberate bug's name")),
+            mutation: self.mutation.as_deref().and_then(sim::hunt::by_name),
             #[cfg(not(feature = "mutations"))]
             mutation: None,
         }
@@ -188,6 +202,14 @@ fn main() -> ExitCode {
         eprintln!("this build has no deliberate bugs: --hunt and --mutation need --profile sim instead of --release");
         return ExitCode::FAILURE;
     }
+    #[cfg(feature = "mutations")]
+    let _on = match arguments.declared_bug() {
+        Ok(bug) => bug.map(annulus_object::mutation::Bug::switch_on),
+        Err(why) => {
+            eprintln!("{why}");
+            return ExitCode::FAILURE;
+        }
+    };
     if arguments.scale {
         return arguments.scaled.run(arguments.seed);
     }

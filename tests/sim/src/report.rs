@@ -184,14 +184,17 @@ impl Report {
     pub fn repeat(&self) -> String {
         let versions = if self.injected.upgrades.mixed_runs > 0 { "--mixed-versions" } else { "--newest-version" };
         if self.nodes.is_some() {
-            return format!("cargo run -p sim -- --nodes --seed {} {versions} --story", self.seed);
+            return format!("cargo run --profile sim -p sim -- --nodes --seed {} {versions} --story", self.seed);
         }
         let (store, is_asked) = self.store;
         let store = if is_asked { format!(" --store {}", store.name()) } else { String::new() };
         let moving = if self.is_moving { " --moving" } else { "" };
         let expiring = if self.expires { " --expiring" } else { "" };
         let claiming = if self.claims { " --claiming" } else { "" };
-        format!("cargo run -p sim -- --seed {}{store}{moving}{expiring}{claiming} {versions} --story", self.seed)
+        format!(
+            "cargo run --profile sim -p sim -- --seed {}{store}{moving}{expiring}{claiming} {versions} --story",
+            self.seed
+        )
     }
 
     /// Why the run failed; `None` if it passed.

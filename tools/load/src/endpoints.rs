@@ -189,7 +189,8 @@ pub(crate) fn connect_within(address: SocketAddr, timeout: Duration) -> io::Resu
     crate::credentials::open(stream)
 }
 
-fn ask(mut stream: Stream, request: &[u8]) -> io::Result<Vec<u8>> {
+/// Sends one request, and returns its whole reply.
+pub(crate) fn ask(mut stream: Stream, request: &[u8]) -> io::Result<Vec<u8>> {
     stream.write_all(request)?;
     let deadline = Instant::now() + TIMEOUT;
     let mut answer = Vec::new();

@@ -24,6 +24,7 @@ mod reply;
 mod report;
 mod run;
 mod schedule;
+mod server_build;
 mod settings;
 mod sweep;
 mod tally;
@@ -72,8 +73,10 @@ fn run(arguments: &RunArguments) -> Result<ExitCode, Box<dyn std::error::Error>>
         true => Endpoints::cluster(&arguments.endpoint),
         false => Endpoints::listed(&arguments.endpoint),
     };
+    let first_endpoints = endpoints()?;
+    server_build::warn_if_unoptimised(first_endpoints.addresses());
     let mut report = match arguments.slo {
-        None => run::run(&settings, &endpoints()?, arguments.quiet)?,
+        None => run::run(&settings, &first_endpoints, arguments.quiet)?,
         Some(slo) => {
             let slo_us = slo.as_secs_f64() * 1e6;
             let mut preloaded = false;

@@ -1,4 +1,4 @@
-//! The second part of the list: bugs in single features, each of which a narrow test finds. New bugs go at its end.
+//! The second part of the list: bugs in single features, each of which a narrow test finds.
 
 use super::Group;
 

@@ -1,6 +1,4 @@
 //! The first part of the list: mostly bugs in replication, Paxos, rebalancing and membership.
-//!
-//! Released variants keep their numbers, so new bugs go at the end of `features`.
 
 /// Defines `Mutation` with these bugs, followed by the given ones.
 macro_rules! after_protocol_bugs {

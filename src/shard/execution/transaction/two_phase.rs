@@ -16,6 +16,7 @@ use super::intents::Vote;
 use super::message::Message;
 use super::outcomes::outcome_of;
 use super::{refusal, refusal_of};
+use crate::bugs;
 use crate::commands::transaction::{Ending, KeyResult, KeyUse, RefusalKind};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
@@ -79,6 +80,9 @@ fn take_watched(batch: &TransactionBatch, keys: &mut Vec<(OwnedKey, KeyResult)>)
         return Vec::new();
     }
     let watched = keys.extract_if(.., |(_, result)| names.contains(&result.name));
+    if bugs::WATCHED_KEYS_VOTE_TOGETHER.is_on() {
+        return vec![watched.collect()];
+    }
     let (written, read) = watched.partition(|(_, result)| result.usage == KeyUse::Written);
     vec![read, written]
 }

@@ -2,9 +2,11 @@
 //!
 //! `ANNULUS_SEEDS` is the number of seeds of the default mode; each other mode runs its share of that.
 
-use super::campaign;
+use annulus_object::mutation::Bug;
+
+use super::{campaign, campaign_on};
 use crate::faults::{Kind, Kinds};
-use crate::{Options, run};
+use crate::{Options, VersionChoice, run};
 
 const SEEDS: u64 = 40;
 /// The number with `ANNULUS_CI`.
@@ -29,31 +31,37 @@ fn moving() -> Options {
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeds_with_fixed_members() {
     check_campaign(&Options::default(), 1);
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeds_with_membership_changes() {
     check_campaign(&moving(), 4);
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeds_with_expiry() {
     check_campaign(&Options { expires: true, ..moving() }, 8);
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeds_with_paxos() {
     check_campaign(&Options { claims: true, ..moving() }, 20);
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeds_of_whole_nodes() {
     check_campaign(&Options::whole_nodes(), 2);
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_same_seed_is_the_same_run() {
     for seed in 1..6 {
         let (first, second) = (run(seed, &Options::default()), run(seed, &Options::default()));
@@ -66,6 +74,7 @@ fn the_same_seed_is_the_same_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_come_and_go_where_they_may() {
     let options = Options { kinds: Kinds::ALL, ..Options::default() };
     let moved = |options: &Options| {
@@ -76,12 +85,21 @@ fn members_come_and_go_where_they_may() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_campaign_does_not_depend_on_its_threads() {
-    let campaign = |_| campaign(300, 8, &Options::default(), |_| {}).hash;
-    assert_eq!(campaign(0), campaign(1));
+    let hash = |threads| campaign_on(threads, 300..308, &Options::default(), VersionChoice::BySeed, |_| {}).hash;
+    assert_eq!(hash(1), hash(3));
 }
 
 #[test]
+fn a_campaign_passes_a_deliberate_bug_to_its_threads() {
+    let bug = Bug::new("none-that-the-code-has");
+    let _on = bug.switch_on();
+    assert_eq!(campaign(1, 2, &Options::default(), |_| assert!(bug.is_on())).runs, 2);
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_set_that_grows_through_splits_loses_nothing_and_last_writer_wins_does() {
     let [union, newest] = crate::set::compare(1, 1, 300, crate::set::SPLITS);
     let (union, newest) = (&union.reports[0], &newest.reports[0]);

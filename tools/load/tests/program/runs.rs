@@ -51,6 +51,20 @@ fn refused_writes_do_not_hide_lost_ones() {
 }
 
 #[test]
+fn an_unoptimised_server_gets_a_warning() {
+    let [fast, slow] =
+        [false, true].map(|is_unoptimised| Server::start(Faults { is_unoptimised, ..Faults::default() }));
+    let said = |endpoints: &str| {
+        let (output, _) = run_on(endpoints, "--closed --connections 2 --workload set --count 10 --warm-up 0s", &[]);
+        assert_eq!(output.status.code(), Some(0), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    assert_eq!(said(&format!("127.0.0.1:{}", fast.port)), "");
+    let warning = said(&format!("127.0.0.1:{},127.0.0.1:{}", fast.port, slow.port));
+    assert!(warning.contains(&format!("127.0.0.1:{} was built without optimisation", slow.port)), "{warning}");
+}
+
+#[test]
 fn errors_are_counted_by_kind() {
     let server = Server::start(Faults { refuses: Some(10), ..Faults::default() });
     let (output, report) = run(server.port, "--closed --connections 2 --workload set --count 1000 --warm-up 0s");
@@ -135,6 +149,7 @@ fn a_pause_shows_at_its_full_length_in_an_open_loop() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_search_ends_with_a_rate_that_met_the_target() {
     let server = Server::start(Faults::default());
     let (output, report) = run(

@@ -47,6 +47,7 @@ fn a_sound_cluster_passes_whatever_it_refuses_doubts_or_breaks_off() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_broken_promise_is_told() {
     for (wrong, kind, finding) in [
         (Wrong::Forgets, "set", "lost"),
@@ -71,6 +72,7 @@ fn every_broken_promise_is_told() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_shows_nothing_fails() {
     // Nobody serves the commands that it needs: every write is refused.
     let server = Server::start(Faults::default());

@@ -7,7 +7,7 @@ use super::{Finding, Source};
 
 const README: &str = "src/README.md";
 /// Modules at the crate's root that any layer may use. A layer re-exports its released paths from `compat`.
-const UNLAYERED: &[&str] = &["compat", "limits", "node_meta"];
+const UNLAYERED: &[&str] = &["bugs", "compat", "limits", "node_meta"];
 /// The exception that the README states: a layer, and the modules above it that it may use.
 const EXCEPTION: (&str, &[&str]) =
     ("shard/routing", &["shard/clients/pending_acks", "shard/clients/replies", "shard/clients/session"]);

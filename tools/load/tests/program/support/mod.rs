@@ -27,6 +27,8 @@ pub(crate) struct Faults {
     pub closes: Option<u64>,
     /// Closes every connection from the n-th request on, and takes no more.
     pub dies: Option<u64>,
+    /// Says in INFO that it was built without optimisation.
+    pub is_unoptimised: bool,
 }
 
 struct State {
@@ -94,7 +96,7 @@ impl Server {
         self.state.waits.load(Ordering::SeqCst)
     }
 
-    /// Requests that came.
+    /// Requests that came, without INFO.
     pub(crate) fn requests(&self) -> u64 {
         self.state.requests.load(Ordering::SeqCst)
     }
@@ -106,6 +108,11 @@ fn serve(stream: TcpStream, state: &State) -> std::io::Result<()> {
     let mut input = BufReader::new(stream);
     loop {
         let Some(arguments) = command(&mut input)? else { return Ok(()) };
+        if arguments.first().is_some_and(|name| name == b"INFO") {
+            let info = format!("# Annulus\r\noptimised_build:{}\r\n", u8::from(!state.faults.is_unoptimised));
+            out.write_all(format!("${}\r\n{info}\r\n", info.len()).as_bytes())?;
+            continue;
+        }
         let request = state.requests.fetch_add(1, Ordering::SeqCst) + 1;
         if let Some((at, length)) = state.faults.pauses
             && request == at

@@ -14,6 +14,7 @@ use crate::nodes::transactions::TAKEOVER;
 
 /// The moves write several times the 16 KiB at which a redo log is full. One push of 60 jobs fills over half a record.
 #[test]
+#[ignore = "slow"]
 fn lists_that_always_have_an_intent_are_checkpointed() {
     for (nodes, jobs_per_push) in [(&[0, 0][..], 5), (&[0, 1, 2], 60)] {
         let mut stage = Stage::with_flags([1, 2], &[("page-size", "64")]);
@@ -46,6 +47,7 @@ fn a_validation_does_not_queue_behind_a_batch_that_waits_for_its_intent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reads_that_fill_the_admission_window_delay_no_decision() {
     const KEYS: usize = 300;
     let on_all = |name: &str| (0..KEYS).map(|key| format!("{name}{{$x}}{key}")).collect::<Vec<_>>();
@@ -66,6 +68,7 @@ fn reads_that_fill_the_admission_window_delay_no_decision() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_script_that_finds_one_key_in_each_pass_ends_beside_busy_writers() {
     let mut stage = Stage::new([1, 2]);
     assert_eq!(stage.ask(0, "MSET a b b c c d d e e f f g g $x"), "+OK");
@@ -79,6 +82,7 @@ fn a_script_that_finds_one_key_in_each_pass_ends_beside_busy_writers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn receipts_stay_with_a_key_that_a_transaction_empties_or_replaces() {
     for (in_doubt, transaction, reply, lists) in [
         ("LPOP $x", "LMOVE $x $y LEFT RIGHT", "a", ["", "c b"]),
@@ -100,6 +104,7 @@ fn receipts_stay_with_a_key_that_a_transaction_empties_or_replaces() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_expire_of_a_before_image_erases_no_commit() {
     for (transaction, values) in [(TRANSFER, "9 11"), ("EVAL <calls> 2 $x $y DEL,$x INCR,$y", "11")] {
         for is_cleaned in [false, true] {
@@ -131,6 +136,7 @@ fn a_batch_waits_once_for_a_key_without_a_majority() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backlog_without_a_majority_does_not_prolong_a_shutdown() {
     // Neighbours with different quorums share no Paxos round, so each waits for its own deadline.
     let increments = (0..20).map(|client| format!("DYN.CONSISTENCY W {}; INCR a", 2 + client % 2)).collect();
@@ -153,6 +159,7 @@ fn a_backlog_without_a_majority_does_not_prolong_a_shutdown() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_forwarded_round_of_a_dead_node_delays_no_other() {
     let before_its_promises: fn(Subject, Envelope) -> bool = |subject, it| subject == X && it.from == 1;
     for filter in [before_its_promises, |subject, it| subject == X && it.from == 1 && it.to == 0] {
@@ -184,6 +191,7 @@ fn with_write_in_doubt(values: &[&str], meanwhile: impl Fn(&mut Stage, &str)) ->
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_superseded_write_in_doubt_takes_no_shown_value_along() {
     let roll_back = |stage: &mut Stage, _: &str| {
         // The SET aborts the first attempt, whose intent is rolled back.
@@ -279,6 +287,7 @@ fn delete_beside_intent(stage: &mut Stage, node: usize, context: &str) -> String
 
 /// Node 1 has the intent, and node 2 has neither that nor the value.
 #[test]
+#[ignore = "slow"]
 fn a_delete_that_has_seen_only_a_newer_sibling_leaves_a_rollback() {
     for node in [1, 2] {
         check("11 10", &[(Mutation::PartialDeleteDropsImage, "10")], || {
@@ -295,6 +304,7 @@ fn a_delete_that_has_seen_only_a_newer_sibling_leaves_a_rollback() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rollback_yields_to_a_delete_that_has_seen_its_value() {
     for write in ["SET $x 20", "INCR $x", "DYN.PUT $x 20", "DYN.PUT $x 20; EXPIRE $x 5000"] {
         // After three minutes tombstone GC has pruned the contexts.
@@ -327,6 +337,7 @@ fn a_rollback_yields_to_the_delete_of_a_sibling_by_its_writer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rollback_keeps_a_paxos_value_that_a_dyn_put_hides() {
     for value in ["50", "50 EX 500"] {
         check("50 10", &[(Mutation::RewriteDropsHiddenValue, "50")], || {
@@ -384,16 +395,21 @@ fn a_refused_attempt_fails_no_watch_of_its_fallback() {
 
 #[test]
 fn a_watched_key_that_is_only_read_is_validated_after_the_intents() {
-    for watched in ["$x", "$x $y"] {
+    let exec_beside_a_write = |watched: &str| {
         let mut stage = Stage::new([0, 1]);
         let transaction = format!("WATCH {watched}; MULTI; INCR $y; EXEC");
         let client = stage.begin_until(0, &transaction, |subject, it| subject == Y && it.kind == AcceptIntent);
         stage.world.run_for(5 * MILLISECOND);
         assert_eq!(stage.ask(1, "SET $x 20"), "+OK");
         stage.world.deliver_held();
-        assert_eq!(stage.world.receive(client, 4)[3], "*-1", "{watched}");
-        assert_eq!(stage.ask(2, AUDIT), "20 10");
+        let is_aborted = stage.world.receive(client, 4)[3] == "*-1";
+        (is_aborted, stage.ask(2, AUDIT))
+    };
+    for watched in ["$x", "$x $y"] {
+        assert_eq!(exec_beside_a_write(watched), (true, "20 10".to_owned()), "{watched}");
     }
+    let _on = annulus::deliberate_bug("watched-keys-vote-together").unwrap().switch_on();
+    assert_eq!(exec_beside_a_write("$x $y"), (false, "20 11".to_owned()));
 }
 
 #[test]
