@@ -176,6 +176,7 @@ fn a_returning_node_that_knows_only_its_own_role_is_not_complete() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_came_as_a_stranger_takes_its_number_back() {
     let mut world = founded();
     let (id, before) = (world.id(2), world.meta(2));

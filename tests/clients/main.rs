@@ -6,13 +6,13 @@
 use redis::cluster::ClusterClient;
 use redis::{AsyncCommands, Commands, Connection, ErrorKind, RedisResult, Value};
 use std::collections::{BTreeMap, HashSet};
-use std::time::Instant;
 use support::directory::Directory;
 use support::figures::status;
 use support::local_cluster::LocalCluster;
 use support::node::{Node, Options, free_ports_for};
 use support::resp::{Client, Reply};
-use support::{TIMEOUT, machine, wait_until};
+use support::retries::Retries;
+use support::{machine, wait_until};
 
 fn node(name: &str) -> (Directory, Node) {
     let directory = Directory::new(name);
@@ -193,6 +193,7 @@ fn topology_covers_all_slots() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn a_cluster_client_goes_on_when_a_node_dies() {
     let _alone = machine::alone();
     let directory = Directory::new("client-cluster-dies");
@@ -212,17 +213,14 @@ fn a_cluster_client_goes_on_when_a_node_dies() {
         clients.all(|mut client| status(&mut client)["members_up"] == Reply::Integer(2))
     });
     let mut connection = client.get_connection().expect("two nodes answer");
-    let mut doubts = 0;
-    let deadline = Instant::now() + TIMEOUT;
+    let mut retries = Retries::at_most(10);
     for key in &keys[300..] {
         // A busy machine may take a second over a write, which is then in doubt. It can be sent again: the key has one value only.
         while let Err(error) = connection.set::<_, _, ()>(key, key) {
-            doubts += 1;
-            let is_expected = error.code() == Some("INDOUBT") && Instant::now() < deadline;
-            assert!(is_expected, "two nodes answer, and yet, after {doubts} doubts: {error}");
+            assert_eq!(error.code(), Some("INDOUBT"), "two nodes answer, and yet: {error}");
+            retries.again(&error.to_string());
         }
     }
-    println!("{doubts} writes in doubt");
     let lost = keys.iter().filter(|key| connection.get::<_, String>(key).ok().as_ref() != Some(*key)).count();
     println!("acknowledged {}, survived {}, lost {lost}", keys.len(), keys.len() - lost);
     assert_eq!(lost, 0);

@@ -93,6 +93,7 @@ fn send_other_commands(deployment: &mut Deployment, random: &mut Random) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn matrix_of_extreme_arguments_ends_no_node() {
     let mut random = Random::new(crate::seed());
     for topology in [Topology::TwoCores, Topology::ThreeNodes] {

@@ -3,6 +3,8 @@
 
 use std::panic::{catch_unwind, resume_unwind};
 
+use support::retries::Retries;
+
 use annulus::config::ConfigLimits;
 use annulus::limits::{NEW_KEYS_MAX, TRANSACTION_BYTES_MAX, UNIT_REPLY_BYTES_MAX};
 use annulus_net::limits::Limits;
@@ -135,7 +137,8 @@ fn largest_combination(nodes: &Deployment) {
 
 /// Runs checks on new nodes, and again after a timeout.
 fn run(topology: Topology, checks: &[fn(&Deployment)]) {
-    for retries in 0.. {
+    let mut retries = Retries::at_most(crate::RETRIES);
+    loop {
         let attempt = catch_unwind(|| {
             let mut nodes = Deployment::start(Settings::Default, topology, Condition::Warm);
             for check in checks {
@@ -145,9 +148,9 @@ fn run(topology: Topology, checks: &[fn(&Deployment)]) {
             assert_eq!(nodes.crash(), None);
         });
         let Err(panic) = attempt else { return };
-        if retries == crate::RETRIES || !panic.downcast_ref::<String>().is_some_and(|why| crate::has_load_symptom(why))
-        {
-            resume_unwind(panic);
+        match panic.downcast_ref::<String>() {
+            Some(why) if crate::has_load_symptom(why) => retries.again(why),
+            _ => resume_unwind(panic),
         }
     }
 }

@@ -19,6 +19,7 @@ use std::sync::Mutex;
 use support::directory::Directory;
 use support::mirror::Mirror;
 use support::resp::Client;
+use support::retries::Retries;
 
 use batch::Outcome;
 use cell::Cell;
@@ -30,6 +31,8 @@ const WORKERS: usize = 3;
 const LOAD_SYMPTOMS: [&str; 4] = ["-NOQUORUM", "-INDOUBT", "-BUSY", "work: "];
 /// How often a cell with such a failure runs again, on new nodes and beside no other batch.
 const RETRIES: usize = 2;
+/// The test fails if it needs more than one retry for so many cells.
+const CELLS_PER_RETRY: usize = 50;
 
 fn extent() -> Extent {
     match std::env::var("ANNULUS_FULL").as_deref() {
@@ -72,6 +75,7 @@ fn may_depend_on_load(outcome: &Outcome) -> bool {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn matrix_agrees_with_redis() {
     let directory = Directory::new("matrix-redis");
     let Some(mirrors) = (0..WORKERS).map(|_| Mirror::start(&directory)).collect::<Option<Vec<_>>>() else { return };
@@ -83,17 +87,18 @@ fn matrix_agrees_with_redis() {
         Err(_) => plan::cells(seed(), extent()),
     };
     let mut outcomes = run_all(&cells, &mirrors);
+    let mut retries = Retries::at_most(RETRIES + cells.len() / CELLS_PER_RETRY);
     for _ in 0..RETRIES {
         let mut again = Vec::new();
         for (cell, failure) in outcomes.extract_if(.., |outcome| may_depend_on_load(outcome)) {
-            println!("again: {cell}: {}", failure.unwrap_or_default());
+            retries.again(&format!("{cell}: {}", failure.unwrap_or_default()));
             again.push(cell);
         }
         outcomes.extend(run_all(&again, &mirrors[..1]));
     }
     for (cell, failure) in &outcomes {
         if let Some(why) = failure {
-            println!("FAILED: {why}\n    ANNULUS_CELL='{cell}' cargo test --workspace --test matrix agrees");
+            println!("FAILED: {why}\n    ANNULUS_CELL='{cell}' cargo test-all agrees_with_redis");
         }
     }
     let passed = outcomes.iter().filter(|(_, failure)| failure.is_none()).count();

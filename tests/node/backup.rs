@@ -161,6 +161,7 @@ fn a_backup_of_three_nodes_in_s3_restores_into_one_and_into_five() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn runs_follow_the_schedule_and_another_member_takes_over() {
     let directory = Directory::new("backup-schedule");
     let flags = format!("--backup-to {} --backup-every 1s --backup-keep 1d", directory.path().display());
@@ -408,6 +409,7 @@ fn field_expiries_are_restored_into_a_keyspace_that_merges() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn collections_that_had_pages_before_their_keyspace_merged_are_restored() {
     let directory = Directory::new("backup-paged-carts");
     let backups = directory.path().join("backups").display().to_string();

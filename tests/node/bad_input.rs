@@ -66,20 +66,27 @@ fn malformed() -> Vec<(Vec<u8>, &'static str)> {
 
 #[test]
 fn malformed_requests_get_redis_errors() {
-    let (directory, mut node) = node("bad-malformed");
-    let mirror = Mirror::start(&directory);
+    let (_directory, mut node) = node("bad-malformed");
     for (bytes, expected) in malformed() {
         let what = bytes[..bytes.len().min(40)].escape_ascii().to_string();
         // Ours also says how long the argument was and what the limit is.
         let ours = answer(node.port, &bytes).replace(" (99999999999 bytes; proto-max-bulk-len is 16777216)", "");
         assert_eq!(ours, expected, "after {what}");
-        // Redis 8.8 sends no error for these two.
-        let is_compared = !expected.contains("too big bulk count") && !expected.contains("got '?'");
-        if let Some(mirror) = mirror.as_ref().filter(|_| is_compared) {
-            assert_eq!(answer(mirror.port, &bytes), expected, "Redis, after {what}");
-        }
     }
     node.expect_alive();
+}
+
+#[test]
+#[ignore = "needs Redis or Valkey"]
+fn the_errors_for_malformed_requests_are_those_of_redis() {
+    let directory = Directory::new("bad-malformed-redis");
+    let Some(mirror) = Mirror::start(&directory) else { return };
+    for (bytes, expected) in malformed() {
+        // Redis 8.8 sends no error for these two.
+        if !expected.contains("too big bulk count") && !expected.contains("got '?'") {
+            assert_eq!(answer(mirror.port, &bytes), expected, "after {}", bytes[..bytes.len().min(40)].escape_ascii());
+        }
+    }
 }
 
 #[test]

@@ -31,6 +31,7 @@ const LOAD: &str = "--seconds 6 --clients 6 --keys 4 --rate 400 --settle 60 --pa
 const WRITES_PER_FAILURE: u64 = 100;
 
 #[test]
+#[ignore = "slow"]
 fn a_clock_that_is_five_minutes_ahead() {
     let mut cluster = start("clocks-ahead", FIVE_MINUTES_MS);
     story(&mut cluster, FIVE_MINUTES_MS);
@@ -38,6 +39,7 @@ fn a_clock_that_is_five_minutes_ahead() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_clock_that_is_five_minutes_behind() {
     let mut cluster = start("clocks-behind", -FIVE_MINUTES_MS);
     story(&mut cluster, -FIVE_MINUTES_MS);

@@ -35,6 +35,7 @@ fn hold_all(server: Server, port: u16) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn our_replies_are_the_recorded_ones() {
     let directory = Directory::new("commands");
     let node = Options::new(directory.path()).start();
@@ -42,6 +43,7 @@ fn our_replies_are_the_recorded_ones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn our_replies_in_memory_are_the_same() {
     let directory = Directory::new("commands-memory");
     let node = Options::new(directory.path()).durability("memory").cores(1).start();
@@ -49,6 +51,7 @@ fn our_replies_in_memory_are_the_same() {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn the_recorded_replies_are_those_of_redis() {
     let directory = Directory::new("commands-redis");
     if let Some(mirror) = Mirror::start(&directory) {
@@ -90,6 +93,7 @@ const NOT_ASKED: [&str; 13] = [
 ];
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn every_command_of_redis_and_valkey_is_served_or_refused_by_name() {
     let directory = Directory::new("commands-refused");
     let node = Options::new(&directory.path().join("annulus")).start();
@@ -109,6 +113,7 @@ fn every_command_of_redis_and_valkey_is_served_or_refused_by_name() {
 
 /// Redis knows every served command, and its arity errors are ours.
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn arity_errors_agree_with_redis() {
     let Some((_directory, node, mirror)) = both("commands-all") else {
         return;
@@ -138,6 +143,7 @@ fn arity_errors_agree_with_redis() {
 
 /// Arity and key positions, by which clients route, are Redis's for everything that is served.
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn command_info_agrees_with_redis() {
     let Some((_directory, node, mirror)) = both("commands-info") else {
         return;
@@ -164,6 +170,7 @@ fn command_info_agrees_with_redis() {
 
 /// SCAN meets every key at least once, whatever happens to others meanwhile, on the base port and core by core.
 #[test]
+#[ignore = "slow"]
 fn scan_meets_every_key() {
     let directory = Directory::new("commands-scan");
     let node = Options::new(directory.path()).start();
@@ -221,6 +228,7 @@ fn multi_key_commands_span_cores() {
 
 /// Whatever the sizes, a value comes back as it went in, from memory and from the disk.
 #[test]
+#[ignore = "slow"]
 fn values_of_every_size() {
     let directory = Directory::new("commands-sizes");
     let options = Options::new(directory.path());

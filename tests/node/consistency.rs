@@ -34,6 +34,7 @@ fn await_phase(port: u16, length: u64) {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn histories_have_a_legal_order_while_a_node_is_killed() {
     Torture::prepare();
     let _alone = machine::alone();
@@ -52,6 +53,7 @@ fn histories_have_a_legal_order_while_a_node_is_killed() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn transactions_are_strictly_serializable_while_a_node_is_killed() {
     Torture::prepare();
     let _alone = machine::alone();

@@ -117,6 +117,7 @@ fn names_damage(said: &str) -> bool {
 
 /// A flipped bit inside acknowledged frames is noticed and named, wherever it is.
 #[test]
+#[ignore = "slow"]
 fn flipped_bits_are_named() {
     let seed = Random::seed_from_environment();
     eprintln!("ANNULUS_SEED={seed}");
@@ -171,6 +172,7 @@ fn a_flipped_bit_in_the_last_write_is_named_after_a_stop_or_an_idle_second() {
 
 /// A segment cut anywhere: a prefix of the writes, or named damage; never a panic, never foreign bytes.
 #[test]
+#[ignore = "slow"]
 fn truncated_segments_give_a_prefix() {
     let seed = Random::seed_from_environment();
     eprintln!("ANNULUS_SEED={seed}");
@@ -197,6 +199,7 @@ fn truncated_segments_give_a_prefix() {
 
 /// Every other file of the directory, damaged in turn: refused by name or served whole.
 #[test]
+#[ignore = "slow"]
 fn damaged_metadata_is_named() {
     let origin = written();
     let metadata: Vec<PathBuf> = files_below(origin.path())

@@ -31,6 +31,7 @@ fn wait_sizes(cluster: &Cluster, sizes: [i64; 2]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_node_of_a_cluster_has_all_databases() {
     let mut cluster = Cluster::start("cluster-databases", 3);
     cluster.wait_members(&[0, 1, 2], 3, 3);

@@ -40,6 +40,7 @@ fn what_cannot_be_is_refused() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn a_local_cluster_is_hurt_and_healed() {
     let _alone = machine::alone();
     let directory = Directory::new("dev");
@@ -80,6 +81,7 @@ fn a_local_cluster_is_hurt_and_healed() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn the_console_shows_a_split_and_outlives_a_node() {
     let _alone = machine::alone();
     let (directory, port) = (Directory::new("dev-console"), free_ports_for(3));
@@ -114,6 +116,7 @@ fn the_console_shows_a_split_and_outlives_a_node() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn a_stretched_cluster_survives_the_loss_of_a_zone() {
     let _alone = machine::alone();
     let directory = Directory::new("dev-zones");
@@ -126,12 +129,16 @@ fn a_stretched_cluster_survives_the_loss_of_a_zone() {
         [0, 300]
             .map(|offset| Figures::of_section(&mut Client::connect(port + offset), "replication").get("sloppy_copies"))
     };
+    let is_written_in_time = |key: u32| {
+        let before = sloppy_copies();
+        ask(3, &format!("SET key{key} kept")).error().is_none() && sloppy_copies() == before
+    };
+    let mut retries = support::retries::Retries::at_most(20);
     for key in 0..8 {
         // On a busy machine both other zones may time out, and the write is then acknowledged in one.
-        wait_until("a write in zone 0 without a timeout", || {
-            let before = sloppy_copies();
-            ask(3, &format!("SET key{key} kept")).error().is_none() && sloppy_copies() == before
-        });
+        while !is_written_in_time(key) {
+            retries.again("a write in zone 0 has timed out");
+        }
     }
     // The cut holds back the copies that are still on their way.
     local.tell("cut --zone 0");

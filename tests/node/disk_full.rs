@@ -42,6 +42,7 @@ fn expect_all(client: &mut Client, numbers: std::ops::Range<usize>) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_refuses_writes_and_loses_nothing() {
     let _alone = machine::alone();
     let directory = Directory::new("disk-full");

@@ -72,6 +72,7 @@ fn write_to_both(client: &mut Client) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_path_reads_no_value_and_a_flipped_bit_ends_only_the_link() {
     let cluster = Cluster::start("wiretap", 1);
     for (first, encryption) in [(0, "off"), (2, "auto")] {
@@ -103,6 +104,7 @@ fn wait_for(cluster: &Cluster, field: &str, is_right: impl Fn(i64) -> bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn turning_encryption_on_and_reloading_the_secret_lose_no_write() {
     let mut cluster = Cluster::start_with("encrypt", 3, |options, _| with(options, "--peer-encryption", "off"));
     cluster.wait_members(&[0, 1, 2], 3, 3);
@@ -139,6 +141,7 @@ fn turning_encryption_on_and_reloading_the_secret_lose_no_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_log_and_the_status_name_a_member_with_a_stale_secret() {
     let mut cluster = Cluster::start("stale-secret", 2);
     cluster.stop(1);

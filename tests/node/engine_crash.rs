@@ -75,6 +75,7 @@ struct Rounds {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn acknowledged_writes_survive_kill_9() {
     let _alone = machine::alone();
     let usual = if support::is_ci() { 36 } else { 4 };
@@ -321,6 +322,7 @@ fn send_aside(mut stream: TcpStream, bytes: Vec<u8>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flush_survives_kill_9() {
     let directory = Directory::new("kill-flush");
     let mut node = Options::new(directory.path()).start();
@@ -398,6 +400,7 @@ fn memory_forgets_and_serves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_clean_stop_loses_nothing_in_either_durability() {
     for durability in ["sync", "interval"] {
         let directory = Directory::new("drain");

@@ -124,6 +124,7 @@ fn libraries_beyond_a_limit_change_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_run_changes_nothing() {
     let cluster = Cluster::start("functions-kill", 3);
     cluster.wait_members(&[0, 1, 2], 3, 3);

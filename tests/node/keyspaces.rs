@@ -30,6 +30,7 @@ fn a_standalone_node_keeps_its_keyspaces() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_member_learns_a_keyspace() {
     let mut cluster = Cluster::start("cluster-keyspaces", 3);
     cluster.wait_members(&[0, 1, 2], 3, 3);

@@ -113,6 +113,7 @@ fn compare(name: &str, oracle_port: u16, has_failing_scripts: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_tree_replies_like_one_record() {
     let directory = Directory::new("packed");
     let options = Options::new(directory.path()).durability("memory").cores(1);
@@ -122,6 +123,7 @@ fn a_tree_replies_like_one_record() {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn a_tree_replies_like_redis() {
     let directory = Directory::new("paged-mirror");
     if let Some(mirror) = Mirror::start(&directory) {
@@ -169,6 +171,7 @@ fn a_write_beyond_the_limits_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_read_beyond_the_limit_of_loaded_pages_is_refused() {
     let directory = Directory::new("paged-read-limit");
     let node = Options::new(directory.path()).cores(1).argument("--memory-limit").argument("128mb").start();

@@ -113,6 +113,7 @@ const TERMS: &[(&str, &str)] = &[
 ];
 
 #[test]
+#[ignore = "slow"]
 fn standard_terms_find_their_pages() {
     for (name, terms) in TERMS {
         let page = PAGES.iter().find(|page| page.name == *name).unwrap();
@@ -189,6 +190,7 @@ fn the_pages_of_released_versions_lead_to_their_text() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn names_find_their_rows() {
     for page in PAGES {
         assert_eq!(manual::find(page.name).map(|found| found.name), Some(page.name));
@@ -219,6 +221,7 @@ fn commands_of_the_program_keep_their_help() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_unknown_topic_names_the_nearest() {
     let long = "ü".repeat(5000);
     for (query, near) in [("bakup", "backup"), ("firewal", "firewall"), ("nohup", "operations"), ("?", ""), (&long, "")]

@@ -57,11 +57,13 @@ fn serves_and_recovers(cores: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sixteen_cores_serve_and_recover() {
     serves_and_recovers(16);
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn sixty_four_cores_serve_and_recover() {
     let _alone = machine::alone();
     serves_and_recovers(64);

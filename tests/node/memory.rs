@@ -44,6 +44,7 @@ fn expect_bounded_reads(node: &Node, limit_mib: u64) {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn large_commands_wait_for_memory() {
     let _alone = machine::alone();
     let directory = Directory::new("memory-bursts");
@@ -64,6 +65,7 @@ fn large_commands_wait_for_memory() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn the_long_requests_of_many_clients_wait_in_their_sockets() {
     let _alone = machine::alone();
     let directory = Directory::new("memory-sockets");
@@ -73,6 +75,7 @@ fn the_long_requests_of_many_clients_wait_in_their_sockets() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn large_pushes_for_one_core_wait_on_all_cores() {
     let _alone = machine::alone();
     let directory = Directory::new("memory-pushes");
@@ -90,6 +93,7 @@ fn large_pushes_for_one_core_wait_on_all_cores() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn large_reads_wait_for_memory_in_a_cluster() {
     let _alone = machine::alone();
     let mut cluster = Cluster::start("memory-cluster", 3);
@@ -100,6 +104,7 @@ fn large_reads_wait_for_memory_in_a_cluster() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn mgets_wait_for_memory_on_a_node_without_a_copy() {
     let _alone = machine::alone();
     // The replicas send 800 MB, and the first reads wait behind that. On a busy machine they would miss the usual deadline.
@@ -119,6 +124,7 @@ fn mgets_wait_for_memory_on_a_node_without_a_copy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_that_can_never_fit_is_refused() {
     let directory = Directory::new("memory-refused");
     let node = Options::new(directory.path()).cores(1).argument("--memory-limit=256MiB").start();
@@ -135,6 +141,7 @@ fn a_command_that_can_never_fit_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cache_returns_memory_when_its_values_change_size() {
     let directory = Directory::new("memory-cache");
     let options = Options::new(directory.path()).cores(1).durability("memory");

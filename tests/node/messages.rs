@@ -52,6 +52,7 @@ fn publish_until_heard(publisher: &mut Client, next: &mut usize, subscribers: &m
 }
 
 #[test]
+#[ignore = "slow"]
 fn subscribers_of_all_nodes_hear_of_it_while_one_dies_and_comes_back() {
     let mut cluster = Cluster::start("messages", NODES);
     cluster.wait_members(&[0, 1, 2], NODES, NODES);
@@ -113,6 +114,7 @@ fn assert_burst_arrives(publisher: &mut Client, subscriber: &mut Client, count: 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_burst_reaches_a_subscriber_on_another_node_whole() {
     let cluster = Cluster::start("burst", 2);
     let (mut publisher, mut subscriber) = (cluster.client(0), Subscriber::new(&cluster, 1).client);

@@ -80,6 +80,7 @@ fn exported(directory: &Path, port: u16) -> Contents {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_import_outlasts_the_death_of_its_node_and_the_export_is_equal() {
     let mut contents = Contents::new();
     for number in 0..60 {
@@ -136,6 +137,7 @@ fn a_refused_import_writes_nothing_and_says_why() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_verification_names_each_kind_of_difference_and_an_export_counts_siblings() {
     let directory = Directory::new("import-verify");
     let (path, node) = (directory.path(), Options::new(&directory.path().join("data")).start());
@@ -202,6 +204,7 @@ fn restore_takes_the_result_of_dump_and_checks_its_arguments() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_import_writes_each_page_of_a_hash_or_a_set_about_once() {
     const ELEMENTS: usize = 30_000;
     const ELEMENT_BYTES: usize = 60;

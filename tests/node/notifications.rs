@@ -112,6 +112,7 @@ fn compare(client: Client, subscriber: Client, classes: &str) {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn a_node_publishes_the_events_of_valkey() {
     let directory = Directory::new("events");
     let node = Options::new(directory.path()).durability("memory").start();
@@ -122,6 +123,7 @@ fn a_node_publishes_the_events_of_valkey() {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn a_cluster_publishes_the_events_of_valkey() {
     let (directory, port) = (Directory::new("events-cluster"), free_ports_for(3));
     let _cluster = LocalCluster::start(&directory.path().join("cluster"), port, 3);

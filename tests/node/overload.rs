@@ -40,6 +40,7 @@ fn connected(client: &mut Client) -> u64 {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn ten_thousand_idle_connections() {
     let _alone = machine::alone();
     let directory = Directory::new("overload-idle");
@@ -106,6 +107,7 @@ fn one_client_too_many_is_told_so() {
 
 /// A client that asks for far more than it reads is held back or cut off; memory stays bounded, others are served.
 #[test]
+#[ignore = "needs the whole machine"]
 fn a_slow_reader_is_bounded() {
     let _alone = machine::alone();
     const REPLIES: usize = 1_000;
@@ -145,6 +147,7 @@ fn a_slow_reader_is_bounded() {
 
 /// Many clients that send the beginning of a large value each: what memory-limit has no room for is refused, and they go on.
 #[test]
+#[ignore = "slow"]
 fn half_sent_values_are_bounded() {
     const CLIENTS: usize = 10;
     let directory = Directory::new("overload-half");
@@ -177,6 +180,7 @@ fn half_sent_values_are_bounded() {
 
 /// SIGTERM under load: status 0 in time, every acknowledged write there afterwards, connections end at a reply's end.
 #[test]
+#[ignore = "needs the whole machine"]
 fn sigterm_drains() {
     let _alone = machine::alone();
     let directory = Directory::new("overload-drain");
@@ -240,6 +244,7 @@ fn client_kill_and_timeout_end_connections() {
 
 /// Work that is quadratic in the keys takes minutes here, so the client times out.
 #[test]
+#[ignore = "slow"]
 fn a_pop_tries_300_000_keys() {
     let directory = Directory::new("overload-pop");
     let node = Options::new(directory.path()).cores(1).start();

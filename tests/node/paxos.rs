@@ -29,6 +29,7 @@ fn ask_all(clients: &mut [Option<Client>], command: impl Fn(usize) -> String) ->
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_step_is_lost_and_no_lock_has_two_holders_while_a_node_dies() {
     let mut cluster = Cluster::start("claims", NODES);
     cluster.wait_members(&[0, 1, 2], NODES, NODES);

@@ -96,6 +96,7 @@ fn copy_directory(from: &Path, to: &Path) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_without_a_majority_exits_with_an_error() {
     let mut cluster = Cluster::start("unverified-snapshot", 3);
     let (port, root) = (cluster.ports()[0], cluster.path().to_owned());
@@ -111,6 +112,7 @@ fn a_snapshot_without_a_majority_exits_with_an_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_nodes_restored_into_their_own_cluster_serve_without_a_further_command() {
     let (mut cluster, snapshots) = with_snapshots("restore-all", 3);
     for (number, snapshot) in snapshots.iter().enumerate() {
@@ -125,6 +127,7 @@ fn all_nodes_restored_into_their_own_cluster_serve_without_a_further_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_drill_waits_for_the_last_snapshot_and_leaves_the_running_cluster_alone() {
     let (cluster, snapshots) = with_snapshots("drill", 3);
     let places: Vec<Place> = (0..3).map(|number| cluster.place_apart(number)).collect();
@@ -149,6 +152,7 @@ fn a_drill_waits_for_the_last_snapshot_and_leaves_the_running_cluster_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn six_nodes_restored_in_any_order_with_deletes_in_between_lose_no_key() {
     let (cluster, snapshots) = with_snapshots("restore-six", 6);
     let places: Vec<Place> = (0..6).map(|number| cluster.place_apart(number)).collect();
@@ -180,6 +184,7 @@ fn six_nodes_restored_in_any_order_with_deletes_in_between_lose_no_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_snapshot_is_given_up_by_name() {
     let (cluster, snapshots) = with_snapshots("give-up", 3);
     let places: Vec<Place> = (0..3).map(|number| cluster.place_apart(number)).collect();
@@ -196,6 +201,7 @@ fn a_lost_snapshot_is_given_up_by_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_directory_that_went_back_in_time_gives_no_wrong_answer() {
     let mut cluster = Cluster::start("rollback", 3);
     wait_healthy(cluster.ports()[2]);
@@ -222,6 +228,7 @@ fn a_directory_that_went_back_in_time_gives_no_wrong_answer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_of_a_running_member_does_not_start() {
     let mut cluster = Cluster::start("clone", 3);
     let place = cluster.place_beside();
@@ -243,6 +250,7 @@ fn is_ready(port: u16) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_is_cut_off_is_not_ready_and_sends_sentinel_clients_away() {
     let http_of = |port: u16| port + 9;
     let with_http = |options: Options, _: &Cluster| {

@@ -117,6 +117,7 @@ fn is_expected(kind: &str) -> bool {
 /// As the manual has it (configuration, "Passwords and secrets"): the new one above the old one everywhere, then the new one
 /// alone. Whoever has been restarted is heard by all others, and hears them.
 #[test]
+#[ignore = "slow"]
 fn to_another_secret() {
     let mut cluster = Cluster::start("rolling-secret", NODES);
     let file = cluster.path().join("secret");
@@ -132,6 +133,7 @@ fn to_another_secret() {
 
 /// Until its peers have heard of the change, they send to the cores that had the partitions before.
 #[test]
+#[ignore = "slow"]
 fn to_more_cores_and_back() {
     let mut cluster = Cluster::start("rolling-cores", NODES);
     let load = cluster.torture(LOAD);
@@ -149,6 +151,7 @@ fn to_more_cores_and_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn to_the_next_version_and_one_back() {
     use Version::{Next, This};
     let mut cluster = Cluster::start("rolling", NODES);

@@ -73,6 +73,7 @@ fn rot_is_named_while_the_node_runs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rot_is_repaired_from_the_other_replicas() {
     let mut cluster = Cluster::start("scrub-repair", 3);
     let value = vec![b'v'; 2000];

@@ -6,6 +6,7 @@ use support::node::free_ports_for;
 use support::torture::Torture;
 
 #[test]
+#[ignore = "slow"]
 fn each_fault_is_reported_and_carts_and_queues_lose_nothing() {
     Torture::prepare();
     let directory = Directory::new("service-level");

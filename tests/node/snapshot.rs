@@ -69,6 +69,7 @@ fn check(node: &Node, rounds: &[usize]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_under_load_is_restored() {
     let directory = Directory::new("snapshot");
     let (data, kept, copy) =
@@ -110,6 +111,7 @@ fn a_snapshot_under_load_is_restored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_partition_is_restored() {
     let directory = Directory::new("partition");
     let (data, kept) = (directory.path().join("data"), directory.path().join("kept"));
@@ -198,11 +200,9 @@ fn removing_the_files_of_a_snapshot_under_way_fails_only_the_snapshot() {
     let directory = Directory::new("removed");
     let mut node = options(&directory.path().join("data")).cores(1).start();
     write(node.port, 0, 0..100);
-    let mut attempts = 0;
-    // The removal may come too late.
-    support::wait_until("a snapshot fails", || {
-        attempts += 1;
-        let kept = directory.path().join(format!("kept-{attempts}"));
+    let mut retries = support::retries::Retries::at_most(100);
+    for attempt in 1.. {
+        let kept = directory.path().join(format!("kept-{attempt}"));
         let mut client = node.client();
         let reply = std::thread::scope(|scope| {
             let asking = scope.spawn(|| client.words(&format!("DYN.ADMIN SNAPSHOT {}", text(&kept))));
@@ -211,8 +211,11 @@ fn removing_the_files_of_a_snapshot_under_way_fails_only_the_snapshot() {
             }
             asking.join().expect("the node answers")
         });
-        reply.to_string().contains("there is no such file")
-    });
+        if reply.to_string().contains("there is no such file") {
+            break;
+        }
+        retries.again("the removal came too late to disturb the snapshot");
+    }
     snapshot(&node, &directory.path().join("kept"));
     node.stop();
 }

@@ -58,6 +58,7 @@ fn said(cluster: &mut Cluster, number: usize, words: &[&str]) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wrong_secret() {
     let mut cluster = Cluster::start("strangers-secret", 3);
     let secret = cluster.path().join("another-secret");
@@ -77,6 +78,7 @@ fn a_node_of_another_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_nodes_with_one_identity() {
     let mut cluster = Cluster::start("strangers-id", 3);
     // A copy of a directory, such as somebody makes to "add a node".
@@ -98,6 +100,7 @@ fn two_nodes_with_one_identity() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_nodes_that_announce_one_address() {
     let mut cluster = Cluster::start("strangers-address", 3);
     let Place { port, peers, data } = cluster.place_beside();
@@ -128,6 +131,7 @@ fn expect_undisturbed_members(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn garbage_on_the_ports_of_peers() {
     let mut cluster = Cluster::start("strangers-garbage", 3);
     let seed = Random::seed_from_environment();
@@ -161,6 +165,7 @@ fn garbage(random: &mut Random) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn connections_that_say_nothing() {
     let mut cluster = Cluster::start("strangers-silent", 3);
     let target = cluster.places[0].peers.real;
@@ -176,6 +181,7 @@ fn connections_that_say_nothing() {
 
 /// A seed that takes connections and datagrams and never answers, and one that is not there.
 #[test]
+#[ignore = "slow"]
 fn a_seed_that_never_answers() {
     // Seeds are written with the port of clients: 10000 below that of peers.
     let silent = (0..200)

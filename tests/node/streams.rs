@@ -41,6 +41,7 @@ fn a_delivery_ends_at_8_mib_and_the_next_continues() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_claim_reads_no_pages_ahead_at_the_ends_of_its_stream() {
     let directory = Directory::new("streams-cold");
     let options = Options::new(directory.path()).cores(1);

@@ -17,6 +17,7 @@ fn logs_in(mut client: Client, credentials: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_change_holds_on_nodes_that_return_join_or_have_a_damaged_file() {
     let mut cluster = Cluster::start("users", 3);
     let mut admin = cluster.client(0);
@@ -41,6 +42,7 @@ fn a_change_holds_on_nodes_that_return_join_or_have_a_damaged_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_returning_member_refuses_no_client_while_it_asks_for_the_users() {
     let mut cluster = Cluster::start("users-wait", 2);
     wait_until("a user", || cluster.client(0).words("ACL SETUSER app on >two").error().is_none());
@@ -140,6 +142,7 @@ const WITH_OPTIONS: &str = "SET k1 v GET;SORT k1 STORE k2;BITFIELD k1 GET u8 0;B
     BZMPOP 0 2 k1 k2 MIN;PFMERGE k1 k2;MSET k1 v k2 v;SDIFFSTORE k1 k2 k3;BLPOP k1 k2 0";
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn verdicts_equal_those_of_redis() {
     let directory = Directory::new("users-mirror");
     let Some(mirror) = Mirror::start(&directory) else { return };

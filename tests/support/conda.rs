@@ -26,19 +26,27 @@ static PACKAGES: [Package; 5] = [
     Package::new("valkey-server", "9.1.0", "--version"),
 ];
 
-/// The path of a package's program: the one on `PATH` if it has the pinned version. Otherwise `micromamba` installs the
-/// package once, below cargo's target directory. If that fails too, the calling test is [skipped](crate::skip).
+/// [`install_conda_program`] for a test, which is [skipped](crate::skip) if the program cannot be had.
+///
+/// The test must have `#[ignore]`, because a plain `cargo test` downloads nothing.
 pub fn conda_program(package: &str, program: &str) -> Option<PathBuf> {
+    if !std::env::args().any(|argument| argument == "--ignored" || argument == "--include-ignored") {
+        crate::skip(&format!("it needs {program}, which only a run with --include-ignored downloads"));
+        return None;
+    }
+    install_conda_program(package, program).inspect_err(|why| crate::skip(why)).ok()
+}
+
+/// The path of a package's program: the one on `PATH` if it has the pinned version. Otherwise `micromamba` installs the
+/// package once, below cargo's target directory.
+pub fn install_conda_program(package: &str, program: &str) -> Result<PathBuf, String> {
     let pinned = PACKAGES.iter().find(|pinned| pinned.name == package).expect("the package has a pinned version");
     if let Some(path) = on_path(program).filter(|path| pinned.has_version(path)) {
-        return Some(path);
+        return Ok(path);
     }
     match pinned.prefix.get_or_init(|| pinned.install()) {
-        Ok(prefix) => Some(prefix.join("bin").join(program)),
-        Err(why) => {
-            crate::skip(&format!("PATH has no {program} {}, and {why}", pinned.version));
-            None
-        }
+        Ok(prefix) => Ok(prefix.join("bin").join(program)),
+        Err(why) => Err(format!("PATH has no {program} {}, and {why}", pinned.version)),
     }
 }
 

@@ -18,6 +18,7 @@ pub mod process;
 pub mod random;
 pub mod release;
 pub mod resp;
+pub mod retries;
 pub mod s3_server;
 pub mod shifted_clock;
 pub mod tool;
@@ -27,7 +28,7 @@ pub mod writers;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-pub use conda::conda_program;
+pub use conda::{conda_program, install_conda_program};
 
 /// The timeout for operations that are expected to succeed, generous enough for a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,7 +57,12 @@ pub fn is_ci() -> bool {
 /// Reports that the calling test, or a part of it, cannot run on this machine. Panics in CI.
 pub fn skip(why: &str) {
     assert!(!is_ci(), "CI must run this test: {why}");
-    let line = format!("SKIPPED {}: {why}\n", std::thread::current().name().unwrap_or("a test"));
+    report("SKIPPED", why);
+}
+
+/// Prints a line about the calling test, even if that test passes.
+fn report(what: &str, why: &str) {
+    let line = format!("{what} {}: {why}\n", std::thread::current().name().unwrap_or("a test"));
     // The test harness discards what a passing test prints with `eprintln!`.
     std::io::stderr().write_all(line.as_bytes()).expect("stderr can be written");
 }

@@ -18,6 +18,13 @@ pub(crate) fn built_beside() -> PathBuf {
     own.ancestors().skip(1).find(|path| !path.ends_with("deps")).expect("a program is in a directory").to_owned()
 }
 
+/// The profile that the running test was built with.
+fn profile() -> String {
+    let directory = built_beside();
+    let name = directory.file_name().expect("a profile has a directory").to_string_lossy();
+    if name == "debug" { "test".into() } else { name.into_owned() }
+}
+
 /// Builds it as `cargo test --workspace` does. With fewer packages, or without a test among the targets, crates would
 /// have other features and be built again.
 fn build(name: &str) -> PathBuf {
@@ -25,7 +32,7 @@ fn build(name: &str) -> PathBuf {
     let mut command = Command::new(cargo);
     command.current_dir(env!("CARGO_MANIFEST_DIR"));
     command.args(["build", "--locked", "--workspace", "--bin", name, "--test", "clients"]);
-    command.args(["--profile", "test", "--message-format", "json"]);
+    command.args(["--profile", &profile(), "--message-format", "json"]);
     let output = command.output().expect("cargo can be started");
     assert!(output.status.success(), "{name} is not built:\n{}", String::from_utf8_lossy(&output.stderr));
     let messages = String::from_utf8(output.stdout).expect("cargo prints text");

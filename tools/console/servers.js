@@ -11,7 +11,7 @@ import { dirname, join } from "node:path";
 import { text } from "node:stream/consumers";
 import { DEADLINE_MS, until } from "./browser.js";
 
-export const BINARY = process.env.ANNULUS_BINARY ?? "../../target/debug/annulus";
+export const BINARY = process.env.ANNULUS_BINARY ?? "../../target/ci/annulus";
 /** Below the ports of the other tests, which run at the same time. */
 const FIRST_PORT = Number(process.env.ANNULUS_PORT ?? 2100);
 

@@ -74,6 +74,7 @@ fn change(
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_histories_agree_with_a_map() {
     for seed in 0..6 {
         let mut random = SplitMix64::new(seed);
@@ -96,6 +97,7 @@ fn long_histories_agree_with_a_map() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_table_resizes_incrementally_and_is_complete_meanwhile() {
     for (partition, grows) in (0..4).flat_map(|partition| [(partition, true), (partition, false)]) {
         let mut table: Table<PackedEntry> = Table::new(partition);
@@ -320,6 +322,7 @@ fn bytes_per_key_max(from: u64, step: u64, to: u64) -> f64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_key_costs_at_most_33_bytes_at_any_count() {
     let worst = bytes_per_key_max(1_000_000, 50_000, 1_600_000);
     assert!(worst <= 33.0, "{worst}");

@@ -131,6 +131,7 @@ fn run(seed: u64, durability: Durability) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_visited_versions_are_the_stored_ones() {
     let compared: usize = (0..20).map(|seed| run(seed, Durability::Sync)).sum();
     assert!(compared > 1000, "{compared} keys were compared");

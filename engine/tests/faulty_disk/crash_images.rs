@@ -257,6 +257,7 @@ fn start(node: &mut Node) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn whatever_a_crash_leaves_opens_with_all_that_was_acknowledged() {
     let count: u64 = std::env::var("ANNULUS_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(RUNS);
     let first: u64 = std::env::var("ANNULUS_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);

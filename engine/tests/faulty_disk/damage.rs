@@ -109,6 +109,7 @@ fn from_every_byte(recycles: bool, what: &str, damage: impl Fn(&MemoryDisk, &str
 }
 
 #[test]
+#[ignore = "slow"]
 fn truncated_at_every_byte() {
     for recycles in [false, true] {
         let outcomes = from_every_byte(recycles, "cut", |disk, path, at| disk.cut(path, at));
@@ -117,6 +118,7 @@ fn truncated_at_every_byte() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn blank_from_every_byte() {
     for recycles in [false, true] {
         let outcomes = from_every_byte(recycles, "blank", |disk, path, at| disk.blank(path, at));
@@ -125,6 +127,7 @@ fn blank_from_every_byte() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_core_with_little_memory_recovers_the_same() {
     let (recorded, mut random) = (record(true), Random(4));
     let paths = recorded.disk.paths();
@@ -150,6 +153,7 @@ fn a_core_with_little_memory_recovers_the_same() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn flipped_bits() {
     for recycles in [false, true] {
         let recorded = record(recycles);
@@ -221,6 +225,7 @@ fn the_nth_call_fails_for_every_n() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_after_every_completion() {
     let (mut acknowledged, mut torn) = (0, 0);
     for seed in 0..4 {

@@ -285,6 +285,7 @@ fn run(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deletes_make_room_again() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let (first, count) = (number("ANNULUS_SEED").unwrap_or(0), number("ANNULUS_SEEDS").unwrap_or(6));

@@ -123,6 +123,7 @@ fn campaign(name: &str, mix: &Mix, durability: Durability, needs: impl Fn(&Told)
 const BASE: Mix = Mix { steps: 3000, keys: 40, faults: false, crashes: false, expiry: false, flushes: false };
 
 #[test]
+#[ignore = "slow"]
 fn plain() {
     campaign("plain", &BASE, Durability::Sync, |told| {
         told.acknowledged > 10_000
@@ -134,12 +135,14 @@ fn plain() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expiry() {
     let mix = Mix { expiry: true, ..BASE };
     campaign("expiry", &mix, Durability::Sync, |told| told.acknowledged > 10_000);
 }
 
 #[test]
+#[ignore = "slow"]
 fn crashes_and_restarts() {
     let mix = Mix { crashes: true, expiry: true, ..BASE };
     campaign("crashes", &mix, Durability::Sync, |told| {
@@ -154,12 +157,14 @@ fn crashes_and_restarts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crashes_and_flushes() {
     let mix = Mix { crashes: true, flushes: true, ..BASE };
     campaign("flushes", &mix, Durability::Sync, |told| told.restarts > 100);
 }
 
 #[test]
+#[ignore = "slow"]
 fn everything_with_failing_calls() {
     let mix = Mix { crashes: true, flushes: true, expiry: true, faults: true, ..BASE };
     campaign("faults", &mix, Durability::Sync, |told| told.failed > 50 && told.restarts > 100);
@@ -167,6 +172,7 @@ fn everything_with_failing_calls() {
 
 /// A reply does not wait here, so what a crash must keep is what became durable before it.
 #[test]
+#[ignore = "slow"]
 fn everything_with_interval_durability() {
     let mix = Mix { crashes: true, flushes: true, expiry: true, faults: true, ..BASE };
     campaign("interval", &mix, Durability::Interval { ms: 20 }, |told| {

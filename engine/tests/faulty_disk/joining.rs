@@ -24,6 +24,7 @@ fn churn(node: &mut Node, rounds: std::ops::Range<u32>) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tombstones_are_purged_only_as_long_as_the_store_is_standalone() {
     let mut node = Node::closed(MemoryDisk::new(1), Durability::Sync);
     node.limits = crate::support::tiny();

@@ -92,6 +92,7 @@ fn run(seed: u64, tally: &mut Tally) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn whatever_a_crash_leaves_opens_with_all_objects() {
     let count: u64 = std::env::var("ANNULUS_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(RUNS);
     let first: u64 = std::env::var("ANNULUS_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);

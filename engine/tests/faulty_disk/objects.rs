@@ -158,16 +158,19 @@ fn is_enough(met: &Met, told: &Told) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn plain() {
     campaign("plain", &BASE, is_enough);
 }
 
 #[test]
+#[ignore = "slow"]
 fn expiry() {
     campaign("expiry", &Mix { expiry: true, ..BASE }, is_enough);
 }
 
 #[test]
+#[ignore = "slow"]
 fn crashes_and_restarts() {
     let mix = Mix { crashes: true, expiry: true, ..BASE };
     campaign("crashes", &mix, |met, told| {
@@ -176,6 +179,7 @@ fn crashes_and_restarts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn everything_with_failing_calls() {
     let mix = Mix { crashes: true, expiry: true, faults: true, ..BASE };
     campaign("faults", &mix, |met, told| {
@@ -188,6 +192,7 @@ fn everything_with_failing_calls() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hints() {
     let mix = Mix { crashes: true, expiry: true, faults: true, hints: true, keys: 12, ..BASE };
     campaign("hints", &mix, |met, told| {
@@ -197,6 +202,7 @@ fn hints() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn everything_with_interval_durability() {
     let durability = Durability::Interval { ms: 20 };
     let mix = Mix { steps: 5000, crashes: true, expiry: true, faults: true, durability, ..BASE };
@@ -246,6 +252,7 @@ fn what_was_called_lost_and_is_there_becomes_a_sibling() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn memory_only() {
     let mix = Mix { expiry: true, hints: true, durability: Durability::Memory, ..BASE };
     campaign("memory", &mix, |met, _| met.merges > 3000 && met.siblings_written > 500 && met.forgotten > 100);

@@ -68,6 +68,7 @@ fn filled(prefixes: &[&str], count: usize) -> Node {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_standalone_store_lists_what_its_model_has() {
     let (mut answered, mut refused) = (0, 0);
     for seed in seeds(24) {

@@ -81,6 +81,7 @@ fn judge(disk: MemoryDisk, held: &Held, what: &str, outcomes: &mut Outcomes) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_flipped_byte() {
     let (disk, held) = flushed();
     let mut outcomes = Outcomes::default();

@@ -146,6 +146,7 @@ fn siblings_leave_one_by_one() {
 
 /// While much is written it may keep twice its budget.
 #[test]
+#[ignore = "slow"]
 fn a_quiet_log_gives_back_what_a_burst_has_made() {
     let mut node = Node::among_others(Durability::Sync, limits());
     let budget = node.hot_log_bytes;

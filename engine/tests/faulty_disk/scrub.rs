@@ -170,6 +170,7 @@ fn flips_beside_the_records_are_found_and_cost_no_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_flip_of_a_sealed_segment_is_found() {
     let (mut found, mut lost, mut harmless) = (0, 0, std::collections::BTreeSet::new());
     for seed in 0..40 {
@@ -222,6 +223,7 @@ fn a_disk_that_fails_for_a_while_is_no_damage() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_is_suspected_while_everything_moves() {
     let (mut scrubbed, mut drains, mut compactions) = (0, 0, 0);
     let seeds = std::env::var("ANNULUS_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(80u64);

@@ -464,6 +464,7 @@ impl Elsewhere {
 
 /// Writes, deletes, expiry, floors and starts in any order, on a disk that drains and compacts all the while.
 #[test]
+#[ignore = "slow"]
 fn no_purged_key_is_back_after_any_restart() {
     let (mut forgotten, mut starts, mut hidden) = (0, 0, 0);
     for seed in 0..120 {
@@ -576,6 +577,7 @@ fn with_failed_write(bytes: usize, is_first_frame: bool) -> (Node, Object) {
 
 /// Recovery may replay a failed frame, so its successor's context or tombstone must stay on disk for as long.
 #[test]
+#[ignore = "slow"]
 fn a_failed_write_is_not_back_after_its_successor_was_pruned_or_purged() {
     let (mut pruned, mut purged) = (0, 0);
     for (bytes, is_first_frame) in [(50, false), (50, true), (5_000, false), (5_000, true)] {

@@ -77,6 +77,7 @@ fn durability(random: &mut Random) -> Durability {
 }
 
 #[test]
+#[ignore = "slow"]
 fn everything_moves_and_stays() {
     let (mut compared, mut repeated) = (0, 0);
     for seed in seeds(40) {
@@ -125,6 +126,7 @@ fn exchange(from: &mut Objects, to: &mut Objects) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn both_stores_live_on_meanwhile() {
     let (mut met, mut merged, mut moved) = (Met::default(), 0, 0);
     for seed in seeds(40) {
@@ -205,6 +207,7 @@ fn churned() -> (Objects, Vec<Vec<u8>>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_is_passed_over_while_records_move_under_a_transfer() {
     for seed in seeds(30) {
         let mut random = Random(seed);
@@ -223,6 +226,7 @@ fn nothing_is_passed_over_while_records_move_under_a_transfer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_transfer_goes_on_where_a_compaction_has_put_the_records() {
     let mut compactions = 0;
     for seed in seeds(10) {

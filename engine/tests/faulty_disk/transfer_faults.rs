@@ -52,6 +52,7 @@ fn batches(random: &mut Random, keys: &[Vec<u8>]) -> Vec<(u16, Vec<u8>)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_leaves_what_was_taken_and_no_part_of_a_record() {
     let (mut met, mut images, mut repaired) = (Met::default(), 0, 0);
     for seed in seeds(12) {

@@ -415,6 +415,7 @@ fn more_sends_than_submissions_in_a_turn() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn more_sends_fall_short_than_completions_fit() {
     send_to_many(&SMALL, 60, 200_000);
 }

@@ -225,6 +225,7 @@ fn random_statement(random: &mut SplitMix64) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn batches_on_cold_trees_equal_single_statements_on_packed_values() {
     let state = "LRANGE l@ 0 -1; SORT s@; ZRANGE z@ 0 -1 WITHSCORES; DUMP n@; TTL l@; TTL z@; TTL n@";
     let mut fetches = 0;

@@ -508,6 +508,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn what_comes_and_goes_is_listed_in_time() {
         let root = directory();
         let is_whole = || lack(root.path(), &meta()).unwrap().is_nothing();

@@ -228,11 +228,13 @@ fn survives_faults(seed: u64, bug: Option<Bug>) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_run_has_the_acknowledged_writes_although_its_node_has_missed_them() {
     (0..6).for_each(|seed| assert!(survives_faults(seed, None), "seed {seed}"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeds_catch_a_run_that_asks_no_majority() {
     for bug in [Bug::ListsOneReplica, Bug::ReadsOneReplica] {
         assert!((0..6).any(|seed| !survives_faults(seed, Some(bug))), "{bug:?}");
@@ -294,6 +296,7 @@ fn words(numbers: impl Iterator<Item = usize>, word: impl Fn(usize) -> String) -
 
 /// A client of one node writes without a pause, and the run is made by each node in turn. One of four has no replica.
 #[test]
+#[ignore = "slow"]
 fn a_busy_queue_and_a_busy_sorted_set_are_of_one_moment() {
     for (seed, nodes) in [(1, 3), (2, 1), (3, 4)] {
         let (mut fleet, mut backups, mut random) = (tiny_pages(nodes), Backups::new(), Random(seed));
@@ -340,6 +343,7 @@ fn a_busy_queue_and_a_busy_sorted_set_are_of_one_moment() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_uploads_only_the_changes_until_they_outweigh_the_base() {
     let (mut fleet, mut backups) = (tiny_pages(3), Backups::new());
     write(&mut fleet, 0, &format!("MSET {}", words(0..200, |it| format!("{{06S}}{it} {it:0100}"))));

@@ -26,6 +26,7 @@ fn script(commands: &str, fails: bool) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn filling_a_collection_copies_a_bounded_number_of_bytes_for_each_element() {
     const COUNT: usize = 1500;
     let multi = |commands: &str| format!("MULTI; {} EXEC;", repeated(commands, COUNT));

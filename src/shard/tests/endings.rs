@@ -10,6 +10,7 @@ fn reopened(cluster: &Cluster, cores: u16) -> Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_drain_ends_with_everything_durable() {
     for seed in 0..10 {
         let mut cluster = Cluster::open(MemoryDisk::new(seed), 2, 0, limits(), 1);
@@ -75,6 +76,7 @@ fn clients_that_never_read_are_abandoned() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_was_acknowledged_survives_a_crash_without_an_end() {
     for seed in 0..10 {
         let mut cluster = Cluster::open(MemoryDisk::new(seed), 2, 0, limits(), 1);

@@ -175,6 +175,7 @@ fn commands_that_waited_for_a_key_come_before_what_stalled_later() {
 
 /// Clients come and go, and writes fail: each remaining client gets a reply to every command, and the node shuts down.
 #[test]
+#[ignore = "slow"]
 fn faults_and_departures_leave_nobody_without_a_reply() {
     let mut failed_calls = 0;
     for seed in 0..60 {

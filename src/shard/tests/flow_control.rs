@@ -79,6 +79,7 @@ fn dropped(fleet: &mut Fleet) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_burst_reaches_a_subscriber_on_another_core_of_another_node_whole() {
     for (total_bytes, message_bytes) in [(20 << 20, 200), (200 << 20, 100_000), (64 << 20, 8 << 20)] {
         let mut fleet = Fleet::new(2, 2);
@@ -90,6 +91,7 @@ fn a_burst_reaches_a_subscriber_on_another_core_of_another_node_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn publishers_keep_the_pace_of_a_slow_subscriber_wherever_it_is() {
     for (nodes, place) in [(1, (0, 0)), (1, (0, 1)), (2, (1, 0)), (2, (1, 1))] {
         let mut fleet = Fleet::new(nodes, 2);

@@ -83,6 +83,7 @@ fn siblings_that_no_store_takes_together_are_not_made() {
 /// Many clients at once, with more than twice of what links take: they wait for each other, and nobody is refused or in
 /// doubt.
 #[test]
+#[ignore = "slow"]
 fn large_values_wait_until_those_before_them_are_written() {
     let most = limits().value_bytes_max();
     let mut fleet = Fleet::new(3, 1);
@@ -192,6 +193,7 @@ fn a_core_that_is_at_work_for_others_as_much_as_it_may_says_so() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_core_that_waits_for_others_as_much_as_it_may_says_so() {
     const COMMANDS: usize = 2048;
     let mut fleet = Fleet::new(3, 1);

@@ -57,6 +57,7 @@ fn ask_overloaded(fleet: &mut Fleet, client: usize, commands: &str) -> Vec<Strin
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_light_client_does_not_wait_for_a_deep_pipeline() {
     for cores in [1, 2] {
         let (mut fleet, [heavy, light]) = fleet(cores, "0");
@@ -71,6 +72,7 @@ fn a_light_client_does_not_wait_for_a_deep_pipeline() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pipelines_share_the_core_equally() {
     let (mut fleet, [first, second]) = fleet(1, "0");
     fleet.nodes[0].say(first, &sets("a", 5000));
@@ -93,6 +95,7 @@ fn requests_that_wait_for_silent_nodes_do_not_block_a_local_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_is_shed_by_default_or_in_a_short_burst() {
     let (mut patient, [client, _]) = fleet(1, "0");
     assert_eq!(ask_overloaded(&mut patient, client, "SET k v; GET k"), ["+OK|", &bulk("v")]);
@@ -102,6 +105,7 @@ fn nothing_is_shed_by_default_or_in_a_short_burst() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shed_command_has_no_effect_and_the_connection_keeps_its_state() {
     let (mut fleet, [client, other]) = fleet(1, "50ms");
     let commands = "SET a 1; INCR n; MSET b 1 c 1; GET a; PUBLISH c m; SELECT 1; DEL a; WAIT 1 0; ECHO x";
@@ -116,6 +120,7 @@ fn a_shed_command_has_no_effect_and_the_connection_keeps_its_state() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_transaction_is_shed_whole() {
     let (mut fleet, [client, _]) = fleet(1, "50ms");
     let said = ask_overloaded(&mut fleet, client, "MULTI; SET a 1; INCR b; EXEC; WATCH a");
@@ -125,6 +130,7 @@ fn a_transaction_is_shed_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shed_write_does_not_clear_the_doubt_about_an_earlier_one() {
     let (mut fleet, [client, _]) = fleet(1, "50ms");
     fleet.silent.extend([1, 2]);
@@ -137,6 +143,7 @@ fn a_shed_write_does_not_clear_the_doubt_about_an_earlier_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_without_a_reply_is_not_shed() {
     let (mut fleet, [client, _]) = fleet(1, "50ms");
     assert_eq!(ask_overloaded(&mut fleet, client, "SET a 1; CLIENT REPLY SKIP; SET b 1"), [BUSY]);

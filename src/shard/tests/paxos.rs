@@ -24,6 +24,7 @@ fn fleet_of(nodes: usize) -> (Fleet, Vec<usize>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_paxos_round_that_runs_again_stays_before_the_next_command_of_its_client() {
     let (mut fleet, clients) = fleet_of(3);
     for (round, node) in (0..60).map(|round| (round, round % 3)) {
@@ -36,6 +37,7 @@ fn a_paxos_round_that_runs_again_stays_before_the_next_command_of_its_client() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_increment_undoes_no_set_and_no_delete_of_the_same_moment() {
     let (mut fleet, clients) = fleet_of(3);
     for round in 0..90 {
@@ -51,6 +53,7 @@ fn an_increment_undoes_no_set_and_no_delete_of_the_same_moment() {
 
 /// Cuts node 0 off at every step of an INCR.
 #[test]
+#[ignore = "slow"]
 fn an_increment_in_doubt_does_not_bring_back_a_counter_that_was_taken_since() {
     let (mut fleet, clients) = fleet_of(3);
     let mut in_doubt = 0;
@@ -76,6 +79,7 @@ fn an_increment_in_doubt_does_not_bring_back_a_counter_that_was_taken_since() {
 
 /// Sends the SET at every step of the other command.
 #[test]
+#[ignore = "slow"]
 fn a_rewrite_leaves_no_older_value_beside_a_set_that_expires() {
     let (mut fleet, clients) = fleet_of(3);
     for round in 0..144 {
@@ -93,6 +97,7 @@ fn a_rewrite_leaves_no_older_value_beside_a_set_that_expires() {
 
 /// Node 0 alone has the SET, and is cut off again at every step of an EXPIRE.
 #[test]
+#[ignore = "slow"]
 fn a_paxos_round_in_doubt_takes_no_plain_write_with_it() {
     let mut in_doubt = 0;
     for round in 0..48 {

@@ -142,17 +142,20 @@ fn run(seed: u64, cores: u16, cache_bytes: usize, limits: Limits) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_agree_with_their_models_without_a_cache() {
     (0..25).for_each(|seed| run(seed, 2, 0, limits()));
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_agree_with_their_models_with_a_small_cache() {
     (100..115).for_each(|seed| run(seed, 2, 8 << 10, limits()));
     (200..210).for_each(|seed| run(seed, 1, 8 << 10, limits()));
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_agree_with_their_models_when_everything_is_scarce() {
     let scarce = Limits {
         small_record_bytes_max: 2 << 10,

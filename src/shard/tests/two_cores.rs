@@ -211,6 +211,7 @@ fn a_full_queue_blocks_the_client_and_nothing_is_lost() {
 
 /// Entries of deleted keys stay in the index for a while: a SCAN that finds nothing else pauses all the same.
 #[test]
+#[ignore = "slow"]
 fn a_scan_over_deleted_keys_gives_the_core_back() {
     let mut cluster = Cluster::new(1, 0);
     let client = cluster.connect(0);

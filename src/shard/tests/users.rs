@@ -40,6 +40,7 @@ fn assert_denied_everywhere(node: &mut Cluster, app: usize, row: &Row, command: 
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_command_is_denied_to_a_user_without_it() {
     let (mut node, _, app) = node_with("~* &* +multi +exec +eval +select");
     let is_given = |row: &Row| row.has(flag::NO_AUTH) || ["multi", "exec", "eval", "select"].contains(&row.name);
@@ -52,6 +53,7 @@ fn every_command_is_denied_to_a_user_without_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_command_on_a_key_is_denied_to_a_user_without_that_key() {
     let (mut node, _, app) = node_with("~own +@all");
     let has_key = |row: &Row| row.key_argument().is_some() || row.keys.is_some() && row.route != Route::Messages;
@@ -81,6 +83,7 @@ fn attempts(row: &Row) -> Vec<Vec<String>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_admin_command_gives_a_user_more_than_its_rules_allow() {
     // As in Redis, these exist to show and change users, to show others' commands, and to pause or end connections.
     let exempt = [

@@ -278,6 +278,7 @@ impl Reader {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn the_commands_of_every_page_work() {
     let _alone = machine::alone();
     let mut of_sentences = Reader::new();

@@ -191,16 +191,19 @@ fn replays_like(program: &str) {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn the_replay_of_random_writes_equals_redis() {
     replays_like("redis-server");
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn the_replay_of_random_writes_equals_valkey() {
     replays_like("valkey-server");
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn a_part_of_an_append_only_directory_does_not_pass_as_the_whole() {
     let target = Target::start("aof-parts");
     let flags = "--appendonly yes --appenddirname d --appendfilename a";

@@ -70,6 +70,7 @@ fn assert_equal(source: &Contents, target: &Contents) {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn following_outlasts_the_deaths_of_the_importer_of_its_node_and_of_its_link() {
     let (directory, mut node) = standalone("follow");
     let (path, port) = (directory.path().to_owned(), node.port);
@@ -104,6 +105,7 @@ fn following_outlasts_the_deaths_of_the_importer_of_its_node_and_of_its_link() {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn a_target_that_restarts_without_its_keys_is_filled_again() {
     let directory = Directory::new("follow-memory");
     let Some(source) = SourceServer::start("redis-server", directory.path(), "") else { return };
@@ -119,6 +121,7 @@ fn a_target_that_restarts_without_its_keys_is_filled_again() {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn a_comparison_beside_a_dead_node_is_repeated_when_it_is_back() {
     let mut cluster = Cluster::start("follow-health", 3);
     let (path, port) = (cluster.path().to_owned(), cluster.places[0].port);
@@ -141,6 +144,7 @@ fn a_comparison_beside_a_dead_node_is_repeated_when_it_is_back() {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn following_a_cluster_outlasts_resharding_to_a_new_primary() {
     let (directory, node) = standalone("follow-cluster");
     let start =
@@ -181,6 +185,7 @@ fn following_a_cluster_outlasts_resharding_to_a_new_primary() {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn a_source_that_refuses_psync_is_followed_by_its_notifications() {
     let (directory, node) = standalone("follow-scan");
     let Some(source) = SourceServer::start("valkey-server", directory.path(), "") else { return };
@@ -202,6 +207,7 @@ fn a_source_that_refuses_psync_is_followed_by_its_notifications() {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn a_flush_or_an_unsupported_key_stops_the_follower() {
     let (directory, node) = standalone("follow-flush");
     let Some(source) = SourceServer::start("redis-server", directory.path(), "--repl-diskless-sync no") else { return };
@@ -237,6 +243,7 @@ fn a_flush_or_an_unsupported_key_stops_the_follower() {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn a_single_import_checks_first_and_logs_in_over_tls() {
     let (directory, node) = standalone("import-once");
     let (path, authority) = (directory.path(), SelfSignedAuthority::generate().unwrap());
@@ -284,6 +291,7 @@ fn a_single_import_checks_first_and_logs_in_over_tls() {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn a_source_keeps_its_eviction_order_and_may_close_idle_clients() {
     let (directory, node) = standalone("follow-idle");
     let policy = "--maxmemory-policy allkeys-lfu --lfu-log-factor 0 --lfu-decay-time 0";
@@ -298,6 +306,7 @@ fn a_source_keeps_its_eviction_order_and_may_close_idle_clients() {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn a_certificate_of_version_1_is_accepted_by_a_flag_and_only_from_its_authority() {
     let (directory, node) = standalone("import-legacy");
     let files = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/tls");

@@ -127,11 +127,13 @@ fn moves_in_and_out(family: &str, dumped_prefix: &str) {
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn streams_and_field_expiries_move_from_redis_and_back() {
     moves_in_and_out("redis", "");
 }
 
 #[test]
+#[ignore = "needs Redis or Valkey"]
 fn streams_and_field_expiries_move_from_valkey_and_back() {
     moves_in_and_out("valkey", "s:");
 }

@@ -9,11 +9,19 @@ use std::time::{Duration, Instant};
 
 /// Selects the simulator's campaigns among the tests.
 const SEEDS_TESTS: &str = "campaign::tests::seeds_";
+/// The ignored tests that only `--full` runs. Every change passes all others.
+const FULL_TESTS: [&str; 5] = [
+    "a_key_costs_at_most_33_bytes_among_many",
+    "prometheus_runs_every_query_and_alerts_for_faults",
+    "a_backup_of_three_nodes_in_s3_restores_into_one_and_into_five",
+    "unequal_nodes_pass_every_torture_workload",
+    "a_cluster_of_the_last_release_is_upgraded_under_load",
+];
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Also the slow checks: S3, Prometheus, an upgrade from the last release, the full matrix, clients, the browser,
-    /// rustdoc, the site, fuzz targets, release builds, public Rust items
+    /// Also the slow checks: the first tier without optimisation, S3, Prometheus, an upgrade from the last release,
+    /// the full matrix, clients, the browser, rustdoc, the site, fuzz targets, release builds, public Rust items
     #[arg(long)]
     full: bool,
     /// Only the slow checks, after the others have passed
@@ -72,7 +80,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     let mut report = Report::default();
     report.step("format", || shell::run(&mut shell::cargo(&["fmt", "--all", "--check"])));
     report.step("tidy", || tidy::run().map(|()| Vec::new()));
-    report.step("tests' build", || shell::run(&mut tests(&["--no-run"])));
+    report.step("tests' build", || shell::run(cargo_test().arg("--no-run")));
     report.step("lints' build", seed_lints);
     if !arguments.slow_only {
         usual_steps(&mut report);
@@ -86,12 +94,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
 /// Real nodes mostly wait, so the seeds and Clippy run beside the tests, at idle priority. The time reported for those
 /// is only the wait for them after the tests.
 fn usual_steps(report: &mut Report) {
-    let seeds = std::thread::spawn(|| shell::output(&mut idle(&tests(&["--", "--nocapture", SEEDS_TESTS]))));
+    let seeds = std::thread::spawn(|| shell::output(&mut idle(&tests(&["--nocapture", SEEDS_TESTS]))));
     let clippy = std::thread::spawn(|| {
-        let clippy = lint(&["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]);
+        let clippy =
+            lint(&["clippy", "--workspace", "--all-targets", "--profile", "ci", "--locked", "--", "-D", "warnings"]);
         shell::output(&mut idle(&clippy))
     });
-    report.step("tests", || run_tests(&mut tests(&["--", "--skip", SEEDS_TESTS])));
+    let skips = std::iter::once(SEEDS_TESTS).chain(FULL_TESTS).flat_map(|name| ["--skip", name]);
+    report.step("tests", || run_tests(tests(&[]).args(skips)));
     report.step("console's lints", || console::install_packages().and_then(|()| console::lint()));
     report.step("seeds", || {
         let output = seeds.join().expect("what goes wrong is returned")?;
@@ -102,12 +112,16 @@ fn usual_steps(report: &mut Report) {
 }
 
 fn slow_steps(report: &mut Report) {
-    report.step("slow tests", || run_tests(&mut tests(&["--", "--ignored"])));
-    report.step("full matrix", || run_tests(tests(&["--", "matrix"]).env("ANNULUS_FULL", "1")));
+    report.step("first tier", || run_tests(&mut shell::cargo(&["test", "--workspace"])));
+    report.step("slow tests", || run_tests(&mut tests(&FULL_TESTS)));
+    report.step("full matrix", || run_tests(tests(&["matrix"]).env("ANNULUS_FULL", "1")));
     report.step("clients", || clients::run_for_results(&clients::Arguments::of_tests()));
-    report.step("console", || console::install().and_then(|()| console::test(&console::debug_binary())));
+    report.step("console", || console::install().and_then(|()| console::test(&console::ci_binary())));
     report.step("documentation", || {
-        shell::run(lint(&["doc", "--workspace", "--no-deps", "--locked"]).env("RUSTDOCFLAGS", "-D warnings"))
+        shell::run(
+            lint(&["doc", "--workspace", "--no-deps", "--profile", "ci", "--locked"])
+                .env("RUSTDOCFLAGS", "-D warnings"),
+        )
     });
     report.step("site", || site::build().map(|_| Vec::new()));
     report.step("fuzz targets", fuzz);
@@ -115,11 +129,16 @@ fn slow_steps(report: &mut Report) {
     report.step("public items", || semver::run(support::release::LAST).map(|()| Vec::new()));
 }
 
-/// The README's test command, with CI's numbers of seeds and kill rounds, and without skips. Every step keeps
-/// `--workspace`, because fewer packages would be built again with other features.
+/// The README's test command, optimised. Every step keeps `--workspace`, because fewer packages would be built again with
+/// other features.
+fn cargo_test() -> Command {
+    shell::cargo(&["test", "--workspace", "--profile", "ci", "--no-fail-fast"])
+}
+
+/// Both tiers of tests, with CI's numbers of seeds and kill rounds, and without skips. The arguments go to the test runner.
 fn tests(arguments: &[&str]) -> Command {
-    let mut cargo = shell::cargo(&["test", "--workspace", "--no-fail-fast"]);
-    cargo.args(arguments).env("ANNULUS_CI", "1");
+    let mut cargo = cargo_test();
+    cargo.args(["--", "--include-ignored"]).args(arguments).env("ANNULUS_CI", "1");
     cargo
 }
 
@@ -150,12 +169,12 @@ fn lint(arguments: &[&str]) -> Command {
 
 /// Begins the lints' build directory as a copy of the tests', which has the macros and C libraries that lints need too.
 fn seed_lints() -> Outcome {
-    let lints = shell::target().join("lints/debug");
+    let lints = shell::target().join("lints/ci");
     if lints.exists() {
         return Ok(Vec::new());
     }
     std::fs::create_dir_all(&lints).map_err(|error| format!("{}: {error}", lints.display()))?;
-    let parts = [".fingerprint", "build", "deps"].map(|part| shell::target().join("debug").join(part));
+    let parts = [".fingerprint", "build", "deps"].map(|part| shell::ci_programs().join(part));
     shell::run(shell::command("cp", &["--archive"]).args(parts).arg(lints))
 }
 

@@ -24,7 +24,7 @@ use support::process::Process;
 pub(crate) struct Arguments {
     /// Groups (libraries, queues, frameworks, exact) or single checks, such as redis-py or locks; the first two unless told
     names: Vec<String>,
-    /// Against the binary that the tests were built with, instead of a release build
+    /// Against the server that `cargo test-all` has built, instead of a release build
     #[arg(long)]
     of_tests: bool,
     /// Against this binary; nothing is built
@@ -39,7 +39,7 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    /// The default groups, against the binary that the tests were built with.
+    /// The default groups, against the server that CI tests.
     pub(crate) fn of_tests() -> Self {
         Self { of_tests: true, ..Self::default() }
     }
@@ -65,7 +65,7 @@ impl Arguments {
     fn built_binary(&self) -> Result<PathBuf, String> {
         let binary = match &self.binary {
             Some(binary) => binary.clone(),
-            None if self.of_tests => shell::target().join("debug/annulus"),
+            None if self.of_tests => shell::ci_programs().join("annulus"),
             None => {
                 shell::run(&mut shell::cargo(&["build", "--release", "--locked"]))?;
                 shell::target().join("release/annulus")

@@ -27,9 +27,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     install()?;
     lint()?;
     if arguments.binary.is_none() {
-        shell::run(&mut shell::cargo(&["build", "--workspace", "--bins", "--profile", "test", "--locked"]))?;
+        shell::build_ci_programs()?;
     }
-    let binary = arguments.binary.clone().unwrap_or_else(debug_binary);
+    let binary = arguments.binary.clone().unwrap_or_else(ci_binary);
     match &arguments.suites[..] {
         [] if arguments.picture => picture(&binary),
         [] => test(&binary).map(drop),
@@ -44,9 +44,9 @@ fn picture(binary: &Path) -> Result<(), String> {
     run_suites(binary, &["picture".into()]).map(drop)
 }
 
-/// The binary that the tests were built with.
-pub(crate) fn debug_binary() -> PathBuf {
-    shell::target().join("debug/annulus")
+/// The server that CI tests.
+pub(crate) fn ci_binary() -> PathBuf {
+    shell::ci_programs().join("annulus")
 }
 
 fn beside_scripts(program: &str, arguments: &[&str]) -> Command {

@@ -19,6 +19,16 @@ pub(crate) fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 
+/// The directory of the programs that CI tests: optimised, with deliberate bugs that are switched off.
+pub(crate) fn ci_programs() -> PathBuf {
+    target().join("ci")
+}
+
+/// Builds the [`ci_programs`]. Without the tests, crates would have other features and be compiled again.
+pub(crate) fn build_ci_programs() -> Result<(), String> {
+    run(&mut cargo(&["build", "--workspace", "--bins", "--test", "clients", "--profile", "ci", "--locked"])).map(drop)
+}
+
 /// A program with arguments, to be run in the workspace's directory.
 pub(crate) fn command(program: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);

@@ -33,8 +33,8 @@ type Part = (String, Vec<PathBuf>);
 
 /// Builds the site, and returns its directory.
 pub(crate) fn build() -> Result<PathBuf, String> {
-    let mdbook = support::conda_program("mdbook", "mdbook")
-        .ok_or("mdBook is missing: cargo install mdbook --locked --version 0.5.2")?;
+    let mdbook = support::install_conda_program("mdbook", "mdbook")
+        .map_err(|why| format!("{why}: run `cargo install mdbook --locked --version 0.5.2`"))?;
     let book = shell::root().join(shell::target()).join("site");
     if book.exists() {
         fs::remove_dir_all(&book).map_err(at(&book))?;

@@ -52,7 +52,7 @@ pub(crate) struct Arguments {
     /// Take annulus and annulus-load from this directory instead of making a release build
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
-    /// Run the tests' build with this deliberate bug, which the soak should find; src/crates/object/mutation has the names
+    /// Run the tests' build with this deliberate bug, which the soak should find; src/bugs.rs and src/crates/object/mutation have the names
     #[arg(long, value_name = "NAME", conflicts_with = "binaries")]
     bug: Option<String>,
     /// Instead kill a standalone node so many times in each run, and inspect its files after each kill
@@ -109,8 +109,8 @@ impl Setup {
         let binaries = match (&arguments.binaries, &arguments.bug) {
             (Some(binaries), _) => binaries.canonicalize().map_err(at(binaries))?,
             (None, Some(_)) => {
-                shell::run(&mut shell::cargo(&["test", "--workspace", "--locked", "--no-run"]))?;
-                target.join("debug")
+                shell::build_ci_programs()?;
+                shell::root().join(shell::ci_programs())
             }
             (None, None) => {
                 shell::run(&mut shell::cargo(&RELEASE))?;

@@ -100,6 +100,7 @@ fn writes() -> impl Strategy<Value = Vec<(Write, [u64; 2])>> {
 proptest! {
     /// At every moment the two are equal at a cut that lags by two epochs, by sums and root; and each is what is there.
     #[test]
+    #[ignore = "slow"]
     fn trees_are_equal_at_a_cutoff_that_both_have_reached(writes in writes()) {
         let mut stores = [Store::new(), Store::new()];
         for now_ms in BEGIN_MS..BEGIN_MS + 12 * EPOCH_MS {

@@ -320,6 +320,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn locks_do_not_evict_each_others_promises() {
         let (store, mut promises) = (Stamps(Actor::new(1, 1), 100), Acceptor::default());
         assert!((1..KEPT_MAX).all(|key| promises.give((&store, 0), !(key as u128), ballot(110, 1)).is_ok()));

@@ -72,6 +72,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
+    #[ignore = "slow"]
     fn only_the_members_count(members in any_members(), bits in 0..11u32, copies in 1..6u8, seed: u64) {
         let placement = place(&members, 1 << bits, copies);
         let mut shuffled = members.clone();
@@ -80,6 +81,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn zones_and_caps_are_always_kept(members in any_members(), bits in 0..11u32, copies in 1..6u8) {
         let placement = place(&members, 1 << bits, copies);
         let copies = usize::from(copies).min(members.len());
@@ -159,6 +161,7 @@ fn loads_follow_weights() {
 
 /// The paper's measure, mean load over the greatest, where it has S = 30 and N = 3.
 #[test]
+#[ignore = "slow"]
 fn thirty_nodes_are_balanced() {
     for (partitions, zones) in [(1024, 1), (1024, 3), (1024, 5), (4096, 1), (4096, 3), (4096, 6), (16_384, 3)] {
         for seed in 0..4 {
@@ -172,6 +175,7 @@ fn thirty_nodes_are_balanced() {
 
 /// Data moved when a node joins or leaves, relative to the minimum: the mean of several clusters, and the worst.
 #[test]
+#[ignore = "slow"]
 fn little_moves() {
     for (partitions, nodes, zones) in [(1024, 6, 3), (1024, 12, 3), (1024, 24, 6), (4096, 24, 6), (1024, 30, 1)] {
         for seed in 0..16 {

@@ -195,6 +195,7 @@ fn run(seed: u64) -> Result<usize, &'static str> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn acknowledged_changes_hold_on_every_node() {
     let deletes: usize = (0..SEEDS).map(|seed| run(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"))).sum();
     assert!(deletes > SEEDS as usize, "only {deletes} deletes were acknowledged");
@@ -202,6 +203,7 @@ fn acknowledged_changes_hold_on_every_node() {
 
 #[cfg(feature = "mutations")]
 #[test]
+#[ignore = "slow"]
 fn a_seed_finds_each_deliberate_bug() {
     use annulus_cluster::base::mutation::{Mutation, switch};
     for mutation in Mutation::OF_USERS {

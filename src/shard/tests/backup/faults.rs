@@ -128,6 +128,7 @@ fn first_violation(seed: u64, skips_read_back: bool) -> Option<(usize, Injected)
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_reports_success_restores_equal_whichever_request_has_a_fault() {
     (1..=2).for_each(|seed| assert_eq!(first_violation(seed, false), None, "seed {seed}"));
 }

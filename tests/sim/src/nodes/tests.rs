@@ -45,6 +45,7 @@ mod working_memory;
 use crate::{Options, run};
 
 #[test]
+#[ignore = "slow"]
 fn the_same_seed_is_the_same_run() {
     let options = Options::whole_nodes();
     let mut hashes = Vec::new();

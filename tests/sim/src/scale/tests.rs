@@ -3,6 +3,7 @@
 use super::{Options, run};
 
 #[test]
+#[ignore = "slow"]
 fn the_same_seed_gives_the_same_numbers() {
     for sizes in [vec![10], vec![50]] {
         let options = Options { sizes, rounds: 2, quiet_s: 20, ..Options::default() };
@@ -15,6 +16,7 @@ fn the_same_seed_gives_the_same_numbers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lossy_network_is_slower_but_nobody_is_taken_for_dead() {
     let options = Options { sizes: vec![20], rounds: 2, loss_per_million: 50_000, ..Options::default() };
     let report = run(&options);

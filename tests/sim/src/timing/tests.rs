@@ -17,6 +17,7 @@ fn a_link_has_its_median_and_its_tail() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn latency_follows_the_hops_and_a_seed_repeats() {
     let results = coordination::run(1, 2_000);
     assert_eq!(results, coordination::run(1, 2_000));
@@ -29,6 +30,7 @@ fn latency_follows_the_hops_and_a_seed_repeats() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_key_loads_only_its_replicas() {
     let loads = imbalance::node_loads(1, Route::ClusterClient, &Zipf::new(1, 1.0), 1_000.0, 200);
     assert_eq!(loads.iter().filter(|load| **load > 0).count(), 3, "{loads:?}");

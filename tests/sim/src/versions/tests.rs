@@ -57,6 +57,7 @@ fn nodes_start_on_every_release_and_end_on_the_newest_version() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_mixed_runs_count_for_the_gates_of_upgrades() {
     for options in [Options::default(), Options::whole_nodes()] {
         let gates = |versions| {

@@ -183,6 +183,7 @@ fn accept(seeds: u64, faults: Faults, level: Level) -> Statistics {
 }
 
 #[test]
+#[ignore = "slow"]
 fn histories_without_failures_are_accepted() {
     for level in [Level::Strict, Level::Sloppy] {
         let total = accept(100, Faults::default(), level);
@@ -191,6 +192,7 @@ fn histories_without_failures_are_accepted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn histories_with_failures_are_accepted_and_rarely_undecided() {
     for (failures, level) in [(10, Level::Strict), (60, Level::Strict), (60, Level::Sloppy)] {
         let total = accept(50, Faults { failures, ..Faults::default() }, level);
@@ -199,6 +201,7 @@ fn histories_with_failures_are_accepted_and_rarely_undecided() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn histories_with_siblings_are_accepted() {
     for (failures, level) in [(0, Level::Strict), (10, Level::Strict), (10, Level::Sloppy)] {
         let total = accept(100, Faults { failures, delays: 800, bugs: 0 }, level);
@@ -207,6 +210,7 @@ fn histories_with_siblings_are_accepted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_that_drops_one_write_in_fifty_is_caught_in_most_seeds() {
     for failures in [0, 10] {
         let is_caught = |seed: &u64| {

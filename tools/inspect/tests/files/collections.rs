@@ -191,6 +191,7 @@ fn tree_elements(directory: &TempDir, key: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_collections_are_shown_by_their_elements_also_without_node_meta() {
     let directory = unpack("trees-1");
     let read = || ["list", "set", "hash", "zset"].map(|key| tree_elements(&directory, key));

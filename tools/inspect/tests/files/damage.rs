@@ -44,6 +44,7 @@ fn usize_of(number: u64) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flipped_bit_in_any_byte_of_a_partition_file_is_found() {
     let directory = directory();
     let path = part(directory.path(), "p00001-00000002.part");

@@ -80,6 +80,7 @@ fn a_member_needs_its_members_and_replica_states_but_its_snapshot_only_the_membe
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hint_watermark_may_be_unwritten_but_not_damaged() {
     let directory = unpack("carts-1");
     let run = |command| inspect_in(directory.path(), &[command, "."]);

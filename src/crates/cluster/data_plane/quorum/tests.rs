@@ -125,6 +125,7 @@ fn a_node_is_asked_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_order_of_a_reads_answers_ends_with_the_same_verdict() {
     let all = [Knowing::Failed, Knowing::Found, Knowing::Absent];
     for number in 0..3usize.pow(5) {

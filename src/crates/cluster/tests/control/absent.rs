@@ -47,6 +47,7 @@ fn brake(world: &World) -> Option<Brake> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_owner_that_stays_away_is_replaced() {
     let mut world = cluster(5, DATA);
     assert!(safety(&world).is_safe() && safety(&world).fewest == 3 && safety(&world).moving == 0);
@@ -58,6 +59,7 @@ fn an_owner_that_stays_away_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn who_is_stopped_as_soon_as_it_has_left_is_forgotten_without_giving_data_up() {
     let mut world = cluster(5, DATA);
     world.operate(node(5), node(5), MapChange::Leave);
@@ -98,6 +100,7 @@ fn shut_down(world: &mut World, number: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_left_and_shut_down_is_forgotten_by_itself() {
     let mut world = after_leave(DATA);
     run_s(&mut world, 200);
@@ -109,6 +112,7 @@ fn a_node_that_left_and_shut_down_is_forgotten_by_itself() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leaver_that_may_hold_something_is_not_forgotten() {
     let is_kept = |mut world: World| {
         run_s(&mut world, 200);
@@ -155,6 +159,7 @@ fn a_long_zone_waits_until_every_member_can_decode_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_the_setting_nobody_is() {
     let mut world = cluster(5, Data { replace_after_us: None, ..DATA });
     world.kill(node(5));
@@ -163,6 +168,7 @@ fn without_the_setting_nobody_is() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn who_is_back_in_time_stays() {
     let mut world = cluster(5, DATA);
     world.kill(node(5));
@@ -180,6 +186,7 @@ fn who_is_back_in_time_stays() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_at_a_time() {
     let mut world = cluster(7, DATA);
     world.kill(node(6));
@@ -203,6 +210,7 @@ fn one_at_a_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn never_when_too_few_answer_or_would_remain() {
     let mut world = cluster(5, DATA);
     (3..=5).for_each(|number| world.kill(node(number)));
@@ -216,6 +224,7 @@ fn never_when_too_few_answer_or_would_remain() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn never_when_a_whole_zone_is_away() {
     let mut world = cluster(6, DATA);
     let zone = |number: u64| Zone::new(["a", "b", "c"][usize::try_from(number).unwrap() / 2]).unwrap();
@@ -232,6 +241,7 @@ fn never_when_a_whole_zone_is_away() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn never_below_the_last_complete_replica() {
     let mut world = cluster(5, Data { is_copied: false, ..DATA });
     world.kill(node(2));
@@ -249,6 +259,7 @@ fn never_below_the_last_complete_replica() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn never_during_an_upgrade() {
     let mut world = cluster(5, Data { old_from: 5, ..DATA });
     world.kill(node(4));

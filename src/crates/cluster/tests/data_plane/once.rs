@@ -74,6 +74,7 @@ fn dots(world: &World) -> BTreeSet<Dot> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_that_is_passed_on_is_executed_once_in_every_order() {
     // With clocks that are right, and with an owner an hour ahead.
     for (skew_ms, mishaps) in [(0, 2), (HOUR_MS, 1)] {
@@ -102,6 +103,7 @@ fn a_write_that_is_passed_on_is_executed_once_in_every_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_repeatable_write_that_is_passed_on_is_acknowledged_in_every_order() {
     let mut counts = [0; 3];
     let walks = explore(|choices| {
@@ -124,6 +126,7 @@ fn a_repeatable_write_that_is_passed_on_is_acknowledged_in_every_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_plain_delete_replaces_what_other_owners_have_in_every_order() {
     let (mut written, mut refused) = (0, 0);
     let walks = explore(|choices| {

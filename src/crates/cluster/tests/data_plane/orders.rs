@@ -216,6 +216,7 @@ fn merged<'a>(objects: impl Iterator<Item = &'a Object>) -> Object {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_get_of_three_copies_in_every_order_with_every_loss() {
     let states = states();
     let (mut walks, mut stale) = (0, 0);

@@ -292,6 +292,7 @@ fn played(script: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_script_plays_as_written() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts/data_plane");
     let mut paths: Vec<_> = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();

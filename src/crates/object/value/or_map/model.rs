@@ -255,6 +255,7 @@ fn violation(seed: u64) -> Option<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_histories_keep_the_promises() {
     let histories = std::env::var("ANNULUS_HISTORIES").map_or(HISTORIES, |count| count.parse().unwrap());
     let mut violations: Vec<_> = (0..histories).filter_map(violation).take(20).collect();
@@ -264,6 +265,7 @@ fn random_histories_keep_the_promises() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_histories_find_the_deliberate_bugs() {
     for bug in [
         Mutation::NewestVersionOnly,

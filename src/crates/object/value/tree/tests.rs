@@ -320,12 +320,14 @@ fn histories_pass() -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_tree_follows_its_model_through_failed_writes_and_missed_checkpoints() {
     histories_pass().unwrap();
 }
 
 #[cfg(feature = "mutations")]
 #[test]
+#[ignore = "slow"]
 fn the_histories_catch_each_deliberate_bug() {
     for bug in [
         Mutation::PageVersionUnchecked,
@@ -353,6 +355,7 @@ fn stored(of_type: CollectionType, count: usize, sizes: PageSizes) -> (Tree, Rep
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_of_a_large_collection_reads_and_logs_little() {
     for of_type in CollectionType::ALL {
         let (mut tree, replicas) = stored(of_type, 100_000, PageSizes::of(of_type, 1024));
@@ -386,6 +389,7 @@ fn removing_half_of_the_elements_takes_constant_work_for_each_page() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sparse_pages_are_joined() {
     for (of_type, is_bulk) in CollectionType::ALL.into_iter().flat_map(|of_type| [(of_type, false), (of_type, true)]) {
         let (mut tree, replicas) = stored(of_type, 20_000, PageSizes::of(of_type, 512));
@@ -482,6 +486,7 @@ fn a_push_does_not_log_its_large_neighbour() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_salvage_keeps_the_elements_of_all_other_pages() {
     for of_type in CollectionType::ALL {
         let (whole, replicas) = stored(of_type, 300, TINY);

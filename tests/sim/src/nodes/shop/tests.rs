@@ -15,6 +15,7 @@ const SHORT: Case = Case {
 };
 
 #[test]
+#[ignore = "slow"]
 fn robots_and_faults_make_versions_and_lose_nothing() {
     let results = SHORT.run(1).unwrap();
     assert!(results["reads"][1] != 0 && results["lost"] == 0, "{results}");
@@ -22,12 +23,14 @@ fn robots_and_faults_make_versions_and_lose_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sets_that_the_store_merges_lose_nothing() {
     let results = Case { merger: Merger::Store, ..SHORT }.run(1).unwrap();
     assert!(results["failed"].as_u64().unwrap() < 20 && results["lost"] == 0, "{results}");
 }
 
 #[test]
+#[ignore = "slow"]
 fn last_writer_wins_loses_items() {
     let case = Case { policy: Some("conflicts lww"), updates: 300, has_faults: false, ..SHORT };
     assert_ne!(case.run(1).unwrap()["lost"], 0);

@@ -10,6 +10,7 @@ use crate::clock::SECOND;
 const PAST_PURGE: u64 = 15 * SECOND;
 
 #[test]
+#[ignore = "slow"]
 fn a_cut_off_cart_takes_a_sliding_expiry() {
     let (mut world, [minority, majority, _]) = split_carts("HSET cart:1 old 1; EXPIRE cart:1 10");
     for count in 1..=100 {
@@ -61,6 +62,7 @@ fn both(members: &str, seconds: usize) -> [(String, usize); 2] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_addition_outlives_the_old_expiry_if_the_other_side_has_extended_it() {
     let outcome = || outcomes("SADD $k new", "EXPIRE $k 500", "PING");
     assert_eq!(outcome(), both("new old", 500));
@@ -69,6 +71,7 @@ fn an_addition_outlives_the_old_expiry_if_the_other_side_has_extended_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_cart_gains_no_expired_addition() {
     let outcome = || outcomes("PING", "SADD $k expired", "SADD $k new");
     assert_eq!(outcome(), both("new", 0));
@@ -77,6 +80,7 @@ fn a_new_cart_gains_no_expired_addition() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_earlier_expiry_removes_only_what_was_added_before_it() {
     assert_eq!(outcomes("EXPIRE $k 500", "EXPIRE $k 2", "PING"), both("", 0));
     let outcome = || outcomes("EXPIRE $k 500", "EXPIRE $k 2", "SADD $k new");
@@ -86,11 +90,13 @@ fn an_earlier_expiry_removes_only_what_was_added_before_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_later_of_two_extensions_holds() {
     assert_eq!(outcomes("EXPIRE $k 900", "EXPIRE $k 500", "PING"), both("old", 900));
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_expired_cart_is_purged_once_the_gc_horizon_has_passed_it() {
     let (mut world, _) = split_carts("SADD cart:1 old; EXPIRE cart:1 1");
     world.reconnect();

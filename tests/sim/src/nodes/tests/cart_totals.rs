@@ -29,6 +29,7 @@ fn count_after_doubt() -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_removal_subtracts_no_increment_that_was_never_committed() {
     assert_eq!(count_after_doubt(), bulk("100"));
     let _on = switch(Some(Mutation::ProposerIdKeptAfterDoubt));

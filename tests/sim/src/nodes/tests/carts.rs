@@ -15,6 +15,7 @@ use crate::nodes::World;
 use crate::nodes::shape::Shape;
 
 #[test]
+#[ignore = "slow"]
 fn a_fallback_removes_an_element_that_only_another_fallback_has() -> Outcome {
     let (mut world, replicas) = World::founded(Shape { founders: 5, machines: 5, ..three_nodes() }, "k")?;
     let others: Vec<usize> = (0..5).filter(|node| !replicas.contains(node)).collect();
@@ -80,6 +81,7 @@ fn cut_increment_counts_twice() -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_in_doubt_is_not_deferred_too() {
     assert!(!cut_increment_counts_twice());
     let _on = switch(Some(Mutation::DeferAfterDoubt));
@@ -106,6 +108,7 @@ fn deferred_deletes_and_expiries_hold() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_side_that_has_not_seen_a_cart_only_shortens_its_expiry() {
     for (blind, seconds) in [
         ("SADD cart:1 b", 5000),
@@ -172,6 +175,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cut_off_cart_takes_any_number_of_writes_in_the_space_of_its_contents() {
     let (mut world, [minority, majority, _]) = split_carts("HSET cart:1 milk 0");
     let sizes = [100..140, 140..200].map(|numbers| {
@@ -206,6 +210,7 @@ fn count_after_partial_fold(mut world: World, [minority, majority, _]: [Client; 
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_rest_of_a_run_counts_once() {
     let count = |between| {
         let (world, clients) = split_carts("HSET cart:1 tea 1");
@@ -221,6 +226,7 @@ fn the_rest_of_a_run_counts_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_rest_of_a_run_counts_once_in_a_tree() {
     let mut world = World::scripted(three_nodes());
     world.machines[0].sizes.cache_bytes = 1 << 20;

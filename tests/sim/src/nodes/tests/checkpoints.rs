@@ -71,6 +71,7 @@ fn only_the_first_of_the_writers_checkpoints() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_succeeds_although_other_nodes_fill_the_log_after_each_checkpoint() -> Outcome {
     let mut world = founded(5)?;
     let clients: Vec<Client> = (0..5).map(|node| world.client(node, 0)).collect();
@@ -81,6 +82,7 @@ fn a_write_succeeds_although_other_nodes_fill_the_log_after_each_checkpoint() ->
 
 /// Each element has a page, which a replica would pop before another node has fetched it.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_is_no_replica_gets_a_share_of_the_pops() -> Outcome {
     let mut world = founded(5)?;
     let first = world.replicas_of("k")[0];

@@ -70,6 +70,7 @@ fn reads_skip_expired_fields_and_write_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn watch_sees_each_expiry_of_a_field() {
     for (nodes, count) in [1, 3].into_iter().flat_map(|nodes| SIZES.map(|count| (nodes, count))) {
         for exec in ["MULTI; HEXISTS k kept; EXEC", "MULTI; INCR a; INCR b; EXEC"] {
@@ -126,6 +127,7 @@ fn a_hash_expires_with_its_last_field() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_sweeper_removes_the_expired_fields_of_a_cold_hash_on_full_nodes() {
     for nodes in [1, 3] {
         let (mut world, clients) = founded(nodes);
@@ -209,6 +211,7 @@ fn a_hash_keeps_its_field_expiries_when_its_keyspace_begins_to_merge() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_a_write_of_fields_outlasts_a_concurrent_delete() {
     for (count, command, exists) in
         [(200, None, ":0"), (2, Some("EXPIRE k 1000"), ":0"), (2, Some("HSET k kept v; EXPIRE k 1000"), ":1")]

@@ -81,6 +81,7 @@ fn errors_of(mut world: World, interval: Instant, commands: &[&str]) -> Outcome<
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_command_fails_while_one_node_grows() -> Outcome {
     for (machines, interval_ms) in [(3, 50), (3, 300), (5, 10)] {
         assert_eq!(
@@ -93,6 +94,7 @@ fn no_command_fails_while_one_node_grows() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn routes_that_change_in_the_middle_of_a_round_leave_it_in_doubt() -> Outcome {
     let _on = switch(Some(Mutation::RoutesChangeMidRound));
     assert!(errors_while_growing(3, 300 * MILLISECOND)?.iter().any(|error| error.contains("-INDOUBT")));
@@ -100,6 +102,7 @@ fn routes_that_change_in_the_middle_of_a_round_leave_it_in_doubt() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_round_that_outlasts_the_drain_of_its_acceptors_is_prepared_again() -> Outcome {
     let doubts = || -> Outcome<usize> {
         let mut count = 0;

@@ -86,6 +86,7 @@ fn pop_beside_producers(nodes: usize, full: usize, fullness: Fullness) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pops_are_served_beside_refused_pushes() {
     for fullness in LIMITS {
         for (nodes, full) in [(1, 1), (3, 3), (4, 2)] {
@@ -161,12 +162,14 @@ fn pop_through_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_disks_do_not_slow_pops_down() {
     pop_through_all_nodes();
     assert_catches(pop_through_all_nodes, Mutation::FullAcceptorDoesNotPropose, "pops ");
 }
 
 #[test]
+#[ignore = "slow"]
 fn beyond_the_last_watermark_recycled_segments_serve_every_pop() {
     let (mut world, clients, _) = with_jobs(3);
     let more_jobs: String = (JOBS..3 * JOBS).map(|job| format!(" {job}")).collect();
@@ -225,6 +228,7 @@ fn write_beside_full_replica(place: usize, fullness: Fullness) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_minority_refuses_no_write_and_takes_no_new_key() {
     for fullness in LIMITS {
         (0..2).for_each(|place| write_beside_full_replica(place, fullness));

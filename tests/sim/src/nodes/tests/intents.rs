@@ -210,6 +210,7 @@ fn a_deferred_write_outlasts_a_commit_and_a_rollback() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rollback_undoes_no_concurrent_write() {
     let script = || {
         for (conflicts, write, value) in
@@ -266,6 +267,7 @@ fn transactions_go_on_while_their_keys_and_commit_records_move() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_cluster_drains_a_queue_by_moves() {
     let script = || {
         for fullness in [Fullness::Memory, Fullness::Disk] {
@@ -286,6 +288,7 @@ fn a_full_cluster_drains_a_queue_by_moves() {
 
 /// A SET comes a little later each time, until it aborts the batch, whose next attempt fails its WATCH.
 #[test]
+#[ignore = "slow"]
 fn a_rollback_finds_the_pages_of_its_tree() {
     let script = || {
         let (mut world, [client, other, _]) = prepared(three_nodes(), "SET a 1");
@@ -311,6 +314,7 @@ fn a_rollback_finds_the_pages_of_its_tree() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_tree_of_a_key_that_always_has_an_intent_is_freed() {
     let script = || {
         let (mut world, [client, ..]) = prepared(Shape { latency: 5 * MILLISECOND, ..three_nodes() }, "SET a 1");

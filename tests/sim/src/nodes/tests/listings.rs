@@ -91,6 +91,7 @@ fn lists_exactly_beside_a_stale_replica(seed: usize, bug: Option<Mutation>) -> b
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stale_replica_neither_hides_a_new_key_nor_shows_a_deleted_one() {
     (0..4).for_each(|seed| assert!(lists_exactly_beside_a_stale_replica(seed, None), "seed {seed}"));
     for bug in
@@ -130,6 +131,7 @@ fn range(world: &mut World, client: Client) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_key_is_shown_once_on_every_base_port() {
     let (mut world, clients, keys) = fill(cluster::<4>(2));
     for client in clients {
@@ -202,6 +204,7 @@ fn every_port_shows_everything_where_nobody_is_announced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_keys_and_slots_are_found_wherever_they_are() {
     let (mut world, clients, keys) = fill(cluster::<4>(1));
     let mut seen = BTreeSet::new();
@@ -320,6 +323,7 @@ fn an_emptied_collection_is_no_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_node_of_a_cluster_serves_every_database() {
     let (mut world, clients) = cluster::<4>(2);
     let mut expected = Vec::new();
@@ -394,6 +398,7 @@ fn flushdb_finds_the_only_replica_of_a_key_on_any_core() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_cores_list_over_the_links_of_their_partitions() {
     const CORES: u16 = 8;
     let (mut world, _, keys) = fill(cluster::<3>(CORES));
@@ -460,6 +465,7 @@ fn ranges_exactly_beside_a_stale_replica(bug: Option<Mutation>) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_range_is_a_quorum_read() {
     assert!(ranges_exactly_beside_a_stale_replica(None));
     for bug in [Mutation::ListingDropsDisputedKeys, Mutation::ListingKeepsDisputedKeys] {

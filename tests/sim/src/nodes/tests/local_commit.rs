@@ -353,6 +353,7 @@ fn a_tree_that_is_evicted_while_it_is_locked_stays_evicted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_crashes_and_failed_writes_keep_each_job_once() {
     for (seed, shape) in (1..).zip([durable(), interval()]) {
         let (mut node, mut random) = (Standalone::with_jobs(shape), Random::new(seed, Consumer::Workload, 0));
@@ -398,6 +399,7 @@ fn a_value_that_one_core_cannot_store_changes_no_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_job_moves_across_a_flush() {
     assert_catches(Mutation::BarrierWithoutDrain, "survive", || {
         for shape in [durable(), interval(), memory()] {
@@ -429,6 +431,7 @@ fn a_flush_keeps_the_redo_record_of_a_read_only_core() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_has_each_transaction_whole() {
     assert_catches(Mutation::BarrierWithoutDrain, "not atomic", || {
         for shape in [durable(), interval()] {
@@ -462,6 +465,7 @@ fn a_shutdown_leaves_no_redo_record() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn transactions_go_on_across_a_first_join() {
     let mut node = Standalone::with_jobs(Shape { machines: 3, ..durable() });
     node.world.machines[0].slow_disk = (node.world.now + SECOND, 20 * MILLISECOND);

@@ -118,6 +118,7 @@ fn a_script_moves_to_the_thread_and_ends_at_its_time_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_short_script_or_a_transaction_does_not_run_again_for_each_page() {
     let (mut world, replicas) = World::founded(Shape { founders: 5, machines: 5, ..three_nodes() }, "k").unwrap();
     let clients: [Client; 5] = std::array::from_fn(|node| world.client(node, 0));

@@ -88,6 +88,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scattered_writes_store_few_pages_and_survive_a_power_loss() -> Outcome {
     for nodes in [1, 3] {
         let all = Vec::from_iter(0..nodes);
@@ -109,6 +110,7 @@ fn scattered_writes_store_few_pages_and_survive_a_power_loss() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_writer_stores_its_own_segments() -> Outcome {
     let mut world = founded(3)?;
     let mut players = Players::on(&mut world, &[0, 1, 2].repeat(16));
@@ -121,6 +123,7 @@ fn each_writer_stores_its_own_segments() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn transactions_change_a_tree_with_a_long_log() -> Outcome {
     for nodes in [1, 3] {
         let mut world = founded(nodes)?;
@@ -140,6 +143,7 @@ fn transactions_change_a_tree_with_a_long_log() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_log_of_an_idle_tree_becomes_short_also_after_a_restart() -> Outcome {
     for (nodes, restarts) in [(1, false), (1, true), (3, false), (3, true)] {
         let mut world = founded(nodes)?;
@@ -160,6 +164,7 @@ fn the_log_of_an_idle_tree_becomes_short_also_after_a_restart() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_setting_ends_a_long_log_under_load() -> Outcome {
     let mut world = founded(3)?;
     let mut players = Players::on(&mut world, &[0, 1, 2]);
@@ -186,6 +191,7 @@ fn least_share() -> Outcome<usize> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_without_a_copy_follows_a_busy_log() -> Outcome {
     let share = least_share()?;
     let _switched = switch(Some(Mutation::SegmentFetchEndsRound));
@@ -195,6 +201,7 @@ fn a_node_without_a_copy_follows_a_busy_log() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_busy_tree_answers_within_a_second_after_its_first_acceptor_is_killed() -> Outcome {
     let mut world = founded(3)?;
     let replicas = world.replicas_of("k");
@@ -209,6 +216,7 @@ fn a_busy_tree_answers_within_a_second_after_its_first_acceptor_is_killed() -> O
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_log_stays_short_until_the_last_upgrade() {
     let segments = || -> Outcome<u64> {
         let mut world = World::scripted(three_nodes());
@@ -223,6 +231,7 @@ fn a_log_stays_short_until_the_last_upgrade() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeds_with_large_collections_are_clean() {
     let segments = TREE_SEEDS.take(12).map(|seed| {
         let mut world = World::with_trees(seed, &Options::whole_nodes());

@@ -19,6 +19,7 @@ fn the_table_holds_whichever_side_has_the_majority() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_table_holds_past_the_sibling_limit() -> Outcome {
     check_all_rows(1)
 }

@@ -128,6 +128,7 @@ fn commands_that_wait_for_pages_or_a_thread_are_announced_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeds_with_events_fields_and_libraries_are_clean() {
     for seed in NOTIFICATION_SEEDS.take(4) {
         let report = run(seed, &Options::whole_nodes());
@@ -137,6 +138,7 @@ fn seeds_with_events_fields_and_libraries_are_clean() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn libraries_outlast_a_lost_disk() {
     let options = Options { kinds: Kinds::of(&[Kind::Wipe]), ..Options::whole_nodes() };
     let has_lost_disk = |seed| {
@@ -148,6 +150,7 @@ fn libraries_outlast_a_lost_disk() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_checker_of_the_seeded_workload_finds_a_bug() {
     for (mutation, finding) in [
         (Mutation::EventBeforeCommit, "an event too many"),
@@ -195,6 +198,7 @@ fn check_expiry<const NODES: usize>() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_expiry_is_announced_once() {
     check_expiry::<1>();
     check_expiry::<3>();
@@ -213,6 +217,7 @@ fn an_expiry_precedes_the_write_that_meets_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expired_fields_are_announced_when_they_are_removed() {
     let (mut world, _) = World::founded(three_nodes(), "large").unwrap();
     let client = world.client(0, 0);

@@ -79,6 +79,7 @@ fn read_beside_later_write(has_cache: bool) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_later_write_of_another_client_does_not_pass_for_the_own() {
     assert_eq!(read_beside_later_write(true), array(&["milk", "bread"]));
     assert!(is_refused(&read_beside_later_write(false)));
@@ -104,6 +105,7 @@ fn read_after_two_coordinators(has_cache: bool) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_read_covers_the_writes_of_all_coordinators() {
     assert!(read_after_two_coordinators(true).ends_with("$5 bread $4 milk"));
     assert!(is_refused(&read_after_two_coordinators(false)));
@@ -130,6 +132,7 @@ fn write_and_change_sides(has_majority: bool) -> Shop {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deferred_writes_follow_their_client_to_other_replicas_and_count_once() {
     for has_majority in [false, true] {
         let mut shop = write_and_change_sides(has_majority);
@@ -182,6 +185,7 @@ fn read_after_purge() -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_purged_write_is_not_missed() {
     assert_eq!(read_after_purge(), "$-1");
     let _on = switch(Some(Mutation::PurgedCartWriteChecked));

@@ -52,6 +52,7 @@ fn a_session_is_prolonged_where_most_copies_are_away() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_expire_does_not_undo_a_delete_on_the_other_side_of_a_split() {
     let sides = (0..3).flat_map(|reader| [(reader, (0, 1)), (reader, (1, 0))]);
     let histories: [&[&str]; 3] = [&[], &["APPEND session a"], &["SET session bob XX EX 100", "EXPIRE session 200"]];
@@ -347,6 +348,7 @@ fn values_lost_beside(transaction: &str) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_transaction_drops_no_value_of_dyn_put_that_it_has_not_changed() {
     let renewal = "MULTI; EXPIRE k 1000; INCR other; EXEC";
     for transaction in [renewal, "MULTI; INCR other; PERSIST k; EXEC", "MULTI; GET k; INCR other; EXEC"] {
@@ -386,6 +388,7 @@ fn value_outlives_set() -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_set_during_a_transaction_replaces_a_value_of_dyn_put() {
     assert!(!value_outlives_set());
     let _on = switch(Some(Mutation::ImageOutlivesSet));
@@ -406,6 +409,7 @@ fn outlast_newer_sibling<const NODES: usize>() -> [String; 2] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_value_of_dyn_put_outlasts_a_newer_sibling_that_expires() {
     let expected = [bulk("milk"), "milk".into()];
     assert_eq!(outlast_newer_sibling::<1>(), expected);

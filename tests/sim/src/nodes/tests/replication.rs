@@ -21,6 +21,7 @@ fn a_node_that_is_cut_off_serves_if_it_is_told_to() {
 
 /// More keys than the protocol has room for: the rest of the command waits, and nobody is refused.
 #[test]
+#[ignore = "slow"]
 fn a_command_on_more_keys_than_there_is_room_for_is_served() {
     for cores in [1, 2] {
         let (mut world, [client, ..]) = cluster::<3>(cores);
@@ -35,6 +36,7 @@ fn a_command_on_more_keys_than_there_is_room_for_is_served() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_one_node_took_every_node_gives() {
     let (mut world, clients) = cluster::<3>(2);
     for number in 0..50 {

@@ -105,16 +105,19 @@ fn assert_served(cart_nodes: Range<usize>, other_nodes: Range<usize>, fault: imp
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_paused_node() {
     assert_served(1..5, 1..5, |world| world.machines[0].paused_until = world.now + FAULT);
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_isolated_node() {
     assert_served(0..5, 1..5, |world| cut_for(world, &[0], FAULT));
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_hears_nothing() {
     assert_served(0..5, 1..5, |world| {
         for from in 1..5 {
@@ -124,6 +127,7 @@ fn a_node_that_hears_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_nodes_split_from_three() {
     assert_served(0..5, 0..0, |world| cut_for(world, &[0, 1], FAULT));
 }
@@ -138,6 +142,7 @@ fn assert_no_false_alarm(mut world: World) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_disks_defer_no_write_and_make_no_hint() {
     let (mut world, _) = five_nodes(CART);
     for machine in &mut world.machines {
@@ -147,6 +152,7 @@ fn slow_disks_defer_no_write_and_make_no_hint() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn distant_zones_defer_no_write_and_make_no_hint() {
     let distances = [75 * MILLISECOND; 3];
     let mut world =
@@ -156,6 +162,7 @@ fn distant_zones_defer_no_write_and_make_no_hint() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_a_long_stall_of_one_node_makes_hints() {
     for (stall_ms, makes_hints) in [(110, false), (200, false), (800, true)] {
         let (mut world, _) = five_nodes(CART);

@@ -163,6 +163,7 @@ fn snapshot_of_distant_replica() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_delays_the_checkpoints_that_overtake_it() {
     assert_catches(snapshot_of_distant_replica, Mutation::SnapshotDelaysNoCheckpoint, "outpaced");
 }
@@ -195,6 +196,7 @@ fn restore_with_fallback(cores: u16) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restored_fallback_hands_off_no_part_of_a_tree() -> Outcome {
     assert_catches(|| restore_with_fallback(1), Mutation::RestoreKeepsPaxosHints, TORN);
     restore_with_fallback(2)

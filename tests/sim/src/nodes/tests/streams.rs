@@ -239,6 +239,7 @@ fn consumers_drain_a_full_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_node_limits_pending_entries_and_consumers() {
     for (fullness, refusal) in [(Fullness::Memory, "-OOM"), (Fullness::Disk, "-MISCONF")] {
         let (mut world, replicas) = World::founded(three_nodes(), "s").unwrap();
@@ -328,6 +329,7 @@ fn streams_wait_for_the_last_upgrade() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeds_with_streams_are_clean() {
     for seed in STREAM_SEEDS.take(6) {
         let report = run(seed, &Options::whole_nodes());

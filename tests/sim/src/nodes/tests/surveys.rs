@@ -168,6 +168,7 @@ fn moves_follow_a_join() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn surveys_and_traces_end_under_faults_and_change_no_reply() -> Outcome {
     let commands =
         ["ADMIN TOP", "ADMIN MOVES", "ADMIN SLOW", "ADMIN KEY ~k0", "TRACE GET ~k0", "TRACE INCR n", "TRACE SET s 1"];

@@ -69,6 +69,7 @@ fn assert_catches(bug: Mutation, execution: impl Fn() -> (String, u64), is_good:
 }
 
 #[test]
+#[ignore = "slow"]
 fn requests_in_flight_are_served_at_the_cut_off() {
     for (policy, after_ms) in [(CART, 125), ("preset cart", 1000)] {
         for side in [&[0][..], &[0, 1]] {
@@ -130,6 +131,7 @@ fn a_write_is_not_forwarded_to_a_replica_that_has_fallen_silent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_acceptor_releases_a_holder_that_hears_nothing() {
     let execution = || {
         let (mut world, [first, .., holder]) = five_nodes("w 2");

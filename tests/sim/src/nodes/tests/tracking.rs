@@ -96,6 +96,7 @@ fn track_every_read<const NODES: usize>() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_read_is_invalidated_once() {
     track_every_read::<1>();
     track_every_read::<4>();
@@ -123,6 +124,7 @@ fn follow_options<const NODES: usize>() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_options_choose_the_keys() {
     follow_options::<1>();
     follow_options::<4>();
@@ -192,6 +194,7 @@ fn a_write_between_a_read_and_its_registration_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_registration_or_report_invalidates_everything() {
     for loses_reports in [false, true] {
         holds_unless(Mutation::GapIgnored, || {
@@ -208,6 +211,7 @@ fn a_lost_registration_or_report_invalidates_everything() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_is_cut_off_lets_nothing_stay_cached() {
     let execution = |options: &str| {
         let (mut world, _) = cluster::<3>(1);
@@ -241,6 +245,7 @@ fn a_replica_that_stays_away_empties_the_caches_only_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_broadcast_covers_an_expiry_that_only_an_unreachable_member_knows() {
     for unreachable in [&[0][..], &[0, 2]] {
         let (mut world, [writer, other, _]) = cluster::<3>(1);
@@ -255,6 +260,7 @@ fn a_broadcast_covers_an_expiry_that_only_an_unreachable_member_knows() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_burst_on_a_healthy_link_empties_no_cache() {
     let (mut world, [operator, ..]) = cluster::<3>(1);
     let reader = world.tracking_client(0, "");
@@ -269,6 +275,7 @@ fn a_burst_on_a_healthy_link_empties_no_cache() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_change_of_replicas_invalidates_their_keys() {
     holds_unless(Mutation::WatchOutlivesReplica, || {
         let (mut world, outsider, writer) = with_outsider(three_nodes());
@@ -311,6 +318,7 @@ fn a_client_that_delays_a_shutdown_still_gets_invalidations() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_expiry_invalidates() {
     for (options, read) in [("", "TTL k"), ("BCAST", "GET k"), ("BCAST", "MULTI; GET k; INCR n; EXEC")] {
         holds_unless(Mutation::ExpiryNotInvalidated, || {
@@ -363,6 +371,7 @@ fn a_full_table_invalidates_the_keys_that_it_drops() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_seeded_workload_is_clean_and_finds_stale_values() {
     let seeds = || TRACKING_SEEDS.take(40);
     for seed in seeds().take(4) {

@@ -27,6 +27,7 @@ fn keeps_its_place(world: &mut World) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_escalated_script_keeps_its_place_on_its_declared_key() {
     assert!(keeps_its_place(&mut cluster::<1>(2).0));
     let (mut world, _) = cluster::<3>(2);
@@ -54,6 +55,7 @@ fn pipeline_is_ordered<const NODES: usize>() -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn transactions_keep_their_order_with_the_other_commands_of_a_connection() {
     assert!(pipeline_is_ordered::<1>() && pipeline_is_ordered::<3>());
     let _switched = switch(Some(Mutation::TransactionUnordered));
@@ -94,6 +96,7 @@ fn the_messages_of_scripts_keep_their_order_on_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_script_lists_the_keys_of_all_cores_and_nodes() {
     for mut world in [cluster::<1>(2).0, cluster::<4>(2).0] {
         let client = world.client(0, 0);
@@ -104,6 +107,7 @@ fn a_script_lists_the_keys_of_all_cores_and_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_a_majority_only_released_forms_run_key_by_key() {
     let (mut world, [client, ..]) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
     let watcher = world.client(0, 0);
@@ -137,6 +141,7 @@ fn exec_cut_off_after(delay: u64) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_commit_in_doubt_is_not_repeated_key_by_key() {
     // A binary search for the moment between the intents and the commit.
     let (mut early, mut late) = (0, SECOND / 32);
@@ -154,6 +159,7 @@ fn a_commit_in_doubt_is_not_repeated_key_by_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pipelined_multi_beyond_a_limit_runs_key_by_key_in_its_place() {
     let order = || {
         let (mut world, [client]) = cluster::<1>(2);
@@ -207,6 +213,7 @@ fn assert_listings_keep_their_place<const NODES: usize>(mode: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_listing_in_a_multi_sees_no_later_write() {
     for mode in ["auto", "per-key"] {
         assert_listings_keep_their_place::<1>(mode);

@@ -3,6 +3,7 @@
 use super::scripted::{cluster, cluster_with};
 
 #[test]
+#[ignore = "slow"]
 fn of_clients_that_watch_one_key_on_all_nodes_one_writes_it() {
     let (mut world, clients) = cluster::<4>(2);
     for round in 1..=20 {
@@ -14,6 +15,7 @@ fn of_clients_that_watch_one_key_on_all_nodes_one_writes_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nobody_comes_between_the_commands_of_one_key() {
     let (mut world, clients) = cluster::<4>(2);
     let script = "EVAL return{redis.call('incr',KEYS[1]),redis.call('incr',KEYS[1])} 1 n";
@@ -27,6 +29,7 @@ fn nobody_comes_between_the_commands_of_one_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_clients_that_want_a_common_key_one_gets_all_and_the_others_none() {
     let (mut world, clients) = cluster::<3>(2);
     for round in 0..20 {
@@ -38,6 +41,7 @@ fn of_clients_that_want_a_common_key_one_gets_all_and_the_others_none() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_most_owners_a_transaction_sets_but_does_not_count() {
     let (mut world, clients) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
     world.ask(clients[0], "SET n 1");
@@ -50,6 +54,7 @@ fn without_most_owners_a_transaction_sets_but_does_not_count() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_script_that_does_not_end_is_ended_and_changes_nothing() {
     let (mut world, clients) = cluster::<3>(2);
     let script = "EVAL redis.call('set',KEYS[1],9)repeat(type)(1)until(false) 1 n";

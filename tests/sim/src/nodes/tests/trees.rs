@@ -105,6 +105,7 @@ fn lose_power_after_trim() -> Outcome<World> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pages_are_on_stable_storage_before_their_patches_are_trimmed() {
     assert_catches(|| lose_power_after_trim()?.expect_list(0..700), Mutation::PagesNotStable, TORN);
 }
@@ -127,6 +128,7 @@ fn sweep_beside_delete_in_doubt() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_sweeper_keeps_a_tree_whose_delete_in_doubt_loses() {
     assert_catches(sweep_beside_delete_in_doubt, Mutation::SweepWithoutFence, TORN);
 }
@@ -140,11 +142,13 @@ fn flush_during_checkpoint() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn flushall_removes_the_pages_that_are_written_during_it() {
     assert_catches(flush_during_checkpoint, Mutation::PageWithoutBirth, LEAKED);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_standalone_node_keeps_its_trees_through_the_first_join() -> Outcome {
     let mut world = World::scripted(Shape { founders: 1, ..three_nodes() });
     world.start(0);
@@ -185,6 +189,7 @@ fn a_standalone_node_keeps_its_trees_through_the_first_join() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_salvage_asks_every_replica_and_leaves_a_whole_tree() -> Outcome {
     let switched = switch(Some(Mutation::PagesNotStable));
     let mut world = lose_power_after_trim()?;
@@ -208,6 +213,7 @@ fn a_salvage_asks_every_replica_and_leaves_a_whole_tree() -> Outcome {
 
 /// The minority has the packed set and a policy that merges. The majority has neither, and makes the set a tree.
 #[test]
+#[ignore = "slow"]
 fn deferred_writes_are_folded_into_a_tree() -> Outcome {
     let (mut world, [first, second, third]) = World::founded(three_nodes(), "k")?;
     (0..3).try_for_each(|node| world.script(node, "CONFIG SET page-size 32").map(drop))?;
@@ -239,6 +245,7 @@ fn deferred_writes_are_folded_into_a_tree() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_disks_serve_the_pages_that_are_not_loaded() -> Outcome {
     let (mut world, [first, ..]) = World::founded(three_nodes(), "k")?;
     world.push_and_trim(first, 0..600)?;
@@ -253,6 +260,7 @@ fn full_disks_serve_the_pages_that_are_not_loaded() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_checkpoint_that_loses_its_majority_keeps_its_patches() -> Outcome {
     let (mut world, [first, second, third]) = World::founded(three_nodes(), "k")?;
     world.begin_checkpoint(first, 600)?;
@@ -284,6 +292,7 @@ fn a_checkpoint_whose_log_write_fails_keeps_its_patches() -> Outcome {
 
 /// The first replica is cut off as soon as it knows the flush marker, and the others go on storing pages.
 #[test]
+#[ignore = "slow"]
 fn flushall_removes_the_pages_that_the_first_replica_does_not_purge() -> Outcome {
     let (mut world, [first, second, third]) = World::founded(three_nodes(), "k")?;
     world.machines.iter_mut().for_each(|machine| machine.slow_disk = (LASTING, 100 * MILLISECOND));
@@ -300,6 +309,7 @@ fn flushall_removes_the_pages_that_the_first_replica_does_not_purge() -> Outcome
 
 /// A node's pages wait in its queue for longer than the sweeper takes to free their trees. Then its links recover.
 #[test]
+#[ignore = "slow"]
 fn a_late_checkpoint_of_a_deleted_tree_leaves_no_pages_when_its_node_crashes() -> Outcome {
     let (mut world, writer, replica) = slow_checkpoints(16, 800 * MILLISECOND)?;
     world.script(replica, &(0..16).fold("DEL".to_owned(), |command, list| format!("{command} {{k}}{list}")))?;
@@ -313,6 +323,7 @@ fn a_late_checkpoint_of_a_deleted_tree_leaves_no_pages_when_its_node_crashes() -
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_checkpoint_renews_its_anchor_and_succeeds() -> Outcome {
     let (mut world, ..) = slow_checkpoints(12, 300 * MILLISECOND)?;
     world.run_until(world.now + 5 * SECOND)?;

@@ -179,6 +179,7 @@ fn batches_that_lock_in_opposite_orders_end_before_any_timeout() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_batch_that_has_lost_a_read_lock_runs_again_and_writes_once() {
     let bugs = [
         (Mutation::ReadsNotValidated, "10 111"),
@@ -209,6 +210,7 @@ fn a_write_in_doubt_stays_once_a_transaction_has_read_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_transaction_that_sees_a_set_sees_the_one_before() {
     for (call, correct, wrong) in [("GET", "20 30", "10 30"), ("INCR", "21 30", "11 30")] {
         check(correct, &[(Mutation::PlainWriteIgnored, wrong)], || {
@@ -265,6 +267,7 @@ fn a_watch_outlasts_conflicts_on_another_key_and_tolerates_no_set_of_its_own() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_batch_whose_intent_is_lost_runs_again() {
     check("9 11", &[(Mutation::CommitBeforeIntents, "10 11")], || {
         let mut stage = Stage::new([1, 1]);
@@ -289,6 +292,7 @@ fn a_batch_cannot_commit_after_a_reader_has_rolled_it_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_commit_in_doubt_takes_effect_once() {
     check("9 11", &[(Mutation::DoubtCountsAsAbort, "108 11")], || {
         let mut stage = Stage::new([1, 1]);
@@ -300,6 +304,7 @@ fn a_commit_in_doubt_takes_effect_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_commit_that_was_swept_meanwhile_stays_in_doubt() {
     check("-INDOUBT, 9 11", &[(Mutation::ForgottenCountsAsAbort, "8 12, 8 12")], || {
         let mut stage = Stage::with_flags([1, 1], &[("deadline", "10s")]);
@@ -313,6 +318,7 @@ fn a_commit_that_was_swept_meanwhile_stays_in_doubt() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_entry_on_one_replica_is_chosen_before_it_counts() {
     check("109 11", &[(Mutation::OutcomeFromQuorumRead, "109 10")], || {
         let mut stage = Stage::new([1, 1]);
@@ -337,6 +343,7 @@ fn a_commit_outlives_the_memory_of_its_coordinator() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rollback_hides_no_set() {
     check("50 10", &[(Mutation::ImageGetsNewBirth, "10 10")], || {
         let mut stage = Stage::new([1, 1]);
@@ -359,6 +366,7 @@ fn a_get_shows_an_acknowledged_transaction() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_get_shows_nothing_of_a_coordinator_that_died_before_its_commit() {
     check("10", &[(Mutation::GetShowsAfter, "9")], || {
         let mut stage = Stage::new([0, 1]);
@@ -374,6 +382,7 @@ fn a_get_shows_nothing_of_a_coordinator_that_died_before_its_commit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_get_that_the_cleanup_overtakes_reads_again() {
     check("9", &[(Mutation::GetTrustsMissingEntry, "10")], || {
         let mut stage = Stage::committed();
@@ -395,6 +404,7 @@ fn an_entry_stays_after_a_failed_cleanup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_on_one_replica_hides_no_intent_from_the_cleanup() {
     check("109 11", &[(Mutation::CleanupTrustsQuorumRead, "10 11")], || {
         let mut stage = Stage::committed();

@@ -66,6 +66,7 @@ fn missed_changes<const NODES: usize>() -> Vec<&'static str> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_key_that_is_created_and_removed_fails_the_transaction() {
     for script in [missed_changes::<1>, missed_changes::<4>] {
         assert_eq!(script(), [""; 0]);
@@ -100,6 +101,7 @@ fn commit_on_untouched_keys<const NODES: usize>() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_untouched_absent_key_fails_no_transaction() {
     commit_on_untouched_keys::<1>();
     commit_on_untouched_keys::<4>();
@@ -125,6 +127,7 @@ fn commits_after(shape: Shape, events: fn(&mut World, Client)) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_value_is_noticed_before_it_is_purged() {
     assert!(!commits_after(three_nodes(), |world, writer| {
         world.ask_on(writer, "SET @ 1 PX 5", "k");
@@ -133,6 +136,7 @@ fn a_value_is_noticed_before_it_is_purged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_watcher_that_was_cut_off_for_long_fails() {
     let events = |world: &mut World, writer| {
         world.isolate(0);
@@ -146,6 +150,7 @@ fn a_watcher_that_was_cut_off_for_long_fails() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_without_a_majority_fails_the_transaction_once_its_node_is_back() {
     let events = |world: &mut World, writer| {
         world.isolate(1);
@@ -172,6 +177,7 @@ fn the_return_of_a_member_fails_no_short_transaction() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_that_stays_away_fails_no_transaction() {
     assert!(commits_after(three_nodes(), |world, _| {
         world.isolate(1);
@@ -194,6 +200,7 @@ fn replies_to_slow_writes(step_ms: i64) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_that_may_be_purged_unseen_is_not_acknowledged() {
     assert_eq!(replies_to_slow_writes(0), ["+OK"; 2], "a write has until its deadline");
     let replies = replies_to_slow_writes(40_000);
@@ -203,6 +210,7 @@ fn a_write_that_may_be_purged_unseen_is_not_acknowledged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_clock_does_not_shorten_the_life_of_a_tombstone() {
     let events = |world: &mut World, writer| {
         world.machines[1].clock.jump(world.now, -30_000);
@@ -215,6 +223,7 @@ fn a_slow_clock_does_not_shorten_the_life_of_a_tombstone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flush_or_an_eviction_hides_no_change() {
     let cache = || Shape { is_cache: true, ..three_nodes() };
     let flush = |world: &mut World, writer| world.ask_on(writer, "SET @ 1; FLUSHALL", "k");
@@ -259,6 +268,7 @@ fn two_watchers_succeed() -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_watchers_do_not_keep_each_other_waiting_until_their_deadlines() {
     assert!(two_watchers_succeed());
     let _switched = switch(Some(Mutation::WatchRepeatsUntilDeadline));

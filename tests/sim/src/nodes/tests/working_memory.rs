@@ -50,6 +50,7 @@ fn a_waiting_read_keeps_its_place() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pop_whose_run_is_discarded_takes_effect_once() {
     for nodes in [1, 3] {
         let (mut world, clients) = cluster(nodes);
@@ -100,6 +101,7 @@ fn read_through_other_node(kills_replica: bool) -> (bool, Vec<String>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_reads_wait_at_their_replica_beyond_the_deadline() {
     assert_eq!([false, true].map(read_through_other_node), [(true, vec![]), (true, vec![])]);
     let with = |mutation| {
@@ -127,6 +129,7 @@ fn job_outlasts(pop: &str, job_bytes: usize, closed_after: Instant) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pop_that_waits_for_memory_takes_nothing_for_a_client_that_has_left() {
     for pop in ["BLPOP jobs 0", "BLPOP none jobs 0", "BLMOVE jobs taken LEFT LEFT 0"] {
         assert_eq!([0, 200 * MILLISECOND].map(|closed_after| job_outlasts(pop, 300, closed_after)), [true; 2], "{pop}");

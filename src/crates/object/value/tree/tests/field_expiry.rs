@@ -38,6 +38,7 @@ fn expired_fields_are_counted_with_one_descent_and_removed_in_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_salvage_rebuilds_the_index_from_the_fields() {
     let (mut whole, mut replicas) = stored(CollectionType::Hash, 60, TINY);
     set_expiries(&mut whole, &mut replicas, 1);

@@ -165,6 +165,7 @@ fn run_histories() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_log_survives_lost_rounds_and_failed_checkpoints() {
     run_histories();
 }
@@ -178,6 +179,7 @@ fn expect_caught(bug: Mutation, test: fn()) {
 
 #[cfg(feature = "mutations")]
 #[test]
+#[ignore = "slow"]
 fn each_deliberate_bug_is_caught() {
     for bug in [
         Mutation::PatchIgnoresPredecessor,
@@ -246,6 +248,7 @@ impl Leaderboard {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scattered_writes_store_few_pages_and_keep_the_log_within_its_limit() {
     const WRITES: usize = 40_000;
     for limit in [512 << 10, 64 << 10] {
@@ -352,6 +355,7 @@ fn a_walk_takes_the_segments_and_then_reads_each_leaf_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_salvage_after_a_lost_segment_keeps_the_untouched_elements() {
     for seed in 0..30 {
         let mut run = Coordinators::new(KEYED[seed % 3], 200, seed as u64);

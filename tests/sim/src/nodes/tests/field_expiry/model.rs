@@ -177,6 +177,7 @@ fn a_standalone_node_agrees_with_the_model() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_agrees_with_the_model() {
     (11..).zip([3, 20]).for_each(|(seed, labels)| compare(seed, 3, labels));
 }

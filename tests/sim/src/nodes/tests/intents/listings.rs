@@ -36,6 +36,7 @@ fn orphaned(fate: Fate) -> (World, Client) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_listing_shows_a_transaction_right_after_its_reply() {
     let script = || {
         let (mut world, clients) = prepared(three_nodes(), SETUP);
@@ -136,6 +137,7 @@ fn flushdb_deletes_a_key_that_has_only_its_intent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn listings_find_the_key_that_a_large_delete_leaves() {
     let (mut world, [first, client, _]) = prepared(Shape { partitions: 1, ..three_nodes() }, SETUP);
     let keys: Vec<_> = (0..400).map(|number| format!("k:{number}")).collect();

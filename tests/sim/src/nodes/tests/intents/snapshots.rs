@@ -34,6 +34,7 @@ fn a_restore_rolls_back_no_transaction_from_before_the_snapshots() {
 
 /// The last snapshot is of a replica that lacks the pages, while one transaction follows the other.
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_adds_the_pages_of_an_intent() {
     let script = || {
         let (mut world, third) = lagging_replica(60, true).unwrap();
