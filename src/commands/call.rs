@@ -539,6 +539,3 @@ pub(crate) fn stopped(stop: Stop, out: &mut Vec<u8>, reply_start: usize) -> Resu
     writer::error(out, &text);
     Ok(Change::None)
 }
-
-#[cfg(test)]
-mod tests;

@@ -12,6 +12,7 @@ mod clients;
 mod cluster;
 mod collections;
 mod copies;
+mod data_commands;
 mod databases;
 mod disk_reads;
 mod draft_trees;

@@ -95,11 +95,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
 /// is only the wait for them after the tests.
 fn usual_steps(report: &mut Report) {
     let seeds = std::thread::spawn(|| shell::output(&mut idle(&tests(&["--nocapture", SEEDS_TESTS]))));
-    let clippy = std::thread::spawn(|| {
-        let clippy =
-            lint(&["clippy", "--workspace", "--all-targets", "--profile", "ci", "--locked", "--", "-D", "warnings"]);
-        shell::output(&mut idle(&clippy))
-    });
+    // `--all-targets` leaves out the program `commands`, which runs only on request.
+    let clippy = std::thread::spawn(|| clippy("--all-targets").and_then(|()| clippy("--test=commands")));
     let skips = std::iter::once(SEEDS_TESTS).chain(FULL_TESTS).flat_map(|name| ["--skip", name]);
     report.step("tests", || run_tests(tests(&[]).args(skips)));
     report.step("console's lints", || console::install_packages().and_then(|()| console::lint()));
@@ -108,7 +105,12 @@ fn usual_steps(report: &mut Report) {
         println!("{output}");
         nonempty_results(output.lines().map(str::to_owned).collect())
     });
-    report.step("clippy", || clippy.join().expect("what goes wrong is returned").map(|_| Vec::new()));
+    report.step("clippy", || clippy.join().expect("what goes wrong is returned").map(|()| Vec::new()));
+}
+
+fn clippy(targets: &str) -> Result<(), String> {
+    let clippy = lint(&["clippy", "--workspace", targets, "--profile", "ci", "--locked", "--", "-D", "warnings"]);
+    shell::output(&mut idle(&clippy)).map(drop)
 }
 
 fn slow_steps(report: &mut Report) {

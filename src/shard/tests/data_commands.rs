@@ -9,7 +9,7 @@ use annulus_engine::{Config, Durability, Engine, Limits};
 use annulus_net::resp::Protocol;
 use annulus_object::{Actor, Clock};
 
-use super::{ReplyWriter, Scope};
+use crate::commands::call::{self, ReplyWriter, Scope};
 use crate::commands::data::{self, parse_integer};
 use crate::commands::table;
 use crate::shard::execution::standalone::{EngineKey, Unwritten};
@@ -85,7 +85,7 @@ impl Client {
             scripts: None,
         };
         let reply = ReplyWriter { out: &mut out, protocol: *protocol };
-        let change = super::run(row, &args, &mut stored, scope, reply).expect(text);
+        let change = call::run(row, &args, &mut stored, scope, reply).expect(text);
         match stored.write(&change, &args) {
             Ok(()) => {}
             Err(Unwritten::Refused(refusal)) => {
