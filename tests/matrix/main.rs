@@ -98,7 +98,7 @@ fn matrix_agrees_with_redis() {
     }
     for (cell, failure) in &outcomes {
         if let Some(why) = failure {
-            println!("FAILED: {why}\n    ANNULUS_CELL='{cell}' cargo test-all agrees_with_redis");
+            println!("FAILED: {why}\n    ANNULUS_CELL='{cell}' cargo test-all matrix_agrees");
         }
     }
     let passed = outcomes.iter().filter(|(_, failure)| failure.is_none()).count();

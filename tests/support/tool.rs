@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 /// The path of a program: the one in the environment variable, else the one that cargo built for this test binary.
-/// Otherwise cargo builds it, which `cargo test --workspace` has already done.
+/// Otherwise cargo builds it, which a test run of the whole workspace has already done.
 pub fn binary(name: &str, variable: &str) -> PathBuf {
     let named = std::env::var_os(variable).or_else(|| std::env::var_os(format!("CARGO_BIN_EXE_{name}")));
     named.map_or_else(|| build(name), PathBuf::from)

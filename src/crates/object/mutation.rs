@@ -1,9 +1,9 @@
 //! Named deliberate bugs for mutation testing: the simulator must find each.
 //!
-//! A build has the bugs only with both the feature `mutations` and debug assertions (the profiles `dev` and `sim`). A
-//! test can then switch one on per thread, and the places that [`mutated`] guards do the wrong thing. In any other
-//! build [`mutated`] is `false` at compile time. The feature alone would not do: Cargo unifies features, so `cargo
-//! build --release --workspace` passes it from the simulator to the server.
+//! A build has the bugs only with both the feature `mutations` and debug assertions (all profiles but `release` and
+//! `dist`). A test can then switch one on per thread, and the places that [`mutated`] guards do the wrong thing. In any
+//! other build [`mutated`] is `false` at compile time. The feature alone would not do: Cargo unifies features, so
+//! `cargo build --release --workspace` passes it from the simulator to the server.
 //!
 //! These are not environment faults, which are injected from outside. Each is a mistake that an earlier draft made, or
 //! that a refactoring might introduce.

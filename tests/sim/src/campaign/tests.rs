@@ -1,4 +1,4 @@
-//! A campaign of each mode in every `cargo test`, and the promise that makes seeds worth anything: the same one is the same run.
+//! A campaign of each mode in every `cargo test-all`, and the promise that makes seeds worth anything: the same one is the same run.
 //!
 //! `ANNULUS_SEEDS` is the number of seeds of the default mode; each other mode runs its share of that.
 
