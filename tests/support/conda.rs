@@ -18,7 +18,8 @@ struct Package {
     prefix: OnceLock<Result<PathBuf, String>>,
 }
 
-static PACKAGES: [Package; 5] = [
+static PACKAGES: [Package; 6] = [
+    Package::new("cargo-audit", "0.22.1", "--version"),
     Package::new("mdbook", "0.5.2", "--version"),
     Package::new("prometheus", "2.34.0", "--version"),
     Package::new("redis-server", "8.8.0", "--version"),

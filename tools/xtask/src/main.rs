@@ -1,10 +1,11 @@
 //! The project's own chores, run as `cargo xtask NAME`: ci, tidy, soak, fuzz, clients, console, bench, instructions,
-//! paper, placement, pgo, site, package, semver, kernel.
+//! paper, placement, pgo, site, package, semver, advisories, kernel.
 //!
 //! Not part of the product. A chore prints what it does and ends with a status other than 0 when anything failed.
 
 #![allow(clippy::print_stdout, reason = "a command-line tool speaks on stdout")]
 
+mod advisories;
 mod bench;
 mod ci;
 mod clients;
@@ -36,6 +37,8 @@ enum Chore {
     Ci(ci::Arguments),
     /// Whether every library keeps the public Rust items of a release
     Semver(semver::Arguments),
+    /// Whether a dependency has a known vulnerability
+    Advisories(advisories::Arguments),
     /// What rustc and clippy do not check: layout, places of unsafe code, links, licences
     Tidy,
     /// Five nodes with all features in use, through an upgrade, faults and changes of members, for a long time
@@ -71,6 +74,7 @@ fn main() -> ExitCode {
     let result = match arguments.chore {
         Chore::Ci(arguments) => ci::run(&arguments),
         Chore::Semver(arguments) => semver::run(&arguments.commit),
+        Chore::Advisories(arguments) => advisories::run(&arguments),
         Chore::Tidy => tidy::run(),
         Chore::Soak(arguments) => soak::run(&arguments),
         Chore::Fuzz(arguments) => fuzz::run(&arguments),
