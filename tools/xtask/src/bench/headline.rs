@@ -55,9 +55,9 @@ pub(super) fn front_page(results: &Results) -> Result<FrontPage, String> {
     let mut lines = vec![
         format!("![The CPU time of a replicated write in Annulus, Valkey and Redis]({})", chart_path(results)),
         String::new(),
-        "The table gives requests per second, and in brackets the CPU time of one request. The first two loads run in \
-         memory, and the others sync every write to disk. On three nodes, Annulus waits for a second disk; Valkey and \
-         Redis do so only with WAIT."
+        "The table gives requests per second, and in brackets the servers' CPU time for one request, without the \
+         kernel's own threads. The first two loads run in memory on one core, and the others sync every write to disk. \
+         On three nodes, Annulus waits for a second disk; Valkey and Redis do so only with WAIT."
             .into(),
         String::new(),
         format!("| load | Annulus | {valkey} | {redis} |"),
@@ -71,6 +71,7 @@ pub(super) fn front_page(results: &Results) -> Result<FrontPage, String> {
     }
     lines.push(String::new());
     lines.push(worst_loss(&rows));
+    lines.extend(doubts(results));
     let notes = vec![
         "Shorter is better. Without WAIT, Valkey and Redis reply before a replica has the write.".into(),
         format!("{valkey}, {redis}. The three nodes share one CPU and one disk, and their times are added."),
@@ -92,6 +93,25 @@ fn worst_loss(rows: &[Row]) -> String {
         PRODUCTS[better],
         absolute(worst.cpu_us.theirs[better]),
     )
+}
+
+/// One list item for each load in which most rounds of a server had a warning, such as a saturated load generator.
+fn doubts(results: &Results) -> Vec<String> {
+    let mut doubts = Vec::new();
+    for table in &results.tables {
+        for first in table.runs.iter().filter(|run| run.round == 1) {
+            let rounds =
+                || table.runs.iter().filter(|run| run.case == first.case && run.contestant == first.contestant);
+            let warnings: Vec<&String> = rounds().filter_map(|run| run.remarks.first()).collect();
+            if 2 * warnings.len() > rounds().count() {
+                doubts.push(format!(
+                    "* Most rounds of {} under \"{}\" had a warning: {}.",
+                    first.contestant, first.case, warnings[0]
+                ));
+            }
+        }
+    }
+    doubts
 }
 
 fn chart(rows: &[Row], notes: Vec<String>) -> Chart {
@@ -147,6 +167,14 @@ request, where Redis needs 4.00 µs.
         assert!(text.contains("(benches/headline.svg)") && text.ends_with(wanted), "{text}");
         let svg = chart.svg().unwrap();
         assert!(["7.00 µs", "10.0 µs", "22.0 µs", "Redis with WAIT"].iter().all(|label| svg.contains(label)), "{svg}");
+    }
+
+    #[test]
+    fn the_front_page_repeats_a_warning_of_most_rounds() {
+        let mut results = results_of(SUITE, &blocks(), |_| [100_000.0, 4.2, 400.0]);
+        results.tables[0].runs[0].remarks.push("load generator limited".into());
+        let text = front_page(&results).unwrap().text;
+        assert!(text.ends_with("under \"GET, no pipelining\" had a warning: load generator limited.\n"), "{text}");
     }
 
     #[test]

@@ -36,10 +36,10 @@ const NODE_DIES: &str = "a node dies";
 
 /// The connections of the load. The number divides evenly among three nodes.
 const CLIENTS: usize = 48;
-/// The writes per second at the fixed rate. MongoDB takes little more when its three nodes share one CPU.
-const RATE: u32 = 300;
+/// The writes per second at the fixed rate. At 300, MongoDB is saturated when its three nodes share one CPU.
+const RATE: u32 = 200;
 /// The fixed rate runs this many times as long as the full load, so that five rounds of five seconds give a p99.9.
-const FIXED_RATE_LENGTHS: f64 = 1.5;
+const FIXED_RATE_LENGTHS: f64 = 2.1;
 const WARM_UP: Duration = Duration::from_secs(1);
 
 const COLUMNS: [Metric; 8] = [

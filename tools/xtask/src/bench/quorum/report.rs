@@ -29,16 +29,16 @@ const TOO_FEW_SAMPLES: &str = "too few samples";
 /// The figures of one store.
 struct Row {
     store: Store,
-    /// These three are medians of the rounds.
+    /// These four are medians of the rounds.
     full_rate: f64,
     full_cpu_us: f64,
+    fixed_rate: f64,
     fixed_cpu_us: f64,
     /// These are p50, p99 and p99.9 of all rounds together.
     latencies_ms: [Option<f64>; 3],
     /// The shortest and the longest pause of the rounds.
     pause_s: Option<(f64, f64)>,
     errors: f64,
-    lowest_fixed_rate: f64,
     highest_client_share: f64,
 }
 
@@ -59,12 +59,12 @@ impl Row {
             store,
             full_rate: median(FULL_LOAD, Metric::Throughput)?,
             full_cpu_us: median(FULL_LOAD, Metric::CpuUs)?,
+            fixed_rate: median(FIXED_RATE, Metric::Throughput)?,
             fixed_cpu_us: median(FIXED_RATE, Metric::CpuUs)?,
             latencies_ms: [Metric::P50Us, Metric::P99Us, Metric::P999Us]
                 .map(|metric| median(POOLED, metric).map(|us| us / 1000.0)),
             pause_s,
             errors: of_both_loads(Metric::Errors).sum(),
-            lowest_fixed_rate: values(FIXED_RATE, Metric::Throughput).min_by(f64::total_cmp)?,
             highest_client_share: of_both_loads(Metric::ClientShare).max_by(f64::total_cmp)?,
         })
     }
@@ -77,11 +77,11 @@ impl Row {
         let name = self.store.name();
         let server_share = self.fixed_cpu_us * f64::from(RATE) / 1e6;
         let mut caveats = Vec::new();
-        if self.lowest_fixed_rate < RATE_SHARE_MIN * f64::from(RATE) {
+        if self.fixed_rate < RATE_SHARE_MIN * f64::from(RATE) {
             caveats.push(format!(
-                "{name} was saturated: in its slowest round it took only {:.0} of the {RATE} writes a second, so its \
-                 latency is mostly time in a queue.",
-                self.lowest_fixed_rate
+                "{name} was saturated: it took only {:.0} of the {RATE} writes a second, so its latency is mostly \
+                 time in a queue.",
+                self.fixed_rate
             ));
         } else if server_share > SERVER_SHARE_MAX {
             caveats.push(format!(
@@ -135,7 +135,7 @@ pub(crate) fn details(results: &Results) -> Result<String, String> {
     lines.push(String::new());
     lines.push(format!(
         "The load has {CLIENTS} connections, each with one write in flight and {} keys of its own, and values of \
-         {VALUE_BYTES} bytes. Each round has {} s at full load, and {} s at a fixed rate of {RATE} writes a second.",
+         {VALUE_BYTES} bytes. Each round has {} s at full load, and {:.1} s at a fixed rate of {RATE} writes a second.",
         grouped(KEYS_PER_CLIENT as f64),
         results.seconds,
         f64::from(results.seconds) * FIXED_RATE_LENGTHS,
@@ -189,9 +189,11 @@ pub(crate) fn front_page(results: &Results) -> Result<FrontPage, String> {
         ),
         String::new(),
         format!(
-            "When one of three Annulus nodes was killed, writes paused for at most {} s. When their leader was killed, \
-             etcd paused for up to {} s, MongoDB for {} s and Valkey Cluster for {} s.",
+            "When one of three Annulus nodes was killed, writes paused for at most {} s, and writes with Paxos for \
+             {} s. When its leader was killed, etcd paused for up to {} s, and MongoDB for {} s. In Valkey Cluster, \
+             the keys of a killed primary took no writes for {} s. All stores had their default timeouts.",
             pause(Store::Annulus),
+            pause(Store::AnnulusPaxos),
             pause(Store::Etcd),
             pause(Store::MongoDb),
             pause(Store::ValkeyCluster),
@@ -218,7 +220,7 @@ fn chart(results: &Results, rows: &[Row]) -> Chart {
         Some(pause) => Bar::new(pause, format!("{} s", seconds(pause))),
         None => Bar::absent(NO_FAILOVER),
     };
-    let cpu = |row: &Row| Bar::new(row.full_cpu_us, format!("{} µs", absolute(row.full_cpu_us)));
+    let cpu = |row: &Row| Bar::new(row.fixed_cpu_us, format!("{} µs", absolute(row.fixed_cpu_us)));
     let tail = |row: &Row| match row.latencies_ms {
         [_, _, Some(p999)] => Bar::new(p999, format!("{} ms", absolute(p999))),
         [_, _, None] => Bar::absent(TOO_FEW_SAMPLES),
@@ -234,7 +236,7 @@ fn chart(results: &Results, rows: &[Row]) -> Chart {
         rows: rows.iter().map(|row| (row.store.name().into(), colour(row.store))).collect(),
         panels: vec![
             panel("Pause when a node dies", &format!("the longest of {} rounds", results.rounds), pause),
-            panel("CPU time per write", "of all nodes, at full load", cpu),
+            panel("CPU time per write", &format!("of all nodes, at {RATE} writes a second"), cpu),
             panel("p99.9 latency", &format!("at {RATE} writes a second"), tail),
         ],
         notes: vec![
@@ -268,7 +270,7 @@ mod tests {
             };
             for round in [1, 2] {
                 add(FULL_LOAD, round, &load(9_000.0, 100.0));
-                add(FIXED_RATE, round, &load(300.0, 500.0));
+                add(FIXED_RATE, round, &load(200.0, 500.0));
                 if store.fails_over() {
                     add(NODE_DIES, round, &[(Metric::GapMs, pause_ms * f64::from(round))]);
                 }
@@ -299,9 +301,9 @@ mod tests {
     fn the_front_page_gives_the_worst_round_and_the_figures_on_the_bars() {
         let FrontPage { text, chart } = front_page(&results()).unwrap();
         assert!(text.contains("(benches/quorum.svg)"), "{text}");
-        assert!(text.contains("at most 0.04 s") && text.contains("1.4 s, MongoDB for 10.0 s and"), "{text}");
+        assert!(text.contains("at most 0.04 s") && text.contains("1.4 s, and MongoDB for 10.0 s."), "{text}");
         let svg = chart.svg().unwrap();
-        for label in ["0.04 s", "20.0 s", "100 µs", NO_FAILOVER, TOO_FEW_SAMPLES, "MongoDB 8.3.7", CLUSTER_DOES_LESS] {
+        for label in ["0.04 s", "20.0 s", "500 µs", NO_FAILOVER, TOO_FEW_SAMPLES, "MongoDB 8.3.7", CLUSTER_DOES_LESS] {
             assert!(svg.contains(label), "{label}");
         }
     }
@@ -312,14 +314,14 @@ mod tests {
         assert!(caveats(&results).is_empty());
         results.machine.versions[2] = "MongoDB 6.0.16".into();
         set(&mut results, FULL_LOAD, Store::Annulus, Metric::Errors, 3.0);
-        set(&mut results, FIXED_RATE, Store::Etcd, Metric::CpuUs, 5_900.0);
-        set(&mut results, FIXED_RATE, Store::MongoDb, Metric::Throughput, 250.0);
+        set(&mut results, FIXED_RATE, Store::Etcd, Metric::CpuUs, 9_100.0);
+        set(&mut results, FIXED_RATE, Store::MongoDb, Metric::Throughput, 100.0);
         set(&mut results, FULL_LOAD, Store::ValkeyCluster, Metric::ClientShare, 0.99);
         let wanted = [
             "MongoDB 6.0.16 is an old version: 8.3 had",
             "Annulus failed 3 of its writes",
-            "etcd was close to saturation: 300 writes a second took 96 %",
-            "MongoDB was saturated: in its slowest round it took only 250 of",
+            "etcd was close to saturation: 200 writes a second took 96 %",
+            "MongoDB was saturated: it took only 150 of",
             "Valkey Cluster saturated the load generator",
         ];
         assert_eq!(caveats(&results).len(), wanted.len());
