@@ -144,7 +144,8 @@ fn tests(arguments: &[&str]) -> Command {
     cargo
 }
 
-fn run_tests(command: &mut Command) -> Outcome {
+/// Runs `cargo test`, and fails if it has run no test.
+pub(crate) fn run_tests(command: &mut Command) -> Outcome {
     shell::run(command).and_then(nonempty_results)
 }
 

@@ -4,7 +4,7 @@
 //!
 //! Invariant: a run is never cut short; the time is checked only between runs.
 
-use crate::shell;
+use crate::{ci, shell};
 use std::time::{Duration, Instant};
 
 /// Runs until the time is over.
@@ -14,11 +14,12 @@ pub(super) fn run(kills: u32, first_seed: u64, length: Duration) -> Result<(), S
     let started = Instant::now();
     let mut rounds = 0;
     for seed in first_seed.. {
-        let mut command = shell::cargo(&["test", "--test", "node", "--", "--nocapture", "acknowledged_writes"]);
+        let mut command = shell::cargo(&["test", "--test", "node", "--", "--include-ignored", "--nocapture"]);
+        command.arg("acknowledged_writes_survive_kill_9");
         command.env("ANNULUS_KILL_ROUNDS", kills.to_string()).env("ANNULUS_KILL_LOOKS", "all");
         command.env("ANNULUS_SEED", seed.to_string()).env("ANNULUS_BINARY", release.join("annulus"));
         command.env("ANNULUS_INSPECT", release.join("annulus-inspect"));
-        shell::run(&mut command).map_err(|error| format!("after {rounds} rounds, seed {seed}: {error}"))?;
+        ci::run_tests(&mut command).map_err(|error| format!("after {rounds} rounds, seed {seed}: {error}"))?;
         rounds += kills;
         println!("{rounds} kill rounds in {:.0} s", started.elapsed().as_secs_f64());
         if started.elapsed() >= length {
