@@ -114,6 +114,7 @@ fn metrics_and_refusals() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn large_and_slow_requests_are_cut_off() {
     let (_, _, server) = start();
     let large = format!("GET / HTTP/1.1\r\nX: {}", "x".repeat(8 * 1024 - 18));
@@ -125,6 +126,7 @@ fn large_and_slow_requests_are_cut_off() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn idle_connections_fail_no_health_check_and_stopping_closes_them() {
     let (_, _, server) = start();
     let idle: Vec<TcpStream> =

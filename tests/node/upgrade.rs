@@ -10,7 +10,7 @@ use support::{release, wait_until};
 const NODES: usize = 3;
 /// The test ends the load earlier.
 const LOAD: &str = "--seconds 400 --clients 6 --keys 4 --rate 300 --settle 60 --patience 20000";
-/// The last release takes both lines for secrets, and derives the cluster's id from the first.
+/// A file of nothing but comments. Both releases must derive the same secret and cluster id from it.
 const SECRET_FILE: &str = "# Managed by a configuration tool\n#a-secret-that-begins-like-a-comment";
 /// Each round adds so many elements of 100 bytes to each collection, which makes it a tree.
 const ELEMENTS: usize = 200;

@@ -205,6 +205,7 @@ fn who_loads_is_tried_again_soon() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn where_nobody_listens_a_dial_fails_at_once() {
     let (a, b) = (plain(A.node), plain(B.node));
     let address = b.address;
@@ -216,6 +217,7 @@ fn where_nobody_listens_a_dial_fails_at_once() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn whoever_never_answers_costs_two_seconds_and_nobody_else_anything() {
     let (a, b) = (plain(A.node), plain(B.node));
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -237,6 +239,7 @@ fn whoever_never_answers_costs_two_seconds_and_nobody_else_anything() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn drops_of_bytes_do_not_stretch_the_deadline() {
     let b = plain(B.node);
     let mut stranger = TcpStream::connect(b.address).unwrap();

@@ -19,7 +19,9 @@ use crate::shape::Work;
 /// The version that this build announces.
 pub(crate) const NEWEST: u32 = *VERSIONS.end() as u32;
 /// The versions of the releases d686142, baa22ba and 37082b4a. Each also speaks all earlier ones, so any can share a cluster.
+/// Release 0.3.0 speaks [`NEWEST`]; its version 10 belongs here as soon as a later one exists.
 const RELEASED: [u32; 3] = [1, 6, 9];
+const _: () = assert!(NEWEST == 10, "add the version of release 0.3.0 to RELEASED");
 /// If the seed chooses, one run in this many has mixed versions.
 const MIXED_ONE_IN: u64 = 8;
 

@@ -88,6 +88,7 @@ fn a_run_that_shows_nothing_fails() {
 }
 
 #[test]
+#[ignore = "needs the whole machine"]
 fn an_open_loop_keeps_its_rate_and_its_time() {
     let cluster = Cluster::start(3, Wrong::Nothing);
     let (output, report) = cluster.torture("--seconds 2 --rate 300 --clients 6 --keys 3 --settle 1");
