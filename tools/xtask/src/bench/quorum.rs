@@ -36,7 +36,7 @@ const NODE_DIES: &str = "a node dies";
 
 /// The connections of the load. The number divides evenly among three nodes.
 const CLIENTS: usize = 48;
-/// The writes per second at the fixed rate. At 300, MongoDB is saturated when its three nodes share one CPU.
+/// The writes per second at the fixed rate. Even these take nearly all of the CPU that MongoDB's nodes share.
 const RATE: u32 = 200;
 /// The fixed rate runs this many times as long as the full load, so that five rounds of five seconds give a p99.9.
 const FIXED_RATE_LENGTHS: f64 = 2.1;
