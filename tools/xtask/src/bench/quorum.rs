@@ -69,7 +69,8 @@ pub(crate) fn run(context: &Context) -> (Table, Result<(), String>) {
         notes: vec![report::CLUSTER_DOES_LESS.into()],
     };
     for store in missing {
-        let (name, program) = (store.name(), store.program());
+        let name = store.name();
+        let program = store.program();
         println!("MISSING {program}: {name} is not measured; benches/README.md says how to install it");
         table.notes.push(format!("**Not measured:** {name}, because `{program}` is not on the path."));
     }

@@ -86,9 +86,11 @@ fn ask(port: u16, command: &str, argument: Value) -> Result<Vec<u8>, String> {
 }
 
 fn push_message(output: &mut Vec<u8>, document: &[u8]) {
-    let (request_number, reply_to, flags) = (1_u32, 0, 0);
+    let request_id: u32 = 1;
+    let response_to = 0;
+    let flags = 0;
     output.extend_from_slice(&bson::length(HEADER_BYTES + document.len()));
-    for field in [request_number, reply_to, OP_MSG, flags] {
+    for field in [request_id, response_to, OP_MSG, flags] {
         output.extend_from_slice(&field.to_le_bytes());
     }
     // A section of type 0 holds one document.

@@ -15,7 +15,8 @@ pub(super) enum Resp {
 
 impl Protocol for Resp {
     fn encode(&mut self, key: &str, value: &str, output: &mut Vec<u8>) {
-        let (key, value) = (key.as_bytes(), value.as_bytes());
+        let key = key.as_bytes();
+        let value = value.as_bytes();
         match self {
             Resp::Set => encode(output, &[b"SET", key, value]),
             Resp::SetGet => encode(output, &[b"SET", key, value, b"GET"]),
