@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn a_bug_is_on_in_one_thread_while_its_guard_lives() {
-        let (bug, other) = (Bug::new("one"), Bug::new("other"));
+        let bug = Bug::new("one");
+        let other = Bug::new("other");
         let guard = bug.switch_on();
         assert!(bug.is_on() && !other.is_on());
         assert!(!std::thread::spawn(move || bug.is_on()).join().unwrap());
