@@ -50,6 +50,8 @@ fn a_local_cluster_is_hurt_and_healed() {
     let mut local = LocalCluster::start(&path, port, 3);
     let ready = &local.ready;
     assert!(ready.contains("nodes=3") && ready.contains(&format!("redis-cli -c -p {port}")), "{ready}");
+    let is_optimised = Figures::of(&mut Client::connect(port)).get("optimised_build") == 1;
+    assert_eq!(local.said().contains("built without optimisation"), !is_optimised, "{}", local.said());
     failed(&format!("--dir {dir}"), 1, "in use by process");
     failed(&format!("kill 3 --dir {dir}"), 1, "there is no node 3; nodes are 0 to 2");
     failed(&format!("kill --zone 0 --dir {dir}"), 1, "started without --zones");

@@ -30,7 +30,11 @@ fn a_server_without_optimisation_says_so() {
     let mut node = Options::new(directory.path()).cores(1).durability("memory").start();
     let is_optimised = Figures::of(&mut node.client()).get("optimised_build") == 1;
     node.stop();
-    assert_eq!(is_optimised, binary().parent().is_some_and(|profile| profile.ends_with("release")));
+    // A server that `ANNULUS_BINARY` names may be any build. Otherwise it has the profile of this test.
+    if std::env::var_os("ANNULUS_BINARY").is_none() {
+        let profile = binary().parent().expect("a program is in a directory");
+        assert_eq!(!is_optimised, profile.ends_with("debug") || profile.ends_with("ci"));
+    }
     assert_eq!(node.said().contains("built without optimisation"), !is_optimised, "{}", node.said());
 }
 

@@ -34,6 +34,11 @@ impl LocalCluster {
         Self { process, directory: directory.into(), ready, console }
     }
 
+    /// What it has printed so far.
+    pub fn said(&self) -> String {
+        self.process.output()
+    }
+
     /// Runs a command of `annulus dev` on it, such as `kill 2`.
     pub fn tell(&self, command: &str) {
         let mut dev = Command::new(binary());
