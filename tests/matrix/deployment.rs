@@ -6,6 +6,7 @@ use support::directory::Directory;
 use support::figures::Figures;
 use support::node::{Node, Options, free_ports};
 use support::resp::Client;
+use support::retries::Retries;
 use support::wait_until;
 
 use crate::cell::{Condition, Topology};
@@ -20,6 +21,7 @@ pub(crate) const FULL_CORE_BYTES: usize = 32 << 20;
 /// The memory of other cores. The limits for one command follow from it.
 const CORE_BYTES: usize = 1 << 30;
 const BALLAST_VALUE_BYTES: usize = 1 << 20;
+const BALLAST_RETRIES: usize = 20;
 
 pub(crate) struct Deployment {
     /// The first one runs the commands under test.
@@ -128,11 +130,12 @@ impl Deployment {
         let mut client = self.client();
         client.words(&format!("DYN.CONSISTENCY W {}", self.nodes.len())).expect_ok();
         let tags = &CORE_TAGS[..self.nodes[0].cores];
+        let mut retries = Retries::at_most(BALLAST_RETRIES);
         for value in [vec![], vec![b'x'; BALLAST_VALUE_BYTES]] {
             for number in 0..FULL_CORE_BYTES / BALLAST_VALUE_BYTES {
                 for tag in tags {
                     let key = format!("{tag}ballast{number}");
-                    wait_until("ballast", || client.command(&[b"SET", key.as_bytes(), &value]).error().is_none());
+                    retries.until_served(&key, || client.command(&[b"SET", key.as_bytes(), &value]));
                 }
             }
         }

@@ -4,8 +4,9 @@ use crate::relayed_cluster::{Cluster, write_secret};
 use support::directory::Directory;
 use support::figures::fields;
 use support::node::Options;
-use support::resp::Client;
-use support::{release, wait_until};
+use support::release;
+use support::resp::{Client, Reply};
+use support::retries::Retries;
 
 const NODES: usize = 3;
 /// The test ends the load earlier.
@@ -14,32 +15,30 @@ const LOAD: &str = "--seconds 400 --clients 6 --keys 4 --rate 300 --settle 60 --
 const SECRET_FILE: &str = "# Managed by a configuration tool\n#a-secret-that-begins-like-a-comment";
 /// Each round adds so many elements of 100 bytes to each collection, which makes it a tree.
 const ELEMENTS: usize = 200;
+/// A node that has just started may refuse a command until its links are up.
+const RETRIES: usize = 25;
 
 fn element(number: usize) -> String {
     format!("{number:0100}")
 }
 
-/// Repeats an idempotent write until it is acknowledged.
-fn write(client: &mut Client, command: &str) {
-    wait_until(&format!("{command:.60}"), || client.words(command).error().is_none());
+/// Repeats an idempotent command until it is served.
+fn send(client: &mut Client, command: &str) -> Reply {
+    Retries::at_most(RETRIES).until_served(command, || client.words(command))
 }
 
 fn write_round(client: &mut Client, round: usize) {
     let numbers = round * ELEMENTS..(round + 1) * ELEMENTS;
     let pairs: String = numbers.map(|number| format!(" {number} {}", element(number))).collect();
-    write(client, &format!("ZADD board{pairs}"));
-    write(client, &format!("HSET hash{pairs}"));
-    write(client, &format!("SET round {round} EX 100000"));
-    write(client, &format!("ACL SETUSER user{round} on >password +@read ~*"));
+    send(client, &format!("ZADD board{pairs}"));
+    send(client, &format!("HSET hash{pairs}"));
+    send(client, &format!("SET round {round} EX 100000"));
+    send(client, &format!("ACL SETUSER user{round} on >password +@read ~*"));
 }
 
 /// Checks that a node serves the writes of all rounds up to `round`.
 fn check_rounds(client: &mut Client, round: usize) {
-    let mut read = |command: &str| {
-        let mut reply = None;
-        wait_until(command, || reply.insert(client.words(command)).error().is_none());
-        reply.expect("a reply has come")
-    };
+    let mut read = |command: &str| send(client, command);
     let expected: Vec<String> = (0..(round + 1) * ELEMENTS).map(element).collect();
     for command in ["ZRANGE board 0 -1", "HVALS hash"] {
         let reply = read(command);
@@ -75,8 +74,8 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load() {
     });
     cluster.wait_members(&[0, 1, 2], NODES, NODES);
     write_round(&mut cluster.client(0), 0);
-    write(&mut cluster.client(0), "SET constant 1");
-    write(&mut cluster.client(0), "DYN.ADMIN BACKUP NOW");
+    send(&mut cluster.client(0), "SET constant 1");
+    send(&mut cluster.client(0), "DYN.ADMIN BACKUP NOW");
     let load = cluster.torture(LOAD);
     cluster.expect_load();
     // Node 0 is rolled back once.
