@@ -4,7 +4,7 @@
 //! precedes a release, and CI does not run it.
 
 use crate::shell;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 #[derive(clap::Args)]
@@ -16,10 +16,38 @@ pub(crate) struct Arguments {
 
 /// Fails if a dependency has a known vulnerability, or if the database cannot be had.
 pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
+    if let Some(database) = &arguments.database {
+        check_database(database)?;
+    }
     let mut audit = Command::new(support::install_conda_program("cargo-audit", "cargo-audit")?);
     audit.arg("audit").arg("--file").arg(shell::root().join("Cargo.lock"));
     if let Some(database) = &arguments.database {
         audit.args(["--no-fetch", "--db"]).arg(database);
     }
     shell::run(&mut audit).map(drop)
+}
+
+/// `cargo-audit` takes any directory for a database, and finds no vulnerability in an empty one.
+fn check_database(database: &Path) -> Result<(), String> {
+    let crates = database.join("crates");
+    if std::fs::read_dir(&crates).is_ok_and(|mut entries| entries.next().is_some()) {
+        return Ok(());
+    }
+    Err(format!("--database: {} has no advisories; name a clone of RustSec's advisory-db", crates.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use support::directory::Directory;
+
+    #[test]
+    fn a_database_without_advisories_is_refused() {
+        let database = Directory::new("advisories");
+        for part in ["crates", "crates/libc"] {
+            assert!(check_database(database.path()).is_err(), "without {part}");
+            std::fs::create_dir(database.path().join(part)).unwrap();
+        }
+        assert_eq!(check_database(database.path()), Ok(()));
+    }
 }
