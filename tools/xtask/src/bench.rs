@@ -197,8 +197,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     let context = Context { programs: &programs, options: &options, scratch: scratch.path() };
     let mut failures = Vec::new();
     for suite in SUITES.iter().filter(|suite| arguments.is_wanted(suite)) {
-        // Dirty pages from the build or the last suite would stall the servers' disk for seconds.
-        shell::run(std::process::Command::new("sync").arg("--file-system").arg(&data))?;
+        runner::sync(&data)?;
         let results = run_suite(&context, suite, arguments);
         store(&results, &out)?;
         println!("\n{}", table::markdown(&results));
@@ -290,6 +289,10 @@ fn run_suite(context: &Context, suite: &Suite, arguments: &Arguments) -> Results
             results.failure = Some(error);
             break;
         }
+    }
+    let mut notes = results.tables.iter().flat_map(|table| &table.notes);
+    if results.failure.is_none() && notes.any(|note| note.starts_with(runner::NOT_MEASURED)) {
+        results.failure = Some("a peer is not on the path; benches/README.md says how to install it".into());
     }
     results.verdict = (suite.verdict)(&results);
     results

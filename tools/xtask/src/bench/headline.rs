@@ -57,7 +57,8 @@ pub(super) fn front_page(results: &Results) -> Result<FrontPage, String> {
         String::new(),
         "The table gives requests per second, and in brackets the servers' CPU time for one request, without the \
          kernel's own threads. The first two loads run in memory on one core, and the others sync every write to disk. \
-         On three nodes, Annulus waits for a second disk; Valkey and Redis do so only with WAIT."
+         On three nodes, Annulus waits for a second disk; Valkey and Redis do so only with WAIT. \
+         The three nodes share one CPU and one disk."
             .into(),
         String::new(),
         format!("| load | Annulus | {valkey} | {redis} |"),

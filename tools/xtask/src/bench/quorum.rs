@@ -17,8 +17,9 @@ mod resp;
 pub(super) mod store;
 mod valkey_cluster;
 
+use super::counters::{Kernel, Machine};
 use super::results::{Contestant, Metric, Run, Table, Values};
-use super::runner::{self, Context};
+use super::runner::{self, Context, NOT_MEASURED};
 use super::server::Server;
 use super::table;
 use connection::Connection;
@@ -42,15 +43,17 @@ const RATE: u32 = 200;
 const FIXED_RATE_LENGTHS: f64 = 2.1;
 const WARM_UP: Duration = Duration::from_secs(1);
 
-const COLUMNS: [Metric; 8] = [
+const COLUMNS: [Metric; 10] = [
     Metric::Throughput,
     Metric::CpuUs,
+    Metric::KernelCpuUs,
     Metric::P50Us,
     Metric::P99Us,
     Metric::P999Us,
     Metric::GapMs,
     Metric::Errors,
     Metric::ClientShare,
+    Metric::StolenPercent,
 ];
 
 /// Measures every store whose program is there. The table keeps the results from before a failure.
@@ -72,7 +75,7 @@ pub(crate) fn run(context: &Context) -> (Table, Result<(), String>) {
         let name = store.name();
         let program = store.program();
         println!("MISSING {program}: {name} is not measured; benches/README.md says how to install it");
-        table.notes.push(format!("**Not measured:** {name}, because `{program}` is not on the path."));
+        table.notes.push(format!("{NOT_MEASURED} {name}, because `{program}` is not on the path."));
     }
     let result = run_rounds(context, &stores, &mut table);
     let removed = runner::remove(context.scratch);
@@ -86,6 +89,7 @@ fn run_rounds(context: &Context, stores: &[Store], table: &mut Table) -> Result<
             let latencies = run_store(context, store, round, table);
             pool.extend(latencies.map_err(|error| format!("{}: {error}", store.name()))?);
             runner::remove(context.scratch)?;
+            runner::sync(context.scratch)?;
         }
     }
     for (&store, pool) in stores.iter().zip(pools) {
@@ -126,6 +130,8 @@ fn measure(
     length: Duration,
     client_cpu: usize,
 ) -> Result<(Tally, Values), String> {
+    let machine = Machine::now();
+    let kernel = Kernel::now();
     let before = server.cpu()?;
     let tally = load::run(connections, pace, length, client_cpu);
     // A node's death is a better error message than the client's symptoms.
@@ -133,9 +139,14 @@ fn measure(
     let tally = tally?;
     let spent_us = runner::spent(&before, &server.cpu()?) as f64 / 1000.0;
     let acknowledged = tally.latencies.len() as f64;
-    let values = Values::from([
+    let kernel_us = Kernel::now().since(&kernel) as f64 / 1000.0;
+    // Each round keeps its own percentiles, which show whether one bad round has decided the pooled tail.
+    let mut values = load::percentiles(tally.latencies.clone());
+    values.extend([
         (Metric::Throughput, acknowledged / tally.elapsed.as_secs_f64()),
         (Metric::CpuUs, spent_us / acknowledged),
+        (Metric::KernelCpuUs, kernel_us / acknowledged),
+        (Metric::StolenPercent, Machine::now().stolen_since(&machine)),
         (Metric::Errors, tally.errors() as f64),
         (Metric::ClientShare, tally.cpu_share()),
     ]);

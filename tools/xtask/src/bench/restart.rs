@@ -10,7 +10,7 @@
 use super::figures::Figures;
 use super::load::{self, Length, Load, Paced, WARM_UP_MS};
 use super::results::{Metric, Run, Table, Values};
-use super::runner::{Context, contestant, remove};
+use super::runner::{Context, contestant, not_measured, remove};
 use super::server::{Product, START, Server, Setup};
 use super::suite::restart_contestants;
 use super::wire;
@@ -56,6 +56,7 @@ struct Stopped<'a> {
 /// Runs it with that many keys.
 pub(crate) fn run(context: &Context, keys: u64, rounds: u32) -> (Table, Result<(), String>) {
     let all = restart_contestants();
+    let missing = not_measured(context, all.iter().map(|(setup, _)| setup));
     let present = |(setup, _): &&(Setup, Option<&str>)| context.programs.of(setup.product).is_some();
     let all: Vec<&(Setup, Option<&str>)> = all.iter().filter(present).collect();
     let (own, others): (Vec<_>, Vec<_>) = all.iter().copied().partition(|(setup, _)| setup.product == Product::Annulus);
@@ -73,6 +74,7 @@ pub(crate) fn run(context: &Context, keys: u64, rounds: u32) -> (Table, Result<(
              from the page cache before each start."
         )],
     };
+    table.notes.extend(missing);
     println!("\nRestart with {keys} keys");
     let result = measure_all(context, &all, keys, rounds, &mut table);
     let removed = remove(context.scratch);

@@ -11,6 +11,7 @@ use super::results::{Contestant, Metric, Run, Table, Values};
 use super::server::{Product, Programs, START, Server, Setup};
 use super::suite::{Block, Case, Company, Options, Pace, Whose, Work};
 use super::wire;
+use crate::shell;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,8 @@ const ROUNDS_MAX: u32 = 100;
 /// A server that waits for its CPU longer than this fraction of the time shared it with another process.
 const WAITED_MAX: f64 = 0.1;
 const DISTURBED: &str = "disturbed";
+/// Begins the note about a server whose program is missing. A suite with such a note is not complete.
+pub(crate) const NOT_MEASURED: &str = "**Not measured:**";
 
 /// The context shared by all parts.
 pub(crate) struct Context<'a> {
@@ -40,8 +43,7 @@ pub(crate) fn run(context: &Context, block: &Block) -> (Table, Result<(), String
     let setups: Vec<&Setup> = block.contestants.iter().filter(present).collect();
     let known = |name: &str| setups.iter().any(|setup| setup.name == name);
     let pairs = block.pairs.iter().filter(|(left, right)| known(left) && known(right));
-    let missing = block.contestants.iter().filter(|setup| !present(setup));
-    let missing = missing.map(|setup| format!("**Not measured:** {}, whose program is not on the path.", setup.name));
+    let missing = not_measured(context, &block.contestants);
     let table = Table {
         title: block.title.clone(),
         contestants: setups.iter().map(|setup| contestant(setup)).collect(),
@@ -57,6 +59,12 @@ pub(crate) fn run(context: &Context, block: &Block) -> (Table, Result<(), String
     (runner.table, result.and(removed))
 }
 
+/// A note for each setup whose program is missing.
+pub(crate) fn not_measured<'a>(context: &Context, setups: impl IntoIterator<Item = &'a Setup>) -> Vec<String> {
+    let missing = setups.into_iter().filter(|setup| context.programs.of(setup.product).is_none());
+    missing.map(|setup| format!("{NOT_MEASURED} {}, whose program is not on the path.", setup.name)).collect()
+}
+
 /// A setup's description in the results.
 pub(crate) fn contestant(setup: &Setup) -> Contestant {
     Contestant { name: setup.name.into(), command: setup.shown() }
@@ -70,6 +78,11 @@ pub(crate) fn remove(scratch: &Path) -> Result<(), String> {
         if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }.map_err(fail)?;
     }
     Ok(())
+}
+
+/// Writes out the dirty pages of a file system, which would otherwise stall the next server's syncs for seconds.
+pub(crate) fn sync(directory: &Path) -> Result<(), String> {
+    shell::output(shell::command("sync", &["--file-system"]).arg(directory)).map(drop)
 }
 
 struct Runner<'a> {

@@ -244,6 +244,9 @@ impl Server {
         let mut server = Server::spawn(programs, setup, data)?;
         let is_ok = |port, words: &[&str], wanted| wire::ask(port, words, ANSWER).is_ok_and(|reply| reply == wanted);
         server.wait_until(START, |port| is_ok(port, &["PING"], "PONG"))?;
+        if server.is_unoptimised() {
+            return Err(format!("{} was built without optimisation; measure a release build", setup.name));
+        }
         if setup.copies > 1 {
             // A node replies before it knows all replicas, and would redirect a cluster client.
             let says_safe = |status: String| copies::values(&status, "text").any(|text| text.starts_with("SAFE."));
@@ -302,6 +305,12 @@ impl Server {
             std::thread::sleep(LOOK);
         }
         Ok(started.elapsed())
+    }
+
+    /// Other products, and releases up to 0.3.0, do not have this field of INFO.
+    fn is_unoptimised(&self) -> bool {
+        let info = wire::ask(self.port(), &["INFO", "annulus"], ANSWER);
+        info.is_ok_and(|info| wire::field(&info, "optimised_build") == Some(0))
     }
 
     fn first(&self) -> &Node {

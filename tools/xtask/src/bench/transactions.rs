@@ -6,7 +6,7 @@ use super::comparison::AOF;
 use super::process::pinned;
 use super::results::Metric::{CpuUs, P50Us, Throughput};
 use super::results::{Results, Run, Table, Values};
-use super::runner::{Context, contestant, disturbance, remove, spent, summary};
+use super::runner::{Context, contestant, disturbance, not_measured, remove, spent, summary};
 use super::server::{Product, Server, Setup};
 use super::table::ratio;
 use super::verdict::{at_least, at_most, median};
@@ -49,6 +49,7 @@ pub(crate) fn run(context: &Context) -> (Table, Result<(), String>) {
             "The three nodes share one CPU, and their CPU times are summed.".into(),
         ],
     };
+    table.notes.extend(not_measured(context, &setups));
     let result = install::node(&shell::root().join(shell::target()).join("clients")).and_then(|interpreter| {
         for round in 1..=context.options.rounds {
             for (case, workload) in CASES {

@@ -189,9 +189,9 @@ pub(crate) fn front_page(results: &Results) -> Result<FrontPage, String> {
         ),
         String::new(),
         format!(
-            "When one of three Annulus nodes was killed, writes paused for at most {} s, and writes with Paxos for \
-             {} s. When its leader was killed, etcd paused for up to {} s, and MongoDB for {} s. In Valkey Cluster, \
-             the keys of a killed primary took no writes for {} s. All stores had their default timeouts.",
+            "When one of three Annulus nodes was killed, writes paused for at most {} s. Writes on which the replicas \
+             first vote (*Paxos*, as for INCR and locks) paused for {} s. When its leader was killed, etcd paused for \
+             up to {} s, and MongoDB for {} s. In Valkey Cluster, the keys of a killed primary took no writes for {} s.",
             pause(Store::Annulus),
             pause(Store::AnnulusPaxos),
             pause(Store::Etcd),
@@ -199,6 +199,11 @@ pub(crate) fn front_page(results: &Results) -> Result<FrontPage, String> {
             pause(Store::ValkeyCluster),
         ),
         String::new(),
+        format!(
+            "* All stores had their default timeouts. Clients tried another node after an error, or after {} ms without \
+             a reply. A machine that loses its power closes no connection, so its clients first wait for their own timeout.",
+            pause::TIMEOUT.as_millis()
+        ),
         "* etcd, MongoDB and Valkey put concurrent writes to a key in one order, which a plain SET in Annulus does not. \
          \"Annulus with Paxos\" is `SET … GET`, which does."
             .into(),
@@ -220,7 +225,7 @@ fn chart(results: &Results, rows: &[Row]) -> Chart {
         Some(pause) => Bar::new(pause, format!("{} s", seconds(pause))),
         None => Bar::absent(NO_FAILOVER),
     };
-    let cpu = |row: &Row| Bar::new(row.fixed_cpu_us, format!("{} µs", absolute(row.fixed_cpu_us)));
+    let cpu = |row: &Row| Bar::new(row.full_cpu_us, format!("{} µs", absolute(row.full_cpu_us)));
     let tail = |row: &Row| match row.latencies_ms {
         [_, _, Some(p999)] => Bar::new(p999, format!("{} ms", absolute(p999))),
         [_, _, None] => Bar::absent(TOO_FEW_SAMPLES),
@@ -236,12 +241,13 @@ fn chart(results: &Results, rows: &[Row]) -> Chart {
         rows: rows.iter().map(|row| (row.store.name().into(), colour(row.store))).collect(),
         panels: vec![
             panel("Pause when a node dies", &format!("the longest of {} rounds", results.rounds), pause),
-            panel("CPU time per write", &format!("of all nodes, at {RATE} writes a second"), cpu),
+            panel("CPU time per write", "of all nodes, at full load", cpu),
             panel("p99.9 latency", &format!("at {RATE} writes a second"), tail),
         ],
         notes: vec![
             format!("Shorter is better. {CLUSTER_DOES_LESS}"),
             format!("{}. All nodes of a store share one CPU and one disk.", peers.join(", ")),
+            "CPU time leaves out the kernel's own threads, which complete the disk writes.".into(),
         ],
     }
 }
@@ -303,7 +309,7 @@ mod tests {
         assert!(text.contains("(benches/quorum.svg)"), "{text}");
         assert!(text.contains("at most 0.04 s") && text.contains("1.4 s, and MongoDB for 10.0 s."), "{text}");
         let svg = chart.svg().unwrap();
-        for label in ["0.04 s", "20.0 s", "500 µs", NO_FAILOVER, TOO_FEW_SAMPLES, "MongoDB 8.3.7", CLUSTER_DOES_LESS] {
+        for label in ["0.04 s", "20.0 s", "100 µs", NO_FAILOVER, TOO_FEW_SAMPLES, "MongoDB 8.3.7", CLUSTER_DOES_LESS] {
             assert!(svg.contains(label), "{label}");
         }
     }
