@@ -24,7 +24,7 @@ pub static PAGES: &[Page] = pages! {
         "local cluster, demo, tutorial, getting started, quick start";
     "install" "How do I install one node, or a cluster of three machines?"
         "installation, package, debian, deb, systemd, container, docker, build, requirements, io_uring, setup, \
-         pgo";
+         pgo, unoptimised, unoptimized";
     "kubernetes" "How do I run a cluster on Kubernetes?"
         "k8s, statefulset, pod, headless service, manifest";
     "migration" "How do I move my data in from Redis or Valkey, and out again?"
@@ -36,8 +36,10 @@ pub static PAGES: &[Page] = pages! {
          replication factor, preference list, coordinator, fallback, majority, sloppy quorum, hint, \
          hinted handoff, digest read, batched digest read, read repair, always writeable, dot, version vector, \
          dotted version vector, vector clock, causal context, hybrid logical clock, incarnation, paxos, caspaxos, \
-         consensus, ballot, caspaxos round, proposer, acceptor, prepare, accept, strategy 3, virtual nodes, vnode, \
-         load balancing, load balancer";
+         consensus, ballot, caspaxos round, proposer, acceptor, prepare, accept",
+        "strategy-3" => "virtual nodes, vnode",
+        "load-balancing" => "load balancer",
+        "write-path" => "read path";
     "background-work" "How do anti-entropy, gossip, rebalancing, tombstone GC and compaction work?"
         "anti-entropy, merkle tree, cutoff epoch, membership, gossip, failure detector, failure detection, swim, \
          heartbeat, fingerprint, rebalance, rebalancing, bootstrap, catch-up task, handoff, partition handoff, \
@@ -102,10 +104,11 @@ pub static PAGES: &[Page] = pages! {
         "health, slow",
         "alerts" => "alert, when to act, prometheus, grafana, dashboard";
     "performance" "Which node, key or request is slow? What happens under overload?"
-        "diagnosis, speed, throughput, benchmark, top, hot key, slow request, trace, tracing, moves, p99.9, \
-         p999, percentile",
+        "diagnosis, speed, throughput, benchmark",
+        "percentiles" => "percentile, p50, p99, p99.9, p999, 99.9",
+        "load-reports" => "top, hot key, slow request, trace, tracing, moves",
         "latency" =>
-            "slow node, tail latency, p99, hedged read, hedging, probation, demotion, demoted, outlier, \
+            "slow node, tail latency, hedged read, hedging, probation, demotion, demoted, outlier, \
              gray failure, snitch, speculative retry, round trip, coalescing",
         "overload" =>
             "overloaded, load shedding, shedding, admission window, admission control, fair queueing, fairness, \

@@ -59,7 +59,7 @@ pub(super) fn record(heading: &str, row: &str) -> String {
     out
 }
 
-/// Drops the marks of bold text, and turns a link to a page into the command that shows the page.
+/// Drops the marks of bold text, and follows the text of a link to a page with the command that shows the page.
 fn inline(mut text: &str) -> String {
     let mut out = String::new();
     while let Some((before, after)) = text.split_once("](")
@@ -69,7 +69,6 @@ fn inline(mut text: &str) -> String {
         let file = target.split('#').next().unwrap_or_default();
         out += before;
         out += &match file.strip_suffix(".md").filter(|name| !name.contains('/')) {
-            Some(name) if name == label => format!("`annulus help {name}`"),
             Some(name) => format!("{label} (`annulus help {name}`)"),
             None if file.is_empty() => {
                 format!("{label} (section \"{}\")", target.trim_start_matches('#').replace('-', " "))

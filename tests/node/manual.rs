@@ -156,6 +156,26 @@ fn techniques_and_tools_find_their_explanations() {
 }
 
 #[test]
+fn a_term_with_a_section_of_its_own_is_explained_on_the_first_screen() {
+    for (term, heading) in [
+        ("strategy 3", "## Strategy 3 and virtual nodes"),
+        ("virtual nodes", "## Strategy 3 and virtual nodes"),
+        ("load balancing", "## Load balancing"),
+        ("p99", "## Percentiles: p99 and p99.9"),
+        ("p99.9", "## Percentiles: p99 and p99.9"),
+    ] {
+        let text = shown(term);
+        assert!(text.lines().take(20).any(|line| line == heading), "`annulus help {term}` shows:\n{text}");
+    }
+}
+
+#[test]
+fn a_link_keeps_its_text_if_that_is_the_name_of_a_page() {
+    let text = shown("backup").split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(text.contains("the keyspaces (`annulus help keyspaces`)"), "{text}");
+}
+
+#[test]
 fn the_pages_of_released_versions_lead_to_their_text() {
     for (topic, heading) in [
         ("consistency", "# Guarantees: what a reply promises"),
