@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::endpoints::{ask, connect_within};
 
@@ -11,10 +11,12 @@ const REQUEST: &[u8] = b"*2\r\n$4\r\nINFO\r\n$7\r\nannulus\r\n";
 const UNOPTIMISED: &str = "optimised_build:0";
 /// The longest time for which the probes delay a run.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A cluster has an address for each core, so only the first addresses are probed.
+const PROBES_MAX: usize = 64;
 
-/// Probes the servers, and warns of the first one that is unoptimised.
+/// Probes the servers, and warns if one of them is unoptimised.
 pub(crate) fn warn_if_unoptimised(addresses: &[SocketAddr]) {
-    if let Some(address) = find_unoptimised(addresses.to_vec()) {
+    if let Some(address) = find_unoptimised(addresses) {
         // Stderr may be closed.
         let _ = writeln!(
             std::io::stderr(),
@@ -24,16 +26,22 @@ pub(crate) fn warn_if_unoptimised(addresses: &[SocketAddr]) {
     }
 }
 
-/// The probes run on their own thread, so that one timeout covers connecting, TLS, AUTH and the reply.
-fn find_unoptimised(addresses: Vec<SocketAddr>) -> Option<SocketAddr> {
-    let deadline = Instant::now() + PROBE_TIMEOUT;
+/// Each probe has its own thread, so that a silent server hides no other, and one timeout covers connecting, TLS, AUTH
+/// and the reply.
+fn find_unoptimised(addresses: &[SocketAddr]) -> Option<SocketAddr> {
     let (sender, receiver) = mpsc::channel();
-    std::thread::spawn(move || {
-        let mut in_time = addresses.into_iter().take_while(|_| Instant::now() < deadline);
-        // The run may have begun without this answer.
-        let _ = sender.send(in_time.find(|&address| is_unoptimised(address)));
-    });
-    receiver.recv_timeout(PROBE_TIMEOUT).ok().flatten()
+    for &address in addresses.iter().take(PROBES_MAX) {
+        let sender = sender.clone();
+        std::thread::spawn(move || {
+            if is_unoptimised(address) {
+                // The run may have begun without this answer.
+                let _ = sender.send(address);
+            }
+        });
+    }
+    // The wait ends early when all probes have ended.
+    drop(sender);
+    receiver.recv_timeout(PROBE_TIMEOUT).ok()
 }
 
 /// Redis, an older Annulus and a server that refuses INFO do not have the field. The run itself reports a silent server.
@@ -44,7 +52,9 @@ fn is_unoptimised(address: SocketAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read as _;
     use std::net::TcpListener;
+    use std::time::Instant;
 
     use super::*;
 
@@ -53,7 +63,21 @@ mod tests {
     fn a_run_does_not_wait_for_the_reply_of_a_silent_server() {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let started = Instant::now();
-        assert_eq!(find_unoptimised(vec![silent.local_addr().unwrap()]), None);
+        assert_eq!(find_unoptimised(&[silent.local_addr().unwrap()]), None);
         assert!(started.elapsed() < crate::endpoints::TIMEOUT);
+    }
+
+    #[test]
+    #[ignore = "needs the whole machine"]
+    fn a_silent_server_does_not_hide_an_unoptimised_one() {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let unoptimised = TcpListener::bind("127.0.0.1:0").unwrap();
+        let addresses = [silent.local_addr().unwrap(), unoptimised.local_addr().unwrap()];
+        std::thread::spawn(move || {
+            let (mut stream, _) = unoptimised.accept().unwrap();
+            stream.read_exact(&mut [0; REQUEST.len()]).unwrap();
+            write!(stream, "${}\r\n{UNOPTIMISED}\r\n", UNOPTIMISED.len()).unwrap();
+        });
+        assert_eq!(find_unoptimised(&addresses), Some(addresses[1]));
     }
 }
