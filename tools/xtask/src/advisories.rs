@@ -4,8 +4,10 @@
 //! precedes a release, and CI does not run it.
 
 use crate::shell;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use support::directory::files_below;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
@@ -30,7 +32,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
 /// `cargo-audit` takes any directory for a database, and finds no vulnerability in an empty one.
 fn check_database(database: &Path) -> Result<(), String> {
     let crates = database.join("crates");
-    if std::fs::read_dir(&crates).is_ok_and(|mut entries| entries.next().is_some()) {
+    let is_advisory = |file: &PathBuf| file.file_name().is_some_and(|name| name.as_bytes().starts_with(b"RUSTSEC-"));
+    if crates.is_dir() && files_below(&crates).iter().any(is_advisory) {
         return Ok(());
     }
     Err(format!("--database: {} has no advisories; name a clone of RustSec's advisory-db", crates.display()))
@@ -48,6 +51,9 @@ mod tests {
             assert!(check_database(database.path()).is_err(), "without {part}");
             std::fs::create_dir(database.path().join(part)).unwrap();
         }
+        std::fs::write(database.path().join("crates/libc/lib.rs"), "").unwrap();
+        assert!(check_database(database.path()).is_err());
+        std::fs::write(database.path().join("crates/libc/RUSTSEC-2000-0001.md"), "").unwrap();
         assert_eq!(check_database(database.path()), Ok(()));
     }
 }
