@@ -15,30 +15,30 @@ const LOAD: &str = "--seconds 400 --clients 6 --keys 4 --rate 300 --settle 60 --
 const SECRET_FILE: &str = "# Managed by a configuration tool\n#a-secret-that-begins-like-a-comment";
 /// Each round adds so many elements of 100 bytes to each collection, which makes it a tree.
 const ELEMENTS: usize = 200;
-/// A node that has just started may refuse a command until its links are up.
-const RETRIES: usize = 25;
+/// A node that has just started may refuse a command until its links are up. This limit is for the whole test.
+const RETRIES: usize = 50;
 
 fn element(number: usize) -> String {
     format!("{number:0100}")
 }
 
 /// Repeats an idempotent command until it is served.
-fn send(client: &mut Client, command: &str) -> Reply {
-    Retries::at_most(RETRIES).until_served(command, || client.words(command))
+fn send(client: &mut Client, retries: &mut Retries, command: &str) -> Reply {
+    retries.until_served(command, || client.words(command))
 }
 
-fn write_round(client: &mut Client, round: usize) {
+fn write_round(client: &mut Client, retries: &mut Retries, round: usize) {
     let numbers = round * ELEMENTS..(round + 1) * ELEMENTS;
     let pairs: String = numbers.map(|number| format!(" {number} {}", element(number))).collect();
-    send(client, &format!("ZADD board{pairs}"));
-    send(client, &format!("HSET hash{pairs}"));
-    send(client, &format!("SET round {round} EX 100000"));
-    send(client, &format!("ACL SETUSER user{round} on >password +@read ~*"));
+    send(client, retries, &format!("ZADD board{pairs}"));
+    send(client, retries, &format!("HSET hash{pairs}"));
+    send(client, retries, &format!("SET round {round} EX 100000"));
+    send(client, retries, &format!("ACL SETUSER user{round} on >password +@read ~*"));
 }
 
 /// Checks that a node serves the writes of all rounds up to `round`.
-fn check_rounds(client: &mut Client, round: usize) {
-    let mut read = |command: &str| send(client, command);
+fn check_rounds(client: &mut Client, retries: &mut Retries, round: usize) {
+    let mut read = |command: &str| send(client, retries, command);
     let expected: Vec<String> = (0..(round + 1) * ELEMENTS).map(element).collect();
     for command in ["ZRANGE board 0 -1", "HVALS hash"] {
         let reply = read(command);
@@ -73,9 +73,10 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load() {
         with_backups(options).program(&released)
     });
     cluster.wait_members(&[0, 1, 2], NODES, NODES);
-    write_round(&mut cluster.client(0), 0);
-    send(&mut cluster.client(0), "SET constant 1");
-    send(&mut cluster.client(0), "DYN.ADMIN BACKUP NOW");
+    let mut retries = Retries::at_most(RETRIES);
+    write_round(&mut cluster.client(0), &mut retries, 0);
+    send(&mut cluster.client(0), &mut retries, "SET constant 1");
+    send(&mut cluster.client(0), &mut retries, "DYN.ADMIN BACKUP NOW");
     let load = cluster.torture(LOAD);
     cluster.expect_load();
     // Node 0 is rolled back once.
@@ -92,12 +93,12 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load() {
         let running = std::fs::read_link(format!("/proc/{}/exe", cluster.node(number).id())).unwrap();
         assert_eq!(running, program.canonicalize().unwrap());
         cluster.wait_members(&[0, 1, 2], NODES, NODES);
-        write_round(&mut cluster.client(round % NODES), round);
+        write_round(&mut cluster.client(round % NODES), &mut retries, round);
         // Each version builds on the runs of the other.
         let run = fields(&cluster.client(number).words("DYN.ADMIN BACKUP NOW"));
         assert!(run["new_bytes"].integer() < run["bytes"].integer(), "{run:?}");
         for node in 0..NODES {
-            check_rounds(&mut cluster.client(node), round);
+            check_rounds(&mut cluster.client(node), &mut retries, round);
         }
         cluster.expect_load();
     }
@@ -106,5 +107,5 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load() {
     (0..NODES).for_each(|number| cluster.node(number).expect_alive());
     let restored = Options::new(&cluster.path().join("restored")).start();
     crate::backup::succeeds(restored.port, &format!("import --backup {place}"));
-    check_rounds(&mut restored.client(), steps.len());
+    check_rounds(&mut restored.client(), &mut retries, steps.len());
 }
