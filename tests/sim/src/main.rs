@@ -151,6 +151,15 @@ impl Arguments {
         arguments
     }
 
+    /// The flag that switches the same deliberate bug on again, with a blank in front of it.
+    fn mutation_flag(&self) -> String {
+        #[cfg(feature = "mutations")]
+        if let Some(name) = &self.mutation {
+            return format!(" --mutation {name}");
+        }
+        String::new()
+    }
+
     /// The bug that `--mutation` names, unless it is a variant of `Mutation`, which [`Options`] carries.
     #[cfg(feature = "mutations")]
     fn declared_bug(&self) -> Result<Option<annulus_object::mutation::Bug>, String> {
@@ -249,14 +258,14 @@ fn one(arguments: &Arguments, options: &Options) -> ExitCode {
     summary.add(&report);
     print!("{}", summary.text());
     println!("trace hash: {:016x}", report.hash);
-    conclude(&report)
+    conclude(&report, arguments)
 }
 
-fn conclude(report: &Report) -> ExitCode {
+fn conclude(report: &Report, arguments: &Arguments) -> ExitCode {
     match report.verdict() {
         None => ExitCode::SUCCESS,
         Some(why) => {
-            println!("seed {} {why}\nrepeat: {}", report.seed, report.repeat());
+            println!("seed {} {why}\nrepeat: {}{}", report.seed, report.repeat(), arguments.mutation_flag());
             ExitCode::FAILURE
         }
     }
@@ -278,7 +287,7 @@ fn many(arguments: &Arguments, options: &Options) -> ExitCode {
         println!("{} of {} seeds failed; the first again, with its story:", summary.failures.len(), summary.runs);
         let report = sim::run_with(*seed, &Options { keeps_story: true, ..options.clone() }, arguments.versions());
         print!("{}", report.story);
-        return conclude(&report);
+        return conclude(&report, arguments);
     }
     let gates = match (summary.nodes, Workload::of(arguments.seed)) {
         (Some(nodes), Some(workload)) => workload.gates(&nodes),
