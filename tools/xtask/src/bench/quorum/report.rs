@@ -205,7 +205,7 @@ pub(crate) fn front_page(results: &Results) -> Result<FrontPage, String> {
             pause::TIMEOUT.as_millis()
         ),
         "* etcd, MongoDB and Valkey put concurrent writes to a key in one order, which a plain SET in Annulus does not. \
-         \"Annulus with Paxos\" is `SET … GET`, which does."
+         The chart's \"Annulus with Paxos\" does: it is SET with the option GET."
             .into(),
     ];
     let caveats = caveats(results);
