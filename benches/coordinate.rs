@@ -4,7 +4,8 @@
 //!
 //! `cargo bench -p benches --bench coordinate` measures; `cargo test -p benches --benches` runs each once.
 
-#[path = "../src/crates/cluster/tests/support/coordinator.rs"]
+// This path is a symbolic link into `src/crates`. It must stay, because the released versions of this program use it.
+#[path = "../src/cluster/tests/support/coordinator.rs"]
 mod coordinator;
 
 use coordinator::Coordinator;

@@ -1,0 +1,1 @@
+../../../crates/cluster/tests/support/coordinator.rs
