@@ -1,7 +1,7 @@
 //! The root of a test program with only the commands and the layers below them. It compiles several times faster than
 //! the whole library:
 //!
-//!     cargo test -p server-unit-tests --test commands strings
+//!     cargo test --workspace --test commands strings
 //!
 //! The library's own unit tests include all of these tests, so `cargo test --workspace` leaves this program out.
 
