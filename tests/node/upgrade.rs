@@ -11,8 +11,10 @@ use support::retries::Retries;
 const NODES: usize = 3;
 /// The test ends the load earlier.
 const LOAD: &str = "--seconds 400 --clients 6 --keys 4 --rate 300 --settle 60 --patience 20000";
-/// A file of nothing but comments. Both releases must derive the same secret and cluster id from it.
+/// A file of nothing but comments, as older clusters may have. Both releases must derive the same secret from it.
 const SECRET_FILE: &str = "# Managed by a configuration tool\n#a-secret-that-begins-like-a-comment";
+/// A node without data refuses [`SECRET_FILE`], so the cluster is founded with the same secret behind a backslash.
+const FOUNDING_SECRET_FILE: &str = "\\#a-secret-that-begins-like-a-comment";
 /// Each round adds so many elements of 100 bytes to each collection, which makes it a tree.
 const ELEMENTS: usize = 200;
 /// A node that has just started may refuse a command until its links are up. This limit is for the whole test.
@@ -68,11 +70,12 @@ fn a_cluster_of_the_last_release_is_upgraded_under_load() {
     };
     let mut cluster = Cluster::start_with("upgrade", NODES, |options, cluster| {
         if options.port == cluster.places[0].port {
-            write_secret(cluster.secret(), SECRET_FILE);
+            write_secret(cluster.secret(), FOUNDING_SECRET_FILE);
         }
         with_backups(options).program(&released)
     });
     cluster.wait_members(&[0, 1, 2], NODES, NODES);
+    write_secret(cluster.secret(), SECRET_FILE);
     let mut retries = Retries::at_most(RETRIES);
     write_round(&mut cluster.client(0), &mut retries, 0);
     send(&mut cluster.client(0), &mut retries, "SET constant 1");
