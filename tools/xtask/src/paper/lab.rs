@@ -76,7 +76,7 @@ impl Lab {
     /// Removes the servers' data, and writes out dirty pages, which would stall the next servers' disk.
     pub(super) fn clean(&self) -> Result<(), String> {
         runner::remove(self.scratch())?;
-        shell::output(Command::new("sync").arg("--file-system").arg(self.scratch())).map(drop)
+        runner::sync(self.scratch())
     }
 
     /// The commit, machine, date and seed of a run that begins now.
