@@ -9,9 +9,14 @@ pub(crate) const WATCHED_KEYS_VOTE_TOGETHER: Bug = Bug::new("watched-keys-vote-t
 
 const ALL: &[Bug] = &[WATCHED_KEYS_VOTE_TOGETHER];
 
+/// The bugs of this crate, and of the crates below it.
+fn declared() -> impl Iterator<Item = Bug> {
+    ALL.iter().chain(annulus_cluster::DELIBERATE_BUGS).copied()
+}
+
 #[cfg_attr(panic = "abort", allow(dead_code, reason = "a release build switches no bug on"))]
 pub(crate) fn by_name(name: &str) -> Option<Bug> {
-    ALL.iter().copied().find(|bug| bug.name() == name)
+    declared().find(|bug| bug.name() == name)
 }
 
 /// The deliberate bug of this name. The variants of `Mutation` are not among these bugs.
@@ -32,7 +37,7 @@ mod tests {
     fn no_two_bugs_have_the_same_name() {
         let mutations = [Mutation::ALL, Mutation::NARROW, Mutation::MAP, Mutation::OF_USERS].concat();
         let mut names = BTreeSet::new();
-        for name in mutations.into_iter().map(Mutation::name).chain(ALL.iter().copied().map(Bug::name)) {
+        for name in mutations.into_iter().map(Mutation::name).chain(declared().map(Bug::name)) {
             assert!(names.insert(name), "two bugs are called {name}");
         }
     }

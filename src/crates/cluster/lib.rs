@@ -16,6 +16,7 @@
 
 pub mod anti_entropy;
 pub mod base;
+mod bugs;
 mod compat;
 pub mod control_plane;
 mod coordinator;
@@ -28,5 +29,6 @@ mod replica;
 pub mod shard;
 pub mod transaction;
 
+pub use bugs::DELIBERATE_BUGS;
 #[doc(hidden)]
 pub use compat::*;

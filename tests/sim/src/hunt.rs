@@ -2,6 +2,7 @@
 //!
 //! Invariant: the result for a bug is its lowest failing seed, whatever the number of threads.
 
+pub mod declared;
 pub mod known;
 #[cfg(test)]
 mod tests;

@@ -169,8 +169,10 @@ impl Arguments {
         }
         match annulus::deliberate_bug(name) {
             None => Err(format!("there is no deliberate bug {name:?}: see src/bugs.rs and src/crates/object/mutation")),
-            Some(_) if self.hunt => Err(format!("--hunt does not know {name}: run a campaign with --seeds instead")),
-            found => Ok(found),
+            found if !self.hunt => Ok(found),
+            // The search switches it on for each seed.
+            Some(_) if sim::hunt::declared::AIMED.iter().any(|(bug, _)| *bug == name) => Ok(None),
+            Some(_) => Err(format!("no workload aims at {name}: a scripted test catches it")),
         }
     }
 
@@ -313,6 +315,7 @@ fn hunt(arguments: &Arguments, options: &Options) -> ExitCode {
     let all = Mutation::ALL.iter().copied().chain(options.mutation.filter(|named| Mutation::NARROW.contains(named)));
     let is_wanted = |mutation: &Mutation| match options.mutation {
         Some(only) => only == *mutation,
+        None if arguments.mutation.is_some() => false,
         None => !arguments.nodes || Mutation::OF_NODES.contains(mutation),
     };
     let wanted: Vec<Mutation> = all.filter(is_wanted).collect();
@@ -342,5 +345,29 @@ fn hunt(arguments: &Arguments, options: &Options) -> ExitCode {
             Err(error) => println!("not remembered: {error}"),
         }
     }
-    if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let has_caught_declared = hunt_declared(arguments);
+    if is_complete && has_caught_declared { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Searches for the bugs that are no variants of `Mutation`. Returns whether seeds have caught all of them.
+#[cfg(feature = "mutations")]
+fn hunt_declared(arguments: &Arguments) -> bool {
+    use sim::hunt::declared;
+    let seeds = if arguments.seeds == 1 { declared::SEEDS } else { arguments.seeds };
+    let mut is_complete = true;
+    for (bug, flag) in declared::AIMED {
+        if arguments.mutation.as_deref().is_some_and(|only| only != *bug) {
+            continue;
+        }
+        if let Some((seed, violation)) = declared::hunt(bug, flag, seeds) {
+            println!("seed {seed} of --{flag} catches {bug}: {}", violation.promise.text());
+            if arguments.verbose {
+                println!("{}", violation.text);
+            }
+        } else {
+            println!("none of {seeds} seeds of --{flag} catches {bug}");
+            is_complete = false;
+        }
+    }
+    is_complete
 }

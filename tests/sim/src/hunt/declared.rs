@@ -1,0 +1,32 @@
+//! The search for the deliberate bugs that crates declare as constants of the type `Bug`.
+//!
+//! Each has a workload of whole nodes that aims at it, so one of the first few seeds catches it. That needs no list of
+//! known seeds, which a change to the protocol would make stale.
+
+use crate::checkers::Violation;
+use crate::nodes::WORKLOADS;
+use crate::{Options, VersionChoice, run_with};
+
+/// A workload must catch its bug within this many seeds.
+pub const SEEDS: u64 = 60;
+
+/// Each bug that seeds must catch, and the flag of its workload. Scripted tests catch the other bugs.
+pub const AIMED: &[(&str, &str)] = &[];
+
+/// The first of `count` seeds of a workload that fails with the bug and passes without it.
+///
+/// # Panics
+///
+/// If there is no such bug or workload.
+#[must_use]
+pub fn hunt(bug: &str, flag: &str, count: u64) -> Option<(u64, Violation)> {
+    let bug = annulus::deliberate_bug(bug).expect("a crate declares the bug");
+    let workload = WORKLOADS.iter().find(|workload| workload.flag() == flag).expect("a workload has the flag");
+    let run = |seed| run_with(seed, &Options::whole_nodes(), VersionChoice::Newest).violation;
+    (1..=count).map(|seed| workload.own_seed(seed)).find_map(|seed| {
+        let guard = bug.switch_on();
+        let violation = run(seed)?;
+        drop(guard);
+        run(seed).is_none().then_some((seed, violation))
+    })
+}
