@@ -173,6 +173,12 @@ pub(crate) fn has_excerpts(row: &Row, args: Args<'_>) -> bool {
     row.command() == Some(Command::Exec) && args.get(FIRST_COMMAND_AT) == Some(&WITH_EXCERPTS)
 }
 
+/// Whether a command is a unit that reads one input of a command on several keys, such as SUNIONSTORE or MSETNX.
+pub(crate) fn reads_input(row: &Row, args: Args<'_>) -> bool {
+    let is_input = |name: &&[u8]| *name == READ_EXCERPT || *name == QUIET_EXISTS[0].name.as_bytes();
+    row.command() == Some(Command::Exec) && args.get(FIRST_COMMAND_AT).is_some_and(is_input)
+}
+
 /// The commands of a unit, each with its arguments.
 pub(crate) fn commands(args: Args<'_>) -> impl Iterator<Item = (&'static Row, Args<'_>)> {
     let mut rest = &args[3..];

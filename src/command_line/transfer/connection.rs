@@ -244,7 +244,9 @@ impl Connection {
             if self.setting::<String>("when-cut-off").is_ok_and(|mode| mode == "serve") {
                 return Err(TransferError::Failed(format!("a node that is cut off would omit keys: {advice}")));
             }
-            eprintln!("annulus: the node's own quorums apply; for those of a majority, {advice}");
+            eprintln!(
+                "annulus: the node's own quorums apply, whose reads can be stale; for those of a majority, {advice}"
+            );
             return Ok(());
         };
         self.set_read_quorum((n / 2 + 1).max(*r), n / 2 + 1)

@@ -49,7 +49,8 @@ impl Promise {
             Self::Read => Terms {
                 name: "read",
                 concurrent: "Shows the newest value that R nodes have; each key is read separately",
-                split: "NOQUORUM where fewer than R nodes answer; can be stale under a sloppy quorum",
+                split: "Served where R nodes answer, and can be stale if one is a fallback; else NOQUORUM. Commands that combine keys \
+                    need R replicas",
                 retry: "Safe",
             },
             Self::Overwrite => Terms {
@@ -63,7 +64,7 @@ impl Promise {
                 name: "delete",
                 concurrent: "As exact while a majority of replicas answers: no EXPIRE or INCR brings the value back. DYN.DEL deletes \
                     what R nodes have",
-                split: "Served where R and W nodes answer, but not exact without a majority: a write of the other side stays",
+                split: "Served where W nodes and R replicas answer, but not exact without a majority: a write of the other side stays",
                 retry: "Can delete what another client wrote in between; the count may differ",
             },
             Self::Exact => Terms {
@@ -82,7 +83,7 @@ impl Promise {
             Self::Expiry => Terms {
                 name: "expiry",
                 concurrent: "As exact while a majority of replicas answers; a new expiry never hides a newer value",
-                split: "Served where R and W nodes answer, but not exact without a majority",
+                split: "Served where W nodes and R replicas answer, but not exact without a majority",
                 retry: "A relative time starts again; KEEPTTL writes its value again",
             },
             Self::Versioned => Terms {

@@ -46,6 +46,7 @@ use super::read_your_writes::misses_own_write;
 use super::receipts::Doubt;
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::standalone::EngineKey;
+use super::suspects::may_read_sloppily;
 use super::task::{Job, Origin, Task, take_batch};
 use super::task_queues::BatchState;
 use super::transaction::CleanupWaiter;
@@ -356,7 +357,10 @@ impl<D: Disk> Execution<D> {
         let prepare = if only_removes(&round.tasks[0]) { Event::PrepareToDelete } else { Event::Claim };
         let event = if round.mode == CommitMode::Paxos { prepare(get) } else { Event::Get(get) };
         let is_lock = matches!(round.tasks[0].job, Job::Lock(_));
-        self.tell_with(core, event, round_options(core, target).with_if(RequestOptions::IS_LOCK, is_lock));
+        let is_sloppy = round.mode == CommitMode::QuorumRead
+            && round.tasks.iter().all(|task| task.command().is_some_and(|command| command.with(may_read_sloppily)));
+        let options = round_options(core, target).with_if(RequestOptions::IS_LOCK, is_lock);
+        self.tell_with(core, event, options.with_if(RequestOptions::SLOPPY_READ, is_sloppy));
         self.operations.keep_round(token, round);
     }
 

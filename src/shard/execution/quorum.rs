@@ -10,6 +10,7 @@ use annulus_cluster::base::feature::Feature;
 use annulus_cluster::base::ids::{ClientToken, NodeId};
 use annulus_cluster::base::limits::carrying_us;
 use annulus_cluster::base::mutation::{Mutation, mutated};
+use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::data_plane::effect::{Answer, Effects, Failure, Reach};
 use annulus_cluster::data_plane::event::{Event, Get, Put, Quorum};
 use annulus_cluster::placement::route::Routes;
@@ -29,7 +30,7 @@ use super::own_writes::OwnWrite;
 use super::read_your_writes::{is_cart, misses_own_write};
 use super::request::{Parked, Reply, ReplyBytes, ReplyTo, Request, Target};
 use super::standalone::EngineKey;
-use super::suspects::request_options;
+use super::suspects::{may_read_sloppily, request_options};
 use super::task::Job;
 use super::tracking::ReadVersion;
 use super::trees::OwnedKey;
@@ -94,24 +95,34 @@ impl<D: Disk> Execution<D> {
             return Reply::Later;
         }
         let own = self.own_write(core, request.asker.client, request.the_key().hash);
-        self.send_read(core, request.target(), Purpose::Read(reader, own), own, to);
+        let is_sloppy = may_be_sloppy(&reader);
+        self.send_read(core, request.target(), Purpose::Read(reader, own), own, is_sloppy, to);
         Reply::Later
     }
 
     fn begin_cart_read(&mut self, core: &Core, target: Target<'_>, reader: Reader, repairs: u8, to: ReplyTo) {
         let Target { key, asker, policy } = target;
+        let is_sloppy = may_be_sloppy(&reader);
         let read = Box::new(CartRead { reader, key: OwnedKey::of(&key), asker, policy: *policy, repairs });
         let own = self.own_write(core, asker.client, key.hash);
         let awaited = own.and_then(|own| self.awaited_write(core, target, own, repairs));
-        self.send_read(core, target, Purpose::CartRead(read), awaited, to);
+        self.send_read(core, target, Purpose::CartRead(read), awaited, is_sloppy, to);
     }
 
     #[inline]
-    fn send_read(&mut self, core: &Core, target: Target<'_>, purpose: Purpose, awaited: Option<OwnWrite>, to: ReplyTo) {
+    fn send_read(
+        &mut self,
+        core: &Core,
+        target: Target<'_>,
+        purpose: Purpose,
+        awaited: Option<OwnWrite>,
+        is_sloppy: bool,
+        to: ReplyTo,
+    ) {
         let token = self.operations.insert(core, target, to, WriteFacts::default(), purpose);
         let get = get_request(core, token, target, awaited);
         let event = if core.hot_keys.is_hot(get.key.hash) { Event::HotGet(get) } else { Event::Get(get) };
-        self.tell_with(core, event, request_options(core, target));
+        self.tell_with(core, event, request_options(core, target).with_if(RequestOptions::SLOPPY_READ, is_sloppy));
     }
 
     /// Sends the change of a command that has not read its key, and keeps its reply until W replicas have it.
@@ -491,6 +502,15 @@ impl<D: Disk> Execution<D> {
     }
 }
 
+/// Whether a read may use a sloppy quorum. A reader that has not kept its command is not tracked.
+#[inline]
+fn may_be_sloppy(reader: &Reader) -> bool {
+    match reader {
+        Reader::Get { .. } | Reader::DynGet(None) => true,
+        Reader::Command(command, _) | Reader::DynGet(Some(command)) => command.with(may_read_sloppily),
+    }
+}
+
 /// A read of a command's key.
 #[inline]
 pub(super) fn get_request<'a>(core: &Core, token: ClientToken, target: Target<'a>, own: Option<OwnWrite>) -> Get<'a> {
@@ -500,7 +520,7 @@ pub(super) fn get_request<'a>(core: &Core, token: ClientToken, target: Target<'a
     Get { client: token, key: target.key, own_last, quorum, deadline_us: core.now_us() + core.timeout_us() }
 }
 
-/// The quorum of a read. A fallback without the key does not count for R. So under `when-cut-off serve`, an R that the
+/// The quorum of a read. A fallback without the key counts for R only in a sloppy read. So under `when-cut-off serve`, an R that the
 /// client has not set shrinks to the partition's reachable replicas.
 #[inline]
 pub(super) fn read_quorum(core: &Core, target: Target<'_>) -> Quorum {

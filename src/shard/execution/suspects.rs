@@ -6,7 +6,8 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_cluster::data_plane::cut_off::RequestOptions;
 use annulus_cluster::shard::Shard;
 
-use super::request::Target;
+use super::request::{Request, Target};
+use crate::commands::unit;
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
 
@@ -17,6 +18,13 @@ const LOG_EVERY_US: u64 = 10_000_000;
 #[inline]
 pub(super) fn request_options(core: &Core, target: Target<'_>) -> RequestOptions {
     if core.serves_cut_off(target.policy) { target.asker.consistency.shrinkable() } else { RequestOptions::default() }
+}
+
+/// Whether a command that only reads may use a sloppy quorum. The input of another command may not, because that command
+/// would store a stale value or decide by it. Nor may a tracking client: it would cache the value, and no replica that is up
+/// can report the write that it has missed.
+pub(super) fn may_read_sloppily(request: &Request<'_>) -> bool {
+    !request.asker.tracking.is_set() && !unit::reads_input(request.row, request.args)
 }
 
 /// Passes the protocol's suspects on to the core, its metrics and the log.

@@ -33,6 +33,7 @@ mod ranges;
 mod recovery;
 mod shape;
 pub(crate) mod shop;
+mod sloppy_reads;
 mod slow_nodes;
 mod snapshots;
 mod status_check;

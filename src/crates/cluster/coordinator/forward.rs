@@ -389,7 +389,9 @@ impl Forward {
             }
             // Another replica may reach more nodes. If none does, this node coordinates the read and waits for them.
             ForwardOutcome::Found { reach, .. }
-                if !is_enough(reach) && self.has_time_left(context) && !self.is_overtaken(context) =>
+                if !is_enough(reach)
+                    && (self.has_time_left(context) || self.options.has(RequestOptions::SLOPPY_READ))
+                    && !self.is_overtaken(context) =>
             {
                 self.tried.push(from);
                 return self.send_on(context, id, number);

@@ -16,14 +16,14 @@
 //! also resends the writes pipelined behind it. Retries stop once a client of this core has written the key: that write
 //! may follow the read in its pipeline, unless the driver keeps that order itself.
 //!
-//! A fallback never replaces a silent replica. The coordinator asks it because its hints may be newer, but its "not
-//! found" proves nothing. If fewer than R replicas reply by the deadline, the client gets what is known, marked as
-//! possibly stale. PR is never relaxed. Only for a cart without any reachable replica does a fallback's "not found"
-//! count: the cart starts empty.
+//! The coordinator asks a fallback for each silent replica, because its hints may be newer. A fallback's "not found"
+//! proves nothing, and counts only in a [`sloppy`] read, and for a cart without any reachable replica, which starts
+//! empty. If fewer than R replicas reply, the client gets what is known, marked as possibly stale. PR is never relaxed.
 //!
 //! Invariant: the client gets one reply, which includes every version reported by a node that counts.
 
 mod preference;
+mod sloppy;
 mod suspects;
 
 use annulus_object::{Dot, lww};
@@ -201,6 +201,9 @@ impl Get {
         (self.phase, self.quorum) = (Phase::Reading, context.current_quorum(self.quorum));
         (self.has_object, self.asked, self.is_late) = (false, Asked::Nobody, false);
         self.shrink_quorum(context);
+        if sloppy::SLOPPY_READ_IGNORES_PR.is_on() && self.options.has(RequestOptions::SLOPPY_READ) {
+            self.quorum.pr = 0;
+        }
         // No replica is asked for a write that was replaced, deleted or evicted for good.
         self.own_last = self.own_last.filter(|own| own.clock > context.store.settled_to(self.partition));
         let list = context.preference_list(self.partition, self.quorum.n);
@@ -579,6 +582,7 @@ impl Get {
             match verdict {
                 // Without a replica, only all fallbacks together know what this side has written.
                 Verdict::Met if has_own && !self.tally.trusts_absent || is_settled => self.answer(context),
+                Verdict::Pending | Verdict::Impossible if self.may_answer_sloppily(context) => self.answer(context),
                 _ if (is_settled || self.is_late && self.tally.has_mixed_routes()) && self.begins_anew(context) => {
                     return;
                 }
@@ -636,7 +640,7 @@ impl Get {
         let is_anything_known = self.tally.counted().1 > 0;
         if is_anything_known && self.tally.has_primaries() {
             self.is_answered = true;
-            let is_met = self.tally.verdict() == Verdict::Met;
+            let is_met = self.tally.verdict() == Verdict::Met || self.ends_with_sloppy_quorum(context);
             let reach = if is_met { Reach::Nodes } else { Reach::Fewer };
             context.answer_found((self.origin, self.partition), &self.resolver.answer(context.routes), reach);
         } else {

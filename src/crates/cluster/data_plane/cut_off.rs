@@ -40,6 +40,8 @@ impl RequestOptions {
     const IS_EXTENDED: Self = Self(32);
     /// The prepare takes a transaction's lock: see [`crate::paxos::Contention`].
     pub const IS_LOCK: Self = Self(64);
+    /// Beside a complete replica, a fallback that lacks the key counts for R in place of a replica that is down.
+    pub const SLOPPY_READ: Self = Self(128);
 
     /// These options, and `other` if the condition holds.
     #[inline]

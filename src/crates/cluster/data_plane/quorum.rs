@@ -486,6 +486,11 @@ impl ReadTally {
         self.witnesses.iter().filter(|witness| witness.has_answered()).map(|witness| witness.node)
     }
 
+    /// The nodes that have replied that they lack the key.
+    pub(crate) fn absent(&self) -> impl Iterator<Item = NodeId> {
+        self.witnesses.iter().filter(|witness| witness.knowing == Knowing::Absent).map(|witness| witness.node)
+    }
+
     /// Whether every node that was asked has replied or failed.
     #[must_use]
     pub fn is_settled(&self) -> bool {

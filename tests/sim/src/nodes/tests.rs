@@ -28,6 +28,7 @@ mod paxos;
 mod replication;
 mod scripted;
 mod service_level;
+mod sloppy_reads;
 mod slow_rounds;
 mod snapshots;
 mod streams;

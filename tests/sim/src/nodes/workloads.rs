@@ -64,6 +64,14 @@ pub const WORKLOADS: &[Workload] = &[
         },
         gates: NodeTally::tree_gates,
     },
+    Workload {
+        flag: "sloppy-reads",
+        subject: "reads of keys that have lost replicas",
+        seeds: super::sloppy_reads::SEEDS,
+        world: |seed, options, _| World::with_sloppy_reads(seed, options),
+        run: World::run_sloppy_reads,
+        gates: |tally| if tally.keys > 0 { Ok(()) } else { Err("no read was sloppy".to_owned()) },
+    },
 ];
 
 impl Workload {

@@ -27,7 +27,7 @@ impl World {
         nodes.try_into().expect("a key has three replicas")
     }
 
-    fn takes_for_up(&self, node: usize, other: usize) -> bool {
+    pub(super) fn takes_for_up(&self, node: usize, other: usize) -> bool {
         self.node(node).view.get().routes.is_up(node_id(other))
     }
 
