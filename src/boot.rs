@@ -152,10 +152,10 @@ pub fn serve(config: Config) -> Result<(), BootError> {
     let is_active = membership::is_active(&meta, &map);
     security.check_users(&config, &meta, &meta_file, is_alone)?;
     let (node, inbox) = new_node(config, &meta, &health, &security, secrets.clone())?;
-    if node.control.is_none() && !map.settings().is_empty() {
+    if node.control.is_none() {
         node.publish_settings(map.settings());
     }
-    let links = peers::Links::of(&node, &meta);
+    let links = peers::Links::of(&node, &meta, map.settings());
     let (member, peer_listener) = member(&node, secrets, peers, inbox, map);
     let is_asked_to_stop = watch_signals(&node, &loading)?;
 

@@ -32,6 +32,7 @@ mod own_address;
 mod plan;
 mod replica_states;
 mod rollback;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod turn;

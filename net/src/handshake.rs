@@ -37,9 +37,9 @@ pub use proof::Keys;
 pub const HOST_BYTES_MAX: usize = 255;
 /// The protocol versions that this build supports. Version 2 added replica states and partition handoff, 3 purge times
 /// of versions, 4 agreement on what a FLUSHALL deletes, 5 forwarding of published messages and databases, 6 batched
-/// digest reads, 7 conflict reports by replicas, 8 users, 9 surveys and traces, and 10 Paxos on full and partial
-/// replicas, with renewable leases.
-pub const VERSIONS: RangeInclusive<u16> = 1..=10;
+/// digest reads, 7 conflict reports by replicas, 8 users, 9 surveys and traces, 10 Paxos on full and partial
+/// replicas, with renewable leases, and 11 upgrades that an operator finalizes.
+pub const VERSIONS: RangeInclusive<u16> = 1..=11;
 
 /// The capability of a node that encrypts links. If both sides have it, a TLS handshake follows Welcome. The proofs cover
 /// the capabilities, so nobody on the path can remove it.

@@ -45,7 +45,9 @@ pub(super) fn identify(
         _ => NodeMeta::found(cores, config.partitions),
     };
     let (mut file, mut meta, founded) = MetaFile::open_or_found(&config.data, newcomer).map_err(data)?;
-    if !founded {
+    if founded {
+        super::membership::finalize_new_node(config, &meta)?;
+    } else {
         fit(&mut meta, config)?;
     }
     let lacks_files = !founded && lacks_files(config, &meta)?;

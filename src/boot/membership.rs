@@ -23,6 +23,7 @@ use crate::node::shared::control_inbox::ControlInbox;
 use crate::node::view::announced::announced;
 use crate::node::{Node, Phase};
 use crate::node_meta::{NodeMeta, SharedMeta};
+use crate::peers::Offered;
 
 /// How long a restarted member waits to hear from the others before it serves, and the polling interval. Live members
 /// answer within a round trip or two. The wait must be short, because peers that already see this node as up wait for
@@ -59,6 +60,14 @@ pub(super) fn secrets(config: &Config) -> Result<Option<ClusterSecrets>, BootErr
 /// failed the preflight instead.
 pub(super) fn stored_map(config: &Config) -> Result<Membership, BootError> {
     match members_file::read(&config.data) {
+        Ok(Some(map)) if map.settings().finalized_version() > Offered::newest_version() => {
+            Err(BootError::Data(format!(
+                "{} is finalized at protocol {}, and this program speaks {}: start the newer version again",
+                config.data.display(),
+                map.settings().finalized_version(),
+                Offered::newest_version()
+            )))
+        }
         Ok(map) => Ok(map.unwrap_or_default()),
         Err(error @ (MembersError::Io { .. } | MembersError::Newer { .. })) => Err(BootError::Data(error.to_string())),
         Err(error) => {
@@ -68,6 +77,17 @@ pub(super) fn stored_map(config: &Config) -> Result<Membership, BootError> {
             Ok(Membership::default())
         }
     }
+}
+
+/// Finalizes a new node that neither founds a cluster with others nor joins one: it has no earlier version to return to.
+pub(super) fn finalize_new_node(config: &Config, meta: &NodeMeta) -> Result<(), BootError> {
+    if !has_no_peers(meta) {
+        return Ok(());
+    }
+    let mut map = stored_map(config)?;
+    map.finalize(NodeId::new(meta.node_id), Offered::newest_version());
+    members_file::write(&config.data, &map)
+        .map_err(|error| BootError::Data(format!("{}: {error}", config.data.display())))
 }
 
 /// Whether the node is standalone: the engine may assume that no other node has, or will have, versions of its keys.

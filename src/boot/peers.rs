@@ -7,6 +7,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Setting, Settings};
 use annulus_net::handshake::{self, Gate, Keys};
 
 use super::BootError;
@@ -90,7 +91,7 @@ pub(super) struct Links {
 
 impl Links {
     /// `None` for a node without a cluster.
-    pub(super) fn of(node: &Arc<Node>, meta: &NodeMeta) -> Option<Self> {
+    pub(super) fn of(node: &Arc<Node>, meta: &NodeMeta, stored: &Settings) -> Option<Self> {
         node.config.cluster.as_ref()?;
         let peers = announced(&node.config, meta.incarnation, meta.cores).peers;
         let offered = offered(&node.config);
@@ -114,9 +115,14 @@ impl Links {
             Phase::Draining => Gate::Draining,
         };
         let of_node = Arc::clone(node);
-        let oldest_version = move || match &of_node.users.get().stored.table {
-            table if table.is_empty() => of_node.view.get().oldest_version,
-            table => of_node.view.get().oldest_version.max(users_file::version_needed(table) as u16),
+        // Peers are accepted before the first view has the stored settings.
+        let finalized = stored.value(Setting::FinalizedVersion).map_or(0, |_| stored.oldest_version());
+        let oldest_version = move || {
+            let of_settings = of_node.view.get().oldest_version.max(finalized);
+            match &of_node.users.get().stored.table {
+                table if table.is_empty() => of_settings,
+                table => of_settings.max(users_file::version_needed(table) as u16),
+            }
         };
         let of_node = Arc::clone(node);
         let context = HandshakeContext {

@@ -22,6 +22,7 @@ Questions:
   forget NODE               give a removed node up for good
   weight NODE WEIGHT        set a node's share of the data; the default weight is 100
   copies [NUMBER]           the replication factor, or change it and wait until the data has moved
+  upgrade [finalize]        whether an upgrade can still be taken back, or end it: see `annulus help upgrade`
   plan CHANGES              the rebalance that several changes would cause: join NODE... leave NODE... weight NODE WEIGHT
   apply NUMBER CHANGES      make the changes of a plan
   keyspaces                 the policies for key prefixes, their use, and advice

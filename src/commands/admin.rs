@@ -2,12 +2,13 @@
 //!
 //! Every core is queried, whichever port the client used. The module `cluster` reports on the cluster.
 //!
-//! To add a subcommand to which every core contributes one reply:
-//! 1. a variant in `table/command.rs` and a row in `table/admin.rs`, with [`Route::Session`](super::table::Route);
-//! 2. its name beside the others' in `session::run` and `session::core_part`;
-//! 3. an arm in [`run`], which checks the arguments and says how the replies are put together: [`Gather::Positions`]
-//!    makes a list with one reply a core, [`Gather::Concat`] joins the cores' lists;
-//! 4. an arm in [`part`], which writes one core's reply.
+//! [`Command`] is released and gets no more variants. So a new subcommand is a row in `table/admin.rs` that is served as
+//! [`Command::DynAdmin`], and an arm in [`run_by_name`]. The statistics count it as `dyn.admin`. If it changes a
+//! cluster-wide setting, it returns [`AdminRequest::raising`].
+//!
+//! If every core contributes to a reply, [`run`] checks the arguments and says how the replies are put together:
+//! [`Gather::Positions`] makes a list with one reply a core, and [`Gather::Concat`] joins the cores' lists. [`part`] writes one
+//! core's reply.
 //!
 //! A part that has to wait for its reply (for a disk, say) gives an `Outcome` from `session::core_part` instead, as
 //! FLUSHALL does. A subcommand that asks all members is a survey: see `survey.rs`.
@@ -23,6 +24,7 @@ pub(crate) mod keyspaces;
 mod safety;
 pub(super) mod salvage;
 pub(crate) mod survey;
+mod upgrade;
 
 use std::ops::{Range, RangeInclusive};
 
@@ -59,6 +61,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
             writer::bulk(context.out, b"cores");
             Answer::EveryCore(Gather::Positions)
         }
+        Command::DynAdmin => run_by_name(context, args),
         Command::DynAdminMembers => {
             cluster::write_members(context);
             Answer::Done
@@ -124,6 +127,17 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
             Err(text) => context.refuse(text),
         },
         other => unreachable!("{other:?} is no subcommand of DYN.ADMIN"),
+    }
+}
+
+/// Runs a subcommand that has no variant of [`Command`].
+fn run_by_name(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
+    match args[1].to_ascii_lowercase().as_slice() {
+        b"upgrade" => upgrade::run(context, args),
+        _ => {
+            table::unknown_subcommand(context.out, table::lookup(args[0]).expect("it has a row"), args[1]);
+            Answer::Done
+        }
     }
 }
 

@@ -179,6 +179,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         | Command::DynAdminScrub
         | Command::DynAdminSnapshot
         | Command::DynAdminSync => admin::run(command, context, args),
+        Command::DynAdmin if args.len() > 1 => admin::run(command, context, args),
         _ if (Command::AclCat..=Command::AclWhoAmI).contains(&command) || command == Command::DynAdminUsers => {
             acl::run(command, context, args)
         }

@@ -371,6 +371,11 @@ impl Row {
         }
     }
 
+    /// Whether other rows have the same [`Row::number`]: the HELPs, and DYN.ADMIN with its newer subcommands.
+    pub(crate) fn shares_number(&self) -> bool {
+        matches!(self.command(), Some(Command::Help | Command::DynAdmin))
+    }
+
     /// Whether this number of arguments, including the name, fits the arity.
     #[inline]
     pub fn check_arity(&self, arguments: usize) -> bool {

@@ -272,7 +272,10 @@ impl<H: Host> Control<H> {
                 tracing::info!("founding: all {wanted} nodes seen, this one is Active now");
                 self.event(NodeEvent::Operate { node: own, change: MapChange::Join });
             }
-            FoundingStep::Done => self.end_founding("the cluster is founded"),
+            FoundingStep::Done => {
+                self.finalize_new_cluster();
+                self.end_founding("the cluster is founded");
+            }
             FoundingStep::Late => {
                 (self.awaits_map, self.is_founder) = (true, false);
                 self.users.await_table(&self.node);

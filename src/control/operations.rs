@@ -12,8 +12,9 @@
 use std::collections::VecDeque;
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::membership::SettingChange;
+use annulus_cluster::control_plane::membership::{Setting, SettingChange};
 use annulus_cluster::control_plane::node::{Heard, MapChange, NodeEvent, Refusal, Removal};
+use annulus_net::resp::writer;
 
 use super::{Control, Host, plan};
 use crate::node::shared::admin_request::{AdminMode, AdminRequest, Configured, Fulfilled};
@@ -82,6 +83,9 @@ impl<H: Host> Control<H> {
     fn judge(&mut self, asker: Asker, request: &AdminRequest) {
         if let AdminMode::Flush | AdminMode::FlushAlone = request.manner {
             return self.flushing.want(asker, request.manner == AdminMode::FlushAlone);
+        }
+        if let Some((setting, value)) = request.raised() {
+            return self.raise_and_wait(asker, setting, value);
         }
         let done = self.may_operate(request).and_then(|()| match request.manner {
             AdminMode::Plan => Ok(Some(Fulfilled::Planned(Box::new(self.plan(&request.changes)?)))),
@@ -152,6 +156,22 @@ impl<H: Host> Control<H> {
         };
         self.operations.made.push((asker, until.into_iter().collect(), Fulfilled::Configured(Box::new(configured))));
         Ok(())
+    }
+
+    /// Raises a numbered setting. The reply waits until the other members know.
+    fn raise_and_wait(&mut self, asker: Asker, setting: Setting, value: u64) {
+        match self.raise_for_operator(setting, value) {
+            Ok(()) => {
+                let until = Until::Heard { until_us: self.now().steady_us + TIMEOUT_US };
+                self.operations.made.push((asker, VecDeque::from([until]), Fulfilled::Made));
+            }
+            Err(reason) => {
+                tracing::warn!(?setting, reason, "the change was refused");
+                let mut reply = Vec::new();
+                writer::error(&mut reply, &format!("ERR {reason}"));
+                self.answer(asker, Ok(Fulfilled::Reply(reply)));
+            }
+        }
     }
 
     /// Advances the pending requests.

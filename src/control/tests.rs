@@ -401,7 +401,8 @@ fn the_replication_factor_takes_one_step_and_waits_for_its_rebalance() {
     let name = KeyspaceName::new(Database::ZERO, b"a:").unwrap();
     let policy = Policy { pw: Some(Replicas::Count(2)), ..Policy::DEFAULT };
     assert_eq!(world.configure(0, SettingChange::Copies(3)), Ok(()));
-    assert_eq!(world.node(0).view.get().oldest_version, 0, "the current factor is no setting");
+    let stored = members_file::read(&world.data(0)).unwrap().unwrap();
+    assert_eq!(stored.settings().target_copies(), None, "the current factor is no setting");
     assert_eq!(world.configure(0, SettingChange::Copies(4)), Err(Refusal::TooFewForCopies { copies: 4, members: 3 }));
     assert_eq!(world.configure(0, SettingChange::Keyspace(name, Some(policy))), Ok(()));
     let above = Refusal::QuorumAboveCopies { keyspace: name, quorum: "PW", count: 2 };

@@ -7,7 +7,8 @@ use std::io::ErrorKind;
 use annulus_cluster::control_plane::control_message::{health_report, users_body};
 use annulus_cluster::control_plane::failure_detector::Twin;
 use annulus_cluster::control_plane::membership::Announced;
-use annulus_cluster::control_plane::node::{NodeEffect, NodeEvent};
+use annulus_cluster::control_plane::node::{ControlNode, NodeEffect, NodeEffects, NodeEvent};
+use annulus_cluster::data_plane::event::Now;
 use annulus_object::Actor;
 
 use super::names::Wanted;
@@ -200,11 +201,16 @@ impl<H: Host> Control<H> {
 
     /// Passes an event to the control plane and processes its effects.
     pub(super) fn event(&mut self, event: NodeEvent<'_>) {
+        self.drive(|control, now, effects| control.on_event(now, event, effects));
+    }
+
+    /// Calls the control plane, unless it has ended, and processes its effects.
+    pub(super) fn drive(&mut self, call: impl FnOnce(&mut ControlNode, Now, &mut NodeEffects)) {
         if self.is_over {
             return;
         }
         let (now, mut effects) = (self.now(), std::mem::take(&mut self.effects));
-        self.control.on_event(now, event, &mut effects);
+        call(&mut self.control, now, &mut effects);
         let mut next = Vec::new();
         for effect in effects.list() {
             match effect {

@@ -497,6 +497,9 @@ impl Driver {
     fn operate(&mut self, operation: Operation) {
         let token = operation.token;
         let node = Arc::clone(&self.node);
+        if let (None, Some((setting, value))) = (&self.node.control, operation.wish.raised()) {
+            return self.background.operate(token, move || node.raise_standalone(setting, value));
+        }
         match (&self.node.control, operation.mode()) {
             (None, AdminMode::Configure(change)) => {
                 self.background.operate(token, move || node.configure_standalone(change))

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex};
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::membership::{Membership, SettingChange, Settings};
+use annulus_cluster::control_plane::membership::{Membership, Setting, SettingChange, Settings};
 use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_cluster::placement::route::Routes;
 
@@ -25,10 +25,13 @@ impl Node {
         assert!(self.control.is_none(), "only one thread numbers the views");
         let view = self.view.get();
         let keyspaces = Arc::new(settings.keyspaces_in_force(self.config.is_cache()));
-        let routes = Arc::new(
-            RouteTable::clone(&view.routes).with_keyspaces(keyspaces).with_event_classes(settings.event_classes()),
-        );
-        self.view.publish(ClusterView { number: view.number + 1, routes, ..ClusterView::clone(&view) });
+        let finalized_version = settings.finalized_version();
+        let routes = RouteTable::clone(&view.routes)
+            .with_keyspaces(keyspaces)
+            .with_event_classes(settings.event_classes())
+            .with_finalized_version(finalized_version);
+        let (number, routes) = (view.number + 1, Arc::new(routes));
+        self.view.publish(ClusterView { number, routes, finalized_version, ..ClusterView::clone(&view) });
         self.wake_cores();
     }
 
@@ -38,6 +41,29 @@ impl Node {
 
     /// Stores a change, and publishes it. Blocks on the disk.
     pub(crate) fn configure_standalone(&self, change: SettingChange) -> Result<Fulfilled, NotDone> {
+        let (before, after) = self.change_stored_settings(|map, own| {
+            map.settings().allow(change)?;
+            map.configure(map.epoch().next(), own, change);
+            Ok(())
+        })?;
+        Ok(Fulfilled::Configured(Box::new(Configured { change, before, after, unaware: Vec::new() })))
+    }
+
+    /// The same for a numbered setting.
+    pub(crate) fn raise_standalone(&self, setting: Setting, value: u64) -> Result<Fulfilled, NotDone> {
+        self.change_stored_settings(|map, own| {
+            map.raise(map.epoch().next(), own, setting, value);
+            Ok(())
+        })?;
+        tracing::info!(?setting, value, "a setting was raised");
+        Ok(Fulfilled::Made)
+    }
+
+    /// Returns the settings before and after the change.
+    fn change_stored_settings(
+        &self,
+        change: impl FnOnce(&mut Membership, NodeId) -> Result<(), NotDone>,
+    ) -> Result<(Settings, Settings), NotDone> {
         let _one_at_a_time = self.settings_lock.0.lock().expect("a panic ends the process");
         let failed = |error: &dyn std::error::Error| {
             tracing::error!(%error, "the settings cannot be stored");
@@ -51,12 +77,10 @@ impl Node {
             )));
         }
         let mut map: Membership = stored.unwrap_or_default();
-        map.settings().allow(change)?;
         let before = map.settings().clone();
-        map.configure(map.epoch().next(), NodeId::new(self.node_id), change);
+        change(&mut map, NodeId::new(self.node_id))?;
         members_file::write(directory, &map).map_err(|error| failed(&error))?;
         self.publish_settings(map.settings());
-        let after = map.settings().clone();
-        Ok(Fulfilled::Configured(Box::new(Configured { change, before, after, unaware: Vec::new() })))
+        Ok((before, map.settings().clone()))
     }
 }

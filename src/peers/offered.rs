@@ -39,6 +39,11 @@ impl Offered {
         Self::this_version()
     }
 
+    /// The newest protocol version that this process speaks.
+    pub(crate) fn newest_version() -> u32 {
+        (*Self::here().versions.end()).into()
+    }
+
     /// This offer for a node that may be a cache.
     pub(crate) fn for_cache(self, is_cache: bool) -> Self {
         Self { capabilities: self.capabilities | if is_cache { EVICTS } else { 0 }, ..self }

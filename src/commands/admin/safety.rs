@@ -40,6 +40,9 @@ pub(super) fn fields(context: &SessionCommand<'_>) -> Fields {
     if context.node.backups.error().is_some() {
         told.text += " Backups fail: see backup_error in the status.";
     }
+    if let Some(reminder) = super::upgrade::reminder(&view) {
+        told.text = format!("{} {reminder}", told.text);
+    }
     let held_back_by = view.members_blocking_gc().first().map(|member| name_of(&view, member.node));
     let seconds_left = view.seconds_left(context.now_ms);
     Fields::new(context.client.protocol)

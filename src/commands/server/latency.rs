@@ -11,10 +11,15 @@ use crate::commands::session::SessionCommand;
 use crate::commands::table::{self, Command, Row};
 use crate::node::telemetry::latency::{Latency, Total, errors};
 
-/// Names of the served commands by number; the HELPs share one.
+/// Names of the served commands by number; the HELPs share one, and so do the newer subcommands of DYN.ADMIN.
 static NAMES: LazyLock<BTreeMap<usize, &str>> = LazyLock::new(|| {
     let rows = table::served().flat_map(|row| std::iter::once(row).chain(row.served_subcommands()));
-    rows.map(|row| (row.number(), if row.command() == Some(Command::Help) { "help" } else { row.name })).collect()
+    let name = |row: &Row| match row.command() {
+        Some(Command::Help) => "help",
+        Some(Command::DynAdmin) => "dyn.admin",
+        _ => row.name,
+    };
+    rows.map(|row| (row.number(), name(row))).collect()
 });
 
 /// Commands that ran, by number.

@@ -119,6 +119,9 @@ static ADMIN: &[Row] = rows! { Server:
         => served(DynAdminTop, Session, "[HISTORY] [seconds [node]]", "O(N) for N nodes and cores",
             "Returns the load and the latency of each node and core, or their history for the cluster or one node.")
         .tips(SURVEY);
+    "dyn.admin|upgrade" -2 () [ADMIN NOSCRIPT STALE] "0.4.0"
+        => served(DynAdmin, Session, "[FINALIZE]", "O(N) for N nodes",
+            "Returns whether the last upgrade is finalized, or finalizes it. Older versions cannot run afterwards.");
     "dyn.admin|users" -2 () [ADMIN NOSCRIPT STALE] "0.2.0"
         => served(DynAdminUsers, Session, "[IMPORT text]", "O(N) for N users",
             "Returns the users and their rules, or defines those of an ACL file anew.");

@@ -103,14 +103,15 @@ fn every_served_command_has_its_own_code() {
     let commands: Vec<Command> = with_subcommands().filter_map(Row::command).collect();
     for &command in Command::ALL {
         let rows = commands.iter().filter(|other| **other == command).count();
-        assert!(rows == 1 || (command == Command::Help && rows > 1) || command == Command::Data, "{command:?}");
+        let is_shared = matches!(command, Command::Help | Command::DynAdmin);
+        assert!(rows == 1 || (is_shared && rows > 1) || command == Command::Data, "{command:?}");
         assert_eq!(Command::ALL[command.index()], command);
     }
 }
 
 #[test]
 fn every_served_command_is_counted_by_itself() {
-    let counted = || with_subcommands().filter(|row| row.command().is_some_and(|command| command != Command::Help));
+    let counted = || with_subcommands().filter(|row| row.command().is_some() && !row.shares_number());
     assert_eq!(counted().map(Row::number).collect::<HashSet<_>>().len(), counted().count());
 }
 

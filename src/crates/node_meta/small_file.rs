@@ -51,7 +51,7 @@ pub enum FrameError {
 
 impl Kind {
     /// The membership map, which has at most 3 MiB.
-    pub const MEMBERS: Self = Self { name: "members", magic: *b"ANNLMAP\0", version: 3, bytes_max: 8 << 20 };
+    pub const MEMBERS: Self = Self { name: "members", magic: *b"ANNLMAP\0", version: 4, bytes_max: 8 << 20 };
     /// The replica states: every partition of up to a few thousand nodes.
     pub const REPLICA_STATES: Self = Self { name: "holdings", magic: *b"ANNLHLD\0", version: 1, bytes_max: 1 << 30 };
     /// The users and the function libraries.

@@ -5,7 +5,7 @@
 //!      0      8  magic "ANNLMAP\0"
 //!      8      4  CRC-32 of everything after this field
 //!     12      4  format version: 1; 2 if the map has settings; 3 if these have the rings of a restore, a cut-off-after
-//!                or event classes
+//!                or event classes; 4 if an upgrade to protocol 11 or later is finalized
 //!     16      8  bytes of the map
 //!     24         the map, see `annulus_cluster::control_plane::membership`
 //! ```
@@ -18,6 +18,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use annulus_cluster::base::feature::LAST_UNGATED_VERSION;
 use annulus_cluster::control_plane::membership::{MapError, Membership, SETTINGS_SINCE_VERSION, UnverifiedMembership};
 
 use crate::node::files::atomic_file::{self, Kind, WholeFileError};
@@ -74,6 +75,7 @@ pub fn write(directory: &Path, map: &Membership) -> io::Result<()> {
     let version = match map.settings().oldest_version() {
         0 => 1,
         SETTINGS_SINCE_VERSION => 2,
+        oldest if u32::from(oldest) <= LAST_UNGATED_VERSION => 3,
         _ => KIND.version(),
     };
     atomic_file::write(directory, &KIND.with_version(version), &bytes)
@@ -194,6 +196,17 @@ mod tests {
         assert_eq!(fs::read(directory.path().join(FILE_NAME)).unwrap(), stored);
     }
 
+    /// The fixture is that of format 2, finalized at protocol 11.
+    #[test]
+    fn format_4_holds_the_finalized_version() {
+        let (stored, directory) = (include_bytes!("../../../tests/fixtures/members-4"), tempfile::tempdir().unwrap());
+        fs::write(directory.path().join(FILE_NAME), stored).unwrap();
+        let found = read(directory.path()).unwrap().unwrap();
+        assert_eq!((found.settings().finalized_version(), found.settings().copies()), (11, Some(4)));
+        write(directory.path(), &found).unwrap();
+        assert_eq!(fs::read(directory.path().join(FILE_NAME)).unwrap(), stored);
+    }
+
     #[test]
     fn a_map_without_settings_keeps_format_1() {
         let directory = tempfile::tempdir().unwrap();
@@ -227,7 +240,7 @@ mod tests {
             fs::write(&path, KIND.with_version(version).encode(map)).unwrap();
             read(directory.path()).unwrap_err().to_string()
         };
-        assert!(written(4, b"").contains("format 4, this version knows up to 3"));
+        assert!(written(5, b"").contains("format 5, this version knows up to 4"));
         assert!(written(1, b"").contains("holds no map"));
         assert!(written(1, &[7; 40]).contains("holds no map: unknown format 7"));
     }

@@ -8,7 +8,7 @@
 //! Invariant: every operation is answered once, by its token.
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::membership::SettingChange;
+use annulus_cluster::control_plane::membership::{Setting, SettingChange};
 use annulus_cluster::control_plane::node::{MapChange, Refusal};
 use annulus_net::resp::Protocol;
 
@@ -21,6 +21,24 @@ pub struct AdminRequest {
     pub changes: Vec<(NodeId, MapChange)>,
     /// The request's mode.
     pub manner: AdminMode,
+}
+
+impl AdminRequest {
+    /// The bits of a setting's value in a request. A raw clock fits.
+    const VALUE_BITS: u32 = 56;
+
+    /// A request to raise a numbered setting. [`AdminMode`] is released and cannot grow, so it travels as a plan without
+    /// changes, which APPLY never makes.
+    pub(crate) fn raising(setting: Setting, value: u64) -> Self {
+        assert!(value >> Self::VALUE_BITS == 0, "the value of {setting:?} leaves room for its number");
+        Self { changes: Vec::new(), manner: AdminMode::AsPlanned((setting as u64) << Self::VALUE_BITS | value) }
+    }
+
+    /// The setting and the value of a request that [`AdminRequest::raising`] has made.
+    pub(crate) fn raised(&self) -> Option<(Setting, u64)> {
+        let (AdminMode::AsPlanned(word), []) = (self.manner, self.changes.as_slice()) else { return None };
+        Some((Setting::from_number((word >> Self::VALUE_BITS) as u8)?, word & ((1 << Self::VALUE_BITS) - 1)))
+    }
 }
 
 /// How an admin request is executed, and when it is answered.

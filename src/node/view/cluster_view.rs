@@ -143,6 +143,8 @@ pub struct ClusterView {
     pub(crate) health: Health,
     /// The oldest protocol version whose nodes understand the map.
     pub(crate) oldest_version: u16,
+    /// The protocol version up to which upgrades are finalized.
+    pub(crate) finalized_version: u32,
     /// The cluster was restored from snapshots of different rings, and may lack writes.
     pub(crate) restore_spans_rebalance: bool,
     /// The change of the replication factor that is in progress.
@@ -265,19 +267,21 @@ impl ClusterView {
 }
 
 /// The view of a standalone node, or of any node before its control plane has published one: it is Active and has all
-/// partitions.
+/// partitions. It has the settings of a new node, until the stored ones are published.
 pub fn alone(config: &Config, node: u64, incarnation: u16, cores: u16) -> ClusterView {
     let own = NodeId::new(node);
     let mut map = Membership::default();
     let room = "an empty map takes a node";
     let first = Clock::from_raw(1).expect("a small number is a clock");
     map.set_role(own, first, own, Role::Active).expect(room);
-    map.announce(own, first, announced(config, incarnation, cores)).expect(room);
+    let announced = announced(config, incarnation, cores);
+    let finalized_version = announced.version;
+    map.announce(own, first, announced).expect(room);
     let partitions = u16::try_from(config.partitions).expect("validated: at most 16384 partitions");
     let ring = Ring::of(&map, partitions, config.quorums.copies);
     let keyspaces = Arc::new(map.settings().keyspaces_in_force(config.is_cache()));
     let routes = Arc::new(RouteTable::new(own, &ring, &BTreeSet::new()).with_keyspaces(keyspaces));
-    ClusterView::of(1, own, &map, routes, &ring, |_| None)
+    ClusterView { finalized_version, ..ClusterView::of(1, own, &map, routes, &ring, |_| None) }
 }
 
 impl ClusterView {
@@ -332,6 +336,7 @@ impl ClusterView {
             unreachable,
             health: Health::default(),
             oldest_version: map.settings().oldest_version(),
+            finalized_version: map.settings().finalized_version(),
             restore_spans_rebalance: map.settings().restore_spans_rebalance(),
             copies_change: None,
         }

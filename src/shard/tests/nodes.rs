@@ -119,6 +119,9 @@ impl Fleet {
             map.announce(node, clock, announced).unwrap();
             map.set_role(node, clock, node, role(at)).unwrap();
         }
+        if self.old.is_none() {
+            map.finalize(node_id(0), Offered::newest_version());
+        }
         let (ring, states) = self.placements.entry(map.digest().0).or_insert_with(|| {
             let ring = Ring::of(&map, 1024, 3);
             let states = founded_states(&map, &ring);

@@ -48,6 +48,7 @@ impl Ring {
             map.set_role(node_id(node), FIRST, node_id(0), role).expect("few nodes");
             introduce(&mut map, node, FIRST, version);
         }
+        map.finalize(node_id(0), version);
         Self::of((0, version), all, (1 << (nodes - spares)) - 1, (partitions, copies), map)
     }
 

@@ -3,6 +3,9 @@
 //! A node on an older version runs today's code, announces that version, and takes no peer for newer than itself. So it uses
 //! the features of its release only, and `wire` checks that it is sent no others.
 //!
+//! Until the operator finalizes the upgrade, any node may go back to the last release. So `wire` holds upgraded nodes to that
+//! release's messages and records too.
+//!
 //! Invariant: a node's version changes only when its process starts, and only to the newest.
 
 #[cfg(test)]
@@ -18,10 +21,11 @@ use crate::shape::Work;
 
 /// The version that this build announces.
 pub(crate) const NEWEST: u32 = *VERSIONS.end() as u32;
-/// The versions of the releases d686142, baa22ba and 37082b4a. Each also speaks all earlier ones, so any can share a cluster.
-/// Release 0.3.0 speaks [`NEWEST`]; its version 10 belongs here as soon as a later one exists.
-const RELEASED: [u32; 3] = [1, 6, 9];
-const _: () = assert!(NEWEST == 10, "add the version of release 0.3.0 to RELEASED");
+/// The versions of the releases d686142, baa22ba, 37082b4a and a29c209f. Each also speaks all earlier ones, so any can share a
+/// cluster. [`NEWEST`] belongs here once it is released and a later one exists.
+const RELEASED: [u32; 4] = [1, 6, 9, LAST_RELEASED];
+const LAST_RELEASED: u32 = 10;
+const _: () = assert!(NEWEST == LAST_RELEASED + 1, "add the version of the last release to RELEASED");
 /// If the seed chooses, one run in this many has mixed versions.
 const MIXED_ONE_IN: u64 = 8;
 
@@ -63,6 +67,7 @@ pub(crate) struct RollingUpgrade {
     installed: Vec<u32>,
     order: Vec<usize>,
     is_mixed: bool,
+    is_finalized: bool,
 }
 
 impl RollingUpgrade {
@@ -74,6 +79,7 @@ impl RollingUpgrade {
             installed: vec![NEWEST; nodes],
             order: (0..nodes).collect(),
             is_mixed: false,
+            is_finalized: true,
         }
     }
 
@@ -87,18 +93,18 @@ impl RollingUpgrade {
             running[1..].fill_with(|| *random.pick(&released));
         }
         random.shuffle(&mut order);
-        Self { random, installed: running.clone(), running, order, is_mixed: true }
+        Self { random, installed: running.clone(), running, order, is_mixed: true, is_finalized: false }
     }
 
-    /// Whether the run began with an older version.
     /// A cluster in which only one node has yet to be upgraded.
     #[cfg(test)]
     pub(crate) fn with_one_older(nodes: usize, older: usize, version: u32) -> Self {
         let mut running = vec![NEWEST; nodes];
         running[older] = version;
-        Self { installed: running.clone(), running, is_mixed: true, ..Self::none(1, nodes) }
+        Self { installed: running.clone(), running, is_mixed: true, is_finalized: false, ..Self::none(1, nodes) }
     }
 
+    /// Whether the run began with an older version.
     pub(crate) fn is_mixed(&self) -> bool {
         self.is_mixed
     }
@@ -106,6 +112,16 @@ impl RollingUpgrade {
     /// The version of a node's latest process. Machines that a run adds later have the newest.
     pub(crate) fn version(&self, node: usize) -> u32 {
         self.running.get(node).copied().unwrap_or(NEWEST)
+    }
+
+    /// The newest version whose messages and records a node may be sent.
+    pub(crate) fn allowed_version(&self, node: usize) -> u32 {
+        if self.is_finalized { self.version(node) } else { self.version(node).min(LAST_RELEASED) }
+    }
+
+    /// The operator is about to finalize the upgrade.
+    pub(crate) fn finalize(&mut self) {
+        self.is_finalized = true;
     }
 
     /// Whether every node has at least this version.

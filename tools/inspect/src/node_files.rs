@@ -6,7 +6,7 @@ use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use annulus_cluster::base::ids::NodeId;
-use annulus_cluster::control_plane::membership::UnverifiedMembership;
+use annulus_cluster::control_plane::membership::{Setting, UnverifiedMembership};
 use annulus_cluster::control_plane::users::UserTable;
 use annulus_cluster::rebalance::replica_states::{ReplicaStates, State};
 use annulus_engine::snapshot::{MANIFEST_FORMAT, Manifest, ManifestError, manifest_name};
@@ -241,6 +241,7 @@ fn members(content: &[u8], _: Option<&NodeMeta>) -> Option<Vec<String>> {
         lines.push(format!("node {:012x}: {}{}", node.raw(), entry.role(), announced.unwrap_or_default()));
     }
     lines.extend(map.settings().copies().map(|copies| format!("replication factor {copies}")));
+    lines.extend(map.settings().value(Setting::FinalizedVersion).map(|it| format!("finalized at protocol {it}")));
     for keyspace in map.settings().keyspaces().list() {
         let name = keyspace.name.database().name(keyspace.name.prefix());
         lines.push(format!("keyspace {}", text::key(&name, usize::MAX)));

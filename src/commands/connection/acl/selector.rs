@@ -150,9 +150,8 @@ impl Selector {
     /// Fills the bitmap that saves most checks the search of the rules.
     pub(super) fn compile(&mut self) {
         for container in table::served() {
-            // All HELP subcommands have one number.
             let rows = std::iter::once(container).chain(container.served_subcommands());
-            for row in rows.filter(|row| row.command() != Some(Command::Help)) {
+            for row in rows.filter(|row| !row.shares_number()) {
                 self.allowed[row.number() / 64] |=
                     u64::from(self.rules_allow(row, container, &[])) << (row.number() % 64);
             }

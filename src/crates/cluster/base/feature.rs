@@ -1,4 +1,13 @@
 //! The features that a node uses only when every member supports them: the gates of a rolling upgrade.
+//!
+//! An upgrade can be taken back until it is finalized. So a feature of a version above [`LAST_UNGATED_VERSION`] also waits
+//! for that, on a standalone node too. `Routes::supports` checks both conditions, and a new feature only needs its variant.
+//!
+//! Invariant: a feature decides what a node writes and sends, never what it can read. Members learn at different times
+//! that an upgrade is finalized.
+
+/// The last protocol version whose features are used as soon as all members speak it.
+pub const LAST_UNGATED_VERSION: u32 = 10;
 
 /// A part of the protocol that an older member lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +61,8 @@ pub enum Feature {
     PiggybackedPrepares,
     /// DYN.PUT writes under its coordinator's versioned actor.
     VersionedActors,
+    /// The settings have numbered values, among them the finalized version.
+    NumberedSettings,
 }
 
 impl Feature {
@@ -81,6 +92,7 @@ impl Feature {
             | Self::AnchorLists
             | Self::RestoredRings
             | Self::ExpiredKeyScans => 10,
+            Self::NumberedSettings => 11,
         }
     }
 }

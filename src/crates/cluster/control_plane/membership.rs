@@ -16,6 +16,7 @@
 mod codec;
 mod entry;
 mod fields;
+mod numbered;
 mod restore;
 mod settings;
 #[cfg(test)]
@@ -36,6 +37,7 @@ use crate::placement::Member;
 pub use codec::{MapError, UnverifiedMembership};
 pub use entry::{Entry, Register, Stamp};
 pub use fields::{Announced, Endpoint, HOST_BYTES_MAX, ReplicaSummary, Role, WEIGHT_MAX, Weight, ZONE_BYTES_MAX, Zone};
+pub use numbered::Setting;
 pub(crate) use settings::SETTINGS_BYTES_MAX;
 pub use settings::{SETTINGS_SINCE_VERSION, SettingChange, Settings};
 

@@ -35,7 +35,7 @@ use crate::base::random::Random;
 use crate::control_plane::datagram::{self, Datagram, Secrets};
 use crate::control_plane::failure_detector::{FailureDetector, Identity, Notice, Output};
 use crate::control_plane::gossip::Gossip;
-use crate::control_plane::membership::{Announced, Membership, Role};
+use crate::control_plane::membership::{Announced, Membership, Role, Setting};
 use crate::control_plane::reachability::{Change, Outcome, Reachability};
 use crate::data_plane::event::Now;
 use crate::rebalance::replica_states::ReplicaStates;
@@ -263,6 +263,18 @@ impl ControlNode {
         let now_us = now.steady_us;
         self.unix_ms = now.unix_ms;
         self.take(now_us, event, effects);
+        self.end_event(now_us, effects);
+    }
+
+    /// Raises a numbered setting, and appends the resulting effects. Fails while a member is too old for it.
+    pub fn raise(&mut self, now: Now, setting: Setting, value: u64, effects: &mut NodeEffects) -> Result<(), Refusal> {
+        self.unix_ms = now.unix_ms;
+        self.write_setting(now.steady_us, setting, value, effects)?;
+        self.end_event(now.steady_us, effects);
+        Ok(())
+    }
+
+    fn end_event(&mut self, now_us: u64, effects: &mut NodeEffects) {
         if std::mem::take(&mut self.is_map_new) {
             self.on_map_for_replica_states(now_us, effects);
         }

@@ -44,7 +44,7 @@ pub struct RouteTable {
     copies: usize,
     changed_copies: Option<u8>,
     is_mixed: bool,
-    /// The newest protocol version that all members speak.
+    /// The newest protocol version that all members speak, up to the finalized one.
     common_version: u32,
     /// The removed members that speak only an older one.
     older_removed: Vec<(NodeId, u32)>,
@@ -176,6 +176,12 @@ impl RouteTable {
     #[must_use]
     pub fn with_event_classes(self, event_classes: Option<u16>) -> Self {
         Self { event_classes, ..self }
+    }
+
+    /// This table of a standalone node, with the features up to this protocol version.
+    #[must_use]
+    pub fn with_finalized_version(self, version: u32) -> Self {
+        Self { common_version: version, ..self }
     }
 
     /// The bits of `notify-keyspace-events`; `None` if it was never set.

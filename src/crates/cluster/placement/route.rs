@@ -121,7 +121,7 @@ pub trait Routes {
         self.knows_conflicts()
     }
 
-    /// Whether every member supports a feature.
+    /// Whether every member supports a feature, and the upgrade that brought it is finalized.
     fn supports(&self, feature: Feature) -> bool {
         // The default goes by the released methods, so that their overrides still take effect.
         match feature {

@@ -163,6 +163,8 @@ pub struct ReplicaStates {
     own: NodeId,
     /// No member counts as newer than this protocol version. Only the simulator lowers it.
     version_max: u32,
+    /// No feature of a later protocol version is used, whatever the members speak.
+    finalized_version: u32,
     /// The replication factor.
     wanted: usize,
     /// The ring's target replicas: `copies` nodes per partition.
@@ -186,6 +188,7 @@ impl ReplicaStates {
         Self {
             own,
             version_max: u32::MAX,
+            finalized_version: u32::MAX,
             wanted: usize::from(wanted),
             targets: Vec::new(),
             copies: 0,
@@ -243,12 +246,14 @@ impl ReplicaStates {
 
     /// Adopts a map and a ring without declaring any state: [`ReplicaStates::begin`] follows.
     pub fn take_up(&mut self, map: &Membership, ring: &Ring) {
+        self.finalized_version = map.settings().finalized_version();
         self.members = self.members_of(map);
         self.take_ring(ring);
     }
 
     /// Applies a new membership map. Returns whether this node's states changed or were declared anew.
     pub fn on_map(&mut self, map: &Membership, clocks: &mut Clocks<'_>) -> bool {
+        self.finalized_version = map.settings().finalized_version();
         let members = self.members_of(map);
         if members == self.members {
             return false;

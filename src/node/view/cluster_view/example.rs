@@ -67,6 +67,7 @@ pub(crate) fn view(own: u8, number: u64, partitions: u16, copies: u8, members: &
         unreachable: Default::default(),
         health: crate::node::view::health::Health::default(),
         oldest_version: 0,
+        finalized_version: annulus_cluster::base::feature::LAST_UNGATED_VERSION,
         restore_spans_rebalance: false,
         copies_change: None,
     }

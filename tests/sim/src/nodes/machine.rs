@@ -437,7 +437,13 @@ impl World {
                 meta
             }
             Some(meta) => meta,
-            None => self.introduce(index)?,
+            None => {
+                let meta = self.introduce(index)?;
+                if !meta.cluster.has_others && meta.cluster.founding == 0 {
+                    self.machines[index].files.members.finalize(node_id(index), self.upgrade.version(index));
+                }
+                meta
+            }
         };
         meta.take_generation();
         meta.clean = false;

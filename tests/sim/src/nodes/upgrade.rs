@@ -136,6 +136,7 @@ impl World {
             let mut views = world.machines.iter().filter_map(|machine| Some(machine.serving()?.view.get()));
             views.find_map(|view| Some(format!("node {} takes node {} for older", view.own, view.older_than(NEWEST)?)))
         })?;
+        self.finalize_upgrade()?;
         self.read_everywhere()?;
         if !self.probes.has_seen_flush {
             self.read_probes()?;
@@ -145,6 +146,27 @@ impl World {
             self.script(node, commands)?;
         }
         Ok(())
+    }
+
+    /// No node uses a feature of the newest version before the operator's command, and all do afterwards.
+    fn finalize_upgrade(&mut self) -> Result<(), Violation> {
+        let is_finalized = |world: &Self, node: &usize| {
+            let serving = world.machines[*node].serving();
+            serving.is_some_and(|node| node.view.get().routes.supports(Feature::NumberedSettings))
+        };
+        if let Some(node) = self.serving_nodes().into_iter().find(|node| is_finalized(self, node)) {
+            return Err(Violation::new(
+                Promise::Assertions,
+                None,
+                format!("n{node} has finalized the upgrade by itself"),
+            ));
+        }
+        self.upgrade.finalize();
+        self.script(0, "DYN.ADMIN UPGRADE FINALIZE")?;
+        self.wait(Promise::Convergence, |world| {
+            let node = world.serving_nodes().into_iter().find(|node| !is_finalized(world, node))?;
+            Some(format!("n{node} does not know that the upgrade is finalized"))
+        })
     }
 
     /// Asks an upgraded node for a feature, which it may refuse.
@@ -182,7 +204,7 @@ impl World {
 
     /// Checks that the receiver's version knows the messages in a link's next frames.
     pub(super) fn check_version(&mut self, from: usize, to: usize, mut frames: &[u8]) {
-        let version = self.upgrade.version(to);
+        let version = self.upgrade.allowed_version(to);
         if version == NEWEST {
             return;
         }

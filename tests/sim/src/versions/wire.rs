@@ -9,7 +9,7 @@ use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::limits::ControlLimits;
 use annulus_cluster::control_plane::control_message::{ControlMessage, Unchecked, health_report, referral, users_body};
 use annulus_cluster::control_plane::flushall::Flush;
-use annulus_cluster::control_plane::membership::Entry;
+use annulus_cluster::control_plane::membership::{Entry, Setting, UnverifiedMembership};
 use annulus_cluster::control_plane::users::{Namespace, UserTable};
 use annulus_cluster::data_plane::effect::Failure;
 use annulus_cluster::data_plane::message::{
@@ -44,6 +44,7 @@ const WRITTEN_OBJECTS: u32 = 10;
 const FULLNESS: u32 = 10;
 const ANCHOR_LISTS: u32 = 10;
 const TRANSACTIONS: u32 = 10;
+const NUMBERED_SETTINGS: u32 = 11;
 
 /// Checks a message for the node `to`, which speaks `version`.
 pub(crate) fn check(from: usize, to: usize, version: u32, channel: Channel, bytes: &[u8]) -> Result<(), Violation> {
@@ -184,7 +185,15 @@ fn of_control(bytes: &[u8]) -> u32 {
 
 fn of_entry(node: NodeId, bytes: &[u8]) -> u32 {
     // The settings travel as the entry of a reserved node.
-    Entry::decode(node, bytes).map_or(KEYSPACES, |entry| since(FLUSHALL, entry.flush() != Flush::default()))
+    Entry::decode(node, bytes)
+        .map_or_else(|_| of_settings(bytes), |entry| since(FLUSHALL, entry.flush() != Flush::default()))
+}
+
+fn of_settings(bytes: &[u8]) -> u32 {
+    // These bytes begin a map that has settings and no node.
+    let map = UnverifiedMembership::new(&[&[2, 0, 0], bytes].concat()).check();
+    let is_finalized = map.is_ok_and(|map| map.settings().value(Setting::FinalizedVersion).is_some());
+    KEYSPACES.max(since(NUMBERED_SETTINGS, is_finalized))
 }
 
 fn of_command(bytes: &[u8]) -> u32 {

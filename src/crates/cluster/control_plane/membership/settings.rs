@@ -6,17 +6,21 @@
 //!
 //! The replication factor has two registers: operators write its target, and the cluster writes each step towards it.
 //!
+//! [`SettingChange`] is released, and cannot grow. A new setting belongs in `numbered.rs`.
+//!
 //! ```text
 //! bytes  little endian
 //!     2  registers
 //!        of each, the restored rings, the target, the step and the event classes first, then the keyspaces
-//!        ascending by database and prefix:
+//!        ascending by database and prefix, then the numbered settings ascending:
 //!     1    kind: 1 a keyspace, 2 a dropped keyspace, 3 the target of the replication factor, 4 its last step,
-//!          5 the restored rings, 6 a keyspace whose cut-off-after is not the default, 7 the event classes
+//!          5 the restored rings, 6 a keyspace whose cut-off-after is not the default, 7 the event classes,
+//!          8 a numbered setting
 //!    16    clock, author
 //!     9    of the restored rings: a digest (8), and 0 equal, 1 different or 2 accepted; nothing follows
 //!     1    of a target or a step: the factor, plus 128 if the step has ended on all members; nothing follows
 //!     2    of the event classes: the bits of `notify-keyspace-events`; nothing follows
+//!     9    of a numbered setting: its number (1) and its value (8); nothing follows
 //!    2+    database (1), length of the prefix (1), prefix
 //!    18    of a keyspace: R, W, PR, PW, DW (1 each: a count, 253 majority, 254 all, 255 unset);
 //!          when-cut-off (1: 0 unset, 1 refuse, 2 serve), early acknowledgement (1), conflicts (1: 0 siblings, 1 lww, 2 merge),
@@ -33,6 +37,7 @@ use annulus_object::keyspace::{
 };
 use annulus_object::{Clock, Database};
 
+use super::numbered::{NUMBERED_BYTES_MAX, Numbered};
 use super::restore::RestoredRings;
 use super::{MapError, Register, Stamp};
 use crate::base::checked_bytes::CheckedBytes;
@@ -48,7 +53,8 @@ pub const SETTINGS_SINCE_VERSION: u16 = 7;
 const REGISTERS_MAX: usize = 4 * KEYSPACES_MAX;
 const POLICY_BYTES: usize = 20;
 /// An upper bound of the encoding.
-pub(crate) const SETTINGS_BYTES_MAX: usize = 256 + REGISTERS_MAX * (19 + PREFIX_BYTES_MAX + POLICY_BYTES);
+pub(crate) const SETTINGS_BYTES_MAX: usize =
+    256 + NUMBERED_BYTES_MAX + REGISTERS_MAX * (19 + PREFIX_BYTES_MAX + POLICY_BYTES);
 
 const KEYSPACE: u8 = 1;
 const DROPPED_KEYSPACE: u8 = 2;
@@ -57,6 +63,7 @@ const COPIES_STEP: u8 = 4;
 const RESTORED_RINGS: u8 = 5;
 const KEYSPACE_WITH_CUT_OFF: u8 = 6;
 const EVENT_CLASSES: u8 = 7;
+const NUMBERED: u8 = 8;
 const STEP_ENDED: u8 = 128;
 const MAJORITY: u8 = 253;
 const ALL: u8 = 254;
@@ -107,6 +114,7 @@ pub struct Settings {
     copies_step: Option<Register<u8>>,
     event_classes: Option<Register<u16>>,
     pub(super) restored_rings: Option<RestoredRings>,
+    pub(super) numbered: Numbered,
 }
 
 impl Settings {
@@ -117,12 +125,14 @@ impl Settings {
             && self.copies_registers().next().is_none()
             && self.restored_rings.is_none()
             && self.event_classes.is_none()
+            && self.numbered.is_empty()
     }
 
     /// The oldest protocol version whose nodes understand these settings.
     #[must_use]
     pub fn oldest_version(&self) -> u16 {
         match self.restored_rings {
+            _ if !self.numbered.is_empty() => self.finalized_version() as u16,
             Some(_) => Feature::RestoredRings.since_version() as u16,
             None if self.cut_offs().next().is_some() => Feature::CutOffAfter.since_version() as u16,
             None if self.event_classes.is_some() => Feature::KeyspaceEvents.since_version() as u16,
@@ -250,6 +260,7 @@ impl Settings {
         let copies = self.copies_registers().map(|(_, register)| register.stamp.clock);
         let others = copies.chain(self.restored_rings.map(|rings| rings.stamp.clock));
         let others = others.chain(self.event_classes.as_ref().map(|register| register.stamp.clock));
+        let others = others.chain(self.numbered.clocks());
         self.keyspaces.values().map(|register| register.stamp.clock).chain(others).fold(Clock::ZERO, Clock::max)
     }
 
@@ -259,6 +270,7 @@ impl Settings {
         self.copies_step = self.copies_step.take().max(other.copies_step.clone());
         self.event_classes = self.event_classes.take().max(other.event_classes.clone());
         self.restored_rings = self.restored_rings.into_iter().chain(other.restored_rings).reduce(RestoredRings::merge);
+        self.numbered.merge(&other.numbered);
         for (name, theirs) in &other.keyspaces {
             let ours = self.keyspaces.entry(*name).or_insert_with(|| theirs.clone());
             let older = theirs.min(ours).value;
@@ -280,7 +292,8 @@ impl Settings {
         let registers = usize::from(self.restored_rings.is_some())
             + self.copies_registers().count()
             + usize::from(self.event_classes.is_some())
-            + self.keyspaces.len();
+            + self.keyspaces.len()
+            + self.numbered.len();
         out.extend_from_slice(&u16::try_from(registers).expect("registers are bounded").to_le_bytes());
         if let Some(rings) = self.restored_rings {
             out.push(RESTORED_RINGS);
@@ -312,6 +325,7 @@ impl Settings {
                 out.extend_from_slice(&after.as_ms().to_le_bytes());
             }
         }
+        self.numbered.encode(NUMBERED, out);
     }
 
     /// Validates and decodes settings that fill untrusted bytes.
@@ -326,6 +340,13 @@ impl Settings {
             let kind = bytes.u8()?;
             let clock = Clock::from_raw(bytes.u64()?).filter(|clock| *clock <= CLOCK_LAST)?;
             let stamp = Stamp { clock, author: NodeId::checked(bytes.u64()?)? };
+            if kind == NUMBERED {
+                settings.numbered.read(stamp, bytes)?;
+                continue;
+            }
+            if !settings.numbered.is_empty() {
+                return None;
+            }
             if kind == RESTORED_RINGS && settings.is_empty() {
                 settings.restored_rings = Some(RestoredRings::read(stamp, bytes)?);
                 continue;

@@ -17,7 +17,9 @@ use crate::base::limits::CLOCK_LAST;
 use crate::base::mutation::{Mutation, mutated};
 use crate::control_plane::datagram::News;
 use crate::control_plane::flushall::{Flush, question};
-use crate::control_plane::membership::{Announced, Membership, Role, SettingChange, TooManyMembers, Weight, Zone};
+use crate::control_plane::membership::{
+    Announced, Membership, Role, Setting, SettingChange, TooManyMembers, Weight, Zone,
+};
 use crate::placement::Member;
 
 /// A membership change that an operator can request for a node.
@@ -199,6 +201,25 @@ impl ControlNode {
             self.gossip.on_operated(now_us);
         }
         effects.push(NodeEffect::Operated { node: own, result });
+    }
+
+    pub(super) fn write_setting(
+        &mut self,
+        now_us: u64,
+        setting: Setting,
+        value: u64,
+        effects: &mut NodeEffects,
+    ) -> Result<(), Refusal> {
+        let (own, version) = (self.own, setting.needed_version(value));
+        if self.announced.version < version {
+            return Err(Refusal::Upgrading(own));
+        }
+        if let Some(old) = self.member_older_than(version) {
+            return Err(Refusal::Upgrading(old));
+        }
+        self.write(now_us, NodeId::SETTINGS, effects, |map, clock| Ok(map.raise(clock, own, setting, value)))?;
+        self.gossip.on_operated(now_us);
+        Ok(())
     }
 
     fn change(

@@ -49,6 +49,11 @@ impl ControlNode {
         if is_old && change == MapChange::Leave && self.holdings.partitions() > 0 {
             return Err(Refusal::Upgrading(node));
         }
+        // Such a node cannot read the settings, and the members refuse its links.
+        let oldest = u32::from(self.map.settings().oldest_version());
+        if change == MapChange::Join && node != self.own && announced.is_some_and(|it| it.version < oldest) {
+            return Err(Refusal::Upgrading(node));
+        }
         if change == MapChange::Remove && self.reachability.is_heard(node) {
             return Err(Refusal::Answers(node));
         }
@@ -95,7 +100,7 @@ impl ControlNode {
     }
 
     /// A member whose protocol version is below `version`.
-    fn member_older_than(&self, version: u32) -> Option<NodeId> {
+    pub(super) fn member_older_than(&self, version: u32) -> Option<NodeId> {
         let is_old = |entry: &Entry| entry.announced().is_some_and(|announced| announced.version < version);
         // The map may still have what this node announced before it was upgraded.
         let mut others = self.map.iter().filter(|(node, entry)| *node != self.own && entry.role() != Role::Removed);

@@ -121,6 +121,7 @@ impl ReplicaStates {
             is_mixed,
             awaits_others: _,
             version_max: _,
+            finalized_version: _,
         } = self;
         let epoch = |(node, said): (&NodeId, &Said)| (*node, said.epoch);
         let is_rest_same = (own, wanted, copies, ring)

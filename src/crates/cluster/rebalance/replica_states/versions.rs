@@ -59,7 +59,7 @@ impl ReplicaStates {
         self.all_speak(CONFLICTS_SINCE_VERSION)
     }
 
-    /// Whether every member supports a feature.
+    /// Whether every member supports a feature, and the upgrade that brought it is finalized.
     #[must_use]
     pub fn supports(&self, feature: Feature) -> bool {
         self.all_speak(feature.since_version())
@@ -70,9 +70,10 @@ impl ReplicaStates {
         self.members.iter().map(|(node, member)| (*node, member.version))
     }
 
-    /// The newest version that all members speak. Removed members do not count.
+    /// The newest version that all members speak, up to the finalized one. Removed members do not count.
     pub(crate) fn common_version(&self) -> u32 {
-        self.members.values().filter(|member| !member.is_removed).map(|member| member.version).min().unwrap_or(u32::MAX)
+        let members = self.members.values().filter(|member| !member.is_removed);
+        members.map(|member| member.version).fold(self.finalized_version, u32::min)
     }
 
     /// The members that support batched digest reads, ascending, each with its number of cores.

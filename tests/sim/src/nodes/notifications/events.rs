@@ -53,6 +53,7 @@ impl World {
     pub(in crate::nodes) fn set_standalone_event_classes(&self, letters: &str) {
         let bits = letters.chars().map(|letter| 1_u16 << "g$lshzxetdnKEm".find(letter).expect("it is a class")).sum();
         let mut map = Membership::default();
+        map.finalize(NodeId::new(1), crate::versions::NEWEST);
         map.configure(map.epoch().next(), NodeId::new(1), SettingChange::EventClasses(bits));
         self.machines[0].serving().expect("the node serves").publish_settings(map.settings());
     }
