@@ -19,6 +19,7 @@ mod answers;
 mod blocking;
 mod client_input;
 pub mod clients;
+mod clock_reports;
 pub mod core;
 mod core_part;
 mod delivery;
@@ -115,6 +116,7 @@ pub struct Shard<D: Disk> {
     /// not sleep.
     awaits_more: bool,
     cpu_time: CpuTime,
+    skew_warnings: clock_reports::SkewWarnings,
     /// Other cores' requests get the next capacity that becomes free. They alternate with this core's clients.
     is_mesh_next: bool,
     /// The other core whose requests were taken last.
@@ -147,6 +149,7 @@ impl<D: Disk> Shard<D> {
             has_abandoned_clients: false,
             awaits_more: false,
             cpu_time: CpuTime::default(),
+            skew_warnings: clock_reports::SkewWarnings::default(),
             is_mesh_next: false,
             last_served_core: 0,
             secret_reloads: 0,
@@ -169,7 +172,7 @@ impl<D: Disk> Shard<D> {
     pub fn begin_turn(&mut self, now: Now) {
         assert!(now.steady_ns >= self.core.now.steady_ns, "the steady clock never goes back");
         self.time_requests(Duration::ZERO);
-        self.core.set_time(now, self.execution.judge_time(now));
+        self.core.set_time(now, self.execution.read_clocks(now));
         self.core.counts.add(Metric::Turns, 1);
         self.core.iteration_began_ns = self.core.stopwatch_ns();
         self.clients.begin_turn();
@@ -430,10 +433,6 @@ impl<D: Disk> Shard<D> {
 
     /// Registers an established connection to another node's core, which this core's io_uring now owns.
     pub fn on_peer_connected(&mut self, connection: ConnectionId, connected: Connected) {
-        let Connected { peer, skew_ms, .. } = connected;
-        if self.core.node.skews.note(peer.node, skew_ms) {
-            tracing::warn!(node = %peer.node, skew_ms, "clock skew between this node and another one");
-        }
         self.links.peers.on_connected(connection, connected, self.core.now_us());
     }
 

@@ -25,6 +25,8 @@ pub(crate) struct GcState {
     pub(crate) passed_ms: u64,
     /// The number of keys that may still expire before the next tick; 0 if none is due.
     pub(crate) expiries_left: usize,
+    /// See [`crate::Engine::pause_expiry`].
+    pub(crate) is_expiry_paused: bool,
 }
 
 impl GcState {
@@ -36,6 +38,7 @@ impl GcState {
             hint_watermark: HintWatermark::default(),
             passed_ms: 0,
             expiries_left: 0,
+            is_expiry_paused: false,
         }
     }
 

@@ -127,7 +127,17 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// Stops or resumes expiry and purging in the background. A caller that doubts its clock stops them: a key that has
+    /// expired stays uncounted, even if the clock is then set back.
+    pub fn pause_expiry(&mut self, is_paused: bool) {
+        self.gc.is_expiry_paused = is_paused;
+    }
+
     fn expire_some(&mut self, most: usize) {
+        if self.gc.is_expiry_paused {
+            self.gc.expiries_left = 0;
+            return;
+        }
         let (have_expired, have_purged) = (self.expire_due(most), self.purge_due(most));
         if (have_expired || have_purged) && !self.pending.is_empty() {
             self.recount_pending();

@@ -109,7 +109,7 @@ impl<H: Host> Control<H> {
             return self.give_up_flushes();
         }
         let now_us = self.now().steady_us;
-        if self.flushing.led.is_none() && !self.flushing.waiting.is_empty() {
+        if self.flushing.led.is_none() && !self.flushing.waiting.is_empty() && !self.node.skews.is_time_awaited() {
             let only_alone = self.flushing.waiting.iter().all(|(_, only_alone)| *only_alone);
             let askers: Vec<Asker> = self.flushing.waiting.drain(..).map(|(asker, _)| asker).collect();
             match self.may_flush() {
@@ -175,7 +175,7 @@ impl<H: Host> Control<H> {
 
     fn ask_flush(&mut self, flush: &mut Flush, only_alone: bool) -> Leading {
         let said = self.control.map().flushes().chain([(self.own, *flush)]);
-        let clock = above_all(said).max(Clock::from_unix_ms(self.now().unix_ms, 0));
+        let clock = above_all(said).max(Clock::from_unix_ms(self.node_time_ms(), 0));
         let clock = if self.control.holdings().supports(Feature::ConflictRules) { by_birth(clock) } else { clock };
         let leading = Leading::begin(self.own, clock, flush, only_alone);
         if self.has_transactions() { leading.with_pause() } else { leading }
@@ -191,16 +191,22 @@ impl<H: Host> Control<H> {
         }
     }
 
-    /// The latest acceptable cutoff.
+    /// The time by which the cores assign dots.
+    fn node_time_ms(&self) -> u64 {
+        let now = self.now();
+        self.node.skews.confirmed_time_ms(now).unwrap_or(now.unix_ms)
+    }
+
+    /// The latest acceptable cutoff. Until a majority has agreed on a time, it follows the lower median of the clocks.
     fn latest(&self) -> Clock {
-        let map = self.control.map();
-        let of_most_ms = self.node.skews.of_most_ms(|node| map.get(node).is_some());
-        Clock::from_unix_ms(self.now().unix_ms.saturating_add_signed(of_most_ms) + AHEAD_MS_MAX, 0)
+        let (skews, now) = (&self.node.skews, self.now());
+        let median_ms = || now.unix_ms.saturating_add_signed(skews.of_most_ms(|_| true));
+        Clock::from_unix_ms(skews.confirmed_time_ms(now).unwrap_or_else(median_ms) + AHEAD_MS_MAX, 0)
     }
 
     /// Whether every member can take part.
     fn may_flush(&self) -> Result<(), Refusal> {
-        if Clock::from_unix_ms(self.now().unix_ms, 0) > self.latest() {
+        if Clock::from_unix_ms(self.node_time_ms(), 0) > self.latest() {
             return Err(Refusal::FlushAhead(self.own));
         }
         let is_old = |entry: &Entry| entry.announced().is_none_or(|it| it.version < FLUSHES_SINCE_VERSION);

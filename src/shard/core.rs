@@ -206,8 +206,7 @@ pub struct Core {
     pub cluster: Surroundings,
     /// The time of this event-loop iteration.
     pub now: Now,
-    /// This machine's uncorrected wall clock, in Unix milliseconds. The protocol reports it to other nodes, right or
-    /// wrong.
+    /// This machine's uncorrected wall clock, in Unix milliseconds.
     pub wall_ms: u64,
     /// The typical round trip to other nodes, in microseconds.
     pub(crate) round_trip_us: u64,
@@ -434,24 +433,11 @@ impl Core {
         std::mem::replace(&mut self.cluster, now)
     }
 
-    /// Sets the time of an iteration. `judged_ms` is the majority's time if this machine's clock is far from it. Logs
-    /// once when that starts or stops.
+    /// Sets the time of an iteration from the machine's clocks and the node's time, which a wrong wall clock does not move.
     #[inline]
     pub fn set_time(&mut self, now: Now, judged_ms: u64) {
-        let was_wrong = self.wall_ms != self.now.unix_ms;
         self.wall_ms = now.unix_ms;
         self.now = Now { unix_ms: judged_ms, ..now };
-        match (was_wrong, self.wall_ms != judged_ms) {
-            (false, true) => tracing::warn!(
-                core = self.number,
-                ahead_ms = self.wall_ms.cast_signed() - judged_ms.cast_signed(),
-                "this machine's clock disagrees with a majority of members: keys expire by theirs. Correct it"
-            ),
-            (true, false) => {
-                tracing::info!(core = self.number, "this machine's clock agrees with a majority of members again");
-            }
-            _ => {}
-        }
     }
 
     /// The steady clock of this iteration, in microseconds.
@@ -468,16 +454,16 @@ impl Core {
         deadline_us + if self.round_trip_us < FAR_US { 0 } else { DEADLINE_ROUND_TRIPS * self.round_trip_us }
     }
 
-    /// The time for the protocol: this machine's own clock, which is reported to other nodes.
+    /// The node's time, for the protocol.
     #[inline]
     pub fn protocol_now(&self) -> ProtocolNow {
-        ProtocolNow { unix_ms: self.wall_ms, steady_us: self.now_us() }
+        ProtocolNow { unix_ms: self.now.unix_ms, steady_us: self.now_us() }
     }
 
-    /// The time for the store: the corrected clock, by which keys expire.
+    /// The node's time, for the store.
     #[inline]
     pub fn store_now(&self) -> ProtocolNow {
-        ProtocolNow { unix_ms: self.now.unix_ms, steady_us: self.now_us() }
+        self.protocol_now()
     }
 
     /// Sends a message to the control plane, if there is one.

@@ -302,7 +302,7 @@ impl<D: Disk> Execution<D> {
         }
     }
 
-    /// The current time: the wall clock, unless that is far from the time on which a majority of members agrees.
+    /// The node's time: the wall clock, unless that is far from the time on which a majority of members last agreed.
     #[inline]
     pub fn judge_time(&self, now: Now) -> u64 {
         self.replication.shard().judge_time(ProtocolNow { unix_ms: now.unix_ms, steady_us: now.steady_ns / 1000 })
@@ -510,6 +510,9 @@ impl<D: Disk> Execution<D> {
     /// Housekeeping of the store.
     pub fn tick(&mut self, core: &mut Core, answers: &mut impl Answers) {
         self.store.engine_mut().set_time(core.now_us());
+        // A process's first view does not describe the cluster yet.
+        let awaits_members = core.node.control.is_some() && core.cluster.view.number <= 1;
+        self.store.engine_mut().pause_expiry(awaits_members || self.replication.shard().awaits_clocks());
         self.store.tick(core.store_now());
         self.follow_admission();
         self.local.is_gate_closed = core.cluster.is_standalone() && core.node.transaction_gate.is_closed();
@@ -519,7 +522,7 @@ impl<D: Disk> Execution<D> {
         self.reread_watched(core);
         self.cart_cache.expire(core.now.unix_ms, core.cluster.view.dead);
         if !core.cluster.is_standalone() {
-            let now = ProtocolNow { unix_ms: core.now.unix_ms, steady_us: core.now_us() };
+            let now = core.protocol_now();
             core.collections.field_expiry.cluster_time_ms = self.replication.shard().cluster_time_ms(now).or(Some(0));
         }
         self.tick_trees(core);

@@ -54,6 +54,9 @@ impl<D: Disk> Shard<D> {
         execution.tick(core, &mut way);
         self.links.peers.tick(now / 1000);
         self.tick_links();
+        if self.core.number == 0 {
+            self.execution.publish_clocks(&self.core);
+        }
         self.follow_flushes();
         for _ in 0..self.execution.tick_intents(&self.core) {
             let listing = self.execution.resume_listing();
@@ -86,7 +89,7 @@ impl<D: Disk> Shard<D> {
                 self.core.node.metrics.look();
             }
             self.tick_waiters();
-            self.look_at_skews();
+            self.report_skew();
             self.count_security();
             self.count_backups();
             self.count_lasting_faults();
@@ -120,13 +123,6 @@ impl<D: Disk> Shard<D> {
             self.core.node.flushes.note(self.core.number, flush);
             self.core.node.control.iter().for_each(ControlSender::ring);
         }
-    }
-
-    /// Updates the clock skew metric. Only members count: a removed node's clock is irrelevant.
-    fn look_at_skews(&mut self) {
-        let view = &self.core.cluster.view;
-        let farthest_ms = self.core.node.skews.farthest_ms(|node| view.member(node).is_some());
-        self.core.counts.set(Metric::ClockSkewMilliseconds, farthest_ms);
     }
 
     fn publish_hot_keys(&mut self) {

@@ -5,5 +5,12 @@
 
 use annulus_object::mutation::Bug;
 
+/// A node follows a step of its wall clock until the members' clocks have been read again.
+pub(crate) const CLOCK_STEP_FOLLOWED: Bug = Bug::new("clock-step-followed");
+/// A node that has started runs commands by its wall clock before it has read the members' clocks.
+pub(crate) const FIRST_CLOCK_TRUSTED: Bug = Bug::new("first-clock-trusted");
+/// An acceptor that has started with a wrong clock goes on demanding ballots above that clock.
+pub(crate) const BALLOTS_KEEP_FIRST_CLOCK: Bug = Bug::new("ballots-keep-first-clock");
+
 /// The bugs that this crate declares. The variants of `Mutation` are not among them.
-pub const DELIBERATE_BUGS: &[Bug] = &[];
+pub const DELIBERATE_BUGS: &[Bug] = &[CLOCK_STEP_FOLLOWED, FIRST_CLOCK_TRUSTED, BALLOTS_KEEP_FIRST_CLOCK];

@@ -33,7 +33,7 @@ use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::dot_assignment::DotAssigner;
 use crate::data_plane::effect::{Effect, Effects};
 use crate::data_plane::event::{Event, Get, Now, Put, Quorum, StoreFailure};
-use crate::data_plane::event_context::{Common, EventContext, HybridTime, Origin};
+use crate::data_plane::event_context::{Common, EventContext, HybridTime, Origin, client_share};
 use crate::data_plane::fullness::FullnessReports;
 use crate::data_plane::latency::Latencies;
 use crate::data_plane::local_versions::LocalVersions;
@@ -119,6 +119,7 @@ impl Shard {
             large_reads: LargeReads::new(),
             contentions: Default::default(),
             awaits_clocks: false,
+            client_requests_max: client_share(limits.requests_max),
             cluster_time: Default::default(),
             silent_acceptors: Nodes::new(),
             repairs: Budget::new(limits.read_repairs_per_second),
@@ -219,11 +220,35 @@ impl Shard {
         debug_assert!(are_answered_once(&context.effects.list()[before..]), "a client is answered once");
     }
 
-    /// The time for expiry checks, in Unix milliseconds: the wall clock of `now`, unless that is far from the time on
-    /// which a majority of members agree.
+    /// The node's time, in Unix milliseconds: the wall clock of `now`, unless that is far from the time on which a
+    /// majority of members last agreed.
     #[must_use]
     pub fn judge_time(&self, now: Now) -> u64 {
-        self.parts.clocks.judge(now)
+        self.parts.clocks.time(now)
+    }
+
+    /// Takes a reading of the machine's clocks, and returns the node's time. A driver that calls this at the start of
+    /// each iteration passes that time with the iteration's events, so that dots and ballots use it.
+    #[inline]
+    pub fn read_clocks(&mut self, now: Now) -> u64 {
+        self.parts.clocks.read(now, &mut self.common)
+    }
+
+    /// Whether the core waits for the members' clocks, after its start or a step of its wall clock.
+    #[must_use]
+    pub fn awaits_clocks(&self) -> bool {
+        self.common.awaits_clocks
+    }
+
+    /// Whether a majority of members has agreed on the node's time since the core started.
+    #[must_use]
+    pub fn is_time_confirmed(&self) -> bool {
+        self.parts.clocks.is_confirmed()
+    }
+
+    /// By how many milliseconds each member's wall clock was ahead of the local one when it last replied to a probe.
+    pub fn clock_skews_ms(&self) -> impl Iterator<Item = (NodeId, i64)> {
+        self.parts.clocks.skews_ms()
     }
 
     /// The time that the clocks of a majority of members have reached, in Unix milliseconds, once it is known.
@@ -283,13 +308,12 @@ impl Shard {
     }
 
     /// Whether the shard should be given a new client command. An eighth of the capacity is reserved for continuing and
-    /// forwarded commands. An acknowledged write uses capacity until its last copy is accounted for.
+    /// forwarded commands. An acknowledged write uses capacity until its last copy is accounted for. There is no room
+    /// while the core [awaits the members' clocks](Shard::awaits_clocks).
     #[must_use]
     pub fn has_room(&self) -> bool {
-        let limits = &self.common.limits;
-        let most = |max: usize| max - max / 8;
-        self.parts.requests.len() < most(limits.requests_max)
-            && self.common.request_bytes < most(limits.request_bytes_max)
+        self.parts.requests.len() < self.common.client_requests_max
+            && self.common.request_bytes < client_share(self.common.limits.request_bytes_max)
     }
 
     /// Whether a key of a database other than 0 is in a Paxos round. Its write will carry the ballot, which may be
@@ -355,6 +379,7 @@ impl Shard {
         context.common.drain.end();
         context.common.pair_facts.follow(routes);
         context.common.latencies.has_new_routes = true;
+        self.parts.clocks.on_routes(context);
         self.parts.requests.hurry();
     }
 

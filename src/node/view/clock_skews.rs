@@ -1,13 +1,15 @@
-//! Clock skew between this node and its peers, measured at connection time. Operators see it, and FLUSHALL uses it to
-//! avoid following a wrong clock.
+//! The clock skew between this node and the other members, and the node's time, as the first core has last measured them.
+//! Operators see the skew, and FLUSHALL takes its marker from that time.
 //!
 //! Invariant: at most `NODES_MAX` nodes are tracked.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::limits::MEMBERS_MAX;
+use annulus_cluster::data_plane::event::Now;
 
 /// The capacity of the membership map.
 const NODES_MAX: usize = MEMBERS_MAX;
@@ -15,13 +17,52 @@ const NODES_MAX: usize = MEMBERS_MAX;
 /// skew of synchronised clocks.
 pub const APART_MS: u64 = 500;
 
+/// The state of the node's time.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) enum NodeTime {
+    /// No majority of members has agreed on a time since the node started.
+    #[default]
+    Unconfirmed,
+    /// The node waits for the members' clocks, which takes about half a second at most.
+    Awaited,
+    /// The node's time at a reading of the monotonic clock.
+    Confirmed(Now),
+}
+
 /// The last measured skew of each peer.
 #[derive(Debug, Default)]
 pub struct ClockSkews {
     skews_ms: Mutex<BTreeMap<NodeId, i64>>,
+    time: Mutex<NodeTime>,
+    own_error_ms: AtomicI64,
 }
 
 impl ClockSkews {
+    /// Replaces all measurements. The wall clock is `own_error_ms` ahead of the node's time.
+    pub(crate) fn publish(&self, skews_ms: impl Iterator<Item = (NodeId, i64)>, time: NodeTime, own_error_ms: i64) {
+        let skews_ms = skews_ms.take(NODES_MAX).collect();
+        *self.skews_ms.lock().expect("a panic ends the process") = skews_ms;
+        *self.time.lock().expect("a panic ends the process") = time;
+        self.own_error_ms.store(own_error_ms, Ordering::Relaxed);
+    }
+
+    /// Whether the node waits for the members' clocks.
+    pub(crate) fn is_time_awaited(&self) -> bool {
+        matches!(*self.time.lock().expect("a panic ends the process"), NodeTime::Awaited)
+    }
+
+    /// The node's time at a reading of the machine's clocks, if a majority of members has confirmed it.
+    pub(crate) fn confirmed_time_ms(&self, wall: Now) -> Option<u64> {
+        let NodeTime::Confirmed(then) = *self.time.lock().expect("a panic ends the process") else { return None };
+        let unix_ms = then.unix_ms + wall.steady_us.saturating_sub(then.steady_us) / 1000;
+        Some(if unix_ms.abs_diff(wall.unix_ms) > APART_MS { unix_ms } else { wall.unix_ms })
+    }
+
+    /// How far this machine's wall clock is ahead of the node's time; 0 while the node uses that clock.
+    pub(crate) fn own_error_ms(&self) -> i64 {
+        self.own_error_ms.load(Ordering::Relaxed)
+    }
+
     /// Records that a node's clock is `skew_ms` ahead of this one (behind, if negative). Returns true if the skew has
     /// newly reached [`APART_MS`], and should be logged.
     pub fn note(&self, node: NodeId, skew_ms: i64) -> bool {
@@ -34,7 +75,7 @@ impl ClockSkews {
         is_apart(skew_ms) && !before.is_some_and(is_apart)
     }
 
-    /// The last measured skew; `None` for a node that was never connected.
+    /// The last measured skew; `None` for a node that has answered no probe.
     pub fn of(&self, node: NodeId) -> Option<i64> {
         self.skews_ms.lock().expect("a panic ends the process").get(&node).copied()
     }
@@ -51,9 +92,14 @@ impl ClockSkews {
 
     /// The largest absolute skew in milliseconds, among the nodes that `counts` selects.
     pub fn farthest_ms(&self, counts: impl Fn(NodeId) -> bool) -> u64 {
+        self.farthest(counts).map_or(0, |(_, skew_ms)| skew_ms.unsigned_abs())
+    }
+
+    /// The node with that skew, and the skew with its sign.
+    pub(crate) fn farthest(&self, counts: impl Fn(NodeId) -> bool) -> Option<(NodeId, i64)> {
         let skews = self.skews_ms.lock().expect("a panic ends the process");
         let of_those = skews.iter().filter(|(node, _)| counts(**node));
-        of_those.map(|(_, skew_ms)| skew_ms.unsigned_abs()).max().unwrap_or(0)
+        of_those.map(|(node, skew_ms)| (*node, *skew_ms)).max_by_key(|(_, skew_ms)| skew_ms.unsigned_abs())
     }
 }
 

@@ -31,6 +31,7 @@ use crate::limits;
 use crate::node::Node;
 use crate::node::core_map::CoreMap;
 use crate::node::shared::control_inbox::ToControl;
+use crate::node::view::clock_skews::NodeTime;
 use crate::peers::Channel;
 use crate::peers::core_inbox::PeerCore;
 use crate::shard::core::Core;
@@ -310,6 +311,26 @@ impl<D: Disk> Execution<D> {
     /// The large reads of other nodes: how many wait, and the bytes of those in flight.
     pub(in crate::shard) fn large_reads(&self) -> (usize, usize) {
         self.replication.shard.large_reads()
+    }
+
+    /// Takes the reading of the machine's clocks with which an iteration begins, and returns the node's time.
+    #[inline]
+    pub(in crate::shard) fn read_clocks(&mut self, now: crate::shard::Now) -> u64 {
+        self.replication.shard.read_clocks(Now { unix_ms: now.unix_ms, steady_us: now.steady_ns / 1000 })
+    }
+
+    /// Publishes this core's measurements of the members' clocks, and its time, to the node.
+    pub(in crate::shard) fn publish_clocks(&self, core: &Core) {
+        let shard = &self.replication.shard;
+        let time = if shard.awaits_clocks() {
+            NodeTime::Awaited
+        } else if shard.is_time_confirmed() {
+            NodeTime::Confirmed(core.protocol_now())
+        } else {
+            NodeTime::Unconfirmed
+        };
+        let error_ms = core.wall_ms.wrapping_sub(core.now.unix_ms).cast_signed();
+        core.node.skews.publish(shard.clock_skews_ms(), time, error_ms);
     }
 
     /// Ticks the protocol if a tick is due, and returns whether it did.

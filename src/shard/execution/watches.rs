@@ -48,6 +48,8 @@ const REREADS_MAX: usize = 128;
 pub(super) struct ReadPoint {
     began_us: u64,
     began_unix_ms: u64,
+    /// The same by the uncorrected wall clock.
+    began_wall_ms: u64,
     /// The newest FLUSHALL request, and the decided flush marker.
     flush: (Option<Stamp>, Clock),
     /// A flush marker below which some member may still write.
@@ -59,7 +61,7 @@ pub(super) struct ReadPoint {
 impl ReadPoint {
     /// Whether a version that this read has missed may be purged by now. The steady clock stops while a machine is suspended.
     fn is_too_old(&self, core: &Core) -> bool {
-        let wall_us = core.now.unix_ms.saturating_sub(self.began_unix_ms).saturating_mul(1000);
+        let wall_us = core.wall_ms.saturating_sub(self.began_wall_ms).saturating_mul(1000);
         (core.now_us() - self.began_us).max(wall_us) > GAP_US && !mutated(Mutation::WatchIgnoresGap)
     }
 
@@ -230,9 +232,11 @@ impl<D: Disk> Execution<D> {
     /// Describes a read that ends now.
     pub(super) fn read_point(&self, core: &Core, partition: u16, began_us: u64) -> ReadPoint {
         let view = &core.cluster.view;
+        let took_ms = (core.now_us() - began_us) / 1000;
         ReadPoint {
             began_us,
-            began_unix_ms: core.now.unix_ms.saturating_sub((core.now_us() - began_us) / 1000),
+            began_unix_ms: core.now.unix_ms.saturating_sub(took_ms),
+            began_wall_ms: core.wall_ms.saturating_sub(took_ms),
             flush: (view.question, view.dead),
             unheard_flush: view.unheard_flush,
             eviction_horizon: self.engine().eviction_horizon(partition),

@@ -549,7 +549,7 @@ impl Put {
         self.is_answered = true;
         let stamped @ Composed { dot, is_alone, beside, .. } = self.stamped.expect("a kept write has a dot");
         let asker = (self.origin, self.partition);
-        if stamped.is_late(context.now) {
+        if stamped.is_late(context.common.cluster_time.uncorrected(context.now)) {
             return context.answer_failed(asker, Failure::InDoubt);
         }
         if let Some(grant) = self.grant {

@@ -51,8 +51,10 @@ pub(crate) struct Common {
     pub(crate) large_reads: LargeReads,
     /// See [`crate::shard::Shard::next_contention`].
     pub(crate) contentions: VecDeque<(u128, Contention)>,
-    /// The core has just started, and a majority of members have not reported their clocks yet.
+    /// The core has just started, or its wall clock has stepped, and it waits for the members' clocks (rule K2).
     pub(crate) awaits_clocks: bool,
+    /// With this many requests in flight, the core takes no further command of a client.
+    pub(crate) client_requests_max: usize,
     pub(crate) cluster_time: ClusterTime,
     /// Acceptors that have left a forwarded round unanswered, until they are heard from again. Rounds do not use
     /// `silent`: an acceptor that is merely slow would lose some nodes' rounds and keep others', and two proposers of a
@@ -90,6 +92,21 @@ pub(crate) struct Common {
     pub(crate) pair_facts: PairFacts,
     /// Scratch.
     pub(crate) held: LocalVersions,
+}
+
+impl Common {
+    /// Begins or ends the wait for the members' clocks. By a wrong time a command could take a lock that has not expired,
+    /// or write a value that has.
+    pub(crate) fn await_clocks(&mut self, awaits: bool) {
+        self.awaits_clocks = awaits;
+        self.client_requests_max = if awaits { 0 } else { client_share(self.limits.requests_max) };
+    }
+}
+
+/// The part of a capacity that new commands may use. An eighth is reserved for continuing and forwarded commands.
+#[inline]
+pub(crate) fn client_share(capacity: usize) -> usize {
+    capacity - capacity / 8
 }
 
 /// Everything that a handler needs during one event.

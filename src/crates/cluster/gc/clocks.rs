@@ -1,26 +1,41 @@
-//! The cluster time: the median of the members' wall clocks, which decides what has expired everywhere (rule E2).
+//! A core's time, which no single wall clock can move (rules K1 and K2), and the cluster time (rule E2).
 //!
-//! The replies to a core's latency probes (`data_plane::latency`) carry the members' wall clocks. Between replies the
-//! core extrapolates with the monotonic clock, so a silent member blocks nothing. With an even number of clocks the lower
-//! median counts. So one wrong clock can neither purge a version early nor retain it.
+//! The replies to a core's latency probes (`data_plane::latency`) carry the members' wall clocks. Each is kept as an
+//! offset from the local monotonic clock, so a silent member blocks nothing.
+//!
+//! ```text
+//!  trusted time   the last time on which a majority of the members agreed, continued by the monotonic clock
+//!  node's time    the wall clock while it is near the trusted time, and else the trusted time; expiries, dots and
+//!                 ballots use it
+//!  cluster time   the lower median of the clocks, which decides what has expired everywhere
+//! ```
+//!
+//! A step of the wall clock may be an error, or the end of a suspension during which the monotonic clock stood still.
+//! Only the other members can tell. So after a step, as after a start, the core begins no command until they have
+//! replied, for half a second at most. Until a majority has agreed for the first time, the core trusts the wall clock
+//! with which it started. A node without other members follows its wall clock.
 //!
 //! Invariant: there is no cluster time until a majority of members have reported their clocks.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 
 use crate::base::feature::Feature;
 use crate::base::ids::{NodeId, RequestId};
 use crate::base::mutation::{Mutation, mutated};
+use crate::bugs::{BALLOTS_KEEP_FIRST_CLOCK, CLOCK_STEP_FOLLOWED, FIRST_CLOCK_TRUSTED};
 use crate::data_plane::event::Now;
-use crate::data_plane::event_context::EventContext;
+use crate::data_plane::event_context::{Common, EventContext};
 
 /// Replies are ignored that take this much longer than the shortest round trip: the error can be half of that time.
 const ANSWER_US_MAX: u64 = 200_000;
-/// How long after startup CASPaxos rounds wait for the members' clocks. The wait is bounded because a majority of a
-/// key's acceptors may be reachable when a majority of members is not.
+/// How long commands wait for the members' clocks. The wait is bounded because a key's quorum may be reachable when a
+/// majority of members is not.
 const AWAITED_US: u64 = 500_000;
-/// The interval at which the median is recomputed.
-const LOOK_EVERY_US: u64 = 100_000;
+/// The interval at which the median is recomputed, and at which a core that waits repeats its probes.
+const REVIEW_EVERY_US: u64 = 100_000;
 /// Clocks within this many milliseconds agree. It exceeds the network's measurement error, and far exceeds the skew of
 /// synchronised clocks.
 const APART_MS: u64 = 500;
@@ -28,15 +43,24 @@ const APART_MS: u64 = 500;
 /// A write is acknowledged at most this long after its purge time. Replicas keep it for 7 s more (rule X3).
 const ACKNOWLEDGED_WITHIN_MS: u64 = 3_000;
 
-/// The cluster time, as an offset from the local monotonic clock.
+/// The cluster time and the wall clock, as requests need them.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct ClusterTime {
+    /// The cluster time, as an offset from the local monotonic clock.
     ahead_ms: Option<i64>,
+    /// How far the wall clock is ahead of the node's time.
+    wall_error_ms: i64,
 }
 
 impl ClusterTime {
     pub(crate) fn at(self, now: Now) -> Option<u64> {
-        self.ahead_ms.map(|ahead_ms| (now.steady_us / 1000).saturating_add_signed(ahead_ms))
+        self.ahead_ms.map(|ahead_ms| time_at(now, ahead_ms))
+    }
+
+    /// The machine's own clocks at the node's time `now`.
+    #[inline]
+    pub(crate) fn uncorrected(self, now: Now) -> Now {
+        Now { unix_ms: now.unix_ms.wrapping_add_signed(self.wall_error_ms), ..now }
     }
 
     /// The earliest purge time that agrees with the cluster time, and lets a write be acknowledged until its deadline; 0
@@ -46,197 +70,221 @@ impl ClusterTime {
         self.at(now).map_or(0, |common_ms| (common_ms + left_ms).saturating_sub(ACKNOWLEDGED_WITHIN_MS))
     }
 
-    /// The deadline for acknowledging a write with this purge time, on both local clocks: the wall clock may be set back,
-    /// and the monotonic clock stops while the machine is suspended.
+    /// The deadline for acknowledging a write with this purge time, on both [uncorrected](Self::uncorrected) clocks: the
+    /// wall clock may be set back, and the monotonic clock stops while the machine is suspended.
     pub(crate) fn acknowledge_by(self, now: Now, ends_at_ms: u64) -> Now {
         let common_ms = self.at(now).unwrap_or(now.unix_ms.min(ends_at_ms));
         let left_ms = (ends_at_ms + ACKNOWLEDGED_WITHIN_MS).saturating_sub(common_ms);
-        Now { unix_ms: now.unix_ms.saturating_add(left_ms), steady_us: now.steady_us.saturating_add(left_ms * 1000) }
+        Now {
+            unix_ms: self.uncorrected(now).unix_ms.saturating_add(left_ms),
+            steady_us: now.steady_us.saturating_add(left_ms * 1000),
+        }
     }
 }
 
-/// A core's estimates of the members' wall clocks.
+/// A core's estimates of the members' wall clocks. All are offsets from the local monotonic clock, in milliseconds.
 #[derive(Debug, Default)]
 pub(crate) struct MemberClocks {
-    /// The offset of each member's wall clock from the local monotonic clock, in milliseconds.
+    /// The other members' clocks.
     ahead_ms: BTreeMap<NodeId, i64>,
-    /// The median offset, once a majority has reported.
-    middle_ms: Option<i64>,
+    /// The local wall clock, as it was last read.
+    own_ms: Option<i64>,
+    /// When that clock last stepped. Earlier measurements are void.
+    stepped_us: u64,
+    /// The lower median, once a majority has reported.
+    median_ms: Option<i64>,
     /// A majority of the clocks agree with the median.
     is_agreed: bool,
-    /// The offset of the local wall clock at the last check.
-    own_ms: Option<i64>,
-    looked_us: Option<u64>,
-    /// The time at which the core first saw another member up.
-    began_us: Option<u64>,
+    /// The trusted time; `None` without other members.
+    trusted_ms: Option<i64>,
+    /// A majority has agreed on the trusted time.
+    is_confirmed: bool,
+    /// When a review last moved the node's time. The driver reads the new time in its next iteration.
+    moved_us: Option<u64>,
+    reviewed_us: Option<u64>,
+    /// The number of members that were up and had not reported at the last review; `None` after a start or a step.
+    unheard: Option<usize>,
+    /// When the wait for the members' clocks began, and when the core last asked them.
+    wait: Option<(u64, u64)>,
 }
 
 impl MemberClocks {
-    /// Passes the cluster time to the store.
+    /// Takes a reading of the machine's clocks, and returns the node's time.
+    #[inline]
+    pub(crate) fn read(&mut self, wall: Now, common: &mut Common) -> u64 {
+        if self.note_wall_clock(wall) && self.trusted_ms.is_some() {
+            common.await_clocks(true);
+        }
+        let unix_ms = self.time(wall);
+        common.cluster_time.wall_error_ms = wall.unix_ms.wrapping_sub(unix_ms).cast_signed();
+        unix_ms
+    }
+
+    /// The node's time at a reading of the machine's clocks.
+    #[inline]
+    pub(crate) fn time(&self, wall: Now) -> u64 {
+        match self.trusted_ms.map(|trusted_ms| time_at(wall, trusted_ms)) {
+            Some(trusted_ms) if trusted_ms.abs_diff(wall.unix_ms) > APART_MS => trusted_ms,
+            _ => wall.unix_ms,
+        }
+    }
+
+    /// Whether a majority of members has agreed on the node's time since the core started.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.is_confirmed
+    }
+
+    /// How far each member's wall clock is ahead of the local one.
+    pub(crate) fn skews_ms(&self) -> impl Iterator<Item = (NodeId, i64)> {
+        self.ahead_ms.iter().filter_map(|(node, ahead_ms)| Some((*node, ahead_ms.saturating_sub(self.own_ms?))))
+    }
+
+    /// Returns true if the wall clock has stepped since the last call.
+    #[inline]
+    fn note_wall_clock(&mut self, wall: Now) -> bool {
+        let own_ms = ahead_ms(wall, wall.unix_ms);
+        let has_stepped = self.own_ms.replace(own_ms).is_some_and(|before_ms| before_ms.abs_diff(own_ms) > APART_MS);
+        if has_stepped {
+            self.on_step(wall);
+        }
+        has_stepped
+    }
+
+    /// Discards the measurements: they are wrong if the machine was suspended.
+    #[cold]
+    fn on_step(&mut self, wall: Now) {
+        self.ahead_ms.clear();
+        self.stepped_us = wall.steady_us;
+        self.reviewed_us = None;
+        self.unheard = None;
+        if CLOCK_STEP_FOLLOWED.is_on() {
+            self.trusted_ms = None;
+        }
+    }
+
+    /// Applies new routes at once, so that no command runs between a node's first members and its wait for them.
+    pub(crate) fn on_routes(&mut self, context: &mut EventContext<'_>) {
+        if self.own_ms.is_some() && !self.is_confirmed {
+            self.reviewed_us = None;
+            self.on_tick(context);
+        }
+    }
+
+    /// Updates the trusted time and the wait for it, and passes the cluster time to the store.
     pub(crate) fn on_tick(&mut self, context: &mut EventContext<'_>) {
         if !context.routes.supports(Feature::PurgeTimes) {
-            *self = Self::default();
-            context.common.awaits_clocks = false;
+            *self = Self { own_ms: self.own_ms, trusted_ms: self.trusted_ms, ..Self::default() };
+            context.common.await_clocks(false);
             context.store.settle(0);
             return;
         }
-        if self.looked_us.is_none_or(|looked_us| context.now.steady_us >= looked_us + LOOK_EVERY_US) {
-            self.looked_us = Some(context.now.steady_us);
-            if self.look(context.now, context.common.node, context.routes.members()) {
+        let now_us = context.now.steady_us;
+        let wall = context.common.cluster_time.uncorrected(context.now);
+        self.note_wall_clock(wall);
+        if self.wait.is_some() || self.reviewed_us.is_none_or(|reviewed_us| now_us >= reviewed_us + REVIEW_EVERY_US) {
+            self.reviewed_us = Some(now_us);
+            let was_confirmed = self.is_confirmed;
+            self.review(wall, context.common.node, context.routes.members());
+            if !was_confirmed && self.moved_us == Some(now_us) && !BALLOTS_KEEP_FIRST_CLOCK.is_on() {
+                context.common.acceptor.correct_start(self.time(wall));
+            }
+            self.review_wait(context);
+        }
+        context.common.await_clocks(self.wait.is_some());
+        context.common.cluster_time.ahead_ms = self.cluster_ms();
+        let common_ms = context.common.cluster_time.at(context.now).unwrap_or(0);
+        context.store.settle(if mutated(Mutation::OwnClockExpires) { wall.unix_ms } else { common_ms });
+    }
+
+    /// Recomputes the median, and trusts it if a majority of the clocks agree with it.
+    fn review(&mut self, wall: Now, own: NodeId, members: &[NodeId]) {
+        self.ahead_ms.retain(|node, _| members.contains(node));
+        let own_ms = ahead_ms(wall, wall.unix_ms);
+        let mut clocks: Vec<i64> = self.ahead_ms.values().copied().chain([own_ms]).collect();
+        clocks.sort_unstable();
+        let others = members.iter().filter(|node| **node != own).count();
+        let is_majority = |count: usize| count * 2 > others + 1;
+        let median_ms = clocks[(clocks.len() - 1) / 2];
+        let agreeing = clocks.iter().filter(|ahead_ms| ahead_ms.abs_diff(median_ms) <= APART_MS).count();
+        self.median_ms = is_majority(clocks.len()).then_some(median_ms);
+        self.is_agreed = is_majority(agreeing);
+
+        let before_ms = self.time(wall);
+        if others == 0 {
+            self.trusted_ms = None;
+            self.is_confirmed = false;
+            self.unheard = None;
+        } else if self.is_agreed {
+            self.trusted_ms = Some(median_ms);
+            self.is_confirmed = true;
+        } else if self.trusted_ms.is_none() {
+            self.trusted_ms = Some(own_ms);
+        }
+        if self.time(wall).abs_diff(before_ms) > APART_MS {
+            self.moved_us = Some(wall.steady_us);
+        }
+    }
+
+    /// Begins the wait for the members' clocks after a start or a step, or when a member that can decide comes up. Ends
+    /// it when a majority agrees, or when no more can be learned.
+    fn review_wait(&mut self, context: &mut EventContext<'_>) {
+        let (routes, now_us) = (context.routes, context.now.steady_us);
+        let is_missing = |node: &&NodeId| **node != context.common.node && !self.ahead_ms.contains_key(node);
+        let missing = routes.members().iter().filter(is_missing);
+        let unheard = missing.clone().filter(|node| routes.is_up(**node)).count();
+        // A node that has just started does not know yet which members are up.
+        let awaited = if self.is_confirmed { unheard } else { missing.count() };
+        let is_news = self.trusted_ms.is_some() && self.unheard.replace(unheard).is_none_or(|before| unheard > before);
+        if self.is_agreed || awaited == 0 {
+            if self.moved_us != Some(now_us) {
+                self.wait = None;
+            }
+        } else if is_news {
+            self.wait = Some((now_us, now_us));
+            context.common.latencies.probe_all();
+        } else if let Some((began_us, asked_us)) = self.wait {
+            if now_us >= began_us + AWAITED_US + 3 * context.round_trip_us() {
+                self.wait = None;
+            } else if now_us >= asked_us + REVIEW_EVERY_US {
+                self.wait = Some((began_us, now_us));
                 context.common.latencies.probe_all();
             }
         }
-        context.common.cluster_time = ClusterTime { ahead_ms: self.middle_ms };
-        let common_ms = context.common.cluster_time.at(context.now).unwrap_or(0);
-        context.store.settle(if mutated(Mutation::OwnClockExpires) { context.now.unix_ms } else { common_ms });
-        if self.began_us.is_none()
-            && context.routes.members().iter().any(|node| *node != context.common.node && context.routes.is_up(*node))
-        {
-            self.began_us = Some(context.now.steady_us);
+        if !self.is_confirmed && FIRST_CLOCK_TRUSTED.is_on() {
+            self.wait = None;
         }
-        let is_young = self
-            .began_us
-            .is_some_and(|began_us| context.now.steady_us < began_us + AWAITED_US + 3 * context.round_trip_us());
-        let awaits_clocks = is_young && self.middle_ms.is_none();
-        if awaits_clocks && !context.common.awaits_clocks {
-            // The clocks that nodes reported before they joined were discarded.
-            context.common.latencies.probe_all();
-        }
-        context.common.awaits_clocks = awaits_clocks;
     }
 
-    /// Recomputes the median. Returns true if the members' clocks must be read again at once.
-    fn look(&mut self, now: Now, own: NodeId, members: &[NodeId]) -> bool {
-        self.ahead_ms.retain(|node, _| members.contains(node));
-        let own_ms = ahead_ms(now, now.unix_ms);
-        let has_jumped = self.own_ms.replace(own_ms).is_some_and(|before_ms| before_ms.abs_diff(own_ms) > APART_MS);
-        if has_jumped {
-            // The wall clock was stepped, or the machine was suspended while its monotonic clock stood still: the
-            // offsets are stale.
-            self.ahead_ms.clear();
+    /// The cluster time. Clocks that disagree do not carry it beyond the time on which they last agreed.
+    fn cluster_ms(&self) -> Option<i64> {
+        match self.trusted_ms {
+            Some(trusted_ms) if self.is_confirmed => self.median_ms.map(|median_ms| median_ms.min(trusted_ms)),
+            _ => self.median_ms,
         }
-        let mut told: Vec<i64> = self.ahead_ms.values().copied().chain([own_ms]).collect();
-        let others = members.iter().filter(|node| **node != own).count();
-        told.sort_unstable();
-        let are_most = told.len() * 2 > others + 1;
-        self.middle_ms = are_most.then(|| told[(told.len() - 1) / 2]);
-        let agrees = |ahead_ms: &&i64| self.middle_ms.is_some_and(|middle| middle.abs_diff(**ahead_ms) <= APART_MS);
-        let has_heard = !self.ahead_ms.is_empty();
-        self.is_agreed = has_heard && told.iter().filter(agrees).count() * 2 > others + 1;
-        has_jumped
-    }
-
-    /// The time by which expiry is judged: the local wall clock, unless a majority of members agree on another time.
-    pub(crate) fn judge(&self, now: Now) -> u64 {
-        let agreed_ms = self.middle_ms.filter(|_| self.is_agreed);
-        let common_ms = agreed_ms.map(|middle_ms| (now.steady_us / 1000).saturating_add_signed(middle_ms));
-        common_ms.filter(|common_ms| common_ms.abs_diff(now.unix_ms) > APART_MS).unwrap_or(now.unix_ms)
     }
 
     /// Records a member's wall clock. The request id `asked` is the time at which the request was sent.
     pub(crate) fn on_told(&mut self, now: Now, node: NodeId, asked: RequestId, unix_ms: u64, distance_us: u64) {
-        let took_us = now.steady_us.checked_sub(asked.0);
-        if let Some(took_us) = took_us.filter(|took_us| *took_us <= distance_us + ANSWER_US_MAX) {
+        let Some(took_us) = now.steady_us.checked_sub(asked.0) else { return };
+        if asked.0 >= self.stepped_us && took_us <= distance_us + ANSWER_US_MAX {
             // Assume that the peer read its clock halfway through the round trip.
-            if self.ahead_ms.insert(node, ahead_ms(now, unix_ms.saturating_add(took_us / 2000))).is_none() {
-                self.looked_us = None;
+            let told_ms = ahead_ms(now, unix_ms.saturating_add(took_us / 2000));
+            if self.ahead_ms.insert(node, told_ms).is_none_or(|before_ms| before_ms.abs_diff(told_ms) > APART_MS) {
+                self.reviewed_us = None;
             }
         }
     }
 }
 
 /// The offset of a wall clock from the local monotonic clock.
+#[inline]
 fn ahead_ms(now: Now, unix_ms: u64) -> i64 {
     let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     signed(unix_ms) - signed(now.steady_us / 1000)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const NOON_MS: u64 = 1_800_000_000_000;
-    const HOUR_MS: u64 = 3_600_000;
-
-    fn at(seconds: u64, ahead_ms: i64) -> Now {
-        Now {
-            unix_ms: (NOON_MS + seconds * 1000).saturating_add_signed(ahead_ms),
-            steady_us: 5_000_000 + seconds * 1_000_000,
-        }
-    }
-
-    /// The common time in seconds after noon, as a node finds it out whose own clock is off.
-    fn common(own_ahead_ms: i64, told_ahead_ms: &[Option<i64>]) -> Option<u64> {
-        let members: Vec<NodeId> = (1..=told_ahead_ms.len() as u64 + 1).map(NodeId::new).collect();
-        let mut clocks = MemberClocks::default();
-        for (node, ahead_ms) in members[1..].iter().zip(told_ahead_ms) {
-            if let Some(ahead_ms) = ahead_ms {
-                clocks.on_told(at(7, own_ahead_ms), *node, RequestId(at(7, 0).steady_us), at(7, *ahead_ms).unix_ms, 0);
-            }
-        }
-        clocks.look(at(20, own_ahead_ms), members[0], &members);
-        let middle_ms = clocks.middle_ms?;
-        Some((at(20, 0).steady_us / 1000).saturating_add_signed(middle_ms) - NOON_MS)
-    }
-
-    #[test]
-    fn one_wrong_clock_changes_nothing() {
-        let hour = HOUR_MS as i64;
-        for wrong in [-hour, hour] {
-            assert_eq!(common(wrong, &[Some(0), Some(0)]), Some(20_000), "this node's own");
-            assert_eq!(common(0, &[Some(wrong), Some(0)]), Some(20_000), "another one's");
-            assert_eq!(common(0, &[Some(wrong), Some(0), None, Some(0)]), Some(20_000), "while one is silent");
-        }
-        assert_eq!(common(0, &[Some(hour)]), Some(20_000), "of two the one that is behind: nothing ends early");
-        assert_eq!(common(0, &[]), Some(20_000), "a node alone has its own");
-    }
-
-    #[test]
-    fn a_wrong_clock_gives_way_where_most_agree() {
-        let judged = |own_ms: i64, told: &[(u64, i64)], count: u64| {
-            let members: Vec<NodeId> = (1..=count).map(NodeId::new).collect();
-            let mut clocks = MemberClocks::default();
-            for (node, ahead_ms) in told {
-                let asked = RequestId(at(7, 0).steady_us);
-                clocks.on_told(at(7, own_ms), NodeId::new(*node), asked, at(7, *ahead_ms).unix_ms, 0);
-            }
-            clocks.look(at(7, own_ms), members[0], &members);
-            clocks.judge(at(20, own_ms)) as i64 - at(20, 0).unix_ms as i64
-        };
-        let hour = HOUR_MS as i64;
-        assert_eq!(judged(hour, &[(2, 0), (3, 0)], 3), 0);
-        assert_eq!(judged(-hour, &[(2, 3), (3, 1)], 3), 1);
-        assert_eq!(judged(40, &[(2, 0), (3, 0)], 3), 40, "that near a clock is right");
-        assert_eq!(judged(0, &[(2, -hour)], 2), 0, "of two nobody knows which is wrong");
-        assert_eq!(judged(hour, &[(2, 0)], 3), hour, "nor while one is silent");
-    }
-
-    #[test]
-    fn a_clock_that_jumps_makes_what_was_told_old() {
-        let members: Vec<NodeId> = (1..=3).map(NodeId::new).collect();
-        let mut clocks = MemberClocks::default();
-        let tell = |clocks: &mut MemberClocks, now: Now, unix_ms: u64| {
-            members[1..].iter().for_each(|node| clocks.on_told(now, *node, RequestId(now.steady_us), unix_ms, 0));
-            clocks.look(now, members[0], &members);
-        };
-        tell(&mut clocks, at(7, 0), at(7, 0).unix_ms);
-        assert!(clocks.is_agreed);
-        // The machine slept for an hour, and its steady clock with it.
-        let hour = HOUR_MS as i64;
-        assert!(clocks.look(at(8, hour), members[0], &members), "all members are asked at once");
-        assert_eq!(clocks.middle_ms, None);
-        assert_eq!(clocks.judge(at(8, hour)), at(8, hour).unix_ms, "until then its own clock counts");
-        tell(&mut clocks, at(9, hour), at(9, hour).unix_ms);
-        assert!(clocks.is_agreed);
-    }
-
-    #[test]
-    fn most_have_to_tell_and_late_answers_say_nothing() {
-        assert_eq!((common(0, &[None, None]), common(0, &[None, None, Some(0)])), (None, None));
-        assert_eq!(common(0, &[None, Some(0)]), Some(20_000));
-        let (mut clocks, node) = (MemberClocks::default(), NodeId::new(2));
-        clocks.on_told(at(9, 0), node, RequestId(at(7, 0).steady_us), at(7, 0).unix_ms, 0);
-        clocks.on_told(at(9, 0), node, RequestId(at(10, 0).steady_us), at(9, 0).unix_ms, 0);
-        assert!(clocks.ahead_ms.is_empty());
-    }
+/// The reading of a wall clock with this offset.
+#[inline]
+fn time_at(now: Now, ahead_ms: i64) -> u64 {
+    (now.steady_us / 1000).saturating_add_signed(ahead_ms)
 }

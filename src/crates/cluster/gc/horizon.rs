@@ -135,6 +135,10 @@ impl Horizons {
         if !is_first || !is_quiet(context, partition) || !context.store.has_forgettable(partition, Clock::MAX) {
             return;
         }
+        if context.common.awaits_clocks {
+            // A hint watermark lifts the clock of the dots to the node's time, for good.
+            return;
+        }
         let low = context.store.low();
         let next =
             Clock::from_unix_ms(context.store.floor(partition).unix_ms() + context.common.limits.floor_step_ms, 0);

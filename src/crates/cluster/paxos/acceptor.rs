@@ -145,7 +145,10 @@ pub(crate) fn promise(
     if !is_acceptor(context, partition, mark) || context.common.drain.includes(partition) {
         return Ok(false);
     }
-    context.common.acceptor.give((&*context.store, context.now.unix_ms), hash, ballot)?;
+    if let Err(higher) = context.common.acceptor.give((&*context.store, context.now.unix_ms), hash, ballot) {
+        // The bound from this node's start may rest on a wrong clock, which the proposer's next ballot would spread.
+        return Err(if context.common.awaits_clocks { ballot.clock } else { higher });
+    }
     expect_accept(context, partition, hash);
     Ok(true)
 }
@@ -220,17 +223,35 @@ pub(crate) struct Acceptor {
     /// The prepares of locks since `newer` began.
     locks: usize,
     /// Any ballot at or below this clock may have been promised to another proposer.
-    forgotten: Option<Clock>,
+    forgotten: Clock,
+    /// The same for the earlier runs of a store that persists no clock. It follows from the time of the start.
+    before_start: Option<Clock>,
+}
+
+/// A clock above the ballots that were promised before this time.
+fn bound_of_earlier_runs(unix_ms: u64) -> Clock {
+    if mutated(Mutation::PromisesForgotten) {
+        return Clock::ZERO;
+    }
+    Clock::from_unix_ms((unix_ms + AHEAD_MS).min(CLOCK_LAST.unix_ms()), 0)
 }
 
 impl Acceptor {
     /// The clock up to which any ballot may have been promised. The first call fixes it: earlier runs have promised
     /// nothing above it. The later that call, the further ballots are pushed ahead of the wall clock.
     pub(crate) fn begin(&mut self, store: &dyn Store, unix_ms: u64) -> Clock {
-        *self.forgotten.get_or_insert_with(|| {
-            let ahead = Clock::from_unix_ms((unix_ms + AHEAD_MS).min(CLOCK_LAST.unix_ms()), 0);
-            if mutated(Mutation::PromisesForgotten) { Clock::ZERO } else { store.clock().max(ahead) }
-        })
+        let before_start = *self.before_start.get_or_insert_with(|| {
+            self.forgotten = if mutated(Mutation::PromisesForgotten) { Clock::ZERO } else { store.clock() };
+            bound_of_earlier_runs(unix_ms)
+        });
+        self.forgotten.max(before_start)
+    }
+
+    /// Replaces the time of the start, which a majority of members has shown to be wrong, by the present time.
+    pub(crate) fn correct_start(&mut self, unix_ms: u64) {
+        if let Some(before_start) = &mut self.before_start {
+            *before_start = bound_of_earlier_runs(unix_ms);
+        }
     }
 
     /// Makes room for the promise to a lock.
@@ -286,7 +307,7 @@ impl Acceptor {
             self.locks = 0;
             std::mem::swap(&mut self.older, &mut self.newer);
             let newest = self.newer.drain().map(|(_, promise)| promise.ballot.clock).max();
-            self.forgotten = self.forgotten.max(newest);
+            self.forgotten = self.forgotten.max(newest.unwrap_or(Clock::ZERO));
         }
         let committed = before.map_or(Clock::ZERO, |promise| promise.committed);
         self.newer.insert(hash, Promise { ballot, committed });

@@ -208,8 +208,8 @@ impl Proposer {
         self.grant = None;
         context.refresh_fullness();
         let node = context.common.node;
-        if context.common.awaits_clocks && !self.origin.is_forward() {
-            // With a wrong clock, the command could take a lock that has not expired.
+        if context.common.awaits_clocks {
+            // By a wrong time the command could take a lock that has not expired, and its ballot could be far ahead.
             self.wait();
             self.awaits_store = true;
             return;

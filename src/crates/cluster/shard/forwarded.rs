@@ -72,7 +72,7 @@ impl Parts {
             self.on_accept(context, origin, &command);
         } else if !self.requests.has_room(context, bytes) {
             context.answer_failed((origin, partition), Failure::Busy);
-        } else if !Requests::is_put_coordinator(context, &command) {
+        } else if context.common.awaits_clocks || !Requests::is_put_coordinator(context, &command) {
             let is_owner = is_owner(context, partition);
             let why = if is_owner { NotCarriedOut::NotCoordinating } else { NotCarriedOut::NotOwner };
             context.answer_forward(origin, partition, ForwardOutcome::NotCarriedOut(why));

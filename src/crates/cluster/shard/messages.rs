@@ -91,12 +91,14 @@ impl Parts {
                 context.common.leases.on_reported(hash, context.now.steady_us + u64::from(transfer_us), from);
             }
             Message::Lock { hash, signal } => self.on_lock_signal(context, from, &header, hash, signal),
+            // A hint watermark lifts the clock of the dots to the node's time, for good. The sender asks again.
+            Message::LowRead if context.common.awaits_clocks => {}
             Message::LowRead => {
                 let (low, keepers) = (context.store.low(), mark_of(context.routes));
                 context.reply(from, &header, &Message::LowReply { low, keepers });
             }
             Message::ClockRead => {
-                let unix_ms = context.now.unix_ms.min(CLOCK_LAST.unix_ms());
+                let unix_ms = context.common.cluster_time.uncorrected(context.now).unix_ms.min(CLOCK_LAST.unix_ms());
                 context.reply(from, &header, &Message::ClockReply { unix_ms });
             }
             Message::ClockReply { unix_ms } if header.session == context.common.session => {

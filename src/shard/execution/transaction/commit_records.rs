@@ -167,7 +167,7 @@ impl<D: Disk> Execution<D> {
         records.preferred = own.or_else(|| available.clone().next()).unwrap_or(records.preferred);
         let partition = partition_at(records.preferred);
         let above = highest.max(records.last_clock).max(view.dead).max(self.store.engine().eviction_horizon(partition));
-        records.last_clock = self.store.stamp(core.wall_ms, above).map_or(above.next(), |dot| dot.clock);
+        records.last_clock = self.store.stamp(core.now.unix_ms, above).map_or(above.next(), |dot| dot.clock);
         BatchId::new(records.last_clock, view.own.raw(), partition, records.session)
     }
 

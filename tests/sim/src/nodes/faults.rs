@@ -273,6 +273,29 @@ impl World {
         self.agenda.add(until, Event::DiskFreed(node));
     }
 
+    /// Kills a node, and starts it again with a wall clock that has stepped meanwhile. Returns as soon as it serves.
+    #[cfg(test)]
+    pub(super) fn restart_with_clock_step(
+        &mut self,
+        node: usize,
+        step_ms: i64,
+    ) -> Result<(), crate::checkers::Violation> {
+        self.crash(node, 10 * MILLISECOND, false);
+        self.machines[node].clock.jump(self.now, step_ms);
+        let deadline = self.now + 30 * crate::clock::SECOND;
+        while self.machines[node].serving().is_none() {
+            if self.now >= deadline {
+                return Err(crate::checkers::Violation::new(
+                    crate::checkers::Promise::Convergence,
+                    None,
+                    format!("n{node} does not start"),
+                ));
+            }
+            self.run_until(self.now + 100)?;
+        }
+        Ok(())
+    }
+
     fn restart(&mut self, kind: Kind, node: usize, downtime: Instant) -> String {
         let (machine, random) = (&mut self.machines[node], &mut self.faults.random);
         if kind == Kind::Recore {

@@ -89,14 +89,15 @@ fn watch_sees_each_expiry_of_a_field() {
     }
 }
 
-/// Of two nodes neither can tell whose clock is wrong, so each reads by its own.
+/// Of two nodes neither can tell whose clock is wrong, so one that starts with a wrong clock reads by it.
 fn write_with_a_fast_clock() {
     for count in SIZES {
-        let (mut world, clients) = founded(2);
+        let (mut world, mut clients) = founded(2);
         let [fast, other] = world.replicas_of("k")[..] else { panic!("both nodes are replicas") };
         world.ask(clients[other], &format!("HSET k kept v; {}", hsetex(15, 0..count)));
-        world.machines[fast].clock.jump(world.now, 20_000);
+        world.restart_with_clock_step(fast, 20_000).unwrap();
         world.run_for(5 * SECOND);
+        clients[fast] = world.client(fast, 0);
         assert_eq!(world.ask(clients[fast], "HSET k new v; HLEN k"), [":1", ":2"]);
         assert_eq!(world.ask(clients[other], "HLEN k"), [format!(":{}", count + 2)], "fields are destroyed");
     }

@@ -111,9 +111,10 @@ fn an_untouched_absent_key_fails_no_transaction() {
 fn watch_deletes_no_value_that_has_expired_by_its_own_clock_alone() {
     let (mut world, clients) = cluster::<2>(1);
     world.ask(clients[0], "SET k v EX 600");
-    world.machines[1].clock.jump(world.now, 3_600_000);
-    world.run_for(SECOND);
-    world.ask(clients[1], "WATCH k");
+    world.restart_with_clock_step(1, 3_600_000).unwrap();
+    world.heal().unwrap();
+    let watcher = world.client(1, 0);
+    assert_eq!(world.ask(watcher, "WATCH k; GET k"), ["+OK", "$-1"]);
     assert_eq!(world.ask(clients[0], "GET k"), ["$1 v"]);
 }
 
@@ -212,14 +213,21 @@ fn a_write_that_may_be_purged_unseen_is_not_acknowledged() {
 #[test]
 #[ignore = "slow"]
 fn a_slow_clock_does_not_shorten_the_life_of_a_tombstone() {
-    let events = |world: &mut World, writer| {
-        world.machines[1].clock.jump(world.now, -30_000);
+    let commits = || {
+        let (mut world, _) = World::founded(three_nodes(), "k").unwrap();
+        // No two clocks agree, so the writer's node keeps the one with which it starts.
+        world.machines[2].clock.jump(world.now, 30_000);
+        world.restart_with_clock_step(1, -30_000).unwrap();
+        world.heal().unwrap();
+        let [watcher, writer] = [0, 1].map(|node| world.client(node, 0));
+        world.ask_on(watcher, "WATCH @", "k");
         world.run_for(PURGED);
         world.ask_on(writer, "MULTI; SET @ 1; DEL @; EXEC", "k");
+        world.commits(watcher)
     };
-    assert!(!commits_after(three_nodes(), events));
+    assert!(!commits());
     let _switched = switch(Some(Mutation::TombstoneEndsByOwnClock));
-    assert!(commits_after(three_nodes(), events));
+    assert!(commits());
 }
 
 #[test]
