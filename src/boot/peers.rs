@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Setting, Settings};
+use annulus_cluster::data_plane::event::Now;
 use annulus_net::handshake::{self, Gate, Keys};
 
 use super::BootError;
@@ -125,6 +126,12 @@ impl Links {
             }
         };
         let of_node = Arc::clone(node);
+        // A new node assigns its dots above the time of the seed that introduces it.
+        let time_ms = move || {
+            let wall = now();
+            of_node.skews.node_time_ms(Now { unix_ms: wall.unix_ms, steady_us: wall.steady_ns / 1000 })
+        };
+        let of_node = Arc::clone(node);
         let context = HandshakeContext {
             identity,
             keys: Box::new(move || Keys::new(of_node.secrets.get().expect("a cluster has secrets").handshake())),
@@ -134,7 +141,7 @@ impl Links {
             source: node.config.ports().peers().ip(),
             gate: Box::new(gate),
             oldest_version: Box::new(oldest_version),
-            clock_ms: Box::new(|| now().unix_ms),
+            clock_ms: Box::new(time_ms),
             counters: HandshakeCounters::default(),
         };
         Some(Self { context: Arc::new(context) })

@@ -193,8 +193,7 @@ impl<H: Host> Control<H> {
 
     /// The time by which the cores assign dots.
     fn node_time_ms(&self) -> u64 {
-        let now = self.now();
-        self.node.skews.confirmed_time_ms(now).unwrap_or(now.unix_ms)
+        self.node.skews.node_time_ms(self.now())
     }
 
     /// The latest acceptable cutoff. Until a majority has agreed on a time, it follows the lower median of the clocks.

@@ -58,6 +58,11 @@ impl ClockSkews {
         Some(if unix_ms.abs_diff(wall.unix_ms) > APART_MS { unix_ms } else { wall.unix_ms })
     }
 
+    /// The node's time at a reading of the machine's clocks. It is the wall clock until a majority has confirmed a time.
+    pub fn node_time_ms(&self, wall: Now) -> u64 {
+        self.confirmed_time_ms(wall).unwrap_or(wall.unix_ms)
+    }
+
     /// How far this machine's wall clock is ahead of the node's time; 0 while the node uses that clock.
     pub(crate) fn own_error_ms(&self) -> i64 {
         self.own_error_ms.load(Ordering::Relaxed)
