@@ -175,7 +175,7 @@ impl Config {
             hot_log_bytes: sources.get("hot-log-bytes", parse::bytes)?,
             http,
             insecure: sources.get("insecure", parse::boolean)?.unwrap_or(false),
-            announce_host: sources.get("announce-host", parse::host)?,
+            announce_host: sources.get("announce-host", parse::host_without_port)?,
             announce_port: sources.get("announce-port", parse::port)?,
             announce: sources.get("announce", parse::announce)?.unwrap_or(Announce::Core),
             cluster: ClusterConfig::build(sources, listen)?,

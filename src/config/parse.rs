@@ -220,6 +220,17 @@ pub(super) fn host(raw: &Raw) -> Result<String, String> {
     Ok(text)
 }
 
+/// A host whose port another setting gives. Only an IPv6 address has colons.
+pub(super) fn host_without_port(raw: &Raw) -> Result<String, String> {
+    let host = host(raw)?;
+    if host.contains(':') && host.parse::<std::net::Ipv6Addr>().is_err() {
+        return Err(format!(
+            "`{host}` has a port: give that with `announce-port`, or with `peer-announce` for other nodes"
+        ));
+    }
+    Ok(host)
+}
+
 /// A path, made absolute.
 pub(super) fn path(raw: &Raw) -> Result<PathBuf, String> {
     absolute(&raw.text()?)

@@ -233,6 +233,7 @@ fn values_out_of_range_are_refused() {
         ("log-level = \"loud\"", "not one of error, warn, info"),
         ("announce-host = \"0.0.0.0\"", "wildcard"),
         ("announce-host = \"a b\"", "not a host name"),
+        ("announce-host = \"db1:7379\"", "has a port"),
         ("announce-port = 0", "is no port"),
         ("announce-port = 65535", "leaves no ports for"),
         ("data = \"\"", "empty"),
