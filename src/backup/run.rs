@@ -1,7 +1,8 @@
 //! One run: backs all partitions up, some at a time, and then writes the manifest.
 //!
 //! A run compares versions, so it may build on any earlier state of a partition. It saves its own states in a checkpoint,
-//! from which the next run resumes after a failure.
+//! from which the next run resumes after a failure. A checkpoint exists from the start, so that the layers of an unfinished
+//! run differ from those of a run whose manifest is lost.
 //!
 //! Invariant: each attempt at a partition has object names of its own, so a delayed upload overwrites no later one.
 
@@ -45,14 +46,15 @@ struct Progress {
     /// The partitions that are not done have the state on which the run builds. `ended_ms` is the last checkpoint's time.
     manifest: Manifest,
     done: usize,
-    has_checkpoint: bool,
+    /// The checkpoint has progress, of this run or of the one that it resumes.
+    has_saved: bool,
 }
 
 impl Progress {
     /// A failure only costs the next run some uploads. Returns whether it has succeeded.
     fn save(&mut self, store: &Store, now_ms: u64) -> bool {
         self.manifest.ended_ms = now_ms;
-        self.has_checkpoint = true;
+        self.has_saved = true;
         let saved = Checkpoint::write(store, &self.manifest);
         saved.inspect_err(|error| tracing::warn!(%error, "a backup's checkpoint cannot be written")).is_ok()
     }
@@ -96,12 +98,14 @@ impl<'a> Run<'a> {
         };
         let manifest = Manifest { format: FORMAT, run: id, ended_ms: id.began_ms, cluster, partitions, scrub_next };
         let scrub = Scrub::plan(store, &manifest, if last_ms == 0 { 0 } else { id.began_ms.saturating_sub(last_ms) })?;
-        let mut progress = Progress { manifest, done: 0, has_checkpoint: false };
+        let mut progress = Progress { manifest, done: 0, has_saved: false };
         if let Some(run) = resumed_run {
             tracing::info!(%run, "a backup resumes an unfinished run");
             if progress.save(store, id.began_ms) {
                 warn_of_leftovers(Checkpoint::delete(store, run));
             }
+        } else if let Err(error) = Checkpoint::begin(store, id) {
+            tracing::warn!(%error, "a backup's checkpoint cannot be written");
         }
         Ok(Self { store, id, mode, scrub, unproven, next: AtomicUsize::new(0), progress: Mutex::new(progress) })
     }
@@ -162,16 +166,19 @@ impl<'a> Run<'a> {
     /// Writes the manifest, or a checkpoint if a worker has failed. It deletes the objects of failed attempts.
     pub(crate) fn finish(self, worked: Result<(), BackupError>, now_ms: u64) -> Result<Manifest, BackupError> {
         let mut progress = self.progress();
+        let mut has_leftovers = true;
         let stored = StoredLayers::list(self.store).inspect(|stored| {
             let needed: BTreeSet<_> = progress.manifest.layers().map(|(layer, _)| layer).collect();
             let is_own = |layer: Layer| (0..ATTEMPTS_MAX).any(|attempt| layer.run == self.id.of_attempt(attempt));
-            warn_of_leftovers(stored.delete(self.store, |layer| is_own(layer) && !needed.contains(&layer)));
+            let deleted = stored.delete(self.store, |layer| is_own(layer) && !needed.contains(&layer));
+            has_leftovers = deleted.is_err();
+            warn_of_leftovers(deleted);
         });
         let result = worked.and(stored).and_then(|stored| self.commit(&progress, &stored, now_ms));
         match result {
-            Ok(_) if progress.has_checkpoint => warn_of_leftovers(Checkpoint::delete(self.store, self.id)),
             Err(_) if progress.done > 0 => _ = progress.save(self.store, now_ms),
-            _ => {}
+            Err(_) if progress.has_saved || has_leftovers => {}
+            _ => warn_of_leftovers(Checkpoint::delete(self.store, self.id)),
         }
         result
     }

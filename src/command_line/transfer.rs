@@ -13,6 +13,7 @@ mod loader;
 mod progress;
 mod restore;
 mod rights;
+mod sizes;
 mod source;
 mod streams;
 mod summary;

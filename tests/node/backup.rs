@@ -303,6 +303,91 @@ fn a_string_that_the_target_cannot_take_is_found_before_anything_is_written() {
 }
 
 #[test]
+fn a_lost_manifest_fails_verify_and_the_restore_but_an_unfinished_run_does_not() {
+    let directory = Directory::new("backup-lost-manifest");
+    let path = directory.path().display();
+    let node = start(&directory, "node", &format!("--backup-to {path} --backup-every never"));
+    let [older, newest] = ["SET a 1", "SET b 2"].map(|write| {
+        ask(&mut node.client(), write);
+        back_up(&mut node.client())
+    });
+    let (manifest, checkpoints) = (directory.path().join("runs").join(&newest), directory.path().join("checkpoints"));
+    std::fs::create_dir_all(&checkpoints).unwrap();
+    std::fs::rename(manifest, checkpoints.join(&newest)).unwrap();
+    succeeds(node.port, "admin backup verify");
+    std::fs::remove_file(checkpoints.join(&newest)).unwrap();
+    assert!(fails(node.port, "admin backup verify").contains(&format!("runs/{newest} is missing")));
+    let restore = format!("import --backup {path} --replace");
+    assert!(fails(node.port, &restore).contains(&format!("--at {older}")));
+    assert_eq!(annulus(node.port, &format!("{restore} --skip-damaged")).status.code(), Some(1));
+    succeeds(node.port, &format!("{restore} --at {older}"));
+    back_up(&mut node.client());
+    succeeds(node.port, "admin backup verify");
+}
+
+#[test]
+fn a_dry_run_counts_the_keyspaces_of_the_run_and_the_target() {
+    let directory = Directory::new("backup-many-keyspaces");
+    let path = directory.path().display();
+    let node = start(&directory, "node", &format!("--backup-to {path} --backup-every never"));
+    let mut client = node.client();
+    ask(&mut client, "DYN.ADMIN KEYSPACE SET 0: preset cart");
+    back_up(&mut client);
+    (1..64).for_each(|number| _ = ask(&mut client, &format!("DYN.ADMIN KEYSPACE SET {number}: preset cart")));
+    let dry_run = format!("import --backup {path} --dry-run");
+    succeeds(node.port, &dry_run);
+    ask(&mut client, "DYN.ADMIN KEYSPACE DROP 0:");
+    ask(&mut client, "DYN.ADMIN KEYSPACE SET 64: preset cart");
+    assert!(fails(node.port, &dry_run).contains("65 keyspaces"));
+    succeeds(node.port, &format!("{dry_run} --keys-only"));
+}
+
+/// Sends the command with the longest last argument that the node takes.
+fn write_longest(client: &mut Client, head: &str, bytes_max: usize) {
+    let is_taken = |bytes: &usize| client.words(&format!("{head} {}", "v".repeat(*bytes))).error().is_none();
+    let longest = (bytes_max - 100..=bytes_max).rev().find(is_taken);
+    assert!(longest.is_some_and(|bytes| bytes < bytes_max), "{head}: the longest is {longest:?}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_largest_elements_and_carts_that_a_node_stores_are_restored_twice() {
+    const LIMIT: usize = 1 << 20;
+    let directory = Directory::new("backup-largest-values");
+    let path = directory.path().display();
+    let source = start(&directory, "source", &format!("--backup-to {path} --backup-every never"));
+    let target = start(&directory, "target", "");
+    for node in [&source, &target] {
+        ask(&mut node.client(), &format!("CONFIG SET proto-max-bulk-len {LIMIT}"));
+    }
+    let mut client = source.client();
+    ask(&mut client, "DYN.ADMIN KEYSPACE SET cart: preset cart");
+    let expiring = format!("HSETEX expiring PXAT {IN_2100_MS} FIELDS 1 f");
+    for head in ["RPUSH list", "SADD set", "HSET hash f", "ZADD zset 1", &expiring, "HSET cart:one f"] {
+        write_longest(&mut client, head, LIMIT);
+    }
+    for line in ["LPUSH list a", "SADD set a", "HSET hash a 1", "ZADD zset 2 a 3 b 4 c"] {
+        ask(&mut client, line);
+    }
+    for (add, value) in [("HSET cart:hash", " v"), ("SADD cart:set", "")] {
+        let mut next = 0;
+        for count in [100, 10, 1] {
+            let elements =
+                |first: usize| (first..first + count).map(|at| format!(" {at:0200}{value}")).collect::<String>();
+            while client.words(&format!("{add}{}", elements(next))).error().is_none() {
+                next += count;
+            }
+        }
+        assert!(next > 4_000, "{add}: {next} elements fill it");
+    }
+    back_up(&mut client);
+    for _ in 0..2 {
+        succeeds(target.port, &format!("import --backup {path} --replace"));
+        succeeds(target.port, &format!("import --backup {path} --verify-only"));
+    }
+}
+
+#[test]
 fn a_damaged_record_is_reported_and_stops_no_other_key() {
     let directory = Directory::new("backup-record");
     let (path, value) = (directory.path().display(), "v".repeat(2000));

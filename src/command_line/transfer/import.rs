@@ -54,6 +54,11 @@ pub(super) trait Origin {
     /// Reads every key, and writes nothing.
     fn check(&mut self) -> Result<Summary, TransferError>;
 
+    /// Fails if the target has no room for what the source brings beside its keys. It writes nothing.
+    fn check_target(&self, _target: &mut Connection) -> Result<(), TransferError> {
+        Ok(())
+    }
+
     fn write(&mut self) -> Result<Summary, TransferError>;
 
     /// Compares every key with the target's, and looks for keys that only the target has.
@@ -157,6 +162,9 @@ impl Import {
                     probes.push(&[b"FUNCTION", b"RESTORE", b"DRY-RUN"]);
                 }
                 rights.lock().expect("no reader panics").finish(&probes)?;
+            }
+            if let Some(target) = &mut target {
+                origin.check_target(target)?;
             }
             if let Some(target) = target.as_mut().filter(|_| !self.replace) {
                 require_empty(target, summary.databases.iter().copied(), remedy)?;

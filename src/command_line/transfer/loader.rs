@@ -4,8 +4,9 @@
 //! parts, and begins anew after a failure, because a part of a list must not be pushed twice. The parts follow the
 //! order of the node's B+tree, so that each fills pages of its own (bulk loading).
 //!
-//! A keyspace that merges refuses the parts of a hash with field expiries. Its hashes have no pages, so one RESTORE holds
-//! any of them.
+//! A large collection whose parts the node would refuse is one RESTORE too, which deletes nothing if it fails. That is
+//! one with an element near the size limit. In a keyspace that merges, it is also one that is itself near that limit, or
+//! has field expiries.
 //!
 //! Invariant: the caller gives each key to a loader only once, so the order of the connections does not matter.
 
@@ -19,7 +20,7 @@ use annulus_object::value::tree::cursor_of;
 use annulus_rdb::{ExpiringField, Value};
 
 use super::connection::{Backoff, Connection};
-use super::{CommonFlags, TransferError, may_have_expired, streams};
+use super::{CommonFlags, TransferError, may_have_expired, sizes, streams};
 use crate::client::{Pipeline, Reply};
 use crate::commands::hash::expiring::MERGING;
 
@@ -161,8 +162,10 @@ pub(super) fn write_large(
     value_bytes_max: usize,
 ) -> Result<(), TransferError> {
     // Before the DEL, which would lose the key that an earlier run has written.
-    if packed_bytes_min(&record.value) > value_bytes_max && merges(connection, record)? {
-        return Err(too_large_to_merge(record, value_bytes_max));
+    if !sizes::fits_in_parts(&record.value, value_bytes_max)
+        || !fits_cart_in_parts(&record.value, value_bytes_max) && merges(connection, record)?
+    {
+        return write_whole(connection, record, value_bytes_max);
     }
     let mut backoff = Backoff::new();
     while let Some(failure) = try_large(connection, record, value_bytes_max)? {
@@ -178,7 +181,7 @@ fn try_large(
     value_bytes_max: usize,
 ) -> Result<Option<String>, TransferError> {
     let Record { database, key, expires_ms, value } = record;
-    let parts = parts(key, value, part_bytes(value_bytes_max));
+    let parts = parts(key, value, value_bytes_max);
     let count = Pipeline::of(&[commands_of(value).1, key]);
     let expiry = expires_ms.map(|at_ms| Pipeline::of(&[b"PEXPIREAT", key, at_ms.to_string().as_bytes()]));
     let mut last = 0;
@@ -188,7 +191,7 @@ fn try_large(
             Ok(Reply::Integer(number)) => number,
             Ok(reply) if reply.transient_error().is_some() => return Ok(Some(reply.describe().to_owned())),
             Ok(reply) if reply.describe() == MERGING => {
-                return write_merging(connection, record, value_bytes_max).map(|()| None);
+                return write_whole(connection, record, value_bytes_max).map(|()| None);
             }
             Ok(reply) => return Err(TransferError::of_key(key, reply.describe())),
             Err(error) if error.is_denial() => return Err(error.into()),
@@ -207,15 +210,13 @@ fn try_large(
     }
 }
 
-/// The least size of a hash or a set without pages; 0 for the types that never merge.
-pub(super) fn packed_bytes_min(value: &Value) -> usize {
-    // Neither has scores, and a hash has the length of each label.
-    let unused_bytes = match value {
-        Value::Set(_) => size_of::<f64>(),
-        Value::Hash(_) | Value::ExpiringHash(_) => size_of::<f64>() - 1,
-        _ => return 0,
-    };
-    element_sizes(value).map(|bytes| bytes - unused_bytes).sum()
+/// Whether a keyspace that merges would take all parts of a collection.
+pub(super) fn fits_cart_in_parts(value: &Value, value_bytes_max: usize) -> bool {
+    match value {
+        Value::Hash(_) | Value::Set(_) => sizes::fits_in_packed_parts(value, value_bytes_max),
+        Value::ExpiringHash(_) => false,
+        _ => true,
+    }
 }
 
 /// Whether the target says that a key is under `conflicts merge`.
@@ -232,9 +233,9 @@ fn too_large_to_merge(record: &Record, bytes_max: usize) -> TransferError {
     TransferError::of_key(&record.key, &why)
 }
 
-/// Writes a hash whole, into a keyspace that merges.
-fn write_merging(connection: &mut Connection, record: &Record, value_bytes_max: usize) -> Result<(), TransferError> {
-    if annulus_rdb::dump(&record.value).len() > value_bytes_max {
+/// Replaces a key by a collection, with one command. Only a keyspace that merges sends one here that is too large for it.
+fn write_whole(connection: &mut Connection, record: &Record, value_bytes_max: usize) -> Result<(), TransferError> {
+    if !sizes::fits_whole(&record.value, value_bytes_max) {
         return Err(too_large_to_merge(record, value_bytes_max));
     }
     let mut pipeline = Pipeline::default();
@@ -263,13 +264,25 @@ pub(super) fn is_length_of(value: &Value, found: i64) -> bool {
 fn parts<'a>(
     key: &'a [u8],
     value: &'a Value,
-    part_bytes: usize,
+    value_bytes_max: usize,
 ) -> Box<dyn Iterator<Item = io::Result<Pipeline>> + 'a> {
+    let part_bytes = part_bytes(value_bytes_max);
     if let Value::Stream(stream) = value {
         return Box::new(streams::parts(key, stream, part_bytes));
     }
-    let (order, sizes) = (tree_order(value), element_sizes(value).collect::<Vec<_>>());
-    let ranges = split(order.iter().map(|at| sizes[*at]), part_bytes);
+    let mut order = tree_order(value);
+    let sizes = sizes::of_elements(value);
+    if let Value::SortedSet(_) = value
+        && let Some(largest) = order.iter().position(|at| sizes[*at].charged > value_bytes_max / 2)
+    {
+        // Only the write that creates the set takes it.
+        order[..=largest].rotate_right(1);
+    }
+    let sizes: Vec<_> = order.iter().map(|at| sizes[*at]).collect();
+    let mut ranges = split(sizes.iter().map(|size| size.charged), part_bytes);
+    if let Value::Hash(_) | Value::Set(_) = value {
+        ranges = sizes::split_for_packed(ranges, &sizes, value_bytes_max);
+    }
     Box::new(ranges.into_iter().map(move |range| Ok(part(key, value, &order[range]))))
 }
 
@@ -343,7 +356,7 @@ fn part(key: &[u8], value: &Value, positions: &[usize]) -> Pipeline {
         Value::List(elements) | Value::Set(elements) => words.extend(positions.map(|at| &elements[at][..])),
         Value::Hash(fields) => words.extend(positions.flat_map(|at| [&fields[at].0[..], &fields[at].1])),
         Value::SortedSet(members) => {
-            scores = positions.clone().map(|at| format!("{:e}", members[at].1)).collect();
+            scores = positions.clone().map(|at| sizes::score_text(members[at].1)).collect();
             words.extend(positions.zip(&scores).flat_map(|(at, score)| [score.as_bytes(), &members[at].0]));
         }
     }

@@ -10,8 +10,10 @@
 //! A keyspace's `ttl` applies to a write without an expiry. So a persistent key in such a keyspace is written with an expiry
 //! that never comes, which PERSIST then removes. Siblings keep it, because PERSIST would merge them.
 
+use std::collections::BTreeSet;
 use std::time::{Instant, SystemTime};
 
+use annulus_object::keyspace::KEYSPACES_MAX;
 use annulus_rdb::{Entry, Value};
 
 use super::connection::{Backoff, Connection};
@@ -20,7 +22,7 @@ use super::loader::{self, Loader, Record};
 use super::progress::Progress;
 use super::summary::{Filter, Summary, Verdict};
 use super::verifier::Verifier;
-use super::{TransferError, shown};
+use super::{TransferError, shown, sizes};
 use crate::backup::contents::{self, BackedUpKey};
 use crate::backup::manifest::{KeyspaceBackup, Manifest, RunId};
 use crate::backup::salvage::Salvage;
@@ -120,6 +122,15 @@ impl BackupFlags {
             }
         };
         let mut skipped_runs = Vec::new();
+        for lost in Manifest::lost(&store)?.iter().filter(is_chosen).filter(|lost| **lost > run) {
+            let text = format!("the store has data of the later run {lost}, but its manifest is missing");
+            if !self.skip_damaged {
+                return Err(TransferError::Failed(format!(
+                    "{text}; copy it there, or restore the older run with --at {run}"
+                )));
+            }
+            skipped_runs.push(format!("{text}, so the run {run} takes its place"));
+        }
         let manifest = loop {
             match (Manifest::read(&store, run), runs.iter().rfind(|older| **older < run)) {
                 (Err(error @ BackupError::Damaged(..)), Some(older)) if self.skip_damaged => {
@@ -274,9 +285,8 @@ impl Backup<'_> {
         let (value, bytes_max) = (&record.value, self.filter.value_bytes_max);
         let part_bytes = loader::part_bytes(bytes_max);
         let needs_pages = || match value {
-            // The node overestimates the last part.
             Value::Hash(_) | Value::Set(_) => {
-                loader::is_large(value, bytes_max) && loader::packed_bytes_min(value) + part_bytes > bytes_max
+                !loader::fits_cart_in_parts(value, bytes_max) && !sizes::fits_whole(value, bytes_max)
             }
             // Its writes need a majority anyway, so it gains nothing from staying packed.
             Value::ExpiringHash(_) => loader::is_large(value, part_bytes),
@@ -399,6 +409,30 @@ impl Origin for Backup<'_> {
         })?;
         self.may_have_early_keys = has_early_keys;
         Ok(summary)
+    }
+
+    fn check_target(&self, target: &mut Connection) -> Result<(), TransferError> {
+        let keyspaces = &self.manifest.cluster.keyspaces;
+        if !self.is_whole || keyspaces.is_empty() {
+            return Ok(());
+        }
+        let listed = target.ask(0, &[b"DYN.ADMIN", b"KEYSPACES"])?;
+        // A user who may not ask learns of the limit when the restore sets the keyspaces.
+        let Some(Reply::Array(policies)) = listed.field("policies") else { return Ok(()) };
+        let name = |policy: &Reply| match (policy.field("db")?, policy.field("prefix")?) {
+            (Reply::Integer(database), Reply::Bytes(prefix)) => Some((*database, prefix.clone())),
+            _ => None,
+        };
+        let mut names: BTreeSet<(i64, Vec<u8>)> = policies.iter().filter_map(name).collect();
+        names.extend(keyspaces.iter().map(|it| (it.database.into(), it.prefix.escape_ascii().collect())));
+        if names.len() > KEYSPACES_MAX {
+            return Err(TransferError::Failed(format!(
+                "the run and the target have {} keyspaces together, and a cluster has at most {KEYSPACES_MAX}; drop some \
+                 of the target's, or use --keys-only",
+                names.len()
+            )));
+        }
+        Ok(())
     }
 
     fn write(&mut self) -> Result<Summary, TransferError> {

@@ -5,13 +5,12 @@ use std::sync::Mutex;
 
 use annulus_engine::format::record;
 use annulus_object::Database;
-use annulus_object::value::Element;
 use annulus_rdb::{Entry, Limits, Unsupported, Value};
 
 use super::libraries::Libraries;
 use super::loader::Record;
 use super::rights::RightsCheck;
-use super::{CommonFlags, DATABASES, now_ms, shown};
+use super::{CommonFlags, DATABASES, now_ms, shown, sizes};
 use crate::backup::unix_ms;
 use crate::commands::data::{dump, stream};
 
@@ -19,10 +18,6 @@ use crate::commands::data::{dump, stream};
 const DECODED_BYTES_MAX: usize = 4 << 30;
 /// The longest key in database 0, and in the others.
 const KEY_BYTES_MAX: [usize; 2] = [record::KEY_BYTES_MAX, record::KEY_BYTES_MAX - Database::NAME_BYTES];
-/// The bytes of a collection beside its elements, rounded up.
-const COLLECTION_HEADER_BYTES: usize = 64;
-/// The longest text of a score, rounded up.
-const SCORE_BYTES_MAX: usize = 32;
 const EXAMPLES_MAX: usize = 10;
 
 /// The fate of a source's entry.
@@ -63,7 +58,10 @@ impl Filter<'_> {
             Err(kind) => kind.to_string(),
             Ok(_) if database >= DATABASES => "keys in databases above 15".to_owned(),
             Ok(_) if !can_name(database, &key) => "keys that are too long".to_owned(),
-            Ok(value) if !self.has_room_for_each_element(&value) => Unsupported::TooLarge.to_string(),
+            Ok(value) if !sizes::can_write(&value, self.value_bytes_max) => Unsupported::TooLarge.to_string(),
+            Ok(Value::Stream(stream)) if !stream::transfer::is_within_limits(&stream) => {
+                Unsupported::TooLarge.to_string()
+            }
             Ok(value) => {
                 let record = Record { database, key, expires_ms, value };
                 if let Some(rights) = self.rights {
@@ -73,22 +71,6 @@ impl Filter<'_> {
             }
         };
         Verdict::Unsupported(kind, key)
-    }
-
-    /// One write adds at most `proto-max-bulk-len` to a collection, and an element cannot be split. A sorted set's tree
-    /// has each member twice, and a hash's the name of each field that expires.
-    fn has_room_for_each_element(self, value: &Value) -> bool {
-        let fits = |bytes: usize| bytes + 2 * Element::OVERHEAD_BYTES + COLLECTION_HEADER_BYTES <= self.value_bytes_max;
-        match value {
-            Value::String(string) => string.len() <= self.value_bytes_max,
-            Value::List(elements) | Value::Set(elements) => elements.iter().all(|element| fits(element.len())),
-            Value::Hash(fields) => fields.iter().all(|(field, value)| fits(field.len() + value.len())),
-            Value::ExpiringHash(fields) => {
-                fields.iter().all(|(field, value, _)| fits(2 * (field.len() + SCORE_BYTES_MAX) + value.len()))
-            }
-            Value::Stream(stream) => fits(stream.item_bytes_max()) && stream::transfer::is_within_limits(stream),
-            Value::SortedSet(members) => members.iter().all(|(member, _)| fits(2 * (member.len() + SCORE_BYTES_MAX))),
-        }
     }
 }
 

@@ -222,5 +222,10 @@ pub fn verify(store: &Store) -> Result<Verified, BackupError> {
             *fault_of_newest = damage.errors().next().or_else(|| manifest?.require_complete().err());
         }
     }
+    for run in Manifest::lost(store)? {
+        const LOST: &str = "is missing, although the store has data of that run";
+        damage.0.insert(run.manifest_name(), LOST);
+        *fault_of_newest = Some(BackupError::Damaged(run.manifest_name(), LOST));
+    }
     Ok(verified)
 }

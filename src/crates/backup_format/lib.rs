@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! runs/RUN                   manifest: each partition's layers, the keyspaces, the users and the function libraries
-//! checkpoints/RUN            the manifest of an unfinished run
+//! checkpoints/RUN            the manifest of an unfinished run; at first it only marks that the run has begun
 //! data/PARTITION/RUN.index   layer: the entries that the run has changed or removed
 //! data/PARTITION/RUN.N       their contents
 //! ```

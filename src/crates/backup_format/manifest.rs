@@ -2,6 +2,7 @@
 //!
 //! Release 37082b4a writes none of the fields that have a default, and ignores them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
@@ -196,6 +197,31 @@ impl Manifest {
         RunId::list(store, "runs")
     }
 
+    /// The runs after the newest manifest of which the store has layers, although they are not unfinished: their
+    /// manifests are lost. The oldest comes first. Version 0.3 has no checkpoint in the first seconds of a run, so such a
+    /// run also counts while it is in progress, or if its node died then.
+    pub fn lost(store: &Store) -> Result<Vec<RunId>, BackupError> {
+        // A run writes a checkpoint, layers and its manifest, and then deletes the checkpoint. In this order of the
+        // listings, one that is in progress shows a checkpoint or a manifest beside its layers.
+        let layers = store.list("data")?;
+        let checkpoints = Checkpoint::list(store)?;
+        let runs = Self::list(store)?;
+        // The attempts of a run share its time.
+        let mut known: BTreeSet<u64> = runs.iter().map(|run| run.began_ms).collect();
+        for Checkpoint { run, manifest } in &checkpoints {
+            known.insert(run.began_ms);
+            known.extend(manifest.iter().flat_map(Self::layers).map(|(layer, _)| layer.run.began_ms));
+        }
+        let newest_ms = runs.last().map_or(0, |run| run.began_ms);
+        let mut lost = BTreeMap::new();
+        for Layer { run, .. } in layers.iter().filter_map(|(name, _)| Layer::of_object(name)) {
+            if run.began_ms > newest_ms && !known.contains(&run.began_ms) {
+                lost.entry(run.began_ms).and_modify(|first: &mut RunId| *first = run.min(*first)).or_insert(run);
+            }
+        }
+        Ok(lost.into_values().collect())
+    }
+
     /// The newest manifest that is not damaged.
     pub fn newest(store: &Store, now_ms: u64) -> Result<Option<Self>, BackupError> {
         let (future, past): (Vec<_>, Vec<_>) = Self::list(store)?.into_iter().partition(|run| run.is_in_future(now_ms));
@@ -270,7 +296,7 @@ impl Manifest {
 pub struct Checkpoint {
     /// The unfinished run.
     pub run: RunId,
-    /// `None` if it is damaged.
+    /// `None` if it is damaged, or if the run has saved no progress yet.
     pub manifest: Option<Manifest>,
 }
 
@@ -286,6 +312,12 @@ impl Checkpoint {
             manifest => Ok(Self { run, manifest: Some(manifest?) }),
         };
         RunId::list(store, "checkpoints")?.into_iter().map(read).collect()
+    }
+
+    /// Marks a run as unfinished before it stores a layer: see [`Manifest::lost`]. Version 0.3 takes the mark for a damaged
+    /// checkpoint, which it ignores and later deletes.
+    pub fn begin(store: &Store, run: RunId) -> Result<(), BackupError> {
+        store.put(&Self::name(run), b"{}".to_vec()).map(drop)
     }
 
     /// Creates or replaces the checkpoint of the manifest's run.
