@@ -23,9 +23,11 @@ use crate::peers::core_inbox::CoreEvent;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOKS: usize = 100;
 
-/// The file inventory. A node with memory durability has none.
+/// The file inventory. With memory durability it can list only the file `members`.
 pub(super) struct Files {
-    inventory: Option<SharedInventory>,
+    inventory: SharedInventory,
+    /// The cores store files, whose loss would lose writes.
+    is_durable: bool,
     meta: SharedMeta,
     /// A missing file has been logged. That happens once, not at every check.
     has_told: bool,
@@ -36,13 +38,13 @@ pub(super) struct Files {
 impl Files {
     /// Lists the existing files. Fails if the data directory cannot be read.
     pub(crate) fn begin(config: &Config, meta: &SharedMeta) -> Result<Self, BootError> {
-        let begin = || Inventory::begin(&config.data, &meta.lock().expect("a panic ends the process").1);
         let failed = |error: std::io::Error| BootError::Data(format!("{}: {error}", config.data.display()));
-        let inventory = (config.durability != Durability::Memory).then(begin).transpose().map_err(failed)?;
-        let inventory = inventory.map(|inventory| Arc::new(Mutex::new(inventory)));
+        let inventory = Inventory::begin(&config.data, &meta.lock().expect("a panic ends the process").1);
+        let inventory = Arc::new(Mutex::new(inventory.map_err(failed)?));
+        let is_durable = config.durability != Durability::Memory;
         let awaits_members =
             has_no_peers(&meta.lock().expect("a panic ends the process").1).then(|| config.data.clone());
-        let mut files = Self { inventory, meta: Arc::clone(meta), has_told: false, awaits_members };
+        let mut files = Self { inventory, is_durable, meta: Arc::clone(meta), has_told: false, awaits_members };
         files.list_members();
         Ok(files)
     }
@@ -57,9 +59,8 @@ impl Files {
         }
     }
 
-    /// Changes the inventory, if there is one.
-    fn with<T>(&self, change: impl FnOnce(&mut Inventory) -> T) -> Option<T> {
-        self.inventory.as_ref().map(|inventory| change(&mut inventory.lock().expect("a panic ends the process")))
+    fn with<T>(&self, change: impl FnOnce(&mut Inventory) -> T) -> T {
+        change(&mut self.inventory.lock().expect("a panic ends the process"))
     }
 
     /// Drops the logs of all layouts but one from the inventory, before they are deleted.
@@ -76,7 +77,7 @@ impl Files {
 
     /// The shared inventory, for the cores' disks.
     pub(crate) fn inventory(&self) -> Option<SharedInventory> {
-        self.inventory.clone()
+        self.is_durable.then(|| Arc::clone(&self.inventory))
     }
 
     /// Waits for the next report of a core, and meanwhile checks that the files still exist. If one is missing, all
@@ -90,7 +91,10 @@ impl Files {
             }
             self.follow_generation();
             self.list_members();
-            let Some(gone) = self.with(|inventory| inventory.look(LOOKS)).flatten() else { continue };
+            if !self.is_durable {
+                continue;
+            }
+            let Some(gone) = self.with(|inventory| inventory.look(LOOKS)) else { continue };
             if !std::mem::replace(&mut self.has_told, true) {
                 tracing::error!(
                     file = %node.config.data.join(gone).display(),

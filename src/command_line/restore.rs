@@ -24,8 +24,9 @@ use annulus_engine::log_directory;
 use annulus_engine::snapshot::ManifestError;
 
 use crate::boot::check::DataLock;
-use crate::node::files::users_file;
-use crate::node_meta;
+use crate::node::files::{members_file, users_file};
+use crate::node_meta::inventory::Inventory;
+use crate::node_meta::{self, NodeMeta};
 
 use cluster::Member;
 use source::Source;
@@ -150,6 +151,7 @@ fn restore_all(source: &Source, data: &Path, new_cluster: Option<&str>) -> Resul
     }
     member.write(source, data)?;
     users.map_or(Ok(()), |users| users_file::write(data, &users)).map_err(at(data))?;
+    list_files(data, &member.meta).map_err(at(data))?;
     node_meta::write_new(data, &member.meta).map_err(target)?;
     verify(source, data).map_err(|error| {
         let advice = "restore another snapshot, or start the node and read about damage in `annulus help operations`";
@@ -161,6 +163,15 @@ fn restore_all(source: &Source, data: &Path, new_cluster: Option<&str>) -> Resul
         "restored {files} partition files and {segments} segments of {cores} cores, {bytes} bytes, to {}\nthe node takes a new incarnation when it starts\n{advice}",
         data.display()
     ))
+}
+
+/// Writes the inventory, so that the first start notices a file that has got lost since the restore.
+fn list_files(data: &Path, meta: &NodeMeta) -> io::Result<()> {
+    let mut inventory = Inventory::begin(data, meta)?;
+    if data.join(members_file::FILE_NAME).exists() {
+        inventory.add([members_file::FILE_NAME.to_owned()]);
+    }
+    Ok(())
 }
 
 /// Checks the checksums of all records in the copies.

@@ -133,3 +133,28 @@ fn a_standalone_node_does_not_start_without_its_keyspaces() {
     assert_eq!(node.client().words("GET s:1").bytes(), b"v");
     node.stop();
 }
+
+#[test]
+fn missing_keyspaces_are_noticed_with_memory_durability_and_after_a_restore() {
+    let directory = Directory::new("missing-members-elsewhere");
+    let [memory, durable, snapshot, restored] =
+        ["memory", "durable", "snapshot", "restored"].map(|name| directory.path().join(name));
+    let mut node = options(&memory).durability("memory").start();
+    assert_eq!(node.client().words("DYN.ADMIN KEYSPACE SET s: ttl 1h").error(), None);
+    node.kill();
+    let mut node = options(&durable).start();
+    assert_eq!(node.client().words("DYN.ADMIN KEYSPACE SET s: ttl 1h").error(), None);
+    assert_eq!(node.client().words(&format!("DYN.ADMIN SNAPSHOT {}", snapshot.display())).error(), None);
+    node.stop();
+    let restore =
+        Command::new(binary()).args(["admin", "restore"]).arg(&snapshot).arg("--data").arg(&restored).output();
+    assert!(restore.expect("the binary can be started").status.success());
+    for (data, durability) in [(&memory, "memory"), (&restored, "sync")] {
+        std::fs::remove_file(data.join("members")).expect("our own file");
+        let (status, said) = options(data).durability(durability).start_refused();
+        assert!(status.code() == Some(3) && said.contains("members") && said.contains("forget-missing"), "{said}");
+        let forgotten = Command::new(binary()).args(["admin", "forget-missing", "--data"]).arg(data).output();
+        assert!(forgotten.expect("the binary can be started").stdout.starts_with(b"given up: members\n"));
+        options(data).durability(durability).start().stop();
+    }
+}
