@@ -12,5 +12,19 @@ pub(crate) const FIRST_CLOCK_TRUSTED: Bug = Bug::new("first-clock-trusted");
 /// An acceptor that has started with a wrong clock goes on demanding ballots above that clock.
 pub(crate) const BALLOTS_KEEP_FIRST_CLOCK: Bug = Bug::new("ballots-keep-first-clock");
 
+/// A read is refused although a complete replica and a fallback answer.
+pub(crate) const READS_ARE_NEVER_SLOPPY: Bug = Bug::new("reads-are-never-sloppy");
+/// A fallback stands in for a replica that the client has asked for with PR.
+pub(crate) const SLOPPY_READ_IGNORES_PR: Bug = Bug::new("sloppy-read-ignores-pr");
+/// A fallback stands in for a replica that is only late.
+pub(crate) const SLOPPY_READ_PASSES_SLOW_REPLICA: Bug = Bug::new("sloppy-read-passes-slow-replica");
+
 /// The bugs that this crate declares. The variants of `Mutation` are not among them.
-pub const DELIBERATE_BUGS: &[Bug] = &[CLOCK_STEP_FOLLOWED, FIRST_CLOCK_TRUSTED, BALLOTS_KEEP_FIRST_CLOCK];
+pub const DELIBERATE_BUGS: &[Bug] = &[
+    READS_ARE_NEVER_SLOPPY,
+    SLOPPY_READ_IGNORES_PR,
+    SLOPPY_READ_PASSES_SLOW_REPLICA,
+    CLOCK_STEP_FOLLOWED,
+    FIRST_CLOCK_TRUSTED,
+    BALLOTS_KEEP_FIRST_CLOCK,
+];

@@ -33,6 +33,7 @@ use crate::base::ids::{Fingerprint, Home, NodeId};
 use crate::base::limits::carrying_us;
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::Handle;
+use crate::bugs;
 use crate::coordinator::compose::shrink;
 use crate::coordinator::put::{NODES_RETRY_US, merge_into, next_retry_us};
 use crate::coordinator::read_repair::{repair, repair_own_hint};
@@ -201,7 +202,7 @@ impl Get {
         (self.phase, self.quorum) = (Phase::Reading, context.current_quorum(self.quorum));
         (self.has_object, self.asked, self.is_late) = (false, Asked::Nobody, false);
         self.shrink_quorum(context);
-        if sloppy::SLOPPY_READ_IGNORES_PR.is_on() && self.options.has(RequestOptions::SLOPPY_READ) {
+        if bugs::SLOPPY_READ_IGNORES_PR.is_on() && self.options.has(RequestOptions::SLOPPY_READ) {
             self.quorum.pr = 0;
         }
         // No replica is asked for a write that was replaced, deleted or evicted for good.

@@ -6,25 +6,18 @@
 //!
 //! Invariant: a complete replica has answered, and so has every other replica that is not lost (rule S24).
 
-use annulus_object::mutation::Bug;
-
 use super::Get;
 use crate::base::ids::NodeId;
+use crate::bugs;
 use crate::data_plane::cut_off::RequestOptions;
 use crate::data_plane::event_context::EventContext;
-
-/// A read is refused although a complete replica and a fallback answer.
-pub(crate) const READS_ARE_NEVER_SLOPPY: Bug = Bug::new("reads-are-never-sloppy");
-/// A fallback stands in for a replica that the client has asked for with PR.
-pub(crate) const SLOPPY_READ_IGNORES_PR: Bug = Bug::new("sloppy-read-ignores-pr");
-/// A fallback stands in for a replica that is only late.
-pub(crate) const SLOPPY_READ_PASSES_SLOW_REPLICA: Bug = Bug::new("sloppy-read-passes-slow-replica");
 
 impl Get {
     /// Whether the read may be answered before its deadline. It waits for the hints of the fallbacks until they are late.
     pub(super) fn may_answer_sloppily(&self, context: &EventContext<'_>) -> bool {
         let is_down = |replica| {
-            !context.routes.is_up(replica) || SLOPPY_READ_PASSES_SLOW_REPLICA.is_on() && context.is_avoided(replica)
+            !context.routes.is_up(replica)
+                || bugs::SLOPPY_READ_PASSES_SLOW_REPLICA.is_on() && context.is_avoided(replica)
         };
         (self.is_late || self.tally.is_settled()) && self.has_own() && self.has_sloppy_quorum(context, is_down)
     }
@@ -35,7 +28,7 @@ impl Get {
     }
 
     fn has_sloppy_quorum(&self, context: &EventContext<'_>, is_lost: impl Fn(NodeId) -> bool) -> bool {
-        if !self.options.has(RequestOptions::SLOPPY_READ) || READS_ARE_NEVER_SLOPPY.is_on() {
+        if !self.options.has(RequestOptions::SLOPPY_READ) || bugs::READS_ARE_NEVER_SLOPPY.is_on() {
             return false;
         }
         let list = context.preference_list(self.partition, self.quorum.n);
