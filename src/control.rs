@@ -16,6 +16,7 @@
 //! Invariant: the map is persisted before it is exposed in datagrams or messages, or to cores or operators.
 
 mod copies;
+mod data_loss;
 mod deliver;
 mod demotion;
 mod flushall;
@@ -30,6 +31,7 @@ mod names;
 mod operations;
 mod own_address;
 mod plan;
+mod readiness;
 mod replica_states;
 mod rollback;
 mod settings;
@@ -62,6 +64,7 @@ use crate::node::view::cluster_view::{ClusterView, Progress};
 use crate::node::{Node, Phase};
 use crate::node_meta::SharedMeta;
 use copies::Copies;
+use data_loss::LossRecord;
 use deliver::Outgoing;
 use demotion::Demotion;
 use flushall::Flushing;
@@ -207,6 +210,9 @@ pub struct Control<H> {
     is_newcomer: bool,
     /// A newcomer serves no partition until it has enough of the map.
     awaits_map: bool,
+    /// See `readiness`.
+    has_caught_up: bool,
+    losses: LossRecord,
     is_founder: bool,
     is_leaving: bool,
     /// The shutdown has been announced, or a fatal error has occurred.
@@ -284,6 +290,8 @@ impl<H: Host> Control<H> {
             on_fatal,
             is_newcomer,
             awaits_map: is_newcomer,
+            has_caught_up: false,
+            losses: LossRecord::default(),
             is_founder: founding > 0,
             is_leaving: false,
             is_over: false,
@@ -385,6 +393,7 @@ impl<H: Host> Control<H> {
         view.held_back = self.control.held_back();
         view.decided = self.control.decided().into();
         view.copies_change = self.copies.change;
+        view.unaccepted_loss = self.losses.unaccepted();
         self.report_copies(&view);
         self.outgoing.view_is_new();
         self.node.view.publish(view);

@@ -52,6 +52,16 @@ impl Status for Health {
         self.node.get()?.view.get().cannot_serve()
     }
 
+    fn catching_up(&self) -> Option<&'static str> {
+        self.node.get()?.view.get().health.catching_up
+    }
+
+    fn why_not_stop(&self) -> Option<&'static str> {
+        let Some(node) = self.node.get() else { return Some("this node does not know its cluster yet") };
+        let view = node.view.get();
+        view.why_not_stop(view.own)
+    }
+
     fn loading(&self) -> String {
         let share = || format!("loading: {} % done", self.startup.percent());
         self.startup.awaited().map_or_else(share, |awaited| format!("waiting: {awaited}"))

@@ -93,7 +93,11 @@ impl Notifier {
     fn report(&mut self, health: &Health) {
         let (status, is_started) = match health.phase() {
             Phase::Loading => (health.loading(), self.has_waited_long(health)),
-            Phase::Ready => (health.cannot_serve().map_or("serving".to_owned(), |why| format!("waiting: {why}")), true),
+            Phase::Ready => match (health.cannot_serve(), health.catching_up()) {
+                (Some(why), _) => (format!("waiting: {why}"), true),
+                (None, Some(why)) => (format!("catching up: {why}"), true),
+                (None, None) => ("serving".to_owned(), true),
+            },
             Phase::Draining => ("stopping".to_owned(), false),
         };
         let ready = if is_started && !self.has_sent_ready { "READY=1\n" } else { "" };

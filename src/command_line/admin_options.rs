@@ -46,6 +46,7 @@ Questions:
   backup now [full]         back the cluster up to the setting backup-to: see `annulus help backup`
   backup list|verify        list the backups there, or read and check them
   snapshot DIR              write a snapshot of the node to DIR, a path on its machine that is empty or not there
+  forget loss GIVE-UP-DATA  go on after a loss of data that the status reports: see `annulus help machines`
   forget restore GIVE-UP-DATA  go on after a restore that may lack writes: see `annulus help snapshots`
   salvage KEY [DATABASE]    keep the rest of a large collection that has lost pages
   users [import FILE]       the users and their rules, or define those of a Redis ACL file: see `annulus help users`

@@ -28,7 +28,7 @@ mod upgrade;
 
 use std::ops::{Range, RangeInclusive};
 
-use annulus_cluster::control_plane::membership::SettingChange;
+use annulus_cluster::control_plane::membership::{Setting, SettingChange};
 use annulus_cluster::placement::route::Routes;
 use annulus_engine::{DamagedPlace, Disk, DiskLevel, PartitionStatus, ScrubStatus, SnapshotReport};
 use annulus_net::resp::{Protocol, writer};
@@ -95,6 +95,7 @@ pub fn run(command: Command, context: &mut SessionCommand<'_>, args: Args<'_>) -
         | Command::DynAdminSlow
         | Command::DynAdminTop => Answer::Survey,
         Command::DynAdminForget if args[2].eq_ignore_ascii_case(b"restore") => accept_restore(context, args),
+        Command::DynAdminForget if args[2].eq_ignore_ascii_case(b"loss") => accept_loss(context, args),
         Command::DynAdminApply
         | Command::DynAdminForget
         | Command::DynAdminJoin
@@ -170,6 +171,17 @@ fn accept_restore(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
         return context.refuse("ERR this restore may lack writes: add GIVE-UP-DATA to go on without them");
     }
     Answer::Operate(AdminRequest { changes: Vec::new(), manner: AdminMode::Configure(SettingChange::AcceptRestore) })
+}
+
+/// FORGET LOSS.
+fn accept_loss(context: &mut SessionCommand<'_>, args: Args<'_>) -> Answer {
+    let Some(loss) = context.node.view.get().unaccepted_loss else {
+        return context.refuse("ERR the status reports no loss of data");
+    };
+    if !matches!(&args[3..], [word] if word.eq_ignore_ascii_case(b"give-up-data")) {
+        return context.refuse("ERR acknowledged writes may be lost: add GIVE-UP-DATA to go on without them");
+    }
+    Answer::Operate(AdminRequest::raising(Setting::AcceptedLoss, loss.raw()))
 }
 
 /// The reply to a change of a setting.

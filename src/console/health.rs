@@ -1,4 +1,4 @@
-//! `/health/live`, `/health/ready` and `/metrics`. They need no login, and read only state that the cores publish.
+//! `/health/live`, `/health/ready`, `/health/may-stop` and `/metrics`. They need no login, and read only published state.
 //!
 //! Every answer closes its connection, because simple probes read to the end of the stream.
 
@@ -29,6 +29,14 @@ pub trait Status: Send + Sync + 'static {
     fn cannot_serve(&self) -> Option<&'static str> {
         None
     }
+    /// Why a node that serves has not caught up with its cluster yet.
+    fn catching_up(&self) -> Option<&'static str> {
+        None
+    }
+    /// Why the status line forbids taking this node down.
+    fn why_not_stop(&self) -> Option<&'static str> {
+        Some("this node knows no other replica of its data")
+    }
 }
 
 /// The liveness check. Fails if a serving core's event loop has stalled for 5 s. Loading and draining nodes always
@@ -41,7 +49,7 @@ pub(super) fn live(status: &dyn Status) -> Result<(), String> {
     silent.map_or(Ok(()), |(core, silence_ms)| Err(format!("core {core} has not turned for {silence_ms} ms")))
 }
 
-/// `Err` with the reason when the node should get no clients, or cannot take writes.
+/// `Err` with the reason when the node should get no clients, cannot take writes, or has not caught up.
 pub(super) fn ready(status: &dyn Status) -> Result<(), String> {
     match status.phase() {
         Phase::Loading => return Err(status.loading()),
@@ -50,7 +58,17 @@ pub(super) fn ready(status: &dyn Status) -> Result<(), String> {
     }
     let read_only = status.metrics().cores().iter().position(|core| core.get(Metric::ReadOnly) > 0);
     read_only.map_or(Ok(()), |core| Err(format!("read-only: core {core} refuses writes")))?;
-    status.cannot_serve().map_or(Ok(()), |why| Err(format!("cannot serve: {why}")))
+    status.cannot_serve().map_or(Ok(()), |why| Err(format!("cannot serve: {why}")))?;
+    status.catching_up().map_or(Ok(()), |why| Err(format!("catching up: {why}")))
+}
+
+/// `Err` with the reason unless the cluster can do without this node now.
+fn may_stop(status: &dyn Status) -> Result<(), String> {
+    match status.phase() {
+        Phase::Loading => Err(status.loading()),
+        Phase::Draining => Err("draining".to_owned()),
+        Phase::Ready => status.why_not_stop().map_or(Ok(()), |why| Err(format!("do not stop: {why}"))),
+    }
 }
 
 /// `None` for any other path.
@@ -60,13 +78,16 @@ pub(super) fn answer(request: &Request, status: &dyn Status) -> Option<Response>
         Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, &reason),
     };
     Some(closing(match request.uri().path() {
-        "/health/live" | "/health/ready" | "/metrics" if ![Method::GET, Method::HEAD].contains(request.method()) => {
+        "/health/live" | "/health/ready" | "/health/may-stop" | "/metrics"
+            if ![Method::GET, Method::HEAD].contains(request.method()) =>
+        {
             let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD");
             response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
             response
         }
         "/health/live" => verdict(live(status)),
         "/health/ready" => verdict(ready(status)),
+        "/health/may-stop" => verdict(may_stop(status)),
         "/metrics" => response::new(StatusCode::OK, metrics::CONTENT_TYPE, metrics::render(status.metrics()).into()),
         path if path.starts_with("/health") || path.starts_with("/metrics/") => not_found(),
         _ => return None,
@@ -74,7 +95,7 @@ pub(super) fn answer(request: &Request, status: &dyn Status) -> Option<Response>
 }
 
 fn not_found() -> Response {
-    text(StatusCode::NOT_FOUND, "there are /health/live, /health/ready and /metrics")
+    text(StatusCode::NOT_FOUND, "there are /health/live, /health/ready, /health/may-stop and /metrics")
 }
 
 fn text(status: StatusCode, line: &str) -> Response {

@@ -26,6 +26,7 @@ use annulus_cluster::rebalance::replica_states::HEALTH_SINCE_VERSION;
 use annulus_object::Clock;
 
 use super::demotion::{self, Demotion};
+use super::readiness::bugs;
 use super::rollback::{Watermark, Watermarks};
 use super::{Control, Host};
 use crate::commands::admin::changes::name_of;
@@ -134,6 +135,7 @@ impl<H: Host> Control<H> {
             self.reports.marks.account_for(report.seen, self.now().unix_ms);
             self.reports.next_us = 0;
         }
+        self.merge_losses(report.condition.losses);
         let now_us = self.now().steady_us;
         let Reports { peers, marks, .. } = &mut self.reports;
         let (peer, seen) = (peers.entry(from).or_default(), marks.members.entry(from).or_default());
@@ -191,7 +193,8 @@ impl<H: Host> Control<H> {
         let is_due = is_due || own != self.reports.own;
         self.reports.own = own;
         self.send_reports(is_due);
-        let health = self.assess(now_us);
+        let mut health = self.assess(now_us);
+        health.catching_up = self.catching_up(&health);
         if health != self.reports.health {
             self.tell_health(&health);
             self.reports.health = health;
@@ -304,7 +307,17 @@ impl<H: Host> Control<H> {
             true => members.map(|(node, _)| node).filter(|node| !is_reached(*node)).collect(),
             false => reports.own.unreached.iter().copied().filter(|node| !is_reached(*node)).collect(),
         };
-        Condition { fault, hints_for, unreached, is_demoted, copies: self.copies.report, trees: cores.trees }
+        let (epoch, losses) = (self.control.holdings().own_epoch(), self.losses);
+        Condition {
+            fault,
+            hints_for,
+            unreached,
+            is_demoted,
+            copies: self.copies.report,
+            trees: cores.trees,
+            epoch,
+            losses,
+        }
     }
 
     fn send_reports(&mut self, to_all: bool) {
@@ -344,7 +357,15 @@ impl<H: Host> Control<H> {
             match &peer.condition {
                 _ if !self.sends_reports(node) => {}
                 _ if !reports.is_fresh(peer, now_us) => drop(health.faults.insert(node, Fault::Unresponsive)),
-                Some(condition) => conditions.push((node, condition)),
+                Some(condition) => {
+                    conditions.push((node, condition));
+                    // The member has lost data, and its replicas still count as complete here.
+                    if self.control.holdings().has_void_states_of(node, condition.epoch)
+                        && !bugs::LOST_REPLICAS_STILL_COUNT.is_on()
+                    {
+                        health.unreported = Some(node);
+                    }
+                }
                 None => health.unreported = Some(node),
             }
         }

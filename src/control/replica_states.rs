@@ -10,7 +10,7 @@
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::base::mutation::{Mutation, mutated};
-use annulus_cluster::control_plane::membership::Membership;
+use annulus_cluster::control_plane::membership::{Announced, Entry, Membership};
 use annulus_cluster::control_plane::node::NodeEvent;
 use annulus_cluster::placement::ring::Ring;
 use annulus_cluster::rebalance::replica_states::{Clocks, ReplicaStates};
@@ -62,7 +62,11 @@ pub(super) fn stored(
     }
     holdings.resume(map, ring, clocks);
     if is_refilling && !mutated(Mutation::RestoredReplicaCounts) {
-        holdings.on_loss(clocks);
+        if map.get(own).and_then(Entry::announced).is_some_and(Announced::awaits_restore) {
+            holdings.on_restore(clocks);
+        } else {
+            holdings.on_loss(clocks);
+        }
     }
     holdings
 }

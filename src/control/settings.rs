@@ -6,6 +6,7 @@
 use annulus_cluster::base::feature::LAST_UNGATED_VERSION;
 use annulus_cluster::control_plane::membership::{Entry, Role, Setting};
 use annulus_cluster::control_plane::node::Refusal;
+use annulus_object::Clock;
 
 use super::{Control, Host};
 use crate::commands::admin::changes::name_of;
@@ -17,6 +18,11 @@ fn version_of(entry: &Entry) -> u32 {
 impl<H: Host> Control<H> {
     /// Raises a setting for an operator. The error is the reason for the reply.
     pub(super) fn raise_for_operator(&mut self, setting: Setting, value: u64) -> Result<(), String> {
+        if setting == Setting::AcceptedLoss {
+            // That must not finalize an upgrade.
+            self.accept_loss(Clock::from_raw(value).ok_or("no loss has that clock")?);
+            return Ok(());
+        }
         if self.control.map().settings().value(setting) >= Some(value) {
             return Ok(());
         }
@@ -29,7 +35,7 @@ impl<H: Host> Control<H> {
         self.raise(setting, value).map_err(|refusal| refusal.to_string())
     }
 
-    fn raise(&mut self, setting: Setting, value: u64) -> Result<(), Refusal> {
+    pub(super) fn raise(&mut self, setting: Setting, value: u64) -> Result<(), Refusal> {
         let (before, mut result) = (self.control.map().settings().finalized_version(), Err(Refusal::Unheard));
         self.drive(|control, now, effects| result = control.raise(now, setting, value, effects));
         let protocol = self.control.map().settings().finalized_version();

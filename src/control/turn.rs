@@ -69,6 +69,7 @@ impl<H: Host> Control<H> {
             self.advance_join();
         }
         self.admit_newcomer();
+        self.record_losses();
         self.go_on_reporting();
         self.go_on_with_users();
         self.deliver();
@@ -317,6 +318,7 @@ impl<H: Host> Control<H> {
             Err(error) => return self.fail(Fatal::Incarnation(error.to_string())),
         };
         self.node.note_incarnation(actor);
+        self.has_caught_up = false;
         self.event(NodeEvent::Lost);
         for core in 0..self.node.map.cores() {
             self.outgoing.tell(core, CoreEvent::Adopt(actor));

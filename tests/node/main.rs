@@ -35,6 +35,7 @@ mod notifications;
 mod overload;
 mod paxos;
 mod ranges;
+mod readiness;
 mod readme;
 mod recovery;
 mod refusals;

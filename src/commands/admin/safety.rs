@@ -33,7 +33,8 @@ pub(super) fn fields(context: &SessionCommand<'_>) -> Fields {
         condition.is_damaged.then_some(Fault::Damaged).or(condition.refuses_writes.then_some(Fault::RefusesWrites));
     let own_fault = own_fault.filter(|_| context.node.config.cluster.is_none());
     let (trees, reporter) = view.health.trees.map_or(own, |worst| worst.max(own));
-    let mut told = told.with_trees(trees, &name_of(&view, reporter)).with_restore(&view);
+    let mut told =
+        told.with_trees(trees, &name_of(&view, reporter)).with_restore(&view).with_loss(&view, context.now_ms);
     if let Some(fault) = own_fault {
         told = Told { state: "NOT SAFE", text: format!("This node {}. {}", fault.predicate(), told.text) };
     }
@@ -59,7 +60,7 @@ pub(super) fn fields(context: &SessionCommand<'_>) -> Fields {
         .text("forgetting_waits_for", held_back_by.as_deref().unwrap_or("-"))
         .flag(
             "healthy",
-            is_healthy(&view) && own_fault.is_none() && trees == TreeHealth::Whole && !view.restore_spans_rebalance,
+            is_healthy(&view) && own_fault.is_none() && trees == TreeHealth::Whole && !view.may_lack_writes(),
         )
 }
 
@@ -95,6 +96,18 @@ impl Told {
         let report = "Partitions moved between the snapshots of this restore, so writes may be missing: restore other \
                       snapshots or a backup, or go on with annulus admin forget restore GIVE-UP-DATA.";
         Self { state: "NOT SAFE", text: format!("{report} {}", self.text) }
+    }
+
+    /// Adds a loss that no operator has accepted. The replicas are complete again afterwards, so only this tells of it.
+    fn with_loss(self, view: &ClusterView, now_ms: u64) -> Self {
+        let Some(loss) = view.unaccepted_loss else { return self };
+        let age = duration(now_ms.saturating_sub(loss.unix_ms()) / 1000);
+        let text = format!(
+            "Acknowledged writes may be lost: {age} ago, too many replicas of some partitions had lost their data at one time. \
+             Restore a backup if you need these writes, and go on with annulus admin forget loss GIVE-UP-DATA. {}",
+            self.text
+        );
+        Self { state: "NOT SAFE", text }
     }
 
     /// Adds a node's report on its large collections. Complete replicas may all lack the same page.

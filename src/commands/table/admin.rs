@@ -38,7 +38,7 @@ static ADMIN: &[Row] = rows! { Server:
         .tips(SURVEY);
     "dyn.admin|forget" -3 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminForget, Session, "node [GIVE-UP-DATA]", "O(N) for N partitions",
-            "Forgets a removed node for good. GIVE-UP-DATA abandons data that only this node has.");
+            "Forgets a removed node for good. GIVE-UP-DATA abandons data that only this node has. For the node, LOSS or RESTORE accepts missing writes.");
     "dyn.admin|help" 2 () [LOADING STALE] "0.1.0" => help();
     "dyn.admin|hints" 2 () [ADMIN NOSCRIPT STALE] "0.1.0"
         => served(DynAdminHints, Session, "", "O(N) for N nodes and cores",

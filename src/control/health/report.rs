@@ -10,6 +10,7 @@
 //!  2  count, then the members that the sender does not reach (6 each)
 //!  9  with flag 64: the sender's replication factor (1), and the fingerprint under which it sees no rebalance (8)
 //!  1  with flag 128: 1 they are not verified yet, 2 one has lost pages
+//! 24  since version 11, three clocks: the epoch of the sender's replica states, the newest loss, the newest accepted one
 //! ```
 //!
 //! A reader ignores unknown flags and further bytes, so that later versions can add to a report.
@@ -18,6 +19,7 @@ use annulus_cluster::base::checked_bytes::{CheckedBytes, write_node};
 use annulus_cluster::base::ids::NodeId;
 use annulus_object::Clock;
 
+use crate::control::data_loss::LossRecord;
 use crate::control::rollback::Watermark;
 use crate::node::view::health::{Fault, TreeHealth};
 
@@ -46,6 +48,9 @@ pub(super) struct Condition {
     pub(super) is_demoted: bool,
     pub(super) copies: Option<CopiesReport>,
     pub(super) trees: TreeHealth,
+    /// The epoch of its replica states.
+    pub(super) epoch: Clock,
+    pub(super) losses: LossRecord,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -87,6 +92,9 @@ impl Report {
         if flags & DOUBTS_TREES != 0 {
             out.push(self.condition.trees as u8);
         }
+        for clock in [self.condition.epoch, self.condition.losses.newest, self.condition.losses.accepted] {
+            out.extend(clock.raw().to_le_bytes());
+        }
     }
 
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
@@ -106,7 +114,11 @@ impl Report {
             _ if bytes.u8()? == TreeHealth::Torn as u8 => TreeHealth::Torn,
             _ => TreeHealth::Unverified,
         };
-        let condition = Condition { fault, hints_for, unreached, is_demoted: flags & IS_DEMOTED != 0, copies, trees };
+        let has_clocks = !bytes.rest().is_empty();
+        let mut clock = || if has_clocks { Clock::from_raw(bytes.u64()?) } else { Some(Clock::ZERO) };
+        let (epoch, losses) = (clock()?, LossRecord { newest: clock()?, accepted: clock()? });
+        let is_demoted = flags & IS_DEMOTED != 0;
+        let condition = Condition { fault, hints_for, unreached, is_demoted, copies, trees, epoch, losses };
         let (wants_reply, finds_slow) = (flags & WANTS_REPLY != 0, flags & FINDS_SLOW != 0);
         Some(Self { wants_reply, finds_slow, own, seen, checked, incarnation, flushed, condition })
     }
@@ -126,6 +138,8 @@ mod tests {
             is_demoted: true,
             copies: Some(CopiesReport { copies: 4, settled: 77 }),
             trees: TreeHealth::Torn,
+            epoch: Clock::from_unix_ms(0, 1),
+            losses: LossRecord { newest: Clock::from_unix_ms(0, 3), accepted: Clock::from_unix_ms(0, 2) },
         };
         let flushed = Clock::from_unix_ms(7, 0);
         let (report, mut bytes) = (
@@ -133,7 +147,8 @@ mod tests {
             Vec::new(),
         );
         report.write(&mut bytes);
-        assert!((0..bytes.len()).all(|length| Report::read(&bytes[..length]).is_none()));
+        let of_version_10 = bytes.len() - 24;
+        assert!((0..bytes.len()).all(|length| Report::read(&bytes[..length]).is_some() == (length == of_version_10)));
         bytes.push(7);
         assert_eq!(Report::read(&bytes), Some(report));
     }

@@ -147,6 +147,8 @@ pub struct ClusterView {
     pub(crate) finalized_version: u32,
     /// The cluster was restored from snapshots of different rings, and may lack writes.
     pub(crate) restore_spans_rebalance: bool,
+    /// The clock of a loss in which acknowledged writes may be gone, until an operator accepts it.
+    pub(crate) unaccepted_loss: Option<Clock>,
     /// The change of the replication factor that is in progress.
     pub(crate) copies_change: Option<CopiesChange>,
 }
@@ -250,9 +252,31 @@ impl ClusterView {
 
     /// Whether the status line allows taking a node down.
     pub fn allows_stopping(&self, node: NodeId) -> bool {
-        let is_certain =
-            self.doubted_member().is_none() && self.health.broken_link.is_none() && !self.health.is_outdated;
-        is_certain && self.safety.is_safe() && !self.safety.needed.contains(&node)
+        self.why_not_stop(node).is_none()
+    }
+
+    /// Why the status line forbids taking a node down, if it does.
+    pub(crate) fn why_not_stop(&self, node: NodeId) -> Option<&'static str> {
+        if !self.safety.is_safe() {
+            Some("some partitions have too few complete replicas")
+        } else if self.safety.needed.contains(&node) {
+            Some("some partitions would have too few complete replicas without this node")
+        } else if self.doubted_member().is_some() || self.health.broken_link.is_some() || self.health.is_outdated {
+            Some("the state of some member is in doubt")
+        } else {
+            None
+        }
+    }
+
+    /// Whether the readiness probe passes, as far as the cluster decides that.
+    #[cfg(feature = "testing")]
+    pub fn is_ready(&self) -> bool {
+        self.cannot_serve().is_none() && self.health.catching_up.is_none()
+    }
+
+    /// Whether acknowledged writes may be missing, and no operator has accepted that.
+    pub(crate) fn may_lack_writes(&self) -> bool {
+        self.restore_spans_rebalance || self.unaccepted_loss.is_some()
     }
 
     /// The number of active members that gossip does not hear.
@@ -338,6 +362,7 @@ impl ClusterView {
             oldest_version: map.settings().oldest_version(),
             finalized_version: map.settings().finalized_version(),
             restore_spans_rebalance: map.settings().restore_spans_rebalance(),
+            unaccepted_loss: None,
             copies_change: None,
         }
     }

@@ -76,7 +76,7 @@ pub(crate) struct Health {
     pub(crate) behind: BTreeSet<NodeId>,
     /// A member, and another one that the first does not reach although a third does.
     pub(crate) broken_link: Option<(NodeId, NodeId)>,
-    /// A member that gossip hears, and whose first report has not come yet.
+    /// A member that gossip hears, and whose first report has not come yet, or its replica states after a loss.
     pub(crate) unreported: Option<NodeId>,
     /// The members that gossip does not hear, and from whose address come datagrams with a wrong signature.
     pub(crate) with_other_secret: Vec<NodeId>,
@@ -88,6 +88,8 @@ pub(crate) struct Health {
     pub(crate) cut_off_since_ms: Option<u64>,
     /// The control plane cannot store its files. Until it can, it sends nothing and the rest of the view stays as it is.
     pub(crate) is_outdated: bool,
+    /// Why this node has not caught up since it started or lost data.
+    pub(crate) catching_up: Option<&'static str>,
 }
 
 impl Health {

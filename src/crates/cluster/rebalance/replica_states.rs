@@ -24,6 +24,7 @@
 //! node's own states are changed here; those of other nodes originate from them.
 
 mod codec;
+mod losses;
 mod row;
 #[cfg(test)]
 mod tests;
@@ -179,6 +180,7 @@ pub struct ReplicaStates {
     is_mixed: bool,
     /// A peer that is not in the membership map yet has reported this node's earlier states.
     awaits_others: bool,
+    losses: losses::Losses,
 }
 
 impl ReplicaStates {
@@ -199,6 +201,7 @@ impl ReplicaStates {
             unknown: Vec::new(),
             is_mixed: false,
             awaits_others: false,
+            losses: losses::Losses::default(),
         }
     }
 
@@ -321,26 +324,6 @@ impl ReplicaStates {
             !self.members.keys().any(|node| *node != self.own) && !mutated(Mutation::EmptyNodeIsOnlyReplica);
     }
 
-    /// Handles possible data loss: this node's replicas become partial.
-    pub fn on_loss(&mut self, clocks: &mut Clocks<'_>) -> bool {
-        if mutated(Mutation::LossForgotten) {
-            return false;
-        }
-        self.begin_anew(clocks);
-        self.look(clocks);
-        true
-    }
-
-    /// Starts a new epoch: voids this node's earlier states, and declares its replicas partial.
-    fn begin_anew(&mut self, clocks: &mut Clocks<'_>) {
-        let held: Vec<PartitionId> =
-            self.all().filter(|partition| self.said_of(*partition, self.own).is_some_and(State::is_any)).collect();
-        self.drop_said(self.own);
-        let epoch = clocks.stamp();
-        self.said.insert(self.own, Said { epoch, newest: epoch, digest: 0 });
-        held.into_iter().for_each(|partition| self.say(partition, State::Part, clocks));
-    }
-
     /// Applies a core's finding, made while the partition had the fingerprint `mark`. Returns whether it was accepted.
     pub fn on_finding(
         &mut self,
@@ -358,6 +341,7 @@ impl ReplicaStates {
             Finding::Whole
                 if state == State::Part && is_target_replica && is_same && self.may_be_complete(partition, &row) =>
             {
+                self.detect_loss(partition, &row);
                 State::Whole
             }
             Finding::Copied if state.is_any() && !is_target_replica && is_same => {
@@ -481,6 +465,7 @@ impl ReplicaStates {
             let epoch = clocks.stamp();
             self.said.insert(self.own, Said { epoch, newest: epoch, digest: 0 });
         }
+        clocks.clock.observe(losses::mark_clock(self.own_epoch()));
         let since = clocks.stamp();
         self.put(partition, Holder { node: self.own, state, since });
     }
@@ -553,9 +538,10 @@ impl ReplicaStates {
             // The removal may bear a clock that was far ahead. An epoch below it would be void again at the next
             // evaluation.
             clocks.clock.observe(returned);
-            self.begin_anew(clocks);
+            self.begin_anew(clocks, |_| false);
         }
         self.all().for_each(|partition| self.look_at(partition, clocks));
+        self.mark_first_replicas(clocks);
         self.said.get(&self.own).copied() != before
     }
 

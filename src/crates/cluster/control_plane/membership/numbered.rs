@@ -25,10 +25,14 @@ pub(super) const NUMBERED_BYTES_MAX: usize = SETTINGS_MAX as usize * 26;
 pub enum Setting {
     /// The protocol version up to which upgrades are finalized. The cluster uses its features, and refuses older nodes.
     FinalizedVersion = 1,
+    /// The raw clock of the newest loss of data in which acknowledged writes may be gone.
+    NewestLoss = 2,
+    /// The raw clock of the newest such loss that an operator has accepted.
+    AcceptedLoss = 3,
 }
 
 impl Setting {
-    const ALL: &[Self] = &[Self::FinalizedVersion];
+    const ALL: &[Self] = &[Self::FinalizedVersion, Self::NewestLoss, Self::AcceptedLoss];
 
     /// The setting whose discriminant this is.
     #[must_use]
@@ -40,6 +44,7 @@ impl Setting {
     #[must_use]
     pub fn needed_version(self, value: u64) -> u32 {
         match self {
+            Self::NewestLoss | Self::AcceptedLoss => Feature::NumberedSettings.since_version(),
             Self::FinalizedVersion => {
                 u32::from(u16::try_from(value).unwrap_or(u16::MAX)).max(Feature::NumberedSettings.since_version())
             }

@@ -8,7 +8,7 @@
 //!     4    number of partitions, ascending; for each:
 //!     2      partition
 //!     1      0 none, 1 partial, 2 complete
-//!     8      clock of the state
+//!     8      clock of the state; one tick after the epoch marks a replica that has lost data
 //!
 //!        all states that a node knows, for its own disk
 //!     4    number of `Saying`s, which follow

@@ -11,6 +11,7 @@ use super::{Known, MARK_KEY, Member, Nodes, ReplicaStates, Said, State};
 use crate::base::ids::{Fingerprint, NodeId, PartitionId};
 use crate::base::mutation::{Mutation, mutated};
 use crate::placement::route::PartitionState;
+use crate::rebalance::handoff::enough;
 
 /// The routing information of one partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -105,6 +106,28 @@ impl ReplicaStates {
         peers
     }
 
+    /// The rows of the partitions in which this node serves as a partial replica.
+    fn partial_rows(&self) -> impl Iterator<Item = Row> {
+        let partial = self.all().filter(|partition| self.own_state(*partition) == State::Part);
+        partial.map(|partition| self.row(partition)).filter(|row| row.seats.contains(&self.own))
+    }
+
+    /// Whether a partition has fewer complete replicas than it should, because this node's is partial.
+    #[must_use]
+    pub fn serves_partial(&self) -> bool {
+        self.partial_rows().next().is_some()
+    }
+
+    /// Whether the bootstrap of such a partition can end without the nodes that are gone.
+    #[must_use]
+    pub fn can_catch_up(&self, is_gone: impl Fn(NodeId) -> bool) -> bool {
+        self.partial_rows().any(|row| {
+            let complete = row.seats.iter().enumerate().filter(|(position, _)| row.standing.whole >> position & 1 == 1);
+            complete.filter(|(_, node)| !is_gone(**node)).count() >= enough(row.seats.len())
+                || !row.seats.iter().chain(&row.guests).chain(&row.ghosts).any(|node| is_gone(*node))
+        })
+    }
+
     /// Returns a predicate: whether [`ReplicaStates::row`] has the same inputs for a partition here as in `earlier`.
     pub(crate) fn has_rows_of<'a>(&'a self, earlier: &'a Self) -> impl Fn(PartitionId) -> bool {
         // Every field is named, so that a new one is not overlooked.
@@ -120,6 +143,7 @@ impl ReplicaStates {
             unknown,
             is_mixed,
             awaits_others: _,
+            losses: _,
             version_max: _,
             finalized_version: _,
         } = self;

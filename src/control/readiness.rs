@@ -1,0 +1,77 @@
+//! Whether this node has caught up since it started or lost data. It is not ready before, so an orchestrator that waits for
+//! readiness does not stop the next node too early.
+//!
+//! A node that has caught up stays ready. Otherwise the removal of one member, whose partitions all others then bootstrap,
+//! would take every node out of the load balancer.
+//!
+//! Invariant: a node does not wait for a member that is down, because that one may be started only once this one is ready.
+
+use annulus_cluster::base::ids::NodeId;
+use annulus_cluster::control_plane::membership::{Entry, Role};
+
+use super::{Control, Host};
+use crate::node::Phase;
+use crate::node::view::health::{Fault, Health};
+
+/// A member that has been silent for this long is down. A node that has just started hears all live ones sooner.
+const DOWN_AFTER_US: u64 = 10_000_000;
+
+impl<H: Host> Control<H> {
+    /// Why this node has not caught up yet, if it has not.
+    pub(super) fn catching_up(&mut self, health: &Health) -> Option<&'static str> {
+        if self.has_caught_up || bugs::READY_BEFORE_CAUGHT_UP.is_on() {
+            return None;
+        }
+        let (map, holdings) = (self.control.map(), self.control.holdings());
+        let role = map.get(self.own).map_or(Role::Joining, Entry::role);
+        let is_ring_current = self.routing.ring().is_of(map);
+        if role != Role::Active && self.has_address_of_member() {
+            return Some("it is about to take over the id of the member that had its address");
+        }
+        if holdings.awaits_ring_after_loss() && !(is_ring_current && self.control.has_matched_map()) {
+            return Some("it does not know its partitions yet");
+        }
+        if holdings.can_catch_up(|node| self.is_down(node)) {
+            return Some("it bootstraps partitions from the other replicas");
+        }
+        if role == Role::Joining {
+            return None;
+        }
+        if health.unreported.is_some() {
+            return Some("a member has not reported to it yet");
+        }
+        if health.faults.get(&self.own) == Some(&Fault::Behind) {
+            return Some("other members deliver the writes that it has missed");
+        }
+        let serves = self.node.phase() == Phase::Ready && !self.awaits_map && health.cut_off_since_ms.is_none();
+        if serves && is_ring_current && !holdings.serves_partial() {
+            self.has_caught_up = true;
+            tracing::info!("this node has caught up");
+        }
+        None
+    }
+
+    fn has_address_of_member(&self) -> bool {
+        let address = &self.joiner.announced().peers;
+        let mut members = self.control.map().iter().filter(|(_, entry)| entry.role() == Role::Active);
+        members.any(|(_, entry)| entry.announced().is_some_and(|announced| announced.peers == *address))
+    }
+
+    /// The silence of a removed member is not timed.
+    fn is_down(&self, node: NodeId) -> bool {
+        let is_long = |since_us| self.now().steady_us >= since_us + DOWN_AFTER_US;
+        !self.control.is_heard(node) && self.control.silent_since_us(node).is_none_or(is_long)
+    }
+}
+
+pub(super) mod bugs {
+    use annulus_object::mutation::Bug;
+    /// A node is ready as soon as it serves, although it may have no data.
+    pub(crate) const READY_BEFORE_CAUGHT_UP: Bug = Bug::new("ready-before-caught-up");
+    /// A member that has returned without its data counts as complete until its new replica states arrive.
+    pub(crate) const LOST_REPLICAS_STILL_COUNT: Bug = Bug::new("lost-replicas-still-count");
+    /// The status is safe again once the replicas have bootstrapped, whatever they have lost.
+    pub(crate) const LOSS_GOES_UNNOTICED: Bug = Bug::new("loss-goes-unnoticed");
+    /// The record of a loss is only in memory, so a restart of all nodes erases it.
+    pub(crate) const LOSS_IS_NOT_STORED: Bug = Bug::new("loss-is-not-stored");
+}
