@@ -7,7 +7,41 @@ use annulus_object::mutation::Bug;
 /// A watched key that a transaction only reads votes with the written ones, so a write of it can go unnoticed.
 pub(crate) const WATCHED_KEYS_VOTE_TOGETHER: Bug = Bug::new("watched-keys-vote-together");
 
-const ALL: &[Bug] = &[WATCHED_KEYS_VOTE_TOGETHER];
+/// A MULTI that only reads or sets keys runs key by key on a healthy cluster, so two of them can interleave.
+pub(crate) const PLAIN_MULTI_RUNS_PER_KEY: Bug = Bug::new("plain-multi-runs-per-key");
+
+/// A MULTI with a PUBLISH runs key by key without a majority, so some of its keys are written and others are not.
+pub(crate) const MULTI_WITH_MESSAGE_TEARS: Bug = Bug::new("multi-with-message-tears");
+
+/// The tombstone of an expired SET hides no rewrite of the value that the SET has replaced, so that value returns.
+pub(crate) const EXPIRED_SET_HIDES_NOTHING: Bug = Bug::new("expired-set-hides-nothing");
+
+/// A SET's second round writes nothing if it finds no other value, so a Paxos write in doubt can hide that SET later.
+pub(crate) const SECOND_ROUND_WRITES_NOTHING: Bug = Bug::new("second-round-writes-nothing");
+
+/// An expiry is extended although its value is not retained, so an extension in doubt can undo a later DEL.
+pub(crate) const EXTENDED_VALUE_PURGED: Bug = Bug::new("extended-value-purged");
+
+/// A context names no value of a SET, so a DYN.DEL leaves that value if it has got a new expiry.
+pub(crate) const CONTEXT_MISSES_COPY: Bug = Bug::new("context-misses-copy");
+
+/// An exact read writes a key with values of DYN.PUT again, and so supersedes a change in doubt that has replaced them.
+pub(crate) const READ_SUPERSEDES_MERGE: Bug = Bug::new("read-supersedes-merge");
+
+/// One write replaces an intent and a value of DYN.PUT, so the intent's cleanup can supersede it.
+pub(crate) const CLEANUP_SUPERSEDES_MERGE: Bug = Bug::new("cleanup-supersedes-merge");
+
+const ALL: &[Bug] = &[
+    SECOND_ROUND_WRITES_NOTHING,
+    EXTENDED_VALUE_PURGED,
+    CONTEXT_MISSES_COPY,
+    READ_SUPERSEDES_MERGE,
+    CLEANUP_SUPERSEDES_MERGE,
+    EXPIRED_SET_HIDES_NOTHING,
+    WATCHED_KEYS_VOTE_TOGETHER,
+    PLAIN_MULTI_RUNS_PER_KEY,
+    MULTI_WITH_MESSAGE_TEARS,
+];
 
 /// The bugs of this crate, and of the crates below it.
 fn declared() -> impl Iterator<Item = Bug> {

@@ -69,6 +69,7 @@ pub fn reset(context: &mut SessionCommand<'_>) -> Answer {
     client.database = Database::ZERO;
     client.consistency = Consistency::default();
     client.order = None;
+    client.transaction_mode = None;
     client.reads_at_replicas = false;
     client.astray = FailedSetup::default();
     client.transaction = None;

@@ -70,6 +70,18 @@ pub(crate) struct Statement {
     pub(crate) script: Option<Arc<Script>>,
 }
 
+/// What becomes of a transaction if one of its keys has no majority.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum WithoutMajority {
+    /// It waits for the majority until its deadline, and is then refused whole.
+    #[default]
+    Refused,
+    /// It waits as long, and then runs key by key.
+    PerKeyAtDeadline,
+    /// None of its commands needs a majority, so it runs key by key without waiting.
+    PerKeyAtOnce,
+}
+
 pub(crate) struct Transaction {
     pub(crate) statements: Vec<Statement>,
     /// Stored names, each with the version that WATCH has seen.
@@ -80,9 +92,7 @@ pub(crate) struct Transaction {
     pub(crate) asker: ClientOptions,
     /// Earlier releases run this form key by key (rule TX17).
     pub(crate) has_per_key_form: bool,
-    /// It has watched keys, or each of its keys needs a majority in that form too. So after a missing majority, the
-    /// fallback could only tear it.
-    pub(crate) needs_majorities: bool,
+    pub(crate) without_majority: WithoutMajority,
     /// Its connection may have submitted further transactions behind it.
     pub(crate) is_pipelined: bool,
     pub(crate) is_traced: bool,
@@ -116,7 +126,7 @@ impl Transaction {
             protocol,
             asker,
             has_per_key_form: false,
-            needs_majorities: false,
+            without_majority: WithoutMajority::Refused,
             is_pipelined: false,
             is_traced: false,
             is_pop: false,
@@ -136,6 +146,8 @@ impl Transaction {
 pub(crate) enum RefusalKind {
     /// A key or the commit record has no majority.
     NoQuorum,
+    /// It changes a key whose siblings a client has yet to merge (rule S22).
+    Unmerged,
     /// It exceeds a limit of transactions.
     Limit,
     Other,

@@ -109,7 +109,7 @@ impl CommandOrder {
 /// Which commands on several keys are atomic. Those that cannot run key by key always are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TransactionMode {
-    /// MULTI, MSETNX and combining commands, unless that would make them less available.
+    /// MULTI, MSETNX and combining commands.
     Auto,
     /// All, also MSET, MGET and DEL.
     Strict,

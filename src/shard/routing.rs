@@ -93,6 +93,8 @@ pub struct Routing {
     /// Those that wait for a transaction, by session and in order, and the bytes of these transactions.
     submitted: BTreeMap<u32, VecDeque<u32>>,
     submitted_bytes: usize,
+    /// Before this time the core does not warn again of a transaction that exceeds a limit.
+    next_fallback_warning_us: u64,
     pub(super) script_listings: ScriptListings,
     /// The CONFIG SETs that wait for the control plane, by the token of their operation.
     pub(super) config_sets: BTreeMap<u64, Parked>,
@@ -127,6 +129,7 @@ impl Routing {
             ended_rounds: VecDeque::new(),
             submitted: BTreeMap::new(),
             submitted_bytes: 0,
+            next_fallback_warning_us: 0,
             script_listings: ScriptListings::default(),
             config_sets: BTreeMap::new(),
             blocked: BlockedClients::default(),

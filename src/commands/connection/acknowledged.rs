@@ -14,7 +14,15 @@ use crate::commands::fields::Fields;
 use crate::commands::session::{Answer, SessionCommand, ok};
 use crate::commands::{Args, yes_or_no};
 use crate::config::Durability;
-use crate::config::runtime::CommandOrder;
+use crate::config::runtime::{CommandOrder, TransactionMode};
+
+/// The arguments of DYN.CONSISTENCY.
+struct Options {
+    /// The connection's earlier counts, with the given ones in their place.
+    consistency: Consistency,
+    order: Option<CommandOrder>,
+    transaction_mode: Option<TransactionMode>,
+}
 
 /// DYN.CONSISTENCY. Without arguments it reports the effective settings.
 pub fn consistency(context: &mut SessionCommand<'_>, args: Args<'_>) {
@@ -22,17 +30,19 @@ pub fn consistency(context: &mut SessionCommand<'_>, args: Args<'_>) {
     let client = &mut *context.client;
     if args.len() == 1 {
         let order = client.order.unwrap_or(context.runtime.command_order);
-        return write_consistency(context.out, client.protocol, &before, client.consistency.attributes, order);
+        let mode = client.transaction_mode.unwrap_or(context.runtime.transactions);
+        return write_consistency(context.out, client.protocol, &before, client.consistency.attributes, order, mode);
     }
     let bounds = Bounds::at(&context.node.config, &context.node.view.get());
     match parse_consistency(&args[1..], client.consistency, (bounds, client.protocol)) {
         Err(text) => writer::error(context.out, &text),
-        Ok((consistency, order)) => {
+        Ok(Options { consistency, order, transaction_mode }) => {
             if client.has_written {
                 client.promised.lower(before.w, before.dw);
             }
             client.consistency = consistency;
             client.order = order.or(client.order);
+            client.transaction_mode = transaction_mode.or(client.transaction_mode);
             ok(context.out);
         }
     }
@@ -43,13 +53,14 @@ fn in_force(context: &SessionCommand<'_>) -> Quorum {
     context.client.consistency.quorum(&context.node.config.quorums_at(view.wanted), view.copies)
 }
 
-/// Parses the connection's new consistency settings, and the command order if given. The error is the reply.
+/// Parses the arguments of DYN.CONSISTENCY. The error is the reply.
 fn parse_consistency(
     arguments: Args<'_>,
     mut consistency: Consistency,
     (bounds, protocol): (Bounds, Protocol),
-) -> Result<(Consistency, Option<CommandOrder>), String> {
+) -> Result<Options, String> {
     let mut order = None;
+    let mut transaction_mode = None;
     let (pairs, rest) = arguments.as_chunks::<2>();
     for &[name, value] in pairs {
         if let Some(count) = Count::named(name) {
@@ -61,22 +72,39 @@ fn parse_consistency(
             }
         } else if name.eq_ignore_ascii_case(b"ORDER") {
             order = Some(CommandOrder::named(value).ok_or("ERR ORDER must be key or strict")?);
+        } else if name.eq_ignore_ascii_case(b"TRANSACTIONS") {
+            // Only a whole node can be strict, because the transactions of several connections share their commits.
+            let mut modes = [TransactionMode::Auto, TransactionMode::PerKey].into_iter();
+            let named = modes.find(|mode| mode.name().as_bytes().eq_ignore_ascii_case(value));
+            transaction_mode = Some(named.ok_or("ERR TRANSACTIONS must be auto or per-key")?);
         } else {
             let name = String::from_utf8_lossy(&name[..name.len().min(32)]);
             return Err(format!(
-                "ERR DYN.CONSISTENCY has no option '{name}'; it has R, W, PR, PW, DW, ATTRIBUTES and ORDER"
+                "ERR DYN.CONSISTENCY has no option '{name}'; it has R, W, PR, PW, DW, ATTRIBUTES, ORDER and TRANSACTIONS"
             ));
         }
     }
-    if rest.is_empty() { Ok((consistency, order)) } else { Err("ERR syntax error".to_owned()) }
+    if rest.is_empty() {
+        Ok(Options { consistency, order, transaction_mode })
+    } else {
+        Err("ERR syntax error".to_owned())
+    }
 }
 
-fn write_consistency(out: &mut Vec<u8>, protocol: Protocol, quorum: &Quorum, attributes: bool, order: CommandOrder) {
+fn write_consistency(
+    out: &mut Vec<u8>,
+    protocol: Protocol,
+    quorum: &Quorum,
+    attributes: bool,
+    order: CommandOrder,
+    mode: TransactionMode,
+) {
     let Quorum { n, r, w, pr, pw, dw } = *quorum;
     let counts = [("n", n), ("r", r), ("w", w), ("pr", pr), ("pw", pw), ("dw", dw)];
     let fields =
         counts.into_iter().fold(Fields::new(protocol), |fields, (name, nodes)| fields.number(name, nodes.into()));
-    fields.text("attributes", if attributes { "yes" } else { "no" }).text("order", order.name()).write(out);
+    let fields = fields.text("attributes", if attributes { "yes" } else { "no" });
+    fields.text("order", order.name()).text("transactions", mode.name()).write(out);
 }
 
 /// WAIT: the number of replicas, minus one, that are guaranteed to have all acknowledged writes of this connection.
@@ -154,7 +182,7 @@ mod tests {
 
     fn parse(text: &str, protocol: Protocol) -> Result<Consistency, String> {
         let args: Vec<&[u8]> = text.split_ascii_whitespace().map(str::as_bytes).collect();
-        parse_consistency(&args, Consistency::default(), (BOUNDS, protocol)).map(|(consistency, _)| consistency)
+        parse_consistency(&args, Consistency::default(), (BOUNDS, protocol)).map(|options| options.consistency)
     }
 
     #[test]
@@ -168,7 +196,10 @@ mod tests {
         let bad = [
             ("R", "ERR syntax error"),
             ("W 4", "ERR W must be an integer from 1 to 3: a key has 3 copies"),
-            ("N 3", "ERR DYN.CONSISTENCY has no option 'N'; it has R, W, PR, PW, DW, ATTRIBUTES and ORDER"),
+            (
+                "N 3",
+                "ERR DYN.CONSISTENCY has no option 'N'; it has R, W, PR, PW, DW, ATTRIBUTES, ORDER and TRANSACTIONS",
+            ),
             ("ATTRIBUTES 1", "ERR ATTRIBUTES must be yes or no"),
             ("ATTRIBUTES yes", "ERR only RESP3 has attributes: send HELLO 3 first"),
         ];
@@ -181,11 +212,11 @@ mod tests {
     fn what_is_in_force_is_a_map() {
         let quorum = Quorum { n: 3, r: 2, w: 2, pr: 0, pw: 0, dw: 1 };
         let mut out = Vec::new();
-        write_consistency(&mut out, Protocol::Resp3, &quorum, true, CommandOrder::Key);
+        write_consistency(&mut out, Protocol::Resp3, &quorum, true, CommandOrder::Key, TransactionMode::Auto);
         let reply = String::from_utf8(out).unwrap().replace("\r\n", "|");
         assert_eq!(
             reply,
-            "%8|$1|n|:3|$1|r|:2|$1|w|:2|$2|pr|:0|$2|pw|:0|$2|dw|:1|$10|attributes|$3|yes|$5|order|$3|key|"
+            "%9|$1|n|:3|$1|r|:2|$1|w|:2|$2|pr|:0|$2|pw|:0|$2|dw|:1|$10|attributes|$3|yes|$5|order|$3|key|$12|transactions|$4|auto|"
         );
     }
 

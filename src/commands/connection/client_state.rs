@@ -18,7 +18,7 @@ use crate::commands::messages::Subscriptions;
 use crate::commands::table::Command;
 use crate::commands::transactions::Transaction;
 use crate::config::Config;
-use crate::config::runtime::CommandOrder;
+use crate::config::runtime::{CommandOrder, TransactionMode};
 use crate::node::shared::users::UserId;
 
 /// `CLIENT REPLY`.
@@ -63,6 +63,8 @@ pub struct ClientState {
     pub consistency: Consistency,
     /// `DYN.CONSISTENCY ORDER`; `None` follows `command-order`.
     pub(crate) order: Option<CommandOrder>,
+    /// `DYN.CONSISTENCY TRANSACTIONS`; `None` follows the setting `transactions`.
+    pub(crate) transaction_mode: Option<TransactionMode>,
     /// Whether it has sent a command that may write.
     pub has_written: bool,
     /// It waits in a blocking pop.
@@ -139,6 +141,7 @@ impl ClientState {
             database: Database::ZERO,
             consistency: Consistency::default(),
             order: None,
+            transaction_mode: None,
             has_written: false,
             is_blocked: false,
             is_monitor: false,

@@ -25,8 +25,8 @@ pub(super) static KEYS: &[Row] = rows! { String:
 pub(super) static CONNECTION: &[Row] = rows! { Connection:
     "dyn.consistency" -1 () [NOSCRIPT LOADING STALE FAST] "0.1.0"
         => served(DynConsistency, Session,
-            "[R count] [W count] [PR count] [PW count] [DW count] [ATTRIBUTES <yes | no>] [ORDER <key | strict>]", "O(1)",
-            "Sets how many nodes answer for the connection's commands and in which order these take effect, or returns what is in force.");
+            "[R count] [W count] [PR count] [PW count] [DW count] [ATTRIBUTES <yes | no>] [ORDER <key | strict>] [TRANSACTIONS <auto | per-key>]", "O(1)",
+            "Sets the connection's quorums, the order of its commands and the mode of its transactions, or returns what is in force.");
     "dyn.keyspace" 2 () [NOSCRIPT STALE FAST] "0.2.0"
         => served(DynKeyspace, Session, "key", "O(1)", "Returns the keyspace of a key, and its policy.");
 };

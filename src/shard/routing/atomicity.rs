@@ -1,16 +1,16 @@
 //! Decides whether a command becomes a transaction or runs key by key (rule TX17).
 //!
-//! | several keys in | `auto`, standalone | `auto`, cluster | `strict` | `per-key` |
-//! |---|---|---|---|---|
-//! | a form that cannot run key by key | atomic | atomic | atomic | atomic |
-//! | MULTI | atomic | atomic if a key needs a majority | atomic | per key |
-//! | MSETNX, combining commands | atomic | atomic | atomic | per key |
-//! | MSET, MGET, DEL, EXISTS | per key | per key | atomic | per key |
+//! | several keys in | `auto` | `strict` | `per-key` |
+//! |---|---|---|---|
+//! | a form that cannot run key by key | atomic | atomic | atomic |
+//! | MULTI, MSETNX, combining commands | atomic | atomic | per key |
+//! | MSET, MGET, DEL, EXISTS | per key | atomic | per key |
 //!
-//! Invariant: under `auto`, a form that can run key by key does so when its transaction is impossible. A MULTI
-//! with WATCH is refused without a majority instead, because its client asks for isolation.
+//! Under `auto`, a form that can run key by key does so beyond a limit, and beside a member without transactions.
+//!
+//! Invariant: under `auto`, a MULTI that lacks a majority is refused whole, unless none of its writes needs one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use annulus_cluster::base::feature::Feature;
 use annulus_cluster::placement::route::Routes;
@@ -21,22 +21,26 @@ use annulus_object::mutation::{Mutation, mutated};
 use annulus_script::{Footprint, Script};
 
 use super::dispatch::Dispatch;
+use super::ordering::may_write;
 use crate::commands::blocking::may_block;
 use crate::commands::connection::database_named;
 use crate::commands::consistency::Count;
 use crate::commands::several_keys::KeyUsage;
 use crate::commands::table::{Access, Command, Route, Row};
-use crate::commands::transaction::{Form, form};
+use crate::commands::transaction::{Form, WithoutMajority, form};
 use crate::commands::{Args, scripts, transactions};
 use crate::config::runtime::TransactionMode;
-use crate::limits;
+use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
+use crate::{bugs, limits};
 
 /// A standalone node pipelines a MULTI up to this size, because it hardly ever meets a limit and needs the fallback.
 const PIPELINED_KEYS_MAX: usize = 32;
 const PIPELINED_BYTES_MAX: usize = 1 << 20;
 /// A connection that has brought so many new scripts makes one for each call. Its further ones are pipelined.
 const FIRST_RUNS_MAX: u8 = 64;
+/// A core warns of transactions beyond a limit at most this often.
+const WARNING_INTERVAL_US: u64 = 60_000_000;
 
 /// How a command runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,18 +48,26 @@ pub(super) enum Path {
     /// By its route.
     Routed,
     /// By its route, because its transaction is impossible.
-    Fallback,
+    Fallback(FallbackCause),
     /// By its route, after the connection's earlier commands and before its later ones. It may begin a transaction.
     Exclusive,
     Atomic(AtomicOptions),
 }
 
+/// Why a transaction runs key by key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FallbackCause {
+    /// It exceeds a limit. The client can change that, so the log says so.
+    Limit,
+    /// The cluster cannot run it now.
+    Unavailable,
+}
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct AtomicOptions {
-    /// It runs key by key if it finds no majority or exceeds a limit.
+    /// It runs key by key if it exceeds a limit.
     pub(super) may_fall_back: bool,
-    /// See `Transaction::needs_majorities`.
-    pub(super) needs_majorities: bool,
+    pub(super) without_majority: WithoutMajority,
     /// No other command of the connection is in flight beside it.
     pub(super) is_exclusive: bool,
     pub(super) has_script: bool,
@@ -69,7 +81,7 @@ struct Shape {
     is_atomic_only: bool,
     /// `auto` makes it a transaction.
     prefers_atomic: bool,
-    needs_majorities: bool,
+    without_majority: WithoutMajority,
     has_script: bool,
     has_new_script: bool,
     has_keyless_command: bool,
@@ -96,14 +108,13 @@ pub(super) fn splits_by_key(row: &Row, args: Args<'_>) -> bool {
     }
 }
 
-/// Whether a statement needs a majority also in per-key mode. `first` is the class of the first command on its key.
-fn needs_majority(core: &Core, row: &Row, class: Access, first: Access, conflicts: Conflicts) -> bool {
-    match class {
-        _ if row.route == Route::Script => true,
-        Access::Read => false,
-        Access::Merge | Access::Expiry | Access::Delete if conflicts == Conflicts::Merge => false,
-        _ if row.is_on_collection() => true,
-        _ => !matches!(first, Access::Overwrite | Access::Delete) && !core.runtime.relaxed_commands,
+/// Whether a statement is served on a key that has no majority: it only reads, is a plain SET, or writes a cart.
+fn is_always_available(row: &Row, args: Args<'_>, conflicts: impl FnOnce() -> Conflicts) -> bool {
+    match row.access_class(args) {
+        _ if !may_write(row) => true,
+        Some(Access::Read | Access::Overwrite) => row.route != Route::Script,
+        Some(Access::Merge | Access::Expiry | Access::Delete) => conflicts() == Conflicts::Merge,
+        _ => false,
     }
 }
 
@@ -119,12 +130,12 @@ fn has_calls(script: &Script) -> bool {
 
 impl Shape {
     fn of_multi(core: &mut Core, multi: &transactions::Transaction, mut database: Database) -> Self {
-        let mut shape =
-            Self { prefers_atomic: core.cluster.is_standalone() || !multi.watched.is_empty(), ..Self::default() };
+        let mut shape = Self { prefers_atomic: true, ..Self::default() };
         let watched = multi.watched.keys().map(|name| Database::split(name));
-        let mut first_classes: BTreeMap<_, _> = watched.map(|(of, key)| ((of.number(), key), Access::Exact)).collect();
+        let mut keys: BTreeSet<_> = watched.map(|(of, key)| (of.number(), key)).collect();
         let mut written_watched = BTreeSet::new();
-        let mut exact_keys: BTreeSet<_> = first_classes.keys().copied().collect();
+        // A client that watches keys asks for isolation.
+        let mut needs_majorities = !multi.watched.is_empty();
         for (row, packed) in multi.queued.iter().flatten() {
             let args = packed.arguments();
             if !is_statement(row) {
@@ -145,66 +156,95 @@ impl Shape {
                     // It may touch any keys, and would run last in per-key mode.
                     shape.keys = 2;
                     shape.has_keyless_command = true;
-                    shape.prefers_atomic = true;
+                    needs_majorities |= may_write(row);
                 }
             }
-            let class = row.access_class(&args).unwrap_or(Access::Exact);
             for key in row.key_accesses(&args).into_iter().map(|(at, _)| args[at]) {
-                let first = *first_classes.entry((database.number(), key)).or_insert(class);
+                keys.insert((database.number(), key));
                 let keyspaces = &core.cluster.keyspaces;
                 let conflicts = || keyspaces.policy_at(keyspaces.find_in(database, key)).conflicts;
-                if !core.cluster.is_standalone() && needs_majority(core, row, class, first, conflicts()) {
-                    shape.prefers_atomic = true;
-                    // The other classes may still run on a quorum.
-                    exact_keys
-                        .extend(matches!(class, Access::Exact | Access::Merge).then_some((database.number(), key)));
-                }
+                needs_majorities = needs_majorities || !is_always_available(row, &args, conflicts);
                 if row.writes() && !multi.watched.is_empty() && multi.watched.contains_key(&database.name(key)) {
                     written_watched.insert((database.number(), key));
                 }
             }
         }
-        shape.keys += first_classes.len();
-        let is_all_exact = exact_keys.len() == first_classes.len() && !shape.has_keyless_command;
-        shape.needs_majorities = (is_all_exact || !multi.watched.is_empty()) && !core.runtime.relaxed_commands;
+        shape.keys += keys.len();
+        if bugs::PLAIN_MULTI_RUNS_PER_KEY.is_on() {
+            shape.prefers_atomic = needs_majorities;
+        }
+        let may_tear =
+            core.runtime.relaxed_commands || shape.has_keyless_command && bugs::MULTI_WITH_MESSAGE_TEARS.is_on();
+        shape.without_majority = if !needs_majorities {
+            WithoutMajority::PerKeyAtOnce
+        } else if may_tear {
+            WithoutMajority::PerKeyAtDeadline
+        } else {
+            WithoutMajority::Refused
+        };
         shape.is_small_multi = shape.keys <= PIPELINED_KEYS_MAX && shape.bytes <= PIPELINED_BYTES_MAX;
         shape.is_atomic_only |= written_watched.len() > 1;
         shape
     }
 
-    fn path(&self, core: &Core) -> Path {
+    fn path(&self, core: &Core, mode: TransactionMode) -> Path {
         let atomic = |may_fall_back| {
-            let Self { needs_majorities, has_script, .. } = *self;
+            let has_script = self.has_script;
+            let without_majority = if may_fall_back { self.without_majority } else { WithoutMajority::Refused };
+            let needs_majorities = without_majority == WithoutMajority::Refused;
             // In the fallback a script may need a transaction, which a suspended pipeline would hold back.
             let is_pipelined = self.is_small_multi && !has_script && (core.cluster.is_standalone() || needs_majorities);
             let is_exclusive = self.has_keyless_command || may_fall_back && !is_pipelined;
-            Path::Atomic(AtomicOptions { may_fall_back, needs_majorities, is_exclusive, has_script })
+            Path::Atomic(AtomicOptions { may_fall_back, without_majority, is_exclusive, has_script })
         };
         let routed = if self.has_new_script { Path::Exclusive } else { Path::Routed };
         let fits = self.keys <= limits::TRANSACTION_KEYS_MAX && self.bytes <= limits::BATCH_BYTES_MAX;
-        match core.runtime.transactions {
+        match mode {
             _ if self.is_atomic_only => atomic(false),
             _ if self.keys <= 1 => routed,
             TransactionMode::Strict => atomic(false),
             TransactionMode::PerKey => routed,
             TransactionMode::Auto if !self.prefers_atomic => Path::Routed,
-            TransactionMode::Auto if fits && supports_transactions(core) => atomic(true),
-            TransactionMode::Auto => Path::Fallback,
+            TransactionMode::Auto if !supports_transactions(core) => Path::Fallback(FallbackCause::Unavailable),
+            TransactionMode::Auto if !fits => Path::Fallback(FallbackCause::Limit),
+            TransactionMode::Auto => atomic(true),
         }
     }
 }
 
 impl<D: Disk> Dispatch<'_, D> {
+    /// The mode that the connection has chosen, or else that of the node.
+    #[inline]
+    pub(super) fn transaction_mode(&self) -> TransactionMode {
+        self.requester.client.transaction_mode.unwrap_or(self.core.runtime.transactions)
+    }
+
+    /// Counts a transaction that runs key by key.
+    #[cold]
+    pub(super) fn note_fallback(&mut self, cause: FallbackCause) {
+        self.core.counts.add(Metric::TransactionFallbacks, 1);
+        let now_us = self.core.now_us();
+        if cause == FallbackCause::Limit && now_us >= self.routing.next_fallback_warning_us {
+            self.routing.next_fallback_warning_us = now_us + WARNING_INTERVAL_US;
+            tracing::warn!(
+                client = self.requester.client.id,
+                "a transaction exceeds a size limit, so it runs key by key and is not atomic: make it smaller, \
+                 or set transactions to strict to refuse it; this warning repeats at most once a minute"
+            );
+        }
+    }
+
     /// The path of a command that is not queued, and was not checked yet.
     pub(super) fn path_of(&mut self, row: &Row, args: Args<'_>) -> Path {
         let client = &self.requester.client;
+        let mode = self.transaction_mode();
         match (row.route, row.command()) {
             _ if !client.authenticated || !row.check_arity(args.len()) => Path::Routed,
             (Route::Script, _) => self.path_of_script(row, args),
-            (Route::Gather(_), _) if self.core.runtime.transactions != TransactionMode::Strict => Path::Routed,
+            (Route::Gather(_), _) if mode != TransactionMode::Strict => Path::Routed,
             (Route::SeveralKeys | Route::Gather(_), _) | (_, Some(Command::MSetNx)) => self.path_of_command(row, args),
             (_, Some(Command::Exec)) if let Some(multi) = &client.transaction => {
-                Shape::of_multi(self.core, multi, client.database).path(self.core)
+                Shape::of_multi(self.core, multi, client.database).path(self.core, mode)
             }
             _ => Path::Routed,
         }
@@ -245,7 +285,10 @@ impl<D: Disk> Dispatch<'_, D> {
         };
         let keys = row.keys_in(args).map_or(0, |positions| positions.len());
         let bytes = args.iter().map(|argument| argument.len()).sum();
-        Shape { keys, bytes, is_atomic_only, prefers_atomic, ..Shape::default() }.path(self.core)
+        let without_majority =
+            if row.writes() { WithoutMajority::PerKeyAtDeadline } else { WithoutMajority::PerKeyAtOnce };
+        let shape = Shape { keys, bytes, is_atomic_only, prefers_atomic, without_majority, ..Shape::default() };
+        shape.path(self.core, self.transaction_mode())
     }
 
     /// Whether the client has set an R below a majority, so that its reads wait for no further replica.

@@ -155,7 +155,9 @@ impl<D: Disk> Dispatch<'_, D> {
             {
                 return Blocked::Memory;
             }
-            Route::Gather(_) => self.core.runtime.transactions != TransactionMode::Strict,
+            Route::Gather(_) => {
+                client.transaction_mode.unwrap_or(self.core.runtime.transactions) != TransactionMode::Strict
+            }
             _ => false,
         };
         let is_strict = || client.order.unwrap_or(self.core.runtime.command_order) == CommandOrder::Strict;
@@ -178,7 +180,7 @@ impl<D: Disk> Dispatch<'_, D> {
             match path {
                 _ if blocked != Blocked::No => return blocked,
                 Path::Atomic(options) => return self.run_transaction(row, args, options),
-                Path::Fallback => self.core.counts.add(Metric::TransactionFallbacks, 1),
+                Path::Fallback(cause) => self.note_fallback(cause),
                 Path::Exclusive => is_exclusive = true,
                 Path::Routed => {}
             }

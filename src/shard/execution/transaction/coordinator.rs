@@ -28,7 +28,9 @@ use crate::commands::blocking;
 use crate::commands::call::Scope;
 use crate::commands::paged::OpenTree;
 use crate::commands::table::Route;
-use crate::commands::transaction::{Ending, KeyResult, KeyUse, LockedKey, Needs, Refusal, RefusalKind, Workspace};
+use crate::commands::transaction::{
+    Ending, KeyResult, KeyUse, LockedKey, Needs, Refusal, RefusalKind, WithoutMajority, Workspace,
+};
 use crate::config::runtime::TransactionMode;
 use crate::node::shared::memory_budget::{Place, Reservation};
 use crate::node::telemetry::metrics::Metric;
@@ -191,9 +193,8 @@ impl TransactionBatch {
             self.attempt.want(&key.borrow());
         }
         let transactions: Vec<_> = self.members.iter().map(|member| Arc::clone(&member.transaction)).collect();
-        self.attempt.fails_fast = transactions.iter().all(|transaction| {
-            transaction.has_per_key_form && !transaction.statements.iter().any(|statement| statement.row.writes())
-        });
+        self.attempt.fails_fast =
+            transactions.iter().all(|transaction| transaction.without_majority == WithoutMajority::PerKeyAtOnce);
         let mut workspace = Workspace::new(transactions, self.seed).with_stopwatch(core.stopwatch);
         workspace.reserve(self.attempt.keys.len());
         for (database, pattern, keys) in &self.listings {

@@ -192,7 +192,7 @@ impl<D: Disk> Execution<D> {
             (Decision::Aborted, None | Some(Veto::Conflict)) => self.retry_batch(core, batch, None),
             (Decision::Aborted, Some(Veto::Failed(failure))) => match failure {
                 Failure::TooLarge => self.split_batch(core, batch, &refusal(RefusalKind::Limit, TOO_LARGE)),
-                Failure::TooManySiblings => self.split_batch(core, batch, &refusal(RefusalKind::Limit, UNMERGED)),
+                Failure::TooManySiblings => self.split_batch(core, batch, &refusal(RefusalKind::Unmerged, UNMERGED)),
                 Failure::OutOfMemory | Failure::DiskFull => self.split_batch(core, batch, &refusal_of(failure)),
                 _ if batch.aborts >= STRICT_ATTEMPTS && batch.members.len() > 1 => {
                     self.split_batch(core, batch, &refusal_of(failure))

@@ -16,15 +16,14 @@ use super::{Ending, Job, Next, trace};
 use crate::commands::owned_args::OwnedArgs;
 use crate::commands::table::refusals::OLD_MEMBER;
 use crate::commands::table::{self, Command, Route, Row};
-use crate::commands::transaction::{Ending as Outcome, RefusalKind, Statement, Transaction};
+use crate::commands::transaction::{Ending as Outcome, RefusalKind, Statement, Transaction, WithoutMajority};
 use crate::commands::{Args, scripts};
 use crate::limits;
-use crate::node::telemetry::metrics::Metric;
 use crate::shard::clients::session::Alone;
 use crate::shard::execution::escalation::{coordinator_of, start_timing_of};
 use crate::shard::execution::transaction::Timeline;
 use crate::shard::routing::Routing;
-use crate::shard::routing::atomicity::{AtomicOptions, supports_transactions};
+use crate::shard::routing::atomicity::{AtomicOptions, FallbackCause, supports_transactions};
 use crate::shard::routing::dispatch::{Dispatch, check_keys};
 use crate::shard::routing::traces::TraceOrigin;
 
@@ -43,18 +42,22 @@ pub(super) struct Submitted {
     ended: Option<(Outcome, Timeline)>,
 }
 
-/// Whether a transaction that has ended like this runs again in per-key mode.
-pub(super) fn falls_back(transaction: &Transaction, outcome: &Outcome) -> bool {
-    transaction.has_per_key_form
-        && match outcome {
-            Outcome::Refused(refusal) => match refusal.kind {
-                RefusalKind::NoQuorum => !transaction.needs_majorities,
-                RefusalKind::Limit => true,
-                RefusalKind::Other => false,
-            },
-            Outcome::InDoubt(_) => mutated(Mutation::PerKeyAfterDoubt),
-            Outcome::Done { .. } | Outcome::WatchFailed => false,
-        }
+/// Why a transaction that has ended like this runs again in per-key mode; `None` if it does not.
+pub(super) fn fallback_cause(transaction: &Transaction, outcome: &Outcome) -> Option<FallbackCause> {
+    if !transaction.has_per_key_form {
+        return None;
+    }
+    match outcome {
+        Outcome::Refused(refusal) => match refusal.kind {
+            RefusalKind::NoQuorum | RefusalKind::Unmerged => {
+                (transaction.without_majority != WithoutMajority::Refused).then_some(FallbackCause::Unavailable)
+            }
+            RefusalKind::Limit => Some(FallbackCause::Limit),
+            RefusalKind::Other => None,
+        },
+        Outcome::InDoubt(_) => mutated(Mutation::PerKeyAfterDoubt).then_some(FallbackCause::Unavailable),
+        Outcome::Done { .. } | Outcome::WatchFailed => None,
+    }
 }
 
 /// The reply to a transaction of one statement, or to one that has failed as a whole.
@@ -155,7 +158,7 @@ impl<D: Disk> Dispatch<'_, D> {
 
     pub(super) fn begin_atomic(&mut self, purpose: Purpose, mut transaction: Transaction, options: AtomicOptions) {
         transaction.has_per_key_form = options.may_fall_back;
-        transaction.needs_majorities = options.needs_majorities;
+        transaction.without_majority = options.without_majority;
         transaction.is_pipelined = !options.is_exclusive;
         transaction.is_traced = matches!(purpose, Purpose::Trace(_));
         let number = self.add_job(Job::Atomic(purpose), options.is_exclusive);
@@ -193,7 +196,10 @@ impl<D: Disk> Dispatch<'_, D> {
         let (transaction, outcome, timeline) = self.take_transaction(number).expect("the command has a transaction");
         // No later transaction of the connection may overtake the fallback.
         let is_suspended = transaction.suspends_pipeline(&outcome);
-        if falls_back(&transaction, &outcome) && (is_suspended || self.requester.transactions == 0) {
+        if let Some(cause) = fallback_cause(&transaction, &outcome)
+            && (is_suspended || self.requester.transactions == 0)
+        {
+            self.note_fallback(cause);
             self.routing.rounds.get_mut(number).resumes_pipeline = is_suspended;
             return self.fall_back(number, purpose, &transaction);
         }
@@ -214,7 +220,6 @@ impl<D: Disk> Dispatch<'_, D> {
     }
 
     fn fall_back(&mut self, number: u32, purpose: Purpose, transaction: &Transaction) -> Next {
-        self.core.counts.add(Metric::TransactionFallbacks, 1);
         self.requester.alone = Some(Alone::Runs);
         let Transaction { statements, watched, protocol, .. } = transaction;
         let (job, first) = if let Purpose::Exec(exec) = purpose {

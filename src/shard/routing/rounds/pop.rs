@@ -30,12 +30,12 @@ use annulus_net::resp::writer;
 use annulus_object::Database;
 use smallvec::SmallVec;
 
-use super::atomic::{ending_of, falls_back};
+use super::atomic::{ending_of, fallback_cause};
 use super::{Job, Next};
 use crate::commands::owned_args::OwnedArgs;
 use crate::commands::several_keys::{KeyLayout, KeyPositions, KeyUsage};
 use crate::commands::table::{Group, Row};
-use crate::commands::transaction::{Statement, Transaction};
+use crate::commands::transaction::{Statement, Transaction, WithoutMajority};
 use crate::commands::unit::{Ran, Unit};
 use crate::commands::{Args, blocking};
 use crate::config::runtime::TransactionMode;
@@ -305,7 +305,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let (database, mut seen) = (self.requester.client.database, BTreeSet::new());
         let keys = positions.iter().map(|at| args[*at]).filter(|key| seen.insert(*key));
         let mut names: Vec<_> = keys.map(|key| database.name(key)).collect();
-        let mode = self.core.runtime.transactions;
+        let mode = self.transaction_mode();
         let atomicity = match mode {
             _ if row.group == Group::Stream && positions.len() > 1 => Atomicity::Streams,
             _ if names.len() == 1 || mutated(Mutation::PopIgnoresEarlierKeys) && !is_move(row) => Atomicity::None,
@@ -368,6 +368,9 @@ impl<D: Disk> Dispatch<'_, D> {
         let pop = self.routing.pop(number);
         let mut transaction = Transaction::new(vec![pop.statement(index)], Vec::new(), reply_as);
         transaction.has_per_key_form = pop.atomicity == Atomicity::LaterKeys { may_fall_back: true };
+        if transaction.has_per_key_form {
+            transaction.without_majority = WithoutMajority::PerKeyAtDeadline;
+        }
         transaction.is_pop = true;
         self.submit(number, transaction);
         Next::Wait
@@ -379,7 +382,7 @@ impl<D: Disk> Dispatch<'_, D> {
         let pop = self.routing.pop(number);
         let (tried, reason) = pop.trying?;
         let is_over = pop.unblock.is_some() || self.requester.closing && pop.is_blocked;
-        if ended.as_ref().is_some_and(|(transaction, outcome, _)| falls_back(transaction, outcome)) {
+        if ended.as_ref().is_some_and(|(transaction, outcome, _)| fallback_cause(transaction, outcome).is_some()) {
             self.core.counts.add(Metric::TransactionFallbacks, 1);
             pop.atomicity = Atomicity::None;
             return (!is_over).then(|| Next::Round(vec![pop.attempt(tried, reason)]));

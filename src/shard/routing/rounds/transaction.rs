@@ -104,12 +104,14 @@ impl Exec {
                 }
             }
         };
-        let sources = self.commands.into_iter().map(place).collect();
+        let sources: Vec<Source> = self.commands.into_iter().map(place).collect();
         for (name, version) in watched {
             let unit = units.of(name.clone());
             units.units[unit].expect_version(version);
         }
-        let mut rounds = [true, true, false].map(|decides| Round { decides, ..Round::default() });
+        // A MULTI on one key is refused whole, so that no message announces a write that has failed.
+        let is_whole = units.units.len() == 1 && sources.iter().any(|source| matches!(source, Source::Last(_)));
+        let mut rounds = [true, true, is_whole].map(|decides| Round { decides, ..Round::default() });
         for (number, unit) in units.units.into_iter().enumerate() {
             let is_watched = watched.binary_search_by_key(&&unit.name, |(name, _)| name).is_ok();
             let round = &mut rounds[if is_watched { usize::from(unit.writes) } else { 2 }];

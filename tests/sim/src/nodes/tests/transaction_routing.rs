@@ -108,20 +108,25 @@ fn a_script_lists_the_keys_of_all_cores_and_nodes() {
 
 #[test]
 #[ignore = "slow"]
-fn without_a_majority_only_released_forms_run_key_by_key() {
+fn without_a_majority_a_multi_is_refused_whole_unless_it_only_reads_and_sets() {
     let (mut world, [client, ..]) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
     let watcher = world.client(0, 0);
     world.ask(watcher, "SADD s x; SADD t x; WATCH s");
     world.isolate(0);
     let said = world.ask_last(watcher, "MULTI; SET a 3; EXEC");
     assert!(said.starts_with("-NOQUORUM "), "{said}");
-    assert_eq!(world.ask_last(client, "MULTI; SET a 1; SET b 1; EXPIRE b 999; EXEC"), "*3 +OK +OK :1");
-    assert_eq!(world.count(Metric::TransactionFallbacks), 0, "no key needs a majority");
-    let said = world.ask(client, "MULTI; SET a 2; INCR n; EXEC; GET a; SINTER s t");
-    assert!(said[3].starts_with("*2 +OK -NOQUORUM "), "{said:?}");
-    assert_eq!(said[4..], ["$1 2", "*1 $1 x"]);
+    let began = world.now;
+    assert_eq!(world.ask_last(client, "MULTI; SET a 1; MSET b 1 c 1; GET s2; EXEC"), "*3 +OK +OK $-1");
+    assert!(world.now - began < SECOND / 2, "it does not wait for a majority");
+    assert_eq!(world.ask(client, "SINTER s t"), ["*1 $1 x"]);
     assert_eq!(world.count(Metric::TransactionFallbacks), 2);
+    let said = world.ask(client, "DYN.CONSISTENCY TRANSACTIONS per-key; MULTI; SET a 2; INCR n; EXEC; RESET");
+    assert!(said[4].starts_with("*2 +OK -NOQUORUM "), "{said:?}");
     for refused in [
+        "MULTI; SET a 3; INCR n; EXEC",
+        "MULTI; SET a 3; SET b 3; EXPIRE b 999; EXEC",
+        "MULTI; DEL a; DEL b; EXEC",
+        "MULTI; INCR n; PUBLISH news 1; EXEC",
         "MULTI; DECR a; INCR n; EXEC",
         "MULTI; SET a 3; RENAME b c; EXEC",
         "CONFIG SET transactions strict; MSET a 3 b 3",

@@ -369,9 +369,13 @@ fn no_intent_replaces_siblings_that_a_client_has_yet_to_merge() {
 }
 
 #[test]
-fn a_transaction_that_changes_unmerged_siblings_is_refused_or_runs_key_by_key() {
-    let multi = "MULTI; DECR $x; INCR $y; EXEC";
-    for (mode, ending, values) in [("auto", "49 11", "49"), ("strict", "-TOOMANYSIBLINGS", "50 10")] {
+fn a_transaction_that_changes_unmerged_siblings_is_refused_unless_it_only_sets_keys() {
+    let sets = "MULTI; SET $x 49; SET $y 11; EXEC";
+    for (mode, multi, ending, values) in [
+        ("auto", sets, "+OK +OK", "49"),
+        ("auto", "MULTI; DECR $x; INCR $y; EXEC", "-TOOMANYSIBLINGS", "50 10"),
+        ("strict", sets, "-TOOMANYSIBLINGS", "50 10"),
+    ] {
         let mut stage = Stage::with_flags([1, 1], &[("transactions", mode)]);
         stage.add_siblings(&["50"]);
         assert_eq!(stage.ask(0, TRANSFER), "-TOOMANYSIBLINGS");
@@ -384,12 +388,14 @@ fn a_transaction_that_changes_unmerged_siblings_is_refused_or_runs_key_by_key() 
 }
 
 #[test]
-fn a_refused_attempt_fails_no_watch_of_its_fallback() {
+fn a_refused_attempt_gives_its_watched_key_no_new_version() {
     for writes in ["DECR $x; INCR $y", "INCR $y; DECR $x"] {
         let mut stage = Stage::new([1, 1]);
         stage.add_siblings(&["50"]);
-        stage.ask(0, &format!("WATCH $y; MULTI; {writes}; EXEC"));
-        assert_eq!(stage.ask(0, AUDIT), "49 11");
+        stage.ask(0, "WATCH $y");
+        let version = stage.ask(0, "DYN.GET $y");
+        assert!(stage.ask(0, &format!("WATCH $y; MULTI; {writes}; EXEC")).ends_with("-TOOMANYSIBLINGS"));
+        assert_eq!(stage.ask(0, "DYN.GET $y"), version);
     }
 }
 
