@@ -177,6 +177,14 @@ pub(crate) mod in_unit {
     }
 }
 
+pub(crate) mod in_dynamo {
+    /// The context as an attribute of a GET's reply. It does not cover a value after its next new expiry, unless that
+    /// value had none.
+    pub fn write_found_attribute(out: &mut Vec<u8>, object: &[u8], hash: u128) {
+        crate::commands::dynamo::write_read_attribute(out, object, hash, u64::MAX);
+    }
+}
+
 pub(crate) mod in_data {
     /// A value that a command has computed.
     pub type Made = smallvec::SmallVec<[u8; 24]>;

@@ -13,11 +13,15 @@
 
 mod options;
 
+#[doc(hidden)]
+pub use crate::compat::in_dynamo::*;
+
 use annulus_cluster::data_plane::token::Token;
 use annulus_net::resp::writer;
 use annulus_object::{Context, Dot, ObjectView, Write};
 use smallvec::SmallVec;
 
+use crate::bugs;
 use crate::commands::Args;
 use crate::commands::consistency::{Bounds, Consistency};
 use crate::commands::data::live_siblings;
@@ -105,8 +109,7 @@ pub fn write_found(out: &mut Vec<u8>, object: &[u8], hash: u128, now_ms: u64) {
         live_siblings(object, now_ms).filter_map(|sibling| crate::commands::draft::string_of(sibling.value?).ok());
     let values: SmallVec<[&[u8]; 4]> = strings.collect();
     writer::array_header(out, 1 + values.len());
-    let own = live_siblings(object, now_ms).map(|sibling| sibling.made_by()).find(|birth| birth.actor.is_versioned());
-    write_token(out, &Token { own, ..seen_with(object) }, hash);
+    write_token(out, &token_of_read(object, now_ms), hash);
     values.iter().for_each(|value| writer::bulk(out, value));
 }
 
@@ -117,8 +120,8 @@ pub fn write_written(out: &mut Vec<u8>, written: (Dot, bool, &[u8]), hash: u128)
 }
 
 /// The context as an attribute of a GET's reply, which follows; only RESP3 has attributes.
-pub fn write_found_attribute(out: &mut Vec<u8>, object: &[u8], hash: u128) {
-    write_attribute(out, &seen_with(object), hash);
+pub(crate) fn write_read_attribute(out: &mut Vec<u8>, object: &[u8], hash: u128, now_ms: u64) {
+    write_attribute(out, &token_of_read(object, now_ms), hash);
 }
 
 /// The context as an attribute of a SET's reply, which follows.
@@ -132,14 +135,18 @@ pub fn has_attribute(command: Command, consistency: Consistency) -> bool {
     consistency.attributes && matches!(command, Command::Get | Command::Set)
 }
 
-fn seen_with(object: &[u8]) -> Token {
-    let seen = |object| ObjectView::checked_before(object).context().to_context();
-    Token { context: if object.is_empty() { Context::default() } else { seen(object) }, own: None }
+/// The token of a read. It names the value that a new expiry may copy: one of DYN.PUT, or else the newest (rule S22).
+fn token_of_read(object: &[u8], now_ms: u64) -> Token {
+    let originals = || live_siblings(object, now_ms).map(|sibling| sibling.copy_of().unwrap_or(sibling.dot));
+    let newest = || originals().next().filter(|_| !bugs::CONTEXT_MISSES_COPY.is_on());
+    let own = originals().find(|original| original.actor.is_versioned()).or_else(newest);
+    let seen = || ObjectView::checked_before(object).context().to_context();
+    Token { context: if object.is_empty() { Context::default() } else { seen() }, own }
 }
 
 fn token_of_write((dot, is_alone, context): (Dot, bool, &[u8])) -> Token {
     let context = Context::decode(context).expect("the protocol has encoded it");
-    Token::of_write(dot, is_alone, context)
+    Token { own: Some(dot), ..Token::of_write(dot, is_alone, context) }
 }
 
 fn write_token(out: &mut Vec<u8>, token: &Token, hash: u128) {

@@ -19,8 +19,16 @@ pub(crate) const SLOPPY_READ_IGNORES_PR: Bug = Bug::new("sloppy-read-ignores-pr"
 /// A fallback stands in for a replica that is only late.
 pub(crate) const SLOPPY_READ_PASSES_SLOW_REPLICA: Bug = Bug::new("sloppy-read-passes-slow-replica");
 
+/// A replica ignores its promises when it stores a SET, so a value that a concurrent round creates can hide that SET.
+pub(crate) const CREATED_VALUE_HIDES_SET: Bug = Bug::new("created-value-hides-set");
+
+/// A SET that expires replaces only the Paxos writes that it has seen, so one in doubt shows the old value after it.
+pub(crate) const DOUBT_OUTLIVES_SET: Bug = Bug::new("doubt-outlives-set");
+
 /// The bugs that this crate declares. The variants of `Mutation` are not among them.
 pub const DELIBERATE_BUGS: &[Bug] = &[
+    CREATED_VALUE_HIDES_SET,
+    DOUBT_OUTLIVES_SET,
     READS_ARE_NEVER_SLOPPY,
     SLOPPY_READ_IGNORES_PR,
     SLOPPY_READ_PASSES_SLOW_REPLICA,

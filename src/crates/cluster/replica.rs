@@ -11,13 +11,14 @@
 pub(crate) mod hinted_handoff;
 pub(crate) mod revival;
 
-use annulus_object::{Clock, Dot, ObjectView, encode_object};
+use annulus_object::{Actor, Clock, Dot, ObjectView, encode_object};
 use smallvec::SmallVec;
 
 use crate::base::feature::Feature;
 use crate::base::ids::{Home, NodeId, StoreToken};
 use crate::base::mutation::{Mutation, mutated};
 use crate::base::slab::{Handle, Kind, Slab};
+use crate::bugs;
 use crate::coordinator::large_reads;
 use crate::coordinator::put::merge_into;
 use crate::data_plane::event::{Key, StoreFailure};
@@ -132,7 +133,10 @@ impl Replica {
             None => self.admit(context, key, object, &mut rest),
         };
         let is_checked = target.is_none() && context.routes.reports_conflicts_to(from);
-        let beside = if is_checked { self.newest_beside(context, key, object) } else { None };
+        let mut beside = if is_checked { self.newest_beside(context, key, object) } else { None };
+        if is_checked && !is_claimed {
+            beside = beside.max(newer_promise(context, key, object));
+        }
         self.keep(context, (from, asked), WriteMode { is_claimed: is_awaited, ..mode }, beside, key, left);
         self.encoded = rest;
     }
@@ -467,6 +471,18 @@ fn is_promised(context: &mut EventContext<'_>, asked: &Header, key: &Key<'_>, ob
     let Some(newest) = ObjectView::checked_before(object).latest() else { return false };
     is_acceptor(context, key.partition, asked.fingerprint)
         && context.common.acceptor.give((&*context.store, context.now.unix_ms), key.hash, newest.dot).is_ok()
+}
+
+/// The dot of a Paxos write that may still arrive, and that would hide a plain write which its round has not read (rule S24).
+#[inline]
+fn newer_promise(context: &mut EventContext<'_>, key: &Key<'_>, object: &[u8]) -> Option<Dot> {
+    if bugs::CREATED_VALUE_HIDES_SET.is_on() {
+        return None;
+    }
+    let written = ObjectView::checked_before(object).context().highest();
+    let acceptor = &mut context.common.acceptor;
+    acceptor.begin(&*context.store, context.now.unix_ms);
+    acceptor.promise_since(key.hash, written).map(|ballot| Dot::new(ballot, Actor::CLAIMS))
 }
 
 /// Whether a hint is new enough to be stored: it must be above the hint watermark that peers may have been sent.

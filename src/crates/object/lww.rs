@@ -42,10 +42,11 @@ pub fn recorded_birth(dot: Dot, ends_at_ms: u64) -> Option<Dot> {
     is_possible.then(|| Dot::new(Clock::from_unix_ms(birth_ms, 0).max(Clock::ZERO.next()), dot.actor))
 }
 
-/// The write that created a sibling's value, or that first deleted it. A tombstone of unknown age is the oldest.
+/// The write that created a sibling's value, or that first deleted it. The tombstone of an expired SET is as old as its
+/// dot. A Paxos tombstone of unknown age is the oldest.
 #[must_use]
 pub fn birth(sibling: &SiblingRef<'_>) -> Dot {
-    let is_own = sibling.value.is_some() || sibling.ends_at_ms == 0 && sibling.dot.actor != Actor::CLAIMS;
+    let is_own = sibling.value.is_some() || sibling.dot.actor != Actor::CLAIMS;
     let otherwise = if is_own { sibling.dot } else { Dot::new(Clock::ZERO.next(), sibling.dot.actor) };
     sibling.value_dot.or_else(|| recorded_birth(sibling.dot, sibling.ends_at_ms)).unwrap_or(otherwise)
 }

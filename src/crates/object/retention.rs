@@ -1,11 +1,11 @@
-//! The versions of a merging collection that outlive their expiry (rules D10 and D11).
+//! The versions that outlive their expiry, because a node that does not answer may have extended it (rules D10, D11 and E7).
 //!
-//! The other side of a network partition may have extended such an expiry, and its write needs the elements. The store's
-//! index has no values, so the purge time says how long a version stays. Real purge times are below 2^44.
+//! The extension of a merging collection needs its elements. The extension of any other value must find the write that
+//! has replaced or deleted that value since. The store's index has no values, so the purge time says how long a version stays. Real purge times are below 2^44.
 //!
 //! | purge time | the version | it stays until |
 //! |---|---|---|
-//! | 2^46 + its expiry | is *retained*: a collection that expires | the GC horizon has passed its expiry, and no deferred write remains |
+//! | 2^46 + its expiry | is *retained*: a merging collection that expires, or a value whose expiry gets extended | the GC horizon has passed its expiry, and no deferred write remains |
 //! | 2^47 | is *pinned*: a deferred write, a collection with metadata to collect, an intent, or a commit record with entries | a Paxos round replaces it |
 //!
 //! Invariant: replicas with the same versions up to a GC horizon purge the same ones.
@@ -32,8 +32,17 @@ pub fn purge_time_of(write: &Write<'_>) -> Option<u64> {
     if value::is_deferred(stored) || or_map::next_collection(stored).is_some() {
         return Some(PINNED_MS);
     }
-    let is_retained = (1..RETAINED_MS).contains(&write.expires_at_ms) && !value::is_hidden(stored);
-    (is_retained && !mutated(Mutation::ExpiredCartPurged)).then(|| RETAINED_MS + write.expires_at_ms)
+    if value::is_hidden(stored) || mutated(Mutation::ExpiredCartPurged) {
+        return None;
+    }
+    retained_purge_time(write.expires_at_ms)
+}
+
+/// The purge time of a retained version with this expiry; `None` if it never expires.
+#[inline]
+#[must_use]
+pub fn retained_purge_time(expires_at_ms: u64) -> Option<u64> {
+    (1..RETAINED_MS).contains(&expires_at_ms).then(|| RETAINED_MS + expires_at_ms)
 }
 
 /// Whether a version with this purge time is retained or pinned.

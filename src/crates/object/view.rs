@@ -61,6 +61,14 @@ impl<'a> SiblingRef<'a> {
         (1..=now_unix_ms).contains(&self.ends_at_ms)
     }
 
+    /// Whether it is retained only because its expiry gets extended (rule E7), and not as a merging collection.
+    #[inline]
+    #[must_use]
+    pub fn is_retained_for_extension(&self) -> bool {
+        crate::retention::recorded_expiry(self.ends_at_ms).is_some()
+            && self.value.is_some_and(|stored| !crate::value::is_cumulative(stored))
+    }
+
     /// The write that made the value.
     #[must_use]
     #[inline]

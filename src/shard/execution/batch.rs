@@ -432,7 +432,7 @@ impl<'a, D: Disk> Batch<'a, D> {
                 }
                 Ok(())
             }
-            Job::Purge | Job::Fold(_) | Job::Fence(..) | Job::Cleanup(_) => Ok(()),
+            Job::Purge | Job::Fold(_) | Job::Fence(..) | Job::Cleanup(_) | Job::Rewrite => Ok(()),
             Job::Lock(_) => unreachable!("the coordinator runs the commands"),
         }
     }

@@ -10,7 +10,7 @@ use super::own_writes::OwnWrite;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Conflict {
     pub(super) own: OwnWrite,
-    /// The newest of those versions.
+    /// The newest of those versions. It may be a Paxos write that the replica has only promised to accept (rule S24).
     pub(super) newest: Dot,
 }
 
@@ -25,9 +25,14 @@ impl Conflict {
         is_lost && !mutated(Mutation::HiddenSetStays)
     }
 
+    /// Whether one of those versions may be newer than the write.
+    pub(super) fn may_be_hidden(&self) -> bool {
+        self.newest.clock >= self.own.dot.clock
+    }
+
     /// Whether no read can ever return one of those versions instead of the write.
     pub(super) fn is_harmless(&self) -> bool {
-        self.newest.clock < self.own.dot.clock && self.own.absent_from_ms == 0
+        !self.may_be_hidden() && self.own.absent_from_ms == 0
     }
 }
 

@@ -17,6 +17,7 @@ use annulus_object::value::{self, Collection, CollectionType, TypedValue};
 use annulus_object::{Actor, Clock, Context, Dot, ObjectView, SiblingRef, Write, encode_object, lww, shown};
 
 use super::deferred::Folded;
+use crate::bugs;
 use crate::commands::Args;
 use crate::commands::call::Stop;
 use crate::commands::data::{Version, version_of};
@@ -74,7 +75,9 @@ impl<'a> ReadObject<'a> {
     pub(super) fn shown_or_retained(&self) -> Option<SiblingRef<'a>> {
         self.shown.or_else(|| match self.folded {
             Some(folded) => folded.sibling(),
-            None => shown_of(self.view?, REMOVED_MS).filter(|expired| retention::outlives_expiry(expired.ends_at_ms)),
+            None => shown_of(self.view?, REMOVED_MS).filter(|expired| {
+                retention::outlives_expiry(expired.ends_at_ms) && !expired.is_retained_for_extension()
+            }),
         })
     }
 
@@ -254,10 +257,16 @@ fn shown_among_siblings(view: ObjectView<'_>, now_ms: u64) -> Option<SiblingRef<
 }
 
 /// Whether a sibling hides the rewrites of a value with this birth, even after its own expiry. A newer value does, unless both
-/// come from DYN.PUT, whose values stay until a client merges them (rule S22).
+/// come from DYN.PUT, whose values stay until a client merges them (rule S22). So does the tombstone that the store has made
+/// of such a value: outside Paxos, no other tombstone has a purge time (rule E8).
 fn hides_copies_of(sibling: &SiblingRef<'_>, birth: Dot) -> bool {
     let are_versioned = birth.actor.is_versioned() && sibling.made_by().actor.is_versioned();
-    sibling.value.is_some()
+    let was_value = || {
+        sibling.dot.actor != Actor::CLAIMS
+            && !annulus_object::Version::of(sibling).awaits_tombstone_gc()
+            && !bugs::EXPIRED_SET_HIDES_NOTHING.is_on()
+    };
+    (sibling.value.is_some() || was_value())
         && sibling.made_by().clock > birth.clock
         && (!are_versioned || mutated(Mutation::ExpiredPutHidesCopy))
 }

@@ -17,6 +17,7 @@
 
 mod accept;
 mod failures;
+mod preparation;
 
 use std::collections::VecDeque;
 
@@ -34,6 +35,7 @@ use annulus_object::keyspace::{Conflicts, Policy};
 use annulus_object::value::{self, Receipt};
 use annulus_object::{Context, Dot, Fullness, Write};
 
+use self::preparation::needs_preparation;
 use super::acceptors::{Majority, has_majority, must_wait_for_acceptors, round_options};
 use super::batch::{Batch, CommitMode, Missing};
 use super::conflict::Conflict;
@@ -173,6 +175,7 @@ fn only_removes(task: &Task) -> bool {
             | Job::Fence(..)
             | Job::Lock(_)
             | Job::Cleanup(_)
+            | Job::Rewrite
     ) || task.is_on_collection && task.command().is_some_and(removes)
 }
 
@@ -457,6 +460,9 @@ impl<D: Disk> Execution<D> {
             {
                 self.tasks.of(round.hash).majority = Majority::Awaited;
                 self.tasks.retry(round.hash, round.tasks);
+            }
+            Ok(WriteSet { change, .. }) if needs_preparation(core, &round, &object, &change) => {
+                self.write_preparation(core, answers, round, &object, reach);
             }
             Ok(mut write_set) => {
                 self.encode(core, &mut round, &object, &mut write_set, additions);

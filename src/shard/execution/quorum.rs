@@ -381,14 +381,14 @@ impl<D: Disk> Execution<D> {
         match reader {
             Reader::Get { row, protocol, with_context } => {
                 if with_context {
-                    dynamo::write_found_attribute(out, bytes, hash);
+                    dynamo::write_read_attribute(out, bytes, hash, core.now.unix_ms);
                 }
                 let reply = ReplyWriter { out, protocol };
                 call::run(row, &[], &mut object, core.scope(None), reply).expect("the object is here");
             }
             Reader::Command(command, number) => {
                 if command.carries_context() {
-                    dynamo::write_found_attribute(out, bytes, hash);
+                    dynamo::write_read_attribute(out, bytes, hash, core.now.unix_ms);
                 }
                 return self.on_command_read(core, &command, number, object, out);
             }

@@ -41,6 +41,8 @@ pub(super) enum Job {
     Lock(BatchRef),
     /// Commit the key's state without an intent or a deferred write.
     Cleanup(CleanupWaiter),
+    /// Commit the key's state without an intent, and as a retained version if it expires: see `paxos::preparation`.
+    Rewrite,
 }
 
 #[derive(Debug)]
@@ -49,7 +51,7 @@ pub(super) enum Origin {
     Node(OwnedKey, ClientOptions, Policy),
 }
 
-/// How often a task has stopped for its key's tree.
+/// How often a task has stopped, mostly for its key's tree.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Stops {
     pub(super) fetches: u16,
@@ -61,6 +63,9 @@ pub(super) struct Stops {
     /// It has waited for a checkpoint, and now runs however long the redo log is.
     pub(super) has_waited: bool,
     pub(super) discarded_runs: u8,
+    /// The preparatory writes that it has waited for, and the highest clock of its key before the last one.
+    pub(super) preparations: u8,
+    pub(super) prepared_above: Option<Clock>,
     /// The seed of its random elements, so that each run needs the same pages.
     pub(super) seed: u64,
 }
@@ -104,7 +109,13 @@ impl Task {
     pub(super) fn new(origin: Origin, job: Job) -> Self {
         let needs_own_round = matches!(
             job,
-            Job::Fold(_) | Job::Checkpoint | Job::ExpireFields | Job::Fence(..) | Job::Lock(_) | Job::Cleanup(_)
+            Job::Fold(_)
+                | Job::Checkpoint
+                | Job::ExpireFields
+                | Job::Fence(..)
+                | Job::Lock(_)
+                | Job::Cleanup(_)
+                | Job::Rewrite
         );
         Self {
             origin,

@@ -139,7 +139,7 @@ fn what_is_wrong_is_named() {
 #[test]
 fn all_siblings_that_live_are_shown_the_newest_first() {
     let siblings = [(5, Some("old"), 0), (6, Some("gone"), NOW), (7, None, 0), (8, Some("new"), NOW + 1)];
-    let seen = text_of(&Token { context: context(&[5, 6, 7, 8]), own: None });
+    let seen = text_of(&Token { context: context(&[5, 6, 7, 8]), own: Some(dot(8)) });
     let expected = format!("*3|${}|{seen}|$3|new|$3|old|", seen.len());
     assert_eq!(reply(|out| write_found(out, &object(&siblings), HASH, NOW)), expected);
     let nothing = text_of(&Token::default());
@@ -153,8 +153,8 @@ fn all_siblings_that_live_are_shown_the_newest_first() {
 fn a_write_gives_the_context_of_the_next() {
     let mut encoded = Vec::new();
     context(&[5]).encode(&mut encoded);
-    for (is_alone, own) in [(true, None), (false, Some(dot(9)))] {
-        let token = text_of(&Token { context: context(&[5]), own });
+    for is_alone in [true, false] {
+        let token = text_of(&Token { context: context(&[5]), own: Some(dot(9)) });
         let expected = format!("${}|{token}|", token.len());
         assert_eq!(reply(|out| write_written(out, (dot(9), is_alone, &encoded), HASH)), expected);
         let expected = format!("|1|$7|context|{expected}");

@@ -63,6 +63,8 @@ pub enum Feature {
     VersionedActors,
     /// The settings have numbered values, among them the finalized version.
     NumberedSettings,
+    /// A value whose expiry gets extended stays until the GC horizon has passed that expiry (rule E7).
+    RetainedValues,
 }
 
 impl Feature {
@@ -92,7 +94,7 @@ impl Feature {
             | Self::AnchorLists
             | Self::RestoredRings
             | Self::ExpiredKeyScans => 10,
-            Self::NumberedSettings => 11,
+            Self::NumberedSettings | Self::RetainedValues => 11,
         }
     }
 }

@@ -8,7 +8,8 @@
 //! object   = stays + the new version;   context = everything local + seen + the new dot                  (S2, S3)
 //! purge at = when the new version and all that it replaces have expired; never, if some of that is not local,
 //!            if it deletes a value that has not expired, under last-writer-wins,                          (E1, L2)
-//!            or if a silent replica may have a Paxos write in doubt                                           (E6)
+//!            if a silent replica may have a Paxos write in doubt,                                            (E6)
+//!            or if it is a rewrite or a delete outside Paxos                                                 (E8)
 //! ```
 //!
 //! Surviving siblings are read first and sent with their values. The new dot's context entry covers all earlier dots of
@@ -27,6 +28,7 @@ use smallvec::SmallVec;
 use crate::base::feature::Feature;
 use crate::base::limits::{CLOCK_LAST, Limits};
 use crate::base::mutation::{Mutation, mutated};
+use crate::bugs;
 use crate::data_plane::dot_assignment::NotNow;
 use crate::data_plane::event::{Key, Now};
 use crate::data_plane::event_context::EventContext;
@@ -196,13 +198,13 @@ pub(crate) fn compose(
     // A write in doubt may have extended the expiry of these versions (rule E6).
     let awaits_replicas =
         may_supersede_unread && !versions.siblings.is_empty() && !mutated(Mutation::PurgeBesideSilentReplica);
+    let is_new_value = write.wanted.value.is_some() && write.wanted.value_dot.is_none();
     let mut stays = staying(&versions.siblings, write);
     let beside = ballot.and(stays.last().copied());
     if let Some(ballot) = ballot.filter(|_| !stays.is_empty()) {
         // A plain write has arrived since the prepare read the key. A delete, or a change of the older value, is
         // ordered before it and leaves it alone, as if it had not arrived yet. A new value would compete with it, so
         // its round reads again. So does a round whose read missed an earlier round that this node was still storing.
-        let is_new_value = write.wanted.value.is_some() && write.wanted.value_dot.is_none();
         let has_missed_round = stays.iter().any(|dot| dot.actor == Actor::CLAIMS);
         if is_new_value || has_missed_round || versions.context.covers(Dot::new(ballot.clock, Actor::CLAIMS)) {
             return Err(Obstacle::NotNow);
@@ -220,7 +222,7 @@ pub(crate) fn compose(
         return Err(Obstacle::NeedValues);
     }
     // A new expiry has only copied the value that the client has written or read (rule S22).
-    if let Some((loaded, own)) = loaded.zip(write.own).filter(|(_, own)| is_versioned && own.actor.is_versioned()) {
+    if is_versioned && let Some((loaded, own)) = loaded.zip(write.own) {
         stays.retain(|dot| !loaded.siblings().any(|sibling| sibling.dot == *dot && is_copy_of(&sibling, own)));
     }
     // Another replica may have extended the value's expiry, and only the tombstone can stop that rewrite (rule S17).
@@ -228,10 +230,26 @@ pub(crate) fn compose(
         write.wanted.value.is_none() && !versions.siblings.iter().all(|version| version.is_over(context.now.unix_ms));
     // Under last-writer-wins a version must also outlast the concurrent writes that have not arrived yet (rule L2).
     let is_lww = context.routes.keyspaces().policy(write.key.bytes).is_lww() && !mutated(Mutation::LwwTombstoneEnds);
-    let may_end = context.routes.supports(Feature::PurgeTimes) && !deletes_live_value && !is_lww && !awaits_replicas;
+    // A reader takes any plain tombstone with a purge time for a value that has expired (rule E8).
+    let may_end = context.routes.supports(Feature::PurgeTimes)
+        && (ballot.is_some() || is_new_value)
+        && !deletes_live_value
+        && !is_lww
+        && !awaits_replicas;
     let replaced = if may_end { end_of_replaced(versions, write, seen, &stays) } else { Replaced::Stays };
+    let is_retained = ballot.is_some()
+        && write.wanted.expires_at_ms != 0
+        && !is_lww
+        && context.routes.supports(Feature::RetainedValues)
+        && must_be_retained(versions, write, &stays);
+    let is_expiring_set =
+        write.context.is_none() && is_new_value && write.wanted.expires_at_ms != 0 && !is_versioned && !is_lww;
     let merged = &mut versions.context;
-    let above = see(merged, write, seen);
+    let mut above = see(merged, write, seen);
+    if ballot.is_none() && !bugs::CREATED_VALUE_HIDES_SET.is_on() {
+        // A round that this node has promised may create a value, which must not be newer than this write (rule S24).
+        above = above.max(common.acceptor.highest_promise());
+    }
     if merged.entries().len() >= CONTEXT_ENTRIES_MAX {
         return Err(Obstacle::TooManySiblings);
     }
@@ -288,10 +306,19 @@ pub(crate) fn compose(
     let earliest_purge_ms = common.cluster_time.earliest_purge_ms(context.now, deadline_us);
     let (ends_at_ms, acknowledge_by) = match replaced.end_with(write, dot, earliest_purge_ms) {
         _ if let Some(ends_at_ms) = retention::purge_time_of(&write.wanted) => (ends_at_ms, None),
+        0 if is_retained => (retention::retained_purge_time(expires_at_ms).unwrap_or(0), None),
         0 if is_lww || records_birth => (lww::purge_time_of(&write.wanted, dot), None),
         0 => (0, None),
         ends_at_ms => (ends_at_ms, Some(common.cluster_time.acknowledge_by(context.now, ends_at_ms))),
     };
+    if is_expiring_set
+        && ends_at_ms == 0
+        && merged.entries().len() < CONTEXT_ENTRIES_MAX
+        && !bugs::DOUBT_OUTLIVES_SET.is_on()
+    {
+        // A Paxos write in doubt may carry the replaced value on, and would show it after tombstone GC (rule E9).
+        merged.insert(Dot::new(dot.clock, Actor::CLAIMS));
+    }
     let new = SiblingRef { dot, expires_at_ms, value, value_dot, ends_at_ms };
     let kept = loaded
         .into_iter()
@@ -318,11 +345,27 @@ pub(crate) fn compose(
 
 /// Whether a sibling is an unchanged copy of a write's value, or an intent that stands for one with either outcome.
 fn is_copy_of(sibling: &SiblingRef<'_>, original: Dot) -> bool {
-    let is_copy = |image: Write<'_>| image.value.is_some() && image.value_dot == Some(original);
+    let is_copy = |image: Write<'_>| image.value.is_some() && original_of(&image, sibling.dot) == Some(original);
     match sibling.value.and_then(Intent::decode).filter(|_| !mutated(Mutation::IntentHidesCopy)) {
         Some(intent) => is_copy(intent.image(Image::Before)) && is_copy(intent.image(Image::After)),
         None => sibling.copy_of() == Some(original),
     }
+}
+
+/// The write whose value a write with this dot would carry unchanged.
+fn original_of(write: &Write<'_>, dot: Dot) -> Option<Dot> {
+    SiblingRef { value_dot: write.value_dot, ..SiblingRef::tombstone(dot) }.copy_of()
+}
+
+/// Whether a Paxos write with an expiry has to stay until the GC horizon passes that expiry (rule E7). It does if it replaces
+/// a retained version. A round asks for the first one by a copy of the value whose context covers more than this node has.
+fn must_be_retained(versions: &Versions, write: &WriteRef<'_>, stays: &[Dot]) -> bool {
+    let mut replaced = versions.siblings.iter().filter(|version| !stays.contains(&version.dot));
+    let is_copy = || original_of(&write.wanted, Dot::new(Clock::MAX, Actor::CLAIMS)).is_some();
+    let covers_more = write.context.is_some_and(|seen| !versions.context.includes(seen));
+    write.wanted.value.is_some()
+        && (replaced.any(|version| retention::recorded_expiry(version.ends_at_ms).is_some())
+            || covers_more && is_copy())
 }
 
 /// A deferred write as part of this node's run, if its key is at the sibling limit or large (rule D8).

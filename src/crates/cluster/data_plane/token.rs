@@ -10,8 +10,8 @@
 //! damaged, made up or meant for another key. The empty text is the empty context.
 //!
 //! The own dot is that of a write that had siblings. As a context entry it would cover the actor's earlier dots, which
-//! this client has not read; by itself it covers only the client's own write. It also names a value of DYN.PUT that the
-//! client has written or read, whose copies the next DYN.PUT replaces (rule S22). The context would not do: it covers
+//! this client has not read; by itself it covers only the client's own write. It also names a value that the client
+//! has written or read, whose copies the next DYN.PUT or DYN.DEL replaces (rule S22). The context would not do: it covers
 //! values that had expired when they were read.
 //!
 //! Invariant: a token that decodes was encoded by a node of this cluster for the same key.

@@ -220,6 +220,8 @@ struct Promise {
 pub(crate) struct Acceptor {
     newer: KeyMap<Promise>,
     older: KeyMap<Promise>,
+    /// The highest ballot that this run has promised for any key.
+    highest: Clock,
     /// The prepares of locks since `newer` began.
     locks: usize,
     /// Any ballot at or below this clock may have been promised to another proposer.
@@ -252,6 +254,23 @@ impl Acceptor {
         if let Some(before_start) = &mut self.before_start {
             *before_start = bound_of_earlier_runs(unix_ms);
         }
+    }
+
+    /// The highest ballot that this run has promised for any key.
+    #[inline]
+    pub(crate) fn highest_promise(&self) -> Clock {
+        self.highest
+    }
+
+    /// The highest ballot that may have been promised for a key, if it is at or above `clock`.
+    #[inline]
+    pub(crate) fn promise_since(&self, hash: u128, clock: Clock) -> Option<Clock> {
+        // Most writes are newer than all promises, and need no lookup.
+        if clock > self.highest.max(self.forgotten) {
+            return None;
+        }
+        let promised = self.of(hash).map_or(self.forgotten, |promise| promise.ballot.clock);
+        (promised >= clock).then_some(promised)
     }
 
     /// Makes room for the promise to a lock.
@@ -311,6 +330,7 @@ impl Acceptor {
         }
         let committed = before.map_or(Clock::ZERO, |promise| promise.committed);
         self.newer.insert(hash, Promise { ballot, committed });
+        self.highest = self.highest.max(ballot.clock);
         Ok(())
     }
 }

@@ -490,8 +490,8 @@ impl Proposer {
             return;
         }
         if has_quorum && (has_own || self.waiting.is_empty()) {
-            if let Some(dot) = self.rare_plain_value(context).filter(|_| !mutated(Mutation::PlainValueNotSpread)) {
-                return self.spread_plain_value(context, dot);
+            if let Some(dot) = self.rare_value(context).filter(|_| !mutated(Mutation::PlainValueNotSpread)) {
+                return self.spread_value(context, dot);
             }
             let reach = if has_own && self.is_committed(context) { Reach::Owners } else { Reach::Nodes };
             self.hold(context, self.resolver.object().len());
@@ -535,23 +535,29 @@ impl Proposer {
         self.promised.iter().filter(|node| has_it(**node)).count() >= self.needed()
     }
 
-    /// A plain (non-Paxos) value that is not on a majority of acceptors, and so must be repaired first.
+    /// A plain (non-Paxos) or retained value that is not on a majority of acceptors, and so must be repaired first.
     ///
     /// The round's write replaces such a value. If that write ends in doubt, a later round may miss both and replace
-    /// the write in turn. The value would then be gone, and no client would have seen it.
-    fn rare_plain_value(&self, context: &EventContext<'_>) -> Option<Dot> {
+    /// the write in turn. A plain value would then be gone, and no client would have seen it. A retained one has to be
+    /// there for that later round, in case this one extends its expiry (rule E7).
+    fn rare_value(&self, context: &EventContext<'_>) -> Option<Dot> {
         // A hint may still have an evicted value, which no replica would store.
         let (object, floor) = (self.resolver.object(), context.store.settled_to(self.partition));
         let is_rare = |value: &SiblingRef<'_>| {
-            let is_plain = value.dot.actor != Actor::CLAIMS && value.is_live(context.now.unix_ms);
-            is_plain && value.dot.clock > floor && !self.is_on_majority(value.dot)
+            let must_spread = value.dot.actor != Actor::CLAIMS
+                || value.is_retained_for_extension()
+                    && !context.common.acceptor.is_committed(self.hash, value.dot.clock);
+            must_spread
+                && value.is_live(context.now.unix_ms)
+                && value.dot.clock > floor
+                && !self.is_on_majority(value.dot)
         };
         let rare = (!object.is_empty()).then(|| ObjectView::checked_before(object).siblings().find(is_rare));
         rare.flatten().map(|rare| rare.dot)
     }
 
-    /// Repairs the acceptors that have promised without a plain value, and restarts the round.
-    fn spread_plain_value(&mut self, context: &mut EventContext<'_>, dot: Dot) {
+    /// Repairs the acceptors that have promised without such a value, and restarts the round.
+    fn spread_value(&mut self, context: &mut EventContext<'_>, dot: Dot) {
         // The ring may have changed since they promised.
         let lacking = self.promised.iter().copied().filter(|node| !self.resolver.was_seen_by(*node, dot));
         let replicas = lacking.filter(|node| context.routes.owners(self.partition).contains(node));

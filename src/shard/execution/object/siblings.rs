@@ -9,6 +9,7 @@ use annulus_cluster::base::mutation::{Mutation, mutated};
 use annulus_object::{Actor, Clock, Context, Dot, SiblingRef, Write};
 
 use super::{ReadObject, hides_copies_of};
+use crate::bugs;
 use crate::commands::data::is_same_value;
 use crate::commands::draft::{rivals_among, string_of};
 
@@ -45,8 +46,7 @@ impl<'a> ReadObject<'a> {
     pub(in crate::shard::execution) fn rewrite_of_image(&self) -> (Write<'a>, Option<Context>) {
         let is_string = |it: &SiblingRef<'_>| it.value.is_some_and(|stored| string_of(stored).is_ok());
         // A SET, in contrast, replaces the image.
-        let is_beside_put =
-            || self.plain_values().any(|it| it.made_by().actor.is_versioned()) || mutated(Mutation::ImageOutlivesSet);
+        let is_beside_put = || self.has_plain_versioned_value() || mutated(Mutation::ImageOutlivesSet);
         match self.hidden_paxos_value().filter(is_string) {
             Some(image) if self.awaits_merge() && is_beside_put() && !mutated(Mutation::RewriteDropsHiddenValue) => {
                 let value_dot = Some(image.value_dot_of_copy());
@@ -58,13 +58,15 @@ impl<'a> ReadObject<'a> {
     }
 
     /// Whether a read goes without a rewrite, which could replace a sibling that no client has read (rules S21 and S22).
+    /// Even one that spares the siblings could supersede a change in doubt, whose context then removes them.
     pub(in crate::shard::execution) fn needs_no_rewrite(&self) -> bool {
-        (self.shows_plain_value() || self.awaits_merge() && self.rewrite_drops_value())
+        (self.shows_plain_value() || self.awaits_merge() && !bugs::READ_SUPERSEDES_MERGE.is_on())
             && !mutated(Mutation::ReadRewritesPlainValue)
     }
 
-    fn rewrite_drops_value(&self) -> bool {
-        self.hidden_paxos_value().is_some() || !self.has_room_for_copy() || self.rewrite_keeping_siblings().1.is_none()
+    /// Whether it has a value of DYN.PUT that no Paxos write carries.
+    pub(in crate::shard::execution) fn has_plain_versioned_value(&self) -> bool {
+        self.plain_values().any(|sibling| sibling.made_by().actor.is_versioned())
     }
 
     fn hidden_paxos_value(&self) -> Option<SiblingRef<'a>> {
@@ -124,23 +126,6 @@ mod tests {
     use annulus_object::encode_object;
 
     use super::*;
-
-    #[test]
-    fn values_of_dyn_put_without_room_for_a_copy_are_not_written_again() {
-        let dot = |clock, actor| Dot::new(Clock::from_raw(clock).unwrap(), actor);
-        let dots = [dot(1, Actor::new(1, 1).versioned()), dot(2, Actor::CLAIMS)];
-        for (bytes, is_rewritten) in [(1, true), (SPARED_BYTES_MAX, false)] {
-            let values = [vec![1; bytes], vec![2]];
-            let siblings = [0, 1].map(|at| SiblingRef { value: Some(&values[at]), ..SiblingRef::tombstone(dots[at]) });
-            let mut encoded = Vec::new();
-            encode_object(
-                &Context::from_parts(Clock::ZERO, dots.map(|it| (it.actor, it.clock))),
-                siblings,
-                &mut encoded,
-            );
-            assert_eq!(ReadObject::new(&encoded, 10).needs_no_rewrite(), !is_rewritten);
-        }
-    }
 
     #[test]
     fn a_copy_is_not_left_beside_a_newer_set_that_has_expired() {

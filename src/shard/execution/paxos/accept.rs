@@ -11,6 +11,7 @@ use annulus_object::value::{self, or_map};
 use annulus_object::{Actor, Context, Dot, Write};
 
 use super::{Round, Sent, WriteSet, write_for};
+use crate::bugs;
 use crate::commands::draft::{Change, NewValue};
 use crate::node::telemetry::metrics::Metric;
 use crate::shard::core::Core;
@@ -44,6 +45,16 @@ fn must_clean(round: &Round, object: &ReadObject<'_>) -> bool {
     }
 }
 
+/// Whether a round follows a plain write that a Paxos write in flight or in doubt could still hide (rule S24).
+#[inline]
+fn must_supersede_unread(round: &Round) -> bool {
+    let may_be_hidden = |task: &Task| matches!(task.job, Job::Resolve(conflict) if conflict.may_be_hidden());
+    round.mode == CommitMode::Paxos
+        && round.tasks.iter().any(may_be_hidden)
+        && !bugs::SECOND_ROUND_WRITES_NOTHING.is_on()
+        && !mutated(Mutation::ReplacedValueStays)
+}
+
 /// Whether a key has siblings that a copy of its value may spare (rule S21). Released versions replace them.
 #[inline]
 fn keeps_siblings(core: &Core, object: &ReadObject<'_>) -> bool {
@@ -61,9 +72,11 @@ fn must_commit(core: &Core, round: &Round, object: &ReadObject<'_>, reach: Reach
         Job::Cleanup(_) => {
             core.cluster.is_standalone() || reach != Reach::Owners && !mutated(Mutation::CleanupTrustsQuorumRead)
         }
+        Job::Rewrite => true,
         _ => false,
     };
     round.intent.is_some()
+        || must_supersede_unread(round)
         || round.mode == CommitMode::Paxos && round.tasks.iter().any(needs_proof) && object.latest().is_some()
 }
 
@@ -174,6 +187,8 @@ impl<D: Disk> Execution<D> {
         WriteSet { change, value_dot, .. }: WriteSet,
     ) {
         round.fence = match round.tasks[0].job {
+            // Its write would replace the values of DYN.PUT, so the pages stay until a client has merged those (rule S22).
+            Job::Fence(..) if object.awaits_merge() => None,
             Job::Fence(anchor, tree) => Self::is_fence(tree, object).then(|| Box::new(anchor)),
             _ => None,
         };
@@ -188,6 +203,10 @@ impl<D: Disk> Execution<D> {
         let changed = changed.or_else(|| Some(Write { value: Some(collected.as_ref()?), ..rewrite() }));
         let (write, sparing) = match changed {
             Some(write) => (write, None),
+            // The write in doubt was one of a collection, so it has replaced none of these values.
+            None if round.doubt.is_some() && object.awaits_merge() && object.has_room_for_copy() => {
+                object.rewrite_keeping_siblings()
+            }
             None if must_fence || must_clean(&round, object) => (rewrite(), None),
             None if !must_commit(core, &round, object, reach) => {
                 self.release(core, &round);
@@ -212,7 +231,7 @@ impl<D: Disk> Execution<D> {
         let replaces = !matches!(round.sent, Sent::Deferred) || mutated(Mutation::DeferredWriteReplaces);
         let target = round.target();
         let mut context = if replaces { sparing.unwrap_or_else(|| object.context()) } else { Context::default() };
-        if must_fence {
+        if must_fence || matches!(round.tasks[0].job, Job::Rewrite) {
             // A write that covers more than it has read is not purged before the GC horizon passes it.
             let past = history_clock(self.engine(), core, target.key.partition, object);
             context.insert(Dot::new(past.next(), Actor::CLAIMS));

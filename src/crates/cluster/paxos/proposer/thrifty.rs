@@ -20,7 +20,7 @@
 //! Invariant: a client gets the object of a piggybacked prepare only from a node that has promised its ballot, has no version
 //! that would change it, and has its plain values on disk (rule S20).
 
-use annulus_object::{Actor, Clock, Dot, ObjectView};
+use annulus_object::{Actor, Clock, Dot, ObjectView, retention};
 
 use super::{Phase, Proposer};
 use crate::base::feature::Feature;
@@ -193,6 +193,7 @@ impl Proposer {
         let is_behind = || {
             found.is_unchanged_by(&held.versions)
                 && lacking().all(|version| version.dot.actor == Actor::CLAIMS)
+                && (has_retained(&held.versions) || !has_retained(&found))
                 && !(has_rewrite(object) && without_revived(object, &held.versions).is_some())
         };
         (is_same || is_behind() || mutated(Mutation::PiggybackedVersionsUnchecked))
@@ -220,6 +221,11 @@ impl Proposer {
             && self.asked == Asked::Piggybacked
             && self.ballot.is_some_and(|it| it.clock == accept)
     }
+}
+
+/// Whether a key has a retained version. A round may extend its expiry only if a majority has one (rule E7).
+fn has_retained(versions: &Versions) -> bool {
+    versions.siblings.iter().any(|version| retention::recorded_expiry(version.ends_at_ms).is_some())
 }
 
 /// Whether an object was written shortly before a ballot. If that write is not known to be committed, nodes contend for the key.

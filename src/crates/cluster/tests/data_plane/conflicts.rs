@@ -52,10 +52,10 @@ fn no_conflict_is_reported_while_a_member_would_not_understand_it() {
 }
 
 /// A replica beyond a network partition may extend the value, and the tombstone has to be there when it returns (rule
-/// S17).
+/// S17). With a purge time it would also pass for a SET that has expired (rule E8).
 #[test]
-fn a_tombstone_has_a_purge_time_only_if_the_value_had_expired() {
-    for (expires_at_ms, has_purge_time) in [(START_MS + 100_000_000, false), (START_MS + 1, true)] {
+fn a_plain_delete_has_no_purge_time() {
+    for expires_at_ms in [START_MS + 100_000_000, START_MS + 1] {
         let mut world = World::new(3);
         world.wait(10);
         world.put(0, b"k", &WriteOptions { value: Some(b"v"), expires_at_ms, ..WriteOptions::default() });
@@ -66,7 +66,7 @@ fn a_tombstone_has_a_purge_time_only_if_the_value_had_expired() {
         world.put(0, b"k", &WriteOptions::default());
         world.settle();
         let tombstone = world.owned(1, b"k").siblings()[0].clone();
-        assert_eq!((tombstone.value, tombstone.ends_at_ms != 0), (None, has_purge_time));
+        assert_eq!((tombstone.value, tombstone.ends_at_ms), (None, 0));
     }
 }
 

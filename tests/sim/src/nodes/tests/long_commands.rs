@@ -66,7 +66,9 @@ fn long_commands_of_several_keys_take_turns() {
 fn a_long_command_brings_back_no_value_that_has_expired_meanwhile() {
     let length = |bug| {
         let (_on, (mut world, clients)) = (switch(bug), cluster());
-        world.ask(clients[0], "RPUSH k old; PEXPIRE k 1500");
+        world.ask(clients[0], "RPUSH k old; PEXPIRE k 1000");
+        // After this extension, the next one takes a single round.
+        world.ask(clients[0], "PEXPIRE k 1500");
         begin(&mut world, clients[0], "MULTI; RPUSH k new; PERSIST k; EXEC");
         world.run_to("the expiry", |world| world.ask(clients[1], "EXISTS k") == [":0"]).unwrap();
         world.receive(clients[0], 4);

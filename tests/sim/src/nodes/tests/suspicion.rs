@@ -180,7 +180,9 @@ fn the_expiry_of_a_collection_is_settled_by_its_receipt() {
         [("w 2", "EXPIREAT cart:k 4102444800 GT", ":4102444800"), ("conflicts merge", "PERSIST cart:k", ":-1")]
     {
         let (mut world, [first, .., outsider]) = five_nodes(policy);
-        world.script(outsider, "RPUSH cart:k 1; EXPIRE cart:k 1000").unwrap();
+        world.script(outsider, "RPUSH cart:k 1; EXPIRE cart:k 500").unwrap();
+        // After this extension, the next one takes a single round.
+        world.script(outsider, "EXPIRE cart:k 1000").unwrap();
         let client = delay_accept(&mut world, outsider, command);
         world.crash(first, LASTING, false);
         world.run_for(SECOND);

@@ -1,0 +1,87 @@
+//! Two kinds of change are harmful if they end in doubt. A round writes the unchanged key first, and then runs its commands again.
+//!
+//! * A longer expiry may be on one replica alone. The others would purge the value, answer a DEL without a tombstone, and
+//!   get the value back when that replica returns. So the value is first made a retained version, which stays until the GC
+//!   horizon has passed its expiry (rule E7). Later writes inherit that, so only the first extension pays for it.
+//! * A change may replace both an intent and a value of DYN.PUT. The intent's cleanup would supersede it, and its context
+//!   would still remove that value. So the intent is replaced first (rule S22).
+//!
+//! Invariant: a preparatory write changes nothing that a client can read, and no reply depends on its outcome.
+
+use annulus_cluster::base::feature::Feature;
+use annulus_cluster::data_plane::effect::{Failure, Reach};
+use annulus_cluster::placement::route::Routes;
+use annulus_engine::Disk;
+use annulus_object::{Version, retention};
+
+use super::{Round, WriteSet};
+use crate::bugs;
+use crate::commands::draft::Change;
+use crate::shard::core::Core;
+use crate::shard::execution::batch::CommitMode;
+use crate::shard::execution::object::ReadObject;
+use crate::shard::execution::task::{Job, Task};
+use crate::shard::execution::{Answers, Execution};
+
+/// A command is refused if so many preparatory writes have failed, or were replaced by other clients.
+const PREPARATIONS_MAX: u8 = 8;
+
+/// Whether a round's change has to wait for a preparatory write.
+#[inline]
+pub(super) fn needs_preparation(core: &Core, round: &Round, object: &ReadObject<'_>, change: &Change) -> bool {
+    if *change == Change::None || round.mode != CommitMode::Paxos || round.doubt.is_some() || object.is_folded() {
+        return false;
+    }
+    extends_purgeable_value(core, round, object, change)
+        || round.intent.is_some() && object.has_plain_versioned_value() && !bugs::CLEANUP_SUPERSEDES_MERGE.is_on()
+}
+
+#[inline]
+fn extends_purgeable_value(core: &Core, round: &Round, object: &ReadObject<'_>, change: &Change) -> bool {
+    let (Change::Expiry(new_ms) | Change::Set { expires_at_ms: new_ms, .. }) = *change else { return false };
+    let Some(old) = object.visible() else { return false };
+    if old.expires_at_ms == 0 || (1..=old.expires_at_ms).contains(&new_ms) {
+        return false;
+    }
+    // A new version without a purge time is as good, because no GC horizon passes it before the extension has spread.
+    let is_new = round.tasks[0].stops.prepared_above.is_some_and(|above| old.dot.clock > above);
+    let stays = retention::outlives_expiry(old.ends_at_ms) || is_new && Version::of(&old).awaits_tombstone_gc();
+    // Under last-writer-wins every write stays until tombstone GC, and every delete writes a tombstone.
+    !stays
+        && !round.target().policy.is_lww()
+        && !core.cluster.is_standalone()
+        && core.cluster.view.routes.supports(Feature::RetainedValues)
+        && !bugs::EXTENDED_VALUE_PURGED.is_on()
+}
+
+impl<D: Disk> Execution<D> {
+    /// Returns a round's tasks to their queue, and uses its ballot for the preparatory write.
+    #[cold]
+    pub(super) fn write_preparation(
+        &mut self,
+        core: &mut Core,
+        answers: &mut impl Answers,
+        mut round: Round,
+        object: &ReadObject<'_>,
+        reach: Reach,
+    ) {
+        let stops = &mut round.tasks[0].stops;
+        stops.preparations += 1;
+        stops.prepared_above = Some(object.highest());
+        if stops.preparations > PREPARATIONS_MAX {
+            self.release(core, &round);
+            self.tasks.put_back(round.hash, round.tasks.split_off(1));
+            self.fail_task(core, answers, &round.tasks[0], Failure::Busy);
+            return self.tasks.end_batch(round.hash);
+        }
+        let task = Task::internal(round.target(), Job::Rewrite);
+        let rewrite = Round {
+            prepare: round.prepare,
+            intent: round.intent,
+            ..Round::new(round.hash, [task].into(), CommitMode::Paxos)
+        };
+        self.tasks.put_back(round.hash, round.tasks);
+        let unchanged = WriteSet { change: Change::None, value_dot: None, tree_map: None };
+        self.commit(core, answers, rewrite, object, reach, unchanged);
+    }
+}
