@@ -12,6 +12,7 @@
 //!
 //! Invariant: a run is a function of its seed and its options.
 
+mod aimed;
 mod cache;
 mod carts;
 mod clients;

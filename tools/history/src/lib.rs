@@ -39,7 +39,8 @@
 //!    a write that overlaps it or is in doubt, but never a later write of its connection. A read commits nothing.
 //! 4. **A plain SET**, and a MULTI that begins with one, is a blind write. It replaces for good every value that was
 //!    acknowledged before it began. A blind write and an overlapping write of another connection may become siblings:
-//!    * either may win, and a read that overlaps one of them may return the other;
+//!    * either of two blind writes may win, but an exact command that has not seen the blind write loses to it;
+//!    * a read that overlaps one of them may return the other;
 //!    * the loser may show when the winner has expired or is deleted, until a write that began after the loser's
 //!      reply replaces it;
 //!    * the blind write may take effect a second time within its interval.

@@ -291,8 +291,7 @@ impl<'a> Search<'a> {
         successors
     }
 
-    /// An exact command has a stale base if it overlaps a flush, or if it is in doubt and its result has been the
-    /// hidden sibling of a later blind write until now.
+    /// An exact command has a stale base if it overlaps a flush.
     fn stale_steps(&self, node: &Node, frontier: &Frontier) -> Vec<Node> {
         let (key, versions) = (self.key, &node.state.versions);
         if node.state.awaits_observer {
@@ -300,11 +299,8 @@ impl<'a> Search<'a> {
         }
         let effects = |write| self.flow.bases(write).filter_map(move |base| self.execute_on(write, base));
         let on_top = |write, effect: Effect| [&[Version::new(effect.entry, write)], versions.as_slice()].concat();
-        let blind_writes: Vec<usize> =
-            key.indices().filter(|write| key.is_blind(*write) && self.has_taken_effect(node, *write)).collect();
         let mut successors = self.steps_in_doubt(node, frontier, |write| {
-            let has_rival = blind_writes.iter().any(|blind| key.may_be_siblings(write, *blind));
-            if key.is_blind(write) || !(has_rival || key.overlaps_flush(write, frontier.horizon)) {
+            if key.is_blind(write) || !key.overlaps_flush(write, frontier.horizon) {
                 return Vec::new();
             }
             let proposed = effects(write).filter(|effect| effect.has_written || effect.entry.is_present());
@@ -428,9 +424,14 @@ impl<'a> Search<'a> {
         versions
     }
 
-    /// The alternatives to `won` in which a sibling beats the blind write that has just run.
+    /// The alternatives to `won` in which another blind write beats the one that has just run.
     fn losses(&self, won: &[Version]) -> impl Iterator<Item = Vec<Version>> {
-        (1..won.len()).filter(|position| self.may_be_sibling(&won[*position], won[0].writer)).map(|position| {
+        // Under last-writer-wins a delete is as blind as a SET.
+        let is_blind = |rival: &Version| {
+            self.key.is_blind(rival.writer) || self.key.rules.delete_always_writes && !rival.entry.is_present()
+        };
+        let may_win = move |rival: &Version| is_blind(rival) && self.may_be_sibling(rival, won[0].writer);
+        (1..won.len()).filter(move |position| may_win(&won[*position])).map(|position| {
             let mut lost = won.to_vec();
             lost.swap(0, position);
             lost

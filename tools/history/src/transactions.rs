@@ -37,6 +37,8 @@ pub struct TransactionContract {
     pub level: Level,
     /// No MULTI ran in per-key mode. One with a script on several keys never does.
     pub is_multi_atomic: bool,
+    /// Otherwise only a MULTI that writes nothing may have run in per-key mode.
+    pub is_writing_multi_atomic: bool,
     /// No transaction was repeated so often that it tolerated a concurrent plain SET.
     pub orders_plain_writes: bool,
     /// There were faults. Otherwise no request may be refused or end in doubt.
@@ -53,6 +55,7 @@ impl Default for TransactionContract {
         Self {
             level: Level::Strict,
             is_multi_atomic: true,
+            is_writing_multi_atomic: false,
             orders_plain_writes: true,
             may_fail: true,
             has_older_members: false,

@@ -11,7 +11,16 @@ use crate::{Options, VersionChoice, run_with};
 pub const SEEDS: u64 = 60;
 
 /// Each bug that seeds must catch, and the flag of its workload. Scripted tests catch the other bugs.
-pub const AIMED: &[(&str, &str)] = &[];
+pub const AIMED: &[(&str, &str)] = &[
+    ("created-value-hides-set", "aimed"),
+    ("second-round-writes-nothing", "aimed"),
+    ("expired-set-hides-nothing", "aimed"),
+    ("doubt-outlives-set", "aimed"),
+    ("extended-value-purged", "aimed"),
+    ("context-misses-copy", "aimed"),
+    ("plain-multi-runs-per-key", "aimed"),
+    ("multi-with-message-tears", "aimed"),
+];
 
 /// The first of `count` seeds of a workload that fails with the bug and passes without it.
 ///

@@ -1,6 +1,7 @@
 //! A whole-node run depends on its seed alone, and its verdict is reported.
 
 mod additions;
+mod aimed;
 mod blocking;
 mod cart_expiry;
 mod cart_totals;

@@ -248,6 +248,7 @@ impl World {
         let mut contract = TransactionContract::default();
         contract.level = self.level();
         contract.is_multi_atomic = is_strict || is_calm || self.shape.is_standalone();
+        contract.is_writing_multi_atomic = !self.upgrade.is_mixed();
         contract.orders_plain_writes = self.count(Metric::TransactionRaces) == 0;
         contract.may_fail = !is_calm;
         contract.has_older_members = self.upgrade.is_mixed();

@@ -54,6 +54,14 @@ pub const WORKLOADS: &[Workload] = &[
         gates: NodeTally::notification_gates,
     },
     Workload {
+        flag: "aimed",
+        subject: "a race or a write in doubt that is aimed at one rule",
+        seeds: super::aimed::SEEDS,
+        world: |seed, options, _| World::with_aimed_case(seed, options),
+        run: World::run_aimed_case,
+        gates: |tally| if tally.keys > 0 { Ok(()) } else { Err("no key was compared".to_owned()) },
+    },
+    Workload {
         flag: "trees",
         subject: "large collections",
         seeds: TREE_SEEDS,

@@ -12,7 +12,8 @@ type Key = (usize, String);
 
 struct Version {
     id: u64,
-    /// The live version with the highest rank shows. Ranks are random, as under arbitrary clocks.
+    /// The live version with the highest rank shows. Ranks are random, as under arbitrary clocks, but an exact command
+    /// loses to a blind write that it has not seen.
     rank: usize,
     /// `None` for a tombstone.
     stored: Option<Stored>,
@@ -70,7 +71,8 @@ impl SiblingStore {
             self.server.last_commits.insert(key.clone(), self.latest_id);
             let versions = self.versions.entry(key.clone()).or_default();
             versions.retain(|version| version.id > write.context);
-            versions.push(Version { id: self.latest_id, rank: random.below(1 << 30), stored: stored.clone() });
+            let rank = if write.lock.is_some() { 0 } else { 1 + random.below(1 << 30) };
+            versions.push(Version { id: self.latest_id, rank, stored: stored.clone() });
         }
     }
 

@@ -117,9 +117,9 @@ fn a_command_sees_a_set_that_was_acknowledged_before_it_began() {
 
 #[test]
 fn a_set_replaces_an_earlier_exact_write() {
-    let text = "1 0 {1|3} SET k a NX -> OK
+    let text = "1 0 1 SET k a NX -> OK
                 2 2 4 SET k b -> OK
-                3 5 6 GET k -> a";
+                3 5 6 GET k -> {a|b}";
     twins(Linearizability, text);
 }
 
@@ -277,21 +277,24 @@ fn a_write_in_doubt_takes_effect_late_and_an_exact_one_only_once() {
     twins(Linearizability, text);
     let hidden_sibling = "1 0 1 SET k 100 -> OK
                           1 2 3 INCR k -> -INDOUBT
-                          2 4 5 {GETSET k 200 -> 100|SET k 200 -> OK}
+                          2 4 5 SET k 200 -> OK
                           2 6 7 GET k -> 200
-                          2 8 9 GETDEL k -> 101";
+                          2 8 9 GETDEL k -> {101|200}";
     twins(Linearizability, hidden_sibling);
 }
 
 #[test]
-fn a_set_beside_another_write_may_lose_or_take_effect_twice() {
+fn a_set_beside_an_exact_command_wins_and_may_take_effect_twice() {
     let lost = "1 0 1 SET k 100 -> OK
                 1 2 9 INCR k -> :101
                 2 3 4 SET k 200 -> OK
                 2 5 6 GET k -> 200
-                2 10 11 GET k -> 101
-                2 12 13 GET k -> {200|101}";
+                2 10 11 GET k -> {101|200}";
     twins(Linearizability, lost);
+    let created = "1 0 9 SET k a NX -> OK
+                   2 1 2 SET k b -> OK
+                   2 10 11 GET k -> {a|b}";
+    twins(Linearizability, created);
     let repeated = "1 0 9 SET k a -> OK
                     2 1 2 GETDEL k -> a
                     2 3 4 GETDEL k -> a

@@ -195,9 +195,12 @@ pub(super) fn transactions<'a>(
             continue;
         };
         let queued = &commands[multi + 1..commands.len() - 1];
+        let with_keys = queued.iter().enumerate().filter(|(_, command)| command[0] != b"PING");
         let mut calls: Vec<Call> =
-            queued.iter().enumerate().flat_map(|(index, command)| calls_of(command, part(reply, index))).collect();
-        if contract.is_multi_atomic || queued.iter().any(|command| command[0] == b"EVAL") {
+            with_keys.flat_map(|(index, command)| calls_of(command, part(reply, index))).collect();
+        let is_atomic =
+            contract.is_multi_atomic || contract.is_writing_multi_atomic && !calls.iter().all(Call::is_read);
+        if is_atomic || queued.iter().any(|command| command[0] == b"EVAL") {
             // A successful EXEC confirms the reads between WATCH and MULTI.
             let has_committed = |call: &Call| call.outcome(contract) == Some(Outcome::Committed);
             if has_committed(&calls[0]) {

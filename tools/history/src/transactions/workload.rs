@@ -159,7 +159,6 @@ impl TransactionWorkload {
             4 | 5 => return self.append(first),
             6 => return exact_read,
             7 | 8 => return format!("WATCH {}; {exact_read}; MULTI; {}; EXEC", key_of(&read), self.append(second)),
-            // A MULTI of reads alone runs key by key, so only a script may be read-only.
             9 | 10 => vec![self.read(second)],
             _ => vec![self.append(second)],
         };
@@ -169,7 +168,8 @@ impl TransactionWorkload {
             commands.insert(self.random.below(commands.len() + 1), command);
         }
         match form {
-            11..=13 => return format!("MULTI; {}; EXEC", commands.join("; ")),
+            10..=12 => return format!("MULTI; {}; EXEC", commands.join("; ")),
+            13 => return format!("MULTI; {}; PING; EXEC", commands.join("; ")),
             14 => {
                 let script = script("<calls>", &commands.iter().map(|it| key_of(it)).collect::<Vec<_>>(), &commands);
                 return format!("WATCH {}; {exact_read}; MULTI; {script}; {read}; EXEC", key_of(&read));

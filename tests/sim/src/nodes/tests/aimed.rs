@@ -1,0 +1,116 @@
+//! Writes in doubt beside values of DYN.PUT, the extension of an expiry, and the seeds of the aimed workload.
+
+use annulus::node::telemetry::metrics::Metric;
+use annulus_object::retention::recorded_expiry;
+
+use super::scripted::{cluster, cluster_with};
+use crate::clock::{MILLISECOND, SECOND};
+use crate::nodes::World;
+use crate::nodes::aimed::SEEDS;
+use crate::{Options, run};
+
+#[test]
+#[ignore = "slow"]
+fn every_aimed_case_is_clean() {
+    for seed in SEEDS.take(48) {
+        assert_eq!(run(seed, &Options::whole_nodes()).violation, None, "seed {seed}");
+    }
+}
+
+fn is_retained(world: &mut World, key: &str) -> bool {
+    world.stored_versions(0, key).siblings.iter().any(|version| recorded_expiry(version.ends_at_ms).is_some())
+}
+
+#[test]
+fn only_the_first_extension_of_an_expiry_takes_a_second_round() {
+    let (mut world, [client, ..]) = cluster::<3>(1);
+    for (key, creation) in [("set", "SET set v EX 100"), ("hash", "HSET hash f v; EXPIRE hash 100")] {
+        world.ask(client, creation);
+        let rounds_of = |world: &mut World, seconds: u64| {
+            let before = world.count(Metric::Claims);
+            assert_eq!(world.ask(client, &format!("EXPIRE {key} {seconds}")), [":1"]);
+            (world.count(Metric::Claims) - before, is_retained(world, key))
+        };
+        assert_eq!([50, 200, 300].map(|seconds| rounds_of(&mut world, seconds)), [(1, false), (2, true), (1, true)]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_retained_value_is_absent_after_its_expiry_and_is_collected_later() {
+    let (mut world, [client, ..]) = cluster::<3>(1);
+    world.ask(client, "SET s v PX 300; HSET h f v; PEXPIRE h 300");
+    assert_eq!(world.ask(client, "PEXPIRE s 600; PEXPIRE h 600"), [":1", ":1"]);
+    assert!(is_retained(&mut world, "s") && is_retained(&mut world, "h"));
+    world.run_for(SECOND);
+    assert_eq!(world.ask(client, "GET s; HLEN h; DBSIZE; KEYS *; TTL s"), ["$-1", ":0", ":0", "*0", ":-2"]);
+    assert_eq!(world.ask(client, "HSET h g w; HLEN h; TTL h"), [":1", ":1", ":-1"]);
+    let deadline = world.now + 400 * SECOND;
+    while is_retained(&mut world, "s") {
+        assert!(world.now < deadline, "tombstone GC purges a retained value");
+        world.run_for(5 * SECOND);
+    }
+}
+
+fn add_sibling(world: &mut World, node: usize, key: &str, value: &str) {
+    let client = world.client(node, 0);
+    world.say_bytes(client, &["DYN.PUT", key, value, "CONTEXT", ""].map(str::as_bytes));
+    assert!(!world.receive(client, 1)[0].starts_with('-'));
+}
+
+/// The values of a key on all replicas, the newest first.
+fn siblings(world: &mut World, key: &str) -> String {
+    let reply = world.script(0, &format!("DYN.GET {key} R 3")).unwrap();
+    reply.split(' ').skip(4).step_by(2).collect::<Vec<_>>().join(" ")
+}
+
+/// The values that are left after an APPEND in doubt on the siblings milk and bread, and an exact read at another node.
+/// `add_siblings` gets the key's replicas.
+fn siblings_after_doubt(add_siblings: impl Fn(&mut World, &str, &[usize])) -> String {
+    let (mut world, _) = cluster_with::<3>(1, &[("when-cut-off", "serve")]);
+    let left = (0..40).find_map(|attempt| {
+        let key = format!("key{attempt}");
+        let replicas = world.replicas_of(&key);
+        add_siblings(&mut world, &key, &replicas);
+        if !world.try_to_leave_in_doubt(replicas[0], &format!("APPEND {key} +")).unwrap() {
+            return None;
+        }
+        assert_eq!(world.script(replicas[1], &format!("SETNX {key} eggs")).unwrap(), ":0");
+        world.end_doubt().unwrap();
+        Some(siblings(&mut world, &key))
+    });
+    left.expect("an accept is cut off")
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_change_in_doubt_replaces_all_values_of_dyn_put_or_none() {
+    let beside_paxos_value = |world: &mut World, key: &str, replicas: &[usize]| {
+        world.isolate(replicas[2]);
+        add_sibling(world, replicas[2], key, "milk");
+        world.run_for(SECOND);
+        world.script(replicas[0], &format!("SETNX {key} bread")).unwrap();
+        world.mend().unwrap();
+        assert_eq!(siblings(world, key), "bread milk");
+        world.run_for(50 * MILLISECOND);
+    };
+    assert_eq!(siblings_after_doubt(beside_paxos_value), "bread+");
+    let _on = annulus::deliberate_bug("read-supersedes-merge").unwrap().switch_on();
+    assert_eq!(siblings_after_doubt(beside_paxos_value), "bread");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_cleanup_of_an_intent_drops_no_value_of_dyn_put() {
+    let beside_intent = |world: &mut World, key: &str, replicas: &[usize]| {
+        let client = world.client(replicas[0], 0);
+        world.say(client, &format!("MULTI; SET {key} milk; INCR {{{key}}}other; EXEC"));
+        let intents = |world: &mut World| world.stored_versions(replicas[0], key).siblings.len();
+        world.run_to("the intent", |world| intents(world) > 0).unwrap();
+        add_sibling(world, replicas[0], key, "bread");
+    };
+    let left = siblings_after_doubt(beside_intent);
+    assert!(["bread+", "bread milk"].contains(&left.as_str()), "{left}");
+    let _on = annulus::deliberate_bug("cleanup-supersedes-merge").unwrap().switch_on();
+    assert_eq!(siblings_after_doubt(beside_intent), "milk");
+}
