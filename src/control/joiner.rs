@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Announced, Role, Zone};
-use annulus_cluster::control_plane::node::{MapChange, NodeEvent};
+use annulus_cluster::control_plane::node::{MapChange, NodeEvent, OtherFounding};
 use annulus_cluster::placement::ring::Ring;
 
 use super::founding::{self, FoundingStep};
@@ -63,6 +63,8 @@ pub(super) struct Joiner {
     announced: Announced,
     /// The resolved addresses of members that announce a host name.
     addresses: BTreeMap<NodeId, SocketAddr>,
+    /// The last report on another founding.
+    other_founding: Option<OtherFounding>,
     /// `None` unless this node is reached by a name.
     pub(super) own_address: Option<OwnAddress>,
 }
@@ -87,6 +89,7 @@ impl Joiner {
             next_line_us: now_us + LINE_US,
             announced,
             addresses: BTreeMap::new(),
+            other_founding: None,
             own_address: OwnAddress::new(config, now_us),
         }
     }
@@ -138,6 +141,7 @@ impl<H: Host> Control<H> {
         self.follow_own_name(now_us);
         self.follow_members();
         self.seek(now_us);
+        self.report_other_founding();
         let own = self.own;
         let Some(entry) = self.control.map().get(own) else { return };
         let (role, is_new, zone) = (entry.role(), entry.role_at().is_none(), entry.zone());
@@ -162,6 +166,20 @@ impl<H: Host> Control<H> {
         } else if role == Role::Joining && !std::mem::replace(&mut self.joiner.has_said_joining, true) {
             tracing::info!(node = %own, "joining: this node owns no partitions until `annulus admin join {own}` makes it Active");
         }
+    }
+
+    /// Logs a node of another founding of this cluster, and refreshes the view when that report changes.
+    fn report_other_founding(&mut self) {
+        let other = self.control.other_founding();
+        if other == self.joiner.other_founding.as_ref() {
+            return;
+        }
+        match other {
+            Some(other) => tracing::error!("{}", other.describe(self.now().unix_ms)),
+            None => tracing::info!("no node of another founding answers any more"),
+        }
+        self.joiner.other_founding = other.cloned();
+        self.outgoing.view_is_old();
     }
 
     /// Processes the results of name lookups.

@@ -212,3 +212,44 @@ fn copy(from: &std::path::Path, to: &std::path::Path) {
         }
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn nodes_that_boot_without_their_volumes_never_merge_with_the_real_cluster() {
+    const REFUSAL: &str = "belongs to another founding";
+    let mut cluster = Cluster::start("second-founding", 3);
+    let count = |cluster: &Cluster, by: u32, expected: i64| {
+        let mut reply = Reply::Integer(0);
+        wait_until("a quorum", || {
+            reply = cluster.client(0).words(&format!("INCRBY counter {by}"));
+            reply.error().is_none()
+        });
+        assert_eq!(reply, Reply::Integer(expected));
+    };
+    count(&cluster, 1000, 1000);
+    let volume = |cluster: &Cluster, number: usize| cluster.path().join(format!("volume-{number}"));
+    for number in 0..3 {
+        cluster.stop(number);
+        std::fs::rename(&cluster.places[number].data, volume(&cluster, number)).expect("our own directory");
+    }
+    (0..3).for_each(|number| cluster.restart(number));
+    cluster.wait_members(&[0, 1, 2], 3, 3);
+    count(&cluster, 1, 1);
+    let line = |cluster: &Cluster, number| cluster.client(number).words("DYN.ADMIN STATUS").to_string();
+    for number in 0..3 {
+        cluster.stop(number);
+        cluster.wipe(number);
+        std::fs::rename(volume(&cluster, number), &cluster.places[number].data).expect("our own directory");
+        cluster.restart(number);
+        if number == 0 {
+            wait_until("both foundings to report the other", || {
+                let reports = |number| line(&cluster, number).contains(REFUSAL);
+                reports(0) && (reports(1) || reports(2))
+            });
+            wait_said(cluster.node(0), &[REFUSAL]);
+        }
+    }
+    cluster.wait_members(&[0, 1, 2], 3, 3);
+    count(&cluster, 0, 1000);
+    wait_until("the report to end", || (0..3).all(|number| !line(&cluster, number).contains(REFUSAL)));
+}

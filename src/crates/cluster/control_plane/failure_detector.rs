@@ -237,6 +237,11 @@ impl FailureDetector {
         }
     }
 
+    /// The sender of a payload.
+    pub(crate) fn sender_of(bytes: &[u8]) -> Option<crate::base::ids::NodeId> {
+        Glance::at(bytes).map(|glance| glance.sender.node())
+    }
+
     /// Whether the sender of a payload announces its own shutdown.
     pub(crate) fn is_shutdown(&self, bytes: &[u8]) -> bool {
         codec::is_shutdown(bytes, self.identity().node())

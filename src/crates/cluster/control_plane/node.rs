@@ -20,6 +20,7 @@ mod effect;
 mod event;
 mod exchange;
 mod introduction;
+mod other_foundings;
 mod removals;
 mod replica_states;
 mod safety_checks;
@@ -45,6 +46,8 @@ pub use changes::{MapChange, Refusal};
 pub use effect::{NodeEffect, NodeEffects};
 pub use event::NodeEvent;
 use introduction::Introduction;
+pub use other_foundings::OtherFounding;
+use other_foundings::OtherFoundings;
 use removals::Removals;
 pub use safety_checks::Heard;
 
@@ -129,6 +132,7 @@ pub struct ControlNode {
     reachability: Reachability,
     gossip: Gossip,
     introduction: Introduction,
+    other_foundings: OtherFoundings,
     random: Random,
     next_gossip_us: u64,
     /// While this node gossips its departure: the deadline for that.
@@ -178,6 +182,7 @@ impl ControlNode {
             reachability: Reachability::new(&setup.limits, random.fork()),
             gossip: Gossip::new(&setup.limits, random.fork()),
             introduction: Introduction::new(),
+            other_foundings: OtherFoundings::default(),
             random,
             next_gossip_us: 0,
             leaving_us: None,
@@ -291,6 +296,7 @@ impl ControlNode {
             NodeEvent::Message { from, bytes } => self.on_message(now_us, from, bytes, effects),
             NodeEvent::Unreachable { peer } => {
                 self.introduction.on_unreachable(peer);
+                self.other_foundings.on_unreachable(peer);
                 self.observe(now_us, peer, Outcome::Refused, effects);
             }
             NodeEvent::Observed { peer, outcome } => self.observe(now_us, peer, outcome, effects),
@@ -351,6 +357,10 @@ impl ControlNode {
             return;
         };
         let part = datagram.detector;
+        if self.is_from_other_founding(part) {
+            self.counts.refused_datagrams += 1;
+            return;
+        }
         let sender = self.detect(now_us, effects, |detector, output| detector.on_datagram(now_us, part, output));
         match sender {
             Ok(sender) => {
@@ -369,6 +379,7 @@ impl ControlNode {
         }
         self.end_removal(now_us, effects);
         self.look_for_absent(now_us, effects);
+        self.repeat_founding_checks(now_us, effects);
         self.ask_for_replica_states(now_us, effects);
         if self.has_gossip() && now_us >= self.next_gossip_us {
             self.next_gossip_us = now_us + self.limits.gossip_every_us;

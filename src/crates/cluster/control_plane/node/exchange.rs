@@ -24,6 +24,19 @@ impl ControlNode {
                 return;
             }
         };
+        if self.admit_message(now_us, from, message, bytes, effects) {
+            self.handle_message(now_us, from, message, effects);
+        }
+    }
+
+    /// Handles a message from a node that is not of another founding.
+    pub(super) fn handle_message(
+        &mut self,
+        now_us: u64,
+        from: NodeId,
+        message: ControlMessage<'_>,
+        effects: &mut NodeEffects,
+    ) {
         let was_answered = self.introduction.is_answered();
         match message {
             ControlMessage::AskMembers => {
