@@ -392,6 +392,7 @@ impl<H: Host> Control<H> {
         view.progress = Progress::next(self.node.view.get().progress, view.safety.moving, now.unix_ms);
         view.held_back = self.control.held_back();
         view.decided = self.control.decided().into();
+        view.other_founding = self.control.other_founding().cloned();
         view.copies_change = self.copies.change;
         view.unaccepted_loss = self.losses.unaccepted();
         self.report_copies(&view);

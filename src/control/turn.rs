@@ -166,6 +166,7 @@ impl<H: Host> Control<H> {
     fn on_told(&mut self, told: ToControl) {
         match told {
             ToControl::Message { from, bytes } => match (health_report(&bytes), users_body(&bytes)) {
+                (Some(_), _) | (_, Some(_)) if self.control.is_of_other_founding(from) => {}
                 (Some(report), _) => self.on_health_report(from, report),
                 (_, Some(body)) => self.on_users_message(from, body),
                 (None, None) => self.event(NodeEvent::Message { from, bytes: &bytes }),

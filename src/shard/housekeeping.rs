@@ -206,7 +206,8 @@ impl<D: Disk> Shard<D> {
         let core = &mut self.core;
         if core.number == 0 {
             let (view, is_torn) = (&core.cluster.view, core.node.health.condition().trees == TreeHealth::Torn);
-            core.counts.set(Metric::DataMissing, (is_torn || view.may_lack_writes()).into());
+            let is_missing = is_torn || view.may_lack_writes() || view.other_founding.is_some();
+            core.counts.set(Metric::DataMissing, is_missing.into());
             core.counts.set(Metric::MembersBlockingGc, view.members_blocking_gc().len() as u64);
         }
     }

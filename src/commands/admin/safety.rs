@@ -38,6 +38,9 @@ pub(super) fn fields(context: &SessionCommand<'_>) -> Fields {
     if let Some(fault) = own_fault {
         told = Told { state: "NOT SAFE", text: format!("This node {}. {}", fault.predicate(), told.text) };
     }
+    if let Some(other) = &view.other_founding {
+        told = Told { state: "NOT SAFE", text: format!("{} {}", other.describe(context.now_ms), told.text) };
+    }
     if context.node.backups.error().is_some() {
         told.text += " Backups fail: see backup_error in the status.";
     }
@@ -67,6 +70,9 @@ pub(super) fn fields(context: &SessionCommand<'_>) -> Fields {
 /// Whether every key has all of its replicas in working order, and no member is in doubt.
 fn is_healthy(view: &ClusterView) -> bool {
     let safety = &view.safety;
+    if view.other_founding.is_some() {
+        return false;
+    }
     let has_all = safety.is_safe() && safety.fewest >= safety.copies && view.members_down() == 0;
     has_all && view.health.faults.is_empty() && !view.health.is_outdated && doubt(view).is_none()
 }

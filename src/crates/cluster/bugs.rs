@@ -18,6 +18,8 @@ pub(crate) const READS_ARE_NEVER_SLOPPY: Bug = Bug::new("reads-are-never-sloppy"
 pub(crate) const SLOPPY_READ_IGNORES_PR: Bug = Bug::new("sloppy-read-ignores-pr");
 /// A fallback stands in for a replica that is only late.
 pub(crate) const SLOPPY_READ_PASSES_SLOW_REPLICA: Bug = Bug::new("sloppy-read-passes-slow-replica");
+/// A node merges the map of another founding of its cluster, whose writes then replace the real data.
+pub(crate) const FOUNDINGS_MERGE: Bug = Bug::new("foundings-merge");
 
 /// A replica ignores its promises when it stores a SET, so a value that a concurrent round creates can hide that SET.
 pub(crate) const CREATED_VALUE_HIDES_SET: Bug = Bug::new("created-value-hides-set");
@@ -35,4 +37,5 @@ pub const DELIBERATE_BUGS: &[Bug] = &[
     CLOCK_STEP_FOLLOWED,
     FIRST_CLOCK_TRUSTED,
     BALLOTS_KEEP_FIRST_CLOCK,
+    FOUNDINGS_MERGE,
 ];

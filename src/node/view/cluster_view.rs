@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::flushall::{dead_to, question};
 use annulus_cluster::control_plane::membership::{Announced, Entry, Membership, Role, Stamp, Weight, Zone};
-use annulus_cluster::control_plane::node::Brake;
+use annulus_cluster::control_plane::node::{Brake, OtherFounding};
 use annulus_cluster::control_plane::route_table::RouteTable;
 use annulus_cluster::placement::ring::Ring;
 use annulus_cluster::placement::route::Routes;
@@ -149,6 +149,8 @@ pub struct ClusterView {
     pub(crate) restore_spans_rebalance: bool,
     /// The clock of a loss in which acknowledged writes may be gone, until an operator accepts it.
     pub(crate) unaccepted_loss: Option<Clock>,
+    /// A running node of another founding of this cluster.
+    pub(crate) other_founding: Option<OtherFounding>,
     /// The change of the replication factor that is in progress.
     pub(crate) copies_change: Option<CopiesChange>,
 }
@@ -363,6 +365,7 @@ impl ClusterView {
             finalized_version: map.settings().finalized_version(),
             restore_spans_rebalance: map.settings().restore_spans_rebalance(),
             unaccepted_loss: None,
+            other_founding: None,
             copies_change: None,
         }
     }

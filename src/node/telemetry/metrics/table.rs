@@ -260,7 +260,7 @@ metrics! {
     Counter CartRepairs "cart_repairs" "Cached carts that a read lacked";
     Counter Suspicions "suspicions" "Times that a peer was suspected because it answered no ping";
     Gauge BackupFailing "backup_failing" "1 on core 0 while the status has a `backup_error`";
-    Gauge DataMissing "data_missing" "1 on core 0 while a collection has lost pages, or the status reports that writes may be missing";
+    Gauge DataMissing "data_missing" "1 on core 0 while a collection has lost pages, or the status reports another founding or that writes may be missing";
     Gauge MembersBlockingGc "members_blocking_gc" "Silent members, removed ones too, for which tombstone GC waits, on core 0";
     Counter KeyspaceEvents "keyspace_events" "Keyspace events that were published";
     Counter KeyspaceEventsDropped "keyspace_events_dropped" "Keyspace events that were not published, because too many waited, a key was too long or an expiry could not be confirmed";

@@ -70,6 +70,7 @@ pub(crate) fn view(own: u8, number: u64, partitions: u16, copies: u8, members: &
         finalized_version: annulus_cluster::base::feature::LAST_UNGATED_VERSION,
         restore_spans_rebalance: false,
         unaccepted_loss: None,
+        other_founding: None,
         copies_change: None,
     }
 }

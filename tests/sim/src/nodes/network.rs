@@ -285,6 +285,7 @@ impl World {
             _ if self.network.links[from.node][to].rejects_until > self.now => "connection refused",
             None => "connection refused",
             Some(node) if node.phase() == Phase::Draining => "the node shuts down",
+            Some(_) if target.id != peer.node => "another node is at this address",
             Some(node) if peer.core >= node.map.cores() => "no such core",
             Some(_) => return self.link(from, target.core_id(peer.core)),
         };

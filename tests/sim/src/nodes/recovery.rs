@@ -3,6 +3,9 @@
 //!
 //! The clients' history goes on through both, so its checker notices a lost write or a stale read.
 
+#[cfg(test)]
+pub(super) mod foundings;
+
 use super::machine::Machine;
 use super::network::Link;
 use super::phases::WITNESSED;

@@ -21,19 +21,15 @@ mod roster;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use annulus_object::mutation::Bug;
-
 use super::{ControlNode, NodeEffect, NodeEffects};
 use crate::base::ids::NodeId;
 use crate::base::limits::MEMBERS_MAX;
+use crate::bugs::FOUNDINGS_MERGE;
 use crate::control_plane::control_message::{ControlMessage, Entries, Unchecked, write_compare, write_probe};
 use crate::control_plane::failure_detector::FailureDetector;
 use crate::control_plane::membership::{Entry, Membership};
 pub use report::OtherFounding;
 use roster::Roster;
-
-/// The deliberate bug: a node merges the map of another founding, whose writes then replace the real data.
-pub(crate) const FOUNDINGS_MERGE: Bug = Bug::new("foundings-merge");
 
 /// The most checks at a time. Entries that would need a further one are dropped, and gossip brings them again.
 const CHECKS_MAX: usize = 16;
