@@ -30,8 +30,20 @@ pub(crate) const READ_SUPERSEDES_MERGE: Bug = Bug::new("read-supersedes-merge");
 
 /// One write replaces an intent and a value of DYN.PUT, so the intent's cleanup can supersede it.
 pub(crate) const CLEANUP_SUPERSEDES_MERGE: Bug = Bug::new("cleanup-supersedes-merge");
+/// A node is ready as soon as it serves, although it may have no data.
+pub(crate) const READY_BEFORE_CAUGHT_UP: Bug = Bug::new("ready-before-caught-up");
+/// A member that has returned without its data counts as complete until its new replica states arrive.
+pub(crate) const LOST_REPLICAS_STILL_COUNT: Bug = Bug::new("lost-replicas-still-count");
+/// The status is safe again once the replicas have bootstrapped, whatever they have lost.
+pub(crate) const LOSS_GOES_UNNOTICED: Bug = Bug::new("loss-goes-unnoticed");
+/// The record of a loss is only in memory, so a restart of all nodes erases it.
+pub(crate) const LOSS_IS_NOT_STORED: Bug = Bug::new("loss-is-not-stored");
 
 const ALL: &[Bug] = &[
+    READY_BEFORE_CAUGHT_UP,
+    LOST_REPLICAS_STILL_COUNT,
+    LOSS_GOES_UNNOTICED,
+    LOSS_IS_NOT_STORED,
     SECOND_ROUND_WRITES_NOTHING,
     EXTENDED_VALUE_PURGED,
     CONTEXT_MISSES_COPY,

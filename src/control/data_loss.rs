@@ -9,8 +9,8 @@ use annulus_cluster::base::feature::Feature;
 use annulus_cluster::control_plane::membership::{Setting, Settings};
 use annulus_object::Clock;
 
-use super::readiness::bugs;
 use super::{Control, Host};
+use crate::bugs;
 
 /// The newest loss, and the newest that an operator has accepted. Each is named by its clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

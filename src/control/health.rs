@@ -26,9 +26,9 @@ use annulus_cluster::rebalance::replica_states::HEALTH_SINCE_VERSION;
 use annulus_object::Clock;
 
 use super::demotion::{self, Demotion};
-use super::readiness::bugs;
 use super::rollback::{Watermark, Watermarks};
 use super::{Control, Host};
+use crate::bugs;
 use crate::commands::admin::changes::name_of;
 use crate::config::WhenCutOff;
 use crate::node::view::health::{CoreCondition, Fault, Health, OTHER_SECRET, TreeHealth};

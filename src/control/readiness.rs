@@ -10,6 +10,7 @@ use annulus_cluster::base::ids::NodeId;
 use annulus_cluster::control_plane::membership::{Entry, Role};
 
 use super::{Control, Host};
+use crate::bugs;
 use crate::node::Phase;
 use crate::node::view::health::{Fault, Health};
 
@@ -62,16 +63,4 @@ impl<H: Host> Control<H> {
         let is_long = |since_us| self.now().steady_us >= since_us + DOWN_AFTER_US;
         !self.control.is_heard(node) && self.control.silent_since_us(node).is_none_or(is_long)
     }
-}
-
-pub(super) mod bugs {
-    use annulus_object::mutation::Bug;
-    /// A node is ready as soon as it serves, although it may have no data.
-    pub(crate) const READY_BEFORE_CAUGHT_UP: Bug = Bug::new("ready-before-caught-up");
-    /// A member that has returned without its data counts as complete until its new replica states arrive.
-    pub(crate) const LOST_REPLICAS_STILL_COUNT: Bug = Bug::new("lost-replicas-still-count");
-    /// The status is safe again once the replicas have bootstrapped, whatever they have lost.
-    pub(crate) const LOSS_GOES_UNNOTICED: Bug = Bug::new("loss-goes-unnoticed");
-    /// The record of a loss is only in memory, so a restart of all nodes erases it.
-    pub(crate) const LOSS_IS_NOT_STORED: Bug = Bug::new("loss-is-not-stored");
 }
